@@ -1,6 +1,7 @@
 # shellcheck shell=bash
-# What the scripts of this folder share. They run in the top folder, on a Debian-like machine.
-# A function that cannot install something ends the script: a missing tool never skips a test.
+# What the scripts of this directory share. They run in the repository root, on a Debian-like
+# machine. A function that cannot install something ends the script: a missing tool never skips a
+# test.
 
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit 2
 

@@ -1,28 +1,28 @@
-# Unit tests of alerts.yaml. A series has one value for each minute.
+# Unit tests of alerts.yaml. Each series has one sample per minute.
 #
 #   promtool test rules .docker/alerts-test.yaml
 rule_files: [alerts.yaml]
 tests:
-  - name: each kind of trouble raises its own alert, which ends with the trouble
+  - name: each kind of health issue fires its own alert, which resolves with the issue
     interval: 1m
     input_series:
-      - series: redis_cluster_troubles{instance="a", kind="lost_slots"}
+      - series: redis_cluster_health_issues{instance="a", kind="lost_slots"}
         values: 0 1 0
-      - series: redis_cluster_troubles{instance="a", kind="no_service"}
+      - series: redis_cluster_health_issues{instance="a", kind="shard_unavailable"}
         values: 0+0x1 1+0x1 0
-      - series: redis_cluster_troubles{instance="a", kind="broken_promise"}
+      - series: redis_cluster_health_issues{instance="a", kind="durability_at_risk"}
         values: 0+0x3 1+0x1 0
-      - series: redis_cluster_troubles{instance="a", kind="failing_disk"}
+      - series: redis_cluster_health_issues{instance="a", kind="disk_failure"}
         values: 0+0x5 1+0x1 0
-      - series: redis_cluster_troubles{instance="a", kind="busy_script"}
+      - series: redis_cluster_health_issues{instance="a", kind="busy_script"}
         values: 0+0x7 1+0x1 0
-      - series: redis_cluster_troubles{instance="a", kind="missing_node"}
+      - series: redis_cluster_health_issues{instance="a", kind="node_unreachable"}
         values: 0+0x9 1+0x5 0
-      - series: redis_cluster_troubles{instance="a", kind="unlinked_replica"}
+      - series: redis_cluster_health_issues{instance="a", kind="replica_link_down"}
         values: 0+0x15 1+0x15 0
-      - series: redis_cluster_troubles{instance="a", kind="paused"}
+      - series: redis_cluster_health_issues{instance="a", kind="autopilot_paused"}
         values: 0+0x31 1+0x60 0
-      - series: redis_cluster_troubles{instance="a", kind="planner"}
+      - series: redis_cluster_health_issues{instance="a", kind="autopilot_warning"}
         values: 0+0x92 1+0x30 0
     promql_expr_test:
       - eval_time: 0m
@@ -35,27 +35,27 @@ tests:
       - eval_time: 3m
         expr: *firing
         exp_samples:
-          - {labels: '{alertname="RedisShardDoesNotServe"}', value: 1}
+          - {labels: '{alertname="RedisShardUnavailable"}', value: 1}
       - eval_time: 5m
         expr: *firing
         exp_samples:
-          - {labels: '{alertname="RedisPromiseBroken"}', value: 1}
+          - {labels: '{alertname="RedisDurabilityAtRisk"}', value: 1}
       - eval_time: 7m
         expr: *firing
         exp_samples:
-          - {labels: '{alertname="RedisDiskFails"}', value: 1}
+          - {labels: '{alertname="RedisDiskFailure"}', value: 1}
       - eval_time: 9m
         expr: *firing
         exp_samples:
-          - {labels: '{alertname="RedisScriptBlocks"}', value: 1}
+          - {labels: '{alertname="RedisScriptBusy"}', value: 1}
       - eval_time: 15m
         expr: *firing
         exp_samples:
-          - {labels: '{alertname="RedisNodeMissing"}', value: 1}
+          - {labels: '{alertname="RedisNodeUnreachable"}', value: 1}
       - eval_time: 31m
         expr: *firing
         exp_samples:
-          - {labels: '{alertname="RedisReplicaUnlinked"}', value: 1}
+          - {labels: '{alertname="RedisReplicaLinkDown"}', value: 1}
       - eval_time: 92m
         expr: *firing
         exp_samples:
@@ -63,17 +63,17 @@ tests:
       - eval_time: 123m
         expr: *firing
         exp_samples:
-          - {labels: '{alertname="RedisAutopilotWarns"}', value: 1}
+          - {labels: '{alertname="RedisAutopilotWarning"}', value: 1}
       - eval_time: 124m
         expr: *firing
         exp_samples: []
 
-  - name: a restart raises no alert, and two witnesses raise one
+  - name: a restart fires no alert, and reports from two nodes fire only one
     interval: 1m
     input_series:
-      - series: redis_cluster_troubles{instance="a", kind="missing_node"}
+      - series: redis_cluster_health_issues{instance="a", kind="node_unreachable"}
         values: 1+0x3 0 1+0x10
-      - series: redis_cluster_troubles{instance="b", kind="missing_node"}
+      - series: redis_cluster_health_issues{instance="b", kind="node_unreachable"}
         values: 1+0x3 0 1+0x10
     promql_expr_test:
       - eval_time: 3m
@@ -82,9 +82,9 @@ tests:
       - eval_time: 10m
         expr: *firing
         exp_samples:
-          - {labels: '{alertname="RedisNodeMissing"}', value: 1}
+          - {labels: '{alertname="RedisNodeUnreachable"}', value: 1}
 
-  - name: a failover is reported for ten minutes, and a restart is no failover
+  - name: a failover is reported for ten minutes, and a restart does not count as one
     interval: 1m
     input_series:
       - series: redis_cluster_failovers_total{instance="a"}
@@ -98,7 +98,7 @@ tests:
         expr: *firing
         exp_samples: []
 
-  - name: only a target that has been a node is down
+  - name: only a target that was once a node counts as down
     interval: 1m
     input_series:
       - series: up{instance="a"}
@@ -143,7 +143,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="RedisMemoryAlmostFull"}', value: 1}
 
-  - name: the rules for standalone nodes leave a node of a cluster out
+  - name: the rules for standalone nodes ignore cluster nodes
     interval: 1m
     input_series:
       - series: redis_aof_last_write_status{instance="a"}
@@ -154,11 +154,11 @@ tests:
         values: 0+0x20
       - series: redis_master_link_up{instance="b"}
         values: 0+0x20
-      - series: redis_cluster_troubles{instance="a", kind="paused"}
+      - series: redis_cluster_health_issues{instance="a", kind="autopilot_paused"}
         values: 0+0x20
     promql_expr_test:
       - eval_time: 16m
         expr: *firing
         exp_samples:
-          - {labels: '{alertname="RedisStandaloneDiskFails"}', value: 1}
-          - {labels: '{alertname="RedisStandaloneReplicaUnlinked"}', value: 1}
+          - {labels: '{alertname="RedisStandaloneDiskFailure"}', value: 1}
+          - {labels: '{alertname="RedisStandaloneReplicaLinkDown"}', value: 1}

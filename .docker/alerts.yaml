@@ -1,55 +1,56 @@
-# Alerts for Prometheus. Name this file under `rule_files`, and give each cluster or group a job or
-# a namespace of its own. CLUSTER AUTOPILOT STATUS and the page of any node name the affected nodes.
+# Prometheus alerting rules. Add this file to `rule_files`, and give each cluster or failover group
+# its own job or namespace. To find the affected nodes, run CLUSTER AUTOPILOT STATUS or open the
+# dashboard of any node. src/guide/troubleshooting.md has a runbook entry for each alert.
 #
 #   promtool test rules .docker/alerts-test.yaml
 groups:
-  # All nodes report the same troubles, so these rules make one alert for each deployment.
+  # All nodes report the same health issues, so these rules fire one alert per deployment.
   - name: redis-rust-deployment
     rules:
       - alert: RedisSlotsLost
-        expr: max by (namespace, job) (redis_cluster_troubles{kind="lost_slots"}) > 0
+        expr: max by (namespace, job) (redis_cluster_health_issues{kind="lost_slots"}) > 0
         labels: {severity: critical}
-        annotations: {summary: "The keys of some slots are lost."}
-      - alert: RedisShardDoesNotServe
-        expr: max by (namespace, job) (redis_cluster_troubles{kind="no_service"}) > 0
+        annotations: {summary: "The data of some slots has been lost."}
+      - alert: RedisShardUnavailable
+        expr: max by (namespace, job) (redis_cluster_health_issues{kind="shard_unavailable"}) > 0
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "A shard does not serve, or a node does not reach it."}
-      - alert: RedisPromiseBroken
-        expr: max by (namespace, job) (redis_cluster_troubles{kind="broken_promise"}) > 0
+        annotations: {summary: "A shard is unavailable, or a node cannot reach it."}
+      - alert: RedisDurabilityAtRisk
+        expr: max by (namespace, job) (redis_cluster_health_issues{kind="durability_at_risk"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "min-replicas-to-ack does not protect all acknowledged writes."}
-      - alert: RedisDiskFails
-        expr: max by (namespace, job) (redis_cluster_troubles{kind="failing_disk"}) > 0
+      - alert: RedisDiskFailure
+        expr: max by (namespace, job) (redis_cluster_health_issues{kind="disk_failure"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "A node cannot write to its disk."}
-      - alert: RedisScriptBlocks
-        expr: max by (namespace, job) (redis_cluster_troubles{kind="busy_script"}) > 0
+      - alert: RedisScriptBusy
+        expr: max by (namespace, job) (redis_cluster_health_issues{kind="busy_script"}) > 0
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "A script blocks a node."}
-      - alert: RedisNodeMissing
-        expr: max by (namespace, job) (redis_cluster_troubles{kind="missing_node"}) > 0
+        annotations: {summary: "A long-running script is blocking a node."}
+      - alert: RedisNodeUnreachable
+        expr: max by (namespace, job) (redis_cluster_health_issues{kind="node_unreachable"}) > 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "A node does not answer the other nodes."}
-      - alert: RedisReplicaUnlinked
-        expr: max by (namespace, job) (redis_cluster_troubles{kind="unlinked_replica"}) > 0
+        annotations: {summary: "A node is unreachable from the other nodes."}
+      - alert: RedisReplicaLinkDown
+        expr: max by (namespace, job) (redis_cluster_health_issues{kind="replica_link_down"}) > 0
         for: 15m
         labels: {severity: warning}
-        annotations: {summary: "A replica gets no changes from its primary."}
+        annotations: {summary: "A replica is not receiving changes from its primary."}
       - alert: RedisAutopilotPaused
-        expr: max by (namespace, job) (redis_cluster_troubles{kind="paused"}) > 0
+        expr: max by (namespace, job) (redis_cluster_health_issues{kind="autopilot_paused"}) > 0
         for: 60m
         labels: {severity: warning}
-        annotations: {summary: "The autopilot is paused, so it replaces no lost node."}
-      - alert: RedisAutopilotWarns
-        expr: max by (namespace, job) (redis_cluster_troubles{kind="planner"}) > 0
+        annotations: {summary: "The autopilot is paused, so it will not replace failed nodes."}
+      - alert: RedisAutopilotWarning
+        expr: max by (namespace, job) (redis_cluster_health_issues{kind="autopilot_warning"}) > 0
         for: 30m
         labels: {severity: warning}
-        annotations: {summary: "The autopilot needs an operator."}
+        annotations: {summary: "The autopilot has found a problem that needs an operator."}
       - alert: RedisFailover
         expr: max by (namespace, job) (increase(redis_cluster_failovers_total[10m])) > 0
         labels: {severity: info}
@@ -57,31 +58,31 @@ groups:
 
   - name: redis-rust-node
     rules:
-      # If all nodes are down, no node reports that.
+      # Covers a total outage, in which no node is left to report a health issue.
       - alert: RedisNodeDown
         expr: up == 0 and on (job, instance) max_over_time(redis_up[1d])
         for: 2m
         labels: {severity: critical}
-        annotations: {summary: "Prometheus gets no metrics from a node."}
+        annotations: {summary: "Prometheus cannot scrape a node."}
       - alert: RedisMemoryAlmostFull
         expr: >-
           redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9
           and on (job, instance) redis_instance_info{maxmemory_policy="noeviction"}
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "A node is near maxmemory, and will then refuse writes."}
-      # A standalone node has no list of troubles.
-      - alert: RedisStandaloneDiskFails
+        annotations: {summary: "A node is close to maxmemory, at which it will reject writes."}
+      # Standalone nodes do not report health issues, so they need rules of their own.
+      - alert: RedisStandaloneDiskFailure
         expr: >-
           (redis_aof_last_write_status == 0 or redis_rdb_last_bgsave_status == 0)
-          unless on (job, instance) redis_cluster_troubles
+          unless on (job, instance) redis_cluster_health_issues
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "A node cannot write to its disk."}
-      - alert: RedisStandaloneReplicaUnlinked
+      - alert: RedisStandaloneReplicaLinkDown
         expr: >-
           redis_master_link_up == 0
-          unless on (job, instance) redis_cluster_troubles
+          unless on (job, instance) redis_cluster_health_issues
         for: 15m
         labels: {severity: warning}
-        annotations: {summary: "A replica gets no changes from its primary."}
+        annotations: {summary: "A replica is not receiving changes from its primary."}

@@ -1,10 +1,11 @@
-# A cluster of three primaries and three replicas, which forms by itself:
+# A cluster of three primaries and three replicas, which forms automatically:
 #
 #   echo "CLUSTER_SECRET=$(openssl rand -hex 32)" > .docker/.env
 #   docker compose --file .docker/compose-cluster.yaml up
 #
-# In this network, any client can use redis:6380, and cluster clients also redis:6379.
-# Two further services become a further shard.
+# Inside the Compose network, any client can use redis:6380 (proxy mode), and cluster clients can
+# also use redis:6379.
+# To add a shard, add two more services.
 name: redis-rust-cluster
 
 x-node: &node
@@ -19,17 +20,17 @@ x-node: &node
             --cluster-bootstrap-nodes, "6", --cluster-replicas-per-shard, "1",
             --cluster-auto-balance, "yes", --appendonly, "yes", --http-port, "8080",
             --standalone-port, "6380"]
-  # The name `redis` has the addresses of all nodes.
+  # The name `redis` resolves to the addresses of all nodes.
   networks: {default: {aliases: [redis]}}
   read_only: true
   mem_limit: 512m
   restart: unless-stopped
   stop_grace_period: 60s
   healthcheck:
-    # A rolling update may stop the next node when this check succeeds. It needs no password.
+    # Once this check passes, a rolling update may stop the next node. It needs no password.
     test: [CMD, redis-cli, -p, "8080", --readyz]
     interval: 5s
-    # `up --wait` gives up after this time, so it must be enough to load the data.
+    # `up --wait` gives up after this time, so allow enough to load the data.
     start_period: 5m
 
 services:

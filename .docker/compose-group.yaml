@@ -1,10 +1,10 @@
-# A failover group of three:
+# A failover group of three nodes, for high availability without Sentinel:
 #
 #   echo "CLUSTER_SECRET=$(openssl rand -hex 32)" > .docker/.env
 #   docker compose --file .docker/compose-group.yaml up
 #
-# In this network, any client can use redis:6380. Clients of Sentinel use
-# redis-1, redis-2 and redis-3, and the name mymaster.
+# Inside the Compose network, any client can use redis:6380 (proxy mode). Sentinel clients use
+# redis-1, redis-2 and redis-3 with the master name mymaster.
 name: redis-rust-group
 
 x-node: &node
@@ -21,17 +21,17 @@ x-node: &node
             --cluster-seeds, redis-1, redis-2, redis-3, --cluster-bootstrap-nodes, "3",
             --cluster-node-timeout, "5000", --min-replicas-to-ack, majority,
             --appendonly, "yes", --appendfsync, always]
-  # The name `redis` has the addresses of all nodes.
+  # The name `redis` resolves to the addresses of all nodes.
   networks: {default: {aliases: [redis]}}
   read_only: true
   mem_limit: 512m
   restart: unless-stopped
   stop_grace_period: 60s
   healthcheck:
-    # A rolling update may stop the next node when this check succeeds. It needs no password.
+    # Once this check passes, a rolling update may stop the next node. It needs no password.
     test: [CMD, redis-cli, -p, "8080", --readyz]
     interval: 5s
-    # `up --wait` gives up after this time, so it must be enough to load the data.
+    # `up --wait` gives up after this time, so allow enough to load the data.
     start_period: 5m
 
 services:

@@ -1,4 +1,4 @@
-# One node that keeps its data: docker compose --file .docker/compose.yaml up
+# A single node with persistence: docker compose --file .docker/compose.yaml up
 name: redis-rust
 
 services:
@@ -8,17 +8,17 @@ services:
       context: ..
       dockerfile: .docker/Dockerfile
     command: [redis-server, --appendonly, "yes"]
-    # The node has no password, so only this machine may reach the port.
+    # The node has no password, so the port is published only on localhost.
     ports: ["127.0.0.1:6379:6379"]
     volumes: ["data:/data"]
     read_only: true
     mem_limit: 512m
     restart: unless-stopped
     healthcheck:
-      # With -e, the check also fails while the node loads its data.
+      # With -e, the check also fails while the node is loading its data.
       test: [CMD, redis-cli, -e, ping]
       interval: 5s
-      # `up --wait` gives up after this time, so it must be enough to load the data.
+      # `up --wait` gives up after this time, so allow enough to load the data.
       start_period: 5m
 
 volumes:

@@ -1,4 +1,4 @@
-# A backup each night, of the cluster of kubernetes.yaml or kubernetes-nine.yaml:
+# A nightly backup of the cluster in kubernetes.yaml or kubernetes-nine.yaml:
 #
 #   kubectl apply --filename .docker/kubernetes-backup.yaml
 #
@@ -12,7 +12,7 @@ metadata:
 spec:
   accessModes: [ReadWriteOnce]
   resources:
-    # The oldest backup is deleted only when the new one is complete, so eight must fit.
+    # The oldest backup is deleted only when the new one is complete, so leave room for eight.
     requests: {storage: 10Gi}
 ---
 apiVersion: batch/v1
@@ -25,7 +25,7 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 2
-      # A job that never ends would prevent all later ones.
+      # Without a deadline, a hung job would block all later ones.
       activeDeadlineSeconds: 21600
       template:
         metadata:

@@ -1,13 +1,13 @@
-# A failover group of three:
+# A failover group of three nodes, for high availability without Sentinel:
 #
 #   kubectl create secret generic redis-group --from-literal=cluster-secret=$(openssl rand -hex 32)
 #   kubectl apply --filename .docker/kubernetes-group.yaml
 #   kubectl scale statefulset/redis-group --replicas 3
 #
-# Any client can use redis-standalone:6380. Clients of Sentinel use redis-sentinel:26379, and
-# the name mymaster.
+# Any client can use redis-standalone:6380 (proxy mode). Sentinel clients use redis-sentinel:26379
+# with the master name mymaster.
 
-# The names of all pods, for the nodes themselves.
+# A headless Service through which the nodes discover each other.
 apiVersion: v1
 kind: Service
 metadata:
@@ -52,12 +52,12 @@ spec:
     matchLabels: {app: redis-group}
   policyTypes: [Ingress]
   ingress:
-    # Only the nodes reach the bus.
+    # Only the nodes may connect to the cluster bus.
     - from:
         - podSelector:
             matchLabels: {app: redis-group}
       ports: [{port: 16379}]
-    # Clients are in this namespace, or in one with this label.
+    # Clients must be in this namespace, or in a namespace with this label.
     - from:
         - podSelector: {}
         - namespaceSelector:
@@ -71,7 +71,7 @@ metadata:
   annotations:
     kubernetes.io/description: "A failover group. It forms at replicas: 3, and may grow from there."
 spec:
-  # The number of pods is not set here, because each `kubectl apply` would return to it.
+  # `replicas` is omitted, because otherwise every `kubectl apply` would undo your scaling.
   serviceName: redis-group
   podManagementPolicy: Parallel
   persistentVolumeClaimRetentionPolicy: {whenScaled: Retain, whenDeleted: Retain}
@@ -98,7 +98,7 @@ spec:
       containers:
         - name: redis
           image: redis-rust
-          # Otherwise an image without a version needs its registry at each start of a pod.
+          # Otherwise, an untagged image is pulled from its registry whenever a pod starts.
           imagePullPolicy: IfNotPresent
           args: [--failover-group, mymaster, --sentinel-port, "26379", --http-port, "8080",
                  --standalone-port, "6380",
@@ -115,7 +115,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            # Behind the proxy of a service mesh, a node does not see the addresses of its peers.
+            # Behind a service mesh proxy, a node cannot see its peers' real addresses.
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
           ports:
@@ -128,10 +128,10 @@ spec:
             httpGet: {path: /livez, port: http}
           readinessProbe:
             httpGet: {path: /readyz, port: http}
-            # A rolling update and a drain wait for this probe after each pod.
+            # Rolling updates and drains wait for this probe after each pod.
             periodSeconds: 2
           resources:
-            # Without a request, a pod gets almost no processor time on a busy machine.
+            # Without a CPU request, a pod gets almost no CPU time on a busy machine.
             requests: {cpu: 100m}
             limits: {memory: 512Mi}
           securityContext:

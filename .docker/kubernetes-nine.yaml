@@ -1,14 +1,15 @@
-# A cluster of three shards with three members each. It loses no acknowledged write, and on three
-# machines it serves while any one of them is broken. Use this file in place of kubernetes.yaml:
+# Three shards of three nodes each, with quorum replication, so no acknowledged write is lost. On
+# three machines, it stays available if any one of them fails. Use this instead of kubernetes.yaml:
 #
 #   kubectl create secret generic redis --from-literal=cluster-secret=$(openssl rand -hex 32)
 #   kubectl apply --filename .docker/kubernetes-nine.yaml
 #   kubectl scale statefulset/redis --replicas 9
 #
-# Any client can use redis-cluster:6380, and cluster clients also redis-cluster:6379.
-# src/guide/containers.md shows how to grow, shrink and update.
+# Any client can use redis-cluster:6380 (proxy mode), and cluster clients can also use
+# redis-cluster:6379.
+# src/guide/containers.md shows how to scale out, scale in and upgrade.
 
-# The names of all pods, for the nodes themselves.
+# A headless Service through which the nodes discover each other.
 apiVersion: v1
 kind: Service
 metadata:
@@ -19,7 +20,7 @@ spec:
   selector: {app: redis}
   ports: [{name: redis, port: 6379}]
 ---
-# One address that always leads to a ready pod.
+# A stable address for clients, which always routes to a ready pod.
 apiVersion: v1
 kind: Service
 metadata:
@@ -46,12 +47,12 @@ spec:
     matchLabels: {app: redis}
   policyTypes: [Ingress]
   ingress:
-    # Only the nodes reach the bus.
+    # Only the nodes may connect to the cluster bus.
     - from:
         - podSelector:
             matchLabels: {app: redis}
       ports: [{port: 16379}]
-    # Clients are in this namespace, or in one with this label.
+    # Clients must be in this namespace, or in a namespace with this label.
     - from:
         - podSelector: {}
         - namespaceSelector:
@@ -63,7 +64,7 @@ kind: StatefulSet
 metadata:
   name: redis
 spec:
-  # The number of pods is not set here, because each `kubectl apply` would return to it.
+  # `replicas` is omitted, because otherwise every `kubectl apply` would undo your scaling.
   serviceName: redis
   podManagementPolicy: Parallel
   persistentVolumeClaimRetentionPolicy: {whenScaled: Retain, whenDeleted: Retain}
@@ -90,7 +91,7 @@ spec:
       containers:
         - name: redis
           image: redis-rust
-          # Otherwise an image without a version needs its registry at each start of a pod.
+          # Otherwise, an untagged image is pulled from its registry whenever a pod starts.
           imagePullPolicy: IfNotPresent
           args: [--cluster-enabled, "yes", --cluster-name, redis.$(NAMESPACE),
                  --cluster-secret, $(CLUSTER_SECRET),
@@ -108,10 +109,10 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            # Behind the proxy of a service mesh, a node does not see the addresses of its peers.
+            # Behind a service mesh proxy, a node cannot see its peers' real addresses.
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
-            # The nodes of a shard lie on different machines, as far as the pods do.
+            # Spreads the nodes of each shard over different machines where possible.
             - name: MACHINE
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
           ports:
@@ -123,10 +124,10 @@ spec:
             httpGet: {path: /livez, port: http}
           readinessProbe:
             httpGet: {path: /readyz, port: http}
-            # A rolling update and a drain wait for this probe after each pod.
+            # Rolling updates and drains wait for this probe after each pod.
             periodSeconds: 2
           resources:
-            # Without a request, a pod gets almost no processor time on a busy machine.
+            # Without a CPU request, a pod gets almost no CPU time on a busy machine.
             requests: {cpu: 100m}
             limits: {memory: 512Mi}
           securityContext:

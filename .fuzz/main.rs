@@ -1,5 +1,5 @@
-//! Runs the target that `FUZZ_TARGET` names. All targets share this program, so it is linked once.
-//! With `FUZZ_SEEDS_TO`, the program only writes the seeds of each target into a folder there.
+//! Runs the target that `FUZZ_TARGET` names. All targets share this binary, so it is linked once.
+//! With `FUZZ_SEEDS_TO`, the binary only writes the seeds of each target into a directory there.
 #![no_main]
 
 use std::path::Path;

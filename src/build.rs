@@ -1,4 +1,4 @@
-//! Tells the binary whether it is a release build, so that a slower build can say so at its start.
+//! Tells the binary whether it is a release build, so that a slower build can warn at startup.
 
 fn main() {
     // Cargo reports "debug" for every profile that inherits from `dev`, including `quick`.

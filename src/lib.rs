@@ -1,4 +1,4 @@
-//! A node that is compatible with Redis 7.2, inside a Rust program:
+//! Embeds a Redis 7.2-compatible server in a Rust program:
 //!
 //! ```
 //! use redis_rust::{Config, Server};
@@ -8,10 +8,10 @@
 //! # Ok::<(), std::io::Error>(())
 //! ```
 //!
-//! The node runs on its own thread and listens on 127.0.0.1, at any free port in this example.
-//! Every Redis client can connect to it. The node stops when its [`Handle`] is dropped.
+//! The node runs on its own thread and listens on 127.0.0.1, on any free port in this example.
+//! Any Redis client can connect to it. The node stops when its [`Handle`] is dropped.
 //!
-//! [`Config::set`] takes each directive of `redis.conf`:
+//! [`Config::set`] accepts any directive of `redis.conf`:
 //!
 //! ```
 //! use redis_rust::{Config, Server};
@@ -24,18 +24,18 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! By default, a node keeps its keys only in memory. [`Config::dir`] sets a directory for
-//! snapshots. A program can run several nodes, also as a cluster ([`Config::cluster`]). For tests,
-//! [`Cluster`] starts a whole cluster.
+//! By default, an embedded node keeps its data only in memory; [`Config::dir`] enables RDB
+//! snapshots. One process can run several nodes, including cluster nodes ([`Config::cluster`]).
+//! For tests, [`Cluster`] starts a whole cluster in one call.
 //!
-//! The [`guide`] is the manual. [`architecture`] describes how the crate is built.
+//! The manual is the mdBook in `src/guide`; its chapter "Embedding in a Rust program" covers this
+//! library in more detail. [`architecture`] explains how the code is organized.
 #![deny(unsafe_code)]
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![warn(missing_docs)]
 
 #[doc = include_str!("architecture.md")]
 pub mod architecture {}
-pub mod guide;
 
 mod api;
 mod modules;
@@ -52,3 +52,8 @@ pub use program::main;
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;
+
+/// Compiles and runs the examples of the manual's chapter on embedding as tests.
+#[cfg(doctest)]
+#[doc = include_str!("guide/embedding.md")]
+struct EmbeddingChapter;

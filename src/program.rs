@@ -1,5 +1,9 @@
-//! The program: reads its name, its own options and the configuration, then starts the server log
-//! and runs a node. This file also decides the exit code.
+//! The entry point of the binary. It handles the command line, loads the configuration, starts
+//! logging and runs a node. When invoked under another name, such as `redis-cli`, it runs that tool
+//! instead.
+//!
+//! The steps return `Result<_, ExitCode>`, in which `Err` means "exit now with this code". That is
+//! not always a failure: `--help` ends with `Err(ExitCode::SUCCESS)`.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -12,7 +16,7 @@ use std::process::ExitCode;
 use base::io::clock;
 use node::aof::check::{self, Console};
 use node::config::version::{self, ARCH_BITS, GIT_DIRTY, GIT_SHA1, REDIS_VERSION};
-use node::config::{Config, Directory, LoadError, Note, Sources, absolute_path};
+use node::config::{Config, ConfigSources, Directory, LoadError, StartupLogLine, absolute_path};
 use server::cli;
 use server::process::{Signals, checks, daemon, entrypoint, logging, title};
 
@@ -26,38 +30,38 @@ Usage: redis-rust [FILE] [--directive value ...]... [-]
 
 Without arguments, the server listens on port 6379. Connect with redis-cli.
 
-  another port         --port 6380
-  a cache              --maxmemory 100mb --maxmemory-policy allkeys-lru
-  durable data         --dir /var/lib/redis --appendonly yes
-  remote clients       --bind 0.0.0.0 --requirepass PASSWORD
-  a cluster node       --cluster-enabled yes --port 7000 --dir node-7000
-  ... for any client   --standalone-port 6380
+Examples:
+  Another port         --port 6380
+  Cache                --maxmemory 100mb --maxmemory-policy allkeys-lru
+  Persistence (AOF)    --dir /var/lib/redis --appendonly yes
+  Remote clients       --bind 0.0.0.0 --requirepass PASSWORD
+  Dashboard, /metrics  --http-port 8080
+  Cluster node         --cluster-enabled yes --port 7000 --dir node-7000
+    with proxy mode    --standalone-port 6380
 
-With --local-cluster, one process runs three primaries and three replicas for
-experiments, on ports from 7000 on. Their data is deleted at the end.
+--local-cluster runs three primaries and three replicas in one process, on
+ports starting at 7000. It is meant for experiments and deletes its data on exit.
 
-With --http-port 8080, the server shows its state in a browser, and has /metrics
-for Prometheus.
+FILE uses the format of redis.conf, and command-line options override it. With -
+as the first or last argument, directives are also read from standard input.
+Options in the environment variable REDIS_RUST_DEFAULTS replace the built-in
+defaults.
 
-FILE has the format of redis.conf and may contain every directive. Options
-override it. With - as the first or last argument, the server also reads
-directives from standard input. Options in the variable REDIS_RUST_DEFAULTS
-replace the defaults.
-
-Under the name redis-cli or valkey-cli, the program is a small client.
+When invoked as redis-cli or valkey-cli, the binary acts as a minimal client.
 ";
 
-/// The environment variable with options that a file and the command line override.
-const DEFAULTS: &str = "REDIS_RUST_DEFAULTS";
-const SENTINEL: &str = "Sentinel mode is not supported";
-const UNOPTIMIZED: &str = "This build is not optimized, and is many times slower than a release \
-    build. For benchmarks and production, use `cargo build --release`.";
+/// The environment variable with default options. The configuration file and the command line
+/// override them.
+const DEFAULTS_VARIABLE: &str = "REDIS_RUST_DEFAULTS";
+const NO_SENTINEL_MODE: &str = "Sentinel mode is not supported";
+const UNOPTIMIZED_WARNING: &str = "This build is not optimized, and is many times slower than a \
+    release build. For benchmarks and production, use `cargo build --release`.";
 
 fn is_unoptimized() -> bool {
     env!("REDIS_RUST_PROFILE") != "release"
 }
 
-/// Runs the program with the arguments of the process.
+/// Runs the binary with the command-line arguments of the process.
 pub fn main() -> ExitCode {
     title::make_room();
     crate::modules::register();
@@ -67,104 +71,108 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Runs the job that the arguments ask for. The error is the exit code of an early end.
 fn run(argv: &[Vec<u8>]) -> Result<ExitCode, ExitCode> {
-    other_programs(argv)?;
+    run_other_tool(argv)?;
     Signals::block_in_container();
+
     let args = argv.get(1..).unwrap_or_default();
-    own_option(args)?;
-    if let Some(place) = args.iter().position(|arg| arg == b"--local-cluster") {
-        let args = [&args[..place], &args[place + 1..]].concat();
+    handle_info_option(args)?;
+
+    if let Some(index) = args.iter().position(|arg| arg == b"--local-cluster") {
+        let args = [&args[..index], &args[index + 1..]].concat();
         let config = read_config(local_cluster::defaults(), argv, &args)?;
         if is_unoptimized() {
-            // Whoever tries a local cluster watches the terminal, and not the log file.
-            eprintln!("{UNOPTIMIZED}");
+            // Someone who is trying a local cluster watches the terminal, not the log file.
+            eprintln!("{UNOPTIMIZED_WARNING}");
         }
-        let ended = local_cluster::run(&config);
-        return ended.map(|()| ExitCode::SUCCESS).map_err(|error| fail(&error.to_string()));
+        local_cluster::run(&config).map_err(|error| fail(&error.to_string()))?;
+        return Ok(ExitCode::SUCCESS);
     }
+
     let defaults = Config { dir: Directory::of_process(), ..Config::default() };
     serve(read_config(defaults, argv, args)?, argv)
 }
 
-/// Applies the file and the directives of `args` to `config`, and starts the server log.
+/// Applies the configuration file and the options in `args` to `config`, and starts logging.
 fn read_config(mut config: Config, argv: &[Vec<u8>], args: &[Vec<u8>]) -> Result<Config, ExitCode> {
     let cwd = env::current_dir().unwrap_or_default();
-    config.startup.executable = absolute_path(program(argv), &cwd);
+    config.startup.executable = absolute_path(program_path(argv), &cwd);
     config.startup.directory.clone_from(&cwd);
     config.startup.argv = argv.to_vec();
-    let defaults = env::var_os(DEFAULTS).unwrap_or_default();
-    config.load_defaults(defaults.as_bytes()).map_err(|error| refuse(&error))?;
-    match config.load(&Sources::from_args(args, &cwd), &mut io::stdin().lock()) {
+
+    let defaults = env::var_os(DEFAULTS_VARIABLE).unwrap_or_default();
+    config.load_defaults(defaults.as_bytes()).map_err(|error| report_config_error(&error))?;
+
+    match config.load(&ConfigSources::from_args(args, &cwd), &mut io::stdin().lock()) {
         Ok(notes) => {
             start_log(&config, &notes);
             Ok(config)
         }
-        Err(error) => Err(refuse(&error)),
+        Err(error) => Err(report_config_error(&error)),
     }
 }
 
-fn program(argv: &[Vec<u8>]) -> &[u8] {
+fn program_path(argv: &[Vec<u8>]) -> &[u8] {
     argv.first().map_or(b"redis-server", Vec::as_slice)
 }
 
-fn fail(words: &str) -> ExitCode {
-    eprintln!("{words}");
+fn fail(message: &str) -> ExitCode {
+    eprintln!("{message}");
     ExitCode::FAILURE
 }
 
-/// Runs another tool if the program was started with the name of that tool. Refuses to run as
-/// Sentinel. In these cases, returns the exit code as the error.
-fn other_programs(argv: &[Vec<u8>]) -> Result<(), ExitCode> {
-    let name = Path::new(OsStr::from_bytes(program(argv))).file_name();
+/// Runs another tool and exits if the binary was invoked under that tool's name. Also rejects
+/// attempts to run it as Sentinel.
+fn run_other_tool(argv: &[Vec<u8>]) -> Result<(), ExitCode> {
+    let name = Path::new(OsStr::from_bytes(program_path(argv))).file_name();
     let name = name.unwrap_or_default().to_string_lossy();
-    let is =
-        |tool: &str| ["redis", "valkey"].iter().any(|it| name.contains(&format!("{it}-{tool}")));
+    let is_invoked_as = |tool: &str| {
+        name.contains(&format!("redis-{tool}")) || name.contains(&format!("valkey-{tool}"))
+    };
+
     if name == entrypoint::NAME {
         let args = argv.iter().skip(1).cloned().map(OsString::from_vec);
         return Err(fail(&entrypoint::run(args.collect())));
     }
-    if is("cli") {
+    if is_invoked_as("cli") {
         return Err(cli::run(&name, argv.get(1..).unwrap_or_default()));
     }
-    if is("check-rdb") {
+    if is_invoked_as("check-rdb") {
         return Err(check_rdb(argv));
     }
-    if is("check-aof") {
+    if is_invoked_as("check-aof") {
         return Err(check_aof(argv));
     }
-    if is("sentinel") {
-        return Err(fail(&format!("{name}: {SENTINEL}")));
+    if is_invoked_as("sentinel") {
+        return Err(fail(&format!("{name}: {NO_SENTINEL_MODE}")));
     }
     if argv.iter().skip(1).any(|arg| arg == b"--sentinel") {
-        return Err(fail(SENTINEL));
+        return Err(fail(NO_SENTINEL_MODE));
     }
     Ok(())
 }
 
-/// `redis-check-aof`: checks append-only files.
+/// `redis-check-aof`: checks AOF files.
 fn check_aof(argv: &[Vec<u8>]) -> ExitCode {
     let console = Console {
         answers: io::stdin().lock(),
         out: io::BufWriter::new(io::stdout().lock()),
         now_ms: (clock::unix_us() / 1000) as i64,
     };
-    match check::run(argv, console) {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
-    }
+    if check::run(argv, console) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// `redis-check-rdb`: checks a snapshot.
+/// `redis-check-rdb`: checks an RDB file.
 fn check_rdb(argv: &[Vec<u8>]) -> ExitCode {
     let [_, file] = argv else {
-        let program = String::from_utf8_lossy(program(argv));
+        let program = String::from_utf8_lossy(program_path(argv));
         return fail(&format!("Usage: {program} <rdb-file-name>"));
     };
     if file == b"-v" || file == b"--version" {
         println!("redis-check-rdb {REDIS_VERSION}");
         return ExitCode::SUCCESS;
     }
+
     let name = String::from_utf8_lossy(file);
     let opened = File::open(OsStr::from_bytes(file));
     let now_ms = clock::unix_us() / 1000;
@@ -176,19 +184,21 @@ fn check_rdb(argv: &[Vec<u8>]) -> ExitCode {
     }
 }
 
-/// Handles an option of the program itself, which must be the first argument. Returns the exit code
-/// as the error. All other options are directives.
-fn own_option(args: &[Vec<u8>]) -> Result<(), ExitCode> {
+/// Handles `--version`, `--help` and similar options, and exits. Such an option must be the first
+/// argument; all other options are configuration directives.
+fn handle_info_option(args: &[Vec<u8>]) -> Result<(), ExitCode> {
     let Some(first) = args.first().filter(|arg| arg.starts_with(b"-")) else { return Ok(()) };
+
     let mut options = getopts::Options::new();
     options
         .optflag("v", "version", "print the version")
-        .optflag("h", "help", "print how to call the program")
+        .optflag("h", "help", "print usage information")
         .optflag("", "test-memory", "test memory")
         .optflag("", "check-system", "check the system's settings");
     // Options that getopts does not know are directives. They are checked when the configuration is
     // read.
     let Ok(given) = options.parse([OsStr::from_bytes(first)]) else { return Ok(()) };
+
     if given.opt_present("version") {
         println!("{}", version::version_line());
         return Err(ExitCode::SUCCESS);
@@ -206,15 +216,17 @@ fn own_option(args: &[Vec<u8>]) -> Result<(), ExitCode> {
     Ok(())
 }
 
-fn start_log(config: &Config, notes: &[Note]) {
+fn start_log(config: &Config, notes: &[StartupLogLine]) {
     logging::init(config);
     log::info!("redis-rust {}, compatible with Redis {REDIS_VERSION}", version::VERSION);
-    notes.iter().for_each(logging::note);
+    for note in notes {
+        logging::note(note);
+    }
 }
 
-/// Reports an error in the configuration. A file that cannot be read is logged. A wrong line is
-/// written to standard error.
-fn refuse(error: &LoadError) -> ExitCode {
+/// Reports a configuration error. An unreadable file is reported in the server log, and an invalid
+/// directive on standard error.
+fn report_config_error(error: &LoadError) -> ExitCode {
     match error {
         LoadError::File { .. } => {
             start_log(&Config::default(), &[]);
@@ -228,33 +240,31 @@ fn refuse(error: &LoadError) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Runs a node until it ends.
+/// Runs a node until it shuts down.
 fn serve(mut config: Config, argv: &[Vec<u8>]) -> Result<ExitCode, ExitCode> {
     let huge_pages_off = config.disable_thp && daemon::disable_huge_pages();
     checks::warn(&config, huge_pages_off);
-    go_to_background(&mut config)?;
+    daemonize_if_configured(&mut config)?;
+
     announce_start(argv);
     if is_unoptimized() {
-        log::warn!("{UNOPTIMIZED}");
+        log::warn!("{UNOPTIMIZED_WARNING}");
     }
-    refuse_modules(&config)?;
+    reject_loadable_modules(&config)?;
+
     logging::set_main_process();
     daemon::show_title(&config);
-    let files = config.clone();
-    let server =
-        Server::bind(crate::Config(config)).and_then(Server::handle_signals).map_err(|error| {
-            match error.get_ref().and_then(|inner| inner.downcast_ref::<LoadError>()) {
-                Some(error) => refuse(error),
-                None => {
-                    log::warn!("{error}");
-                    ExitCode::FAILURE
-                }
-            }
-        })?;
-    let pid_file = daemon::PidFile::create(&files);
-    let ended = server.run_to_exit();
+
+    let startup_config = config.clone();
+    let server = Server::bind(crate::Config(config))
+        .and_then(Server::handle_signals)
+        .map_err(|error| report_startup_error(&error))?;
+
+    let pid_file = daemon::PidFile::create(&startup_config);
+    let result = server.run_to_exit();
     pid_file.remove();
-    match ended {
+
+    match result {
         Ok(code) => Ok(ExitCode::from(u8::try_from(code).unwrap_or(1))),
         Err(error) => {
             log::warn!("{error}");
@@ -263,7 +273,17 @@ fn serve(mut config: Config, argv: &[Vec<u8>]) -> Result<ExitCode, ExitCode> {
     }
 }
 
-fn go_to_background(config: &mut Config) -> Result<(), ExitCode> {
+fn report_startup_error(error: &io::Error) -> ExitCode {
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<LoadError>()) {
+        Some(config_error) => report_config_error(config_error),
+        None => {
+            log::warn!("{error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn daemonize_if_configured(config: &mut Config) -> Result<(), ExitCode> {
     let supervised = daemon::supervised(config);
     if config.daemonize && !supervised {
         daemon::daemonize().map_err(|error| {
@@ -283,7 +303,7 @@ fn announce_start(argv: &[Vec<u8>]) {
         std::process::id()
     );
     if argv.len() <= 1 {
-        let program = String::from_utf8_lossy(program(argv));
+        let program = String::from_utf8_lossy(program_path(argv));
         log::warn!(
             "Warning: no config file specified, using the default config. In order to specify a \
              config file use {program} /path/to/redis.conf"
@@ -293,8 +313,8 @@ fn announce_start(argv: &[Vec<u8>]) {
     }
 }
 
-/// Refuses configurations that need modules.
-fn refuse_modules(config: &Config) -> Result<(), ExitCode> {
+/// Rejects a configuration that needs a loadable module, with Redis's log messages.
+fn reject_loadable_modules(config: &Config) -> Result<(), ExitCode> {
     if let Some(path) = config.startup.load_modules.first().and_then(|words| words.first()) {
         let path = String::from_utf8_lossy(path);
         log::warn!("Can't load module from {path}: server aborting");

@@ -1,7 +1,7 @@
-//! What the programs in `tests/` need besides the API. Any release may change it.
+//! Internals that the integration tests in `tests/` need. They are not part of the stable API.
 //!
-//! The compiler reports no dead code in a type that this module names, nor in the types of its
-//! public fields and methods. So a test of an internal type belongs beside that type.
+//! Keep this module small: the compiler does not report dead code in the types exported here, or in
+//! the types of their public fields and methods. Test an internal type next to its definition.
 
 pub use base::crc64::checksum;
 use base::hash;
@@ -25,7 +25,7 @@ pub fn families() -> Vec<&'static [Command]> {
     commands::families()
 }
 
-/// A node without an event loop. It runs handlers, but performs none of their tasks.
+/// A node without an event loop. It runs command handlers, but not the I/O tasks that they queue.
 pub struct DetachedNode {
     core: Core,
     table: &'static Table,
@@ -42,7 +42,8 @@ impl DetachedNode {
     }
 
     fn with_table(config: Config, table: &'static Table) -> Self {
-        // Otherwise a node of another test would choose the seed while this node has keys.
+        // Fix the process-wide hash seed now. Otherwise, another test's node could choose it while
+        // this node already has keys.
         hash::choose_seed(None);
         let core = Core::new(config, table.full_names(), Now::at(clock::unix_us()));
         DetachedNode { core, table, clients: 0 }
@@ -52,7 +53,7 @@ impl DetachedNode {
     pub fn run(&mut self, request: &[Vec<u8>]) {
         self.clients += 1;
         let mut client = Client::new(ClientId(self.clients), 0, 0);
-        client.flags |= ClientFlags::AUTHENTICATED | ClientFlags::ALL_RIGHTS;
+        client.flags |= ClientFlags::AUTHENTICATED | ClientFlags::UNRESTRICTED;
         let args = OwnedArgs::from_parts(request.iter().map(Vec::as_slice));
         let request = execute::Request::new(&self.core, self.table, args.args());
         execute::process(&mut self.core, &mut client, self.table, None, &request);
@@ -66,7 +67,7 @@ mod tests {
     use base::resp::Error;
     use node::dispatch::Context;
     use node::dispatch::declare::*;
-    use storage::keyspace::Free;
+    use storage::keyspace::FreeMode;
 
     use super::{Config, DetachedNode, Table};
 
@@ -83,7 +84,7 @@ mod tests {
             Ok(())
         }
         fn flush(ctx: &mut Context<'_>) -> Result<(), Error> {
-            ctx.core.keyspace.flush(None, Free::Now);
+            ctx.core.keyspace.flush(None, FreeMode::Now);
             Ok(())
         }
         const READ_KEY: &[KeySpec] = &[KeySpec::key(1, &[RO, ACCESS])];

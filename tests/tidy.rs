@@ -14,7 +14,7 @@ const IMPL_FILES_MAX: usize = 9;
 const IMPL_FILES_OF_OLD_TYPES: &[(&str, usize)] =
     &[("server/event_loop EventLoop", 11), ("node/replication Replication", 13)];
 
-/// Words, and the only files and folders of `src` that may contain them outside of tests.
+/// Words, and the only files and directories of `src` that may contain them outside of tests.
 const CONFINED: &[(&str, &[&str])] = &[
     // The simulator replaces sockets and files, so a node must reach them through `io`.
     ("mio", &["base/io", "server/process"]),
@@ -63,13 +63,13 @@ impl Source {
         Some(directories.join("/"))
     }
 
-    /// `place` is a file without its extension, or a folder, in `src`.
+    /// `place` is a file without its extension, or a directory, in `src`.
     fn is_in(&self, place: &str) -> bool {
         let rest = self.path.strip_prefix("src/").and_then(|path| path.strip_prefix(place));
         rest.is_some_and(|rest| rest.starts_with(['/', '.']))
     }
 
-    /// The code that is part of the program.
+    /// The code that is part of the binary.
     fn without_tests(&self) -> &str {
         let is_test_helper = self.path.ends_with("/testing.rs");
         if self.path.contains("tests") || is_test_helper || self.is_in("simulator") {
@@ -223,7 +223,7 @@ fn check_words(source: &Source, findings: &mut Findings) {
     }
 }
 
-/// Counts the files of a folder that have methods of one type.
+/// Counts the files of a directory that have methods of one type.
 fn check_impl_files(sources: &[Source], findings: &mut Findings) {
     let mut files: BTreeMap<String, usize> = BTreeMap::new();
     for source in sources {

@@ -17,7 +17,7 @@ pub const SUBCOMMAND: Subcommand = Subcommand {
 const KEYS: u64 = 100_000;
 
 struct Servers {
-    /// The owner of all slots, and its replica.
+    /// The upstream, which owns all slots, and its replica.
     nodes: Vec<Server>,
     /// The standalone port of the replica.
     port: u16,

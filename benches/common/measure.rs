@@ -209,7 +209,7 @@ impl<'a> Watch<'a> {
         let work = || sampled(Core::Server, pause, work);
         let ((((seconds, per_second), memory_peak), pings), pauses) =
             beside(loaders.iter_mut().zip(&mut steps), load, work)?;
-        // Redis 7.0 does not measure its turns.
+        // Redis 7.0 does not measure its event-loop iterations.
         let turn_us = observer.info("debug", "eventloop_duration_max");
         let longest_turn_ms = turn_us.map_or(Ok(f64::NAN), |us| us.parse())? / 1e3;
         let (steps, resident_peak) = (Delays(steps.concat()), self.server.take_peak_rss()?);

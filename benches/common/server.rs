@@ -1,4 +1,4 @@
-//! Starts servers on their processor cores, and reads their figures from `/proc`.
+//! Starts servers on their processor cores, and reads their metrics from `/proc`.
 
 use std::ffi::OsStr;
 use std::ops::Deref;
@@ -208,7 +208,7 @@ impl Deref for Server {
 /// The result of one run of redis-benchmark.
 pub struct Sample {
     pub per_second: f64,
-    /// The processor time of the server for each request.
+    /// The CPU time of the server for each request.
     pub cpu_us: f64,
 }
 
@@ -259,7 +259,7 @@ impl Server {
         Ok(peak)
     }
 
-    /// The processor time of all threads. It comes from the scheduler, because clock ticks are too
+    /// The CPU time of all threads. It comes from the scheduler, because clock ticks are too
     /// inexact for idle nodes.
     pub fn cpu_seconds(&self) -> Result<f64> {
         let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
@@ -274,7 +274,7 @@ impl Server {
         Ok(time.tv_sec as f64 + time.tv_nsec as f64 / 1e9)
     }
 
-    /// The processor time of the thread that serves the clients.
+    /// The CPU time of the thread that serves the clients.
     pub fn serving_seconds(&self) -> Result<f64> {
         let stat = fs::read_to_string(format!("/proc/{}/schedstat", self.id()))?;
         Ok(stat.split(' ').next().unwrap_or_default().parse::<f64>()? / 1e9)

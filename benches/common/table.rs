@@ -11,7 +11,7 @@ const ROUNDS_PER_PROCESS: usize = 6;
 const NAME_COLUMNS: usize = 60;
 const CELL_COLUMNS: usize = 14;
 
-/// The figures of one measurement, with their names and units. A server that lacks the measured
+/// The results of one measurement, with their names and units. A server that lacks the measured
 /// feature has no rows.
 pub type Rows = Vec<(&'static str, f64)>;
 

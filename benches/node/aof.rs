@@ -63,7 +63,7 @@ fn run(options: &Options) -> Result {
     })
 }
 
-/// Compares the processor time of a write without and with a file.
+/// Compares the CPU time of a write without and with a file.
 fn costs(servers: &[Server; 2], requests: u64, args: &str) -> Result<Rows> {
     let times = || -> Result<_> {
         // A server syncs its file later.
@@ -92,7 +92,7 @@ fn build_slow_sync(dir: &Path, sync_us: u64) -> Result<PathBuf> {
     if status.success() { Ok(library) } else { Err("cc has failed".into()) }
 }
 
-/// Writes an append-only file with small commands for strings, hashes, lists and sorted sets.
+/// Writes an AOF with small commands for strings, hashes, lists and sorted sets.
 fn write_log(dir: &Path, mb: usize) -> Result {
     fs::create_dir(dir)?;
     let name = "appendonly.aof.1.incr.aof";

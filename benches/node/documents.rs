@@ -1,4 +1,4 @@
-//! The memory of JSON documents, and the processor time to write and read them.
+//! The memory of JSON documents, and the CPU time to write and read them.
 
 use bench::{Options, Result, Rows, Server, Spec, Subcommand, Table, rounds};
 use serde_json::{Map, Value, json};
@@ -67,7 +67,7 @@ fn measure(spec: &Spec, text: &str, count: u64) -> Result<Rows> {
     Ok(vec![("bytes with the key", bytes), ("JSON.SET, µs", set_us), ("JSON.GET, µs", get_us)])
 }
 
-/// The server's processor time for each request of a pipeline.
+/// The server's CPU time for each request of a pipeline.
 fn time_us(server: &Server, count: u64, line: &dyn Fn(u64) -> String) -> Result<f64> {
     let before = server.cpu_seconds()?;
     server.client()?.load_lines(count, line)?;

@@ -1,4 +1,4 @@
-//! The figures that README.md quotes.
+//! The results that README.md quotes.
 
 use bench::measure::{beside, memory, memory_peak, timed};
 use bench::{Options, Result, Rows, Server, Spec, Subcommand, Table, rounds};

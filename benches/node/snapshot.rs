@@ -6,7 +6,7 @@
 //! causes on this machine. For example, the host of a virtual machine may count the work of the
 //! disk toward a processor quota. With all cores busy, the virtual machine then exceeds the quota,
 //! and the host pauses it. `--break-ms` avoids these pauses. Use it only for delays: a server saves
-//! faster during the breaks, which improves the other figures.
+//! faster during the breaks, which improves the other results.
 
 use std::io::Write;
 use std::time::{Duration, Instant};

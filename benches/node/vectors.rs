@@ -172,7 +172,7 @@ impl Subject {
         Ok(Subject { server, has_index: spec.is_ours() })
     }
 
-    /// Returns the seconds of processor time, and the longest PING in milliseconds.
+    /// Returns the seconds of CPU time, and the longest PING in milliseconds.
     fn store(&self, data: &Data<'_>) -> Result<(f64, f64)> {
         let before = self.server.cpu_seconds()?;
         let ((), pings) = probed(&self.server, "PING", || {
@@ -200,9 +200,9 @@ impl Subject {
         Ok(())
     }
 
-    /// Returns the recall, and the processor time of a query in microseconds.
+    /// Returns the recall, and the CPU time of a query in microseconds.
     fn query(&self, data: &Data<'_>, ef: u32) -> Result<(f64, f64)> {
-        // Redis needs less processor time without a thread for each query.
+        // Redis needs less CPU time without a thread for each query.
         let line = if self.has_index {
             format!(
                 "FT.SEARCH,vectors,*=>[KNN {K} @v $q EF_RUNTIME {ef}],NOCONTENT,\

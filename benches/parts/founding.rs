@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use base::limits::SLOTS;
 use base::slots::Slot;
-use cluster::Founder;
-use cluster::{Address, Cluster, Copied, Env, Settings, SlotKeys};
+use cluster::BootstrapNode;
+use cluster::{Cluster, ClusterSettings, Env, NodeAddress, ReplicationProgress, SlotKeys};
 
 pub const START_MS: u64 = 1_700_000_000_000;
 pub const NODE_TIMEOUT_MS: u64 = 15_000;
@@ -21,13 +21,18 @@ impl SlotKeys for NoKeys {
 
 /// The data for an event at this time after the start, on a node whose log ends at `offset`.
 pub fn env(time_ms: u64, offset: u64) -> Env<'static> {
-    let copied = Copied { offset, age_ms: Some(0), log_end: Some(offset), ..Copied::default() };
+    let copied = ReplicationProgress {
+        offset,
+        age_ms: Some(0),
+        log_end: Some(offset),
+        ..ReplicationProgress::default()
+    };
     Env { now_ms: START_MS + time_ms, keys: &NoKeys, copied }
 }
 
 /// The default directives. The bus port names the node.
-pub fn settings(node: usize) -> Settings {
-    Settings {
+pub fn settings(node: usize) -> ClusterSettings {
+    ClusterSettings {
         node_timeout_ms: NODE_TIMEOUT_MS,
         gossip_percent: 10,
         forget_seconds: 60,
@@ -36,7 +41,7 @@ pub fn settings(node: usize) -> Settings {
         replica_keeps_data: true,
         port: 6379,
         bus_port: node as u16 + 1,
-        ..Settings::default()
+        ..ClusterSettings::default()
     }
 }
 
@@ -50,8 +55,8 @@ pub fn slots_of(shard: usize, shards: usize) -> Range<u16> {
     first_slot(shard)..first_slot(shard + 1)
 }
 
-pub fn founder(node: &Cluster, slots: Range<u16>, replica_of: Option<usize>) -> Founder {
+pub fn founder(node: &Cluster, slots: Range<u16>, replica_of: Option<usize>) -> BootstrapNode {
     let me = node.me();
-    let address = Address { ip: IP.into(), ..me.address };
-    Founder { id: me.id, shard: me.shard, address, slots, replica_of }
+    let address = NodeAddress { ip: IP.into(), ..me.address };
+    BootstrapNode { id: me.id, shard: me.shard, address, slots, replica_of }
 }

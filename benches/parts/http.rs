@@ -10,8 +10,8 @@ use base::limits::SLOTS;
 use base::rng::Rng;
 use base::slots::Slot;
 use bench::{Options, Result, Subcommand, figure, print_head, print_row};
-use cluster::Founder;
-use cluster::{Address, Cluster, NodeId, Settings, ShardId};
+use cluster::BootstrapNode;
+use cluster::{Cluster, ClusterSettings, NodeAddress, NodeId, ShardId};
 use node::config::Config;
 use node::core::{Core, Now};
 use server::http;
@@ -41,18 +41,19 @@ fn core() -> Core {
         core.clients.add(now.ms());
     }
     let mut rng = Rng::seeded(1);
-    let mut cluster = Cluster::new(Settings::default(), Rng::seeded(2), now.ms());
+    let mut cluster = Cluster::new(ClusterSettings::default(), Rng::seeded(2), now.ms());
     let founder = |at: usize| {
         let (id, shard) = match at {
             0 => (cluster.me().id, cluster.me().shard),
             _ => (NodeId::random(&mut rng), ShardId::random(&mut rng)),
         };
-        let address = Address { ip: "10.0.0.1".into(), port: 6379, tls_port: 0, bus_port: 16379 };
+        let address =
+            NodeAddress { ip: "10.0.0.1".into(), port: 6379, tls_port: 0, bus_port: 16379 };
         let slots = (at * SLOTS / NODES) as u16..((at + 1) * SLOTS / NODES) as u16;
-        Founder { id, shard, address, slots, replica_of: None }
+        BootstrapNode { id, shard, address, slots, replica_of: None }
     };
-    let founders: Vec<Founder> = (0..NODES).map(founder).collect();
-    cluster.found(&founders, now.ms());
+    let founders: Vec<BootstrapNode> = (0..NODES).map(founder).collect();
+    cluster.bootstrap(&founders, now.ms());
     for _ in 1..NODES {
         cluster.link_accepted("10.0.0.1", "10.0.0.2", now.ms());
     }

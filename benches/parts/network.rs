@@ -8,12 +8,12 @@ use base::slots::Slot;
 use bytes::Bytes;
 use cluster::entries::EntrySource;
 use cluster::wire::MessageKind;
-use cluster::{Action, Cluster, Env, LinkId, LogProgress, Settings, State};
+use cluster::{Cluster, ClusterAction, ClusterSettings, ClusterState, Env, LinkId, LogProgress};
 use rustc_hash::FxHashMap;
 
 use crate::founding::{IP, START_MS, env, founder, node_at, settings, slots_of};
 
-/// Each node that has work makes one turn in this time.
+/// Each node that has work runs one event-loop iteration in this time.
 const STEP_MS: u64 = 5;
 /// The way from one node to another takes between one step and this many.
 const DELAY_STEPS_MAX: u64 = 3;
@@ -111,15 +111,17 @@ impl Network {
         let founders: Vec<_> = self.nodes.iter().enumerate().map(founder).collect();
         for node in &mut self.nodes {
             node.cluster.on_loaded(env(0, node.log_end));
-            node.cluster.found(&founders, START_MS);
-            node.cluster
-                .configure(Settings { gossip_percent: 0, ..node.cluster.settings().clone() });
+            node.cluster.bootstrap(&founders, START_MS);
+            node.cluster.configure(ClusterSettings {
+                gossip_percent: 0,
+                ..node.cluster.settings().clone()
+            });
         }
         self.run(300);
         for shard in 0..shards {
             for node in self.shape.nodes_beside(shard) {
                 let cluster = &mut self.nodes[node].cluster;
-                cluster.configure(Settings {
+                cluster.configure(ClusterSettings {
                     replicas_to_ack: consensus::shard::Acks::fixed(acks),
                     ..settings(node)
                 });
@@ -156,7 +158,8 @@ impl Network {
             })
         };
         living.all(|it| {
-            it.routing().state() == State::Ok && (0..shards).all(|shard| knows_owner(it, shard))
+            it.routing().state() == ClusterState::Ok
+                && (0..shards).all(|shard| knows_owner(it, shard))
         })
     }
 
@@ -223,15 +226,15 @@ impl Network {
         }
     }
 
-    fn act(&mut self, at: usize, action: Action) {
+    fn act(&mut self, at: usize, action: ClusterAction) {
         let node = &mut self.nodes[at];
         match action {
-            Action::Connect { link, port, .. } => match self.nodes[node_at(port)].death {
+            ClusterAction::Connect { link, port, .. } => match self.nodes[node_at(port)].death {
                 None => self.post(at, node_at(port), Event::Dialed((at, link))),
                 Some(Death::Process) => self.post(at, at, Event::Closed(link)),
                 Some(Death::Machine) => {}
             },
-            Action::Send { link, kind, packet } => {
+            ClusterAction::Send { link, kind, packet } => {
                 node.sent_bytes += packet.len() as u64;
                 self.traffic.peak_bytes = self.traffic.peak_bytes.max(node.sent_bytes);
                 self.traffic.bytes[kind as usize] += packet.len() as u64;
@@ -240,19 +243,19 @@ impl Network {
                     self.post(at, peer, Event::Packet(link, packet));
                 }
             }
-            Action::Close(link) => {
+            ClusterAction::Close(link) => {
                 if let Some((peer, link)) = node.peers.remove(&link) {
                     self.post(at, peer, Event::Closed(link));
                 }
             }
-            Action::Save { fsync } => {
+            ClusterAction::Save { fsync } => {
                 self.traffic.saves += 1;
                 if fsync {
                     node.cluster.note_synced();
                 }
                 node.cluster.note_saved(true, START_MS + self.now_ms);
             }
-            Action::BeginTerm => node.cluster.begin_term(),
+            ClusterAction::BeginTerm => node.cluster.begin_term(),
             _ => {}
         }
     }
@@ -263,7 +266,10 @@ impl Network {
         let entries = if cluster.has_entries() { cluster.take_entries() } else { Vec::new() };
         // The bus is measured, so the entries of slots are committed at once.
         let (replicated, stored, has_members) = (u64::MAX, u64::MAX, cluster.role().has_members());
-        cluster.note_log_progress(LogProgress { end: 0, replicated, stored, has_members }, 0);
+        cluster.note_log_progress(
+            LogProgress { end: 0, replicated, stored, is_quorum_mode: has_members },
+            0,
+        );
         let term = if has_members { cluster.role().led_term() } else { None };
         let Some(term) = term else { return };
         let length: usize = entries.iter().map(Vec::len).sum();

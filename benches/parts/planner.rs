@@ -1,7 +1,7 @@
-//! The turns of the planner in a cluster of 1,000 shards with 3,000 nodes. The planner is the real
-//! state machine of the cluster. So are the other nodes, but they know only the planner and their
-//! primary, and ignore orders. A turn counts with its processor time, without the system calls for
-//! its packets. The exit code is 1 if a turn takes more than 10 ms.
+//! The event-loop iterations (*turns*) of the planner in a cluster of 1,000 shards with 3,000
+//! nodes. The planner is the real state machine of the cluster. So are the other nodes, but they
+//! know only the planner and their primary, and ignore orders. A turn counts with its CPU time,
+//! without the system calls for its packets. The exit code is 1 if a turn takes more than 10 ms.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -9,9 +9,9 @@ use std::time::Duration;
 use base::rng::Rng;
 use bench::{Options, Result, Subcommand, figure, print_head, print_row};
 use bytes::Bytes;
-use cluster::autopilot::{self, Autopilot, Facts, Measured};
+use cluster::autopilot::{self, Autopilot, NodeFacts, SlotMeasurement};
 use cluster::planner::SlotUse;
-use cluster::{Action, Cluster, LinkId, Seed, Settings};
+use cluster::{Cluster, ClusterAction, ClusterSettings, LinkId, Seed};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::founding::{IP, START_MS, env, founder, node_at, settings, slots_of};
@@ -111,14 +111,14 @@ fn found(case: Case) -> Vec<Cluster> {
         let slots = slots_of(at, SHARDS - case.empty_shards);
         founders.push(founder(node, slots, is_replica.then_some(at % SHARDS)));
     }
-    nodes[0].found(&founders, START_MS);
+    nodes[0].bootstrap(&founders, START_MS);
     for (at, node) in nodes.iter_mut().enumerate().skip(1) {
         let mut known = vec![founders[0].clone()];
         let primary = founders[at].replica_of;
         known.extend(primary.filter(|&it| it > 0).map(|it| founders[it].clone()));
         let replica_of = primary.map(|_| known.len() - 1);
         known.push(founder(node, founders[at].slots.clone(), replica_of));
-        node.found(&known, START_MS);
+        node.bootstrap(&known, START_MS);
         if at % SHARDS >= SHARDS - case.leaving_shards {
             node.set_leaving_cluster(true);
         }
@@ -130,12 +130,13 @@ impl Run {
     fn new(case: Case) -> Run {
         let (peers, inbox, turns) = Default::default();
         let mut nodes = found(case);
-        let directives = autopilot::Settings { replicas_per_shard: SIZE - 1, ..Default::default() };
+        let directives =
+            autopilot::AutopilotSettings { replicas_per_shard: SIZE - 1, ..Default::default() };
         let start = |node| Autopilot::start(node, directives, Rng::seeded(1)).expect("no state");
         let autopilots = nodes.iter_mut().map(start).collect();
         let mut run = Run { case, nodes, autopilots, time_ms: 0, peers, inbox, turns };
         let usual = run.nodes[0].settings().clone();
-        run.nodes[0].configure(Settings { gossip_percent: 0, ..usual.clone() });
+        run.nodes[0].configure(ClusterSettings { gossip_percent: 0, ..usual.clone() });
         run.run_until(BEGIN_MS);
         run.nodes[0].configure(usual);
         run.turns.clear();
@@ -173,31 +174,31 @@ impl Run {
         autopilot.poll(planner, env);
         planner.before_sleep(env);
         let actions = planner.take_actions();
-        let packets = actions.iter().filter(|it| matches!(it, Action::Send { .. })).count();
+        let packets = actions.iter().filter(|it| matches!(it, ClusterAction::Send { .. })).count();
         self.turns.push((processor_time() - began, packets));
         actions.into_iter().for_each(|action| self.act(action));
         self.report(0);
     }
 
-    fn act(&mut self, action: Action) {
+    fn act(&mut self, action: ClusterAction) {
         let env = env(self.time_ms, 1);
         match action {
-            Action::Connect { link, port, .. } => {
+            ClusterAction::Connect { link, port, .. } => {
                 let theirs = self.nodes[node_at(port)].link_accepted(IP, IP, env.now_ms);
                 self.peers.insert(link, (node_at(port), theirs));
                 self.nodes[0].link_connected(link, IP, IP, env);
             }
-            Action::Send { link, packet, .. } => {
+            ClusterAction::Send { link, packet, .. } => {
                 let (node, theirs) = self.peers[&link];
                 self.nodes[node].receive(theirs, &packet, env);
                 self.report(node);
                 for action in self.nodes[node].take_actions() {
-                    if let Action::Send { packet, .. } = action {
+                    if let ClusterAction::Send { packet, .. } = action {
                         self.inbox.push_back((link, packet));
                     }
                 }
             }
-            Action::Save { .. } => self.nodes[0].note_saved(true, env.now_ms),
+            ClusterAction::Save { .. } => self.nodes[0].note_saved(true, env.now_ms),
             _ => {}
         }
     }
@@ -208,12 +209,13 @@ impl Run {
         let (bytes, env) = ((self.case.bytes)(node), env(self.time_ms, 1));
         autopilot.take_notices(cluster, env);
         for action in autopilot.take_actions() {
-            let autopilot::Action::Report { to, question } = action else { continue };
-            let measured = cluster.moves().claimed_by(cluster.myself()).map(|slots| Measured {
-                slots: slots.iter().map(|slot| SlotUse { slot, bytes, load: 10 }).collect(),
-                ..Measured::default()
-            });
-            let facts = Facts { is_linked: true, measured, ..Facts::default() };
+            let autopilot::AutopilotAction::Report { to, question } = action else { continue };
+            let measured =
+                cluster.moves().claimed_by(cluster.myself()).map(|slots| SlotMeasurement {
+                    slots: slots.iter().map(|slot| SlotUse { slot, bytes, load: 10 }).collect(),
+                    ..SlotMeasurement::default()
+                });
+            let facts = NodeFacts { is_linked: true, measured, ..NodeFacts::default() };
             autopilot.report(to, question, facts, cluster, env);
             autopilot.take_notices(cluster, env);
         }

@@ -6,7 +6,7 @@ use std::hint::black_box;
 use base::limits::PIPELINE_BATCH;
 use base::long_double::LongDouble;
 use base::numbers::{parse_f64, parse_i64, write_double};
-use base::resp::{Batch, Limits, Parser, Sender};
+use base::resp::{Parser, RequestBatch, RequestLimits, RequestSender};
 use bench::{Options, Result, Subcommand};
 
 use crate::timing::Timer;
@@ -18,12 +18,12 @@ pub const SUBCOMMAND: Subcommand = Subcommand {
     run,
 };
 
-const CLIENT: Limits =
-    Limits { bulk_bytes_max: 512 << 20, authenticated: true, sender: Sender::Client };
+const CLIENT: RequestLimits =
+    RequestLimits { bulk_bytes_max: 512 << 20, authenticated: true, sender: RequestSender::Client };
 
 /// Parses all requests of `input`. The last request must be complete. Returns the total length of
 /// the first argument of each request.
-fn parse_all(parser: &mut Parser, batch: &mut Batch, input: &[u8]) -> usize {
+fn parse_all(parser: &mut Parser, batch: &mut RequestBatch, input: &[u8]) -> usize {
     let (mut consumed, mut bytes) = (0, 0);
     while consumed < input.len() {
         let rest = &input[consumed..];
@@ -49,7 +49,7 @@ fn parse(timer: &Timer) {
         ("inline, pipeline of 128", pipeline(&inline), 128),
         ("inline with quotes, pipeline of 128", pipeline(&quoted), 128),
     ];
-    let (mut parser, mut batch) = (Parser::default(), Batch::default());
+    let (mut parser, mut batch) = (Parser::default(), RequestBatch::default());
     for (name, input, requests) in &inputs {
         let input = input.as_bytes();
         timer.measure(name, *requests, || parse_all(&mut parser, &mut batch, black_box(input)));

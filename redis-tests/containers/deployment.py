@@ -23,7 +23,7 @@ class Shape:
     size: int
     # The nodes that the deployment grows by. In a cluster, they are one shard.
     growth: int
-    # Whether the guide promises that a crash loses no acknowledged write.
+    # Whether the deployment guarantees that a crash loses no acknowledged write.
     lossless: bool
 
 
@@ -94,7 +94,7 @@ class Deployment:
             status = self.ask(node, "CLUSTER", "AUTOPILOT", "STATUS")
             require(status["state"] == "idle", f"{self.host(node)} of {self.name}: {status}")
             if self.shape.lossless:
-                self.expect(node, info, shard_promise="holds", shard_members=shard)
+                self.expect(node, info, shard_durability="ok", shard_members=shard)
             if self.shape.kind == "group":
                 self.expect(node, info, failover_group_state="ok", failover_group_nodes=self.size)
             else:

@@ -1,7 +1,7 @@
 # usage: tclsh busy_proxy.tcl PORT HTTP_PORT CLIENT_PORT REQUEST...
 #
 # Relays connections from PORT to a node's HTTP_PORT. Before each HTTP request, it sends the REQUESTs
-# to CLIENT_PORT, and reads one line for each. So the page sees traffic between any two of its samples,
+# to CLIENT_PORT, and reads one line for each. So the dashboard sees traffic between any two of its samples,
 # although a browser with virtual time takes them in quick succession.
 
 set requests [lassign $argv port http_port client_port]

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Takes the five rules of src/node/forward out one by one. A seed of the simulator must fail for each.
+"""Disables each of the five rules of src/node/proxy in turn. Some simulator seed must fail for each.
 
     forward_mutations.py [NAME...]
 """
@@ -14,23 +14,23 @@ SEEDS = range(40)
 
 # A name, a scenario, a file, an expression, and its replacement.
 MUTATIONS = [
-    ("1-repeats-writes", "broken_links", "forward/round.rs",
-     "unanswered.any(|part| !part.is_repeatable)", "false"),
-    ("2-trusts-error-texts", "pipelines_keep", "forward/round.rs", "Refusal::parse(&reply)",
+    ("1-repeats-writes", "broken_links", "proxy/batch.rs",
+     "unanswered.any(|sub| !sub.is_repeatable)", "false"),
+    ("2-trusts-error-texts", "pipelines_keep", "proxy/batch.rs", "Refusal::parse(&reply)",
      'Refusal::parse(&reply).or(reply.starts_with(b"-MOVED").then_some(Refusal::Behind))'),
-    ("3-runs-the-rest", "pipelines_keep", "dispatch/one_server/owner.rs",
-     "link.verdict = «Verdict::Refused»", "Verdict::Runs"),
-    ("4-runs-beside-a-round", "pipelines_keep", "dispatch/one_server/entry.rs",
-     "if «core.forwarding.has_round(client)» {\n        return Some(",
-     "core.forwarding.has_round(client) "
+    ("3-runs-the-rest", "pipelines_keep", "dispatch/proxy/upstream.rs",
+     "link.verdict = «BatchVerdict::Refused»", "BatchVerdict::Runs"),
+    ("4-runs-beside-a-batch", "pipelines_keep", "dispatch/proxy/routing.rs",
+     "if «core.proxy.has_open_batch(client)» {\n        return Some(",
+     "core.proxy.has_open_batch(client) "
      "&& !matches!(decide(core, client, table, request), Ok(Step::RunHere))"),
-    ("5-ignores-the-bus", "a_read_outlasts", "forward/traffic.rs",
+    ("5-ignores-the-bus", "a_read_outlasts", "proxy/traffic.rs",
      "self.links.lost_nodes(env)", "Vec::new()"),
 ]
 
 
 def make_copy():
-    """Returns the folder of a copy of the project, in which MUTATION chooses the missing rule."""
+    """Returns the directory of a copy of the project, in which MUTATION chooses the missing rule."""
     copy = copy_project()
     for name, _, file, place, new in MUTATIONS:
         path = copy / "src/node" / file
@@ -48,7 +48,7 @@ def main():
 
     def fails(mutation, scenario, seed):
         env = dict(os.environ, MUTATION=mutation, SEEDS=str(seed))
-        command = [*cargo, f"scenarios::one_server::{scenario}"]
+        command = [*cargo, f"scenarios::proxy_mode::{scenario}"]
         return subprocess.run(command, cwd=copy, env=env, capture_output=True).returncode != 0
 
     for name, scenario, *_ in MUTATIONS:

@@ -3,8 +3,9 @@
 
     instructions.py SERVER...
 
-Unlike a time, the count hardly depends on the load of the machine, so it can show whether a change
-has made the request path 1% slower. Each SERVER is the path of a release binary. Needs valgrind.
+The count is much more repeatable than a time, so it can show whether a change has made the request
+path 1% slower. It includes the server's periodic work, however, which grows with the duration of a
+run, so use an idle machine. Each SERVER is the path of a release binary. Needs valgrind.
 """
 
 import re
@@ -75,7 +76,7 @@ def measure(binary, pipeline, requests, is_cluster):
     with tempfile.TemporaryDirectory() as directory:
         port = free_port()
         command = ["valgrind", "-q", "--tool=callgrind", "--callgrind-out-file=counts"]
-        command += [Path(binary).resolve(), "--port", str(port), "--save", ""]
+        command += [Path(binary).resolve(), "--port", str(port), "--save", "", "--hz", "1"]
         if is_cluster:
             command += ["--cluster-enabled", "yes", "--cluster-port", str(free_port())]
         server = subprocess.Popen(command, cwd=directory, stdout=subprocess.DEVNULL)

@@ -1,7 +1,11 @@
-"""Takes the rules of a state machine out one by one, and runs its search for each.
+"""Disables the rules of a state machine one at a time, and runs its model checker for each.
 
-A mutation is a name, the bounds of the search, and changes. Each change is a file, an expression, and
-its replacement. If the expression alone is ambiguous, it stands in «» between its neighbors.
+A mutation consists of a name, the bounds for the model checker, and one or more changes. Each
+change is a file, an expression and its replacement. If the expression alone is ambiguous, put it in
+«» and surround it with enough of the neighboring text.
+
+With --check, a script only verifies that each pattern occurs exactly once, and compiles nothing.
+Running `mutations.py --check` does that for the shard protocol and the slot map.
 """
 
 import json
@@ -22,11 +26,16 @@ fn is_mutant(name: &str) -> bool {
 """
 
 
+def split_pattern(pattern):
+    """Returns the text before the expression, the expression, and the text after it."""
+    return re.split("[«»]", pattern) if "«" in pattern else ("", pattern, "")
+
+
 def add_switches(text, changes):
     """Returns the text of a file, in which each expression depends on the chosen mutation."""
     edits = []
     for name, place, new in changes:
-        before, old, after = re.split("[«»]", place) if "«" in place else ("", place, "")
+        before, old, after = split_pattern(place)
         if text.count(before + old + after) != 1:
             sys.exit(f"{name} needs this text once: {place}")
         start = text.index(before + old + after) + len(before)
@@ -45,7 +54,20 @@ def copy_project():
     return copy
 
 
-def compile_search(module, mutations):
+def check_patterns(module, mutations):
+    """Exits with an error unless each pattern occurs exactly once in its file."""
+    errors = []
+    for name, _, *changes in mutations:
+        for file, pattern, _ in changes:
+            path = ROOT / "src/consensus" / module / file
+            count = path.read_text().count("".join(split_pattern(pattern)))
+            if count != 1:
+                errors.append(f"{name}: {file} has this text {count} times: {pattern!r}")
+    if errors:
+        sys.exit("\n".join(errors))
+
+
+def compile_checker(module, mutations):
     """Builds one test program with all mutations, and returns its path. The variable MUTATION
     chooses one of them."""
     copy = copy_project()
@@ -65,15 +87,21 @@ def compile_search(module, mutations):
 
 
 def main(module, model, mutations):
-    """`module` is the module of the consensus crate under test, and `model` is its model checker."""
-    names, missed = sys.argv[1:], []
-    search = compile_search(module, mutations)
+    """`module` is the consensus module under test, and `model` is its model checker."""
+    names = sys.argv[1:]
+    check_patterns(module, mutations)
+    if names == ["--check"]:
+        print(f"{module}: all {len(mutations)} mutations apply")
+        return
+
+    checker = compile_checker(module, mutations)
+    missed = []
     print("| mutation | bounds | steps | violation |\n|---|---|---|---|")
     for name, bounds, *_ in mutations:
         if names and name not in names:
             continue
         env = dict(os.environ, MUTATION=name, BOUNDS=bounds)
-        command = [search, f"{model}::chosen_bounds"]
+        command = [checker, f"{model}::chosen_bounds"]
         output = subprocess.run(command, env=env, stdout=subprocess.PIPE, text=True).stdout
         found = re.search(r"violation after (\d+) steps: (.*)", output)
         steps, violation = found.groups() if found else ("", "NONE")
@@ -84,3 +112,12 @@ def main(module, model, mutations):
             missed.append(name)
     if missed:
         sys.exit(f"not noticed: {', '.join(missed)}")
+
+
+if __name__ == "__main__":
+    if sys.argv[1:] != ["--check"]:
+        sys.exit("usage: mutations.py --check")
+    for script in ["shard_mutations.py", "slot_mutations.py"]:
+        command = [sys.executable, Path(__file__).with_name(script), "--check"]
+        if subprocess.run(command).returncode != 0:
+            sys.exit(1)

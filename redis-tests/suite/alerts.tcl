@@ -17,16 +17,16 @@ proc metrics_of_node {directives} {
     } finally { stop_server $server }
 }
 
-test "nodes export each metric of the alerts, and each kind of trouble has an alert" ours {
+test "nodes export each metric of the alerts, and each kind of health issue has an alert" ours {
     set metrics [metrics_of_node {cluster-enabled yes}]
     append metrics [metrics_of_node [list replicaof "127.0.0.1 [free_port]"]]
     set rules [read_file $::alerts.yaml]
     set selectors [regexp -all -inline {(redis_\w+)(?:\{([^\}]*)\})?} $rules]
-    assert_match *redis_cluster_troubles* $selectors
+    assert_match *redis_cluster_health_issues* $selectors
     foreach {selector name label} $selectors {
         if {![regexp -line "^$name\\M.*$label" $metrics]} { fail "no node exports $selector" }
     }
-    foreach {selector kind} [regexp -all -inline {redis_cluster_troubles\{kind="(\w+)"\}} $metrics] {
+    foreach {selector kind} [regexp -all -inline {redis_cluster_health_issues\{kind="(\w+)"\}} $metrics] {
         # The alert for failovers uses their counter, which no interval of scrapes can miss.
         if {$kind ne "failover"} { assert_match *$selector* $rules }
     }

@@ -1,5 +1,5 @@
-# Nodes in network namespaces keep the promise of min-replicas-to-ack while they are killed,
-# suspended and cut off, and while the autopilot changes the cluster. The program is
+# Nodes in network namespaces keep the durability guarantee of min-replicas-to-ack while they are
+# killed, suspended and cut off, and while the autopilot changes the cluster. The program is
 # redis-tests/faults. A longer run:
 #
 #   CLUSTER_FAULTS_SECONDS=600 CLUSTER_FAULTS_SEED=7 redis-tests/run cluster_faults

@@ -55,7 +55,7 @@ with_nodes 1 {cluster-node-timeout 1500} {
         $ours SET key value
         $spare CLUSTER MEET 127.0.0.1 [$ours port]
         wait_for "the end of the handshake" {![string match *handshake* [$spare CLUSTER NODES]]}
-        # Redis chooses its gossip at random. A MEET that names no stranger lets the spare in.
+        # Redis chooses its gossip at random. A MEET that names no unknown node lets the spare in.
         wait_for "the refusal or the gossip" {
             [cluster_field $spare cluster_known_nodes] == 2
             || [cluster_field $owner cluster_known_nodes] == 3
@@ -249,7 +249,7 @@ test "our node does not announce the slot that redis-cli gives it in a repair" {
         $ours MULTI
         foreach command [list "DELSLOTS $slot" "ADDSLOTS $slot" BUMPEPOCH] { $ours CLUSTER {*}$command }
         $ours EXEC
-        # The new versions take some turns of the event loop.
+        # The new versions take some iterations of the event loop.
         for {set turn 0} {$turn < 20} {incr turn} { assert_equal 1 [$ours GET a] }
         assert_equal $pongs [cluster_field $ours cluster_stats_messages_pong_sent]
         $theirs resume

@@ -1,5 +1,5 @@
 # The commands of the guide for a cluster: three nodes are started, joined and used.
-# Only the ports and the path of the program are replaced.
+# Only the ports and the path of the binary are replaced.
 
 proc wait_for_guide_cluster {ports} {
     foreach port $ports {

@@ -1,6 +1,7 @@
 # Data moves in from Redis 8 and Valkey 9 by every way, and back. Each way must end with the same
 # keys, expiries, expiries of fields and consumer groups. The shell commands are those of the
-# guide's chapter "Moving in". Only the ports, the path of the program and the family are replaced.
+# guide's chapter "Migrating from Redis". Only the ports, the path of the binary and the family are
+# replaced.
 
 set ::moving_data [file dirname $::here]/../tests/data/moving
 set ::moving_expected [lsort [split [string trim [read_file $::moving_data/expected.txt]] \n]]

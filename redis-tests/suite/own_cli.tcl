@@ -1,4 +1,4 @@
-# The program under the name redis-cli. Its output and its exit code are those of the real redis-cli.
+# The binary under the name redis-cli. Its output and its exit code are those of the real redis-cli.
 
 set ::own_cli [new_dir]/redis-cli
 exec ln -s [file normalize $::binary] $::own_cli

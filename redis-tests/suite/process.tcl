@@ -1,4 +1,4 @@
-# The process on a real machine: its sockets, and a user without rights.
+# The process on a real machine: its sockets, and an unprivileged user.
 
 test "a Unix socket with its permissions, and no port" {
     set socket $::tmp/socket
@@ -24,7 +24,7 @@ test "IPv6" {
     stop_server $server
 }
 
-# The words before a command that run it as a user without rights.
+# The words before a command that run it as an unprivileged user.
 set ::nobody {setpriv --reuid 65534 --regid 65534 --clear-groups --bounding-set -all --inh-caps -all}
 
 proc need_nobody {} {

@@ -8,8 +8,8 @@ use node::config::SetError;
 
 /// The configuration of a node: a value for each directive of `redis.conf`.
 //
-// The wrapper keeps the fields of the internal type out of the public API. Every use of the library
-// begins by creating a `Config`, so this is also the place that registers the modules.
+// This wrapper keeps the fields of the internal type out of the public API. Because every use of
+// the library starts by creating a `Config`, its constructors also register the modules.
 #[derive(Clone, Debug)]
 pub struct Config(pub(crate) node::config::Config);
 
@@ -27,19 +27,19 @@ impl Config {
         Config(self.0.port(port))
     }
 
-    /// Serves health checks, metrics and the web page on this TCP port, like the directive
+    /// Serves health checks, metrics and the dashboard on this TCP port, like the directive
     /// `http-port`. 0 chooses any free port. (The directive `http-port 0` disables HTTP instead.)
     pub fn http_port(self, port: u16) -> Self {
         Config(self.0.http_port(port))
     }
 
-    /// Answers like Redis Sentinel on this TCP port, like the directive `sentinel-port`. 0 chooses
-    /// any free port. The node needs `failover-group`.
+    /// Answers Sentinel clients on this TCP port, like the directive `sentinel-port`. 0 chooses
+    /// any free port. Requires `failover-group`.
     pub fn sentinel_port(self, port: u16) -> Self {
         Config(self.0.sentinel_port(port))
     }
 
-    /// Lets the cluster or the group look like one server on this TCP port, like the directive
+    /// Serves the cluster or failover group in proxy mode on this TCP port, like the directive
     /// `standalone-port`. 0 chooses any free port.
     pub fn standalone_port(self, port: u16) -> Self {
         Config(self.0.standalone_port(port))
@@ -51,38 +51,39 @@ impl Config {
         Config(self.0.bind(addresses))
     }
 
-    /// Makes this a cluster node. It keeps its nodes.conf and its snapshots in this directory.
+    /// Enables cluster mode, with `nodes.conf` and RDB snapshots stored in `dir`.
     pub fn cluster(self, dir: impl AsRef<Path>) -> Result<Self, SetError> {
         self.0.cluster(dir).map(Config)
     }
 
-    /// Sets the directory for files with relative names. The directory must exist. The node also
-    /// saves snapshots there, as the directive `save` defines.
+    /// Sets the working directory, which must exist. This also enables RDB snapshots, according to
+    /// the directive `save`.
     pub fn dir(self, dir: impl AsRef<Path>) -> Result<Self, SetError> {
         self.0.dir(dir).map(Config)
     }
 
-    /// Sets any directive, including immutable ones. The value has the format of CONFIG SET.
+    /// Sets any directive, including immutable ones. `value` is written as for `CONFIG SET`.
     pub fn set(self, name: &str, value: impl AsRef<[u8]>) -> Result<Self, SetError> {
         self.0.set(name, value).map(Config)
     }
 
-    /// Applies lines in the format of `redis.conf`, also `user` and `rename-command`.
+    /// Applies lines in the format of `redis.conf`, including `user` and `rename-command`.
     ///
     /// # Errors
     ///
-    /// Fails if a directive is wrong. The message names its line.
+    /// Fails if a directive is invalid. The error message includes the line.
     pub fn lines(self, text: impl AsRef<[u8]>) -> io::Result<Self> {
         self.0.lines(text).map(Config)
     }
 
-    /// Reads arguments as the program does: an optional configuration file, and then options such
-    /// as `--maxmemory 1gb`. The defaults are the program's, too: the node listens on all
-    /// addresses, and saves snapshots.
+    /// Parses arguments like the binary: an optional configuration file, followed by options such
+    /// as `--maxmemory 1gb`. It also uses the binary's defaults, so the node listens on all
+    /// addresses and saves snapshots.
     ///
     /// # Errors
     ///
-    /// Fails if the file cannot be read, or if a directive is wrong. The message names its line.
+    /// Fails if the file cannot be read, or if a directive is invalid. The error message includes
+    /// the line.
     pub fn from_args<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> io::Result<Self> {
         crate::modules::register();
         node::config::Config::from_args(args).map(Config)

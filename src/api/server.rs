@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::thread::JoinHandle;
 
 use base::io::worker;
-use server::{Addresses, Node, StopSignal};
+use server::{ListenAddresses, Node, StopSignal};
 
 use super::Config;
 
-/// A node that is bound to its addresses and does not serve clients yet.
+/// A node that is bound to its addresses but is not serving clients yet.
 pub struct Server {
     pub(crate) node: Node,
 }
@@ -21,14 +21,14 @@ impl Server {
         Ok(Server { node: Node::bind(config.0)? })
     }
 
-    /// Lets SIGTERM and SIGINT shut the node down, as in the binary. Also enables crash reports.
-    /// Both affect the whole process, so an embedding program must ask for them.
+    /// Makes SIGTERM and SIGINT shut the node down, and enables crash reports, as in the binary.
+    /// Both affect the whole process, which is why they are opt-in.
     pub fn handle_signals(mut self) -> io::Result<Self> {
         self.node.handle_signals()?;
         Ok(self)
     }
 
-    /// The TCP addresses that are bound, without those of `sentinel-port` and `standalone-port`.
+    /// The bound client addresses, excluding those of `sentinel-port` and `standalone-port`.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.node.addresses().clients
     }
@@ -48,7 +48,7 @@ impl Server {
         self.node.addresses().bus_port
     }
 
-    /// The first TCP address for HTTP. None without `http-port`.
+    /// The first TCP address for HTTP. `None` unless `http-port` is set.
     pub fn http_address(&self) -> Option<SocketAddr> {
         self.node.addresses().http
     }
@@ -58,12 +58,12 @@ impl Server {
         self.node.run()
     }
 
-    /// Like [`Server::run`], for a process that ends afterwards. To save time, the keys are not
-    /// freed.
+    /// Like [`Server::run`], for a process that exits afterwards. It leaks the keys, because
+    /// freeing them would delay the exit.
     pub(crate) fn run_to_exit(mut self) -> io::Result<i32> {
-        let ended = self.node.run();
+        let result = self.node.run();
         self.node.core.keyspace.leak_all();
-        ended
+        result
     }
 
     /// Serves clients on a new thread.
@@ -82,13 +82,13 @@ impl Server {
 
 /// A running node. It stops when this value is dropped.
 pub struct Handle {
-    addresses: Addresses,
+    addresses: ListenAddresses,
     stop_signal: StopSignal,
     thread: Option<JoinHandle<io::Result<i32>>>,
 }
 
 impl Handle {
-    /// The TCP addresses that are bound.
+    /// The bound client addresses.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses.clients
     }
@@ -108,17 +108,17 @@ impl Handle {
         self.addresses.bus_port
     }
 
-    /// The first TCP address for HTTP. None without `http-port`.
+    /// The first TCP address for HTTP. `None` unless `http-port` is set.
     pub fn http_address(&self) -> Option<SocketAddr> {
         self.addresses.http
     }
 
-    /// Stops the node, waits for its end and returns the exit code.
+    /// Stops the node, waits for its thread to finish and returns the exit code.
     pub fn stop(mut self) -> io::Result<i32> {
-        self.end()
+        self.stop_and_join()
     }
 
-    fn end(&mut self) -> io::Result<i32> {
+    fn stop_and_join(&mut self) -> io::Result<i32> {
         let Some(thread) = self.thread.take() else { return Ok(0) };
         self.stop_signal.send();
         thread.join().unwrap_or_else(|_| Err(io::Error::other("the node's thread panicked")))
@@ -127,6 +127,6 @@ impl Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        let _ = self.end();
+        let _ = self.stop_and_join();
     }
 }

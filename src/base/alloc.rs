@@ -1,10 +1,14 @@
 //! The global allocator of the process and its memory counters. The server reads `used_memory`
 //! before each request if `maxmemory` is set, and for INFO and MEMORY.
 //!
-//! jemalloc counts the bytes that each thread allocates and frees. Each node has an [`Account`],
-//! and the threads of the node register with it. From time to time, each thread adds its change to
-//! the account. `used_memory` first adds the change of the calling thread, then returns the sum. So
-//! the sum is always up to date for the calling thread.
+//! jemalloc counts the bytes that each thread allocates and frees. Because one process can host
+//! several nodes, each node has its own [`Account`], with which its threads register. Each thread
+//! periodically publishes its net change to the account. `used_memory` publishes the calling
+//! thread's change before reading the total, so the result is always up to date for that thread.
+//!
+//! The global allocator uses jemalloc, except for *blocks*: allocations of 4 MiB or more, which are
+//! mapped directly from the kernel (`blocks`). `sparse` implements active defragmentation. Without
+//! the `jemalloc` feature, the module `system` provides the same functions as stubs.
 
 #![allow(unsafe_code)]
 
@@ -31,9 +35,9 @@ pub use system::*;
 /// Memory statistics of the allocator, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AllocatorStats {
-    /// Memory that the program uses.
+    /// Memory in live allocations.
     pub allocated: usize,
-    /// Memory in pages that the program uses at least partly.
+    /// Memory in pages that hold at least one live allocation.
     pub active: usize,
     /// Physical memory, including the allocator's own data and free pages that it keeps.
     pub resident: usize,
@@ -46,6 +50,7 @@ pub struct AllocatorStats {
 /// settings in `.cargo/config.toml` select these sizes. Without the settings, some short
 /// allocations are 8 bytes longer than the result.
 pub const fn size_class(bytes: usize) -> usize {
+    // 2^(n - 1) < bytes <= 2^n is a range of width 2^(n - 1), so each quarter is 2^(n - 3) wide.
     let step = if bytes <= 64 { 8 } else { 1 << (usize::BITS - (bytes - 1).leading_zeros() - 3) };
     bytes.div_ceil(step) * step
 }
@@ -102,6 +107,7 @@ mod jemalloc {
         if layout.align() > ALIGN_MIN { layout.pad_to_align() } else { layout }
     }
 
+    /// Whether an allocation is mapped directly from the kernel instead of coming from jemalloc.
     #[inline(always)] // the size is usually known at compile time
     fn is_block(size: usize, align: usize) -> bool {
         size >= BLOCK_BYTES_MIN && align <= PAGE_BYTES
@@ -196,6 +202,7 @@ mod jemalloc {
     struct Counters {
         allocated: *const u64,
         freed: *const u64,
+        /// The value of `net_bytes` that the account already includes.
         published: i64,
         account: Account,
     }
@@ -204,12 +211,10 @@ mod jemalloc {
         fn of_this_thread(account: Account) -> Option<Self> {
             let allocated = read::<*const u64>(c"thread.allocatedp")?;
             let freed = read::<*const u64>(c"thread.deallocatedp")?;
-            (!allocated.is_null() && !freed.is_null()).then_some(Counters {
-                allocated,
-                freed,
-                published: 0,
-                account,
-            })
+            if allocated.is_null() || freed.is_null() {
+                return None;
+            }
+            Some(Counters { allocated, freed, published: 0, account })
         }
 
         /// Returns the number of bytes that the thread has allocated, minus the bytes that it has
@@ -222,6 +227,7 @@ mod jemalloc {
             from_jemalloc + blocks::net_bytes()
         }
 
+        /// Adds the change since the last call to the account.
         fn publish(mut self) -> Self {
             let net_bytes = self.net_bytes();
             self.account.0.fetch_add(net_bytes.wrapping_sub(self.published), Relaxed);
@@ -261,7 +267,7 @@ mod jemalloc {
         /// Counts the memory that the calling thread allocates and frees from now on.
         pub fn register_thread(self) -> Registration {
             let counters = Counters::of_this_thread(self);
-            // Earlier allocations of this thread belong to the program that embeds the node.
+            // Earlier allocations of this thread belong to the application that embeds the node.
             COUNTERS.set(
                 counters.map(|counters| Counters { published: counters.net_bytes(), ..counters }),
             );
@@ -275,6 +281,8 @@ mod jemalloc {
                 static UNTIL_END: Registration = const { Registration { _thread: PhantomData } };
             }
             COUNTERS.set(Counters::of_this_thread(self));
+            // Accessing the thread-local registers its destructor, which runs when the thread
+            // exits.
             UNTIL_END.with(|_| ());
         }
     }
@@ -331,6 +339,7 @@ mod jemalloc {
 
     /// Returns current statistics for all threads of the process.
     pub fn stats() -> AllocatorStats {
+        // jemalloc caches its statistics. Writing to `epoch` refreshes them.
         write(c"epoch", 1u64);
         let bytes = |name| read::<usize>(name).unwrap_or(0) + blocks::mapped();
         AllocatorStats {
@@ -400,6 +409,7 @@ mod jemalloc {
             // Hooks are function pointers. jemalloc would call the integer as a function.
             return Err(libc::EPERM);
         }
+
         let mut failure = libc::EINVAL;
         // The size of the setting is not known, so all possible sizes are tried.
         for size in [8, 4, 2, 1] {
@@ -453,11 +463,13 @@ mod jemalloc {
             // The error is ENOENT if the name does not exist, and EINVAL if it is not a string.
             return Err(control_integer(name, None).err().unwrap_or(libc::EINVAL));
         }
+
         let old = exchange(name, [0; 8], None, size_of::<*const c_char>())?;
         let old = ptr::with_exposed_provenance::<c_char>(usize::from_le_bytes(old));
         // SAFETY: `name` is a string setting, so `old` points to a string that ends with a zero
         // byte. jemalloc keeps the string until the setting changes.
         let old = (!old.is_null()).then(|| unsafe { CStr::from_ptr(old) }.to_bytes().to_vec());
+
         if let Some(new) = new {
             let mut address = new.as_ptr();
             let set = (&raw mut address).cast();
@@ -474,6 +486,8 @@ mod jemalloc {
         Ok(Some(old.unwrap_or_default()))
     }
 
+    /// Reads a setting of `size` bytes into `old`, and sets it if `new` is given. The error is an
+    /// errno.
     fn exchange(
         name: &CStr,
         mut old: [u8; 8],
@@ -492,6 +506,7 @@ mod jemalloc {
         if failed == 0 { Ok(old) } else { Err(failed) }
     }
 
+    /// Sets a setting of `size` bytes that cannot be read. The error is an errno.
     fn write_only(name: &CStr, new: Option<i64>, size: usize) -> Result<(), i32> {
         let mut bytes = new.unwrap_or(0).to_le_bytes();
         // SAFETY: `bytes` has 8 bytes, and `size` is at most 8. jemalloc only reads them.
@@ -518,17 +533,18 @@ mod jemalloc {
         (failed == 0).then(|| unsafe { value.assume_init() })
     }
 
+    /// Changes a setting of jemalloc. Returns whether that succeeded.
     fn write<T: Copy>(name: &CStr, mut value: T) -> bool {
         let new = (&raw mut value).cast::<c_void>();
         // SAFETY: `new` points to `value`. jemalloc copies it, or returns an error if the setting
         // has another size.
         let failed = unsafe {
-            let (none, name) = (ptr::null_mut(), name.as_ptr());
-            sys::mallctl(name, none, ptr::null_mut(), new, size_of::<T>())
+            sys::mallctl(name.as_ptr(), ptr::null_mut(), ptr::null_mut(), new, size_of::<T>())
         };
         failed == 0
     }
 
+    /// Runs an action of jemalloc that has no value, such as a purge. The error is an errno.
     fn call(name: &CStr) -> Result<(), i32> {
         // SAFETY: `name` ends with a zero byte. The null pointers mean that the call neither reads
         // nor writes a value.

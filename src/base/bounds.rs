@@ -1,12 +1,13 @@
-//! The greatest counters that a peer may name. A node ignores a packet, a message or an entry of
-//! the log with a greater counter.
+//! Upper bounds for the counters that peers send. A node ignores any packet, message or log entry
+//! with a larger counter.
 //!
-//! A node copies the greatest epoch that it sees, and later needs a greater one. With a fixed
-//! limit, a peer could name that limit, and no election could follow. With a limit for each step,
-//! the peer could do the same in many steps. So the limit grows with the time, faster than a
-//! cluster counts. A counter at the limit can go on a millisecond later, and never overflows.
+//! A node adopts the highest epoch that it sees and later needs a higher one. With a fixed limit, a
+//! peer could send exactly that limit and make any further election impossible. Limiting each
+//! increase would not help, because the peer could get there in many steps. The limit therefore
+//! grows with wall-clock time, faster than any cluster increments its counters. A counter at the
+//! limit can advance again a millisecond later, and never overflows.
 //!
-//! A field names its check: `#[serde(deserialize_with = "bounds::epoch")]`.
+//! A field selects its check with an attribute: `#[serde(deserialize_with = "bounds::epoch")]`.
 
 use std::cell::Cell;
 
@@ -15,7 +16,8 @@ use serde::{Deserialize, Deserializer};
 
 /// The limit for counters at the Unix epoch. CLUSTER SET-CONFIG-EPOCH accepts no more.
 const COUNTER_MAX_IN_1970: u64 = i64::MAX as u64;
-/// The limit for bytes and loads. The planner adds them up for all slots, and takes percentages.
+/// The limit for the sizes and loads that peers report. It leaves room for the rebalancing planner
+/// to add them up over all slots and to compute percentages without an overflow.
 const AMOUNT_MAX: u64 = 1 << 42;
 
 thread_local! {
@@ -32,8 +34,8 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    /// For the counters that this node has saved. The clock may have gone back since, so the limit
-    /// is that of a time that no clock reaches. Only a damaged file exceeds it.
+    /// The bounds for counters that this node saved itself. The clock may have gone backwards
+    /// since, so they correspond to a time that no clock reaches. Only a corrupt file exceeds them.
     pub const OWN: Bounds = Bounds::at(1 << 62);
 
     /// The bounds for what a peer sends at the time `unix_ms`.
@@ -60,7 +62,8 @@ impl Bounds {
     /// Calls `read`. During the call, [`counter`] and [`epoch`] check against these bounds.
     pub(super) fn apply_to<T>(self, read: impl FnOnce() -> T) -> (T, Bounds) {
         let outer = CURRENT.replace(self);
-        (read(), CURRENT.replace(outer))
+        let value = read();
+        (value, CURRENT.replace(outer))
     }
 }
 
@@ -75,16 +78,19 @@ fn with_current<T>(check: impl FnOnce(&mut Bounds) -> T) -> T {
 /// Reads a field that must pass [`Bounds::counter`].
 pub fn counter<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
     let number = u64::deserialize(input)?;
-    with_current(|it| it.counter(number)).ok_or_else(|| Error::custom("a counter is too great"))
+    with_current(|bounds| bounds.counter(number))
+        .ok_or_else(|| Error::custom("a counter is too great"))
 }
 
 /// Reads a field that must pass [`Bounds::epoch`].
 pub fn epoch<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
     let number = u64::deserialize(input)?;
-    with_current(|it| it.epoch(number)).ok_or_else(|| Error::custom("an epoch is too great"))
+    with_current(|bounds| bounds.epoch(number))
+        .ok_or_else(|| Error::custom("an epoch is too great"))
 }
 
-/// Reads a size or a load. Such a number is only an estimate, so a greater one is cut to the limit.
+/// Reads a size or a load. These are only estimates, so larger values are clamped rather than
+/// rejected.
 pub fn amount<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
     Ok(u64::deserialize(input)?.min(AMOUNT_MAX))
 }

@@ -1,6 +1,5 @@
-//! The number of a command, for the folders that cannot use the table of commands.
+//! Identifies a command in crates that cannot depend on the command table.
 
-/// The number of a command or subcommand. It is an index into the list of names and the list of
-/// statistics.
+/// Identifies a command or subcommand by its index in the lists of command names and statistics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct CommandId(pub u16);

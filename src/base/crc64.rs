@@ -27,7 +27,7 @@ impl Default for Digest {
     }
 }
 
-/// The CRC-64 with which DUMP payloads and RDB files end.
+/// Computes the CRC-64 of `bytes` in one call.
 pub fn checksum(bytes: &[u8]) -> u64 {
     crc_fast::checksum(CrcAlgorithm::Crc64Redis, bytes)
 }

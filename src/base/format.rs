@@ -1,8 +1,9 @@
-//! The one format of all data that only this program reads: its own messages on the cluster bus,
-//! its entries in the log, and its additions to nodes.conf. A text is the format number, a space,
-//! and JSON that `serde` derives from a type: `1 {"stranger":{"term":{"epoch":4,"primary":"…"}}}`.
+//! The serialization format for all data that only redis-rust reads: its own cluster bus messages,
+//! its log entries, and its additions to nodes.conf. An encoded value consists of the format
+//! number, a space, and the JSON that `serde` derives from the type, for example `1
+//! {"stranger":{"term":{"epoch":4,"primary":"…"}}}`.
 //!
-//! Nodes of two releases run side by side during an update. So these rules hold:
+//! Two releases run side by side during a rolling upgrade, which leads to these rules:
 //!
 //! - A reader ignores the fields that it does not know. A release may add a field that has
 //!   `#[serde(default)]`, and keep the format number.
@@ -10,8 +11,9 @@
 //! - A release that renames a field or a variant, or changes its meaning, must raise [`FORMAT`].
 //!   Older releases then refuse the text with [`Error::Newer`].
 //!
-//! A text is not trusted. A type checks its values while it is read: see `bounds.rs` and [`line`].
-//! Memory grows only with the length of the text, and `serde_json` limits the depth of recursion.
+//! Input is untrusted, so types validate their values during deserialization: see `bounds.rs` and
+//! [`line`]. Memory use is proportional to the input length, and `serde_json` limits the recursion
+//! depth.
 
 use std::fmt;
 
@@ -31,7 +33,7 @@ const REASON_CHARS_MAX: usize = 200;
 pub enum Error {
     /// A newer release has written the text, in this format.
     Newer(u32),
-    /// The text is damaged, or a value is out of bounds. The reason fits into a line of a log.
+    /// The text is corrupt, or a value is out of bounds. The reason fits on one log line.
     Invalid(String),
 }
 
@@ -79,6 +81,7 @@ pub fn decode_within<T: DeserializeOwned>(
         Some((format, _)) if format > FORMAT => return Err(Error::Newer(format)),
         _ => return Err(Error::Invalid("no format number".into())),
     };
+
     match bounds.apply_to(|| serde_json::from_str(json)) {
         (Ok(value), bounds) => Ok((value, bounds)),
         (Err(error), _) => {
@@ -124,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_told_from_damage() {
+    fn a_newer_format_is_distinguished_from_corruption() {
         assert_eq!(decode::<Sample>(b"2 anything"), Err(Error::Newer(2)));
         for text in ["", "1", "1 {}", r#"0 {"epoch":7}"#, r#"{"epoch":7}"#, r#"1 {"epoch":7} 8"#] {
             assert!(matches!(decode::<Sample>(text.as_bytes()), Err(Error::Invalid(_))), "{text}");

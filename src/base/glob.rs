@@ -46,11 +46,13 @@ impl Case {
     }
 }
 
+/// Matches from left to right, and backtracks to the last star after a mismatch.
 #[inline(always)] // so that `case` is a constant
 fn search(mut pattern: &[u8], mut text: &[u8], case: Case) -> bool {
     if text.is_empty() {
         return pattern.is_empty();
     }
+
     // The backtracking point: the pattern after the last star, and the text where the latest try
     // began. After a mismatch, the next try begins one byte later. Earlier stars need no second
     // try, because they could only leave less text for the last star.
@@ -68,6 +70,7 @@ fn search(mut pattern: &[u8], mut text: &[u8], case: Case) -> bool {
             }
             retry = Some((pattern, text));
         }
+
         match (match_byte(pattern, text[0], case), retry) {
             (Some(rest), _) => {
                 pattern = rest;
@@ -77,6 +80,7 @@ fn search(mut pattern: &[u8], mut text: &[u8], case: Case) -> bool {
             (None, Some((behind_star, tried))) => {
                 pattern = behind_star;
                 text = &tried[1..];
+                // Skip ahead to the next occurrence of the literal that follows the star.
                 if case == Case::Sensitive && !is_special(pattern[0]) {
                     text = &text[text.iter().take_while(|&&byte| byte != pattern[0]).count()..];
                 }

@@ -20,9 +20,11 @@ struct Binary {
     exponent: i32,
 }
 
+/// The leading 1 of a normal double's significand, which is not stored.
 const HIDDEN_BIT: u64 = 1 << 52;
 
 impl Binary {
+    /// Shifts the fraction left until its highest bit is set, keeping the value.
     fn normalized(self) -> Binary {
         let shift = self.fraction.leading_zeros();
         Binary { fraction: self.fraction << shift, exponent: self.exponent - shift as i32 }
@@ -37,6 +39,8 @@ impl Binary {
 
 /// Returns the digits of `value`, which must be finite and greater than zero.
 pub(super) fn shortest(value: f64) -> Decimal {
+    // Decode IEEE 754. 1075 is the exponent bias (1023) plus the 52 bits of the fraction. A biased
+    // exponent of 0 marks a subnormal number, which has no hidden bit.
     let bits = value.to_bits();
     let biased = (bits >> 52 & 0x7ff) as i32;
     let fraction = bits & (HIDDEN_BIT - 1);
@@ -44,6 +48,7 @@ pub(super) fn shortest(value: f64) -> Decimal {
         0 => Binary { fraction, exponent: -1074 },
         _ => Binary { fraction: fraction | HIDDEN_BIT, exponent: biased - 1075 },
     };
+
     // Every number between `lower` and `upper` parses to `value`. These bounds are half way to the
     // neighbouring doubles. If `value` is a power of two, its lower neighbour is closer.
     let half = Binary { fraction: binary.fraction * 2 + 1, exponent: binary.exponent - 1 };
@@ -52,6 +57,7 @@ pub(super) fn shortest(value: f64) -> Decimal {
     let lower = (binary.fraction << near) - 1;
     let lower = lower << (binary.exponent - near - upper.exponent);
 
+    // Scale by 10^k. The products are rounded, so both bounds move inward by one unit to be safe.
     let (power, k) = cached_power(upper.exponent);
     let value = binary.normalized().times(power);
     let upper = upper.times(power);
@@ -76,22 +82,33 @@ impl Interval {
     /// Returns the first digits of `upper`, as few as possible. The last digit is lowered towards
     /// the exact value.
     fn digits(&self) -> Decimal {
+        // `upper` is a fixed-point number with `shift` fractional bits. `delta` is the width of the
+        // interval, and so the largest error that dropping digits may cause.
         let shift = -self.upper.exponent as u32;
         let one = 1u64 << shift;
         let mut delta = self.upper.fraction - self.lower;
         let mut significand = self.upper.fraction >> shift;
         let mut part = self.upper.fraction & (one - 1);
+
         if part <= delta {
-            // The integer part identifies the double. It loses digits while it still does.
-            let (mut exponent, mut unit, mut rest) = (0, one, part);
+            // The integer part alone identifies the double. Drop trailing digits for as long as
+            // that remains true.
+            let mut exponent = 0;
+            let mut unit = one;
+            let mut rest = part;
             while significand >= 10 && rest + significand % 10 * unit <= delta {
                 rest += significand % 10 * unit;
-                (significand, unit, exponent) = (significand / 10, unit * 10, exponent + 1);
+                significand /= 10;
+                unit *= 10;
+                exponent += 1;
             }
             let steps = steps_down(delta, rest, unit, self.below_upper);
             return Decimal { significand: significand - steps, exponent };
         }
+
         let mut exponent = 0;
+
+        // Append fractional digits until the remainder falls within the interval.
         let mut below_upper = self.below_upper;
         loop {
             part = part.wrapping_mul(10);
@@ -123,7 +140,9 @@ fn steps_down(delta: u64, mut rest: u64, unit: u64, below_upper: u64) -> u64 {
     steps
 }
 
+/// The decimal exponent of the first entry of `POWERS`.
 const POWER_FIRST: i32 = -348;
+/// The difference between the decimal exponents of neighbouring entries.
 const POWER_STEP: i32 = 8;
 
 /// Returns a power of ten 10^k, and k. Multiplying a number by this power moves its binary exponent

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use sha2::{Digest, Sha256};
 use siphasher::sip::SipHasher13;
 
+/// The 128-bit SipHash key.
 static SEED: [AtomicU64; 2] = [AtomicU64::new(0), AtomicU64::new(0)];
 
 /// Chooses the seed of the process, unless it is already chosen. Must run before the first key is
@@ -24,9 +25,12 @@ pub fn choose_seed(phrase: Option<&[u8]>) -> bool {
     }
     let number = u128::from_le_bytes(bytes);
     let wanted = [number as u64, (number >> 64) as u64];
+
     // `get_or_init` makes other threads wait, so no key is hashed with half a seed.
     let chosen = CHOSEN.get_or_init(|| {
-        SEED.iter().zip(wanted).for_each(|(word, value)| word.store(value, Relaxed));
+        for (word, value) in SEED.iter().zip(wanted) {
+            word.store(value, Relaxed);
+        }
         wanted
     });
     phrase.is_none() || *chosen == wanted
@@ -44,6 +48,7 @@ pub fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
     const M: u64 = 0xC6A4_A793_5BD1_E995;
     const SHIFT: u32 = 47;
     let mut hash = seed ^ (bytes.len() as u64).wrapping_mul(M);
+
     let (words, rest) = bytes.as_chunks::<8>();
     for &word in words {
         let mixed = u64::from_le_bytes(word).wrapping_mul(M);
@@ -55,6 +60,7 @@ pub fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
         last[..rest.len()].copy_from_slice(rest);
         hash = (hash ^ u64::from_le_bytes(last)).wrapping_mul(M);
     }
+
     hash = (hash ^ hash >> SHIFT).wrapping_mul(M);
     hash ^ hash >> SHIFT
 }

@@ -1,7 +1,7 @@
-//! The foundation that every other crate builds on. It has no state of a node, and knows nothing
-//! about keys or commands.
+//! The foundation that every other crate builds on. It holds no node state and knows nothing about
+//! keys or commands.
 //!
-//! - [`io`] is the only way to sockets, files, threads and clocks, so that the simulator can
+//! - [`io`] wraps every use of sockets, files, threads and clocks, so that the simulator can
 //!   replace all of them.
 //! - [`resp`] parses requests and encodes replies in RESP2 and RESP3.
 //! - [`slots`] maps keys to hash slots, for both the keyspace and the cluster.

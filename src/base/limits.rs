@@ -1,34 +1,39 @@
-//! All fixed limits of the program. Limits that a user can change are configuration directives (see
-//! `config`). The asserts at the end check that the limits fit together.
+//! All hard-coded limits of the server. Limits that users can change are configuration directives
+//! instead (see `config`). The assertions at the end check that the limits are consistent with each
+//! other.
+//!
+//! A *turn* in a name is one event-loop iteration, and a *push* is a message that a client has not
+//! requested, such as a Pub/Sub message or an invalidation.
 
 /// Longest inline request, and longest header line of a multibulk request, in bytes (Redis:
 /// PROTO_INLINE_MAX_SIZE).
 pub const INLINE_BYTES_MAX: usize = 64 * 1024;
-/// Most arguments of a multibulk request (Redis: INT_MAX).
+/// Maximum number of arguments of a multibulk request (Redis: INT_MAX).
 pub const MULTIBULK_ARGS_MAX: i64 = i32::MAX as i64;
-/// Most arguments of a multibulk request before authentication.
+/// Maximum number of arguments of a multibulk request before authentication.
 pub const UNAUTHENTICATED_ARGS_MAX: i64 = 10;
 /// Longest bulk argument before authentication, in bytes.
 pub const UNAUTHENTICATED_BULK_BYTES_MAX: i64 = 16 * 1024;
 /// Longest query buffer before authentication, in bytes.
 pub const UNAUTHENTICATED_QUERY_BYTES_MAX: usize = 1024 * 1024;
-/// Most bytes of unread replies before authentication.
+/// Maximum number of bytes of unread replies before authentication.
 pub const UNAUTHENTICATED_OUTPUT_BYTES_MAX: usize = 1024 * 1024;
 /// A query buffer grows by at least this many bytes before authentication.
 pub const UNAUTHENTICATED_READ_BYTES: usize = 512;
-/// The smallest budget of all connections that have not logged in (`clients/preauth.rs`).
+/// Lower bound of the memory budget shared by all unauthenticated connections
+/// (`clients/preauth.rs`).
 pub const PREAUTH_BYTES_MIN: u64 = 4 * 1024 * 1024;
-/// The largest budget of all connections that have not logged in.
+/// Upper bound of the memory budget shared by all unauthenticated connections.
 pub const PREAUTH_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// Most bytes of one write to a socket that has no room in the kernel (`memory/sockets.rs`).
+/// Maximum size of one write to a socket whose kernel memory is throttled (`memory/sockets.rs`).
 pub const THROTTLED_WRITE_BYTES: usize = 4096;
 /// The smallest allowed value of proto-max-bulk-len.
 pub const BULK_BYTES_MAX_MIN: i64 = 1024 * 1024;
 /// A bulk argument of at least this many bytes gets its own buffer, unless one read has received
 /// all of it (Redis: PROTO_MBULK_BIG_ARG).
 pub const BIG_ARG_BYTES: usize = 32 * 1024;
-/// Most bytes that are reserved for the rest of a bulk argument when its length is announced. More
-/// is reserved after more bytes have arrived.
+/// Maximum number of bytes that are reserved for the rest of a bulk argument when its length is
+/// announced. More is reserved after more bytes have arrived.
 pub const BIG_ARG_RESERVE_BYTES: usize = 1024 * 1024;
 /// The whole rest of a bulk argument is reserved when it is at most this many times as long as the
 /// bytes that have arrived. At most [`BIG_ARG_RESERVE_BYTES`] of these bytes count.
@@ -36,24 +41,24 @@ pub const BIG_ARG_RESERVE_FACTOR: usize = 32;
 /// A query buffer that grows gets room for at least this many more bytes (Redis: PROTO_IOBUF_LEN).
 /// MIGRATE reads at most this many bytes of replies at once.
 pub const READ_CHUNK_BYTES: usize = 16 * 1024;
-/// Most bytes of one read from a client or from the primary. A turn of the event loop reads once
-/// from a client, or twice if the first read has completed a long argument.
+/// Maximum size of one read from a client or from the primary. Each event-loop iteration reads from
+/// a client once, or twice if the first read completed a long argument.
 pub const READ_BYTES_PER_TURN: usize = 256 * 1024;
 /// A query buffer larger than this is shrunk to its recent peak use, if the peak is less than half
 /// of the buffer (Redis: PROTO_RESIZE_THRESHOLD).
 pub const QUERY_SHRINK_BYTES: usize = 32 * 1024;
 /// The unused memory of a client's buffers is freed after this time without traffic.
 pub const CLIENT_IDLE_MS: u64 = 2000;
-/// Most requests that are parsed before the first of them runs.
+/// Maximum number of requests that are parsed before the first of them runs.
 pub const PIPELINE_BATCH: usize = 16;
-/// After this many requests of one client in a turn, its further requests wait until the next turn.
+/// Maximum number of requests of one client that run in one event-loop iteration.
 pub const REQUESTS_PER_TURN: usize = 1024;
-/// When this many bytes were written to a client in one turn, the rest waits until the next turn
-/// (Redis: NET_MAX_WRITES_PER_EVENT).
+/// Maximum bytes written to one client in one event-loop iteration (Redis:
+/// NET_MAX_WRITES_PER_EVENT).
 pub const WRITE_BYTES_PER_TURN: usize = 1024 * 1024;
-/// After this many bytes of replies, a client's further requests wait until its next turn. The
-/// replies are sent first. Otherwise, a pipeline of big replies would always use new memory, which
-/// is not in the processor's cache.
+/// Once a client has produced this many bytes of replies, they are sent and its remaining requests
+/// wait for the next iteration. Otherwise a pipeline of large replies would keep touching fresh
+/// memory that is not in the CPU cache.
 pub const REPLY_BYTES_PER_TURN: usize = 256 * 1024;
 /// Strings of at least this size are not copied into replies: the reply shares their memory.
 pub const SHARED_STRING_BYTES_MIN: usize = 64 * 1024;
@@ -70,33 +75,36 @@ pub const SHARED_OVERFLOW_BYTES_MIN: usize = 512;
 pub const KEPT_PUSHES_BYTES_MAX: usize = 16 * 1024;
 /// If a client has more unsent output than this, pushes are sent at once and do not wait for more.
 pub const WAITING_PUSHES_BYTES_MAX: usize = REPLY_CHUNK_BYTES;
-/// Pushes wait at most this many turns to be sent together with later pushes.
+/// Pushes are delayed by at most this many event-loop iterations to be batched with later ones.
 pub const WAITING_PUSHES_TURNS_MAX: u32 = 8;
-/// Most links of the bus that one turn accepts (Redis: MAX_ACCEPTS_PER_CALL).
+/// Maximum number of cluster bus links accepted per event-loop iteration (Redis:
+/// MAX_ACCEPTS_PER_CALL).
 pub const ACCEPTS_PER_TURN: usize = 1000;
-/// Most TLS handshakes of clients at the same time.
+/// Maximum number of TLS handshakes of clients at the same time.
 pub const TLS_HANDSHAKES_MAX: usize = 1024;
 /// A client must complete its TLS handshake within this time.
 pub const TLS_HANDSHAKE_MS: u64 = 10_000;
-/// Most lines about failed TLS handshakes that the server log gets at once, for one kind of peer.
+/// Maximum burst of log lines about failed TLS handshakes, per kind of peer.
 pub const TLS_FAILURE_LINES_AT_ONCE: u64 = 10;
 /// Time between further lines about failed TLS handshakes.
 pub const TLS_FAILURE_LINE_MS: u64 = 5000;
-/// Longest time that handshakes may take in one turn of the event loop, in microseconds. One step
-/// of a handshake may take longer.
+/// Time budget for TLS handshakes per event-loop iteration, in microseconds. A single handshake
+/// step may exceed it.
 pub const TLS_HANDSHAKE_SLICE_US: u64 = 1000;
 /// Longest name of a client, and longest name or version of its library. The slow log and ACL LOG
 /// keep copies of them.
 pub const CLIENT_NAME_BYTES_MAX: usize = 4096;
-/// Most error codes of scripts that INFO errorstats counts separately.
+/// Maximum number of error codes of scripts that INFO errorstats counts separately.
 pub const ERROR_CODES_MAX: usize = 128;
-/// Most prefixes that one client may track.
+/// Maximum number of prefixes that one client may track.
 pub const TRACKING_PREFIXES_MAX: usize = 16_384;
-/// Most bytes of all prefixes that one client may track.
+/// Maximum number of bytes of all prefixes that one client may track.
 pub const TRACKING_PREFIX_BYTES_MAX: usize = 1024 * 1024;
-/// Most bytes of the long names in the tracking table, unless tracking-table-max-keys is 0.
+/// Maximum number of bytes of the long names in the tracking table, unless tracking-table-max-keys
+/// is 0.
 pub const TRACKING_LONG_KEY_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Most connections to http-port. A further connection replaces one that was already served.
+/// Maximum number of connections to http-port. A further connection replaces one that was already
+/// served.
 pub const HTTP_CONNECTIONS_MAX: usize = 64;
 /// Longest head of an HTTP request, in bytes.
 pub const HTTP_HEAD_BYTES_MAX: usize = 8 * 1024;
@@ -109,12 +117,12 @@ pub const HTTP_TIME_PERCENT: u64 = 10;
 /// File descriptors that are reserved for files, listeners and so on (Redis:
 /// CONFIG_MIN_RESERVED_FDS).
 pub const RESERVED_FDS: u64 = 32;
-/// Most bytes from one source of configuration. A source is a file, all files of an include
-/// pattern, or standard input.
+/// Maximum number of bytes from one source of configuration. A source is a file, all files of an
+/// include pattern, or standard input.
 pub const CONFIG_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Most levels of configuration files that include each other.
+/// Maximum number of levels of configuration files that include each other.
 pub const CONFIG_INCLUDE_DEPTH_MAX: usize = 32;
-/// Most `include` directives in total, and most files that match one include pattern.
+/// Maximum number of `include` directives in total, and most files that match one include pattern.
 pub const CONFIG_INCLUDES_MAX: usize = 4096;
 /// The number of hash slots of a cluster.
 pub const SLOTS: usize = 16_384;
@@ -133,10 +141,11 @@ pub const FREE_NOW_EFFORT_MAX: usize = 512;
 pub const FREE_NOW_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Free memory is returned to the operating system after this time without use.
 pub const FREE_PAGES_KEPT_MS: isize = 500;
-/// Time of one slice of active expiry while turns are short (`share`), in microseconds. A turn of
-/// the event loop has at most two slices.
+/// Length of one active expiry slice while event-loop iterations are short (see `TimeShare`), in
+/// microseconds. An iteration runs at most two slices.
 pub const EXPIRE_SLICE_US: u64 = 500;
-/// Most fields of one hash that expire in one step. A step takes a fraction of [`EXPIRE_SLICE_US`].
+/// Maximum number of fields of one hash that expire in one step. A step takes a fraction of
+/// [`EXPIRE_SLICE_US`].
 pub const FIELDS_EXPIRED_PER_STEP: usize = 300;
 /// Longest packet of the cluster bus. It has room for a channel and a message of the maximum string
 /// length.
@@ -146,51 +155,51 @@ pub const BUS_PACKET_BYTES_MAX: usize = 1024 * 1024 * 1024 + 64 * 1024;
 pub const BUS_PLAIN_PACKET_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Longest host name or human readable name of a node (Redis: NET_HOST_STR_LEN minus one).
 pub const NODE_NAME_BYTES_MAX: usize = 255;
-/// Most nodes that found a cluster. Their list must fit into a packet of an unknown node.
-pub const FOUNDERS_MAX: u32 = 1000;
-/// Most links of the cluster bus that have not yet received a packet of a known node.
+/// Maximum number of bootstrap nodes. Their list must fit into a packet from an unknown node.
+pub const BOOTSTRAP_NODES_MAX: u32 = 1000;
+/// Maximum number of links of the cluster bus that have not yet received a packet of a known node.
 pub const BUS_UNKNOWN_LINKS_MAX: usize = 1024;
-/// Most bytes that may wait to be sent on a link to an unknown node.
+/// Maximum number of bytes that may wait to be sent on a link to an unknown node.
 pub const BUS_UNKNOWN_LINK_BYTES_MAX: usize = 1024 * 1024;
 /// While this many handshakes run, requests of other nodes for a handshake (MEET) are ignored.
 pub const HANDSHAKES_MAX: usize = 4096;
-/// Most nodes that are blocked by CLUSTER FORGET at the same time. A blocked node is not added
-/// again.
+/// Maximum number of nodes that are blocked by CLUSTER FORGET at the same time. A blocked node is
+/// not added again.
 pub const FORGOTTEN_NODES_MAX: usize = 1024;
 /// Longest time for which CLUSTER FORGET blocks a node.
 pub const FORGOTTEN_SECONDS_MAX: u64 = 3600;
 /// Largest nodes.conf. It has room for the most nodes, with every slot listed separately.
 pub const NODES_CONF_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Most bytes that are read from one link of the cluster bus in one turn.
+/// Maximum bytes read from one cluster bus link per event-loop iteration.
 pub const BUS_READ_BYTES_PER_TURN: usize = 64 * 1024;
-/// Most bytes that are written to one link of the cluster bus in one turn.
+/// Maximum bytes written to one cluster bus link per event-loop iteration.
 pub const BUS_WRITE_BYTES_PER_TURN: usize = 256 * 1024;
-/// Most packets of one link that are processed in one turn.
+/// Maximum number of packets from one link processed per event-loop iteration.
 pub const BUS_PACKETS_PER_TURN: usize = 64;
 /// Longest packet of an unknown node. It has room for a heartbeat in a cluster of 20,000 nodes.
 pub const BUS_UNKNOWN_PACKET_BYTES_MAX: usize = 256 * 1024;
 /// A link gets at least this long to receive a packet from a known node before it is closed.
 pub const BUS_UNKNOWN_LINK_MS: u64 = 10_000;
-/// Most host names that a node looks up at the same time.
+/// Maximum number of host names that a node looks up at the same time.
 pub const NAME_LOOKUPS_MAX: usize = 16;
 /// MIGRATE prepares its requests in batches. A batch ends when it reaches this many bytes.
 pub const MIGRATE_CHUNK_BYTES: usize = 64 * 1024;
 /// Longest line in a reply on an outgoing connection.
 pub const REPLY_LINE_BYTES_MAX: usize = 16 * 1024;
-/// Most connections to targets that MIGRATE keeps for later calls (Redis:
+/// Maximum number of connections to targets that MIGRATE keeps for later calls (Redis:
 /// MIGRATE_SOCKET_CACHE_ITEMS).
 pub const MIGRATE_SOCKETS_MAX: usize = 64;
 /// Kept connections of MIGRATE are closed after this time without use (Redis:
 /// MIGRATE_SOCKET_CACHE_TTL).
 pub const MIGRATE_SOCKET_IDLE_S: u64 = 10;
-/// Approximate time limit for loading a file in one turn of the event loop, in microseconds.
+/// Approximate time budget for loading a file per event-loop iteration, in microseconds.
 pub const LOAD_SLICE_US: u64 = 20_000;
-/// Most bytes that are read at once from a file to send them to a replica.
+/// Maximum number of bytes that are read at once from a file to send them to a replica.
 pub const SYNC_CHUNK_BYTES: usize = 96 * 1024;
 /// A replica stops reading a snapshot from its primary while this many bytes wait to be written or
 /// loaded. Reading continues if the loader needs the rest of a long value.
 pub const SYNC_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// Most pieces of a diskless snapshot that wait for the loop. A piece has at most
+/// Maximum number of pieces of a diskless snapshot that wait for the loop. A piece has at most
 /// [`SYNC_CHUNK_BYTES`].
 pub const SYNC_PIECES_MAX: usize = 64;
 /// If this number of bytes waits to be sent to a replica, the loop takes no more pieces of a
@@ -199,21 +208,24 @@ pub const SYNC_STREAM_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// About this many bytes of a new RDB file are on their way to the disk at a time (Redis:
 /// REDIS_AUTOSYNC_BYTES).
 pub const RDB_SYNC_BYTES: u64 = 4 * 1024 * 1024;
-/// How many bytes of the log may wait in memory for a disk. Write commands wait if the append-only
-/// file is further behind. The limit of a slow replica includes this room for its temporary file.
+/// Maximum bytes of the replication log that may be buffered in memory on their way to disk. Write
+/// commands wait if the AOF falls further behind. The limit for a slow replica includes this much
+/// room for its temporary file.
 pub const LOG_BEHIND_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// The log goes to a temporary file only if a replica is more than `repl-backlog-size` +
 /// `SPOOL_BYTES_MIN` bytes behind.
 pub const SPOOL_BYTES_MIN: u64 = 8 * 1024 * 1024;
-/// The largest value that a snapshot copies, in bytes. Larger values are lent or frozen
-/// (`keyspace/snapshot/`).
+/// The largest value that the event loop copies into a snapshot, in bytes. Snapshots do not fork,
+/// so a larger value is handed to the snapshot's thread without a copy (*lent* or *frozen*, see
+/// `keyspace/snapshot/`).
 pub const COPIED_BYTES_MAX: usize = 512 * 1024;
 /// A snapshot copies a value only if it has at most about this many elements.
 pub const COPIED_EFFORT_MAX: usize = 4096;
-/// Divides the two limits above for a value that a command is about to change.
+/// [`COPIED_BYTES_MAX`] and [`COPIED_EFFORT_MAX`] are divided by this for a value that a command is
+/// about to change.
 pub const COPIED_FOR_WRITE_DIVISOR: usize = 32;
-/// If frozen tables and lent values keep more bytes than this, the divisor above no longer applies.
-/// So writes wait for a slow disk, instead of doubling the memory.
+/// If frozen tables and lent values keep more bytes than this, [`COPIED_FOR_WRITE_DIVISOR`] no
+/// longer applies. Writes then wait for a slow disk, instead of doubling the memory.
 pub const SNAPSHOT_KEPT_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// About the most bytes that a snapshot copies in one step. Steps are small, because the loop can
 /// return to its clients only between two steps (`io/budget.rs`).
@@ -231,9 +243,10 @@ pub const SNAPSHOT_PACKED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// read as a whole.
 pub const RDB_PIECE_BYTES: usize = 64 * 1024;
 
-/// Most levels of nested tables in the result of a script (Redis: the size of Lua's stack).
+/// Maximum number of levels of nested tables in the result of a script (Redis: the size of Lua's
+/// stack).
 pub const SCRIPT_REPLY_DEPTH_MAX: usize = 1000;
-/// The time that a script runs before it asks the node whether it may continue.
+/// How long a script runs between checks of whether it may continue.
 pub const SCRIPT_TICK_NS: u64 = 1_000_000;
 /// Memory that a script may allocate between two checks of its memory limit.
 pub const SCRIPT_UNCHECKED_BYTES: usize = 1024 * 1024;
@@ -241,31 +254,33 @@ pub const SCRIPT_UNCHECKED_BYTES: usize = 1024 * 1024;
 pub const SCRIPT_BLOCK_BYTES_MAX: usize = i32::MAX as usize;
 /// Longest text that Lua compiles.
 pub const SCRIPT_TEXT_BYTES_MAX: usize = 512 * 1024 * 1024;
-/// Most captures and repetitions of a Lua pattern that can match at the same time.
+/// Maximum number of captures and repetitions of a Lua pattern that can match at the same time.
 pub const SCRIPT_PATTERN_DEPTH_MAX: usize = 500;
 /// Longest time that a function library may take to register its functions (Redis:
 /// LOAD_TIMEOUT_MS).
 pub const LIBRARY_LOAD_MS: u64 = 500;
-/// Most scripts that are kept because of EVAL, as in Redis 8 and Valkey. If there are more, the
-/// least recently used script is evicted.
+/// Maximum number of scripts that are kept because of EVAL, as in Redis 8 and Valkey. If there are
+/// more, the least recently used script is evicted.
 pub const EVALUATED_SCRIPTS_MAX: usize = 500;
-/// Most bytes of script text that are kept because of EVAL.
+/// Maximum number of bytes of script text that are kept because of EVAL.
 pub const EVALUATED_SCRIPTS_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Most memory for the lines of one answer of the Lua debugger.
+/// Maximum memory for the lines of one Lua debugger reply.
 pub const DEBUGGER_LOG_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Longest command of the Lua debugger.
 pub const DEBUGGER_INPUT_BYTES_MAX: usize = 1024 * 1024;
-/// Most memory for the keys that SCRIPT DEBUG YES copies.
+/// Maximum memory for the keys that SCRIPT DEBUG YES copies.
 pub const OVERLAY_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The memory that a session of SCRIPT DEBUG YES may have on top of any `maxmemory`.
 pub const DEBUGGER_EXTRA_BYTES_MIN: usize = 8 * 1024 * 1024;
-/// Most keys that a node may have if SCRIPT DEBUG YES must copy all of them, as for SCAN.
+/// Maximum number of keys that a node may have if SCRIPT DEBUG YES must copy all of them, as for
+/// SCAN.
 pub const OVERLAY_KEYS_MAX: u64 = 100_000;
-/// Most levels of nested values that cjson encodes or decodes.
+/// Maximum number of levels of nested values that cjson encodes or decodes.
 pub const CJSON_DEPTH_MAX: usize = 1000;
-/// Most levels of nested values that cmsgpack decodes.
+/// Maximum number of levels of nested values that cmsgpack decodes.
 pub const CMSGPACK_UNPACK_DEPTH_MAX: usize = 1000;
-/// Most levels of nested tables that cmsgpack encodes (Redis: LUACMSGPACK_MAX_NESTING).
+/// Maximum number of levels of nested tables that cmsgpack encodes (Redis:
+/// LUACMSGPACK_MAX_NESTING).
 pub const CMSGPACK_DEPTH_MAX: usize = 16;
 
 const _: () = assert!(LAZYFREE_THRESHOLD < FREE_NOW_EFFORT_MAX);

@@ -15,6 +15,8 @@ const TEXT_BYTES_MAX: usize = 5 * 1024;
 const PRECISION: u32 = 64;
 /// Exponent of the smallest positive number.
 const EXPONENT_MIN: i64 = -16445;
+/// The bias of the stored exponent.
+const EXPONENT_BIAS: i32 = 16383;
 /// Digits after the point.
 const DECIMALS: u32 = 17;
 
@@ -38,6 +40,7 @@ impl LongDouble {
         if text.len() >= TEXT_BYTES_MAX {
             return None;
         }
+
         let literal = FloatLiteral::read(text)?;
         let (magnitude, exact_zero) = match literal.kind {
             FloatKind::Infinite => return Some(Self::infinite(literal.negative)),
@@ -51,6 +54,7 @@ impl LongDouble {
                 (significand.scalbn(exponent), hex.is_zero())
             }
         };
+
         if magnitude.is_infinite() || (magnitude.is_zero() && !exact_zero) {
             return None;
         }
@@ -98,10 +102,14 @@ impl LongDouble {
             out.push_str(if self.0.is_negative() { "-inf" } else { "inf" });
             return out;
         }
+
+        // The x87 format has a 64-bit significand, then a 15-bit exponent, then the sign. Subnormal
+        // numbers store the exponent 0, but are scaled as if it were 1.
         let bits = self.0.to_bits();
         let significand = bits as u64;
         let biased = (bits >> 64) as i32 & 0x7fff;
-        let exponent = biased.max(1) - 16383 - 63;
+        let exponent = biased.max(1) - EXPONENT_BIAS - (PRECISION as i32 - 1);
+
         if exponent > 0 {
             write_shifted(&mut out, significand, exponent as u32);
         } else {
@@ -122,13 +130,15 @@ fn parse_short(text: &str) -> Option<X87DoubleExtended> {
     let append = |n: u128, digit: u8| n.checked_mul(10)?.checked_add(u128::from(digit - b'0'));
     let n = whole.bytes().chain(fraction.bytes()).try_fold(0, append)?;
     let power = i32::from(power.parse::<i16>().ok()?) - fraction.len() as i32;
+
     // The number is n * 5^power * 2^power. The largest power of 5 in 64 bits is below 2^63.
     let fives = u128::from(5u64.checked_pow(power.unsigned_abs())?);
     let (significand, exponent) = if power >= 0 || n == 0 {
         (n.checked_mul(fives)?, power)
     } else {
         // The quotient has 65 to 126 bits. One more bit tells the rounding about a remainder.
-        let (shift, dividend) = (n.leading_zeros() as i32, n << n.leading_zeros());
+        let shift = n.leading_zeros() as i32;
+        let dividend = n << n.leading_zeros();
         ((dividend / fives) << 1 | u128::from(dividend % fives != 0), power - shift - 1)
     };
     Some(X87DoubleExtended::from_u128(significand).value.scalbn(exponent))
@@ -149,6 +159,7 @@ fn write_with_fraction(out: &mut String, significand: u64, shift: u32) {
         }
         _ => 0,
     };
+
     out.push_str(itoa::Buffer::new().format(rounded / SCALE));
     let mut fraction = rounded % SCALE;
     if fraction != 0 {
@@ -166,7 +177,7 @@ fn write_with_fraction(out: &mut String, significand: u64, shift: u32) {
 fn write_shifted(out: &mut String, significand: u64, shift: u32) {
     const BASE: u64 = 1_000_000_000_000_000_000;
     const BITS_PER_ROUND: u32 = 60;
-    // The lowest limb comes first.
+    // A big integer in base 10^18, with the lowest limb (digit) first.
     let mut limbs = vec![significand % BASE, significand / BASE];
     let mut left = shift;
     while left > 0 {
@@ -182,6 +193,7 @@ fn write_shifted(out: &mut String, significand: u64, shift: u32) {
             limbs.push(carry as u64);
         }
     }
+
     while limbs.len() > 1 && limbs.last() == Some(&0) {
         limbs.pop();
     }

@@ -56,6 +56,7 @@ pub fn compress(input: &[u8], out: &mut Vec<u8>, max: usize) -> bool {
     // Compression can add at most one byte per run of literals.
     let room = max.min(input.len() + input.len() / LITERALS_MAX + 1);
     out.resize(begin + room + SLACK, 0);
+
     let place = &mut out[begin..];
     let length = input.len();
     let packed = if length <= TINY_BYTES {
@@ -72,12 +73,13 @@ pub fn compress(input: &[u8], out: &mut Vec<u8>, max: usize) -> bool {
     } else {
         None
     };
+
     out.truncate(begin + packed.unwrap_or(0));
     packed.is_some()
 }
 
 /// A position in the input, as an integer of the smallest sufficient size.
-trait Place: Copy {
+trait Position: Copy {
     const FIRST: Self;
     fn of(at: usize) -> Self;
     fn at(self) -> usize;
@@ -85,7 +87,7 @@ trait Place: Copy {
 
 macro_rules! place {
     ($($kind:ty),*) => {$(
-        impl Place for $kind {
+        impl Position for $kind {
             const FIRST: Self = 0;
 
             #[inline(always)]
@@ -104,28 +106,31 @@ macro_rules! place {
 place!(u8, u16, u32);
 
 /// Writes the compressed form of `input` to `out` and returns its length. The last `SLACK` bytes of
-/// `out` do not belong to the result. Returns `None` if there is not enough room.
-fn pack<P: Place, const BITS: u32, const SLOTS: usize>(
+/// `out` do not belong to the result. Returns `None` if there is not enough room. The hash table
+/// has `SLOTS` entries, which must be 2^`BITS`.
+fn pack<P: Position, const BITS: u32, const SLOTS: usize>(
     input: &[u8],
     out: &mut [u8],
 ) -> Option<usize> {
     // For each hash of three bytes, the last position with this hash. Initially this is position 0,
     // which does no harm: the bytes there are compared before they are used.
-    let mut seen = [P::FIRST; SLOTS];
+    let mut last_position = [P::FIRST; SLOTS];
     let mut out = Output { bytes: out, end: 0 };
     // The first input position that is not written yet: the end of the last reference.
     let mut begin = 0;
     let mut at = 1;
+
     while at + LOADED <= input.len() {
-        let here = three_bytes(input, at);
-        let slot = &mut seen[slot_of::<BITS>(here) % SLOTS];
+        let sequence = three_bytes(input, at);
+        let slot = &mut last_position[slot_of::<BITS>(sequence) % SLOTS];
         let from = slot.at();
         *slot = P::of(at);
-        if three_bytes(input, from) != here || at - from > DISTANCE_MAX {
+        if three_bytes(input, from) != sequence || at - from > DISTANCE_MAX {
             // After many positions without a match, some positions are skipped.
             at += 1 + (at - begin) / MISSES_PER_STEP;
             continue;
         }
+
         let length = match_length(input, from, at);
         out.write_literals(input, begin, at)?;
         out.write_match(at - from, length)?;
@@ -135,7 +140,7 @@ fn pack<P: Place, const BITS: u32, const SLOTS: usize>(
         // there.
         for place in [at - 2, at - 1] {
             if place + LOADED <= input.len() {
-                seen[slot_of::<BITS>(three_bytes(input, place)) % SLOTS] = P::of(place);
+                last_position[slot_of::<BITS>(three_bytes(input, place)) % SLOTS] = P::of(place);
             }
         }
     }
@@ -143,6 +148,7 @@ fn pack<P: Place, const BITS: u32, const SLOTS: usize>(
     Some(out.end)
 }
 
+/// Hashes three bytes to a table index of `BITS` bits (Fibonacci hashing).
 #[inline(always)]
 fn slot_of<const BITS: u32>(three_bytes: u32) -> usize {
     (three_bytes.wrapping_mul(0x9e37_79b1) >> (u32::BITS - BITS)) as usize
@@ -196,6 +202,8 @@ impl Output<'_> {
         self.is_within()
     }
 
+    /// Writes a back-reference: 3 bits for the length minus two and 13 bits for the distance minus
+    /// one. A long match has an extra length byte between the two bytes.
     #[inline(always)]
     fn write_match(&mut self, distance: usize, length: usize) -> Option<()> {
         let [high, low] = (distance as u16 - 1).to_be_bytes();
@@ -212,6 +220,7 @@ impl Output<'_> {
         self.is_within()
     }
 
+    /// Returns `None` if the output has grown into the `SLACK` bytes, and so is too long.
     #[inline(always)]
     fn is_within(&self) -> Option<()> {
         (self.end + SLACK <= self.bytes.len()).then_some(())
@@ -234,6 +243,7 @@ fn eight_bytes(input: &[u8], at: usize) -> Option<u64> {
 /// References with at least this distance are copied in pieces of this size.
 const PIECE: usize = 16;
 
+/// Decompresses `input`, which must expand to exactly `length` bytes.
 pub fn decompress(input: &[u8], length: u64) -> Result<Vec<u8>, Invalid> {
     let mut out = Vec::new();
     let length = decompress_over(input, length, &mut out)?.len();
@@ -251,10 +261,11 @@ pub fn decompress_over<'a>(
     length: u64,
     out: &'a mut Vec<u8>,
 ) -> Result<&'a [u8], Invalid> {
-    let length = Some(length)
-        .filter(|&length| length <= decompressed_max(input.len() as u64))
-        .and_then(|length| usize::try_from(length).ok())
-        .ok_or(Invalid)?;
+    if length > decompressed_max(input.len() as u64) {
+        return Err(Invalid);
+    }
+    let length = usize::try_from(length).map_err(|_| Invalid)?;
+
     let room = length.checked_add(SLACK).ok_or(Invalid)?;
     if out.len() < room {
         out.try_reserve_exact(room - out.len()).map_err(|_| Invalid)?;
@@ -267,7 +278,8 @@ pub fn decompress_over<'a>(
 /// Fills the first `length` bytes of `out`, which must be followed by `SLACK` more bytes. Returns
 /// `None` if the input does not decompress to exactly `length` bytes.
 fn decompress_into(input: &[u8], out: &mut [u8], length: usize) -> Option<()> {
-    let (mut from, mut to) = (0, 0);
+    let mut from = 0;
+    let mut to = 0;
     while let Some(&control) = input.get(from) {
         let control = usize::from(control);
         from += 1;
@@ -286,6 +298,8 @@ fn decompress_into(input: &[u8], out: &mut [u8], length: usize) -> Option<()> {
             to += count;
             continue;
         }
+
+        // A back-reference: the control byte holds the length and the high bits of the distance.
         let mut count = (control >> 5) + 2;
         if count == LONG_MATCH + 2 {
             count += usize::from(*input.get(from)?);
@@ -294,6 +308,7 @@ fn decompress_into(input: &[u8], out: &mut [u8], length: usize) -> Option<()> {
         let low = usize::from(*input.get(from)?);
         from += 1;
         let distance = ((control & (LITERALS_MAX - 1)) << 8 | low) + 1;
+
         let begin = to.checked_sub(distance)?;
         if count > length - to {
             return None;

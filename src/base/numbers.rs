@@ -1,11 +1,14 @@
 //! Reads and writes numbers as Redis does: integers, doubles, amounts of memory, and the human
 //! readable sizes of INFO.
 //!
-//! No function here may accept a text that Redis refuses: a text that is read as a number may also
-//! be stored as a number.
+//! No function here may accept input that Redis rejects, because a string that parses as a number
+//! may also be stored as one.
 
 use super::grisu;
 use super::text::{is_space, until_nul};
+
+/// The binary exponent of the smallest positive double.
+const F64_EXPONENT_MIN: i64 = -1074;
 
 /// Parses a 64-bit integer. Accepts only the canonical form: no blanks, no plus sign, no leading
 /// zeros, no `-0` (Redis: `string2ll`).
@@ -21,6 +24,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
         [b'1'..=b'9', ..] if digits.len() <= 19 => {}
         _ => return None,
     }
+
     let mut magnitude = 0u64;
     for &digit in digits {
         let value = digit.wrapping_sub(b'0');
@@ -75,8 +79,10 @@ fn strtoull(text: &[u8]) -> Option<u64> {
 /// Returns `None` if a byte is not a digit, or if the number needs more than 64 bits.
 fn decimal_digits(digits: &[u8]) -> Option<u64> {
     digits.iter().try_fold(0u64, |value, digit| {
-        let digit = digit.is_ascii_digit().then(|| u64::from(digit - b'0'))?;
-        value.checked_mul(10)?.checked_add(digit)
+        if !digit.is_ascii_digit() {
+            return None;
+        }
+        value.checked_mul(10)?.checked_add(u64::from(digit - b'0'))
     })
 }
 
@@ -84,7 +90,7 @@ fn decimal_digits(digits: &[u8]) -> Option<u64> {
 /// numbers and infinities, but the whole text must be a number. Refuses leading blanks, NaN,
 /// numbers that are too large, and numbers so small that they become 0.
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
-    if let Some(value) = parse_whole(text) {
+    if let Some(value) = parse_short_integer(text) {
         return Some(value);
     }
     // Rust reads decimal numbers as C does. Only the ends of the range need a closer look.
@@ -93,6 +99,7 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
     {
         return Some(value);
     }
+
     let literal = FloatLiteral::read(text)?;
     let (value, is_in_range) = literal.convert()?;
     is_in_range.then_some(value)
@@ -101,7 +108,7 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
 /// Parses an integer that is short enough to be exact as a double. This is the most common case,
 /// and faster than the general parser.
 #[inline]
-fn parse_whole(text: &[u8]) -> Option<f64> {
+fn parse_short_integer(text: &[u8]) -> Option<f64> {
     const BYTES_MAX: usize = 15;
     if text.len() <= BYTES_MAX { parse_i64(text).map(|n| n as f64) } else { None }
 }
@@ -110,7 +117,7 @@ fn parse_whole(text: &[u8]) -> Option<f64> {
 /// first zero byte. Skips leading blanks. Numbers that are too large become infinite. An empty text
 /// is 0. Returns `None` for NaN and for other texts that are not a number.
 pub fn strtod(text: &[u8]) -> Option<f64> {
-    if let Some(value) = parse_whole(text) {
+    if let Some(value) = parse_short_integer(text) {
         return Some(value);
     }
     let text = until_nul(text);
@@ -123,6 +130,8 @@ pub fn strtod(text: &[u8]) -> Option<f64> {
 
 /// Returns `value` * 2^`exponent`. The result must be exact or infinite.
 fn scaled(value: f64, exponent: i64) -> f64 {
+    // `power` builds 2^exponent from its IEEE 754 bits. The exponent is applied in two halves,
+    // because 2^exponent itself may be outside the range of a double.
     let power = |exponent: i64| f64::from_bits(((1023 + exponent) as u64) << 52);
     let exponent = exponent.clamp(-2000, 2000);
     value * power(exponent / 2) * power(exponent - exponent / 2)
@@ -173,7 +182,7 @@ impl<'a> FloatLiteral<'a> {
             }
             FloatKind::Decimal { digits, is_zero } => (digits.parse::<f64>().ok()?, is_zero),
             FloatKind::Hexadecimal(hex) => {
-                let (significand, exponent) = hex.rounded(53, -1074);
+                let (significand, exponent) = hex.rounded(f64::MANTISSA_DIGITS, F64_EXPONENT_MIN);
                 (scaled(significand as f64, exponent), hex.is_zero())
             }
         };
@@ -186,8 +195,11 @@ impl<'a> FloatKind<'a> {
     fn decimal(text: &'a [u8]) -> Option<Self> {
         let end = text.iter().position(|b| matches!(b, b'e' | b'E')).unwrap_or(text.len());
         let (significand, exponent) = text.split_at(end);
-        check_exponent(exponent)?;
-        let (mut digits, mut points, mut is_zero) = (0, 0, true);
+        split_exponent(exponent)?;
+
+        let mut digits = 0;
+        let mut points = 0;
+        let mut is_zero = true;
         for byte in significand {
             match byte {
                 b'0'..=b'9' => {
@@ -198,6 +210,7 @@ impl<'a> FloatKind<'a> {
                 _ => return None,
             }
         }
+
         if digits == 0 || points > 1 {
             return None;
         }
@@ -207,13 +220,16 @@ impl<'a> FloatKind<'a> {
 
 /// Splits an exponent, which starts with its letter, into its sign and digits. The sign is true for
 /// a negative exponent. An empty text is the exponent 0. Returns `None` if the exponent is invalid.
-fn check_exponent(text: &[u8]) -> Option<(bool, &[u8])> {
+fn split_exponent(text: &[u8]) -> Option<(bool, &[u8])> {
     let (negative, digits) = match text {
         [] => return Some((false, b"0")),
         [_, b'-', digits @ ..] => (true, digits),
         [_, b'+', digits @ ..] | [_, digits @ ..] => (false, digits),
     };
-    (!digits.is_empty() && digits.iter().all(u8::is_ascii_digit)).then_some((negative, digits))
+    if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+    Some((negative, digits))
 }
 
 /// The number `significand` * 2^`exponent`. If `more` is true, the exact value is slightly larger.
@@ -230,29 +246,35 @@ impl HexFloat {
     fn read(text: &[u8]) -> Option<Self> {
         let end = text.iter().position(|b| matches!(b, b'p' | b'P')).unwrap_or(text.len());
         let (digits, exponent) = text.split_at(end);
-        let (negative, exponent) = check_exponent(exponent)?;
+        let (negative, exponent) = split_exponent(exponent)?;
         // Larger exponents can be cut to this value: no text has enough digits to compensate for
         // them.
         let exponent = decimal_digits(exponent).unwrap_or(u64::MAX).min(1 << 50) as i64;
         let exponent = if negative { -exponent } else { exponent };
+
         let mut hex = HexFloat { significand: 0, more: false, exponent };
-        let (mut any, mut point) = (false, false);
+        let mut has_digits = false;
+        let mut after_point = false;
         for &byte in digits {
-            if byte == b'.' && !point {
-                point = true;
+            if byte == b'.' && !after_point {
+                after_point = true;
                 continue;
             }
             let digit = (byte as char).to_digit(16)?;
-            any = true;
-            if hex.significand >> 124 == 0 {
+            has_digits = true;
+
+            // Each hex digit is 4 bits. Once the significand is full, further digits only affect
+            // the rounding and the exponent.
+            let has_room = hex.significand >> 124 == 0;
+            if has_room {
                 hex.significand = hex.significand << 4 | u128::from(digit);
-                hex.exponent -= if point { 4 } else { 0 };
+                hex.exponent -= if after_point { 4 } else { 0 };
             } else {
                 hex.more |= digit != 0;
-                hex.exponent += if point { 0 } else { 4 };
+                hex.exponent += if after_point { 0 } else { 4 };
             }
         }
-        any.then_some(hex)
+        has_digits.then_some(hex)
     }
 
     pub fn is_zero(&self) -> bool {
@@ -271,6 +293,8 @@ impl HexFloat {
         if shift > i64::from(bits) {
             return (0, exponent_min);
         }
+
+        // `rest` holds the dropped bits, and `half` is their value at a tie.
         let kept = self.significand.checked_shr(shift as u32).unwrap_or(0);
         let half = 1u128 << (shift - 1);
         let rest = self.significand & (half | (half - 1));
@@ -292,6 +316,7 @@ pub fn write_double(out: &mut Vec<u8>, value: f64) {
 /// Returns a double as an integer, if [`write_double`] writes it as one.
 #[inline]
 pub fn as_integer(value: f64) -> Option<i64> {
+    // Comparing bits rather than values excludes -0, which must be written as `-0`.
     let n = value as i64;
     ((n as f64).to_bits() == value.to_bits() && n.unsigned_abs() <= 1 << 62).then_some(n)
 }
@@ -299,8 +324,10 @@ pub fn as_integer(value: f64) -> Option<i64> {
 /// Appends a double with the digits that Grisu2 finds, even if it is an integer (`fpconv_dtoa`).
 pub fn write_shortest(out: &mut Vec<u8>, value: f64) {
     if value.is_nan() {
-        return out.extend_from_slice(b"nan");
+        out.extend_from_slice(b"nan");
+        return;
     }
+
     if value.is_sign_negative() {
         out.push(b'-');
     }
@@ -322,13 +349,17 @@ pub fn write_general(out: &mut Vec<u8>, value: f64) {
 /// Appends a double like C's `%.*g`, where `digits_max` replaces the star.
 pub fn write_general_to(out: &mut Vec<u8>, value: f64, digits_max: usize) {
     if !value.is_finite() || value == 0.0 {
-        return write_double(out, value);
+        write_double(out, value);
+        return;
     }
+
     let integer = value as i64;
     if integer as f64 == value && integer.unsigned_abs() < 10u64.pow(digits_max.clamp(1, 15) as u32)
     {
-        return out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes());
+        out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes());
+        return;
     }
+
     if value < 0.0 {
         out.push(b'-');
     }
@@ -349,6 +380,7 @@ pub fn write_general_to(out: &mut Vec<u8>, value: f64, digits_max: usize) {
         let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
         (digits, exponent.parse().unwrap_or(0))
     };
+
     let mut digits = digits.trim_end_matches('0').as_bytes();
     let scientific = !(-4..digits_max.max(1) as i32).contains(&exponent);
     let whole = if scientific { 1 } else { usize::try_from(exponent + 1).unwrap_or(0) };
@@ -379,6 +411,7 @@ fn write_digits(out: &mut Vec<u8>, decimal: grisu::Decimal) {
     // The power of ten of the first digit.
     let leading = exponent + digits.len() as i32 - 1;
     let zeros = |out: &mut Vec<u8>, n: i32| out.resize(out.len() + n as usize, b'0');
+
     if exponent >= 0 && leading < digits.len() as i32 + 7 {
         out.extend_from_slice(digits);
         zeros(out, exponent);
@@ -409,6 +442,7 @@ pub fn write_fixed(out: &mut Vec<u8>, value: f64, decimals: u32) {
     }
     let magnitude = scaled.unsigned_abs();
     out.extend_from_slice(itoa::Buffer::new().format(magnitude / scale).as_bytes());
+
     let at = out.len();
     // `scale` adds a digit 1 before the fraction, which keeps the leading zeros of the fraction.
     // This digit is then replaced by the point.

@@ -1,5 +1,5 @@
-//! `hide-user-data-from-log`. Keys, values, arguments and the names of clients and users pass
-//! [`for_log`] before they become part of a message for the server log.
+//! Implements `hide-user-data-from-log`. Keys, values, arguments, client names and user names must
+//! go through [`for_log`] before they are logged.
 //!
 //! The server log belongs to the whole process, and so does this setting.
 

@@ -1,5 +1,5 @@
-//! Makes all random numbers except those of `math.random` in scripts. Secrets and seeds come from
-//! the kernel, and numbers for sampling from a fast generator.
+//! The source of all random numbers except those of `math.random` in scripts. Secrets and seeds
+//! come from the kernel, while sampling uses a fast non-cryptographic generator.
 
 #![allow(clippy::disallowed_types)]
 
@@ -12,7 +12,8 @@ thread_local! {
     static SIMULATED_KERNEL: std::cell::RefCell<Option<Rng>> = Default::default();
 }
 
-/// Lets the secrets of this thread come from `rng`, so that a simulation can be repeated.
+/// Makes this thread draw its secrets from `rng` instead of the kernel, so that simulations are
+/// reproducible.
 #[cfg(any(test, feature = "testing"))]
 pub fn replace_kernel(rng: Option<Rng>) {
     SIMULATED_KERNEL.set(rng);
@@ -32,14 +33,15 @@ pub fn fill_secret(out: &mut [u8]) {
     {
         return;
     }
-    // `ring` is used because it calls getrandom(2). The `getrandom` crate (0.4) reads /dev/urandom
-    // instead if the program is linked statically with glibc. A container may not have this file.
+    // `ring` is used because it calls getrandom(2). In a binary that is statically linked with
+    // glibc, the `getrandom` crate (0.4) reads /dev/urandom instead, which a container may not
+    // have.
     if SystemRandom::new().fill(out).is_err() {
         panic!("can't get random bytes from the kernel");
     }
 }
 
-/// This number of hex digits that nobody can guess.
+/// Returns `count` cryptographically random hex digits.
 pub fn secret_digits(count: usize) -> String {
     let mut secret = vec![0; count.div_ceil(2)];
     fill_secret(&mut secret);
@@ -65,7 +67,7 @@ impl Rng {
         Rng(seed)
     }
 
-    /// A generator that gives other numbers in each run.
+    /// Creates a generator that is seeded by the kernel.
     pub fn from_entropy() -> Self {
         let mut seed = [0u8; 8];
         fill_secret(&mut seed);
@@ -83,6 +85,7 @@ impl Rng {
 
     /// Returns a random number in `0..bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
+        // The high half of the product scales the random bits to the range without a division.
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }
 
@@ -101,11 +104,11 @@ impl Rng {
     }
 }
 
-/// To choose different items from a collection, single picks are faster than a [`Selection`] if
-/// fewer than one of this many items is wanted (Redis: SRANDMEMBER_SUB_STRATEGY_MUL).
+/// When sampling distinct items, individual random picks are faster than a [`Selection`] if fewer
+/// than one in this many items is wanted (Redis: SRANDMEMBER_SUB_STRATEGY_MUL).
 pub const SAMPLED_SHARE: usize = 3;
 
-/// Chooses some of the items of a walk. All choices have the same probability.
+/// Selects a uniformly random subset of a sequence in a single pass (selection sampling).
 pub struct Selection {
     wanted: usize,
     /// The number of items that are still to come.
@@ -126,7 +129,7 @@ impl Selection {
         taken
     }
 
-    /// Visits the chosen ones of `items`.
+    /// Calls `visit` for each selected item.
     pub fn visit<T>(
         mut self,
         rng: &mut Rng,

@@ -54,6 +54,7 @@ impl<'a> Words<'a> {
         if self.rest.is_empty() {
             return Ok(false);
         }
+
         let mut quote = Quote::Bare;
         loop {
             let read = match quote {
@@ -117,6 +118,7 @@ impl<'a> Words<'a> {
     }
 }
 
+/// The result of one step within a word: the word continues, or it has ended.
 enum Read {
     Byte,
     WordEnd,
@@ -158,6 +160,7 @@ pub fn strerror(error: &std::io::Error) -> String {
     }
 }
 
+/// Returns the value of a valid hex digit. `| 0x20` converts a letter to lower case.
 fn hex_digit(digit: u8) -> u8 {
     match digit {
         b'0'..=b'9' => digit - b'0',
@@ -210,9 +213,9 @@ pub fn repr_into(out: &mut Vec<u8>, bytes: &[u8]) {
 pub fn json_string_into(out: &mut Vec<u8>, mut text: &[u8]) {
     out.reserve(text.len() + 2);
     out.push(b'"');
-    while let Some(plain) = text.iter().position(|&byte| JSON_ESCAPED[usize::from(byte)]) {
-        out.extend_from_slice(&text[..plain]);
-        let short = match text[plain] {
+    while let Some(at) = text.iter().position(|&byte| JSON_ESCAPED[usize::from(byte)]) {
+        out.extend_from_slice(&text[..at]);
+        let escape = match text[at] {
             0x08 => b'b',
             b'\t' => b't',
             b'\n' => b'n',
@@ -220,14 +223,15 @@ pub fn json_string_into(out: &mut Vec<u8>, mut text: &[u8]) {
             b'\r' => b'r',
             byte @ (0..0x20 | 0x7f) => {
                 out.extend_from_slice(format!("\\u{byte:04x}").as_bytes());
-                text = &text[plain + 1..];
+                text = &text[at + 1..];
                 continue;
             }
             byte => byte,
         };
-        out.extend_from_slice(&[b'\\', short]);
-        text = &text[plain + 1..];
+        out.extend_from_slice(&[b'\\', escape]);
+        text = &text[at + 1..];
     }
+
     out.extend_from_slice(text);
     out.push(b'"');
 }

@@ -1,10 +1,11 @@
-//! Runs loops with the widest vector instructions of the processor. The program itself is compiled
-//! for all processors of its architecture (loads: `bitcount`, `pfcount of two`).
+//! Runtime SIMD dispatch. The binary is compiled for the baseline of its architecture, so hot loops
+//! use this module to run with the widest vector instructions that the CPU supports (benchmarks:
+//! `bitcount`, `pfcount of two`).
 
 #![allow(unsafe_code)]
 
-/// Calls `work`. The compiler translates it once for each set of instructions, but only if `work`
-/// and the functions that it calls are `#[inline(always)]`.
+/// Calls `work`, which is compiled once per instruction set. This only takes effect if `work` and
+/// all functions that it calls are `#[inline(always)]`.
 #[inline(always)]
 pub fn widest<R>(work: impl FnOnce() -> R) -> R {
     #[cfg(target_arch = "x86_64")]
@@ -20,11 +21,11 @@ pub fn widest<R>(work: impl FnOnce() -> R) -> R {
         }
 
         if is_x86_feature_detected!("avx512bw") && is_x86_feature_detected!("avx512vpopcntdq") {
-            // SAFETY: the processor has both features of the function.
+            // SAFETY: the CPU has both features of the function.
             return unsafe { with_avx512(work) };
         }
         if is_x86_feature_detected!("avx2") {
-            // SAFETY: the processor has the feature of the function.
+            // SAFETY: the CPU has the feature of the function.
             return unsafe { with_avx2(work) };
         }
     }

@@ -1,5 +1,6 @@
 //! A node's view of its cluster, and every decision about it. The crate performs no I/O and never
-//! sees a key: packets and the time go in, and [`Action`]s come out for the event loop to perform.
+//! sees a key: packets and the time go in, and [`ClusterAction`]s come out for the event loop to
+//! perform.
 //!
 //! | module | owns |
 //! |---|---|

@@ -1,32 +1,39 @@
-//! The ACL command. The folder `acl` parses rules and makes decisions.
+//! The ACL command. Rules are parsed and enforced by `node::acl`.
+//!
+//! In proxy mode, where a cluster acts as one server, users are the same on all nodes. SETUSER and
+//! DELUSER then only compute the new definitions, and `sharing::run` applies them on every node.
 
 use std::collections::BTreeSet;
 
 use base::resp::cursor::parse_i64;
 use base::resp::{Error, Reply};
 use base::rng;
-use cluster::shared::Kind;
+use cluster::shared::ItemKind;
 use node::acl::{DEFAULT_USER, Denied, RulesError, Selector, has_blanks};
 use node::config::OPEN_BUS;
 use node::core::Core;
 use node::dispatch::command::Categories;
 use node::dispatch::declare::*;
-use node::dispatch::{Context, rights, sharing};
+use node::dispatch::{Context, permissions, sharing};
 
 /// The number of entries that ACL LOG shows by default.
 const LOG_COUNT: i64 = 10;
-/// The maximum and the default size of a password from ACL GENPASS, in bits.
-const PASSWORD_BITS: (i64, i64) = (4096, 256);
+/// The maximum size of a password from ACL GENPASS, in bits.
+const PASSWORD_BITS_MAX: i64 = 4096;
+const PASSWORD_BITS_DEFAULT: i64 = 256;
 
 /// ACL SETUSER username [rule …]
 pub fn acl_setuser(ctx: &mut Context<'_>) -> Result<(), Error> {
-    (2..ctx.args.len()).for_each(|index| ctx.unit.redacted.hide(index));
+    for index in 2..ctx.args.len() {
+        ctx.unit.redacted.hide(index);
+    }
     let name = ctx.args.at(2);
     if has_blanks(name) {
         return Err(Error::err("Usernames can't contain spaces or null characters"));
     }
+
     let rules: Vec<&[u8]> = ctx.args.iter_from(3).collect();
-    let context = rights::rule_context(ctx.core, ctx.table);
+    let context = permissions::rule_context(ctx.core, ctx.table);
     if sharing::is_wanted(ctx) {
         return sharing::run(ctx, |ctx, reply| {
             let user = ctx.core.acl.changed_user(name, &rules, context).map_err(refusal)?;
@@ -34,12 +41,14 @@ pub fn acl_setuser(ctx: &mut Context<'_>) -> Result<(), Error> {
             Ok([sharing::of_user(ctx.core, name, Some(&user))?].into())
         });
     }
+
     let narrowed = ctx.core.acl.set_user(name, &rules, context).map_err(refusal)?;
     ctx.core.users_changed(Some(ctx.client), narrowed.as_slice(), false);
     ctx.client.reply.ok();
     Ok(())
 }
 
+/// Converts invalid rules to the error reply of ACL SETUSER.
 fn refusal(error: RulesError) -> Error {
     match error {
         RulesError::OpenSelector(rule) => Error::err(format_args!(
@@ -59,6 +68,7 @@ pub fn acl_deluser(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.args.iter_from(2).any(|name| name == DEFAULT_USER) {
         return Err(Error::err("The 'default' user cannot be removed"));
     }
+
     if sharing::is_wanted(ctx) {
         return sharing::run(ctx, share_deletions);
     }
@@ -68,8 +78,9 @@ pub fn acl_deluser(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// A user that this node lacks gets an item, too, because the files of other nodes may have it.
-fn share_deletions(ctx: &mut Context<'_>, reply: &mut Reply) -> Result<sharing::Values, Error> {
+/// Deletes users cluster-wide. A deletion is recorded even for a user that this node does not know,
+/// because the files of other nodes may define it.
+fn share_deletions(ctx: &mut Context<'_>, reply: &mut Reply) -> Result<sharing::ItemValues, Error> {
     let names: BTreeSet<&[u8]> = ctx.args.iter_from(2).filter(|name| !has_blanks(name)).collect();
     reply.int(names.iter().filter_map(|name| ctx.core.acl.by_name(name)).count() as i64);
     names.into_iter().map(|name| sharing::of_user(ctx.core, name, None)).collect()
@@ -82,28 +93,36 @@ pub fn acl_getuser(ctx: &mut Context<'_>) -> Result<(), Error> {
         reply.null();
         return Ok(());
     };
-    let (own, others) = user.selectors();
+
+    let (root_selector, extra_selectors) = user.selectors();
     reply.map(7);
     reply.bulk(b"flags");
     let flags = user.flags();
     reply.set(flags.len());
-    flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
+    for flag in flags.iter() {
+        reply.bulk(flag.as_bytes());
+    }
+
     reply.bulk(b"passwords");
     let passwords = user.password_hashes();
     reply.array(passwords.len());
-    passwords.for_each(|hash| reply.bulk(hash.as_bytes()));
-    describe_selector(reply, own);
+    for hash in passwords {
+        reply.bulk(hash.as_bytes());
+    }
+    describe_selector(reply, root_selector);
+
     reply.bulk(b"selectors");
-    reply.array(others.len());
-    for selector in others {
+    reply.array(extra_selectors.len());
+    for selector in extra_selectors {
         reply.map(4);
         describe_selector(reply, selector);
         describe_databases(reply, selector);
     }
-    describe_databases(reply, own);
+    describe_databases(reply, root_selector);
     Ok(())
 }
 
+/// Writes the three fields of ACL GETUSER for a selector's commands, keys and channels.
 fn describe_selector(reply: &mut Reply, selector: &Selector) {
     reply.bulk(b"commands");
     reply.bulk(&selector.describe_commands());
@@ -113,7 +132,8 @@ fn describe_selector(reply: &mut Reply, selector: &Selector) {
     reply.bulk(&selector.describe_channels());
 }
 
-/// This field comes last, because some clients of Redis find the other fields by their positions.
+/// Writes the field `databases` of ACL GETUSER. It comes last, because some clients of Redis find
+/// the other fields by their positions.
 fn describe_databases(reply: &mut Reply, selector: &Selector) {
     reply.bulk(b"databases");
     reply.bulk(&selector.describe_databases());
@@ -131,7 +151,9 @@ pub fn acl_list(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub fn acl_users(ctx: &mut Context<'_>) -> Result<(), Error> {
     let reply = &mut ctx.client.reply;
     reply.array(ctx.core.acl.len());
-    ctx.core.acl.iter().for_each(|user| reply.bulk(&user.name));
+    for user in ctx.core.acl.iter() {
+        reply.bulk(&user.name);
+    }
     Ok(())
 }
 
@@ -151,18 +173,23 @@ pub fn acl_cat(ctx: &mut Context<'_>) -> Result<(), Error> {
                 let shown = String::from_utf8_lossy(&name[..name.len().min(128)]);
                 Error::err(format_args!("Unknown category '{shown}'"))
             })?;
-            let all = ctx.table.all().iter().map(|entry| entry.command);
-            let all = all.filter(|it| it.group != Group::Sentinel || ctx.core.group().is_some());
-            let members = all.filter(|command| command.acl_categories().contains(category));
+            let commands = ctx.table.all().iter().map(|entry| entry.command);
+            let commands = commands
+                .filter(|command| command.group != Group::Sentinel || ctx.core.group().is_some());
+            let members = commands.filter(|command| command.acl_categories().contains(category));
             members.map(|command| command.full_name).collect()
         }
     };
+
     let reply = &mut ctx.client.reply;
     reply.array(names.len());
-    names.iter().for_each(|name| reply.bulk(name.as_bytes()));
+    for name in names.iter() {
+        reply.bulk(name.as_bytes());
+    }
     Ok(())
 }
 
+/// Returns the error for a subcommand with too many arguments.
 fn bad_form(ctx: &Context<'_>) -> Error {
     Error::subcommand_syntax("acl", ctx.args.at(1))
 }
@@ -172,14 +199,15 @@ pub fn acl_genpass(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.args.len() > 3 {
         return Err(bad_form(ctx));
     }
-    let (most, usual) = PASSWORD_BITS;
-    let bits = ctx.args.get(2).map_or(Ok(usual), parse_i64)?;
-    if !(1..=most).contains(&bits) {
+    let bits = ctx.args.get(2).map_or(Ok(PASSWORD_BITS_DEFAULT), parse_i64)?;
+    if !(1..=PASSWORD_BITS_MAX).contains(&bits) {
         return Err(Error::err(format_args!(
             "ACL GENPASS argument must be the number of bits for the output password, a positive \
-             number up to {most}"
+             number up to {PASSWORD_BITS_MAX}"
         )));
     }
+
+    // Each hexadecimal digit holds four bits.
     let password = rng::secret_digits((bits as usize).div_ceil(4));
     ctx.client.reply.bulk(password.as_bytes());
     Ok(())
@@ -197,7 +225,9 @@ pub fn acl_log(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
         Some(count) => parse_i64(count)?,
     };
-    let (now_ms, entries) = (ctx.unix_ms(), ctx.core.acl.log.iter());
+
+    let now_ms = ctx.unix_ms();
+    let entries = ctx.core.acl.log.iter();
     let count = usize::try_from(count).unwrap_or(0).min(entries.len());
     let reply = &mut ctx.client.reply;
     reply.array(count);
@@ -205,21 +235,20 @@ pub fn acl_log(ctx: &mut Context<'_>) -> Result<(), Error> {
         reply.map(10);
         reply.bulk(b"count");
         reply.int(entry.count as i64);
-        let texts: [(&str, &[u8]); 5] = [
+        let texts: [(&str, &[u8]); 4] = [
             ("reason", entry.reason.name().as_bytes()),
             ("context", entry.context.name().as_bytes()),
             ("object", &entry.object),
             ("username", &entry.user),
-            ("client-info", entry.client.as_bytes()),
         ];
-        for (name, text) in &texts[..4] {
+        for (name, text) in texts {
             reply.bulk(name.as_bytes());
             reply.bulk(text);
         }
         reply.bulk(b"age-seconds");
         reply.double(now_ms.saturating_sub(entry.updated_ms) as f64 / 1000.0);
-        reply.bulk(texts[4].0.as_bytes());
-        reply.bulk(texts[4].1);
+        reply.bulk(b"client-info");
+        reply.bulk(entry.client.as_bytes());
         let numbers = [
             ("entry-id", entry.id),
             ("timestamp-created", entry.created_ms),
@@ -235,22 +264,27 @@ pub fn acl_log(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// ACL DRYRUN username command [arg …]
 pub fn acl_dryrun(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (name, args) = (ctx.args.at(2), ctx.args.skip(3));
+    let name = ctx.args.at(2);
+    let args = ctx.args.skip(3);
     let shown = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
     let Some((_, user)) = ctx.core.acl.by_name(name) else {
         return Err(Error::err(format_args!("User '{}' not found", shown(name))));
     };
+
     let Some(entry) = ctx.table.lookup(args) else {
         return Err(Error::err(format_args!("Command '{}' not found", shown(args.at(0)))));
     };
     if !entry.command.arity_fits(args.len()) {
         return Err(Error::WrongArity(entry.full_name.into()));
     }
-    let Err(denied) = rights::denied(user, rights::Dbs::of(ctx.core, ctx.client), entry, args)
+
+    let Err(denied) =
+        permissions::denied(user, permissions::Dbs::of(ctx.core, ctx.client), entry, args)
     else {
         ctx.client.reply.ok();
         return Ok(());
     };
+
     let object = shown(args.at(denied.index()));
     let what = match denied {
         Denied::Command => format!("run the '{}' command", entry.full_name),
@@ -275,15 +309,20 @@ fn check_file(ctx: &Context<'_>) -> Result<(), Error> {
     ))
 }
 
-/// ACL LOAD. Closes the clients of deleted users, and of users whose rights have changed. Clients
-/// of the default user are closed only if they have a subscription that is no longer allowed.
+/// ACL LOAD. Disconnects the clients of deleted users and of users whose permissions have changed.
+/// Clients of the default user are disconnected only if a subscription is no longer allowed.
 pub fn acl_load(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_file(ctx)?;
-    let context = rights::rule_context(ctx.core, ctx.table);
+
+    let context = permissions::rule_context(ctx.core, ctx.table);
     let Core { acl, config, cluster, .. } = &mut *ctx.core;
+    // A user with a cluster-wide definition keeps it, whatever this node's file says.
     let is_shared = |name: &[u8]| {
-        cluster.as_ref().is_some_and(|it| it.shared().items().overrides(&Kind::User.name(name).0))
+        cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.shared().items().overrides(&ItemKind::User.name(name).0))
     };
+
     let was_open = acl.is_open();
     let changed =
         acl.load_except(config, context, is_shared).map_err(|errors| Error::err(errors.0))?;
@@ -291,6 +330,7 @@ pub fn acl_load(ctx: &mut Context<'_>) -> Result<(), Error> {
     if acl.is_open() && !was_open {
         log::warn!("WARNING ACL LOAD has opened the node: the default user needs no password now.");
     }
+
     ctx.core.users_changed(Some(ctx.client), &changed, true);
     ctx.client.reply.ok();
     Ok(())
@@ -392,7 +432,7 @@ const ACL_SUBCOMMANDS: &[Command] = &[
         .complexity("O(N), N users and clients")
         .flags(&[ADMIN, NOSCRIPT, LOADING, STALE]),
     Command::new("acl|log", -2, acl_log)
-        .summary("Shows refused requests and failed logins.")
+        .summary("Shows refused requests and failed authentications.")
         .syntax("[count:integer | RESET]:operation")
         .since("6.0.0", Group::Server)
         .complexity("O(N), N entries in the reply")
@@ -423,6 +463,6 @@ const ACL_SUBCOMMANDS: &[Command] = &[
 ];
 
 pub const COMMANDS: &[Command] = &[Command::container("acl", ACL_SUBCOMMANDS)
-    .summary("Container of commands about users and their rights.")
+    .summary("Container of commands about users and their permissions.")
     .since("6.0.0", Group::Server)
     .complexity("Depends on the subcommand")];

@@ -9,10 +9,10 @@ use base::resp::cursor::parse_i64;
 use base::resp::{Args, Cursor, Error};
 use node::dispatch::Context;
 use node::dispatch::declare::*;
-use storage::data::bits::{self, FieldType, Operation, Overflow};
+use storage::data::bits::{self, BitOperation, FieldType, Overflow};
 use storage::keyspace::events::EventClass;
 use storage::keyspace::{Key, Keyspace};
-use storage::value::{NewValue, Text, Type, Value, ValueRef};
+use storage::value::{NewValue, Text, Value, ValueRef, ValueType};
 
 use super::computed::{self, Computed};
 use super::strings::string_bytes_max;
@@ -25,6 +25,7 @@ fn parse_offset(text: &[u8], bytes_max: usize) -> Result<u64, Error> {
     check_offset(numbers::parse_i64(text), bytes_max)
 }
 
+/// Like [`parse_offset`], for a parsed offset. `None` stands for an invalid number.
 fn check_offset(offset: Option<i64>, bytes_max: usize) -> Result<u64, Error> {
     let offset = offset.and_then(|offset| u64::try_from(offset).ok());
     let fits = |offset: &u64| offset / 8 < bytes_max as u64;
@@ -60,7 +61,8 @@ fn edit_string<R>(
 /// if `count` is 0.
 fn changed(ctx: &mut Context<'_>, key: &Key<'_>, count: u64) {
     if count > 0 {
-        let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
+        let keyspace = &mut ctx.core.keyspace;
+        let db = ctx.client.db;
         keyspace.report_edit(db, key, Some((EventClass::STRING, "setbit")), count);
     }
 }
@@ -75,17 +77,22 @@ pub(super) fn setbit(ctx: &mut Context<'_>) -> Result<(), Error> {
         Some(1) => true,
         _ => return Err(Error::err("bit is not an integer or out of range")),
     };
-    let (key, db) = (ctx.key(1), ctx.client.db);
-    let (at, mask) = ((offset / 8) as usize, 0x80 >> (offset % 8));
+
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let byte_index = (offset / 8) as usize;
+    // Bit 0 is the most significant bit of the first byte.
+    let mask = 0x80 >> (offset % 8);
     let write = |bytes: &mut Text, grew| {
-        let was_set = bytes[at] & mask != 0;
+        let was_set = bytes[byte_index] & mask != 0;
         if was_set != set {
-            bytes.part_mut(at..at + 1)[0] ^= mask;
+            bytes.part_mut(byte_index..byte_index + 1)[0] ^= mask;
         }
         (was_set, grew || was_set != set)
     };
-    let (was_set, changes) = edit_string(&mut ctx.core.keyspace, db, &key, at + 1, write)?;
-    changed(ctx, &key, u64::from(changes));
+    let (was_set, has_changed) =
+        edit_string(&mut ctx.core.keyspace, db, &key, byte_index + 1, write)?;
+    changed(ctx, &key, u64::from(has_changed));
     ctx.client.reply.int(i64::from(was_set));
     Ok(())
 }
@@ -106,6 +113,7 @@ pub(super) fn getbit(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 // ---- counting and finding
 
+/// The unit of the indexes in BITCOUNT and BITPOS.
 #[derive(Clone, Copy)]
 enum Unit {
     Byte,
@@ -130,14 +138,16 @@ impl Unit {
             Unit::Bit => (bytes as i64 * 8, 1),
         };
         let from_front = |index: i64| if index < 0 { (total + index).max(0) } else { index };
-        let (start, end) = (from_front(start), from_front(end).min(total - 1));
+        let start = from_front(start);
+        let end = from_front(end).min(total - 1);
         if start > end { 0..0 } else { start as u64 * scale..(end as u64 + 1) * scale }
     }
 }
 
 /// BITCOUNT key [start end [BYTE | BIT]]
 pub(super) fn bitcount(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, args) = (ctx.key(1), ctx.args);
+    let key = ctx.key(1);
+    let args = ctx.args;
     let mut digits = itoa::Buffer::new();
     let count = match ctx.core.keyspace.lookup_read(ctx.client.db, &key) {
         Some(record) => {
@@ -151,13 +161,16 @@ pub(super) fn bitcount(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Returns the bits that BITCOUNT counts in a string of `bytes` bytes.
 fn parse_counted(args: Args<'_>, bytes: usize) -> Result<Range<u64>, Error> {
     match args.len() {
         2 => return Ok(0..bytes as u64 * 8),
         4 | 5 => {}
         _ => return Err(Error::Syntax),
     }
-    let (start, end) = (parse_i64(args.at(2))?, parse_i64(args.at(3))?);
+
+    let start = parse_i64(args.at(2))?;
+    let end = parse_i64(args.at(3))?;
     // Without this check, both indexes could become 0, and the first byte or bit would be counted.
     if start < 0 && end < 0 && start > end {
         return Ok(0..0);
@@ -168,12 +181,14 @@ fn parse_counted(args: Args<'_>, bytes: usize) -> Result<Range<u64>, Error> {
 
 /// BITPOS key bit [start [end [BYTE | BIT]]]
 pub(super) fn bitpos(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, args) = (ctx.key(1), ctx.args);
+    let key = ctx.key(1);
+    let args = ctx.args;
     let set = match parse_i64(args.at(2))? {
         0 => false,
         1 => true,
         _ => return Err(Error::err("The bit argument must be 1 or 0.")),
     };
+
     let mut digits = itoa::Buffer::new();
     let position = match ctx.core.keyspace.lookup_read(ctx.client.db, &key) {
         Some(record) => {
@@ -210,30 +225,36 @@ fn parse_searched(args: Args<'_>, bytes: usize) -> Result<(Range<u64>, bool), Er
 
 /// BITOP operation destkey key [key …]
 pub(super) fn bitop(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let operation = Operation::from_name(ctx.args.at(1)).ok_or(Error::Syntax)?;
-    if operation == Operation::Not && ctx.args.len() != 4 {
+    let operation = BitOperation::from_name(ctx.args.at(1)).ok_or(Error::Syntax)?;
+    if operation == BitOperation::Not && ctx.args.len() != 4 {
         return Err(Error::err("BITOP NOT must be called with a single source key."));
     }
-    let needs_two = matches!(operation, Operation::Diff | Operation::Diff1 | Operation::AndOr);
+    let needs_two =
+        matches!(operation, BitOperation::Diff | BitOperation::Diff1 | BitOperation::AndOr);
     if needs_two && ctx.args.len() < 5 {
         let name = String::from_utf8_lossy(ctx.args.at(1)).to_uppercase();
         return Err(Error::err(format_args!(
             "BITOP {name} must be called with at least two source keys."
         )));
     }
+
     let sources: Vec<_> = (3..ctx.args.len()).map(|index| ctx.key(index)).collect();
-    let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
+    let keyspace = &mut ctx.core.keyspace;
+    let db = ctx.client.db;
     for source in &sources {
         let record = keyspace.lookup_read(db, source);
-        if record.is_some_and(|record| record.kind() != Type::String) {
+        if record.is_some_and(|record| record.kind() != ValueType::String) {
             return Err(Error::WrongType);
         }
     }
+
     let result = combine(keyspace, db, operation, &sources);
-    if needs_two || operation == Operation::One {
+    // Not every replica knows these operations, so it gets the result instead of the command.
+    if needs_two || operation == BitOperation::One {
         computed::propagate_string(ctx, 2, &result);
     }
-    let (len, event) = (result.len(), (EventClass::STRING, "set"));
+    let len = result.len();
+    let event = (EventClass::STRING, "set");
     computed::store(
         ctx,
         2,
@@ -243,7 +264,7 @@ pub(super) fn bitop(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// Combines the strings at the keys.
-fn combine(keyspace: &Keyspace, db: usize, operation: Operation, keys: &[Key<'_>]) -> Vec<u8> {
+fn combine(keyspace: &Keyspace, db: usize, operation: BitOperation, keys: &[Key<'_>]) -> Vec<u8> {
     let strings: Vec<Cow<'_, [u8]>> = keys
         .iter()
         .map(|key| match keyspace.peek(db, key).map(|record| record.value()) {
@@ -261,11 +282,13 @@ fn combine(keyspace: &Keyspace, db: usize, operation: Operation, keys: &[Key<'_>
 /// One operation of BITFIELD.
 struct Step {
     kind: FieldType,
+    /// The position of the field's first bit.
     offset: u64,
     overflow: Overflow,
     action: Action,
 }
 
+/// The subcommand of a [`Step`]: GET, SET or INCRBY.
 #[derive(Clone, Copy, PartialEq)]
 enum Action {
     Get,
@@ -283,7 +306,9 @@ impl Step {
             Action::Add(n) => (self.kind.fit_sum(old, n, self.overflow), false),
         };
         let Some(new) = new else { return (None, false) };
-        // A snapshot keeps the pages of this part, which has room for any field.
+
+        // While a snapshot is being written, every page that is borrowed for writing must be
+        // preserved for it. So borrow only as many bytes as the widest field can span.
         let start = (self.offset / 8) as usize;
         let end = bytes.len().min(start + size_of::<u128>());
         self.kind.write(bytes.part_mut(start..end), self.offset % 8, new);
@@ -297,18 +322,22 @@ fn parse_steps(
     mut cursor: Cursor<'_>,
     bytes_max: usize,
 ) -> Result<(Vec<Step>, Option<usize>), Error> {
-    let (mut steps, mut len) = (Vec::new(), None);
+    let mut steps = Vec::new();
+    let mut len = None;
     let mut overflow = Overflow::default();
     while let Some(word) = cursor.next() {
-        let rest = cursor.remaining();
-        let is =
-            |name: &str, needs: usize| rest >= needs && word.eq_ignore_ascii_case(name.as_bytes());
-        if is("overflow", 1) {
+        let args_left = cursor.remaining();
+        let is_keyword = |name: &str, needs: usize| {
+            args_left >= needs && word.eq_ignore_ascii_case(name.as_bytes())
+        };
+        if is_keyword("overflow", 1) {
             overflow = parse_overflow(cursor.required()?)?;
             continue;
         }
-        let (reads, sets) = (is("get", 2), is("set", 3));
-        if !(reads || sets || is("incrby", 3)) {
+
+        let reads = is_keyword("get", 2);
+        let sets = is_keyword("set", 3);
+        if !(reads || sets || is_keyword("incrby", 3)) {
             return Err(Error::Syntax);
         }
         let kind = parse_type(cursor.required()?)?;
@@ -328,11 +357,14 @@ fn parse_steps(
 
 fn parse_overflow(name: &[u8]) -> Result<Overflow, Error> {
     let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
-    match () {
-        () if is("wrap") => Ok(Overflow::Wrap),
-        () if is("sat") => Ok(Overflow::Saturate),
-        () if is("fail") => Ok(Overflow::Fail),
-        () => Err(Error::err("Invalid OVERFLOW type specified")),
+    if is("wrap") {
+        Ok(Overflow::Wrap)
+    } else if is("sat") {
+        Ok(Overflow::Saturate)
+    } else if is("fail") {
+        Ok(Overflow::Fail)
+    } else {
+        Err(Error::err("Invalid OVERFLOW type specified"))
     }
 }
 
@@ -371,6 +403,7 @@ pub(super) fn bitfield_ro(ctx: &mut Context<'_>) -> Result<(), Error> {
     read_fields(ctx, &steps)
 }
 
+/// Runs operations that are all GETs, without creating the key.
 fn read_fields(ctx: &mut Context<'_>, steps: &[Step]) -> Result<(), Error> {
     let key = ctx.key(1);
     let mut digits = itoa::Buffer::new();
@@ -380,12 +413,16 @@ fn read_fields(ctx: &mut Context<'_>, steps: &[Step]) -> Result<(), Error> {
     };
     let reply = &mut ctx.client.reply;
     reply.array(steps.len());
-    steps.iter().for_each(|step| reply.int(step.kind.read(bytes, step.offset)));
+    for step in steps.iter() {
+        reply.int(step.kind.read(bytes, step.offset));
+    }
     Ok(())
 }
 
+/// Runs operations that include a write, after growing the string to at least `len` bytes.
 fn write_fields(ctx: &mut Context<'_>, steps: &[Step], len: usize) -> Result<(), Error> {
-    let (key, db) = (ctx.key(1), ctx.client.db);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
     let reply = &mut ctx.client.reply;
     let write = |bytes: &mut Text, grew: bool| {
         let mut changes = 0;
@@ -401,6 +438,7 @@ fn write_fields(ctx: &mut Context<'_>, steps: &[Step], len: usize) -> Result<(),
         }
         (changes, grew)
     };
+
     let (changes, grew) = edit_string(&mut ctx.core.keyspace, db, &key, len, write)?;
     if grew && changes == 0 {
         // The string has grown, although OVERFLOW FAIL has refused all writes. The string must

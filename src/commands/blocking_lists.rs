@@ -25,11 +25,13 @@ pub(super) fn brpop(ctx: &mut Context<'_>) -> Result<(), Error> {
     pop(ctx, End::Tail)
 }
 
+/// Pops one element from the first list that exists, or waits if there is none. The pop is
+/// propagated as LPOP or RPOP.
 fn pop(ctx: &mut Context<'_>, end: End) -> Result<(), Error> {
-    let last = ctx.args.len() - 1;
-    let deadline = ctx.parse_timeout_s(ctx.args.at(last))?;
+    let timeout_index = ctx.args.len() - 1;
+    let deadline = ctx.parse_timeout_s(ctx.args.at(timeout_index))?;
     let limits = limits(ctx.core);
-    for index in 1..last {
+    for index in 1..timeout_index {
         let key = ctx.key(index);
         let Some(record) = ctx.core.keyspace.lookup_write(ctx.client.db, &key) else { continue };
         let list = list_mut(record)?;
@@ -41,16 +43,16 @@ fn pop(ctx: &mut Context<'_>, end: End) -> Result<(), Error> {
         ctx.propagate(&[pop_name(end), key.bytes()]);
         return Ok(());
     }
-    wait_for_any(ctx, 1..last, WaitFor::List, deadline);
+    wait_for_any(ctx, 1..timeout_index, WaitFor::List, deadline);
     Ok(())
 }
 
 /// BLMPOP timeout numkeys key [key …] LEFT | RIGHT [COUNT count]
 pub(super) fn blmpop(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let what = MultiPop::parse(ctx, 2)?;
+    let request = MultiPop::parse(ctx, 2)?;
     let deadline = ctx.parse_timeout_s(ctx.args.at(1))?;
-    if !pop_first(ctx, &what)? {
-        wait_for_any(ctx, what.keys, WaitFor::List, deadline);
+    if !pop_first(ctx, &request)? {
+        wait_for_any(ctx, request.keys, WaitFor::List, deadline);
     }
     Ok(())
 }

@@ -10,11 +10,11 @@ use base::resp::cursor::parse_i64;
 use node::clients::client::{ClientFlags, ClientId};
 use node::clients::pause::{PauseBy, PauseMode};
 use node::core::Task;
-use node::dispatch::blocked::{self, End};
+use node::dispatch::blocked::{self, WaitEnd};
 use node::dispatch::declare::*;
-use node::dispatch::{Context, one_server};
+use node::dispatch::{Context, proxy};
 
-use self::filter::{Filter, Purpose};
+use self::filter::{ClientFilter, FilterPurpose};
 use super::tracking;
 
 pub fn client_id(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -30,8 +30,9 @@ pub fn client_info(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// CLIENT LIST [filter value …]
 pub fn client_list(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let clients = Filter::parse(ctx, Purpose::List)?.select(ctx.core, ctx.client);
-    let text: String = clients.iter().map(|it| ctx.core.describe_client(it) + "\n").collect();
+    let clients = ClientFilter::parse(ctx, FilterPurpose::List)?.select(ctx.core, ctx.client);
+    let text: String =
+        clients.iter().map(|client| ctx.core.describe_client(client) + "\n").collect();
     ctx.client.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }
@@ -49,11 +50,13 @@ fn parse_switch(value: &[u8], on: &str, off: &str) -> Result<bool, Error> {
 
 /// CLIENT KILL ip:port | filter value [filter value …]
 pub fn client_kill(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let old_form = ctx.args.len() == 3;
-    let filter = match old_form {
-        true => Filter::of_address(ctx.args.at(2)),
-        false => Filter::parse(ctx, Purpose::Kill)?,
+    let is_old_form = ctx.args.len() == 3;
+    let filter = if is_old_form {
+        ClientFilter::of_address(ctx.args.at(2))
+    } else {
+        ClientFilter::parse(ctx, FilterPurpose::Kill)?
     };
+
     let clients = filter.select(ctx.core, ctx.client);
     let killed: BTreeSet<ClientId> = clients.iter().map(|client| client.id).collect();
     for &id in &killed {
@@ -63,7 +66,8 @@ pub fn client_kill(ctx: &mut Context<'_>) -> Result<(), Error> {
             ctx.core.tasks.push(Task::Close(id));
         }
     }
-    match (old_form, killed.len()) {
+
+    match (is_old_form, killed.len()) {
         (false, count) => ctx.client.reply.int(count as i64),
         (true, 0) => return Err(Error::err("No such client")),
         (true, _) => ctx.client.reply.ok(),
@@ -88,7 +92,8 @@ pub fn check_name(name: &[u8]) -> Result<Option<Box<[u8]>>, Error> {
     stored_attribute("Client names", name)
 }
 
-/// Returns the value that a client keeps for a name. An empty value removes the name.
+/// Checks the length of a client name, library name or library version, and returns the value to
+/// store. An empty value removes the attribute. `what` names the attribute in the error.
 fn stored_attribute(what: &str, value: &[u8]) -> Result<Option<Box<[u8]>>, Error> {
     if value.len() > CLIENT_NAME_BYTES_MAX {
         return Err(Error::err(format_args!(
@@ -115,7 +120,8 @@ pub fn client_getname(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// CLIENT SETINFO LIB-NAME libname | LIB-VER libver
 pub fn client_setinfo(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (attribute, value) = (ctx.args.at(2), ctx.args.at(3));
+    let attribute = ctx.args.at(2);
+    let value = ctx.args.at(3);
     let shown = String::from_utf8_lossy(attribute);
     let target = if attribute.eq_ignore_ascii_case(b"lib-name") {
         &mut ctx.client.lib_name
@@ -124,6 +130,7 @@ pub fn client_setinfo(ctx: &mut Context<'_>) -> Result<(), Error> {
     } else {
         return Err(Error::err(format_args!("Unrecognized option '{shown}'")));
     };
+
     if !is_attribute(value) {
         return Err(Error::err(format_args!(
             "{shown} cannot contain spaces, newlines or special characters."
@@ -162,6 +169,7 @@ pub fn client_import_source(ctx: &mut Context<'_>) -> Result<(), Error> {
     set_flag(ctx, ClientFlags::IMPORT_SOURCE)
 }
 
+/// Sets or clears a flag of the client, according to the argument ON or OFF.
 fn set_flag(ctx: &mut Context<'_>, flag: ClientFlags) -> Result<(), Error> {
     let on = parse_switch(ctx.args.at(2), "on", "off")?;
     ctx.client.flags.set(flag, on);
@@ -195,16 +203,19 @@ pub fn client_pause(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.args.len() > 4 {
         return Err(Error::subcommand_syntax("client", ctx.args.at(1)));
     }
+
     let mode = match ctx.args.get(3) {
         None => PauseMode::All,
         Some(word) if word.eq_ignore_ascii_case(b"all") => PauseMode::All,
         Some(word) if word.eq_ignore_ascii_case(b"write") => PauseMode::Write,
         Some(_) => return Err(Error::err("CLIENT PAUSE mode must be WRITE or ALL")),
     };
+
     let timeout = parse_i64(ctx.args.at(2)).map_err(|_| Error::TimeoutNotAnInteger)?;
     let timeout = u64::try_from(timeout).map_err(|_| Error::TimeoutNegative)?;
     let until = ctx.now_ms().checked_add(timeout).filter(|&until| until <= i64::MAX as u64);
     let until = until.ok_or(Error::TimeoutOutOfRange)?;
+
     ctx.core.clients.pause_mut().start(PauseBy::Command, mode, until);
     ctx.core.update_expire_mode();
     ctx.client.reply.ok();
@@ -222,14 +233,15 @@ pub fn client_unpause(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// CLIENT UNBLOCK client-id [TIMEOUT | ERROR]
 pub fn client_unblock(ctx: &mut Context<'_>) -> Result<(), Error> {
     let end = match ctx.args.get(3) {
-        Some(reason) if reason.eq_ignore_ascii_case(b"error") => End::Failed(&Error::Unblocked),
+        Some(reason) if reason.eq_ignore_ascii_case(b"error") => WaitEnd::Failed(&Error::Unblocked),
         Some(reason) if !reason.eq_ignore_ascii_case(b"timeout") => {
             return Err(Error::err("CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
         }
-        _ => End::Replies,
+        _ => WaitEnd::Replies,
     };
+
     let id = ClientId(parse_i64(ctx.args.at(2))? as u64);
-    if one_server::forward_unblock(ctx, id) {
+    if proxy::forward_unblock(ctx, id) {
         return Ok(());
     }
     // Clients that wait for the end of CLIENT PAUSE are not unblocked.
@@ -239,8 +251,11 @@ pub fn client_unblock(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// CLIENT FORWARD user db protocol address [option ...]
+///
+/// Internal to proxy mode: a node that forwards a client's commands sends this first, so that they
+/// run with that client's user, database and protocol.
 pub fn client_forward(ctx: &mut Context<'_>) -> Result<(), Error> {
-    one_server::begin_section(ctx.core, ctx.client, ctx.args)
+    proxy::begin_node_batch(ctx.core, ctx.client, ctx.args)
 }
 
 pub fn client_help(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -326,7 +341,7 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
         .since("7.2.0", Group::Connection)
         .policy(Policy::Refused)
         .complexity("O(1)")
-        .flags(&[ADMIN, NOSCRIPT, LOADING, STALE, NO_AUTH, NO_MULTI, ALLOW_BUSY, BEGINS_SECTION])
+        .flags(&[ADMIN, NOSCRIPT, LOADING, STALE, NO_AUTH, NO_MULTI, ALLOW_BUSY, BEGINS_NODE_BATCH])
         .internal(),
     Command::new("client|getname", 2, client_getname)
         .summary("Returns the name of the connection.")

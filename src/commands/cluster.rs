@@ -1,5 +1,9 @@
 //! Handlers of CLUSTER, CLUSTERSCAN, TRIMSLOTS, ASKING, READONLY and READWRITE. They parse
 //! arguments and write replies. The cluster's state and rules are in `cluster/`.
+//!
+//! Two deployments run the cluster code but look like standalone servers to clients: a *failover
+//! group*, which is one primary with replicas and automatic failover, and *proxy mode*, in which
+//! nodes forward requests to the owner of the slot. Only the commands in [`IN_GROUP`] work there.
 
 mod admin;
 mod autopilot;
@@ -20,10 +24,10 @@ use info::*;
 use keys::*;
 use migration::*;
 use node::clients::client::ClientFlags;
-use node::core::group::viewer;
+use node::core::group::client_transport;
 use node::dispatch::Context;
 use node::dispatch::declare::*;
-pub(super) use scan::scan_one_server;
+pub(super) use scan::scan_in_proxy_mode;
 use scan::*;
 use shared::*;
 
@@ -32,8 +36,8 @@ const FIRST: usize = 2;
 
 // ---- shared by the files of this family
 
-/// The commands of this family that a failover group and the standalone port run. Libraries try the
-/// others to find out whether a server is a cluster.
+/// The commands of this family that are available in a failover group and in proxy mode. The others
+/// must fail there, because client libraries try them to detect whether a server is a cluster.
 const IN_GROUP: &[&str] = &[
     "cluster|autopilot",
     "cluster|failover",
@@ -48,9 +52,10 @@ const IN_GROUP: &[&str] = &[
     "cluster|saveconfig",
 ];
 
+/// Fails if the client does not see a cluster and the command is not in [`IN_GROUP`].
 fn check_mode(ctx: &Context<'_>) -> Result<(), Error> {
-    let runs = ctx.shows_cluster() || IN_GROUP.contains(&ctx.command.full_name);
-    if runs { Ok(()) } else { Err(Error::ClusterDisabled) }
+    let is_available = ctx.shows_cluster() || IN_GROUP.contains(&ctx.command.full_name);
+    if is_available { Ok(()) } else { Err(Error::ClusterDisabled) }
 }
 
 /// Returns the cluster, or Redis's error if cluster mode is off.
@@ -65,7 +70,7 @@ fn cluster_mut<'c>(ctx: &'c mut Context<'_>) -> Result<&'c mut Cluster, Error> {
 }
 
 /// Returns the cluster, and the reply to write to.
-fn parts<'c>(ctx: &'c mut Context<'_>) -> Result<(&'c Cluster, &'c mut Reply), Error> {
+fn cluster_and_reply<'c>(ctx: &'c mut Context<'_>) -> Result<(&'c Cluster, &'c mut Reply), Error> {
     check_mode(ctx)?;
     let cluster = ctx.core.cluster.as_deref().ok_or(Error::ClusterDisabled)?;
     Ok((cluster, &mut ctx.client.reply))
@@ -81,7 +86,8 @@ fn change(
     Ok(())
 }
 
-/// Runs an operation on the cluster, and logs what it has changed in the shard.
+/// Runs an operation on the cluster without replying. Changes that the shard's replicas must learn
+/// about are then propagated to them as entries in the replication stream.
 fn apply(
     ctx: &mut Context<'_>,
     operation: impl FnOnce(&mut Cluster, Env<'_>) -> Result<(), AdminError>,
@@ -120,7 +126,8 @@ pub fn readwrite(ctx: &mut Context<'_>) -> Result<(), Error> {
     set_readonly(ctx, false)
 }
 
-/// Outside of a cluster, the flag matters only to a client that replicas redirect.
+/// Sets whether the client may read from replicas. Outside of a cluster, this is only allowed after
+/// CLIENT CAPA redirect, because the flag matters to no other client.
 fn set_readonly(ctx: &mut Context<'_>, reads_replicas: bool) -> Result<(), Error> {
     if !ctx.client.is(ClientFlags::FOLLOWS_REDIRECT) {
         cluster(ctx)?;
@@ -133,20 +140,20 @@ fn set_readonly(ctx: &mut Context<'_>, reads_replicas: bool) -> Result<(), Error
 // ---- nodes
 
 pub fn cluster_myid(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (cluster, reply) = parts(ctx)?;
+    let (cluster, reply) = cluster_and_reply(ctx)?;
     reply.bulk(cluster.me().id.as_bytes());
     Ok(())
 }
 
 pub fn cluster_myshardid(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (cluster, reply) = parts(ctx)?;
+    let (cluster, reply) = cluster_and_reply(ctx)?;
     reply.bulk(cluster.me().shard.as_bytes());
     Ok(())
 }
 
 pub fn cluster_nodes(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let viewer = viewer(ctx.client);
-    let (cluster, reply) = parts(ctx)?;
+    let viewer = client_transport(ctx.client);
+    let (cluster, reply) = cluster_and_reply(ctx)?;
     reply.verbatim("txt", cluster.router().describe_nodes(NodeFlags::empty(), viewer).as_bytes());
     Ok(())
 }
@@ -154,8 +161,8 @@ pub fn cluster_nodes(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// CLUSTER REPLICAS node
 pub fn cluster_replicas(ctx: &mut Context<'_>) -> Result<(), Error> {
     let id = ctx.args.at(FIRST);
-    let viewer = viewer(ctx.client);
-    let (cluster, reply) = parts(ctx)?;
+    let viewer = client_transport(ctx.client);
+    let (cluster, reply) = cluster_and_reply(ctx)?;
     let primary = cluster.nodes().expect_primary(id).map_err(refused)?;
     let replicas: Vec<_> = cluster.nodes().replicas_of(primary).collect();
     reply.array(replicas.len());
@@ -246,14 +253,14 @@ const HELP: &[&str] = &[
     "    Force saving cluster configuration on disk.",
     "SLOT-STATS SLOTSRANGE <start slot> <end slot>",
     "SLOT-STATS ORDERBY <metric> [LIMIT <limit>] [ASC|DESC]",
-    "    Return the keys, the processor time and the traffic of the slots of this shard.",
+    "    Return the keys, the CPU time and the traffic of the slots of this shard.",
     "SLOTS",
     "    Return information about slots range mappings. Each range is made of:",
     "    start, end, master and replicas IP addresses, ports and ids",
     "SHARDS",
     "    Return information about slot range mappings and the nodes associated with them.",
     "SHARED (LIST|FORGET <name>)",
-    "    Show the users, directives and libraries of all nodes, or stop sharing one.",
+    "    List the cluster-wide users, directives and libraries, or make one node-local again.",
     "LINKS",
     "    Return information about all network links between this node and its peers.",
     "    Output format is an array where each array element is a map containing attributes of a \
@@ -278,14 +285,14 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .syntax("<STATUS | TIMELINE | NODES | PAUSE | RESUME | REPLACE-LOST>:action")
         .since("7.2.0", Group::Cluster)
         .complexity("O(N) for N nodes")
-        .reach(Reach::All)
+        .reach(DbReach::All)
         .flags(&[ADMIN, NOSCRIPT, STALE, NO_ASYNC_LOADING]),
     Command::new("cluster|balance", -2, cluster_balance)
         .summary("Moves slots until the memory and the load of the shards are even.")
         .syntax("[DRYRUN]")
         .since("7.2.0", Group::Cluster)
         .complexity("O(N) for N slots")
-        .reach(Reach::All)
+        .reach(DbReach::All)
         .flags(&[ADMIN, NOSCRIPT, STALE, NO_ASYNC_LOADING]),
     Command::new("cluster|bumpepoch", 2, cluster_bumpepoch)
         .summary("Makes the config epoch of this node the greatest in the cluster.")
@@ -297,7 +304,7 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .summary("Cancels the atomic slot migrations from this node.")
         .since("9.0.0", Group::Cluster)
         .complexity("O(N) for N migrations")
-        .reach(Reach::All)
+        .reach(DbReach::All)
         .flags(&[ADMIN, STALE, NO_ASYNC_LOADING]),
     Command::new("cluster|count-failure-reports", 3, cluster_count_failure_reports)
         .summary("Counts the nodes that report a given node as failing.")
@@ -382,7 +389,7 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .syntax("[CANCEL]")
         .since("7.2.0", Group::Cluster)
         .complexity("O(N) for N nodes")
-        .reach(Reach::All)
+        .reach(DbReach::All)
         .flags(&[ADMIN, NOSCRIPT, STALE, NO_ASYNC_LOADING]),
     Command::new("cluster|links", 2, cluster_links)
         .summary("Describes the connections of the cluster bus.")
@@ -404,7 +411,7 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         )
         .since("9.0.0", Group::Cluster)
         .complexity("O(N) for N slots")
-        .reach(Reach::All)
+        .reach(DbReach::All)
         .flags(&[ADMIN, STALE, NO_ASYNC_LOADING]),
     Command::new("cluster|migration", -4, cluster_migration)
         .summary("Moves whole slots to this node, or describes or cancels such migrations.")
@@ -414,7 +421,7 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         )
         .since("8.4.0", Group::Cluster)
         .complexity("O(N) for N slots or migrations")
-        .reach(Reach::All)
+        .reach(DbReach::All)
         .flags(&[ADMIN, STALE, NO_ASYNC_LOADING]),
     Command::new("cluster|myid", 2, cluster_myid)
         .summary("Returns the id of this node.")
@@ -471,7 +478,8 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         )
         .since("3.0.0", Group::Cluster)
         .complexity("O(1)")
-        // The command adds to the log, so it waits while a failover pauses writes, as in Valkey.
+        // The command writes to the replication stream, so it waits while a failover pauses writes,
+        // as in Valkey.
         .flags(&[ADMIN, STALE, NO_ASYNC_LOADING, MAY_REPLICATE]),
     Command::new("cluster|shards", 2, cluster_shards)
         .summary("Describes the shards, their slots and their nodes.")
@@ -480,7 +488,7 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .flags(&[LOADING, STALE])
         .tips(&["nondeterministic_output"]),
     Command::new("cluster|shared", -3, cluster_shared)
-        .summary("Shows the users, directives and libraries of all nodes, or stops sharing one.")
+        .summary("Lists the cluster-wide users, directives and libraries, or forgets one.")
         .syntax("<LIST | FORGET name:string>:action")
         .since("7.2.0", Group::Cluster)
         .complexity("O(N) for N items")
@@ -494,7 +502,7 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .tips(&["nondeterministic_output"])
         .deprecated("5.0.0", "`CLUSTER REPLICAS`"),
     Command::new("cluster|slot-stats", -4, slot_stats::cluster_slot_stats)
-        .summary("Returns the keys, the processor time and the traffic of slots.")
+        .summary("Returns the keys, the CPU time and the traffic of slots.")
         .syntax(
             "<SLOTSRANGE <start-slot:integer end-slot:integer> \
              | ORDERBY <metric [LIMIT limit:integer] [ASC | DESC]:order>>:filter",

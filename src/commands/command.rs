@@ -4,7 +4,7 @@ use base::glob;
 use base::resp::{Error, Reply};
 use node::dispatch::command::Categories;
 use node::dispatch::declare::*;
-use node::dispatch::keyspec::{self, Begin, Find, KeyFlags, Search};
+use node::dispatch::keyspec::{self, BeginSearch, Find, KeyFlags, KeySearch};
 use node::dispatch::syntax::{self, Argument, ArgumentType};
 use node::dispatch::{Context, Registered, Table};
 use node::module;
@@ -92,6 +92,7 @@ fn command_info(ctx: &mut Context<'_>) -> Result<(), Error> {
     if names.len() == 0 {
         return command(ctx);
     }
+
     let reply = &mut ctx.client.reply;
     reply.array(names.len());
     for name in names {
@@ -114,6 +115,7 @@ fn command_docs(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
         return Ok(());
     }
+
     let found = names.filter_map(|name| ctx.table.by_full_name(name));
     reply.map(found.clone().count());
     for registered in found {
@@ -122,6 +124,7 @@ fn command_docs(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// The FILTERBY option of COMMAND LIST.
 enum Filter<'a> {
     All,
     Module(&'a [u8]),
@@ -134,8 +137,9 @@ impl Filter<'_> {
     fn admits(&self, registered: &Registered) -> bool {
         match *self {
             Filter::All => true,
-            Filter::Module(name) => module::all().iter().any(|it| {
-                it.name.as_bytes() == name && it.groups.contains(&registered.command.group.name())
+            Filter::Module(name) => module::all().iter().any(|module| {
+                module.name.as_bytes() == name
+                    && module.groups.contains(&registered.command.group.name())
             }),
             Filter::Category(category) => category
                 .is_some_and(|category| registered.command.acl_categories().contains(category)),
@@ -149,8 +153,9 @@ impl Filter<'_> {
 /// COMMAND LIST: lists the full names of commands and subcommands.
 fn command_list(ctx: &mut Context<'_>) -> Result<(), Error> {
     let filter = parse_filter(ctx)?;
+
     let reply = &mut ctx.client.reply;
-    let begun = reply.array_deferred();
+    let array = reply.array_deferred();
     let mut listed = 0;
     for top in ctx.table.iter() {
         for registered in std::iter::once(top).chain(ctx.table.subcommands(top)) {
@@ -160,7 +165,7 @@ fn command_list(ctx: &mut Context<'_>) -> Result<(), Error> {
             }
         }
     }
-    reply.end(begun, listed);
+    reply.end(array, listed);
     Ok(())
 }
 
@@ -194,6 +199,7 @@ fn command_getkeysandflags(ctx: &mut Context<'_>) -> Result<(), Error> {
     })
 }
 
+/// Finds the keys in the command line after the subcommand, and lets `each` write every one.
 fn reply_keys(
     ctx: &mut Context<'_>,
     each: impl Fn(&mut Reply, &[u8], KeyFlags),
@@ -202,6 +208,7 @@ fn reply_keys(
     let Some(registered) = ctx.table.lookup(args) else {
         return Err(Error::err("Invalid command specified"));
     };
+
     let command = registered.command;
     if !command.may_have_keys() {
         return Err(Error::err("The command has no key arguments"));
@@ -209,11 +216,13 @@ fn reply_keys(
     if !command.arity_fits(args.len()) {
         return Err(Error::err("Invalid number of arguments specified for command"));
     }
+
     let mut keys = Vec::new();
-    let found = keyspec::keys_of(command, args, Search::Keys, &mut keys);
+    let found = keyspec::keys_of(command, args, KeySearch::Keys, &mut keys);
     if (found.is_err() || keys.is_empty()) && !command.flags.contains(NO_MANDATORY_KEYS) {
         return Err(Error::err("Invalid arguments specified for command"));
     }
+
     let reply = &mut ctx.client.reply;
     reply.array(keys.len());
     for key in keys {
@@ -256,26 +265,30 @@ fn reply_names(reply: &mut Reply, names: impl Iterator<Item = &'static str> + Cl
     }
 }
 
-/// Writes one command with its subcommands, in the format of COMMAND INFO.
+/// Writes the reply of [`encode_info`], through the command table's cache of encoded replies.
 fn reply_info(reply: &mut Reply, table: &Table, registered: &Registered) {
     table.description(registered).info.write(reply, |reply| encode_info(reply, table, registered));
 }
 
+/// Writes one command with its subcommands, in the format of COMMAND INFO.
 fn encode_info(reply: &mut Reply, table: &Table, registered: &Registered) {
     let command = registered.command;
     reply.array(10);
     reply.bulk(registered.full_name.as_bytes());
     reply.int(i64::from(command.arity));
     reply_names(reply, command.flags.names());
+
     let range = command.legacy_range;
     reply.int(i64::from(range.first));
     reply.int(i64::from(range.last));
     reply.int(i64::from(range.step));
+
     let categories = command.acl_categories();
     reply.set(categories.names().count());
     for name in categories.names() {
         reply.simple(&format!("@{name}"));
     }
+
     reply.set(command.tips.len());
     for tip in command.tips {
         reply.bulk(tip.as_bytes());
@@ -284,6 +297,7 @@ fn encode_info(reply: &mut Reply, table: &Table, registered: &Registered) {
     for spec in command.keys {
         reply_key_spec(reply, spec);
     }
+
     let subcommands = table.subcommands(registered);
     if command.is_container() {
         reply.array(subcommands.len())
@@ -302,19 +316,21 @@ fn reply_key_spec(reply: &mut Reply, spec: &KeySpec) {
     }
     reply.bulk(b"flags");
     reply_names(reply, spec.flags.names());
+
     reply.bulk(b"begin_search");
     match spec.begin {
-        Begin::Index(index) => {
+        BeginSearch::Index(index) => {
             spec_part(reply, "index", 1);
             number(reply, "index", i64::from(index));
         }
-        Begin::Keyword { word, start_from } => {
+        BeginSearch::Keyword { word, start_from } => {
             spec_part(reply, "keyword", 2);
             pair(reply, "keyword", word);
             number(reply, "startfrom", i64::from(start_from));
         }
-        Begin::Unknown => spec_part(reply, "unknown", 0),
+        BeginSearch::Unknown => spec_part(reply, "unknown", 0),
     }
+
     reply.bulk(b"find_keys");
     match spec.find {
         Find::Range { last, step, limit } => {
@@ -341,11 +357,13 @@ fn spec_part(reply: &mut Reply, kind: &str, details: usize) {
     reply.map(details);
 }
 
+/// Writes a map entry whose value is a string.
 fn pair(reply: &mut Reply, field: &str, value: &str) {
     reply.bulk(field.as_bytes());
     reply.bulk(value.as_bytes());
 }
 
+/// Writes a map entry whose value is an integer.
 fn number(reply: &mut Reply, field: &str, value: i64) {
     reply.bulk(field.as_bytes());
     reply.int(value);
@@ -362,10 +380,12 @@ fn encode_docs(reply: &mut Reply, table: &Table, registered: &Registered) {
     // Every declared syntax is valid, because a test parses all of them.
     let arguments = syntax::arguments_of(command).unwrap_or_default();
     let begun = reply.map_deferred();
+    // The summary, the version and the group are always present.
     let mut fields = 3;
     pair(reply, "summary", command.summary);
     pair(reply, "since", command.since);
     pair(reply, "group", command.group.name());
+
     if !command.complexity.is_empty() {
         pair(reply, "complexity", command.complexity);
         fields += 1;
@@ -386,6 +406,7 @@ fn encode_docs(reply: &mut Reply, table: &Table, registered: &Registered) {
         reply_arguments(reply, &arguments);
         fields += 1;
     }
+
     if command.is_container() {
         let subcommands = table.subcommands(registered);
         reply.bulk(b"subcommands");
@@ -415,6 +436,7 @@ fn reply_argument(reply: &mut Reply, argument: &Argument) {
         ("deprecated_since", argument.deprecated_since),
     ];
     let texts = texts.iter().filter_map(|&(field, text)| Some((field, text?)));
+
     // Every argument has a name, a type, and either a display text or a list of arguments.
     let fields = 3 + usize::from(argument.key_spec.is_some()) + usize::from(has_flags);
     reply.map(fields + texts.clone().count());

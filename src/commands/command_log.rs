@@ -25,6 +25,7 @@ pub fn commandlog_get(ctx: &mut Context<'_>) -> Result<(), Error> {
     get(ctx, parse_kind(ctx.args.at(3))?, count)
 }
 
+/// Replies with up to `count` entries of a log, newest first.
 fn get(ctx: &mut Context<'_>, kind: LogKind, count: usize) -> Result<(), Error> {
     let log = ctx.core.stats.command_log(kind);
     let count = count.min(log.len());
@@ -34,9 +35,11 @@ fn get(ctx: &mut Context<'_>, kind: LogKind, count: usize) -> Result<(), Error> 
         reply.array(6);
         reply.int(entry.id as i64);
         reply.int(entry.unix_seconds as i64);
-        reply.int(entry.figure as i64);
+        reply.int(entry.value as i64);
         reply.array(entry.args.len());
-        entry.args.iter().for_each(|arg| reply.bulk(arg));
+        for arg in entry.args.iter() {
+            reply.bulk(arg);
+        }
         reply.bulk(entry.peer.as_bytes());
         reply.bulk(&entry.name);
     }
@@ -63,7 +66,8 @@ fn parse_kind(arg: &[u8]) -> Result<LogKind, Error> {
     }
 }
 
-/// Returns the log that LEN and RESET name. Their forms in SLOWLOG have no argument.
+/// Returns the log that LEN or RESET refers to. Under SLOWLOG, these subcommands have no argument
+/// and mean the slow log.
 fn named_kind(ctx: &Context<'_>) -> Result<LogKind, Error> {
     ctx.args.get(2).map_or(Ok(LogKind::Slow), parse_kind)
 }
@@ -124,7 +128,7 @@ const SLOWLOG_SUBCOMMANDS: &[Command] = &[
         .complexity("O(N) for N returned entries")
         .flags(&[ADMIN, LOADING, STALE])
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
-        .reach(Reach::All),
+        .reach(DbReach::All),
     Command::new("slowlog|help", 2, slowlog_help)
         .summary("Describes the subcommands.")
         .since("6.2.0", Group::Server)
@@ -152,7 +156,7 @@ const COMMANDLOG_SUBCOMMANDS: &[Command] = &[
         .complexity("O(N) for N returned entries")
         .flags(&[ADMIN, LOADING, STALE])
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
-        .reach(Reach::All),
+        .reach(DbReach::All),
     Command::new("commandlog|help", 2, commandlog_help)
         .summary("Describes the subcommands.")
         .since("8.1.0", Group::Server)

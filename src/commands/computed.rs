@@ -4,12 +4,12 @@
 use base::numbers;
 use node::dispatch::Context;
 use storage::keyspace::events::EventClass;
-use storage::keyspace::{Expiry, Free};
+use storage::keyspace::{Expiry, FreeMode};
 use storage::value::{NewValue, Value, Zset};
 
 use super::expire::removal;
 
-/// The number of members in each ZADD that stands for a result.
+/// The maximum number of members in each ZADD that propagates a result.
 const MEMBERS_PER_COMMAND: usize = 512;
 
 /// A result to store, and how to report it.
@@ -17,6 +17,7 @@ pub(super) struct Computed {
     pub value: Value,
     /// The number of elements, or of bytes for strings. 0 means that there is nothing to store.
     pub len: usize,
+    /// The keyspace event to send if the result is stored.
     pub event: (EventClass, &'static str),
     /// The number of changes to count if the result is stored.
     pub changes: u64,
@@ -25,15 +26,17 @@ pub(super) struct Computed {
 /// Stores a result at the key in argument `at`, and replies with its length. An empty result
 /// removes the key.
 pub(super) fn store(ctx: &mut Context<'_>, at: usize, computed: Computed) {
-    let (key, db) = (ctx.key(at), ctx.client.db);
-    let free = Free::lazily_if(ctx.core.config.lazyfree_lazy_server_del);
+    let key = ctx.key(at);
+    let db = ctx.client.db;
+    let free = FreeMode::lazily_if(ctx.core.config.lazyfree_lazy_server_del);
     let keyspace = &mut ctx.core.keyspace;
     let Computed { value, len, event: (class, event), changes } = computed;
+
     if len > 0 {
         let value = NewValue::Owned(value);
-        let is = value.kind();
-        let was = keyspace.set(db, &key, value, Expiry::None);
-        keyspace.notify_overwrite(db, &key, was, is);
+        let new_type = value.kind();
+        let old_type = keyspace.set(db, &key, value, Expiry::None);
+        keyspace.notify_overwrite(db, &key, old_type, new_type);
         keyspace.report_change(db, &key, (class, event), changes);
     } else if keyspace.remove(db, &key, free) {
         keyspace.report_change(db, &key, (EventClass::GENERIC, "del"), 1);
@@ -41,8 +44,8 @@ pub(super) fn store(ctx: &mut Context<'_>, at: usize, computed: Computed) {
     ctx.client.reply.int(len as i64);
 }
 
-// Other servers lack some operators of these commands. So the log gets the result of such an
-// operator instead of the command. Call the following functions before `store`.
+// Redis or Valkey lacks some operators of these commands, so their result is propagated instead of
+// the command. The following functions must be called before `store`.
 
 /// Propagates commands that store a string at the key in argument `at`.
 pub(super) fn propagate_string(ctx: &mut Context<'_>, at: usize, result: &[u8]) {
@@ -56,11 +59,13 @@ pub(super) fn propagate_zset(ctx: &mut Context<'_>, at: usize, result: &Zset) {
     if !propagate_removal(ctx, at) {
         return;
     }
+
     let mut members = result.iter().peekable();
     while members.peek().is_some() {
         let mut args = vec![b"ZADD".to_vec(), ctx.args.at(at).to_vec()];
         for (member, score) in members.by_ref().take(MEMBERS_PER_COMMAND) {
-            let (mut digits, mut name) = (Vec::new(), Vec::new());
+            let mut digits = Vec::new();
+            let mut name = Vec::new();
             numbers::write_double(&mut digits, score);
             member.write_to(&mut name);
             args.extend([digits, name]);
@@ -69,12 +74,13 @@ pub(super) fn propagate_zset(ctx: &mut Context<'_>, at: usize, result: &Zset) {
     }
 }
 
-/// Propagates the removal of the old value. Returns whether anything needs to be propagated.
+/// Propagates the removal of the old value, if there is one. Returns false if nothing is being
+/// propagated at all, so that the caller can skip building its commands.
 fn propagate_removal(ctx: &mut Context<'_>, at: usize) -> bool {
     let key = ctx.key(at);
-    // If the key has expired, the lookup logs its removal now. That must not follow the result.
+    // If the key has expired, the lookup propagates its deletion now, before the result.
     if ctx.propagates() && ctx.core.keyspace.lookup_write(ctx.client.db, &key).is_some() {
-        let free = Free::lazily_if(ctx.core.config.lazyfree_lazy_server_del);
+        let free = FreeMode::lazily_if(ctx.core.config.lazyfree_lazy_server_del);
         ctx.propagate(&[removal(free), key.bytes()]);
     }
     ctx.propagates()

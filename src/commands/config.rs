@@ -1,15 +1,20 @@
 //! CONFIG: shows and changes directives at run time, and writes them to the configuration file. The
 //! node applies the effects of a change.
+//!
+//! In proxy mode, where a cluster acts as one server, CONFIG SET changes most directives on all
+//! nodes. It then publishes them as *cluster-wide items* through `sharing::run`.
 
 use base::glob;
 use base::resp::Error;
 use base::text::strerror;
-use cluster::shared::{Kind, Text, Value};
+use cluster::shared::{ItemKind, ItemText, ItemValue};
 use node::acl::{Acl, DEFAULT_USER};
-use node::config::{Caller, Change, Flags as DirectiveFlags, OPEN_BUS, SetError, lookup, sharable};
+use node::config::{
+    ConfigCaller, ConfigChange, Flags as DirectiveFlags, OPEN_BUS, SetError, lookup, sharable,
+};
 use node::core::{Core, Task};
 use node::dispatch::declare::*;
-use node::dispatch::{Context, rights, sharing};
+use node::dispatch::{Context, permissions, sharing};
 
 /// The index of the first pair of CONFIG SET, and of the first pattern of CONFIG GET.
 const FIRST: usize = 2;
@@ -19,17 +24,21 @@ pub fn config_get(ctx: &mut Context<'_>) -> Result<(), Error> {
     let patterns: Vec<&[u8]> = ctx.args.iter_from(FIRST).collect();
     let matches = |pattern: &[u8], name: &[u8]| glob::matches_nocase(pattern, name);
     let shown = ctx.core.config.get_matching(&patterns, matches);
-    // Programs expect a number, even if `maxmemory` is a percentage.
+    // Clients expect a number of bytes, even if `maxmemory` is configured as a percentage.
     let maxmemory = ctx.core.memory.maxmemory_bytes(&ctx.core.config).to_string().into_bytes();
     let databases = ctx.databases().to_string().into_bytes();
+
     ctx.client.reply.map(shown.len());
     for (name, value) in shown {
         ctx.client.reply.bulk(&name);
-        ctx.client.reply.bulk(match () {
-            () if is_maxmemory(&name) => &maxmemory,
-            () if name.eq_ignore_ascii_case(b"databases") => &databases,
-            () => &value,
-        });
+        let value = if is_maxmemory(&name) {
+            &maxmemory
+        } else if name.eq_ignore_ascii_case(b"databases") {
+            &databases
+        } else {
+            &value
+        };
+        ctx.client.reply.bulk(value);
     }
     Ok(())
 }
@@ -44,9 +53,11 @@ pub fn config_set(ctx: &mut Context<'_>) -> Result<(), Error> {
     if words.len() % 2 == 1 {
         return Err(Error::Syntax);
     }
-    let mut pairs: Vec<(&[u8], &[u8])> = words.chunks_exact(2).map(|p| (p[0], p[1])).collect();
+    let mut pairs: Vec<(&[u8], &[u8])> =
+        words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
     redact_secrets(ctx, &pairs);
-    // A program that writes back the result of CONFIG GET must not turn a percentage into bytes.
+
+    // A client that writes back the result of CONFIG GET must not turn a percentage into bytes.
     let shown = ctx.core.memory.maxmemory_bytes(&ctx.core.config).to_string();
     let configured = ctx.core.config.get("maxmemory").unwrap_or_default();
     for (name, value) in &mut pairs {
@@ -60,63 +71,73 @@ pub fn config_set(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// Sets all directives or none, and replies.
 pub fn set_directives(ctx: &mut Context<'_>, pairs: &[(&[u8], &[u8])]) -> Result<(), Error> {
     let caller =
-        Caller { loading: ctx.core.snapshots.is_loading_any(), local: ctx.client.is_local() };
+        ConfigCaller { loading: ctx.core.snapshots.is_loading_any(), local: ctx.client.is_local() };
     if sharing::is_wanted(ctx) {
-        return share(ctx, pairs, caller);
+        return set_cluster_wide(ctx, pairs, caller);
     }
+
     let change = ctx.core.config.set_many(pairs, caller).map_err(refusal)?;
     if let Some(warning) = ctx.core.config.oom_score_adj_values.warning()
         && change.before().oom_score_adj_values != ctx.core.config.oom_score_adj_values
     {
         log::warn!("{warning}");
     }
+
     let sets_password = sets_password(ctx.core, pairs, &change);
     if leaves_only_the_bus_open(ctx.core, sets_password) {
         change.undo(&mut ctx.core.config);
         return Err(refusal(SetError::refused(pairs[0].0, OPEN_BUS)));
     }
+
     ctx.core.directives_set(pairs.iter().map(|(name, _)| *name));
     reply_once_applied(ctx, change, sets_password);
     Ok(())
 }
 
-/// CONFIG SET for the whole cluster.
-fn share(ctx: &mut Context<'_>, pairs: &[(&[u8], &[u8])], caller: Caller) -> Result<(), Error> {
+/// Runs CONFIG SET for the whole cluster, by storing the directives as cluster-wide items.
+fn set_cluster_wide(
+    ctx: &mut Context<'_>,
+    pairs: &[(&[u8], &[u8])],
+    caller: ConfigCaller,
+) -> Result<(), Error> {
     let is_local = |name| lookup(name).is_some() && sharable(name).is_none();
     if let Some((name, _)) = pairs.iter().find(|(name, _)| is_local(name)) {
-        let words = "it belongs to one node, and other arguments to all nodes. Set it separately";
-        return Err(refusal(SetError::refused(name, words)));
+        let reason = "it belongs to one node, and other arguments to all nodes. Set it separately";
+        return Err(refusal(SetError::refused(name, reason)));
     }
     sharing::run(ctx, |ctx, reply| {
+        // Validate on a copy. This node's configuration changes only when the items are applied.
         let mut config = ctx.core.config.clone();
         drop(config.set_many(pairs, caller).map_err(refusal)?);
         reply.ok();
         let directives = pairs.iter().filter_map(|(name, _)| sharable(name));
-        let values = directives.map(|it| {
-            (Kind::Directive.name(it.name.as_bytes()), Value::Set(Text(it.get(&config))))
+        let values = directives.map(|directive| {
+            (
+                ItemKind::Directive.name(directive.name.as_bytes()),
+                ItemValue::Set(ItemText(directive.get(&config))),
+            )
         });
         Ok(values.collect())
     })
 }
 
-/// Whether the node would refuse to start with the changed directives, because of its open bus.
+/// Whether the changed directives would protect the client port with a password but leave the
+/// cluster bus open. The node refuses to start with such a configuration.
 fn leaves_only_the_bus_open(core: &Core, sets_password: bool) -> bool {
-    let stays_open = match sets_password {
-        true => {
-            core.config.accepted_passwords().contains(&None)
-                && core.acl.enabled(DEFAULT_USER).is_some()
-        }
-        false => core.acl.is_open(),
+    let stays_open = if sets_password {
+        core.config.accepted_passwords().contains(&None) && core.acl.enabled(DEFAULT_USER).is_some()
+    } else {
+        core.acl.is_open()
     };
     core.config.forbids_password() && !stays_open
 }
 
-/// Whether CONFIG SET replaces the passwords of the default user. An unchanged `requirepass` does
-/// so only if rules have removed the password meanwhile.
-fn sets_password(core: &Core, pairs: &[(&[u8], &[u8])], change: &Change) -> bool {
+/// Whether CONFIG SET replaces the passwords of the default user. Setting `requirepass` to its old
+/// value does so only if ACL rules have removed the password in the meantime.
+fn sets_password(core: &Core, pairs: &[(&[u8], &[u8])], change: &ConfigChange) -> bool {
     let is_named = pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"requirepass"));
     change.before().accepted_passwords() != core.config.accepted_passwords()
-        || is_named && core.acl.lacks_password()
+        || (is_named && core.acl.lacks_password())
 }
 
 /// Hides secret values from the slow log and MONITOR, even if another pair is invalid.
@@ -139,7 +160,7 @@ fn refusal(error: SetError) -> Error {
 /// Replies OK after the node has applied all effects of a change. In a transaction, OK is sent at
 /// once to keep the order of replies. If an effect then fails, the node reverts the change and logs
 /// the failure.
-fn reply_once_applied(ctx: &mut Context<'_>, change: Change, sets_password: bool) {
+fn reply_once_applied(ctx: &mut Context<'_>, change: ConfigChange, sets_password: bool) {
     let in_exec = !ctx.is_alone();
     let replies_now = change.reactions.is_empty() || in_exec;
     if replies_now {
@@ -149,6 +170,7 @@ fn reply_once_applied(ctx: &mut Context<'_>, change: Change, sets_password: bool
         }
         ctx.client.reply.ok();
     }
+
     if !change.reactions.is_empty() {
         let client = (!in_exec).then_some(ctx.client.id);
         let sets_password = sets_password && !replies_now;
@@ -173,24 +195,27 @@ pub fn config_rewrite(ctx: &mut Context<'_>) -> Result<(), Error> {
     let Some(path) = &config.startup.config_file else {
         return Err(Error::err("The server is running without a config file"));
     };
+
     if let Err(error) = config.rewrite_file(path, &ctx.core.acl.config_lines()) {
         let message = strerror(&error);
         log::warn!("CONFIG REWRITE failed: {message}");
         return Err(Error::err(format_args!("Rewriting config file: {message}")));
     }
+
     log::info!("CONFIG REWRITE executed with success.");
     warn_if_next_start_is_open(ctx);
     ctx.client.reply.ok();
     Ok(())
 }
 
-/// The next start takes the default user from the ACL file, or from the rewritten `user` line.
+/// Warns if `requirepass` will be overridden after a restart, which takes the default user from the
+/// ACL file or from the rewritten `user` line.
 fn warn_if_next_start_is_open(ctx: &Context<'_>) {
     let config = &ctx.core.config;
     let mut stored = Acl::default();
     if config.aclfile.is_empty() {
         ctx.core.acl.warn_if_requirepass_is_overridden(config);
-    } else if stored.load(config, rights::rule_context(ctx.core, ctx.table)).is_ok() {
+    } else if stored.load(config, permissions::rule_context(ctx.core, ctx.table)).is_ok() {
         stored.warn_if_requirepass_is_overridden(config);
     }
 }

@@ -3,10 +3,10 @@
 use base::resp::cursor::{parse_i32, parse_i64};
 use base::resp::{Error, Protocol};
 use cluster::entries::{EntrySource, is_entry};
-use node::acl::{DEFAULT_USER, Reason};
+use node::acl::{DEFAULT_USER, DenialReason};
 use node::clients::client::ClientFlags;
 use node::dispatch::declare::*;
-use node::dispatch::{Context, one_server, transaction};
+use node::dispatch::{Context, proxy, transaction};
 use storage::log::SELECT_UNSHARDED;
 
 use super::client::check_name;
@@ -16,9 +16,12 @@ pub fn auth(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.args.len() > 3 {
         return Err(Error::Syntax);
     }
-    (1..ctx.args.len()).for_each(|index| ctx.unit.redacted.hide(index));
+    for index in 1..ctx.args.len() {
+        ctx.unit.redacted.hide(index);
+    }
+
     if ctx.args.len() == 2 {
-        // While a first password is being introduced, some clients send it already.
+        // `requirepass-old` lets clients send a password while the first one is being rolled out.
         if ctx.core.acl.lacks_password() && ctx.core.config.requirepass_old.plain().is_none() {
             return Err(Error::err(
                 "AUTH <password> called without any password configured for the default user. Are \
@@ -33,14 +36,14 @@ pub fn auth(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Logs the client in. If the name or the password is wrong, adds an entry to ACL LOG and returns
-/// an error.
+/// Authenticates the client. If the name or the password is wrong, adds an entry to ACL LOG and
+/// returns an error.
 fn authenticate(ctx: &mut Context<'_>, user: &[u8], password: &[u8]) -> Result<(), Error> {
     if let Some(user) = ctx.core.acl.authenticate(user, password) {
-        ctx.client.log_in(&ctx.core.acl, user);
+        ctx.client.authenticate_as(&ctx.core.acl, user);
         return Ok(());
     }
-    ctx.core.log_denied(ctx.client, ctx.unit.actor, Reason::Auth, ctx.args.at(0), Some(user));
+    ctx.core.log_denied(ctx.client, ctx.unit.actor, DenialReason::Auth, ctx.args.at(0), Some(user));
     Err(Error::WrongPass)
 }
 
@@ -48,7 +51,9 @@ fn authenticate(ctx: &mut Context<'_>, user: &[u8], password: &[u8]) -> Result<(
 pub fn hello(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut options = ctx.cursor(1);
     let protocol = options.next().map(parse_protocol).transpose()?;
-    let (mut credentials, mut name) = (None, None);
+
+    let mut credentials = None;
+    let mut name = None;
     while let Some(option) = options.next() {
         if option.eq_ignore_ascii_case(b"AUTH") && options.remaining() >= 2 {
             let at = options.position();
@@ -62,10 +67,11 @@ pub fn hello(ctx: &mut Context<'_>) -> Result<(), Error> {
             return Err(Error::err(format_args!("Syntax error in HELLO option '{shown}'")));
         }
     }
+
     if let Some((user, password)) = credentials {
         authenticate(ctx, user, password)?;
     }
-    if !ctx.client.is(ClientFlags::AUTHENTICATED) && !ctx.client.needs_no_login(&ctx.core.config) {
+    if !ctx.client.is(ClientFlags::AUTHENTICATED) && !ctx.client.may_skip_auth(&ctx.core.config) {
         return Err(Error::Custom(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
              HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and \
@@ -73,15 +79,18 @@ pub fn hello(ctx: &mut Context<'_>) -> Result<(), Error> {
                 .into(),
         ));
     }
+
     if let Some(name) = name {
         ctx.client.name = name;
     }
     if let Some(protocol) = protocol {
         ctx.client.reply.protocol = protocol;
     }
+
     let is_informed = || ctx.core.group_view().is_some_and(|view| view.is_informed);
     if ctx.client.is(ClientFlags::SENTINEL) && !is_informed() {
-        // Lettuce asks the next Sentinel only if its handshake fails. Other libraries would give up
+        // This node does not know the state of its group. Close the connection, because Lettuce
+        // tries the next Sentinel only if the handshake fails, and other libraries would give up
         // after an error reply.
         ctx.client.flags |= ClientFlags::CLOSE_ASAP;
     } else {
@@ -100,14 +109,18 @@ fn parse_protocol(version: &[u8]) -> Result<Protocol, Error> {
     }
 }
 
+/// Writes the reply of HELLO. In proxy mode, even a replica reports the role `master`, because the
+/// cluster acts as one server there.
 fn reply_hello(ctx: &mut Context<'_>) {
     let mode = if ctx.shows_cluster() { "cluster" } else { "standalone" };
     let is_sentinel = ctx.client.is(ClientFlags::SENTINEL);
-    let is_replica = ctx.core.is_replica() && !ctx.client.sees_one_server();
+    let is_replica = ctx.core.is_replica() && !ctx.client.is_proxy_client();
     let role: &[u8] = if is_replica { b"replica" } else { b"master" };
-    let (id, reply) = (ctx.client.id.0, &mut ctx.client.reply);
+    let id = ctx.client.id.0;
+    let reply = &mut ctx.client.reply;
     let protocol = if reply.protocol == Protocol::Resp3 { 3 } else { 2 };
     let zone = ctx.core.config.availability_zone.as_deref();
+
     reply.map(6 + usize::from(!is_sentinel) + usize::from(zone.is_some()));
     reply.bulk(b"server");
     reply.bulk(b"redis");
@@ -136,7 +149,9 @@ pub fn ping(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.args.len() > 2 {
         return Err(Error::WrongArity(ctx.command.full_name.into()));
     }
-    if let Some(text) = ctx.args.get(1).filter(|text| ctx.client.is_obeyed() && is_entry(text))
+
+    // Cluster log entries travel in the replication stream and the AOF as the argument of a PING.
+    if let Some(text) = ctx.args.get(1).filter(|text| ctx.client.must_obey() && is_entry(text))
         && let Some(cluster) = &mut ctx.core.cluster
     {
         let origin = if ctx.client.is(ClientFlags::PRIMARY) {
@@ -147,6 +162,7 @@ pub fn ping(ctx: &mut Context<'_>) -> Result<(), Error> {
         cluster.apply_entry(text, origin, ctx.unit.now.ms());
         ctx.core.follow_hidden_slots();
     }
+
     let reply = &mut ctx.client.reply;
     if ctx.client.flags.contains(ClientFlags::PUBSUB) && reply.protocol == Protocol::Resp2 {
         // Under RESP2, a subscribed client expects the format of a message.
@@ -176,11 +192,16 @@ pub fn select(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     let db = usize::try_from(index).ok().filter(|&db| db < ctx.databases());
     let db = db.ok_or(Error::DbIndexOutOfRange)?;
+
+    // All keys of an unsharded database share one slot. The node that propagated this SELECT must
+    // agree with this one on whether the database is sharded. A client may select an unsharded
+    // database only if the cluster has no Redis or Valkey nodes.
     if ctx.client.replays() {
-        one_server::check_sharding(ctx.core, db, ctx.args.at(0) == SELECT_UNSHARDED)?;
+        proxy::check_sharding(ctx.core, db, ctx.args.at(0) == SELECT_UNSHARDED)?;
     } else {
-        one_server::check_nodes_for(ctx.core, db)?;
+        proxy::check_nodes_for(ctx.core, db)?;
     }
+
     ctx.client.db = db;
     ctx.client.reply.ok();
     Ok(())
@@ -198,6 +219,7 @@ pub fn reset(ctx: &mut Context<'_>) -> Result<(), Error> {
         transaction::discard(ctx.core, ctx.client);
     }
     ctx.core.clients.reset(ctx.client, &mut ctx.core.keyspace);
+
     let client = &mut *ctx.client;
     client.flags -= ClientFlags::REPLY_OFF
         | ClientFlags::REPLY_SKIP
@@ -266,5 +288,5 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(1)")
         .flags(&[LOADING, STALE, FAST, SELECTS_DB, ALLOW_BUSY])
         .categories(&[CONNECTION])
-        .reach(Reach::Arguments),
+        .reach(DbReach::Arguments),
 ];

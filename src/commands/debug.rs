@@ -1,5 +1,8 @@
 //! DEBUG: commands for tests and debugging. As in Redis, the subcommands are not in the command
 //! table.
+//!
+//! Subcommands that crash, restart or reload the node mostly queue a `Task`, which the event loop
+//! runs after the handler has returned.
 
 mod digest;
 mod inspect;
@@ -71,6 +74,7 @@ const SUBCOMMANDS: &[(&str, RangeInclusive<usize>, Subcommand)] = &[
     ("STRUCTSIZE", 2..=2, inspect::structsize),
 ];
 
+/// The arity of a subcommand that accepts any number of arguments.
 const ANY_ARGS: RangeInclusive<usize> = 2..=usize::MAX;
 
 /// DEBUG subcommand [argument ...]
@@ -107,7 +111,8 @@ fn parse_positive(arg: &[u8]) -> Result<u64, Error> {
 }
 
 fn assert(_: &mut Context<'_>) -> Result<(), Error> {
-    let (one, two) = (1, 2);
+    let one = 1;
+    let two = 2;
     assert_eq!(one, two, "DEBUG ASSERT called");
     Ok(())
 }
@@ -153,11 +158,11 @@ fn check_loaded(ctx: &Context<'_>) -> Result<(), Error> {
     if ctx.core.is_loading() { Err(Error::Loading) } else { Ok(()) }
 }
 
-/// Refuses a subcommand that would change data without the log, in a shard with members.
-fn check_no_members(ctx: &Context<'_>, name: &str) -> Result<(), Error> {
-    if ctx.core.is_governed() {
+/// Refuses, in quorum mode, a subcommand that would change data without replicating the change.
+fn check_not_quorum_mode(ctx: &Context<'_>, name: &str) -> Result<(), Error> {
+    if ctx.core.is_quorum_mode() {
         return Err(Error::err(format_args!(
-            "DEBUG {name} is not allowed in a shard with members (min-replicas-to-ack)"
+            "DEBUG {name} is not allowed in quorum mode (min-replicas-to-ack)"
         )));
     }
     Ok(())
@@ -168,7 +173,7 @@ fn load_aof(ctx: &mut Context<'_>) -> Result<(), Error> {
     if !ctx.is_alone() {
         return Err(Error::err("DEBUG LOADAOF is not allowed in a transaction or a script"));
     }
-    check_no_members(ctx, "LOADAOF")?;
+    check_not_quorum_mode(ctx, "LOADAOF")?;
     ctx.core.tasks.push(Task::LoadAof { client: ctx.client.id });
     Ok(())
 }
@@ -181,6 +186,7 @@ fn stop_saving(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// DEBUG RELOAD: saves an RDB file and loads it again.
 fn reload(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_loaded(ctx)?;
     let mut how = Reload::default();
@@ -196,9 +202,11 @@ fn reload(ctx: &mut Context<'_>) -> Result<(), Error> {
             }
         }
     }
+
     if how.nosave {
-        check_no_members(ctx, "RELOAD NOSAVE")?;
+        check_not_quorum_mode(ctx, "RELOAD NOSAVE")?;
     }
+
     let in_exec = !ctx.is_alone();
     if in_exec {
         // In a transaction, OK is sent at once to keep the order of replies. A failure is only
@@ -212,7 +220,7 @@ fn reload(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// DEBUG REPLICATE command [argument ...]. Only the replicas run the command.
 fn replicate(ctx: &mut Context<'_>) -> Result<(), Error> {
-    check_no_members(ctx, "REPLICATE")?;
+    check_not_quorum_mode(ctx, "REPLICATE")?;
     ctx.propagate_to_replicas(2);
     ctx.client.reply.ok();
     Ok(())
@@ -250,12 +258,18 @@ fn populate(ctx: &mut Context<'_>) -> Result<(), Error> {
     if size > ctx.core.config.proto_max_bulk_len as u64 {
         return Err(Error::StringTooLong);
     }
-    let (db, is_logged) = (ctx.client.db, ctx.core.quorum().is_required());
+
+    let db = ctx.client.db;
+    // As in Redis, the keys are normally not propagated. If writes need the acknowledgement of
+    // replicas (`min-replicas-to-ack`), each one is propagated as a SET.
+    let is_logged = ctx.core.quorum().is_required();
     if is_logged && ctx.core.keyspace.expire_mode() == ExpireMode::Await {
         return Err(Error::Custom("READONLY This node may not change its data now.".into()));
     }
+
     ctx.core.replication.note_own_change();
-    let (mut name, mut value) = (Vec::new(), Vec::new());
+    let mut name = Vec::new();
+    let mut value = Vec::new();
     for index in 0..count {
         name.clear();
         name.extend_from_slice(prefix);
@@ -265,17 +279,19 @@ fn populate(ctx: &mut Context<'_>) -> Result<(), Error> {
         if size > 0 {
             value.resize(size as usize, 0);
         }
+
         let keyspace = &mut ctx.core.keyspace;
         let key = keyspace.key(&name);
         if keyspace.lookup_read_with(db, &key, Lookup::all()).is_none() {
             // The key may still be stored although it has expired.
-            keyspace.remove(db, &key, storage::keyspace::Free::Now);
+            keyspace.remove(db, &key, storage::keyspace::FreeMode::Now);
             keyspace.insert(db, &key, NewValue::from_bytes(&value), None);
             if is_logged {
                 ctx.propagate(&[b"SET", &name, &value]);
             }
         }
     }
+
     ctx.client.reply.ok();
     Ok(())
 }
@@ -290,9 +306,11 @@ fn stringmatch_test(ctx: &mut Context<'_>) -> Result<(), Error> {
         let bytes = (0..length).map(|_| ALPHABET[rng.below(ALPHABET.len() as u64) as usize]);
         bytes.collect::<Vec<u8>>()
     };
+
     let mut matched = 0usize;
     for _ in 0..ROUNDS {
-        let (pattern, text) = (random(), random());
+        let pattern = random();
+        let text = random();
         matched += usize::from(glob::matches(&pattern, &text));
     }
     log::debug!("{matched} of {ROUNDS} random patterns matched");

@@ -1,4 +1,7 @@
 //! DUMP and RESTORE: convert values to portable bytes and back. The format is in `rdb`.
+//!
+//! Redis and Valkey are called the two *families* here. Their newer RDB versions are incompatible,
+//! so a payload in such a version is converted before it is propagated to replicas.
 
 use base::limits::SHARED_STRING_BYTES_MIN;
 use base::resp::cursor::parse_i64;
@@ -10,10 +13,10 @@ use node::dispatch::Context;
 use node::dispatch::declare::*;
 use node::snapshot::file_dialect;
 use storage::keyspace::events::EventClass;
-use storage::keyspace::{Free, Key};
-use storage::rdb::dump::{self, BadFooter, Checksum};
+use storage::keyspace::{FreeMode, Key};
+use storage::rdb::dump::{self, BadFooter, PayloadChecksum};
 use storage::rdb::{
-    Corrupt, Dialect, ReadLimits, Unsupported, WriteOptions, reason, unsupported, value,
+    CorruptData, RdbDialect, ReadLimits, UnsupportedData, WriteOptions, reason, unsupported, value,
 };
 use storage::value::ValueRef;
 
@@ -29,11 +32,13 @@ pub(super) fn dump(ctx: &mut Context<'_>) -> Result<(), Error> {
     // Sharing a string with the reply avoids a copy, but splits the payload into three chunks.
     // Scripts get a copy, because `redis.call` cannot join chunks into one Lua string.
     let shares = !ctx.is_in_script();
-    let (key, dialect) = (ctx.key(1), file_dialect(&ctx.core.config));
+    let key = ctx.key(1);
+    let dialect = file_dialect(&ctx.core.config);
     let Some(record) = ctx.core.keyspace.lookup_read(ctx.client.db, &key) else {
         ctx.client.reply.null();
         return Ok(());
     };
+
     if shares
         && let ValueRef::String(text) = record.value()
         && text.len() >= SHARED_STRING_BYTES_MIN
@@ -46,6 +51,7 @@ pub(super) fn dump(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
         return Ok(());
     }
+
     let mut payload = Vec::with_capacity(record.heap_bytes() + OVERHEAD_BYTES);
     dump::write(&mut payload, record.value(), options, dialect);
     ctx.client.reply.bulk_owned(payload);
@@ -63,6 +69,7 @@ enum Accesses {
     Frequency(u8),
 }
 
+/// The options of RESTORE.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Options {
     /// REPLACE: an existing key is replaced.
@@ -70,7 +77,8 @@ struct Options {
     /// ABSTTL: the expiry is an absolute time.
     absolute: bool,
     accesses: Accesses,
-    /// FENCE batch epoch: only MIGRATE of this program sends it, with RESTORE-ASKING.
+    /// FENCE batch epoch: sent only by the MIGRATE of redis-rust, with RESTORE-ASKING. It
+    /// identifies that MIGRATE, so that a request that arrives after its rollback can be refused.
     fence: Option<Fence>,
 }
 
@@ -92,7 +100,8 @@ impl Options {
                     .map_err(|_| Error::err("Invalid FREQ value, must be >= 0 and <= 255"))?;
                 options.accesses = Accesses::Frequency(frequency);
             } else if cursor.remaining() == 3 && cursor.take_word("FENCE") {
-                let (batch, epoch) = (cursor.required_i64()? as u64, cursor.required_i64()? as u64);
+                let batch = cursor.required_i64()? as u64;
+                let epoch = cursor.required_i64()? as u64;
                 options.fence = Some(Fence { batch, epoch });
             } else {
                 return Err(Error::Syntax);
@@ -105,20 +114,26 @@ impl Options {
 /// RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
 pub(super) fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
     let options = Options::parse(ctx.cursor(4))?;
-    let (key, db) = (ctx.key(1), ctx.client.db);
-    options.fence.map_or(Ok(()), |fence| check_fence(ctx, fence))?;
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    if let Some(fence) = options.fence {
+        check_fence(ctx, fence)?;
+    }
     if !options.replace && ctx.core.keyspace.lookup_write(db, &key).is_some() {
         return Err(Error::Custom("BUSYKEY Target key name already exists.".into()));
     }
+
     let expire_at = parse_expiry(ctx, options.absolute)?;
     let config = &ctx.core.config;
     let sanitizes = config.sanitize_dump_payload != SanitizeDumpPayload::No;
-    // A payload in the log was already accepted, perhaps with another configuration.
+    // Whether a packed set may repeat a member, as Redis allows without `sanitize-dump-payload`. A
+    // payload from the primary or the AOF was already accepted, perhaps with that configuration.
     let repeats = !sanitizes || ctx.client.replays();
     let mut limits = value_limits::of_reading(ctx.core, string_bytes_max(ctx), repeats);
     limits.any_version |= ctx.client.replays();
     let (body, limits) = dump::open(ctx.args.at(3), checksum_rule(ctx), limits)
         .map_err(|BadFooter| Error::err("DUMP payload version or checksum are wrong"))?;
+
     let mut scratch = Vec::new();
     let type_byte = body.first().copied();
     let mut source = body;
@@ -126,19 +141,23 @@ pub(super) fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
         Ok(value) => value,
         Err(corrupt) => return refuse_or_skip(ctx, body, corrupt, limits),
     };
+
     if sanitizes {
         let looked_at = reason::packed_encodings(&value, type_byte.unwrap_or(0));
         ctx.core.stats.dump_payload_sanitizations += looked_at;
     }
-    let (was, is) = (ctx.core.keyspace.peek(db, &key).map(|record| record.kind()), value.kind());
+
+    let old_type = ctx.core.keyspace.peek(db, &key).map(|record| record.kind());
+    let new_type = value.kind();
     let deleted = options.replace && {
-        let free = Free::lazily_if(ctx.core.config.lazyfree_lazy_server_del);
+        let free = FreeMode::lazily_if(ctx.core.config.lazyfree_lazy_server_del);
         ctx.core.keyspace.remove(db, &key, free)
     };
+
     if expire_at.is_some_and(|at| is_past(ctx, at)) {
         if deleted {
             changed(ctx, "del", &key);
-            let free = Free::lazily_if(ctx.core.config.lazyfree_lazy_server_del);
+            let free = FreeMode::lazily_if(ctx.core.config.lazyfree_lazy_server_del);
             ctx.propagate(&[removal(free), key.bytes()]);
         }
     } else {
@@ -149,29 +168,35 @@ pub(super) fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
             Accesses::Frequency(count) => ctx.core.keyspace.set_frequency(db, &key, count),
         }
         changed(ctx, "restore", &key);
-        ctx.core.keyspace.notify_overwrite(db, &key, was, is);
+        ctx.core.keyspace.notify_overwrite(db, &key, old_type, new_type);
         let computed_expiry = if options.absolute { None } else { expire_at };
         propagate_restore(ctx, computed_expiry, options.fence.is_some());
     }
+
     ctx.client.reply.ok();
     Ok(())
 }
 
-/// Redis 8 passes the keys of an atomic migration of slots to its replicas with the checksum 0.
-fn checksum_rule(ctx: &Context<'_>) -> Checksum {
-    match ctx.client.replays() && ctx.args.at(3).ends_with(&[0; size_of::<u64>()]) {
-        true => Checksum::Ignored,
-        false => ctx.core.debug.payload_checksum,
+/// Returns whether to verify the payload's checksum. Redis 8 propagates the keys of an atomic slot
+/// migration with a zero checksum, so such payloads are not verified on replay.
+fn checksum_rule(ctx: &Context<'_>) -> PayloadChecksum {
+    if ctx.client.replays() && ctx.args.at(3).ends_with(&[0; size_of::<u64>()]) {
+        PayloadChecksum::Ignored
+    } else {
+        ctx.core.debug.payload_checksum
     }
 }
 
 /// Handles a payload whose value cannot be read. A client always gets an error for a type that is
 /// not supported, because MIGRATE removes the key from its source after OK.
+///
+/// In a command from the primary or the AOF, such a key is skipped if `skip-unsupported-keys`
+/// allows it. Any old value of the key is then removed.
 #[cold]
 fn refuse_or_skip(
     ctx: &mut Context<'_>,
     body: &[u8],
-    corrupt: Corrupt,
+    corrupt: CorruptData,
     limits: ReadLimits,
 ) -> Result<(), Error> {
     let Some(type_name) = unsupported::type_of(body, limits) else {
@@ -179,54 +204,53 @@ fn refuse_or_skip(
         log::debug!("Internal error in RDB reading -> {message}");
         return Err(Error::err("Bad data format"));
     };
-    let (key, db) = (ctx.key(1), ctx.client.db);
-    let found = Unsupported::key(db as u64, key.bytes(), type_name);
-    if !ctx.client.is_obeyed() {
+
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let found = UnsupportedData::key(db as u64, key.bytes(), type_name);
+    if !ctx.client.must_obey() {
         return Err(Error::err(format_args!("Bad data format: {found} is not supported")));
     }
+
     let skipped = ctx.core.snapshots.skipped().skip(found, &ctx.core.config);
     skipped.map_err(|found| Error::err(found.refusal()))?;
-    if ctx.core.keyspace.remove(db, &key, Free::Lazily) {
+    if ctx.core.keyspace.remove(db, &key, FreeMode::Lazily) {
         changed(ctx, "del", &key);
     }
     ctx.client.reply.ok();
     Ok(())
 }
 
+/// Fails if the MIGRATE that sent this request was rolled back, or belongs to another term (the
+/// reign of one primary). FENCE is a syntax error except in RESTORE-ASKING on a cluster node.
 fn check_fence(ctx: &Context<'_>, fence: Fence) -> Result<(), Error> {
     let has_fences = ctx.core.config.cluster_enabled && ctx.command.flags.contains(ASKING);
     if !has_fences {
         return Err(Error::Syntax);
     }
-    match &ctx.core.cluster {
-        None => Err(Error::Syntax),
-        Some(cluster)
-            if cluster.leaving().admits(
-                fence,
-                cluster.role(),
-                cluster.leaders(),
-                cluster.nodes(),
-            ) =>
-        {
-            Ok(())
-        }
-        Some(_) => Err(Error::Custom(
+    let Some(cluster) = &ctx.core.cluster else { return Err(Error::Syntax) };
+    if !cluster.in_flight().admits(fence, cluster.role(), cluster.leaders(), cluster.nodes()) {
+        return Err(Error::Custom(
             "TRYAGAIN This MIGRATE belongs to another term, or was rolled back".into(),
-        )),
+        ));
     }
+    Ok(())
 }
 
-/// The log gets an absolute expiry in place of a TTL, no fence, and a payload that as many replicas
-/// as possible can read.
+/// Propagates RESTORE with an absolute expiry instead of a TTL, without the fence, and with a
+/// payload that both Redis and Valkey replicas can read if possible.
 fn propagate_restore(ctx: &mut Context<'_>, expire_at: Option<i64>, has_fence: bool) {
     let is_of_one_family =
-        ctx.propagates() && !ctx.client.is_obeyed() && dump::is_of_one_family(ctx.args.at(3));
+        ctx.propagates() && !ctx.client.must_obey() && dump::is_of_one_family(ctx.args.at(3));
     if expire_at.is_none() && !has_fence && !is_of_one_family {
         return;
     }
+
     let (payload, expiries) = is_of_one_family.then(|| for_both_families(ctx)).flatten().unzip();
-    let (request, mut digits) = (ctx.args, itoa::Buffer::new());
+    let request = ctx.args;
+    let mut digits = itoa::Buffer::new();
     let mut args: Vec<&[u8]> = request.iter_from(0).collect();
+    // `FENCE batch epoch` are always the last three arguments.
     args.truncate(args.len() - if has_fence { 3 } else { 0 });
     if let Some(payload) = &payload {
         args[3] = payload;
@@ -236,6 +260,7 @@ fn propagate_restore(ctx: &mut Context<'_>, expire_at: Option<i64>, has_fence: b
         args.push(b"ABSTTL");
     }
     ctx.propagate(&args);
+
     for (field, at_ms) in expiries.into_iter().flatten() {
         let at = at_ms.to_string();
         ctx.propagate(&[b"HPEXPIREAT", request.at(1), at.as_bytes(), b"FIELDS", b"1", &field]);
@@ -245,19 +270,20 @@ fn propagate_restore(ctx: &mut Context<'_>, expire_at: Option<i64>, has_fence: b
 /// Fields of a hash, each with its expiry.
 type Expiries = Vec<(Vec<u8>, i64)>;
 
-/// Returns the payload of the restored key in its lowest version. The families have no common
-/// format for the expiries of fields, so these are returned separately.
+/// Serializes the restored key in the lowest possible RDB version. Redis and Valkey have no common
+/// format for the expiries of hash fields, so these are returned separately.
 fn for_both_families(ctx: &Context<'_>) -> Option<(Vec<u8>, Expiries)> {
     let options = WriteOptions { compress: ctx.core.config.rdbcompression };
     let key = ctx.core.keyspace.key(ctx.args.at(1));
-    let (mut payload, mut expiries) = (Vec::new(), Vec::new());
+    let mut payload = Vec::new();
+    let mut expiries = Vec::new();
     match ctx.core.keyspace.peek(ctx.client.db, &key)?.value() {
         ValueRef::Hash(hash) if hash.next_expiry().is_some() => {
             dump::write_fields(&mut payload, hash, options);
             expiries
                 .extend(hash.entries().filter_map(|(field, _, at)| Some((field.to_vec(), at?))));
         }
-        value => dump::write(&mut payload, value, options, Dialect::Redis),
+        value => dump::write(&mut payload, value, options, RdbDialect::Redis),
     }
     Some((payload, expiries))
 }

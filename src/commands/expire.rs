@@ -4,13 +4,13 @@ use base::resp::Error;
 use base::resp::cursor::{Cursor, parse_i64};
 use node::dispatch::Context;
 use storage::keyspace::events::EventClass;
-use storage::keyspace::{Free, Key, Lookup};
+use storage::keyspace::{FreeMode, Key, Lookup};
 
 use super::string_options::Clock;
 
-/// Whether the time `at_ms` has passed, so that a key with this expiry must be deleted at once.
-/// Always false while a file is loaded, on a replica and for a slot migration, because the
-/// deletions come from the file, the primary or the source.
+/// Whether `at_ms` has passed, so that a key with this expiry must be deleted immediately. Always
+/// false while loading, on a replica, in `import-mode` and for the commands of a slot migration,
+/// because the deletion then comes from the source of the data.
 pub(super) fn is_past(ctx: &Context<'_>, at_ms: i64) -> bool {
     at_ms <= ctx.unix_ms() as i64
         && !ctx.client.replays()
@@ -21,17 +21,17 @@ pub(super) fn is_past(ctx: &Context<'_>, at_ms: i64) -> bool {
 
 /// Deletes a key, because its new expiry is in the past.
 pub(super) fn delete_as_expired(ctx: &mut Context<'_>, key: &Key<'_>) {
-    let free = Free::lazily_if(ctx.core.config.lazyfree_lazy_expire);
+    let free = FreeMode::lazily_if(ctx.core.config.lazyfree_lazy_expire);
     ctx.core.keyspace.remove(ctx.client.db, key, free);
     ctx.core.keyspace.report_change(ctx.client.db, key, (EventClass::GENERIC, "del"), 1);
     ctx.propagate(&[removal(free), key.bytes()]);
 }
 
 /// The name of the command that removes a key: DEL, or UNLINK if it is freed in the background.
-pub(super) fn removal(free: Free) -> &'static [u8] {
+pub(super) fn removal(free: FreeMode) -> &'static [u8] {
     match free {
-        Free::Now => b"DEL",
-        Free::Lazily => b"UNLINK",
+        FreeMode::Now => b"DEL",
+        FreeMode::Lazily => b"UNLINK",
     }
 }
 
@@ -49,7 +49,7 @@ pub(super) struct Conditions {
 }
 
 impl Conditions {
-    /// Adds the condition that a word names. Returns false if the word names none.
+    /// Adds the condition `word`. Returns false if it is not NX, XX, GT or LT.
     pub(super) fn add(&mut self, word: &[u8]) -> bool {
         let flag = match word {
             w if w.eq_ignore_ascii_case(b"NX") => &mut self.absent,
@@ -86,10 +86,10 @@ impl Conditions {
 
     /// Whether the new expiry may be set. A missing old expiry counts as an infinite time.
     pub(super) fn permit(self, old: Option<i64>, new: i64) -> bool {
-        !(self.absent && old.is_some()
-            || self.present && old.is_none()
-            || self.greater && old.is_none_or(|old| new <= old)
-            || self.less && old.is_some_and(|old| new >= old))
+        !((self.absent && old.is_some())
+            || (self.present && old.is_none())
+            || (self.greater && old.is_none_or(|old| new <= old))
+            || (self.less && old.is_some_and(|old| new >= old)))
     }
 }
 
@@ -113,14 +113,19 @@ pub(super) fn pexpireat(ctx: &mut Context<'_>) -> Result<(), Error> {
     expire_at(ctx, Clock::UnixMillis)
 }
 
+/// Runs EXPIRE or one of its variants. The new expiry is propagated as PEXPIREAT, so that it does
+/// not depend on when the command is replayed.
 fn expire_at(ctx: &mut Context<'_>, clock: Clock) -> Result<(), Error> {
     let conditions = Conditions::parse(ctx.cursor(3))?;
     let at = parse_time(ctx, clock)?;
-    let (key, db) = (ctx.key(1), ctx.client.db);
+
+    let key = ctx.key(1);
+    let db = ctx.client.db;
     let keyspace = &mut ctx.core.keyspace;
     let permitted = keyspace
         .lookup_write(db, &key)
         .is_some_and(|record| conditions.permit(record.expire_at(), at));
+
     if permitted && is_past(ctx, at) {
         delete_as_expired(ctx, &key);
     } else if permitted {
@@ -132,6 +137,7 @@ fn expire_at(ctx: &mut Context<'_>, clock: Clock) -> Result<(), Error> {
             ctx.propagate_with(&[(0, b"PEXPIREAT"), (2, digits.format(at).as_bytes())]);
         }
     }
+
     ctx.client.reply.int(i64::from(permitted));
     Ok(())
 }
@@ -150,7 +156,8 @@ fn parse_time(ctx: &Context<'_>, clock: Clock) -> Result<i64, Error> {
 
 /// PERSIST key
 pub(super) fn persist(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, db) = (ctx.key(1), ctx.client.db);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
     let keyspace = &mut ctx.core.keyspace;
     let expires = keyspace.lookup_write(db, &key).is_some_and(|record| record.has_expire());
     if expires {
@@ -181,6 +188,7 @@ pub(super) fn pexpiretime(ctx: &mut Context<'_>) -> Result<(), Error> {
     reply_time(ctx, |at, _| at.max(0))
 }
 
+/// Converts milliseconds to seconds, rounding to the nearest second.
 fn to_seconds(ms: i64) -> i64 {
     ms / 1000 + i64::from(ms % 1000 >= 500)
 }
@@ -188,7 +196,8 @@ fn to_seconds(ms: i64) -> i64 {
 /// Replies with the result of `show` for the expiry and the current time. Replies -1 if the key has
 /// no expiry, and -2 if there is no key.
 fn reply_time(ctx: &mut Context<'_>, show: impl Fn(i64, i64) -> i64) -> Result<(), Error> {
-    let (key, now_ms) = (ctx.key(1), ctx.unix_ms() as i64);
+    let key = ctx.key(1);
+    let now_ms = ctx.unix_ms() as i64;
     let found = ctx.core.keyspace.lookup_read_with(ctx.client.db, &key, Lookup::NOTOUCH);
     let reply = match found.map(|record| record.expire_at()) {
         None => -2,

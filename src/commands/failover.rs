@@ -25,6 +25,7 @@ pub fn failover(ctx: &mut Context<'_>) -> Result<(), Error> {
         ctx.client.reply.ok();
         return Ok(());
     }
+
     let failover = parse(ctx)?;
     ctx.core.replication.begin_failover(failover).map_err(Error::err)?;
     ctx.core.clients.pause_mut().start(PauseBy::Failover, PauseMode::Write, u64::MAX);
@@ -46,7 +47,7 @@ fn parse(ctx: &Context<'_>) -> Result<FailoverRequest, Error> {
             failover.until_ms = Some(ctx.now_ms().saturating_add(timeout_ms));
         } else if left > 2 && failover.target.is_none() && options.take_word("TO") {
             let host = options.required()?.to_vec();
-            // An invalid port becomes 0. No replica listens at port 0, so `check` returns an error.
+            // An invalid port becomes 0. No replica listens on port 0, so `begin_failover` fails.
             let port = u16::try_from(options.required_i64()?).unwrap_or(0);
             failover.target = Some(ReplicaOf { host, port });
         } else if !failover.is_forced && options.take_word("FORCE") {

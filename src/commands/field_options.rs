@@ -1,7 +1,7 @@
 //! The arguments of the commands in `hash_fields`. The errors are those of Redis 8.
 //!
-//! Valkey accepts a few more forms, and sends them to its replicas. So commands from a primary or
-//! from the append-only file are checked less strictly.
+//! Valkey accepts a few more forms and sends them to its replicas, so commands from a primary or
+//! from the AOF are checked less strictly.
 
 use std::ops::Range;
 
@@ -24,6 +24,7 @@ pub(super) fn parse_fields<'a>(
             "Mandatory argument FIELDS is missing or not at the right position",
         ));
     }
+
     let count = parse_i64(args.at(3)).ok().filter(|&n| n > 0);
     let count = count.ok_or_else(|| Error::err("Number of fields must be a positive integer"))?;
     if usize::try_from(count) != Ok(args.len() - 4) {
@@ -38,14 +39,16 @@ pub(super) fn parse_time(ctx: &Context<'_>, text: &[u8], clock: Clock) -> Result
     if number < 0 {
         return Err(Error::err("invalid expire time, must be >= 0"));
     }
+
     let scale = if clock.is_in_seconds() { 1000 } else { 1 };
     let origin = if clock.is_relative() { ctx.unix_ms() as i64 } else { 0 };
-    // The times of Valkey may lie beyond the year 4000, where our range ends.
+    // Valkey accepts times beyond the year 4000, where our range ends. Clamp them on replay.
     let latest_ms = if ctx.client.replays() { EXPIRIES_MS.end - 1 } else { i64::MAX };
     number
         .checked_mul(scale)
         .and_then(|ms| ms.checked_add(origin))
-        // A replica stores a time that has passed, and the time 0 cannot be stored.
+        // A replica stores an expiry even if it has passed. The time 0 cannot be stored, so it is
+        // raised to the earliest time that can.
         .map(|at_ms| at_ms.clamp(EXPIRIES_MS.start, latest_ms))
         .filter(|at_ms| EXPIRIES_MS.contains(at_ms))
         .ok_or(Error::InvalidExpire(ctx.command.full_name.into()))
@@ -53,7 +56,7 @@ pub(super) fn parse_time(ctx: &Context<'_>, text: &[u8], clock: Clock) -> Result
 
 /// The expiry option of HGETEX and HSETEX.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Expiry {
+pub(super) enum FieldExpiry {
     /// No option: HGETEX keeps the expiry, HSETEX removes it.
     #[default]
     Unspecified,
@@ -64,29 +67,30 @@ pub(super) enum Expiry {
     At(i64),
 }
 
-impl Expiry {
+impl FieldExpiry {
     pub(super) fn at_ms(self) -> Option<i64> {
         match self {
-            Expiry::At(at_ms) => Some(at_ms),
-            Expiry::Unspecified | Expiry::Keep | Expiry::Persist => None,
+            FieldExpiry::At(at_ms) => Some(at_ms),
+            FieldExpiry::Unspecified | FieldExpiry::Keep | FieldExpiry::Persist => None,
         }
     }
 }
 
 /// The command that runs: HEXPIRE or a relative, HGETEX, or HSETEX.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Access {
+pub(super) enum FieldCommand {
     Expire,
     Get,
     Set,
 }
 
-/// The options of a command. They may stand before or after the fields.
+/// The options of a command. They may come before or after the fields.
 #[derive(Clone, Debug)]
-pub(super) struct Options {
-    access: Access,
+pub(super) struct FieldOptions {
+    /// The command, which determines the valid options.
+    access: FieldCommand,
     pub(super) conditions: Conditions,
-    pub(super) expiry: Expiry,
+    pub(super) expiry: FieldExpiry,
     /// XX (true): the key must exist. NX (false): the key must not exist.
     pub(super) key_exists: Option<bool>,
     /// FXX (true): all fields must exist. FNX (false): no field may exist.
@@ -95,26 +99,27 @@ pub(super) struct Options {
     pub(super) fields: Range<usize>,
 }
 
-impl Options {
-    pub(super) fn parse(ctx: &Context<'_>, access: Access) -> Result<Self, Error> {
-        let mut options = Options {
+impl FieldOptions {
+    pub(super) fn parse(ctx: &Context<'_>, access: FieldCommand) -> Result<Self, Error> {
+        let mut options = FieldOptions {
             access,
             conditions: Conditions::default(),
-            expiry: Expiry::default(),
+            expiry: FieldExpiry::default(),
             key_exists: None,
             fields_exist: None,
             fields: 0..0,
         };
-        let mut cursor = ctx.cursor(if access == Access::Expire { 3 } else { 2 });
+
+        let mut cursor = ctx.cursor(if access == FieldCommand::Expire { 3 } else { 2 });
         while let Some(word) = cursor.peek() {
             if cursor.take_word("FIELDS") {
                 options.take_fields(ctx, &mut cursor)?;
                 continue;
             }
             let is_known = match access {
-                Access::Expire => options.conditions.add(word) && cursor.next().is_some(),
-                Access::Get => options.take_expiry(ctx, &mut cursor)?,
-                Access::Set => {
+                FieldCommand::Expire => options.conditions.add(word) && cursor.next().is_some(),
+                FieldCommand::Get => options.take_expiry(ctx, &mut cursor)?,
+                FieldCommand::Set => {
                     options.take_expiry(ctx, &mut cursor)? || options.take_existence(&mut cursor)?
                 }
             };
@@ -123,6 +128,7 @@ impl Options {
                 return Err(Error::err(format_args!("unknown argument: {shown}")));
             }
         }
+
         if options.fields.is_empty() {
             return Err(Error::err("missing FIELDS argument"));
         }
@@ -139,42 +145,47 @@ impl Options {
     }
 
     fn arguments_per_field(&self) -> usize {
-        if self.access == Access::Set { 2 } else { 1 }
+        if self.access == FieldCommand::Set { 2 } else { 1 }
     }
 
     /// Parses what follows the keyword FIELDS.
     fn take_fields(&mut self, ctx: &Context<'_>, cursor: &mut Cursor<'_>) -> Result<(), Error> {
-        let is_expire = self.access == Access::Expire;
+        let is_expire = self.access == FieldCommand::Expire;
         if !self.fields.is_empty() {
             return Err(Error::err("FIELDS keyword specified multiple times"));
         }
         if is_expire && cursor.remaining() < 2 {
             return Err(Error::err("FIELDS requires at least numfields and one field argument"));
         }
+
         let count = cursor.next().ok_or(Error::WrongArity(ctx.command.full_name.into()))?;
         let count = parse_i32(count).ok().filter(|&n| n > 0).ok_or_else(|| {
-            Error::err(match is_expire {
-                true => "Parameter `numFields` should be greater than 0",
-                false => "invalid number of fields",
+            Error::err(if is_expire {
+                "Parameter `numFields` should be greater than 0"
+            } else {
+                "invalid number of fields"
             })
         })?;
-        let (first, len) = (Cursor::position(cursor), count as usize * self.arguments_per_field());
+
+        let first = Cursor::position(cursor);
+        let len = count as usize * self.arguments_per_field();
         cursor.nth(len - 1).ok_or_else(|| Error::err("wrong number of arguments"))?;
         self.fields = first..first + len;
         Ok(())
     }
 
-    /// Parses an expiry option. Returns false if the next argument is none.
+    /// Parses an expiry option. Returns false if the next argument is not one.
     fn take_expiry(&mut self, ctx: &Context<'_>, cursor: &mut Cursor<'_>) -> Result<bool, Error> {
         let (word, without_time) = match self.access {
-            Access::Set => ("KEEPTTL", Expiry::Keep),
-            Access::Expire | Access::Get => ("PERSIST", Expiry::Persist),
+            FieldCommand::Set => ("KEEPTTL", FieldExpiry::Keep),
+            FieldCommand::Expire | FieldCommand::Get => ("PERSIST", FieldExpiry::Persist),
         };
         let clock = Clock::take(cursor);
         if clock.is_none() && !cursor.take_word(word) {
             return Ok(false);
         }
-        if self.expiry != Expiry::Unspecified && !ctx.client.replays() {
+
+        if self.expiry != FieldExpiry::Unspecified && !ctx.client.replays() {
             return Err(Error::err(format_args!(
                 "Only one of EX, PX, EXAT, PXAT or {word} arguments can be specified"
             )));
@@ -182,7 +193,7 @@ impl Options {
         self.expiry = match clock {
             Some(clock) => {
                 let text = cursor.next().ok_or_else(|| Error::err("missing expire time"))?;
-                Expiry::At(parse_time(ctx, text, clock)?)
+                FieldExpiry::At(parse_time(ctx, text, clock)?)
             }
             None => without_time,
         };

@@ -1,21 +1,27 @@
 //! FUNCTION, FCALL and FCALL_RO.
+//!
+//! The libraries are taken out of the node's state while their Lua code runs, and put back
+//! afterwards, so that the code can borrow the node to run commands.
+//!
+//! In proxy mode, where a cluster acts as one server, libraries are the same on all nodes. A
+//! command then only tries its change locally, and `sharing::run` applies it on every node.
 
 use base::glob;
 use base::numbers::parse_i64;
 use base::resp::Error;
-use cluster::shared::{Kind, Text, Value};
+use cluster::shared::{ItemKind, ItemText, ItemValue};
 use node::clients::client::ClientFlags;
 use node::core::value_limits;
 use node::dispatch::Context;
 use node::dispatch::declare::*;
-use node::dispatch::one_server;
-use node::dispatch::scripts::{self, Job};
-use node::dispatch::sharing::{self, Values};
+use node::dispatch::proxy;
+use node::dispatch::scripts::{self, ScriptJob};
+use node::dispatch::sharing::{self, ItemValues};
 use scripting::ScriptArgs;
-use scripting::libraries::{Function, Libraries, Library, Policy, name_of};
+use scripting::libraries::{Function, Libraries, Library, RestorePolicy, name_of};
 use storage::rdb::WriteOptions;
 use storage::rdb::dump::{self, BadFooter};
-use storage::rdb::library::{self, Invalid};
+use storage::rdb::library::{self, InvalidLibraries};
 
 use super::scripting::{key_count, show, slot_of};
 use super::strings::string_bytes_max;
@@ -32,6 +38,7 @@ fn fcall_ro(ctx: &mut Context<'_>) -> Result<(), Error> {
     call(ctx, true)
 }
 
+/// Runs FCALL or FCALL_RO.
 fn call(ctx: &mut Context<'_>, read_only: bool) -> Result<(), Error> {
     show(ctx);
     if ctx.core.scripts.function_flags(ctx.args.at(1)).is_none() {
@@ -39,6 +46,7 @@ fn call(ctx: &mut Context<'_>, read_only: bool) -> Result<(), Error> {
     }
     let number = parse_i64(ctx.args.at(2));
     let keys = key_count(ctx, number.ok_or_else(|| Error::err("Bad number of keys provided"))?)?;
+
     let libraries = ctx.core.scripts.take_libraries().map_err(Error::err)?;
     libraries.limit_memory(scripts::memory_limits(ctx));
     let outcome = run(ctx, &libraries, keys, read_only);
@@ -46,6 +54,7 @@ fn call(ctx: &mut Context<'_>, read_only: bool) -> Result<(), Error> {
     outcome
 }
 
+/// Calls the function that the request names. `keys` is the number of key arguments.
 fn run(
     ctx: &mut Context<'_>,
     libraries: &Libraries,
@@ -55,11 +64,12 @@ fn run(
     let found = libraries.function(ctx.args.at(1));
     let (name, function) = found.ok_or_else(|| Error::err("Function not found"))?;
     let slot = slot_of(ctx, keys);
-    let job = Job { name, flags: function.flags, read_only, is_eval: false, slot };
+    let job = ScriptJob { name, flags: function.flags, read_only, is_eval: false, slot };
     let given = ScriptArgs { args: ctx.args, first: 3, keys };
     scripts::run(ctx, job, |host, reply| libraries.call(function, given, host, reply))
 }
 
+/// Lends the libraries to `work`, under the memory limit for scripts.
 fn with_libraries<T>(
     ctx: &mut Context<'_>,
     work: impl FnOnce(&mut Libraries) -> Result<T, String>,
@@ -71,6 +81,7 @@ fn with_libraries<T>(
     outcome.map_err(Error::err)
 }
 
+/// Like [`with_libraries`], and records a change if `change` succeeds.
 fn change<T>(
     ctx: &mut Context<'_>,
     change: impl FnOnce(&mut Libraries) -> Result<T, String>,
@@ -80,45 +91,57 @@ fn change<T>(
     Ok(changed)
 }
 
+/// Counts a change of the libraries, so that the command is propagated. A replayed change is also
+/// checked against the cluster-wide libraries, because its origin may have been missing some.
 fn note_change(ctx: &mut Context<'_>) {
     ctx.core.keyspace.dirty += 1;
     if ctx.client.replays() {
-        ctx.core.doubt_libraries();
+        ctx.core.schedule_library_check();
     }
 }
 
-/// FUNCTION RESTORE for the whole cluster.
-fn share_all(ctx: &mut Context<'_>, texts: Vec<Vec<u8>>, policy: Policy) -> Result<(), Error> {
+/// Runs FUNCTION RESTORE or FLUSH for the whole cluster.
+fn share_all(
+    ctx: &mut Context<'_>,
+    texts: Vec<Vec<u8>>,
+    policy: RestorePolicy,
+) -> Result<(), Error> {
     sharing::run(ctx, |ctx, reply| {
-        with_libraries(ctx, |it| it.try_out(|it| it.restore(&texts, policy, true)))?;
-        let mut values = Values::new();
-        if policy == Policy::Flush {
-            values.extend(known_names(ctx).map(|name| (Kind::Library.name(name), Value::Deleted)));
+        with_libraries(ctx, |libraries| {
+            libraries.try_out(|libraries| libraries.restore(&texts, policy, true))
+        })?;
+        let mut values = ItemValues::new();
+        if policy == RestorePolicy::Flush {
+            values.extend(
+                known_names(ctx).map(|name| (ItemKind::Library.name(name), ItemValue::Deleted)),
+            );
         }
         for text in texts {
             let name = name_of(&text).map_err(Error::err)?;
-            values.insert(Kind::Library.name(&name), Value::Set(Text(text)));
+            values.insert(ItemKind::Library.name(&name), ItemValue::Set(ItemText(text)));
         }
         reply.ok();
         Ok(values)
     })
 }
 
-/// The libraries of this node and of the shared items. A name may come twice.
+/// Returns the names of this node's libraries and of the cluster-wide ones, possibly with
+/// duplicates.
 fn known_names<'c>(ctx: &'c Context<'_>) -> impl Iterator<Item = &'c [u8]> {
     let own = ctx.core.scripts.libraries().into_iter().flat_map(Libraries::iter);
     let items = ctx.core.cluster.iter().flat_map(|cluster| cluster.shared().items().in_force());
-    let shared = items.filter_map(|item| item.value.text().and(item.subject(Kind::Library)));
+    let shared = items.filter_map(|item| item.value.text().and(item.subject(ItemKind::Library)));
     own.map(|(name, _)| name).chain(shared)
 }
 
-/// Whether the code of a library has a time limit. A library from another node or from the
-/// append-only file was accepted before, perhaps on a faster machine.
+/// Whether loading a library has a time limit. A library from another node or from the AOF has
+/// none, because it was already accepted, perhaps on a faster machine.
 fn is_timed(ctx: &Context<'_>) -> bool {
     !ctx.client.replays()
 }
 
-/// A node with seeds joins its cluster only while it has no data, so it takes no library before.
+/// Refuses libraries until the node has joined its cluster, because a node with `cluster-seeds`
+/// joins only while it has no data.
 fn check_joined(ctx: &Context<'_>) -> Result<(), Error> {
     let is_new = ctx.core.cluster.as_ref().is_some_and(|cluster| cluster.is_new());
     if is_new && !ctx.client.replays() { Err(Error::ClusterDown) } else { Ok(()) }
@@ -133,16 +156,21 @@ fn load(ctx: &mut Context<'_>) -> Result<(), Error> {
             return Err(Error::err(format_args!("Unknown option given: {shown}")));
         }
     }
+
     check_joined(ctx)?;
-    let (text, replace) = (ctx.args.at(last), last > 2);
+    let text = ctx.args.at(last);
+    let replace = last > 2;
     let timed = is_timed(ctx);
     if sharing::is_wanted(ctx) {
         return sharing::run(ctx, |ctx, reply| {
-            let name = with_libraries(ctx, |it| it.try_out(|it| it.load(text, replace, timed)))?;
+            let name = with_libraries(ctx, |libraries| {
+                libraries.try_out(|libraries| libraries.load(text, replace, timed))
+            })?;
             reply.bulk(&name);
-            Ok([(Kind::Library.name(&name), Value::Set(Text(text.to_vec())))].into())
+            Ok([(ItemKind::Library.name(&name), ItemValue::Set(ItemText(text.to_vec())))].into())
         });
     }
+
     let name = change(ctx, |libraries| libraries.load(text, replace, timed))?;
     ctx.client.reply.bulk(&name);
     Ok(())
@@ -157,19 +185,18 @@ fn delete(ctx: &mut Context<'_>) -> Result<(), Error> {
                 return Err(Error::err(NOT_FOUND));
             }
             reply.ok();
-            Ok([(Kind::Library.name(name), Value::Deleted)].into())
+            Ok([(ItemKind::Library.name(name), ItemValue::Deleted)].into())
         });
     }
+
     let mut libraries = ctx.core.scripts.libraries().into_iter().flat_map(Libraries::iter);
     if ctx.client.is(ClientFlags::IMPORTER) && libraries.all(|(known, _)| known != name) {
-        // Another source of slots has sent the same deletion.
+        // Another migration source has already sent the same deletion.
         return Ok(());
     }
     drop(libraries);
-    change(ctx, |libraries| match libraries.delete(name) {
-        true => Ok(()),
-        false => Err(NOT_FOUND.into()),
-    })?;
+
+    change(ctx, |libraries| if libraries.delete(name) { Ok(()) } else { Err(NOT_FOUND.into()) })?;
     ctx.client.reply.ok();
     Ok(())
 }
@@ -185,8 +212,9 @@ fn flush(ctx: &mut Context<'_>) -> Result<(), Error> {
     if !known {
         return Err(Error::err("FUNCTION FLUSH only supports SYNC|ASYNC option"));
     }
+
     if sharing::is_wanted(ctx) {
-        return share_all(ctx, Vec::new(), Policy::Flush);
+        return share_all(ctx, Vec::new(), RestorePolicy::Flush);
     }
     ctx.core.scripts.flush_libraries();
     note_change(ctx);
@@ -216,34 +244,38 @@ fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.args.len() > 4 {
         return Err(Error::subcommand_syntax("FUNCTION", ctx.args.at(1)));
     }
+
     let policy = match ctx.args.get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
-        None | Some(b"append") => Policy::Append,
-        Some(b"replace") => Policy::Replace,
-        Some(b"flush") => Policy::Flush,
+        None | Some(b"append") => RestorePolicy::Append,
+        Some(b"replace") => RestorePolicy::Replace,
+        Some(b"flush") => RestorePolicy::Flush,
         Some(_) => {
             return Err(Error::err(
                 "Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
             ));
         }
     };
+
     check_joined(ctx)?;
     let limits = value_limits::of_reading(ctx.core, string_bytes_max(ctx), true);
     let (body, limits) = dump::open(ctx.args.at(2), ctx.core.debug.payload_checksum, limits)
         .map_err(|BadFooter| Error::err("DUMP payload version or checksum are wrong"))?;
     let texts = library::read_all(body, limits).map_err(|invalid| {
         Error::err(match invalid {
-            Invalid::PreGa => "Pre-GA function format not supported",
-            Invalid::OtherType => "given type is not a function",
-            Invalid::Text => "Failed loading library code",
+            InvalidLibraries::PreGa => "Pre-GA function format not supported",
+            InvalidLibraries::OtherType => "given type is not a function",
+            InvalidLibraries::Text => "Failed loading library code",
         })
     })?;
+
     if sharing::is_wanted(ctx) {
         return share_all(ctx, texts, policy);
     }
+
     let timed = is_timed(ctx);
     change(ctx, |libraries| libraries.restore(&texts, policy, timed))?;
     if dump::is_of_one_family(ctx.args.at(2)) {
-        // Replicas of both families can read the payload in the version that this node writes.
+        // Rewrite the payload in a version that both Redis and Valkey replicas can read.
         let options = WriteOptions { compress: ctx.core.config.rdbcompression };
         let mut payload = Vec::new();
         dump::write_libraries(&mut payload, texts.into_iter(), options);
@@ -255,7 +287,8 @@ fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// FUNCTION LIST [LIBRARYNAME library-name-pattern] [WITHCODE]
 fn list(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (mut pattern, mut with_code) = (None, false);
+    let mut pattern = None;
+    let mut with_code = false;
     let mut options = ctx.cursor(2);
     while options.remaining() > 0 {
         if !with_code && options.take_word("WITHCODE") {
@@ -268,8 +301,9 @@ fn list(ctx: &mut Context<'_>) -> Result<(), Error> {
             return Err(Error::err(format_args!("Unknown argument {shown}")));
         }
     }
+
     let reply = &mut ctx.client.reply;
-    let begun = reply.array_deferred();
+    let array = reply.array_deferred();
     let mut count = 0;
     for (name, library) in ctx.core.scripts.libraries().into_iter().flat_map(Libraries::iter) {
         if pattern.is_none_or(|pattern| glob::matches_nocase(pattern, name)) {
@@ -277,10 +311,11 @@ fn list(ctx: &mut Context<'_>) -> Result<(), Error> {
             count += 1;
         }
     }
-    reply.end(begun, count);
+    reply.end(array, count);
     Ok(())
 }
 
+/// Writes one library in the format of FUNCTION LIST.
 fn describe(reply: &mut base::resp::Reply, name: &[u8], library: &Library, with_code: bool) {
     reply.map(if with_code { 4 } else { 3 });
     reply.bulk(b"library_name");
@@ -300,7 +335,9 @@ fn describe(reply: &mut base::resp::Reply, name: &[u8], library: &Library, with_
         }
         reply.bulk(b"flags");
         reply.set(flags.names().count());
-        flags.names().for_each(|name| reply.simple(name));
+        for name in flags.names() {
+            reply.simple(name);
+        }
     }
     if with_code {
         reply.bulk(b"library_code");
@@ -315,6 +352,7 @@ fn stats(ctx: &mut Context<'_>) -> Result<(), Error> {
     if running.is_some_and(|running| running.is_eval) {
         return Err(Error::BusyScript);
     }
+
     let reply = &mut ctx.client.reply;
     reply.map(2);
     reply.bulk(b"running_script");
@@ -328,20 +366,23 @@ fn stats(ctx: &mut Context<'_>) -> Result<(), Error> {
             reply.bulk(b"command");
             let args = busy.args.args();
             reply.array(args.len());
-            args.iter_from(0).for_each(|arg| reply.bulk(arg));
+            for arg in args.iter_from(0) {
+                reply.bulk(arg);
+            }
             reply.bulk(b"duration_ms");
             reply.int(running.elapsed_ms() as i64);
         }
     }
-    let figures = scripts.figures();
+
+    let stats = scripts.stats();
     reply.bulk(b"engines");
     reply.map(1);
     reply.bulk(b"LUA");
     reply.map(2);
     reply.bulk(b"libraries_count");
-    reply.int(figures.libraries as i64);
+    reply.int(stats.libraries as i64);
     reply.bulk(b"functions_count");
-    reply.int(figures.functions as i64);
+    reply.int(stats.functions as i64);
     Ok(())
 }
 
@@ -410,7 +451,7 @@ const FUNCTION: &[Command] = &[
     Command::new("function|dump", 2, dump_all)
         .summary("Returns all libraries as a payload.")
         .since("7.0.0", Group::Scripting)
-        .policy(one_server::Policy::AnyPrimary)
+        .policy(proxy::Policy::AnyPrimary)
         .complexity("O(N) for N functions")
         .flags(&[NOSCRIPT])
         .categories(&[SCRIPTING]),
@@ -431,7 +472,7 @@ const FUNCTION: &[Command] = &[
     Command::new("function|kill", 2, kill)
         .summary("Stops the running function, unless it has changed data.")
         .since("7.0.0", Group::Scripting)
-        .policy(one_server::Policy::AllPrimaries(Merge::OneSucceeded))
+        .policy(proxy::Policy::AllPrimaries(Merge::OneSucceeded))
         .complexity("O(1)")
         .flags(&[NOSCRIPT, ALLOW_BUSY])
         .categories(&[SCRIPTING])
@@ -440,7 +481,7 @@ const FUNCTION: &[Command] = &[
         .summary("Describes the function libraries.")
         .syntax("[LIBRARYNAME library-name-pattern] [WITHCODE]")
         .since("7.0.0", Group::Scripting)
-        .policy(one_server::Policy::AnyPrimary)
+        .policy(proxy::Policy::AnyPrimary)
         .complexity("O(N) for N functions")
         .flags(&[NOSCRIPT])
         .categories(&[SCRIPTING])
@@ -464,7 +505,7 @@ const FUNCTION: &[Command] = &[
     Command::new("function|stats", 2, stats)
         .summary("Returns the running function and the numbers of libraries and functions.")
         .since("7.0.0", Group::Scripting)
-        .policy(one_server::Policy::AnyPrimary)
+        .policy(proxy::Policy::AnyPrimary)
         .complexity("O(1)")
         .flags(&[NOSCRIPT, ALLOW_BUSY])
         .categories(&[SCRIPTING])

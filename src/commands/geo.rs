@@ -1,5 +1,8 @@
 //! Geospatial commands. An index is a sorted set whose scores are geohashes. `data::geohash`
 //! computes geohashes, and the cells that a search has to visit.
+//!
+//! GEORADIUS, GEOSEARCH and their variants all go through [`find`]. It parses a [`Query`], looks up
+//! the members within its shape, and replies with them or stores them.
 
 use base::numbers;
 use base::resp::cursor::{Cursor, Keyword, parse_i32};
@@ -10,12 +13,12 @@ use node::dispatch::declare::*;
 use storage::data::geohash::{Outline, Point, Shape};
 use storage::data::listpack::Element;
 use storage::value::Zset;
-use storage::value::scored::Builder;
+use storage::value::scored::ScoresBuilder;
 use storage::value::zset::range::{ScoreBound, ScoreRange};
 
 use super::computed;
 use super::zset_ranges::store_at;
-use super::zsets::{Rules, add_members, read_zset, reply_member};
+use super::zsets::{ZaddOptions, add_members, read_zset, reply_member};
 
 /// The number of decimal places of a distance in replies.
 const DISTANCE_DECIMALS: u32 = 4;
@@ -83,10 +86,11 @@ fn point_of(zset: &Zset, member: &[u8]) -> Option<Point> {
 /// GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member …]
 pub(super) fn geoadd(ctx: &mut Context<'_>) -> Result<(), Error> {
     let args = ctx.args;
-    let (rules, first) = Rules::parse_geo(&args);
+    let (rules, first) = ZaddOptions::parse_geo(&args);
     if !(args.len() - first).is_multiple_of(3) || rules.is_contradictory() {
         return Err(Error::Syntax);
     }
+
     let places = (first..args.len()).step_by(3);
     let scored: Result<Vec<_>, Error> = places
         .map(|at| {
@@ -98,6 +102,7 @@ pub(super) fn geoadd(ctx: &mut Context<'_>) -> Result<(), Error> {
     if scored.is_empty() {
         return Err(Error::Syntax);
     }
+
     let first_member = scored[0].1;
     let dirty_before = ctx.core.keyspace.dirty;
     add_members(ctx, rules, first_member, scored.iter().copied().map(Ok))?;
@@ -126,6 +131,7 @@ pub(super) fn geodist(ctx: &mut Context<'_>) -> Result<(), Error> {
         5 => parse_unit(args.at(4))?,
         _ => return Err(Error::Syntax),
     };
+
     let key = ctx.key(1);
     let zset = read_zset(&mut ctx.core.keyspace, ctx.client.db, &key)?;
     let point = |at: usize| point_of(zset?, args.at(at));
@@ -165,7 +171,8 @@ fn reply_points(
 ) -> Result<(), Error> {
     let key = ctx.key(1);
     let zset = read_zset(&mut ctx.core.keyspace, ctx.client.db, &key)?;
-    let (members, reply) = (ctx.args.iter_from(2), &mut ctx.client.reply);
+    let members = ctx.args.iter_from(2);
+    let reply = &mut ctx.client.reply;
     reply.array(members.len());
     for member in members {
         put(reply, zset.and_then(|zset| point_of(zset, member)));
@@ -186,7 +193,7 @@ fn reply_point(reply: &mut Reply, point: Point) {
 
 /// The variants of the search command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
+enum SearchCommand {
     /// GEORADIUS, GEORADIUSBYMEMBER, and their read-only variants.
     Radius {
         by_member: bool,
@@ -196,38 +203,40 @@ enum Form {
     SearchStore,
 }
 
-impl Form {
+impl SearchCommand {
     fn is_search(self) -> bool {
-        matches!(self, Form::Search | Form::SearchStore)
+        matches!(self, SearchCommand::Search | SearchCommand::SearchStore)
     }
 
     /// Returns the index of the key to search, and the index of the first option.
     fn layout(self) -> (usize, usize) {
         match self {
-            Form::Radius { by_member: true, .. } => (1, 5),
-            Form::Radius { by_member: false, .. } => (1, 6),
-            Form::Search => (1, 2),
-            Form::SearchStore => (2, 3),
+            SearchCommand::Radius { by_member: true, .. } => (1, 5),
+            SearchCommand::Radius { by_member: false, .. } => (1, 6),
+            SearchCommand::Search => (1, 2),
+            SearchCommand::SearchStore => (2, 3),
         }
     }
 
+    /// Iterates over the options that this variant accepts, each with a cursor at its values.
     fn options(
         self,
         cursor: Cursor<'_>,
     ) -> impl Iterator<Item = Result<(Word, Cursor<'_>), Error>> {
         let stores: &[Keyword<Word>] = match self {
-            Form::Radius { may_store: true, .. } => &[
+            SearchCommand::Radius { may_store: true, .. } => &[
                 ("STORE", 1, Word::Store { distance: false }),
                 ("STOREDIST", 1, Word::Store { distance: true }),
             ],
-            Form::SearchStore => &[("STOREDIST", 0, Word::StoreDistance)],
-            Form::Radius { may_store: false, .. } | Form::Search => &[],
+            SearchCommand::SearchStore => &[("STOREDIST", 0, Word::StoreDistance)],
+            SearchCommand::Radius { may_store: false, .. } | SearchCommand::Search => &[],
         };
         let shapes = if self.is_search() { SHAPE_KEYWORDS } else { &[] };
         cursor.options(KEYWORDS.iter().chain(stores).chain(shapes))
     }
 
-    /// The command reads its key, and overwrites the key of the last STORE or STOREDIST.
+    /// Finds the keys of GEORADIUS and GEORADIUSBYMEMBER: the key that they read, and the key of
+    /// the last STORE or STOREDIST, which they overwrite.
     fn find_keys(self, args: Args<'_>, out: &mut Vec<KeyRef>) {
         find_keys::push(args, out, 1, find_keys::READ);
         let options = self.options(Cursor::new(args, self.layout().1)).flatten();
@@ -239,9 +248,10 @@ impl Form {
     }
 }
 
-const RADIUS: Form = Form::Radius { by_member: false, may_store: true };
-const RADIUS_BY_MEMBER: Form = Form::Radius { by_member: true, may_store: true };
+const RADIUS: SearchCommand = SearchCommand::Radius { by_member: false, may_store: true };
+const RADIUS_BY_MEMBER: SearchCommand = SearchCommand::Radius { by_member: true, may_store: true };
 
+/// An option of a search command.
 #[derive(Clone, Copy)]
 enum Word {
     WithDistance,
@@ -263,7 +273,7 @@ enum Word {
     ByPolygon,
 }
 
-/// The options of all variants.
+/// The options of all variants, each with the number of values that follow it.
 const KEYWORDS: &[Keyword<Word>] = &[
     ("WITHDIST", 0, Word::WithDistance),
     ("WITHHASH", 0, Word::WithHash),
@@ -290,11 +300,14 @@ enum Order {
     Descending,
 }
 
+/// The parsed arguments of a search, in any variant.
 #[derive(Debug, Default)]
 struct Query {
     /// `None` if the center is a member and the index does not exist.
     center: Option<Point>,
+    /// Whether FROMMEMBER was given.
     from_member: bool,
+    /// Whether FROMLONLAT was given.
     from_place: bool,
     /// The shape, and the length of its unit in meters.
     outline: Option<(Outline<'static>, f64)>,
@@ -305,33 +318,37 @@ struct Query {
     with_point: bool,
     order: Option<Order>,
     count: Option<usize>,
+    /// ANY: stop after `count` matches, instead of finding the nearest ones.
     any: bool,
     /// The index of the argument with the destination key.
     store_at: Option<usize>,
+    /// STOREDIST: store distances as the scores, instead of geohashes.
     store_distance: bool,
 }
 
 impl Query {
-    fn parse(args: &Args<'_>, form: Form, zset: Option<&Zset>) -> Result<Self, Error> {
+    fn parse(args: &Args<'_>, form: SearchCommand, zset: Option<&Zset>) -> Result<Self, Error> {
         let mut query = Query::default();
         match form {
-            Form::Radius { by_member: false, .. } => {
+            SearchCommand::Radius { by_member: false, .. } => {
                 query.center = Some(parse_point(args.at(2), args.at(3))?);
                 query.outline = Some(parse_circle(args.at(4), args.at(5))?);
             }
             // As in Redis, the distance is not checked if the index does not exist.
-            Form::Radius { by_member: true, .. } => {
+            SearchCommand::Radius { by_member: true, .. } => {
                 if let Some(zset) = zset {
                     query.center = Some(center_at(zset, args.at(2))?);
                     query.outline = Some(parse_circle(args.at(3), args.at(4))?);
                 }
             }
-            Form::SearchStore => query.store_at = Some(1),
-            Form::Search => {}
+            SearchCommand::SearchStore => query.store_at = Some(1),
+            SearchCommand::Search => {}
         }
+
         let mut options = form.options(Cursor::new(*args, form.layout().1));
         while let Some((word, mut values)) = options.next().transpose()? {
             query.set(word, &mut values, zset)?;
+            // A polygon has a variable number of values, so continue after the last one read.
             if let Word::ByPolygon = word {
                 options = form.options(values);
             }
@@ -340,6 +357,7 @@ impl Query {
         Ok(query)
     }
 
+    /// Applies one option, reading its values. Fails if it conflicts with an earlier option.
     fn set(
         &mut self,
         word: Word,
@@ -359,7 +377,8 @@ impl Query {
                 self.count = Some(count.ok_or_else(|| Error::err("COUNT must be > 0"))?);
             }
             Word::Store { distance } => {
-                (self.store_at, self.store_distance) = (Some(Cursor::position(values)), distance);
+                self.store_at = Some(Cursor::position(values));
+                self.store_distance = distance;
             }
             Word::StoreDistance => self.store_distance = true,
             Word::FromMember | Word::FromPlace | Word::ByRadius | Word::ByBox
@@ -383,7 +402,8 @@ impl Query {
                 self.outline = Some(parse_circle(values.required()?, values.required()?)?);
             }
             Word::ByBox if !is_circle => {
-                let (width, height) = (values.required()?, values.required()?);
+                let width = values.required()?;
+                let height = values.required()?;
                 self.outline = Some(parse_box(width, height, values.required()?)?);
             }
             Word::FromMember | Word::FromPlace | Word::ByRadius | Word::ByBox | Word::ByPolygon => {
@@ -394,16 +414,17 @@ impl Query {
     }
 
     /// Returns an error if options are missing or contradict each other.
-    fn check(&self, args: &Args<'_>, form: Form) -> Result<(), Error> {
+    fn check(&self, args: &Args<'_>, form: SearchCommand) -> Result<(), Error> {
         if self.store_at.is_some() && (self.with_distance || self.with_hash || self.with_point) {
             let who = match form {
-                Form::SearchStore => "GEOSEARCHSTORE",
+                SearchCommand::SearchStore => "GEOSEARCHSTORE",
                 _ => "STORE option in GEORADIUS",
             };
             return Err(Error::err(format_args!(
                 "{who} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
             )));
         }
+
         // Errors show the command's name as the client wrote it.
         let name = String::from_utf8_lossy(args.at(0));
         let needs_shape = form.is_search() && self.polygon.is_none();
@@ -423,6 +444,7 @@ impl Query {
         Ok(())
     }
 
+    /// Returns the area to search. `None` if the center is a member of a missing index.
     fn shape(&self) -> Option<Shape<'_>> {
         if let Some(vertices) = &self.polygon {
             return Some(Shape::polygon(vertices));
@@ -436,6 +458,7 @@ impl Query {
         let Some(shape) = self.shape() else { return Vec::new() };
         let wanted = self.count.unwrap_or(usize::MAX);
         let mut hits = search(zset, &shape, if self.any { wanted } else { usize::MAX });
+
         let by_distance = |a: &Hit<'_>, b: &Hit<'_>| a.distance.total_cmp(&b.distance);
         match self.order {
             Some(Order::Descending) => hits.sort_by(|a, b| by_distance(b, a)),
@@ -444,8 +467,11 @@ impl Query {
             None if self.count.is_some() && !self.any => hits.sort_by(by_distance),
             None => {}
         }
+
         hits.truncate(wanted);
-        hits.iter_mut().for_each(|hit| hit.distance /= shape.unit_m);
+        for hit in &mut hits {
+            hit.distance /= shape.unit_m;
+        }
         hits
     }
 }
@@ -487,25 +513,31 @@ fn search<'z>(zset: &'z Zset, shape: &Shape<'_>, limit: usize) -> Vec<Hit<'z>> {
     hits
 }
 
-fn find(ctx: &mut Context<'_>, form: Form) -> Result<(), Error> {
-    let (args, limits) = (ctx.args, limits(ctx.core));
+/// Runs any variant of the search command.
+fn find(ctx: &mut Context<'_>, form: SearchCommand) -> Result<(), Error> {
+    let args = ctx.args;
+    let limits = limits(ctx.core);
     let key = ctx.key(form.layout().0);
     let zset = read_zset(&mut ctx.core.keyspace, ctx.client.db, &key)?;
     let query = Query::parse(&args, form, zset)?;
     let hits = zset.map(|zset| query.run(zset)).unwrap_or_default();
+
     let Some(store) = query.store_at else {
         reply_hits(&mut ctx.client.reply, &hits, &query);
         return Ok(());
     };
-    let (count, event) =
-        (hits.len(), if form.is_search() { "geosearchstore" } else { "georadiusstore" });
-    let mut members = Builder::default();
+
+    let count = hits.len();
+    let event = if form.is_search() { "geosearchstore" } else { "georadiusstore" };
+    let mut members = ScoresBuilder::default();
     let mut digits = itoa::Buffer::new();
     for hit in hits {
         let score = if query.store_distance { hit.distance } else { hit.score };
         members.add(hit.member.bytes(&mut digits), |_| score);
     }
     let result = Zset::from_members(members, limits);
+
+    // Not every replica knows BYPOLYGON, so it gets the result instead of the command.
     if query.polygon.is_some() {
         computed::propagate_zset(ctx, store, &result);
     }
@@ -514,12 +546,12 @@ fn find(ctx: &mut Context<'_>, form: Form) -> Result<(), Error> {
 }
 
 fn reply_hits(reply: &mut Reply, hits: &[Hit<'_>], query: &Query) {
-    let parts = [query.with_distance, query.with_hash, query.with_point];
-    let parts = parts.into_iter().filter(|wanted| *wanted).count();
+    let extras = [query.with_distance, query.with_hash, query.with_point];
+    let extras = extras.into_iter().filter(|wanted| *wanted).count();
     reply.array(hits.len());
     for hit in hits {
-        if parts > 0 {
-            reply.array(1 + parts);
+        if extras > 0 {
+            reply.array(1 + extras);
         }
         reply_member(reply, hit.member);
         if query.with_distance {
@@ -541,7 +573,7 @@ pub(super) fn georadius(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// GEORADIUS_RO key longitude latitude radius M | KM | FT | MI [options]
 pub(super) fn georadius_ro(ctx: &mut Context<'_>) -> Result<(), Error> {
-    find(ctx, Form::Radius { by_member: false, may_store: false })
+    find(ctx, SearchCommand::Radius { by_member: false, may_store: false })
 }
 
 /// GEORADIUSBYMEMBER key member radius M | KM | FT | MI [options] [STORE | STOREDIST key]
@@ -551,18 +583,18 @@ pub(super) fn georadiusbymember(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// GEORADIUSBYMEMBER_RO key member radius M | KM | FT | MI [options]
 pub(super) fn georadiusbymember_ro(ctx: &mut Context<'_>) -> Result<(), Error> {
-    find(ctx, Form::Radius { by_member: true, may_store: false })
+    find(ctx, SearchCommand::Radius { by_member: true, may_store: false })
 }
 
 /// GEOSEARCH key [FROMMEMBER … | FROMLONLAT …] BYRADIUS … | BYBOX … | BYPOLYGON … [options]
 pub(super) fn geosearch(ctx: &mut Context<'_>) -> Result<(), Error> {
-    find(ctx, Form::Search)
+    find(ctx, SearchCommand::Search)
 }
 
 /// GEOSEARCHSTORE destination source [FROMMEMBER … | FROMLONLAT …] BYRADIUS … | BYBOX … | BYPOLYGON
 /// … [options]
 pub(super) fn geosearchstore(ctx: &mut Context<'_>) -> Result<(), Error> {
-    find(ctx, Form::SearchStore)
+    find(ctx, SearchCommand::SearchStore)
 }
 
 pub const COMMANDS: &[Command] = &[

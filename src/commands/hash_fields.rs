@@ -5,43 +5,48 @@
 use base::resp::Error;
 use node::dispatch::Context;
 use node::dispatch::declare::*;
-use storage::keyspace::Free;
+use storage::keyspace::FreeMode;
 use storage::keyspace::events::EventClass;
-use storage::value::{Hash, Type, ValueRef};
+use storage::value::{Hash, ValueRef, ValueType};
 
 use super::expire::is_past;
-use super::field_options::{Access, Expiry, Options, parse_fields, parse_time};
+use super::field_options::{FieldCommand, FieldExpiry, FieldOptions, parse_fields, parse_time};
 use super::hashes::{edit_hash, read_hash, reply_value, write_hash};
 use super::string_options::Clock;
 
-/// Reply codes for single fields. `UNSET`: the field has no expiry. `NOT_MET`: NX, XX, GT or LT
-/// forbids the change. `DELETED`: the new expiry has already passed.
+// Reply codes for single fields.
+
+/// The field does not exist.
 const ABSENT: i64 = -2;
+/// The field has no expiry.
 const UNSET: i64 = -1;
+/// NX, XX, GT or LT forbids the change.
 const NOT_MET: i64 = 0;
+/// The expiry was set or removed.
 const DONE: i64 = 1;
+/// The field was deleted, because its new expiry has already passed.
 const DELETED: i64 = 2;
 
 // ---- shared by several commands
 
 /// Returns the error for invalid arguments. As in Redis 8, a wrong type is reported first.
-fn type_first(ctx: &Context<'_>, error: Error) -> Error {
+fn prefer_wrong_type(ctx: &Context<'_>, error: Error) -> Error {
     match ctx.core.keyspace.peek(ctx.client.db, &ctx.key(1)) {
-        Some(record) if record.kind() != Type::Hash => Error::WrongType,
+        Some(record) if record.kind() != ValueType::Hash => Error::WrongType,
         Some(_) | None => error,
     }
 }
 
 /// The fields that a command has changed, by kind of change. Each kind has its own keyspace event.
 #[derive(Debug, Default)]
-struct Outcome<'a> {
+struct FieldChanges<'a> {
     set: Vec<&'a [u8]>,
     expiring: Vec<&'a [u8]>,
     persistent: Vec<&'a [u8]>,
     deleted: Vec<&'a [u8]>,
 }
 
-impl<'a> Outcome<'a> {
+impl<'a> FieldChanges<'a> {
     fn remove(&mut self, hash: &mut Hash, field: &'a [u8]) {
         if hash.remove(field) {
             self.deleted.push(field);
@@ -51,14 +56,18 @@ impl<'a> Outcome<'a> {
     /// Propagates the changes of existing fields. `at_ms` is the expiry of the expiring fields. The
     /// logged commands have no options, because Redis and Valkey accept different ones.
     fn propagate(&self, ctx: &mut Context<'_>, at_ms: Option<i64>) {
-        let (key, mut digits) = (ctx.args.at(1), itoa::Buffer::new());
+        let key = ctx.args.at(1);
+        let mut digits = itoa::Buffer::new();
         if let Some(at_ms) = at_ms {
             let head = [b"HPEXPIREAT", key, digits.format(at_ms).as_bytes()];
             propagate_fields(ctx, &head, self.expiring.len(), self.expiring.iter().copied());
         }
+
         let persistent = self.persistent.iter().copied();
         propagate_fields(ctx, &[b"HPERSIST", key], persistent.len(), persistent);
-        // Replicas and loaders ignore that a time has passed. So deletions are logged as such.
+
+        // A replica or the AOF loader would store a past expiry instead of deleting the field, so
+        // deletions are propagated as HDEL.
         if !self.deleted.is_empty() && ctx.propagates() {
             ctx.propagate(&[&[b"HDEL", key], &self.deleted[..]].concat());
         }
@@ -67,21 +76,26 @@ impl<'a> Outcome<'a> {
     /// Reports the key as changed, counts the changes, and sends the keyspace events. Removes the
     /// key if no field is left.
     fn report(self, ctx: &mut Context<'_>) {
-        let Outcome { set, expiring, persistent, deleted } = self;
+        let FieldChanges { set, expiring, persistent, deleted } = self;
+        // HSETEX can list a field both in `set` and in another list, but it counts as one change.
         let mut changes = set.len().max(expiring.len() + persistent.len() + deleted.len());
         if changes == 0 {
             return;
         }
-        let (key, db) = (ctx.key(1), ctx.client.db);
+
+        let key = ctx.key(1);
+        let db = ctx.client.db;
         let keyspace = &mut ctx.core.keyspace;
         let value = keyspace.peek(db, &key).map(|record| record.value());
         let emptied = matches!(value, Some(ValueRef::Hash(hash)) if hash.is_empty());
         if emptied {
-            keyspace.remove(db, &key, Free::Now);
+            keyspace.remove(db, &key, FreeMode::Now);
         }
+
         let events =
             [("hset", set), ("hexpire", expiring), ("hpersist", persistent), ("hdel", deleted)];
         for (event, fields) in events.into_iter().filter(|(_, fields)| !fields.is_empty()) {
+            // All changes are counted with the first event.
             let count = std::mem::take(&mut changes) as u64;
             keyspace.report_hash_edit(db, &key, event, fields.into_iter(), count);
         }
@@ -101,7 +115,9 @@ fn propagate_fields<'t>(
     if count > 0 && ctx.propagates() {
         let mut digits = itoa::Buffer::new();
         let mut args = [head, &[b"FIELDS", digits.format(count).as_bytes()]].concat();
-        tail.for_each(|arg| args.push(arg));
+        for arg in tail {
+            args.push(arg);
+        }
         ctx.propagate(&args);
     }
 }
@@ -109,7 +125,9 @@ fn propagate_fields<'t>(
 /// Replies with one code for each field.
 fn reply_codes(ctx: &mut Context<'_>, codes: impl ExactSizeIterator<Item = i64>) {
     ctx.client.reply.array(codes.len());
-    codes.for_each(|code| ctx.client.reply.int(code));
+    for code in codes {
+        ctx.client.reply.int(code);
+    }
 }
 
 // ---- expiry
@@ -134,59 +152,70 @@ pub(super) fn hpexpireat(ctx: &mut Context<'_>) -> Result<(), Error> {
     expire_at(ctx, Clock::UnixMillis)
 }
 
+/// Runs HEXPIRE or one of its variants.
 fn expire_at(ctx: &mut Context<'_>, clock: Clock) -> Result<(), Error> {
     let parsed = parse_time(ctx, ctx.args.at(2), clock)
-        .and_then(|at_ms| Ok((at_ms, Options::parse(ctx, Access::Expire)?)));
-    let (at_ms, options) = parsed.map_err(|error| type_first(ctx, error))?;
-    let (key, db, past) = (ctx.key(1), ctx.client.db, is_past(ctx, at_ms));
-    let (fields, mut outcome) = (options.names(ctx.args), Outcome::default());
+        .and_then(|at_ms| Ok((at_ms, FieldOptions::parse(ctx, FieldCommand::Expire)?)));
+    let (at_ms, options) = parsed.map_err(|error| prefer_wrong_type(ctx, error))?;
+
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let past = is_past(ctx, at_ms);
+    let fields = options.names(ctx.args);
+    let mut changes = FieldChanges::default();
     let hash = write_hash(&mut ctx.core.keyspace, db, &key, fields.clone())?;
     let Some(hash) = hash else {
         reply_codes(ctx, fields.map(|_| ABSENT));
         return Ok(());
     };
+
     let codes: Vec<i64> = fields
         .map(|field| match hash.entry(field) {
             None => ABSENT,
             Some((_, old)) if !options.conditions.permit(old, at_ms) => NOT_MET,
             Some(_) if past => {
-                outcome.remove(hash, field);
+                changes.remove(hash, field);
                 DELETED
             }
             Some(_) => {
                 hash.set_expiry(field, Some(at_ms));
-                outcome.expiring.push(field);
+                changes.expiring.push(field);
                 DONE
             }
         })
         .collect();
-    outcome.propagate(ctx, Some(at_ms));
-    outcome.report(ctx);
+
+    changes.propagate(ctx, Some(at_ms));
+    changes.report(ctx);
     reply_codes(ctx, codes.into_iter());
     Ok(())
 }
 
 /// HPERSIST key FIELDS numfields field [field …]
 pub(super) fn hpersist(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let fields = parse_fields(ctx).map_err(|error| type_first(ctx, error))?;
-    let (key, db, mut outcome) = (ctx.key(1), ctx.client.db, Outcome::default());
+    let fields = parse_fields(ctx).map_err(|error| prefer_wrong_type(ctx, error))?;
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let mut changes = FieldChanges::default();
     let hash = write_hash(&mut ctx.core.keyspace, db, &key, fields.clone())?;
     let Some(hash) = hash else {
         reply_codes(ctx, fields.map(|_| ABSENT));
         return Ok(());
     };
+
     let codes: Vec<i64> = fields
         .map(|field| match hash.entry(field) {
             None => ABSENT,
             Some((_, None)) => UNSET,
             Some((_, Some(_))) => {
                 hash.set_expiry(field, None);
-                outcome.persistent.push(field);
+                changes.persistent.push(field);
                 DONE
             }
         })
         .collect();
-    outcome.report(ctx);
+
+    changes.report(ctx);
     reply_codes(ctx, codes.into_iter());
     Ok(())
 }
@@ -219,9 +248,11 @@ fn to_seconds(ms: i64) -> i64 {
 /// Replies with one number for each field. `show` computes it from the field's expiry and the
 /// current time.
 fn reply_times(ctx: &mut Context<'_>, show: fn(i64, i64) -> i64) -> Result<(), Error> {
-    let fields = parse_fields(ctx).map_err(|error| type_first(ctx, error))?;
-    let (key, now_ms) = (ctx.key(1), ctx.unix_ms() as i64);
+    let fields = parse_fields(ctx).map_err(|error| prefer_wrong_type(ctx, error))?;
+    let key = ctx.key(1);
+    let now_ms = ctx.unix_ms() as i64;
     let hash = read_hash(&mut ctx.core.keyspace, ctx.client.db, &key)?;
+
     ctx.client.reply.array(fields.len());
     for field in fields {
         ctx.client.reply.int(match hash.and_then(|hash| hash.expiry(field)) {
@@ -238,52 +269,57 @@ fn reply_times(ctx: &mut Context<'_>, show: fn(i64, i64) -> i64) -> Result<(), E
 /// HGETEX key [EX seconds | PX milliseconds | EXAT time | PXAT time | PERSIST] FIELDS numfields
 /// field [field …]
 pub(super) fn hgetex(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let options = Options::parse(ctx, Access::Get).map_err(|error| type_first(ctx, error))?;
+    let options = FieldOptions::parse(ctx, FieldCommand::Get)
+        .map_err(|error| prefer_wrong_type(ctx, error))?;
     let at_ms = options.expiry.at_ms();
     let past = at_ms.is_some_and(|at_ms| is_past(ctx, at_ms));
-    let (fields, mut outcome) = (options.names(ctx.args), Outcome::default());
+    let fields = options.names(ctx.args);
+    let mut changes = FieldChanges::default();
     get_each(ctx, fields, |hash, field| match (options.expiry, hash.entry(field)) {
-        (_, None) | (Expiry::Unspecified | Expiry::Keep, _) => {}
-        (Expiry::At(_), _) if past => outcome.remove(hash, field),
-        (Expiry::At(_), _) => {
+        (_, None) | (FieldExpiry::Unspecified | FieldExpiry::Keep, _) => {}
+        (FieldExpiry::At(_), _) if past => changes.remove(hash, field),
+        (FieldExpiry::At(_), _) => {
             hash.set_expiry(field, at_ms);
-            outcome.expiring.push(field);
+            changes.expiring.push(field);
         }
-        (Expiry::Persist, Some((_, None))) => {}
-        (Expiry::Persist, Some((_, Some(_)))) => {
+        (FieldExpiry::Persist, Some((_, None))) => {}
+        (FieldExpiry::Persist, Some((_, Some(_)))) => {
             hash.set_expiry(field, None);
-            outcome.persistent.push(field);
+            changes.persistent.push(field);
         }
     })?;
-    outcome.propagate(ctx, at_ms);
-    outcome.report(ctx);
+
+    changes.propagate(ctx, at_ms);
+    changes.report(ctx);
     Ok(())
 }
 
 /// HGETDEL key FIELDS numfields field [field …]
 pub(super) fn hgetdel(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let fields = parse_fields(ctx).map_err(|error| type_first(ctx, error))?;
-    let mut outcome = Outcome::default();
-    get_each(ctx, fields, |hash, field| outcome.remove(hash, field))?;
-    outcome.propagate(ctx, None);
-    outcome.report(ctx);
+    let fields = parse_fields(ctx).map_err(|error| prefer_wrong_type(ctx, error))?;
+    let mut changes = FieldChanges::default();
+    get_each(ctx, fields, |hash, field| changes.remove(hash, field))?;
+    changes.propagate(ctx, None);
+    changes.report(ctx);
     Ok(())
 }
 
-/// Replies with the values of the fields. Calls `then` for each field after its value is written.
+/// Replies with the values of the fields. Calls `after_reply` for each field after its value is
+/// written.
 fn get_each<'a>(
     ctx: &mut Context<'_>,
     fields: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
-    mut then: impl FnMut(&mut Hash, &'a [u8]),
+    mut after_reply: impl FnMut(&mut Hash, &'a [u8]),
 ) -> Result<(), Error> {
-    let (key, db) = (ctx.key(1), ctx.client.db);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
     let mut hash = write_hash(&mut ctx.core.keyspace, db, &key, fields.clone())?;
     let reply = &mut ctx.client.reply;
     reply.array(fields.len());
     for field in fields {
         reply_value(reply, hash.as_deref().and_then(|hash| hash.get(field)));
         if let Some(hash) = hash.as_deref_mut() {
-            then(hash, field);
+            after_reply(hash, field);
         }
     }
     Ok(())
@@ -292,12 +328,17 @@ fn get_each<'a>(
 /// HSETEX key [NX | XX] [FNX | FXX] [EX seconds | PX milliseconds | EXAT time | PXAT time |
 /// KEEPTTL] FIELDS numfields field value [field value …]
 pub(super) fn hsetex(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let options = Options::parse(ctx, Access::Set)?;
-    let (key, db, names) = (ctx.key(1), ctx.client.db, options.names(ctx.args));
+    let options = FieldOptions::parse(ctx, FieldCommand::Set)?;
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let names = options.names(ctx.args);
     let hash = write_hash(&mut ctx.core.keyspace, db, &key, names.clone())?;
     let exists = |field| hash.as_deref().is_some_and(|hash| hash.contains(field));
+
     let permitted = options.key_exists.is_none_or(|wanted| hash.is_some() == wanted)
-        && options.fields_exist.is_none_or(|wanted| names.clone().all(|it| exists(it) == wanted));
+        && options
+            .fields_exist
+            .is_none_or(|wanted| names.clone().all(|name| exists(name) == wanted));
     if permitted {
         set_fields(ctx, &options)?;
     }
@@ -305,43 +346,59 @@ pub(super) fn hsetex(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn set_fields(ctx: &mut Context<'_>, options: &Options) -> Result<(), Error> {
-    let (args, at_ms) = (ctx.args, options.expiry.at_ms());
+/// Sets the fields of HSETEX after its conditions have been checked. If the expiry has already
+/// passed, the fields are set and then deleted, and only the deletion is propagated.
+fn set_fields(ctx: &mut Context<'_>, options: &FieldOptions) -> Result<(), Error> {
+    let args = ctx.args;
+    let at_ms = options.expiry.at_ms();
     let past = at_ms.is_some_and(|at_ms| is_past(ctx, at_ms));
     let pairs = options.fields.clone().map(|at| args.at(at));
-    let mut outcome = Outcome { set: options.names(args).collect(), ..Outcome::default() };
+    let mut changes =
+        FieldChanges { set: options.names(args).collect(), ..FieldChanges::default() };
+
     edit_hash(ctx, |hash, limits| {
         hash.convert_for(pairs.clone(), limits);
         for at in options.fields.clone().step_by(2) {
-            let (field, value) = (args.at(at), args.at(at + 1));
+            let field = args.at(at);
+            let value = args.at(at + 1);
             match options.expiry {
-                Expiry::Unspecified | Expiry::Persist => _ = hash.set(field, value, limits),
-                Expiry::Keep | Expiry::At(_) => _ = hash.set_keeping(field, value, limits),
+                FieldExpiry::Unspecified | FieldExpiry::Persist => {
+                    _ = hash.set(field, value, limits)
+                }
+                FieldExpiry::Keep | FieldExpiry::At(_) => {
+                    _ = hash.set_keeping(field, value, limits)
+                }
             }
             if at_ms.is_some() && !past {
                 hash.set_expiry(field, at_ms);
-                outcome.expiring.push(field);
+                changes.expiring.push(field);
             }
         }
         Ok(())
     })?;
-    let (key, mut digits) = (ctx.key(1), itoa::Buffer::new());
+
+    let key = ctx.key(1);
+    let mut digits = itoa::Buffer::new();
     if past {
         if let Some(hash) = write_hash(&mut ctx.core.keyspace, ctx.client.db, &key, [].into_iter())?
         {
-            options.names(args).for_each(|field| _ = hash.remove(field));
+            for field in options.names(args) {
+                hash.remove(field);
+            }
         }
-        outcome.deleted.clone_from(&outcome.set);
-        outcome.propagate(ctx, None);
+        changes.deleted.clone_from(&changes.set);
+        changes.propagate(ctx, None);
     } else {
         let head: &[&[u8]] = match options.expiry {
-            Expiry::Unspecified | Expiry::Persist => &[args.at(0), key.bytes()],
-            Expiry::Keep => &[args.at(0), key.bytes(), b"KEEPTTL"],
-            Expiry::At(ms) => &[args.at(0), key.bytes(), b"PXAT", digits.format(ms).as_bytes()],
+            FieldExpiry::Unspecified | FieldExpiry::Persist => &[args.at(0), key.bytes()],
+            FieldExpiry::Keep => &[args.at(0), key.bytes(), b"KEEPTTL"],
+            FieldExpiry::At(ms) => {
+                &[args.at(0), key.bytes(), b"PXAT", digits.format(ms).as_bytes()]
+            }
         };
-        propagate_fields(ctx, head, outcome.set.len(), pairs);
+        propagate_fields(ctx, head, changes.set.len(), pairs);
     }
-    outcome.report(ctx);
+    changes.report(ctx);
     Ok(())
 }
 

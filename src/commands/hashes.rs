@@ -1,4 +1,4 @@
-//! Hash commands. `value::hash` chooses the encoding. This file passes the configured limits to it.
+//! Hash commands. The encoding is chosen by `value::hash`, from the limits that are passed to it.
 
 use std::iter::once;
 
@@ -12,24 +12,25 @@ use node::dispatch::Context;
 use node::dispatch::declare::*;
 use storage::data::listpack::Element;
 use storage::keyspace::events::EventClass;
-use storage::keyspace::{Free, Key, Keyspace, RecordMut};
-use storage::value::hash::{Limits, Live};
-use storage::value::{Hash, NewValue, Type, Value};
+use storage::keyspace::{FreeMode, Key, Keyspace, RecordMut};
+use storage::value::hash::{HashLimits, LiveHash};
+use storage::value::{Hash, NewValue, Value, ValueType};
 
 use super::scan::{ElementOptions, parse_cursor};
 use super::typed::{self, reply_element};
 
 // ---- shared by several commands
 
+/// Returns the hash at a key, for reading. The view hides fields that have expired.
 #[inline]
 pub(super) fn read_hash<'k>(
     keyspace: &'k mut Keyspace,
     db: usize,
     key: &Key<'_>,
-) -> Result<Option<Live<'k>>, Error> {
+) -> Result<Option<LiveHash<'k>>, Error> {
     keyspace.expire_fields_to_read(db, key);
     let clock = keyspace.field_clock();
-    Ok(typed::read(keyspace, db, key)?.map(|hash| Live::new(hash, clock)))
+    Ok(typed::read(keyspace, db, key)?.map(|hash| LiveHash::new(hash, clock)))
 }
 
 /// Returns the hash at a key, for writing. First removes any of the given fields that have expired.
@@ -54,9 +55,11 @@ fn hash_mut(record: RecordMut<'_>) -> Result<&mut Hash, Error> {
 #[inline]
 pub(super) fn edit_hash<R>(
     ctx: &mut Context<'_>,
-    change: impl FnOnce(&mut Hash, Limits) -> Result<R, Error>,
+    change: impl FnOnce(&mut Hash, HashLimits) -> Result<R, Error>,
 ) -> Result<R, Error> {
-    let (key, db, limits) = (ctx.key(1), ctx.client.db, limits(ctx.core));
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let limits = limits(ctx.core);
     let keyspace = &mut ctx.core.keyspace;
     // `write_hash` treats all these arguments as field names, although some are values. This is
     // harmless, because `write_hash` only removes fields that have expired.
@@ -77,7 +80,8 @@ fn changed<'f>(
     count: usize,
     fields: impl Iterator<Item = &'f [u8]>,
 ) {
-    let (key, db) = (ctx.key(1), ctx.client.db);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
     ctx.core.keyspace.report_hash_edit(db, &key, event, fields, count as u64);
 }
 
@@ -110,6 +114,7 @@ fn set_pairs(ctx: &mut Context<'_>) -> Result<usize, Error> {
     if !args.len().is_multiple_of(2) {
         return Err(Error::WrongArity(ctx.command.full_name.into()));
     }
+
     let added = edit_hash(ctx, |hash, limits| {
         hash.convert_for(args.iter_from(2), limits);
         let pairs = (2..args.len()).step_by(2);
@@ -121,7 +126,8 @@ fn set_pairs(ctx: &mut Context<'_>) -> Result<usize, Error> {
 
 /// HSETNX key field value
 pub(super) fn hsetnx(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (field, value) = (ctx.args.at(2), ctx.args.arg(3));
+    let field = ctx.args.at(2);
+    let value = ctx.args.arg(3);
     let added =
         edit_hash(ctx, |hash, limits| Ok(!hash.contains(field) && hash.set(field, value, limits)))?;
     if added {
@@ -161,6 +167,7 @@ pub(super) fn hincrbyfloat(ctx: &mut Context<'_>) -> Result<(), Error> {
     if !increment.is_finite() {
         return Err(Error::err("value is NaN or Infinity"));
     }
+
     let field = ctx.args.at(2);
     let (sum, expiry) = edit_hash(ctx, |hash, limits| {
         let (old, expiry) = hash.entry(field).unzip();
@@ -169,11 +176,13 @@ pub(super) fn hincrbyfloat(ctx: &mut Context<'_>) -> Result<(), Error> {
         hash.set_keeping(field, sum.as_bytes(), limits);
         Ok((sum, expiry.flatten()))
     })?;
+
     changed(ctx, "hincrbyfloat", 1, once(field));
     ctx.propagate_with(&[(0, b"HSET"), (3, sum.as_bytes())]);
     if let Some(at_ms) = expiry {
         // HSET removes the expiry of the field.
-        let (key, mut digits) = (ctx.args.at(1), itoa::Buffer::new());
+        let key = ctx.args.at(1);
+        let mut digits = itoa::Buffer::new();
         let at = digits.format(at_ms).as_bytes();
         ctx.propagate(&[b"HPEXPIREAT", key, at, b"FIELDS", b"1", field]);
     }
@@ -193,26 +202,33 @@ fn element_float(element: Element<'_>) -> Result<LongDouble, Error> {
 
 /// HDEL key field [field …]
 pub(super) fn hdel(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, db, args) = (ctx.key(1), ctx.client.db, ctx.args);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let args = ctx.args;
     let keyspace = &mut ctx.core.keyspace;
     let reports_fields = keyspace.reports_fields();
     let Some(hash) = write_hash(keyspace, db, &key, args.iter_from(2))? else {
         ctx.client.reply.int(0);
         return Ok(());
     };
-    let (mut deleted, mut names) = (0, Vec::new());
+
+    let mut deleted = 0;
+    let mut names = Vec::new();
     for field in args.iter_from(2) {
         if hash.remove(field) {
             deleted += 1;
-            names.extend(reports_fields.then_some(field));
+            if reports_fields {
+                names.push(field);
+            }
         }
         if hash.is_empty() {
             break;
         }
     }
+
     let emptied = hash.is_empty();
     if emptied {
-        keyspace.remove(db, &key, Free::Now);
+        keyspace.remove(db, &key, FreeMode::Now);
     }
     if deleted > 0 {
         changed(ctx, "hdel", deleted, names.into_iter());
@@ -264,7 +280,7 @@ pub(super) fn hstrlen(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// Replies with the result of `number`, or with 0 if there is no hash.
 fn reply_number(
     ctx: &mut Context<'_>,
-    number: impl FnOnce(Live<'_>, &Args<'_>) -> i64,
+    number: impl FnOnce(LiveHash<'_>, &Args<'_>) -> i64,
 ) -> Result<(), Error> {
     let key = ctx.key(1);
     let hash = read_hash(&mut ctx.core.keyspace, ctx.client.db, &key)?;
@@ -277,8 +293,8 @@ pub(super) fn hgetall(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let hash = read_hash(&mut ctx.core.keyspace, ctx.client.db, &key)?;
     let reply = &mut ctx.client.reply;
-    reply.map(hash.map_or(0, Live::len));
-    hash.into_iter().flat_map(Live::iter).for_each(|(field, value)| {
+    reply.map(hash.map_or(0, LiveHash::len));
+    hash.into_iter().flat_map(LiveHash::iter).for_each(|(field, value)| {
         reply_element(reply, field);
         reply_element(reply, value);
     });
@@ -303,8 +319,8 @@ fn reply_all(
     let key = ctx.key(1);
     let hash = read_hash(&mut ctx.core.keyspace, ctx.client.db, &key)?;
     let reply = &mut ctx.client.reply;
-    reply.array(hash.map_or(0, Live::len));
-    let fields = hash.into_iter().flat_map(Live::iter);
+    reply.array(hash.map_or(0, LiveHash::len));
+    let fields = hash.into_iter().flat_map(LiveHash::iter);
     fields.for_each(|(field, value)| reply_element(reply, part(field, value)));
     Ok(())
 }
@@ -312,26 +328,33 @@ fn reply_all(
 /// HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]
 pub(super) fn hscan(ctx: &mut Context<'_>) -> Result<(), Error> {
     let cursor = parse_cursor(ctx.args.at(2))?;
-    let (key, options) = (ctx.key(1), ctx.cursor(3));
+    let key = ctx.key(1);
+    let options = ctx.cursor(3);
     let hash = read_hash(&mut ctx.core.keyspace, ctx.client.db, &key)?;
+
     let mut found = Vec::new();
     let mut next = 0;
     // As in Redis, options are not checked if the hash does not exist.
     if let Some(hash) = hash {
-        let options = ElementOptions::parse(options, Type::Hash)?;
+        let options = ElementOptions::parse(options, ValueType::Hash)?;
         let mut digits = itoa::Buffer::new();
         next = hash.scan(cursor, options.count, |field, value| {
             if options.admit(field.bytes(&mut digits)) {
                 found.push(field);
-                found.extend((!options.names_only).then_some(value));
+                if !options.names_only {
+                    found.push(value);
+                }
             }
         });
     }
+
     let reply = &mut ctx.client.reply;
     reply.array(2);
     reply.bulk(itoa::Buffer::new().format(next).as_bytes());
     reply.array(found.len());
-    found.into_iter().for_each(|element| reply_element(reply, element));
+    for element in found {
+        reply_element(reply, element);
+    }
     Ok(())
 }
 
@@ -343,7 +366,9 @@ pub(super) fn hrandfield(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (draw, with_values) = draws::parse(&ctx.args, b"WITHVALUES", bytes_max)?;
     let key = ctx.key(1);
     let hash = read_hash(&mut ctx.core.keyspace, ctx.client.db, &key)?;
-    let (reply, rng) = (&mut ctx.client.reply, &mut ctx.core.rng);
+    let reply = &mut ctx.client.reply;
+    let rng = &mut ctx.core.rng;
+
     let Some(hash) = hash else {
         if draw == Draw::One {
             reply.null()
@@ -352,7 +377,8 @@ pub(super) fn hrandfield(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
         return Ok(());
     };
-    let put = |reply: &mut Reply, field: Element<'_>, value: Element<'_>| {
+
+    let reply_field = |reply: &mut Reply, field: Element<'_>, value: Element<'_>| {
         if with_values {
             reply.pair();
             reply_element(reply, field);
@@ -361,22 +387,23 @@ pub(super) fn hrandfield(ctx: &mut Context<'_>) -> Result<(), Error> {
             reply_element(reply, field);
         }
     };
-    let begin = |reply: &mut Reply, count: usize| {
+    let begin_reply = |reply: &mut Reply, count: usize| {
         if with_values { reply.pairs(count) } else { reply.array(count) }
     };
+
     match draw {
         Draw::One if hash.is_empty() => reply.null(),
         Draw::One => hash.pick(rng, 1, |field, _| reply_element(reply, field)),
         Draw::Different(count) => {
             let count = count.min(hash.len());
-            begin(reply, count);
-            hash.sample(rng, count, |field, value| put(reply, field, value));
+            begin_reply(reply, count);
+            hash.sample(rng, count, |field, value| reply_field(reply, field, value));
         }
         Draw::Repeated(_) if hash.is_empty() => reply.array(0),
         Draw::Repeated(count) => {
-            begin(reply, count as usize);
-            draws::repeat(reply, count, bytes_max, |reply, some| {
-                hash.pick(rng, some, |field, value| put(reply, field, value));
+            begin_reply(reply, count as usize);
+            draws::repeat(reply, count, bytes_max, |reply, batch_len| {
+                hash.pick(rng, batch_len, |field, value| reply_field(reply, field, value));
             });
         }
     }

@@ -1,4 +1,7 @@
-//! HOTKEYS: records which keys cause the most processor time or traffic.
+//! HOTKEYS: records which keys cause the most CPU time or traffic.
+//!
+//! A node has at most one recording, in `core.stats.hot_keys`. It stays there after it has stopped,
+//! so that HOTKEYS GET can show it, until HOTKEYS RESET or the next start.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +13,12 @@ use cluster::{SlotSet, all_slots};
 use node::core::Core;
 use node::dispatch::Context;
 use node::dispatch::declare::*;
-use node::observe::hot_keys::{HotKeys, Options, Ranking};
+use node::observe::hot_keys::{HotKeys, HotKeysOptions, Ranking};
 
 use super::cluster::slot_stats::parse_slot;
 
-/// The default and the greatest value of COUNT.
-const COUNT: (usize, u64) = (10, 64);
+const COUNT_DEFAULT: usize = 10;
+const COUNT_MAX: u64 = 64;
 const DURATION_SECONDS_MAX: u64 = 1_000_000;
 
 fn is_running(core: &Core) -> bool {
@@ -28,6 +31,7 @@ pub fn hotkeys_start(ctx: &mut Context<'_>) -> Result<(), Error> {
     if is_running(ctx.core) {
         return Err(Error::err("hotkey tracking session already in progress"));
     }
+
     let options = parse_options(ctx.core, ctx.cursor(2))?;
     ctx.core.stats.hot_keys =
         Some(Box::new(HotKeys::start(options, ctx.core.stats.moment(ctx.core.now))));
@@ -36,15 +40,21 @@ pub fn hotkeys_start(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn parse_options(core: &Core, mut words: Cursor<'_>) -> Result<Options, Error> {
+fn parse_options(core: &Core, mut words: Cursor<'_>) -> Result<HotKeysOptions, Error> {
     let (by_cpu, by_net) = parse_metrics(&mut words)?;
-    let (count, sample_ratio) = (COUNT.0, 1);
-    let mut options =
-        Options { by_cpu, by_net, count, duration_ms: None, sample_ratio, slots: None };
+    let mut options = HotKeysOptions {
+        by_cpu,
+        by_net,
+        count: COUNT_DEFAULT,
+        duration_ms: None,
+        sample_ratio: 1,
+        slots: None,
+    };
+
     while let Some(word) = words.next() {
         let value = words.required()?;
         match word.to_ascii_uppercase().as_slice() {
-            b"COUNT" => options.count = parse_between("COUNT", value, COUNT.1)? as usize,
+            b"COUNT" => options.count = parse_between("COUNT", value, COUNT_MAX)? as usize,
             b"DURATION" => {
                 let seconds = parse_between("DURATION", value, DURATION_SECONDS_MAX)?;
                 options.duration_ms = Some(seconds * 1000);
@@ -74,14 +84,14 @@ fn parse_metrics(words: &mut Cursor<'_>) -> Result<(bool, bool), Error> {
     if words.remaining() < count {
         return Err(Error::err("METRICS count does not match number of metric types provided"));
     }
+
     let given: Vec<&[u8]> = words.take(count).collect();
-    let has = |name: &str| match given
-        .iter()
-        .filter(|word| word.eq_ignore_ascii_case(name.as_bytes()))
-        .count()
-    {
-        times @ (0 | 1) => Ok(times == 1),
-        _ => Err(Error::err(format_args!("METRICS {name} defined more than once!"))),
+    let has = |name: &str| {
+        let times = given.iter().filter(|word| word.eq_ignore_ascii_case(name.as_bytes())).count();
+        if times > 1 {
+            return Err(Error::err(format_args!("METRICS {name} defined more than once!")));
+        }
+        Ok(times == 1)
     };
     match (has("CPU")?, has("NET")?) {
         (false, false) => Err(Error::err("METRICS no valid metrics passed. Supported: CPU|NET")),
@@ -89,14 +99,18 @@ fn parse_metrics(words: &mut Cursor<'_>) -> Result<(bool, bool), Error> {
     }
 }
 
+/// Parses the values of SLOTS. Every slot must belong to this node's shard.
 fn parse_slots(core: &Core, count: &[u8], words: &mut Cursor<'_>) -> Result<BTreeSet<u16>, Error> {
-    let Some(cluster) = core.cluster.as_ref().filter(|it| !it.settings().is_group()) else {
+    let Some(cluster) = core.cluster.as_ref().filter(|cluster| !cluster.settings().is_group())
+    else {
         return Err(Error::err("SLOTS parameter cannot be used in non-cluster mode"));
     };
+
     let count = parse_between("SLOTS count", count, SLOTS as u64)? as usize;
     if words.remaining() < count {
         return Err(Error::err("not enough slot numbers provided"));
     }
+
     let mut slots = BTreeSet::new();
     for word in words.take(count) {
         let slot = parse_slot(word)?;
@@ -143,18 +157,23 @@ pub fn hotkeys_reset(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// HOTKEYS GET. The reply is an array of one map, or null without a recording.
 pub fn hotkeys_get(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (core, reply) = (&*ctx.core, &mut ctx.client.reply);
+    let core = &*ctx.core;
+    let reply = &mut ctx.client.reply;
     let Some(hot_keys) = core.stats.hot_keys.as_deref() else {
         reply.null();
         return Ok(());
     };
-    let (options, totals) = (&hot_keys.options, totals(hot_keys, core));
+    let options = &hot_keys.options;
+    let totals = totals(hot_keys, core);
+
     reply.array(1);
     reply.map(3 + totals.len() + usize::from(options.by_cpu) + usize::from(options.by_net));
     number(reply, "tracking-active", hot_keys.is_running().into());
     number(reply, "sample-ratio", options.sample_ratio);
     selected_slots(reply, core, options);
-    totals.into_iter().for_each(|(name, total)| number(reply, name, total));
+    for (name, total) in totals {
+        number(reply, name, total);
+    }
     if options.by_cpu {
         ranking(reply, "by-cpu-time-us", &hot_keys.by_nanos, options.count, 1000);
     }
@@ -164,15 +183,15 @@ pub fn hotkeys_get(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Returns the numeric fields of HOTKEYS GET that apply to the options of the recording.
 fn totals(hot_keys: &HotKeys, core: &Core) -> Vec<(&'static str, u64)> {
     let HotKeys { options, started, all, selected, sampled, .. } = hot_keys;
     let end = hot_keys.stopped.unwrap_or(core.stats.moment(core.now));
     let has_slots = options.slots.is_some();
     let has_samples = has_slots && options.sample_ratio > 1;
-    let (user_us, system_us) = (
-        end.cpu.user_us.saturating_sub(started.cpu.user_us),
-        end.cpu.system_us.saturating_sub(started.cpu.system_us),
-    );
+    let user_us = end.cpu.user_us.saturating_sub(started.cpu.user_us);
+    let system_us = end.cpu.system_us.saturating_sub(started.cpu.system_us);
+
     let rows = [
         (has_samples, "sampled-commands-selected-slots-us", sampled.nanos / 1000),
         (has_slots, "all-commands-selected-slots-us", selected.nanos / 1000),
@@ -186,7 +205,10 @@ fn totals(hot_keys: &HotKeys, core: &Core) -> Vec<(&'static str, u64)> {
         (options.by_cpu, "total-cpu-time-sys-ms", system_us / 1000),
         (options.by_net, "total-net-bytes", sampled.bytes),
     ];
-    rows.into_iter().filter(|(is_shown, ..)| *is_shown).map(|(_, name, it)| (name, it)).collect()
+    rows.into_iter()
+        .filter(|(is_shown, ..)| *is_shown)
+        .map(|(_, name, total)| (name, total))
+        .collect()
 }
 
 fn number(reply: &mut Reply, name: &str, value: u64) {
@@ -195,26 +217,31 @@ fn number(reply: &mut Reply, name: &str, value: u64) {
 }
 
 /// Writes ranges of slots. A range of one slot has one element.
-fn selected_slots(reply: &mut Reply, core: &Core, options: &Options) {
+fn selected_slots(reply: &mut Reply, core: &Core, options: &HotKeysOptions) {
     let is_selected = |slot: &Slot| match &options.slots {
         Some(slots) => slots.contains(&slot.0),
-        None => core
-            .cluster
-            .as_ref()
-            .is_none_or(|it| it.settings().is_group() || it.router().is_in_shard(*slot)),
+        None => core.cluster.as_ref().is_none_or(|cluster| {
+            cluster.settings().is_group() || cluster.router().is_in_shard(*slot)
+        }),
     };
     let mut slots = SlotSet::default();
-    all_slots().filter(is_selected).for_each(|slot| _ = slots.insert(slot));
+    for slot in all_slots().filter(is_selected) {
+        slots.insert(slot);
+    }
+
     let ranges = slots.ranges();
     reply.bulk(b"selected-slots");
     reply.array(ranges.len());
     for (first, last) in ranges {
-        let ends = if first == last { &[first][..] } else { &[first, last][..] };
-        reply.array(ends.len());
-        ends.iter().for_each(|slot| reply.int(slot.0.into()));
+        let bounds = if first == last { &[first][..] } else { &[first, last][..] };
+        reply.array(bounds.len());
+        for slot in bounds.iter() {
+            reply.int(slot.0.into());
+        }
     }
 }
 
+/// Writes the top `count` keys of a ranking, with their weights divided by `unit`.
 fn ranking(reply: &mut Reply, name: &str, ranking: &Ranking, count: usize, unit: u64) {
     let top = ranking.top(count);
     reply.bulk(name.as_bytes());
@@ -232,7 +259,7 @@ pub fn hotkeys_help(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 const HELP: &[&str] = &[
     "START METRICS <count> [CPU] [NET] [<option> ...]",
-    "    Begin to record the processor time or the traffic of keys. Options are:",
+    "    Begin to record the CPU time or the traffic of keys. Options are:",
     "    * COUNT <k>",
     "      Show the <k> hottest keys (default: 10, at most 64).",
     "    * DURATION <seconds>",
@@ -251,12 +278,12 @@ const HELP: &[&str] = &[
 
 const HOTKEYS_SUBCOMMANDS: &[Command] = &[
     Command::new("hotkeys|get", 2, hotkeys_get)
-        .summary("Returns the keys that have caused the most processor time or traffic.")
+        .summary("Returns the keys that have caused the most CPU time or traffic.")
         .since("8.6.0", Group::Server)
         .complexity("O(1)")
         .flags(&[ADMIN, NOSCRIPT])
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
-        .reach(Reach::All),
+        .reach(DbReach::All),
     Command::new("hotkeys|help", 2, hotkeys_help)
         .summary("Describes the subcommands.")
         .since("8.6.1", Group::Server)

@@ -3,15 +3,16 @@
 use base::resp::Error;
 use node::dispatch::Context;
 use node::dispatch::declare::*;
-use storage::data::hyperloglog::{self as hll, Corrupt, Form, REGISTERS, Union};
+use storage::data::hyperloglog::{self as hll, Corrupt, HllEncoding, REGISTERS, Union};
 use storage::keyspace::events::EventClass;
 use storage::keyspace::{ExpireMode, Key, RecordMut};
 use storage::value::{Encoding, NewValue, Record, Value, ValueRef};
 
-/// Returns the string of a record, and its form. Fails if the string has no HyperLogLog header.
-fn read_hll(record: &Record) -> Result<(&[u8], Form), Error> {
-    let not_one = "WRONGTYPE Key is not a valid HyperLogLog string value.";
-    let invalid = || Error::Custom(not_one.into());
+/// Returns the string of a record, and whether it is sparse or dense. Fails if the string has no
+/// HyperLogLog header.
+fn read_hll(record: &Record) -> Result<(&[u8], HllEncoding), Error> {
+    let message = "WRONGTYPE Key is not a valid HyperLogLog string value.";
+    let invalid = || Error::Custom(message.into());
     match record.value() {
         ValueRef::String(string) => {
             hll::form(string).map(|form| (string, form)).ok_or_else(invalid)
@@ -33,24 +34,29 @@ fn hll_mut(record: RecordMut<'_>) -> Result<&mut Vec<u8>, Error> {
 
 /// Reports the key as changed, counts `count` changes, and sends the keyspace event.
 fn added(ctx: &mut Context<'_>, key: &Key<'_>, count: u64) {
-    let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
+    let keyspace = &mut ctx.core.keyspace;
+    let db = ctx.client.db;
     keyspace.report_edit(db, key, Some((EventClass::STRING, "pfadd")), count);
 }
 
 /// PFADD key [element …]
 pub(super) fn pfadd(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, db) = (ctx.key(1), ctx.client.db);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
     let sparse_bytes_max = ctx.core.config.hll_sparse_max_bytes;
     let args = ctx.args;
-    // `done` is the index of the next argument.
-    let (mut changes, mut done) = (0, 2);
+    // `next_arg` is the index of the first element that has not been added yet.
+    let mut changes = 0;
+    let mut next_arg = 2;
+
     let mut add_all = |string: &mut Vec<u8>| {
         args.iter_from(2).try_for_each(|element| {
             changes += u64::from(hll::add(string, element, sparse_bytes_max).map_err(corrupt)?);
-            done += 1;
+            next_arg += 1;
             Ok(())
         })
     };
+
     let keyspace = &mut ctx.core.keyspace;
     let result = if let Some(record) = keyspace.lookup_write(db, &key) {
         read_hll(&record)?;
@@ -63,11 +69,12 @@ pub(super) fn pfadd(ctx: &mut Context<'_>) -> Result<(), Error> {
         changes += 1;
         Ok(())
     };
+
     if changes > 0 {
         added(ctx, &key, changes);
-        // The elements before a corrupt register have changed the string.
+        // The elements before the corrupt register were added, so propagate those.
         if result.is_err() {
-            ctx.propagate(&args.iter_from(0).take(done).collect::<Vec<_>>());
+            ctx.propagate(&args.iter_from(0).take(next_arg).collect::<Vec<_>>());
         }
     }
     result.map(|()| ctx.client.reply.int(i64::from(changes > 0)))
@@ -81,9 +88,10 @@ pub(super) fn pfcount(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// Returns the cached estimate if it is valid. Otherwise computes the estimate and caches it in the
-/// string. So a read can change the key.
+/// string, which means that this read can change the key.
 fn estimate_one(ctx: &mut Context<'_>) -> Result<u64, Error> {
-    let (key, db) = (ctx.key(1), ctx.client.db);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
     let keyspace = &mut ctx.core.keyspace;
     let Some(record) = keyspace.lookup_read(db, &key) else { return Ok(0) };
     let (string, _) = read_hll(record)?;
@@ -94,11 +102,13 @@ fn estimate_one(ctx: &mut Context<'_>) -> Result<u64, Error> {
         }
         return Ok(estimate);
     }
+
     let estimate = hll::estimate(string).map_err(corrupt);
     if keyspace.expire_mode() == ExpireMode::Await {
-        // This node may not add the changed string to the log.
+        // This node may not propagate writes right now, so the estimate is not cached.
         return estimate;
     }
+
     let Some(string) = keyspace.lookup_again(db, &key).and_then(RecordMut::string_mut) else {
         return estimate;
     };
@@ -128,9 +138,11 @@ fn read_union(ctx: &mut Context<'_>) -> Result<Union, Error> {
 /// PFMERGE destkey [sourcekey …]
 pub(super) fn pfmerge(ctx: &mut Context<'_>) -> Result<(), Error> {
     let union = read_union(ctx)?;
-    let (key, db) = (ctx.key(1), ctx.client.db);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
     let sparse_bytes_max = ctx.core.config.hll_sparse_max_bytes;
     let keyspace = &mut ctx.core.keyspace;
+
     if let Some(record) = keyspace.lookup_write(db, &key) {
         union.store(hll_mut(record)?, sparse_bytes_max).map_err(corrupt)?;
     } else {
@@ -138,6 +150,7 @@ pub(super) fn pfmerge(ctx: &mut Context<'_>) -> Result<(), Error> {
         union.store(&mut string, sparse_bytes_max).map_err(corrupt)?;
         keyspace.insert(db, &key, NewValue::Owned(Value::String(string.into())), None);
     }
+
     added(ctx, &key, 1);
     ctx.client.reply.ok();
     Ok(())
@@ -145,22 +158,27 @@ pub(super) fn pfmerge(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// PFDEBUG subcommand key
 pub(super) fn pfdebug(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, db, subcommand) = (ctx.key(2), ctx.client.db, ctx.args.at(1));
+    let key = ctx.key(2);
+    let db = ctx.client.db;
+    let subcommand = ctx.args.at(1);
     let core = &mut *ctx.core;
     let Some(record) = core.keyspace.lookup_write(db, &key) else {
         return Err(Error::err("The specified key does not exist"));
     };
     let (_, form) = read_hll(&record)?;
     let string = hll_mut(record)?;
+
     let is = |name: &str| subcommand.eq_ignore_ascii_case(name.as_bytes());
     let reply = &mut ctx.client.reply;
     let mut converted = false;
     if is("getreg") {
         converted = hll::make_dense(string).map_err(corrupt)?;
         reply.array(REGISTERS);
-        (0..REGISTERS).for_each(|index| reply.int(hll::dense_register(string, index).into()));
+        for index in 0..REGISTERS {
+            reply.int(hll::dense_register(string, index).into());
+        }
     } else if is("decode") {
-        if form != Form::Sparse {
+        if form != HllEncoding::Sparse {
             return Err(Error::err("HLL encoding is not sparse"));
         }
         reply.bulk(decoded(string).as_bytes());
@@ -173,6 +191,7 @@ pub(super) fn pfdebug(ctx: &mut Context<'_>) -> Result<(), Error> {
         let shown = String::from_utf8_lossy(subcommand);
         return Err(Error::err(format_args!("Unknown PFDEBUG subcommand '{shown}'")));
     }
+
     core.keyspace.dirty += u64::from(converted);
     Ok(())
 }

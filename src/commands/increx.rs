@@ -14,8 +14,9 @@ use super::strings::{changed, propagate_set, resolve, string_float, string_i64};
 
 /// The arithmetic of BYINT or BYFLOAT.
 trait Number: Copy + PartialOrd {
+    /// The name of the keyspace event.
     const EVENT: &'static str;
-    /// The end of the error for a text that is no such number.
+    /// The end of the error message for an argument that is not a number of this type.
     const INVALID: &'static str;
     /// The error if the difference between the new and the old value is too large.
     const TOO_FAR: &'static str;
@@ -25,6 +26,7 @@ trait Number: Copy + PartialOrd {
     fn limits() -> (Self, Self);
     fn parse(text: &[u8]) -> Option<Self>;
     fn of_record(record: &Record) -> Result<Self, Error>;
+    /// Returns the sum, or `None` on overflow.
     fn plus(self, other: Self) -> Option<Self>;
     fn minus(self, other: Self) -> Option<Self>;
     fn text(self) -> String;
@@ -119,12 +121,14 @@ enum Increment {
     Float(LongDouble),
 }
 
+/// The options of INCREX.
 #[derive(Default)]
 struct Options<'a> {
     increment: Option<Increment>,
     /// SATURATE: a result beyond a bound becomes this bound. Otherwise the command does nothing.
     saturates: bool,
-    /// The type of the bounds depends on the increment, which may follow them.
+    /// LBOUND and UBOUND, still unparsed. Their type depends on the increment, which may follow
+    /// them.
     lower: Option<&'a [u8]>,
     upper: Option<&'a [u8]>,
     expiry: ExpiryOption<'a>,
@@ -168,6 +172,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
+    /// Parses the lower and the upper bound. A missing bound is the limit of the type.
     fn bounds<N: Number>(&self) -> Result<(N, N), Error> {
         let (least, greatest) = N::limits();
         let lower = self.lower.map_or(Ok(least), |text| N::parse_named("LBOUND", text))?;
@@ -200,23 +205,29 @@ pub(super) fn increx(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
 }
 
+/// Applies the increment and replies. If the result is out of bounds and SATURATE is not given, the
+/// key stays unchanged, and the applied increment is 0.
 fn add<N: Number>(ctx: &mut Context<'_>, increment: N, options: &Options<'_>) -> Result<(), Error> {
     let bounds = options.bounds()?;
     let expiry = options.expiry(ctx)?;
+
     let key = ctx.key(1);
     let (old, expires) = match ctx.core.keyspace.lookup_write(ctx.client.db, &key) {
         Some(record) => (N::of_record(&record)?, record.has_expire()),
         None => (N::zero(), false),
     };
+
     let new = match bounded_sum(old, increment, bounds) {
         Ok(sum) => Some(sum),
         Err(bound) => options.saturates.then_some(bound),
     };
     let applied = new.unwrap_or(old).minus(old).ok_or_else(|| Error::err(N::TOO_FAR))?;
+
     if let Some(new) = new {
         let expiry = if options.keeps_expiry && expires { Expiry::Keep } else { expiry };
         store(ctx, &key, new, expiry, expires);
     }
+
     ctx.client.reply.array(2);
     new.unwrap_or(old).reply(&mut ctx.client.reply);
     applied.reply(&mut ctx.client.reply);
@@ -243,6 +254,7 @@ fn store<N: Number>(ctx: &mut Context<'_>, key: &Key<'_>, value: N, expiry: Expi
         }
         return;
     }
+
     let text = value.text();
     ctx.core.keyspace.set(db, key, NewValue::from_bytes(text.as_bytes()), expiry);
     changed(ctx, N::EVENT, key);

@@ -18,7 +18,8 @@ pub(super) fn for_each_key<'a>(
     step: usize,
     mut act: impl FnMut(&mut Context<'a>, usize, &Key<'a>),
 ) {
-    let (mut next, mut slots) = (1, SlotFinder::default());
+    let mut next = 1;
+    let mut slots = SlotFinder::default();
     while next < ctx.args.len() {
         let mut batch = ArrayVec::<(usize, Key<'a>), BATCH>::new();
         for index in (next..ctx.args.len()).step_by(step).take(BATCH) {
@@ -28,6 +29,7 @@ pub(super) fn for_each_key<'a>(
             };
             batch.push((index, key));
         }
+
         prefetch(ctx, &batch);
         for (index, key) in &batch {
             act(ctx, *index, key);
@@ -39,8 +41,13 @@ pub(super) fn for_each_key<'a>(
 fn prefetch(ctx: &Context<'_>, batch: &[(usize, Key<'_>)]) {
     // Prefetching a single key gains nothing, because its lookup follows at once.
     if batch.len() > 1 {
-        let (keyspace, db) = (&ctx.core.keyspace, ctx.client.db);
-        batch.iter().for_each(|(_, key)| keyspace.prefetch_bucket(db, key));
-        batch.iter().for_each(|(_, key)| keyspace.prefetch_record(db, key));
+        let keyspace = &ctx.core.keyspace;
+        let db = ctx.client.db;
+        for (_, key) in batch.iter() {
+            keyspace.prefetch_bucket(db, key);
+        }
+        for (_, key) in batch.iter() {
+            keyspace.prefetch_record(db, key);
+        }
     }
 }

@@ -6,7 +6,7 @@ use base::resp::{Args, Error};
 use node::dispatch::Context;
 use node::dispatch::declare::*;
 use storage::keyspace::events::EventClass;
-use storage::keyspace::{Free, Key, Lookup};
+use storage::keyspace::{FreeMode, Key, Lookup};
 use storage::value::Record;
 
 use super::expire::*;
@@ -18,21 +18,22 @@ use super::scan::*;
 
 /// DEL key [key …]
 pub(super) fn del(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let free = Free::lazily_if(ctx.core.config.lazyfree_lazy_user_del);
+    let free = FreeMode::lazily_if(ctx.core.config.lazyfree_lazy_user_del);
     delete(ctx, free);
     Ok(())
 }
 
 /// UNLINK key [key …]
 pub(super) fn unlink(ctx: &mut Context<'_>) -> Result<(), Error> {
-    delete(ctx, Free::Lazily);
+    delete(ctx, FreeMode::Lazily);
     Ok(())
 }
 
-fn delete(ctx: &mut Context<'_>, free: Free) {
+fn delete(ctx: &mut Context<'_>, free: FreeMode) {
     let mut deleted = 0;
     for_each_key(ctx, 1, |ctx, _, key| {
-        let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
+        let keyspace = &mut ctx.core.keyspace;
+        let db = ctx.client.db;
         if keyspace.remove(db, key, free) {
             keyspace.report_change(db, key, (EventClass::GENERIC, "del"), 1);
             deleted += 1;
@@ -55,10 +56,11 @@ pub(super) fn touch(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn count_found(ctx: &mut Context<'_>, without: Lookup) {
+/// Replies with the number of the command's keys that exist. A repeated key counts each time.
+fn count_found(ctx: &mut Context<'_>, flags: Lookup) {
     let mut found = 0;
     for_each_key(ctx, 1, |ctx, _, key| {
-        let record = ctx.core.keyspace.lookup_read_with(ctx.client.db, key, without);
+        let record = ctx.core.keyspace.lookup_read_with(ctx.client.db, key, flags);
         found += i64::from(record.is_some());
     });
     ctx.client.reply.int(found);
@@ -100,7 +102,8 @@ pub(super) fn renamenx(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// Returns the old key and the new key. Fails if the old key does not exist.
 fn rename_source<'a>(ctx: &mut Context<'a>) -> Result<(Key<'a>, Key<'a>), Error> {
-    let (from, to) = (ctx.key(1), ctx.key(2));
+    let from = ctx.key(1);
+    let to = ctx.key(2);
     let found = ctx.core.keyspace.lookup_write(ctx.client.db, &from).is_some();
     if !found && !replace_with_skipped(ctx, ctx.client.db, &to) {
         return Err(Error::NoSuchKey);
@@ -108,23 +111,25 @@ fn rename_source<'a>(ctx: &mut Context<'a>) -> Result<(Key<'a>, Key<'a>), Error>
     Ok((from, to))
 }
 
-/// Removes the target of a command whose source is missing because of `skip-unsupported-keys`.
-/// Returns false if that is not the reason.
+/// Handles a missing source key that `skip-unsupported-keys` may have skipped. The command would
+/// have overwritten `target`, so `target` is removed. Returns false if no key was skipped.
 fn replace_with_skipped(ctx: &mut Context<'_>, db: usize, target: &Key<'_>) -> bool {
     let was_skipped = ctx.may_lack_skipped_keys();
-    if was_skipped && ctx.core.keyspace.remove(db, target, Free::Lazily) {
+    if was_skipped && ctx.core.keyspace.remove(db, target, FreeMode::Lazily) {
         ctx.core.keyspace.report_change(db, target, (EventClass::GENERIC, "del"), 1);
     }
     was_skipped
 }
 
+/// Renames a key within the client's database, and sends the keyspace events.
 fn move_value(ctx: &mut Context<'_>, from: &Key<'_>, to: &Key<'_>) {
-    let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
-    let was = keyspace.peek(db, to).map(Record::kind);
-    let Some(is) = keyspace.move_key((db, from), (db, to)) else { return };
+    let keyspace = &mut ctx.core.keyspace;
+    let db = ctx.client.db;
+    let old_type = keyspace.peek(db, to).map(Record::kind);
+    let Some(new_type) = keyspace.move_key((db, from), (db, to)) else { return };
     keyspace.notify(EventClass::GENERIC, "rename_from", db, from);
     keyspace.report_change(db, to, (EventClass::GENERIC, "rename_to"), 1);
-    keyspace.notify_overwrite(db, to, was, is);
+    keyspace.notify_overwrite(db, to, old_type, new_type);
 }
 
 /// MOVE key db
@@ -132,10 +137,13 @@ pub(super) fn move_(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.is_in_plain_cluster() {
         return Err(Error::err("MOVE is not allowed in cluster mode"));
     }
-    let (key, from, to) = (ctx.key(1), ctx.client.db, parse_db(ctx, ctx.args.at(2))?);
+    let key = ctx.key(1);
+    let from = ctx.client.db;
+    let to = parse_db(ctx, ctx.args.at(2))?;
     if from == to {
         return Err(Error::SameObject);
     }
+
     let keyspace = &mut ctx.core.keyspace;
     let movable =
         keyspace.lookup_write(from, &key).is_some() && keyspace.lookup_write(to, &key).is_none();
@@ -147,7 +155,8 @@ pub(super) fn move_(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Parses the database to which a key goes. The key must keep its slot there.
+/// Parses the destination database of MOVE or COPY. Fails if the key would change its slot, which
+/// can happen in a cluster because all keys of an unsharded database share one slot.
 fn parse_db(ctx: &Context<'_>, arg: &[u8]) -> Result<usize, Error> {
     let index = usize::try_from(parse_i32(arg)?).ok();
     let db = index.filter(|&db| db < ctx.databases()).ok_or(Error::DbIndexOutOfRange)?;
@@ -155,14 +164,16 @@ fn parse_db(ctx: &Context<'_>, arg: &[u8]) -> Result<usize, Error> {
     if slot(db) == slot(ctx.client.db) { Ok(db) } else { Err(Error::CrossSlot) }
 }
 
-/// Returns the index of the value of COPY's last option DB.
+/// Returns the argument index of the value of COPY's last DB option.
 fn copy_db(args: Args<'_>) -> Option<usize> {
     (4..args.len()).rfind(|&index| args.at(index - 1).eq_ignore_ascii_case(b"DB"))
 }
 
 /// COPY source destination [DB destination-db] [REPLACE]
 pub(super) fn copy(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (from_db, mut to_db, mut replace) = (ctx.client.db, ctx.client.db, false);
+    let from_db = ctx.client.db;
+    let mut to_db = ctx.client.db;
+    let mut replace = false;
     let mut options = ctx.cursor(3);
     while options.remaining() > 0 {
         if options.take_word("REPLACE") {
@@ -173,19 +184,23 @@ pub(super) fn copy(ctx: &mut Context<'_>) -> Result<(), Error> {
             return Err(Error::Syntax);
         }
     }
-    let (from, to) = (ctx.key(1), ctx.key(2));
+
+    let from = ctx.key(1);
+    let to = ctx.key(2);
     let keyspace = &mut ctx.core.keyspace;
     if from_db == to_db && from.bytes() == to.bytes() {
         return Err(Error::SameObject);
     }
+
     let copied = keyspace.lookup_read(from_db, &from).is_some()
         && (keyspace.lookup_write(to_db, &to).is_none() || replace);
     if copied && let Some(record) = keyspace.peek(from_db, &from) {
         let record = record.duplicate(to.bytes());
-        let (was, is) = (keyspace.peek(to_db, &to).map(Record::kind), record.kind());
+        let old_type = keyspace.peek(to_db, &to).map(Record::kind);
+        let new_type = record.kind();
         keyspace.insert_record(to_db, &to, record);
         keyspace.report_change(to_db, &to, (EventClass::GENERIC, "copy_to"), 1);
-        keyspace.notify_overwrite(to_db, &to, was, is);
+        keyspace.notify_overwrite(to_db, &to, old_type, new_type);
     } else if replace {
         replace_with_skipped(ctx, to_db, &to);
     }

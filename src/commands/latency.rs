@@ -54,7 +54,8 @@ pub fn latency_help(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// LATENCY HISTOGRAM [command ...]
 pub fn latency_histogram(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (table, stats) = (ctx.table, &ctx.core.stats);
+    let table = ctx.table;
+    let stats = &ctx.core.stats;
     let reply = &mut ctx.client.reply;
     let begun = reply.map_deferred();
     let mut shown = 0;
@@ -62,12 +63,17 @@ pub fn latency_histogram(ctx: &mut Context<'_>) -> Result<(), Error> {
         let stats = &stats.commands[usize::from(registered.id.0)];
         shown += usize::from(histogram(reply, registered.full_name, stats));
     };
+
     if ctx.args.len() == 2 {
-        table.all().iter().for_each(&mut show);
+        for registered in table.all() {
+            show(registered);
+        }
     }
     for found in ctx.args.iter_from(2).filter_map(|name| table.by_full_name(name)) {
         show(found);
-        table.subcommands(found).into_iter().for_each(&mut show);
+        for subcommand in table.subcommands(found) {
+            show(subcommand);
+        }
     }
     reply.end(begun, shown);
     Ok(())

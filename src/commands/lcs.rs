@@ -45,12 +45,14 @@ impl Options {
 
 /// LCS key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]
 pub(super) fn lcs(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (a, b) = (string_bytes(ctx, 1), string_bytes(ctx, 2));
+    let a = string_bytes(ctx, 1);
+    let b = string_bytes(ctx, 2);
     let (Ok(a), Ok(b)) = (a, b) else {
         return Err(Error::err("The specified keys must contain string values"));
     };
     let options = Options::parse(ctx.cursor(3))?;
     check_size(&a, &b, ctx.core.config.proto_max_bulk_len)?;
+
     let reply = &mut ctx.client.reply;
     if options.length {
         reply.int(i64::from(length(&a, &b)));
@@ -64,10 +66,12 @@ pub(super) fn lcs(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// Returns an error if Redis's table, with 32 bits per cell, would exceed `bytes_max`.
 fn check_size(a: &[u8], b: &[u8], bytes_max: usize) -> Result<(), Error> {
-    let (rows, columns) = (a.len() as u64 + 1, b.len() as u64 + 1);
+    let rows = a.len() as u64 + 1;
+    let columns = b.len() as u64 + 1;
     if rows.max(columns) >= u64::from(u32::MAX) {
         return Err(Error::err("String too long for LCS"));
     }
+
     let bytes = (rows * columns).checked_mul(size_of::<u32>() as u64);
     if bytes.is_none_or(|bytes| bytes > bytes_max as u64) {
         return Err(Error::err(
@@ -77,14 +81,18 @@ fn check_size(a: &[u8], b: &[u8], bytes_max: usize) -> Result<(), Error> {
     Ok(())
 }
 
+/// Writes the reply for IDX. The total length includes matches that MINMATCHLEN leaves out.
 fn reply_indexes(reply: &mut Reply, a: &[u8], b: &[u8], options: Options) {
     let long_enough = |run: &Run| run.len as i64 >= options.match_length_min;
     let mut length = 0;
     let mut shown = Vec::new();
     for run in Runs::new(a, b) {
         length += run.len;
-        shown.extend(Some(run).filter(long_enough));
+        if long_enough(&run) {
+            shown.push(run);
+        }
     }
+
     reply.map(2);
     reply.bulk(b"matches");
     reply.array(shown.len());
@@ -126,7 +134,8 @@ fn fill(a: &[u8], b: &[u8], mut up: impl FnMut(usize, usize)) -> u32 {
     for (i, &from_a) in a.iter().enumerate() {
         let mut diagonal = 0;
         for (j, &from_b) in b.iter().enumerate() {
-            let (above, left) = (row[j + 1], row[j]);
+            let above = row[j + 1];
+            let left = row[j];
             row[j + 1] = if from_a == from_b {
                 diagonal + 1
             } else {
@@ -151,7 +160,8 @@ struct Run {
     len: usize,
 }
 
-/// Iterates over the matches, from the last to the first.
+/// Iterates over the matches, from the last to the first, by tracing the path back through the
+/// table that [`fill`] computes.
 struct Runs<'s> {
     a: &'s [u8],
     b: &'s [u8],
@@ -178,6 +188,7 @@ impl<'s> Runs<'s> {
         self.i > 0 && self.j > 0 && self.a[self.i - 1] == self.b[self.j - 1]
     }
 
+    /// Whether the path continues in the row above, rather than in the column to the left.
     fn goes_up(&self) -> bool {
         let cell = (self.i - 1) * self.b.len() + self.j - 1;
         self.up[cell / 64] >> (cell % 64) & 1 == 1

@@ -1,7 +1,12 @@
 //! The commands of Redis 7.2 and its successors, apart from those of modules.
 //!
-//! The handlers are grouped into families. Each family declares its commands in a
-//! table `COMMANDS`. A handler parses all arguments before it changes data or writes a reply.
+//! The handlers are grouped into families, such as lists or streams. Each family declares its
+//! commands in a table `COMMANDS`, and this file combines those tables.
+//!
+//! A handler gets a `Context` with the arguments, the client and the node's state (`core`). It
+//! parses all arguments before it changes data or writes a reply. A command that increases
+//! `keyspace.dirty` is propagated to the replicas and the AOF as it was received, unless its
+//! handler uses one of the `Context::propagate` methods to send something else.
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
 
@@ -119,11 +124,13 @@ const BUILT_IN: &[&[Command]] = &[
     zsets::COMMANDS,
 ];
 
-/// All ports number the commands alike, but no port lets its clients call all of them.
+/// Returns a table of all commands. The table of each port is filtered from this one, so that a
+/// command has the same ID on every port.
 fn all_commands() -> Table {
     Table::new(&[&families()[..], &[sentinel::COMMANDS]].concat())
 }
 
+/// Returns a table of all commands except those that exist only on `sentinel-port`.
 fn data_commands() -> Table {
     all_commands().only(|command| command.group != Group::Sentinel)
 }

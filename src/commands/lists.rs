@@ -12,8 +12,8 @@ use node::dispatch::Context;
 use node::dispatch::declare::*;
 use storage::data::listpack::Needle;
 use storage::keyspace::events::EventClass;
-use storage::keyspace::{Free, Key, RecordMut};
-use storage::value::list::{Changed, Direction, End, Limits, Side};
+use storage::keyspace::{FreeMode, Key, RecordMut};
+use storage::value::list::{Direction, End, Limits, ListChange, Side};
 use storage::value::{List, NewValue, Record, Text, Value};
 
 use super::typed::{self, reply_element};
@@ -36,6 +36,7 @@ fn reply_range(reply: &mut Reply, list: &List, from: usize, count: usize, direct
         return;
     }
     let mut left = count;
+    // The closure returns true to stop the walk.
     list.walk(from, direction, |element| {
         reply_element(reply, element);
         left -= 1;
@@ -44,10 +45,12 @@ fn reply_range(reply: &mut Reply, list: &List, from: usize, count: usize, direct
 }
 
 pub(super) fn parse_end(arg: &[u8]) -> Result<End, Error> {
-    match () {
-        () if arg.eq_ignore_ascii_case(b"RIGHT") => Ok(End::Tail),
-        () if arg.eq_ignore_ascii_case(b"LEFT") => Ok(End::Head),
-        () => Err(Error::Syntax),
+    if arg.eq_ignore_ascii_case(b"RIGHT") {
+        Ok(End::Tail)
+    } else if arg.eq_ignore_ascii_case(b"LEFT") {
+        Ok(End::Head)
+    } else {
+        Err(Error::Syntax)
     }
 }
 
@@ -68,7 +71,8 @@ fn resolve(index: i64, len: usize) -> Option<usize> {
 fn resolve_range(start: i64, stop: i64, len: usize) -> Range<usize> {
     let len = len as i64;
     let from_head = |index: i64| if index < 0 { index + len } else { index };
-    let (start, stop) = (from_head(start).max(0), from_head(stop).min(len - 1));
+    let start = from_head(start).max(0);
+    let stop = from_head(stop).min(len - 1);
     if start > stop { 0..0 } else { start as usize..stop as usize + 1 }
 }
 
@@ -89,31 +93,34 @@ fn popped_event(end: End) -> &'static str {
 /// Reports the key as changed, counts `count` changes, and sends the keyspace event.
 #[inline]
 fn changed(ctx: &mut Context<'_>, event: &'static str, key: &Key<'_>, count: u64) {
-    let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
+    let keyspace = &mut ctx.core.keyspace;
+    let db = ctx.client.db;
     keyspace.report_edit(db, key, Some((EventClass::LIST, event)), count);
 }
 
-/// Does the same as `changed`, after elements were removed. Removes the key if the list is empty.
+/// Reports a removal of elements like [`changed`], and deletes the key if the list is now empty.
 #[inline]
-fn removed(ctx: &mut Context<'_>, event: &'static str, key: &Key<'_>, outcome: Outcome) {
+fn removed(ctx: &mut Context<'_>, event: &'static str, key: &Key<'_>, outcome: ListRemoval) {
     changed(ctx, event, key, outcome.removed);
-    let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
+    let keyspace = &mut ctx.core.keyspace;
+    let db = ctx.client.db;
     for garbage in outcome.garbage.into_iter().flatten() {
         keyspace.discard(Value::List(garbage));
     }
     if outcome.is_empty {
-        keyspace.remove(db, key, Free::Now);
+        keyspace.remove(db, key, FreeMode::Now);
         keyspace.notify(EventClass::GENERIC, "del", db, key);
     }
 }
 
 /// The result of removing elements from a list.
-pub(super) struct Outcome {
+pub(super) struct ListRemoval {
     removed: u64,
     /// Whether the command removes all elements. If so, the handler can skip emptying the list,
     /// because the list is freed together with the key.
     is_empty: bool,
-    /// Removed elements whose memory the keyspace frees.
+    /// Removed elements that are handed to the keyspace to be freed. There are two lists because
+    /// LTRIM removes elements at both ends.
     garbage: [Option<List>; 2],
 }
 
@@ -139,15 +146,22 @@ pub(super) fn rpushx(ctx: &mut Context<'_>) -> Result<(), Error> {
     push(ctx, End::Tail, true)
 }
 
+/// Pushes all elements of the command. With `only_existing`, a missing list is not created.
 #[inline]
 fn push(ctx: &mut Context<'_>, end: End, only_existing: bool) -> Result<(), Error> {
-    let (key, db, limits) = (ctx.key(1), ctx.client.db, limits(ctx.core));
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let limits = limits(ctx.core);
     let args = ctx.args;
+
     let push_all = |list: &mut List| {
         list.grow(args.iter_from(2), &limits);
-        (2..args.len()).for_each(|at| list.push(end, args.arg(at), &limits));
+        for at in 2..args.len() {
+            list.push(end, args.arg(at), &limits);
+        }
         list.len()
     };
+
     let len = match ctx.core.keyspace.lookup_write(db, &key) {
         Some(record) => push_all(list_mut(record)?),
         None if only_existing => {
@@ -162,6 +176,7 @@ fn push(ctx: &mut Context<'_>, end: End, only_existing: bool) -> Result<(), Erro
             len
         }
     };
+
     ctx.client.reply.int(len as i64);
     changed(ctx, pushed_event(end), &key, args.len() as u64 - 2);
     Ok(())
@@ -187,7 +202,9 @@ fn pop(ctx: &mut Context<'_>, end: End) -> Result<(), Error> {
 
 #[inline]
 fn pop_one(ctx: &mut Context<'_>, end: End) -> Result<(), Error> {
-    let (key, db, limits) = (ctx.key(1), ctx.client.db, limits(ctx.core));
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let limits = limits(ctx.core);
     let reply = &mut ctx.client.reply;
     let Some(record) = ctx.core.keyspace.lookup_write(db, &key) else {
         reply.null();
@@ -201,26 +218,34 @@ fn pop_one(ctx: &mut Context<'_>, end: End) -> Result<(), Error> {
 /// Replies with the element at one end of a list, and removes the element. The caller must then
 /// call `popped`.
 #[inline]
-pub(super) fn take_one(list: &mut List, end: End, reply: &mut Reply, limits: &Limits) -> Outcome {
+pub(super) fn take_one(
+    list: &mut List,
+    end: End,
+    reply: &mut Reply,
+    limits: &Limits,
+) -> ListRemoval {
     list.pop(end, |element| reply_element(reply, element));
-    list.try_pack(Changed::Shrunk, limits);
-    Outcome { removed: 1, is_empty: list.is_empty(), garbage: [None, None] }
+    list.try_pack(ListChange::Shrunk, limits);
+    ListRemoval { removed: 1, is_empty: list.is_empty(), garbage: [None, None] }
 }
 
-/// Does the same as `removed`, with the keyspace event of LPOP or RPOP.
+/// Calls [`removed`] with the keyspace event of LPOP or RPOP.
 #[inline]
-pub(super) fn popped(ctx: &mut Context<'_>, end: End, key: &Key<'_>, outcome: Outcome) {
+pub(super) fn popped(ctx: &mut Context<'_>, end: End, key: &Key<'_>, outcome: ListRemoval) {
     removed(ctx, popped_event(end), key, outcome);
 }
 
+/// Runs LPOP or RPOP with a count.
 fn pop_several(ctx: &mut Context<'_>, end: End) -> Result<(), Error> {
     let count = parse_count(ctx.args.at(2), 0, "value is out of range, must be positive")?;
-    let (key, db) = (ctx.key(1), ctx.client.db);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
     let Some(record) = ctx.core.keyspace.lookup_write(db, &key) else {
         ctx.client.reply.null_array();
         return Ok(());
     };
     list_mut(record)?;
+
     if count == 0 {
         ctx.client.reply.array(0);
         return Ok(());
@@ -239,21 +264,24 @@ pub(super) fn pop_name(end: End) -> &'static [u8] {
 /// Removes up to `count` elements at one end of a list. Replies with them in pop order, and returns
 /// how many were removed.
 fn pop_range(ctx: &mut Context<'_>, key: &Key<'_>, end: End, count: usize) -> Result<usize, Error> {
-    let (db, limits) = (ctx.client.db, limits(ctx.core));
+    let db = ctx.client.db;
+    let limits = limits(ctx.core);
     let Some(record) = ctx.core.keyspace.lookup_again(db, key) else { return Ok(0) };
     let list = list_mut(record)?;
+
     let len = list.len();
     let count = count.min(len);
     let (from, direction, first) = match end {
         End::Head => (0, Direction::Forward, 0),
         End::Tail => (len.saturating_sub(1), Direction::Backward, len - count),
     };
+
     reply_range(&mut ctx.client.reply, list, from, count, direction);
     // If all elements are popped, they are freed together with the key.
     let is_empty = count == len;
     let garbage = if is_empty { None } else { list.remove_range(first, count) };
-    list.try_pack(Changed::Shrunk, &limits);
-    let outcome = Outcome { removed: count as u64, is_empty, garbage: [garbage, None] };
+    list.try_pack(ListChange::Shrunk, &limits);
+    let outcome = ListRemoval { removed: count as u64, is_empty, garbage: [garbage, None] };
     popped(ctx, end, key, outcome);
     Ok(count)
 }
@@ -273,6 +301,7 @@ impl MultiPop {
         let numkeys = parse_count(numkeys, 1, "numkeys should be greater than 0")?;
         let keys = numkeys_at + 1..numkeys.saturating_add(numkeys_at + 1);
         let end = parse_end(ctx.args.get(keys.end).ok_or(Error::Syntax)?)?;
+
         let mut count = None;
         let mut options = ctx.cursor(keys.end + 1);
         while options.remaining() > 0 {
@@ -287,24 +316,25 @@ impl MultiPop {
 
 /// LMPOP numkeys key [key …] LEFT | RIGHT [COUNT count]
 pub(super) fn lmpop(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let what = MultiPop::parse(ctx, 1)?;
-    if !pop_first(ctx, &what)? {
+    let request = MultiPop::parse(ctx, 1)?;
+    if !pop_first(ctx, &request)? {
         ctx.client.reply.null_array();
     }
     Ok(())
 }
 
 /// Pops elements from the first key that exists. Returns false if no key exists.
-pub(super) fn pop_first(ctx: &mut Context<'_>, what: &MultiPop) -> Result<bool, Error> {
-    for index in what.keys.clone() {
-        let (key, db) = (ctx.key(index), ctx.client.db);
+pub(super) fn pop_first(ctx: &mut Context<'_>, request: &MultiPop) -> Result<bool, Error> {
+    for index in request.keys.clone() {
+        let key = ctx.key(index);
+        let db = ctx.client.db;
         let Some(record) = ctx.core.keyspace.lookup_write(db, &key) else { continue };
         list_mut(record)?;
         ctx.client.reply.array(2);
         ctx.client.reply.bulk(key.bytes());
-        let count = pop_range(ctx, &key, what.end, what.count)?;
+        let count = pop_range(ctx, &key, request.end, request.count)?;
         let mut digits = itoa::Buffer::new();
-        ctx.propagate(&[pop_name(what.end), key.bytes(), digits.format(count).as_bytes()]);
+        ctx.propagate(&[pop_name(request.end), key.bytes(), digits.format(count).as_bytes()]);
         return Ok(true);
     }
     Ok(false)
@@ -322,19 +352,26 @@ pub(super) fn rpoplpush(ctx: &mut Context<'_>) -> Result<(), Error> {
     move_element(ctx, End::Tail, End::Head)
 }
 
+/// Pops an element from the list in argument 1 and pushes it to the list in argument 2. Both types
+/// are checked before anything changes. The two keys may be the same.
 pub(super) fn move_element(ctx: &mut Context<'_>, from: End, to: End) -> Result<(), Error> {
-    let (source, destination, db) = (ctx.key(1), ctx.key(2), ctx.client.db);
+    let source = ctx.key(1);
+    let destination = ctx.key(2);
+    let db = ctx.client.db;
     let limits = limits(ctx.core);
     let keyspace = &mut ctx.core.keyspace;
+
     let Some(record) = keyspace.lookup_write(db, &source) else {
         ctx.client.reply.null();
         return Ok(());
     };
     list_mut(record)?;
+
     let exists = match keyspace.lookup_write(db, &destination) {
         Some(record) => list_mut(record).map(|_| true)?,
         None => false,
     };
+
     let taken = match keyspace.lookup_again(db, &source) {
         Some(record) => list_mut(record)?.pop(from, |element| Text::from(element)),
         None => None,
@@ -343,6 +380,7 @@ pub(super) fn move_element(ctx: &mut Context<'_>, from: End, to: End) -> Result<
         ctx.client.reply.null();
         return Ok(());
     };
+
     let push = |list: &mut List| {
         list.grow(std::iter::once(&element[..]), &limits);
         list.push(to, &element, &limits);
@@ -355,15 +393,18 @@ pub(super) fn move_element(ctx: &mut Context<'_>, from: End, to: End) -> Result<
             keyspace.insert(db, &destination, NewValue::Owned(Value::List(list)), None);
         }
     }
+
     reply_element(&mut ctx.client.reply, Arg::from(&element).into());
     changed(ctx, pushed_event(to), &destination, 0);
+
+    // The source is checked for emptiness only now, because it may also be the destination.
     let mut is_empty = false;
     if let Some(record) = ctx.core.keyspace.lookup_again(db, &source) {
         let list = list_mut(record)?;
-        list.try_pack(Changed::Shrunk, &limits);
+        list.try_pack(ListChange::Shrunk, &limits);
         is_empty = list.is_empty();
     }
-    popped(ctx, from, &source, Outcome { removed: 1, is_empty, garbage: [None, None] });
+    popped(ctx, from, &source, ListRemoval { removed: 1, is_empty, garbage: [None, None] });
     Ok(())
 }
 
@@ -397,7 +438,8 @@ pub(super) fn lindex(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// LRANGE key start stop
 pub(super) fn lrange(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (start, stop) = (parse_i64(ctx.args.at(2))?, parse_i64(ctx.args.at(3))?);
+    let start = parse_i64(ctx.args.at(2))?;
+    let stop = parse_i64(ctx.args.at(3))?;
     let key = ctx.key(1);
     let reply = &mut ctx.client.reply;
     match ctx.core.keyspace.lookup_read(ctx.client.db, &key) {
@@ -412,7 +454,7 @@ pub(super) fn lrange(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// The options of LPOS.
-struct Search {
+struct LposOptions {
     direction: Direction,
     /// RANK: the first match to return. 1 is the first match in the direction of the search.
     rank: u64,
@@ -420,13 +462,13 @@ struct Search {
     /// single match instead of an array.
     count: Option<usize>,
     /// MAXLEN: the maximum number of elements to compare. 0 means all.
-    looked_at_max: usize,
+    max_len: usize,
 }
 
-impl Search {
+impl LposOptions {
     fn parse(mut options: Cursor<'_>) -> Result<Self, Error> {
         let mut search =
-            Search { direction: Direction::Forward, rank: 1, count: None, looked_at_max: 0 };
+            LposOptions { direction: Direction::Forward, rank: 1, count: None, max_len: 0 };
         while options.remaining() > 0 {
             // An option without its value is a syntax error, like an unknown option.
             let has_value = options.remaining() > 1;
@@ -444,8 +486,7 @@ impl Search {
                 search.count =
                     Some(parse_count(options.required()?, 0, "COUNT can't be negative")?);
             } else if has_value && options.take_word("MAXLEN") {
-                search.looked_at_max =
-                    parse_count(options.required()?, 0, "MAXLEN can't be negative")?;
+                search.max_len = parse_count(options.required()?, 0, "MAXLEN can't be negative")?;
             } else {
                 return Err(Error::Syntax);
             }
@@ -455,17 +496,22 @@ impl Search {
 
     /// Calls `found` with the index of each match to return.
     fn run(&self, list: &List, element: &[u8], mut found: impl FnMut(usize)) {
-        let (needle, len) = (Needle::new(element), list.len());
-        let (mut looked_at, mut matches, mut given) = (0, 0, 0);
+        let needle = Needle::new(element);
+        let len = list.len();
+        let mut compared = 0;
+        let mut matches = 0;
+        let mut returned = 0;
+
         let from = match self.direction {
             Direction::Forward => 0,
             Direction::Backward => len.saturating_sub(1),
         };
+        // The closure returns true to stop the walk.
         list.walk(from, self.direction, |element| {
-            if self.looked_at_max > 0 && looked_at >= self.looked_at_max {
+            if self.max_len > 0 && compared >= self.max_len {
                 return true;
             }
-            looked_at += 1;
+            compared += 1;
             if !needle.is(element) {
                 return false;
             }
@@ -474,36 +520,39 @@ impl Search {
                 return false;
             }
             found(match self.direction {
-                Direction::Forward => looked_at - 1,
-                Direction::Backward => len - looked_at,
+                Direction::Forward => compared - 1,
+                Direction::Backward => len - compared,
             });
-            given += 1;
-            given == self.count.unwrap_or(1)
+            returned += 1;
+            // With COUNT 0 this is never true, so all matches are returned.
+            returned == self.count.unwrap_or(1)
         });
     }
 }
 
 /// LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]
 pub(super) fn lpos(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let search = Search::parse(ctx.cursor(3))?;
+    let search = LposOptions::parse(ctx.cursor(3))?;
     let key = ctx.key(1);
     let reply = &mut ctx.client.reply;
     let list = match ctx.core.keyspace.lookup_read(ctx.client.db, &key) {
         Some(record) => Some(list_of(record)?),
         None => None,
     };
+
     if search.count.is_some() {
         let array = reply.array_deferred();
-        let mut given = 0;
+        let mut returned = 0;
         if let Some(list) = list {
             search.run(list, ctx.args.at(2), |index| {
                 reply.int(index as i64);
-                given += 1;
+                returned += 1;
             });
         }
-        reply.end(array, given);
+        reply.end(array, returned);
         return Ok(());
     }
+
     let mut found = None;
     if let Some(list) = list {
         search.run(list, ctx.args.at(2), |index| found = Some(index));
@@ -524,12 +573,17 @@ pub(super) fn linsert(ctx: &mut Context<'_>) -> Result<(), Error> {
         word if word.eq_ignore_ascii_case(b"BEFORE") => Side::Before,
         _ => return Err(Error::Syntax),
     };
-    let (key, db, limits) = (ctx.key(1), ctx.client.db, limits(ctx.core));
-    let (pivot, element) = (ctx.args.at(3), ctx.args.arg(4));
+
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let limits = limits(ctx.core);
+    let pivot = ctx.args.at(3);
+    let element = ctx.args.arg(4);
     let Some(record) = ctx.core.keyspace.lookup_write(db, &key) else {
         ctx.client.reply.int(0);
         return Ok(());
     };
+
     let list = list_mut(record)?;
     // As in Redis, the encoding can change even if the pivot is missing.
     list.grow(std::iter::once(element.bytes()), &limits);
@@ -537,6 +591,7 @@ pub(super) fn linsert(ctx: &mut Context<'_>) -> Result<(), Error> {
         ctx.client.reply.int(-1);
         return Ok(());
     }
+
     ctx.client.reply.int(list.len() as i64);
     changed(ctx, "linsert", &key, 1);
     Ok(())
@@ -544,16 +599,21 @@ pub(super) fn linsert(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// LSET key index element
 pub(super) fn lset(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, db, limits) = (ctx.key(1), ctx.client.db, limits(ctx.core));
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let limits = limits(ctx.core);
     let Some(record) = ctx.core.keyspace.lookup_write(db, &key) else {
         return Err(Error::NoSuchKey);
     };
+
     let list = list_mut(record)?;
-    let (index, element) = (parse_i64(ctx.args.at(2))?, ctx.args.arg(3));
+    let index = parse_i64(ctx.args.at(2))?;
+    let element = ctx.args.arg(3);
     list.grow(std::iter::once(element.bytes()), &limits);
     let index = resolve(index, list.len()).ok_or(Error::IndexOutOfRange)?;
     list.replace(index, element, &limits);
-    list.try_pack(Changed::Shrunk, &limits);
+    list.try_pack(ListChange::Shrunk, &limits);
+
     ctx.client.reply.ok();
     changed(ctx, "lset", &key, 1);
     Ok(())
@@ -562,20 +622,23 @@ pub(super) fn lset(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// LREM key count element
 pub(super) fn lrem(ctx: &mut Context<'_>) -> Result<(), Error> {
     let count = parse_i64(ctx.args.at(2))?;
-    let (key, db, limits) = (ctx.key(1), ctx.client.db, limits(ctx.core));
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let limits = limits(ctx.core);
     let Some(record) = ctx.core.keyspace.lookup_write(db, &key) else {
         ctx.client.reply.int(0);
         return Ok(());
     };
+
     let list = list_mut(record)?;
     let direction = if count < 0 { Direction::Backward } else { Direction::Forward };
     let max = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
     let found = list.remove_equal(ctx.args.at(3), direction, max);
     ctx.client.reply.int(found as i64);
     if found > 0 {
-        list.try_pack(Changed::Shrunk, &limits);
+        list.try_pack(ListChange::Shrunk, &limits);
         let is_empty = list.is_empty();
-        let outcome = Outcome { removed: found as u64, is_empty, garbage: [None, None] };
+        let outcome = ListRemoval { removed: found as u64, is_empty, garbage: [None, None] };
         removed(ctx, "lrem", &key, outcome);
     }
     Ok(())
@@ -583,24 +646,30 @@ pub(super) fn lrem(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// LTRIM key start stop
 pub(super) fn ltrim(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (start, stop) = (parse_i64(ctx.args.at(2))?, parse_i64(ctx.args.at(3))?);
-    let (key, db, limits) = (ctx.key(1), ctx.client.db, limits(ctx.core));
+    let start = parse_i64(ctx.args.at(2))?;
+    let stop = parse_i64(ctx.args.at(3))?;
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let limits = limits(ctx.core);
     let Some(record) = ctx.core.keyspace.lookup_write(db, &key) else {
         ctx.client.reply.ok();
         return Ok(());
     };
+
     let list = list_mut(record)?;
     let kept = resolve_range(start, stop, list.len());
     let is_empty = kept.is_empty();
-    let (mut count, mut garbage) = (list.len(), [None, None]);
+    let mut count = list.len();
+    let mut garbage = [None, None];
     if !is_empty {
         let behind = list.len() - kept.end;
         count = kept.start + behind;
         garbage = [list.remove_range(kept.end, behind), list.remove_range(0, kept.start)];
-        list.try_pack(Changed::Shrunk, &limits);
+        list.try_pack(ListChange::Shrunk, &limits);
     }
+
     ctx.client.reply.ok();
-    removed(ctx, "ltrim", &key, Outcome { removed: count as u64, is_empty, garbage });
+    removed(ctx, "ltrim", &key, ListRemoval { removed: count as u64, is_empty, garbage });
     Ok(())
 }
 

@@ -17,6 +17,7 @@ pub fn lolwut(ctx: &mut Context<'_>) -> Result<(), Error> {
     if options.remaining() >= 2 && options.take_word("VERSION") {
         version = Some(options.required_i64()?);
     }
+
     let rng = &mut ctx.core.rng;
     let drawing = match version {
         Some(5) => {
@@ -32,11 +33,13 @@ pub fn lolwut(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
         _ => String::new(),
     };
+
     let text = format!("{drawing}Redis ver. {}\n", ctx.core.config.redis_version);
     ctx.client.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }
 
+/// Parses an optional dimension of a drawing, and clamps it between 1 and `max`.
 fn size(arg: Option<&[u8]>, default: usize, max: i64) -> Result<usize, Error> {
     arg.map_or(Ok(default), |arg| parse_i64(arg).map(|n| n.clamp(1, max) as usize))
 }
@@ -70,6 +73,7 @@ fn skyline(rng: &mut Rng, columns: usize, rows: usize) -> String {
         let height = rng.below(rows as u64) as usize;
         heights.extend(std::iter::repeat_n(height, width.min(columns - heights.len())));
     }
+
     let mut text = String::new();
     for row in (0..rows).rev() {
         let line: String = heights

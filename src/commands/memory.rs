@@ -72,6 +72,7 @@ pub fn memory_stats(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Writes an integer field. Returns 1, so that callers can sum up the number of fields.
 fn field(reply: &mut Reply, name: &str, value: i64) -> usize {
     reply.bulk(name.as_bytes());
     reply.int(value);
@@ -79,15 +80,16 @@ fn field(reply: &mut Reply, name: &str, value: i64) -> usize {
 }
 
 /// Writes a ratio in single precision, as Redis computes it.
-fn share(reply: &mut Reply, name: &str, value: f64) -> usize {
+fn ratio_field(reply: &mut Reply, name: &str, value: f64) -> usize {
     reply.bulk(name.as_bytes());
     reply.double(f64::from(value as f32));
     1
 }
 
+/// Writes the fields of MEMORY STATS about the data and its overhead. Returns their number.
 fn usage_fields(reply: &mut Reply, core: &Core, usage: &MemoryUsage) -> usize {
     let (backlog_bytes, replicas_bytes) = core.backlog_and_replicas_bytes();
-    let scripts = core.scripts.figures();
+    let scripts = core.scripts.stats();
     let before_dbs = [
         ("peak.allocated", usage.peak_bytes),
         ("total.allocated", usage.used_bytes),
@@ -101,7 +103,9 @@ fn usage_fields(reply: &mut Reply, core: &Core, usage: &MemoryUsage) -> usize {
         ("functions.caches", usage.libraries_bytes),
         ("script.VMs", scripts.scripts_lua_bytes + scripts.functions_lua_bytes),
     ];
-    let mut fields: usize = before_dbs.iter().map(|(n, v)| field(reply, n, *v as i64)).sum();
+
+    let mut fields: usize =
+        before_dbs.iter().map(|(name, value)| field(reply, name, *value as i64)).sum();
     for db in &usage.dbs {
         reply.bulk(format!("db.{}", db.db).as_bytes());
         reply.map(3);
@@ -110,6 +114,7 @@ fn usage_fields(reply: &mut Reply, core: &Core, usage: &MemoryUsage) -> usize {
         field(reply, "overhead.hashtable.slot-to-keys", 0);
         fields += 1;
     }
+
     // Hash tables grow bucket by bucket, so no table is ever being rehashed.
     let after_dbs = [
         ("overhead.db.hashtable.lut", usage.tables_bytes()),
@@ -120,15 +125,18 @@ fn usage_fields(reply: &mut Reply, core: &Core, usage: &MemoryUsage) -> usize {
         ("keys.bytes-per-key", usage.bytes_per_key()),
         ("dataset.bytes", usage.dataset_bytes()),
     ];
-    fields += after_dbs.iter().map(|(n, v)| field(reply, n, *v as i64)).sum::<usize>();
-    fields += share(reply, "dataset.percentage", usage.dataset_percent());
-    fields + share(reply, "peak.percentage", usage.peak_percent())
+    fields +=
+        after_dbs.iter().map(|(name, value)| field(reply, name, *value as i64)).sum::<usize>();
+    fields += ratio_field(reply, "dataset.percentage", usage.dataset_percent());
+    fields + ratio_field(reply, "peak.percentage", usage.peak_percent())
 }
 
+/// Writes the fields of MEMORY STATS about the allocator and the RSS. Returns their number.
 fn system_fields(reply: &mut Reply, system: &System) -> usize {
     let mut fields = field(reply, "allocator.allocated", system.allocator.allocated as i64);
     fields += field(reply, "allocator.active", system.allocator.active as i64);
     fields += field(reply, "allocator.resident", system.allocator.resident as i64);
+
     let rows = [
         ("allocator-fragmentation.ratio", "allocator-fragmentation.bytes", system.allocator_frag()),
         ("allocator-rss.ratio", "allocator-rss.bytes", system.allocator_rss()),
@@ -136,7 +144,7 @@ fn system_fields(reply: &mut Reply, system: &System) -> usize {
         ("fragmentation", "fragmentation.bytes", system.fragmentation()),
     ];
     for (ratio_name, bytes_name, excess) in rows {
-        fields += share(reply, ratio_name, excess.ratio);
+        fields += ratio_field(reply, ratio_name, excess.ratio);
         fields += field(reply, bytes_name, excess.bytes);
     }
     fields
@@ -152,6 +160,7 @@ pub fn memory_usage(ctx: &mut Context<'_>) -> Result<(), Error> {
             return Err(Error::Syntax);
         }
     }
+
     let key = ctx.key(2);
     let reply = &mut ctx.client.reply;
     match ctx.core.keyspace.peek_stored(ctx.client.db, &key) {

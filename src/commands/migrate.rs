@@ -1,6 +1,12 @@
 //! MIGRATE: sends keys to another node, and deletes the keys that the other node has accepted. This
 //! file creates the requests and handles the result. `migration` sends the requests and reads
 //! the replies.
+//!
+//! In quorum mode (`min-replicas-to-ack`), a copy that reaches the target without the source
+//! finding out must not outlive later writes on the source. The keys of a migrating slot are
+//! therefore first announced to the replicas as *in flight*, and MIGRATE blocks until that is
+//! committed. The requests then carry a *fence*, which identifies this MIGRATE, so that the target
+//! can roll it back if a reply is lost. Otherwise the keys are sent *unfenced*, as in Redis.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -15,15 +21,16 @@ use node::core::Core;
 use node::core::unit::Redacted;
 use node::dispatch::Context;
 use node::dispatch::declare::*;
-use node::migration::{Order, Outcome, Stage};
+use node::migration::{MigrateOutcome, MigrateRequest, MigrateStage};
 use storage::keyspace::events::EventClass;
-use storage::keyspace::{Free, Key};
-use storage::rdb::{Dialect, WriteOptions, dump};
+use storage::keyspace::{FreeMode, Key};
+use storage::rdb::{RdbDialect, WriteOptions, dump};
 use storage::value::Record;
 
 /// The timeout if the client gives 0 or a negative number.
 const TIMEOUT_DEFAULT_MS: i64 = 1000;
-/// The names of leaving keys must fit into a packet of the bus, with four bytes for each byte.
+/// The maximum total length of the names of in-flight keys. They must fit into one cluster bus
+/// packet, where each byte of a name can take four bytes.
 const NAMES_BYTES_MAX: usize = BUS_PLAIN_PACKET_BYTES_MAX / 5;
 
 /// The arguments after the timeout.
@@ -47,6 +54,7 @@ enum Word {
     Keys,
 }
 
+/// Iterates over the options, which follow the six fixed arguments.
 fn options(args: Args<'_>) -> impl Iterator<Item = Result<(Word, Cursor<'_>), Error>> {
     const KEYWORDS: &[Keyword<Word>] = &[
         ("COPY", 0, Word::Copy),
@@ -58,14 +66,16 @@ fn options(args: Args<'_>) -> impl Iterator<Item = Result<(Word, Cursor<'_>), Er
     Cursor::new(args, 6).options(KEYWORDS)
 }
 
-/// MIGRATE moves its key. If the argument for the key is empty, MIGRATE moves all keys after KEYS.
+/// Finds the keys of MIGRATE: argument 3, or all arguments after KEYS if argument 3 is empty.
 fn migrate_keys(args: Args<'_>, out: &mut Vec<KeyRef>) {
     let keys = match options(args).flatten().find(|(word, _)| *word == Word::Keys) {
         Some((_, keys)) if args.at(3).is_empty() => keys.position()..args.len(),
         Some(_) => 0..0,
         None => 3..4,
     };
-    keys.for_each(|index| find_keys::push(args, out, index, find_keys::TAKE));
+    for index in keys {
+        find_keys::push(args, out, index, find_keys::TAKE);
+    }
 }
 
 impl<'a> Options<'a> {
@@ -103,7 +113,7 @@ impl<'a> Options<'a> {
     }
 
     /// Returns the arguments for AUTH, or `None` if there is no password.
-    fn login(&self) -> Option<Vec<&'a [u8]>> {
+    fn auth_args(&self) -> Option<Vec<&'a [u8]>> {
         let password = self.password?;
         Some(self.username.into_iter().chain([password]).collect())
     }
@@ -118,6 +128,7 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
         _ => TIMEOUT_DEFAULT_MS,
     };
     let to_db = parse_i64(ctx.args.at(4))?;
+
     let keys: Vec<Key<'_>> = options
         .keys
         .clone()
@@ -130,10 +141,12 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
         ctx.client.reply.simple("NOKEY");
         return Ok(());
     }
-    let login = options.login();
+
+    let auth_args = options.auth_args();
     let Some(port) = str::from_utf8(ctx.args.at(2)).ok().and_then(|port| port.parse().ok()) else {
-        return Err(io_error(Stage::Connecting));
+        return Err(io_error(MigrateStage::Connecting));
     };
+
     let until_ms = ctx.now_ms().saturating_add(timeout_ms as u64);
     let fence = match next_step(ctx, &keys, to_db, options.copy, until_ms)? {
         MigrateStep::Unfenced => None,
@@ -143,35 +156,38 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
             return Ok(());
         }
     };
+
     let source = ctx.core.config.bind_source_addr.clone();
     let tls = ctx.core.certificates.for_migrate().cloned();
     let cluster = ctx.core.cluster.as_ref();
-    let order = Order {
-        identity: cluster.and_then(|it| {
-            let target = it.moves().target_at(ctx.slot_of(&keys[0]), ctx.args.at(1), port)?;
-            Some(it.peers().identity_check(target, it.settings()))
+    let request = MigrateRequest {
+        identity: cluster.and_then(|cluster| {
+            let target = cluster.moves().target_at(ctx.slot_of(&keys[0]), ctx.args.at(1), port)?;
+            Some(cluster.peers().identity_check(target, cluster.settings()))
         }),
         target: Destination { host: ctx.args.at(1).to_vec(), port, source, tls },
         timeout: Duration::from_millis(timeout_ms as u64),
-        login: login.as_deref(),
+        login: auth_args.as_deref(),
         db: to_db,
         awaits_preface: ctx.core.config.cluster_enabled && ctx.databases() > 1,
         keys: keys.len(),
         may_repeat: fence.is_none(),
     };
-    let outcome = send(ctx.core, ctx.client.db, order, &options, fence, &keys);
+
+    let outcome = send(ctx.core, ctx.client.db, request, &options, fence, &keys);
     if !options.copy {
         remove_taken(ctx, &keys, &outcome.taken);
     }
     if fence.is_some() {
-        end_leaving(ctx, &keys, &outcome);
+        end_in_flight(ctx, &keys, &outcome);
     }
-    answer(outcome)?;
+
+    check_outcome(outcome)?;
     ctx.client.reply.ok();
     Ok(())
 }
 
-/// Asks the cluster whether the keys may leave now (`cluster::leaving`).
+/// Asks the cluster whether the keys may be sent now, or must first be announced as in flight.
 fn next_step(
     ctx: &mut Context<'_>,
     keys: &[Key<'_>],
@@ -179,10 +195,14 @@ fn next_step(
     copies: bool,
     until_ms: u64,
 ) -> Result<MigrateStep, Error> {
-    let (may_block, client, slot) = (ctx.may_block(), ctx.client.id.0, ctx.slot_of(&keys[0]));
-    let Some(cluster) = ctx.core.cluster.as_mut().filter(|it| !it.settings().is_group()) else {
+    let may_block = ctx.may_block();
+    let client = ctx.client.id.0;
+    let slot = ctx.slot_of(&keys[0]);
+    let Some(cluster) = ctx.core.cluster.as_mut().filter(|cluster| !cluster.settings().is_group())
+    else {
         return Ok(MigrateStep::Unfenced);
     };
+
     let names = KeyNames::new(ctx.client.db, keys.iter().map(Key::bytes));
     let step = cluster.migrate_step(slot, &names, client, copies);
     // In another database, clients of the target could change a key that a rollback removes.
@@ -191,69 +211,81 @@ fn next_step(
             "The keys of a migrating slot must stay in their database (min-replicas-to-ack)",
         ));
     }
+
     if matches!(step, MigrateStep::Announce | MigrateStep::Wait) && !may_block {
         return Err(Error::err(
             "MIGRATE must wait for replicas (min-replicas-to-ack), so it can't run in a \
              transaction or a script",
         ));
     }
+
     if step == MigrateStep::Announce {
         if keys.iter().map(|key| key.bytes().len() + 1).sum::<usize>() > NAMES_BYTES_MAX {
             return Err(Error::err("The names of the keys are too long for one MIGRATE"));
         }
-        cluster.begin_leaving(slot, names, client, until_ms);
+        cluster.begin_in_flight(slot, names, client, until_ms);
         ctx.core.propagate_shard_entries();
     }
     Ok(step)
 }
 
-/// Logs the keys for which the target's answer is missing.
-fn end_leaving(ctx: &mut Context<'_>, keys: &[Key<'_>], outcome: &Outcome) {
-    let is_certain = outcome.is_unreached || outcome.failure.is_none() && !outcome.is_uncommitted;
-    let (keyspace, db, slot) = (&ctx.core.keyspace, ctx.client.db, ctx.slot_of(&keys[0]));
+/// Ends the in-flight state of the keys, and records those that the target may or may not have.
+fn end_in_flight(ctx: &mut Context<'_>, keys: &[Key<'_>], outcome: &MigrateOutcome) {
+    // We know which keys the target has if it received nothing, or if every reply was definite.
+    let is_certain = outcome.is_unreached || (outcome.failure.is_none() && !outcome.is_uncommitted);
+    let keyspace = &ctx.core.keyspace;
+    let db = ctx.client.db;
+    let slot = ctx.slot_of(&keys[0]);
     let left = keys.iter().filter(|key| !is_certain && keyspace.exists(db, key));
     let in_doubt: Vec<&[u8]> = left.map(Key::bytes).collect();
-    ctx.core.cluster.iter_mut().for_each(|cluster| cluster.end_leaving(slot, &in_doubt));
+    if let Some(cluster) = &mut ctx.core.cluster {
+        cluster.end_in_flight(slot, &in_doubt);
+    }
     ctx.core.propagate_shard_entries();
 }
 
-/// Sends the keys in the dialect of Redis, which holds all data. A target that refuses the version
-/// of a payload may be Valkey, and gets the remaining keys again in that dialect.
+/// Sends the keys in Redis's RDB dialect, which can represent all data. A target that refuses the
+/// payload version may be Valkey, so the remaining keys are then resent in Valkey's dialect.
 fn send(
     core: &mut Core,
     db: usize,
-    order: Order<'_>,
+    request: MigrateRequest<'_>,
     options: &Options<'_>,
     fence: Option<Fence>,
     keys: &[Key<'_>],
-) -> Outcome {
+) -> MigrateOutcome {
     let now = core.now;
     let Core { keyspace, migration, connector, config, .. } = core;
-    let form = Form {
+
+    let template = RestoreTemplate {
         command: if config.cluster_enabled { b"RESTORE-ASKING" } else { b"RESTORE" },
         replace: options.replace,
         fence,
         now_ms: now.unix_ms() as i64,
         write: WriteOptions { compress: config.rdbcompression },
     };
-    let record = |number: usize| keyspace.peek(db, &keys[number]);
-    let first = migration.deliver(connector, &order, now.seconds(), |number, out| {
-        record(number).is_some_and(|record| form.push(out, record, Dialect::Redis))
+
+    let record = |index: usize| keyspace.peek(db, &keys[index]);
+    let first = migration.deliver(connector, &request, now.seconds(), |index, out| {
+        record(index).is_some_and(|record| template.push(out, record, RdbDialect::Redis))
     });
     if first.failure.is_some() || !first.refusal.as_deref().is_some_and(is_about_version) {
         return first;
     }
-    // The target has replied in the order of the keys.
-    let is_left = |number: usize| first.taken.binary_search(&number).is_err();
+
+    // `taken` is sorted, because the target has replied in the order of the keys.
+    let is_left = |index: usize| first.taken.binary_search(&index).is_err();
     let differs = |record: &Record| {
         let version = |dialect| dump::version_of(record.value(), dialect);
-        version(Dialect::Redis) != version(Dialect::Valkey)
+        version(RdbDialect::Redis) != version(RdbDialect::Valkey)
     };
-    if !(0..keys.len()).any(|number| is_left(number) && record(number).is_some_and(differs)) {
+    if !(0..keys.len()).any(|index| is_left(index) && record(index).is_some_and(differs)) {
         return first;
     }
-    let mut second = migration.deliver(connector, &order, now.seconds(), |number, out| {
-        is_left(number) && record(number).is_some_and(|it| form.push(out, it, Dialect::Valkey))
+
+    let mut second = migration.deliver(connector, &request, now.seconds(), |index, out| {
+        is_left(index)
+            && record(index).is_some_and(|record| template.push(out, record, RdbDialect::Valkey))
     });
     second.taken.extend(first.taken);
     second.is_uncommitted |= first.is_uncommitted;
@@ -267,8 +299,8 @@ fn is_about_version(refusal: &[u8]) -> bool {
         || refusal.starts_with(b"ERR Unsupported foreign data type")
 }
 
-/// The parts that all requests have in common.
-struct Form {
+/// The parts that all RESTORE requests of one MIGRATE have in common.
+struct RestoreTemplate {
     command: &'static [u8],
     replace: bool,
     fence: Option<Fence>,
@@ -276,19 +308,22 @@ struct Form {
     write: WriteOptions,
 }
 
-impl Form {
+impl RestoreTemplate {
     /// Appends the request for a key. Returns `false` if the key has expired.
-    fn push(&self, out: &mut Vec<u8>, record: &Record, dialect: Dialect) -> bool {
+    fn push(&self, out: &mut Vec<u8>, record: &Record, dialect: RdbDialect) -> bool {
         let ttl_ms = match record.expire_at() {
             Some(at) if at < self.now_ms => return false,
             Some(at) => at.saturating_sub(self.now_ms).max(1),
             None => 0,
         };
+
         let mut digits = itoa::Buffer::new();
+        // The command, key, TTL and payload, then optionally REPLACE and `FENCE batch epoch`.
         write_header(out, b'*', 4 + i64::from(self.replace) + 3 * i64::from(self.fence.is_some()));
         push_arg(out, self.command);
         push_arg(out, record.key());
         push_arg(out, digits.format(ttl_ms).as_bytes());
+
         // The value is written directly into `out`, because a second copy of a huge value may not
         // fit into memory.
         let begin = out.len();
@@ -297,6 +332,7 @@ impl Form {
         write_header(&mut header, b'$', (out.len() - begin) as i64);
         out.splice(begin..begin, header);
         out.extend_from_slice(b"\r\n");
+
         if self.replace {
             push_arg(out, b"REPLACE");
         }
@@ -317,10 +353,11 @@ fn push_arg(out: &mut Vec<u8>, arg: &[u8]) {
 
 /// Deletes the keys that the target has accepted.
 fn remove_taken(ctx: &mut Context<'_>, keys: &[Key<'_>], taken: &[usize]) {
-    let free = Free::lazily_if(ctx.core.config.lazyfree_lazy_server_del);
-    let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
+    let free = FreeMode::lazily_if(ctx.core.config.lazyfree_lazy_server_del);
+    let keyspace = &mut ctx.core.keyspace;
+    let db = ctx.client.db;
     let mut removal: Vec<&[u8]> = vec![b"DEL"];
-    for key in taken.iter().map(|&number| &keys[number]) {
+    for key in taken.iter().map(|&index| &keys[index]) {
         if keyspace.remove(db, key, free) {
             keyspace.report_change(db, key, (EventClass::GENERIC, "del"), 1);
             removal.push(key.bytes());
@@ -331,7 +368,8 @@ fn remove_taken(ctx: &mut Context<'_>, keys: &[Key<'_>], taken: &[usize]) {
     }
 }
 
-fn answer(outcome: Outcome) -> Result<(), Error> {
+/// Returns the error for the client. An error reply of the target takes precedence over I/O errors.
+fn check_outcome(outcome: MigrateOutcome) -> Result<(), Error> {
     if let Some(message) = outcome.refusal {
         let message = String::from_utf8_lossy(&message);
         return Err(Error::err(format_args!("Target instance replied with error: {message}")));
@@ -339,11 +377,11 @@ fn answer(outcome: Outcome) -> Result<(), Error> {
     outcome.failure.map_or(Ok(()), |stage| Err(io_error(stage)))
 }
 
-fn io_error(stage: Stage) -> Error {
+fn io_error(stage: MigrateStage) -> Error {
     let message = match stage {
-        Stage::Connecting => "connecting to the client",
-        Stage::Writing => "writing to target instance",
-        Stage::Reading => "reading to target instance",
+        MigrateStage::Connecting => "connecting to the client",
+        MigrateStage::Writing => "writing to target instance",
+        MigrateStage::Reading => "reading to target instance",
     };
     Error::Custom(format!("IOERR error or timeout {message}").into())
 }

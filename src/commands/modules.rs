@@ -29,13 +29,18 @@ pub fn module_list(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Writes the list of modules, for MODULE LIST and HELLO.
 pub(super) fn write_list(reply: &mut Reply) {
     reply.array(module::all().len());
     for module in module::all() {
         reply.map(4);
-        ["name", module.name, "ver"].iter().for_each(|word| reply.bulk(word.as_bytes()));
+        reply.bulk(b"name");
+        reply.bulk(module.name.as_bytes());
+        reply.bulk(b"ver");
         reply.int(module.version.into());
-        ["path", "", "args"].iter().for_each(|word| reply.bulk(word.as_bytes()));
+        reply.bulk(b"path");
+        reply.bulk(b"");
+        reply.bulk(b"args");
         reply.array(0);
     }
 }

@@ -83,13 +83,14 @@ pub(super) fn object_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Calls `see` with the record at the key, and returns the result. Returns `None` if the key is
+/// Calls `read` with the record at the key, and returns the result. Returns `None` if the key is
 /// missing.
-fn with_record<R>(ctx: &mut Context<'_>, see: impl FnOnce(&Core, &Record) -> R) -> Option<R> {
-    let (key, db) = (ctx.key(2), ctx.client.db);
+fn with_record<R>(ctx: &mut Context<'_>, read: impl FnOnce(&Core, &Record) -> R) -> Option<R> {
+    let key = ctx.key(2);
+    let db = ctx.client.db;
     ctx.core.keyspace.lookup_read_with(db, &key, Lookup::NOTOUCH | Lookup::NONOTIFY)?;
     let record = ctx.core.keyspace.peek(db, &key)?;
-    Some(see(ctx.core, record))
+    Some(read(ctx.core, record))
 }
 
 fn reply_found(ctx: &mut Context<'_>, found: Option<i64>) {

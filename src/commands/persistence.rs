@@ -6,16 +6,17 @@ use node::core::Task;
 use node::dispatch::Context;
 use node::dispatch::command::Categories;
 use node::dispatch::declare::*;
-use node::snapshot::Purpose;
+use node::snapshot::SnapshotPurpose;
 
 const IN_PROGRESS: &str = "Background save already in progress";
 
-/// Whether a slot migration has the one snapshot that a node makes at a time.
+/// Whether a slot migration is taking a snapshot. A node takes only one snapshot at a time.
 fn sends_slots(ctx: &Context<'_>) -> bool {
-    ctx.core.snapshots.purpose() == Some(Purpose::Slots)
+    ctx.core.snapshots.purpose() == Some(SnapshotPurpose::Slots)
 }
 
-/// A cluster node that waits for a full copy has data only in its files, so they must stay.
+/// Refuses to save on a cluster node that is waiting for a full sync. Its only data is in its
+/// files, which must not be overwritten.
 fn check_data(ctx: &Context<'_>) -> Result<(), Error> {
     if ctx.core.cluster.is_some() && ctx.core.lacks_data() { Err(Error::Loading) } else { Ok(()) }
 }
@@ -35,14 +36,17 @@ pub fn bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
     if options.remaining() == 1 && options.take_word("CANCEL") {
         return cancel_bgsave(ctx);
     }
+
     let schedules = options.take_word("SCHEDULE");
     if options.remaining() > 0 {
         return Err(Error::Syntax);
     }
+
     check_data(ctx)?;
     if ctx.core.snapshots.is_saving() {
         return Err(Error::err(IN_PROGRESS));
     }
+
     let rewrites = ctx.core.aof.is_rewriting() || sends_slots(ctx);
     if rewrites && !schedules {
         return Err(Error::err(
@@ -50,6 +54,7 @@ pub fn bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
              in order to schedule a BGSAVE whenever possible.",
         ));
     }
+
     if !ctx.is_alone() || rewrites {
         // The save starts after the transaction, or after the rewrite.
         ctx.core.snapshots.schedule();
@@ -90,7 +95,7 @@ pub fn bgrewriteaof(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn lastsave(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.client.reply.int(ctx.core.snapshots.figures().last_save.unix_s() as i64);
+    ctx.client.reply.int(ctx.core.snapshots.stats().last_save.unix_s() as i64);
     Ok(())
 }
 

@@ -3,19 +3,19 @@
 
 use base::resp::{Error, command_bytes};
 use base::slots::Slot;
-use node::clients::pubsub::Kind;
+use node::clients::pubsub::SubscriptionKind;
 use node::dispatch::Context;
 use node::dispatch::declare::*;
 use node::observe::slot_stats::SlotCost;
 
 /// SUBSCRIBE channel [channel …]
 pub fn subscribe(ctx: &mut Context<'_>) -> Result<(), Error> {
-    subscribe_to(ctx, Kind::Channel)
+    subscribe_to(ctx, SubscriptionKind::Channel)
 }
 
 /// PSUBSCRIBE pattern [pattern …]
 pub fn psubscribe(ctx: &mut Context<'_>) -> Result<(), Error> {
-    subscribe_to(ctx, Kind::Pattern)
+    subscribe_to(ctx, SubscriptionKind::Pattern)
 }
 
 /// SSUBSCRIBE shardchannel [shardchannel …]. Unlike SUBSCRIBE, it fails in a transaction, where
@@ -24,7 +24,7 @@ pub fn ssubscribe(ctx: &mut Context<'_>) -> Result<(), Error> {
     if !ctx.may_block() {
         return Err(Error::err("SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
     }
-    subscribe_to(ctx, Kind::Shard)
+    subscribe_to(ctx, SubscriptionKind::Shard)
 }
 
 /// The words in replies about one kind of subscription.
@@ -33,53 +33,60 @@ struct ReplyNames {
     unsubscribe: &'static [u8],
 }
 
-fn reply_names(kind: Kind) -> ReplyNames {
+fn reply_names(kind: SubscriptionKind) -> ReplyNames {
     match kind {
-        Kind::Channel => ReplyNames { subscribe: b"subscribe", unsubscribe: b"unsubscribe" },
-        Kind::Pattern => ReplyNames { subscribe: b"psubscribe", unsubscribe: b"punsubscribe" },
-        Kind::Shard => ReplyNames { subscribe: b"ssubscribe", unsubscribe: b"sunsubscribe" },
+        SubscriptionKind::Channel => {
+            ReplyNames { subscribe: b"subscribe", unsubscribe: b"unsubscribe" }
+        }
+        SubscriptionKind::Pattern => {
+            ReplyNames { subscribe: b"psubscribe", unsubscribe: b"punsubscribe" }
+        }
+        SubscriptionKind::Shard => {
+            ReplyNames { subscribe: b"ssubscribe", unsubscribe: b"sunsubscribe" }
+        }
     }
 }
 
 /// Replies with one push message per name. There is no other reply.
-fn subscribe_to(ctx: &mut Context<'_>, kind: Kind) -> Result<(), Error> {
-    let done = reply_names(kind).subscribe;
+fn subscribe_to(ctx: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), Error> {
+    let reply_name = reply_names(kind).subscribe;
     for name in ctx.args.iter_from(1) {
         let count = ctx.core.clients.subscribe(ctx.client, kind, name);
-        ctx.client.reply.subscription(done, Some(name), count);
+        ctx.client.reply.subscription(reply_name, Some(name), count);
     }
     Ok(())
 }
 
 /// UNSUBSCRIBE [channel …]
 pub fn unsubscribe(ctx: &mut Context<'_>) -> Result<(), Error> {
-    unsubscribe_from(ctx, Kind::Channel)
+    unsubscribe_from(ctx, SubscriptionKind::Channel)
 }
 
 /// PUNSUBSCRIBE [pattern …]
 pub fn punsubscribe(ctx: &mut Context<'_>) -> Result<(), Error> {
-    unsubscribe_from(ctx, Kind::Pattern)
+    unsubscribe_from(ctx, SubscriptionKind::Pattern)
 }
 
 /// SUNSUBSCRIBE [shardchannel …]
 pub fn sunsubscribe(ctx: &mut Context<'_>) -> Result<(), Error> {
-    unsubscribe_from(ctx, Kind::Shard)
+    unsubscribe_from(ctx, SubscriptionKind::Shard)
 }
 
-fn unsubscribe_from(ctx: &mut Context<'_>, kind: Kind) -> Result<(), Error> {
-    let done = reply_names(kind).unsubscribe;
-    let (clients, client) = (&mut ctx.core.clients, &mut *ctx.client);
+fn unsubscribe_from(ctx: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), Error> {
+    let reply_name = reply_names(kind).unsubscribe;
+    let clients = &mut ctx.core.clients;
+    let client = &mut *ctx.client;
     if ctx.args.len() > 1 {
         for name in ctx.args.iter_from(1) {
             let count = clients.unsubscribe(client, kind, name);
-            client.reply.subscription(done, Some(name), count);
+            client.reply.subscription(reply_name, Some(name), count);
         }
     } else {
         // There is one reply even without a subscription.
         let (name, count) = clients.unsubscribe_any(client, kind);
-        client.reply.subscription(done, name.as_deref(), count);
+        client.reply.subscription(reply_name, name.as_deref(), count);
         while let (Some(name), count) = clients.unsubscribe_any(client, kind) {
-            client.reply.subscription(done, Some(&name), count);
+            client.reply.subscription(reply_name, Some(&name), count);
         }
     }
     Ok(())
@@ -98,38 +105,47 @@ pub fn spublish(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// Publishes a message. Replies with the number of receivers on this node. As in Redis, receivers
 /// on other nodes are not counted.
 fn publish_to(ctx: &mut Context<'_>, sharded: bool) -> Result<(), Error> {
-    let (channel, message) = (ctx.args.at(1), ctx.args.at(2));
+    let channel = ctx.args.at(1);
+    let message = ctx.args.at(2);
     let receivers = ctx.core.with_clients(|clients, env| {
         clients.publish(env, Some(ctx.client), sharded, channel, message)
     });
+
     if sharded && ctx.core.config.counts_slots() {
         let bytes = receivers * command_bytes([&b"smessage"[..], channel, message].into_iter());
         let cost = SlotCost { output_bytes: bytes as u64, ..SlotCost::default() };
         ctx.core.stats.slots.add(Slot::of_key(channel), cost);
     }
-    if let Some(cluster) = ctx.core.cluster.as_deref_mut().filter(|it| !it.settings().is_group()) {
+
+    // In a cluster, the message travels over the cluster bus. Otherwise it goes into the
+    // replication stream, unless this primary must win an election before it may write there.
+    if let Some(cluster) =
+        ctx.core.cluster.as_deref_mut().filter(|cluster| !cluster.settings().is_group())
+    {
         cluster.publish(sharded, channel, message);
     } else if !ctx.core.lacks_term() {
         ctx.propagate_to_replicas(0);
     }
+
     ctx.client.reply.int(receivers as i64);
     Ok(())
 }
 
 /// `PUBSUB CHANNELS [pattern]`
 pub fn pubsub_channels(ctx: &mut Context<'_>) -> Result<(), Error> {
-    list_channels(ctx, Kind::Channel)
+    list_channels(ctx, SubscriptionKind::Channel)
 }
 
 /// `PUBSUB SHARDCHANNELS [pattern]`
 pub fn pubsub_shardchannels(ctx: &mut Context<'_>) -> Result<(), Error> {
-    list_channels(ctx, Kind::Shard)
+    list_channels(ctx, SubscriptionKind::Shard)
 }
 
-fn list_channels(ctx: &mut Context<'_>, kind: Kind) -> Result<(), Error> {
+fn list_channels(ctx: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), Error> {
     if ctx.args.len() > 3 {
         return Err(Error::subcommand_syntax("pubsub", ctx.args.at(1)));
     }
+
     let reply = &mut ctx.client.reply;
     let list = reply.array_deferred();
     let mut count = 0;
@@ -143,15 +159,15 @@ fn list_channels(ctx: &mut Context<'_>, kind: Kind) -> Result<(), Error> {
 
 /// PUBSUB NUMSUB [channel …]
 pub fn pubsub_numsub(ctx: &mut Context<'_>) -> Result<(), Error> {
-    count_subscribers(ctx, Kind::Channel)
+    count_subscribers(ctx, SubscriptionKind::Channel)
 }
 
 /// PUBSUB SHARDNUMSUB [shardchannel …]
 pub fn pubsub_shardnumsub(ctx: &mut Context<'_>) -> Result<(), Error> {
-    count_subscribers(ctx, Kind::Shard)
+    count_subscribers(ctx, SubscriptionKind::Shard)
 }
 
-fn count_subscribers(ctx: &mut Context<'_>, kind: Kind) -> Result<(), Error> {
+fn count_subscribers(ctx: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), Error> {
     let reply = &mut ctx.client.reply;
     reply.array((ctx.args.len() - 2) * 2);
     for name in ctx.args.iter_from(2) {
@@ -162,7 +178,7 @@ fn count_subscribers(ctx: &mut Context<'_>, kind: Kind) -> Result<(), Error> {
 }
 
 pub fn pubsub_numpat(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.client.reply.int(ctx.core.clients.pubsub().len(Kind::Pattern) as i64);
+    ctx.client.reply.int(ctx.core.clients.pubsub().len(SubscriptionKind::Pattern) as i64);
     Ok(())
 }
 

@@ -16,20 +16,24 @@ pub fn replicaof(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.core.replication.is_failing_over() {
         return Err(Error::err("REPLICAOF not allowed while failing over."));
     }
-    let (host, port) = (ctx.args.at(1), ctx.args.at(2));
-    let asker = ctx.core.client_for_log(ctx.client);
+
+    let host = ctx.args.at(1);
+    let port = ctx.args.at(2);
+    let requester = ctx.core.client_for_log(ctx.client);
     if host.eq_ignore_ascii_case(b"no") && port.eq_ignore_ascii_case(b"one") {
         if ctx.core.is_replica() {
             ctx.core.follow(None);
-            log::info!("MASTER MODE enabled (user request from '{asker}')");
+            log::info!("MASTER MODE enabled (user request from '{requester}')");
         }
         ctx.client.reply.ok();
         return Ok(());
     }
+
     if ctx.client.is(ClientFlags::REPLICA) {
         return Err(Error::err("Command is not valid when client is a replica."));
     }
     let port = u16::try_from(parse_i64(port)?).map_err(|_| Error::err("Invalid master port"))?;
+
     let known = ctx.core.config.replicaof.as_ref();
     if known.is_some_and(|old| old.port == port && old.host.eq_ignore_ascii_case(host)) {
         log::info!(
@@ -39,27 +43,29 @@ pub fn replicaof(ctx: &mut Context<'_>) -> Result<(), Error> {
         ctx.client.reply.simple("OK Already connected to specified master");
         return Ok(());
     }
+
     let primary = ReplicaOf { host: host.to_vec(), port };
     let shown = String::from_utf8_lossy(host);
-    log::info!("REPLICAOF {shown}:{port} enabled (user request from '{asker}')");
+    log::info!("REPLICAOF {shown}:{port} enabled (user request from '{requester}')");
     ctx.core.follow(Some(primary));
     ctx.client.reply.ok();
     Ok(())
 }
 
-/// Refuses a command that sets roles by hand.
+/// Refuses a command that assigns roles manually, if this node is in a failover group: a primary
+/// and its replicas that elect a new primary on their own.
 pub(super) fn check_no_group(ctx: &Context<'_>) -> Result<(), Error> {
-    ctx.core.group().map_or(Ok(()), |_| {
-        Err(Error::err(format_args!(
-            "{} not allowed in a failover group, which elects its primary. Send CLUSTER FAILOVER \
-             to a replica, or SENTINEL FAILOVER to sentinel-port.",
-            ctx.command.full_name.to_uppercase()
-        )))
-    })
+    if ctx.core.group().is_none() {
+        return Ok(());
+    }
+    Err(Error::err(format_args!(
+        "{} not allowed in a failover group, which elects its primary. Send CLUSTER FAILOVER \
+         to a replica, or SENTINEL FAILOVER to sentinel-port.",
+        ctx.command.full_name.to_uppercase()
+    )))
 }
 
-/// PSYNC with FAILOVER: the primary of this replica hands over its role. So this node becomes a
-/// primary.
+/// Handles PSYNC with FAILOVER, by which the primary hands its role over to this replica.
 pub(super) fn take_over(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_no_group(ctx)?;
     let id = String::from_utf8_lossy(ctx.args.at(1)).into_owned();
@@ -70,9 +76,10 @@ pub(super) fn take_over(ctx: &mut Context<'_>) -> Result<(), Error> {
     if !id.eq_ignore_ascii_case(&ctx.core.replication.history().id.to_string()) {
         return Err(Error::err("PSYNC FAILOVER replid must match my replid."));
     }
+
     ctx.core.follow(None);
-    let asker = ctx.core.client_for_log(ctx.client);
-    log::info!("MASTER MODE enabled (failover request from '{asker}')");
+    let requester = ctx.core.client_for_log(ctx.client);
+    log::info!("MASTER MODE enabled (failover request from '{requester}')");
     Ok(())
 }
 
@@ -84,7 +91,7 @@ pub const COMMANDS: &[Command] = &[
         .policy(Policy::Refused)
         .complexity("O(1)")
         .flags(&[NO_ASYNC_LOADING, ADMIN, NOSCRIPT, STALE])
-        .reach(Reach::All),
+        .reach(DbReach::All),
     Command::new("slaveof", 3, replicaof)
         .summary("Makes the node a replica of another node, or a primary.")
         .syntax("<<host port:integer>:host-port | <NO ONE>:no-one>:args")
@@ -93,5 +100,5 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(1)")
         .deprecated("5.0.0", "`REPLICAOF`")
         .flags(&[NO_ASYNC_LOADING, ADMIN, NOSCRIPT, STALE])
-        .reach(Reach::All),
+        .reach(DbReach::All),
 ];

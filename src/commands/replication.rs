@@ -6,7 +6,7 @@ use base::resp::cursor::{parse_i64, parse_range};
 use base::text::split_args;
 use cluster::NodeId;
 use consensus::shard::Term;
-use node::aof::Status;
+use node::aof::AofStatus;
 use node::clients::client::{Acks, ClientFlags, Deadline};
 use node::clients::pause::PauseBy;
 use node::core::Task;
@@ -14,11 +14,12 @@ use node::dispatch::Context;
 use node::dispatch::blocked::{self, NO_AOF};
 use node::dispatch::command::Categories;
 use node::dispatch::declare::*;
-use node::replication::{Ack, OWN_CAPABILITY, Options, PsyncRequest};
-use node::snapshot::Contents;
+use node::replication::{OWN_CAPABILITY, PsyncRequest, ReplconfOptions, ReplicaAck};
+use node::snapshot::SnapshotContents;
 
-/// A backup that is killed delays writes and snapshots at most for these times.
+/// The longest that a backup can pause writes, even if its process is killed.
 const BACKUP_PAUSE_MS: u64 = 1000;
+/// The longest that a backup's reservation can delay other snapshots.
 const BACKUP_RESERVATION_S: u64 = 5;
 
 pub fn sync(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -31,6 +32,7 @@ pub fn psync(ctx: &mut Context<'_>) -> Result<(), Error> {
     if hands_over {
         super::replicaof::take_over(ctx)?;
     }
+
     let next = parse_i64(ctx.args.at(2)).inspect_err(|_| {
         let peer = &ctx.client.peer;
         log::warn!("Replica {peer} asks for synchronization but with a wrong offset");
@@ -39,8 +41,9 @@ pub fn psync(ctx: &mut Context<'_>) -> Result<(), Error> {
     synchronize(ctx, Some(request), hands_over)
 }
 
-/// Makes a client a replica. If possible, the replica continues where `request` says. `is_promoted`
-/// is true if the same request has just made this node a primary.
+/// Checks that the client may become a replica, and queues the task that starts its sync. `request`
+/// is the position for a partial sync, or `None` for SYNC. `is_promoted` is true if the same
+/// request has just made this node a primary.
 fn synchronize(
     ctx: &mut Context<'_>,
     request: Option<PsyncRequest>,
@@ -56,19 +59,27 @@ fn synchronize(
         let message = "NOMASTERLINK Can't SYNC while not connected with my master";
         return Err(Error::Custom(message.into()));
     }
+
+    // In quorum mode (`min-replicas-to-ack`), the replica names the election term whose data it
+    // wants. Only the primary of that term may serve it.
     let term = ctx.core.replication.options_mut(ctx.client.id).term;
-    if term.is_some() && ctx.core.cluster.as_ref().and_then(|it| it.role().led_term()) != term {
+    if term.is_some()
+        && ctx.core.cluster.as_ref().and_then(|cluster| cluster.role().led_term()) != term
+    {
         let message = "NOMASTERLINK Can't SYNC while this node is not the primary of that term";
         return Err(Error::Custom(message.into()));
     }
+
+    // A replica in a cluster also names its node ID.
     let node = ctx.core.replication.options_mut(ctx.client.id).node;
     if node
         .zip(ctx.core.cluster.as_ref())
-        .is_some_and(|(id, it)| !it.peers().serves_replica(&id, it.settings()))
+        .is_some_and(|(id, cluster)| !cluster.peers().serves_replica(&id, cluster.settings()))
     {
         let message = "NOMASTERLINK Can't SYNC while this node is not in the shard of the replica";
         return Err(Error::Custom(message.into()));
     }
+
     if ctx.client.reply.output.pending() > 0 {
         return Err(Error::err("SYNC and PSYNC are invalid with pending output"));
     }
@@ -76,6 +87,7 @@ fn synchronize(
     if options.filter.is_some() && !options.takes_streams {
         return Err(Error::err("Filtered replica requires EOF capability"));
     }
+
     ctx.core.tasks.push(Task::Sync { client: ctx.client.id, request });
     Ok(())
 }
@@ -86,7 +98,8 @@ pub fn replconf(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::Syntax);
     }
     for index in (1..ctx.args.len()).step_by(2) {
-        let (option, value) = (ctx.args.at(index), ctx.args.at(index + 1));
+        let option = ctx.args.at(index);
+        let value = ctx.args.at(index + 1);
         match option.to_ascii_lowercase().as_slice() {
             b"ack" => {
                 acknowledge(ctx, index);
@@ -107,18 +120,24 @@ pub fn replconf(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// REPLCONF BACKUP RESERVE | PAUSE | RESUME, for `cli/backup/moment.rs`. CLIENT PAUSE would not do,
-/// because all clients share that pause, and nobody learns whether it has lasted.
+/// REPLCONF BACKUP RESERVE | PAUSE | RESUME, used by `cli/backup/point_in_time.rs`. CLIENT PAUSE is
+/// not enough, because all clients share that pause, and none can tell whether it was interrupted.
+///
+/// RESERVE holds back other snapshots, PAUSE stops writes, and RESUME ends both. RESUME fails if
+/// the pause has timed out in between.
 fn backup(ctx: &mut Context<'_>, step: &[u8]) -> Result<(), Error> {
-    let later = |why: &str| Err(Error::Custom(format!("TRYAGAIN {why}").into()));
+    let try_again = |why: &str| Err(Error::Custom(format!("TRYAGAIN {why}").into()));
     let core = &mut *ctx.core;
-    if !core.has_whole_data() {
-        return later("A script is running");
+    if !core.has_consistent_data() {
+        return try_again("A script is running");
     }
+
     let pausing = core.clients.pause().backup_client();
     let is_busy = !core.snapshots.is_idle() || core.replication.awaits_snapshot();
     match step.to_ascii_lowercase().as_slice() {
-        b"reserve" | b"pause" if pausing.is_some() => return later("Another backup is beginning"),
+        b"reserve" | b"pause" if pausing.is_some() => {
+            return try_again("Another backup is beginning");
+        }
         b"reserve" => core.snapshots.reserve(core.now.seconds() + BACKUP_RESERVATION_S),
         b"pause" if is_busy => {}
         b"pause" => {
@@ -131,13 +150,15 @@ fn backup(ctx: &mut Context<'_>, step: &[u8]) -> Result<(), Error> {
             core.tasks.push(Task::Unpaused);
             return Ok(());
         }
-        b"resume" => return later("The pause for this backup has ended too early"),
+        b"resume" => return try_again("The pause for this backup has ended too early"),
         _ => return Err(Error::Syntax),
     }
-    if is_busy { later("Another snapshot is being written") } else { Ok(()) }
+
+    if is_busy { try_again("Another snapshot is being written") } else { Ok(()) }
 }
 
-fn set_option(options: &mut Options, option: &[u8], value: &[u8]) -> Result<(), Error> {
+/// Stores an option that a replica announces before it sends PSYNC. `option` is in lower case.
+fn set_option(options: &mut ReplconfOptions, option: &[u8], value: &[u8]) -> Result<(), Error> {
     match option {
         b"listening-port" => options.port = parse_i64(value)?,
         b"ip-address" => options.address = Some(parse_address(value)?),
@@ -150,7 +171,7 @@ fn set_option(options: &mut Options, option: &[u8], value: &[u8]) -> Result<(), 
             }
             options.takes_streams |= value.eq_ignore_ascii_case(b"eof");
             options.takes_new_id |= value.eq_ignore_ascii_case(b"psync2");
-            options.is_ours |= value == OWN_CAPABILITY;
+            options.is_redis_rust |= value == OWN_CAPABILITY;
         }
         b"rdb-only" => options.snapshot_only = parse_range(value, 0, 1)? == 1,
         b"rdb-filter-only" => options.filter = Some(parse_filter(value)?),
@@ -181,11 +202,11 @@ fn parse_address(address: &[u8]) -> Result<Box<str>, Error> {
 
 /// Parses the parts of the snapshot that a client wants. An empty list means neither keys nor
 /// functions.
-fn parse_filter(value: &[u8]) -> Result<Contents, Error> {
+fn parse_filter(value: &[u8]) -> Result<SnapshotContents, Error> {
     let names = split_args(value).ok_or(Error::err("Missing rdb-filter-only values"))?;
     let is_known = |name: &Vec<u8>| name.eq_ignore_ascii_case(b"functions");
     match names.iter().find(|name| !is_known(name)) {
-        None => Ok(Contents { keys: false, functions: !names.is_empty() }),
+        None => Ok(SnapshotContents { keys: false, functions: !names.is_empty() }),
         Some(name) => Err(Error::err(format_args!(
             "Unsupported rdb-filter-only option: {}",
             String::from_utf8_lossy(name)
@@ -199,18 +220,23 @@ fn acknowledge(ctx: &mut Context<'_>, index: usize) {
         let offset = ctx.args.get(index).and_then(|arg| parse_i64(arg).ok());
         offset.and_then(|offset| u64::try_from(offset).ok())
     };
+    // Returns the offset after an optional keyword, or `None` if the keyword is missing.
     let named = |name: &[u8]| {
         let mut names = (index + 2..ctx.args.len()).step_by(2);
         let found = names.find(|&at| ctx.args.at(at).eq_ignore_ascii_case(name))?;
         Some(offset(found + 1).unwrap_or(0))
     };
+
     let Some(processed) = offset(index + 1) else { return };
-    let (synced, confirmed) = (named(b"FACK").unwrap_or(0), named(b"SAFE").unwrap_or(processed));
-    let ack = Ack { processed, synced, confirmed };
+    let synced = named(b"FACK").unwrap_or(0);
+    let confirmed = named(b"SAFE").unwrap_or(processed);
+    let ack = ReplicaAck { processed, synced, confirmed };
     ctx.core.replication.on_ack(ctx.client.id, ack, ctx.core.now.ms());
 }
 
-/// REPLCONF EXPIRE key DB db. The answer is in the log (`durability/due_keys.rs`).
+/// REPLCONF EXPIRE key DB db: a replica asks this primary to delete a key that has expired by the
+/// replica's clock. There is no reply, because the replica gets the result through the replication
+/// stream (`durability/due_keys.rs`).
 fn expire_for_replica(ctx: &mut Context<'_>, index: usize) {
     let last_db = ctx.core.keyspace.databases() as i64 - 1;
     if let Some(Ok(db)) = ctx.args.get(index + 3).map(|db| parse_range(db, 0, last_db)) {
@@ -244,7 +270,7 @@ pub fn waitaof(ctx: &mut Context<'_>) -> Result<(), Error> {
              replicas are just local and are not propagated.",
         ));
     }
-    if local && ctx.core.aof.status() == Status::Off {
+    if local && ctx.core.aof.status() == AofStatus::Off {
         return Err(Error::err(NO_AOF));
     }
     let acks = Acks { offset: ctx.client.logged_to, replicas, on_disk: Some(local) };
@@ -255,8 +281,8 @@ pub fn waitaof(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// Replies at once if the client's writes have enough acknowledgements, or if the command may not
 /// wait. Otherwise the client waits.
 fn wait_for(ctx: &mut Context<'_>, acks: Acks, deadline: Deadline) {
-    if ctx.core.has_copies(&acks) || !ctx.may_block() {
-        blocked::reply_copies(ctx.core, ctx.client, &acks);
+    if ctx.core.has_enough_acks(&acks) || !ctx.may_block() {
+        blocked::reply_ack_counts(ctx.core, ctx.client, &acks);
     } else {
         ctx.block_on_acks(acks, deadline);
     }
@@ -265,14 +291,15 @@ fn wait_for(ctx: &mut Context<'_>, acks: Acks, deadline: Deadline) {
 pub fn role(ctx: &mut Context<'_>) -> Result<(), Error> {
     match ctx.core.replication.link_state_name() {
         _ if ctx.client.is(ClientFlags::SENTINEL) => super::sentinel::role(ctx),
-        Some(state) if !ctx.client.sees_one_server() => role_of_replica(ctx, state),
+        Some(state) if !ctx.client.is_proxy_client() => role_of_replica(ctx, state),
         Some(_) | None => role_of_primary(ctx),
     }
     Ok(())
 }
 
 fn role_of_replica(ctx: &mut Context<'_>, state: &str) {
-    let (reply, primary) = (&mut ctx.client.reply, ctx.core.config.replicaof.as_ref());
+    let reply = &mut ctx.client.reply;
+    let primary = ctx.core.config.replicaof.as_ref();
     reply.array(5);
     reply.bulk(b"slave");
     reply.bulk(primary.map_or(&[], |primary| &primary.host));
@@ -281,7 +308,7 @@ fn role_of_replica(ctx: &mut Context<'_>, state: &str) {
     reply.int(if ctx.core.replication.lacks_primary() { -1 } else { ctx.core.log.end() as i64 });
 }
 
-/// Replies with the offset of the log, and with the replicas that get the changes.
+/// Replies with the replication offset, and with the replicas that are online.
 fn role_of_primary(ctx: &mut Context<'_>) {
     let reply = &mut ctx.client.reply;
     reply.array(3);
@@ -304,7 +331,7 @@ pub const COMMANDS: &[Command] = &[
         .since("2.8.0", Group::Server)
         .policy(Policy::Refused)
         .flags(&[ADMIN, NOSCRIPT, NO_ASYNC_LOADING, NO_MULTI])
-        .reach(Reach::All),
+        .reach(DbReach::All),
     Command::new("replconf", -1, replconf)
         .summary("Informs the primary about a replica.")
         .since("3.0.0", Group::Server)
@@ -323,7 +350,7 @@ pub const COMMANDS: &[Command] = &[
         .since("1.0.0", Group::Server)
         .policy(Policy::Refused)
         .flags(&[ADMIN, NOSCRIPT, NO_ASYNC_LOADING, NO_MULTI])
-        .reach(Reach::All),
+        .reach(DbReach::All),
     Command::new("wait", 3, wait)
         .summary("Waits until replicas have the changes of this client.")
         .syntax("numreplicas:integer timeout:integer")

@@ -5,7 +5,7 @@ use base::resp::{Cursor, Error};
 use base::{glob, numbers};
 use node::dispatch::Context;
 use storage::keyspace::Keyspace;
-use storage::value::{Record, Type};
+use storage::value::{Record, ValueType};
 
 /// This pattern matches every key, so no comparison is needed.
 const ANY: &[u8] = b"*";
@@ -13,15 +13,21 @@ const ANY: &[u8] = b"*";
 /// KEYS pattern
 pub(super) fn keys(ctx: &mut Context<'_>) -> Result<(), Error> {
     let pattern = ctx.args.at(1);
-    let (keyspace, reply) = (&ctx.core.keyspace, &mut ctx.client.reply);
-    let begun = reply.array_deferred();
-    let (mut found, mut expired) = (0, KeyList::default());
-    let (db, prefix) = (ctx.client.db, glob::literal_prefix(pattern));
+    let keyspace = &ctx.core.keyspace;
+    let reply = &mut ctx.client.reply;
+    let array = reply.array_deferred();
+    let mut found = 0;
+    let mut expired = KeyList::default();
+    let db = ctx.client.db;
+    let prefix = glob::literal_prefix(pattern);
+
     let visit = |record: &Record| {
         let key = record.key();
         if pattern != ANY && !(key.starts_with(prefix) && glob::matches(pattern, key)) {
             return;
         }
+        // An expired key is left out. If a node with a different clock must not bring it back, it
+        // is also deleted below, so that its deletion is propagated.
         if !keyspace.is_expired(record) {
             reply.bulk(key);
             found += 1;
@@ -29,11 +35,12 @@ pub(super) fn keys(ctx: &mut Context<'_>) -> Result<(), Error> {
             expired.push(key);
         }
     };
+
     match keyspace.slot_of_pattern(db, pattern) {
         Some(slot) => keyspace.iter_slot(db, slot).for_each(visit),
         None => keyspace.iter(db).for_each(visit),
     }
-    reply.end(begun, found);
+    reply.end(array, found);
     remove_expired(ctx, &expired);
     Ok(())
 }
@@ -51,22 +58,23 @@ pub(super) fn randomkey(ctx: &mut Context<'_>) -> Result<(), Error> {
 enum TypeFilter {
     All,
     /// TYPE. An unknown type matches no key and is not an error.
-    Only(Option<Type>),
+    Only(Option<ValueType>),
 }
 
+/// The options of SCAN and CLUSTERSCAN. [`ElementOptions`] are parsed through this type too.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Options<'a> {
+pub(super) struct ScanOptions<'a> {
     pub(super) pattern: &'a [u8],
     /// COUNT: the approximate number of keys to visit.
     pub(super) count: usize,
-    shown: TypeFilter,
+    type_filter: TypeFilter,
     names_only: bool,
 }
 
-/// The options that leave out the values of a hash or the scores of a sorted set. Each has its type
-/// and its command.
-const NAMES_ONLY: [(&str, Type, &str); 2] =
-    [("NOVALUES", Type::Hash, "HSCAN"), ("NOSCORES", Type::Zset, "ZSCAN")];
+/// The options that omit hash values or sorted set scores, each with the type and the command that
+/// it is valid for.
+const NAMES_ONLY: [(&str, ValueType, &str); 2] =
+    [("NOVALUES", ValueType::Hash, "HSCAN"), ("NOSCORES", ValueType::Zset, "ZSCAN")];
 
 /// The options of HSCAN, SSCAN and ZSCAN.
 #[derive(Clone, Copy, Debug)]
@@ -80,8 +88,9 @@ pub(super) struct ElementOptions<'a> {
 
 impl<'a> ElementOptions<'a> {
     /// Parses the options for a value of the type `scanned`.
-    pub(super) fn parse(cursor: Cursor<'a>, scanned: Type) -> Result<Self, Error> {
-        let Options { pattern, count, names_only, .. } = Options::parse(cursor, Some(scanned))?;
+    pub(super) fn parse(cursor: Cursor<'a>, scanned: ValueType) -> Result<Self, Error> {
+        let ScanOptions { pattern, count, names_only, .. } =
+            ScanOptions::parse(cursor, Some(scanned))?;
         Ok(ElementOptions { pattern, count, names_only })
     }
 
@@ -100,16 +109,16 @@ pub(super) fn parse_cursor(arg: &[u8]) -> Result<u64, Error> {
     numbers::parse_cursor(arg).ok_or_else(|| Error::err("invalid cursor"))
 }
 
-impl Default for Options<'_> {
+impl Default for ScanOptions<'_> {
     fn default() -> Self {
-        Options { pattern: ANY, count: 10, shown: TypeFilter::All, names_only: false }
+        ScanOptions { pattern: ANY, count: 10, type_filter: TypeFilter::All, names_only: false }
     }
 }
 
-impl<'a> Options<'a> {
+impl<'a> ScanOptions<'a> {
     /// `scanned` is the type of the value whose elements are scanned, or `None` for keys.
-    fn parse(mut cursor: Cursor<'a>, scanned: Option<Type>) -> Result<Self, Error> {
-        let mut options = Options::default();
+    fn parse(mut cursor: Cursor<'a>, scanned: Option<ValueType>) -> Result<Self, Error> {
+        let mut options = ScanOptions::default();
         while cursor.remaining() > 0 {
             match NAMES_ONLY.into_iter().find(|(word, ..)| cursor.take_word(word)) {
                 Some((_, kind, _)) if scanned == Some(kind) => options.names_only = true,
@@ -121,13 +130,14 @@ impl<'a> Options<'a> {
                 None => options.parse_one(&mut cursor)?,
             }
             // The option TYPE is only valid for keys.
-            if scanned.is_some() && options.shown != TypeFilter::All {
+            if scanned.is_some() && options.type_filter != TypeFilter::All {
                 return Err(Error::Syntax);
             }
         }
         Ok(options)
     }
 
+    /// Parses one COUNT, MATCH or TYPE option. Anything else is a syntax error.
     pub(super) fn parse_one(&mut self, cursor: &mut Cursor<'a>) -> Result<(), Error> {
         if cursor.take_word("COUNT") {
             let count = cursor.required_i64()?;
@@ -135,15 +145,15 @@ impl<'a> Options<'a> {
         } else if cursor.take_word("MATCH") {
             self.pattern = cursor.required()?;
         } else if cursor.take_word("TYPE") {
-            self.shown = TypeFilter::Only(Type::from_name(cursor.required()?));
+            self.type_filter = TypeFilter::Only(ValueType::from_name(cursor.required()?));
         } else {
             return Err(Error::Syntax);
         }
         Ok(())
     }
 
-    pub(super) fn show_only(&mut self, kind: Type) {
-        self.shown = TypeFilter::Only(Some(kind));
+    pub(super) fn show_only(&mut self, kind: ValueType) {
+        self.type_filter = TypeFilter::Only(Some(kind));
     }
 }
 
@@ -151,6 +161,7 @@ impl<'a> Options<'a> {
 #[derive(Default)]
 struct KeyList {
     bytes: Vec<u8>,
+    /// The offset in `bytes` at which each key ends.
     ends: Vec<usize>,
 }
 
@@ -175,21 +186,25 @@ fn remove_expired(ctx: &mut Context<'_>, keys: &KeyList) {
 
 /// The matching keys of one call of SCAN or CLUSTERSCAN.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct ScanMatches {
     live: KeyList,
+    /// Keys that have expired. They are removed after the scan, which cannot change the keyspace.
     expired: KeyList,
 }
 
-impl Found {
+impl ScanMatches {
     #[inline]
-    pub(super) fn add(&mut self, keyspace: &Keyspace, options: &Options<'_>, record: &Record) {
-        let (key, &Options { pattern, shown, .. }) = (record.key(), options);
+    pub(super) fn add(&mut self, keyspace: &Keyspace, options: &ScanOptions<'_>, record: &Record) {
+        let key = record.key();
+        let &ScanOptions { pattern, type_filter, .. } = options;
         if pattern != ANY && !glob::matches(pattern, key) {
             return;
         }
         if keyspace.is_expired(record) {
             self.expired.push(key);
-        } else if shown == TypeFilter::All || shown == TypeFilter::Only(Some(record.kind())) {
+        } else if type_filter == TypeFilter::All
+            || type_filter == TypeFilter::Only(Some(record.kind()))
+        {
             self.live.push(key);
         }
     }
@@ -201,19 +216,23 @@ impl Found {
         reply.array(2);
         reply.bulk(next.as_bytes());
         reply.array(self.live.ends.len());
-        self.live.iter().for_each(|key| reply.bulk(key));
+        for key in self.live.iter() {
+            reply.bulk(key);
+        }
     }
 }
 
 /// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
 pub(super) fn scan(ctx: &mut Context<'_>) -> Result<(), Error> {
     let cursor = parse_cursor(ctx.args.at(1))?;
-    let options = Options::parse(ctx.cursor(2), None)?;
-    if ctx.client.sees_one_server() {
-        super::cluster::scan_one_server(ctx, cursor, &options);
+    let options = ScanOptions::parse(ctx.cursor(2), None)?;
+    if ctx.client.is_proxy_client() {
+        super::cluster::scan_in_proxy_mode(ctx, cursor, &options);
         return Ok(());
     }
-    let (keyspace, mut found) = (&ctx.core.keyspace, Found::default());
+
+    let keyspace = &ctx.core.keyspace;
+    let mut found = ScanMatches::default();
     let visit = |record: &_| found.add(keyspace, &options, record);
     let next = match keyspace.slot_of_pattern(ctx.client.db, options.pattern) {
         Some(slot) => keyspace.scan_slot(ctx.client.db, slot, cursor, options.count, visit),

@@ -1,4 +1,7 @@
 //! EVAL, EVALSHA and SCRIPT.
+//!
+//! The Lua engine is taken out of the node's state while it compiles or runs a script, and put back
+//! afterwards, so that the script can borrow the node to run commands.
 
 use base::resp::Error;
 use base::slots::Slot;
@@ -6,9 +9,9 @@ use base::text::error_text;
 use node::clients::client::DebugMode;
 use node::dispatch::declare::*;
 use node::dispatch::execute::show_to_monitors;
-use node::dispatch::scripts::{self, Job};
+use node::dispatch::scripts::{self, ScriptJob};
 use node::dispatch::{Context, debugging};
-use scripting::digest::{self, Name};
+use scripting::digest::{self, ScriptSha};
 use scripting::{Engine, ScriptArgs};
 
 /// Checks and returns the number of keys. `number` is the parsed argument at index 2.
@@ -55,18 +58,21 @@ fn evalsha_ro(ctx: &mut Context<'_>) -> Result<(), Error> {
     evaluate(ctx, true, true)
 }
 
+/// Runs EVAL or one of its variants. `by_name` is true if the first argument is a SHA-1.
 fn evaluate(ctx: &mut Context<'_>, by_name: bool, read_only: bool) -> Result<(), Error> {
     show(ctx);
     let named =
         if by_name { Some(digest::parse(ctx.args.at(1)).ok_or(Error::NoScript)?) } else { None };
     let keys = key_count(ctx, base::resp::cursor::parse_i64(ctx.args.at(2))?)?;
+
     if let Some(mode) = ctx.client.debug_mode {
         if by_name {
             return Err(Error::err("Please use EVAL instead of EVALSHA for debugging"));
         }
-        let call = debugging::Call { keys, slot: slot_of(ctx, keys), read_only };
+        let call = debugging::DebuggedCall { keys, slot: slot_of(ctx, keys), read_only };
         return debugging::run(ctx, mode, call);
     }
+
     let mut engine = ctx.core.scripts.take_engine().map_err(Error::err)?;
     engine.limit_memory(scripts::memory_limits(ctx));
     let outcome = run(ctx, &mut engine, named, keys, read_only);
@@ -74,29 +80,31 @@ fn evaluate(ctx: &mut Context<'_>, by_name: bool, read_only: bool) -> Result<(),
     outcome
 }
 
+/// Runs the cached script `named`, or the script text in the request if `named` is `None`.
 fn run(
     ctx: &mut Context<'_>,
     engine: &mut Engine,
-    named: Option<Name>,
+    named: Option<ScriptSha>,
     keys: usize,
     read_only: bool,
 ) -> Result<(), Error> {
-    let place = match named {
-        Some(name) => engine.place_of(&name).ok_or(Error::NoScript)?,
+    let script_index = match named {
+        Some(name) => engine.index_of(&name).ok_or(Error::NoScript)?,
         None => engine.define(ctx.args.at(1)).map_err(Error::err)?,
     };
-    let script = engine.script(place);
+
+    let script = engine.script(script_index);
     let slot = slot_of(ctx, keys);
-    let job = Job { name: &script.name, flags: script.flags, read_only, is_eval: true, slot };
-    let given = ScriptArgs { args: ctx.args, first: 3, keys };
-    scripts::run(ctx, job, |host, reply| engine.run(place, given, host, reply))
+    let job = ScriptJob { name: &script.name, flags: script.flags, read_only, is_eval: true, slot };
+    let args = ScriptArgs { args: ctx.args, first: 3, keys };
+    scripts::run(ctx, job, |host, reply| engine.run(script_index, args, host, reply))
 }
 
 /// SCRIPT LOAD script
 fn load(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut engine = ctx.core.scripts.take_engine().map_err(Error::err)?;
     engine.limit_memory(scripts::memory_limits(ctx));
-    let outcome = engine.load(ctx.args.at(2)).map(|place| engine.script(place).name);
+    let outcome = engine.load(ctx.args.at(2)).map(|script_index| engine.script(script_index).name);
     ctx.core.scripts.put_engine(engine);
     ctx.client.reply.bulk(&outcome.map_err(Error::err)?);
     Ok(())
@@ -155,6 +163,7 @@ fn debug(ctx: &mut Context<'_>) -> Result<(), Error> {
         let message = format!("No scripting engine found with name '{name}' to enable debug");
         return Err(Error::err(message));
     }
+
     ctx.client.debug_mode = match ctx.args.at(2).to_ascii_lowercase().as_slice() {
         b"no" => None,
         b"yes" => Some(DebugMode::Overlay),

@@ -1,18 +1,23 @@
 //! The commands of `sentinel-port`: SENTINEL, and this port's forms of INFO and ROLE. The answers
 //! come from `cluster::sentinel`.
+//!
+//! There are no separate Sentinel processes. Each node of a *failover group*, a primary and its
+//! replicas that elect a new primary on their own, answers as a Sentinel on this port. It does so
+//! from its *view* of the group, which is *informed* if the node knows the current primary and
+//! would learn of a successor.
 
 use base::resp::{Error, Reply};
-use cluster::sentinel::{Kind, View};
-use cluster::{NoFailover, Node};
+use cluster::sentinel::{InstanceKind, SentinelView};
+use cluster::{ClusterNode, FailoverRefusal};
 use node::core::Core;
-use node::core::group::asker;
+use node::core::group::sentinel_caller;
 use node::core::info::{self, Sections};
 use node::dispatch::declare::*;
 use node::dispatch::{Context, scripts};
 
 /// The commands that `sentinel-port` shares with the other ports. A container stands for all its
-/// subcommands. None of them may use keys or show other clients, because the gates for data skip
-/// this port.
+/// subcommands. None of them may use keys or show other clients, because dispatch skips its data
+/// access checks on this port.
 const SHARED: &[&str] = &[
     "acl|whoami",
     "auth",
@@ -42,7 +47,8 @@ pub(super) fn is_on_port(command: &Command) -> bool {
         || command.subcommands.iter().any(is_on_port)
 }
 
-/// After this error, libraries ask the next Sentinel. Some give up after any other error or a null.
+/// The error after which client libraries try the next Sentinel. Some of them give up after any
+/// other error or a null reply.
 const UNINFORMED: &str =
     "IDONTKNOW This node is not in touch with its group. Ask another Sentinel.";
 
@@ -50,16 +56,16 @@ fn is_group(core: &Core, name: &[u8]) -> bool {
     core.config.failover_group.as_deref() == Some(name)
 }
 
-/// The group with this name.
-fn view<'a>(core: &'a Core, name: &[u8]) -> Result<View<'a>, Error> {
+/// Returns this node's view of the group `name`.
+fn view<'a>(core: &'a Core, name: &[u8]) -> Result<SentinelView<'a>, Error> {
     if !is_group(core, name) {
         return Err(Error::err("No such master with that name"));
     }
     core.group_view().ok_or_else(|| Error::Custom(UNINFORMED.into()))
 }
 
-/// Like [`view`], for the replies from which a client chooses a server.
-fn informed_view<'a>(core: &'a Core, name: &[u8]) -> Result<View<'a>, Error> {
+/// Like [`view`], but fails if the view may be stale, because the client picks a server from it.
+fn informed_view<'a>(core: &'a Core, name: &[u8]) -> Result<SentinelView<'a>, Error> {
     let view = view(core, name)?;
     if view.is_informed { Ok(view) } else { Err(Error::Custom(UNINFORMED.into())) }
 }
@@ -73,12 +79,14 @@ fn reply_pairs(reply: &mut Reply, pairs: &[(&str, String)]) {
 }
 
 /// Replies with all instances of a kind in the group `name`.
-fn list(ctx: &mut Context<'_>, name: &[u8], kind: Kind) -> Result<(), Error> {
+fn list(ctx: &mut Context<'_>, name: &[u8], kind: InstanceKind) -> Result<(), Error> {
     let view = view(ctx.core, name)?;
-    let describe = |node: &Node| view.describe(kind, node, asker(ctx.client));
+    let describe = |node: &ClusterNode| view.describe(kind, node, sentinel_caller(ctx.client));
     let instances: Vec<_> = view.instances(kind).map(describe).collect();
     ctx.client.reply.array(instances.len());
-    instances.iter().for_each(|pairs| reply_pairs(&mut ctx.client.reply, pairs));
+    for pairs in instances.iter() {
+        reply_pairs(&mut ctx.client.reply, pairs);
+    }
     Ok(())
 }
 
@@ -88,9 +96,12 @@ fn address_of_primary(ctx: &mut Context<'_>) -> Result<(), Error> {
         ctx.client.reply.null_array();
         return Ok(());
     }
+
     let view = informed_view(ctx.core, ctx.args.at(2))?;
-    let (host, port) = view.address(Kind::Primary, view.primary(), asker(ctx.client));
-    let (host, reply) = (host.to_owned(), &mut ctx.client.reply);
+    let (host, port) =
+        view.address(InstanceKind::Primary, view.primary(), sentinel_caller(ctx.client));
+    let host = host.to_owned();
+    let reply = &mut ctx.client.reply;
     reply.array(2);
     reply.bulk(host.as_bytes());
     reply.bulk_int(port.into());
@@ -99,7 +110,7 @@ fn address_of_primary(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 fn primary(ctx: &mut Context<'_>) -> Result<(), Error> {
     let view = view(ctx.core, ctx.args.at(2))?;
-    let pairs = view.describe(Kind::Primary, view.primary(), asker(ctx.client));
+    let pairs = view.describe(InstanceKind::Primary, view.primary(), sentinel_caller(ctx.client));
     reply_pairs(&mut ctx.client.reply, &pairs);
     Ok(())
 }
@@ -109,26 +120,28 @@ fn primaries(ctx: &mut Context<'_>) -> Result<(), Error> {
         ctx.client.reply.array(0);
         return Ok(());
     };
-    list(ctx, name.as_bytes(), Kind::Primary)
+    list(ctx, name.as_bytes(), InstanceKind::Primary)
 }
 
 fn replicas(ctx: &mut Context<'_>) -> Result<(), Error> {
     informed_view(ctx.core, ctx.args.at(2))?;
-    list(ctx, ctx.args.at(2), Kind::Replica)
+    list(ctx, ctx.args.at(2), InstanceKind::Replica)
 }
 
 fn sentinels(ctx: &mut Context<'_>) -> Result<(), Error> {
-    list(ctx, ctx.args.at(2), Kind::Sentinel)
+    list(ctx, ctx.args.at(2), InstanceKind::Sentinel)
 }
 
+/// SENTINEL CKQUORUM name
 fn check_quorum(ctx: &mut Context<'_>) -> Result<(), Error> {
     let view = view(ctx.core, ctx.args.at(2))?;
     let usable = format!("{} usable Sentinels.", view.usable_sentinels());
+
     if let Some(reason) = view.obstacle_to_failover() {
         return Err(Error::Custom(format!("NOQUORUM {usable} {reason}").into()));
     }
-    let words = format!("OK {usable} Quorum and failover authorization can be reached");
-    ctx.client.reply.simple(&words);
+    let message = format!("OK {usable} Quorum and failover authorization can be reached");
+    ctx.client.reply.simple(&message);
     Ok(())
 }
 
@@ -139,15 +152,17 @@ fn failover(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut options = ctx.cursor(3);
     options.take_word("COORDINATED");
     options.end()?;
+
     if let Some(busy) = scripts::busy_error(ctx.core) {
         return Err(busy);
     }
+
     let replicas = ctx.core.replication.nodes_by_offset();
     let (cluster, env) = ctx.core.cluster_and_env().ok_or(Error::ClusterDisabled)?;
     cluster.fail_over_group(&replicas, env).map_err(|refusal| {
         Error::Custom(match refusal {
-            NoFailover::InProgress => "INPROG Failover already in progress".into(),
-            NoFailover::NoSuccessor => "NOGOODSLAVE No suitable replica to promote".into(),
+            FailoverRefusal::InProgress => "INPROG Failover already in progress".into(),
+            FailoverRefusal::NoSuccessor => "NOGOODSLAVE No suitable replica to promote".into(),
         })
     })?;
     ctx.client.reply.ok();
@@ -174,10 +189,11 @@ pub(super) fn info(ctx: &mut Context<'_>) {
     let shown = Sections::SERVER | Sections::CLIENTS | Sections::STATS | Sections::CPU;
     let mut text =
         info::text(ctx.core, Sections::parse(ctx.args.iter_from(1)) & shown, Some(ctx.client));
+
     let names = ["sentinel", "default", "all", "everything"];
     let is_name = |arg: &[u8]| names.iter().any(|name| arg.eq_ignore_ascii_case(name.as_bytes()));
     if ctx.args.len() == 1 || ctx.args.iter_from(1).any(is_name) {
-        let summary = ctx.core.group_view().map(|view| view.summary(asker(ctx.client)));
+        let summary = ctx.core.group_view().map(|view| view.summary(sentinel_caller(ctx.client)));
         text += if text.is_empty() { "" } else { "\r\n" };
         text += &format!(
             "# Sentinel\r\nsentinel_masters:{}\r\nsentinel_tilt:0\r\n\
@@ -187,6 +203,7 @@ pub(super) fn info(ctx: &mut Context<'_>) {
         );
         text.extend(summary.map(|summary| format!("master0:{summary}\r\n")));
     }
+
     ctx.client.reply.verbatim("txt", text.as_bytes());
 }
 
@@ -214,8 +231,8 @@ const HELP: &[&str] = &[
     "    Describe the Sentinel ports of the other nodes.",
 ];
 
-/// Declares a subcommand that only reads. Applications need these with their own user, so they are
-/// no administration, unlike in Redis.
+/// Declares a read-only subcommand. Unlike in Redis, these are not admin commands, because
+/// applications must be able to run them as their own user.
 const fn query(
     name: &'static str,
     arity: i32,

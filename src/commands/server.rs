@@ -10,9 +10,9 @@ use node::core::ShutdownOptions;
 use node::core::Task;
 use node::core::info::{self, Sections};
 use node::dispatch::declare::*;
-use node::dispatch::{Context, one_server, scripts};
+use node::dispatch::{Context, proxy, scripts};
 use node::module::flush_with_definitions;
-use storage::keyspace::Free;
+use storage::keyspace::FreeMode;
 
 use super::lolwut::lolwut;
 
@@ -24,7 +24,7 @@ pub fn dbsize(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// FLUSHALL [ASYNC | SYNC]
 pub fn flushall(ctx: &mut Context<'_>) -> Result<(), Error> {
     let free = parse_flush(ctx, 1)?;
-    if waits_for_take(ctx, None)? {
+    if block_until_transfer_accepted(ctx, None)? {
         return Ok(());
     }
     flush_with_definitions(ctx, None, |ctx| {
@@ -39,38 +39,45 @@ pub fn flushall(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// FLUSHDB [ASYNC | SYNC]
 pub fn flushdb(ctx: &mut Context<'_>) -> Result<(), Error> {
     let free = parse_flush(ctx, 1)?;
-    if waits_for_take(ctx, ctx.core.keyspace.sharding().slot_of_db(ctx.client.db))? {
+    if block_until_transfer_accepted(ctx, ctx.core.keyspace.sharding().slot_of_db(ctx.client.db))? {
         return Ok(());
     }
     let db = Some(ctx.client.db);
     flush_with_definitions(ctx, db, |ctx| flush(ctx, db, free))
 }
 
-pub(super) fn parse_flush(ctx: &Context<'_>, first: usize) -> Result<Free, Error> {
+/// Parses the optional ASYNC or SYNC at the index `first`, which must be the last argument.
+pub(super) fn parse_flush(ctx: &Context<'_>, first: usize) -> Result<FreeMode, Error> {
     let mut options = ctx.cursor(first);
     let free = if options.take_word("SYNC") {
-        Free::Now
+        FreeMode::Now
     } else if options.take_word("ASYNC") {
-        Free::Lazily
+        FreeMode::Lazily
     } else {
-        Free::lazily_if(ctx.core.config.lazyfree_lazy_user_flush)
+        FreeMode::lazily_if(ctx.core.config.lazyfree_lazy_user_flush)
     };
     options.end()?;
     Ok(free)
 }
 
-/// Between the give and the take of a slot, this node may have the only copy of another shard's
-/// keys. A flush of all slots, or of the slot `only`, waits for the take. Returns whether the
-/// client is blocked for that.
-pub(super) fn waits_for_take(ctx: &mut Context<'_>, only: Option<Slot>) -> Result<bool, Error> {
+/// Blocks a flush of all slots, or of the slot `only`, while the ownership of such a slot is being
+/// transferred. This node has offered the slot to another shard, but has not seen it accepted, so
+/// it may have the only copy of that shard's keys. Returns whether the client was blocked.
+pub(super) fn block_until_transfer_accepted(
+    ctx: &mut Context<'_>,
+    only: Option<Slot>,
+) -> Result<bool, Error> {
     const WAIT_MS: u64 = 2000;
-    let cluster = if ctx.client.is_obeyed() { None } else { ctx.core.cluster.as_deref() };
+    let cluster = if ctx.client.must_obey() { None } else { ctx.core.cluster.as_deref() };
     let Some(cluster) = cluster else { return Ok(false) };
-    let has_keys =
-        |&slot: &Slot| only.is_none_or(|it| it == slot) && ctx.core.keyspace.keys_in_slot(slot) > 0;
-    let Some(slot) = cluster.slot_states().given_slots().iter().find(has_keys) else {
+
+    let has_keys = |&slot: &Slot| {
+        only.is_none_or(|only| only == slot) && ctx.core.keyspace.keys_in_slot(slot) > 0
+    };
+    let Some(slot) = cluster.slot_states().offered_slots().iter().find(has_keys) else {
         return Ok(false);
     };
+
     if !ctx.may_block() {
         return Err(Error::err(AdminError::Unsettled(slot)));
     }
@@ -79,7 +86,8 @@ pub(super) fn waits_for_take(ctx: &mut Context<'_>, only: Option<Slot>) -> Resul
     Ok(true)
 }
 
-fn flush(ctx: &mut Context<'_>, db: Option<usize>, free: Free) {
+/// Empties a database, or all of them for `None`. The command is propagated even without any keys.
+fn flush(ctx: &mut Context<'_>, db: Option<usize>, free: FreeMode) {
     ctx.core.keyspace.dirty += ctx.core.keyspace.flush(db, free) as u64;
     ctx.propagate_anyway();
 }
@@ -90,20 +98,24 @@ pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
         super::sentinel::info(ctx);
         return Ok(());
     }
+
     let sections = Sections::parse(ctx.args.iter_from(1));
     if sections.contains(Sections::MEMORY) {
         ctx.core.memory.update_peak(ctx.core.now.unix_s());
     }
+
+    // In proxy mode the cluster acts as one server, so the keyspace section needs the other nodes.
     if ctx.client.is(ClientFlags::STANDALONE)
         && ctx.is_alone()
         && sections.contains(Sections::KEYSPACE)
     {
-        one_server::forward_info(
+        proxy::forward_info(
             ctx,
             info::text(ctx.core, sections - Sections::KEYSPACE, Some(ctx.client)),
         );
         return Ok(());
     }
+
     let text = info::text(ctx.core, sections, Some(ctx.client));
     ctx.client.reply.verbatim("txt", text.as_bytes());
     Ok(())
@@ -142,6 +154,7 @@ pub fn shutdown(ctx: &mut Context<'_>) -> Result<(), Error> {
     if (abort && how != ShutdownOptions::default()) || (how.save && how.nosave) {
         return Err(Error::Syntax);
     }
+
     if abort {
         if ctx.core.lifecycle.take_scheduled().is_none() && !ctx.core.lifecycle.is_shutting_down() {
             return Err(Error::err("No shutdown in progress."));
@@ -151,6 +164,7 @@ pub fn shutdown(ctx: &mut Context<'_>) -> Result<(), Error> {
         ctx.client.reply.ok();
         return Ok(());
     }
+
     if !how.now && !ctx.is_alone() {
         let message = "SHUTDOWN without NOW or ABORT isn't allowed for DENY BLOCKING client";
         return Err(Error::err(message));
@@ -160,6 +174,7 @@ pub fn shutdown(ctx: &mut Context<'_>) -> Result<(), Error> {
     {
         return Err(busy);
     }
+
     ctx.core.tasks.push(Task::Shutdown { client: ctx.client.id, how });
     Ok(())
 }
@@ -176,6 +191,7 @@ pub fn swapdb(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (Some(first), Some(second)) = (existing(first), existing(second)) else {
         return Err(Error::DbIndexOutOfRange);
     };
+
     ctx.core.keyspace.swap(first, second);
     ctx.core.keyspace.dirty += 1;
     ctx.client.reply.ok();
@@ -215,7 +231,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(&[WRITE, CHANGES_OTHER_KEYS])
         .categories(&[KEYSPACE, DANGEROUS])
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-        .reach(Reach::All),
+        .reach(DbReach::All),
     Command::new("flushdb", -1, flushdb)
         .summary("Deletes all keys of the database.")
         .syntax("[ASYNC@4.0.0 | SYNC@6.2.0]:flush-type")
@@ -225,7 +241,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(&[WRITE, CHANGES_OTHER_KEYS])
         .categories(&[KEYSPACE, DANGEROUS])
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-        .reach(Reach::Selected),
+        .reach(DbReach::Selected),
     Command::new("info", -1, info)
         .summary("Returns information and statistics about the server.")
         .syntax("[section...]")
@@ -243,7 +259,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Shows every command that the server runs.")
         .since("1.0.0", Group::Server)
         .flags(&[ADMIN, NOSCRIPT, LOADING, STALE])
-        .reach(Reach::All),
+        .reach(DbReach::All),
     Command::new("shutdown", -1, shutdown)
         .summary("Saves all keys if this is configured, and stops the server.")
         .syntax(
@@ -260,7 +276,7 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N) for N clients that watch or wait for keys")
         .flags(&[WRITE, FAST, CHANGES_OTHER_KEYS])
         .categories(&[KEYSPACE, DANGEROUS])
-        .reach(Reach::Arguments),
+        .reach(DbReach::Arguments),
     Command::new("time", 1, time)
         .summary("Returns the time of the server.")
         .since("2.6.0", Group::Server)

@@ -8,14 +8,14 @@ use node::core::value_limits::of_sets as limits;
 use node::dispatch::Context;
 use storage::keyspace::events::EventClass;
 use storage::keyspace::{Key, Keyspace};
-use storage::value::set::{Limits, algebra};
+use storage::value::set::{SetLimits, algebra};
 use storage::value::{Set, Value, ValueRef};
 
 use super::computed::{self, Computed};
 use super::sets::{read_set, reply_member};
 
 /// An operation on several sets.
-type Operation = fn(&[Option<&Set>], Limits) -> Set;
+type Operation = fn(&[Option<&Set>], SetLimits) -> Set;
 
 /// Returns `count` keys, beginning with the argument `first`. Fails if the value of a key is not a
 /// set.
@@ -40,9 +40,10 @@ fn sets_at<'k>(keyspace: &'k Keyspace, db: usize, keys: &[Key<'_>]) -> Vec<Optio
 /// Lets `write` reply for the sets at all keys of the command.
 fn reply_with(
     ctx: &mut Context<'_>,
-    write: impl FnOnce(&mut Reply, &[Option<&Set>], Limits),
+    write: impl FnOnce(&mut Reply, &[Option<&Set>], SetLimits),
 ) -> Result<(), Error> {
-    let (limits, count) = (limits(ctx.core), ctx.args.len() - 1);
+    let limits = limits(ctx.core);
+    let count = ctx.args.len() - 1;
     let keys = read_keys(ctx, 1, count)?;
     write(&mut ctx.client.reply, &sets_at(&ctx.core.keyspace, ctx.client.db, &keys), limits);
     Ok(())
@@ -54,10 +55,12 @@ fn store_result(
     event: &'static str,
     operation: Operation,
 ) -> Result<(), Error> {
-    let (limits, count) = (limits(ctx.core), ctx.args.len() - 2);
+    let limits = limits(ctx.core);
+    let count = ctx.args.len() - 2;
     let keys = read_keys(ctx, 2, count)?;
     let result = operation(&sets_at(&ctx.core.keyspace, ctx.client.db, &keys), limits);
-    let (len, event) = (result.len(), (EventClass::SET, event));
+    let len = result.len();
+    let event = (EventClass::SET, event);
     computed::store(ctx, 1, Computed { value: Value::Set(result), len, event, changes: 1 });
     Ok(())
 }
@@ -93,13 +96,13 @@ pub(super) fn sdiffstore(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// SINTER key [key …]
 pub(super) fn sinter(ctx: &mut Context<'_>) -> Result<(), Error> {
     reply_with(ctx, |reply, sets, _| {
-        let begun = reply.set_deferred();
+        let set = reply.set_deferred();
         let mut found = 0;
         for member in algebra::intersection(all_or_none(sets)) {
             reply_member(reply, member);
             found += 1;
         }
-        reply.end(begun, found);
+        reply.end(set, found);
     })
 }
 
@@ -130,6 +133,7 @@ fn parse_sintercard(ctx: &Context<'_>) -> Result<(usize, usize), Error> {
     if count > ctx.args.len() - 2 {
         return Err(Error::err("Number of keys can't be greater than number of args"));
     }
+
     let mut options = ctx.cursor(2 + count);
     let mut limit = 0;
     while options.remaining() > 0 {

@@ -1,4 +1,4 @@
-//! Set commands. `value::set` chooses the encoding. This file passes the configured limits to it.
+//! Set commands. The encoding is chosen by `value::set`, from the limits that are passed to it.
 //! Unions, differences and intersections are in `set_algebra`.
 
 use base::resp::cursor::parse_range;
@@ -9,9 +9,9 @@ use node::dispatch::Context;
 use node::dispatch::declare::*;
 use storage::data::listpack::Element;
 use storage::keyspace::events::EventClass;
-use storage::keyspace::{Expiry, Free, Key, Keyspace, RecordMut};
-use storage::value::set::{Limits, algebra};
-use storage::value::{Encoding, NewValue, Set, Type, Value};
+use storage::keyspace::{Expiry, FreeMode, Key, Keyspace, RecordMut};
+use storage::value::set::{SetLimits, algebra};
+use storage::value::{Encoding, NewValue, Set, Value, ValueType};
 
 use super::expire::removal;
 use super::scan::{ElementOptions, parse_cursor};
@@ -19,10 +19,10 @@ use super::set_algebra::*;
 use super::typed;
 pub(super) use super::typed::reply_element as reply_member;
 
-/// SPOP usually removes members from the set. If it pops at least `REMAINING_SHARE` times as many
+/// SPOP usually removes members from the set. If it pops at least `SPOP_MOVE_RATIO` times as many
 /// members as it leaves, it moves the remaining members to a new set instead (Redis:
 /// SPOP_MOVE_STRATEGY_MUL).
-const REMAINING_SHARE: usize = 5;
+const SPOP_MOVE_RATIO: usize = 5;
 /// The maximum number of members in each SREM that SPOP propagates.
 const MEMBERS_PER_REMOVAL: usize = 1024;
 
@@ -53,8 +53,9 @@ fn set_mut(record: RecordMut<'_>) -> Result<&mut Set, Error> {
 
 /// Removes the key of an empty set, and sends the keyspace event.
 fn remove_empty(ctx: &mut Context<'_>, key: &Key<'_>) {
-    let free = Free::lazily_if(ctx.core.config.lazyfree_lazy_server_del);
-    let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
+    let free = FreeMode::lazily_if(ctx.core.config.lazyfree_lazy_server_del);
+    let keyspace = &mut ctx.core.keyspace;
+    let db = ctx.client.db;
     keyspace.remove(db, key, free);
     keyspace.notify(EventClass::GENERIC, "del", db, key);
 }
@@ -63,11 +64,14 @@ fn remove_empty(ctx: &mut Context<'_>, key: &Key<'_>) {
 
 /// SADD key member [member …]
 pub(super) fn sadd(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, db, limits) = (ctx.key(1), ctx.client.db, limits(ctx.core));
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let limits = limits(ctx.core);
     let members = ctx.args.iter_from(2);
     let hint = members.len();
     let add_all = |set: &mut Set| members.filter(|member| set.add(member, limits)).count();
     let keyspace = &mut ctx.core.keyspace;
+
     let added = match write_set(keyspace, db, &key)? {
         Some(set) => {
             set.convert_for(hint, limits);
@@ -80,6 +84,7 @@ pub(super) fn sadd(ctx: &mut Context<'_>) -> Result<(), Error> {
             added
         }
     };
+
     if added > 0 {
         keyspace.report_edit(db, &key, Some((EventClass::SET, "sadd")), added as u64);
     }
@@ -89,7 +94,8 @@ pub(super) fn sadd(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// SREM key member [member …]
 pub(super) fn srem(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, db) = (ctx.key(1), ctx.client.db);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
     let mut removed = 0;
     let mut is_empty = false;
     if let Some(set) = write_set(&mut ctx.core.keyspace, db, &key)? {
@@ -101,6 +107,7 @@ pub(super) fn srem(ctx: &mut Context<'_>) -> Result<(), Error> {
             }
         }
     }
+
     if removed > 0 {
         let keyspace = &mut ctx.core.keyspace;
         keyspace.report_edit(db, &key, Some((EventClass::SET, "srem")), removed);
@@ -119,10 +126,15 @@ pub(super) fn smove(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Runs SMOVE without replying. Returns whether the source contained the member.
 fn move_member(ctx: &mut Context<'_>) -> Result<bool, Error> {
-    let (from, to, member) = (ctx.key(1), ctx.key(2), ctx.args.at(3));
-    let (db, limits) = (ctx.client.db, limits(ctx.core));
+    let from = ctx.key(1);
+    let to = ctx.key(2);
+    let member = ctx.args.at(3);
+    let db = ctx.client.db;
+    let limits = limits(ctx.core);
     let keyspace = &mut ctx.core.keyspace;
+
     let source = write_set(keyspace, db, &from).map(|set| set.is_some());
     let destination = write_set(keyspace, db, &to).map(|set| set.is_some());
     // As in Redis, the type of the destination is not checked if the source does not exist.
@@ -130,6 +142,7 @@ fn move_member(ctx: &mut Context<'_>) -> Result<bool, Error> {
         return Ok(false);
     }
     let destination_exists = destination?;
+
     let Some(source) = keyspace.lookup_again(db, &from).map(set_mut).transpose()? else {
         return Ok(false);
     };
@@ -139,11 +152,13 @@ fn move_member(ctx: &mut Context<'_>) -> Result<bool, Error> {
     if !source.remove(member) {
         return Ok(false);
     }
+
     let is_empty = source.is_empty();
     keyspace.report_edit(db, &from, Some((EventClass::SET, "srem")), 1);
     if is_empty {
         remove_empty(ctx, &from);
     }
+
     let keyspace = &mut ctx.core.keyspace;
     if !destination_exists {
         let set = Set::for_members(member, 1, limits);
@@ -166,19 +181,24 @@ pub(super) fn spop(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 fn pop_one(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, db) = (ctx.key(1), ctx.client.db);
-    let (keyspace, reply) = (&mut ctx.core.keyspace, &mut ctx.client.reply);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let keyspace = &mut ctx.core.keyspace;
+    let reply = &mut ctx.client.reply;
     let Some(set) = write_set(keyspace, db, &key)? else {
         reply.null();
         return Ok(());
     };
-    let (mut taken, propagates) = (Vec::new(), ctx.core.log.is_wanted());
+
+    let mut taken = Vec::new();
+    let propagates = ctx.core.log.is_wanted();
     set.pop(&mut ctx.core.rng, |member| {
         reply_member(reply, member);
         if propagates {
             member.write_to(&mut taken);
         }
     });
+
     let is_empty = set.is_empty();
     popped(ctx, &key, 1);
     ctx.propagate(&[b"SREM", key.bytes(), &taken]);
@@ -190,16 +210,23 @@ fn pop_one(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// Reports the key as changed, counts `count` changes, and sends the keyspace event.
 fn popped(ctx: &mut Context<'_>, key: &Key<'_>, count: usize) {
-    let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
+    let keyspace = &mut ctx.core.keyspace;
+    let db = ctx.client.db;
     keyspace.report_edit(db, key, Some((EventClass::SET, "spop")), count as u64);
 }
 
+/// Runs SPOP with a count. The members are chosen at random, so the command is propagated as SREM,
+/// or as the deletion of the key if it takes them all.
 fn pop_counted(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, db, limits) = (ctx.key(1), ctx.client.db, limits(ctx.core));
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let limits = limits(ctx.core);
     let count = parse_range(ctx.args.at(2), 0, i64::MAX);
     // As in Redis, a non-integer gives the same error as a negative count.
     let count = count.map_err(|_| Error::err("value is out of range, must be positive"))? as usize;
-    let (keyspace, reply) = (&mut ctx.core.keyspace, &mut ctx.client.reply);
+
+    let keyspace = &mut ctx.core.keyspace;
+    let reply = &mut ctx.client.reply;
     let set = match write_set(keyspace, db, &key)? {
         Some(set) if count > 0 => set,
         _ => {
@@ -207,26 +234,30 @@ fn pop_counted(ctx: &mut Context<'_>) -> Result<(), Error> {
             return Ok(());
         }
     };
+
     let len = set.len();
     if count >= len {
         reply_all(reply, set, limits);
         popped(ctx, &key, len);
         remove_empty(ctx, &key);
-        let free = Free::lazily_if(ctx.core.config.lazyfree_lazy_server_del);
+        let free = FreeMode::lazily_if(ctx.core.config.lazyfree_lazy_server_del);
         ctx.propagate(&[removal(free), key.bytes()]);
         return Ok(());
     }
+
     reply.set(count);
     let remaining = len - count;
     let rng = &mut ctx.core.rng;
-    let (mut taken, propagates) = (Vec::new(), ctx.core.log.is_wanted());
+    let mut taken = Vec::new();
+    let propagates = ctx.core.log.is_wanted();
     let mut take = |member: Element<'_>| {
         reply_member(reply, member);
         if propagates {
             taken.push(member.to_vec());
         }
     };
-    if remaining.saturating_mul(REMAINING_SHARE) > count {
+
+    if remaining.saturating_mul(SPOP_MOVE_RATIO) > count {
         set.pop_many(rng, count, take);
     } else {
         let rest = set.split_off_random(rng, remaining, limits);
@@ -234,23 +265,24 @@ fn pop_counted(ctx: &mut Context<'_>) -> Result<(), Error> {
         // The old set now has only the removed members. It may be large, so the keyspace frees it.
         keyspace.set(db, &key, NewValue::Owned(Value::Set(rest)), Expiry::Keep);
     }
+
     popped(ctx, &key, count);
-    for some in taken.chunks(MEMBERS_PER_REMOVAL) {
+    for chunk in taken.chunks(MEMBERS_PER_REMOVAL) {
         let mut args: Vec<&[u8]> = vec![b"SREM", key.bytes()];
-        args.extend(some.iter().map(Vec::as_slice));
+        args.extend(chunk.iter().map(Vec::as_slice));
         ctx.propagate(&args);
     }
     Ok(())
 }
 
 /// Replies with all members, in the same order as SUNION.
-fn reply_all(reply: &mut Reply, set: &Set, limits: Limits) {
+fn reply_all(reply: &mut Reply, set: &Set, limits: SetLimits) {
     reply.set(set.len());
     if set.encoding() == Encoding::Hashtable {
         set.iter().for_each(|member| reply_member(reply, member));
     } else {
-        let all = algebra::union(&[Some(set)], limits);
-        all.into_iter().for_each(|member| reply_member(reply, member));
+        let members = algebra::union(&[Some(set)], limits);
+        members.into_iter().for_each(|member| reply_member(reply, member));
     }
 }
 
@@ -277,7 +309,8 @@ pub(super) fn sismember(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub(super) fn smismember(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let set = read_set(&mut ctx.core.keyspace, ctx.client.db, &key)?;
-    let (members, reply) = (ctx.args.iter_from(2), &mut ctx.client.reply);
+    let members = ctx.args.iter_from(2);
+    let reply = &mut ctx.client.reply;
     reply.array(members.len());
     for member in members {
         reply.int(i64::from(set.is_some_and(|set| set.contains(member))));
@@ -298,13 +331,15 @@ pub(super) fn smembers(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// SSCAN key cursor [MATCH pattern] [COUNT count]
 pub(super) fn sscan(ctx: &mut Context<'_>) -> Result<(), Error> {
     let cursor = parse_cursor(ctx.args.at(2))?;
-    let (key, options) = (ctx.key(1), ctx.cursor(3));
+    let key = ctx.key(1);
+    let options = ctx.cursor(3);
     let set = read_set(&mut ctx.core.keyspace, ctx.client.db, &key)?;
+
     let mut found = Vec::new();
     let mut next = 0;
     // As in Redis, options are not checked if the set does not exist.
     if let Some(set) = set {
-        let options = ElementOptions::parse(options, Type::Set)?;
+        let options = ElementOptions::parse(options, ValueType::Set)?;
         let mut digits = itoa::Buffer::new();
         next = set.scan(cursor, options.count, |member| {
             if options.admit(member.bytes(&mut digits)) {
@@ -312,11 +347,14 @@ pub(super) fn sscan(ctx: &mut Context<'_>) -> Result<(), Error> {
             }
         });
     }
+
     let reply = &mut ctx.client.reply;
     reply.array(2);
     reply.bulk(itoa::Buffer::new().format(next).as_bytes());
     reply.array(found.len());
-    found.into_iter().for_each(|member| reply_member(reply, member));
+    for member in found {
+        reply_member(reply, member);
+    }
     Ok(())
 }
 
@@ -330,16 +368,18 @@ pub(super) fn srandmember(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::Syntax);
     }
     let (draw, _) = draws::parse(&ctx.args, b"", bytes_max)?;
+
     let set = read_set(&mut ctx.core.keyspace, ctx.client.db, &key)?;
-    let (rng, reply) = (&mut ctx.core.rng, &mut ctx.client.reply);
+    let rng = &mut ctx.core.rng;
+    let reply = &mut ctx.client.reply;
     match (set, draw) {
         (None, Draw::One) => reply.null(),
         (None, _) => reply.array(0),
         (Some(set), Draw::One) => set.pick(rng, 1, |member| reply_member(reply, member)),
         (Some(set), Draw::Repeated(count)) => {
             reply.array(count as usize);
-            draws::repeat(reply, count, bytes_max, |reply, some| {
-                set.pick(rng, some, |member| reply_member(reply, member));
+            draws::repeat(reply, count, bytes_max, |reply, batch_len| {
+                set.pick(rng, batch_len, |member| reply_member(reply, member));
             });
         }
         (Some(set), Draw::Different(count)) => {

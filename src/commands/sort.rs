@@ -3,6 +3,9 @@
 //!
 //! ALPHA compares bytes, as in the C locale. `locale-collate` has no effect. Redis converts a
 //! sorted set to a skiplist before it sorts. Here, the encoding stays the same.
+//!
+//! The command copies the elements into [`Elements`], looks up the *weight* that each one is sorted
+//! by, sorts the *window* that LIMIT selects, and then replies with it or stores it.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -19,7 +22,7 @@ use storage::data::listpack::Element;
 use storage::data::quicklist::Quicklist;
 use storage::keyspace::Keyspace;
 use storage::keyspace::events::EventClass;
-use storage::value::list::{Changed, Direction, End};
+use storage::value::list::{Direction, End, ListChange};
 use storage::value::{List, Value, ValueRef};
 
 use super::computed::{self, Computed};
@@ -32,11 +35,13 @@ struct Options<'a> {
     order: Order<'a>,
     /// LIMIT: the offset and the count, as given.
     limit: Option<(i64, i64)>,
+    /// The patterns of all GET options, in order.
     gets: Vec<Pattern<'a>>,
     /// STORE: the argument index of the destination key.
     store: Option<usize>,
 }
 
+/// The options that determine the order of the result.
 #[derive(Clone, Copy, Default)]
 struct Order<'a> {
     /// Whether the elements stay unsorted, because the pattern of BY has no `*`.
@@ -164,7 +169,8 @@ impl<'a> Pattern<'a> {
             return Pattern::Element;
         }
         let Some(star) = memchr::memchr(b'*', pattern) else { return Pattern::Nothing };
-        let (prefix, rest) = (&pattern[..star], &pattern[star + 1..]);
+        let prefix = &pattern[..star];
+        let rest = &pattern[star + 1..];
         let arrow = rest.windows(2).position(|pair| pair == b"->");
         match arrow.map(|at| (&rest[..at], &rest[at + 2..])) {
             Some((suffix, field)) if !field.is_empty() => {
@@ -174,8 +180,9 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// Removes the fields that the pattern names, if they have expired. A read may only hide such a
-    /// field, and a replica would then store its value.
+    /// Removes the hash fields that the pattern names, if they have expired. SORT with STORE needs
+    /// this because a plain read may just skip an expired field without propagating its deletion. A
+    /// replica that runs the same SORT would then still find the field, and store its value.
     fn expire_fields(self, keyspace: &mut Keyspace, db: usize, elements: &Elements) {
         let Pattern::Key { prefix, suffix, field: Some(field) } = self else { return };
         if keyspace.field_expiring_len(db) == 0 {
@@ -187,20 +194,21 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// Finds the value of the pattern for an element. Calls `see` with this value, and returns the
-    /// result. Returns `None` if there is no value.
+    /// Finds the value of the pattern for an element. Calls `visit` with this value, and returns
+    /// the result. Returns `None` if there is no value.
     fn look_up<R>(
         self,
         keyspace: &mut Keyspace,
         db: usize,
         element: &[u8],
-        see: impl FnOnce(&[u8]) -> R,
+        visit: impl FnOnce(&[u8]) -> R,
     ) -> Option<R> {
         let (prefix, suffix, field) = match self {
-            Pattern::Element => return Some(see(element)),
+            Pattern::Element => return Some(visit(element)),
             Pattern::Nothing => return None,
             Pattern::Key { prefix, suffix, field } => (prefix, suffix, field),
         };
+
         let name = [prefix, element, suffix].concat();
         let key = keyspace.key(&name);
         let mut digits = itoa::Buffer::new();
@@ -209,7 +217,7 @@ impl<'a> Pattern<'a> {
             Some(field) => read_hash(keyspace, db, &key).ok()??.get(field)?.bytes(&mut digits),
             None => keyspace.lookup_read(db, &key)?.value().string(&mut digits)?,
         };
-        Some(see(bytes))
+        Some(visit(bytes))
     }
 }
 
@@ -235,8 +243,10 @@ struct Item {
     weight: Weight,
 }
 
+/// The value that an element is sorted by.
 #[derive(Clone, Copy)]
 enum Weight {
+    /// The weight has not been looked up, or ALPHA has no BY value for the element.
     None,
     Number(f64),
     Text(Text),
@@ -286,6 +296,8 @@ impl Elements {
         if window.is_empty() {
             return;
         }
+
+        // Partition at both ends of the window, so that only the window itself needs a full sort.
         if window.end < items.len() {
             items.select_nth_unstable_by(window.end - 1, compare);
         }
@@ -318,8 +330,10 @@ fn compare(bytes: &[u8], a: &Item, b: &Item, order: Order<'_>) -> Ordering {
         (Weight::Number(_), Weight::Text(_)) => Ordering::Less,
         (Weight::Text(_), Weight::Number(_)) => Ordering::Greater,
     };
+
     let ordering = if order.breaks_ties { ordering.then_with(elements) } else { ordering };
     let ordering = if order.descending { ordering.reverse() } else { ordering };
+    // Remaining ties keep their original order, although the sort is unstable.
     ordering.then(a.element.at.cmp(&b.element.at))
 }
 
@@ -350,16 +364,19 @@ fn sort_elements(ctx: &mut Context<'_>, may_store: bool) -> Result<(), Error> {
     if options.order.by.is_some() || !options.gets.is_empty() {
         ctx.core.durability.note_any_access(ctx.client);
     }
+
     let (mut elements, window) = load(ctx, &mut options)?;
     if options.store.is_some() {
         for pattern in options.order.by.iter().chain(&options.gets) {
             pattern.expire_fields(&mut ctx.core.keyspace, ctx.client.db, &elements);
         }
     }
+
     if !options.order.unsorted {
         elements.weigh(&mut ctx.core.keyspace, ctx.client.db, options.order)?;
         elements.sort(&window, options.order);
     }
+
     let chosen = &elements.items[window];
     match options.store {
         Some(index) => store(ctx, index, &elements, chosen, &options.gets),
@@ -374,7 +391,8 @@ fn load(
     ctx: &mut Context<'_>,
     options: &mut Options<'_>,
 ) -> Result<(Elements, Range<usize>), Error> {
-    let (key, db) = (ctx.key(1), ctx.client.db);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
     let mut elements = Elements::default();
     let descending = options.order.descending;
     let in_script = ctx.is_in_script();
@@ -435,7 +453,7 @@ fn load(
     Ok((elements, window))
 }
 
-/// Calls `give` with each selected element. With GET, calls it with the values that the patterns
+/// Calls `emit` with each selected element. With GET, calls it with the values that the patterns
 /// find for each element.
 fn for_each_result(
     keyspace: &mut Keyspace,
@@ -443,29 +461,30 @@ fn for_each_result(
     elements: &Elements,
     chosen: &[Item],
     gets: &[Pattern<'_>],
-    mut give: impl FnMut(Option<&[u8]>),
+    mut emit: impl FnMut(Option<&[u8]>),
 ) {
     for item in chosen {
         let element = elements.text(item.element);
         if gets.is_empty() {
-            give(Some(element));
+            emit(Some(element));
         }
         for get in gets {
-            if get.look_up(keyspace, db, element, |value| give(Some(value))).is_none() {
-                give(None);
+            if get.look_up(keyspace, db, element, |value| emit(Some(value))).is_none() {
+                emit(None);
             }
         }
     }
 }
 
-fn results(chosen: &[Item], gets: &[Pattern<'_>]) -> usize {
+fn result_len(chosen: &[Item], gets: &[Pattern<'_>]) -> usize {
     chosen.len() * gets.len().max(1)
 }
 
 fn reply(ctx: &mut Context<'_>, elements: &Elements, chosen: &[Item], gets: &[Pattern<'_>]) {
     let reply = &mut ctx.client.reply;
-    reply.array(results(chosen, gets));
-    let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
+    reply.array(result_len(chosen, gets));
+    let keyspace = &mut ctx.core.keyspace;
+    let db = ctx.client.db;
     for_each_result(keyspace, db, elements, chosen, gets, |value| match value {
         Some(value) => reply.bulk(value),
         None => reply.null(),
@@ -480,9 +499,10 @@ fn store(
     chosen: &[Item],
     gets: &[Pattern<'_>],
 ) {
-    let len = results(chosen, gets);
+    let len = result_len(chosen, gets);
     let value = Value::List(build_list(ctx.core, ctx.client.db, elements, chosen, gets));
-    let (event, changes) = ((EventClass::LIST, "sortstore"), len as u64);
+    let event = (EventClass::LIST, "sortstore");
+    let changes = len as u64;
     computed::store(ctx, index, Computed { value, len, event, changes });
 }
 
@@ -499,7 +519,7 @@ fn build_list(
     for_each_result(&mut core.keyspace, db, elements, chosen, gets, |value| {
         list.push(End::Tail, value.unwrap_or_default(), &limits);
     });
-    list.try_pack(Changed::Built, &limits);
+    list.try_pack(ListChange::Built, &limits);
     list
 }
 

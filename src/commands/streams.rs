@@ -50,7 +50,8 @@ fn stream_mut(record: RecordMut<'_>) -> Result<&mut Stream, Error> {
 
 /// Returns the error of XGROUP and XINFO for a missing group of an existing key.
 fn no_group(group: &[u8], key: &Key<'_>) -> Error {
-    let (group, key) = (error_text(group), error_text(key.bytes()));
+    let group = error_text(group);
+    let key = error_text(key.bytes());
     Error::Custom(format!("NOGROUP No such consumer group '{group}' for key name '{key}'").into())
 }
 
@@ -60,11 +61,11 @@ fn changed(ctx: &mut Context<'_>, event: &'static str, key: &Key<'_>, count: u64
     ctx.core.keyspace.report_edit(ctx.client.db, key, Some((EventClass::STREAM, event)), count);
 }
 
-/// Does the same as `changed`, but does not report the key as changed. As in Redis, a transaction
-/// that watches the key does not fail.
+/// Like [`changed`], but does not make transactions that WATCH the key fail, as in Redis.
 #[inline]
 fn changed_quietly(ctx: &mut Context<'_>, event: &'static str, key: &Key<'_>, count: u64) {
-    let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
+    let keyspace = &mut ctx.core.keyspace;
+    let db = ctx.client.db;
     keyspace.report_change(db, key, (EventClass::STREAM, event), count);
 }
 
@@ -93,6 +94,7 @@ fn xrevrange(ctx: &mut Context<'_>) -> Result<(), Error> {
     reply_range(ctx, (start, end), true)
 }
 
+/// Runs XRANGE, or XREVRANGE if `reverse` is true. Both IDs are included.
 fn reply_range(ctx: &mut Context<'_>, (start, end): (Id, Id), reverse: bool) -> Result<(), Error> {
     let mut options = ctx.cursor(4);
     let mut count = None;
@@ -102,12 +104,14 @@ fn reply_range(ctx: &mut Context<'_>, (start, end): (Id, Id), reverse: bool) -> 
         }
         count = Some(options.required_i64()?.max(0) as usize);
     }
+
     let key = ctx.key(1);
     let reply = &mut ctx.client.reply;
     let Some(record) = ctx.core.keyspace.lookup_read(ctx.client.db, &key) else {
         reply.array(0);
         return Ok(());
     };
+
     let log = stream_of(record)?.log();
     match count {
         Some(0) => reply.null_array(),
@@ -139,14 +143,14 @@ fn xdel(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// The optional arguments of XSETID.
 #[derive(Default)]
-struct Settings {
+struct SetIdOptions {
     entries_added: Option<u64>,
     max_deleted: Option<Id>,
 }
 
-impl Settings {
+impl SetIdOptions {
     fn parse(ctx: &Context<'_>, last_id: Id) -> Result<Self, Error> {
-        let mut settings = Settings::default();
+        let mut settings = SetIdOptions::default();
         let mut options = ctx.cursor(3);
         while options.remaining() > 0 {
             let has_value = options.remaining() > 1;
@@ -174,10 +178,12 @@ impl Settings {
 /// XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]
 fn xsetid(ctx: &mut Context<'_>) -> Result<(), Error> {
     let id = ids::parse_strict(ctx.args.at(2))?;
-    let Settings { entries_added, max_deleted } = Settings::parse(ctx, id)?;
+    let SetIdOptions { entries_added, max_deleted } = SetIdOptions::parse(ctx, id)?;
+
     let key = ctx.key(1);
     let record = ctx.core.keyspace.lookup_write(ctx.client.db, &key).ok_or(Error::NoSuchKey)?;
     let stream = stream_mut(record)?;
+
     if id < stream.counters().max_deleted_id {
         return Err(Error::err(
             "The ID specified in XSETID is smaller than current max_deleted_entry_id",
@@ -193,6 +199,7 @@ fn xsetid(ctx: &mut Context<'_>) -> Result<(), Error> {
             "The entries_added specified in XSETID is smaller than the target stream length",
         ));
     }
+
     stream.set_last_id(id, entries_added, max_deleted);
     ctx.client.reply.ok();
     changed_quietly(ctx, "xsetid", &key, 1);

@@ -22,6 +22,7 @@ pub(super) struct Comparison<'a> {
     operand: &'a [u8],
 }
 
+/// Which of the four keywords a [`Comparison`] has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Test {
     /// Whether the operand is the digest of a string, instead of the string.
@@ -30,7 +31,7 @@ struct Test {
 }
 
 impl<'a> Comparison<'a> {
-    /// Parses a keyword and its operand. Returns `None` if the next argument is no such keyword.
+    /// Parses a keyword and its operand. Returns `None` if the next argument is not a comparison.
     pub(super) fn take(cursor: &mut Cursor<'a>) -> Result<Option<Self>, Error> {
         let tests = [
             ("IFEQ", Test { of_digest: false, wants_equal: true }),
@@ -64,7 +65,7 @@ impl<'a> Comparison<'a> {
 
 const DIGEST_DIGITS: usize = 16;
 
-/// Returns the hash XXH3 of a string, in hexadecimal digits.
+/// Returns the XXH3 hash of a string, in hexadecimal.
 pub(super) fn digest_of(string: &[u8]) -> String {
     format!("{:0DIGEST_DIGITS$x}", xxhash_rust::xxh3::xxh3_64(string))
 }
@@ -103,9 +104,8 @@ impl Clock {
     }
 }
 
-/// An expiry argument that is not parsed yet. As in Redis, the number is parsed after all options.
-/// So SET reports an invalid option first, and GETEX ignores an invalid number if the key is
-/// missing.
+/// An unparsed expiry argument. As in Redis, the number is parsed after all options, so that SET
+/// reports an invalid option first and GETEX ignores an invalid number if the key is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Deadline<'a> {
     pub(super) clock: Clock,
@@ -126,6 +126,7 @@ impl Deadline<'_> {
     }
 }
 
+/// What SET or GETEX does with the expiry of the key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum ExpiryOption<'a> {
     /// No option: SET removes the expiry, GETEX keeps it.
@@ -189,12 +190,14 @@ impl<'a> SetOptions<'a> {
         Ok(options)
     }
 
+    /// Sets the comparison. Only the same keyword may be repeated, and its last operand is used.
     fn compare(&mut self, comparison: Comparison<'a>) -> Result<(), Error> {
         let agrees = self.comparison.is_none_or(|old| old.test == comparison.test);
         self.comparison = Some(comparison);
         if agrees { Ok(()) } else { Err(Error::Syntax) }
     }
 
+    /// Sets NX or XX. Fails if the other one was given before.
     fn require(&mut self, condition: Condition) -> Result<(), Error> {
         let agrees = [Condition::Always, condition].contains(&self.condition);
         self.condition = condition;

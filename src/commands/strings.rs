@@ -10,8 +10,8 @@ use base::resp::{Error, Reply};
 use node::dispatch::Context;
 use node::dispatch::declare::*;
 use storage::keyspace::events::EventClass;
-use storage::keyspace::{self, Free, Key};
-use storage::value::{NewValue, Record, Type, Value, ValueRef};
+use storage::keyspace::{self, FreeMode, Key};
+use storage::value::{NewValue, Record, Value, ValueRef, ValueType};
 
 use super::expire::{delete_as_expired, is_past};
 use super::increx::increx;
@@ -21,14 +21,14 @@ use super::string_options::{
     Clock, Comparison, Condition, Deadline, ExpiryOption, SetOptions, digest_of, parse_getex,
 };
 
-/// GETRANGE shares a string with its reply only for at least this fraction of the string. A write
-/// would copy the whole string while the reply is unsent.
+/// GETRANGE replies without copying only if the range is at least 1/N of the string, because a
+/// write would have to copy the whole string while the unsent reply still refers to it.
 const SHARED_FRACTION: usize = 8;
 
 // ---- shared by several commands
 
 fn require_string(record: &Record) -> Result<(), Error> {
-    if record.kind() == Type::String { Ok(()) } else { Err(Error::WrongType) }
+    if record.kind() == ValueType::String { Ok(()) } else { Err(Error::WrongType) }
 }
 
 fn string_len(record: &Record) -> Result<usize, Error> {
@@ -106,16 +106,18 @@ pub(super) fn changed(ctx: &mut Context<'_>, event: &'static str, key: &Key<'_>)
 /// Sets a key to the argument at `index`, whatever value the key has. Sends the keyspace events.
 #[inline]
 fn overwrite(ctx: &mut Context<'_>, key: &Key<'_>, index: usize, expiry: keyspace::Expiry) {
-    let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
-    let was = keyspace.set(db, key, NewValue::from_arg(&ctx.args, index), expiry);
-    keyspace.notify_overwrite(db, key, was, Type::String);
+    let keyspace = &mut ctx.core.keyspace;
+    let db = ctx.client.db;
+    let old_type = keyspace.set(db, key, NewValue::from_arg(&ctx.args, index), expiry);
+    keyspace.notify_overwrite(db, key, old_type, ValueType::String);
     changed(ctx, "set", key);
     if let keyspace::Expiry::At(_) = expiry {
         ctx.core.keyspace.notify(EventClass::GENERIC, "expire", db, key);
     }
 }
 
-/// Propagates SET without conditions and relative times, which every version of Redis understands.
+/// Propagates a plain SET with an absolute expiry and no conditions, so that every version of Redis
+/// can replay it.
 pub(super) fn propagate_set(
     ctx: &mut Context<'_>,
     key: &[u8],
@@ -133,9 +135,9 @@ pub(super) fn propagate_set(
     }
 }
 
-/// The maximum length of a string (proto-max-bulk-len). Commands from the primary or the
-/// append-only file were already accepted once, perhaps under a higher limit. So they may create
-/// strings of up to 4 GiB, even if the limit of this node is lower (Redis: mustObeyClient).
+/// The maximum length of a string (proto-max-bulk-len). Commands from the primary or the AOF were
+/// already accepted once, perhaps under a higher limit, so they may create strings of up to 4 GiB
+/// even if the limit of this node is lower (Redis: mustObeyClient).
 pub(super) fn string_bytes_max(ctx: &Context<'_>) -> usize {
     let bytes_max = ctx.core.config.proto_max_bulk_len;
     if ctx.client.replays() { bytes_max.max(u32::MAX as usize) } else { bytes_max }
@@ -165,12 +167,14 @@ pub(super) fn set(ctx: &mut Context<'_>) -> Result<(), Error> {
         ctx.client.reply.ok();
         return Ok(());
     }
+
     let options = SetOptions::parse(ctx.cursor(3))?;
     // Redis 8 accepts NX or XX after a comparison, and sends both to its replicas.
     let has_both = options.comparison.is_some() && options.condition != Condition::Always;
     if has_both && !ctx.client.replays() {
         return Err(Error::Syntax);
     }
+
     let written = set_with(ctx, 2, options)?;
     match (options.get, written) {
         // With GET, the reply is the old value, which `set_with` has already written.
@@ -215,7 +219,7 @@ fn set_with(
 ) -> Result<bool, Error> {
     let expiry = expiry_of_set(ctx, options.expiry)?;
     let key = ctx.key(1);
-    let permitted = meets(ctx, &key, options.condition)
+    let permitted = meets_condition(ctx, &key, options.condition)
         && options.comparison.map_or(Ok(true), |comparison| compare(ctx, &key, comparison))?;
     if options.get {
         reply_stored(ctx, &key)?;
@@ -223,7 +227,10 @@ fn set_with(
     if !permitted {
         return Ok(false);
     }
+
     overwrite(ctx, &key, value_index, expiry);
+
+    // Replicas get a plain SET instead of a comparison, and PXAT instead of any other expiry.
     let clock = match options.expiry {
         ExpiryOption::At(deadline) => Some(deadline.clock),
         ExpiryOption::Unspecified | ExpiryOption::Keep | ExpiryOption::Persist => None,
@@ -248,9 +255,12 @@ fn expiry_of_set(ctx: &Context<'_>, option: ExpiryOption<'_>) -> Result<keyspace
     })
 }
 
+/// Whether the key satisfies NX or XX. A missing key satisfies XX if `skip-unsupported-keys` may
+/// have skipped it, because it then existed where the command first ran.
 #[inline]
-fn meets(ctx: &mut Context<'_>, key: &Key<'_>, condition: Condition) -> bool {
-    let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
+fn meets_condition(ctx: &mut Context<'_>, key: &Key<'_>, condition: Condition) -> bool {
+    let keyspace = &mut ctx.core.keyspace;
+    let db = ctx.client.db;
     match condition {
         Condition::Always => true,
         Condition::Absent => keyspace.lookup_write(db, key).is_none(),
@@ -260,7 +270,7 @@ fn meets(ctx: &mut Context<'_>, key: &Key<'_>, condition: Condition) -> bool {
     }
 }
 
-/// Whether the string at a key meets a condition. Fails for other types.
+/// Whether the string at a key satisfies a comparison such as IFEQ. Fails for other types.
 fn compare(
     ctx: &mut Context<'_>,
     key: &Key<'_>,
@@ -273,6 +283,7 @@ fn compare(
     comparison.holds(Some(record.value().string(&mut digits).ok_or(Error::WrongType)?))
 }
 
+/// Converts an expiry argument to milliseconds since the epoch.
 pub(super) fn resolve(ctx: &Context<'_>, deadline: Deadline<'_>) -> Result<i64, Error> {
     deadline.resolve(ctx.unix_ms() as i64, ctx.command.full_name)
 }
@@ -290,12 +301,12 @@ pub(super) fn getset(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub(super) fn getdel(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     reply_stored(ctx, &key)?;
-    delete(ctx, &key, Free::Now);
+    delete(ctx, &key, FreeMode::Now);
     Ok(())
 }
 
 /// Deletes a key, and propagates DEL. Returns whether the key existed.
-pub fn delete(ctx: &mut Context<'_>, key: &Key<'_>, free: Free) -> bool {
+pub fn delete(ctx: &mut Context<'_>, key: &Key<'_>, free: FreeMode) -> bool {
     let db = ctx.client.db;
     let existed = ctx.core.keyspace.remove(db, key, free);
     if existed {
@@ -314,7 +325,7 @@ pub(super) fn delex(ctx: &mut Context<'_>) -> Result<(), Error> {
     let kind = ctx.core.keyspace.lookup_write(ctx.client.db, &key).map(|record| record.kind());
     // As in Redis, the condition is not checked if the key is missing.
     let comparison = match kind {
-        Some(Type::String) if ctx.args.len() > 2 => {
+        Some(ValueType::String) if ctx.args.len() > 2 => {
             let invalid = || Error::err("Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE");
             Some(Comparison::take(&mut ctx.cursor(2))?.ok_or_else(invalid)?)
         }
@@ -328,7 +339,8 @@ pub(super) fn delex(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// DELIFEQ key value
 pub(super) fn delifeq(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, value) = (ctx.key(1), ctx.args.at(2));
+    let key = ctx.key(1);
+    let value = ctx.args.at(2);
     delete_if(ctx, &key, Some(Comparison::equal_to(value)))
 }
 
@@ -337,7 +349,7 @@ fn delete_if(
     key: &Key<'_>,
     comparison: Option<Comparison<'_>>,
 ) -> Result<(), Error> {
-    let free = Free::lazily_if(ctx.core.config.lazyfree_lazy_user_del);
+    let free = FreeMode::lazily_if(ctx.core.config.lazyfree_lazy_user_del);
     let permitted = comparison.map_or(Ok(true), |comparison| compare(ctx, key, comparison))?;
     let deleted = permitted && delete(ctx, key, free);
     ctx.client.reply.int(i64::from(deleted));
@@ -346,7 +358,8 @@ fn delete_if(
 
 /// DIGEST key
 pub(super) fn digest(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, mut digits) = (ctx.key(1), itoa::Buffer::new());
+    let key = ctx.key(1);
+    let mut digits = itoa::Buffer::new();
     match ctx.core.keyspace.lookup_read(ctx.client.db, &key) {
         Some(record) => {
             let string = record.value().string(&mut digits).ok_or(Error::WrongType)?;
@@ -360,20 +373,25 @@ pub(super) fn digest(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]
 pub(super) fn getex(ctx: &mut Context<'_>) -> Result<(), Error> {
     let expiry = parse_getex(ctx.cursor(2))?;
-    let (key, db, now_ms) = (ctx.key(1), ctx.client.db, ctx.unix_ms() as i64);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let now_ms = ctx.unix_ms() as i64;
     let Some(record) = ctx.core.keyspace.lookup_read(db, &key) else {
         ctx.client.reply.null();
         return Ok(());
     };
     require_string(record)?;
+
     let expires = record.has_expire();
     let deadline = match expiry {
         ExpiryOption::At(deadline) => Some(deadline.resolve(now_ms, ctx.command.full_name)?),
         ExpiryOption::Unspecified | ExpiryOption::Keep | ExpiryOption::Persist => None,
     };
+
     if let Some(len) = reply_short(&mut ctx.client.reply, record)? {
         reply_shared(ctx, &key, 0..len);
     }
+
     match deadline {
         Some(at) if is_past(ctx, at) => delete_as_expired(ctx, &key),
         Some(at) => set_expiry(ctx, &key, Some(at), "expire"),
@@ -385,6 +403,7 @@ pub(super) fn getex(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Sets or removes the expiry for GETEX, and propagates that as PEXPIREAT or PERSIST.
 fn set_expiry(ctx: &mut Context<'_>, key: &Key<'_>, at: Option<i64>, event: &'static str) {
     ctx.core.keyspace.set_expire(ctx.client.db, key, at);
     ctx.core.keyspace.report_change(ctx.client.db, key, (EventClass::GENERIC, event), 1);
@@ -448,17 +467,19 @@ fn set_pairs(ctx: &mut Context<'_>) {
 pub(super) fn msetex(ctx: &mut Context<'_>) -> Result<(), Error> {
     let args = ctx.args;
     let count = parse_i32(args.at(1)).ok().filter(|&count| count > 0);
-    let end = 2 + 2 * count.ok_or_else(|| Error::err("invalid numkeys value"))? as usize;
-    if end > args.len() {
+    let pairs_end = 2 + 2 * count.ok_or_else(|| Error::err("invalid numkeys value"))? as usize;
+    if pairs_end > args.len() {
         return Err(Error::err("wrong number of key-value pairs"));
     }
-    let options = SetOptions::parse(ctx.cursor(end))?;
+
+    let options = SetOptions::parse(ctx.cursor(pairs_end))?;
     if options.get || options.comparison.is_some() {
         return Err(Error::Syntax);
     }
     let expiry = expiry_of_set(ctx, options.expiry)?;
-    let keys: Vec<_> = (2..end).step_by(2).map(|index| (index, ctx.key(index))).collect();
-    let permitted = keys.iter().all(|(_, key)| meets(ctx, key, options.condition));
+
+    let keys: Vec<_> = (2..pairs_end).step_by(2).map(|index| (index, ctx.key(index))).collect();
+    let permitted = keys.iter().all(|(_, key)| meets_condition(ctx, key, options.condition));
     if permitted {
         for (index, key) in &keys {
             overwrite(ctx, key, index + 1, expiry);
@@ -493,14 +514,16 @@ pub(super) fn decrby(ctx: &mut Context<'_>) -> Result<(), Error> {
     add(ctx, decrement.checked_neg().ok_or_else(overflow)?)
 }
 
+/// Adds `increment` to the integer at the command's key, and replies with the sum.
 fn add(ctx: &mut Context<'_>, increment: i64) -> Result<(), Error> {
-    let (key, db) = (ctx.key(1), ctx.client.db);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
     let sum = match ctx.core.keyspace.lookup_write(db, &key) {
         Some(mut record) => {
             let old = string_i64(&record)?;
             let sum = old.checked_add(increment).ok_or(Error::Overflow)?;
-            // The old value was a number, so its string is short. It is freed at once, not by the
-            // helper thread.
+            // The old value was a number, so its string is short enough to free here instead of in
+            // the background.
             drop(record.set_int(sum));
             sum
         }
@@ -509,6 +532,7 @@ fn add(ctx: &mut Context<'_>, increment: i64) -> Result<(), Error> {
             increment
         }
     };
+
     ctx.core.keyspace.report_edit(db, &key, Some((EventClass::STRING, "incrby")), 1);
     ctx.client.reply.int(sum);
     Ok(())
@@ -516,16 +540,20 @@ fn add(ctx: &mut Context<'_>, increment: i64) -> Result<(), Error> {
 
 /// INCRBYFLOAT key increment
 pub(super) fn incrbyfloat(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, db) = (ctx.key(1), ctx.client.db);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
     let old = match ctx.core.keyspace.lookup_write(db, &key) {
         Some(record) => string_float(&record)?,
         None => LongDouble::from_i64(0),
     };
+
     let increment = parse_float(ctx.args.at(2))?;
     let sum = old.checked_add(increment).ok_or(Error::FloatOverflow)?.to_human();
+
     let value = NewValue::Bytes(sum.as_bytes());
     ctx.core.keyspace.set(db, &key, value, keyspace::Expiry::Keep);
     changed(ctx, "incrbyfloat", &key);
+    // Propagate the result, so that replicas do not depend on floating-point rounding.
     ctx.propagate_with(&[(0, b"SET"), (2, sum.as_bytes()), (3, b"KEEPTTL")]);
     ctx.client.reply.bulk(sum.as_bytes());
     Ok(())
@@ -539,11 +567,14 @@ fn parse_float(text: &[u8]) -> Result<LongDouble, Error> {
 
 /// APPEND key value
 pub(super) fn append(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, db, tail) = (ctx.key(1), ctx.client.db, ctx.args.at(2));
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let tail = ctx.args.at(2);
     let old_len = match ctx.core.keyspace.lookup_write(db, &key) {
         Some(record) => Some(string_len(&record)?),
         None => None,
     };
+
     let len = old_len.unwrap_or(0) + tail.len();
     if let Some(old_len) = old_len {
         check_length(ctx, old_len, tail.len())?;
@@ -554,6 +585,7 @@ pub(super) fn append(ctx: &mut Context<'_>) -> Result<(), Error> {
         let value = NewValue::from_arg(&ctx.args, 2);
         ctx.core.keyspace.insert(db, &key, value, None);
     }
+
     changed(ctx, "append", &key);
     ctx.client.reply.int(len as i64);
     Ok(())
@@ -563,7 +595,10 @@ pub(super) fn append(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub(super) fn setrange(ctx: &mut Context<'_>) -> Result<(), Error> {
     let offset = parse_i64(ctx.args.at(2))?;
     let offset = usize::try_from(offset).map_err(|_| Error::err("offset is out of range"))?;
-    let (key, db, part) = (ctx.key(1), ctx.client.db, ctx.args.at(3));
+
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let part = ctx.args.at(3);
     let old_len = match ctx.core.keyspace.lookup_write(db, &key) {
         Some(record) => Some(string_len(&record)?),
         None => None,
@@ -572,14 +607,16 @@ pub(super) fn setrange(ctx: &mut Context<'_>) -> Result<(), Error> {
         ctx.client.reply.int(old_len.unwrap_or(0) as i64);
         return Ok(());
     }
+
     check_length(ctx, offset, part.len())?;
     let end = offset + part.len();
+    // If a large argument replaces the whole string, its buffer can be stored without a copy.
     if offset == 0 && part.len() >= old_len.unwrap_or(0) && ctx.args.blob(3).is_some() {
         let value = NewValue::from_arg(&ctx.args, 3);
         ctx.core.keyspace.set(db, &key, value, keyspace::Expiry::Keep);
     } else if old_len.is_none() {
-        // The string gets its full length at once. For a long string, the kernel provides zeroed
-        // memory.
+        // Allocate the full length at once, so that a long string gets zeroed pages from the
+        // kernel.
         let mut bytes = vec![0; end];
         bytes[offset..].copy_from_slice(part);
         let value = NewValue::Owned(Value::String(bytes.into()));
@@ -587,6 +624,7 @@ pub(super) fn setrange(ctx: &mut Context<'_>) -> Result<(), Error> {
     } else if let Some(text) = ctx.core.keyspace.text_mut(db, &key) {
         text.part_mut(offset..end).copy_from_slice(part);
     }
+
     changed(ctx, "setrange", &key);
     ctx.client.reply.int(end.max(old_len.unwrap_or(0)) as i64);
     Ok(())
@@ -594,14 +632,16 @@ pub(super) fn setrange(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// GETRANGE key start end
 pub(super) fn getrange(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (start, end) = (parse_i64(ctx.args.at(2))?, parse_i64(ctx.args.at(3))?);
+    let start = parse_i64(ctx.args.at(2))?;
+    let end = parse_i64(ctx.args.at(3))?;
     let key = ctx.key(1);
     let mut digits = itoa::Buffer::new();
     let text = match ctx.core.keyspace.lookup_read(ctx.client.db, &key) {
         Some(record) => record.value().string(&mut digits).ok_or(Error::WrongType)?,
         None => &[],
     };
-    let part = part_of(text.len(), start, end);
+
+    let part = resolve_range(text.len(), start, end);
     if part.len() >= SHARED_STRING_BYTES_MIN.max(text.len() / SHARED_FRACTION) {
         reply_shared(ctx, &key, part);
     } else {
@@ -617,14 +657,15 @@ pub(super) fn substr(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// Returns the range from `start` to `end` in a string of `len` bytes, both included. Negative
 /// indexes count from the end.
-fn part_of(len: usize, start: i64, end: i64) -> Range<usize> {
+fn resolve_range(len: usize, start: i64, end: i64) -> Range<usize> {
     // Without this check, both indexes could become 0, and the first byte would be returned.
     if start < 0 && end < 0 && start > end {
         return 0..0;
     }
     let len = len as i64;
     let from_front = |index: i64| if index < 0 { (len + index).max(0) } else { index };
-    let (start, end) = (from_front(start), from_front(end).min(len - 1));
+    let start = from_front(start);
+    let end = from_front(end).min(len - 1);
     if start <= end { start as usize..(end + 1) as usize } else { 0..0 }
 }
 
@@ -894,11 +935,11 @@ pub const COMMANDS: &[Command] = &[
 
 #[cfg(test)]
 mod tests {
-    use super::part_of;
+    use super::resolve_range;
 
     #[test]
     fn ranges_of_bytes_are_resolved() {
-        let part = |start, end| &"Hello"[part_of(5, start, end)];
+        let part = |start, end| &"Hello"[resolve_range(5, start, end)];
         assert_eq!(part(0, -1), "Hello");
         assert_eq!(part(-3, -2), "ll");
         assert_eq!(part(1, 1000), "ello");
@@ -908,6 +949,6 @@ mod tests {
         for (start, end) in [(-1, -3), (3, 1), (5, 9), (-100, -200), (i64::MAX, i64::MAX)] {
             assert_eq!(part(start, end), "");
         }
-        assert_eq!(part_of(0, 0, -1), 0..0);
+        assert_eq!(resolve_range(0, 0, -1), 0..0);
     }
 }

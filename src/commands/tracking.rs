@@ -69,6 +69,7 @@ impl<'a> Options<'a> {
         if self.optin && self.optout {
             return Err(Error::err("You can't specify both OPTIN mode and OPTOUT mode"));
         }
+
         match current {
             Some(TrackingMode::OptOut { .. }) if self.optin => {
                 Err(cannot_switch("OPTIN/OPTOUT mode"))
@@ -84,16 +85,20 @@ impl<'a> Options<'a> {
         }
     }
 
+    /// Returns the BCAST mode for the given prefixes. Fails if they overlap each other or the
+    /// client's `existing` prefixes, or if together they exceed the limits.
     fn broadcast(&self, existing: &BTreeSet<Box<[u8]>>) -> Result<TrackingMode, Error> {
-        let all = || existing.iter().map(|prefix| &**prefix).chain(self.prefixes.iter().copied());
-        if all().count() > TRACKING_PREFIXES_MAX
-            || all().map(<[u8]>::len).sum::<usize>() > TRACKING_PREFIX_BYTES_MAX
+        let all_prefixes =
+            || existing.iter().map(|prefix| &**prefix).chain(self.prefixes.iter().copied());
+        if all_prefixes().count() > TRACKING_PREFIXES_MAX
+            || all_prefixes().map(<[u8]>::len).sum::<usize>() > TRACKING_PREFIX_BYTES_MAX
         {
             return Err(Error::err(format_args!(
                 "A client can track at most {TRACKING_PREFIXES_MAX} prefixes with at most \
                  {TRACKING_PREFIX_BYTES_MAX} bytes together."
             )));
         }
+
         let mut prefixes = BTreeSet::new();
         for &prefix in &self.prefixes {
             if let Some(other) = find_overlap(existing, prefix) {
@@ -104,6 +109,8 @@ impl<'a> Options<'a> {
             }
             prefixes.insert(prefix.into());
         }
+
+        // Without PREFIX, the empty prefix tracks all keys.
         if prefixes.is_empty() {
             prefixes.insert(Box::default());
         }
@@ -128,7 +135,8 @@ fn find_overlap<'k>(known: &'k BTreeSet<Box<[u8]>>, prefix: &[u8]) -> Option<&'k
 }
 
 fn overlapping(prefix: &[u8], which: &str, other: &[u8]) -> Error {
-    let (prefix, other) = (String::from_utf8_lossy(prefix), String::from_utf8_lossy(other));
+    let prefix = String::from_utf8_lossy(prefix);
+    let other = String::from_utf8_lossy(other);
     Error::err(format_args!(
         "Prefix '{prefix}' overlaps with {which} prefix '{other}'. Prefixes for a single client \
          must not overlap."
@@ -169,6 +177,7 @@ pub fn client_caching(ctx: &mut Context<'_>) -> Result<(), Error> {
              OPTOUT mode enabled",
         ));
     };
+
     let choice = ctx.args.at(2);
     match &mut tracking.mode {
         TrackingMode::OptIn { caching } if choice.eq_ignore_ascii_case(b"yes") => {
@@ -199,19 +208,24 @@ pub fn client_getredir(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 pub fn client_trackinginfo(ctx: &mut Context<'_>) -> Result<(), Error> {
     let redirect = ctx.client.redirect_number();
-    let words = status_flags(ctx.client);
+    let flags = status_flags(ctx.client);
     let Client { reply, tracking, .. } = &mut *ctx.client;
+
     reply.map(3);
     reply.bulk(b"flags");
-    reply.set(words.len());
-    words.iter().for_each(|word| reply.bulk(word.as_bytes()));
+    reply.set(flags.len());
+    for word in flags.iter() {
+        reply.bulk(word.as_bytes());
+    }
     reply.bulk(b"redirect");
     reply.int(redirect);
     reply.bulk(b"prefixes");
     match tracking.as_ref().map(|tracking| &tracking.mode) {
         Some(TrackingMode::Broadcast(prefixes)) => {
             reply.array(prefixes.len());
-            prefixes.iter().for_each(|prefix| reply.bulk(prefix));
+            for prefix in prefixes.iter() {
+                reply.bulk(prefix);
+            }
         }
         _ => reply.array(0),
     }
@@ -229,13 +243,14 @@ fn status_flags(client: &Client) -> Vec<&'static str> {
         TrackingMode::OptOut { caching: Some(_) } => &["optout", "caching-no"],
         TrackingMode::Broadcast(_) => &["bcast"],
     };
-    let mut words = vec!["on"];
-    words.extend_from_slice(mode);
+
+    let mut flags = vec!["on"];
+    flags.extend_from_slice(mode);
     if tracking.noloop {
-        words.push("noloop");
+        flags.push("noloop");
     }
     if tracking.redirect_broken {
-        words.push("broken_redirect");
+        flags.push("broken_redirect");
     }
-    words
+    flags
 }

@@ -3,7 +3,7 @@
 use base::resp::Error;
 use node::clients::client::ClientFlags;
 use node::dispatch::declare::*;
-use node::dispatch::{Context, one_server, transaction};
+use node::dispatch::{Context, proxy, transaction};
 
 pub fn multi(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.client.is(ClientFlags::MULTI) {
@@ -27,15 +27,17 @@ pub fn exec(ctx: &mut Context<'_>) -> Result<(), Error> {
     if !ctx.client.is(ClientFlags::MULTI) {
         return Err(Error::err("EXEC without MULTI"));
     }
+
     let has_refused_command = ctx.client.is(ClientFlags::DIRTY_EXEC);
-    let touched = ctx.client.is_watch_broken(&ctx.core.keyspace);
-    // `take` ends the watches, so `touched` must be read first.
+    let is_watch_broken = ctx.client.is_watch_broken(&ctx.core.keyspace);
+    // `take` ends the watches, so `is_watch_broken` must be read first.
     let open = transaction::take(ctx.core, ctx.client);
     if has_refused_command {
         return Err(Error::ExecAbort);
     }
-    if touched {
-        // The reply reveals a change of a watched key.
+    if is_watch_broken {
+        // The null reply reveals that a watched key has changed, so it must be held back until that
+        // change is committed.
         ctx.core.durability.note_any_access(ctx.client);
         ctx.client.reply.null_array();
         return Ok(());
@@ -53,7 +55,7 @@ pub fn watch(ctx: &mut Context<'_>) -> Result<(), Error> {
         let key = ctx.key(index);
         ctx.client.watch(&mut ctx.core.keyspace, &key);
     }
-    one_server::watch_slot(ctx);
+    proxy::watch_slot(ctx);
     ctx.client.reply.ok();
     Ok(())
 }

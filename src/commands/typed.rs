@@ -1,5 +1,5 @@
-//! Access to values that must have a certain type. A value of another type is an error. This file
-//! also writes elements to replies.
+//! Helpers that look up a value of a given type and fail with WRONGTYPE for any other type, and a
+//! helper that writes a collection element to a reply.
 
 use base::resp::{Error, Reply};
 use storage::data::listpack::Element;

@@ -9,8 +9,8 @@ use node::core::value_limits::of_zsets as limits;
 use node::dispatch::Context;
 use node::dispatch::declare::*;
 use storage::keyspace::{Key, Keyspace};
-use storage::value::zset::Limits;
-use storage::value::zset::algebra::{self, Aggregate, Source, Weighted};
+use storage::value::zset::ZsetLimits;
+use storage::value::zset::algebra::{self, Aggregate, WeightedSource, ZsetSource};
 use storage::value::{Value, ValueRef, Zset};
 
 use super::computed;
@@ -25,7 +25,7 @@ enum Operation {
 }
 
 impl Operation {
-    fn run(self, sources: &[Weighted<'_>], aggregate: Aggregate, limits: Limits) -> Zset {
+    fn run(self, sources: &[WeightedSource<'_>], aggregate: Aggregate, limits: ZsetLimits) -> Zset {
         match self {
             Operation::Union => algebra::union(sources, aggregate, limits),
             Operation::Intersection => algebra::intersection(sources, aggregate, limits),
@@ -47,9 +47,11 @@ fn read_keys<'a>(ctx: &mut Context<'a>, at: usize) -> Result<Vec<Key<'a>>, Error
             "at least 1 input key is needed for '{name}' command"
         )));
     }
+
     let left = ctx.args.len() - (at + 1);
     let count = usize::try_from(count).ok().filter(|count| *count <= left).ok_or(Error::Syntax)?;
     let keys: Vec<_> = (at + 1..=at + count).map(|index| ctx.key(index)).collect();
+
     for key in &keys {
         if let Some(record) = ctx.core.keyspace.lookup_read(ctx.client.db, key)
             && !matches!(record.value(), ValueRef::Zset(_) | ValueRef::Set(_))
@@ -61,13 +63,13 @@ fn read_keys<'a>(ctx: &mut Context<'a>, at: usize) -> Result<Vec<Key<'a>>, Error
 }
 
 /// Returns the values at the keys.
-fn sources_at<'k>(keyspace: &'k Keyspace, db: usize, keys: &[Key<'_>]) -> Vec<Source<'k>> {
+fn sources_at<'k>(keyspace: &'k Keyspace, db: usize, keys: &[Key<'_>]) -> Vec<ZsetSource<'k>> {
     let source = |key: &Key<'_>| match keyspace.peek(db, key)?.value() {
-        ValueRef::Zset(zset) => Some(Source::Zset(zset)),
-        ValueRef::Set(set) => Some(Source::Set(set)),
+        ValueRef::Zset(zset) => Some(ZsetSource::Zset(zset)),
+        ValueRef::Set(set) => Some(ZsetSource::Set(set)),
         _ => None,
     };
-    keys.iter().map(|key| source(key).unwrap_or(Source::Empty)).collect()
+    keys.iter().map(|key| source(key).unwrap_or(ZsetSource::Empty)).collect()
 }
 
 #[derive(Debug)]
@@ -111,26 +113,29 @@ impl Options {
 }
 
 fn parse_aggregate(word: &[u8]) -> Result<Aggregate, Error> {
-    let all = [
+    let aggregates = [
         ("SUM", Aggregate::Sum),
         ("MIN", Aggregate::Min),
         ("MAX", Aggregate::Max),
         ("COUNT", Aggregate::Count),
     ];
-    let found = all.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
+    let found = aggregates.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
     found.map(|(_, aggregate)| aggregate).ok_or(Error::Syntax)
 }
 
-/// Runs the operation. The number of keys is at the index `at`. Also returns whether the reply
-/// contains scores.
+/// Runs the operation. The number of keys is at the index `at`, which is 2 for the STORE commands
+/// and 1 otherwise. Also returns whether the reply contains scores.
 fn compute(ctx: &mut Context<'_>, at: usize, operation: Operation) -> Result<(Zset, bool), Error> {
     let keys = read_keys(ctx, at)?;
     let stored = at > 1;
     let options = Options::parse(ctx.cursor(at + 1 + keys.len()), keys.len(), operation, stored)?;
+
     let sources = sources_at(&ctx.core.keyspace, ctx.client.db, &keys);
     let weighted: Vec<_> = sources.into_iter().zip(options.weights).collect();
-    let limits = if stored { limits(ctx.core) } else { Limits::NONE };
+    let limits = if stored { limits(ctx.core) } else { ZsetLimits::NONE };
     let result = operation.run(&weighted, options.aggregate, limits);
+
+    // Not every replica knows AGGREGATE COUNT, so it gets the result instead of the command.
     if stored && options.aggregate == Aggregate::Count {
         computed::propagate_zset(ctx, 1, &result);
     }
@@ -197,6 +202,7 @@ pub(super) fn zintercard(ctx: &mut Context<'_>) -> Result<(), Error> {
         let parsed = numbers::parse_i64(cursor.required()?).and_then(|n| usize::try_from(n).ok());
         limit = parsed.ok_or_else(|| Error::err("LIMIT can't be negative"))?;
     }
+
     let sources = sources_at(&ctx.core.keyspace, ctx.client.db, &keys);
     let limit = if limit == 0 { usize::MAX } else { limit };
     ctx.client.reply.int(algebra::intersection_len(&sources, limit) as i64);

@@ -7,23 +7,23 @@ use node::dispatch::declare::*;
 use storage::keyspace::waiting::WaitFor;
 
 use super::blocking_lists::wait_for_any;
-use super::zset_pops::{End, Layout, PopArgs, pop_first};
+use super::zset_pops::{PopLayout, ZsetEnd, ZsetPopArgs, pop_first};
 
 /// BZPOPMIN key [key …] timeout
 pub(super) fn bzpopmin(ctx: &mut Context<'_>) -> Result<(), Error> {
-    pop_one(ctx, End::Min)
+    pop_one(ctx, ZsetEnd::Min)
 }
 
 /// BZPOPMAX key [key …] timeout
 pub(super) fn bzpopmax(ctx: &mut Context<'_>) -> Result<(), Error> {
-    pop_one(ctx, End::Max)
+    pop_one(ctx, ZsetEnd::Max)
 }
 
-fn pop_one(ctx: &mut Context<'_>, end: End) -> Result<(), Error> {
+fn pop_one(ctx: &mut Context<'_>, end: ZsetEnd) -> Result<(), Error> {
     let last = ctx.args.len() - 1;
     let deadline = ctx.parse_timeout_s(ctx.args.at(last))?;
-    let what = PopArgs { first_key: 1, keys: last - 1, end, count: 1 };
-    if !pop_first(ctx, &what, Layout::KeyAndFlat)? {
+    let request = ZsetPopArgs { first_key: 1, keys: last - 1, end, count: 1 };
+    if !pop_first(ctx, &request, PopLayout::KeyAndFlat)? {
         wait_for_any(ctx, 1..last, WaitFor::SortedSet, deadline);
     }
     Ok(())
@@ -31,10 +31,15 @@ fn pop_one(ctx: &mut Context<'_>, end: End) -> Result<(), Error> {
 
 /// BZMPOP timeout numkeys key [key …] MIN | MAX [COUNT count]
 pub(super) fn bzmpop(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let what = PopArgs::parse(&ctx.args, 2)?;
+    let request = ZsetPopArgs::parse(&ctx.args, 2)?;
     let deadline = ctx.parse_timeout_s(ctx.args.at(1))?;
-    if !pop_first(ctx, &what, Layout::KeyAndNested)? {
-        wait_for_any(ctx, what.first_key..what.first_key + what.keys, WaitFor::SortedSet, deadline);
+    if !pop_first(ctx, &request, PopLayout::KeyAndNested)? {
+        wait_for_any(
+            ctx,
+            request.first_key..request.first_key + request.keys,
+            WaitFor::SortedSet,
+            deadline,
+        );
     }
     Ok(())
 }

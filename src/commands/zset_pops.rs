@@ -14,15 +14,16 @@ use super::zsets::{begin_members, read_zset, removed, reply_member, reply_scored
 // ---- popping members
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum ZsetEnd {
     /// The member with the lowest score.
     Min,
     /// The member with the highest score.
     Max,
 }
 
+/// The shape of a pop's reply. It also tells which command is running, and so how to propagate it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Layout {
+pub(super) enum PopLayout {
     /// Alternating members and scores.
     Flat,
     /// One array for each member, with the member and its score.
@@ -33,16 +34,16 @@ pub(super) enum Layout {
     KeyAndNested,
 }
 
-impl Layout {
+impl PopLayout {
     fn begin(self, reply: &mut Reply, key: &Key<'_>, count: usize) {
         match self {
-            Layout::Flat => reply.array(2 * count),
-            Layout::Nested => reply.array(count),
-            Layout::KeyAndFlat => {
+            PopLayout::Flat => reply.array(2 * count),
+            PopLayout::Nested => reply.array(count),
+            PopLayout::KeyAndFlat => {
                 reply.array(2 * count + 1);
                 reply.bulk(key.bytes());
             }
-            Layout::KeyAndNested => {
+            PopLayout::KeyAndNested => {
                 reply.array(2);
                 reply.bulk(key.bytes());
                 reply.array(count);
@@ -51,7 +52,7 @@ impl Layout {
     }
 
     fn is_nested(self) -> bool {
-        matches!(self, Layout::Nested | Layout::KeyAndNested)
+        matches!(self, PopLayout::Nested | PopLayout::KeyAndNested)
     }
 }
 
@@ -59,16 +60,18 @@ impl Layout {
 fn pop(
     ctx: &mut Context<'_>,
     key: &Key<'_>,
-    end: End,
+    end: ZsetEnd,
     count: usize,
-    layout: Layout,
+    layout: PopLayout,
 ) -> Result<(), Error> {
     let keyspace = &mut ctx.core.keyspace;
     let Some(record) = keyspace.lookup_again(ctx.client.db, key) else { return Ok(()) };
     let zset = zset_mut(record)?;
-    let (len, reply) = (zset.len(), &mut ctx.client.reply);
+    let len = zset.len();
+    let reply = &mut ctx.client.reply;
     let count = count.min(len);
     layout.begin(reply, key, count);
+
     let mut put = |(member, score)| {
         if layout.is_nested() {
             reply.array(2);
@@ -77,26 +80,28 @@ fn pop(
         reply.double(score);
     };
     let ranks = match end {
-        End::Min => 0..count,
-        End::Max => len - count..len,
+        ZsetEnd::Min => 0..count,
+        ZsetEnd::Max => len - count..len,
     };
     match end {
-        End::Min => zset.range(ranks.clone()).for_each(&mut put),
-        End::Max => zset.range(ranks.clone()).rev().for_each(&mut put),
+        ZsetEnd::Min => zset.range(ranks.clone()).for_each(&mut put),
+        ZsetEnd::Max => zset.range(ranks.clone()).rev().for_each(&mut put),
     }
+
     // If all members are removed, they are freed with the key.
     if count < len {
         zset.remove_range(ranks);
     }
-    let event = if end == End::Min { "zpopmin" } else { "zpopmax" };
+    let event = if end == ZsetEnd::Min { "zpopmin" } else { "zpopmax" };
     removed(ctx, key, event, count, count == len);
-    let name = if end == End::Min { b"ZPOPMIN" } else { b"ZPOPMAX" };
+
+    let name = if end == ZsetEnd::Min { b"ZPOPMIN" } else { b"ZPOPMAX" };
     let mut digits = itoa::Buffer::new();
     match layout {
         // ZPOPMIN and ZPOPMAX are propagated unchanged.
-        Layout::Flat | Layout::Nested => {}
-        Layout::KeyAndFlat => ctx.propagate(&[name, key.bytes()]),
-        Layout::KeyAndNested => {
+        PopLayout::Flat | PopLayout::Nested => {}
+        PopLayout::KeyAndFlat => ctx.propagate(&[name, key.bytes()]),
+        PopLayout::KeyAndNested => {
             ctx.propagate(&[name, key.bytes(), digits.format(count).as_bytes()]);
         }
     }
@@ -105,15 +110,15 @@ fn pop(
 
 /// ZPOPMIN key [count]
 pub(super) fn zpopmin(ctx: &mut Context<'_>) -> Result<(), Error> {
-    pop_from_one(ctx, End::Min)
+    pop_from_one(ctx, ZsetEnd::Min)
 }
 
 /// ZPOPMAX key [count]
 pub(super) fn zpopmax(ctx: &mut Context<'_>) -> Result<(), Error> {
-    pop_from_one(ctx, End::Max)
+    pop_from_one(ctx, ZsetEnd::Max)
 }
 
-fn pop_from_one(ctx: &mut Context<'_>, end: End) -> Result<(), Error> {
+fn pop_from_one(ctx: &mut Context<'_>, end: ZsetEnd) -> Result<(), Error> {
     let count = match ctx.args.len() {
         2 => None,
         3 => {
@@ -124,6 +129,7 @@ fn pop_from_one(ctx: &mut Context<'_>, end: End) -> Result<(), Error> {
         }
         _ => return Err(Error::Syntax),
     };
+
     let key = ctx.key(1);
     let found = ctx.core.keyspace.lookup_write(ctx.client.db, &key).map(zset_mut).transpose()?;
     if found.is_none() || count == Some(0) {
@@ -132,32 +138,36 @@ fn pop_from_one(ctx: &mut Context<'_>, end: End) -> Result<(), Error> {
     }
     // In RESP3, each member has its own array, but only if a count is given.
     let nested = count.is_some() && ctx.client.reply.protocol == Protocol::Resp3;
-    let layout = if nested { Layout::Nested } else { Layout::Flat };
+    let layout = if nested { PopLayout::Nested } else { PopLayout::Flat };
     pop(ctx, &key, end, count.unwrap_or(1), layout)
 }
 
+/// The arguments of a pop from the first of several keys: ZMPOP, BZMPOP, BZPOPMIN or BZPOPMAX.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PopArgs {
+pub(super) struct ZsetPopArgs {
     pub(super) first_key: usize,
+    /// The number of keys.
     pub(super) keys: usize,
-    pub(super) end: End,
+    pub(super) end: ZsetEnd,
     pub(super) count: usize,
 }
 
-impl PopArgs {
+impl ZsetPopArgs {
     /// Parses the arguments, beginning with the number of keys at the index `at`.
     pub(super) fn parse(args: &Args<'_>, at: usize) -> Result<Self, Error> {
         let positive = |arg: &[u8], message: &str| {
             let n = numbers::parse_i64(arg).and_then(|n| usize::try_from(n).ok());
             n.filter(|n| *n > 0).ok_or_else(|| Error::err(message))
         };
+
         let keys = positive(args.at(at), "numkeys should be greater than 0")?;
         let where_at = keys.checked_add(at + 1).ok_or(Error::Syntax)?;
         let end = match args.get(where_at) {
-            Some(word) if word.eq_ignore_ascii_case(b"MIN") => End::Min,
-            Some(word) if word.eq_ignore_ascii_case(b"MAX") => End::Max,
+            Some(word) if word.eq_ignore_ascii_case(b"MIN") => ZsetEnd::Min,
+            Some(word) if word.eq_ignore_ascii_case(b"MAX") => ZsetEnd::Max,
             _ => return Err(Error::Syntax),
         };
+
         let count = match (args.get(where_at + 1), args.get(where_at + 2)) {
             (None, _) => 1,
             (Some(word), Some(count)) if word.eq_ignore_ascii_case(b"COUNT") => {
@@ -165,17 +175,18 @@ impl PopArgs {
             }
             _ => return Err(Error::Syntax),
         };
+
         if args.len() > where_at + 3 {
             return Err(Error::Syntax);
         }
-        Ok(PopArgs { first_key: at + 1, keys, end, count })
+        Ok(ZsetPopArgs { first_key: at + 1, keys, end, count })
     }
 }
 
 /// ZMPOP numkeys key [key …] MIN | MAX [COUNT count]
 pub(super) fn zmpop(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let what = PopArgs::parse(&ctx.args, 1)?;
-    if !pop_first(ctx, &what, Layout::KeyAndNested)? {
+    let request = ZsetPopArgs::parse(&ctx.args, 1)?;
+    if !pop_first(ctx, &request, PopLayout::KeyAndNested)? {
         ctx.client.reply.null_array();
     }
     Ok(())
@@ -184,14 +195,14 @@ pub(super) fn zmpop(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// Pops members from the first key that exists, and replies. Returns false if no key exists.
 pub(super) fn pop_first(
     ctx: &mut Context<'_>,
-    what: &PopArgs,
-    layout: Layout,
+    request: &ZsetPopArgs,
+    layout: PopLayout,
 ) -> Result<bool, Error> {
-    for index in what.first_key..what.first_key + what.keys {
+    for index in request.first_key..request.first_key + request.keys {
         let key = ctx.key(index);
         let found = ctx.core.keyspace.lookup_write(ctx.client.db, &key);
         if found.map(zset_mut).transpose()?.is_some() {
-            pop(ctx, &key, what.end, what.count, layout)?;
+            pop(ctx, &key, request.end, request.count, layout)?;
             return Ok(true);
         }
     }
@@ -206,7 +217,8 @@ pub(super) fn zrandmember(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (draw, with_scores) = draws::parse(&ctx.args, b"WITHSCORES", bytes_max)?;
     let key = ctx.key(1);
     let zset = read_zset(&mut ctx.core.keyspace, ctx.client.db, &key)?;
-    let (reply, rng) = (&mut ctx.client.reply, &mut ctx.core.rng);
+    let reply = &mut ctx.client.reply;
+    let rng = &mut ctx.core.rng;
     match (zset, draw) {
         (None, Draw::One) => reply.null(),
         (Some(zset), Draw::One) => zset.pick(rng, 1, |member, _| reply_member(reply, member)),
@@ -219,8 +231,8 @@ pub(super) fn zrandmember(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
         (Some(zset), Draw::Repeated(count)) => {
             begin_members(reply, count as usize, with_scores);
-            draws::repeat(reply, count, bytes_max, |reply, some| {
-                zset.pick(rng, some, |member, score| {
+            draws::repeat(reply, count, bytes_max, |reply, batch_len| {
+                zset.pick(rng, batch_len, |member, score| {
                     reply_scored(reply, member, score, with_scores);
                 });
             });

@@ -9,7 +9,7 @@ use node::core::value_limits::of_zsets as limits;
 use node::dispatch::Context;
 use node::dispatch::declare::*;
 use storage::keyspace::events::EventClass;
-use storage::value::zset::{LexRange, Limits, ScoreRange};
+use storage::value::zset::{LexRange, ScoreRange, ZsetLimits};
 use storage::value::{Value, Zset};
 
 use super::computed::{self, Computed};
@@ -21,7 +21,7 @@ use super::zsets::{
 
 /// The kind of a range: by rank, score or member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum By {
+enum RangeKind {
     Rank,
     Score,
     Lex,
@@ -34,6 +34,7 @@ enum Bounds<'a> {
     Members(LexRange<'a>),
 }
 
+/// The parsed range and options of ZRANGE or one of its variants.
 #[derive(Clone, Copy, Debug)]
 struct RangeQuery<'a> {
     bounds: Bounds<'a>,
@@ -47,9 +48,9 @@ struct RangeQuery<'a> {
 
 /// The options that a command accepts besides LIMIT.
 #[derive(Clone, Copy, Debug)]
-struct Form {
+struct RangeSyntax {
     /// The kind of range. `None` if an option chooses it.
-    by: Option<By>,
+    by: Option<RangeKind>,
     /// The direction. `None` if an option chooses it.
     reverse: Option<bool>,
     /// Whether the command accepts WITHSCORES.
@@ -58,13 +59,17 @@ struct Form {
 
 impl<'a> RangeQuery<'a> {
     /// Parses the range at the index `first`, and the options after it.
-    fn parse(args: &Args<'a>, first: usize, form: Form) -> Result<Self, Error> {
-        let (mut by, mut reverse) = (form.by, form.reverse);
-        let (mut with_scores, mut offset, mut limit) = (false, 0, -1);
+    fn parse(args: &Args<'a>, first: usize, syntax: RangeSyntax) -> Result<Self, Error> {
+        let mut by = syntax.by;
+        let mut reverse = syntax.reverse;
+        let mut with_scores = false;
+        let mut offset = 0;
+        let mut limit = -1;
+
         let mut at = first + 2;
         while let Some(word) = args.get(at) {
             let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
-            if form.scores && is("WITHSCORES") {
+            if syntax.scores && is("WITHSCORES") {
                 with_scores = true;
             } else if is("LIMIT") && args.len() - at > 2 {
                 offset = parse_i64(args.at(at + 1))?;
@@ -73,38 +78,42 @@ impl<'a> RangeQuery<'a> {
             } else if reverse.is_none() && is("REV") {
                 reverse = Some(true);
             } else if by.is_none() && is("BYLEX") {
-                by = Some(By::Lex);
+                by = Some(RangeKind::Lex);
             } else if by.is_none() && is("BYSCORE") {
-                by = Some(By::Score);
+                by = Some(RangeKind::Score);
             } else {
                 return Err(Error::Syntax);
             }
             at += 1;
         }
-        let (by, reverse) = (by.unwrap_or(By::Rank), reverse.unwrap_or(false));
-        if limit != -1 && by == By::Rank {
+
+        let by = by.unwrap_or(RangeKind::Rank);
+        let reverse = reverse.unwrap_or(false);
+        if limit != -1 && by == RangeKind::Rank {
             return Err(Error::err(
                 "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             ));
         }
-        if with_scores && by == By::Lex {
+        if with_scores && by == RangeKind::Lex {
             return Err(Error::err(
                 "syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
         }
-        let (low, high) = (args.at(first), args.at(first + 1));
-        let (min, max) = if reverse && by != By::Rank { (high, low) } else { (low, high) };
+
+        let low = args.at(first);
+        let high = args.at(first + 1);
+        let (min, max) = if reverse && by != RangeKind::Rank { (high, low) } else { (low, high) };
         let bounds = match by {
-            By::Rank => Bounds::Ranks(parse_i64(min)?, parse_i64(max)?),
-            By::Score => Bounds::Scores(parse_scores(min, max)?),
-            By::Lex => Bounds::Members(parse_members(min, max)?),
+            RangeKind::Rank => Bounds::Ranks(parse_i64(min)?, parse_i64(max)?),
+            RangeKind::Score => Bounds::Scores(parse_scores(min, max)?),
+            RangeKind::Lex => Bounds::Members(parse_members(min, max)?),
         };
         Ok(RangeQuery { bounds, reverse, with_scores, offset, limit })
     }
 
     /// Returns the ranks of the selected members, counted from the lowest score.
     fn ranks(&self, zset: &Zset) -> Range<usize> {
-        let all = match &self.bounds {
+        let in_bounds = match &self.bounds {
             Bounds::Ranks(start, end) => {
                 let Range { start, end } = ranks_between(*start, *end, zset.len());
                 // With REV, ranks count from the highest score.
@@ -118,20 +127,20 @@ impl<'a> RangeQuery<'a> {
             Bounds::Members(range) => zset.ranks_by_member(range),
         };
         // As in Redis, a negative offset selects no members.
-        let skipped = usize::try_from(self.offset).unwrap_or(usize::MAX).min(all.len());
-        let left = all.len() - skipped;
-        let given = usize::try_from(self.limit).map_or(left, |limit| limit.min(left));
+        let skipped = usize::try_from(self.offset).unwrap_or(usize::MAX).min(in_bounds.len());
+        let left = in_bounds.len() - skipped;
+        let count = usize::try_from(self.limit).map_or(left, |limit| limit.min(left));
         if self.reverse {
-            let end = all.end - skipped;
-            end - given..end
+            let end = in_bounds.end - skipped;
+            end - count..end
         } else {
-            let start = all.start + skipped;
-            start..start + given
+            let start = in_bounds.start + skipped;
+            start..start + count
         }
     }
 
     /// Returns a new sorted set with the selected members.
-    fn collect(&self, zset: &Zset, limits: Limits) -> Zset {
+    fn collect(&self, zset: &Zset, limits: ZsetLimits) -> Zset {
         let ranks = self.ranks(zset);
         let is_by_rank = matches!(self.bounds, Bounds::Ranks(..));
         // As in Redis, the new set gets a size hint only for ranges by rank.
@@ -145,8 +154,8 @@ impl<'a> RangeQuery<'a> {
     }
 }
 
-fn reply_range(ctx: &mut Context<'_>, form: Form) -> Result<(), Error> {
-    let wanted = RangeQuery::parse(&ctx.args, 2, form)?;
+fn reply_range(ctx: &mut Context<'_>, syntax: RangeSyntax) -> Result<(), Error> {
+    let query = RangeQuery::parse(&ctx.args, 2, syntax)?;
     let key = ctx.key(1);
     let zset = read_zset(&mut ctx.core.keyspace, ctx.client.db, &key)?;
     let reply = &mut ctx.client.reply;
@@ -154,10 +163,11 @@ fn reply_range(ctx: &mut Context<'_>, form: Form) -> Result<(), Error> {
         reply.array(0);
         return Ok(());
     };
-    let ranks = wanted.ranks(zset);
-    begin_members(reply, ranks.len(), wanted.with_scores);
+
+    let ranks = query.ranks(zset);
+    begin_members(reply, ranks.len(), query.with_scores);
     let scored = |(member, score)| reply_scored(reply, member, score, true);
-    match (wanted.with_scores, wanted.reverse) {
+    match (query.with_scores, query.reverse) {
         (true, false) => zset.range(ranks).for_each(scored),
         (true, true) => zset.range(ranks).rev().for_each(scored),
         (false, false) => zset.members(ranks).for_each(|member| reply_member(reply, member)),
@@ -168,44 +178,49 @@ fn reply_range(ctx: &mut Context<'_>, form: Form) -> Result<(), Error> {
 
 /// ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]
 pub(super) fn zrange(ctx: &mut Context<'_>) -> Result<(), Error> {
-    reply_range(ctx, Form { by: None, reverse: None, scores: true })
+    reply_range(ctx, RangeSyntax { by: None, reverse: None, scores: true })
 }
 
 /// ZREVRANGE key start stop [WITHSCORES]
 pub(super) fn zrevrange(ctx: &mut Context<'_>) -> Result<(), Error> {
-    reply_range(ctx, Form { by: Some(By::Rank), reverse: Some(true), scores: true })
+    reply_range(ctx, RangeSyntax { by: Some(RangeKind::Rank), reverse: Some(true), scores: true })
 }
 
 /// ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]
 pub(super) fn zrangebyscore(ctx: &mut Context<'_>) -> Result<(), Error> {
-    reply_range(ctx, Form { by: Some(By::Score), reverse: Some(false), scores: true })
+    reply_range(ctx, RangeSyntax { by: Some(RangeKind::Score), reverse: Some(false), scores: true })
 }
 
 /// ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]
 pub(super) fn zrevrangebyscore(ctx: &mut Context<'_>) -> Result<(), Error> {
-    reply_range(ctx, Form { by: Some(By::Score), reverse: Some(true), scores: true })
+    reply_range(ctx, RangeSyntax { by: Some(RangeKind::Score), reverse: Some(true), scores: true })
 }
 
 /// ZRANGEBYLEX key min max [LIMIT offset count]
 pub(super) fn zrangebylex(ctx: &mut Context<'_>) -> Result<(), Error> {
-    reply_range(ctx, Form { by: Some(By::Lex), reverse: Some(false), scores: true })
+    reply_range(ctx, RangeSyntax { by: Some(RangeKind::Lex), reverse: Some(false), scores: true })
 }
 
 /// ZREVRANGEBYLEX key max min [LIMIT offset count]
 pub(super) fn zrevrangebylex(ctx: &mut Context<'_>) -> Result<(), Error> {
-    reply_range(ctx, Form { by: Some(By::Lex), reverse: Some(true), scores: true })
+    reply_range(ctx, RangeSyntax { by: Some(RangeKind::Lex), reverse: Some(true), scores: true })
 }
 
 /// ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]
 pub(super) fn zrangestore(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let form = Form { by: None, reverse: None, scores: false };
-    let wanted = RangeQuery::parse(&ctx.args, 3, form)?;
-    let (source, limits) = (ctx.key(2), limits(ctx.core));
+    let syntax = RangeSyntax { by: None, reverse: None, scores: false };
+    let query = RangeQuery::parse(&ctx.args, 3, syntax)?;
+    let source = ctx.key(2);
+    let limits = limits(ctx.core);
     let zset = read_zset(&mut ctx.core.keyspace, ctx.client.db, &source)?;
-    let result = zset.map(|zset| wanted.collect(zset, limits)).unwrap_or_default();
-    let is_by_name = matches!(wanted.bounds, Bounds::Members(_));
+    let result = zset.map(|zset| query.collect(zset, limits)).unwrap_or_default();
+
+    // If the scores differ, a BYLEX range could select other members on a replica. The command is
+    // then propagated with the ranks that it has selected here.
+    let is_by_name = matches!(query.bounds, Bounds::Members(_));
     let unordered = zset.filter(|zset| is_by_name && zset.has_several_scores());
-    let (ranks, dirty_before) = (unordered.map(|zset| wanted.ranks(zset)), ctx.core.keyspace.dirty);
+    let ranks = unordered.map(|zset| query.ranks(zset));
+    let dirty_before = ctx.core.keyspace.dirty;
     store_at(ctx, 1, result, "zrangestore", 1);
     if let Some(ranks) = ranks
         && ctx.core.keyspace.dirty != dirty_before
@@ -224,7 +239,8 @@ pub(super) fn store_at(
     event: &'static str,
     changes: u64,
 ) {
-    let (len, event) = (result.len(), (EventClass::ZSET, event));
+    let len = result.len();
+    let event = (EventClass::ZSET, event);
     computed::store(ctx, at, Computed { value: Value::Zset(result), len, event, changes });
 }
 

@@ -1,6 +1,6 @@
 //! Sorted set commands that add, remove and read members. Ranges are in `zset_ranges`, unions and
-//! similar operations in `zset_algebra`, and pops and random members in `zset_pops`. `value::zset`
-//! chooses the encoding. This file passes the configured limits to it.
+//! similar operations in `zset_algebra`, and pops and random members in `zset_pops`. The encoding
+//! is chosen by `value::zset`, from the limits that are passed to it.
 
 use std::ops::Range;
 
@@ -12,10 +12,10 @@ use node::dispatch::Context;
 use node::dispatch::declare::*;
 use storage::data::listpack::{Element, Listpack};
 use storage::keyspace::events::EventClass;
-use storage::keyspace::{Free, Key, Keyspace, RecordMut};
-use storage::value::zset::range::NoBound;
-use storage::value::zset::{Change, LexRange, ScoreRange};
-use storage::value::{NewValue, Type, Value, Zset};
+use storage::keyspace::{FreeMode, Key, Keyspace, RecordMut};
+use storage::value::zset::range::InvalidBound;
+use storage::value::zset::{LexRange, ScoreChange, ScoreRange};
+use storage::value::{NewValue, Value, ValueType, Zset};
 
 use super::scan::{ElementOptions, parse_cursor};
 use super::typed;
@@ -71,13 +71,13 @@ fn parse_score(arg: &[u8]) -> Result<f64, Error> {
 
 /// Parses two arguments as a range of scores.
 pub(super) fn parse_scores(min: &[u8], max: &[u8]) -> Result<ScoreRange, Error> {
-    ScoreRange::parse(min, max).map_err(|NoBound| Error::err("min or max is not a float"))
+    ScoreRange::parse(min, max).map_err(|InvalidBound| Error::err("min or max is not a float"))
 }
 
 /// Parses two arguments as a range of members.
 pub(super) fn parse_members<'a>(min: &'a [u8], max: &'a [u8]) -> Result<LexRange<'a>, Error> {
     let message = "min or max not valid string range item";
-    LexRange::parse(min, max).map_err(|NoBound| Error::err(message))
+    LexRange::parse(min, max).map_err(|InvalidBound| Error::err(message))
 }
 
 /// Returns the existing ranks from `start` to `end`, both included. Negative ranks count from the
@@ -85,7 +85,8 @@ pub(super) fn parse_members<'a>(min: &'a [u8], max: &'a [u8]) -> Result<LexRange
 pub(super) fn ranks_between(start: i64, end: i64, len: usize) -> Range<usize> {
     let len = len as i64;
     let from_end = |rank: i64| if rank < 0 { rank.saturating_add(len) } else { rank };
-    let (start, end) = (from_end(start).max(0), from_end(end).min(len - 1));
+    let start = from_end(start).max(0);
+    let end = from_end(end).min(len - 1);
     if start > end { 0..0 } else { start as usize..end as usize + 1 }
 }
 
@@ -98,21 +99,23 @@ pub(super) fn removed(
     count: usize,
     is_empty: bool,
 ) {
-    let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
+    let keyspace = &mut ctx.core.keyspace;
+    let db = ctx.client.db;
     if count == 0 {
         return;
     }
     keyspace.report_edit(db, key, Some((EventClass::ZSET, event)), count as u64);
     if is_empty {
-        keyspace.remove(db, key, Free::Now);
+        keyspace.remove(db, key, FreeMode::Now);
         keyspace.notify(EventClass::GENERIC, "del", db, key);
     }
 }
 
 // ---- adding
 
+/// The options of ZADD, which ZINCRBY and GEOADD also use.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Rules {
+pub(super) struct ZaddOptions {
     /// NX: never changes existing members.
     only_new: bool,
     /// XX: never adds members.
@@ -127,10 +130,10 @@ pub(super) struct Rules {
     count_changed: bool,
 }
 
-impl Rules {
+impl ZaddOptions {
     /// Parses the options and adds them to `rules`. Also returns the index of the first argument
     /// after the options.
-    fn parse(args: &Args<'_>, mut rules: Rules) -> (Rules, usize) {
+    fn parse(args: &Args<'_>, mut rules: ZaddOptions) -> (ZaddOptions, usize) {
         let mut at = 2;
         while let Some(arg) = args.get(at) {
             let option = match arg {
@@ -149,17 +152,17 @@ impl Rules {
     }
 
     /// Parses the options of GEOADD. Returns the index of the first argument after them.
-    pub(super) fn parse_geo(args: &Args<'_>) -> (Rules, usize) {
+    pub(super) fn parse_geo(args: &Args<'_>) -> (ZaddOptions, usize) {
         let is_option =
             |arg: &[u8]| [b"NX", b"XX", b"CH"].iter().any(|name| arg.eq_ignore_ascii_case(*name));
         let options = args.iter_from(2).take_while(|arg| is_option(arg)).count();
         let has =
             |name: &[u8]| args.iter_from(2).take(options).any(|arg| arg.eq_ignore_ascii_case(name));
-        let rules = Rules {
+        let rules = ZaddOptions {
             only_new: has(b"NX"),
             only_old: has(b"XX"),
             count_changed: has(b"CH"),
-            ..Rules::default()
+            ..ZaddOptions::default()
         };
         (rules, 2 + options)
     }
@@ -168,12 +171,13 @@ impl Rules {
         self.only_new && self.only_old
     }
 
+    /// Fails if the options contradict each other, or if INCR has more than one member.
     fn check(self, members: usize) -> Result<(), Error> {
-        let Rules { only_new, only_old, only_greater, only_lower, .. } = self;
+        let ZaddOptions { only_new, only_old, only_greater, only_lower, .. } = self;
         if only_new && only_old {
             return Err(Error::err("XX and NX options at the same time are not compatible"));
         }
-        if only_new && (only_greater || only_lower) || only_greater && only_lower {
+        if (only_new && (only_greater || only_lower)) || (only_greater && only_lower) {
             let message = "GT, LT, and/or NX options at the same time are not compatible";
             return Err(Error::err(message));
         }
@@ -188,42 +192,49 @@ impl Rules {
     fn decide(self, old: Option<f64>, given: f64) -> Option<f64> {
         let Some(old) = old else { return (!self.only_old).then_some(given) };
         let score = if self.add { old + given } else { given };
-        let refused =
-            self.only_new || self.only_lower && score >= old || self.only_greater && score <= old;
+        let refused = self.only_new
+            || (self.only_lower && score >= old)
+            || (self.only_greater && score <= old);
         (!refused).then_some(score)
     }
 }
 
 /// ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]
 pub(super) fn zadd(ctx: &mut Context<'_>) -> Result<(), Error> {
-    add_scored(ctx, Rules::default())
+    add_scored(ctx, ZaddOptions::default())
 }
 
 /// ZINCRBY key increment member
 pub(super) fn zincrby(ctx: &mut Context<'_>) -> Result<(), Error> {
-    add_scored(ctx, Rules { add: true, ..Rules::default() })
+    add_scored(ctx, ZaddOptions { add: true, ..ZaddOptions::default() })
 }
 
+/// What ZADD has changed.
 #[derive(Clone, Copy, Debug, Default)]
-struct Added {
+struct AddSummary {
     added: usize,
     updated: usize,
     /// The score of the last member that was set.
     score: Option<f64>,
 }
 
-fn add_scored(ctx: &mut Context<'_>, rules: Rules) -> Result<(), Error> {
+/// Runs ZADD or ZINCRBY. `rules` has the options that the command itself implies.
+fn add_scored(ctx: &mut Context<'_>, rules: ZaddOptions) -> Result<(), Error> {
     let args = ctx.args;
-    let (rules, first) = Rules::parse(&args, rules);
+    let (rules, first) = ZaddOptions::parse(&args, rules);
     let count = (args.len() - first) / 2;
     if count == 0 || !(args.len() - first).is_multiple_of(2) {
         return Err(Error::Syntax);
     }
     rules.check(count)?;
+
     // All scores are validated before any change. Only the first parsed score is kept, because most
     // commands have only one. The others are parsed again when their members are added.
     let score = parse_score(args.at(first))?;
-    (1..count).try_for_each(|n| parse_score(args.at(first + 2 * n)).map(drop))?;
+    for n in 1..count {
+        parse_score(args.at(first + 2 * n))?;
+    }
+
     let pairs = (0..count).map(|n| {
         let score = if n == 0 { Ok(score) } else { parse_score(args.at(first + 2 * n)) };
         score.map(|score| (score, args.at(first + 2 * n + 1)))
@@ -234,44 +245,52 @@ fn add_scored(ctx: &mut Context<'_>, rules: Rules) -> Result<(), Error> {
 /// Adds members and replies. `first` is the first member.
 pub(super) fn add_members<'a>(
     ctx: &mut Context<'_>,
-    rules: Rules,
+    rules: ZaddOptions,
     first: &[u8],
     pairs: impl ExactSizeIterator<Item = Result<(f64, &'a [u8]), Error>>,
 ) -> Result<(), Error> {
-    let done = set_scores(ctx, rules, first, pairs)?;
-    if done.added + done.updated > 0 {
-        let (key, db) = (ctx.key(1), ctx.client.db);
+    let summary = set_scores(ctx, rules, first, pairs)?;
+    if summary.added + summary.updated > 0 {
+        let key = ctx.key(1);
+        let db = ctx.client.db;
         let keyspace = &mut ctx.core.keyspace;
         keyspace.report_edit(
             db,
             &key,
             Some((EventClass::ZSET, if rules.add { "zincr" } else { "zadd" })),
-            (done.added + done.updated) as u64,
+            (summary.added + summary.updated) as u64,
         );
     }
+
     let reply = &mut ctx.client.reply;
     if rules.add {
-        match done.score {
+        match summary.score {
             Some(score) => reply.double(score),
             None => reply.null(),
         }
     } else {
-        let counted = if rules.count_changed { done.added + done.updated } else { done.added };
+        let counted =
+            if rules.count_changed { summary.added + summary.updated } else { summary.added };
         reply.int(counted as i64);
     }
     Ok(())
 }
 
+/// Applies the scores, and creates the sorted set if necessary. The length of the `first` member
+/// helps to choose the encoding of a new set.
 fn set_scores<'a>(
     ctx: &mut Context<'_>,
-    rules: Rules,
+    rules: ZaddOptions,
     first: &[u8],
     pairs: impl ExactSizeIterator<Item = Result<(f64, &'a [u8]), Error>>,
-) -> Result<Added, Error> {
-    let (key, db, limits) = (ctx.key(1), ctx.client.db, limits(ctx.core));
+) -> Result<AddSummary, Error> {
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let limits = limits(ctx.core);
     let count = pairs.len();
+
     let change = |zset: &mut Zset| {
-        let mut done = Added::default();
+        let mut summary = AddSummary::default();
         for pair in pairs {
             let (given, member) = pair?;
             let mut is_nan = false;
@@ -281,41 +300,50 @@ fn set_scores<'a>(
                     rules.add && !rules.only_new && old.is_some_and(|old| (old + given).is_nan());
                 if is_nan { None } else { score }
             });
+
             if is_nan {
                 return Err(Error::err("resulting score is not a number (NaN)"));
             }
             match change {
-                Change::Added(_) => done.added += 1,
-                Change::Updated(_) => done.updated += 1,
-                Change::Kept(_) | Change::Skipped => {}
+                ScoreChange::Added(_) => summary.added += 1,
+                ScoreChange::Updated(_) => summary.updated += 1,
+                ScoreChange::Kept(_) | ScoreChange::Skipped => {}
             }
-            if let Change::Added(score) | Change::Updated(score) | Change::Kept(score) = change {
-                done.score = Some(score);
+            if let ScoreChange::Added(score)
+            | ScoreChange::Updated(score)
+            | ScoreChange::Kept(score) = change
+            {
+                summary.score = Some(score);
             }
         }
-        Ok(done)
+        Ok(summary)
     };
+
     let keyspace = &mut ctx.core.keyspace;
     if let Some(record) = keyspace.lookup_write(db, &key) {
         let zset = zset_mut(record)?;
         zset.convert_for(count, limits);
         return change(zset);
     }
+
     if rules.only_old {
-        return Ok(Added::default());
+        return Ok(AddSummary::default());
     }
+
     let mut zset = Zset::for_members(count, first.len(), limits);
-    let done = change(&mut zset)?;
+    let summary = change(&mut zset)?;
     keyspace.insert(db, &key, NewValue::Owned(Value::Zset(zset)), None);
-    Ok(done)
+    Ok(summary)
 }
 
 // ---- removing
 
 /// ZREM key member [member …]
 pub(super) fn zrem(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, db) = (ctx.key(1), ctx.client.db);
-    let (mut count, mut is_empty) = (0, false);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let mut count = 0;
+    let mut is_empty = false;
     if let Some(zset) = ctx.core.keyspace.lookup_write(db, &key).map(zset_mut).transpose()? {
         for member in ctx.args.iter_from(2) {
             count += usize::from(zset.remove(member).is_some());
@@ -332,7 +360,8 @@ pub(super) fn zrem(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// ZREMRANGEBYRANK key start stop
 pub(super) fn zremrangebyrank(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (start, end) = (parse_i64(ctx.args.at(2))?, parse_i64(ctx.args.at(3))?);
+    let start = parse_i64(ctx.args.at(2))?;
+    let end = parse_i64(ctx.args.at(3))?;
     remove_range(ctx, "zremrangebyrank", |zset| ranks_between(start, end, zset.len()))
 }
 
@@ -357,22 +386,27 @@ pub(super) fn zremrangebylex(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Propagates a command for the members with these ranks. A search by name among different scores
-/// needs this, because a replica may find other members (`Zset::has_several_scores`).
+/// Propagates a command that selects members by rank instead of by name. If the scores differ, a
+/// lexicographical range could select other members on a replica (`Zset::has_several_scores`).
 pub(super) fn propagate_ranks(ctx: &mut Context<'_>, head: &[&[u8]], ranks: Range<usize>) {
+    // A start after the stop selects no members.
     let (start, stop) = if ranks.is_empty() { (1, 0) } else { (ranks.start, ranks.end - 1) };
-    let (start, stop) = (start.to_string(), stop.to_string());
+    let start = start.to_string();
+    let stop = stop.to_string();
     ctx.propagate(&[head, &[start.as_bytes(), stop.as_bytes()]].concat());
 }
 
+/// Removes the members whose ranks `ranks` returns, and replies with their number.
 fn remove_range(
     ctx: &mut Context<'_>,
     event: &'static str,
     ranks: impl FnOnce(&Zset) -> Range<usize>,
 ) -> Result<(), Error> {
-    let (key, db) = (ctx.key(1), ctx.client.db);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
     let keyspace = &mut ctx.core.keyspace;
-    let (mut count, mut is_empty) = (0, false);
+    let mut count = 0;
+    let mut is_empty = false;
     if let Some(zset) = keyspace.lookup_write(db, &key).map(zset_mut).transpose()? {
         let ranks = ranks(zset);
         (count, is_empty) = (ranks.len(), ranks.len() == zset.len());
@@ -432,7 +466,8 @@ pub(super) fn zscore(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub(super) fn zmscore(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let zset = read_zset(&mut ctx.core.keyspace, ctx.client.db, &key)?;
-    let (members, reply) = (ctx.args.iter_from(2), &mut ctx.client.reply);
+    let members = ctx.args.iter_from(2);
+    let reply = &mut ctx.client.reply;
     reply.array(members.len());
     for member in members {
         reply_score(reply, zset.and_then(|zset| zset.score(member)));
@@ -450,7 +485,11 @@ pub(super) fn zrevrank(ctx: &mut Context<'_>) -> Result<(), Error> {
     reply_rank(ctx, |rank, len| len - 1 - rank)
 }
 
-fn reply_rank(ctx: &mut Context<'_>, place: fn(usize, usize) -> usize) -> Result<(), Error> {
+/// Runs ZRANK or ZREVRANK. `directed_rank` gets the ascending rank and the length of the set.
+fn reply_rank(
+    ctx: &mut Context<'_>,
+    directed_rank: fn(usize, usize) -> usize,
+) -> Result<(), Error> {
     let with_score = match ctx.args.get(3) {
         _ if ctx.args.len() > 4 => {
             return Err(Error::WrongArity(ctx.command.full_name.into()));
@@ -459,12 +498,14 @@ fn reply_rank(ctx: &mut Context<'_>, place: fn(usize, usize) -> usize) -> Result
         Some(_) => return Err(Error::Syntax),
         None => false,
     };
+
     let key = ctx.key(1);
     let zset = read_zset(&mut ctx.core.keyspace, ctx.client.db, &key)?;
     let found = zset.and_then(|zset| {
         let (rank, score) = zset.rank(ctx.args.at(2))?;
-        Some((place(rank, zset.len()) as i64, score))
+        Some((directed_rank(rank, zset.len()) as i64, score))
     });
+
     let reply = &mut ctx.client.reply;
     match found {
         Some((rank, score)) if with_score => {
@@ -482,7 +523,8 @@ fn reply_rank(ctx: &mut Context<'_>, place: fn(usize, usize) -> usize) -> Result
 /// ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]
 pub(super) fn zscan(ctx: &mut Context<'_>) -> Result<(), Error> {
     let cursor = parse_cursor(ctx.args.at(2))?;
-    let (key, options) = (ctx.key(1), ctx.cursor(3));
+    let key = ctx.key(1);
+    let options = ctx.cursor(3);
     let zset = read_zset(&mut ctx.core.keyspace, ctx.client.db, &key)?;
     let reply = &mut ctx.client.reply;
     // As in Redis, options are not checked if the sorted set does not exist.
@@ -491,18 +533,21 @@ pub(super) fn zscan(ctx: &mut Context<'_>) -> Result<(), Error> {
         reply.array(0);
         return Ok(());
     };
-    let options = ElementOptions::parse(options, Type::Zset)?;
+
+    let options = ElementOptions::parse(options, ValueType::Zset)?;
     if let Some(pairs) = zset.listpack() {
         reply_cursor(reply, 0);
         reply_pairs(reply, pairs, options);
         return Ok(());
     }
+
     let mut found = Vec::new();
     let next = zset.scan(cursor, options.count, |member, score| {
         if options.admit(member) {
             found.push((member, score));
         }
     });
+
     reply_cursor(reply, next);
     reply.array(options.items_per_element() * found.len());
     let mut text = Vec::new();
@@ -517,6 +562,7 @@ pub(super) fn zscan(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Begins the reply of ZSCAN with the next cursor. The caller must then write the members.
 fn reply_cursor(reply: &mut Reply, cursor: u64) {
     reply.array(2);
     reply.bulk(itoa::Buffer::new().format(cursor).as_bytes());

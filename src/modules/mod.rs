@@ -75,7 +75,7 @@ const SEARCH: OmittedModule = OmittedModule {
     item_prefix: Some("search/"),
 };
 
-/// Makes the modules of this build known to the process.
+/// Registers the modules of this build. Calls after the first have no effect.
 pub fn register() {
     node::module::register(INCLUDED, OMITTED);
 }

@@ -1,16 +1,17 @@
-//! One node without its sockets: all of its state, and the path of a request from its arguments to
-//! its handler. [`core::Core`] holds the state, and [`dispatch`] runs commands against it. The
-//! handlers themselves are in the `commands` crate and in the modules, and the event loop is in
-//! `server`.
+//! The state of a node and the path of a request from its arguments to its handler.
+//!
+//! [`core::Core`] holds the state, and [`dispatch`] runs commands against it. The handlers
+//! themselves are in the `commands` crate and in the modules. The event loop, which owns the client
+//! sockets, is in `server`.
 //!
 //! | modules | subject |
 //! |---|---|
-//! | [`config`], [`acl`] | Directives and users. |
+//! | [`config`], [`acl`] | Configuration directives and ACL users. |
 //! | [`clients`] | Connected clients, with their subscriptions, pauses and tracked keys. |
 //! | [`memory`], [`observe`] | Memory limits and eviction; statistics. |
 //! | [`snapshot`], [`aof`], [`durability`] | Persistence, and replies that wait for a commit. |
 //! | [`replication`], [`migration`] | Copying data to replicas and to other shards. |
-//! | [`forward`] | The proxy behind the standalone port. |
+//! | [`proxy`] | The proxy behind the standalone port. |
 //! | [`module`] | The interface through which modules, such as JSON and search, plug in. |
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
@@ -23,10 +24,10 @@ pub mod config;
 pub mod core;
 pub mod dispatch;
 pub mod durability;
-pub mod forward;
 pub mod memory;
 pub mod migration;
 pub mod module;
 pub mod observe;
+pub mod proxy;
 pub mod replication;
 pub mod snapshot;

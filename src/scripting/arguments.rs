@@ -1,28 +1,31 @@
-//! The arguments of `redis.call`, converted to a request. `api.rs` reuses the buffers, so that a
-//! call needs no new memory.
+//! Converts the arguments of `redis.call` to a request. `api.rs` reuses the buffers between calls,
+//! so that a typical call does not allocate.
 
 use base::limits::BIG_ARG_BYTES;
 use base::numbers;
 use base::resp::{Args, Blob, Output, Span};
 
 use super::raise::Raised;
-use super::stack::{self, Item, Walk};
+use super::stack::{self, StackValue, Walk};
 
 /// The buffers of a request and its reply.
 #[derive(Debug, Default)]
 pub(super) struct Arguments {
+    /// The bytes of all short arguments, one after another.
     buffer: Vec<u8>,
+    /// For each argument, its position in `buffer` or its index in `blobs`.
     spans: Vec<Span>,
     /// Long arguments. The command can store them without another copy.
     blobs: Vec<Blob>,
     reply: Output,
 }
 
-/// A buffer larger than `KEPT_BYTES` is freed after the call.
-const KEPT_BYTES: usize = 64 * 1024;
+/// A buffer larger than `RETAINED_BYTES_MAX` is freed after the call.
+const RETAINED_BYTES_MAX: usize = 64 * 1024;
 
 impl Arguments {
-    /// Fills the buffers with the arguments of a Lua function.
+    /// Fills the buffers with the arguments of a Lua function. `walk` enforces the script's memory
+    /// limit.
     #[inline(always)]
     pub fn fill(&mut self, walk: &Walk<'_>, values: stack::Args<'_>) -> Result<(), Raised> {
         self.buffer.clear();
@@ -32,6 +35,7 @@ impl Arguments {
             let message = "Please specify at least one argument for this redis lib call";
             return Err(Raised::redis(message));
         }
+
         for index in 1..values.len() + 1 {
             let start = self.buffer.len();
             match values.text(index) {
@@ -45,6 +49,7 @@ impl Arguments {
                 }
                 None => write_number(&mut self.buffer, values.get(index))?,
             }
+
             let len = self.buffer.len() - start;
             let (Ok(start), Ok(len)) = (u32::try_from(start), u32::try_from(len)) else {
                 return Err(too_long());
@@ -75,7 +80,7 @@ impl Arguments {
     pub fn release(&mut self) {
         self.blobs.clear();
         self.reply.reset();
-        if self.buffer.capacity() > KEPT_BYTES {
+        if self.buffer.capacity() > RETAINED_BYTES_MAX {
             self.buffer = Vec::new();
         }
     }
@@ -88,12 +93,13 @@ fn too_long() -> Raised {
 /// Writes a number as an argument: as an integer if possible, otherwise as the shortest text that
 /// parses back to the same number.
 #[inline(never)]
-fn write_number(out: &mut Vec<u8>, value: Item<'_>) -> Result<(), Raised> {
-    let Item::Number(value) = value else {
+fn write_number(out: &mut Vec<u8>, value: StackValue<'_>) -> Result<(), Raised> {
+    let StackValue::Number(value) = value else {
         return Err(Raised::redis("Lua redis lib command arguments must be strings or integers"));
     };
+
     let n = value as i64;
-    // The conversion turns 2^63 into `i64::MAX`.
+    // The cast saturates, so 2^63 would otherwise be mistaken for `i64::MAX`.
     if n as f64 == value && n != i64::MAX {
         out.extend_from_slice(itoa::Buffer::new().format(n).as_bytes());
     } else {

@@ -7,17 +7,17 @@ use super::stack;
 
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let table = lua.create_table()?;
-    one(lua, &table, "tobit", |n| n)?;
-    one(lua, &table, "bnot", |n| !n)?;
-    one(lua, &table, "bswap", i32::swap_bytes)?;
-    all(lua, &table, "band", |a, b| a & b)?;
-    all(lua, &table, "bor", |a, b| a | b)?;
-    all(lua, &table, "bxor", |a, b| a ^ b)?;
-    shift(lua, &table, "lshift", |n, by| n.wrapping_shl(by))?;
-    shift(lua, &table, "rshift", |n, by| (n as u32).wrapping_shr(by) as i32)?;
-    shift(lua, &table, "arshift", |n, by| n.wrapping_shr(by))?;
-    shift(lua, &table, "rol", |n, by| n.rotate_left(by & 31))?;
-    shift(lua, &table, "ror", |n, by| n.rotate_right(by & 31))?;
+    add_unary(lua, &table, "tobit", |n| n)?;
+    add_unary(lua, &table, "bnot", |n| !n)?;
+    add_unary(lua, &table, "bswap", i32::swap_bytes)?;
+    add_variadic(lua, &table, "band", |a, b| a & b)?;
+    add_variadic(lua, &table, "bor", |a, b| a | b)?;
+    add_variadic(lua, &table, "bxor", |a, b| a ^ b)?;
+    add_shift(lua, &table, "lshift", |n, by| n.wrapping_shl(by))?;
+    add_shift(lua, &table, "rshift", |n, by| (n as u32).wrapping_shr(by) as i32)?;
+    add_shift(lua, &table, "arshift", |n, by| n.wrapping_shr(by))?;
+    add_shift(lua, &table, "rol", |n, by| n.rotate_left(by & 31))?;
+    add_shift(lua, &table, "ror", |n, by| n.rotate_right(by & 31))?;
     let tohex = stack::function(lua, |args, results| {
         let n = to_bits(args.number(1)?);
         let digits = if args.len() < 2 { 8 } else { to_bits(args.number(2)?) };
@@ -30,11 +30,11 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
 
 /// The lowest 32 bits of a number. Fractions are rounded. As in LuaBitOp, this holds up to 2^51.
 fn to_bits(n: f64) -> i32 {
-    // The last bit of this sum has the value 1.
+    // Adding 2^52 + 2^51 aligns the mantissa so that its lowest bits hold the rounded integer.
     (n + (3u64 << 51) as f64).to_bits() as i32
 }
 
-fn one(lua: &Lua, table: &Table, name: &str, run: fn(i32) -> i32) -> mlua::Result<()> {
+fn add_unary(lua: &Lua, table: &Table, name: &str, run: fn(i32) -> i32) -> mlua::Result<()> {
     let function = stack::function(lua, move |args, results| {
         results.number(run(to_bits(args.number(1)?)).into());
         Ok(())
@@ -42,7 +42,13 @@ fn one(lua: &Lua, table: &Table, name: &str, run: fn(i32) -> i32) -> mlua::Resul
     table.raw_set(name, function)
 }
 
-fn all(lua: &Lua, table: &Table, name: &str, join: fn(i32, i32) -> i32) -> mlua::Result<()> {
+/// Adds a function that combines one or more arguments with `join`.
+fn add_variadic(
+    lua: &Lua,
+    table: &Table,
+    name: &str,
+    join: fn(i32, i32) -> i32,
+) -> mlua::Result<()> {
     let function = stack::function(lua, move |args, results| {
         let mut joined = to_bits(args.number(1)?);
         for index in 2..=args.len() {
@@ -54,7 +60,8 @@ fn all(lua: &Lua, table: &Table, name: &str, join: fn(i32, i32) -> i32) -> mlua:
     table.raw_set(name, function)
 }
 
-fn shift(lua: &Lua, table: &Table, name: &str, run: fn(i32, u32) -> i32) -> mlua::Result<()> {
+/// Adds a shift or a rotation. Only the lowest five bits of the distance are used.
+fn add_shift(lua: &Lua, table: &Table, name: &str, run: fn(i32, u32) -> i32) -> mlua::Result<()> {
     let function = stack::function(lua, move |args, results| {
         let n = to_bits(args.number(1)?);
         let by = to_bits(args.number(2)?) as u32 & 31;
@@ -68,8 +75,8 @@ fn shift(lua: &Lua, table: &Table, name: &str, run: fn(i32, u32) -> i32) -> mlua
 /// capitals.
 fn hex(n: i32, digits: i32) -> Vec<u8> {
     let kept = digits.unsigned_abs().min(8) as usize;
-    let all = if digits < 0 { format!("{n:08X}") } else { format!("{n:08x}") };
-    all.as_bytes()[8 - kept..].to_vec()
+    let text = if digits < 0 { format!("{n:08X}") } else { format!("{n:08x}") };
+    text.as_bytes()[8 - kept..].to_vec()
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! Finds out whether a compiled script assigns to a global variable. A script without such an
-//! instruction cannot change its globals, so it needs no proxy in front of them (`sandbox.lua`).
-//! The input is what `lua_dump` of Lua 5.1 has written in this process.
+//! Determines whether a compiled script assigns to a global variable. A script without a SETGLOBAL
+//! instruction cannot change its globals, so it can skip the read-only proxy that `sandbox.lua`
+//! puts in front of them. The input is the output of Lua 5.1's `lua_dump` in this same process.
 
 const HEADER_BYTES: usize = 12;
 const OPCODE_MASK: u32 = 0x3f;
@@ -18,6 +18,7 @@ pub(super) fn only_reads_globals(dump: &[u8]) -> bool {
     reader.take(HEADER_BYTES).is_some() && reader.function().is_some() && reader.0.is_empty()
 }
 
+/// The unread rest of the bytecode. Its methods return `None` if the input ends early.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -27,23 +28,31 @@ impl<'a> Reader<'a> {
         // The source, the first and the last line, and four sizes.
         self.string()?;
         self.take(2 * size_of::<u32>() + 4)?;
-        self.list(|it| (it.int()? & OPCODE_MASK != OP_SETGLOBAL).then_some(()))?;
-        self.list(|it| match it.take(1)?[0] {
+
+        // The instructions, the constants and the nested functions. An instruction has its opcode
+        // in the lowest six bits.
+        self.list(|reader| (reader.int()? & OPCODE_MASK != OP_SETGLOBAL).then_some(()))?;
+        self.list(|reader| match reader.take(1)?[0] {
             NIL => Some(&[][..]),
-            BOOLEAN => it.take(1),
-            NUMBER => it.take(size_of::<f64>()),
-            STRING => it.string(),
+            BOOLEAN => reader.take(1),
+            NUMBER => reader.take(size_of::<f64>()),
+            STRING => reader.string(),
             _ => None,
         })?;
         self.list(Reader::function)?;
+
         // The lines, the local variables, and the names of upvalues.
         self.list(Reader::int)?;
-        self.list(|it| it.string().and_then(|_| it.take(2 * size_of::<u32>())))?;
+        self.list(|reader| reader.string().and_then(|_| reader.take(2 * size_of::<u32>())))?;
         self.list(Reader::string)
     }
 
+    /// Reads a count, and then that many items.
     fn list<T>(&mut self, item: impl Fn(&mut Self) -> Option<T>) -> Option<()> {
-        (0..self.int()?).try_for_each(|_| item(self).map(drop))
+        for _ in 0..self.int()? {
+            item(self)?;
+        }
+        Some(())
     }
 
     fn string(&mut self) -> Option<&'a [u8]> {

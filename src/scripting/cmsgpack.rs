@@ -1,12 +1,15 @@
 //! The library `cmsgpack`: converts Lua values to MessagePack and back. The depth of nested tables
 //! is limited in both directions. Memory is allocated only for data that exists, not for lengths
 //! that the input claims.
+//!
+//! The hexadecimal constants are the type bytes of the MessagePack specification. Encoding always
+//! uses the shortest format that holds the value.
 
 use base::limits::{CMSGPACK_DEPTH_MAX, CMSGPACK_UNPACK_DEPTH_MAX};
 use mlua::{Lua, Table};
 
 use super::raise::Raised;
-use super::stack::{self, Args, Item, Results, TableView, Walk};
+use super::stack::{self, Args, Results, StackValue, TableView, Walk};
 
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let table = lua.create_table()?;
@@ -35,27 +38,33 @@ fn pack(args: Args<'_>, results: &mut Results<'_>) -> Result<(), Raised> {
     Ok(())
 }
 
+/// Appends a value that is nested in `level` tables. Unsupported types, and tables that are nested
+/// too deeply, become nil (0xc0).
 fn put_value(
     out: &mut Vec<u8>,
     walk: &mut Walk<'_>,
-    item: Item<'_>,
+    item: StackValue<'_>,
     level: usize,
 ) -> Result<(), Raised> {
-    /// The kind of a value, and its number or its length.
+    /// The longest header: a type byte followed by a number or a length.
     const HEAD_BYTES: usize = 9;
-    let bytes = HEAD_BYTES + if let Item::Text(text) = item { text.len() } else { 0 };
+    let bytes = HEAD_BYTES + if let StackValue::Text(text) = item { text.len() } else { 0 };
     walk.spend(bytes / 64)?;
     walk.reserve(out, bytes)?;
+
     match item {
-        Item::Text(text) => put_bytes(out, text),
-        Item::Boolean(value) => out.push(if value { 0xc3 } else { 0xc2 }),
-        Item::Number(n) => put_number(out, n),
-        Item::Table(table) if level < CMSGPACK_DEPTH_MAX => put_table(out, walk, table, level)?,
+        StackValue::Text(text) => put_bytes(out, text),
+        StackValue::Boolean(value) => out.push(if value { 0xc3 } else { 0xc2 }),
+        StackValue::Number(n) => put_number(out, n),
+        StackValue::Table(table) if level < CMSGPACK_DEPTH_MAX => {
+            put_table(out, walk, table, level)?
+        }
         _ => out.push(0xc0),
     }
     Ok(())
 }
 
+/// Appends a string as fixstr, str 8, str 16 or str 32.
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     let len = bytes.len();
     match len {
@@ -67,11 +76,13 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
+/// Appends a type byte, followed by a big-endian number or length.
 fn put_head(out: &mut Vec<u8>, kind: u8, number: &[u8]) {
     out.push(kind);
     out.extend_from_slice(number);
 }
 
+/// Appends an integer as a fixint, a uint (0xcc to 0xcf) or an int (0xd0 to 0xd3).
 fn put_integer(out: &mut Vec<u8>, n: i64) {
     match n {
         -32..0x80 => out.push(n as u8),
@@ -86,6 +97,7 @@ fn put_integer(out: &mut Vec<u8>, n: i64) {
     }
 }
 
+/// Appends a number as an integer if it is one, and otherwise as float 32 or float 64.
 fn put_number(out: &mut Vec<u8>, n: f64) {
     const INTEGERS: f64 = (1u64 << 63) as f64;
     if n.trunc() == n && (-INTEGERS..INTEGERS).contains(&n) {
@@ -105,16 +117,20 @@ fn put_table(
     table: TableView<'_>,
     level: usize,
 ) -> Result<(), Raised> {
-    let (mut count, mut last, mut is_array) = (0usize, 0.0f64, true);
+    // A table is an array if its keys are exactly 1 to `count`.
+    let mut count = 0usize;
+    let mut max_index = 0.0f64;
+    let mut is_array = true;
     table.all_keys(walk, |key| {
         count += 1;
         match key {
-            Item::Number(n) if n > 0.0 && n.trunc() == n => last = last.max(n),
+            StackValue::Number(n) if n > 0.0 && n.trunc() == n => max_index = max_index.max(n),
             _ => is_array = false,
         }
         true
     })?;
-    if is_array && last == count as f64 {
+
+    if is_array && max_index == count as f64 {
         match count {
             0..16 => out.push(0x90 | count as u8),
             16..0x1_0000 => put_head(out, 0xdc, &(count as u16).to_be_bytes()),
@@ -125,11 +141,13 @@ fn put_table(
         }
         return Ok(());
     }
+    // Any other table becomes a map.
     match count {
         0..16 => out.push(0x80 | count as u8),
         16..0x1_0000 => put_head(out, 0xde, &(count as u16).to_be_bytes()),
         _ => put_head(out, 0xdf, &(count as u32).to_be_bytes()),
     }
+
     table.each(walk, |walk, key, value| {
         put_value(out, walk, key, level + 1)?;
         put_value(out, walk, value, level + 1)
@@ -171,6 +189,7 @@ fn unpack_some(
         return unpack(args, results);
     }
     let data = args.bytes(1)?;
+
     let len = data.len();
     let (Ok(limit), Ok(at)) = (usize::try_from(limit), usize::try_from(offset)) else {
         return Err(Raised::library(format!(
@@ -181,6 +200,7 @@ fn unpack_some(
         let message = format!("Start offset {offset} greater than input length {len}.");
         return Err(Raised::library(message));
     }
+
     // Pushes a placeholder for the offset, which is known only at the end.
     results.nil();
     let mut reader = Reader { results, data: &data, at, depth: 0 };
@@ -189,12 +209,14 @@ fn unpack_some(
         reader.value()?;
         found += 1;
     }
-    let rest = if reader.at == len { -1.0 } else { reader.at as f64 };
-    reader.results.number(rest);
+
+    let next_offset = if reader.at == len { -1.0 } else { reader.at as f64 };
+    reader.results.number(next_offset);
     reader.results.replace_first();
     Ok(())
 }
 
+/// Decodes `data` from the position `at`, and pushes the values on the Lua stack.
 struct Reader<'a, 'r, 's> {
     results: &'r mut Results<'s>,
     data: &'a [u8],
@@ -238,14 +260,18 @@ impl<'a> Reader<'a, '_, '_> {
         Ok(())
     }
 
+    /// Pushes a value that is not a number. `kind` is its type byte.
     fn other_value(&mut self, kind: u8) -> Result<(), Raised> {
         match kind {
+            // fixstr, fixarray and fixmap have their length in the type byte.
             0xa0..=0xbf => self.string(u64::from(kind & 0x1f))?,
             0x90..=0x9f => self.array(u64::from(kind & 0x0f))?,
             0x80..=0x8f => self.map(u64::from(kind & 0x0f))?,
             0xc0 => self.results.nil(),
             0xc2 => self.results.boolean(false),
             0xc3 => self.results.boolean(true),
+            // Longer strings, arrays and maps have a length field, whose size doubles from one type
+            // byte to the next.
             0xd9..=0xdb => return self.number(1 << (kind - 0xd9)).and_then(|n| self.string(n)),
             0xdc | 0xdd => return self.number(2 << (kind - 0xdc)).and_then(|n| self.array(n)),
             0xde | 0xdf => return self.number(2 << (kind - 0xde)).and_then(|n| self.map(n)),

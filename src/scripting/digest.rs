@@ -3,12 +3,12 @@
 use sha1::{Digest, Sha1};
 
 /// Forty hex digits in lower case.
-pub type Name = [u8; 40];
+pub type ScriptSha = [u8; 40];
 
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
-/// The name of a text.
-pub fn name_of(text: &[u8]) -> Name {
+/// Computes the SHA-1 of `text` in hex.
+pub fn name_of(text: &[u8]) -> ScriptSha {
     let hash = Sha1::digest(text);
     let mut name = [0; 40];
     for (pair, byte) in name.chunks_exact_mut(2).zip(hash) {
@@ -19,8 +19,8 @@ pub fn name_of(text: &[u8]) -> Name {
 }
 
 /// Parses a name from a client, in upper or lower case. Returns None unless the text has 40 bytes.
-pub fn parse(text: &[u8]) -> Option<Name> {
-    let mut name: Name = text.try_into().ok()?;
+pub fn parse(text: &[u8]) -> Option<ScriptSha> {
+    let mut name: ScriptSha = text.try_into().ok()?;
     name.make_ascii_lowercase();
     Some(name)
 }

@@ -13,6 +13,7 @@ pub(super) fn read_reply(results: &mut Results<'_>, reply: &Output) {
     Reader { results, rest: reply.chunk(0).unwrap_or_default(), reply, next_chunk: 1 }.value();
 }
 
+/// Parses a RESP reply, and builds the corresponding Lua value on the stack.
 struct Reader<'a, 'r, 's> {
     results: &'r mut Results<'s>,
     /// The rest of the current chunk. A chunk ends only before or after a string.
@@ -22,6 +23,7 @@ struct Reader<'a, 'r, 's> {
 }
 
 impl<'a> Reader<'a, '_, '_> {
+    /// Pushes the next value. The nulls of RESP2 become `false`, as in Redis.
     fn value(&mut self) {
         let line = self.line();
         let Some((&kind, line)) = line.split_first() else { return self.results.nil() };
@@ -58,7 +60,8 @@ impl<'a> Reader<'a, '_, '_> {
         while self.rest.is_empty()
             && let Some(next) = self.reply.chunk(self.next_chunk)
         {
-            (self.rest, self.next_chunk) = (next, self.next_chunk + 1);
+            self.rest = next;
+            self.next_chunk += 1;
         }
     }
 
@@ -72,6 +75,7 @@ impl<'a> Reader<'a, '_, '_> {
         line
     }
 
+    /// Returns the next `len` bytes and skips the CRLF after them.
     #[inline(always)]
     fn bytes(&mut self, len: usize) -> &'a [u8] {
         self.refill();
@@ -140,6 +144,7 @@ impl<'a> Reader<'a, '_, '_> {
     #[cold]
     fn verbatim(&mut self, len: usize) {
         let text = self.bytes(len);
+        // The text begins with a three-letter format and a colon.
         let (format, text) = text.split_at(text.len().min(4));
         self.results.table(0, 1);
         self.results.table(0, 2);
@@ -161,6 +166,7 @@ impl<'a> Reader<'a, '_, '_> {
     }
 }
 
+/// Parses the length in a header. Returns `None` for -1, the null of RESP2.
 fn length(digits: &[u8]) -> Option<usize> {
     usize::try_from(numbers::parse_i64(digits)?).ok()
 }

@@ -1,5 +1,5 @@
-//! The first line of scripts and libraries, `#!lua name=… flags=…`: the engine, the name and the
-//! flags.
+//! Parses the shebang line of scripts and libraries, `#!lua name=… flags=…`, which gives the
+//! engine, the name and the flags.
 
 use base::text::split_args;
 use bitflags::bitflags;
@@ -46,6 +46,7 @@ pub fn of_script(text: &[u8]) -> Result<(ScriptFlags, usize), String> {
     if !text.starts_with(b"#!") {
         return Ok((ScriptFlags::NO_HEADER, 0));
     }
+
     let Some(end) = memchr::memchr(b'\n', text) else {
         return Err("Invalid script shebang".into());
     };
@@ -57,6 +58,7 @@ pub fn of_script(text: &[u8]) -> Result<(ScriptFlags, usize), String> {
         let shown = String::from_utf8_lossy(engine);
         return Err(format!("Unexpected engine in script shebang: {shown}"));
     }
+
     let mut flags = ScriptFlags::empty();
     for option in options {
         let Some(names) = option.strip_prefix(b"flags=") else {
@@ -80,18 +82,21 @@ pub fn of_script(text: &[u8]) -> Result<(ScriptFlags, usize), String> {
 pub struct LibraryHeader {
     pub engine: Vec<u8>,
     pub name: Vec<u8>,
-    /// The position of the code.
+    /// The byte offset at which the code starts.
     pub code_at: usize,
 }
 
+/// Parses the header of a function library. Unlike a script, a library must have one.
 pub fn of_library(text: &[u8]) -> Result<LibraryHeader, String> {
     if !text.starts_with(b"#!") {
         return Err("Missing library metadata".into());
     }
+
     let invalid = || "Invalid library metadata".to_string();
     let end = memchr::memchr(b'\n', text).ok_or_else(invalid)?;
     let words = split_args(&text[..end]).unwrap_or_default();
     let (engine, options) = words.split_first().ok_or_else(invalid)?;
+
     let mut name = None;
     for option in options {
         let prefix = option.get(..5).unwrap_or_default();
@@ -103,6 +108,7 @@ pub fn of_library(text: &[u8]) -> Result<LibraryHeader, String> {
             return Err("Invalid metadata value, name argument was given multiple times".into());
         }
     }
+
     let name = name.ok_or("Library name was not given")?;
     Ok(LibraryHeader { engine: engine[2..].to_vec(), name, code_at: end })
 }

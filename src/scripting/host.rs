@@ -1,5 +1,6 @@
-//! The interface between a running script and the node. While a script runs, the node is available
-//! as a `Host`. The functions that scripts call get the host here, and must not keep it.
+//! The interface between a running script and the node. For the duration of a script, the node is
+//! stored as a [`Host`] in a scoped thread-local. The Rust functions that scripts call borrow it
+//! from there and must not keep it.
 
 use base::resp::{Args, Output, Protocol};
 use storage::log::Targets;
@@ -14,12 +15,13 @@ pub enum Tick {
     Kill(&'static str),
 }
 
-/// The error of a refused command. If it starts with `-`, the first word is the error code.
+/// The error message for a command that the script may not run. If it starts with `-`, the first
+/// word is the error code.
 pub type Refusal = String;
 
 /// The node as scripts see it.
 pub trait Host {
-    /// Runs a command. `reply` is empty, and gets the command's reply.
+    /// Runs a command and writes its reply to `reply`, which must be empty.
     fn call(&mut self, args: Args<'_>, reply: &mut Output) -> Result<(), Refusal>;
 
     /// Whether the ACL allows the client to run a command. Returns None if the command does not
@@ -46,14 +48,14 @@ pub trait Host {
 
 scoped_tls_hkt::scoped_thread_local!(static mut HOST: for<'a> &'a mut (dyn Host + 'a));
 
-/// Calls `run`. Scripts that run during the call use this host.
-pub(super) fn lend<R>(host: &mut dyn Host, run: impl FnOnce() -> R) -> R {
+/// Calls `run` with `host` installed as the host of any script that runs during the call.
+pub(super) fn with_scoped_host<R>(host: &mut dyn Host, run: impl FnOnce() -> R) -> R {
     HOST.set(host, run)
 }
 
-/// Calls `ask` with the host of the running script. Returns None if no script runs, or if the host
+/// Calls `f` with the host of the running script. Returns None if no script runs, or if the host
 /// is running a command.
 #[inline(always)]
-pub(super) fn with_host<R>(ask: impl FnOnce(&mut dyn Host) -> R) -> Option<R> {
-    HOST.is_set().then(|| HOST.with(|host| ask(host)))
+pub(super) fn with_host<R>(f: impl FnOnce(&mut dyn Host) -> R) -> Option<R> {
+    HOST.is_set().then(|| HOST.with(|host| f(host)))
 }

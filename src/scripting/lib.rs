@@ -1,16 +1,19 @@
-//! Lua scripts and functions: the interpreter, the globals of scripts, the conversion of replies,
-//! and the caches of scripts and libraries. `core` stores them in [`Scripts`]. `dispatch::scripts`
-//! runs scripts and is their [`Host`]. Scripts can use commands, clients and keys only through the
-//! host.
+//! Lua scripting for EVAL and FUNCTION: the interpreter, the globals that scripts see, the
+//! conversions between RESP and Lua values, and the caches of scripts and libraries.
 //!
-//! EVAL and functions have separate states of an unchanged Lua 5.1.5. `sandbox.lua` removes its
-//! dangerous functions. Lua's hook and every library function with a long loop ask the host whether
-//! the script may continue (`stack/hook.rs`), and `stack/heap.rs` limits its memory. A client
-//! steps through a script with `debugger`.
+//! The node keeps all of this in [`Scripts`]. Scripts are run by `dispatch::scripts`, which acts as
+//! their [`Host`]. The host is a script's only way to reach commands, clients and keys.
 //!
-//! Only a script that assigns to no global gets around the proxy of the globals (`bytecode.rs`).
-//! `dispatch/debugging.rs` runs the debugger for a client, and `dispatch/overlay.rs` keeps the
-//! changes of SCRIPT DEBUG YES from the node.
+//! EVAL and functions each have their own state of an unmodified Lua 5.1.5, from which
+//! `sandbox.lua` removes the dangerous functions. To keep scripts killable, Lua's hook and every
+//! library function with a long loop ask the host whether the script may continue
+//! (`stack/hook.rs`). Memory is limited by the allocator in `stack/heap.rs`.
+//!
+//! Scripts see their globals through a read-only proxy table. As an optimization, a script that
+//! never assigns to a global bypasses the proxy (`bytecode.rs`).
+//!
+//! [`debugger`] lets a client step through a script. It is driven by `dispatch/debugging.rs`, and
+//! `dispatch/overlay.rs` keeps the writes of a SCRIPT DEBUG YES session out of the real keyspace.
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
 
@@ -38,9 +41,9 @@ mod structs;
 mod tests;
 mod to_reply;
 
-pub use engine::{Engine, Kind, Script, Version};
+pub use engine::{Engine, EngineKind, RedisVersion, Script};
 pub use header::ScriptFlags;
 pub use host::{Host, Refusal, Tick};
 pub use raise::NO_MEMORY;
-pub use run::{Failure, Finished, ScriptArgs};
-pub use state::{Busy, Kill, RunningScript, Scripts};
+pub use run::{Finished, ScriptArgs, ScriptFailure};
+pub use state::{BusyScript, KillReason, RunningScript, Scripts};

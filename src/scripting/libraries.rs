@@ -1,6 +1,10 @@
 //! Function libraries: their texts, their functions, and their Lua state. When a library is loaded,
 //! its code runs once and registers functions. Libraries come from FUNCTION (`commands::functions`)
 //! or from RDB files.
+//!
+//! [`Libraries`] combines the Lua state with a `LibrarySet`, which holds only the names, texts and
+//! handles of functions. A set can be cloned, which is how a failed FUNCTION RESTORE or a dry run
+//! leaves the old libraries in place.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -19,9 +23,10 @@ use super::host::{self, Host, Refusal, Tick};
 use super::raise::Raised;
 use super::run::{Finished, ScriptArgs};
 use super::stack::interpreter::Callee;
-use super::stack::{self, Args, FunctionView, Item, KEPT, TableView, Walk};
+use super::stack::{self, Args, CALLBACKS_KEY, FunctionView, StackValue, TableView, Walk};
 use super::{Engine, api};
 
+/// A function registered with `redis.register_function`.
 #[derive(Clone, Debug)]
 pub struct Function {
     pub flags: ScriptFlags,
@@ -29,8 +34,8 @@ pub struct Function {
     callback: Rc<Callback>,
 }
 
-/// A Lua function that a library has registered. It is in a Lua table, at the index `number`.
-/// Dropping the callback removes the function.
+/// A handle to a registered Lua function, which is stored at index `number` of the callbacks table.
+/// Dropping the handle removes the function from that table.
 struct Callback {
     lua: WeakLua,
     number: u32,
@@ -47,7 +52,7 @@ impl Drop for Callback {
         // If the Lua state was deleted, the function was deleted with it.
         let Some(lua) = self.lua.try_upgrade() else { return };
         let removed = lua
-            .named_registry_value::<Table>(KEPT)
+            .named_registry_value::<Table>(CALLBACKS_KEY)
             .and_then(|kept| kept.raw_set(self.number, Value::Nil));
         if let Err(error) = removed {
             log::warn!("A deleted function stays in memory: {error}");
@@ -64,7 +69,7 @@ pub struct Library {
 
 /// A set of libraries. All their functions have different names.
 #[derive(Clone, Debug, Default)]
-struct Set {
+struct LibrarySet {
     libraries: BTreeMap<Vec<u8>, Library>,
     /// Maps a function's name to its library and its registered name. The keys are in lower case,
     /// because FCALL ignores case.
@@ -74,7 +79,7 @@ struct Set {
 
 /// How FUNCTION RESTORE treats existing libraries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Policy {
+pub enum RestorePolicy {
     /// A library with an existing name is an error.
     Append,
     /// A library with an existing name replaces the old one.
@@ -89,52 +94,54 @@ type Registered = Rc<RefCell<Option<BTreeMap<Vec<u8>, Function>>>>;
 #[derive(Debug)]
 pub struct Libraries {
     engine: Engine,
-    set: Set,
+    set: LibrarySet,
     /// The functions registered so far by the library that is being loaded. None if no library is
     /// being loaded.
     registered: Registered,
     /// The number of the last registered callback.
     last_number: Rc<Cell<u32>>,
-    /// The table `redis` of libraries that are being loaded.
+    /// The restricted `redis` table that a library sees while it is being loaded.
     register_table: OnceCell<Table>,
 }
 
-impl Set {
+impl LibrarySet {
+    /// Removes a library and the names of its functions. Returns it if it existed.
     fn unlink(&mut self, name: &[u8]) -> Option<Library> {
         let library = self.libraries.remove(name)?;
         self.text_bytes -= library.text.len();
-        library.functions.keys().for_each(|function| {
+        for function in library.functions.keys() {
             self.owners.remove(&function.to_ascii_lowercase());
-        });
+        }
         Some(library)
     }
 
+    /// Adds a library. The caller must have checked that its function names are free.
     fn link(&mut self, name: Vec<u8>, library: Library) {
         for function in library.functions.keys() {
-            let place = (name.clone(), function.clone());
-            self.owners.insert(function.to_ascii_lowercase(), place);
+            let owner = (name.clone(), function.clone());
+            self.owners.insert(function.to_ascii_lowercase(), owner);
         }
         self.text_bytes += library.text.len();
         self.libraries.insert(name, library);
     }
 
     /// Returns the first function name in `library` that this set already uses.
-    fn duplicate<'a>(&self, library: &'a Library) -> Option<&'a [u8]> {
+    fn find_duplicate<'a>(&self, library: &'a Library) -> Option<&'a [u8]> {
         let mut names = library.functions.keys().map(|name| &**name);
         names.find(|name| self.owners.contains_key(&name.to_ascii_lowercase()))
     }
 
     /// Adds the libraries of another set. After an error this set is unchanged.
-    fn join(&mut self, other: Set, replace: bool) -> Result<(), String> {
+    fn join(&mut self, other: LibrarySet, replace: bool) -> Result<(), String> {
         let mut joined = self.clone();
         for name in other.libraries.keys() {
             if joined.unlink(name).is_some() && !replace {
-                return Err(format!("Library {} already exists", shown(name)));
+                return Err(format!("Library {} already exists", lossy_string(name)));
             }
         }
         for (name, library) in other.libraries {
-            if let Some(duplicate) = joined.duplicate(&library) {
-                return Err(format!("Function {} already exists", shown(duplicate)));
+            if let Some(duplicate) = joined.find_duplicate(&library) {
+                return Err(format!("Function {} already exists", lossy_string(duplicate)));
             }
             joined.link(name, library);
         }
@@ -148,7 +155,7 @@ pub fn name_of(text: &[u8]) -> Result<Vec<u8>, String> {
     Ok(header::of_library(text)?.name)
 }
 
-fn shown(name: &[u8]) -> String {
+fn lossy_string(name: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
 
@@ -157,7 +164,7 @@ impl Libraries {
     pub fn new(engine: Engine) -> Self {
         Libraries {
             engine,
-            set: Set::default(),
+            set: LibrarySet::default(),
             registered: Registered::default(),
             last_number: Rc::default(),
             register_table: OnceCell::new(),
@@ -178,9 +185,10 @@ impl Libraries {
         outcome
     }
 
+    /// Loads a library into `set`, and returns its name. After an error, `set` is unchanged.
     fn load_into(
         &self,
-        set: &mut Set,
+        set: &mut LibrarySet,
         text: &[u8],
         replace: bool,
         timed: bool,
@@ -190,20 +198,22 @@ impl Libraries {
             return Err(INVALID_NAME.into());
         }
         if !header.engine.eq_ignore_ascii_case(b"lua") {
-            return Err(format!("Engine '{}' not found", shown(&header.engine)));
+            return Err(format!("Engine '{}' not found", lossy_string(&header.engine)));
         }
         let name = header.name;
         if set.libraries.contains_key(&name) && !replace {
-            return Err(format!("Library '{}' already exists", shown(&name)));
+            return Err(format!("Library '{}' already exists", lossy_string(&name)));
         }
+
         let functions = self.register(&text[header.code_at..], timed)?;
         if functions.is_empty() {
             return Err("No functions registered".into());
         }
+
         let library = Library { text: text.to_vec(), functions };
         let old = set.unlink(&name);
-        if let Some(duplicate) = set.duplicate(&library) {
-            let message = format!("Function {} already exists", shown(duplicate));
+        if let Some(duplicate) = set.find_duplicate(&library) {
+            let message = format!("Function {} already exists", lossy_string(duplicate));
             if let Some(old) = old {
                 set.link(name, old);
             }
@@ -215,46 +225,58 @@ impl Libraries {
 
     /// Runs the code of a library and returns the functions that it registers.
     fn register(&self, code: &[u8], timed: bool) -> Result<BTreeMap<Vec<u8>, Function>, String> {
-        /// The index of the compiled code. The state of functions has no scripts.
-        const PLACE: usize = 0;
+        /// The index of the compiled code. It is free because this Lua state holds no EVAL scripts.
+        const CODE_INDEX: usize = 0;
+
         let Engine { interpreter, set_loading, functions: compiled, .. } = &self.engine;
         let failed = |error: mlua::Error| format!("Error registering functions: {error}");
+        // Switch to the restricted globals for loading. The call without arguments switches back.
         set_loading.call::<()>(self.register_table().map_err(failed)?).map_err(failed)?;
         *self.registered.borrow_mut() = Some(BTreeMap::new());
-        let mut loading = Loading { started_us: clock::monotonic_us(), timed };
-        let ran = host::lend(&mut loading, || {
-            let compiled = interpreter.compile(code, c"@user_function", PLACE);
+
+        let mut loading = LoadingHost { started_us: clock::monotonic_us(), timed };
+        let ran = host::with_scoped_host(&mut loading, || {
+            let compiled = interpreter.compile(code, c"@user_function", CODE_INDEX);
             compiled.map_err(|message| format!("Error compiling function: {message}"))?;
-            let ran = interpreter.call(Callee::Library(PLACE), |_, _| Ok(()));
-            ran.map_err(|failure| format!("Error registering functions: {}", shown(&failure.line)))
+            let ran = interpreter.call(Callee::Library(CODE_INDEX), |_, _| Ok(()));
+            ran.map_err(|failure| {
+                format!("Error registering functions: {}", lossy_string(&failure.line))
+            })
         });
+
         let functions = self.registered.borrow_mut().take().unwrap_or_default();
-        set_loading.call::<()>(()).and(compiled.raw_set(PLACE, Value::Nil)).map_err(failed)?;
+        set_loading.call::<()>(()).and(compiled.raw_set(CODE_INDEX, Value::Nil)).map_err(failed)?;
         ran.map(|()| functions)
     }
 
+    /// Returns the `redis` table for loading libraries, and creates it on first use.
     fn register_table(&self) -> mlua::Result<&Table> {
         if let Some(table) = self.register_table.get() {
             return Ok(table);
         }
+
         let lua = self.engine.interpreter.lua();
         let table = lua.create_table()?;
         api::add_log(lua, &table)?;
         api::add_version(&table, self.engine.version)?;
-        let (registered, last_number) = (self.registered.clone(), self.last_number.clone());
+
+        let registered = self.registered.clone();
+        let last_number = self.last_number.clone();
         let weak = lua.weak();
         let register = stack::function(lua, move |args, results| {
             let Some(functions) = &mut *registered.borrow_mut() else {
                 let message = "redis.register_function can only be called on FUNCTION LOAD command";
                 return Err(Raised::redis(message));
             };
+
             let number = last_number.get() + 1;
             let keep = |function: FunctionView<'_>| {
                 last_number.set(number);
                 function.keep(number);
                 Rc::new(Callback { lua: weak.clone(), number })
             };
-            let (name, function) = registration(args, &mut results.walk(), keep)?;
+            let (name, function) = parse_registration(args, &mut results.walk(), keep)?;
+
             // The name is also stored twice in the set of all libraries.
             let description_bytes = function.description.as_ref().map_or(0, Vec::len);
             results.walk().admit(3 * name.len() + description_bytes + size_of::<Function>())?;
@@ -267,6 +289,7 @@ impl Libraries {
             functions.insert(name, function);
             Ok(())
         })?;
+
         table.raw_set("register_function", register)?;
         Ok(self.register_table.get_or_init(|| table))
     }
@@ -280,22 +303,22 @@ impl Libraries {
     pub fn restore(
         &mut self,
         texts: &[Vec<u8>],
-        policy: Policy,
+        policy: RestorePolicy,
         timed: bool,
     ) -> Result<(), String> {
-        let mut restored = Set::default();
+        let mut restored = LibrarySet::default();
         for text in texts {
             self.load_into(&mut restored, text, false, timed)?;
         }
         match policy {
-            Policy::Flush => self.set = restored,
-            Policy::Append => self.set.join(restored, false)?,
-            Policy::Replace => self.set.join(restored, true)?,
+            RestorePolicy::Flush => self.set = restored,
+            RestorePolicy::Append => self.set.join(restored, false)?,
+            RestorePolicy::Replace => self.set.join(restored, true)?,
         }
         Ok(())
     }
 
-    /// Returns the result of `change`, and keeps the libraries as they were.
+    /// Runs `change` as a dry run: returns its result and then restores the previous libraries.
     pub fn try_out<T>(&mut self, change: impl FnOnce(&mut Libraries) -> T) -> T {
         let before = self.set.clone();
         let result = change(self);
@@ -318,11 +341,11 @@ impl Libraries {
     pub fn call(
         &self,
         function: &Function,
-        given: ScriptArgs<'_>,
+        args: ScriptArgs<'_>,
         host: &mut dyn Host,
         reply: &mut Reply,
     ) -> Finished {
-        self.engine.call(Callee::Function(function.callback.number, given), host, reply)
+        self.engine.call(Callee::Function(function.callback.number, args), host, reply)
     }
 
     /// All libraries, sorted by name.
@@ -353,13 +376,13 @@ impl Libraries {
 const INVALID_NAME: &str = "Library names can only contain letters, numbers, or underscores(_) \
                             and must be at least one character long";
 
-/// The host while a library is being loaded. It only limits the running time.
-struct Loading {
+/// The host while a library is being loaded. It refuses commands and only enforces the time limit.
+struct LoadingHost {
     started_us: u64,
     timed: bool,
 }
 
-impl Host for Loading {
+impl Host for LoadingHost {
     fn call(&mut self, _: resp::Args<'_>, _: &mut Output) -> Result<(), Refusal> {
         Err("redis.call is not available while a library is loaded".into())
     }
@@ -387,13 +410,13 @@ impl Host for Loading {
 }
 
 /// Reads the arguments of `redis.register_function`. `keep` stores the callback.
-fn registration(
+fn parse_registration(
     args: Args<'_>,
     walk: &mut Walk<'_>,
     keep: impl FnOnce(FunctionView<'_>) -> Rc<Callback>,
 ) -> Result<(Vec<u8>, Function), Raised> {
     match (args.len(), args.get(1), args.get(2)) {
-        (1, Item::Table(table), _) => named(table, walk, keep),
+        (1, StackValue::Table(table), _) => parse_named_arguments(table, walk, keep),
         (1, ..) => Err(Raised::redis(
             "calling redis.register_function with a single argument is only applicable to Lua \
              table (representing named arguments).",
@@ -401,28 +424,32 @@ fn registration(
         (2, name, callback) => {
             let message = "first argument to redis.register_function must be a string";
             let name = name.to_bytes().ok_or_else(|| Raised::redis(message))?.into_owned();
-            let Item::Function(callback) = callback else {
+            let StackValue::Function(callback) = callback else {
                 let message = "second argument to redis.register_function must be a function";
                 return Err(Raised::redis(message));
             };
-            let (flags, callback) = (ScriptFlags::empty(), keep(callback));
-            Ok((name, Function { flags, description: None, callback }))
+            let callback = keep(callback);
+            Ok((name, Function { flags: ScriptFlags::empty(), description: None, callback }))
         }
         _ => Err(Raised::redis("wrong number of arguments to redis.register_function")),
     }
 }
 
-fn named(
+/// Reads the single-table form of `redis.register_function`.
+fn parse_named_arguments(
     table: TableView<'_>,
     walk: &mut Walk<'_>,
     keep: impl FnOnce(FunctionView<'_>) -> Rc<Callback>,
 ) -> Result<(Vec<u8>, Function), Raised> {
-    let (mut name, mut description, mut callback) = (None, None, None);
+    let mut name = None;
+    let mut description = None;
+    let mut callback = None;
     let mut flags = ScriptFlags::empty();
     let mut keep = Some(keep);
-    let text = |item: Item<'_>, message: &str| {
+    let text = |item: StackValue<'_>, message: &str| {
         item.to_bytes().map(|text| text.into_owned()).ok_or_else(|| Raised::redis(message))
     };
+
     table.each(walk, |walk, key, value| {
         let key = text(key, "named argument key given to redis.register_function is not a string")?;
         match key.to_ascii_lowercase().as_slice() {
@@ -437,14 +464,14 @@ fn named(
                 description = Some(text(value, message)?);
             }
             b"callback" => match value {
-                Item::Function(function) => callback = keep.take().map(|keep| keep(function)),
+                StackValue::Function(function) => callback = keep.take().map(|keep| keep(function)),
                 _ => {
                     return Err(Raised::redis(
                         "callback argument given to redis.register_function must be a function",
                     ));
                 }
             },
-            b"flags" => flags = flags_of(value, walk)?,
+            b"flags" => flags = parse_flags(value, walk)?,
             _ => {
                 let message = "unknown argument given to redis.register_function";
                 return Err(Raised::redis(message));
@@ -452,6 +479,7 @@ fn named(
         }
         Ok(())
     })?;
+
     let missing =
         |what: &str| Raised::redis(&format!("redis.register_function must get a {what} argument"));
     let name = name.ok_or_else(|| missing("function name"))?;
@@ -459,16 +487,17 @@ fn named(
     Ok((name, Function { flags, description, callback }))
 }
 
-fn flags_of(value: Item<'_>, walk: &mut Walk<'_>) -> Result<ScriptFlags, Raised> {
-    let Item::Table(list) = value else {
+fn parse_flags(value: StackValue<'_>, walk: &mut Walk<'_>) -> Result<ScriptFlags, Raised> {
+    let StackValue::Table(list) = value else {
         return Err(Raised::redis(
             "flags argument to redis.register_function must be a table representing function flags",
         ));
     };
+
     let mut flags = ScriptFlags::empty();
     for index in 1.. {
         let flag = list.item(walk, index, |_, word| match word {
-            Item::Nil => Ok(None),
+            StackValue::Nil => Ok(None),
             word => {
                 let word = word.to_bytes().unwrap_or_default().to_ascii_lowercase();
                 let flag = ScriptFlags::by_name(&word);

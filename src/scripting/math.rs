@@ -13,8 +13,11 @@ use super::stack;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Generator(u64);
 
+/// The lowest 16 bits of the state after seeding, as in `srand48`.
 const LOW_BITS: u64 = 0x330E;
+/// The state of a generator that was never seeded.
 const START: u64 = 0x1234_ABCD_330E;
+/// The divisor that scales a random number to a fraction below 1.
 const NUMBERS: u32 = i32::MAX as u32;
 
 impl Generator {
@@ -33,7 +36,8 @@ impl Generator {
 /// The random numbers of a Lua state.
 #[derive(Debug)]
 pub(super) struct Random {
-    /// The sequence that goes on from script to script. No script can seed it.
+    /// The default generator, whose state carries over from script to script. Scripts cannot seed
+    /// it.
     shared: Cell<Generator>,
     /// The sequence of a script that has called `math.randomseed`.
     seeded: Cell<Option<Generator>>,
@@ -64,7 +68,7 @@ impl Random {
 
 /// Adds both functions to `native`. `sandbox.lua` moves them to `math`.
 pub(super) fn replace_random(lua: &Lua, native: &Table, numbers: &Rc<Random>) -> mlua::Result<()> {
-    let (generator, numbers) = (numbers.clone(), numbers.clone());
+    let generator = numbers.clone();
     let random = stack::function(lua, move |args, results| {
         let fraction = f64::from(generator.next() % NUMBERS) / f64::from(NUMBERS);
         let (low, high) = match args.len() {
@@ -76,6 +80,7 @@ pub(super) fn replace_random(lua: &Lua, native: &Table, numbers: &Rc<Random>) ->
             2 => (args.number(1)? as i32, args.number(2)? as i32),
             _ => return Err(Raised::library("wrong number of arguments")),
         };
+
         if low > high {
             return Err(Raised::argument(args.len(), "interval is empty"));
         }
@@ -83,10 +88,13 @@ pub(super) fn replace_random(lua: &Lua, native: &Table, numbers: &Rc<Random>) ->
         results.number((fraction * width).floor() + f64::from(low));
         Ok(())
     })?;
+
+    let numbers = numbers.clone();
     let randomseed = stack::function(lua, move |args, _| {
         numbers.seeded.set(Some(Generator::seeded(args.number(1)? as i64 as i32)));
         Ok(())
     })?;
+
     native.raw_set("random", random)?;
     native.raw_set("randomseed", randomseed)
 }

@@ -1,7 +1,12 @@
-//! The patterns of Lua 5.1, for `string.find`, `match`, `gmatch` and `gsub`. Lua's own matcher
-//! recurses without a limit and cannot be interrupted. This matcher gives the same results and
-//! errors. It has no values with destructors, so its callers may raise Lua errors. A NUL
-//! ends a pattern.
+//! Lua 5.1 pattern matching, for `string.find`, `match`, `gmatch` and `gsub`.
+//!
+//! Lua's own matcher recurses without a limit and cannot be interrupted, so this one replaces it,
+//! with the same results and errors. It holds no values with destructors, which allows its callers
+//! to raise Lua errors. As in Lua, a NUL ends a pattern.
+//!
+//! A *class* is any pattern item for a single character: a literal, `.`, `%a` or a set in brackets.
+//! The matcher reports its work to the [`Watchdog`] with `spend`, which fails once the script has
+//! been killed.
 
 use std::ffi::CStr;
 use std::ops::Range;
@@ -9,30 +14,30 @@ use std::ops::Range;
 use base::limits::SCRIPT_PATTERN_DEPTH_MAX;
 use base::text::until_nul;
 
-use super::stack::hook::{Killed, Watch};
+use super::stack::hook::{Killed, Watchdog};
 
-/// Most captures of a pattern (Lua: LUA_MAXCAPTURES).
+/// The maximum number of captures in a pattern (Lua: LUA_MAXCAPTURES).
 pub(super) const CAPTURES_MAX: usize = 32;
 
 const ESCAPE: u8 = b'%';
-const INVALID_INDEX: Stop = Stop::Invalid(c"invalid capture index");
+const INVALID_INDEX: MatchError = MatchError::Invalid(c"invalid capture index");
 
-/// Why a search has no answer.
+/// Why a search was aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stop {
-    /// The pattern is wrong, with the text of Lua's error.
+pub(super) enum MatchError {
+    /// The pattern is malformed. Holds Lua's error message.
     Invalid(&'static CStr),
     Killed,
 }
 
-impl From<Killed> for Stop {
-    fn from(_: Killed) -> Stop {
-        Stop::Killed
+impl From<Killed> for MatchError {
+    fn from(_: Killed) -> MatchError {
+        MatchError::Killed
     }
 }
 
 /// The end of a match in the subject, or None if there is no match.
-type Matched = Result<Option<usize>, Stop>;
+type Matched = Result<Option<usize>, MatchError>;
 
 /// The value of a capture.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +47,7 @@ pub(super) enum Captured<'a> {
     Position(usize),
 }
 
+/// A capture during matching. It is `Open` between its `(` and its `)`.
 #[derive(Clone, Copy, Debug)]
 enum Capture {
     Open { start: usize },
@@ -55,9 +61,11 @@ pub(super) struct Matcher<'a> {
     subject: &'a [u8],
     pattern: &'a [u8],
     is_anchored: bool,
-    watch: &'a Watch,
+    watch: &'a Watchdog,
     captures: [Capture; CAPTURES_MAX],
+    /// The number of entries of `captures` that are in use.
     count: usize,
+    /// The current recursion depth of `try_match`.
     depth: usize,
 }
 
@@ -70,14 +78,15 @@ pub(super) fn is_plain(pattern: &[u8]) -> bool {
 impl<'a> Matcher<'a> {
     /// Creates a matcher for which `^` is an ordinary character, as in `gmatch`.
     #[inline(always)] // a returned matcher would be copied with all its captures
-    pub fn unanchored(subject: &'a [u8], pattern: &'a [u8], watch: &'a Watch) -> Self {
-        let (pattern, captures) = (until_nul(pattern), [Capture::Position(0); CAPTURES_MAX]);
+    pub fn unanchored(subject: &'a [u8], pattern: &'a [u8], watch: &'a Watchdog) -> Self {
+        let pattern = until_nul(pattern);
+        let captures = [Capture::Position(0); CAPTURES_MAX];
         Matcher { subject, pattern, is_anchored: false, watch, captures, count: 0, depth: 0 }
     }
 
     /// Creates a matcher. If the pattern begins with `^`, a match must begin where the search does.
     #[inline(always)]
-    pub fn new(subject: &'a [u8], pattern: &'a [u8], watch: &'a Watch) -> Self {
+    pub fn new(subject: &'a [u8], pattern: &'a [u8], watch: &'a Watchdog) -> Self {
         let rest = pattern.strip_prefix(b"^");
         let mut matcher = Matcher::unanchored(subject, rest.unwrap_or(pattern), watch);
         matcher.is_anchored = rest.is_some();
@@ -89,14 +98,14 @@ impl<'a> Matcher<'a> {
     }
 
     /// Finds the first match that begins at `from` or later.
-    pub fn find(&mut self, from: usize) -> Result<Option<Range<usize>>, Stop> {
+    pub fn find(&mut self, from: usize) -> Result<Option<Range<usize>>, MatchError> {
         let mut needed = None;
         for start in from..self.subject.len() + 1 {
             self.count = 0;
             if self.is_ruled_out(needed, start)? {
                 continue;
             }
-            if let Some(end) = self.sequence(start, self.pattern)? {
+            if let Some(end) = self.match_here(start, self.pattern)? {
                 return Ok(Some(start..end));
             }
             if self.is_anchored {
@@ -109,9 +118,10 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// The class of the first character of each match, if there is one. Call this only after an
-    /// attempt with the pattern has failed: that attempt reports the errors up to this class.
-    fn first_class<'p>(&self, mut pattern: &'p [u8]) -> Result<Option<&'p [u8]>, Stop> {
+    /// Returns the character class that every match must start with, if there is one, so that other
+    /// positions can be skipped cheaply. Call this only after a match of the pattern has failed,
+    /// because that attempt is what reports syntax errors up to this class.
+    fn first_class<'p>(&self, mut pattern: &'p [u8]) -> Result<Option<&'p [u8]>, MatchError> {
         while let [b'(' | b')', rest @ ..] = pattern {
             pattern = rest;
         }
@@ -124,7 +134,7 @@ impl<'a> Matcher<'a> {
 
     /// Whether the result of `first_class` shows that no match begins at a position.
     #[inline(always)]
-    fn is_ruled_out(&self, needed: Option<&[u8]>, at: usize) -> Result<bool, Stop> {
+    fn is_ruled_out(&self, needed: Option<&[u8]>, at: usize) -> Result<bool, MatchError> {
         let Some(class) = needed else { return Ok(false) };
         self.watch.spend(1)?;
         Ok(!self.accepts(class, at)?)
@@ -136,29 +146,29 @@ impl<'a> Matcher<'a> {
     }
 
     /// A capture of the last match, `whole`. Without captures, index 0 means the whole match.
-    pub fn capture(&self, index: usize, whole: &Range<usize>) -> Result<Captured<'a>, Stop> {
+    pub fn capture(&self, index: usize, whole: &Range<usize>) -> Result<Captured<'a>, MatchError> {
         match self.captures[..self.count].get(index) {
             Some(&Capture::Closed { start, end }) => Ok(Captured::Text(&self.subject[start..end])),
             Some(&Capture::Position(at)) => Ok(Captured::Position(at + 1)),
-            Some(Capture::Open { .. }) => Err(Stop::Invalid(c"unfinished capture")),
+            Some(Capture::Open { .. }) => Err(MatchError::Invalid(c"unfinished capture")),
             None if index == 0 => Ok(Captured::Text(&self.subject[whole.clone()])),
             None => Err(INVALID_INDEX),
         }
     }
 
-    /// Like `sequence`, for a part of the pattern after which the matcher may have to go back.
-    fn attempt(&mut self, at: usize, pattern: &[u8]) -> Matched {
+    /// Like `match_here`, but at a backtracking point, which counts towards the recursion limit.
+    fn try_match(&mut self, at: usize, pattern: &[u8]) -> Matched {
         if self.depth == SCRIPT_PATTERN_DEPTH_MAX {
-            return Err(Stop::Invalid(c"pattern too complex"));
+            return Err(MatchError::Invalid(c"pattern too complex"));
         }
         self.depth += 1;
-        let matched = self.sequence(at, pattern);
+        let matched = self.match_here(at, pattern);
         self.depth -= 1;
         matched
     }
 
     /// Matches the rest of the pattern at a position.
-    fn sequence(&mut self, mut at: usize, mut pattern: &[u8]) -> Matched {
+    fn match_here(&mut self, mut at: usize, mut pattern: &[u8]) -> Matched {
         loop {
             self.watch.spend(1)?;
             let (next, rest) = match pattern {
@@ -168,18 +178,22 @@ impl<'a> Matcher<'a> {
                 [b'(', rest @ ..] => return self.open(Capture::Open { start: at }, at, rest),
                 [b')', rest @ ..] => return self.close(at, rest),
                 [ESCAPE, b'b', open, close, rest @ ..] => (self.balanced(at, *open, *close)?, rest),
-                [ESCAPE, b'b', ..] => return Err(Stop::Invalid(c"unbalanced pattern")),
+                [ESCAPE, b'b', ..] => return Err(MatchError::Invalid(c"unbalanced pattern")),
                 [ESCAPE, b'f', rest @ ..] => self.frontier(at, rest)?,
-                [ESCAPE, digit @ b'0'..=b'9', rest @ ..] => (self.repeated(at, *digit)?, rest),
+                [ESCAPE, digit @ b'0'..=b'9', rest @ ..] => {
+                    (self.back_reference(at, *digit)?, rest)
+                }
                 _ => {
                     let (class, rest) = self.split_class(pattern)?;
                     let next = self.accepts(class, at)?.then_some(at + 1);
                     match (rest, next) {
                         ([b'*' | b'-' | b'?', rest @ ..], None) => (Some(at), rest),
-                        ([b'*', rest @ ..], _) => return self.longest(class, at, rest),
-                        ([b'+', rest @ ..], Some(next)) => return self.longest(class, next, rest),
-                        ([b'-', rest @ ..], _) => return self.shortest(class, at, rest),
-                        ([b'?', rest @ ..], Some(next)) => match self.attempt(next, rest)? {
+                        ([b'*', rest @ ..], _) => return self.match_greedy(class, at, rest),
+                        ([b'+', rest @ ..], Some(next)) => {
+                            return self.match_greedy(class, next, rest);
+                        }
+                        ([b'-', rest @ ..], _) => return self.match_lazy(class, at, rest),
+                        ([b'?', rest @ ..], Some(next)) => match self.try_match(next, rest)? {
                             Some(end) => return Ok(Some(end)),
                             None => (Some(at), rest),
                         },
@@ -194,15 +208,15 @@ impl<'a> Matcher<'a> {
 
     /// Splits a pattern after its first item for a single character.
     #[inline]
-    fn split_class<'p>(&self, pattern: &'p [u8]) -> Result<(&'p [u8], &'p [u8]), Stop> {
+    fn split_class<'p>(&self, pattern: &'p [u8]) -> Result<(&'p [u8], &'p [u8]), MatchError> {
         let len = match pattern {
-            [ESCAPE] => return Err(Stop::Invalid(c"malformed pattern (ends with '%')")),
+            [ESCAPE] => return Err(MatchError::Invalid(c"malformed pattern (ends with '%')")),
             [ESCAPE, ..] => 2,
             [b'[', ..] => {
                 // The first member of a set may be `]`.
                 let mut at = if pattern.get(1) == Some(&b'^') { 2 } else { 1 };
                 loop {
-                    let missing = Stop::Invalid(c"malformed pattern (missing ']')");
+                    let missing = MatchError::Invalid(c"malformed pattern (missing ']')");
                     at += if *pattern.get(at).ok_or(missing)? == ESCAPE { 2 } else { 1 };
                     if pattern.get(at) == Some(&b']') {
                         self.watch.spend(at / 8)?;
@@ -217,7 +231,7 @@ impl<'a> Matcher<'a> {
 
     /// Whether the subject has a character of the class at a position.
     #[inline(always)]
-    fn accepts(&self, class: &[u8], at: usize) -> Result<bool, Stop> {
+    fn accepts(&self, class: &[u8], at: usize) -> Result<bool, MatchError> {
         let Some(&byte) = self.subject.get(at) else { return Ok(false) };
         Ok(match class {
             [b'.'] => true,
@@ -230,19 +244,21 @@ impl<'a> Matcher<'a> {
         })
     }
 
-    fn longest(&mut self, class: &[u8], from: usize, rest: &[u8]) -> Matched {
+    /// `*` and `+`: takes as many characters as possible, then backtracks (Lua: max_expand).
+    fn match_greedy(&mut self, class: &[u8], from: usize, rest: &[u8]) -> Matched {
         let mut last = if class == b"." { self.subject.len() } else { from };
         while self.accepts(class, last)? {
             last += 1;
         }
         self.watch.spend((last - from) / 8)?;
-        if let Some(end) = self.attempt(last, rest)? {
+        if let Some(end) = self.try_match(last, rest)? {
             return Ok(Some(end));
         }
+
         let needed = self.first_class(rest)?;
         for at in (from..last).rev() {
             if !self.is_ruled_out(needed, at)?
-                && let Some(end) = self.attempt(at, rest)?
+                && let Some(end) = self.try_match(at, rest)?
             {
                 return Ok(Some(end));
             }
@@ -250,15 +266,16 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    fn shortest(&mut self, class: &[u8], mut at: usize, rest: &[u8]) -> Matched {
-        if let Some(end) = self.attempt(at, rest)? {
+    /// `-`: takes as few characters as possible (Lua: min_expand).
+    fn match_lazy(&mut self, class: &[u8], mut at: usize, rest: &[u8]) -> Matched {
+        if let Some(end) = self.try_match(at, rest)? {
             return Ok(Some(end));
         }
         let needed = self.first_class(rest)?;
         while self.accepts(class, at)? {
             at += 1;
             if !self.is_ruled_out(needed, at)?
-                && let Some(end) = self.attempt(at, rest)?
+                && let Some(end) = self.try_match(at, rest)?
             {
                 return Ok(Some(end));
             }
@@ -266,22 +283,25 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
+    /// `(`: begins a capture and matches the rest. Drops the capture again if that fails.
     fn open(&mut self, capture: Capture, at: usize, rest: &[u8]) -> Matched {
-        *self.captures.get_mut(self.count).ok_or(Stop::Invalid(c"too many captures"))? = capture;
+        *self.captures.get_mut(self.count).ok_or(MatchError::Invalid(c"too many captures"))? =
+            capture;
         self.count += 1;
-        let matched = self.attempt(at, rest)?;
+        let matched = self.try_match(at, rest)?;
         self.count -= usize::from(matched.is_none());
         Ok(matched)
     }
 
+    /// `)`: ends the innermost open capture and matches the rest. Reopens it if that fails.
     fn close(&mut self, at: usize, rest: &[u8]) -> Matched {
         let innermost = (0..self.count).rev().find_map(|index| match self.captures[index] {
             Capture::Open { start } => Some((index, start)),
             Capture::Closed { .. } | Capture::Position(_) => None,
         });
-        let (index, start) = innermost.ok_or(Stop::Invalid(c"invalid pattern capture"))?;
+        let (index, start) = innermost.ok_or(MatchError::Invalid(c"invalid pattern capture"))?;
         self.captures[index] = Capture::Closed { start, end: at };
-        let matched = self.attempt(at, rest)?;
+        let matched = self.try_match(at, rest)?;
         if matched.is_none() {
             self.captures[index] = Capture::Open { start };
         }
@@ -309,17 +329,18 @@ impl<'a> Matcher<'a> {
         &self,
         at: usize,
         pattern: &'p [u8],
-    ) -> Result<(Option<usize>, &'p [u8]), Stop> {
+    ) -> Result<(Option<usize>, &'p [u8]), MatchError> {
         if !pattern.starts_with(b"[") {
-            return Err(Stop::Invalid(c"missing '[' after '%f' in pattern"));
+            return Err(MatchError::Invalid(c"missing '[' after '%f' in pattern"));
         }
         let (set, rest) = self.split_class(pattern)?;
+        // Positions before the start and after the end of the subject count as NUL.
         let is_member = |at: usize| is_in_set(set, self.subject.get(at).copied().unwrap_or(0));
         Ok(((!is_member(at.wrapping_sub(1)) && is_member(at)).then_some(at), rest))
     }
 
     /// `%1` to `%9`: the text of an earlier capture.
-    fn repeated(&self, at: usize, digit: u8) -> Matched {
+    fn back_reference(&self, at: usize, digit: u8) -> Matched {
         match self.captures[..self.count].get(usize::from(digit.wrapping_sub(b'1'))) {
             Some(&Capture::Closed { start, end }) => {
                 let text = &self.subject[start..end];
@@ -357,6 +378,7 @@ fn is_in_set(set: &[u8], byte: u8) -> bool {
     let mut members = &set[1 + usize::from(is_negated)..];
     loop {
         let (is_member, rest) = match members {
+            // Only the closing bracket is left.
             [] | [_] => return is_negated,
             [ESCAPE, letter, rest @ ..] => (is_in_class(*letter, byte), rest),
             [low, b'-', high, _, ..] => ((*low..=*high).contains(&byte), &members[3..]),

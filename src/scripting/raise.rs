@@ -1,5 +1,6 @@
-//! Errors that library functions raise in scripts. Redis's own functions raise a table with the
-//! field `err`. All other functions raise a string. `stack` converts the errors to Lua values.
+//! Errors that library functions raise in scripts. The `redis.*` functions raise a table with an
+//! `err` field, while all other functions raise a string. `stack` converts these errors to Lua
+//! values.
 
 use base::numbers;
 
@@ -12,11 +13,11 @@ pub const NO_MEMORY: &str = "not enough memory";
 /// An error of a library function. Boxing keeps the type small, because recursive functions return
 /// it through every level of a nested table.
 #[derive(Clone, Debug)]
-pub(super) struct Raised(pub Box<Kind>);
+pub(super) struct Raised(pub Box<RaisedKind>);
 
 /// The Lua value that scripts get for an error.
 #[derive(Clone, Debug)]
-pub(super) enum Kind {
+pub(super) enum RaisedKind {
     /// A table with the error message in its field `err`.
     Table {
         /// The message, starting with the error code.
@@ -27,8 +28,8 @@ pub(super) enum Kind {
     /// A string without the position in the script.
     Text(&'static str),
     /// A string that starts with the position in the script (Lua: luaL_error).
-    WithPlace(String),
-    /// A wrong argument (Lua: luaL_argerror).
+    WithPosition(String),
+    /// An invalid argument (Lua: luaL_argerror).
     Argument {
         /// The index of the argument, counted from 1.
         index: usize,
@@ -43,19 +44,19 @@ impl Raised {
     }
 
     pub fn table(line: Vec<u8>, counted: bool) -> Raised {
-        Raised(Box::new(Kind::Table { line, counted }))
+        Raised(Box::new(RaisedKind::Table { line, counted }))
     }
 
     pub fn text(message: &'static str) -> Raised {
-        Raised(Box::new(Kind::Text(message)))
+        Raised(Box::new(RaisedKind::Text(message)))
     }
 
     pub fn argument(index: usize, message: impl Into<String>) -> Raised {
-        Raised(Box::new(Kind::Argument { index, message: message.into() }))
+        Raised(Box::new(RaisedKind::Argument { index, message: message.into() }))
     }
 
     pub fn library(message: impl Into<String>) -> Raised {
-        Raised(Box::new(Kind::WithPlace(message.into())))
+        Raised(Box::new(RaisedKind::WithPosition(message.into())))
     }
 }
 

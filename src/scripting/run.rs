@@ -4,62 +4,67 @@ use base::resp::{Args, Protocol, Reply};
 
 use super::Engine;
 use super::host::{self, Host, with_host};
-use super::raise::{COUNTED, Kind, NO_MEMORY, Raised};
+use super::raise::{COUNTED, NO_MEMORY, Raised, RaisedKind};
 use super::stack::interpreter::Callee;
-use super::stack::{Item, Results, Walk};
+use super::stack::{Results, StackValue, Walk};
 use super::to_reply::{ReturnedError, write_reply};
 
 /// The result of a script: the errors in its reply, or the error that ended it. After a failure,
 /// the reply may be incomplete and must be dropped.
-pub type Finished = Result<Vec<ReturnedError>, Failure>;
+pub type Finished = Result<Vec<ReturnedError>, ScriptFailure>;
 
 /// An error that ended a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
+pub struct ScriptFailure {
     /// The error message, starting with the error code.
     pub line: Vec<u8>,
-    /// The chunk and the line number of the innermost function.
+    /// The chunk name and line number of the innermost function.
     pub place: Option<(Vec<u8>, i64)>,
     /// Whether INFO errorstats has already counted the error.
     pub counted: bool,
 }
 
-impl From<Raised> for Failure {
-    fn from(raised: Raised) -> Failure {
+impl From<Raised> for ScriptFailure {
+    fn from(raised: Raised) -> ScriptFailure {
         let (line, counted) = match *raised.0 {
-            Kind::Table { line, counted } => (line, counted),
-            Kind::Text(message) => (format!("ERR {message}").into_bytes(), false),
-            Kind::WithPlace(message) | Kind::Argument { message, .. } => {
+            RaisedKind::Table { line, counted } => (line, counted),
+            RaisedKind::Text(message) => (format!("ERR {message}").into_bytes(), false),
+            RaisedKind::WithPosition(message) | RaisedKind::Argument { message, .. } => {
                 (format!("ERR {message}").into_bytes(), false)
             }
         };
-        Failure { line, place: None, counted }
+        ScriptFailure { line, place: None, counted }
     }
 }
 
-impl Failure {
+impl ScriptFailure {
     /// The failure of a script that has reached the memory limit.
-    pub fn no_memory() -> Failure {
+    pub fn no_memory() -> ScriptFailure {
         Raised::text(NO_MEMORY).into()
     }
 
     /// Converts a value that a script has raised.
-    pub(super) fn of_value(walk: &mut Walk<'_>, raised: Item<'_>) -> Failure {
-        /// A message is copied this often on its way to the client.
+    pub(super) fn of_value(walk: &mut Walk<'_>, raised: StackValue<'_>) -> ScriptFailure {
+        /// How many times a message is copied on its way to the client.
         const COPIES: usize = 4;
+        /// Messages shorter than this are exempt from the memory limit.
+        const SHORT_BYTES: usize = 1024;
+
         let line = |walk: &Walk<'_>, code: &[u8], message: &[u8]| {
-            let fits = message.len() < 1024 || walk.admit(COPIES * message.len()).is_ok();
-            if fits { [code, message].concat() } else { Failure::no_memory().line }
+            let fits = message.len() < SHORT_BYTES || walk.admit(COPIES * message.len()).is_ok();
+            if fits { [code, message].concat() } else { ScriptFailure::no_memory().line }
         };
-        let Item::Table(table) = raised else {
+
+        let StackValue::Table(table) = raised else {
             let line = line(walk, b"ERR ", &raised.describe());
-            return Failure { line, place: None, counted: false };
+            return ScriptFailure { line, place: None, counted: false };
         };
+
         let message =
             table.field(walk, "err", |walk, item| Some(line(walk, b"", &item.to_bytes()?)));
         let counted = table.field(walk, COUNTED, |_, item| item.is_true()).unwrap_or(false);
         let line = message.ok().flatten().unwrap_or_else(|| b"ERR unknown error".to_vec());
-        Failure { line, place: None, counted }
+        ScriptFailure { line, place: None, counted }
     }
 
     /// The error message for clients, including the position in the script.
@@ -80,17 +85,18 @@ pub struct ScriptArgs<'a> {
     pub args: Args<'a>,
     /// The index of the first key.
     pub first: usize,
+    /// The number of keys.
     pub keys: usize,
 }
 
 impl ScriptArgs<'_> {
     /// Pushes a table with the keys, and a table with the other arguments.
     pub(super) fn push_tables(&self, results: &mut Results<'_>) {
-        let others = self.first + self.keys;
-        for places in [self.first..others, others..self.args.len()] {
-            results.table(places.len(), 0);
-            for (index, place) in places.enumerate() {
-                results.text(self.args.at(place));
+        let keys_end = self.first + self.keys;
+        for range in [self.first..keys_end, keys_end..self.args.len()] {
+            results.table(range.len(), 0);
+            for (index, arg_index) in range.enumerate() {
+                results.text(self.args.at(arg_index));
                 results.put_item(index + 1);
             }
         }
@@ -102,12 +108,12 @@ impl Engine {
     pub fn run(
         &self,
         script: usize,
-        given: ScriptArgs<'_>,
+        args: ScriptArgs<'_>,
         host: &mut dyn Host,
         reply: &mut Reply,
     ) -> Finished {
-        self.note_use(script);
-        self.call(Callee::Script(script, given), host, reply)
+        self.mark_used(script);
+        self.call(Callee::Script(script, args), host, reply)
     }
 
     /// Runs a script or a function. It can be killed until its reply is complete.
@@ -118,7 +124,7 @@ impl Engine {
         reply: &mut Reply,
     ) -> Finished {
         self.settings.reset();
-        host::lend(host, || {
+        host::with_scoped_host(host, || {
             self.interpreter.call(callee, |walk, result| {
                 let selected = with_host(|host| host.protocol()).unwrap_or(Protocol::Resp2);
                 write_reply(reply, walk, result, selected)

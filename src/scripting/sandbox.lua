@@ -1,10 +1,10 @@
 -- Creates the globals of scripts. `engine.rs` runs this file once per Lua state. Lua 5.1 has no
 -- read-only tables. So scripts never get a shared table itself, but an empty table in front of it.
--- The empty table refuses changes and reads from the shared table. Parameters: functions of this
--- program, and the tables of the libraries.
+-- The empty table refuses changes and reads from the shared table. Parameters: the functions
+-- written in Rust, and the tables of the libraries.
 local native, libraries = ...
 
--- Lua's own globals are emptied first. What this file does not keep by name is garbage then. That
+-- Lua's own globals are emptied first, so anything not kept by name below becomes garbage. That
 -- includes `getfenv`, `setfenv` and `newproxy` (CVE-2025-46818).
 local lua, own_globals = {}, _G
 for name, value in next, own_globals do lua[name] = value end

@@ -1,5 +1,8 @@
-//! The scripting state of a node: both Lua states, the libraries, and the running script. It is a
-//! field of `core::Core`.
+//! The scripting state of a node, stored in `core::Core`: the two Lua states, the function
+//! libraries, and the script that is currently running.
+//!
+//! A Lua state is taken out of [`Scripts`] while it runs code, so that the code can borrow the
+//! node. Each `take_` method must be followed by the matching `put_` method.
 
 use std::sync::Arc;
 
@@ -7,10 +10,11 @@ use base::io::clock::CycleClock;
 use base::resp::{OwnedArgs, Reply, ReplyLimits};
 use send_wrapper::SendWrapper;
 
-use super::digest::Name;
+use super::digest::ScriptSha;
 use super::libraries::Libraries;
-use super::{Engine, Kind, Script, ScriptFlags, Version};
+use super::{Engine, EngineKind, RedisVersion, Script, ScriptFlags};
 
+/// The script or function that is currently executing.
 #[derive(Debug)]
 pub struct RunningScript {
     /// Whether the script was started by EVAL, not by FCALL.
@@ -18,40 +22,50 @@ pub struct RunningScript {
     pub started: CycleClock,
     /// Set when the script has exceeded busy-reply-threshold. From then on, other clients get BUSY
     /// errors.
-    pub busy: Option<Busy>,
+    pub busy: Option<BusyScript>,
     /// Whether the script has run a write command. If so, SCRIPT KILL refuses to end it.
     pub wrote: bool,
-    /// Whether the script is the whole request of a client, and not a part of a transaction.
+    /// True if the client called the script directly rather than inside a transaction.
     is_alone: bool,
     /// Why the script must end early.
-    pub killed: Option<Kill>,
-    /// Whether the script is being ended. If so, it gets an error at every instruction.
+    pub killed: Option<KillReason>,
+    /// Whether termination has begun. From then on, every instruction of the script raises an
+    /// error.
     pub ended: bool,
 }
 
+/// Why a script is terminated before it finishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kill {
+pub enum KillReason {
     /// SCRIPT KILL or FUNCTION KILL.
     Command,
-    /// A shutdown waits for the script, which has changed nothing.
+    /// A shutdown is waiting for the script, which has not written anything.
     Shutdown,
-    /// The node has ended without the script's changes.
+    /// The node has shut down without persisting the script's changes.
     Exit,
-    /// Another node has become the primary. Neither the log nor the files get the script's changes.
+    /// Another node has become the primary. The script's changes are neither replicated nor
+    /// persisted.
     Replaced,
 }
 
 impl RunningScript {
     pub fn begin(is_eval: bool, is_alone: bool) -> Self {
-        let started = CycleClock::now();
-        let (busy, wrote, killed, ended) = (None, false, None, false);
-        RunningScript { is_eval, started, busy, wrote, is_alone, killed, ended }
+        RunningScript {
+            is_eval,
+            started: CycleClock::now(),
+            busy: None,
+            wrote: false,
+            is_alone,
+            killed: None,
+            ended: false,
+        }
     }
 
-    /// Ends the script for a shutdown, unless that would leave a part of a unit's changes.
+    /// Kills the script for a shutdown, unless that would leave the script or its enclosing
+    /// transaction partially applied.
     pub fn kill_if_harmless(&mut self) {
         if self.is_alone && !self.wrote {
-            self.killed.get_or_insert(Kill::Shutdown);
+            self.killed.get_or_insert(KillReason::Shutdown);
         }
     }
 
@@ -62,15 +76,15 @@ impl RunningScript {
 
 /// Information about a busy script, for FUNCTION STATS.
 #[derive(Debug)]
-pub struct Busy {
+pub struct BusyScript {
     /// The name of the function, or the SHA-1 of the script.
     pub name: Vec<u8>,
     pub args: OwnedArgs,
 }
 
-/// Figures for INFO.
+/// Memory usage and cache sizes, as reported by INFO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct ScriptingStats {
     /// Lua's memory for scripts.
     pub scripts_lua_bytes: usize,
     /// Memory of the script cache outside of Lua.
@@ -84,14 +98,14 @@ pub struct Figures {
     pub libraries: usize,
 }
 
-impl Figures {
-    fn note_engine(&mut self, engine: &Engine) {
+impl ScriptingStats {
+    fn update_from_engine(&mut self, engine: &Engine) {
         self.scripts_lua_bytes = engine.lua_bytes();
         self.scripts_bytes = engine.scripts_bytes();
         self.scripts = engine.script_count();
     }
 
-    fn note_libraries(&mut self, libraries: &Libraries) {
+    fn update_from_libraries(&mut self, libraries: &Libraries) {
         self.functions_lua_bytes = libraries.lua_bytes();
         self.libraries_bytes = libraries.bytes();
         (self.libraries, self.functions) = libraries.counts();
@@ -101,25 +115,26 @@ impl Figures {
 /// A value that must stay on the thread that created it.
 pub type ThreadBound<T> = SendWrapper<Box<T>>;
 
-/// The scripting state of a node. A Lua state must stay on one thread. The first script creates it
-/// on the node's thread.
+/// The scripting state of a node. A Lua state must stay on one thread, so it is created lazily by
+/// the first script, on the node's thread.
 pub struct Scripts {
-    version: Version,
+    version: RedisVersion,
     engine: Option<ThreadBound<Engine>>,
     libraries: Option<ThreadBound<Libraries>>,
-    /// The running script. While it runs, `engine` or `libraries` is None.
+    /// The running script. It takes `engine` or `libraries` for its duration, leaving `None`.
     pub running: Option<RunningScript>,
-    /// The buffer for replies to commands of scripts.
+    /// The buffer for the replies of `redis.call` and `redis.pcall`.
     pub scratch: Reply,
-    /// The buffer for the result of a script. Other clients are served while the result is written,
-    /// so the client gets only a complete result.
+    /// The buffer for the result of a script. Other clients may be served while the result is being
+    /// converted, so it is passed to the calling client only once it is complete.
     pub result: Reply,
     /// How high a script may raise `used_memory`.
     pub limits: Arc<ReplyLimits>,
-    /// Figures for INFO while a script runs.
-    figures: Figures,
+    /// The statistics that INFO reports while a script runs; see [`Scripts::cache_stats`].
+    stats: ScriptingStats,
+    /// The number of EVAL scripts evicted from the cache, for INFO.
     pub evicted: u64,
-    /// The memory of the session, if a client debugs a script with SCRIPT DEBUG YES.
+    /// The memory used by the keyspace overlay while a client debugs with SCRIPT DEBUG YES.
     pub overlay_bytes: Option<usize>,
 }
 
@@ -128,7 +143,7 @@ fn limited_reply(limits: &Arc<ReplyLimits>) -> Reply {
 }
 
 impl Scripts {
-    pub fn new(version: Version) -> Self {
+    pub fn new(version: RedisVersion) -> Self {
         let limits = Arc::<ReplyLimits>::default();
         Scripts {
             version,
@@ -138,13 +153,13 @@ impl Scripts {
             scratch: limited_reply(&limits),
             result: Reply::default(),
             limits,
-            figures: Figures::default(),
+            stats: ScriptingStats::default(),
             evicted: 0,
             overlay_bytes: None,
         }
     }
 
-    pub fn version(&self) -> Version {
+    pub fn version(&self) -> RedisVersion {
         self.version
     }
 
@@ -152,7 +167,7 @@ impl Scripts {
     pub fn take_engine(&mut self) -> Result<ThreadBound<Engine>, String> {
         match self.engine.take() {
             Some(engine) => Ok(engine),
-            None => self.new_engine(Kind::Scripts).map(ThreadBound::new),
+            None => self.new_engine(EngineKind::Scripts).map(ThreadBound::new),
         }
     }
 
@@ -161,9 +176,9 @@ impl Scripts {
         self.engine = Some(engine);
     }
 
-    /// Creates an engine for one script that stops before its lines for the debugger.
+    /// Creates a single-use engine that gives the debugger control before each line.
     pub fn debugging_engine(&self) -> Result<Box<Engine>, String> {
-        let engine = self.new_engine(Kind::Scripts)?;
+        let engine = self.new_engine(EngineKind::Scripts)?;
         engine.interpreter.watch_lines();
         Ok(engine)
     }
@@ -178,7 +193,7 @@ impl Scripts {
         match self.libraries.take() {
             Some(libraries) => Ok(libraries),
             None => {
-                let engine = self.new_engine(Kind::Functions)?;
+                let engine = self.new_engine(EngineKind::Functions)?;
                 Ok(ThreadBound::new(Box::new(Libraries::new(*engine))))
             }
         }
@@ -193,7 +208,8 @@ impl Scripts {
         self.libraries.as_ref().map(|libraries| &***libraries)
     }
 
-    /// Loads a library from a file. It was accepted before, so no limit of time or memory applies.
+    /// Loads a library from a file. No time or memory limit applies, because the library was
+    /// already accepted once.
     pub fn load_library(&mut self, text: &[u8], replace: bool) -> Result<(), String> {
         let mut libraries = self.take_libraries()?;
         libraries.limit_memory(None);
@@ -209,9 +225,9 @@ impl Scripts {
     }
 
     /// A cached script. None if the script is not cached, or if the engine was taken out.
-    pub fn script(&self, name: &Name) -> Option<&Script> {
+    pub fn script(&self, name: &ScriptSha) -> Option<&Script> {
         let engine = self.engine.as_ref()?;
-        Some(engine.script(engine.place_of(name)?))
+        Some(engine.script(engine.index_of(name)?))
     }
 
     pub fn function_flags(&self, name: &[u8]) -> Option<ScriptFlags> {
@@ -244,29 +260,30 @@ impl Scripts {
         self.libraries().map_or_else(Vec::new, Libraries::texts)
     }
 
-    /// Stores the current figures, for INFO while a script runs.
-    pub fn note_figures(&mut self) {
-        self.figures = self.figures();
+    /// Caches the current statistics, so that INFO can report them while a script runs.
+    pub fn cache_stats(&mut self) {
+        self.stats = self.stats();
     }
 
-    fn new_engine(&self, kind: Kind) -> Result<Box<Engine>, String> {
-        let made = Engine::new(kind, self.version);
-        made.map(Box::new).map_err(|error| format!("Can't start Lua: {error}"))
+    fn new_engine(&self, kind: EngineKind) -> Result<Box<Engine>, String> {
+        Engine::new(kind, self.version)
+            .map(Box::new)
+            .map_err(|error| format!("Can't start Lua: {error}"))
     }
 
-    /// Figures for INFO. While a script runs, its engine is taken out, so the stored figures are
-    /// used.
-    pub fn figures(&self) -> Figures {
-        let mut figures = match self.running {
-            Some(_) => self.figures,
-            None => Figures::default(),
+    /// Returns the statistics for INFO. A running script has its engine taken out, so the cached
+    /// values are used for that engine.
+    pub fn stats(&self) -> ScriptingStats {
+        let mut stats = match self.running {
+            Some(_) => self.stats,
+            None => ScriptingStats::default(),
         };
         if let Some(engine) = &self.engine {
-            figures.note_engine(engine);
+            stats.update_from_engine(engine);
         }
         if let Some(libraries) = self.libraries() {
-            figures.note_libraries(libraries);
+            stats.update_from_libraries(libraries);
         }
-        figures
+        stats
     }
 }

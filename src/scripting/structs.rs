@@ -23,13 +23,13 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
 /// The rest of a format string, and the current byte order and alignment.
 struct Format<'a> {
     rest: &'a [u8],
-    little: bool,
+    little_endian: bool,
     align: usize,
 }
 
 /// A letter of the format, and the size of its value in bytes.
 #[derive(Clone, Copy, Debug)]
-struct Item {
+struct Field {
     letter: u8,
     size: usize,
 }
@@ -37,9 +37,10 @@ struct Item {
 impl<'a> Format<'a> {
     /// Creates a format. A NUL ends its text.
     fn new(text: &'a [u8]) -> Self {
-        Format { rest: until_nul(text), little: true, align: 1 }
+        Format { rest: until_nul(text), little_endian: true, align: 1 }
     }
 
+    /// Parses the number after a letter, as in `i4`. Returns `None` if there is none.
     #[inline(always)]
     fn number(&mut self) -> Result<Option<usize>, Raised> {
         let digits = self.rest.iter().take_while(|b| b.is_ascii_digit()).count();
@@ -57,8 +58,9 @@ impl<'a> Format<'a> {
         }
     }
 
+    /// Parses the next letter with its size, which is 0 for letters without a fixed size.
     #[inline(always)]
-    fn next(&mut self) -> Result<Option<Item>, Raised> {
+    fn next(&mut self) -> Result<Option<Field>, Raised> {
         let Some((&letter, rest)) = self.rest.split_first() else { return Ok(None) };
         self.rest = rest;
         let size = match letter {
@@ -70,7 +72,7 @@ impl<'a> Format<'a> {
             b'i' | b'I' => self.integer_size()?,
             _ => 0,
         };
-        Ok(Some(Item { letter, size }))
+        Ok(Some(Field { letter, size }))
     }
 
     fn integer_size(&mut self) -> Result<usize, Raised> {
@@ -83,11 +85,12 @@ impl<'a> Format<'a> {
     }
 
     /// The number of padding bytes before a value at `position`.
-    fn padding(&self, position: usize, item: Item) -> usize {
-        if item.size == 0 || item.letter == b'c' {
+    fn padding(&self, position: usize, field: Field) -> usize {
+        if field.size == 0 || field.letter == b'c' {
             return 0;
         }
-        let size = item.size.min(self.align);
+        let size = field.size.min(self.align);
+        // For a power of two, this is the distance from `position` to the next multiple of `size`.
         size.wrapping_sub(position & size.wrapping_sub(1)) & (size - 1)
     }
 
@@ -95,8 +98,8 @@ impl<'a> Format<'a> {
     fn control(&mut self, letter: u8) -> Result<(), Raised> {
         match letter {
             b' ' => {}
-            b'>' => self.little = false,
-            b'<' => self.little = true,
+            b'>' => self.little_endian = false,
+            b'<' => self.little_endian = true,
             b'!' => {
                 let align = self.number()?.unwrap_or(ALIGNMENT_MAX);
                 if !align.is_power_of_two() {
@@ -114,11 +117,12 @@ impl<'a> Format<'a> {
         Ok(())
     }
 
-    fn ordered<const N: usize>(&self, mut little: [u8; N]) -> [u8; N] {
-        if !self.little {
-            little.reverse();
+    /// Converts between little-endian and the current byte order.
+    fn ordered<const N: usize>(&self, mut bytes: [u8; N]) -> [u8; N] {
+        if !self.little_endian {
+            bytes.reverse();
         }
-        little
+        bytes
     }
 }
 
@@ -128,12 +132,13 @@ fn pack(args: Args<'_>, results: &mut Results<'_>) -> Result<(), Raised> {
     let mut format = Format::new(&text);
     let mut out = Vec::with_capacity(4 * INTEGER_BYTES_MAX);
     let mut arg = 2;
-    while let Some(item) = format.next()? {
+
+    while let Some(field) = format.next()? {
         results.walk().reserve(&mut out, 2 * INTEGER_BYTES_MAX)?;
-        out.resize(out.len() + format.padding(out.len(), item), 0);
-        match item.letter {
+        out.resize(out.len() + format.padding(out.len(), field), 0);
+        match field.letter {
             b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' => {
-                put_integer(&mut out, args.number(arg)?, item.size, format.little);
+                put_integer(&mut out, args.number(arg)?, field.size, format.little_endian);
                 arg += 1;
             }
             b'x' => out.push(0),
@@ -150,49 +155,56 @@ fn pack(args: Args<'_>, results: &mut Results<'_>) -> Result<(), Raised> {
             b'c' | b's' => {
                 let value = args.bytes(arg)?;
                 arg += 1;
-                let size = if item.size == 0 { value.len() } else { item.size };
+                let size = if field.size == 0 { value.len() } else { field.size };
                 let Some(part) = value.get(..size) else {
                     return Err(Raised::argument(arg, "string too short"));
                 };
                 results.walk().reserve(&mut out, size + 1)?;
                 out.extend_from_slice(part);
-                if item.letter == b's' {
+                if field.letter == b's' {
                     out.push(0);
                 }
             }
             other => format.control(other)?,
         }
     }
+
     results.text(&out);
     Ok(())
 }
 
 /// Appends an integer of `size` bytes.
-fn put_integer(out: &mut Vec<u8>, value: f64, size: usize, little: bool) {
+fn put_integer(out: &mut Vec<u8>, value: f64, size: usize, little_endian: bool) {
     let bits = if value < 0.0 { value as i64 as u64 } else { value as u64 };
     let at = out.len();
     // As in Redis, integers wider than eight bytes are padded with zeros, even if negative.
     out.extend(bits.to_le_bytes().into_iter().chain(std::iter::repeat(0)).take(size));
-    if !little {
+    if !little_endian {
         out[at..].reverse();
     }
 }
 
 /// Reads an integer. If it has more than eight bytes, only the lowest eight are used.
-fn take_integer(data: &[u8], signed: bool, little: bool) -> f64 {
+fn take_integer(data: &[u8], signed: bool, little_endian: bool) -> f64 {
     let mut bits = 0u64;
     let mut add = |byte: &u8| bits = bits << 8 | u64::from(*byte);
-    if little {
-        data.iter().rev().for_each(&mut add);
+    if little_endian {
+        for byte in data.iter().rev() {
+            add(byte);
+        }
     } else {
-        data.iter().for_each(&mut add);
+        for byte in data {
+            add(byte);
+        }
     }
+
     if !signed {
         return bits as f64;
     }
     match data.len() {
         0 => 0.0,
         size @ 1..8 => {
+            // Extend the sign by shifting the value to the top and back.
             let unused = 64 - 8 * size as u32;
             ((bits << unused) as i64 >> unused) as f64
         }
@@ -207,17 +219,18 @@ fn unpack(args: Args<'_>, results: &mut Results<'_>) -> Result<(), Raised> {
     let Some(mut at) = usize::try_from(position).ok().and_then(|n| n.checked_sub(1)) else {
         return Err(Raised::argument(3, "offset must be 1 or greater"));
     };
+
     let mut format = Format::new(&text);
     let short = || Raised::argument(2, "data string too short");
-    while let Some(item) = format.next()? {
-        at = at.saturating_add(format.padding(at, item));
+    while let Some(field) = format.next()? {
+        at = at.saturating_add(format.padding(at, field));
         let part_of = |size: usize| data.get(at..at.checked_add(size)?);
-        let part = part_of(item.size).ok_or_else(short)?;
-        let mut size = item.size;
-        match item.letter {
+        let part = part_of(field.size).ok_or_else(short)?;
+        let mut size = field.size;
+        match field.letter {
             b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' => {
-                let signed = item.letter.is_ascii_lowercase();
-                results.number(take_integer(part, signed, format.little));
+                let signed = field.letter.is_ascii_lowercase();
+                results.number(take_integer(part, signed, format.little_endian));
             }
             b'x' => {}
             b'f' => {
@@ -247,10 +260,12 @@ fn unpack(args: Args<'_>, results: &mut Results<'_>) -> Result<(), Raised> {
         }
         at += size;
     }
+
     results.number((at + 1) as f64);
     Ok(())
 }
 
+/// Returns the first `N` bytes as an array. The caller has checked the length.
 fn copied<const N: usize>(part: &[u8]) -> [u8; N] {
     part.first_chunk().copied().unwrap_or([0; N])
 }
@@ -268,17 +283,17 @@ fn size(args: Args<'_>, results: &mut Results<'_>) -> Result<(), Raised> {
     let text = args.bytes(1)?;
     let mut format = Format::new(&text);
     let mut at = 0usize;
-    while let Some(item) = format.next()? {
-        at += format.padding(at, item);
-        match item.letter {
+    while let Some(field) = format.next()? {
+        at += format.padding(at, field);
+        match field.letter {
             b's' => return Err(Raised::argument(1, "option 's' has no fixed size")),
-            b'c' if item.size == 0 => {
+            b'c' if field.size == 0 => {
                 return Err(Raised::argument(1, "option 'c0' has no fixed size"));
             }
             letter if !letter.is_ascii_alphanumeric() => format.control(letter)?,
             _ => {}
         }
-        at = at.saturating_add(item.size);
+        at = at.saturating_add(field.size);
     }
     results.number(at as f64);
     Ok(())

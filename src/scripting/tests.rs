@@ -8,7 +8,7 @@ use storage::log::Targets;
 
 use super::*;
 
-const VERSION: Version = Version([7, 2, 6]);
+const VERSION: RedisVersion = RedisVersion([7, 2, 6]);
 
 /// A host without a node. It always returns the same reply.
 struct Parrot {
@@ -46,7 +46,7 @@ impl Host for Parrot {
 }
 
 fn engine() -> Engine {
-    Engine::new(Kind::Scripts, VERSION).expect("a Lua state")
+    Engine::new(EngineKind::Scripts, VERSION).expect("a Lua state")
 }
 
 /// Runs a script. Returns its reply in RESP3, or its error message.
@@ -310,9 +310,9 @@ fn the_number_of_scripts_is_not_limited() {
     assert_eq!(engine.script_count(), EVALUATED_SCRIPTS_MAX + 1);
     assert_eq!(engine.take_evicted() as usize, count - EVALUATED_SCRIPTS_MAX + 1);
     assert!(
-        engine.place_of(&loaded).is_some() && engine.place_of(&digest::name_of(used)).is_some()
+        engine.index_of(&loaded).is_some() && engine.index_of(&digest::name_of(used)).is_some()
     );
-    assert!(engine.place_of(&digest::name_of(b"return 0")).is_none());
+    assert!(engine.index_of(&digest::name_of(b"return 0")).is_none());
     assert_eq!(run_with(&mut engine, b"return 0", &[], &mut host), ":0");
     // The cache also limits the total length of the scripts.
     let long = " ".repeat(EVALUATED_SCRIPTS_BYTES_MAX / 4);
@@ -324,7 +324,7 @@ fn the_number_of_scripts_is_not_limited() {
 
 #[test]
 fn the_number_of_functions_is_not_limited() {
-    let engine = Engine::new(Kind::Functions, VERSION).expect("a Lua state");
+    let engine = Engine::new(EngineKind::Functions, VERSION).expect("a Lua state");
     let mut all = libraries::Libraries::new(engine);
     let text = b"#!lua name=many\nfor i = 1, 9000 do redis.register_function('f' .. i, \
                  function() return i end) end";
@@ -441,7 +441,8 @@ mod memory {
     #[test]
     fn small_calls_of_a_function_cannot_fill_the_node() {
         let _counted = alloc::Account::open().register_thread();
-        let mut all = libraries::Libraries::new(Engine::new(Kind::Functions, VERSION).unwrap());
+        let mut all =
+            libraries::Libraries::new(Engine::new(EngineKind::Functions, VERSION).unwrap());
         all.limit_memory(Some(&limits()));
         let text = b"#!lua name=l\nlocal t = {} \
                      redis.register_function('f', function() t[#t + 1] = ('x'):rep(5e4 + #t) end)";
@@ -571,7 +572,7 @@ fn messagepack_is_converted_as_in_redis() {
 
 #[test]
 fn libraries_can_only_register_functions() {
-    let engine = Engine::new(Kind::Functions, VERSION).expect("a Lua state");
+    let engine = Engine::new(EngineKind::Functions, VERSION).expect("a Lua state");
     let mut all = libraries::Libraries::new(engine);
     let good =
         b"#!lua name=one\nlocal n = 0\nredis.register_function('f', function(k, a) n = n + 1 \
@@ -605,9 +606,9 @@ fn libraries_can_only_register_functions() {
         assert_eq!(call(&all, function, given), format!(":{count}\r\n").as_bytes());
     }
     let texts = all.texts();
-    assert!(all.restore(&texts, libraries::Policy::Append, true).is_err());
-    assert_eq!(all.restore(&texts, libraries::Policy::Replace, true), Ok(()));
-    assert_eq!(all.restore(&[], libraries::Policy::Flush, true), Ok(()));
+    assert!(all.restore(&texts, libraries::RestorePolicy::Append, true).is_err());
+    assert_eq!(all.restore(&texts, libraries::RestorePolicy::Replace, true), Ok(()));
+    assert_eq!(all.restore(&[], libraries::RestorePolicy::Flush, true), Ok(()));
     assert_eq!(all.counts(), (0, 0));
 }
 

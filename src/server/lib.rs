@@ -16,4 +16,4 @@ mod event_loop;
 pub mod http;
 pub mod process;
 
-pub use event_loop::{Addresses, Node, StopSignal};
+pub use event_loop::{ListenAddresses, Node, StopSignal};

@@ -1,5 +1,5 @@
-//! Tests that run whole nodes against a hostile environment. No other crate depends on this one,
-//! and it is empty unless it is built for tests or for the fuzzer.
+//! Tests that run complete nodes in a hostile environment. No other crate depends on this one, and
+//! it is empty unless it is built for tests or for the fuzzer.
 //!
 //! - `simulation` runs real nodes in one thread, on simulated networks, disks and clocks. A seed
 //!   chooses the faults, so that every run can be repeated.

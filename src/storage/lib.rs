@@ -1,5 +1,5 @@
-//! The data of a node, in memory and in its serialized forms. This crate knows nothing about
-//! clients, commands or other nodes.
+//! The storage engine: a node's data in memory and in its serialized forms. This crate knows
+//! nothing about clients, commands or other nodes.
 //!
 //! | module | owns |
 //! |---|---|

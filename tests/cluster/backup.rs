@@ -19,7 +19,7 @@ const COUNTERS: usize = 24;
 const LISTS: usize = 200;
 const SECRET: &str = "a secret that is long enough for the bus";
 const LIBRARY: &str = "#!lua name=orders\nredis.register_function('one', function() return 1 end)";
-/// The rights that the guide names.
+/// The permissions that the guide names.
 const BACKUP_RIGHTS: &str =
     "+info +dbsize +replconf +psync +cluster|info +cluster|nodes +cluster|slots +cluster|shared";
 
@@ -257,7 +257,7 @@ fn snapshots_of_redis_and_valkey_survive_a_restore_and_a_backup() {
 }
 
 #[test]
-fn a_damaged_backup_is_refused_before_anything_is_written() {
+fn a_corrupt_backup_is_refused_before_anything_is_written() {
     let (members, folder) = (start_cluster(2, &[]), tempdir().unwrap());
     members[0].connect().call(&["FUNCTION", "LOAD", LIBRARY]);
     members[0].connect().expect(&[("SET b 1", "OK")]);
@@ -339,7 +339,7 @@ fn a_series_keeps_its_newest_backups_and_all_other_files() {
 }
 
 #[test]
-fn all_connections_use_the_login_and_tls() {
+fn all_connections_use_the_credentials_and_tls() {
     let (authority, folder) = (Authority::new(), tempdir().unwrap());
     let files = authority.directives();
     let mut directives = Vec::from_iter(files.iter().map(|(name, path)| (*name, &**path)));

@@ -1,5 +1,5 @@
 //! Black-box tests of the cluster bus and of nodes.conf: nodes that meet, stop and restart;
-//! damaged, locked and read-only files; hostile peers.
+//! corrupt, locked and read-only files; hostile peers.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -105,7 +105,7 @@ fn nodes_conf_is_written_before_the_reply() {
 }
 
 #[test]
-fn a_damaged_nodes_conf_prevents_the_start_and_is_not_changed() {
+fn a_corrupt_nodes_conf_prevents_the_start_and_is_not_changed() {
     let mut member = Member::start(&[]);
     member.stop();
     let good = fs::read_to_string(member.nodes_conf()).unwrap();

@@ -277,7 +277,7 @@ fn the_sentinel_port_has_the_users_of_the_node() {
     assert!(!app.run("SENTINEL MASTERS").is_error());
     assert!(app.run("SENTINEL FAILOVER jobs").error().starts_with("NOPERM"));
 
-    client.expect(&[("CONFIG SET sentinel-requires-login no", "OK")]);
+    client.expect(&[("CONFIG SET sentinel-require-auth no", "OK")]);
     node.found_alone(&mut client);
     assert!(!stranger.run("HELLO 2").is_error() && !stranger.run("SENTINEL MASTERS").is_error());
     assert!(stranger.run("SENTINEL FAILOVER jobs").error().starts_with("NOAUTH"));
@@ -288,7 +288,7 @@ fn the_sentinel_port_has_the_users_of_the_node() {
         assert!(!client.run(change).is_error());
         assert_eq!(stranger.run("PING").texts(), ["pong", ""], "{change}");
     }
-    client.expect(&[("CONFIG SET sentinel-requires-login yes", "OK")]);
+    client.expect(&[("CONFIG SET sentinel-require-auth yes", "OK")]);
     assert!(stranger.is_closed());
 }
 

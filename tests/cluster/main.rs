@@ -8,7 +8,7 @@ mod databases;
 mod group;
 mod handover;
 mod migration;
-mod one_server;
+mod proxy_mode;
 mod pubsub;
 mod redirect;
 mod replicas;

@@ -1,7 +1,7 @@
 //! Atomic slot migration over sockets. `src/simulator` has its failures.
 
 use common::cluster::{Member, start_cluster};
-use common::values::{edit_further_types, fill_further_types};
+use common::values::{edit_module_types, fill_module_types};
 use common::{Client, wait_until};
 
 /// The slot of `{foo}`. Of two nodes, the second one owns it.
@@ -249,7 +249,7 @@ fn unsent_changes_evict_no_key_and_end_the_migration_at_their_limit() {
 }
 
 #[test]
-fn the_source_logs_in_like_a_replica() {
+fn the_source_authenticates_like_a_replica() {
     let [target, source] = pair(&[("cluster-secret", "a secret of the cluster")]);
     fill(&mut source.connect());
     let migrate = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {}", target.id());
@@ -335,11 +335,11 @@ fn the_flush_of_an_unsharded_database_ends_only_the_move_of_its_slot() {
 }
 
 #[test]
-fn values_of_further_types_move() {
+fn values_of_module_types_move() {
     let [target, source] = pair(&[("proto-max-bulk-len", "1mb")]);
-    fill_further_types(&mut source.connect());
+    fill_module_types(&mut source.connect());
     begin_and_hold(&source, &target);
-    edit_further_types(&mut source.connect());
+    edit_module_types(&mut source.connect());
     let before = digest(&source);
     finish(&source, &target);
     assert_eq!(digest(&target), before);

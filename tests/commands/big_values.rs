@@ -1,4 +1,4 @@
-//! Values of many megabytes: while the program receives, changes and sends them, it needs little
+//! Values of many megabytes: while the server receives, changes and sends them, it needs little
 //! more memory than the values themselves.
 
 #![cfg(target_os = "linux")]
@@ -10,11 +10,11 @@ use common::program::Program;
 use common::{Client, Reply, encode, wait_until};
 
 const MB: usize = 1 << 20;
-/// Allowance for buffers, tables, and freed memory that the allocator keeps.
-/// The figures hold only for jemalloc. With another allocator, the tests still check the values.
+/// Headroom for buffers, tables, and freed memory that the allocator keeps.
+/// The limits hold only for jemalloc. With another allocator, the tests still check the values.
 const SLACK: usize = if cfg!(feature = "jemalloc") { 24 * MB } else { 1024 * MB };
 
-/// The program, and its memory without data.
+/// The server, and its memory without data.
 struct Measured {
     program: Program,
     base: usize,
@@ -35,7 +35,7 @@ impl Measured {
         line.trim().trim_end_matches(" kB").parse::<usize>().expect("a number") * 1024
     }
 
-    /// The largest physical memory of the program so far, minus its memory without data.
+    /// The largest physical memory of the server so far, minus its memory without data.
     fn peak(&self) -> usize {
         self.status("VmHWM:").saturating_sub(self.base)
     }

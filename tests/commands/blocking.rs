@@ -499,7 +499,7 @@ fn a_client_waits_while_its_slot_migrates_until_the_cluster_is_down() {
     until_blocked(&mut source, 1);
     target.expect(&[("ASKING", "OK"), ("RPUSH foo a", "(integer) 1")]);
     assert_reply(&mut asks, r#"["foo", "a"]"#);
-    // The sleep makes the cron run in the turn that removes the slot.
+    // The sleep makes the cron run in the event-loop iteration that removes the slot.
     source.send_raw(b"DEBUG SLEEP 0.1\r\nCLUSTER DELSLOTS 12182\r\n");
     (0..2).for_each(|_| assert_reply(&mut source, "OK"));
     assert_reply(&mut stays, "(error) CLUSTERDOWN The cluster is down");

@@ -32,7 +32,7 @@ fn accounts(client: &mut Client) -> Vec<String> {
     client.run("MGET {la2}a {la2}b").texts()
 }
 
-/// Starts the program, and a transfer that is busy after its first write.
+/// Starts the server, and a transfer that is busy after its first write.
 fn busy_transfer(dir: &tempfile::TempDir, directives: &[&str]) -> (Program, Client, Replica) {
     let program = Program::start(dir.path(), &[&BUSY_SOON, directives].concat());
     let mut caller = program.connect();
@@ -124,7 +124,7 @@ fn no_write_is_acknowledged_after_the_final_snapshot() {
     let (mut closer, mut writer) = (program.connect(), program.connect());
     closer.run("PING");
     writer.run("PING");
-    // Both requests arrive in one turn.
+    // Both requests arrive in one event-loop iteration.
     program.signal("STOP");
     closer.send(&["SHUTDOWN"]);
     writer.send(&["SET", "late", "1"]);
@@ -168,7 +168,7 @@ fn a_full_synchronization_waits_for_a_function() {
     wait_until_busy(&mut other);
     writer.run("CONFIG SET repl-diskless-sync-delay 0");
     wait_until("the snapshot is sent", || field(&mut writer, "slave0").contains("online"));
-    // Each reply takes a turn of the replica.
+    // Each reply takes an event-loop iteration on the replica.
     (0..200).for_each(|_| wait_until_busy(&mut other));
     release(&mut other);
     assert_eq!(caller.read().texts(), ["old", "old"]);

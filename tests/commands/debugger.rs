@@ -114,7 +114,7 @@ fn yes_copies_a_limited_amount_of_data() {
 }
 
 #[test]
-fn the_debugger_has_only_the_rights_and_the_globals_of_the_script() {
+fn the_debugger_has_only_the_permissions_and_the_globals_of_the_script() {
     let node = Node::start();
     let mut admin = node.connect();
     admin.run("ACL SETUSER few on nopass ~n +eval +script +get +sort +rpush");

@@ -166,7 +166,7 @@ fn coordinates_are_doubles_in_resp3() {
     assert_eq!(client.run_raw("GEODIST g a a"), "$6\r\n0.0000\r\n");
 }
 
-/// Access rights, cluster routing and held replies depend on these keys.
+/// ACL permissions, cluster routing and held replies depend on these keys.
 #[test]
 fn every_destination_of_georadius_is_a_key() {
     let node = Node::start();

@@ -1,4 +1,4 @@
-//! HyperLogLogs over a socket: replies, errors, both encodings, the cached count, and damaged
+//! HyperLogLogs over a socket: replies, errors, both encodings, the cached count, and corrupt
 //! strings.
 
 use common::values::changes;
@@ -140,7 +140,7 @@ fn other_values_are_refused() {
 }
 
 #[test]
-fn damaged_strings_are_refused() {
+fn corrupt_strings_are_refused() {
     let node = Node::start();
     let mut client = node.connect();
     client.expect(&[("PFADD h a b c", "(integer) 1"), ("PFADD good x", "(integer) 1")]);

@@ -1,4 +1,5 @@
-//! JSON over a socket: replies in both syntaxes and protocols, errors, events, rights and formats.
+//! JSON over a socket: replies in both syntaxes and protocols, errors, events, permissions and
+//! formats.
 
 use common::values::{check_watched, converse};
 use common::{Node, Reply};

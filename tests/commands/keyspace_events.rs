@@ -13,7 +13,8 @@ fn node(events: &str) -> Node {
     Node::with(config.set("enable-debug-command", "yes").unwrap())
 }
 
-/// Publishes a mark. Returns all messages that a subscriber of `*` has received before the mark.
+/// Publishes a marker. Returns all messages that a subscriber of `*` has received before the
+/// marker.
 fn events_before(mark: &str, subscriber: &mut Client, publisher: &mut Client) -> Vec<String> {
     publisher.call(&["PUBLISH", "mark", mark]);
     let mut events = Vec::new();

@@ -27,7 +27,8 @@ fn messages_in_both_protocols() {
     assert_eq!(publisher.run_raw("PUNSUBSCRIBE"), "*3\r\n$12\r\npunsubscribe\r\n$-1\r\n:0\r\n");
 }
 
-/// The node collects messages for a few turns. Messages must also arrive while the node is busy.
+/// The node collects messages for a few event-loop iterations. Messages must also arrive while the
+/// node is busy.
 #[test]
 fn messages_arrive_while_the_node_is_busy() {
     let node = Node::start();

@@ -251,7 +251,7 @@ fn a_reply_without_end_stops_at_the_output_limit() {
 
 /// The test doubles the work of the library until the node refuses it from a client.
 #[test]
-fn a_slow_library_loads_from_the_append_only_file_and_from_a_snapshot() {
+fn a_slow_library_loads_from_the_aof_and_from_a_snapshot() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = || {
         let config = Config::default().set("dir", dir.path().to_str().expect("UTF-8")).unwrap();

@@ -325,7 +325,7 @@ fn a_script_that_has_written_cannot_be_killed() {
 }
 
 #[test]
-fn an_endless_script_can_be_ended_while_the_first_append_only_file_is_written() {
+fn an_endless_script_can_be_ended_while_the_first_aof_is_written() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = Node::with(redis_rust::Config::default().dir(dir.path()).expect("a directory"));
     let mut admin = node.connect();

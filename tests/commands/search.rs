@@ -9,7 +9,7 @@ use fastrand::Rng;
 
 const BOOKS: &str =
     "FT.CREATE books PREFIX 1 book: SCHEMA title TEXT year NUMERIC genre TAG SORTABLE";
-/// Each step of a query takes a turn of its own.
+/// Each step of a query takes an event-loop iteration of its own.
 const SHORT_SLICES: (&str, &str) = ("search-slice-us", "1");
 
 fn library(settings: &[(&str, &str)]) -> (Node, Client) {
@@ -329,7 +329,7 @@ fn a_deletion_stays_with_its_index() {
     client.run("CLIENT PAUSE 100000 WRITE");
     deleter.send_line("FT.DROPINDEX old DD");
     wait_until("the request", || field(&mut client, "blocked_clients") == "1");
-    // The search takes some turns, and fewer than the deletion.
+    // The search takes some event-loop iterations, and fewer than the deletion.
     client.send_raw(b"CLIENT UNPAUSE\r\nFT.SEARCH films dog\r\nFT.ALIASUPDATE old films\r\n");
     assert!(deleter.read().error().contains("another index"));
     assert_eq!(deleter.run("EXISTS film:1").int(), 1);

@@ -153,7 +153,7 @@ fn prefixes() {
     let (mut all, mut some) =
         (tracking(&node, "BCAST"), tracking(&node, "BCAST PREFIX a PREFIX b"));
     let mut quiet = tracking(&node, "BCAST PREFIX a NOLOOP");
-    // One message for each prefix and turn, with sorted keys.
+    // One message for each prefix and event-loop iteration, with sorted keys.
     assert_eq!(quiet.run("MSET b1 1 a2 1 c3 1 a1 1"), Reply::ok());
     assert_eq!(read(&mut all), stale(&["a1", "a2", "b1", "c3"]));
     assert_eq!((read(&mut some), read(&mut some)), (stale(&["a1", "a2"]), stale(&["b1"])));
@@ -377,7 +377,7 @@ fn keys_of_a_closed_client_leave_the_table_when_they_change() {
     assert!(has(&mut writer, "stats", "tracking_total_keys:0\r"));
 }
 
-/// A RESP3 client of a new user with all commands and these rights on keys.
+/// A RESP3 client of a new user with all commands and these permissions on keys.
 fn with_keys(node: &Node, name: &str, rules: &str) -> Client {
     let mut client = node.connect_resp3();
     client.expect(&[(&format!("ACL SETUSER {name} on nopass +@all {rules}"), "OK")]);

@@ -99,7 +99,7 @@ fn monitor_shows_the_time_of_each_command_of_a_script() {
 }
 
 #[test]
-fn changes_of_a_busy_script_reach_the_append_only_file_as_a_whole() {
+fn changes_of_a_busy_script_reach_the_aof_as_a_whole() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = Config::default().dir(dir.path()).expect("a directory");
     let node = Node::with(config.set("appendonly", "yes").expect("a directive"));

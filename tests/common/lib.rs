@@ -96,7 +96,7 @@ pub fn number(client: &mut Client, name: &str) -> u64 {
     field(client, name).parse().expect("a number")
 }
 
-/// Waits until no rewrite of the append-only file runs or is scheduled.
+/// Waits until no rewrite of the AOF runs or is scheduled.
 #[track_caller]
 pub fn wait_for_rewrite(client: &mut Client) {
     // A scheduled rewrite may begin between two requests, so one reply must show both fields.

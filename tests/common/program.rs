@@ -80,7 +80,7 @@ pub fn cli(port: u16, args: &[&str]) -> (i32, String, String) {
     (out.status.code().unwrap(), text(out.stdout), text(out.stderr))
 }
 
-/// The server log of the program that runs in `dir`.
+/// The log of the server that runs in `dir`.
 pub fn log_in(dir: &Path) -> String {
     fs::read_to_string(dir.join("log")).unwrap_or_default()
 }

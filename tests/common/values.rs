@@ -162,7 +162,7 @@ pub const BLOOM_HEADER: &str = "\
     01000000000000007b14ae47e17a743fe9862fb2350e264008000000640000000000000000";
 
 /// Makes a document, a Bloom filter and vector sets that need several commands in a rewrite.
-pub fn fill_further_types(client: &mut Client) {
+pub fn fill_module_types(client: &mut Client) {
     let member = |n| format!(r#""\"{n}":{},"#, if n % 99 == 0 { r#"{"x":null}"# } else { "0.1" });
     let (members, text) = (String::from_iter((0..4000).map(member)), "é".repeat(300_000));
     let list = "12345678901,".repeat(12_000);
@@ -181,8 +181,8 @@ pub fn fill_further_types(client: &mut Client) {
     }
 }
 
-/// Changes the values of [`fill_further_types`]. Each call has an effect.
-pub fn edit_further_types(client: &mut Client) {
+/// Changes the values of [`fill_module_types`]. Each call has an effect.
+pub fn edit_module_types(client: &mut Client) {
     let n = client.run("JSON.NUMINCRBY {foo}doc n 1").text();
     converse(client, &format!("JSON.ARRPOP {{foo}}doc list 500\nBF.ADD {{foo}}filter new{n}"));
     converse(

@@ -1,4 +1,4 @@
-//! The append-only file: its commands, loading after a kill and after damage, rewrites, and
+//! The AOF: its commands, loading after a kill and after corruption, rewrites, and
 //! switching it on and off at run time.
 
 use std::fs::{self, OpenOptions};
@@ -17,7 +17,7 @@ use common::{
 };
 use redis_rust::{Config, Server};
 
-/// The commands that Redis 7.2.6 writes to its append-only file. `<ms>` is a time. XREADGROUP also
+/// The commands that Redis 7.2.6 writes to its AOF. `<ms>` is a time. XREADGROUP also
 /// has the XGROUP SETID that later versions write.
 const PROPAGATED: &str = include_str!("../data/propagated-7.2.tsv");
 
@@ -156,7 +156,7 @@ fn written_changes_do_not_count_as_used_memory() {
 }
 
 #[test]
-fn a_damaged_end_is_cut_off_and_damage_elsewhere_stops_the_start() {
+fn a_corrupt_end_is_cut_off_and_corruption_elsewhere_stops_the_start() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = part(dir.path(), "1.incr.aof");
     let node = Node::with(config(dir.path(), &[]));
@@ -346,7 +346,7 @@ fn older_files_become_the_first_base() {
     node.connect_loaded().expect(&[("GET old", "\"1\"")]);
     node.stop();
     assert!(manifest(dir.path()).starts_with("file appendonly.aof seq 1 type b\n"));
-    // Unlike Redis, the node loads the snapshot if there is no append-only file.
+    // Unlike Redis, the node loads the snapshot if there is no AOF.
     let dir = tempfile::tempdir().expect("a directory");
     let node = Node::with(config(dir.path(), &[("appendonly", "no"), ("save", "3600 1")]));
     node.connect_loaded().expect(&[("SET saved 1", "OK"), ("SAVE", "OK")]);
@@ -606,7 +606,7 @@ fn loaded_commands_count_toward_the_next_snapshot() {
 }
 
 #[test]
-fn a_new_increment_does_not_take_the_name_of_a_history_file() {
+fn a_new_incremental_file_does_not_take_the_name_of_a_history_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = Node::with(config(dir.path(), &[("aof-disable-auto-gc", "yes")]));
     let mut client = node.connect_loaded();
@@ -656,7 +656,7 @@ fn the_advice_for_a_missing_or_short_base_works() {
 }
 
 #[test]
-fn the_advice_for_a_damaged_end_on_a_full_disk_works() {
+fn the_advice_for_a_corrupt_end_on_a_full_disk_works() {
     let dir = tempfile::tempdir().expect("a directory");
     Node::with(config(dir.path(), &[])).stop();
     let set = encode(&["SET", "a", "1"]);

@@ -1,5 +1,5 @@
-//! The program under the name `redis-check-aof`: its output and exit code for good and damaged
-//! append-only files, and the repaired files.
+//! The binary under the name `redis-check-aof`: its output and exit code for good and corrupt
+//! AOFs, and the repaired files.
 
 use std::fs;
 use std::io::Write;
@@ -27,7 +27,7 @@ fn run(dir: &Path, args: &[&str], answer: &str) -> Output {
         .stderr(Stdio::piped())
         .spawn()
         .expect("a program");
-    // The program may end without reading the answer.
+    // The binary may end without reading the answer.
     let _ = child.stdin.take().expect("a pipe").write_all(answer.as_bytes());
     child.wait_with_output().expect("its end")
 }

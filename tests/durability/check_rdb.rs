@@ -1,4 +1,4 @@
-//! The program under the name `redis-check-rdb`: its output and exit code for good and damaged
+//! The binary under the name `redis-check-rdb`: its output and exit code for good and corrupt
 //! files.
 
 use std::fs;
@@ -33,7 +33,7 @@ fn files_are_reported_as_in_redis() {
         let file = file.to_str().expect("text");
         let output = run(&[file]);
         let printed = text(&output.stdout);
-        // Only this program lists the keys that it cannot load.
+        // Only redis-rust lists the keys that it cannot load.
         let mut printed = printed.lines().filter(|line| !line.starts_with("[unsupported]"));
         assert_eq!(
             printed.next(),

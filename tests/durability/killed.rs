@@ -1,4 +1,4 @@
-//! A client writes keys of all types while the program is killed again and again in one directory,
+//! A client writes keys of all types while the server is killed again and again in one directory,
 //! also during rewrites and snapshots. After each start, all acknowledged writes are there.
 //!
 //! `KILLS=500 cargo test --test durability killed` kills more often.
@@ -67,7 +67,7 @@ impl State {
     }
 }
 
-/// Sends some writes, kills the program while it runs them, and returns the numbers of the last
+/// Sends some writes, kills the server while it runs them, and returns the numbers of the last
 /// acknowledged write and of the last write.
 fn write_and_kill(program: &mut Program, first: u64, rng: &mut Rng) -> (u64, u64) {
     let mut client = program.connect();
@@ -79,7 +79,7 @@ fn write_and_kill(program: &mut Program, first: u64, rng: &mut Rng) -> (u64, u64
             other.send(&[["BGREWRITEAOF", "BGSAVE"][rng.below(2) as usize]]);
         }
         client.send_raw(&write(number));
-        // The last replies may still be on their way when the program is killed.
+        // The last replies may still be on their way when the server is killed.
         if number + 20 < end {
             assert!(!client.read().is_error());
             acknowledged = number;
@@ -97,7 +97,7 @@ fn names(dir: &Path) -> Vec<String> {
     entries.map(|entry| entry.expect("an entry").file_name().to_string_lossy().into()).collect()
 }
 
-/// Kills the program `kills` times.
+/// Kills the server `kills` times.
 fn kill_often(policy: &str, kills: u64) {
     let dir = tempfile::tempdir().expect("a directory");
     let mut rng = Rng::from_entropy();
@@ -122,7 +122,7 @@ fn kill_often(policy: &str, kills: u64) {
     let named = manifest.expect("a manifest").lines().count();
     let mut parts = names(&dir.path().join("appendonlydir"));
     parts.retain(|name| !name.contains(".lost"));
-    // An interrupted rewrite can leave the next base, the next increment and a new manifest.
+    // An interrupted rewrite can leave the next base, the next incremental file and a new manifest.
     assert!(parts.len() <= named + 4, "{parts:?}");
 }
 

@@ -1,13 +1,13 @@
-//! Snapshots, the append-only file and replication.
+//! Snapshots, the AOF and replication.
 
 mod aof;
 mod check_aof;
 mod check_rdb;
-mod damaged_files;
+mod corrupt_files;
 mod fixtures;
-mod further_types;
 mod held_replies;
 mod killed;
+mod module_types;
 mod moving;
 mod primary;
 mod replica;

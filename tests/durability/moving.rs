@@ -1,5 +1,5 @@
 //! Data from Redis 8 and Valkey 9, and the way back. The real servers have written the files in
-//! `tests/data/moving`: after the commands of `before.txt`, a rewrite of the append-only file, and
+//! `tests/data/moving`: after the commands of `before.txt`, a rewrite of the AOF, and
 //! the commands of `after.txt`. `expected.txt` is their reply to `describe.lua`.
 
 use std::fs;
@@ -84,7 +84,7 @@ fn version_of(payload: &[u8]) -> u8 {
 }
 
 #[test]
-fn snapshots_and_append_only_files_are_loaded() {
+fn snapshots_and_aofs_are_loaded() {
     for (server, appendonly) in [
         ("redis-8.6", "no"),
         ("redis-8.8", "no"),

@@ -550,7 +550,7 @@ fn a_paused_replica_receives_changes_without_applying_them() {
 }
 
 #[test]
-fn loading_the_append_only_file_again_replaces_the_functions() {
+fn loading_the_aof_again_replaces_the_functions() {
     let (node, _dir) = node(&[("appendonly", "yes")]);
     let mut client = node.connect();
     let library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
@@ -560,7 +560,7 @@ fn loading_the_append_only_file_again_replaces_the_functions() {
 }
 
 #[test]
-fn loading_the_append_only_file_again_sends_no_change_twice() {
+fn loading_the_aof_again_sends_no_change_twice() {
     let (node, _dir) = node(&[("appendonly", "yes")]);
     let (mut client, mut replica) = (node.connect(), Replica::sync(node.address()));
     client.expect(&[("INCR n", "(integer) 1"), ("DEBUG LOADAOF", "OK"), ("SET after 1", "OK")]);

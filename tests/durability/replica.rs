@@ -219,7 +219,7 @@ fn commands_up_to_a_busy_script_do_not_run_twice() {
     link.send(&batch);
     wait_until("the script is busy", || client.ask("PING").contains("BUSY"));
     drop(link);
-    // The first request takes a turn, in which the node finds the end of the link.
+    // The first request takes an event-loop iteration, in which the node finds the end of the link.
     client.run("PING");
     client.run("HELLO 9");
     assert_eq!(Link::accept(&listener).greet(), format!("PSYNC {ID} {}", 101 + batch.len()));
@@ -375,7 +375,7 @@ fn a_replica_continues_after_a_restart_from_a_snapshot() {
 }
 
 #[test]
-fn a_replica_continues_after_a_restart_from_the_append_only_file() {
+fn a_replica_continues_after_a_restart_from_the_aof() {
     restart_of_replica(&[("appendonly", "yes"), ("save", "")]);
 }
 

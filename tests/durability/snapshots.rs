@@ -377,7 +377,7 @@ fn an_expired_key_is_not_loaded() {
 }
 
 #[test]
-fn a_damaged_file_prevents_the_start_and_is_kept() {
+fn a_corrupt_file_prevents_the_start_and_is_kept() {
     let home = Home::new();
     let mut file = OLDER.to_vec();
     let cases: [(usize, u8, &str); 4] = [
@@ -482,9 +482,9 @@ fn reloading() {
     client.expect(&[("DEBUG RELOAD NOSAVE", failed), ("PING", "PONG"), ("DBSIZE", "(integer) 0")]);
 }
 
-// ---- the program
+// ---- the server
 
-/// Starts the program with its snapshots in this directory.
+/// Starts the server with its snapshots in this directory.
 fn start_program(home: &Home) -> Program {
     Program::start(home.dir.path(), &["--save", "3600 1"])
 }

@@ -35,7 +35,7 @@ pub enum Anomaly {
     CopiesDiffer,
     /// A shard takes no writes or has no replicas in sync, long after the faults have ended.
     NotHealed,
-    /// A slot takes no writes during a single fault that the settings promise to survive.
+    /// A slot takes no writes during a single fault that the settings guarantee to survive.
     NoService,
     /// Two nodes have a lease, and serve the same slot.
     TwoOwners,

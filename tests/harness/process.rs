@@ -44,7 +44,7 @@ pub fn loopback(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
-/// A running program. Dropping this value kills the program.
+/// A running process. Dropping this value kills the process.
 pub struct Process {
     pub child: Child,
     /// The port for clients.
@@ -96,28 +96,28 @@ impl Process {
         Client::connect(self.address())
     }
 
-    /// Waits until the program listens, sends requests, and reads until the connection ends.
+    /// Waits until the process listens, sends requests, and reads until the connection ends.
     pub fn ask(&self, requests: &str) -> String {
         wait_for("a process listens", || exchange(self.address(), requests))
     }
 
-    /// Sends a signal to the program. `name` is the name without SIG.
+    /// Sends a signal to the process. `name` is the name without SIG.
     pub fn signal(&self, name: &str) {
         signal(name, self.id());
     }
 
-    /// Kills the program with SIGKILL.
+    /// Kills the process with SIGKILL.
     pub fn kill(&mut self) {
         self.child.kill().expect("a process");
         self.child.wait().expect("its end");
     }
 
-    /// Whether the program still runs.
+    /// Whether the process still runs.
     pub fn is_running(&mut self) -> bool {
         self.child.try_wait().expect("a state").is_none()
     }
 
-    /// Waits until the program ends.
+    /// Waits until the process ends.
     #[track_caller]
     pub fn end(&mut self) -> ExitStatus {
         poll(PATIENCE, || self.child.try_wait().expect("a state")).expect("the program ends")

@@ -54,7 +54,7 @@ fn handlers_use_only_the_keys_of_their_requests() {
 }
 
 #[test]
-fn rights_apply_to_keys_in_unusual_places() {
+fn permissions_apply_to_keys_in_unusual_places() {
     let node = Node::start();
     let mut client = node.connect();
     client.expect(&[("ACL SETUSER default resetkeys ~l* ~by ~st* ~keys", "OK")]);

@@ -1,5 +1,5 @@
 //! The log replays to the same data. Random calls of all write commands run on a primary. Its
-//! replica, its append-only file and its snapshot must then have the data of the primary.
+//! replica, its AOF and its snapshot must then have the data of the primary.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -173,7 +173,7 @@ impl Shard {
         self.check_loaded("rewritten file", "yes");
     }
 
-    /// Restarts the replica as a primary, with the append-only file that the replica has written.
+    /// Restarts the replica as a primary, with the AOF that the replica has written.
     fn check_restarted_replica(mut self) {
         self.wait_for_replica();
         std::mem::replace(&mut self.replica, Node::start()).stop();
@@ -369,7 +369,7 @@ impl Run {
         succeeded && !has_blocked
     }
 
-    /// Restores a damaged payload, and calls commands for its type. Keeps the result as `name`.
+    /// Restores a corrupt payload, and calls commands for its type. Keeps the result as `name`.
     /// Returns whether the payload was accepted.
     fn use_damaged_value(&mut self, name: &str) -> bool {
         // Streams and hashes have the most rules.
@@ -438,7 +438,7 @@ fn random_writes_reach_the_replica_and_the_files() {
 }
 
 #[test]
-fn values_from_damaged_payloads_reach_the_replica_and_the_files() {
+fn values_from_corrupt_payloads_reach_the_replica_and_the_files() {
     for seed in crate::seeds(1) {
         let mut run = Run::start(seed);
         let tries = 100 * crate::setting("FUZZ_ROUNDS", 4);

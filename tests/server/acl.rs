@@ -1,4 +1,5 @@
-//! Users over sockets: their rights, repeated checks of these rights, and closed connections.
+//! Users over sockets: their permissions, repeated checks of these permissions, and closed
+//! connections.
 
 use std::fs;
 use std::path::Path;
@@ -21,7 +22,7 @@ fn log_in(node: &Node, name: &str) -> Client {
 }
 
 #[test]
-fn users_of_the_configuration_log_in() {
+fn users_of_the_configuration_authenticate() {
     let node = node("requirepass main\nuser alice on >pw ~a* +get +acl|whoami\nuser bob >pw +@all");
     let mut client = node.connect();
     let wrong = "(error) WRONGPASS invalid username-password pair or user is disabled.";
@@ -64,7 +65,7 @@ fn a_start_refuses_invalid_users_without_showing_passwords() {
 }
 
 #[test]
-fn rights_are_checked_again_after_a_change() {
+fn permissions_are_checked_again_after_a_change() {
     let node = node("user alice on >pw allkeys allchannels +@all");
     let (mut admin, mut alice, mut waits) =
         (node.connect(), log_in(&node, "alice"), log_in(&node, "alice"));
@@ -89,7 +90,7 @@ fn rights_are_checked_again_after_a_change() {
 }
 
 #[test]
-fn connections_without_rights_are_closed() {
+fn connections_without_permissions_are_closed() {
     let node = node("user alice on >pw +@all &a &b\nuser bob on >pw +@all");
     let mut admin = node.connect();
     let (mut listener, mut other) = (log_in(&node, "alice"), log_in(&node, "alice"));
@@ -98,7 +99,7 @@ fn connections_without_rights_are_closed() {
     admin.ask("ACL SETUSER alice resetchannels &b");
     assert!(listener.is_closed());
     assert_eq!(admin.ask("PUBLISH b x"), "(integer) 1");
-    // A subscription from an earlier login is kept unless the new user loses a channel.
+    // A subscription from an earlier AUTH is kept unless the new user loses a channel.
     let mut moved = node.connect_resp3();
     moved.ask("SUBSCRIBE z");
     assert_eq!(moved.ask("AUTH alice pw"), "OK");
@@ -113,7 +114,7 @@ fn connections_without_rights_are_closed() {
 }
 
 #[test]
-fn loading_the_file_keeps_clients_with_unchanged_rights() {
+fn loading_the_file_keeps_clients_with_unchanged_permissions() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("users.acl");
     let user = |name: &str, rules: &str| format!("user {name} on >pw ~* &* {rules}\n");

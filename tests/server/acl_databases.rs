@@ -1,4 +1,4 @@
-//! Rights on databases, and the users that Redis 8 and Valkey 9 have written.
+//! Permissions on databases, and the users that Redis 8 and Valkey 9 have written.
 
 use std::fs;
 

@@ -223,7 +223,7 @@ fn a_renewed_root_counts_beside_the_expired_one() {
 }
 
 #[test]
-fn two_common_names_log_in_as_nobody() {
+fn two_common_names_authenticate_as_nobody() {
     let pair = Pair::start("TLSv1.3");
     let second: Change =
         |it| it.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 3]), "admin");

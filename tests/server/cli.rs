@@ -1,4 +1,4 @@
-//! The program under the name `redis-cli`. `redis-tests/suite/own_cli.tcl` compares its output with
+//! The binary under the name `redis-cli`. `redis-tests/suite/own_cli.tcl` compares its output with
 //! that of the real client.
 
 use std::io::{Read, Write};

@@ -2,7 +2,7 @@
 
 use common::{Client, Node, Reply, encode, wait_until};
 
-/// Returns the figure and the arguments of each entry.
+/// Returns the measured value and the arguments of each entry.
 fn entries(client: &mut Client, log: &str) -> Vec<(i64, String)> {
     let reply = client.run(&format!("COMMANDLOG GET -1 {log}"));
     let entry = |entry: &Reply| (entry.items()[2].int(), entry.items()[3].texts().join(" "));

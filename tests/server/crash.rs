@@ -1,4 +1,4 @@
-//! Crashes of the program: the report in the server log, and restarts by DEBUG.
+//! Crashes of the server: the report in the server log, and restarts by DEBUG.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
@@ -16,7 +16,7 @@ fn start(directives: &[&str]) -> (Program, TempDir) {
     (Program::start(dir.path(), &all), dir)
 }
 
-/// Sends a request that ends the program. Returns the server log and the exit status.
+/// Sends a request that ends the server. Returns the server log and the exit status.
 #[track_caller]
 fn crash(directives: &[&str], request: &str) -> (String, ExitStatus) {
     let (mut program, dir) = start(directives);

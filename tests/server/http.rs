@@ -1,4 +1,5 @@
-//! http-port: health checks, metrics, the data of the page, logins, and limits for bad clients.
+//! http-port: health checks, metrics, the dashboard's data, authentication, and limits for bad
+//! clients.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -100,7 +101,7 @@ fn each_search_index_has_metrics_of_its_own() {
 }
 
 #[test]
-fn figures_are_those_of_info() {
+fn metrics_are_those_of_info() {
     let node = start(&[("maxmemory", "100mb")]);
     let mut client = client(&node);
     client.run("SET a 1");
@@ -117,7 +118,7 @@ fn figures_are_those_of_info() {
     assert_eq!(value(&text, "redis_errors_total{err=\"WRONGTYPE\"}"), 1.0);
     assert_eq!(value(&text, "redis_keyspace_misses_total"), 1.0);
     assert_eq!(value(&text, "redis_memory_max_bytes"), 104_857_600.0);
-    assert!(value(&text, "redis_memory_allowance_bytes") > 0.0);
+    assert!(value(&text, "redis_memory_limit_bytes") > 0.0);
     assert_eq!(value(&text, "redis_connected_clients"), 1.0);
     let bucket = "redis_commands_latencies_usec_bucket{cmd=\"get\",le=\"+Inf\"}";
     assert_eq!(value(&text, bucket), 2.0);
@@ -199,7 +200,7 @@ fn health_checks_need_no_password() {
 }
 
 #[test]
-fn users_need_the_rights_for_the_same_commands() {
+fn users_need_the_permissions_for_the_same_commands() {
     let node = start(&[]);
     client(&node).run("ACL SETUSER ann on >a +info");
     let ann = "Authorization: Basic YW5uOmE=\r\n";
@@ -229,7 +230,7 @@ fn databases_need_the_right_to_select_them() {
 }
 
 #[test]
-fn metrics_of_other_commands_need_their_rights() {
+fn metrics_of_other_commands_need_their_permissions() {
     let node = start(&[("latency-monitor-threshold", "1"), ("enable-debug-command", "yes")]);
     let mut client = client(&node);
     client.run("DEBUG SLEEP 0.01");
@@ -311,7 +312,7 @@ fn names_of_other_sites_are_refused_without_a_password() {
     assert_eq!(status("/metrics", "Cache:8080", ""), "200");
     assert_eq!(status("/metrics", "redis-0.redis.svc", ""), "200");
     assert_eq!(status("/metrics", "cache.evil.example", ""), "403");
-    // A website can log in as a user who accepts every password.
+    // A website can authenticate as a user who accepts every password.
     let ann = "Authorization: Basic YW5uOmE=\r\n";
     client.run("CONFIG SET requirepass secret");
     client.run("ACL SETUSER ann on nopass +info");
@@ -366,7 +367,7 @@ fn the_nodes_of_a_cluster_are_listed() {
 }
 
 #[test]
-fn figures_keys_and_troubles_of_other_nodes_need_rights() {
+fn metrics_keys_and_health_issues_of_other_nodes_need_permissions() {
     let members =
         start_cluster(2, &[("busy-reply-threshold", "1"), ("cluster-node-timeout", "2000")]);
     let (address, mut other) = (open_http(&members[0]), members[1].connect());

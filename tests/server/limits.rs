@@ -83,7 +83,8 @@ fn a_pipeline_of_big_replies() {
     let mut client = node.connect();
     let value = vec![b'x'; 300_000];
     assert_eq!(client.call(&[&b"SET"[..], b"k", &value]).text(), "OK");
-    // More replies than the node writes in one turn, and more requests than one batch.
+    // More replies than the node writes in one event-loop iteration, and more requests than one
+    // batch.
     let pipeline: Vec<u8> =
         (0..40).flat_map(|n| format!("GET k\r\nECHO {n}\r\n").into_bytes()).collect();
     client.send_raw(&pipeline);

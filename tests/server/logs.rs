@@ -85,7 +85,7 @@ fn user_data_is_hidden_on_request() {
 }
 
 #[test]
-fn the_key_of_a_damaged_snapshot_is_hidden_on_request() {
+fn the_key_of_a_corrupt_snapshot_is_hidden_on_request() {
     let dir = tempfile::tempdir().unwrap();
     let twice = b"REDIS0011\0\x07private\x01v\0\x07private\x01v\xff\0\0\0\0\0\0\0\0";
     let bad_length = b"REDIS0011\0\x07private\xc9";

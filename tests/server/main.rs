@@ -1,4 +1,4 @@
-//! The node as a server: the program, its configuration, connections, users, TLS and HTTP.
+//! The node as a server: the binary, its configuration, connections, users, TLS and HTTP.
 
 mod acl;
 mod acl_databases;
@@ -19,5 +19,7 @@ mod peaks;
 mod process;
 mod program;
 mod protocol;
-mod strangers;
+#[cfg(feature = "modules")]
+mod reference;
 mod tls;
+mod unauthenticated;

@@ -67,7 +67,7 @@ fn the_tables_of_connections_shrink_around_the_remaining_clients() {
     };
     let mut observer = node.connect();
     let mut table_bytes = || number(&mut observer, "mem_not_counted_for_evict");
-    // A connection without a login lets the node measure the tables.
+    // An unauthenticated connection lets the node measure the tables.
     let mut clients: Vec<_> = (0..100).map(connect).collect();
     clients[0].1.expect(&[("CONFIG SET requirepass secret", "OK")]);
     connect(0);

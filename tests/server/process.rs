@@ -1,4 +1,4 @@
-//! The program as a process of the system: signals, systemd, title, processors, OOM score, working
+//! The server as a process of the system: signals, systemd, title, processors, OOM score, working
 //! directory and limits. The tests read most of these properties in /proc.
 
 use std::fs;
@@ -23,7 +23,7 @@ fn processors(process: impl std::fmt::Display) -> String {
 }
 
 #[test]
-fn sighup_does_not_stop_the_program() {
+fn sighup_does_not_stop_the_server() {
     let dir = tempfile::tempdir().unwrap();
     let mut program = Program::start(dir.path(), &[]);
     program.signal("HUP");

@@ -1,4 +1,4 @@
-//! The program started from a shell: options, files, log, pid file, exit codes.
+//! The server started from a shell: options, files, log, pid file, exit codes.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -19,7 +19,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Starts the program with exactly these arguments, which must make it listen on `port`.
+/// Starts the server with exactly these arguments, which must make it listen on `port`.
 fn start(args: &[&str], stdin: &str, port: u16) -> Program {
     let mut command = Command::new(binary());
     command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -40,7 +40,7 @@ fn lines_until(program: &mut Program, word: &str) -> Vec<String> {
     panic!("no {word} in {lines:#?}");
 }
 
-/// Stops the program with a signal. Returns its exit code.
+/// Stops the server with a signal. Returns its exit code.
 fn stop(mut program: Program, signal: &str) -> Option<i32> {
     program.signal(signal);
     program.end().code()
@@ -114,7 +114,7 @@ fn assert_log_line(line: &str, role: char) {
 }
 
 #[test]
-fn the_program_reads_standard_input_and_stops_on_a_signal() {
+fn the_server_reads_standard_input_and_stops_on_a_signal() {
     let port = free_port();
     let lines = format!("port {port}\nsave \"\"\nrename-command ping pong\n");
     let mut running = start(&["-", "--bind", "127.0.0.1"], &lines, port);
@@ -170,7 +170,7 @@ fn config_commands_over_a_socket() {
     let text = fs::read_to_string(&file).unwrap();
     assert!(text.contains("\nmaxmemory 3mb\n") && text.contains("\nhz 30\n"), "{text}");
 
-    // If the log file is renamed, the program creates a new one.
+    // If the log file is renamed, the server creates a new one.
     assert!(fs::read_to_string(&log).unwrap().contains("Ready to accept connections"));
     fs::rename(&log, path.join("old.log")).unwrap();
     assert_eq!(ask(&running, "config set loglevel debug"), "+OK\r\n+OK\r\n");

@@ -325,7 +325,7 @@ fn the_bus_needs_a_certificate_even_if_clients_do_not() {
     let (_node, port) = start_program(dir.path(), &authority, &[cluster, tls].concat());
     let stranger = authority.client(None);
     assert!(answers(&mut common::tls::connect(stranger.clone(), port)));
-    // The stranger tries to resume its session of the client port.
+    // The untrusted peer tries to resume its session of the client port.
     let _ = ask(&mut common::tls::connect(stranger, bus_port), "no packet of the bus", "-");
     wait_for_failure(dir.path(), "a cluster node", "no certificates");
 }
@@ -390,7 +390,7 @@ fn a_new_secret_ends_the_links_of_the_old_one() {
     wait_until("the nodes have links again", || members.iter().all(|member| member.sees(1)));
 }
 
-/// Starts the program with a certificate of this authority. Returns its port for TLS, too.
+/// Starts the server with a certificate of this authority. Returns its port for TLS, too.
 fn start_program(dir: &Path, authority: &Authority, more: &[&str]) -> (Program, u16) {
     let port = free_port();
     let directives = authority.directives().into_iter().chain([("tls-port", port.to_string())]);
@@ -455,7 +455,7 @@ fn a_replica_follows_its_primary_with_tls() {
 }
 
 #[test]
-fn strangers_give_way_to_clients() {
+fn unauthenticated_connections_give_way_to_clients() {
     let node = Secured::with(|config| {
         config.set("requirepass", "secret").unwrap().set("maxclients", "4").unwrap()
     });

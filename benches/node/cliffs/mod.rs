@@ -3,7 +3,7 @@
 //!
 //! `data.txt` has the kinds of data, and `loads.txt` the loads. `plan.rs` reads both, and checks
 //! them against the command table. `template.rs` makes their requests. `node.rs` drives one server,
-//! and `fixture.rs` lets all servers take turns. `report.rs` judges the costs.
+//! and `fixture.rs` lets all servers take turns. `report.rs` evaluates the costs.
 
 mod fixture;
 mod node;
@@ -34,7 +34,7 @@ pub const SUBCOMMAND: Subcommand = Subcommand {
 const COPIED_MAX: u64 = 10_000;
 
 fn run(options: &Options) -> Result {
-    // The kernel updates a processor time when its thread leaves the core. So only a reader on the
+    // The kernel updates a thread's CPU time when it leaves the core. So only a reader on the
     // same core gets exact times.
     Core::Server.enter()?;
     let (_, files_max) = getrlimit(Resource::RLIMIT_NOFILE)?;

@@ -1,4 +1,4 @@
-//! One server in its setting, and the processor time of a pipeline.
+//! One server in its setting, and the CPU time of a pipeline.
 
 use std::io::{self, BufRead, Read};
 use std::time::Duration;
@@ -16,7 +16,7 @@ const END: &str = "the end of this pipeline";
 /// A longer pipeline may have left work to other threads.
 const LONG_US: f64 = 3000.0;
 
-/// The processor time of a pipeline.
+/// The CPU time of a pipeline.
 #[derive(Clone, Copy, Default)]
 pub struct Cost {
     /// Of all threads. It is no number for writes that do not reach the measured replica.

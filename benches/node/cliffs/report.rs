@@ -1,4 +1,4 @@
-//! Judges the costs, and prints the findings.
+//! Evaluates the costs, and prints the findings.
 
 use std::collections::BTreeMap;
 use std::ptr;
@@ -9,7 +9,7 @@ use super::node::Cost;
 use super::plan::{Data, Load, Setting};
 
 const RATIO_MAX: f64 = 1.3;
-/// Growth is judged between two sizes with this quotient.
+/// Growth is measured between two sizes with this quotient.
 const SIZE_STEP: u64 = 100;
 /// What a logarithm and the processor's caches may add in such a step.
 const GROWTH_SLACK: f64 = 6.0;
@@ -18,7 +18,7 @@ const GROWTH_MIN_US: f64 = 100.0;
 const STALL_MS: f64 = 20.0;
 const QUICK_MS: f64 = 5.0;
 
-/// Each list has a figure for each server. It is no number if the server lacks the load.
+/// Each list has a value for each server, which is NaN if the server lacks the load.
 pub struct Case<'a> {
     pub load: &'a Load,
     pub data: &'a Data,
@@ -34,7 +34,7 @@ pub struct Case<'a> {
     pub longest_ms: Vec<f64>,
 }
 
-/// Ignores figures that are no number.
+/// Ignores NaN values.
 pub fn least(figures: &[f64]) -> f64 {
     figures.iter().copied().fold(f64::NAN, f64::min)
 }

@@ -133,7 +133,7 @@ impl<'a> Deployment<'a> {
                         info.text.matches("state=online").count() == 2,
                         "{node} lacks replicas"
                     );
-                    info.require(&[("shard_promise", "holds")])?;
+                    info.require(&[("shard_durability", "ok")])?;
                 }
             }
             Ok(())

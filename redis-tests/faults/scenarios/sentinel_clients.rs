@@ -35,7 +35,7 @@ const HEALTHY_FIELDS: &[(&str, &str)] = &[
     ("shard_members_changing", "0"),
     ("shard_data_complete", "1"),
     ("failover_group_state", "ok"),
-    ("failover_group_nodes_heard", "3"),
+    ("failover_group_nodes_reachable", "3"),
 ];
 
 /// The process of one client library. Its name is also the key of its list.

@@ -22,9 +22,9 @@ const STEP_BYTES: usize = 4 * 1024 * 1024;
 const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Collected blocks are reused while they have at most this many bytes together.
 const REUSED_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Short allocations cannot use collected blocks. So in a small container, these blocks may only
-/// take `budget / REUSED_PART` bytes.
-const REUSED_PART: u64 = 32;
+/// Small allocations cannot reuse collected blocks, so in a small container those blocks are
+/// limited to `budget / REUSED_DIVISOR` bytes.
+const REUSED_DIVISOR: u64 = 32;
 
 /// Total size of all blocks of the process.
 static MAPPED: AtomicUsize = AtomicUsize::new(0);
@@ -34,6 +34,7 @@ thread_local! {
     static NET_BYTES: Cell<i64> = const { Cell::new(0) };
     /// Whether the freed blocks of this thread are collected.
     static DEFERS: Cell<bool> = const { Cell::new(false) };
+    /// The freed blocks of this thread that wait to be reused or unmapped.
     static WAITING: Cell<List> = const { Cell::new(List::EMPTY) };
 }
 
@@ -43,6 +44,7 @@ struct Freed {
     bytes: usize,
 }
 
+/// A singly linked list of freed blocks, and their total size.
 #[derive(Clone, Copy)]
 struct List {
     first: *mut Freed,
@@ -110,9 +112,9 @@ pub fn take_freed() -> Option<FreedBlocks> {
 #[inline]
 pub fn take_surplus(budget_bytes: u64) -> Option<FreedBlocks> {
     let bytes = waiting_bytes();
-    let stay =
-        bytes == 0 || bytes <= REUSED_BYTES_MAX && bytes as u64 <= budget_bytes / REUSED_PART;
-    if stay { None } else { take_freed() }
+    let keep_for_reuse =
+        bytes == 0 || (bytes <= REUSED_BYTES_MAX && bytes as u64 <= budget_bytes / REUSED_DIVISOR);
+    if keep_for_reuse { None } else { take_freed() }
 }
 
 /// Size of the collected blocks of the calling thread.
@@ -136,6 +138,7 @@ pub const fn rounded(size: usize) -> usize {
     size.next_multiple_of(PAGE_BYTES)
 }
 
+/// Updates the counters for a block whose size changes from `before` to `after`.
 fn count(before: usize, after: usize) {
     NET_BYTES.set(NET_BYTES.get() + after as i64 - before as i64);
     if after > before {
@@ -189,7 +192,8 @@ pub fn allocate_zeroed(size: usize) -> *mut u8 {
 /// used again.
 #[cold]
 pub unsafe fn resize(block: *mut u8, old: usize, new: usize) -> *mut u8 {
-    let (before, after) = (rounded(old), rounded(new));
+    let before = rounded(old);
+    let after = rounded(new);
     if before == after {
         return block;
     }
@@ -243,6 +247,7 @@ pub unsafe fn free(block: *mut u8, size: usize) {
 /// # Safety
 /// `block` must be a mapping of `bytes` bytes. It must not be used again.
 unsafe fn unmap(block: NonNull<u8>, bytes: usize) {
+    // Unmap from the end, one step at a time, so that other threads can map memory in between.
     let mut left = bytes;
     while left > 0 {
         let rest = (left - 1) / STEP_BYTES * STEP_BYTES;

@@ -1,4 +1,5 @@
-//! The allocator of the fuzzer, which runs without jemalloc. It counts for the checks of memory.
+//! The global allocator for fuzzing, which runs without jemalloc. It counts allocated bytes so that
+//! fuzz targets can check memory bounds.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

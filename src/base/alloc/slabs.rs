@@ -1,5 +1,6 @@
-//! Asks jemalloc how full a slab is, and turns the thread's cache off and on. Used only by
-//! `sparse`.
+//! The jemalloc calls behind active defragmentation (`sparse`): asking how full a slab is, and
+//! turning the thread's cache off and on. A *slab* is a run of pages that holds allocations of one
+//! size class.
 
 use std::ffi::c_void;
 use std::ptr;
@@ -9,7 +10,8 @@ use tikv_jemalloc_sys as sys;
 
 /// The name of the query, in jemalloc's numeric form.
 static QUERY: LazyLock<Option<[usize; 3]>> = LazyLock::new(|| {
-    let (mut numbers, mut len) = ([0; 3], 3);
+    let mut numbers = [0; 3];
+    let mut len = 3;
     let name = c"experimental.utilization.query";
     // SAFETY: the name ends with a zero byte, and `numbers` has room for `len` numbers.
     let failed = unsafe { sys::mallctlnametomib(name.as_ptr(), numbers.as_mut_ptr(), &mut len) };
@@ -22,30 +24,36 @@ static QUERY: LazyLock<Option<[usize; 3]>> = LazyLock::new(|| {
 struct Usage {
     /// The slab that provides new allocations of this size class.
     current_slab: usize,
-    /// The slab's free and total numbers of places. A place holds one allocation.
+    /// The slab's free and total numbers of regions. A region holds one allocation.
     free: usize,
-    places: usize,
+    regions: usize,
+    /// The size of the slab.
     bytes: usize,
-    /// The free and total numbers of places in all slabs of this size class.
+    /// The free and total numbers of regions in all slabs of this size class.
     class_free: usize,
-    class_places: usize,
+    class_regions: usize,
 }
 
-/// Allocations move only if at least 1/`FREE_SHARE` of the places in their size class are free.
+/// Allocations move only if at least 1/`FREE_SHARE` of the regions in their size class are free.
 const FREE_SHARE: usize = 32;
 
 impl Usage {
     /// Whether the allocation at `address` should move to another slab.
     fn is_sparse(&self, address: usize) -> bool {
         let is_current = address.wrapping_sub(self.current_slab) < self.bytes;
-        let gains = self.class_free >= self.places.max(self.class_places / FREE_SHARE);
-        if is_current || self.free == 0 || !gains {
+
+        // Moving can only free a slab if the size class has at least a slab's worth of free
+        // regions.
+        let is_worthwhile = self.class_free >= self.regions.max(self.class_regions / FREE_SHARE);
+        if is_current || self.free == 0 || !is_worthwhile {
             return false;
         }
+
         // The slab must not be much fuller than the average. Slabs that are a little fuller count
         // as sparse, too. Otherwise nothing would move if all slabs were equally full.
-        let (used, class_used) = (self.places - self.free, self.class_places - self.class_free);
-        used * self.class_places <= (class_used + class_used / 8) * self.places
+        let used = self.regions - self.free;
+        let class_used = self.class_regions - self.class_free;
+        used * self.class_regions <= (class_used + class_used / 8) * self.regions
     }
 }
 
@@ -55,12 +63,14 @@ impl Usage {
 /// jemalloc must have made the allocation at `memory`, and it must not be freed yet.
 pub(super) unsafe fn is_in_sparse_slab(memory: *const u8) -> bool {
     let Some(query) = *QUERY else { return false };
-    let (mut usage, mut len) = (Usage::default(), size_of::<Usage>());
+    let mut usage = Usage::default();
+    let mut len = size_of::<Usage>();
     let mut asked = memory;
     // SAFETY: jemalloc writes `len` bytes to `usage`, and returns an error if it would write
     // another number. It reads the pointer in `asked`, which points to an allocation.
     let failed = unsafe {
-        let (out, new) = ((&raw mut usage).cast::<c_void>(), (&raw mut asked).cast::<c_void>());
+        let out = (&raw mut usage).cast::<c_void>();
+        let new = (&raw mut asked).cast::<c_void>();
         let size = size_of::<*const u8>();
         sys::mallctlbymib(query.as_ptr(), query.len(), out, &mut len, new, size)
     };
@@ -71,8 +81,8 @@ pub(super) unsafe fn is_in_sparse_slab(memory: *const u8) -> bool {
 pub(super) fn set_thread_cache(mut enabled: bool) {
     // SAFETY: jemalloc reads one boolean value.
     unsafe {
-        let (none, new) = (ptr::null_mut(), (&raw mut enabled).cast::<c_void>());
+        let new = (&raw mut enabled).cast::<c_void>();
         let name = c"thread.tcache.enabled".as_ptr();
-        sys::mallctl(name, none, ptr::null_mut(), new, size_of::<bool>());
+        sys::mallctl(name, ptr::null_mut(), ptr::null_mut(), new, size_of::<bool>());
     }
 }

@@ -1,10 +1,10 @@
-//! Moves allocations out of pages that are mostly free, so that the system gets these pages back
-//! (activedefrag). jemalloc divides pages into slabs, and a slab contains allocations of one size
-//! class. One remaining allocation keeps a whole slab in use.
+//! Active defragmentation (`activedefrag`): moves allocations out of pages that are mostly free, so
+//! that the system gets these pages back. jemalloc divides pages into slabs, and a slab contains
+//! allocations of one size class. One remaining allocation keeps a whole slab in use.
 //!
-//! A [`Mover`] asks jemalloc whether an allocation lies in a sparse slab. If so, the owner of the
-//! allocation copies it, and frees the old memory. jemalloc places the copy in
-//! the oldest slab that has room. So newer slabs become empty.
+//! A [`Mover`] asks jemalloc whether an allocation lies in a sparse slab. If so, its owner copies
+//! it and frees the original. jemalloc places the copy in the oldest slab that has room, so newer
+//! slabs gradually empty.
 
 use std::collections::VecDeque;
 use std::marker::PhantomData;
@@ -36,6 +36,7 @@ pub const FINDS_SPARSE_SLABS: bool = cfg!(feature = "jemalloc");
 /// While this value exists, the thread has no cache of free memory. With a cache, a copy could get
 /// memory in the slab that is to be emptied.
 pub struct Mover {
+    /// The number of allocations that were moved.
     pub moved: u64,
     /// The number of allocations that stay, because their slab is full enough.
     pub kept: u64,
@@ -80,7 +81,11 @@ impl Mover {
         let is_sparse = unsafe { slabs::is_in_sparse_slab(memory) };
         #[cfg(any(test, feature = "testing"))]
         let is_sparse = is_sparse || self.moves_all;
-        *if is_sparse { &mut self.moved } else { &mut self.kept } += 1;
+        if is_sparse {
+            self.moved += 1;
+        } else {
+            self.kept += 1;
+        }
         is_sparse
     }
 

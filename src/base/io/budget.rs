@@ -1,51 +1,53 @@
-//! The time budget of work that shares the event loop with clients. Such work runs in a [`Slice`],
-//! about one in each turn. Recurring work has a [`Share`], which lengthens its slices while turns
-//! are long. With slices of a fixed length, the work would starve then.
+//! Time budgets for background work that shares the event loop with clients.
+//!
+//! Such work runs for about one [`TimeSlice`] per event-loop iteration. Fixed-length slices would
+//! starve it when iterations are long, so recurring work uses a [`TimeShare`], which scales the
+//! slices with the length of the iterations.
 
 use super::clock;
 
-/// A slice lasts for `average time of the other work in a turn / WORK_PER_SLICE`.
+/// The rest of the loop gets this many times as much time as a slice, so a slice gets a fifth.
 const WORK_PER_SLICE: u64 = 4;
-/// The average covers about this many turns. So one long turn does not cause a long slice, which
-/// would delay the same clients again.
+/// The approximate window of the moving average, in iterations. Averaging keeps a single long
+/// iteration from causing a long slice, which would delay the same clients a second time.
 const AVERAGED_TURNS: u64 = 64;
-/// The longest slice of a [`Share`].
+/// The longest slice of a [`TimeShare`].
 const SLICE_US_MAX: u64 = 25_000;
 
-/// A stretch of time with a deadline. The work asks [`Slice::is_over`] after each step, so every
-/// slice makes progress.
+/// A bounded period of work. Callers check [`TimeSlice::is_over`] after each step rather than
+/// before it, so that every slice makes progress.
 #[derive(Clone, Copy, Debug)]
-pub struct Slice<C = fn() -> u64> {
+pub struct TimeSlice<C = fn() -> u64> {
     clock_us: C,
     began_us: u64,
     length_us: u64,
 }
 
-impl Slice {
+impl TimeSlice {
     /// Begins a slice on [`clock::monotonic_us`].
-    pub fn begin(length_us: u64) -> Slice {
-        Slice::with_clock(clock::monotonic_us, length_us)
+    pub fn begin(length_us: u64) -> TimeSlice {
+        TimeSlice::with_clock(clock::monotonic_us, length_us)
     }
 }
 
-impl<C: Fn() -> u64> Slice<C> {
+impl<C: Fn() -> u64> TimeSlice<C> {
     /// Begins a slice on the caller's monotonic clock.
     pub fn with_clock(clock_us: C, length_us: u64) -> Self {
-        Slice { began_us: clock_us(), clock_us, length_us }
+        TimeSlice { began_us: clock_us(), clock_us, length_us }
     }
 
-    /// Reads the clock.
+    /// Returns true once the slice is used up. Each call reads the clock.
     pub fn is_over(&self) -> bool {
         self.elapsed_us() >= self.length_us
     }
 
-    /// The time since the beginning, which may exceed the length.
+    /// Returns the time since the slice began, which may exceed its length.
     pub fn elapsed_us(&self) -> u64 {
         (self.clock_us)().saturating_sub(self.began_us)
     }
 
-    /// Ends the slice of work that may take at most `percent` of the time, which must not be 0.
-    /// Returns the earliest beginning of the next slice.
+    /// Returns the earliest time at which the next slice may begin if the work is limited to
+    /// `percent` of the total time. `percent` must not be 0.
     pub fn rest_until_us(&self, percent: u64) -> u64 {
         self.began_us + self.elapsed_us() * 100 / percent
     }
@@ -53,14 +55,15 @@ impl<C: Fn() -> u64> Slice<C> {
 
 /// Gives recurring work a fifth of the event loop's time. The caller chooses the clock.
 #[derive(Debug, Default)]
-pub struct Share {
-    /// The time since which the work waits for its next slice.
+pub struct TimeShare {
+    /// When the work became ready for its next slice.
     due_us: Option<u64>,
-    /// The moving average of these waits.
+    /// The moving average of the time from `due_us` until the next slice began, which is the time
+    /// that the loop spends on other work.
     average_wait_ns: u64,
 }
 
-impl Share {
+impl TimeShare {
     /// Notes that the work could continue at `due_us`. The time from then until the next slice
     /// counts as other work of the loop.
     pub fn wait_from(&mut self, due_us: u64) {
@@ -86,7 +89,7 @@ mod tests {
 
     /// The length of the slice after turns of these lengths.
     fn slice_us(turns_us: &[u64]) -> u64 {
-        let (mut share, mut slice_us) = (Share::default(), 0);
+        let (mut share, mut slice_us) = (TimeShare::default(), 0);
         for &turn_us in turns_us {
             share.wait_from(0);
             slice_us = share.next_slice_us(turn_us);
@@ -104,13 +107,13 @@ mod tests {
     fn one_long_turn_does_not_cause_a_long_slice() {
         assert!(slice_us(&[100, 100, 4000]) < 20);
         assert!(slice_us(&[100, 100, 5_000_000]) < 500);
-        assert_eq!(Share::default().next_slice_us(u64::MAX), 0);
+        assert_eq!(TimeShare::default().next_slice_us(u64::MAX), 0);
     }
 
     #[test]
     fn the_rest_follows_the_time_that_a_slice_has_taken() {
         let now_us = Cell::new(1000);
-        let slice = Slice::with_clock(|| now_us.get(), 100);
+        let slice = TimeSlice::with_clock(|| now_us.get(), 100);
         now_us.set(1099);
         assert!(!slice.is_over());
         now_us.set(1300);

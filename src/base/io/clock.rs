@@ -1,7 +1,8 @@
-//! The only module that reads the clocks of the system.
+//! Access to the system clocks. No other module reads them, so that the simulator can control time.
 //!
-//! The time of day may jump in both directions. So it is only for expiry, for logs, and for times
-//! that clients, files or peers see. Every timer runs on [`now_ms`], which is monotonic.
+//! Wall-clock time can jump in either direction, so it is only used for key expiry, for logs, and
+//! for timestamps that are visible to clients, files or peers. All timers use the monotonic *timer
+//! clock*, [`now_ms`].
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -11,10 +12,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 #[cfg(any(test, feature = "testing"))]
 use super::simulated;
 
-/// A point in time, on both clocks.
+/// A point in time, as read from both the wall clock and the timer clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Now {
-    /// The time of day, in microseconds since the Unix epoch.
+    /// Wall-clock time, in microseconds since the Unix epoch.
     pub unix_us: u64,
     timers_ms: u64,
 }
@@ -30,18 +31,18 @@ impl Now {
         Now { unix_us, timers_ms: unix_us / 1000 }
     }
 
-    /// Reads only the clock for timers again, so no further key expires.
+    /// Refreshes the timer clock but keeps the wall-clock time, so that no additional keys expire.
     pub fn with_fresh_timers(self) -> Now {
         Now { timers_ms: now_ms(), ..self }
     }
 
-    /// Milliseconds on the clock for timers ([`now_ms`]).
+    /// Milliseconds on the timer clock ([`now_ms`]).
     #[inline]
     pub fn ms(self) -> u64 {
         self.timers_ms
     }
 
-    /// Seconds on the clock for timers.
+    /// Seconds on the timer clock.
     pub fn seconds(self) -> u64 {
         self.timers_ms / 1000
     }
@@ -57,28 +58,28 @@ impl Now {
         self.unix_us / 1_000_000
     }
 
-    /// The distance of the two clocks. They are read one after the other, so it is rounded.
-    /// Otherwise the shown time of a past event would vary.
-    pub fn skew(self) -> Skew {
+    /// Returns the offset between the two clocks. Because they are not read at the same instant,
+    /// the offset is rounded; otherwise the reported time of a past event would jitter.
+    pub fn skew(self) -> ClockSkew {
         const STEP_MS: i64 = 100;
         let exact_ms = self.unix_ms() as i64 - self.timers_ms as i64;
-        Skew((exact_ms + STEP_MS / 2).div_euclid(STEP_MS) * STEP_MS)
+        ClockSkew((exact_ms + STEP_MS / 2).div_euclid(STEP_MS) * STEP_MS)
     }
 }
 
-/// By how many milliseconds the time of day is ahead of the clock for timers.
+/// How far the wall clock is ahead of the timer clock, in milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Skew(i64);
+pub struct ClockSkew(i64);
 
-impl Skew {
-    /// Converts a time of a timer to the time of day. 0 means "never" on both clocks.
+impl ClockSkew {
+    /// Converts a timer-clock timestamp to wall-clock time. 0 means "never" on both clocks.
     pub fn to_unix_ms(self, timer_ms: u64) -> u64 {
         if timer_ms == 0 { 0 } else { timer_ms.saturating_add_signed(self.0) }
     }
 
-    /// The reverse of [`Skew::to_unix_ms`].
+    /// The reverse of [`ClockSkew::to_unix_ms`].
     pub fn to_timer_ms(self, unix_ms: u64) -> u64 {
-        Skew(-self.0).to_unix_ms(unix_ms)
+        ClockSkew(-self.0).to_unix_ms(unix_ms)
     }
 }
 
@@ -104,8 +105,8 @@ pub fn monotonic_us() -> u64 {
     (instant() - start).as_micros() as u64
 }
 
-/// Returns the processor time that the process has used, in microseconds.
-pub fn processor_us() -> u64 {
+/// Returns the CPU time that the process has used, in microseconds.
+pub fn cpu_time_us() -> u64 {
     #[cfg(any(test, feature = "testing"))]
     if let Some(ns) = simulated::monotonic_ns() {
         return ns / 1000;
@@ -114,13 +115,15 @@ pub fn processor_us() -> u64 {
     time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
 }
 
-/// Returns the time of the clock for timers. It is monotonic, and also counts the time in which the
-/// machine is suspended, as leases require. It starts at the time of day, so 0 is long ago.
+/// Reads the timer clock, in milliseconds. It is monotonic and, as leases require, keeps running
+/// while the machine is suspended. It starts at the wall-clock time, so 0 is always in the distant
+/// past.
 pub fn now_ms() -> u64 {
     static ORIGIN_US: LazyLock<u64> = LazyLock::new(|| unix_us().saturating_sub(since_boot_us()));
     #[cfg(any(test, feature = "testing"))]
     if let Some(ns) = simulated::monotonic_ns() {
-        // Years away from the time of day, so that code which mixes the clocks fails.
+        // Deliberately years away from wall-clock time, so that code that confuses the two clocks
+        // fails in tests.
         return 1_000_000_000_000 + ns / 1_000_000;
     }
     (*ORIGIN_US + since_boot_us()) / 1000
@@ -143,8 +146,8 @@ pub fn instant() -> Instant {
     Instant::now()
 }
 
-/// A value of the processor's time stamp counter (TSC). Reading it is much faster than reading a
-/// clock, so every command can be timed.
+/// A reading of the CPU's time stamp counter (TSC). This is so much cheaper than reading a clock
+/// that every command can be timed.
 #[derive(Clone, Copy, Debug)]
 pub struct CycleClock(u64);
 

@@ -1,6 +1,6 @@
-//! File descriptors: raises their limit for maxclients, or lowers maxclients (Redis:
-//! adjustOpenFilesLimit). Keeps a spare descriptor for files. Also removes files when the node
-//! ends.
+//! File descriptor management: fits the open-file limit and `maxclients` to each other (Redis:
+//! adjustOpenFilesLimit), reserves a spare descriptor for opening files, and removes a node's own
+//! files at shutdown.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -25,6 +25,7 @@ pub fn fit_maxclients(maxclients: &mut u32) -> io::Result<()> {
              increase your open file limit to at least {wanted}. Exiting."
         )));
     }
+
     let allowed = reached - RESERVED_FDS;
     log::warn!(
         "You requested maxclients of {maxclients} requiring at least {wanted} max file \
@@ -55,6 +56,8 @@ fn raise(needed: u64) -> u64 {
     if soft >= wanted {
         return soft;
     }
+
+    // Raising the hard limit requires privileges, so fall back to the current hard limit.
     let attempts = [(wanted, hard.max(wanted)), (wanted.min(hard), hard)];
     for (soft, hard) in attempts {
         if setrlimit(Resource::RLIMIT_NOFILE, soft, hard).is_ok() {
@@ -75,6 +78,7 @@ pub fn open(path: &Path, options: &OpenOptions) -> io::Result<File> {
     if !matches!(error, Some(libc::EMFILE | libc::ENFILE)) {
         return opened;
     }
+
     match SPARE.lock().unwrap_or_else(PoisonError::into_inner).take() {
         Some(spare) => {
             drop(spare);
@@ -92,13 +96,12 @@ pub fn keep_spare() {
     }
 }
 
-/// Returns a path that is valid in any directory. The working directory of the program is `dir`, so
-/// its paths may be relative.
+/// Makes a path absolute. The server's working directory is `dir`, so its paths may be relative.
 pub fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
-/// Returns a path as a word of a shell command that the operator can run in any directory.
+/// Returns the absolute path, quoted for a shell command that the operator can run from anywhere.
 pub fn shell_word(path: &Path) -> String {
     format!("'{}'", absolute(path).to_string_lossy().replace('\'', r"'\''"))
 }

@@ -1,6 +1,6 @@
-//! Everything that is not computation: sockets (`net`, `tls`), files (`disk`), threads (`worker`)
-//! and clocks (`clock`). Each has two forms: that of the system, and a simulated one
-//! (`simulated`), which only the feature `testing` compiles.
+//! The interface to the operating system: sockets (`net`, `tls`), files (`disk`), threads
+//! (`worker`) and clocks (`clock`). Each has a real implementation and a simulated one. The latter
+//! lives in `simulated` and is only compiled with the `testing` feature.
 
 pub mod budget;
 pub mod clock;

@@ -1,5 +1,5 @@
-//! The worker that gives resources back when that would block the event loop. It frees large values
-//! and tables, closes removed files, and removes files. The jobs run in order.
+//! A background worker for cleanup that would block the event loop: freeing large values and
+//! tables, closing unlinked files, and deleting files. Jobs run in submission order.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,15 +10,15 @@ use super::worker::{Handle, Step, Thread};
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Gives jobs to the worker. Dropping this value waits for all jobs. The default has no worker, and
-/// does each job at once.
+/// Submits jobs to the cleanup worker. Dropping it waits for all pending jobs. The default value
+/// has no worker and runs each job synchronously.
 #[derive(Default)]
 pub struct Reclaimer {
     worker: Option<(Sender<Job>, Handle<()>)>,
 }
 
 impl Reclaimer {
-    /// Starts the worker. `cpulist` lists the processors that it may use.
+    /// Starts the worker, optionally pinned to the CPUs in `cpulist`.
     pub fn start(cpulist: Option<Vec<u8>>) -> io::Result<Self> {
         let (sender, jobs) = channel::<Job>();
         let step = move || match jobs.try_recv() {
@@ -33,8 +33,8 @@ impl Reclaimer {
         Ok(Reclaimer { worker: Some((sender, handle)) })
     }
 
-    /// Drops a value in the background. Closing a removed file frees its space on the disk, which
-    /// is as slow as freeing much memory.
+    /// Drops a value in the background. This is also useful for unlinked files, because closing one
+    /// releases its disk blocks, which is as slow as freeing a lot of memory.
     pub fn drop_later(&self, value: impl Send + 'static) {
         self.send(Box::new(move || drop(value)));
     }

@@ -1,5 +1,5 @@
-//! Requests to the kernel: the priority and the processors of threads, the early writing of files,
-//! and the memory of sockets.
+//! Linux-specific tuning: thread priority and CPU affinity, early writeback of files, and socket
+//! memory statistics.
 
 use std::fs::File;
 use std::io;
@@ -13,8 +13,8 @@ use nix::unistd::Pid;
 /// The nice value of threads that work in the background.
 const NICENESS: i32 = 8;
 
-/// Gives the calling thread a lower priority than that of the event loop. So the loop goes on first
-/// if processors are busy.
+/// Lowers the calling thread's priority below that of the event loop, so that the loop wins when
+/// CPUs are contended.
 pub fn lower_priority() {
     // If this fails, the thread and the loop have the same priority.
     let _ = rustix::process::nice(NICENESS);
@@ -24,8 +24,9 @@ pub fn lower_priority() {
 /// Without the call, the next fsync does all the work.
 #[allow(unsafe_code)]
 pub fn sync_range(file: &File, range: Range<u64>, flags: libc::c_uint) -> io::Result<()> {
-    let (fd, start, length) =
-        (file.as_raw_fd(), range.start as i64, (range.end - range.start) as i64);
+    let fd = file.as_raw_fd();
+    let start = range.start as i64;
+    let length = (range.end - range.start) as i64;
     // SAFETY: the call takes only integers, and `file` stays open during the call.
     call_optional(|| Errno::result(unsafe { libc::sync_file_range(fd, start, length, flags) }))
 }
@@ -39,20 +40,23 @@ pub struct SocketBytes {
     pub output: usize,
 }
 
-/// Measures the queues of a socket. Both are 0 in sandboxes that lack the request.
+/// Measures the kernel queues of a socket. Both are 0 in sandboxes that do not support
+/// `SO_MEMINFO`.
 #[allow(unsafe_code)]
 pub fn socket_bytes(socket: impl AsFd) -> SocketBytes {
-    let mut figures = [0u32; libc::SK_MEMINFO_WMEM_QUEUED as usize + 1];
-    let mut size = size_of_val(&figures) as libc::socklen_t;
-    let (fd, into) = (socket.as_fd().as_raw_fd(), figures.as_mut_ptr().cast());
-    // SAFETY: the kernel writes at most `size` bytes to `figures`, and only during the call.
+    let mut meminfo = [0u32; libc::SK_MEMINFO_WMEM_QUEUED as usize + 1];
+    let mut size = size_of_val(&meminfo) as libc::socklen_t;
+    let fd = socket.as_fd().as_raw_fd();
+    let into = meminfo.as_mut_ptr().cast();
+    // SAFETY: the kernel writes at most `size` bytes to `meminfo`, and only during the call.
     // `socket` stays open during the call.
     unsafe { libc::getsockopt(fd, libc::SOL_SOCKET, libc::SO_MEMINFO, into, &raw mut size) };
-    let figure = |index: libc::c_int| figures[index as usize] as usize;
+
+    let counter = |index: libc::c_int| meminfo[index as usize] as usize;
     SocketBytes {
-        input: figure(libc::SK_MEMINFO_RMEM_ALLOC),
-        // TCP counts its output in the first figure, a Unix socket in the second.
-        output: figure(libc::SK_MEMINFO_WMEM_QUEUED).max(figure(libc::SK_MEMINFO_WMEM_ALLOC)),
+        input: counter(libc::SK_MEMINFO_RMEM_ALLOC),
+        // TCP counts its output in the first counter, a Unix socket in the second.
+        output: counter(libc::SK_MEMINFO_WMEM_QUEUED).max(counter(libc::SK_MEMINFO_WMEM_ALLOC)),
     }
 }
 
@@ -72,22 +76,22 @@ fn call_optional(mut call: impl FnMut() -> nix::Result<libc::c_int>) -> io::Resu
     }
 }
 
-/// Limits the calling thread to these processors (`server_cpulist` and similar). An invalid list is
+/// Pins the calling thread to the CPUs in a list such as `server_cpulist`. An invalid list is
 /// logged and ignored.
 pub fn pin_thread(cpulist: Option<&[u8]>) {
     let Some(cpulist) = cpulist else { return };
     let set = parse_cpulist(&String::from_utf8_lossy(cpulist));
-    let pinned = set.ok_or_else(|| "not a list of processors".to_owned()).and_then(|set| {
+    let pinned = set.ok_or_else(|| "not a CPU list".to_owned()).and_then(|set| {
         // 0 is the calling thread.
         sched_setaffinity(Pid::from_raw(0), &set).map_err(|errno| errno.desc().to_owned())
     });
-    if let Err(words) = pinned {
+    if let Err(reason) = pinned {
         let cpulist = String::from_utf8_lossy(cpulist);
-        log::warn!("Can't run on the processors '{cpulist}': {words}");
+        log::warn!("Can't run on the CPUs '{cpulist}': {reason}");
     }
 }
 
-/// Parses a list like `taskset`: `0,2-3`, or `0-20:2` for every second processor.
+/// Parses a CPU list in the syntax of `taskset`: `0,2-3`, or `0-20:2` for every second CPU.
 fn parse_cpulist(cpulist: &str) -> Option<CpuSet> {
     let mut set = CpuSet::new();
     for part in cpulist.split(',') {
@@ -96,12 +100,13 @@ fn parse_cpulist(cpulist: &str) -> Option<CpuSet> {
             None => (part, 1),
         };
         let (first, last) = range.split_once('-').unwrap_or((range, range));
-        let (first, last) = (first.parse::<usize>().ok()?, last.parse::<usize>().ok()?);
+        let first: usize = first.parse().ok()?;
+        let last: usize = last.parse().ok()?;
         if first > last || last >= CpuSet::count() {
             return None;
         }
-        for processor in (first..=last).step_by(step) {
-            set.set(processor).ok()?;
+        for cpu in (first..=last).step_by(step) {
+            set.set(cpu).ok()?;
         }
     }
     Some(set)
@@ -111,9 +116,9 @@ fn parse_cpulist(cpulist: &str) -> Option<CpuSet> {
 mod tests {
     use super::*;
 
-    fn processors(cpulist: &str) -> Option<Vec<usize>> {
+    fn cpus(cpulist: &str) -> Option<Vec<usize>> {
         let set = parse_cpulist(cpulist)?;
-        Some((0..CpuSet::count()).filter(|&processor| set.is_set(processor).unwrap()).collect())
+        Some((0..CpuSet::count()).filter(|&cpu| set.is_set(cpu).unwrap()).collect())
     }
 
     #[test]
@@ -124,12 +129,12 @@ mod tests {
     }
 
     #[test]
-    fn lists_of_processors() {
-        assert_eq!(processors("3"), Some(vec![3]));
-        assert_eq!(processors("0,2-3"), Some(vec![0, 2, 3]));
-        assert_eq!(processors("0-7:3,1"), Some(vec![0, 1, 3, 6]));
+    fn cpu_lists_are_parsed() {
+        assert_eq!(cpus("3"), Some(vec![3]));
+        assert_eq!(cpus("0,2-3"), Some(vec![0, 2, 3]));
+        assert_eq!(cpus("0-7:3,1"), Some(vec![0, 1, 3, 6]));
         for wrong in ["", "x", "1,", "3-1", "1-", "0-4:0", "99999999", "-1", "1 2"] {
-            assert_eq!(processors(wrong), None, "{wrong}");
+            assert_eq!(cpus(wrong), None, "{wrong}");
         }
     }
 }

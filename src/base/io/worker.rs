@@ -1,11 +1,12 @@
-//! The threads that work for a node. Clippy checks that no other code starts one.
+//! Background threads. All threads of a node are started here, which a Clippy lint enforces.
 //!
-//! The work of a thread is a [`Worker`] with a `step`. The system runs the steps in a loop. The
-//! simulator has no threads, and picks the next step by its seed. So a step must never wait for the
-//! event loop or for another worker. It returns [`Step::Park`] instead.
+//! Background work is written as a [`Worker`] that advances one step at a time. In production, a
+//! thread calls `step` in a loop. The simulator has no threads and instead interleaves the steps in
+//! an order derived from its seed. A step must therefore never wait for the event loop or for
+//! another worker; it returns [`Step::Park`] instead.
 //!
-//! Memory is often allocated by one thread and freed by another. So `used_memory` is right only if
-//! every thread of a node counts toward the node's account.
+//! Memory is often allocated by one thread and freed by another, so `used_memory` is only accurate
+//! if every thread of a node is registered with the node's memory [`Account`].
 
 #![allow(clippy::disallowed_types)]
 
@@ -21,12 +22,12 @@ use super::simulated;
 use super::{clock, tuning};
 use crate::alloc::{self, Account};
 
-/// The stack of a thread that runs an event loop. The main thread of a process has the same size.
+/// Stack size of an event-loop thread, chosen to match the main thread of a process.
 const LOOP_STACK_BYTES: usize = 8 << 20;
 /// How often a blocked thread checks its condition.
 const CHECK_INTERVAL: Duration = Duration::from_micros(100);
 
-/// Work in the background.
+/// A background task that runs in steps.
 pub trait Worker: Send + 'static {
     /// The result of the whole work.
     type Output: Send + 'static;
@@ -45,12 +46,12 @@ impl<T: Send + 'static, F: FnMut() -> Step<T> + Send + 'static> Worker for F {
     }
 }
 
-/// What follows a step.
+/// Tells the scheduler when to run a worker's next step.
 #[derive(Debug)]
 pub enum Step<T> {
-    /// The next step has work.
+    /// More work is ready, so the next step can run immediately.
     Again,
-    /// There is no work until [`Unparker::unpark`]. A call during the step is not lost.
+    /// Sleep until [`Unparker::unpark`] is called. A call made during the step is not lost.
     Park,
     /// Like `Park`, but the next step runs after this time at the latest.
     ParkFor(Duration),
@@ -58,7 +59,7 @@ pub enum Step<T> {
     Done(T),
 }
 
-/// The settings of a thread that is not started yet.
+/// A builder for a worker thread.
 pub struct Thread {
     name: &'static str,
     cpulist: Option<Vec<u8>>,
@@ -72,12 +73,12 @@ impl Thread {
         Thread { name, cpulist: None, has_low_priority: false, waker: None }
     }
 
-    /// Limits the thread to the processors of a directive such as `bio_cpulist`.
+    /// Pins the thread to the CPUs listed in a directive such as `bio_cpulist`.
     pub fn pinned(self, cpulist: Option<Vec<u8>>) -> Thread {
         Thread { cpulist, ..self }
     }
 
-    /// Lets the event loop go first if the processors are busy.
+    /// Lowers the thread's priority, so that the event loop wins when CPUs are contended.
     pub fn low_priority(self) -> Thread {
         Thread { has_low_priority: true, ..self }
     }
@@ -91,24 +92,32 @@ impl Thread {
     /// and the count is updated after each step.
     pub fn start<W: Worker>(mut self, worker: W) -> io::Result<Handle<W::Output>> {
         let output = Arc::new(Mutex::new(None));
-        let (slot, waker, mut worker) = (Arc::clone(&output), self.waker.take(), Some(worker));
+        let slot = Arc::clone(&output);
+        let waker = self.waker.take();
+        let mut worker = Some(worker);
+
         let mut step = move || match worker.as_mut().expect("no step follows the last").step() {
             Step::Again => Step::Again,
             Step::Park => Step::Park,
             Step::ParkFor(time) => Step::ParkFor(time),
             Step::Done(result) => {
+                // Free the worker's memory before anyone can observe the result.
                 worker = None;
                 alloc::publish_thread();
                 *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(result);
-                waker.iter().for_each(Waker::wake);
+                if let Some(waker) = &waker {
+                    waker.wake();
+                }
                 Step::Done(())
             }
         };
+
         #[cfg(any(test, feature = "testing"))]
         if simulated::is_active() {
             let unparker = Unparker::Simulated(simulated::spawn_worker(step));
             return Ok(Handle { output, unparker, thread: None });
         }
+
         let thread = self.spawn(move || {
             loop {
                 let next = step();
@@ -121,11 +130,12 @@ impl Thread {
                 }
             }
         })?;
+
         let unparker = Unparker::System(thread.thread().clone());
         Ok(Handle { output, unparker, thread: Some(thread) })
     }
 
-    /// Starts a worker that has one step.
+    /// Runs `work` once in the background.
     pub fn run<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -134,6 +144,8 @@ impl Thread {
         self.start(move || Step::Done(work.take().expect("no step follows the last")()))
     }
 
+    /// Starts an OS thread that shares the caller's memory account, and applies the builder's
+    /// options.
     fn spawn<R: Send + 'static>(
         self,
         work: impl FnOnce() -> R + Send + 'static,
@@ -153,11 +165,12 @@ impl Thread {
     }
 }
 
-/// A worker that was started. Dropping the handle does not stop the worker.
+/// A handle to a running worker. Dropping it does not stop the worker.
 #[derive(Debug)]
 pub struct Handle<T> {
     output: Arc<Mutex<Option<T>>>,
     unparker: Unparker,
+    /// `None` in the simulator.
     thread: Option<JoinHandle<()>>,
 }
 
@@ -187,7 +200,7 @@ impl<T> Handle<T> {
     }
 }
 
-/// Ends [`Step::Park`] and [`Step::ParkFor`] of one worker, from any thread.
+/// Wakes a worker from [`Step::Park`] or [`Step::ParkFor`]. Can be used from any thread.
 #[derive(Clone, Debug)]
 pub enum Unparker {
     /// A thread of the system.
@@ -214,9 +227,9 @@ pub fn block_until(mut is_ready: impl FnMut() -> bool) {
     }
 }
 
-/// Slows a worker down in the middle of a step, while `is_ahead` is true. This is for a step that
-/// cannot be split, and whose output would fill the memory. Nothing else may depend on the wait,
-/// because a simulated worker does not wait.
+/// Applies backpressure in the middle of a step by blocking while `is_ahead` returns true. This is
+/// meant for steps that cannot be split and whose output could exhaust memory. Correctness must not
+/// depend on the wait, because simulated workers skip it.
 pub fn throttle(mut is_ahead: impl FnMut() -> bool) {
     #[cfg(any(test, feature = "testing"))]
     if simulated::is_active() {

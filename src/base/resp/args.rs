@@ -118,6 +118,8 @@ impl<'a> Args<'a> {
     #[inline]
     pub fn at(&self, index: usize) -> &'a [u8] {
         let span = self.spans[index];
+
+        // A blob's `start` is beyond any buffer, so the bounds check also detects blobs.
         let rest = self.buffer.get(span.start as usize..);
         match rest.and_then(|rest| rest.get(..span.len as usize)) {
             Some(bytes) => bytes,
@@ -139,7 +141,7 @@ impl<'a> Args<'a> {
         if span.start == BLOB { self.blobs.get(span.len as usize) } else { None }
     }
 
-    /// The blobs among the arguments, and perhaps others.
+    /// Returns all blobs that the arguments refer to, possibly along with unrelated ones.
     #[inline]
     pub fn blobs(&self) -> &'a [Blob] {
         self.blobs
@@ -153,7 +155,7 @@ impl<'a> Args<'a> {
 
     #[inline]
     pub fn get(&self, index: usize) -> Option<&'a [u8]> {
-        (index < self.spans.len()).then(|| self.at(index))
+        if index < self.spans.len() { Some(self.at(index)) } else { None }
     }
 
     /// Returns the arguments from `first` on as a separate request. At least one must be left.
@@ -174,7 +176,7 @@ impl<'a> Args<'a> {
         (first.min(args.len())..args.len()).map(move |i| args.at(i))
     }
 
-    /// Returns a number that is not smaller than [`Args::bytes`], without a loop.
+    /// Returns an upper bound on the total size of the arguments, in constant time.
     #[inline]
     pub fn bytes_bound(&self) -> usize {
         if self.blobs.is_empty() { self.buffer.len() } else { usize::MAX }
@@ -204,7 +206,9 @@ impl OwnedArgs {
     pub fn from_parts<'p>(parts: impl Iterator<Item = &'p [u8]> + Clone) -> Self {
         let buffer = Vec::with_capacity(parts.clone().map(<[u8]>::len).sum());
         let mut owned = OwnedArgs { buffer, ..OwnedArgs::EMPTY };
-        parts.for_each(|part| owned.append_part(0, Arg::Bytes(part)));
+        for part in parts {
+            owned.append_part(0, Arg::Bytes(part));
+        }
         owned
     }
 
@@ -222,8 +226,12 @@ impl OwnedArgs {
     fn append(&mut self, args: Args<'_>) {
         if !args.blobs.is_empty() {
             let origin = self.buffer.len();
-            return (0..args.len()).for_each(|index| self.append_part(origin, args.arg(index)));
+            for index in 0..args.len() {
+                self.append_part(origin, args.arg(index));
+            }
+            return;
         }
+
         // Copy all arguments at once, including the few bytes between them.
         debug_assert!(args.spans.is_sorted_by_key(|span| span.start));
         let first = args.spans[0].start as usize;
@@ -260,8 +268,10 @@ impl OwnedArgs {
 /// A list of requests that share one buffer. Each request has a label of the type `T`.
 #[derive(Debug)]
 pub struct ArgsList<T> {
+    /// The arguments of all requests, one request after another.
     all: OwnedArgs,
     entries: Vec<Entry<T>>,
+    /// The total capacity of the blobs, so that `heap_bytes` takes constant time.
     blob_bytes: usize,
 }
 
@@ -285,18 +295,21 @@ impl<T: Copy> ArgsList<T> {
     pub fn push(&mut self, label: T, args: Args<'_>) {
         self.all.append(args);
         self.blob_bytes += args.blobs.iter().map(|blob| blob.capacity()).sum::<usize>();
-        let (buffer_end, spans_end) = (self.all.buffer.len(), self.all.spans.len());
+        let buffer_end = self.all.buffer.len();
+        let spans_end = self.all.spans.len();
         self.entries.push(Entry { label, buffer_end, spans_end });
     }
 
     /// Iterates over the requests and their labels, in order.
     #[inline]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (T, Args<'_>)> {
-        let (mut buffer_start, mut spans_start) = (0, 0);
+        let mut buffer_start = 0;
+        let mut spans_start = 0;
         self.entries.iter().map(move |entry| {
             let buffer = &self.all.buffer[buffer_start..entry.buffer_end];
             let spans = &self.all.spans[spans_start..entry.spans_end];
-            (buffer_start, spans_start) = (entry.buffer_end, entry.spans_end);
+            buffer_start = entry.buffer_end;
+            spans_start = entry.spans_end;
             (entry.label, Args::with_blobs(buffer, spans, &self.all.blobs))
         })
     }

@@ -1,8 +1,8 @@
-//! Requests as this node writes them: to its log, to files and to other nodes.
+//! Encodes commands in RESP, for the replication log, for files and for other nodes.
 
 use super::write_header;
 
-/// The most bytes that the header and the line end of an argument need.
+/// Upper bound on the framing overhead of one argument: its header and the trailing CRLF.
 const FRAME_BYTES_MAX: usize = 24;
 
 /// Writes a request with these arguments, the command's name first.
@@ -28,13 +28,16 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::resp::request::{Batch, Limits, Parser, Sender};
+    use crate::resp::request::{Parser, RequestBatch, RequestLimits, RequestSender};
 
     /// Parses the requests in `input`. Returns the bytes of each, as received and as encoded again.
     fn both(input: &[u8]) -> Vec<(Option<Vec<u8>>, Vec<u8>)> {
-        let limits =
-            Limits { bulk_bytes_max: 1 << 29, authenticated: true, sender: Sender::Client };
-        let mut batch = Batch::default();
+        let limits = RequestLimits {
+            bulk_bytes_max: 1 << 29,
+            authenticated: true,
+            sender: RequestSender::Client,
+        };
+        let mut batch = RequestBatch::default();
         // After an error, the batch is empty.
         let _ = Parser::default().parse(input, &limits, &mut batch, 16);
         let each = |index| {
@@ -72,15 +75,15 @@ mod tests {
         #[test]
         fn verbatim_bytes_are_the_encoded_bytes(
             args in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..120), 1..12),
-            damage in any::<u8>(),
+            replacement in any::<u8>(),
         ) {
             let mut input = Vec::new();
             write_command(&mut input, args.iter().map(Vec::as_slice));
             prop_assert_eq!(both(&input), [(Some(input.clone()), input.clone())]);
             for at in (0..input.len()).filter(|&at| b"\r\n".contains(&input[at])) {
-                let mut damaged = input.clone();
-                damaged[at] = damage;
-                for (verbatim, encoded) in both(&damaged) {
+                let mut corrupted = input.clone();
+                corrupted[at] = replacement;
+                for (verbatim, encoded) in both(&corrupted) {
                     prop_assert!(verbatim.is_none_or(|verbatim| verbatim == encoded));
                 }
             }

@@ -50,8 +50,8 @@ impl<'a> Cursor<'a> {
     /// Splits the remaining arguments into options. Yields the meaning of each option, and a cursor
     /// at its first value. An unknown keyword or a missing value ends the options with an error.
     ///
-    /// If a key follows a keyword, the handler and the search for keys must both use this function.
-    /// Then they agree on which arguments are keywords.
+    /// If an option's value is a key, the command handler and the key extraction must both use this
+    /// function, so that they agree on which arguments are keywords.
     pub fn options<'k, T: Copy + 'k>(
         mut self,
         keywords: impl IntoIterator<Item = &'k Keyword<T>> + Clone,
@@ -83,6 +83,7 @@ impl<'a> Iterator for Cursor<'a> {
     }
 }
 
+/// Parses a 64-bit integer, or fails with [`Error::NotAnInteger`].
 pub fn parse_i64(arg: &[u8]) -> Result<i64, Error> {
     numbers::parse_i64(arg).ok_or(Error::NotAnInteger)
 }
@@ -93,11 +94,12 @@ pub fn parse_range(arg: &[u8], min: i64, max: i64) -> Result<i64, Error> {
     if (min..=max).contains(&n) {
         return Ok(n);
     }
-    Err(if min == 0 && max == i64::MAX {
-        Error::Custom("ERR value is out of range, must be positive".into())
+
+    if min == 0 && max == i64::MAX {
+        Err(Error::Custom("ERR value is out of range, must be positive".into()))
     } else {
-        Error::err(format_args!("value is out of range, value must between {min} and {max}"))
-    })
+        Err(Error::err(format_args!("value is out of range, value must between {min} and {max}")))
+    }
 }
 
 /// Parses a 32-bit integer, such as a database index.

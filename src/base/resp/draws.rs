@@ -1,5 +1,6 @@
-//! The counts of SRANDMEMBER and similar commands. A negative count draws elements with
-//! repetitions. The reply for such a count may not fit in memory.
+//! The count argument of SRANDMEMBER and similar commands. A negative count samples with
+//! replacement, so the reply is not bounded by the size of the collection and may not fit in
+//! memory.
 
 use super::cursor::parse_range;
 use super::{Args, Error, Overflow, Reply};
@@ -37,6 +38,7 @@ pub fn parse(
     if with_pairs && count.unsigned_abs() > i64::MAX as u64 / 2 {
         return Err(Error::ValueOutOfRange);
     }
+
     if count >= 0 {
         return Ok((Draw::Different(usize::try_from(count).unwrap_or(usize::MAX)), with_pairs));
     }
@@ -47,8 +49,10 @@ pub fn parse(
 /// Returns an error if the count is greater than `UNLIMITED_MAX` and the client has no output
 /// limit. `bytes_max` is the result of `Client::output_bytes_max`.
 fn check(count: u64, bytes_max: Option<u64>) -> Result<(), Error> {
-    let refused = count > UNLIMITED_MAX && bytes_max.is_none();
-    if refused { Err(Error::ValueOutOfRange) } else { Ok(()) }
+    if count > UNLIMITED_MAX && bytes_max.is_none() {
+        return Err(Error::ValueOutOfRange);
+    }
+    Ok(())
 }
 
 /// Draws `count` elements. Cuts the reply off when the output exceeds the client's limit.
@@ -61,12 +65,14 @@ pub fn repeat(
 ) {
     let mut left = count;
     while left > 0 && !reply.muted {
-        if bytes_max.is_some_and(|most| reply.output.pending() as u64 >= most) {
-            return reply.cut_off(Overflow::OutputLimit);
+        if bytes_max.is_some_and(|limit| reply.output.pending() as u64 >= limit) {
+            reply.cut_off(Overflow::OutputLimit);
+            return;
         }
-        let some = left.min(ELEMENTS_PER_CHECK);
-        draw(reply, some as usize);
-        left -= some;
+
+        let batch = left.min(ELEMENTS_PER_CHECK);
+        draw(reply, batch as usize);
+        left -= batch;
     }
 }
 

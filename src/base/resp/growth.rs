@@ -1,15 +1,15 @@
-//! How far a reply may grow while its command runs. One command can write more than the node has
-//! room for, so a check after the command would be too late. The limits are checked only when a
-//! long output needs more memory.
+//! Limits the growth of a reply while its command is still running. A single command can produce
+//! more output than the node has memory for, so checking afterwards would be too late. To keep the
+//! cost low, the limits are only checked when an already long output needs more memory.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use crate::alloc;
 use crate::limits::REPLY_CHUNK_BYTES;
 
-/// Free pages are returned to the system before an output exceeds `used_memory_max / PURGE_PART`.
-/// Free pages do not count as used, but a long buffer cannot reuse them.
-const PURGE_PART: usize = 32;
+/// Free pages are returned to the OS before an output exceeds `used_memory_max / PURGE_DIVISOR`,
+/// because they do not count as used memory, yet a large buffer cannot reuse them.
+const PURGE_DIVISOR: usize = 32;
 
 /// Why a reply is incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,8 +21,11 @@ pub enum Overflow {
 /// The limits that all clients of a node share. 0 means no limit.
 #[derive(Debug, Default)]
 pub struct ReplyLimits {
+    /// The highest `used_memory` that a long reply may cause.
     used_memory_max: AtomicUsize,
+    /// The hard output buffer limit of normal clients.
     normal_bytes_max: AtomicUsize,
+    /// The hard output buffer limit of Pub/Sub clients.
     subscriber_bytes_max: AtomicUsize,
 }
 
@@ -54,8 +57,11 @@ impl ReplyLimits {
             bytes => bytes.saturating_add(2 * REPLY_CHUNK_BYTES),
         };
         let spare = output_max.checked_sub(pending + needed).ok_or(Overflow::OutputLimit)?;
-        // Unused capacity counts as used memory. So one reply does not reserve all the room.
-        Ok(spare.min(self.spare_memory(pending, needed).ok_or(Overflow::Memory)? / 2))
+
+        // Unused capacity counts as used memory, so one reply may reserve only half of what is
+        // left.
+        let spare_memory = self.spare_memory(pending, needed).ok_or(Overflow::Memory)?;
+        Ok(spare.min(spare_memory / 2))
     }
 
     /// Checks whether a buffer of `buffered` bytes may allocate `needed` more bytes. Returns how
@@ -65,8 +71,9 @@ impl ReplyLimits {
         if used_max == 0 {
             return Some(usize::MAX);
         }
+
         let room = used_max.checked_sub(alloc::used_memory() + needed)?;
-        if needed > 0 && buffered + needed > used_max / PURGE_PART {
+        if needed > 0 && buffered + needed > used_max / PURGE_DIVISOR {
             alloc::purge();
         }
         Some(room)

@@ -1,5 +1,5 @@
-//! The protocol: parses requests and writes replies. Implements RESP2, RESP3 and the error texts of
-//! Redis. Does not use keys. Only `outgoing` has a socket.
+//! The RESP2 and RESP3 protocols: request parsing, reply encoding, and the error texts of Redis.
+//! Nothing here knows about the keyspace, and only `outgoing` does I/O.
 
 pub mod args;
 pub mod command;
@@ -25,5 +25,5 @@ pub use growth::{Overflow, ReplyLimits};
 pub use outgoing::Outgoing;
 pub use output::Output;
 pub use reply::{CachedReply, Deferred, Protocol, Reply, encode_push, write_header};
-pub use request::{Batch, Limits, Parser, ProtocolError, Sender};
+pub use request::{Parser, ProtocolError, RequestBatch, RequestLimits, RequestSender};
 pub use scanner::{Encoded, Scanner};

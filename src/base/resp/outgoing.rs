@@ -1,9 +1,10 @@
-//! A connection on which this node is the client of another node.
+//! A non-blocking RESP client connection to another node.
 //!
-//! Queue requests at any time, also before the connection is complete. Then call
-//! [`Outgoing::poll`] and take the replies, in turns, until `poll` reports no progress. Do so again
-//! after each event of the connection, and in each turn while [`Outgoing::is_resolving`]. A caller
-//! without events blocks with [`Outgoing::wait`] instead. The caller keeps its own timeouts.
+//! Requests can be queued at any time, even before the connection is established. Then alternate
+//! between calling [`Outgoing::poll`] and consuming replies until `poll` reports no progress.
+//! Repeat this after each event for the connection, and in every event-loop iteration while
+//! [`Outgoing::is_resolving`]. Callers without an event loop block in [`Outgoing::wait`] instead.
+//! Timeouts are up to the caller.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -12,14 +13,14 @@ use super::write_command;
 use crate::io::net::{Connecting, Established, ReadOutcome, WriteOutcome};
 use crate::limits::{READ_CHUNK_BYTES, REPLY_LINE_BYTES_MAX};
 
-/// An outgoing connection that does not block. After an error it is useless.
+/// A non-blocking outgoing connection. It cannot be used after an error.
 #[derive(Debug)]
 pub struct Outgoing {
     state: State,
-    /// The requests. Their first `sent` bytes are sent.
+    /// Encoded requests, of which the first `sent` bytes have been sent.
     output: Vec<u8>,
     sent: usize,
-    /// The replies. Their first `taken` bytes are taken.
+    /// Received replies, of which the first `taken` bytes have been consumed.
     input: Vec<u8>,
     taken: usize,
 }
@@ -52,7 +53,7 @@ impl Outgoing {
         Outgoing::in_state(State::Connecting(Box::new(connecting)))
     }
 
-    /// Uses a connection that is complete.
+    /// Wraps a connection that is already established.
     pub fn over(established: Established) -> Outgoing {
         Outgoing::in_state(State::Open(established))
     }
@@ -61,7 +62,8 @@ impl Outgoing {
         Outgoing { state, output: Vec::new(), sent: 0, input: Vec::new(), taken: 0 }
     }
 
-    /// `None` as soon as the connection, with its TLS handshake, is complete.
+    /// Returns the connection attempt, or `None` once it has completed, including any TLS
+    /// handshake.
     pub fn connecting(&self) -> Option<&Connecting> {
         match &self.state {
             State::Connecting(connecting) => Some(connecting),
@@ -101,6 +103,7 @@ impl Outgoing {
         let State::Open(Established { socket, .. }) = &mut self.state else {
             return Ok(Traffic::default());
         };
+
         self.input.drain(..std::mem::take(&mut self.taken));
         self.input.reserve(READ_CHUNK_BYTES);
         let read = match socket.read(&mut self.input, READ_CHUNK_BYTES) {
@@ -110,14 +113,17 @@ impl Outgoing {
                 return Err(kind.unwrap_or(ErrorKind::UnexpectedEof).into());
             }
         };
+
         let (outcome, written) = socket.flush(&mut [&self.output[self.sent..]], usize::MAX);
         self.sent += written;
         if self.unsent() == 0 {
-            // One request may have been huge.
-            (self.output, self.sent) = (Vec::new(), 0);
+            // Free the buffer, because a single request may have made it huge.
+            self.output = Vec::new();
+            self.sent = 0;
         }
+
         match outcome {
-            // After input, the next call returns the error.
+            // If there was input, let the caller consume it first. The next call reports the error.
             WriteOutcome::Closed(kind) if read == 0 => Err(kind.into()),
             _ => Ok(Traffic { written, read }),
         }
@@ -159,6 +165,7 @@ impl Outgoing {
         let header = String::from_utf8_lossy(header);
         let length = header.strip_prefix('$').and_then(|digits| digits.parse::<u32>().ok());
         let length = length.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, &*header))?;
+
         let Some(framed) = input.get(start..start + length as usize + 2) else { return Ok(None) };
         self.taken += start + framed.len();
         Ok(Some(&framed[..length as usize]))
@@ -173,7 +180,7 @@ impl Outgoing {
     }
 }
 
-/// The first line without its end, and its length with its end.
+/// Returns the first line without its terminator, and its length including the terminator.
 fn first_line(input: &[u8]) -> io::Result<Option<(&[u8], usize)>> {
     match memchr::memchr(b'\n', input) {
         Some(end) => Ok(Some((input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]), end + 1))),
@@ -206,7 +213,7 @@ mod tests {
         let to = Destination { host: "127.0.0.1".into(), port, ..Destination::default() };
         let mut outgoing = Outgoing::new(Connector::default().connect(to, None));
         outgoing.request(&[b"PING"]);
-        poll_until(&mut outgoing, |it| it.unsent() == 0).unwrap();
+        poll_until(&mut outgoing, |outgoing| outgoing.unsent() == 0).unwrap();
         let (mut other, mut request) = (listener.accept().unwrap().0, [0; 14]);
         other.read_exact(&mut request).unwrap();
         assert_eq!(&request, b"*1\r\n$4\r\nPING\r\n");
@@ -217,7 +224,7 @@ mod tests {
     fn replies_are_taken_when_complete_and_the_rest_is_handed_over() {
         let (mut outgoing, mut other) = pair();
         other.write_all(b"+PONG\r\n$4\r\na\r\n").unwrap();
-        poll_until(&mut outgoing, |it| it.input().len() == 14).unwrap();
+        poll_until(&mut outgoing, |outgoing| outgoing.input().len() == 14).unwrap();
         assert_eq!(outgoing.next_line().unwrap().unwrap(), b"+PONG");
         assert_eq!(outgoing.next_bulk().unwrap(), None);
         other.write_all(b"b\r\nrest").unwrap();
@@ -235,7 +242,8 @@ mod tests {
         other
             .write_all(&[&b"-ERR no\r\n"[..], &[b'+'; REPLY_LINE_BYTES_MAX + 1]].concat())
             .unwrap();
-        poll_until(&mut outgoing, |it| it.input().len() == REPLY_LINE_BYTES_MAX + 10).unwrap();
+        poll_until(&mut outgoing, |outgoing| outgoing.input().len() == REPLY_LINE_BYTES_MAX + 10)
+            .unwrap();
         assert_eq!(outgoing.next_bulk().unwrap_err().to_string(), "-ERR no");
         outgoing.consume(9);
         assert_eq!(outgoing.next_line().unwrap_err().kind(), ErrorKind::InvalidData);

@@ -1,6 +1,5 @@
-//! The reply bytes that wait to be sent to one client. Replies are written into the tail, a growing
-//! buffer. Before the tail are sealed chunks, which no longer grow. Several clients can share a
-//! chunk.
+//! A client's output buffer. Replies are appended to a growable buffer, the *tail*. It is preceded
+//! by a queue of *sealed* chunks, which are immutable and can be shared between clients.
 
 use std::collections::VecDeque;
 
@@ -17,6 +16,7 @@ pub struct Output {
     sealed: VecDeque<Bytes>,
     sealed_bytes: usize,
     tail: Vec<u8>,
+    /// The capacity that a new tail gets. The cron adapts it to the client's traffic.
     tail_room: usize,
     /// Length of the tail at the last call of `seal_if_full`. 0 after the tail was emptied.
     tail_seen: usize,
@@ -71,9 +71,11 @@ impl Output {
         self.sealed.push_back(chunk);
     }
 
-    /// Moves all bytes of an output from which nothing was sent to the end of this one.
+    /// Moves all bytes of `other` to the end of this output. None of them may have been sent yet.
     pub fn take_all(&mut self, other: &mut Output) {
-        other.sealed.drain(..).for_each(|chunk| self.push_shared(chunk));
+        for chunk in other.sealed.drain(..) {
+            self.push_shared(chunk);
+        }
         self.append(&other.tail);
         other.reset();
     }
@@ -88,6 +90,7 @@ impl Output {
         self.tail.extend_from_slice(bytes);
     }
 
+    /// Prepares for appending `bytes`: seals the tail if it would exceed a chunk, or else grows it.
     #[cold]
     fn make_room(&mut self, bytes: usize) {
         self.ensure_tail();
@@ -158,6 +161,7 @@ impl Output {
     pub fn advance(&mut self, n: usize) {
         debug_assert!(n <= self.pending());
         self.sent += n;
+
         let was_sealed = !self.sealed.is_empty();
         while let Some(front) = self.sealed.front() {
             if self.sent < front.len() {
@@ -167,9 +171,11 @@ impl Output {
             self.sealed_bytes -= front.len();
             self.sealed.pop_front();
         }
+
         if self.sent == self.tail.len() {
             self.tail.clear();
-            (self.sent, self.tail_seen) = (0, 0);
+            self.sent = 0;
+            self.tail_seen = 0;
             // The tail may have grown for long replies. Return to the capacity that the cron chose.
             if was_sealed && self.tail.capacity() > self.tail_room {
                 self.tail = Vec::with_capacity(self.tail_room);
@@ -180,6 +186,8 @@ impl Output {
     /// Keeps only the first `count` waiting bytes.
     pub fn truncate(&mut self, count: usize) {
         self.seal(0);
+
+        // Remove chunks from the end. The part of the last one that must stay becomes the tail.
         while let excess @ 1.. = self.pending().saturating_sub(count) {
             let last = self.sealed.pop_back().expect("the waiting bytes are sealed");
             let kept = &last[..last.len().saturating_sub(excess)];
@@ -192,13 +200,17 @@ impl Output {
     #[inline]
     pub fn reset(&mut self) {
         if self.tail.capacity() > REPLY_CHUNK_BYTES {
-            return self.clear();
+            self.clear();
+            return;
         }
+
         self.tail.clear();
         if !self.sealed.is_empty() {
             self.sealed.clear();
         }
-        (self.sealed_bytes, self.sent, self.tail_seen) = (0, 0, 0);
+        self.sealed_bytes = 0;
+        self.sent = 0;
+        self.tail_seen = 0;
     }
 
     /// Drops all waiting bytes and frees their memory.
@@ -215,7 +227,7 @@ impl Output {
         }
     }
 
-    /// Frees the room that the queue has kept from a long backlog.
+    /// Releases the excess capacity that the chunk queue retains after a long backlog.
     pub fn fit_queue(&mut self) {
         self.sealed.shrink_to(fitted_capacity(self.sealed.len(), self.sealed.capacity()));
     }
@@ -252,7 +264,9 @@ mod tests {
     fn many_waiting_bytes_fill_chunks_that_never_grow() {
         let mut output = Output::default();
         let message: Vec<u8> = (0..100).collect();
-        (0..1000).for_each(|_| output.append(&message));
+        for _ in 0..1000 {
+            output.append(&message);
+        }
         output.append(&message.repeat(1000));
         output.append(b"end");
         assert_eq!(output.pending(), 200_003);

@@ -1,18 +1,21 @@
 //! A very simple parser of requests, and a connection with the real one. Tests and the fuzzer
 //! compare the two.
 
-use super::request::{Batch, Limits, Parser, Progress, Sender};
+use super::request::{ParseProgress, Parser, RequestBatch, RequestLimits, RequestSender};
 use crate::limits::{BIG_ARG_RESERVE_BYTES, BIG_ARG_RESERVE_FACTOR, PIPELINE_BATCH};
 use crate::numbers::parse_i64;
 use crate::text::split_args;
 
 type Request = Vec<Vec<u8>>;
 
-pub const CLIENT: Limits =
-    Limits { bulk_bytes_max: 512 * 1024 * 1024, authenticated: true, sender: Sender::Client };
-pub const STRANGER: Limits = Limits { authenticated: false, ..CLIENT };
-pub const PRIMARY: Limits =
-    Limits { bulk_bytes_max: 16, authenticated: true, sender: Sender::Primary };
+pub const CLIENT: RequestLimits = RequestLimits {
+    bulk_bytes_max: 512 * 1024 * 1024,
+    authenticated: true,
+    sender: RequestSender::Client,
+};
+pub const UNAUTHENTICATED: RequestLimits = RequestLimits { authenticated: false, ..CLIENT };
+pub const PRIMARY: RequestLimits =
+    RequestLimits { bulk_bytes_max: 16, authenticated: true, sender: RequestSender::Primary };
 
 /// The result of parsing a whole stream.
 #[derive(Debug, Default, PartialEq)]
@@ -25,7 +28,7 @@ pub struct Outcome {
 }
 
 /// Parses a complete stream from its beginning.
-pub fn reference(stream: &[u8], limits: &Limits) -> Outcome {
+pub fn reference(stream: &[u8], limits: &RequestLimits) -> Outcome {
     let mut outcome = Outcome::default();
     loop {
         match reference_request(&stream[outcome.consumed..], limits) {
@@ -43,7 +46,10 @@ pub fn reference(stream: &[u8], limits: &Limits) -> Outcome {
 }
 
 /// Returns one request and its length, or `None` if bytes are missing.
-fn reference_request(input: &[u8], limits: &Limits) -> Result<Option<(Request, usize)>, String> {
+fn reference_request(
+    input: &[u8],
+    limits: &RequestLimits,
+) -> Result<Option<(Request, usize)>, String> {
     if input.first() != Some(&b'*') {
         return reference_inline(input, limits);
     }
@@ -68,7 +74,7 @@ fn reference_request(input: &[u8], limits: &Limits) -> Result<Option<(Request, u
 /// One bulk string, and the bytes after it.
 type Bulk<'a> = (&'a [u8], &'a [u8]);
 
-fn reference_bulk<'a>(input: &'a [u8], limits: &Limits) -> Result<Option<Bulk<'a>>, String> {
+fn reference_bulk<'a>(input: &'a [u8], limits: &RequestLimits) -> Result<Option<Bulk<'a>>, String> {
     let Some(line) = reference_line(input, b'\r', "too big bulk count string")? else {
         return Ok(None);
     };
@@ -77,7 +83,8 @@ fn reference_bulk<'a>(input: &'a [u8], limits: &Limits) -> Result<Option<Bulk<'a
         let got = String::from_utf8_lossy(&input[..1]).replace(['\r', '\n'], " ");
         return Err(format!("expected '$', got '{got}'"));
     }
-    let allowed = |len: &i64| *len <= limits.bulk_bytes_max || limits.sender == Sender::Primary;
+    let allowed =
+        |len: &i64| *len <= limits.bulk_bytes_max || limits.sender == RequestSender::Primary;
     let len = parse_i64(&line[1..]).filter(|len| (0..1 << 32).contains(len)).filter(allowed);
     let len = len.ok_or("invalid bulk length")? as usize;
     if len > 16384 && !limits.authenticated {
@@ -86,14 +93,17 @@ fn reference_bulk<'a>(input: &'a [u8], limits: &Limits) -> Result<Option<Bulk<'a
     Ok(bulk.get(len + 2..).map(|after| (&bulk[..len], after)))
 }
 
-fn reference_inline(input: &[u8], limits: &Limits) -> Result<Option<(Request, usize)>, String> {
+fn reference_inline(
+    input: &[u8],
+    limits: &RequestLimits,
+) -> Result<Option<(Request, usize)>, String> {
     let Some(line) = reference_line(input, b'\n', "too big inline request")? else {
         return Ok(None);
     };
     let used = line.len() + 1;
     let line = line.strip_suffix(b"\r").unwrap_or(line);
     let request = split_args(line).ok_or("unbalanced quotes in request")?;
-    if !line.is_empty() && limits.sender == Sender::Primary {
+    if !line.is_empty() && limits.sender == RequestSender::Primary {
         return Err("inline request from the primary".into());
     }
     Ok(Some((request, used)))
@@ -117,15 +127,15 @@ fn reference_line<'a>(
 /// A connection: the query buffer and its parser.
 struct Connection {
     parser: Parser,
-    batch: Batch,
+    batch: RequestBatch,
     buffer: Vec<u8>,
-    limits: Limits,
+    limits: RequestLimits,
     batch_max: usize,
     outcome: Outcome,
 }
 
 impl Connection {
-    fn new(limits: &Limits, batch_max: usize) -> Self {
+    fn new(limits: &RequestLimits, batch_max: usize) -> Self {
         let (parser, batch, buffer, outcome) = Default::default();
         Connection { parser, batch, buffer, limits: *limits, batch_max, outcome }
     }
@@ -170,7 +180,7 @@ impl Connection {
         }
     }
 
-    fn take(&mut self, progress: Progress) {
+    fn take(&mut self, progress: ParseProgress) {
         assert!(self.batch.len() <= self.batch_max);
         for index in 0..self.batch.len() {
             let args = self.batch.args(index, &self.buffer);
@@ -185,14 +195,14 @@ impl Connection {
     }
 }
 
-pub fn whole(stream: &[u8], limits: &Limits) -> Outcome {
+pub fn whole(stream: &[u8], limits: &RequestLimits) -> Outcome {
     let mut connection = Connection::new(limits, PIPELINE_BATCH);
     connection.receive(stream);
     connection.outcome
 }
 
 /// Parses the stream in chunks. `cuts` has the lengths of the chunks, and is repeated.
-pub fn split(stream: &[u8], limits: &Limits, cuts: &[usize], batch_max: usize) -> Outcome {
+pub fn split(stream: &[u8], limits: &RequestLimits, cuts: &[usize], batch_max: usize) -> Outcome {
     let mut connection = Connection::new(limits, batch_max);
     let mut cuts = cuts.iter().cycle();
     let mut rest = stream;

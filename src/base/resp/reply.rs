@@ -1,6 +1,10 @@
 //! Writes replies into the output of a client, in the client's protocol version. Commands call
 //! methods such as `map`, `double` and `null`, so they need not handle the differences between
 //! RESP2 and RESP3.
+//!
+//! Replies are appended to the *tail*, the last buffer of the client's [`Output`]. If growing it
+//! would exceed the memory or output limits, the reply is *cut off*: all further writes are
+//! dropped, so commands need no error handling, and the node closes the client afterwards.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -27,6 +31,7 @@ const HEADER_BYTES_MAX: usize = 1 + 20 + 2;
 /// The text of a double is not longer than this.
 const DOUBLE_BYTES_MAX: usize = 32;
 
+/// Encodes replies into a client's output buffer.
 #[derive(Debug, Default)]
 pub struct Reply {
     pub output: Output,
@@ -47,7 +52,9 @@ pub fn encode_push(protocol: Protocol, parts: &[&[u8]]) -> Vec<u8> {
     let bytes: usize = parts.iter().map(|part| part.len() + BULK_FRAME_BYTES_MAX).sum();
     reply.output.tail().reserve_exact(bytes + BULK_FRAME_BYTES_MAX);
     reply.push(parts.len());
-    parts.iter().for_each(|part| reply.bulk(part));
+    for part in parts {
+        reply.bulk(part);
+    }
     std::mem::take(reply.output.tail())
 }
 
@@ -67,17 +74,17 @@ impl CachedReply {
 }
 
 /// Keeps a blob in memory until the reply is sent.
-struct Owner(Blob);
+struct BlobOwner(Blob);
 
-impl AsRef<[u8]> for Owner {
+impl AsRef<[u8]> for BlobOwner {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
 }
 
-/// The position of a header. [`Reply::end`] writes the header when the number of elements is known.
-/// The position is an offset in the current buffer. So do not write shared strings before
-/// [`Reply::end`], because each shared string starts a new buffer.
+/// A placeholder for an aggregate header that [`Reply::end`] writes once the number of elements is
+/// known. It holds an offset into the current buffer, so do not write shared strings before calling
+/// [`Reply::end`]: each of them starts a new buffer.
 #[derive(Debug)]
 #[must_use = "an aggregate that was begun must be ended"]
 pub struct Deferred {
@@ -123,9 +130,11 @@ impl Reply {
 
     /// Drops the rest of the reply. The node then closes the client.
     pub fn cut_off(&mut self, reason: Overflow) {
-        (self.overflow, self.muted) = (Some(reason), true);
+        self.overflow = Some(reason);
+        self.muted = true;
     }
 
+    /// Appends encoded bytes, unless replies are muted or cut off.
     #[inline]
     fn put(&mut self, bytes: &[u8]) {
         if self.muted {
@@ -145,12 +154,14 @@ impl Reply {
         }
     }
 
+    /// Like `put`, but queues the bytes as a chunk of their own instead of copying them.
     fn put_shared(&mut self, bytes: Bytes) {
         if !self.muted && self.spare_bytes(0).is_some() {
             self.output.push_shared(bytes);
         }
     }
 
+    /// Writes a type byte, a number and CRLF.
     fn header(&mut self, kind: u8, n: i64) {
         if self.muted {
             return;
@@ -208,8 +219,14 @@ impl Reply {
         self.line(b"-", line[..end].to_vec());
     }
 
+    /// Writes a one-line reply with the type byte `kind`, replacing line breaks with spaces.
     fn line(&mut self, kind: &[u8], mut text: Vec<u8>) {
-        text.iter_mut().filter(|b| matches!(b, b'\r' | b'\n')).for_each(|b| *b = b' ');
+        for byte in &mut text {
+            if matches!(*byte, b'\r' | b'\n') {
+                *byte = b' ';
+            }
+        }
+
         self.put(kind);
         self.put(&text);
         self.put(b"\r\n");
@@ -244,7 +261,7 @@ impl Reply {
     /// Writes a part of a blob as a bulk string, without copying its bytes.
     #[cold]
     pub fn bulk_blob(&mut self, blob: &Blob, part: Range<usize>) {
-        self.bulk_shared(Bytes::from_owner(Owner(Blob::clone(blob))).slice(part));
+        self.bulk_shared(Bytes::from_owner(BlobOwner(Blob::clone(blob))).slice(part));
     }
 
     /// Writes a bulk string that consists of a blob and the bytes before and after it. The blob is
@@ -252,7 +269,7 @@ impl Reply {
     pub fn bulk_with_blob(&mut self, before: &[u8], blob: &Blob, after: &[u8]) {
         self.header(b'$', (before.len() + blob.len() + after.len()) as i64);
         self.put(before);
-        self.put_shared(Bytes::from_owner(Owner(Blob::clone(blob))));
+        self.put_shared(Bytes::from_owner(BlobOwner(Blob::clone(blob))));
         self.put(after);
         self.put(b"\r\n");
     }
@@ -383,13 +400,16 @@ impl Reply {
             tail.push(b',');
             numbers::write_shortest(tail, value);
         } else {
-            // The length is filled in later, so long digits do not move (load: `zrange 100 times`).
+            // Assume a two-digit length and fill it in afterwards, so that the digits of a long
+            // number need not be moved (benchmark: `zrange 100 times`).
             let at = tail.len() + "$".len();
             tail.extend_from_slice(b"$00\r\n");
             let start = tail.len();
             numbers::write_shortest(tail, value);
+
             let len = (tail.len() - start) as u8;
-            (tail[at], tail[at + 1]) = (b'0' + len / 10, b'0' + len % 10);
+            tail[at] = b'0' + len / 10;
+            tail[at + 1] = b'0' + len % 10;
             if len < 10 {
                 tail.remove(at);
             }
@@ -438,14 +458,17 @@ impl Reply {
         self.put(encoded);
     }
 
+    /// Begins an array whose length is not yet known. Finish it with [`Reply::end`].
     pub fn array_deferred(&mut self) -> Deferred {
         self.deferred(b'*', 1)
     }
 
+    /// Begins a set whose length is not yet known. Finish it with [`Reply::end`].
     pub fn set_deferred(&mut self) -> Deferred {
         self.deferred(if self.is_resp3() { b'~' } else { b'*' }, 1)
     }
 
+    /// Begins a map whose length is not yet known. Finish it with [`Reply::end`].
     pub fn map_deferred(&mut self) -> Deferred {
         if self.is_resp3() { self.deferred(b'%', 1) } else { self.deferred(b'*', 2) }
     }
@@ -473,6 +496,8 @@ impl Reply {
         if self.muted {
             return;
         }
+
+        // Append the header, then rotate it into place in front of the elements.
         let items = (n * begun.per_item) as i64;
         let end = self.output.tail().len();
         self.header(begun.kind, items);
@@ -485,14 +510,16 @@ impl Reply {
     pub fn help(&mut self, command: &str, lines: &[&str]) {
         self.array(lines.len() + 3);
         self.simple(&format!("{command} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
-        lines.iter().for_each(|line| self.simple(line));
+        for line in lines {
+            self.simple(line);
+        }
         self.simple("HELP");
         self.simple("    Print this help.");
     }
 }
 
 /// Writes the header of an aggregate or a bulk string: its kind, and a number.
-#[inline(always)] // called for each element (load: `hgetall 100`)
+#[inline(always)] // called for each element (benchmark: `hgetall 100`)
 pub fn write_header(out: &mut Vec<u8>, kind: u8, n: i64) {
     // Most numbers have one or two digits. They are written directly, which is faster.
     let digit = |n: i64| b'0' + n as u8;
@@ -521,9 +548,12 @@ fn write_long_header(out: &mut Vec<u8>, kind: u8, n: u32) {
     // Each of the four 16-bit parts gets a number below 100. The lowest part is written first.
     let split = |half: u32| u64::from(half / 100) | u64::from(half % 100) << 16;
     let pairs = split(n / 10_000) | split(n % 10_000) << 32;
+
     // Below 100, `x * 103 / 1024` equals `x / 10`. So this divides all four numbers at once.
     let tens = ((pairs * 103) >> 10) & 0x000f_000f_000f_000f;
     let digits = tens | (pairs - tens * 10) << 8;
+
+    // Each byte now holds one digit, with the first digit in the lowest byte.
     let leading_zeros = digits.trailing_zeros() as usize / 8;
     let text = (digits | u64::from_le_bytes([b'0'; 8])) >> (8 * leading_zeros);
     out.push(kind);

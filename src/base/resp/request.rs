@@ -1,18 +1,18 @@
-//! The request parser. It finds the arguments of requests in the bytes that arrive from a socket.
-//! The connections of clients, replicas and the primary call it after each read, until it needs
-//! more bytes. It uses neither sockets nor commands.
+//! The incremental request parser. Connections from clients, replicas and the primary call it after
+//! each read until it needs more input. It does no I/O and knows nothing about commands, and its
+//! result does not depend on how the input was split into reads.
 //!
-//! Most arguments stay in the input buffer. The parser notes the span of each argument: its offset
-//! and its length. Only two things are copied: incomplete long arguments, and inline requests with
-//! quotes. Memory grows with the bytes that have arrived, not with the length that a header
-//! announces. The result does not depend on how the bytes were split into reads.
+//! Parsing is mostly zero-copy: arguments stay in the input buffer, and the parser records the
+//! *span* (offset and length) of each. Only incomplete long arguments and inline requests with
+//! quotes are copied. Memory use grows with the bytes that have actually arrived, not with the
+//! length that a header announces.
 //!
-//! An incomplete long argument is detached: it moves to a separate buffer ([`Parser::detach`]), and
-//! the rest of it is read into that buffer ([`Parser::filling`]). SET stores the buffer as the
-//! value.
+//! An incomplete long argument is *detached*: it moves to a buffer of its own ([`Parser::detach`]),
+//! and the remainder is read directly into that buffer ([`Parser::filling`]). SET can then store
+//! the buffer as the value without another copy.
 //!
-//! All offsets have 32 bits. An argument that would end beyond 4 GiB is refused as an invalid bulk
-//! length, even if proto-max-bulk-len allows it.
+//! All offsets are 32 bits wide, so an argument that would end beyond 4 GiB is rejected as an
+//! invalid bulk length even if proto-max-bulk-len allows it.
 
 use memchr::memchr2;
 
@@ -25,8 +25,9 @@ use crate::limits::{
 use crate::numbers::parse_i64;
 use crate::text::{Words, is_space};
 
+/// Who is at the other end of a connection, which determines the requests that are accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sender {
+pub enum RequestSender {
     /// A client, a replica or another node.
     Client,
     /// The primary of this node, or the source of a slot migration. Its bulks may exceed
@@ -36,12 +37,12 @@ pub enum Sender {
 
 /// The limits for the requests of one connection.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct RequestLimits {
     /// The longest bulk that a client may send (proto-max-bulk-len). At least BULK_BYTES_MAX_MIN.
     pub bulk_bytes_max: i64,
     /// Whether the connection is authenticated or needs no authentication.
     pub authenticated: bool,
-    pub sender: Sender,
+    pub sender: RequestSender,
 }
 
 /// Why a connection gets an error reply and is closed.
@@ -107,7 +108,7 @@ impl ProtocolError {
 
 /// Requests that are parsed and wait to run. All connections use the same batch, one after another.
 #[derive(Debug, Default)]
-pub struct Batch {
+pub struct RequestBatch {
     requests: Vec<Request>,
     /// The spans of all requests, in order.
     spans: Vec<Span>,
@@ -124,19 +125,19 @@ struct Request {
     spans_end: usize,
     /// Offset of the first input byte after the request.
     end: usize,
-    source: Source,
+    source: SpanSource,
 }
 
 /// The buffer that the spans of a request refer to.
 #[derive(Clone, Copy, Debug)]
-enum Source {
+enum SpanSource {
     Input,
-    /// The input, in which the request is [verbatim](Batch::verbatim) from this offset on.
+    /// The input, in which the request is [verbatim](RequestBatch::verbatim) from this offset on.
     Verbatim(u32),
     Unquoted,
 }
 
-impl Batch {
+impl RequestBatch {
     /// The capacity that an empty batch keeps, for spans and for unquoted bytes.
     const KEPT_SPANS: usize = 4096;
     const KEPT_BYTES: usize = INLINE_BYTES_MAX;
@@ -157,8 +158,8 @@ impl Batch {
         let request = &self.requests[index];
         let first = if index == 0 { 0 } else { self.requests[index - 1].spans_end };
         let buffer = match request.source {
-            Source::Input | Source::Verbatim(_) => input,
-            Source::Unquoted => &self.unquoted,
+            SpanSource::Input | SpanSource::Verbatim(_) => input,
+            SpanSource::Unquoted => &self.unquoted,
         };
         Args::with_blobs(buffer, &self.spans[first..request.spans_end], &self.blobs)
     }
@@ -169,7 +170,7 @@ impl Batch {
     #[inline]
     pub fn verbatim<'a>(&self, index: usize, input: &'a [u8]) -> Option<&'a [u8]> {
         let request = &self.requests[index];
-        let Source::Verbatim(start) = request.source else { return None };
+        let SpanSource::Verbatim(start) = request.source else { return None };
         input.get(start as usize..request.end)
     }
 
@@ -203,9 +204,9 @@ impl Batch {
     /// Makes a request from the spans added since the last request. Without new spans, the request
     /// is empty and is skipped.
     #[inline]
-    fn finish(&mut self, end: usize, source: Source) -> Step {
+    fn finish(&mut self, end: usize, source: SpanSource) -> Step {
         let spans_end = self.spans.len();
-        if self.requests.last().map_or(0, |r| r.spans_end) == spans_end {
+        if self.requests.last().map_or(0, |request| request.spans_end) == spans_end {
             return Step::Skipped(end);
         }
         self.requests.push(Request { spans_end, end, source });
@@ -215,7 +216,7 @@ impl Batch {
 
 /// The result of one call of [`Parser::parse`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct ParseProgress {
     /// Number of input bytes up to the end of the last complete request. This includes empty
     /// requests. After the batch has run, remove these bytes from the input before the next call.
     pub consumed: usize,
@@ -233,16 +234,16 @@ pub struct Parser {
     /// set.
     scanned: usize,
     /// The incomplete request, if its number of arguments is known.
-    partial: Option<Partial>,
+    partial: Option<PartialRequest>,
     /// The complete arguments of `partial`.
     spans: Vec<Span>,
     /// The detached arguments of `partial`.
-    long: Option<Box<Long>>,
+    long: Option<Box<DetachedArgs>>,
 }
 
 /// The detached arguments of an incomplete request.
 #[derive(Debug, Default)]
-struct Long {
+struct DetachedArgs {
     complete: Vec<Blob>,
     /// The received bytes of the argument that is still incomplete.
     filling: Vec<u8>,
@@ -250,7 +251,7 @@ struct Long {
 
 /// An incomplete multibulk request.
 #[derive(Clone, Copy, Debug)]
-struct Partial {
+struct PartialRequest {
     /// Number of arguments that are not complete yet. 0 after [`Parser::take_back`].
     missing: u32,
     /// Where the next header or payload starts.
@@ -258,6 +259,7 @@ struct Partial {
     expect: Expect,
 }
 
+/// What comes next in an incomplete request.
 #[derive(Clone, Copy, Debug)]
 enum Expect {
     /// The header of a bulk. Its first `scanned` bytes hold no line end.
@@ -271,9 +273,12 @@ enum Expect {
 
 /// The result of parsing one request, with the offset where the next request starts.
 enum Step {
+    /// A request was added to the batch.
     Request(usize),
+    /// The request has no arguments, as in `*0`.
     Skipped(usize),
     EmptyLine(usize),
+    /// More input is needed.
     Starved,
 }
 
@@ -289,14 +294,15 @@ impl Parser {
     pub fn parse(
         &mut self,
         input: &[u8],
-        limits: &Limits,
-        batch: &mut Batch,
+        limits: &RequestLimits,
+        batch: &mut RequestBatch,
         max: usize,
-    ) -> Result<Progress, ProtocolError> {
+    ) -> Result<ParseProgress, ProtocolError> {
         batch.clear();
         let alone = !limits.authenticated || self.long.is_some();
         let max = if alone { max.min(1) } else { max };
-        let mut progress = Progress::default();
+
+        let mut progress = ParseProgress::default();
         // Offsets have 32 bits. So a request must start within the first 2 GiB. This leaves 2 GiB
         // for its arguments.
         while batch.len() < max && progress.consumed <= u32::MAX as usize / 2 {
@@ -330,13 +336,15 @@ impl Parser {
     /// Keeps a postponed request that has detached arguments. Normally, a postponed request is
     /// parsed again from the input. But detached arguments are not in the input, so this function
     /// moves the request from `batch` back to the parser. Call this after `reset`.
-    pub fn take_back(&mut self, batch: &mut Batch) {
-        if let ([request], false) = (&batch.requests[..], batch.blobs.is_empty()) {
+    pub fn take_back(&mut self, batch: &mut RequestBatch) {
+        if let [request] = &batch.requests[..]
+            && !batch.blobs.is_empty()
+        {
             let expect = Expect::Header { scanned: 0 };
-            self.partial = Some(Partial { missing: 0, at: request.end, expect });
+            self.partial = Some(PartialRequest { missing: 0, at: request.end, expect });
             self.spans.append(&mut batch.spans);
             let complete = std::mem::take(&mut batch.blobs);
-            self.long = Some(Box::new(Long { complete, filling: Vec::new() }));
+            self.long = Some(Box::new(DetachedArgs { complete, filling: Vec::new() }));
             batch.clear();
         }
     }
@@ -345,7 +353,7 @@ impl Parser {
     /// `input` must start at the first unconsumed byte.
     #[inline]
     pub fn detach(&mut self, input: &mut Vec<u8>) {
-        if let Some(Partial { at, expect: Expect::Payload { len }, .. }) = self.partial
+        if let Some(PartialRequest { at, expect: Expect::Payload { len }, .. }) = self.partial
             && len as usize >= BIG_ARG_BYTES
         {
             self.detach_at(input, at, len);
@@ -356,7 +364,7 @@ impl Parser {
     fn detach_at(&mut self, input: &mut Vec<u8>, at: usize, len: u32) {
         let end = input.len().min(at + len as usize);
         let long = self.long.get_or_insert_default();
-        long.filling.reserve_exact(end - at + reserve(end - at, len as usize));
+        long.filling.reserve_exact(end - at + bytes_to_reserve(end - at, len as usize));
         long.filling.extend_from_slice(&input[at..end]);
         input.drain(at..end);
         if let Some(partial) = &mut self.partial {
@@ -369,16 +377,18 @@ impl Parser {
     /// the input.
     #[inline]
     pub fn filling(&mut self) -> Option<(&mut Vec<u8>, usize)> {
-        let Some(Partial { expect: Expect::Detached { len }, .. }) = self.partial else {
+        let Some(PartialRequest { expect: Expect::Detached { len }, .. }) = self.partial else {
             return None;
         };
-        let (len, filling) = (len as usize, &mut self.long.as_mut()?.filling);
+        let len = len as usize;
+        let filling = &mut self.long.as_mut()?.filling;
         let missing = len - filling.len();
         if missing == 0 {
             return None;
         }
+
         if filling.len() == filling.capacity() {
-            filling.reserve_exact(reserve(filling.len(), len));
+            filling.reserve_exact(bytes_to_reserve(filling.len(), len));
         }
         Some((filling, missing))
     }
@@ -387,7 +397,7 @@ impl Parser {
     /// arguments.
     #[inline]
     pub fn parsed(&self) -> usize {
-        let complete = |long: &Long| long.complete.iter().map(|blob| blob.len()).sum();
+        let complete = |long: &DetachedArgs| long.complete.iter().map(|blob| blob.len()).sum();
         self.partial.map_or(0, |partial| partial.at) + self.long.as_deref().map_or(0, complete)
     }
 
@@ -401,13 +411,14 @@ impl Parser {
         })
     }
 
+    /// Parses the request at the offset `start`, or continues the incomplete one.
     #[inline]
     fn step(
         &mut self,
         input: &[u8],
         start: usize,
-        limits: &Limits,
-        batch: &mut Batch,
+        limits: &RequestLimits,
+        batch: &mut RequestBatch,
     ) -> Result<Step, ProtocolError> {
         if self.partial.is_some() {
             return self.resume(input, limits, batch);
@@ -419,13 +430,14 @@ impl Parser {
         }
     }
 
+    /// Parses a RESP array of bulk strings. If it is incomplete, saves the progress in `partial`.
     #[inline]
     fn multibulk(
         &mut self,
         input: &[u8],
         start: usize,
-        limits: &Limits,
-        batch: &mut Batch,
+        limits: &RequestLimits,
+        batch: &mut RequestBatch,
     ) -> Result<Step, ProtocolError> {
         let short = short_header(input, start, b'*');
         let (count, at) = match short {
@@ -440,6 +452,7 @@ impl Parser {
             },
         };
         self.scanned = 0;
+
         if count > MULTIBULK_ARGS_MAX {
             return Err(ProtocolError::InvalidMultibulkCount);
         }
@@ -449,16 +462,20 @@ impl Parser {
         if count <= 0 {
             return Ok(Step::Skipped(at));
         }
+
         let mut partial =
-            Partial { missing: count as u32, at, expect: Expect::Header { scanned: 0 } };
+            PartialRequest { missing: count as u32, at, expect: Expect::Header { scanned: 0 } };
         let first = batch.spans.len();
         partial.take_short(input, &mut batch.spans);
+        // If only the fast paths were needed, the request is known to be canonical RESP.
         if partial.missing == 0 && short.is_some() {
-            return Ok(batch.finish(partial.at, Source::Verbatim(start as u32)));
+            return Ok(batch.finish(partial.at, SpanSource::Verbatim(start as u32)));
         }
+
         match partial.advance(input, limits, &mut batch.spans) {
-            Ok(true) => Ok(batch.finish(partial.at, Source::Input)),
+            Ok(true) => Ok(batch.finish(partial.at, SpanSource::Input)),
             Ok(false) => {
+                // The bytes before this request will be consumed, so rebase its offsets.
                 partial.at -= start;
                 self.partial = Some(partial);
                 self.spans.extend(batch.spans.drain(first..).map(|span| span.moved_back(start)));
@@ -476,8 +493,8 @@ impl Parser {
     fn resume(
         &mut self,
         input: &[u8],
-        limits: &Limits,
-        batch: &mut Batch,
+        limits: &RequestLimits,
+        batch: &mut RequestBatch,
     ) -> Result<Step, ProtocolError> {
         let Some(partial) = &mut self.partial else { return Ok(Step::Starved) };
         if let (Expect::Detached { len }, Some(long)) = (partial.expect, &mut self.long) {
@@ -490,23 +507,26 @@ impl Parser {
             partial.missing -= 1;
             partial.expect = Expect::Header { scanned: 0 };
         }
+
         if !partial.advance(input, limits, &mut self.spans)? {
             return Ok(Step::Starved);
         }
+
         let end = partial.at;
         batch.spans.append(&mut self.spans);
         batch.blobs = self.long.take().map_or_else(Vec::new, |long| long.complete);
         self.reset();
-        Ok(batch.finish(end, Source::Input))
+        Ok(batch.finish(end, SpanSource::Input))
     }
 
+    /// Parses an inline request: one line of words, as typed into telnet.
     #[cold]
     fn inline(
         &mut self,
         input: &[u8],
         start: usize,
-        limits: &Limits,
-        batch: &mut Batch,
+        limits: &RequestLimits,
+        batch: &mut RequestBatch,
     ) -> Result<Step, ProtocolError> {
         let newline = match find_line_end(input, start, b'\n', &mut self.scanned) {
             LineEnd::At(at) => at,
@@ -514,32 +534,34 @@ impl Parser {
             LineEnd::TooLong => return Err(ProtocolError::InlineTooLong),
         };
         self.scanned = 0;
+
         let line = &input[start..newline];
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         let source = if memchr2(b'"', b'\'', line).is_some() {
             batch.split_quoted(line)?;
-            Source::Unquoted
+            SpanSource::Unquoted
         } else {
             batch.split_bare(line, start);
-            Source::Input
+            SpanSource::Input
         };
+
         if line.is_empty() {
             return Ok(Step::EmptyLine(newline + 1));
         }
-        if limits.sender == Sender::Primary {
+        if limits.sender == RequestSender::Primary {
             return Err(ProtocolError::InlineFromPrimary);
         }
         Ok(batch.finish(newline + 1, source))
     }
 }
 
-impl Partial {
+impl PartialRequest {
     /// Reads arguments. Returns true if all are complete, false if more bytes are needed.
     #[inline(always)]
     fn advance(
         &mut self,
         input: &[u8],
-        limits: &Limits,
+        limits: &RequestLimits,
         spans: &mut Vec<Span>,
     ) -> Result<bool, ProtocolError> {
         loop {
@@ -560,7 +582,8 @@ impl Partial {
     fn take_short(&mut self, input: &[u8], spans: &mut Vec<Span>) {
         let Expect::Header { scanned: 0 } = self.expect else { return };
         let input = &input[..input.len().min(u32::MAX as usize)];
-        let (mut at, mut missing) = (self.at, self.missing);
+        let mut at = self.at;
+        let mut missing = self.missing;
         while missing > 0
             && let Some((len, start)) = short_header(input, at, b'$')
             && let end = start + len as usize
@@ -570,7 +593,8 @@ impl Partial {
             at = end + 2;
             missing -= 1;
         }
-        (self.at, self.missing) = (at, missing);
+        self.at = at;
+        self.missing = missing;
     }
 
     /// Reads the next argument. If it is incomplete, stores how much of it was read and returns
@@ -579,7 +603,7 @@ impl Partial {
     fn take_any(
         &mut self,
         input: &[u8],
-        limits: &Limits,
+        limits: &RequestLimits,
         spans: &mut Vec<Span>,
     ) -> Result<bool, ProtocolError> {
         let len = match &mut self.expect {
@@ -592,11 +616,13 @@ impl Partial {
                 None => return Ok(false),
             },
         };
+
         let end = self.at + len as usize + 2;
         if end > input.len() {
             self.expect = Expect::Payload { len };
             return Ok(false);
         }
+
         spans.push(Span { start: self.at as u32, len });
         self.at = end;
         self.expect = Expect::Header { scanned: 0 };
@@ -605,13 +631,13 @@ impl Partial {
     }
 }
 
-/// Returns how many bytes to reserve for the rest of an argument of `len` bytes. A client that only
-/// announces a long argument must cost little memory, so the buffer grows with the arrived bytes.
-/// Each step may copy the buffer, so the first step is small, and the last step is large.
-fn reserve(arrived: usize, len: usize) -> usize {
+/// Returns how many bytes to reserve for the rest of an argument of `len` bytes. Merely announcing
+/// a long argument must cost little memory, so the buffer grows with the bytes that have arrived.
+/// Because each growth may copy the buffer, the first step is small and the last one is large.
+fn bytes_to_reserve(arrived: usize, len: usize) -> usize {
     let missing = len - arrived;
-    let earned = arrived.min(BIG_ARG_RESERVE_BYTES) * BIG_ARG_RESERVE_FACTOR;
-    if missing <= earned.max(BIG_ARG_RESERVE_BYTES) {
+    let proportional = arrived.min(BIG_ARG_RESERVE_BYTES) * BIG_ARG_RESERVE_FACTOR;
+    if missing <= proportional.max(BIG_ARG_RESERVE_BYTES) {
         missing
     } else {
         missing.min(arrived.max(BIG_ARG_RESERVE_BYTES / 8))
@@ -629,16 +655,19 @@ const _: () = assert!(10i64.pow(SHORT_DIGITS) <= BULK_BYTES_MAX_MIN);
 #[inline(always)]
 fn short_header(input: &[u8], at: usize, kind: u8) -> Option<(u32, usize)> {
     let header: &[u8; 6] = input.get(at..)?.first_chunk()?;
-    let digit = |at: usize| Some(u32::from(header[at].wrapping_sub(b'0'))).filter(|&it| it <= 9);
+    let digit =
+        |at: usize| Some(u32::from(header[at].wrapping_sub(b'0'))).filter(|&digit| digit <= 9);
     let ends_at = |at: usize| header[at..at + 2] == *b"\r\n";
     if header[0] != kind {
         return None;
     }
+
     let high = digit(1)?;
     if ends_at(2) {
         return Some((high, at + 4));
     }
     let number = high * 10 + digit(2)?;
+    // A leading zero is left to the slow path, which rejects it.
     match high {
         1.. if ends_at(3) => Some((number, at + 5)),
         1.. if ends_at(4) => Some((number * 10 + digit(3)?, at + 6)),
@@ -653,7 +682,7 @@ fn bulk_length(
     input: &[u8],
     at: usize,
     scanned: &mut usize,
-    limits: &Limits,
+    limits: &RequestLimits,
 ) -> Result<Option<(u32, usize)>, ProtocolError> {
     let (len, next) = match read_header(input, at, b'$', scanned) {
         Header::Number { value, next } => (value, next),
@@ -662,12 +691,14 @@ fn bulk_length(
         Header::OtherKind(got) => return Err(ProtocolError::ExpectedDollar(got)),
         Header::NotANumber => return Err(ProtocolError::InvalidBulkLength),
     };
-    if len < 0 || (len > limits.bulk_bytes_max && limits.sender == Sender::Client) {
+
+    if len < 0 || (len > limits.bulk_bytes_max && limits.sender == RequestSender::Client) {
         return Err(ProtocolError::InvalidBulkLength);
     }
     if len > UNAUTHENTICATED_BULK_BYTES_MAX && !limits.authenticated {
         return Err(ProtocolError::UnauthenticatedBulkLength);
     }
+
     let end = (next as u64).saturating_add(len as u64).saturating_add(2);
     if end > u64::from(u32::MAX) {
         return Err(ProtocolError::InvalidBulkLength);
@@ -702,6 +733,7 @@ fn read_header(input: &[u8], at: usize, kind: u8, scanned: &mut usize) -> Header
     if input[at] != kind {
         return Header::OtherKind(input[at]);
     }
+
     match parse_i64(&input[at + 1..line_end]) {
         Some(value) => Header::Number { value, next: line_end + 2 },
         None => Header::NotANumber,
@@ -727,10 +759,11 @@ fn find_line_end(input: &[u8], start: usize, end: u8, scanned: &mut usize) -> Li
         Some(zero) => *scanned + zero,
         None => window.len(),
     };
+
     if line.len() > INLINE_BYTES_MAX { LineEnd::TooLong } else { LineEnd::Missing }
 }
 
-impl Batch {
+impl RequestBatch {
     /// Adds a span for each word of `line`, which has no quotes. `start` is the offset of the line
     /// in the input.
     fn split_bare(&mut self, line: &[u8], start: usize) {

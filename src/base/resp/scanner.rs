@@ -1,8 +1,11 @@
-//! Finds the ends of replies in RESP2 and RESP3, without building their values.
+//! Finds the boundaries of RESP2 and RESP3 replies without decoding their values.
+//!
+//! It counts the values that the current reply still lacks. Each value takes one off the count, and
+//! the header of an aggregate adds its elements, so nesting needs no stack.
 
 use crate::numbers::parse_i64;
 
-/// Reads replies that arrive in pieces. It keeps no bytes, and looks at each byte at most once.
+/// An incremental reply scanner. It buffers nothing and examines each byte at most once.
 #[derive(Debug, Default)]
 pub struct Scanner {
     /// The number of values of the current reply that have not begun.
@@ -22,18 +25,18 @@ enum State {
     Bytes(u64),
 }
 
-/// The input is no reply.
+/// The input is not a valid RESP reply.
 #[derive(Debug, PartialEq, Eq)]
-pub struct NoReply;
+pub struct MalformedReply;
 
-/// No sum overflows with lengths below this.
+/// Lengths are limited so that the arithmetic on them cannot overflow.
 const LENGTH_MAX: u64 = 1 << 48;
 
 impl Scanner {
-    /// Takes the next bytes. Returns how many of them complete the current reply, or `None` if the
-    /// reply goes on after them.
+    /// Scans the next bytes. If the current reply ends within them, returns how many belong to it.
+    /// Returns `None` if the reply continues.
     #[inline]
-    pub fn scan(&mut self, input: &[u8]) -> Result<Option<usize>, NoReply> {
+    pub fn scan(&mut self, input: &[u8]) -> Result<Option<usize>, MalformedReply> {
         let mut rest = input;
         while !rest.is_empty() {
             self.state = self.step(&mut rest)?;
@@ -46,18 +49,18 @@ impl Scanner {
 
     /// Takes at least one byte from `rest`, and returns the next state.
     #[inline]
-    fn step(&mut self, rest: &mut &[u8]) -> Result<State, NoReply> {
+    fn step(&mut self, rest: &mut &[u8]) -> Result<State, MalformedReply> {
         let (taken, next) = match self.state {
             State::BeforeValue => {
                 let is_nested = self.missing > 0;
                 self.missing -= u64::from(is_nested);
                 match rest[0] {
-                    b'>' if is_nested => return Err(NoReply),
+                    b'>' if is_nested => return Err(MalformedReply),
                     b'+' | b'-' | b':' | b',' | b'(' | b'#' | b'_' => (1, State::Line),
                     kind @ (b'$' | b'=' | b'!' | b'*' | b'~' | b'>' | b'%' | b'|') => {
                         (1, State::Length { kind, length: 0 })
                     }
-                    _ => return Err(NoReply),
+                    _ => return Err(MalformedReply),
                 }
             }
             State::Line => match memchr::memchr(b'\n', rest) {
@@ -74,13 +77,14 @@ impl Scanner {
         Ok(next)
     }
 
+    /// Continues to read the digits of a header. Returns the consumed bytes and the next state.
     #[inline]
     fn read_length(
         &mut self,
         kind: u8,
         mut length: u64,
         input: &[u8],
-    ) -> Result<(usize, State), NoReply> {
+    ) -> Result<(usize, State), MalformedReply> {
         for (at, &byte) in input.iter().enumerate() {
             match byte {
                 b'0'..=b'9' if length < LENGTH_MAX => length = length * 10 + u64::from(byte - b'0'),
@@ -88,12 +92,13 @@ impl Scanner {
                 b'\n' => return Ok((at + 1, self.after_header(kind, length))),
                 // The null of RESP2.
                 b'-' => return Ok((at + 1, State::Line)),
-                _ => return Err(NoReply),
+                _ => return Err(MalformedReply),
             }
         }
         Ok((input.len(), State::Length { kind, length }))
     }
 
+    /// Returns the state after a complete header. An aggregate adds its elements to `missing`.
     fn after_header(&mut self, kind: u8, length: u64) -> State {
         let values = match kind {
             b'$' | b'=' | b'!' => return State::Bytes(length + 2),
@@ -107,12 +112,14 @@ impl Scanner {
     }
 }
 
-/// One whole reply, as it was encoded. Each method returns nothing for a reply of another type.
+/// One complete reply in its wire encoding. Each accessor returns `None` or an empty result if the
+/// reply has a different type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Encoded<'a>(pub &'a [u8]);
 
 impl<'a> Encoded<'a> {
-    /// The first line without its type and its end, and the bytes after it.
+    /// If the type byte is one of `kinds`, returns the rest of the first line without its CRLF, and
+    /// the bytes after that line.
     fn split(self, kinds: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
         let (_, rest) = self.0.split_first().filter(|(kind, _)| kinds.contains(kind))?;
         let end = memchr::memchr(b'\n', rest)?;
@@ -198,7 +205,7 @@ mod tests {
             let expected: Vec<_> = replies.iter().map(String::as_bytes).collect();
             prop_assert_eq!(&split(&expected.concat(), piece), &expected);
             let array = format!("*{}\r\n{}", replies.len(), replies.concat());
-            prop_assert!(Encoded(array.as_bytes()).elements().map(|it| it.0).eq(expected));
+            prop_assert!(Encoded(array.as_bytes()).elements().map(|item| item.0).eq(expected));
         }
 
         #[test]

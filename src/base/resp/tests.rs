@@ -5,8 +5,8 @@ use proptest::prelude::*;
 
 use crate::limits::{BIG_ARG_BYTES, BIG_ARG_RESERVE_BYTES, INLINE_BYTES_MAX, PIPELINE_BATCH};
 use crate::resp::command::write_command;
-use crate::resp::reference::{CLIENT, Outcome, PRIMARY, STRANGER, reference, split, whole};
-use crate::resp::request::{Batch, Limits, Parser, Progress, ProtocolError};
+use crate::resp::reference::{CLIENT, Outcome, PRIMARY, UNAUTHENTICATED, reference, split, whole};
+use crate::resp::request::{ParseProgress, Parser, ProtocolError, RequestBatch, RequestLimits};
 
 fn encode(args: &[impl AsRef<[u8]>]) -> Vec<u8> {
     let mut out = Vec::new();
@@ -14,7 +14,7 @@ fn encode(args: &[impl AsRef<[u8]>]) -> Vec<u8> {
     out
 }
 
-fn error_of(stream: &[u8], limits: &Limits) -> String {
+fn error_of(stream: &[u8], limits: &RequestLimits) -> String {
     let outcome = whole(stream, limits);
     assert_eq!(outcome, split(stream, limits, &[1, 7, 4096], 3));
     assert_eq!(outcome, reference(stream, limits));
@@ -62,7 +62,7 @@ fn every_protocol_error_has_the_text_of_redis() {
     for (stream, words) in cases {
         assert_eq!(error_of(stream, &CLIENT), format!("ERR Protocol error: {words}"));
     }
-    let unlimited = Limits { bulk_bytes_max: i64::MAX, ..CLIENT };
+    let unlimited = RequestLimits { bulk_bytes_max: i64::MAX, ..CLIENT };
     for beyond_32_bits in [&b"*1\r\n$4294967296\r\n"[..], b"*1\r\n$9223372036854775807\r\n"] {
         let error = error_of(beyond_32_bits, &unlimited);
         assert_eq!(error, "ERR Protocol error: invalid bulk length");
@@ -73,7 +73,7 @@ fn every_protocol_error_has_the_text_of_redis() {
 
 #[test]
 fn a_request_ends_within_32_bits() {
-    let unlimited = Limits { bulk_bytes_max: i64::MAX, ..CLIENT };
+    let unlimited = RequestLimits { bulk_bytes_max: i64::MAX, ..CLIENT };
     let header = |len: u64| format!("*1\r\n${len}\r\n").into_bytes();
     let behind_header = 4 + 13;
     let longest = u64::from(u32::MAX) - 2 - behind_header;
@@ -86,19 +86,19 @@ fn a_request_ends_within_32_bits() {
 
 #[test]
 fn unauthenticated_clients_have_low_limits() {
-    let error = error_of(b"*11\r\n", &STRANGER);
+    let error = error_of(b"*11\r\n", &UNAUTHENTICATED);
     assert_eq!(error, "ERR Protocol error: unauthenticated multibulk length");
-    assert_eq!(error_of(b"*10\r\n", &STRANGER), "");
-    let error = error_of(b"*1\r\n$16385\r\n", &STRANGER);
+    assert_eq!(error_of(b"*10\r\n", &UNAUTHENTICATED), "");
+    let error = error_of(b"*1\r\n$16385\r\n", &UNAUTHENTICATED);
     assert_eq!(error, "ERR Protocol error: unauthenticated bulk length");
-    assert_eq!(error_of(b"*1\r\n$16384\r\n", &STRANGER), "");
+    assert_eq!(error_of(b"*1\r\n$16384\r\n", &UNAUTHENTICATED), "");
 }
 
 #[test]
 fn authentication_raises_the_limits_of_the_next_request() {
     let stream = [encode(&["AUTH", "secret"]), encode(&["x"; 20])].concat();
-    let (mut parser, mut batch) = (Parser::default(), Batch::default());
-    let progress = parser.parse(&stream, &STRANGER, &mut batch, PIPELINE_BATCH).unwrap();
+    let (mut parser, mut batch) = (Parser::default(), RequestBatch::default());
+    let progress = parser.parse(&stream, &UNAUTHENTICATED, &mut batch, PIPELINE_BATCH).unwrap();
     assert_eq!((batch.len(), progress.starved), (1, false));
     let rest = &stream[progress.consumed..];
     let progress = parser.parse(rest, &CLIENT, &mut batch, PIPELINE_BATCH).unwrap();
@@ -112,9 +112,9 @@ fn the_primary_may_send_any_length_but_no_inline_requests() {
     assert_eq!((outcome.requests.len(), outcome.error), (1, None));
     let error = error_of(b"PING\r\n", &PRIMARY);
     assert_eq!(error, "ERR Protocol error: inline request from the primary");
-    let (mut parser, mut batch) = (Parser::default(), Batch::default());
+    let (mut parser, mut batch) = (Parser::default(), RequestBatch::default());
     let progress = parser.parse(b"\n", &PRIMARY, &mut batch, 1).unwrap();
-    assert_eq!(progress, Progress { consumed: 1, starved: true, empty_line: true });
+    assert_eq!(progress, ParseProgress { consumed: 1, starved: true, empty_line: true });
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn lines_end_at_the_limit() {
 fn the_rest_of_a_batch_can_be_parsed_again() {
     let requests: Vec<_> = (0..5).map(|i| encode(&["GET", &i.to_string()])).collect();
     let stream = [requests.concat(), b"*2\r\n$3\r\nGE".to_vec()].concat();
-    let (mut parser, mut batch) = (Parser::default(), Batch::default());
+    let (mut parser, mut batch) = (Parser::default(), RequestBatch::default());
     parser.parse(&stream, &CLIENT, &mut batch, PIPELINE_BATCH).unwrap();
     let rest = &stream[batch.end(1)..];
     parser.reset();
@@ -166,7 +166,7 @@ fn long_arguments_have_their_own_buffers() {
 fn a_postponed_request_keeps_its_long_arguments() {
     let value = vec![b'v'; 2 * BIG_ARG_BYTES];
     let set = encode(&[&b"SET"[..], b"k", &value[..]]);
-    let (mut parser, mut batch) = (Parser::default(), Batch::default());
+    let (mut parser, mut batch) = (Parser::default(), RequestBatch::default());
     let mut input = set[..100].to_vec();
     assert!(parser.parse(&input, &CLIENT, &mut batch, PIPELINE_BATCH).unwrap().starved);
     parser.detach(&mut input);
@@ -216,7 +216,7 @@ proptest! {
         stream in pipelines(),
         cuts in prop::collection::vec(1usize..200, 1..8),
         batch_max in 1usize..20,
-        limits in prop::sample::select(&[CLIENT, STRANGER, PRIMARY][..]),
+        limits in prop::sample::select(&[CLIENT, UNAUTHENTICATED, PRIMARY][..]),
     ) {
         let expected = reference(&stream, &limits);
         prop_assert_eq!(&whole(&stream, &limits), &expected);

@@ -29,14 +29,17 @@ impl<'de> Deserialize<'de> for Slot {
 impl Slot {
     /// Returns the slot of a key. Only the text between the first `{` and the next `}` is hashed.
     /// If there is no such text, or if it is empty, the whole key is hashed.
+    #[inline]
     pub fn of_key(key: &[u8]) -> Slot {
         Slot::of_tag(hash_tag(key).map_or(key, |tag| &key[tag]))
     }
 
+    #[inline]
     fn of_tag(tag: &[u8]) -> Slot {
         Slot(crc16::State::<crc16::XMODEM>::calculate(tag) % SLOTS as u16)
     }
 
+    /// Returns `None` if the number is not a valid slot.
     pub fn of_number(number: i64) -> Option<Slot> {
         u16::try_from(number).ok().filter(|&number| usize::from(number) < SLOTS).map(Slot)
     }
@@ -61,8 +64,8 @@ impl Slot {
     }
 }
 
-/// Finds the slots of the keys of one request. Such keys usually begin with the same bytes, up to
-/// the end of their hash tag. Then the tag is hashed only once (load: `mget in a cluster`).
+/// Computes the slots of a request's keys. These usually share a prefix up to the end of their hash
+/// tag, in which case the tag is hashed only once (benchmark: `mget in a cluster`).
 #[derive(Default)]
 pub struct SlotFinder<'a> {
     /// The last key with a tag, up to and including `}`, and its slot.
@@ -79,13 +82,18 @@ impl<'a> SlotFinder<'a> {
         }
     }
 
+    /// Hashes the key, and remembers its prefix if it has a hash tag.
     fn learn(&mut self, key: &'a [u8]) -> Slot {
         let Some(tag) = hash_tag(key) else { return Slot::of_tag(key) };
-        self.known.insert((&key[..=tag.end], Slot::of_tag(&key[tag]))).1
+        let prefix = &key[..=tag.end];
+        let slot = Slot::of_tag(&key[tag]);
+        self.known = Some((prefix, slot));
+        slot
     }
 }
 
 /// Returns the position of the text between the braces.
+#[inline]
 fn hash_tag(key: &[u8]) -> Option<Range<usize>> {
     let start = memchr::memchr(b'{', key)? + 1;
     let len = memchr::memchr(b'}', &key[start..])?;

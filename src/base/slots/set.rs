@@ -5,7 +5,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use super::Slot;
 use crate::limits::SLOTS;
 
-/// Size of a slot set on the bus, in bytes.
+/// Size of a slot set in a cluster bus packet, in bytes.
 pub const SLOT_BYTES: usize = SLOTS / 8;
 
 const _: () = assert!(SLOTS.is_multiple_of(64));
@@ -75,12 +75,16 @@ impl SlotSet {
 
     /// Adds every slot that is in another set.
     pub fn add(&mut self, other: &SlotSet) {
-        self.0.iter_mut().zip(other.0.iter()).for_each(|(mine, theirs)| *mine |= theirs);
+        for (mine, theirs) in self.0.iter_mut().zip(other.0.iter()) {
+            *mine |= theirs;
+        }
     }
 
     /// Removes every slot that is in another set.
     pub fn subtract(&mut self, other: &SlotSet) {
-        self.0.iter_mut().zip(other.0.iter()).for_each(|(mine, theirs)| *mine &= !theirs);
+        for (mine, theirs) in self.0.iter_mut().zip(other.0.iter()) {
+            *mine &= !theirs;
+        }
     }
 
     pub fn intersects(&self, other: &SlotSet) -> bool {
@@ -116,7 +120,8 @@ impl SlotSet {
 
     /// The slots as ranges (first, last), in order.
     pub fn ranges(&self) -> Vec<(Slot, Slot)> {
-        let (mut ranges, mut next) = (Vec::new(), 0);
+        let mut ranges = Vec::new();
+        let mut next = 0;
         while let Some(first) = self.find(next, true) {
             next = self.find(first, false).unwrap_or(SLOTS);
             ranges.push((Slot(first as u16), Slot(next as u16 - 1)));
@@ -131,6 +136,8 @@ impl SlotSet {
         let mut skipped = from % 64;
         for (index, &word) in words.iter().enumerate().skip(from / 64) {
             let bits = u64::from_le_bytes(word) ^ if present { 0 } else { u64::MAX };
+
+            // Clear the bits below `from`, which only the first word has.
             let bits = bits >> skipped << skipped;
             if bits != 0 {
                 return Some(index * 64 + bits.trailing_zeros() as usize);
@@ -151,18 +158,20 @@ impl std::fmt::Debug for SlotSet {
 /// Writes ranges such as `0-5 9-9`, as the status of a slot migration has them.
 impl std::fmt::Display for SlotSet {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.ranges().iter().enumerate().try_for_each(|(index, (first, last))| {
-            write!(f, "{}{}-{}", if index == 0 { "" } else { " " }, first.0, last.0)
-        })
+        for (index, (first, last)) in self.ranges().iter().enumerate() {
+            let separator = if index == 0 { "" } else { " " };
+            write!(f, "{separator}{}-{}", first.0, last.0)?;
+        }
+        Ok(())
     }
 }
 
 impl FromIterator<Slot> for SlotSet {
     fn from_iter<I: IntoIterator<Item = Slot>>(slots: I) -> Self {
         let mut set = SlotSet::default();
-        slots.into_iter().for_each(|slot| {
+        for slot in slots {
             set.insert(slot);
-        });
+        }
         set
     }
 }

@@ -1,14 +1,17 @@
-//! Decides when the planner has the slots measured, and when a balance begins and ends.
+//! Decides when the planner has slots measured, and when a rebalance starts and ends.
 //!
-//! Slots move for a balance only while the balance switch is on (`switches.rs`), so that the next
-//! planner continues the work. `cluster-auto-balance` only takes a *look*: a plan whose moves are
-//! dropped. If the slots are uneven, the planner turns the switch on.
+//! Slots only move for a rebalance while the balance switch is on (`switches.rs`), so that the next
+//! planner continues the work. `cluster-auto-balance` merely does a periodic dry run, a plan whose
+//! moves are discarded. If that finds the slots uneven, the planner turns the switch on.
+//!
+//! The *planner* is the one node that currently plans changes for the whole cluster (`leader.rs`).
 
 use super::view::Reports;
-use crate::planner::{Plan, Urge};
+use crate::planner::{BalanceMode, Plan};
 
-/// The range of the pause between two looks of `cluster-auto-balance`.
-const LOOK_MS: (u64, u64) = (1000, 5000);
+/// The range of the interval between two dry runs of `cluster-auto-balance`.
+const DRY_RUN_MS_MIN: u64 = 1000;
+const DRY_RUN_MS_MAX: u64 = 5000;
 
 /// What must happen to the balance switch.
 pub(super) enum Change {
@@ -16,15 +19,18 @@ pub(super) enum Change {
     End,
 }
 
+/// What the planner remembers about rebalancing from one plan to the next.
 #[derive(Debug, Default)]
 pub(super) struct Balancing {
+    /// Since when the planner has been waiting for the primaries to measure their slots.
     measuring_ms: Option<u64>,
-    next_look_ms: u64,
-    /// Whether the last look has found the slots uneven. One look may show a passing state, so a
-    /// balance needs two such looks in a row.
+    /// The earliest time of the next dry run.
+    next_dry_run_ms: u64,
+    /// Whether the last dry run found the slots uneven. A single one may catch a transient state,
+    /// so a rebalance needs two in a row.
     was_uneven: bool,
-    /// The warning of an earlier plan. It stands while the primaries measure again, and its
-    /// figures stay the same, so that it is announced once.
+    /// The out-of-memory warning of an earlier plan. It is kept while the primaries measure again,
+    /// with its numbers unchanged, so that it is only announced once.
     lack_of_room: Option<String>,
 }
 
@@ -38,16 +44,23 @@ impl Balancing {
         self.measuring_ms = None;
     }
 
-    /// Why the next plan should look at the slots. `is_requested` is the balance switch.
-    pub(super) fn urge(&self, is_requested: bool, reports: &Reports, now_ms: u64) -> Option<Urge> {
+    /// Whether and why the next plan should consider rebalancing. `is_requested` is the balance
+    /// switch.
+    pub(super) fn balance_mode(
+        &self,
+        is_requested: bool,
+        reports: &Reports,
+        now_ms: u64,
+    ) -> Option<BalanceMode> {
         if is_requested {
-            return Some(Urge::Requested);
+            return Some(BalanceMode::Requested);
         }
         let is_automatic = reports.values().any(|received| received.report.auto_balance);
-        (is_automatic && now_ms >= self.next_look_ms).then_some(Urge::Automatic)
+        (is_automatic && now_ms >= self.next_dry_run_ms).then_some(BalanceMode::Automatic)
     }
 
-    /// Takes note of a new plan. Removes the moves of a plan that was only a look.
+    /// Processes a new plan, and discards its moves if it was only a dry run. `is_requested` is the
+    /// state of the balance switch. Returns how that switch must change, if at all.
     pub(super) fn follow(
         &mut self,
         plan: &mut Plan,
@@ -55,24 +68,30 @@ impl Balancing {
         node_timeout_ms: u64,
         now_ms: u64,
     ) -> Option<Change> {
-        self.measuring_ms = plan.needs_usage.then(|| self.measuring_ms.unwrap_or(now_ms));
-        if !plan.needs_usage {
+        if plan.needs_usage {
+            self.measuring_ms.get_or_insert(now_ms);
+        } else {
+            self.measuring_ms = None;
             let earlier = self.lack_of_room.take();
             self.lack_of_room = plan.lack_of_room.take().map(|new| earlier.unwrap_or(new));
         }
         plan.warnings.extend(self.lack_of_room.clone());
-        let mut is_due = plan.is_growing && !plan.steps.is_empty();
-        if plan.urge == Some(Urge::Automatic) {
+
+        // A rebalance begins when a new shard gets its first slots, or after two uneven dry runs.
+        let mut should_begin = plan.is_growing && !plan.steps.is_empty();
+        if plan.balance_mode == Some(BalanceMode::Automatic) {
             let is_uneven = !std::mem::take(&mut plan.steps).is_empty();
-            is_due = std::mem::replace(&mut self.was_uneven, is_uneven) && is_uneven;
+            should_begin = std::mem::replace(&mut self.was_uneven, is_uneven) && is_uneven;
         }
-        if plan.urge.is_some() {
-            self.next_look_ms = now_ms + (node_timeout_ms / 3).clamp(LOOK_MS.0, LOOK_MS.1);
+        if plan.balance_mode.is_some() {
+            self.next_dry_run_ms =
+                now_ms + (node_timeout_ms / 3).clamp(DRY_RUN_MS_MIN, DRY_RUN_MS_MAX);
         }
+
         if is_requested {
-            (plan.urge.is_some() && plan.steps.is_empty()).then_some(Change::End)
+            (plan.balance_mode.is_some() && plan.steps.is_empty()).then_some(Change::End)
         } else {
-            is_due.then_some(Change::Begin)
+            should_begin.then_some(Change::Begin)
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Reads the messages and greetings of peers, which are not trusted. A field names its check in a
-//! `serde` attribute. `base/bounds.rs` has the checks for numbers.
+//! Decodes the messages and greetings of peers, which are untrusted. Each field selects its check
+//! through a `serde` attribute. The checks for numbers are in `base/bounds.rs`.
 
 use base::bounds::Bounds;
 use base::format;
@@ -8,11 +8,12 @@ use serde::{Deserialize, Deserializer};
 
 use crate::protocol::{Cluster, NodeId, SlotSet};
 
-/// A report counts with at most this many arrivals. Each set of slots takes 2 KiB of memory, even
-/// if its text is short.
+/// Maximum number of *arrivals* accepted in a report. An arrival is a set of slots that the sender
+/// has recently imported, with the node that they came from. Each slot set takes 2 KiB of memory,
+/// however short its encoding.
 const ARRIVALS_MAX: usize = 1024;
 
-/// Returns the value in a text of the node `sender`. Counts and logs a text that cannot be read.
+/// Decodes a message from `sender`. If that fails, it counts and logs the error.
 pub(super) fn read<T: DeserializeOwned>(
     text: &[u8],
     sender: NodeId,
@@ -31,6 +32,7 @@ pub(super) fn read<T: DeserializeOwned>(
 #[derive(Deserialize)]
 struct Line(#[serde(deserialize_with = "format::line")] String);
 
+/// Reads a list of texts, each as a [`Line`].
 pub(super) fn lines<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, D::Error> {
     Ok(Vec::deserialize(input)?.into_iter().map(|Line(text)| text).collect())
 }
@@ -41,10 +43,11 @@ pub(super) fn optional_line<'de, D: Deserializer<'de>>(
     Ok(Option::deserialize(input)?.map(|Line(text)| text))
 }
 
-pub(super) fn key_with_figure<'de, D: Deserializer<'de>>(
+/// Reads the name of a big or hot key, with its size or its load.
+pub(super) fn key_with_amount<'de, D: Deserializer<'de>>(
     input: D,
 ) -> Result<Option<(String, u64)>, D::Error> {
-    Ok(Option::deserialize(input)?.map(|(Line(name), figure)| (name, figure)))
+    Ok(Option::deserialize(input)?.map(|(Line(name), amount)| (name, amount)))
 }
 
 /// Reads the first [`ARRIVALS_MAX`] arrivals, and skips the others.
@@ -54,6 +57,7 @@ pub(super) fn arrivals<'de, D: Deserializer<'de>>(
     input.deserialize_seq(Arrivals)
 }
 
+/// The `serde` visitor behind [`arrivals`].
 struct Arrivals;
 
 impl<'de> Visitor<'de> for Arrivals {
@@ -79,21 +83,25 @@ mod tests {
     use base::slots::Slot;
 
     use super::*;
-    use crate::autopilot::{Facts, Measured, Status};
+    use crate::autopilot::{AutopilotStatus, NodeFacts, SlotMeasurement};
     use crate::planner::SlotUse;
 
     #[test]
-    fn a_report_has_single_lines_small_figures_and_few_arrivals() {
+    fn a_report_has_single_lines_bounded_numbers_and_few_arrivals() {
         let facts = |text: &str, bytes, count| {
             let arrival = (NodeId::parse(&[b'a'; 40]).unwrap(), SlotSet::from_iter([Slot(5)]));
-            let measured = Measured {
+            let measured = SlotMeasurement {
                 slots: vec![SlotUse { slot: Slot(5), bytes, load: bytes }],
                 biggest_key: Some((text.into(), 1)),
                 hottest_key: Some((text.into(), 2)),
                 arrivals: vec![arrival; count],
-                ..Measured::default()
+                ..SlotMeasurement::default()
             };
-            Facts { failure: Some(text.into()), measured: Some(measured), ..Facts::default() }
+            NodeFacts {
+                failure: Some(text.into()),
+                measured: Some(measured),
+                ..NodeFacts::default()
+            }
         };
         let sent = format::encode(&facts("a\nb", u64::MAX, ARRIVALS_MAX + 2));
         assert_eq!(format::decode(&sent), Ok(facts("a b", 1 << 42, ARRIVALS_MAX)));
@@ -101,10 +109,10 @@ mod tests {
 
     #[test]
     fn a_status_has_single_lines() {
-        let status = |text: &str| Status {
+        let status = |text: &str| AutopilotStatus {
             reason: text.into(),
             warnings: vec![text.into()],
-            ..Status::default()
+            ..AutopilotStatus::default()
         };
         assert_eq!(format::decode(&format::encode(&status("a\nb"))), Ok(status("a b")));
     }

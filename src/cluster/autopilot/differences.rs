@@ -1,5 +1,5 @@
-//! Warnings about nodes that are set up differently. After a failover or a move of slots,
-//! clients would get other behaviour or other rights.
+//! Warns about nodes whose configuration differs. After a failover or a slot move, clients would
+//! see different behaviour or permissions.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -7,23 +7,24 @@ use std::fmt::Write;
 use base::format;
 use serde::{Deserialize, Serialize};
 
-/// The limits of the work and of the text that reports can cause.
+/// Maximum number of settings read from one summary. Like the limits below, it bounds the work and
+/// the amount of text that a peer can cause.
 const ITEMS_MAX: usize = 64;
 const WARNINGS_MAX: usize = 32;
 const SHOWN_VALUES_MAX: usize = 4;
 const SHOWN_CHARS_MAX: usize = 64;
 
-/// What should be equal on all nodes, as words of the form `name=value`. A node leaves out the
-/// names that do not apply to it. A setup is one text, so two equal setups cost one comparison.
+/// The settings that should be equal on all nodes, as `name=value` words. A node omits those that
+/// do not apply to it. They are kept in one string so that comparing two nodes is one comparison.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Setup {
+pub struct ConfigSummary {
     #[serde(deserialize_with = "format::line")]
     text: String,
 }
 
-impl Setup {
-    /// All nodes and all clients of the autopilot's status may see `value`, so it must not be a
-    /// secret. It must not contain spaces.
+impl ConfigSummary {
+    /// Adds a setting. `value` is visible to all nodes and to anyone who can read the autopilot's
+    /// status, so it must not be a secret. It must not contain spaces.
     pub fn add(&mut self, name: &str, value: impl std::fmt::Display) {
         write!(self.text, "{name}={value} ").expect("a string takes any text");
     }
@@ -33,19 +34,26 @@ impl Setup {
     }
 }
 
-/// The nodes that have the same setup or the same value.
+/// The nodes that share a summary or a value.
 #[derive(Clone, Copy)]
 struct Holders<'a> {
     count: usize,
+    /// The name of one of these nodes.
     example: &'a str,
 }
 
-/// One sentence for each name with several values. `nodes` has the name and the setup of each node.
-pub(super) fn warnings<'a>(nodes: impl Iterator<Item = (&'a str, &'a Setup)>) -> Vec<String> {
-    let mut setups: BTreeMap<&Setup, Holders<'_>> = BTreeMap::new();
+/// Returns one sentence for each setting that has several values. `nodes` yields the name and the
+/// summary of each node.
+pub(super) fn warnings<'a>(
+    nodes: impl Iterator<Item = (&'a str, &'a ConfigSummary)>,
+) -> Vec<String> {
+    // Most nodes have identical summaries, so group them first and parse each summary only once.
+    let mut setups: BTreeMap<&ConfigSummary, Holders<'_>> = BTreeMap::new();
     for (example, setup) in nodes {
         setups.entry(setup).or_insert(Holders { count: 0, example }).count += 1;
     }
+
+    // For each setting, count the nodes that have each value.
     let mut items: BTreeMap<&str, BTreeMap<&str, Holders<'_>>> = BTreeMap::new();
     for (setup, holders) in setups {
         for (name, value) in setup.items() {
@@ -53,11 +61,13 @@ pub(super) fn warnings<'a>(nodes: impl Iterator<Item = (&'a str, &'a Setup)>) ->
             values.entry(value).or_insert(Holders { count: 0, ..holders }).count += holders.count;
         }
     }
+
     let differing = items.into_iter().filter(|(_, values)| values.len() > 1);
     differing.take(WARNINGS_MAX).map(|(name, values)| sentence(name, values)).collect()
 }
 
-/// The rarest value comes first, because it is probably the wrong one.
+/// Formats the warning about the setting `name`. The rarest value comes first, because it is
+/// probably the wrong one.
 fn sentence(name: &str, values: BTreeMap<&str, Holders<'_>>) -> String {
     let mut values: Vec<_> = values.into_iter().collect();
     values.sort_by_key(|(_, holders)| holders.count);
@@ -65,11 +75,12 @@ fn sentence(name: &str, values: BTreeMap<&str, Holders<'_>>) -> String {
         1 => format!("\"{value:.SHOWN_CHARS_MAX$}\" on {example}"),
         _ => format!("\"{value:.SHOWN_CHARS_MAX$}\" on {example} and {} more", count - 1),
     };
-    let mut parts: Vec<String> = values.iter().take(SHOWN_VALUES_MAX).map(describe).collect();
+    let mut descriptions: Vec<String> =
+        values.iter().take(SHOWN_VALUES_MAX).map(describe).collect();
     if values.len() > SHOWN_VALUES_MAX {
-        parts.push("and other values".into());
+        descriptions.push("and other values".into());
     }
-    format!("The nodes differ in {name:.SHOWN_CHARS_MAX$}: {}.", parts.join(", "))
+    format!("The nodes differ in {name:.SHOWN_CHARS_MAX$}: {}.", descriptions.join(", "))
 }
 
 #[cfg(test)]
@@ -79,7 +90,7 @@ mod tests {
     #[test]
     fn a_warning_names_the_rarest_value_first_and_ignores_missing_ones() {
         let texts = ["a=1 b=1 c=", "a=1 c=", "a=2 b=1 c=", "a=1 b=1 c="];
-        let setups = texts.map(|text| Setup { text: text.into() });
+        let setups = texts.map(|text| ConfigSummary { text: text.into() });
         let found = warnings(["w", "x", "y", "z"].into_iter().zip(&setups));
         assert_eq!(found, [r#"The nodes differ in a: "2" on y, "1" on w and 2 more."#]);
     }

@@ -1,51 +1,62 @@
-//! The messages between the autopilots of a cluster, and the state of an autopilot in nodes.conf.
-//! Both have the format of `base/format.rs`, whose rules say how a release may change them.
+//! The messages that autopilots exchange, and the autopilot's state in nodes.conf. Both use the
+//! format of `base/format.rs`, which has the rules for changing them between releases.
 //!
-//! A message may be lost. The next survey then shows that the message has had no effect.
+//! Messages may be lost, which is harmless. The *planner*, the node that plans changes for the
+//! cluster, keeps asking all nodes for reports, and the next reports show that a message had no
+//! effect.
 
 use std::collections::BTreeSet;
 
 use base::format;
 use serde::{Deserialize, Serialize};
 
-use super::founding::Acceptor;
+use super::bootstrap::Acceptor;
+use super::local_issues::LocalIssue;
 use super::orders::Order;
-use super::report::{Question, Report};
-use super::status::{Event, News};
+use super::report::{Report, ReportRequest};
+use super::status::{News, TimelineEvent};
 use super::switches::Switches;
-use super::symptoms::Symptom;
 use crate::protocol::{Cluster, NodeId};
 
+/// A message between two autopilots. `switches` carries the sender's view of the cluster-wide pause
+/// and balance switches, which the receiver merges into its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Message {
-    /// Asks for a report. `news` is missing if the sender asks for a command, not as the planner.
-    Ask { question: Question, switches: Switches, news: Option<News> },
+pub(super) enum AutopilotMessage {
+    /// Requests a report. `news` is `None` if the sender is asking for a command, not as the
+    /// planner.
+    Ask { question: ReportRequest, switches: Switches, news: Option<News> },
     /// Answers the question with this `nonce`.
     Report { nonce: u64, switches: Switches, report: Box<Report> },
     /// A step that was planned from the report with this `nonce`.
     Order { nonce: u64, order: Order },
     /// Events of the planner for the timeline of the receiver.
-    Events { events: Vec<Event> },
-    /// Tells any node the switches, and tells the planner that there is work.
+    Events { events: Vec<TimelineEvent> },
+    /// Informs any node of the switches, and tells the planner that there is work.
     Wake { switches: Switches },
-    /// All that the sender notices in itself. The sender repeats this unless the set is empty.
-    Symptoms { symptoms: BTreeSet<Symptom> },
-    /// A replica asks its primary to commit a list of members without this replica.
+    /// All local health issues of the sender, repeated periodically unless there are none.
+    #[serde(rename = "symptoms")]
+    LocalIssues {
+        #[serde(rename = "symptoms")]
+        issues: BTreeSet<LocalIssue>,
+    },
+    /// A replica asks its primary to commit a configuration without it.
     Release {},
 }
 
-/// What an autopilot must still know after a restart.
+/// The state that the autopilot persists across restarts.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Stored {
+    /// This node's Paxos state while it bootstraps a cluster.
     pub(super) acceptor: Acceptor,
-    /// Only in a file of a build without shared items.
+    /// Only present in files written by older builds. The switches are now stored with the other
+    /// cluster-wide state (`protocol/shared/`).
     #[serde(skip_serializing)]
     pub(super) switches: Switches,
 }
 
-impl Message {
+impl AutopilotMessage {
     /// Sends the message at once. A message for many nodes goes through the outbox instead.
     pub(super) fn send(&self, to: &[NodeId], cluster: &mut Cluster) {
         cluster.send_autopilot_message(to, &format::encode(self));
@@ -57,7 +68,8 @@ impl Stored {
         if text.is_empty() { Ok(Stored::default()) } else { format::decode(text.as_bytes()) }
     }
 
-    /// The text is empty if there is nothing to keep, so that nodes.conf stays like that of Redis.
+    /// Serializes the state. The result is empty if there is nothing to persist, so that nodes.conf
+    /// stays identical to Redis's.
     pub(super) fn text(&self) -> String {
         if *self == Stored::default() {
             return String::new();

@@ -1,6 +1,8 @@
-//! The memory, the keys and the load of all nodes, for people. A request for these figures adds
-//! them to the next survey of this node. So they cost nothing while nobody looks, and many viewers
-//! cost no more than one.
+//! Memory, key and load metrics of all nodes, for display.
+//!
+//! The metrics travel with a *survey*, in which this node asks every node for a report. A survey
+//! includes them only if a viewer has requested them since the previous one. They therefore cost
+//! nothing while nobody is looking, and many viewers cost no more than one.
 
 use std::collections::BTreeMap;
 
@@ -11,17 +13,20 @@ use super::scaled_ms;
 use super::view::Reports;
 use crate::protocol::{Cluster, NodeId};
 
-/// A primary names this many hot keys, and as many big keys.
+/// The maximum number of hot keys that a primary reports, and also of big keys.
 pub const TOP_KEYS: usize = 5;
-/// Longer names in the report of a peer are cut.
+/// Key names in a peer's report are truncated to this many characters.
 const NAME_CHARS_MAX: usize = 200;
-/// Figures are dropped after this time, for each hundred nodes. The page may pause for 15 seconds.
+/// Metrics are dropped after this long, plus as long again for every hundred nodes. This must
+/// outlast the dashboard's pauses between requests, which can take 15 seconds.
 const STALE_MS: u64 = 30_000;
 
-/// What a node reports for people. No decision depends on it.
+/// The metrics that a node reports for display. No decision depends on them.
+///
+/// Peers are not trusted, so `bounds::amount` clamps their numbers during deserialization.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Figures {
-    /// 0 if the node has no page.
+pub struct NodeMetrics {
+    /// 0 if the node does not serve the dashboard.
     pub http_port: u16,
     #[serde(deserialize_with = "bounds::amount")]
     pub used_bytes: u64,
@@ -37,13 +42,13 @@ pub struct Figures {
     pub top_keys: TopKeys,
 }
 
-/// The greatest figure is first in both lists.
+/// A primary's hottest and biggest keys, each in descending order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopKeys {
-    /// The figures are commands per second.
+    /// Measured in commands per second.
     #[serde(deserialize_with = "few_keys")]
     pub hottest: Vec<TopKey>,
-    /// The figures are bytes.
+    /// Measured in bytes.
     #[serde(deserialize_with = "few_keys")]
     pub biggest: Vec<TopKey>,
 }
@@ -51,65 +56,73 @@ pub struct TopKeys {
 /// A hot or a big key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopKey {
-    /// The beginning of the name, as text for people.
+    /// The beginning of the key name, in printable form.
     #[serde(deserialize_with = "format::line")]
     pub name: String,
-    #[serde(deserialize_with = "bounds::amount")]
-    pub figure: u64,
+    /// Commands per second for a hot key, bytes for a big key.
+    #[serde(rename = "figure", deserialize_with = "bounds::amount")]
+    pub amount: u64,
 }
 
+/// Deserializes a peer's list of keys, truncating both the list and the names in it.
 fn few_keys<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<TopKey>, D::Error> {
-    let cut =
+    let truncate =
         |key: &TopKey| TopKey { name: key.name.chars().take(NAME_CHARS_MAX).collect(), ..*key };
-    Ok(Vec::deserialize(input)?.iter().take(TOP_KEYS).map(cut).collect())
+    Ok(Vec::deserialize(input)?.iter().take(TOP_KEYS).map(truncate).collect())
 }
 
-/// The last figures of each node.
+/// The latest metrics of each node.
 #[derive(Debug, Default)]
 pub struct Overview {
-    /// Whether the next survey must ask for figures.
+    /// Whether the next survey must request metrics.
     pub(super) is_wanted: bool,
-    nodes: BTreeMap<NodeId, Figures>,
+    nodes: BTreeMap<NodeId, NodeMetrics>,
+    /// When `nodes` was last replaced.
     updated_ms: u64,
 }
 
 impl Overview {
-    /// The nodes that have answered the last survey for figures.
-    pub fn nodes(&self) -> &BTreeMap<NodeId, Figures> {
+    /// The nodes that answered the last survey that requested metrics.
+    pub fn nodes(&self) -> &BTreeMap<NodeId, NodeMetrics> {
         &self.nodes
     }
 
-    /// The named numbers of a node. A replica has a lag if it is linked, and if its primary has
-    /// answered. Both have read their offsets at about the same time.
+    /// A node's metrics as name-value pairs, or `None` if it did not answer the survey.
+    ///
+    /// A replica also gets `lag-bytes` if its link is up and its primary answered too. The two
+    /// offsets are comparable because they come from the same survey.
     pub fn numbers(&self, id: NodeId, cluster: &Cluster) -> Option<Vec<(&'static str, u64)>> {
-        let figures = self.nodes.get(&id)?;
+        let metrics = self.nodes.get(&id)?;
         let lag_bytes = || {
             let primary = cluster.nodes().with_id(&id)?.replica_of?;
-            let end = self.nodes.get(&cluster.nodes()[primary].id)?.offset?;
-            Some(end.saturating_sub(figures.offset?))
+            let primary_offset = self.nodes.get(&cluster.nodes()[primary].id)?.offset?;
+            Some(primary_offset.saturating_sub(metrics.offset?))
         };
+
         let mut numbers = vec![
-            ("http-port", figures.http_port.into()),
-            ("used-memory", figures.used_bytes),
-            ("maxmemory", figures.maxmemory_bytes),
-            ("keys", figures.keys),
-            ("ops-per-sec", figures.commands_per_second),
+            ("http-port", metrics.http_port.into()),
+            ("used-memory", metrics.used_bytes),
+            ("maxmemory", metrics.maxmemory_bytes),
+            ("keys", metrics.keys),
+            ("ops-per-sec", metrics.commands_per_second),
         ];
         numbers.extend(lag_bytes().map(|bytes| ("lag-bytes", bytes)));
         Some(numbers)
     }
 
-    /// Takes the figures of a survey. A survey that has not asked for any changes nothing.
+    /// Stores the metrics from a survey. A survey that did not request any changes nothing.
     pub(super) fn update(&mut self, reports: &Reports, now_ms: u64) {
         let nodes: BTreeMap<_, _> = reports
             .iter()
-            .filter_map(|(&id, it)| Some((id, it.report.facts.figures.clone()?)))
+            .filter_map(|(&id, received)| Some((id, received.report.facts.metrics.clone()?)))
             .collect();
         if !nodes.is_empty() {
-            (self.nodes, self.updated_ms) = (nodes, now_ms);
+            self.nodes = nodes;
+            self.updated_ms = now_ms;
         }
     }
 
+    /// Drops the metrics once they are stale.
     pub(super) fn cron(&mut self, cluster: &Cluster, now_ms: u64) {
         if now_ms - self.updated_ms >= scaled_ms(STALE_MS, cluster) {
             self.nodes.clear();
@@ -124,7 +137,7 @@ mod tests {
     #[test]
     fn a_peer_names_few_and_short_keys() {
         let keys = |name: String, count| {
-            let list = vec![TopKey { name, figure: 1 }; count];
+            let list = vec![TopKey { name, amount: 1 }; count];
             TopKeys { hottest: list.clone(), biggest: list }
         };
         let sent = format::encode(&keys("\n".repeat(1000), 100));

@@ -1,22 +1,26 @@
-//! The planner repeats a step until a report shows its effect. A failed migration or failover costs
-//! memory and delays clients. So a step that fails again and again becomes a warning, and is tried
-//! less and less often.
+//! Backoff for steps that keep failing.
+//!
+//! The planner (`crate::planner`) is stateless, so it repeats a step until the nodes' reports show
+//! its effect. A failed migration or failover costs memory and delays clients, so a step that fails
+//! repeatedly raises a warning and is retried less and less often.
 
 use std::collections::BTreeMap;
 
 use super::orders::{Order, VALID_MS};
-use super::view::{Picture, Reports};
+use super::view::{Reports, ViewSnapshot};
 use crate::planner::{Plan, Step};
 use crate::protocol::NodeId;
 
 /// A step fails if it has had no effect after this many tries, and after this time.
 const TRIES_MIN: u32 = 3;
 const PATIENCE_MS: u64 = 5000;
-/// The first and the longest pause. Each pause is twice the one before.
-const PAUSE_MS: (u64, u64) = (1000, 30_000);
+/// The first and the longest pause. Each pause is twice as long as the one before.
+const PAUSE_MS_MIN: u64 = 1000;
+const PAUSE_MS_MAX: u64 = 30_000;
 /// A step is forgotten if it was neither planned nor under way for this time.
 const MEMORY_MS: u64 = 5000;
 
+/// A failing step alternates between being tried and being paused.
 #[derive(Clone, Copy, Debug)]
 enum Phase {
     /// The step gets `tries` more tries, and any number until `until_ms`.
@@ -48,6 +52,7 @@ struct Attempt {
 #[derive(Debug, Default)]
 pub(super) struct Retries(BTreeMap<NodeId, Vec<Attempt>>);
 
+/// The target node, if `order` is a migration.
 fn target_of(order: &Order) -> Option<NodeId> {
     if let Order::Migrate { target, .. } = order { Some(*target) } else { None }
 }
@@ -58,30 +63,38 @@ impl Attempt {
         Attempt { order, reason, errors: [None, None], phase, pause_ms: 0, seen_ms: now_ms }
     }
 
-    /// Each plan may choose other slots for the same migration.
+    /// Whether `order` is another try of this attempt. Migrations are compared by target only,
+    /// because each plan may choose different slots.
     fn is_for(&self, order: &Order) -> bool {
         self.order == *order
-            || target_of(order).is_some_and(|it| target_of(&self.order) == Some(it))
+            || target_of(order).is_some_and(|target| target_of(&self.order) == Some(target))
     }
 
-    /// Takes the news of a survey about the node `id`. Returns false if the attempt is over.
+    /// Updates the attempt of the node `id` from the latest reports of all nodes. Returns false if
+    /// the attempt can be dropped, because it has expired or its migration has succeeded.
+    /// `is_measuring` is whether the plan waits for the primaries to measure their slots.
     fn update(&mut self, id: NodeId, reports: &Reports, is_measuring: bool, now_ms: u64) -> bool {
         if now_ms - self.seen_ms > MEMORY_MS {
             return false;
         }
         let Some(own) = reports.get(&id) else { return true };
+
         let mut errors = [own.report.refusal.as_ref().or(own.report.facts.failure.as_ref()), None];
         let mut is_under_way = own.report.is_busy;
         if let Order::Migrate { target, slots } = &self.order {
+            // The migration has succeeded if the source no longer owns the slots.
             if !own.sender.slots.as_ref().is_some_and(|owned| owned.contains(slots[0])) {
                 return false;
             }
-            let target = reports.get(target).map(|it| &it.report);
-            errors[1] = target.and_then(|it| it.facts.failure.as_ref());
-            is_under_way |= is_measuring || target.is_some_and(|it| it.is_busy);
+            let target = reports.get(target).map(|received| &received.report);
+            errors[1] = target.and_then(|report| report.facts.failure.as_ref());
+            is_under_way |= is_measuring || target.is_some_and(|report| report.is_busy);
         }
+
         for (known, new) in self.errors.iter_mut().zip(errors) {
-            *known = new.cloned().or(known.take());
+            if let Some(new) = new {
+                *known = Some(new.clone());
+            }
         }
         if is_under_way {
             self.seen_ms = now_ms;
@@ -89,18 +102,20 @@ impl Attempt {
         true
     }
 
-    /// Returns false during a pause.
+    /// Records that the step was planned again. Returns whether it may run, which it may not during
+    /// a pause.
     fn try_again(&mut self, now_ms: u64) -> bool {
         self.seen_ms = now_ms;
         self.phase = match self.phase {
             Phase::Trying { tries: 0, until_ms } if now_ms >= until_ms => {
-                self.pause_ms = (2 * self.pause_ms).clamp(PAUSE_MS.0, PAUSE_MS.1);
+                self.pause_ms = (2 * self.pause_ms).clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
                 Phase::Pausing { until_ms: now_ms + self.pause_ms }
             }
             Phase::Trying { tries, until_ms } => {
                 Phase::Trying { tries: tries.saturating_sub(1), until_ms }
             }
-            // A member leaves its shard with two orders that follow each other closely.
+            // Allow tries for a while rather than just once, because leaving a shard takes two
+            // orders in close succession: one to be released by the primary, and one to leave.
             Phase::Pausing { until_ms } if now_ms >= until_ms => {
                 Phase::Trying { tries: 0, until_ms: now_ms + VALID_MS }
             }
@@ -110,40 +125,44 @@ impl Attempt {
     }
 
     fn warning(&self) -> String {
-        // The source of a migration only sees that the target has closed the connection.
+        // Prefer the target's error, because the source of a migration only sees that the target
+        // has closed the connection.
         let error = self.errors.iter().flatten().next_back();
-        let error =
-            error.map_or("The server log of the node may say why", |it| it.trim_end_matches('.'));
+        let error = error
+            .map_or("The server log of the node may say why", |error| error.trim_end_matches('.'));
         format!("This step fails again and again: {} {error}.", self.reason)
     }
 }
 
 impl Retries {
-    /// Takes note of a new plan. Removes the steps that pause, and warns of the steps that fail.
+    /// Applies the backoff to a new plan: removes paused steps, and adds warnings for failing ones.
     pub(super) fn follow(
         &mut self,
         plan: &mut Plan,
-        picture: &Picture,
+        snapshot: &ViewSnapshot,
         reports: &Reports,
         now_ms: u64,
     ) {
         self.0.retain(|&id, attempts| {
-            attempts.retain_mut(|it| it.update(id, reports, plan.needs_usage, now_ms));
+            attempts.retain_mut(|attempt| attempt.update(id, reports, plan.needs_usage, now_ms));
             !attempts.is_empty()
         });
-        plan.steps.retain(|step| self.admit(step, picture, now_ms));
+        plan.steps.retain(|step| self.admit(step, snapshot, now_ms));
+
         let attempts = self.0.values().flatten();
-        for failing in attempts.filter(|it| it.pause_ms > 0 && it.seen_ms == now_ms) {
+        for failing in attempts.filter(|attempt| attempt.pause_ms > 0 && attempt.seen_ms == now_ms)
+        {
             plan.warnings.push(failing.warning());
             plan.obstacle = Some("a step fails again and again".into());
         }
     }
 
-    fn admit(&mut self, step: &Step, picture: &Picture, now_ms: u64) -> bool {
-        let order = step.action.clone().map(|index| picture.ids[index]);
-        let attempts = self.0.entry(picture.ids[step.node]).or_default();
-        let mut attempt = match attempts.iter().position(|it| it.is_for(&order)) {
-            Some(at) => Attempt { order, ..attempts.remove(at) },
+    /// Counts a try of `step`, and returns whether it stays in the plan.
+    fn admit(&mut self, step: &Step, snapshot: &ViewSnapshot, now_ms: u64) -> bool {
+        let order = step.action.clone().map(|index| snapshot.ids[index]);
+        let attempts = self.0.entry(snapshot.ids[step.node]).or_default();
+        let mut attempt = match attempts.iter().position(|attempt| attempt.is_for(&order)) {
+            Some(index) => Attempt { order, ..attempts.remove(index) },
             None => Attempt::new(order, step.reason.clone(), now_ms),
         };
         let is_admitted = attempt.try_again(now_ms);

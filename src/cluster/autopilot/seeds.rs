@@ -1,9 +1,12 @@
-//! Looks up the names in `cluster-seeds`, and keeps links to their addresses. Such a link is a
-//! *probe*. A probe carries only greetings, so it adds no node to any table.
+//! Resolves the names in `cluster-seeds`, and keeps *probes* to their addresses. A probe is a link
+//! that carries only greetings, so neither end adds the other to its node table.
 //!
-//! A new node keeps a probe to each address, until the node is in a cluster. A node in a cluster
-//! probes only the addresses at which it reaches no known node. If a node of the same cluster
-//! answers there, the two nodes meet. So nodes find each other after their addresses have changed.
+//! A new node probes every address until it is in a cluster. A node in a cluster only probes
+//! addresses at which it reaches no known node, and meets any node of its own cluster that answers
+//! there. This is how nodes find each other again after their addresses change.
+//!
+//! A *greeting* is the message in which a node describes itself (`joining.rs`). To *meet* a node is
+//! to start a handshake with it, as CLUSTER MEET does.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -12,20 +15,21 @@ use base::format;
 
 use super::joining::{Greeting, Stage};
 use crate::protocol::{
-    Address, Cluster, ClusterId, Env, Greeter, LinkId, Node, NodeFlags, NodeId, Seed,
+    Cluster, ClusterId, ClusterNode, Env, GreetingSender, LinkId, NodeAddress, NodeFlags, NodeId,
+    Seed,
 };
 
 /// The pause between two lookups of a name, and between two greetings, while this node is alone.
 pub(super) const HURRY_MS: u64 = 250;
 /// The longest such pause of a node that knows other nodes.
 const REST_MS: u64 = 5000;
-/// A probe waits one node timeout for an answer. The wait is at least this long, and at most
+/// Minimum time that a probe waits for an answer. It normally waits one node timeout, and at most
 /// `REST_MS`.
 const PATIENCE_MS: u64 = 2000;
-/// For this number of node timeouts, a balance waits for a new address whose node has not joined.
+/// How many node timeouts a rebalance waits for the node at a new address to join.
 const NEWCOMER_TIMEOUTS: u64 = 8;
-/// The limit for the addresses of one name, so that a name server cannot make this node open any
-/// number of links.
+/// Maximum number of addresses per name, so that a name server cannot make this node open an
+/// unlimited number of links.
 const ADDRESSES_MAX: usize = 4096;
 
 /// The last greeting on a probe, with its sender.
@@ -33,7 +37,7 @@ const ADDRESSES_MAX: usize = 4096;
 pub(super) struct Answer {
     pub(super) node: NodeId,
     /// The address that the sender announces.
-    pub(super) address: Address,
+    pub(super) address: NodeAddress,
     pub(super) cluster: Option<ClusterId>,
     pub(super) greeting: Greeting,
 }
@@ -42,9 +46,8 @@ pub(super) struct Answer {
 pub(super) type Answers<'a> = BTreeMap<NodeId, (SocketAddr, &'a Answer)>;
 
 impl Answer {
-    /// Whether the sender is a part of the cluster of this node. Primaries that are restored from a
-    /// backup know no other node, and have no ID of a cluster. They belong together if no slot has
-    /// an owner on both sides.
+    /// Whether the sender belongs to this node's cluster. Primaries restored from a backup know no
+    /// other node and have no cluster ID; they belong together if their slots do not overlap.
     fn belongs_to(&self, cluster: &Cluster) -> bool {
         match (cluster.peers().cluster_id(), &self.greeting.stage) {
             (_, Stage::OtherName {} | Stage::HasLeft {}) => false,
@@ -60,6 +63,7 @@ impl Answer {
     }
 }
 
+/// The DNS state of one host name in `cluster-seeds`.
 #[derive(Debug)]
 struct Name {
     /// Empty if the last lookup has failed.
@@ -68,6 +72,7 @@ struct Name {
     due_ms: Option<u64>,
 }
 
+/// The state of one seed address. It outlives the links that are opened to that address.
 #[derive(Debug, Default)]
 struct Probe {
     link: Option<LinkId>,
@@ -84,11 +89,11 @@ struct Probe {
 }
 
 impl Probe {
-    /// Whether the node at the address and this node know each other. A node that has forgotten
-    /// this node still answers pings, but opens no link to this node.
+    /// Whether this node and the node at the address know each other. A node that has forgotten
+    /// this one still answers pings, but does not open a link to it.
     fn is_in_touch(&self, cluster: &Cluster) -> bool {
         let node = self.node.and_then(|id| cluster.nodes().with_id(&id));
-        let knows_me = |node: &Node| node.inbound.is_some() || node.is(NodeFlags::MYSELF);
+        let knows_me = |node: &ClusterNode| node.inbound.is_some() || node.is(NodeFlags::MYSELF);
         node.is_some_and(|node| is_reached(node, cluster) && knows_me(node))
     }
 
@@ -97,19 +102,24 @@ impl Probe {
         let is_wanted = cluster.is_new() || !self.is_in_touch(cluster);
         let patience_ms = cluster.settings().node_timeout_ms.clamp(PATIENCE_MS, REST_MS);
         let is_late = env.now_ms - self.heard_ms > patience_ms + pause_ms(cluster);
-        let is_over =
-            |it: &mut LinkId| !is_wanted || is_late || cluster.peers().links().get(*it).is_none();
+        let is_over = |link: &mut LinkId| {
+            !is_wanted || is_late || cluster.peers().links().get(*link).is_none()
+        };
         if let Some(link) = self.link.take_if(is_over) {
             cluster.close_link(link);
-            (self.answer, self.due_ms) = (None, self.due_ms.min(env.now_ms + HURRY_MS));
+            self.answer = None;
+            self.due_ms = self.due_ms.min(env.now_ms + HURRY_MS);
         }
+
         if self.link.is_none() && is_wanted && env.now_ms >= self.due_ms {
             self.link = Some(cluster.open_probe(address, env.now_ms));
-            (self.heard_ms, self.due_ms) = (env.now_ms, env.now_ms + HURRY_MS);
+            self.heard_ms = env.now_ms;
+            self.due_ms = env.now_ms + HURRY_MS;
         }
     }
 }
 
+/// The interval between two lookups of a name, and between two greetings on a probe.
 fn pause_ms(cluster: &Cluster) -> u64 {
     match cluster.nodes().len() {
         1 => HURRY_MS,
@@ -117,19 +127,22 @@ fn pause_ms(cluster: &Cluster) -> u64 {
     }
 }
 
-fn is_reached(node: &Node, cluster: &Cluster) -> bool {
+/// Whether `node` is this node, or is not failing and has answered on this node's link to it.
+fn is_reached(node: &ClusterNode, cluster: &Cluster) -> bool {
     let link = node.link.and_then(|link| cluster.peers().links().get(link));
     let has_answered = link.is_some_and(|link| link.is_verified);
-    node.is(NodeFlags::MYSELF) || has_answered && !node.is(NodeFlags::FAILING)
+    node.is(NodeFlags::MYSELF) || (has_answered && !node.is(NodeFlags::FAILING))
 }
 
+/// The host names in `cluster-seeds`, and a probe for each address that they resolve to.
 #[derive(Debug, Default)]
 pub(super) struct Seeds {
     names: BTreeMap<Box<str>, Name>,
     probes: BTreeMap<SocketAddr, Probe>,
-    /// A caller that counts as a seed for a while, and the time of its last greeting.
+    /// A node that greeted this one and temporarily counts as a seed, with the time of its last
+    /// greeting.
     caller: Option<(SocketAddr, u64)>,
-    /// The links that get a greeting in this turn: new probes, and the probes of other nodes.
+    /// The links to greet in this iteration: new probes, and probes opened by other nodes.
     owed: Vec<LinkId>,
     /// The last greeting that all probes have got.
     sent: Option<Greeting>,
@@ -142,11 +155,12 @@ impl Seeds {
         !self.names.is_empty()
     }
 
-    /// Follows the directive, and returns the names whose lookup is due.
+    /// Syncs the names with `cluster-seeds`, and returns those that are due for a lookup.
     pub(super) fn update_names(&mut self, cluster: &Cluster, now_ms: u64) -> Vec<Box<str>> {
         let seeds =
             if cluster.peers().has_left_cluster() { &[][..] } else { &cluster.settings().seeds };
         self.names.retain(|host, _| seeds.iter().any(|seed| seed.host == *host));
+
         let mut due = Vec::new();
         for Seed { host, .. } in seeds {
             let new = || Name { addresses: Vec::new(), due_ms: Some(0) };
@@ -167,7 +181,8 @@ impl Seeds {
         cluster: &Cluster,
         now_ms: u64,
     ) {
-        // Each address must answer, but a node with IPv4 and IPv6 may listen on only one of them.
+        // A bootstrap needs an answer from every address, but a dual-stack node may listen on only
+        // one of its two. So use IPv6 only if the name has no IPv4 address.
         if addresses.iter().any(IpAddr::is_ipv4) {
             addresses.retain(IpAddr::is_ipv4);
         }
@@ -178,12 +193,13 @@ impl Seeds {
     }
 
     /// Treats the address of a caller as a seed for a while.
-    pub(super) fn add_caller(&mut self, address: &Address, now_ms: u64) {
+    pub(super) fn add_caller(&mut self, address: &NodeAddress, now_ms: u64) {
         if let Ok(ip) = address.ip.parse() {
             self.caller = Some((SocketAddr::new(ip, address.bus_port), now_ms));
         }
     }
 
+    /// The bus addresses to probe: those of the seeds, and that of a recent caller.
     fn addresses(&self, seeds: &[Seed], now_ms: u64) -> impl Iterator<Item = SocketAddr> {
         let named = seeds.iter().flat_map(|seed| {
             let ips = self.names.get(&seed.host).into_iter().flat_map(|name| &name.addresses);
@@ -203,7 +219,11 @@ impl Seeds {
             let new = || Probe { named_ms: env.now_ms, ..Probe::default() };
             probes.entry(address).or_insert_with(|| old.remove(&address).unwrap_or_else(new));
         }
-        old.into_values().filter_map(|probe| probe.link).for_each(|link| cluster.close_link(link));
+        for link in old.into_values().filter_map(|probe| probe.link) {
+            cluster.close_link(link);
+        }
+
+        // Note which known node is reachable at each address, since such an address needs no link.
         if !cluster.is_new() && !probes.is_empty() {
             let reached = cluster.nodes().iter().filter(|(_, node)| is_reached(node, cluster));
             let reached: BTreeMap<(&str, u16), NodeId> = reached
@@ -214,20 +234,26 @@ impl Seeds {
                 probe.node = node.or(probe.node);
             }
         }
-        probes.iter_mut().for_each(|(&address, probe)| probe.update_link(address, cluster, env));
+
+        for (&address, probe) in &mut probes {
+            probe.update_link(address, cluster, env);
+        }
         self.probes = probes;
     }
 
     /// Whether the seeds lead to the sender of a greeting.
-    pub(super) fn lead_to(&self, greeter: &Greeter) -> bool {
-        self.probes.values().any(|it| it.link == Some(greeter.link) || it.node == Some(greeter.id))
+    pub(super) fn lead_to(&self, greeter: &GreetingSender) -> bool {
+        self.probes
+            .values()
+            .any(|probe| probe.link == Some(greeter.link) || probe.node == Some(greeter.id))
     }
 
     /// Whether the seeds name a node that will probably join soon. Either the address is recent, or
     /// a node of this cluster answers there that this node has forgotten.
     pub(super) fn expects_nodes(&self, cluster: &Cluster, now_ms: u64) -> bool {
         let patience_ms = cluster.settings().node_timeout_ms.saturating_mul(NEWCOMER_TIMEOUTS);
-        let is_unknown = |it: &&Probe| it.node.is_none_or(|id| cluster.nodes().find(&id).is_none());
+        let is_unknown =
+            |probe: &&Probe| probe.node.is_none_or(|id| cluster.nodes().find(&id).is_none());
         self.probes.values().filter(is_unknown).any(|probe| match &probe.answer {
             Some(answer) if answer.greeting.stage == (Stage::HasLeft {}) => false,
             Some(answer) if answer.greeting.is_member() => answer.belongs_to(cluster),
@@ -246,47 +272,56 @@ impl Seeds {
     pub(super) fn greet(&mut self, greeting: Greeting, cluster: &mut Cluster, now_ms: u64) {
         let is_news = self.sent.as_ref() != Some(&greeting);
         let mut links = std::mem::take(&mut self.owed);
-        for probe in self.probes.values_mut().filter(|it| is_news || now_ms >= it.due_ms) {
+        for probe in self.probes.values_mut().filter(|probe| is_news || now_ms >= probe.due_ms) {
             if let Some(link) = probe.link {
                 probe.due_ms = now_ms + pause_ms(cluster);
                 links.push(link);
             }
         }
+
         if !links.is_empty() {
             let text = format::encode(&greeting);
-            links.into_iter().for_each(|link| cluster.send_greeting(link, &text));
+            for link in links {
+                cluster.send_greeting(link, &text);
+            }
         }
         self.sent = Some(greeting);
     }
 
-    pub(super) fn on_greeting(&mut self, greeter: Greeter, greeting: Greeting, now_ms: u64) {
-        let Greeter { link, id, address, cluster, .. } = greeter;
+    /// Records a greeting as the answer of its probe. If the sender opened the link, this node owes
+    /// it a greeting in return.
+    pub(super) fn on_greeting(&mut self, greeter: GreetingSender, greeting: Greeting, now_ms: u64) {
+        let GreetingSender { link, id, address, cluster, .. } = greeter;
         // A copied volume in another deployment may have the ID of a node of this deployment.
         let node = (greeting.stage != Stage::OtherName {}).then_some(id);
         if let Some(probe) = self.probes.values_mut().find(|probe| probe.link == Some(link)) {
-            (probe.node, probe.heard_ms) = (node, now_ms);
+            probe.node = node;
+            probe.heard_ms = now_ms;
             probe.answer = Some(Answer { node: id, address, cluster, greeting });
         } else if !self.owed.contains(&link) {
             self.owed.push(link);
-            // The sender has opened this link. This node's probe would bring the same greeting
-            // later.
+            // The sender opened this link. Record its greeting now, since this node's own probe
+            // would only bring the same one later.
             let answers = self.probes.values_mut().filter_map(|probe| probe.answer.as_mut());
             for answer in answers.filter(|answer| Some(answer.node) == node) {
-                (answer.cluster, answer.greeting) = (cluster, greeting.clone());
+                answer.cluster = cluster;
+                answer.greeting = greeting.clone();
             }
         }
     }
 
     // ---- answers
 
+    /// The answers that have arrived so far, each with the probed address.
     pub(super) fn answers(&self) -> impl Iterator<Item = (SocketAddr, &Answer)> {
         self.probes.iter().filter_map(|(&address, probe)| Some((address, probe.answer.as_ref()?)))
     }
 
     /// The answers of all nodes that the seeds name. The error says what is missing.
     pub(super) fn all_answers(&self, cluster: &Cluster) -> Result<Answers<'_>, String> {
-        let has_address = |host| self.names.get(host).is_some_and(|it| !it.addresses.is_empty());
-        if let Some(seed) = cluster.settings().seeds.iter().find(|it| !has_address(&it.host)) {
+        let has_address =
+            |host| self.names.get(host).is_some_and(|name| !name.addresses.is_empty());
+        if let Some(seed) = cluster.settings().seeds.iter().find(|seed| !has_address(&seed.host)) {
             return Err(format!("the name {} has no address", seed.host));
         }
         if let Some((address, _)) = self.probes.iter().find(|(_, probe)| probe.answer.is_none()) {
@@ -306,14 +341,15 @@ impl Seeds {
             if probe.heard_ms + HURRY_MS <= env.now_ms || probe.is_in_touch(cluster) {
                 continue;
             }
+
             let is_of_other_cluster = answer.greeting.stage == (Stage::OtherName {})
-                || answer.greeting.is_member() && answer.cluster != cluster.peers().cluster_id();
+                || (answer.greeting.is_member() && answer.cluster != cluster.peers().cluster_id());
             if answer.belongs_to(cluster) {
                 if !cluster.peers().is_forbidden(&answer.node, env.now_ms) {
                     self.meet(&answer.address, cluster, env.now_ms);
                 }
             } else if is_of_other_cluster && cluster.is_warning_due(env.now_ms) {
-                let Address { ip, bus_port, .. } = &answer.address;
+                let NodeAddress { ip, bus_port, .. } = &answer.address;
                 log::warn!("cluster-seeds names {ip}:{bus_port}, which is in another cluster.");
             }
         }
@@ -321,7 +357,7 @@ impl Seeds {
 
     /// Starts a handshake with the node that announces the address `peer`. That address may be a
     /// name, so the handshake goes to the first probed address at which the node has answered.
-    pub(super) fn meet(&self, peer: &Address, cluster: &mut Cluster, now_ms: u64) {
+    pub(super) fn meet(&self, peer: &NodeAddress, cluster: &mut Cluster, now_ms: u64) {
         let probed = self.answers().find(|(_, answer)| answer.address == *peer);
         let (at, _) = probed.expect("the address comes from an answer");
         let port = peer.port.max(peer.tls_port);

@@ -1,35 +1,38 @@
-//! What people see of the autopilot: a [`Status`], and a timeline of [`Event`]s. Events also go to
-//! the server log. The planner sends its status with each question. The planner sends events before
-//! the orders that they describe, because an order may make another node the planner.
+//! What operators see of the autopilot: an [`AutopilotStatus`] and a timeline of
+//! [`TimelineEvent`]s, which also go to the server log.
+//!
+//! The *planner* is the node that plans changes for the cluster. It regularly asks all nodes for a
+//! report, and sends its status with every such request. It sends events before the orders that
+//! they describe, because an order may make another node the planner.
 
 use std::collections::VecDeque;
 
 use base::format;
 use serde::{Deserialize, Serialize};
 
-use super::message::Message;
+use super::message::AutopilotMessage;
 use super::outbox::Outbox;
 use super::switches::Switch;
-use super::{Settings, checks, scaled_ms};
+use super::{AutopilotSettings, checks, scaled_ms};
 use crate::planner::Plan;
 use crate::protocol::{Cluster, Env, NodeFlags};
 
 /// A node remembers this many events.
 const EVENTS_MAX: usize = 200;
 const EVENT_CHARS_MAX: usize = 1000;
-/// The planner does not announce a step that is among this many last ones.
+/// How many recent steps the planner remembers, to avoid announcing one twice.
 const REPEATS_MAX: usize = 256;
-/// The status from a planner is out of date after this time, for each hundred nodes.
+/// A status from the planner is stale after this long, per hundred nodes.
 const STALE_MS: u64 = 5000;
 /// See [`Timeline::has_recent`].
 const RECENT_MS: u64 = 60_000;
-/// A new node logs why it waits when the reason has lasted this long.
+/// A new node logs why it is waiting once the reason has persisted this long.
 const LASTING_MS: u64 = 1000;
 
 /// One line of the timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event {
-    /// When this node has learned of the event, on its clock for timers.
+pub struct TimelineEvent {
+    /// When this node learned of the event, on the timer clock.
     #[serde(skip)]
     pub at_ms: u64,
     #[serde(deserialize_with = "format::line")]
@@ -39,7 +42,7 @@ pub struct Event {
 /// What the autopilot does at the moment, in one word.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Activity {
+pub enum AutopilotActivity {
     /// No directive and no command has asked for the autopilot.
     Off,
     /// This node is in no cluster yet.
@@ -54,9 +57,9 @@ pub enum Activity {
 
 /// The state of the autopilot, as an operator sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Status {
-    pub activity: Activity,
-    /// The running step, or for what the autopilot waits.
+pub struct AutopilotStatus {
+    pub activity: AutopilotActivity,
+    /// The running step, or what the autopilot is waiting for.
     #[serde(deserialize_with = "format::line")]
     pub reason: String,
     /// Problems that need an operator, each as a sentence. The planner sends only its own.
@@ -65,15 +68,15 @@ pub struct Status {
     pub lost_slots: u64,
 }
 
-/// What the planner tells all nodes.
+/// The status that the planner broadcasts to all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct News {
-    status: Status,
+    status: AutopilotStatus,
     working_nodes: usize,
 }
 
-impl Activity {
-    pub const ALL: [Activity; 7] = [
+impl AutopilotActivity {
+    pub const ALL: [AutopilotActivity; 7] = [
         Self::Off,
         Self::Forming,
         Self::Idle,
@@ -84,66 +87,74 @@ impl Activity {
     ];
 }
 
-impl std::fmt::Display for Activity {
+impl std::fmt::Display for AutopilotActivity {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Activity::Off => "off",
-            Activity::Forming => "forming",
-            Activity::Idle => "idle",
-            Activity::Working => "working",
-            Activity::Waiting => "waiting",
-            Activity::Paused => "paused",
-            Activity::Left => "left",
+            AutopilotActivity::Off => "off",
+            AutopilotActivity::Forming => "forming",
+            AutopilotActivity::Idle => "idle",
+            AutopilotActivity::Working => "working",
+            AutopilotActivity::Waiting => "waiting",
+            AutopilotActivity::Paused => "paused",
+            AutopilotActivity::Left => "left",
         })
     }
 }
 
-impl Status {
-    fn new(activity: Activity, reason: &str) -> Status {
-        Status { activity, reason: reason.into(), ..Status::default() }
+impl AutopilotStatus {
+    fn new(activity: AutopilotActivity, reason: &str) -> AutopilotStatus {
+        AutopilotStatus { activity, reason: reason.into(), ..AutopilotStatus::default() }
     }
 
-    pub(super) fn forming(reason: &str) -> Status {
-        Status::new(Activity::Forming, reason)
+    pub(super) fn forming(reason: &str) -> AutopilotStatus {
+        AutopilotStatus::new(AutopilotActivity::Forming, reason)
     }
 
-    /// `is_moving` is whether an earlier step still runs.
-    fn of(plan: &Plan, is_moving: bool, before: &Status) -> Status {
+    /// Derives the status from a plan. `is_moving` is whether an earlier step is still running.
+    fn of(plan: &Plan, is_moving: bool, before: &AutopilotStatus) -> AutopilotStatus {
         let (activity, reason) = match (plan.steps.first(), &plan.obstacle) {
-            (Some(step), _) => (Activity::Working, &*step.reason),
-            _ if is_moving && before.activity == Activity::Working => {
+            (Some(step), _) => (AutopilotActivity::Working, &*step.reason),
+            _ if is_moving && before.activity == AutopilotActivity::Working => {
                 (before.activity, &*before.reason)
             }
-            (None, Some(obstacle)) => (Activity::Waiting, &**obstacle),
-            (None, None) => (Activity::Idle, ""),
+            (None, Some(obstacle)) => (AutopilotActivity::Waiting, &**obstacle),
+            (None, None) => (AutopilotActivity::Idle, ""),
         };
-        // Only a plan that looks at the slots finds big or hot keys. Other plans keep the warnings.
+
+        // Only a plan that examines the slots finds big or hot keys, so other plans carry those
+        // warnings over.
         let about_keys = before
             .warnings
             .iter()
-            .filter(|it| plan.urge.is_none() && it.starts_with(Plan::ABOUT_KEY));
+            .filter(|warning| plan.balance_mode.is_none() && warning.starts_with(Plan::ABOUT_KEY));
         let warnings = plan.warnings.iter().chain(about_keys).cloned().collect();
-        Status { warnings, lost_slots: plan.lost_slots as u64, ..Status::new(activity, reason) }
+        AutopilotStatus {
+            warnings,
+            lost_slots: plan.lost_slots as u64,
+            ..AutopilotStatus::new(activity, reason)
+        }
     }
 }
 
+/// This node's copy of the autopilot's status and recent events.
 #[derive(Debug, Default)]
 pub(super) struct Timeline {
-    /// The last status that this node has found itself, or has got from the planner.
-    status: Status,
+    /// The last status that this node determined itself or received from the planner.
+    status: AutopilotStatus,
     /// When `status` was last confirmed.
     confirmed_ms: Option<u64>,
-    /// The number of working nodes that the planner has seen for `status`.
+    /// The number of live nodes that the planner saw when it determined `status`.
     working_nodes: usize,
-    /// Since when the autopilot waits for the reason in `status`. `None` once the reason is logged.
+    /// When the wait described by `status` began. `None` once it has been logged.
     unlogged_ms: Option<u64>,
-    events: VecDeque<Event>,
-    /// On the planner: whether the other nodes lack `status`.
+    events: VecDeque<TimelineEvent>,
+    /// On the planner: whether `status` has yet to be sent to the other nodes.
     has_news: bool,
     /// On the planner: the last steps since the autopilot was idle.
     recent: VecDeque<String>,
 }
 
+/// The number of known nodes that are neither marked as failed nor in a handshake.
 fn working_nodes(cluster: &Cluster) -> usize {
     cluster.nodes().values().filter(|node| !node.is(NodeFlags::FAIL | NodeFlags::HANDSHAKE)).count()
 }
@@ -151,13 +162,15 @@ fn working_nodes(cluster: &Cluster) -> usize {
 impl Timeline {
     // ---- events
 
-    pub(super) fn events(&self) -> impl DoubleEndedIterator<Item = &Event> + ExactSizeIterator {
+    pub(super) fn events(
+        &self,
+    ) -> impl DoubleEndedIterator<Item = &TimelineEvent> + ExactSizeIterator {
         self.events.iter()
     }
 
     /// Whether an event of the last [`RECENT_MS`] has this text.
     pub(super) fn has_recent(&self, text: &str, now_ms: u64) -> bool {
-        self.events().any(|it| it.at_ms + RECENT_MS > now_ms && it.text == text)
+        self.events().any(|event| event.at_ms + RECENT_MS > now_ms && event.text == text)
     }
 
     /// Adds an event to the timeline of this node.
@@ -178,15 +191,15 @@ impl Timeline {
         cluster: &Cluster,
         now_ms: u64,
     ) {
-        let event = |text| Event { at_ms: now_ms, text };
-        let events: Vec<Event> = texts.into_iter().map(event).collect();
+        let event = |text| TimelineEvent { at_ms: now_ms, text };
+        let events: Vec<TimelineEvent> = texts.into_iter().map(event).collect();
         if !events.is_empty() {
-            outbox.post_to_others(&Message::Events { events: events.clone() }, cluster);
+            outbox.post_to_others(&AutopilotMessage::Events { events: events.clone() }, cluster);
             self.on_events(events, now_ms);
         }
     }
 
-    pub(super) fn on_events(&mut self, events: Vec<Event>, now_ms: u64) {
+    pub(super) fn on_events(&mut self, events: Vec<TimelineEvent>, now_ms: u64) {
         for event in events.into_iter().take(REPEATS_MAX) {
             self.note(event.text, now_ms);
         }
@@ -196,45 +209,53 @@ impl Timeline {
         let text: String = text.chars().take(EVENT_CHARS_MAX).collect();
         log::log!(level, "Autopilot: {text}");
         self.events.drain(..self.events.len().saturating_sub(EVENTS_MAX - 1));
-        self.events.push_back(Event { at_ms, text });
+        self.events.push_back(TimelineEvent { at_ms, text });
     }
 
     // ---- the status
 
     pub(super) fn is_active(&self) -> bool {
-        self.status.activity != Activity::Idle
+        self.status.activity != AutopilotActivity::Idle
     }
 
     /// The status for a client. This node's own knowledge overrides an older status of the planner.
     pub(super) fn current_status(
         &self,
         cluster: &Cluster,
-        settings: Settings,
+        settings: AutopilotSettings,
         now_ms: u64,
-    ) -> Status {
+    ) -> AutopilotStatus {
         let stale_ms = scaled_ms(STALE_MS, cluster);
         let is_current = self.confirmed_ms.is_some_and(|at_ms| now_ms - at_ms < stale_ms);
         let has_request = cluster.peers().is_leaving_cluster() || Switch::Balance.is_on(cluster);
         let has_changed = || self.working_nodes != working_nodes(cluster);
         let known = self.status.clone();
+
         match known.activity {
-            _ if cluster.peers().has_left_cluster() => Status::new(
-                Activity::Left,
+            _ if cluster.peers().has_left_cluster() => AutopilotStatus::new(
+                AutopilotActivity::Left,
                 "this node can be stopped. CLUSTER RESET or a start with seeds lets it join again",
             ),
-            Activity::Forming if cluster.is_new() => known,
-            _ if cluster.is_new() => Status::forming("this node looks up its seeds"),
-            _ if Switch::Pause.is_on(cluster) => {
-                Status { activity: Activity::Paused, reason: String::new(), ..known }
-            }
+            AutopilotActivity::Forming if cluster.is_new() => known,
+            _ if cluster.is_new() => AutopilotStatus::forming("this node looks up its seeds"),
+            _ if Switch::Pause.is_on(cluster) => AutopilotStatus {
+                activity: AutopilotActivity::Paused,
+                reason: String::new(),
+                ..known
+            },
             _ if cluster.settings().has_seeds()
                 && !cluster.routing().has_assigned_slots()
                 && known.lost_slots == 0 =>
             {
-                Status::forming("this node meets the others")
+                AutopilotStatus::forming("this node meets the others")
             }
-            Activity::Idle if is_current && (has_request || has_changed()) => {
-                Status { activity: Activity::Waiting, reason: "the planner begins".into(), ..known }
+            // The planner was idle, but has not seen the latest request or change of nodes yet.
+            AutopilotActivity::Idle if is_current && (has_request || has_changed()) => {
+                AutopilotStatus {
+                    activity: AutopilotActivity::Waiting,
+                    reason: "the planner begins".into(),
+                    ..known
+                }
             }
             _ if is_current => known,
             _ if has_request || cluster.settings().has_seeds() || settings.auto_balance => {
@@ -248,29 +269,35 @@ impl Timeline {
                          cluster-secret: see the server log. Only if their primaries are lost, \
                          send CLUSTER FAILOVER TAKEOVER to a replica of each"
                 };
-                Status::new(Activity::Waiting, reason)
+                AutopilotStatus::new(AutopilotActivity::Waiting, reason)
             }
-            _ if self.confirmed_ms.is_none() => Status::new(Activity::Off, ""),
-            // The planner rests, so nothing would end its last warnings.
-            _ => Status::default(),
+            _ if self.confirmed_ms.is_none() => AutopilotStatus::new(AutopilotActivity::Off, ""),
+            // Without seeds or a request, the planner stops sending its status. Drop the last one,
+            // or its warnings would stay forever.
+            _ => AutopilotStatus::default(),
         }
     }
 
-    /// Sets a status that this node has found itself. Logs the reason of a wait that lasts.
+    /// Sets a status that this node determined itself, and logs the reason for a prolonged wait.
     pub(super) fn set_status(
         &mut self,
-        status: Status,
+        status: AutopilotStatus,
         outbox: &mut Outbox,
         cluster: &Cluster,
         env: Env,
     ) {
-        let is_planning = status.activity != Activity::Forming;
-        (self.working_nodes, self.confirmed_ms) = (working_nodes(cluster), Some(env.now_ms));
+        let is_planning = status.activity != AutopilotActivity::Forming;
+        self.working_nodes = working_nodes(cluster);
+        self.confirmed_ms = Some(env.now_ms);
+
         if status != self.status {
-            let waits = matches!(status.activity, Activity::Forming | Activity::Waiting);
-            (self.status, self.unlogged_ms) = (status, waits.then_some(env.now_ms));
+            let waits =
+                matches!(status.activity, AutopilotActivity::Forming | AutopilotActivity::Waiting);
+            self.status = status;
+            self.unlogged_ms = waits.then_some(env.now_ms);
             self.has_news |= is_planning;
         }
+
         let lasting_ms = if is_planning { STALE_MS } else { LASTING_MS };
         if self.unlogged_ms.take_if(|since_ms| env.now_ms - *since_ms >= lasting_ms).is_some() {
             let text = format!("Waiting, because {}.", self.status.reason);
@@ -291,14 +318,14 @@ impl Timeline {
         cluster: &Cluster,
         env: Env,
     ) {
-        let status = Status::of(plan, is_moving, &self.status);
+        let status = AutopilotStatus::of(plan, is_moving, &self.status);
         let reasons = plan.steps.iter().map(|step| step.reason.clone());
         let sentences = self.keep_new(reasons.collect());
         self.set_status(status, outbox, cluster, env);
         self.announce(sentences, outbox, cluster, env.now_ms);
     }
 
-    /// Removes the sentences that were announced lately. Each plan repeats a step until the step
+    /// Filters out sentences that were announced recently, since every plan repeats a step until it
     /// has had its effect.
     fn keep_new(&mut self, mut sentences: Vec<String>) -> Vec<String> {
         if !self.is_active() {
@@ -317,14 +344,19 @@ impl Timeline {
         self.has_news
     }
 
+    /// On the planner: returns the status to broadcast, and marks it as sent.
     pub(super) fn take_news(&mut self) -> News {
         self.has_news = false;
         News { status: self.status.clone(), working_nodes: self.working_nodes }
     }
 
+    /// Adopts the status that the planner has broadcast.
     pub(super) fn on_news(&mut self, News { status, working_nodes }: News, now_ms: u64) {
-        (self.status, self.working_nodes) = (status, working_nodes);
-        (self.confirmed_ms, self.has_news, self.unlogged_ms) = (Some(now_ms), false, None);
+        self.status = status;
+        self.working_nodes = working_nodes;
+        self.confirmed_ms = Some(now_ms);
+        self.has_news = false;
+        self.unlogged_ms = None;
         self.recent.clear();
     }
 }

@@ -1,81 +1,91 @@
-//! A *survey* asks all nodes for their reports. The planner makes one survey after the other, and
-//! plans after each. Any other node makes a survey for a command that needs a view.
+//! A *survey* asks all nodes for their reports. The *planner*, the node that plans changes for the
+//! cluster, runs surveys continuously and plans after each one. Any other node runs one when a
+//! command needs a view of the cluster.
+//!
+//! The *view* is the combination of all reports (`view.rs`). It has *usage* if the primaries have
+//! measured the size and load of their slots.
 
 use std::collections::BTreeSet;
 
 use super::scaled_ms;
-use super::view::{Picture, Received, Reports};
+use super::view::{ReceivedReport, Reports, ViewSnapshot};
 use crate::planner;
 use crate::protocol::{Cluster, NodeFlags, NodeId};
 
-/// The pause between two surveys while there is work, for each hundred nodes.
+/// The pause between two surveys while there is work, per hundred nodes.
 const BUSY_PAUSE_MS: u64 = 50;
 /// The same pause while there is no work.
 const IDLE_PAUSE_MS: u64 = 1000;
-/// The longest wait for reports.
+/// How long a survey waits for reports.
 const PATIENCE_MS: u64 = 1000;
-/// A planner without seeds works this long after a node has woken it.
+/// How long a planner without seeds stays active after a node has woken it.
 const AWAKE_MS: u64 = 3000;
 /// A command waits at most this long for its view.
 pub const VIEW_PATIENCE_MS: u64 = 60_000;
 
+/// A survey goes through these phases in order, and only one runs at a time.
 #[derive(Debug, Default)]
 enum Phase {
     #[default]
     Resting,
     Asking(Survey),
-    Ended(Ended),
+    Ended(FinishedSurvey),
 }
 
+/// A survey that is collecting reports.
 #[derive(Debug)]
 struct Survey {
     nonce: u64,
     began_ms: u64,
-    /// The working nodes that have not reported yet.
+    /// The live nodes that have not reported yet.
     awaited: BTreeSet<NodeId>,
     reports: Reports,
 }
 
-/// A survey that waits for its plan.
+/// A finished survey that is waiting to be planned.
 #[derive(Debug)]
-pub(super) struct Ended {
-    pub(super) picture: Picture,
+pub(super) struct FinishedSurvey {
+    pub(super) snapshot: ViewSnapshot,
     pub(super) reports: Reports,
-    /// Whether the turn that has made the view is over. In a big cluster, the view and the plan
-    /// each fill a turn.
+    /// Whether the event-loop iteration that built the view is over. In a large cluster, building
+    /// the view and planning each take a whole iteration.
     is_due: bool,
 }
 
-/// One or more commands wait for a view.
+/// A request for a view, on behalf of one or more waiting commands.
 #[derive(Clone, Copy, Debug)]
-struct Wish {
+struct ViewRequest {
     since_ms: u64,
     needs_usage: bool,
 }
 
-/// The view that fulfills a [`Wish`].
+/// The view that answers a [`ViewRequest`].
 #[derive(Debug)]
-struct Grant {
-    picture: Picture,
+struct ReadyView {
+    snapshot: ViewSnapshot,
     has_usage: bool,
-    /// The number of cron runs since the grant. The first run may come before the waiting commands
-    /// run again, so only the second run ends the grant.
+    /// Number of cron runs since the view became ready. The first run may come before the waiting
+    /// commands are retried, so only the second discards it.
     age_ticks: u64,
 }
 
+/// Schedules and runs this node's surveys.
 #[derive(Debug, Default)]
 pub(super) struct Surveys {
     phase: Phase,
     /// When the next survey may begin.
     due_ms: u64,
+    /// When this node was last told that there is work to plan.
     woken_ms: Option<u64>,
-    wish: Option<Wish>,
-    grant: Option<Grant>,
+    request: Option<ViewRequest>,
+    ready: Option<ReadyView>,
 }
 
 impl Surveys {
     // ---- why a survey is wanted
 
+    /// Keeps a planner without `cluster-seeds` active for [`AWAKE_MS`]. If it was asleep, the next
+    /// survey is due at once.
     pub(super) fn wake(&mut self, now_ms: u64) {
         if !self.is_awake(now_ms) {
             self.due_ms = 0;
@@ -87,32 +97,34 @@ impl Surveys {
         self.woken_ms.is_some_and(|at_ms| now_ms - at_ms < AWAKE_MS)
     }
 
-    pub(super) fn request_view(&mut self, needs_usage: bool, now_ms: u64) -> Option<Picture> {
-        if let Some(grant) = self.grant.as_ref().filter(|it| it.has_usage || !needs_usage) {
-            return Some(grant.picture.clone());
+    /// Returns the ready view if it is sufficient. Otherwise requests a survey and returns `None`.
+    pub(super) fn request_view(&mut self, needs_usage: bool, now_ms: u64) -> Option<ViewSnapshot> {
+        if let Some(ready) = self.ready.as_ref().filter(|ready| ready.has_usage || !needs_usage) {
+            return Some(ready.snapshot.clone());
         }
-        let needs_usage = needs_usage || self.usage_wished_ms().is_some();
-        (self.wish, self.due_ms) = (Some(Wish { since_ms: now_ms, needs_usage }), 0);
+        let needs_usage = needs_usage || self.usage_requested_ms().is_some();
+        self.request = Some(ViewRequest { since_ms: now_ms, needs_usage });
+        self.due_ms = 0;
         None
     }
 
     /// Whether a command waits for a view.
-    pub(super) fn is_wished(&self) -> bool {
-        self.wish.is_some()
+    pub(super) fn has_view_request(&self) -> bool {
+        self.request.is_some()
     }
 
     /// Since when a command waits for a view with the usage of the slots.
-    pub(super) fn usage_wished_ms(&self) -> Option<u64> {
-        self.wish.filter(|wish| wish.needs_usage).map(|wish| wish.since_ms)
+    pub(super) fn usage_requested_ms(&self) -> Option<u64> {
+        self.request.filter(|request| request.needs_usage).map(|request| request.since_ms)
     }
 
-    /// Ends old grants and old wishes.
+    /// Expires old views and old requests.
     pub(super) fn cron(&mut self, now_ms: u64) {
-        if let Some(grant) = &mut self.grant {
-            grant.age_ticks += 1;
+        if let Some(ready) = &mut self.ready {
+            ready.age_ticks += 1;
         }
-        self.grant.take_if(|grant| grant.age_ticks > 1);
-        self.wish.take_if(|wish| now_ms - wish.since_ms > VIEW_PATIENCE_MS);
+        self.ready.take_if(|ready| ready.age_ticks > 1);
+        self.request.take_if(|request| now_ms - request.since_ms > VIEW_PATIENCE_MS);
     }
 
     // ---- the steps of a survey, in order
@@ -121,12 +133,14 @@ impl Surveys {
         matches!(self.phase, Phase::Resting) && now_ms >= self.due_ms
     }
 
-    /// Returns the nodes that must get the question.
+    /// Starts a survey, and returns the nodes that must be asked.
     pub(super) fn begin(&mut self, nonce: u64, cluster: &Cluster, now_ms: u64) -> Vec<NodeId> {
         assert!(self.is_due(now_ms));
         let asked = || {
             let nodes = cluster.nodes().iter();
-            nodes.filter(|&(it, _)| it == cluster.myself() || cluster.peers().takes_messages(it))
+            nodes.filter(|&(node, _)| {
+                node == cluster.myself() || cluster.peers().takes_messages(node)
+            })
         };
         let working = asked().filter(|(_, node)| !node.is(NodeFlags::FAILING));
         let awaited = working.map(|(_, node)| node.id).collect();
@@ -135,7 +149,7 @@ impl Surveys {
         asked().map(|(_, node)| node.id).collect()
     }
 
-    pub(super) fn on_report(&mut self, nonce: u64, received: Received) {
+    pub(super) fn on_report(&mut self, nonce: u64, received: ReceivedReport) {
         if let Phase::Asking(survey) = &mut self.phase
             && survey.nonce == nonce
         {
@@ -144,30 +158,34 @@ impl Surveys {
         }
     }
 
-    /// Ends the survey if all working nodes have reported, or if the time is up. `picture` gets the
-    /// nonce and the reports.
+    /// Ends the survey if all live nodes have reported or the time is up. `build_view` is called
+    /// with the nonce and the reports.
     pub(super) fn end_if_over(
         &mut self,
         now_ms: u64,
-        picture: impl FnOnce(u64, &Reports) -> Picture,
+        build_view: impl FnOnce(u64, &Reports) -> ViewSnapshot,
     ) {
         let Phase::Asking(survey) = &mut self.phase else { return };
         if !survey.awaited.is_empty() && now_ms - survey.began_ms < PATIENCE_MS {
             return;
         }
+
         let reports = std::mem::take(&mut survey.reports);
-        let picture = picture(survey.nonce, &reports);
-        let is_measured = |node: &planner::Node| {
-            node.usage.is_some() || node.slots.is_empty() || node.health != planner::Health::Up
+        let snapshot = build_view(survey.nonce, &reports);
+        let is_measured = |node: &planner::PlannerNode| {
+            node.usage.is_some() || node.slots.is_empty() || node.health != planner::NodeHealth::Up
         };
-        let has_usage = picture.view.nodes.iter().all(is_measured);
+        let has_usage = snapshot.view.nodes.iter().all(is_measured);
+
         // A command must not get reports that are older than the command.
-        let is_met =
-            |wish: &mut Wish| survey.began_ms >= wish.since_ms && (has_usage || !wish.needs_usage);
-        if self.wish.take_if(is_met).is_some() {
-            self.grant = Some(Grant { picture: picture.clone(), has_usage, age_ticks: 0 });
+        let is_met = |request: &mut ViewRequest| {
+            survey.began_ms >= request.since_ms && (has_usage || !request.needs_usage)
+        };
+        if self.request.take_if(is_met).is_some() {
+            self.ready = Some(ReadyView { snapshot: snapshot.clone(), has_usage, age_ticks: 0 });
         }
-        self.phase = Phase::Ended(Ended { picture, reports, is_due: false });
+
+        self.phase = Phase::Ended(FinishedSurvey { snapshot, reports, is_due: false });
     }
 
     #[inline]
@@ -175,11 +193,13 @@ impl Surveys {
         matches!(self.phase, Phase::Ended(_))
     }
 
-    /// Call this once in each turn. Returns a survey in the turn after its end.
-    pub(super) fn take_ended(&mut self) -> Option<Ended> {
+    /// Call this once per iteration. Returns a finished survey in the iteration after it ended.
+    pub(super) fn take_ended(&mut self) -> Option<FinishedSurvey> {
         match std::mem::take(&mut self.phase) {
             Phase::Ended(ended) if ended.is_due => return Some(ended),
-            Phase::Ended(ended) => self.phase = Phase::Ended(Ended { is_due: true, ..ended }),
+            Phase::Ended(ended) => {
+                self.phase = Phase::Ended(FinishedSurvey { is_due: true, ..ended })
+            }
             other => self.phase = other,
         }
         None
@@ -187,7 +207,8 @@ impl Surveys {
 
     /// Sets the time of the next survey.
     pub(super) fn schedule(&mut self, has_work: bool, cluster: &Cluster, now_ms: u64) {
-        let pause_ms = if has_work || self.is_wished() { BUSY_PAUSE_MS } else { IDLE_PAUSE_MS };
+        let pause_ms =
+            if has_work || self.has_view_request() { BUSY_PAUSE_MS } else { IDLE_PAUSE_MS };
         self.due_ms = now_ms + scaled_ms(pause_ms, cluster);
     }
 }

@@ -1,15 +1,18 @@
-//! The requests of an operator that concern the whole cluster. Each is a shared item
-//! (`cluster/protocol/shared/`), so a request survives any planner.
+//! The cluster-wide switches that an operator can set: pause and balance. Each is an [`Item`], a
+//! versioned value that is replicated to all nodes, so it still applies when another node takes
+//! over the planning.
 
 use base::bounds;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::Cluster;
-use crate::protocol::shared::{Item, Kind, Text, Value, Version};
+use crate::protocol::shared::{Item, ItemKind, ItemText, ItemValue, ItemVersion};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Switch {
+    /// CLUSTER AUTOPILOT PAUSE: the autopilot changes nothing while this is on.
     Pause,
+    /// A rebalance is in progress.
     Balance,
 }
 
@@ -18,37 +21,41 @@ impl Switch {
         self.known(cluster).is_some_and(|item| item.value.text() == Some(b"on"))
     }
 
-    /// The new version is at least the time. So it wins even if this node has missed a change.
-    pub(super) fn turn(self, is_on: bool, cluster: &mut Cluster, now_ms: u64) {
+    /// Sets the switch. The new version is at least the wall-clock time, so it wins even if this
+    /// node has missed a change.
+    pub(super) fn set(self, is_on: bool, cluster: &mut Cluster, now_ms: u64) {
         let known = self.version(cluster);
         let number = (known.number + 1).max(cluster.unix_ms(now_ms));
+        // The parity of the version encodes the state: odd means on. Round up to the next number
+        // with the right parity.
         let number = number + ((number % 2) ^ u64::from(is_on));
-        cluster.shared_mut().merge([self.item(Version { number, ..known })], now_ms);
+        cluster.shared_mut().merge([self.item(ItemVersion { number, ..known })], now_ms);
     }
 
-    fn name(self) -> Text {
-        Kind::Switch.name(match self {
+    fn name(self) -> ItemText {
+        ItemKind::Switch.name(match self {
             Switch::Pause => b"pause",
             Switch::Balance => b"balance",
         })
     }
 
+    /// This node's copy of the switch, or `None` if it has never been set.
     fn known(self, cluster: &Cluster) -> Option<&Item> {
         cluster.shared().items().get(&self.name().0)
     }
 
-    fn version(self, cluster: &Cluster) -> Version {
+    fn version(self, cluster: &Cluster) -> ItemVersion {
         self.known(cluster).map(|item| item.version).unwrap_or_default()
     }
 
-    fn item(self, version: Version) -> Item {
+    fn item(self, version: ItemVersion) -> Item {
         let text = if version.number % 2 == 1 { "on" } else { "off" };
-        Item { name: self.name(), version, value: Value::Set(Text(text.into())) }
+        Item { name: self.name(), version, value: ItemValue::Set(ItemText(text.into())) }
     }
 }
 
-/// Both switches in the format of builds without shared items. Those builds write this format into
-/// nodes.conf, and demand it in messages. Each field is a version. An odd version means "on".
+/// Both switches in the format of builds that predate cluster-wide items. Those builds write this
+/// format to nodes.conf and require it in messages. Each field is a version, and odd means on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Switches {
     #[serde(deserialize_with = "bounds::counter")]
@@ -60,13 +67,14 @@ pub(super) struct Switches {
 impl Switches {
     pub(super) fn of(cluster: &Cluster) -> Switches {
         let [pause, balance] =
-            [Switch::Pause, Switch::Balance].map(|it| it.version(cluster).number);
+            [Switch::Pause, Switch::Balance].map(|switch| switch.version(cluster).number);
         Switches { pause, balance }
     }
 
+    /// Converts the switches to items, omitting those that have never been set (version 0).
     pub(super) fn items(self) -> impl Iterator<Item = Item> {
         let numbers = [(Switch::Pause, self.pause), (Switch::Balance, self.balance)];
         let turned = numbers.into_iter().filter(|&(_, number)| number > 0);
-        turned.map(|(switch, number)| switch.item(Version { epoch: 0, number }))
+        turned.map(|(switch, number)| switch.item(ItemVersion { epoch: 0, number }))
     }
 }

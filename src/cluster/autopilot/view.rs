@@ -1,37 +1,43 @@
-//! Makes the [`View`] for the planner from this node's table of nodes and from their reports.
+//! Builds the planner's [`ClusterView`] from this node's node table and the nodes' reports.
+//!
+//! The planner (`crate::planner`) computes its steps from that view alone. A report only counts if
+//! it agrees with the table on the role and slots of its sender.
 
 use std::collections::BTreeMap;
 
-use super::report::{Measured, Report};
-use super::{Settings, differences};
+use super::report::{Report, SlotMeasurement};
+use super::{AutopilotSettings, differences};
 use crate::planner::{
-    self, Health, Index, LostShards, OpenSlot, Policy, Shape, SlotUse, Usage, View,
+    self, ClusterView, Index, LostShards, NodeHealth, OpenSlot, Policy, Shape, SlotUse, Usage,
 };
-use crate::protocol::{self, Cluster, Env, Node, NodeFlags, NodeId, NodeIndex, Sender, SlotSet};
+use crate::protocol::{
+    self, Cluster, ClusterNode, Env, MessageSender, NodeFlags, NodeId, NodeIndex, SlotSet,
+};
 
 /// A node is overdue when it has been marked as failed for this number of node timeouts.
 const OVERDUE_TIMEOUTS: u64 = 2;
-/// The cluster is calm this long after a node has joined or failed, or after a shorter node
-/// timeout.
+/// The cluster counts as calm this long after the last node joined or failed, or after the node
+/// timeout if that is shorter.
 const CALM_MS: u64 = 2000;
 
 /// A report, with the role and the slots that its sender had at that moment.
 #[derive(Debug)]
-pub(super) struct Received {
-    pub(super) sender: Sender,
+pub(super) struct ReceivedReport {
+    pub(super) sender: MessageSender,
     pub(super) report: Report,
 }
 
-pub(super) type Reports = BTreeMap<NodeId, Received>;
+/// The reports that answer one request, by sender.
+pub(super) type Reports = BTreeMap<NodeId, ReceivedReport>;
 
-impl Received {
-    /// Whether the table of this node has the same role and the same slots for the sender `node`.
-    /// If not, either the table or the report is out of date.
+impl ReceivedReport {
+    /// Whether this node's table agrees with the report on the role and slots of its sender,
+    /// `node`. If not, one of the two is out of date.
     pub(super) fn agrees(&self, node: NodeIndex, cluster: &Cluster) -> bool {
         let primary = primary_in_view(node, cluster).map(|primary| cluster.nodes()[primary].id);
         let has_role = self.sender.replica_of == primary
             && cluster.nodes()[node].is_primary() == primary.is_none();
-        (has_role || primary.is_none() && self.is_orphan(cluster))
+        (has_role || (primary.is_none() && self.is_orphan(cluster)))
             && self.sender.slots == cluster.moves().claimed_by(node)
     }
 
@@ -43,42 +49,45 @@ impl Received {
 
 /// A view, and the ID of each of its nodes.
 #[derive(Clone, Debug)]
-pub struct Picture {
-    pub view: View,
+pub struct ViewSnapshot {
+    pub view: ClusterView,
     /// In the order of the nodes in `view`, which is the order of the IDs.
     pub ids: Vec<NodeId>,
     /// The nonce of the reports that the view is made of.
     pub(super) nonce: u64,
 }
 
-impl Picture {
+impl ViewSnapshot {
     pub(super) fn new(
         nonce: u64,
         reports: &Reports,
-        settings: Settings,
+        settings: AutopilotSettings,
         cluster: &Cluster,
         env: Env,
-    ) -> Picture {
-        // A node of another program sends no report. Such a node matters only if it has slots.
-        let is_in_view = |&(index, node): &(NodeIndex, &Node)| {
+    ) -> ViewSnapshot {
+        // A Redis or Valkey node sends no report, and only matters if it has slots.
+        let is_in_view = |&(index, node): &(NodeIndex, &ClusterNode)| {
             !node.in_handshake()
                 && (!node.ignores_messages() || cluster.electorate().is_voter(index))
         };
-        let mut nodes: Vec<(NodeIndex, &Node)> =
+        let mut nodes: Vec<(NodeIndex, &ClusterNode)> =
             cluster.nodes().iter().filter(is_in_view).collect();
         nodes.sort_unstable_by_key(|(_, node)| node.id);
         let ids: Vec<NodeId> = nodes.iter().map(|(_, node)| node.id).collect();
+
         let index_of = |node: NodeIndex| ids.binary_search(&cluster.nodes()[node].id).ok();
         let shard_of = |id: &NodeId| {
             index_of(cluster.leaders().leader_of(cluster.nodes().find(id)?, cluster.nodes()))
         };
-        let domains =
-            number_domains(nodes.iter().map(|(_, it)| (&*it.for_clients.zone, &*it.address.ip)));
-        let describe = |(&(index, node), domain): (&(NodeIndex, &Node), usize)| {
-            let received = reports.get(&node.id).filter(|it| it.agrees(index, cluster));
+        let domains = number_domains(
+            nodes.iter().map(|(_, node)| (&*node.for_clients.zone, &*node.address.ip)),
+        );
+
+        let describe = |(&(index, node), domain): (&(NodeIndex, &ClusterNode), usize)| {
+            let received = reports.get(&node.id).filter(|received| received.agrees(index, cluster));
             let claimed = cluster.moves().claimed_by(index);
             let unmeasured = |slot| SlotUse { slot, bytes: 0, load: 0 };
-            let mut described = planner::Node {
+            let mut described = planner::PlannerNode {
                 name: name(node),
                 domain,
                 health: health(node, received.is_some(), cluster, env.now_ms),
@@ -88,30 +97,34 @@ impl Picture {
                 may_lead: !node.is(NodeFlags::NOFAILOVER),
                 has_members: cluster.members().may_have_members(node),
                 // A leaving node must not get a role, even if its report disagrees with the table.
-                is_leaving: reports.get(&node.id).is_some_and(|it| it.report.is_leaving),
-                is_orphan: received.is_some_and(|it| it.is_orphan(cluster)),
-                ..planner::Node::default()
+                is_leaving: reports
+                    .get(&node.id)
+                    .is_some_and(|received| received.report.is_leaving),
+                is_orphan: received.is_some_and(|received| received.is_orphan(cluster)),
+                ..planner::PlannerNode::default()
             };
             if let Some(received) = received {
                 add_report(&mut described, &received.report, shard_of);
             }
             described
         };
-        let view = View {
+
+        let view = ClusterView {
             nodes: nodes.iter().zip(domains).map(describe).collect(),
             policy: policy(settings, cluster),
             is_calm: is_calm(cluster, env.now_ms),
         };
-        Picture { view, ids, nonce }
+        ViewSnapshot { view, ids, nonce }
     }
 
     pub fn index_of(&self, id: NodeId) -> Option<Index> {
         self.ids.binary_search(&id).ok()
     }
 
-    /// The problems that `reports` show, and that the planner does not see.
+    /// The problems that show in `reports` but that the planner does not see.
     pub(super) fn warnings(&self, reports: &Reports) -> impl Iterator<Item = String> {
-        let failures = reports.values().filter_map(|it| it.report.facts.failure.clone());
+        let failures =
+            reports.values().filter_map(|received| received.report.facts.failure.clone());
         let setups = reports.iter().filter_map(|(&id, received)| {
             Some((&*self.view.nodes[self.index_of(id)?].name, &received.report.facts.setup))
         });
@@ -130,7 +143,8 @@ pub(super) fn number_domains<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>
     nodes.map(number).collect()
 }
 
-pub(super) fn shape(settings: Settings, cluster: &Cluster) -> Shape {
+/// The cluster layout that the configuration asks for.
+pub(super) fn shape(settings: AutopilotSettings, cluster: &Cluster) -> Shape {
     if !cluster.settings().has_seeds() {
         Shape::Manual
     } else if cluster.settings().is_group() {
@@ -140,45 +154,52 @@ pub(super) fn shape(settings: Settings, cluster: &Cluster) -> Shape {
     }
 }
 
-fn policy(settings: Settings, cluster: &Cluster) -> Policy {
+fn policy(settings: AutopilotSettings, cluster: &Cluster) -> Policy {
     let lost_shards =
         if settings.replaces_lost_shards { LostShards::ReplaceOverdue } else { LostShards::Report };
-    // With `majority`, a shard needs fewer replicas for a commit when it shrinks.
+    // With `min-replicas-to-ack majority`, the number of acknowledgements shrinks with the shard,
+    // so plan with the lowest possible number.
     let acks = cluster.members().acks().least;
     Policy { shape: shape(settings, cluster), acks, balance: None, lost_shards }
 }
 
-/// The name of a node in the reasons of steps, and in troubles.
-pub(super) fn name(node: &Node) -> String {
+/// The name by which a node appears in step descriptions and health issues.
+pub(super) fn name(node: &ClusterNode) -> String {
     let hosts = [&*node.hostname, &node.address.ip, &node.lost_ip];
-    let host = hosts.into_iter().find(|it| !it.is_empty()).unwrap_or_default();
-    let (id, port) = (&node.id.as_str()[..8], node.address.port.max(node.address.tls_port));
+    let host = hosts.into_iter().find(|host| !host.is_empty()).unwrap_or_default();
+    let id = &node.id.as_str()[..8];
+    let port = node.address.port.max(node.address.tls_port);
     let name = match node {
         _ if !node.human_name.is_empty() => format!("{} ({id})", node.human_name),
         _ if host.is_empty() => format!("node {id}"),
         _ if port == 0 => format!("{host} ({id})"),
         _ => format!("{host}:{port} ({id})"),
     };
-    // The node chooses its names, and they go into the server log.
+    // Names are chosen by the remote node and end up in the server log, so sanitize them.
     name.replace(char::is_control, " ")
 }
 
+/// Whether no node has joined or failed recently. See [`CALM_MS`].
 fn is_calm(cluster: &Cluster, now_ms: u64) -> bool {
     let calm_ms = CALM_MS.min(cluster.settings().node_timeout_ms);
     let is_old = |at_ms: u64| now_ms.abs_diff(at_ms) >= calm_ms;
-    let is_settled =
-        |node: &Node| node.in_handshake() || is_old(node.created_ms) && is_old(node.fail_ms);
+    let is_settled = |node: &ClusterNode| {
+        node.in_handshake() || (is_old(node.created_ms) && is_old(node.fail_ms))
+    };
     cluster.nodes().values().all(is_settled)
 }
 
-fn health(node: &Node, has_report: bool, cluster: &Cluster, now_ms: u64) -> Health {
+/// Combines the failure detector's opinion of `node` with whether it has sent a usable report.
+fn health(node: &ClusterNode, has_report: bool, cluster: &Cluster, now_ms: u64) -> NodeHealth {
     let overdue_ms = cluster.settings().node_timeout_ms.saturating_mul(OVERDUE_TIMEOUTS);
     let since_ms = node.fail_ms.max(node.created_ms).max(node.data_received_ms);
     match (node.is(NodeFlags::FAILING), has_report) {
-        (false, true) => Health::Up,
-        (false, false) | (true, true) => Health::Unsure,
-        _ if node.has_failed() && now_ms.saturating_sub(since_ms) >= overdue_ms => Health::Overdue,
-        _ => Health::Down,
+        (false, true) => NodeHealth::Up,
+        (false, false) | (true, true) => NodeHealth::Unsure,
+        _ if node.has_failed() && now_ms.saturating_sub(since_ms) >= overdue_ms => {
+            NodeHealth::Overdue
+        }
+        _ => NodeHealth::Down,
     }
 }
 
@@ -190,7 +211,8 @@ fn primary_in_view(node: NodeIndex, cluster: &Cluster) -> Option<NodeIndex> {
     (leader != node && leads).then_some(leader)
 }
 
-/// Ignores the winner of a shard's last election if that winner has moved to another shard.
+/// The node that leads the shard of `node`. This is the winner of the shard's last election, unless
+/// that winner has since moved to another shard.
 fn leader_in_view(node: NodeIndex, cluster: &Cluster) -> NodeIndex {
     let leader = cluster.leaders().leader_of(node, cluster.nodes());
     if cluster.nodes()[leader].shard == cluster.nodes()[node].shard {
@@ -200,14 +222,16 @@ fn leader_in_view(node: NodeIndex, cluster: &Cluster) -> NodeIndex {
     }
 }
 
-/// `shard_of` finds the primary of the shard of a node.
+/// Copies the contents of a report into the planner's `node`. `shard_of` finds the primary of the
+/// shard of a node.
 fn add_report(
-    node: &mut planner::Node,
+    node: &mut planner::PlannerNode,
     report: &Report,
     shard_of: impl Fn(&NodeId) -> Option<Index>,
 ) {
-    (node.is_ready, node.is_busy, node.has_data) =
-        (report.is_ready, report.is_busy, report.has_data);
+    node.is_ready = report.is_ready;
+    node.is_busy = report.is_busy;
+    node.has_data = report.has_data;
     node.position = report.position;
     node.capacity_bytes = report.facts.maxmemory_bytes;
     let open = |&protocol::OpenSlot { slot, peer, is_importing, has_keys }| {
@@ -215,23 +239,24 @@ fn add_report(
         Some(OpenSlot { slot, peer: shard_of(&peer)?, is_importing, has_keys, is_abandoned })
     };
     node.open_slots = report.open_slots.iter().filter_map(open).collect();
-    let Some(Measured { slots, footprint, biggest_key, hottest_key, arrivals }) =
+
+    let Some(SlotMeasurement { slots, footprint, biggest_key, hottest_key, arrivals }) =
         &report.facts.measured
     else {
         return;
     };
     for measured in slots {
-        if let Ok(at) = node.slots.binary_search_by_key(&measured.slot, |it| it.slot) {
-            node.slots[at] = *measured;
+        if let Ok(index) = node.slots.binary_search_by_key(&measured.slot, |usage| usage.slot) {
+            node.slots[index] = *measured;
         }
     }
+
     let arrivals =
         arrivals.iter().filter_map(|(from, slots)| Some((shard_of(from)?, slots.clone())));
-    let (biggest_key, hottest_key) = (biggest_key.clone(), hottest_key.clone());
     node.usage = Some(Usage {
         footprint: *footprint,
-        biggest_key,
-        hottest_key,
+        biggest_key: biggest_key.clone(),
+        hottest_key: hottest_key.clone(),
         arrivals: arrivals.collect(),
     });
 }

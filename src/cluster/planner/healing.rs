@@ -1,69 +1,87 @@
-//! Shards without a working primary, and nodes that are gone. Elections replace a failed primary
-//! without the planner. This file handles what they cannot.
+//! Handles shards without a live primary, and nodes that are gone. Elections replace a failed
+//! primary without the planner; this file covers the cases that they cannot.
+//!
+//! A node is *replaced* if it has come back with an empty volume and a new ID, and *overdue* if it
+//! has been down for longer than a restart takes. In both cases it is *gone*. A *spare* is a
+//! primary with neither slots nor replicas.
 
 use base::slots::{Slot, SlotSet, all_slots};
 use consensus::shard::VOTERS_MIN;
 
 use super::layout::{Layout, Shard};
-use super::{Action, Health, Index, LostShards, Node, Plan};
+use super::{Index, LostShards, NodeHealth, Plan, PlanAction, PlannerNode};
 
+/// Adds the healing steps to `plan`, unless the operator manages the roles by hand.
 pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
-    if !layout.is_manual() {
-        replace_lost_shards(layout, plan);
-        layout.shards.iter().for_each(|shard| promote_last_copy(layout, shard, plan));
-        forget_gone_replicas(layout, plan);
-        forget_gone_shards(layout, plan);
-        layout.view.nodes.iter().find_map(trouble).into_iter().for_each(|it| plan.wait(it));
+    if layout.is_manual() {
+        return;
+    }
+
+    replace_lost_shards(layout, plan);
+    for shard in &layout.shards {
+        promote_last_copy(layout, shard, plan);
+    }
+    forget_gone_replicas(layout, plan);
+    forget_gone_shards(layout, plan);
+    if let Some(reason) = layout.view.nodes.iter().find_map(reason_to_wait) {
+        plan.wait(reason);
     }
 }
 
 /// Why a node may soon need a step.
-fn trouble(node: &Node) -> Option<String> {
-    let words = match node.health {
-        Health::Down if node.replaced_by.is_none() => "is down, and may return",
-        Health::Unsure => "has not reported",
-        Health::Up if !node.is_ready && node.primary.is_some() => "is not in sync with its shard",
+fn reason_to_wait(node: &PlannerNode) -> Option<String> {
+    let problem = match node.health {
+        NodeHealth::Down if node.replaced_by.is_none() => "is down, and may return",
+        NodeHealth::Unsure => "has not reported",
+        NodeHealth::Up if !node.is_ready && node.primary.is_some() => {
+            "is not in sync with its shard"
+        }
         _ => return None,
     };
-    Some(format!("{} {words}", node.name))
+    Some(format!("{} {problem}", node.name))
 }
 
 /// Whether a node has no data, or the policy gives its data up.
-fn is_lost(node: &Node, policy: LostShards) -> bool {
+fn is_lost(node: &PlannerNode, policy: LostShards) -> bool {
     match (node.health, policy) {
         _ if node.replaced_by.is_some() => true,
-        (Health::Up, _) => !node.has_data && node.primary.is_some(),
-        (Health::Unsure, _) | (_, LostShards::Report) => false,
-        (Health::Down | Health::Overdue, LostShards::ReplaceNow) => true,
-        (health, LostShards::ReplaceOverdue) => health == Health::Overdue && !node.has_members,
+        (NodeHealth::Up, _) => !node.has_data && node.primary.is_some(),
+        (NodeHealth::Unsure, _) | (_, LostShards::Report) => false,
+        (NodeHealth::Down | NodeHealth::Overdue, LostShards::ReplaceNow) => true,
+        (health, LostShards::ReplaceOverdue) => health == NodeHealth::Overdue && !node.has_members,
     }
 }
 
 /// Reports the slots whose keys are lost. Gives them to another primary if the policy allows it.
 pub(super) fn replace_lost_shards(layout: &Layout<'_>, plan: &mut Plan) {
     let policy = layout.view.policy.lost_shards;
-    let (mut slots, mut sources) = (unowned_slots(layout), Vec::new());
-    sources.extend((!slots.is_empty()).then(|| "no owner".to_owned()));
+    let mut slots = unowned_slots(layout);
+    let mut sources = Vec::new();
+    if !slots.is_empty() {
+        sources.push("no owner".to_owned());
+    }
     for shard in layout.shards.iter().filter(|shard| layout.has_slots(shard)) {
         let primary = &layout[shard.primary()];
         if shard.nodes.iter().all(|&node| is_lost(&layout[node], policy)) {
-            slots.extend(primary.slots.iter().map(|it| it.slot));
+            slots.extend(primary.slots.iter().map(|usage| usage.slot));
             sources.push(format!("no node of the shard of {} has them", primary.name));
-        } else if matches!(primary.health, Health::Down | Health::Overdue) {
+        } else if matches!(primary.health, NodeHealth::Down | NodeHealth::Overdue) {
             plan.wait(format!("the shard of {} has no working primary", primary.name));
         }
     }
+
     plan.lost_slots = slots.len();
     if slots.is_empty() {
         return;
     }
+
     plan.wait("the keys of some slots are lost".into());
     let lost =
         format!("{}{} slots are lost ({})", Plan::ABOUT_LOSS, slots.len(), sources.join(", "));
-    match heir(layout) {
-        Some(heir) if policy != LostShards::Report => {
-            let reason = format!("{lost}. {} takes the slots without them.", layout[heir].name);
-            plan.add(heir, Action::Claim { slots }, reason);
+    match new_owner(layout) {
+        Some(owner) if policy != LostShards::Report => {
+            let reason = format!("{lost}. {} takes the slots without them.", layout[owner].name);
+            plan.add(owner, PlanAction::Claim { slots }, reason);
         }
         _ => plan.warnings.push(format!(
             "{lost}. Restore a volume, or go on without them: CLUSTER AUTOPILOT REPLACE-LOST."
@@ -71,64 +89,75 @@ pub(super) fn replace_lost_shards(layout: &Layout<'_>, plan: &mut Plan) {
     }
 }
 
-/// A slot has no owner for a moment while it moves, and a silent or new node may own it. So all
-/// nodes must be at rest, and must have reported unless their data is given up.
+/// The slots that have no owner. A slot is briefly unowned while it moves, and an unreachable or
+/// new node may own it. This is therefore empty unless no node is moving slots, and all have
+/// reported or had their data given up.
 fn unowned_slots(layout: &Layout<'_>) -> Vec<Slot> {
-    let (nodes, policy) = (&layout.view.nodes, layout.view.policy.lost_shards);
-    let may_own = |node: &Node| !(node.is_up() || is_lost(node, policy)) || node.is_orphan;
+    let nodes = &layout.view.nodes;
+    let policy = layout.view.policy.lost_shards;
+    let may_own = |node: &PlannerNode| !(node.is_up() || is_lost(node, policy)) || node.is_orphan;
     let expects_nodes = !layout.view.is_calm && policy != LostShards::ReplaceNow;
     if expects_nodes || nodes.iter().any(|node| may_own(node) || node.moves_slots()) {
         return Vec::new();
     }
-    let owned: SlotSet = nodes.iter().flat_map(|node| &node.slots).map(|it| it.slot).collect();
+
+    let owned: SlotSet =
+        nodes.iter().flat_map(|node| &node.slots).map(|usage| usage.slot).collect();
     all_slots().filter(|&slot| !owned.contains(slot)).collect()
 }
 
-/// A primary with slots has the function libraries, so it is better than a spare.
-fn heir(layout: &Layout<'_>) -> Option<Index> {
+/// The node that should take over lost slots. A primary with slots is preferred to a spare,
+/// because it has the function libraries.
+fn new_owner(layout: &Layout<'_>) -> Option<Index> {
     let primaries = layout.lasting().map(Shard::primary).chain(layout.spares.iter().copied());
     let able = primaries.filter(|&node| layout[node].is_up() && layout[node].stays());
     able.min_by_key(|&node| (!layout[node].has_slots(), layout[node].slots.len()))
 }
 
-/// A shard without members elects nobody if too many voters have lost their volumes, or if the age
-/// of a copy is unknown. But if each node of the shard has loaded its data or is replaced, no
-/// better copy exists, and no other primary. A shard with members decides by itself.
+/// Forces a failover to the last remaining copy of a shard's data.
+///
+/// Outside quorum mode, a shard cannot elect a primary if too many voters have lost their volumes,
+/// or if the age of a copy is unknown. But once each of its nodes has either loaded its data or
+/// been replaced, neither a better copy nor another primary can exist. A shard in quorum mode
+/// decides by itself.
 fn promote_last_copy(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) {
     let primary = &layout[shard.primary()];
-    let is_stuck = primary.replaced_by.is_some() && primary.health == Health::Overdue;
-    let has_answered = |node: &Node| node.is_up() && node.position.is_some() && !node.has_members;
+    let is_stuck = primary.replaced_by.is_some() && primary.health == NodeHealth::Overdue;
+    let has_answered =
+        |node: &PlannerNode| node.is_up() && node.position.is_some() && !node.has_members;
     let is_settled =
         |node: Index| has_answered(&layout[node]) || layout[node].replaced_by.is_some();
     if !(is_stuck && primary.has_slots() && shard.replicas().all(is_settled)) {
         return;
     }
+
     let copies = shard.replicas().filter(|&node| layout[node].has_data);
     if let Some(best) = copies.max_by_key(|&node| (layout[node].position, layout[node].may_lead))
         && layout[best].may_lead
         && !layout[best].is_busy
     {
-        let (name, lost) = (&layout[best].name, &primary.name);
+        let name = &layout[best].name;
+        let lost = &primary.name;
         let reason = format!("{name} takes over, because it has the last copy of {lost}.");
-        plan.add(best, Action::Failover { is_forced: true }, reason);
+        plan.add(best, PlanAction::Failover { is_forced: true }, reason);
     }
 }
 
 /// Asks each primary to forget the replicas that are gone. A replica that may return with data is
 /// forgotten only when its shard is complete without it.
 fn forget_gone_replicas(layout: &Layout<'_>, plan: &mut Plan) {
-    // With fewer nodes, the shard of a small cluster could not fail over.
+    // With fewer than `VOTERS_MIN` shards, a shard needs that many nodes to fail over by itself.
     let needed = layout.size.max(if layout.shards.len() < VOTERS_MIN { VOTERS_MIN } else { 0 });
     for shard in layout.shards.iter().filter(|shard| layout[shard.primary()].is_up()) {
         let is_complete = !layout.has_slots(shard)
-            || layout.staying_in(shard).filter(|&it| layout[it].works()).count() >= needed;
+            || layout.staying_in(shard).filter(|&node| layout[node].works()).count() >= needed;
         let is_needless = |&replica: &Index| {
-            layout[replica].replaced_by.is_some() || layout[replica].is_gone() && is_complete
+            layout[replica].replaced_by.is_some() || (layout[replica].is_gone() && is_complete)
         };
-        // A node performs one step for each of its reports.
+        // Only one per plan, because a node performs one step per report.
         if let Some(replica) = shard.replicas().find(is_needless) {
             let reason = reason_to_forget(&layout[replica]);
-            plan.add(shard.primary(), Action::ForgetReplica { replica }, reason);
+            plan.add(shard.primary(), PlanAction::ForgetReplica { replica }, reason);
         }
     }
 }
@@ -142,13 +171,16 @@ fn forget_gone_shards(layout: &Layout<'_>, plan: &mut Plan) {
     let empty = layout.shards.iter().filter(|shard| !layout.has_slots(shard));
     let groups = empty.map(|shard| &shard.nodes[..]).chain(layout.spares.chunks(1));
     for nodes in groups.filter(|nodes| nodes.iter().all(|&node| layout[node].is_gone())) {
-        let all = |test: &dyn Fn(&Node) -> bool| nodes.iter().all(|&node| test(&layout[node]));
+        let all_nodes_are =
+            |test: &dyn Fn(&PlannerNode) -> bool| nodes.iter().all(|&node| test(&layout[node]));
         let is_spare = nodes.len() == 1 && layout.size > 1;
-        let is_given_up = is_spare || all(&|node| is_lost(node, policy));
-        if all(&|node| node.replaced_by.is_some()) || is_given_up && layout.knows_all_owners() {
-            nodes
-                .iter()
-                .for_each(|&it| plan.add(it, Action::Forget {}, reason_to_forget(&layout[it])));
+        let is_given_up = is_spare || all_nodes_are(&|node| is_lost(node, policy));
+        if all_nodes_are(&|node| node.replaced_by.is_some())
+            || (is_given_up && layout.knows_all_owners())
+        {
+            for &node in nodes {
+                plan.add(node, PlanAction::Forget {}, reason_to_forget(&layout[node]));
+            }
         } else if !is_given_up {
             plan.warnings.push(format!(
                 "The shard of {} is down, and may have taken slots. Start it. If it is gone for \
@@ -159,17 +191,19 @@ fn forget_gone_shards(layout: &Layout<'_>, plan: &mut Plan) {
     }
 }
 
-/// An operator who gives up the keys of a shard does not expect its nodes back.
+/// Forgets the nodes of lost shards, since an operator who gives up a shard's keys does not expect
+/// its nodes back.
 pub(super) fn forget_lost_shards(layout: &Layout<'_>, plan: &mut Plan) {
     let policy = layout.view.policy.lost_shards;
-    let is_given_up = |shard: &&Shard| shard.nodes.iter().all(|&it| is_lost(&layout[it], policy));
+    let is_given_up =
+        |shard: &&Shard| shard.nodes.iter().all(|&node| is_lost(&layout[node], policy));
     let nodes = layout.shards.iter().filter(is_given_up).flat_map(|shard| &shard.nodes);
     for &node in nodes.filter(|&&node| !layout[node].is_up()) {
-        plan.add(node, Action::Forget {}, reason_to_forget(&layout[node]));
+        plan.add(node, PlanAction::Forget {}, reason_to_forget(&layout[node]));
     }
 }
 
-fn reason_to_forget(node: &Node) -> String {
+fn reason_to_forget(node: &PlannerNode) -> String {
     let why = match node.replaced_by {
         Some(_) => "it has returned with an empty volume and a new ID",
         None => "it is down, and no shard needs it",

@@ -1,4 +1,7 @@
-//! The nodes of a view as shards and spares, and the shards that must go.
+//! Groups the nodes of a view into shards and spares, and decides which shards must be dissolved.
+//!
+//! A *spare* is a primary with neither slots nor replicas. To *dissolve* a shard is to move its
+//! slots away and turn its nodes into spares.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -6,13 +9,13 @@ use std::collections::BTreeSet;
 use base::limits::SLOTS;
 use consensus::shard::VOTERS_MIN;
 
-use super::{Health, Index, Node, Shape, View};
+use super::{ClusterView, Index, NodeHealth, PlannerNode, Shape};
 
 #[derive(Debug)]
 pub(super) struct Shard {
     /// The primary is first.
     pub(super) nodes: Vec<Index>,
-    /// Whether the nodes that stay are too few for this shard, too.
+    /// Whether the shard must be dissolved, because too few nodes stay to keep it.
     pub(super) is_dissolving: bool,
 }
 
@@ -26,8 +29,9 @@ impl Shard {
     }
 }
 
+/// A view with its nodes grouped into shards. Indexing it with a node's index yields that node.
 pub(super) struct Layout<'a> {
-    pub(super) view: &'a View,
+    pub(super) view: &'a ClusterView,
     /// The primaries that have slots or replicas.
     pub(super) shards: Vec<Shard>,
     /// The primaries that have neither.
@@ -36,25 +40,26 @@ pub(super) struct Layout<'a> {
     pub(super) size: usize,
     /// The number of shards that the nodes allow.
     pub(super) wanted_shards: usize,
-    /// The number of nodes that [stay](Node::stays).
+    /// The number of nodes that [stay](PlannerNode::stays).
     pub(super) staying: usize,
 }
 
-impl Node {
+impl PlannerNode {
     pub(super) fn is_up(&self) -> bool {
-        self.health == Health::Up
+        self.health == NodeHealth::Up
     }
 
     /// Whether nobody should wait for the node any longer.
     pub(super) fn is_gone(&self) -> bool {
-        self.health == Health::Overdue || self.replaced_by.is_some()
+        self.health == NodeHealth::Overdue || self.replaced_by.is_some()
     }
 
+    /// Whether the node will remain in the cluster: it is neither leaving (CLUSTER LEAVE) nor gone.
     pub(super) fn stays(&self) -> bool {
         !self.is_leaving && !self.is_gone()
     }
 
-    /// Whether the node does its part in its shard.
+    /// Whether the node is up and doing its job in its shard.
     pub(super) fn works(&self) -> bool {
         self.is_up() && self.is_ready
     }
@@ -69,28 +74,32 @@ impl Node {
 }
 
 impl std::ops::Index<Index> for Layout<'_> {
-    type Output = Node;
+    type Output = PlannerNode;
 
-    fn index(&self, index: Index) -> &Node {
+    fn index(&self, index: Index) -> &PlannerNode {
         &self.view.nodes[index]
     }
 }
 
 impl<'a> Layout<'a> {
-    pub(super) fn new(view: &'a View) -> Layout<'a> {
-        let mut lists: Vec<Vec<Index>> = (0..view.nodes.len()).map(|index| vec![index]).collect();
+    pub(super) fn new(view: &'a ClusterView) -> Layout<'a> {
+        let mut groups: Vec<Vec<Index>> = (0..view.nodes.len()).map(|index| vec![index]).collect();
         for (index, node) in view.nodes.iter().enumerate() {
             if let Some(primary) = node.primary {
-                lists[primary].push(index);
+                groups[primary].push(index);
             }
         }
-        let (mut shards, mut spares) = (Vec::new(), Vec::new());
-        for nodes in lists.into_iter().filter(|nodes| view.nodes[nodes[0]].primary.is_none()) {
-            match nodes.len() > 1 || view.nodes[nodes[0]].has_slots() {
-                true => shards.push(Shard { nodes, is_dissolving: false }),
-                false => spares.push(nodes[0]),
+
+        let mut shards = Vec::new();
+        let mut spares = Vec::new();
+        for nodes in groups.into_iter().filter(|nodes| view.nodes[nodes[0]].primary.is_none()) {
+            if nodes.len() > 1 || view.nodes[nodes[0]].has_slots() {
+                shards.push(Shard { nodes, is_dissolving: false });
+            } else {
+                spares.push(nodes[0]);
             }
         }
+
         let staying = view.nodes.iter().filter(|node| node.stays()).count();
         let size = match view.policy.shape {
             Shape::Manual => 1,
@@ -99,6 +108,7 @@ impl<'a> Layout<'a> {
         };
         let size = size.max(view.policy.acks + 1);
         let wanted_shards = (staying / size).max(1);
+
         let mut layout = Layout { view, shards, spares, size, wanted_shards, staying };
         layout.choose_dissolving();
         layout
@@ -108,8 +118,8 @@ impl<'a> Layout<'a> {
         self.view.policy.shape == Shape::Manual
     }
 
-    /// The number of nodes that a shard may have now. In a cluster of one or two shards, a shard
-    /// needs a third node to fail over. So a node that no other shard needs becomes one.
+    /// The maximum number of nodes that a shard may have now. In a cluster of one or two shards, a
+    /// shard needs a third node to fail over, so it may take one that no other shard needs.
     pub(super) fn size_max(&self) -> usize {
         let is_full =
             |shard: &Shard| !shard.is_dissolving && self.staying_in(shard).count() >= self.size;
@@ -127,8 +137,8 @@ impl<'a> Layout<'a> {
         self.view.nodes.iter().map(|node| node.slots.len()).sum::<usize>() == SLOTS
     }
 
-    /// Whether each slot has an owner that serves it, and moves no slots. That proves that no other
-    /// node has any.
+    /// Whether every slot has an owner that serves it and is not moving slots, which proves that no
+    /// other node owns any.
     pub(super) fn knows_all_owners(&self) -> bool {
         let mut owners = self.view.nodes.iter().filter(|node| node.has_slots());
         self.has_all_slots() && owners.all(|node| node.works() && !node.moves_slots())
@@ -138,7 +148,7 @@ impl<'a> Layout<'a> {
         shard.nodes.iter().copied().filter(|&node| self[node].stays())
     }
 
-    /// The number of nodes that a shard lacks to commit a change.
+    /// How many more nodes a shard needs to be able to commit.
     pub(super) fn missing_to_commit(&self, shard: &Shard) -> usize {
         let count = shard.nodes.iter().filter(|&&node| !self[node].is_gone()).count();
         (self.view.policy.acks + 1).saturating_sub(count)
@@ -153,15 +163,16 @@ impl<'a> Layout<'a> {
         self.staying_in(shard).filter(|&node| self[node].domain == domain).count()
     }
 
-    /// The shards that go on, and have a primary that answers.
+    /// The shards that are not being dissolved and have a live primary.
     pub(super) fn lasting(&self) -> impl Iterator<Item = &Shard> + Clone {
         self.shards.iter().filter(|shard| !shard.is_dissolving && self[shard.primary()].is_up())
     }
 
-    /// The shards that end, but have too few nodes to commit the moves of their slots.
+    /// The shards that are being dissolved, but have too few nodes to commit their slot moves.
     pub(super) fn unable_to_end(&self) -> impl Iterator<Item = &Shard> + Clone {
-        let ending = self.shards.iter().filter(|it| it.is_dissolving && self.has_slots(it));
-        ending.filter(|it| self[it.primary()].is_up() && self.missing_to_commit(it) > 0)
+        let ending =
+            self.shards.iter().filter(|shard| shard.is_dissolving && self.has_slots(shard));
+        ending.filter(|shard| self[shard.primary()].is_up() && self.missing_to_commit(shard) > 0)
     }
 
     /// Whether a shard has enough working nodes that stay, without `other`.
@@ -171,29 +182,37 @@ impl<'a> Layout<'a> {
         self.staying_in(shard).filter(works).count() >= needed
     }
 
-    /// For each domain, the number of primaries of the shards that go on.
+    /// The number of primaries in each failure domain, among the shards that remain.
     pub(super) fn primaries_by_domain(&self) -> Vec<usize> {
         let mut counts = vec![0; self.view.nodes.len()];
-        self.lasting().for_each(|shard| counts[self[shard.primary()].domain] += 1);
+        for shard in self.lasting() {
+            counts[self[shard.primary()].domain] += 1;
+        }
         counts
     }
 
-    /// A shard with slots ends only if one of its nodes leaves. A shard that is being emptied has
-    /// the fewest slots, so later plans choose it again.
+    /// Chooses the shards to dissolve. A shard with slots is only dissolved if one of its nodes
+    /// leaves. One that is being drained has the fewest slots, so later plans choose it again.
     fn choose_dissolving(&mut self) {
         let has_leaver = |shard: &Shard| shard.nodes.iter().any(|&node| self[node].is_leaving);
+        // Rank the shards by how much they are worth keeping, best first.
         let merit = |shard: &Shard| {
             let slots = self[shard.primary()].slots.len();
             (slots > 0, !has_leaver(shard), self.staying_in(shard).count(), slots)
         };
         let mut order: Vec<&Shard> = self.shards.iter().collect();
         order.sort_by_cached_key(|shard| Reverse(merit(shard)));
-        let ends = |&(rank, shard): &(usize, &Shard)| match self.has_slots(shard) {
-            _ if self.is_manual() => has_leaver(shard) && merit(shard).2 < self.size,
-            true => has_leaver(shard) && rank >= self.wanted_shards,
-            false => rank >= self.wanted_shards || !self[shard.primary()].stays(),
+
+        let must_dissolve = |&(rank, shard): &(usize, &Shard)| {
+            if self.is_manual() {
+                has_leaver(shard) && self.staying_in(shard).count() < self.size
+            } else if self.has_slots(shard) {
+                has_leaver(shard) && rank >= self.wanted_shards
+            } else {
+                rank >= self.wanted_shards || !self[shard.primary()].stays()
+            }
         };
-        let ending = order.into_iter().enumerate().filter(ends);
+        let ending = order.into_iter().enumerate().filter(must_dissolve);
         let primaries: BTreeSet<Index> = ending.map(|(_, shard)| shard.primary()).collect();
         for shard in &mut self.shards {
             shard.is_dissolving = primaries.contains(&shard.primary());

@@ -1,5 +1,9 @@
-//! Which nodes are in which shard. A shard gets a new node before it gives up an old one, and it
-//! gives up one node at a time. So it never has fewer copies than before.
+//! Decides which nodes belong to which shard. A shard gains a new node before it gives up an old
+//! one, and gives up one at a time, so it never has fewer copies of its data than before.
+//!
+//! A *spare* is a primary with neither slots nor replicas, and an *orphan* is a replica of a
+//! forgotten node. A node *stays* if it is neither leaving (CLUSTER LEAVE) nor permanently down. To
+//! *dissolve* a shard is to move its slots away and turn its nodes into spares.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,13 +11,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use consensus::shard::VOTERS_MIN;
 
 use super::layout::{Layout, Shard};
-use super::{Action, Index, Plan, Shape};
+use super::{Index, Plan, PlanAction, Shape};
 
+/// Adds the steps that change roles. Existing shards are filled and trimmed first; new shards are
+/// only formed once the plan has nothing else to do.
 pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
     let mut spares = free_spares(layout);
     if !layout.is_manual() {
         fill_shards(layout, &mut spares, plan);
     }
+
     let mut has_failover = false;
     for shard in &layout.shards {
         if shard.is_dissolving {
@@ -25,18 +32,21 @@ pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
             has_failover = hand_over(layout, shard, plan);
         }
     }
-    for (spare, node) in layout.spares.iter().map(|&spare| (spare, &layout[spare])) {
+
+    for &spare in &layout.spares {
+        let node = &layout[spare];
         // An orphan may have the last copy of slots whose owner the planner has never known.
         if node.is_orphan && (node.is_leaving || !layout.is_manual()) && layout.has_all_slots() {
             let reason =
                 format!("{} becomes a spare, because its primary is forgotten.", node.name);
-            plan.add(spare, Action::Detach {}, reason);
+            plan.add(spare, PlanAction::Detach {}, reason);
         } else if node.is_leaving && node.is_up() && !node.is_busy && !node.has_data {
             dismiss(layout, spare, plan);
         } else if node.is_leaving {
             plan.wait(format!("{} removes its keys", node.name));
         }
     }
+
     if plan.steps.is_empty() && !layout.is_manual() {
         form_shards(layout, &spares, plan);
         lend_replica(layout, plan);
@@ -46,26 +56,29 @@ pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
     }
 }
 
-/// Forgets a leaving spare, unless it can help another shard to end. The nodes that stay may all be
-/// needed where they are.
+/// Forgets a leaving spare, unless it can help to drain another shard. The nodes that stay may all
+/// be needed where they are.
 fn dismiss(layout: &Layout<'_>, spare: Index, plan: &mut Plan) {
     match layout.unable_to_end().next() {
         Some(shard) if !layout.is_manual() => {
             let why = "that shard needs a replica to give its slots away";
             add_replica(layout, spare, shard.primary(), why, plan);
         }
-        _ => plan.add(spare, Action::Forget {}, format!("{} has left.", layout[spare].name)),
+        _ => plan.add(spare, PlanAction::Forget {}, format!("{} has left.", layout[spare].name)),
     }
 }
 
+/// Warns about shards that lack a replica, or are too small to fail over by themselves.
 fn warn_of_short_shards(layout: &Layout<'_>, plan: &mut Plan) {
     let is_short = |shard: &&Shard| {
         layout.has_slots(shard)
-            && shard.nodes.iter().filter(|&&it| !layout[it].is_gone()).count() < layout.size
+            && shard.nodes.iter().filter(|&&node| !layout[node].is_gone()).count() < layout.size
     };
-    if let count @ 1.. = layout.lasting().filter(is_short).chain(layout.unable_to_end()).count() {
+    let count = layout.lasting().filter(is_short).chain(layout.unable_to_end()).count();
+    if count > 0 {
         plan.warnings.push(format!("Shards that lack a replica: {count}. Start another node."));
     }
+
     let is_pair = |shard: &Shard| layout.staying_in(shard).count() == 2;
     if layout.shards.len() < VOTERS_MIN && layout.view.is_calm && layout.lasting().any(is_pair) {
         plan.warnings.push(
@@ -76,9 +89,10 @@ fn warn_of_short_shards(layout: &Layout<'_>, plan: &mut Plan) {
     }
 }
 
-/// Returns a sentence if too few nodes would stay.
+/// Returns an error message if too few nodes would stay.
 pub(super) fn check_remaining_nodes(layout: &Layout<'_>) -> Result<(), String> {
-    let (staying, needed) = (layout.staying, layout.view.policy.acks + 1);
+    let staying = layout.staying;
+    let needed = layout.view.policy.acks + 1;
     let mut with_slots = layout.shards.iter().filter(|shard| layout.has_slots(shard));
     if staying < needed {
         Err(format!("A shard needs {needed} nodes, and only {staying} would stay."))
@@ -89,13 +103,16 @@ pub(super) fn check_remaining_nodes(layout: &Layout<'_>) -> Result<(), String> {
     }
 }
 
-/// The spares that can become replicas. A node that has returned with an empty volume is meant for
-/// the shard of its former self. So it stays free until that shard has a primary.
+/// The spares that can become replicas. A node that came back with an empty volume is reserved for
+/// its former shard until that shard has a primary again.
 pub(super) fn free_spares(layout: &Layout<'_>) -> Vec<Index> {
-    let headless = layout.shards.iter().filter(|it| layout.has_slots(it));
+    let headless = layout.shards.iter().filter(|shard| layout.has_slots(shard));
     let headless = headless.filter(|shard| !layout[shard.primary()].is_up());
-    let awaited: BTreeSet<Index> =
-        headless.flat_map(|it| &it.nodes).filter_map(|&node| layout[node].replaced_by).collect();
+    let awaited: BTreeSet<Index> = headless
+        .flat_map(|shard| &shard.nodes)
+        .filter_map(|&node| layout[node].replaced_by)
+        .collect();
+
     let is_free = |&index: &Index| {
         let node = &layout[index];
         let is_blank = !node.has_data && !node.is_busy && !node.is_orphan;
@@ -104,6 +121,7 @@ pub(super) fn free_spares(layout: &Layout<'_>) -> Vec<Index> {
     layout.spares.iter().copied().filter(is_free).collect()
 }
 
+/// Adds a step that makes `replica` follow `primary`. `why` completes the step's description.
 pub(super) fn add_replica(
     layout: &Layout<'_>,
     replica: Index,
@@ -111,16 +129,21 @@ pub(super) fn add_replica(
     why: &str,
     plan: &mut Plan,
 ) {
-    let (name, primary_name) = (&layout[replica].name, &layout[primary].name);
+    let name = &layout[replica].name;
+    let primary_name = &layout[primary].name;
     let reason = format!("{name} becomes a replica of {primary_name}, because {why}.");
-    plan.add(replica, Action::Replicate { primary }, reason);
+    plan.add(replica, PlanAction::Replicate { primary }, reason);
 }
 
-/// Gives spares to the shards that lack nodes: one to each in turn, and first to those with slots.
+/// Assigns spares to the shards that are short of nodes, round-robin, starting with those that have
+/// slots.
 fn fill_shards(layout: &Layout<'_>, spares: &mut Vec<Index>, plan: &mut Plan) {
     let size = layout.size_max();
+    // One entry per missing node: whether the shard has no slots, its node count before this
+    // vacancy is filled, and the shard. The first two are the sort key.
     let mut vacancies: Vec<(bool, usize, &Shard)> = Vec::new();
-    // A shard that ends must commit its moves. Its nodes become spares afterwards.
+    // A shard that is being dissolved must still commit its moves. Its nodes become spares
+    // afterwards.
     for shard in layout.unable_to_end() {
         vacancies.extend(std::iter::repeat_n((false, 0, shard), layout.missing_to_commit(shard)));
     }
@@ -129,30 +152,36 @@ fn fill_shards(layout: &Layout<'_>, spares: &mut Vec<Index>, plan: &mut Plan) {
         vacancies.extend(counts.map(|count| (!layout.has_slots(shard), count, shard)));
     }
     vacancies.sort_by_key(|&(is_empty, count, _)| (is_empty, count));
-    // The spares of each domain, and the domains that each shard has got.
+
+    // The free spares in each failure domain, and the domains of the spares given to each shard.
     let mut free: BTreeMap<usize, BTreeSet<Index>> = BTreeMap::new();
     for &spare in spares.iter() {
         free.entry(layout[spare].domain).or_default().insert(spare);
     }
     let mut added: BTreeMap<Index, Vec<usize>> = BTreeMap::new();
+
     for (.., shard) in vacancies {
         let primary = shard.primary();
         let added = added.entry(primary).or_default();
         let cost = |&spare: &Index| {
             let domain = layout[spare].domain;
-            layout.count_in(shard, domain) + added.iter().filter(|&&it| it == domain).count()
+            layout.count_in(shard, domain) + added.iter().filter(|&&other| other == domain).count()
         };
-        let is_free =
-            |spare: &Index| free.get(&layout[*spare].domain).is_some_and(|it| it.contains(spare));
+        let is_free = |spare: &Index| {
+            free.get(&layout[*spare].domain).is_some_and(|spares| spares.contains(spare))
+        };
+        // A node that came back with an empty volume is preferred for its former shard.
         let returned =
             shard.nodes.iter().filter_map(|&old| layout[old].replaced_by).filter(is_free);
-        // One of these domains is new to the shard, if any is.
-        let firsts = free.values().filter_map(|it| it.first().copied()).take(size);
+        // Take one spare from each of `size` domains. If any domain is new to the shard, one of
+        // these is.
+        let firsts = free.values().filter_map(|spares| spares.first().copied()).take(size);
         let Some(spare) = returned.min_by_key(cost).or_else(|| firsts.min_by_key(cost)) else {
             break;
         };
+
         let domain = layout[spare].domain;
-        if free.get_mut(&domain).is_some_and(|it| it.remove(&spare) && it.is_empty()) {
+        if free.get_mut(&domain).is_some_and(|spares| spares.remove(&spare) && spares.is_empty()) {
             free.remove(&domain);
         }
         added.push(domain);
@@ -163,10 +192,12 @@ fn fill_shards(layout: &Layout<'_>, spares: &mut Vec<Index>, plan: &mut Plan) {
         };
         add_replica(layout, spare, primary, why, plan);
     }
-    spares.retain(|spare| free.get(&layout[*spare].domain).is_some_and(|it| it.contains(spare)));
+    spares.retain(|spare| {
+        free.get(&layout[*spare].domain).is_some_and(|spares| spares.contains(spare))
+    });
 }
 
-/// Makes new shards of the spares. Without replicas, a spare is a shard already.
+/// Forms new shards from the spares. If shards have no replicas, a spare already is one.
 fn form_shards(layout: &Layout<'_>, spares: &[Index], plan: &mut Plan) {
     let missing = layout.wanted_shards.saturating_sub(layout.shards.len());
     let count = missing.min(spares.len() / layout.size);
@@ -176,8 +207,10 @@ fn form_shards(layout: &Layout<'_>, spares: &[Index], plan: &mut Plan) {
     if !layout.view.is_calm {
         return plan.wait("nodes are joining or failing".into());
     }
+
     let domains: Vec<usize> = spares.iter().map(|&spare| layout[spare].domain).collect();
-    let groups = super::founding::group(&domains, count, layout.size, layout.primaries_by_domain());
+    let groups =
+        super::bootstrap::group(&domains, count, layout.size, layout.primaries_by_domain());
     for group in groups {
         for &replica in &group[1..] {
             let why = "the spare nodes are enough for a new shard";
@@ -186,22 +219,24 @@ fn form_shards(layout: &Layout<'_>, spares: &[Index], plan: &mut Plan) {
     }
 }
 
-/// Without spares, the poorest shard gets a replica of a shard that has two nodes more.
-/// A leaving node still has its copy, so no other shard gives up a copy for it.
+/// When there are no spares, moves a replica to the smallest shard from one that has at least two
+/// more nodes. A leaving node still has its copy, so it is not compensated for.
 fn lend_replica(layout: &Layout<'_>, plan: &mut Plan) {
     let count = |shard: &&Shard| layout.staying_in(shard).count();
-    let copies = |shard: &&Shard| shard.nodes.iter().filter(|&&it| !layout[it].is_gone()).count();
+    let copies =
+        |shard: &&Shard| shard.nodes.iter().filter(|&&index| !layout[index].is_gone()).count();
     let shards = layout.lasting().filter(|shard| layout.has_slots(shard));
     let all_work = |shard: &&Shard| shard.nodes.iter().all(|&node| layout[node].is_up());
     let poorest = layout.unable_to_end().chain(shards.clone()).min_by_key(copies);
     let (Some(poor), Some(rich)) = (poorest, shards.filter(all_work).max_by_key(count)) else {
         return;
     };
+
     let can_spare = count(&rich) >= copies(&poor) + 2 && count(&rich) > layout.view.policy.acks + 1;
     let others_work =
-        |&it: &Index| rich.nodes.iter().all(|&node| node == it || layout[node].works());
-    let replicas = rich.replicas().filter(|&it| layout[it].stays()).filter(others_work);
-    let replica = replicas.min_by_key(|&it| layout.count_in(poor, layout[it].domain));
+        |&index: &Index| rich.nodes.iter().all(|&node| node == index || layout[node].works());
+    let replicas = rich.replicas().filter(|&index| layout[index].stays()).filter(others_work);
+    let replica = replicas.min_by_key(|&index| layout.count_in(poor, layout[index].domain));
     if let Some(replica) = replica
         && can_spare
         && copies(&poor) < layout.size
@@ -210,7 +245,7 @@ fn lend_replica(layout: &Layout<'_>, plan: &mut Plan) {
     }
 }
 
-/// Makes spares of the nodes of a shard that has given all its slots away.
+/// Turns the nodes of a shard into spares once it has given all its slots away.
 fn dissolve(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) {
     let primary = &layout[shard.primary()];
     if primary.has_slots() || primary.is_busy || !(primary.is_up() || primary.is_gone()) {
@@ -218,11 +253,11 @@ fn dissolve(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) {
     }
     for &node in shard.nodes.iter().filter(|&&node| layout[node].is_up()) {
         let reason = format!("{} becomes a spare, because its shard ends.", layout[node].name);
-        plan.add(node, Action::Detach {}, reason);
+        plan.add(node, PlanAction::Detach {}, reason);
     }
 }
 
-/// Lets a replica go that leaves or that the shard has too many.
+/// Detaches a replica that is leaving, or that the shard does not need.
 fn release_replica(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) {
     let replicas = shard.replicas().filter(|&node| layout[node].is_up());
     let (node, why) = match replicas.clone().find(|&node| layout[node].is_leaving) {
@@ -232,43 +267,49 @@ fn release_replica(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) {
         }
         None => (most_needless(layout, shard), "the shard has more replicas than it needs"),
     };
+
     let Some(node) = node else { return };
     let name = &layout[node].name;
     if layout[shard.primary()].is_up() && layout.is_complete_without(shard, Some(node)) {
-        plan.add(node, Action::Detach {}, format!("{name} becomes a spare, because {why}."));
+        plan.add(node, PlanAction::Detach {}, format!("{name} becomes a spare, because {why}."));
     } else {
         plan.wait(format!("the shard of {name} needs another replica in sync"));
     }
 }
 
-/// The replica whose domain the shard has most often, and a shard that lacks a node least often.
+/// The replica to give up: the one whose failure domain is most common in this shard, and rarest in
+/// a shard that is short of nodes.
 fn most_needless(layout: &Layout<'_>, shard: &Shard) -> Option<Index> {
+    // `short` holds the shards that could use the released replica.
     let short: Vec<&Shard> =
-        layout.lasting().filter(|it| layout.staying_in(it).count() < layout.size).collect();
+        layout.lasting().filter(|shard| layout.staying_in(shard).count() < layout.size).collect();
     shard.replicas().filter(|&node| layout[node].is_up()).max_by_key(|&node| {
         let domain = layout[node].domain;
         let elsewhere = short.iter().map(|other| layout.count_in(other, domain)).min();
-        let spares = layout.spares.iter().filter(|&&it| layout[it].domain == domain).count();
+        let spares = layout.spares.iter().filter(|&&spare| layout[spare].domain == domain).count();
         let is_awaited = layout.shards.len() < layout.wanted_shards;
         let elsewhere = elsewhere.unwrap_or(if is_awaited { spares } else { 0 });
         layout.count_in(shard, domain) as i64 - elsewhere as i64
     })
 }
 
-/// Replaces a primary that leaves. Returns whether a failover runs.
+/// Replaces a primary that is leaving. Returns whether a failover is in progress.
 fn hand_over(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) -> bool {
     let primary = &layout[shard.primary()];
     if shard.nodes.iter().any(|&node| layout[node].is_busy) {
         return true;
     }
+
     let primaries = layout.primaries_by_domain();
-    let able = layout.staying_in(shard).filter(|&it| layout[it].works() && layout[it].may_lead);
-    let best = able.max_by_key(|&it| (Reverse(primaries[layout[it].domain]), layout[it].position));
+    let able =
+        layout.staying_in(shard).filter(|&node| layout[node].works() && layout[node].may_lead);
+    let best =
+        able.max_by_key(|&node| (Reverse(primaries[layout[node].domain]), layout[node].position));
     match best {
         Some(best) if layout.is_complete_without(shard, None) => {
-            let (name, leaver) = (&layout[best].name, &primary.name);
-            let reason = format!("{name} takes over, because {leaver} leaves.");
-            plan.add(best, Action::Failover { is_forced: false }, reason);
+            let reason =
+                format!("{} takes over, because {} leaves.", layout[best].name, primary.name);
+            plan.add(best, PlanAction::Failover { is_forced: false }, reason);
         }
         _ => plan.wait(format!("the shard of {} needs another replica in sync", primary.name)),
     }

@@ -1,26 +1,32 @@
-//! The planner: a pure function from a [`View`] of the cluster to the next [`Step`]s. A step is
-//! something that an operator could type. The planner has no memory. So any node can go on where
-//! another one has stopped, and a step that has had no effect is simply planned again.
-//! `crate::autopilot` builds the view and performs the steps.
+//! The planner: a pure function from a [`ClusterView`] to the next [`Step`]s. `crate::autopilot`
+//! builds the view and carries out the steps.
 //!
-//! The planner only proposes. Its view is old and partial, so the node of a step checks the step
-//! against its own state, and no step overrules the shard protocol. Silence proves nothing: the
-//! keys of a silent shard are given up only by an operator, or by `cluster-replace-lost-shards`.
+//! Each step is something that an operator could type. The planner is stateless, so any node can
+//! continue where another one stopped, and a step that had no effect is simply planned again.
 //!
-//! A plan has the steps of the first of these stages that has any:
+//! The planner only proposes. Its view is stale and partial, so the node that performs a step
+//! validates it against its own state, and no step overrules the shard protocol. An unreachable
+//! shard may still be running, so its keys are only given up by an operator, or by
+//! `cluster-replace-lost-shards`.
 //!
-//! | file | job |
+//! A plan consists of the steps of the first stage that produces any:
+//!
+//! | file | stage |
 //! |---|---|
-//! | `healing.rs` | lost shards, and nodes that are gone |
-//! | `members.rs` | gives each shard its replicas, forms new shards, and lets nodes leave |
-//! | `open_slots.rs` | completes slots that somebody has left half-moved |
-//! | `placement.rs` | keeps the nodes of a shard apart, and spreads the primaries |
-//! | `balance/` | moves slots until memory and load are even |
+//! | `healing.rs` | handle lost shards and nodes that are gone |
+//! | `members.rs` | give each shard its replicas, form new shards, and let nodes leave |
+//! | `open_slots.rs` | complete half-finished slot migrations |
+//! | `placement.rs` | spread each shard's nodes, and the primaries, over failure domains |
+//! | `balance/` | move slots until memory and load are even |
 //!
-//! `layout.rs` groups the nodes into shards for all of them. `founding.rs` arranges a new cluster.
+//! `layout.rs` groups the nodes into shards for all stages. `bootstrap.rs` lays out a new cluster.
+//!
+//! A *spare* is a primary with neither slots nor replicas. In *quorum mode*
+//! (`min-replicas-to-ack`), a shard only commits a write once enough of its replicas have
+//! acknowledged it.
 
 mod balance;
-mod founding;
+mod bootstrap;
 mod healing;
 mod layout;
 mod members;
@@ -33,18 +39,18 @@ use base::bounds;
 use base::slots::{Slot, SlotSet};
 use serde::{Deserialize, Serialize};
 
-pub use self::balance::Urge;
-pub use self::founding::{Seat, arrange};
+pub use self::balance::BalanceMode;
+pub use self::bootstrap::{BootstrapRole, arrange};
 use self::layout::Layout;
 
-/// The position of a node in [`View::nodes`].
+/// The position of a node in [`ClusterView::nodes`].
 pub type Index = usize;
 
 /// The cluster at one moment.
 #[derive(Clone, Debug, Default)]
-pub struct View {
-    /// In the order of their IDs, so that all planners break ties in the same way.
-    pub nodes: Vec<Node>,
+pub struct ClusterView {
+    /// Ordered by node ID, so that all planners break ties in the same way.
+    pub nodes: Vec<PlannerNode>,
     pub policy: Policy,
     /// Whether no node has joined or failed lately, and none is about to join.
     pub is_calm: bool,
@@ -57,14 +63,14 @@ pub struct Policy {
     /// `min-replicas-to-ack`
     pub acks: usize,
     /// `None` if slots move only for shards that come or go.
-    pub balance: Option<Urge>,
+    pub balance: Option<BalanceMode>,
     pub lost_shards: LostShards,
 }
 
-/// Who decides about the roles of the nodes.
+/// How the roles of the nodes are decided.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Shape {
-    /// The operator. Only a node that leaves changes any role.
+    /// By the operator. Roles only change when a node leaves.
     #[default]
     Manual,
     /// As many shards as the nodes allow, each with this number of replicas.
@@ -73,19 +79,21 @@ pub enum Shape {
     Group,
 }
 
-/// When the slots of a shard go on without their keys.
+/// When the slots of a lost shard are reassigned without their keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LostShards {
+    /// Never; only report the loss.
     #[default]
     Report,
-    /// When each node with data is replaced. In a shard without members, it may be overdue instead.
+    /// When every node with data has been replaced or, outside quorum mode, is overdue.
     ReplaceOverdue,
     /// When no node with data answers.
     ReplaceNow,
 }
 
+/// What the planner knows about a node's liveness.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Health {
+pub enum NodeHealth {
     /// The node has sent a report, which agrees with the view.
     #[default]
     Up,
@@ -96,28 +104,31 @@ pub enum Health {
     Overdue,
 }
 
-/// One node. The fields from `is_leaving` on come from its report.
+/// A node as the planner sees it. The fields from `is_leaving` on come from its report.
 #[derive(Clone, Debug, Default)]
-pub struct Node {
-    /// For the reasons of steps.
+pub struct PlannerNode {
+    /// The name used in step descriptions.
     pub name: String,
-    /// The number of its zone, or else of its host. Nodes with the same number may fail together.
+    /// The failure domain: a number for its zone, or else its host. Nodes in one domain may fail
+    /// together.
     pub domain: usize,
-    pub health: Health,
-    /// The node with an empty volume that has taken the name of this one.
+    pub health: NodeHealth,
+    /// The node with an empty volume that has taken this one's place.
     pub replaced_by: Option<Index>,
     /// The primary of its shard, if that is another node.
     pub primary: Option<Index>,
-    /// In order.
+    /// The slots that it owns, in ascending order.
     pub slots: Vec<SlotUse>,
     /// Whether the node may become a primary without an operator.
     pub may_lead: bool,
-    /// Whether `min-replicas-to-ack` is in force in its shard, or may be if the node is silent.
+    /// Whether its shard is in quorum mode, or may be if the node is unreachable.
     pub has_members: bool,
+    /// Whether the node has been told to leave the cluster (CLUSTER LEAVE).
     pub is_leaving: bool,
     /// Whether the node is a replica of a node that the others have forgotten.
     pub is_orphan: bool,
-    /// A primary can commit. A replica is in sync, and counts for commits.
+    /// For a primary, whether it can commit. For a replica, whether it is in sync and counts for
+    /// commits.
     pub is_ready: bool,
     /// Whether slots move, or a manual failover runs.
     pub is_busy: bool,
@@ -127,19 +138,20 @@ pub struct Node {
     pub position: Option<(u64, u64)>,
     /// `maxmemory`. 0 means no limit.
     pub capacity_bytes: u64,
-    /// `None` if `slots` lacks its figures.
+    /// `None` if the sizes and loads in `slots` have not been measured.
     pub usage: Option<Usage>,
     pub open_slots: Vec<OpenSlot>,
 }
 
-impl Node {
-    /// The bytes of some of its slots.
+impl PlannerNode {
+    /// The total size of the given slots of this node.
     pub fn bytes_of(&self, slots: &[Slot]) -> u64 {
-        let position = |slot| self.slots.binary_search_by_key(slot, |it| it.slot).ok();
-        slots.iter().filter_map(position).map(|at| self.slots[at].bytes).sum()
+        let position = |slot| self.slots.binary_search_by_key(slot, |usage| usage.slot).ok();
+        slots.iter().filter_map(position).map(|index| self.slots[index].bytes).sum()
     }
 }
 
+/// The size and load of one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotUse {
     pub slot: Slot,
@@ -164,7 +176,7 @@ pub struct Footprint {
     pub other_bytes: u64,
 }
 
-/// What a primary has measured besides the figures of its slots.
+/// What a primary has measured in addition to the size and load of each slot.
 #[derive(Clone, Debug, Default)]
 pub struct Usage {
     pub footprint: Footprint,
@@ -172,11 +184,11 @@ pub struct Usage {
     pub biggest_key: Option<(String, u64)>,
     /// The name of a key with its commands per second.
     pub hottest_key: Option<(String, u64)>,
-    /// The slots that have arrived lately, each with a node of the shard that they came from.
+    /// Slots that arrived recently, each with a node of the shard that they came from.
     pub arrivals: Vec<(Index, SlotSet)>,
 }
 
-/// A slot that moves key by key.
+/// A slot that is being migrated key by key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenSlot {
     pub slot: Slot,
@@ -188,17 +200,17 @@ pub struct OpenSlot {
     pub is_abandoned: bool,
 }
 
-/// What one node does. `N` names other nodes.
+/// What one node should do. `N` is the type by which other nodes are identified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Action<N> {
+pub enum PlanAction<N> {
     /// CLUSTER REPLICATE
     Replicate { primary: N },
     /// CLUSTER REPLICATE NO ONE, also for a primary without slots.
     Detach {},
-    /// CLUSTER FAILOVER. In a shard without members, also CLUSTER FAILOVER TAKEOVER.
+    /// CLUSTER FAILOVER. Outside quorum mode, also CLUSTER FAILOVER TAKEOVER.
     Failover { is_forced: bool },
-    /// CLUSTER FORGET. Here the node of the step is forgotten by all others.
+    /// CLUSTER FORGET. Unlike in other actions, the step's node is the one that all others forget.
     Forget {},
     /// A primary removes a replica that is gone from its members, and then sends CLUSTER FORGET.
     ForgetReplica { replica: N },
@@ -216,33 +228,43 @@ pub enum Action<N> {
     Close { slot: Slot },
 }
 
-impl<N> Action<N> {
-    /// Names the other nodes in another way.
-    pub fn map<M>(self, name: impl Fn(N) -> M) -> Action<M> {
+impl<N> PlanAction<N> {
+    /// Converts the node identifiers with `name`.
+    pub fn map<M>(self, name: impl Fn(N) -> M) -> PlanAction<M> {
         match self {
-            Action::Replicate { primary } => Action::Replicate { primary: name(primary) },
-            Action::Detach {} => Action::Detach {},
-            Action::Failover { is_forced } => Action::Failover { is_forced },
-            Action::Forget {} => Action::Forget {},
-            Action::ForgetReplica { replica } => Action::ForgetReplica { replica: name(replica) },
-            Action::Migrate { target, slots } => Action::Migrate { target: name(target), slots },
-            Action::Claim { slots } => Action::Claim { slots },
-            Action::Import { slot, source } => Action::Import { slot, source: name(source) },
-            Action::SendKeys { slot, target } => Action::SendKeys { slot, target: name(target) },
-            Action::Take { slot } => Action::Take { slot },
-            Action::Close { slot } => Action::Close { slot },
+            PlanAction::Replicate { primary } => PlanAction::Replicate { primary: name(primary) },
+            PlanAction::Detach {} => PlanAction::Detach {},
+            PlanAction::Failover { is_forced } => PlanAction::Failover { is_forced },
+            PlanAction::Forget {} => PlanAction::Forget {},
+            PlanAction::ForgetReplica { replica } => {
+                PlanAction::ForgetReplica { replica: name(replica) }
+            }
+            PlanAction::Migrate { target, slots } => {
+                PlanAction::Migrate { target: name(target), slots }
+            }
+            PlanAction::Claim { slots } => PlanAction::Claim { slots },
+            PlanAction::Import { slot, source } => {
+                PlanAction::Import { slot, source: name(source) }
+            }
+            PlanAction::SendKeys { slot, target } => {
+                PlanAction::SendKeys { slot, target: name(target) }
+            }
+            PlanAction::Take { slot } => PlanAction::Take { slot },
+            PlanAction::Close { slot } => PlanAction::Close { slot },
         }
     }
 }
 
+/// An action, and the node that should perform it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
     pub node: Index,
-    pub action: Action<Index>,
+    pub action: PlanAction<Index>,
     /// A sentence that says what happens, and why.
     pub reason: String,
 }
 
+/// The planner's result: the steps that can start now, and what it could not resolve.
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
     pub steps: Vec<Step>,
@@ -256,32 +278,36 @@ pub struct Plan {
     pub lost_slots: usize,
     /// Whether the next view must have the [`Usage`] of the primaries.
     pub needs_usage: bool,
-    /// Whether a shard gets its first slots. The balance must then go on to its end.
+    /// Whether a shard is getting its first slots, in which case the rebalance must run to
+    /// completion.
     pub is_growing: bool,
-    /// `Some` if the plan has looked at the usage of the slots. Its steps are then all moves.
-    pub urge: Option<Urge>,
+    /// `Some` if the plan has examined the slots' usage. Its steps are then all slot moves.
+    pub balance_mode: Option<BalanceMode>,
 }
 
 impl Plan {
-    /// The beginning of the warnings about single keys.
+    /// The prefix of warnings about individual keys.
     pub const ABOUT_KEY: &str = "The key ";
-    /// The beginning of the warning about lost slots.
+    /// The prefix of the warning about lost slots.
     pub const ABOUT_LOSS: &str = "The keys of ";
 
-    fn add(&mut self, node: Index, action: Action<Index>, reason: String) {
+    fn add(&mut self, node: Index, action: PlanAction<Index>, reason: String) {
         self.steps.push(Step { node, action, reason });
     }
 
+    /// Records why work cannot begin. Only the first obstacle is kept.
     fn wait(&mut self, obstacle: String) {
         self.obstacle.get_or_insert(obstacle);
     }
 }
 
 /// Returns the steps that can begin now.
-pub fn plan(view: &View) -> Plan {
-    let (layout, mut plan) = (Layout::new(view), Plan::default());
+pub fn plan(view: &ClusterView) -> Plan {
+    let layout = Layout::new(view);
+    let mut plan = Plan::default();
     healing::plan(&layout, &mut plan);
     members::plan(&layout, &mut plan);
+
     let stages = [open_slots::plan, placement::plan, balance::plan_next_moves];
     for stage in stages {
         if plan.steps.is_empty() {
@@ -292,7 +318,7 @@ pub fn plan(view: &View) -> Plan {
 }
 
 /// Returns all moves that would even out the shards (CLUSTER BALANCE DRYRUN).
-pub fn plan_balance(view: &View) -> Plan {
+pub fn plan_balance(view: &ClusterView) -> Plan {
     let mut plan = Plan::default();
     balance::plan_all_moves(&Layout::new(view), &mut plan);
     plan.warnings.extend(plan.lack_of_room.take());
@@ -300,8 +326,9 @@ pub fn plan_balance(view: &View) -> Plan {
 }
 
 /// Returns the steps that give the slots of lost shards to others (CLUSTER AUTOPILOT REPLACE-LOST).
-pub fn plan_replacement(view: &View) -> Plan {
-    let (layout, mut plan) = (Layout::new(view), Plan::default());
+pub fn plan_replacement(view: &ClusterView) -> Plan {
+    let layout = Layout::new(view);
+    let mut plan = Plan::default();
     healing::replace_lost_shards(&layout, &mut plan);
     if !plan.steps.is_empty() {
         healing::forget_lost_shards(&layout, &mut plan);
@@ -309,8 +336,8 @@ pub fn plan_replacement(view: &View) -> Plan {
     plan
 }
 
-/// Checks whether the nodes that are leaving can do so. The error is a sentence.
-pub fn check_leaving(view: &View) -> Result<(), String> {
+/// Checks whether the nodes that are leaving can do so. The error is a complete sentence.
+pub fn check_leaving(view: &ClusterView) -> Result<(), String> {
     let layout = Layout::new(view);
     members::check_remaining_nodes(&layout)?;
     balance::check_room(&layout)

@@ -1,14 +1,19 @@
-//! Keeps the nodes of a shard in different domains, and the primaries evenly in all domains. Each
-//! step lowers a count that no other step raises, so the steps end.
+//! Keeps the nodes of a shard in different failure domains, and spreads the primaries evenly over
+//! all domains. Each step lowers a count that no other step raises, so the process terminates.
+//!
+//! A *failure domain* is a zone or host whose nodes may fail together. The two counts are the pairs
+//! of nodes that share both a shard and a domain, and the imbalance of primaries between domains. A
+//! *spare* is a primary with neither slots nor replicas.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::layout::{Layout, Shard};
 use super::members::{add_replica, free_spares};
-use super::{Action, Index, Plan};
+use super::{Index, Plan, PlanAction};
 
 const APART: &str = "the nodes of a shard should lie apart";
 
+/// Plans at most one step, and only while all nodes are up and nothing else is changing.
 pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
     let nodes = &layout.view.nodes;
     let is_quiet = nodes.iter().all(|node| node.is_up() && !node.is_busy && !node.is_leaving);
@@ -16,8 +21,10 @@ pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
     if layout.is_manual() || !is_quiet || !layout.view.is_calm {
         return;
     }
+
     if layout.shards.iter().all(is_full) {
-        // The lender lacks a node for a while. It must still commit, and have a second copy.
+        // The lending shard is short of a node for a while, and must still be able to commit and
+        // have a second copy.
         let can_lend = |shard: &Shard| {
             !layout.has_slots(shard) || layout.size > layout.view.policy.acks.max(1) + 1
         };
@@ -30,21 +37,23 @@ pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
             plan.warnings.push(text.into());
         }
     }
+
     if nodes.iter().all(|node| node.is_ready) {
         spread_primaries(layout, plan);
     }
 }
 
-/// By how much the pairs in one domain become fewer if a node of `domain` takes the place of `old`.
+/// By how much the number of same-domain pairs in `shard` drops if a node in `domain` replaces
+/// `old`.
 fn gain(layout: &Layout<'_>, shard: &Shard, old: Index, domain: usize) -> i64 {
     let count = |domain| layout.count_in(shard, domain) as i64;
     if layout[old].domain == domain { 0 } else { count(layout[old].domain) - 1 - count(domain) }
 }
 
-/// One shard for each combination of domains, because such shards have the same chances.
+/// One representative shard for each combination of domains, since such shards are interchangeable.
 fn distinct<'a>(layout: &'a Layout<'_>) -> Vec<&'a Shard> {
     let key = |shard: &Shard| {
-        let mut domains: Vec<usize> = shard.nodes.iter().map(|&it| layout[it].domain).collect();
+        let mut domains: Vec<usize> = shard.nodes.iter().map(|&node| layout[node].domain).collect();
         domains[1..].sort_unstable();
         (layout.has_slots(shard), domains)
     };
@@ -52,12 +61,13 @@ fn distinct<'a>(layout: &'a Layout<'_>) -> Vec<&'a Shard> {
     shards.into_values().collect()
 }
 
+/// Whether two nodes of `shard` are in the same failure domain.
 fn is_crowded(layout: &Layout<'_>, shard: &Shard) -> bool {
     shard.replicas().any(|node| layout.count_in(shard, layout[node].domain) > 1)
 }
 
-/// A spare and the primary of a shard that it would improve. The shard then has a replica too many,
-/// and releases the worst.
+/// Finds a spare that would improve a shard's spread, and returns it with that shard's primary. The
+/// shard then has one replica too many, and releases the worst.
 fn better_spare(layout: &Layout<'_>) -> Option<(Index, Index)> {
     let spares = free_spares(layout);
     distinct(layout).into_iter().filter(|shard| is_crowded(layout, shard)).find_map(|shard| {
@@ -68,7 +78,8 @@ fn better_spare(layout: &Layout<'_>) -> Option<(Index, Index)> {
     })
 }
 
-/// The first half of an exchange of replicas: a replica, and the primary of its next shard.
+/// Finds a swap of replicas that improves the spread, and returns its first half: a replica, and
+/// the primary of its new shard.
 fn better_replica(
     layout: &Layout<'_>,
     can_lend: impl Fn(&Shard) -> bool,
@@ -76,39 +87,55 @@ fn better_replica(
     let shards = distinct(layout);
     let exchange = |from: &Shard, to: &Shard| {
         let improves = |&moved: &Index| {
-            let others_work = from.nodes.iter().all(|&it| it == moved || layout[it].is_ready);
+            let others_work = from.nodes.iter().all(|&node| node == moved || layout[node].is_ready);
             let total = |back: Index| {
                 gain(layout, to, back, layout[moved].domain)
                     + gain(layout, from, moved, layout[back].domain)
             };
             others_work && to.replicas().any(|back| total(back) > 0)
         };
-        let moved = can_lend(from).then(|| from.replicas().find(improves))??;
+        if !can_lend(from) {
+            return None;
+        }
+        let moved = from.replicas().find(improves)?;
         Some((moved, to.primary()))
     };
-    shards.iter().find(|shard| can_lend(shard))?;
-    // An exchange helps only if one shard has two nodes more in some domain than the other.
+    if !shards.iter().any(|shard| can_lend(shard)) {
+        return None;
+    }
+
+    // A swap only helps if one shard has at least two more nodes in some domain than the other.
     let mut emptier: BTreeMap<(usize, usize), Vec<&Shard>> = BTreeMap::new();
-    let mut replicas = shards.iter().flat_map(|&it| it.replicas().map(move |node| (it, node)));
+    let mut replicas =
+        shards.iter().flat_map(|&shard| shard.replicas().map(move |node| (shard, node)));
     replicas.find_map(|(crowded, node)| {
         let domain = layout[node].domain;
-        let most = layout.count_in(crowded, domain).checked_sub(2)?;
-        let others = emptier.entry((domain, most)).or_insert_with(|| {
-            shards.iter().copied().filter(|it| layout.count_in(it, domain) <= most).collect()
+        let count_max = layout.count_in(crowded, domain).checked_sub(2)?;
+        let partners = emptier.entry((domain, count_max)).or_insert_with(|| {
+            shards
+                .iter()
+                .copied()
+                .filter(|shard| layout.count_in(shard, domain) <= count_max)
+                .collect()
         });
-        others.iter().find_map(|it| exchange(crowded, it).or_else(|| exchange(it, crowded)))
+        partners
+            .iter()
+            .find_map(|other| exchange(crowded, other).or_else(|| exchange(other, crowded)))
     })
 }
 
-/// Searches a chain of failovers from a domain with many primaries to one with two fewer, and plans
-/// the last of them. The next plan then finds a shorter chain.
+/// Searches for a chain of failovers from a domain with many primaries to one with at least two
+/// fewer, and plans the last of them. The next plan then finds a shorter chain.
 fn spread_primaries(layout: &Layout<'_>, plan: &mut Plan) {
     let counts = layout.primaries_by_domain();
+    // For each domain, the replicas that could take over from a primary in that domain.
     let mut successors: Vec<Vec<Index>> = vec![Vec::new(); counts.len()];
     for shard in layout.lasting().filter(|shard| layout.has_slots(shard)) {
         let able = shard.replicas().filter(|&node| layout[node].may_lead);
         successors[layout[shard.primary()].domain].extend(able);
     }
+
+    // Search breadth-first over the domains, starting with those that have the most primaries.
     let mut starts: Vec<usize> = (0..counts.len()).filter(|&domain| counts[domain] > 1).collect();
     starts.sort_by_key(|&domain| std::cmp::Reverse(counts[domain]));
     let mut is_seen = vec![false; counts.len()];
@@ -122,7 +149,7 @@ fn spread_primaries(layout: &Layout<'_>, plan: &mut Plan) {
             if let Some(&node) = successors[domain].iter().find(is_end) {
                 let name = &layout[node].name;
                 let reason = format!("{name} takes over, because primaries should lie apart.");
-                return plan.add(node, Action::Failover { is_forced: false }, reason);
+                return plan.add(node, PlanAction::Failover { is_forced: false }, reason);
             }
             queue.extend(successors[domain].iter().map(|&node| layout[node].domain));
         }

@@ -1,4 +1,4 @@
-//! Plans for views that are written by hand. A small model performs the steps.
+//! Tests of the planner on hand-written views. A small model carries out the steps.
 
 use base::limits::SLOTS;
 use base::rng::Rng;
@@ -7,32 +7,40 @@ use super::*;
 
 const MB: u64 = 1 << 20;
 
-fn node(domain: usize, primary: Option<Index>) -> Node {
-    let (is_ready, may_lead, usage) = (true, true, Some(Usage::default()));
-    Node { domain, primary, is_ready, may_lead, usage, ..Node::default() }
+fn node(domain: usize, primary: Option<Index>) -> PlannerNode {
+    PlannerNode {
+        domain,
+        primary,
+        is_ready: true,
+        may_lead: true,
+        usage: Some(Usage::default()),
+        ..PlannerNode::default()
+    }
 }
 
 /// Primaries without replicas that share the slots evenly, and `spares` further nodes.
-fn cluster(shards: usize, spares: usize, mut bytes: impl FnMut(usize) -> u64) -> View {
+fn cluster(shards: usize, spares: usize, mut bytes: impl FnMut(usize) -> u64) -> ClusterView {
     let mut nodes = vec![node(0, None); shards + spares];
     for slot in 0..SLOTS {
         let used = SlotUse { slot: Slot(slot as u16), bytes: bytes(slot), load: 0 };
         nodes[slot * shards / SLOTS].slots.push(used);
     }
-    let (shape, balance) = (Shape::Shards { replicas: 0 }, Some(Urge::Requested));
-    View { nodes, policy: Policy { shape, balance, ..Policy::default() }, is_calm: true }
+    let shape = Shape::Shards { replicas: 0 };
+    let balance = Some(BalanceMode::Requested);
+    ClusterView { nodes, policy: Policy { shape, balance, ..Policy::default() }, is_calm: true }
 }
 
 /// Performs steps until there are none. Returns the bytes and the slots that have moved.
-fn settle(view: &mut View) -> (u64, Vec<Slot>) {
-    let (mut bytes, mut moved) = (0, Vec::new());
+fn settle(view: &mut ClusterView) -> (u64, Vec<Slot>) {
+    let mut bytes = 0;
+    let mut moved = Vec::new();
     for _ in 0..500 {
         let steps = plan(view).steps;
         if steps.is_empty() {
             return (bytes, moved);
         }
         for Step { node, action, .. } in steps {
-            if let Action::Migrate { slots, .. } = &action {
+            if let PlanAction::Migrate { slots, .. } = &action {
                 bytes += view.nodes[node].bytes_of(slots);
                 moved.extend(slots);
             }
@@ -42,22 +50,24 @@ fn settle(view: &mut View) -> (u64, Vec<Slot>) {
     panic!("the steps do not end: {:?}", plan(view).steps);
 }
 
-fn perform(nodes: &mut [Node], node: Index, action: Action<Index>) {
+fn perform(nodes: &mut [PlannerNode], node: Index, action: PlanAction<Index>) {
     match action {
-        Action::Migrate { target, slots } => {
-            let moves = |it: &mut SlotUse| slots.binary_search(&it.slot).is_ok();
+        PlanAction::Migrate { target, slots } => {
+            let moves = |usage: &mut SlotUse| slots.binary_search(&usage.slot).is_ok();
             let taken: Vec<SlotUse> = nodes[node].slots.extract_if(.., moves).collect();
             assert_eq!(taken.len(), slots.len());
             let arrival = (node, slots.iter().copied().collect());
             nodes[target].usage.as_mut().unwrap().arrivals.push(arrival);
             nodes[target].slots.extend(taken);
-            nodes[target].slots.sort_by_key(|it| it.slot);
+            nodes[target].slots.sort_by_key(|usage| usage.slot);
         }
-        Action::Replicate { primary } => nodes[node].primary = Some(primary),
-        Action::Detach {} => nodes[node].primary = None,
-        Action::Failover { .. } => {
+        PlanAction::Replicate { primary } => nodes[node].primary = Some(primary),
+        PlanAction::Detach {} => nodes[node].primary = None,
+        PlanAction::Failover { .. } => {
             let old = nodes[node].primary;
-            nodes.iter_mut().filter(|it| it.primary == old).for_each(|it| it.primary = Some(node));
+            for replica in nodes.iter_mut().filter(|other| other.primary == old) {
+                replica.primary = Some(node);
+            }
             nodes[old.unwrap()].primary = Some(node);
             nodes[node].primary = None;
             nodes[node].slots = std::mem::take(&mut nodes[old.unwrap()].slots);
@@ -66,11 +76,11 @@ fn perform(nodes: &mut [Node], node: Index, action: Action<Index>) {
     }
 }
 
-fn sizes(view: &View) -> Vec<u64> {
-    view.nodes.iter().map(|node| node.slots.iter().map(|it| it.bytes).sum()).collect()
+fn sizes(view: &ClusterView) -> Vec<u64> {
+    view.nodes.iter().map(|node| node.slots.iter().map(|usage| usage.bytes).sum()).collect()
 }
 
-fn ranges(node: &Node) -> usize {
+fn ranges(node: &PlannerNode) -> usize {
     node.slots.chunk_by(|a, b| a.slot.0 + 1 == b.slot.0).count()
 }
 
@@ -112,9 +122,11 @@ fn a_huge_key_is_named_and_stays() {
 #[test]
 fn hot_slots_spread_but_a_hot_key_is_only_named() {
     let mut view = cluster(3, 0, |_| 1000);
-    view.nodes[0].slots[..9].iter_mut().for_each(|slot| slot.load = 1000);
+    for slot in &mut view.nodes[0].slots[..9] {
+        slot.load = 1000;
+    }
     settle(&mut view);
-    let load = |node: &Node| node.slots.iter().map(|it| it.load).sum::<u64>();
+    let load = |node: &PlannerNode| node.slots.iter().map(|usage| usage.load).sum::<u64>();
     assert_eq!(view.nodes.iter().map(load).max(), Some(3000));
 
     let mut view = cluster(3, 0, |_| 1000);
@@ -137,18 +149,20 @@ fn slots_do_not_return_at_once() {
 fn nothing_moves_while_a_node_is_down_or_for_little_gain() {
     let mut view = cluster(3, 0, |slot| if slot < 5000 { 1040 } else { 1000 });
     assert!(!plan(&view).steps.is_empty());
-    view.nodes[2].health = Health::Down;
+    view.nodes[2].health = NodeHealth::Down;
     assert!(plan(&view).steps.is_empty());
-    (view.nodes[2].health, view.policy.balance) = (Health::Up, Some(Urge::Automatic));
+    (view.nodes[2].health, view.policy.balance) = (NodeHealth::Up, Some(BalanceMode::Automatic));
     assert!(plan(&view).steps.is_empty());
 }
 
 #[test]
 fn leaving_needs_room_and_another_node() {
     let mut view = cluster(2, 0, |_| 1000);
-    view.nodes.iter_mut().for_each(|node| node.capacity_bytes = 20 * MB);
     let footprint = Footprint { lasting_bytes: 8 * MB, evictable_bytes: 0, other_bytes: 3 * MB };
-    view.nodes.iter_mut().for_each(|node| node.usage.as_mut().unwrap().footprint = footprint);
+    for node in &mut view.nodes {
+        node.capacity_bytes = 20 * MB;
+        node.usage.as_mut().unwrap().footprint = footprint;
+    }
     view.nodes[0].is_leaving = true;
     assert!(check_leaving(&view).unwrap_err().contains("no room"));
     assert!(plan(&view).steps.is_empty());
@@ -171,7 +185,7 @@ fn a_balance_of_any_slots_ends_with_few_bytes_moved() {
         let mean = before.iter().sum::<u64>() / before.len() as u64;
         let least: u64 = before.iter().map(|size| size.saturating_sub(mean)).sum();
         let (bytes, _) = settle(&mut view);
-        assert!(view.nodes.iter().all(Node::has_slots), "seed {seed}");
+        assert!(view.nodes.iter().all(PlannerNode::has_slots), "seed {seed}");
         assert!(bytes <= least + least / 5 + MB, "seed {seed}: {bytes} for {least}");
         let limit = mean + mean / 20 + MB;
         assert!(sizes(&view).iter().all(|&size| size <= limit), "seed {seed}: {:?}", sizes(&view));
@@ -186,9 +200,11 @@ fn the_nodes_of_each_shard_end_up_apart() {
         let domains: Vec<usize> = (0..shards * size).map(|node| node % size).collect();
         let mut view = cluster(shards, 0, |_| 100);
         view.policy = Policy { shape: Shape::Shards { replicas: size - 1 }, ..Policy::default() };
-        for (at, seat) in arrange(&domains, view.policy.shape, None).into_iter().enumerate() {
-            view.nodes.extend((at >= shards).then(|| node(0, seat.replica_of)));
-            view.nodes[at].domain = domains[seat.founder];
+        for (index, role) in arrange(&domains, view.policy.shape, None).into_iter().enumerate() {
+            if index >= shards {
+                view.nodes.push(node(0, role.replica_of));
+            }
+            view.nodes[index].domain = domains[role.node];
         }
         for domain in 0..size {
             view.nodes.extend(vec![node(domain, None); more]);
@@ -208,8 +224,9 @@ fn the_nodes_of_each_shard_end_up_apart() {
 fn a_spare_is_a_third_node_until_it_is_needed_for_a_shard() {
     let mut view = cluster(1, 2, |_| 100);
     view.policy.shape = Shape::Shards { replicas: 1 };
-    let shards =
-        |view: &View| Vec::from_iter(Layout::new(view).shards.iter().map(|it| it.nodes.len()));
+    let shards = |view: &ClusterView| {
+        Vec::from_iter(Layout::new(view).shards.iter().map(|shard| shard.nodes.len()))
+    };
     settle(&mut view);
     assert_eq!((shards(&view), plan(&view).warnings.len()), (vec![3], 0));
     view.nodes.push(node(0, None));
@@ -231,24 +248,24 @@ fn a_node_that_leaves_ends_no_other_shard() {
 fn a_shard_that_ends_first_gets_the_replica_that_its_moves_need() {
     let mut view = cluster(2, 1, |_| 100);
     (view.policy.shape, view.policy.acks) = (Shape::Shards { replicas: 1 }, 1);
-    view.nodes.push(Node { is_leaving: true, ..node(0, Some(0)) });
+    view.nodes.push(PlannerNode { is_leaving: true, ..node(0, Some(0)) });
     view.nodes[1].is_leaving = true;
-    assert_eq!(plan(&view).steps[0].action, Action::Replicate { primary: 1 });
+    assert_eq!(plan(&view).steps[0].action, PlanAction::Replicate { primary: 1 });
 }
 
 #[test]
 fn without_a_spare_a_shard_that_ends_gets_any_node_that_others_can_do_without() {
-    let with = |replicas: usize, further: Option<Node>| {
+    let with = |replicas: usize, further: Option<PlannerNode>| {
         let mut view = cluster(2, 0, |_| 100);
         (view.policy.shape, view.policy.acks) = (Shape::Shards { replicas }, 1);
         (view.nodes[1].is_leaving, view.nodes[1].is_ready) = (true, false);
         view.nodes.extend([node(0, Some(0))].into_iter().chain(further));
         plan(&view)
     };
-    let leaver = Node { is_leaving: true, ..node(0, None) };
+    let leaver = PlannerNode { is_leaving: true, ..node(0, None) };
     for plan in [with(1, Some(leaver)), with(2, Some(node(0, Some(0))))] {
         let actions: Vec<_> = plan.steps.into_iter().map(|step| step.action).collect();
-        assert_eq!(actions, [Action::Replicate { primary: 1 }]);
+        assert_eq!(actions, [PlanAction::Replicate { primary: 1 }]);
     }
     assert_eq!(with(1, None).warnings[0], "Shards that lack a replica: 1. Start another node.");
 }
@@ -259,7 +276,7 @@ fn a_shard_ends_although_another_one_waits_for_its_replica() {
     (view.policy.shape, view.policy.acks) = (Shape::Shards { replicas: 1 }, 1);
     view.nodes.extend([node(0, Some(0)), node(0, Some(1))]);
     (view.nodes[0].is_leaving, view.nodes[2].is_ready) = (true, false);
-    assert!(matches!(plan(&view).steps[0].action, Action::Migrate { target: 1, .. }));
+    assert!(matches!(plan(&view).steps[0].action, PlanAction::Migrate { target: 1, .. }));
 }
 
 #[test]
@@ -267,24 +284,28 @@ fn a_full_shard_gets_nothing_beside_one_without_a_limit() {
     let mut view = cluster(3, 0, |_| 1000);
     (view.nodes[0].is_leaving, view.nodes[1].capacity_bytes) = (true, 6 * MB);
     let steps = plan_balance(&view).steps;
-    assert!(steps.iter().all(|step| matches!(step.action, Action::Migrate { target: 2, .. })));
+    assert!(steps.iter().all(|step| matches!(step.action, PlanAction::Migrate { target: 2, .. })));
 }
 
 #[test]
 fn a_group_keeps_its_third_node_until_it_has_another() {
     let mut view = cluster(1, 0, |_| 0);
     view.policy.shape = Shape::Group;
-    view.nodes.extend([node(0, Some(0)), Node { health: Health::Overdue, ..node(0, Some(0)) }]);
+    view.nodes.extend([
+        node(0, Some(0)),
+        PlannerNode { health: NodeHealth::Overdue, ..node(0, Some(0)) },
+    ]);
     assert!(plan(&view).steps.is_empty());
     view.nodes.push(node(0, Some(0)));
-    assert_eq!(plan(&view).steps[0].action, Action::ForgetReplica { replica: 2 });
+    assert_eq!(plan(&view).steps[0].action, PlanAction::ForgetReplica { replica: 2 });
 }
 
 #[test]
 fn a_silent_spare_is_forgotten_only_while_all_owners_are_at_rest() {
     let mut view = cluster(1, 1, |_| 0);
-    (view.policy.shape, view.nodes[1].health) = (Shape::Shards { replicas: 1 }, Health::Overdue);
-    assert_eq!(plan(&view).steps[0].action, Action::Forget {});
+    (view.policy.shape, view.nodes[1].health) =
+        (Shape::Shards { replicas: 1 }, NodeHealth::Overdue);
+    assert_eq!(plan(&view).steps[0].action, PlanAction::Forget {});
     view.nodes[0].is_busy = true;
     assert!(plan(&view).steps.is_empty());
 }
@@ -295,24 +316,24 @@ fn slots_without_an_owner_are_not_lost_while_a_node_is_silent() {
     view.nodes[1].slots.clear();
     assert_eq!(plan(&view).lost_slots, SLOTS / 2);
     view.policy.lost_shards = LostShards::ReplaceOverdue;
-    view.nodes[1].health = Health::Down;
+    view.nodes[1].health = NodeHealth::Down;
     assert_eq!(plan(&view).lost_slots, 0);
 }
 
 #[test]
-fn a_takeover_needs_a_shard_without_members_whose_nodes_have_loaded() {
+fn a_takeover_needs_a_shard_outside_quorum_mode_whose_nodes_have_loaded() {
     let mut view = cluster(1, 1, |_| 0);
     view.policy.shape = Shape::Group;
-    (view.nodes[0].health, view.nodes[0].replaced_by) = (Health::Overdue, Some(1));
-    let replica = Node { has_data: true, position: Some((1, 7)), ..node(0, Some(0)) };
-    let takes_over = |other: Node| {
+    (view.nodes[0].health, view.nodes[0].replaced_by) = (NodeHealth::Overdue, Some(1));
+    let replica = PlannerNode { has_data: true, position: Some((1, 7)), ..node(0, Some(0)) };
+    let takes_over = |other: PlannerNode| {
         let nodes = [view.nodes.clone(), vec![replica.clone(), other]].concat();
-        let steps = plan(&View { nodes, ..view.clone() }).steps;
-        steps.iter().any(|step| step.action == Action::Failover { is_forced: true })
+        let steps = plan(&ClusterView { nodes, ..view.clone() }).steps;
+        steps.iter().any(|step| step.action == PlanAction::Failover { is_forced: true })
     };
     assert!(takes_over(replica.clone()));
-    assert!(!takes_over(Node { position: None, ..replica.clone() }));
-    assert!(!takes_over(Node { has_members: true, ..replica.clone() }));
+    assert!(!takes_over(PlannerNode { position: None, ..replica.clone() }));
+    assert!(!takes_over(PlannerNode { has_members: true, ..replica.clone() }));
 }
 
 /// Both nodes of a shard leave, and the nodes that will replace them are not free yet.
@@ -321,8 +342,12 @@ fn no_shard_gives_up_a_copy_for_nodes_that_leave() {
     let mut view = cluster(3, 2, |_| 0);
     view.policy = Policy { shape: Shape::Shards { replicas: 1 }, ..Policy::default() };
     view.nodes.extend((0..3).map(|primary| node(0, Some(primary))));
-    [0, 5].into_iter().for_each(|leaver| view.nodes[leaver].is_leaving = true);
-    [3, 4].into_iter().for_each(|spare| view.nodes[spare].is_busy = true);
+    for leaver in [0, 5] {
+        view.nodes[leaver].is_leaving = true;
+    }
+    for spare in [3, 4] {
+        view.nodes[spare].is_busy = true;
+    }
     let steps = plan(&view).steps;
     assert!(steps.is_empty(), "{steps:?}");
 }
@@ -337,15 +362,20 @@ fn no_shard_lends_its_only_replica_for_a_better_placement() {
     assert!(crowded.steps.is_empty() && crowded.warnings[0].contains("Start a spare"));
     view.nodes.push(node(0, None));
     settle(&mut view);
-    let is_apart = |it: &Node| it.primary.is_none_or(|at| view.nodes[at].domain != it.domain);
+    let is_apart = |node: &PlannerNode| {
+        node.primary.is_none_or(|primary| view.nodes[primary].domain != node.domain)
+    };
     assert!(view.nodes.iter().all(is_apart) && plan(&view).warnings.is_empty());
 }
 
 /// Clients fill a cache of 100 MB, and it evicts what is too much.
-fn fill_cache(node: &mut Node, other_bytes: u64) {
-    let (evictable_bytes, slots) = (100 * MB - other_bytes, node.slots.len() as u64);
+fn fill_cache(node: &mut PlannerNode, other_bytes: u64) {
+    let evictable_bytes = 100 * MB - other_bytes;
+    let bytes_per_slot = evictable_bytes / node.slots.len() as u64;
     node.capacity_bytes = 100 * MB;
-    node.slots.iter_mut().for_each(|slot| slot.bytes = evictable_bytes / slots);
+    for slot in &mut node.slots {
+        slot.bytes = bytes_per_slot;
+    }
     let footprint = Footprint { lasting_bytes: 0, evictable_bytes, other_bytes };
     node.usage.as_mut().unwrap().footprint = footprint;
 }
@@ -359,7 +389,7 @@ fn full_caches_share_the_slots_of_a_leaver_in_portions() {
     assert_eq!(check_leaving(&view), Ok(()));
     while view.nodes[0].has_slots() {
         let action = plan(&view).steps.remove(0).action;
-        let Action::Migrate { slots, .. } = &action else { panic!("{action:?}") };
+        let PlanAction::Migrate { slots, .. } = &action else { panic!("{action:?}") };
         assert!(view.nodes[0].bytes_of(slots) <= 10 * MB);
         perform(&mut view.nodes, 0, action);
         (1..3).for_each(|at| fill_cache(&mut view.nodes[at], others[at]));

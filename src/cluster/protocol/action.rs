@@ -1,30 +1,32 @@
-//! What the parts of the cluster ask for: actions of the event loop, work at the end of the turn,
-//! and notices for the autopilot. The loop performs the actions in order, so nodes.conf is on disk
-//! before later packets are sent.
+//! The outputs of the cluster state machine: actions for the event loop, deferred work for the end
+//! of the iteration, and notices for the autopilot.
+//!
+//! The event loop performs actions in order, which guarantees that nodes.conf is on disk before any
+//! packet queued after the save is sent.
 
 use base::slots::Slot;
 use bitflags::bitflags;
 use bytes::Bytes;
 
-use crate::protocol::wire::{Header, MessageKind};
+use crate::protocol::wire::{MessageKind, PacketHeader};
 use crate::protocol::{
-    Address, ClusterId, KeyNames, LinkId, MigrationId, NodeId, ShardId, SlotSet,
+    ClusterId, KeyNames, LinkId, MigrationId, NodeAddress, NodeId, ShardId, SlotSet,
 };
 
-/// Shortest time between two warnings that repeat.
+/// Minimum interval between repeated warnings.
 const WARNING_MS: u64 = 10_000;
 
-/// Collects the requests of all parts until the cluster or the event loop takes them.
+/// Buffers the outputs of all components until the cluster or the event loop drains them.
 #[derive(Debug, Default)]
 pub struct Outbox {
     pub(super) todo: Todo,
-    pub(super) actions: Vec<Action>,
-    notices: Vec<Notice>,
+    pub(super) actions: Vec<ClusterAction>,
+    notices: Vec<AutopilotNotice>,
     warned_ms: u64,
 }
 
 impl Outbox {
-    /// Requests work for [`super::Cluster::before_sleep`].
+    /// Schedules work for [`super::Cluster::before_sleep`].
     pub fn mark(&mut self, todo: Todo) {
         self.todo |= todo;
     }
@@ -38,7 +40,7 @@ impl Outbox {
         is_due
     }
 
-    pub fn notify(&mut self, notice: Notice) {
+    pub fn notify(&mut self, notice: AutopilotNotice) {
         self.notices.push(notice);
     }
 
@@ -48,18 +50,20 @@ impl Outbox {
     }
 
     /// Removes and returns the notices, in order.
-    pub fn take_notices(&mut self) -> Vec<Notice> {
+    pub fn take_notices(&mut self) -> Vec<AutopilotNotice> {
         std::mem::take(&mut self.notices)
     }
 }
 
 bitflags! {
-    /// Work for the end of the turn (Redis: CLUSTER_TODO_*).
+    /// Work deferred to the end of the event-loop iteration (Redis: CLUSTER_TODO_*).
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct Todo: u16 {
+        /// Recompute whether the cluster is up (`cluster_state`).
         const UPDATE_STATE = 1;
+        /// Take the next step of a failover.
         const FAILOVER = 1 << 1;
-        /// Send a heartbeat to the new primary, so that this replica can confirm writes at once.
+        /// Send a heartbeat to the new primary, so that it accepts this replica's acks at once.
         const GREET_PRIMARY = 1 << 2;
         /// Process the heartbeats that arrived during a busy script.
         const POSTPONED = 1 << 3;
@@ -67,34 +71,34 @@ bitflags! {
         const SHARD = 1 << 4;
         /// Apply the rules of the slot map.
         const SLOTS = 1 << 5;
-        /// Find the primary of each shard again.
+        /// Recompute the primary of each shard.
         const LEADERS = 1 << 6;
         /// Send a heartbeat to all nodes.
         const ANNOUNCE = 1 << 7;
     }
 }
 
-/// Work that the event loop does for the cluster.
+/// A side effect that the event loop performs on behalf of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
-    /// Open a link. The loop reports the result by `link_connected` or `link_closed`.
+pub enum ClusterAction {
+    /// Open a link. The event loop reports the result through `link_connected` or `link_closed`.
     Connect {
         link: LinkId,
         /// Address or host name.
         host: Box<str>,
         port: u16,
     },
-    /// Queue a packet on a link. A packet for several nodes is stored only once.
+    /// Queue a packet on a link. The buffer is shared if the packet goes to several nodes.
     Send {
         link: LinkId,
-        /// The kind of packet. Messages of PUBLISH wait until the cluster's own packets are sent.
+        /// Used for prioritization: the cluster's own packets are sent before Pub/Sub messages.
         kind: MessageKind,
         /// The whole packet.
         packet: Bytes,
     },
     /// Close a link. The cluster has already removed it, so the loop does not call `link_closed`.
     Close(LinkId),
-    /// Write nodes.conf. The loop reports the result by `note_saved`.
+    /// Write nodes.conf. The event loop reports the result through `note_saved`.
     Save {
         /// Whether the file must be on disk before any later packet is sent.
         fsync: bool,
@@ -106,23 +110,24 @@ pub enum Action {
     /// `Leave`, and when the primary's address changes. The data of this node is still a copy of
     /// that primary.
     FollowAgain(Box<str>, u16),
-    /// Be a replica without a link until the next `Follow` or `FollowAgain`. So the log and the
-    /// keys stay as they are.
+    /// Stay a replica, but disconnect until the next `Follow` or `FollowAgain`. This freezes the
+    /// log and the keyspace.
     Leave,
-    /// This replica has left a shard. Its offset does not count until its next sync.
+    /// This replica has left the given shard, so its offset is meaningless until the next sync.
     DisownData(ShardId),
-    /// Close the sessions of the former term, and call `begin_term`. Follows `Follow(None)`.
+    /// Close the previous term's sessions and call `begin_term`. Comes after `Follow(None)`.
     BeginTerm,
-    /// Ask the replicas to confirm the whole log.
+    /// Ask the replicas to acknowledge the whole log.
     RequestAcks,
-    /// The answers of `is_governed` or `leads` have changed.
+    /// Recompute the conditions that hold back requests and replies, because the result of
+    /// `is_quorum_mode` or `leads` has changed.
     UpdateGates,
     /// Pause client writes until this time, because a replica is about
     /// to take over. `None` ends the pause.
     PauseWrites(Option<u64>),
     /// Begin an atomic migration of slots to a node that has asked for them.
     Export { id: MigrationId, target: NodeId, slots: SlotSet },
-    /// The slots that this node has asked for will not come.
+    /// The source has refused to export the slots that this node requested.
     NoExport { id: MigrationId, reason: String },
     /// Call `send_libraries` for this node.
     SendLibraries(NodeId),
@@ -130,7 +135,7 @@ pub enum Action {
     CopyLibraries(super::LibraryTexts),
     /// Delete the keys of a slot, because this replica has left its shard.
     DropSlotKeys(Slot),
-    /// Delete all keys and function libraries, also from the files, because this node has left.
+    /// Delete all keys and function libraries, on disk too, because this node left the cluster.
     DropData,
     /// Delete keys that a failed MIGRATE may have left on this node.
     DropKeys(KeyNames),
@@ -148,14 +153,15 @@ pub enum Action {
 
 /// An event for the autopilot.
 #[derive(Debug)]
-pub enum Notice {
-    /// A known node has sent a message, and has signed it if that is required.
-    Message(Sender, Box<[u8]>),
-    /// A greeting has arrived. Its sender may be unknown.
-    Greeting(Greeter, Box<[u8]>),
+pub enum AutopilotNotice {
+    /// A message from a known node. Its signature, if one is required, has been verified.
+    Message(MessageSender, Box<[u8]>),
+    /// A greeting has arrived, in which a node describes itself to one of its seeds. Its sender may
+    /// be unknown.
+    Greeting(GreetingSender, Box<[u8]>),
     /// A link from [`super::Peers::open_probe`] is connected.
     ProbeConnected(LinkId),
-    /// This node is new, and has refused a packet from the cluster with this ID.
+    /// This node is new, and has rejected a packet from the cluster with this ID.
     CalledBy(ClusterId),
     /// The text from [`super::Store::set_autopilot_state`] has reached the disk.
     StateSynced,
@@ -163,15 +169,16 @@ pub enum Notice {
     Reset,
     /// CLUSTER LEAVE is complete.
     HasLeft,
-    /// This node stands in this epoch without the promises of its members.
+    /// This node is campaigning in this epoch without the promises of its members, which would
+    /// prove that it has every committed write.
     ForcedCandidacy(u64),
-    /// A sentence for the operator.
+    /// A warning to show to the operator.
     Warning(String),
 }
 
 /// The sender of a message, as the header of the packet describes it.
 #[derive(Debug)]
-pub struct Sender {
+pub struct MessageSender {
     pub id: NodeId,
     pub replica_of: Option<NodeId>,
     /// The slots that the sender claims. `None` if the sender is a replica or claims no slots.
@@ -180,21 +187,21 @@ pub struct Sender {
 
 /// The sender of a greeting.
 #[derive(Debug)]
-pub struct Greeter {
+pub struct GreetingSender {
     pub link: LinkId,
     pub id: NodeId,
-    pub address: Address,
+    pub address: NodeAddress,
     pub cluster: Option<ClusterId>,
-    /// Whether the sender has another `cluster-name` than this node.
+    /// Whether the sender's `cluster-name` differs from this node's.
     pub has_other_name: bool,
     /// Whether the sender has the same `cluster-name`, and this name is not empty.
-    pub is_vouched_for: bool,
+    pub has_same_name: bool,
 }
 
-impl Sender {
-    pub(super) fn of(header: &Header) -> Sender {
+impl MessageSender {
+    pub(super) fn of(header: &PacketHeader) -> MessageSender {
         let has_slots = header.replica_of.is_none() && !header.slots.is_empty();
         let slots = has_slots.then(|| header.slots.clone());
-        Sender { id: header.sender, replica_of: header.replica_of, slots }
+        MessageSender { id: header.sender, replica_of: header.replica_of, slots }
     }
 }

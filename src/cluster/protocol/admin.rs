@@ -1,19 +1,24 @@
-//! The operations of an operator and of the autopilot: mostly the subcommands of CLUSTER. Each
-//! operation checks everything before it changes anything. This file defines all error messages for
-//! refused operations, with Redis's wording.
+//! Administrative operations, requested by an operator (mostly CLUSTER subcommands) or by the
+//! autopilot.
+//!
+//! Each operation validates everything before it changes anything. The error messages for all
+//! refused operations are defined here, in Redis's wording.
+//!
+//! A *term* is the reign of one primary in a shard. In *quorum mode* (`min-replicas-to-ack`), the
+//! *members* of a shard are the nodes whose acknowledgements commit its writes.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use base::slots::{Slot, all_slots};
 use base::text::error_text;
-use consensus::slot_map::{Command, Leftovers, Reason, Refusal, Slots};
+use consensus::slot_map::{Leftovers, RefusalReason, SlotCommand, SlotRefusal, Slots};
 
 use crate::protocol::slot_states::{span_of, to_set, to_slots};
-use crate::protocol::wire::message::Message;
+use crate::protocol::wire::message::BusMessage;
 use crate::protocol::{
-    Cluster, ClusterId, Ends, Env, Epoch, HandshakeError, KeyState, NoFailover, NodeFlags, NodeId,
-    NodeIndex, SlotSet, SlotState, Todo,
+    Cluster, ClusterId, Env, Epoch, FailoverRefusal, HandshakeError, KeyState, LinkDirection,
+    NodeFlags, NodeId, NodeIndex, SlotSet, SlotState, Todo,
 };
 
 /// The reason for refusing an operation. `Display` gives Redis's message, without the error code.
@@ -33,7 +38,7 @@ pub enum AdminError {
     NoTerm,
     /// SETSLOT for a slot of an atomic migration.
     MovingWhole(Slot),
-    /// The last move of the slot ends by itself in a moment. The caller may wait, and try again.
+    /// The slot's previous move is about to finish on its own. The caller may wait and retry.
     Unsettled(Slot),
     /// ADDSLOTS on a replica.
     AddSlotsOnReplica,
@@ -43,7 +48,7 @@ pub enum AdminError {
     UnknownPeer(Box<[u8]>),
     /// The target node is a replica, which cannot own slots.
     TargetNotPrimary,
-    /// The other end of a slot migration is this node. Clients would be sent here again and again.
+    /// The other end of a slot migration is this node, which would redirect clients in a loop.
     TargetIsMyself,
     /// The slot still has keys on this node, so it cannot be given to another node.
     HoldsKeys(Slot),
@@ -58,6 +63,8 @@ pub enum AdminError {
     ResetNeedsEmpty,
     ForgetMyself,
     ForgetMyPrimary,
+    /// FORGET names this replica's failed primary. It is not forgotten yet, but the election stops
+    /// waiting for it.
     ForgetAfterElection,
     NotAPrimary,
     ReplicateMyself,
@@ -105,8 +112,7 @@ impl fmt::Display for AdminError {
             ),
             Self::EpochAlreadySet => f.write_str("Node config epoch is already non-zero"),
             Self::EndBeforeStart(Slot(start), Slot(end)) => {
-                let words = "is greater than end slot number";
-                write!(f, "start slot number {start} {words} {end}")
+                write!(f, "start slot number {start} is greater than end slot number {end}")
             }
             Self::SlotBusy(Slot(slot)) => write!(f, "Slot {slot} is already busy"),
             Self::SlotUnassigned(Slot(slot)) => write!(f, "Slot {slot} is already unassigned"),
@@ -131,8 +137,7 @@ impl fmt::Display for AdminError {
             Self::UnknownPeer(id) => write!(f, "I don't know about node {}", error_text(id)),
             Self::UnknownNode(id) => write!(f, "Unknown node {}", error_text(id)),
             Self::InvalidAddress { ip, port } => {
-                let (ip, port) = (error_text(ip), error_text(port));
-                write!(f, "Invalid node address specified: {ip}:{port}")
+                write!(f, "Invalid node address specified: {}:{}", error_text(ip), error_text(port))
             }
             Self::InvalidEpoch(epoch) => write!(f, "Invalid config epoch specified: {epoch}"),
         }
@@ -141,17 +146,19 @@ impl fmt::Display for AdminError {
 
 impl std::error::Error for AdminError {}
 
-impl From<Refusal> for AdminError {
-    fn from(Refusal { slot, reason }: Refusal) -> AdminError {
+impl From<SlotRefusal> for AdminError {
+    fn from(SlotRefusal { slot, reason }: SlotRefusal) -> AdminError {
         let slot = Slot(slot);
         match reason {
-            Reason::NotPrimary => AdminError::NoTerm,
-            Reason::Unassigned => AdminError::SlotUnassigned(slot),
-            Reason::NotOwner => AdminError::NotOwner(slot),
-            Reason::AlreadyOwner => AdminError::OwnerAlready(slot),
-            Reason::HasKeys => AdminError::HoldsKeys(slot),
-            Reason::Open | Reason::Moving | Reason::NotMoving => AdminError::MovingWhole(slot),
-            Reason::Unresolved | Reason::AwaitsGive => AdminError::Unsettled(slot),
+            RefusalReason::NotPrimary => AdminError::NoTerm,
+            RefusalReason::Unassigned => AdminError::SlotUnassigned(slot),
+            RefusalReason::NotOwner => AdminError::NotOwner(slot),
+            RefusalReason::AlreadyOwner => AdminError::OwnerAlready(slot),
+            RefusalReason::HasKeys => AdminError::HoldsKeys(slot),
+            RefusalReason::Open | RefusalReason::Moving | RefusalReason::NotMoving => {
+                AdminError::MovingWhole(slot)
+            }
+            RefusalReason::Unresolved | RefusalReason::AwaitsOffer => AdminError::Unsettled(slot),
         }
     }
 }
@@ -167,8 +174,8 @@ pub enum SlotChange<'a> {
     Stable,
     /// NODE: the given node owns the slot.
     Node(&'a [u8]),
-    /// Like NODE with this node, but never without the consent of the source.
-    Demand,
+    /// Like NODE with this node's ID, but never without the consent of the source.
+    RequestTransfer,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -197,6 +204,8 @@ pub fn slots_of_ranges(
     checked_slots(ranges, |_| Ok(()))
 }
 
+/// Collects the slots of `ranges`. Fails if a range is reversed, a slot appears twice, or `check`
+/// refuses a slot.
 fn checked_slots(
     ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
     check: impl Fn(Slot) -> Result<(), AdminError>,
@@ -234,7 +243,7 @@ impl Cluster {
         if self.me().is_replica() {
             return Err(AdminError::AddSlotsOnReplica);
         }
-        Ok(self.execute(Command::AddSlots, &to_slots(&slots), env)?)
+        Ok(self.execute(SlotCommand::AddSlots, &to_slots(&slots), env)?)
     }
 
     /// Makes this node forget the owners of slots (DELSLOTS, DELSLOTSRANGE). For `ranges`, see
@@ -248,7 +257,7 @@ impl Cluster {
             let owned = self.routing.slots().owner(slot).is_some();
             if owned { Ok(()) } else { Err(AdminError::SlotUnassigned(slot)) }
         })?;
-        Ok(self.execute(Command::DelSlots, &to_slots(&slots), env)?)
+        Ok(self.execute(SlotCommand::DelSlots, &to_slots(&slots), env)?)
     }
 
     /// Removes this node as the owner of all its slots (FLUSHSLOTS).
@@ -257,7 +266,7 @@ impl Cluster {
             return Err(AdminError::FlushNeedsEmpty);
         }
         let owned = self.routing.slots().owned_by(self.myself()).cloned().unwrap_or_default();
-        Ok(self.execute(Command::DelSlots, &to_slots(&owned), env)?)
+        Ok(self.execute(SlotCommand::DelSlots, &to_slots(&owned), env)?)
     }
 
     /// Returns an error if this node is a replica, which must not run SETSLOT. The command calls
@@ -269,8 +278,8 @@ impl Cluster {
         if self.role.leads() { Ok(()) } else { Err(AdminError::NoTerm) }
     }
 
-    /// Changes the state of one slot (SETSLOT). If the source must agree first, this node asks it
-    /// until `until_ms`.
+    /// Changes the state of one slot (SETSLOT). If the source must agree first, this node keeps
+    /// asking it until `until_ms`.
     pub fn set_slot(
         &mut self,
         slot: Slot,
@@ -279,13 +288,16 @@ impl Cluster {
         env: Env<'_>,
     ) -> Result<(), AdminError> {
         self.check_set_slot()?;
+
         let is_mine = self.routing.slots().owner(slot) == Some(self.myself());
         let command = match change {
             SlotChange::Migrating(_) if !is_mine => return Err(AdminError::NotOwner(slot)),
-            SlotChange::Migrating(to) => Command::SetMigrating(self.nodes().shard_of_peer(to)?),
+            SlotChange::Migrating(to) => SlotCommand::SetMigrating(self.nodes().shard_of_peer(to)?),
             SlotChange::Importing(_) if is_mine => return Err(AdminError::OwnerAlready(slot)),
-            SlotChange::Importing(from) => Command::SetImporting(self.nodes().shard_of_peer(from)?),
-            SlotChange::Stable => Command::SetStable,
+            SlotChange::Importing(from) => {
+                SlotCommand::SetImporting(self.nodes().shard_of_peer(from)?)
+            }
+            SlotChange::Stable => SlotCommand::SetStable,
             SlotChange::Node(id) => match self.peers.nodes.expect_node(id)? {
                 node if node == self.myself() => {
                     return self.take_slot(slot, true, until_ms, env);
@@ -293,18 +305,21 @@ impl Cluster {
                 node if self.peers.nodes[node].is_replica() => {
                     return Err(AdminError::TargetNotPrimary);
                 }
-                _ => Command::SetNode(self.nodes().shard_of_peer(id)?),
+                _ => SlotCommand::SetNode(self.nodes().shard_of_peer(id)?),
             },
-            SlotChange::Demand => return self.take_slot(slot, false, until_ms, env),
+            SlotChange::RequestTransfer => return self.take_slot(slot, false, until_ms, env),
         };
+
         match self.execute(command, &span_of(slot).into(), env) {
-            // After DELSLOTS, the map names this shard until the force of the new owner arrives.
-            Err(Refusal { reason: Reason::AlreadyOwner, .. }) if !is_mine => {
+            // After DELSLOTS, the map still names this shard until the new owner's forced
+            // assignment arrives.
+            Err(SlotRefusal { reason: RefusalReason::AlreadyOwner, .. }) if !is_mine => {
                 return Err(AdminError::Unsettled(slot));
             }
             result => result?,
         }
-        if matches!(command, Command::SetImporting(_))
+
+        if matches!(command, SlotCommand::SetImporting(_))
             && self.routing.slots().importing().len() == 1
         {
             self.ask_for_libraries(env);
@@ -312,9 +327,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// Makes this shard the owner of a slot. A shard with members takes an imported slot only after
-    /// the source has given it, and asks for that until `until_ms`. With `may_force`, a shard
-    /// without members does not ask, as in Redis.
+    /// Makes this shard the owner of a slot.
+    ///
+    /// In quorum mode, an imported slot is only accepted after the source has offered it, and this
+    /// node requests that offer until `until_ms`. Outside quorum mode, `may_force` takes the slot
+    /// without asking, as Redis does.
     fn take_slot(
         &mut self,
         slot: Slot,
@@ -322,32 +339,36 @@ impl Cluster {
         until_ms: u64,
         env: Env<'_>,
     ) -> Result<(), AdminError> {
-        let (slots, shard) = (span_of(slot).into(), self.me().shard);
+        let slots = span_of(slot).into();
+        let shard = self.me().shard;
         let is_importing = self.slot_states.state(slot).keys == KeyState::Importing;
         if !is_importing && !may_force {
             return Ok(());
         }
+
         if is_importing {
             log::info!("configEpoch updated after importing slot {}", slot.0);
             if self.bump_epoch() {
                 self.mark(Todo::ANNOUNCE);
             }
             if may_force && !self.role.has_members() {
-                return Ok(self.execute(Command::Force, &slots, env)?);
+                return Ok(self.execute(SlotCommand::ForceAssign, &slots, env)?);
             }
         }
-        match self.execute(Command::SetNode(shard), &slots, env) {
-            Err(Refusal { reason: Reason::AwaitsGive, .. }) => {
-                self.change_slots(|states| states.demand(slot, until_ms));
-                self.send_demands(env);
+
+        match self.execute(SlotCommand::SetNode(shard), &slots, env) {
+            Err(SlotRefusal { reason: RefusalReason::AwaitsOffer, .. }) => {
+                self.change_slots(|states| states.request_transfer(slot, until_ms));
+                self.send_transfer_requests(env);
                 Ok(())
             }
             result => Ok(result?),
         }
     }
 
-    /// Makes this primary the owner of those `slots` that have no working owner. A slot that was
-    /// lost between give and take goes to its keeper instead, because the keeper has the keys.
+    /// Makes this primary the owner of those `slots` that have no live owner. A slot that was lost
+    /// between the transfer's offer and its acceptance returns to the migration source instead,
+    /// because that still has the keys.
     pub fn claim_lost_slots(&mut self, slots: &[Slot], env: Env) {
         let is_failing = |owner: NodeIndex| self.peers.nodes[owner].is(NodeFlags::FAILING);
         let is_lost = |&slot: &Slot| {
@@ -355,30 +376,35 @@ impl Cluster {
                 || self.routing.slots().owner(slot).is_none_or(is_failing)
         };
         let lost = to_slots(&slots.iter().copied().filter(is_lost).collect());
+
         let mut takers: BTreeMap<NodeIndex, SlotSet> = BTreeMap::new();
         for (span, status) in self.slot_states.statuses(&lost).iter() {
-            let keeper = status.newest.and_then(|it| self.leaders.primary(it.keeper()?));
+            let source =
+                status.newest.and_then(|version| self.leaders.primary(version.migration_source()?));
             let taker =
-                keeper.filter(|&keeper| !is_failing(keeper)).unwrap_or(self.peers.nodes.myself());
+                source.filter(|&source| !is_failing(source)).unwrap_or(self.peers.nodes.myself());
             takers.entry(taker).or_default().add(&to_set(&Slots::from(span)));
         }
+
         for (taker, slots) in takers {
             if taker == self.myself() {
                 self.take_lost_slots(&slots, env);
             } else {
-                self.peers.send_message(taker, &Message::ClaimLost { slots });
+                self.peers.send_message(taker, &BusMessage::ClaimLost { slots });
             }
         }
     }
 
+    /// Assigns `slots` to this shard by force. Does nothing while it cannot do so safely.
     fn take_lost_slots(&mut self, slots: &SlotSet, env: Env) {
-        // Stale keys must be removed first, or clients would see them.
+        // Keys left over from an earlier migration must be removed first, or clients would see
+        // them.
         let is_ready =
             |state: &SlotState| !matches!(state.keys, KeyState::Stale | KeyState::Arriving);
         if self.slot_states.all(slots, is_ready) && self.may_move_slots(env) {
             log::warn!("Taking {} slots whose owner is lost.", slots.len());
             self.bump_epoch();
-            let forced = self.execute(Command::Force, &to_slots(slots), env);
+            let forced = self.execute(SlotCommand::ForceAssign, &to_slots(slots), env);
             forced.expect("the slots have no migration and no stale keys");
             self.mark(Todo::ANNOUNCE);
         }
@@ -391,22 +417,26 @@ impl Cluster {
         self.with_role(|role, cx| role.allow_fewer_acks(cx));
     }
 
-    /// Lets a replica leave the members of this shard within the next `valid_ms`.
+    /// Excludes a replica from this shard's members for the next `valid_ms`, so that it can leave.
     pub(crate) fn release_member(&mut self, replica: NodeId, valid_ms: u64, now_ms: u64) {
         self.with_role(|role, cx| role.release_member(replica, valid_ms, now_ms, cx));
     }
 
     /// Begins a manual failover in a failover group (SENTINEL FAILOVER). A replica takes over
     /// itself, and a primary asks the first suitable node of `replicas`.
-    pub fn fail_over_group(&mut self, replicas: &[NodeId], env: Env) -> Result<(), NoFailover> {
+    pub fn fail_over_group(
+        &mut self,
+        replicas: &[NodeId],
+        env: Env,
+    ) -> Result<(), FailoverRefusal> {
         self.with_role(|role, cx| role.fail_over_group(replicas, env, cx))
     }
 
     // ---- DEBUG
 
     /// Closes the links with a node (DEBUG CLUSTERLINK KILL).
-    pub fn kill_links(&mut self, node: NodeIndex, ends: Ends) {
-        self.peers.kill_links(node, ends);
+    pub fn kill_links(&mut self, node: NodeIndex, direction: LinkDirection) {
+        self.peers.kill_links(node, direction);
     }
 
     /// Stops or resumes the pings to random nodes.
@@ -437,7 +467,7 @@ impl Cluster {
         self.peers.count_failure_reports(node, now_ms, &self.settings)
     }
 
-    /// Stores the ID of the cluster that this new node joins or founds.
+    /// Stores the ID of the cluster that this new node joins or bootstraps.
     pub(crate) fn set_cluster_id(&mut self, id: ClusterId) {
         self.peers.set_cluster_id(id);
     }
@@ -473,6 +503,7 @@ impl Cluster {
                 AdminError::ForgetMyPrimary
             });
         }
+
         let id = self.peers.nodes[node].id;
         self.peers.forbid(id, self.settings.forget_seconds, now_ms, &self.settings);
         self.remove_node(node);
@@ -489,6 +520,7 @@ impl Cluster {
         if !self.slot_states.all(&with_keys, is_copy) {
             return Err(AdminError::ResetNeedsEmpty);
         }
+
         self.forget_everything(kind, env);
         if !with_keys.is_empty() {
             self.discard_leftovers(Leftovers::Abandoned, env);
@@ -501,7 +533,7 @@ impl Cluster {
     pub fn detach_from_primary(&mut self, env: Env<'_>) {
         if self.me().is_replica() {
             log::info!("Leaving the shard, to be a primary without slots (user request).");
-            self.found_empty_shard(true, env);
+            self.create_empty_shard(true, env);
             self.broadcast_pong(env.now_ms);
         }
     }
@@ -522,20 +554,22 @@ impl Cluster {
         if self.peers.nodes[primary].is_replica() {
             return Err(AdminError::ReplicateReplica);
         }
-        // A keeper without keys may leave, because no data depends on it. But with members, the
-        // target's search needs the answer of each keeper.
+
+        // A migration source without keys may leave, because no data depends on it. In quorum mode,
+        // however, the target's ownership recovery needs an answer from every source.
         let has_keys =
             self.slot_states.kept_slots().iter().any(|slot| env.keys.keys_in_slot(slot) > 0);
-        let is_keeper = has_keys || self.role.has_members() && self.moves().has_pending_moves();
-        if self.me().is_primary() && (self.has_slots() || is_keeper || !env.keys.is_empty()) {
+        let is_source = has_keys || (self.role.has_members() && self.moves().has_pending_moves());
+        if self.me().is_primary() && (self.has_slots() || is_source || !env.keys.is_empty()) {
             return Err(AdminError::ReplicateNeedsEmpty);
         }
+
         self.become_replica_of(primary);
         Ok(())
     }
 
     /// Starts a manual failover, in which this replica becomes the primary of its shard (FAILOVER).
-    /// With FORCE, a primary that waits for its members goes on without them.
+    /// With FORCE, a primary that is waiting for its members proceeds without them.
     pub fn failover(&mut self, kind: FailoverKind, env: Env<'_>) -> Result<(), AdminError> {
         if self.me().is_primary() {
             if kind == FailoverKind::Force && self.router().is_replaced() {
@@ -545,19 +579,21 @@ impl Cluster {
             if kind != FailoverKind::Force || self.role.has_lease(env.now_ms) {
                 return Err(AdminError::FailoverOnPrimary);
             }
-            self.with_role(|role, cx| role.stand_without_promises(env, cx));
+            self.with_role(|role, cx| role.campaign_without_promises(env, cx));
             return Ok(());
         }
+
         let primary = self.nodes().my_primary().ok_or(AdminError::FailoverOfUnknown)?;
-        let works = !primary.has_failed() && primary.link.is_some();
-        if kind == FailoverKind::Plain && !works {
+        let is_up = !primary.has_failed() && primary.link.is_some();
+        if kind == FailoverKind::Plain && !is_up {
             return Err(AdminError::FailoverOfFailed);
         }
+
         if kind != FailoverKind::Takeover {
             let is_forced = kind == FailoverKind::Force;
             self.with_role(|role, cx| role.start_manual_failover(is_forced, env.now_ms, cx));
         } else if let Some(term) = self.with_role(|role, cx| role.take_over(env, cx)) {
-            self.take_office(term, env);
+            self.assume_leadership(term, env);
         }
         Ok(())
     }
@@ -569,8 +605,8 @@ impl Cluster {
         self.leaders.bump_epoch(&mut self.peers.nodes, &mut self.out)
     }
 
-    /// Sets the first config epoch of a node that knows no other nodes (SET-CONFIG-EPOCH). So the
-    /// nodes of a new cluster have different epochs from the start.
+    /// Sets the first config epoch of a node that knows no other nodes (SET-CONFIG-EPOCH), so that
+    /// the nodes of a new cluster start with distinct epochs.
     pub fn set_config_epoch(&mut self, epoch: i64) -> Result<(), AdminError> {
         let given = u64::try_from(epoch).map_err(|_| AdminError::InvalidEpoch(epoch))?;
         if self.peers.nodes.len() > 1 {
@@ -579,6 +615,7 @@ impl Cluster {
         if self.me().config_epoch != Epoch(0) {
             return Err(AdminError::EpochAlreadySet);
         }
+
         self.peers.nodes.edit_me(|me| me.config_epoch = Epoch(given));
         self.leaders.note_epoch(Epoch(given));
         log::info!("configEpoch set to {given} via CLUSTER SET-CONFIG-EPOCH");

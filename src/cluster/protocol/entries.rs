@@ -1,41 +1,52 @@
-//! What a primary writes to the log besides the changes of keys: the mark of its term, the records
-//! of the slot map, and keys that are leaving. So each replica has them in order with the keys. An
-//! entry is the argument of a PING, which Redis ignores in a replication stream and in an
-//! append-only file. A snapshot has the entries that still matter.
+//! The entries that a primary writes to its log besides the changes to keys: the no-op entry of its
+//! term, slot records, in-flight keys and running imports.
+//!
+//! Putting them in the log means that every replica sees them in order with the writes. An entry is
+//! encoded as the argument of a PING, which Redis ignores both in a replication stream and in an
+//! AOF. A snapshot includes the entries that are still relevant.
+//!
+//! In *quorum mode* (`min-replicas-to-ack`), a primary starts its term with a *no-op entry*, as in
+//! Raft, so that elections can compare logs by term and offset (`consensus::shard`). A *slot
+//! record* states a slot's owner and the condition of this shard's keys (`consensus::slot_map`).
+//! *In-flight* keys are those that a MIGRATE may have copied already (`in_flight.rs`).
 
 use base::bounds::Bounds;
 use base::slots::{Slot, SlotSet};
 use base::{bounds, format};
-use consensus::shard::{Position, Term};
-use consensus::slot_map::{Keys, Kind, Record};
+use consensus::shard::{ShardPosition, Term};
+use consensus::slot_map::{CopyState, SlotRecord, VersionKind};
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::slot_states::{SlotEntry, to_set};
-use crate::protocol::{Import, KeyNames, Leaving, NodeId, Nodes, ShardId, SlotStates};
+use crate::protocol::{InFlightKeys, KeyNames, NodeId, Nodes, ShardId, SlotImport, SlotStates};
 
-/// The beginning of an entry's text.
+/// The prefix that distinguishes an entry from any other argument of PING.
 const PREFIX: &[u8] = b"shard-entry ";
 
+/// An entry in the log of a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Entry {
-    /// Begins a term in a shard with members. `offset` is 0, except in a snapshot.
-    Mark {
+pub enum ShardLogEntry {
+    /// Starts a term in quorum mode. `offset` is 0, except in a snapshot.
+    #[serde(rename = "mark")]
+    NoOp {
         term: Term<NodeId>,
         #[serde(deserialize_with = "bounds::counter")]
         offset: u64,
     },
-    /// The writer has left the shard of the last mark. What follows is not the log of that shard.
+    /// The writer has left the shard of the last no-op entry, so the rest of the log does not
+    /// belong to that shard.
     Left {},
     /// Replaces the records of some slots (`slot_map/`).
     Slots(SlotEntry),
-    /// Replaces the leaving keys of a slot (`leaving.rs`).
-    Leaving { slot: Slot, batch: u64, target: NodeId, keys: KeyNames },
-    /// Replaces the list of atomic migrations to the shard, which replicas show.
-    Imports { imports: Vec<Import> },
+    /// Replaces the in-flight keys of a slot (`in_flight.rs`).
+    #[serde(rename = "leaving")]
+    InFlight { slot: Slot, batch: u64, target: NodeId, keys: KeyNames },
+    /// Replaces the list of atomic migrations into the shard, so that replicas can show it.
+    Imports { imports: Vec<SlotImport> },
 }
 
-/// An entry, and the shard whose log has it.
+/// The serialized form of an entry, which names the shard whose log contains it.
 #[derive(Serialize, Deserialize)]
 struct Logged<E> {
     shard: ShardId,
@@ -47,28 +58,29 @@ struct Logged<E> {
 pub enum EntrySource {
     /// The data files of this node.
     Files,
+    /// The replication stream or a snapshot from this node's primary.
     Primary,
 }
 
-/// The last mark in the log.
+/// The last no-op entry in the log.
 #[derive(Clone, Copy, Debug)]
-struct Mark {
+struct NoOp {
     shard: ShardId,
     term: Term<NodeId>,
-    /// The data has at least this offset. The log may be shorter: a node starts with an empty log
-    /// if its files cannot continue the replication history.
+    /// A lower bound on the offset of the data. The log may be shorter, because a node starts with
+    /// an empty log if its files cannot continue the replication history.
     offset: u64,
-    /// Whether [`Entry::Left`] follows the mark.
+    /// Whether a [`ShardLogEntry::Left`] follows the no-op entry.
     is_left: bool,
 }
 
-/// The state of the entries in this node's log.
+/// Tracks the last no-op entry in this node's log, and the entries that are waiting to be appended.
 #[derive(Debug, Default)]
-pub struct Entries {
-    mark: Option<Mark>,
-    /// Entries of this primary that the event loop has not taken yet.
-    queued: Vec<Entry>,
-    /// How often the event loop has taken entries.
+pub struct ShardLogEntries {
+    noop: Option<NoOp>,
+    /// Entries written by this primary that the event loop has not collected yet.
+    queued: Vec<ShardLogEntry>,
+    /// How many times the event loop has collected entries.
     taken: u64,
 }
 
@@ -77,92 +89,110 @@ pub fn is_entry(text: &[u8]) -> bool {
     text.starts_with(PREFIX)
 }
 
-/// The slots whose keys in a snapshot were visible to clients. All other keys were hidden.
+/// The slots whose keys were visible to clients when a snapshot was taken. All other keys in the
+/// snapshot were hidden.
 pub struct SnapshotSlots {
     /// The shard has all keys of these slots.
     pub whole: SlotSet,
-    /// The keys of these slots were moving one by one, so another shard may have some of them.
+    /// These slots were being migrated key by key, so another shard may have some of their keys.
     pub open: SlotSet,
 }
 
 impl SnapshotSlots {
-    /// Reads an entry of a snapshot. Returns `None` if the entry says nothing about any slot.
+    /// Parses an entry from a snapshot. Returns `None` if it says nothing about any slot.
     pub fn parse(text: &[u8]) -> Result<Option<SnapshotSlots>, format::Error> {
-        let (shard, entry) = Entry::parse(text, EntrySource::Files, 0)?;
-        let Entry::Slots(SlotEntry { records, .. }) = entry else { return Ok(None) };
-        if records.iter().all(|(_, record)| *record == Record::EMPTY) {
+        let (shard, entry) = ShardLogEntry::parse(text, EntrySource::Files, 0)?;
+        let ShardLogEntry::Slots(SlotEntry { records, .. }) = entry else { return Ok(None) };
+        if records.iter().all(|(_, record)| *record == SlotRecord::EMPTY) {
             return Ok(None);
         }
-        let is_taken = |record: &Record<ShardId>| {
-            record.stamp().is_some()
-                && record.version.is_some_and(|it| it.owner == shard && it.kind == Kind::Take)
+
+        let is_accepted = |record: &SlotRecord<ShardId>| {
+            record.last_served_version().is_some()
+                && record.version.is_some_and(|version| {
+                    version.owner == shard && version.kind == VersionKind::TransferAccept
+                })
         };
-        let whole = records.select(|it| is_taken(it) && it.migrating_to().is_none());
-        let open = records.select(|it| {
-            is_taken(it) && it.migrating_to().is_some() || matches!(it.keys, Keys::Importing { .. })
+        let whole = records.select(|record| is_accepted(record) && record.migrating_to().is_none());
+        let open = records.select(|record| {
+            let is_migrating = is_accepted(record) && record.migrating_to().is_some();
+            is_migrating || matches!(record.keys, CopyState::Importing { .. })
         });
         Ok(Some(SnapshotSlots { whole: to_set(&whole), open: to_set(&open) }))
     }
 }
 
-impl Entries {
-    /// The position of this node's data, if its log ends at `log_end`.
+impl ShardLogEntries {
+    /// The position of this node's data, given that its log ends at `log_end`.
     pub(super) fn position_at(
         &self,
         log_end: Option<u64>,
         nodes: &Nodes,
-    ) -> Option<Position<NodeId>> {
-        Some(match (self.mark, log_end?) {
-            (None, offset) => Position { term: None, offset },
-            (Some(mark), _) if mark.is_left || mark.shard != nodes.me().shard => {
-                Position { term: None, offset: 0 }
-            }
-            (Some(mark), end) => Position { term: Some(mark.term), offset: end.max(mark.offset) },
-        })
+    ) -> Option<ShardPosition<NodeId>> {
+        let log_end = log_end?;
+        let Some(noop) = self.noop else {
+            return Some(ShardPosition { term: None, offset: log_end });
+        };
+
+        // A log from another shard must not count in this shard's elections.
+        if noop.is_left || noop.shard != nodes.me().shard {
+            return Some(ShardPosition { term: None, offset: 0 });
+        }
+        Some(ShardPosition { term: Some(noop.term), offset: log_end.max(noop.offset) })
     }
 
-    /// The shard of the last mark in the log. Only a shard with members writes marks.
+    /// The shard of the last no-op entry in the log. Only shards in quorum mode write these
+    /// entries.
     pub(super) fn shard_of_log(&self) -> Option<ShardId> {
-        self.mark.map(|mark| mark.shard)
+        self.noop.map(|noop| noop.shard)
     }
 
-    /// Whether this primary is outside the shard of its last mark, and the log does not say so.
-    pub(super) fn has_mark_of_other_shard(&self, nodes: &Nodes) -> bool {
-        let is_of_other_shard = |mark: Mark| !mark.is_left && mark.shard != nodes.me().shard;
-        self.mark.is_some_and(is_of_other_shard) && nodes.me().is_primary()
+    /// Whether this primary has left the shard of its last no-op entry without having logged that
+    /// yet.
+    pub(super) fn has_noop_of_other_shard(&self, nodes: &Nodes) -> bool {
+        let is_of_other_shard = |noop: NoOp| !noop.is_left && noop.shard != nodes.me().shard;
+        self.noop.is_some_and(is_of_other_shard) && nodes.me().is_primary()
     }
 
-    /// Notes that the rest of the log does not belong to the shard of the last mark.
+    /// Records that the rest of the log does not belong to the shard of the last no-op entry.
     pub(super) fn note_left_shard(&mut self) {
-        self.mark.iter_mut().for_each(|mark| mark.is_left = true);
+        if let Some(noop) = &mut self.noop {
+            noop.is_left = true;
+        }
     }
 
-    pub(super) fn queue_entry(&mut self, entry: Entry) {
+    /// Queues an entry for the event loop to append to the log.
+    pub(super) fn queue_entry(&mut self, entry: ShardLogEntry) {
         self.queued.push(entry);
     }
 
-    /// The data files have the log up to `offset`, although the log may begin anew.
+    /// Records that the data files contain the log up to `offset`, even if the log itself starts
+    /// over.
     pub fn note_loaded_offset(&mut self, offset: u64) {
-        self.mark.iter_mut().for_each(|mark| mark.offset = mark.offset.max(offset));
+        if let Some(noop) = &mut self.noop {
+            noop.offset = noop.offset.max(offset);
+        }
     }
 
-    /// Queues the mark of this primary's term. The entries of former terms are dropped.
+    /// Queues the no-op entry of this primary's term, and drops the queued entries of earlier
+    /// terms.
     pub(super) fn begin_term(&mut self, shard: ShardId, term: Term<NodeId>) {
-        self.set_mark(shard, term, 0);
-        self.queued = vec![Entry::Mark { term, offset: 0 }];
+        self.set_noop(shard, term, 0);
+        self.queued = vec![ShardLogEntry::NoOp { term, offset: 0 }];
     }
 
-    pub(super) fn set_mark(&mut self, shard: ShardId, term: Term<NodeId>, offset: u64) {
-        self.mark = Some(Mark { shard, term, offset, is_left: false });
+    /// Records the last no-op entry of the log, without queuing anything.
+    pub(super) fn set_noop(&mut self, shard: ShardId, term: Term<NodeId>, offset: u64) {
+        self.noop = Some(NoOp { shard, term, offset, is_left: false });
     }
 
-    pub(super) fn drop_mark(&mut self) {
-        self.mark = None;
+    pub(super) fn forget_noop(&mut self) {
+        self.noop = None;
     }
 
-    /// The term of the last mark.
+    /// The term of the last no-op entry.
     pub(super) fn term(&self) -> Option<Term<NodeId>> {
-        self.mark.map(|mark| mark.term)
+        self.noop.map(|noop| noop.term)
     }
 
     #[inline]
@@ -170,48 +200,54 @@ impl Entries {
         self.queued.is_empty()
     }
 
-    /// How often entries were taken.
+    /// How many times [`ShardLogEntries::take`] has been called.
     pub(super) fn taken(&self) -> u64 {
         self.taken
     }
 
-    pub(super) fn take(&mut self) -> Vec<Entry> {
+    /// Returns and clears the queued entries.
+    pub(super) fn take(&mut self) -> Vec<ShardLogEntry> {
         self.taken += 1;
         std::mem::take(&mut self.queued)
     }
 
-    /// The texts for a snapshot of a log that ends at `log_end`.
+    /// The encoded entries for a snapshot of a log that ends at `log_end`.
     pub(super) fn snapshot(
         &self,
         log_end: u64,
         slot_states: &SlotStates,
-        leaving: &Leaving,
+        in_flight: &InFlightKeys,
     ) -> Vec<Vec<u8>> {
-        let mut texts = Vec::new();
-        if let Some(Mark { shard, term, offset, is_left }) = self.mark {
-            texts.push(Entry::Mark { term, offset: offset.max(log_end) }.to_text(shard));
-            texts.extend(is_left.then(|| Entry::Left {}.to_text(shard)));
+        let mut encoded = Vec::new();
+        if let Some(NoOp { shard, term, offset, is_left }) = self.noop {
+            encoded.push(ShardLogEntry::NoOp { term, offset: offset.max(log_end) }.to_text(shard));
+            if is_left {
+                encoded.push(ShardLogEntry::Left {}.to_text(shard));
+            }
         }
+
         let (shard, records) = slot_states.snapshot();
-        let imports = Entry::Imports { imports: slot_states.imports().to_vec() };
-        let entries = [Entry::Slots(records), imports].into_iter().chain(leaving.entries());
-        texts.extend(entries.map(|entry| entry.to_text(shard)));
-        texts
+        let imports = ShardLogEntry::Imports { imports: slot_states.imports().to_vec() };
+        let entries =
+            [ShardLogEntry::Slots(records), imports].into_iter().chain(in_flight.entries());
+        encoded.extend(entries.map(|entry| entry.to_text(shard)));
+        encoded
     }
 }
 
-impl Entry {
-    /// The argument of the PING for this entry in the log of `shard`.
+impl ShardLogEntry {
+    /// Encodes this entry as the argument of a PING in the log of `shard`.
     pub(super) fn to_text(&self, shard: ShardId) -> Vec<u8> {
         [PREFIX, &format::encode(&Logged { shard, entry: self })].concat()
     }
 
-    /// The reverse of [`Entry::to_text`].
+    /// The inverse of [`ShardLogEntry::to_text`]. `unix_ms` bounds the counters in an entry from
+    /// the primary, and is ignored for the node's own files.
     pub(super) fn parse(
         text: &[u8],
         origin: EntrySource,
         unix_ms: u64,
-    ) -> Result<(ShardId, Entry), format::Error> {
+    ) -> Result<(ShardId, ShardLogEntry), format::Error> {
         let text = text.strip_prefix(PREFIX).unwrap_or_default();
         let bounds = if origin == EntrySource::Files { Bounds::OWN } else { Bounds::at(unix_ms) };
         format::decode_within(text, bounds).map(|(Logged { shard, entry }, _)| (shard, entry))

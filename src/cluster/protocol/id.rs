@@ -1,4 +1,4 @@
-//! The ids of nodes, shards and migrations, and epochs.
+//! Node, shard and migration IDs, and epochs.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 /// Length of node ids and shard ids (Redis: CLUSTER_NAMELEN).
 pub const ID_LEN: usize = 40;
 
-/// The error for a text that is not a valid ID.
+/// The error returned when parsing an invalid ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NotAnId;
 
@@ -82,12 +82,12 @@ id! {
 }
 
 id! {
-    /// The id of an atomic slot migration. Both ends use the same.
+    /// The ID of an atomic slot migration, shared by its source and its target.
     MigrationId
 }
 
 impl ShardId {
-    /// A name for the shard of a primary whose own shard ID is not unique.
+    /// A fallback shard ID for a primary whose own shard ID is not unique.
     pub(super) fn of_node(node: NodeId) -> ShardId {
         ShardId(node.0)
     }

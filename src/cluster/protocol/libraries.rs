@@ -1,19 +1,20 @@
-//! A shard that gets its first slots asks another primary for its function libraries. Clients load
-//! libraries only on primaries with slots, so the shard has missed them.
+//! Copies function libraries to a shard that gets its first slots. Clients only load libraries on
+//! primaries with slots, so such a shard has missed them.
 //!
-//! The primary asks while it imports its first slot key by key, and once more when it owns slots.
-//! `migration/libraries.rs` applies the answers. An atomic migration also sends the libraries in
-//! order with the keys, so that no FCALL fails when the owner changes.
+//! Its primary asks another primary while it imports its first slot key by key, and once more when
+//! it owns slots. `migration/libraries.rs` applies the answers. An atomic migration also sends the
+//! libraries in order with the keys, so that no FCALL fails when the owner changes.
 
-use crate::protocol::wire::message::Message;
+use crate::protocol::wire::message::BusMessage;
 use crate::protocol::{
-    Action, Leaders, NodeFlags, NodeId, NodeIndex, Nodes, Outbox, Peers, Routing, Settings,
+    ClusterAction, ClusterSettings, Leaders, NodeFlags, NodeId, NodeIndex, Nodes, Outbox, Peers,
+    Routing,
 };
 
 /// The name and the text of each library of a node.
 pub type LibraryTexts = Vec<(Box<[u8]>, Box<[u8]>)>;
 
-/// The limit for all names and texts together. In a packet, one byte can take up to four bytes.
+/// Limit for all names and source texts together. Encoding can expand a byte to four.
 const TEXT_BYTES_MAX: usize = base::limits::BUS_PLAIN_PACKET_BYTES_MAX / 5;
 
 /// Whether this node still needs the libraries.
@@ -24,11 +25,11 @@ pub struct Libraries {
 }
 
 impl Libraries {
-    /// Asks another primary for the libraries, if this shard lacks them. The cron calls this again.
+    /// Asks another primary for the libraries if this shard lacks them. The cron retries.
     pub fn ask(
         &mut self,
         may_write: bool,
-        settings: &Settings,
+        settings: &ClusterSettings,
         peers: &mut Peers,
         leaders: &Leaders,
         routing: &Routing,
@@ -36,24 +37,26 @@ impl Libraries {
         if peers.nodes.me().is_replica() || settings.is_group() {
             self.are_lacking = false;
         } else if !routing.has_slots(&peers.nodes) {
-            // The founders of a cluster get their slots before they know any other owner.
+            // Bootstrap nodes get their slots before they know of any other owner.
             self.are_lacking = routing.slots().assigned() > 0;
         }
+
         if !self.are_lacking || !may_write {
             return;
         }
+
         let donor = match routing.slots().importing().next() {
             Some((_, source)) => Some(leaders.leader_of(source, &peers.nodes)),
             None if routing.has_slots(&peers.nodes) => Self::other_owner(peers, routing),
             None => return,
         };
         match donor {
-            Some(donor) => peers.send_message(donor, &Message::AskLibraries {}),
+            Some(donor) => peers.send_message(donor, &BusMessage::AskLibraries {}),
             None => self.are_lacking = false,
         }
     }
 
-    /// The working primary of this program that has the most slots, without this node.
+    /// The live redis-rust primary with the most slots, other than this node.
     fn other_owner(peers: &Peers, routing: &Routing) -> Option<NodeIndex> {
         let is_able = |&node: &NodeIndex| {
             node != peers.nodes.myself()
@@ -65,16 +68,17 @@ impl Libraries {
         nodes.filter(is_able).max_by_key(|&node| routing.slots().count_of(node))
     }
 
-    /// Answers [`Action::SendLibraries`].
+    /// Answers [`ClusterAction::SendLibraries`].
     pub fn send_libraries(&self, to: NodeId, texts: LibraryTexts, peers: &mut Peers) {
         let bytes: usize = texts.iter().map(|(name, text)| name.len() + text.len()).sum();
         let texts = (bytes <= TEXT_BYTES_MAX).then_some(texts);
         if let Some(to) = peers.nodes.find(&to) {
-            peers.send_message(to, &Message::Libraries { texts });
+            peers.send_message(to, &BusMessage::Libraries { texts });
         }
     }
 
-    /// `texts` is `None` if the libraries are too large for the bus.
+    /// Handles another primary's answer. `texts` is `None` if the libraries are too large for the
+    /// bus.
     pub(super) fn on_libraries(
         &mut self,
         texts: Option<LibraryTexts>,
@@ -85,7 +89,7 @@ impl Libraries {
             return;
         }
         match texts {
-            Some(texts) => out.actions.push(Action::CopyLibraries(texts)),
+            Some(texts) => out.actions.push(ClusterAction::CopyLibraries(texts)),
             None if has_slots => {
                 log::warn!(
                     "The function libraries of the cluster are too large for the bus. If this new \
@@ -97,7 +101,8 @@ impl Libraries {
         }
     }
 
-    /// Call this after [`Action::CopyLibraries`]. Returns whether no further copy will follow.
+    /// Call this after [`ClusterAction::CopyLibraries`]. Returns whether this was the last copy,
+    /// which is the case once this node owns slots and so gets new libraries from clients.
     pub fn note_libraries_copied(&mut self, nodes: &Nodes, routing: &Routing) -> bool {
         self.are_lacking = !routing.has_slots(nodes);
         routing.has_slots(nodes)

@@ -1,55 +1,62 @@
-//! The cluster: its nodes, the owner of each slot, and the protocol with which nodes agree on both.
-//! In this folder, "this node" is the node that runs the code. The cluster is a state machine
-//! without I/O. The event loop passes packets, link events and the time to the cluster, and
-//! performs the [`Action`]s that the cluster returns. The rules are those of Redis 7.2 unless a
-//! comment says otherwise, and comments name the function that each rule comes from.
+//! The cluster protocol: which nodes exist, who owns each slot, and how the nodes agree on both.
 //!
-//! Each part answers one question, and owns the state for it:
+//! [`Cluster`] is a state machine without I/O. The event loop feeds it packets, link events and the
+//! current time, and performs the [`ClusterAction`]s that come out. It follows the rules of Redis
+//! 7.2 unless a comment says otherwise, and comments name the Redis function that a rule comes
+//! from. Throughout this module, "this node" means the local node.
 //!
-//! | part | type | question |
+//! The state is divided into components:
+//!
+//! | component | type | responsibility |
 //! |---|---|---|
-//! | `peers/` | [`Peers`] | Which nodes exist, where are they, do they answer? |
-//! | `leaders/` | [`Leaders`] | Which node leads each shard? Epochs, terms and votes. |
-//! | `role/` | [`Role`] | What is this node? Its members, elections and manual failovers. |
-//! | `slot_states/` | [`SlotStates`] | Which shard owns a slot, and what are its keys here? |
-//! | `routing/` | [`Routing`] | Where does a request go? |
-//! | `store/` | [`Store`] | Does nodes.conf have each change? |
-//! | `shared/` | [`Shared`] | Which users, directives and libraries belong to all nodes? |
-//! | `redis_rules/` | | What can a foreign node do, and what do its claims mean? |
-//! | `wire/` | | What do packets and messages look like? |
-//! | `entries.rs` | `Entries` | What does a primary log besides the changes of keys? |
-//! | `leaving.rs` | [`Leaving`] | Which keys may be on both ends of a MIGRATE? |
-//! | `libraries.rs` | [`Libraries`] | Does a new shard lack the function libraries? |
+//! | `peers/` | [`Peers`] | Known nodes, bus links, gossip and failure detection |
+//! | `leaders/` | [`Leaders`] | The primary of each shard; epochs, terms and votes |
+//! | `role/` | [`Role`] | This node's role, shard membership, elections and manual failovers |
+//! | `slot_states/` | [`SlotStates`] | Slot ownership, and the state of each slot's local keys |
+//! | `routing/` | [`Routing`] | Whether to serve or redirect a request |
+//! | `store/` | [`Store`] | Persisting changes to nodes.conf |
+//! | `shared/` | [`SharedItems`] | Cluster-wide users, directives and function libraries |
+//! | `redis_rules/` | | Interoperating with Redis and Valkey nodes |
+//! | `wire/` | | Packet and message formats |
+//! | `entries.rs` | `ShardLogEntries` | Cluster metadata in the replication log |
+//! | `in_flight.rs` | [`InFlightKeys`] | Keys that may exist on both ends of a MIGRATE |
+//! | `libraries.rs` | [`Libraries`] | Copying function libraries to a new shard |
 //!
-//! A part borrows what it needs from other parts in a `Context`, and asks for work in the `Outbox`.
-//! A question that needs several parts is asked of a type that borrows them and changes
-//! nothing: [`Electorate`], [`Members`], [`Group`], [`Router`], [`Moves`], `RedisRules`.
+//! A component borrows what it needs from the others through a context struct, and requests side
+//! effects through the [`Outbox`].
+//! Queries that span several components go through read-only views: [`Electorate`], [`Members`],
+//! [`Group`], [`Router`], [`SlotMoves`] and `RedisRules`.
 //!
-//! [`Cluster`] connects the parts:
+//! The methods of [`Cluster`] that coordinate the components are grouped by subject:
 //!
-//! | file | what the file handles |
+//! | file | subject |
 //! |---|---|
-//! | `start.rs` | a new node, the founding of a cluster, and nodes.conf |
-//! | `turn.rs` | the cron and the end of a turn |
-//! | `receive.rs` | links, packets and messages |
-//! | `transitions.rs` | each change of this node's role or shard |
-//! | `ownership.rs` | the slot map's changes, questions and answers |
-//! | `moves.rs` | the steps of a migration, and the entries in the log |
-//! | `admin.rs` | the commands of an operator and of the autopilot |
-//! | `routing/derive.rs` | the derivation of the slot table, after each change of its inputs |
+//! | `start.rs` | creating a node, bootstrapping a cluster, loading nodes.conf |
+//! | `turn.rs` | the cron, and the work at the end of each event-loop iteration |
+//! | `receive.rs` | link events, incoming packets and messages |
+//! | `transitions.rs` | changes of this node's role or shard |
+//! | `ownership.rs` | slot map updates, and queries between shards |
+//! | `moves.rs` | migration steps and their log entries |
+//! | `admin.rs` | administrative commands, from an operator or the autopilot |
+//! | `routing/derive.rs` | rebuilding the slot table when its inputs change |
 //!
-//! Invariants between the parts (`Cluster::check`):
-//! 1. The slot map belongs to the shard of this node.
-//! 2. Only a primary writes versions of the slot map.
+//! `Cluster::check` asserts the invariants that span components:
+//! 1. The slot map belongs to this node's shard.
+//! 2. Only a primary writes new versions to the slot map.
 //!
-//! The glossary in `src/architecture.md` explains the words.
+//! Terms that Redis does not have:
+//!
+//! A *term* is the reign of one primary in a shard. In *quorum mode* (`min-replicas-to-ack`), a
+//! write commits once enough *members* of the shard have acknowledged it, and a primary only serves
+//! while it holds a *lease* from them. The *slot map* is the versioned record of which shard owns
+//! each slot; the *slot table* that routes requests is derived from it.
 
 mod action;
 mod admin;
 pub mod entries;
 mod id;
+mod in_flight;
 mod leaders;
-mod leaving;
 mod libraries;
 mod moves;
 mod ownership;
@@ -76,90 +83,100 @@ pub mod wire;
 use base::rng::Rng;
 pub use base::slots::{SlotKeys, SlotSet, all_slots};
 
-pub use self::action::{Action, Greeter, Notice, Outbox, Sender, Todo};
+pub use self::action::{
+    AutopilotNotice, ClusterAction, GreetingSender, MessageSender, Outbox, Todo,
+};
 pub use self::admin::{AdminError, FailoverKind, ResetKind, SlotChange, slots_of_ranges};
-use self::entries::Entries;
+use self::entries::ShardLogEntries;
 pub use self::id::{Epoch, MigrationId, NodeId, ShardId};
+pub use self::in_flight::{InFlightKeys, KeyNames, MigrateStep};
 pub use self::leaders::{Electorate, Leaders};
-pub use self::leaving::{KeyNames, Leaving, MigrateStep};
 pub use self::libraries::{Libraries, LibraryTexts};
 use self::ownership::Ownership;
 pub use self::peers::{
-    Address, ClusterId, Deployment, Ends, ForClients, HandshakeError, IdentityCheck, Link, LinkId,
-    Node, NodeFlags, NodeIndex, Nodes, Peers, Profile, Signing, Viewer,
+    BusLink, ClientEndpoints, ClientTransport, ClusterId, ClusterNode, Deployment, HandshakeError,
+    IdentityCheck, LinkDirection, LinkId, NodeAddress, NodeFlags, NodeIndex, NodeProfile, Nodes,
+    Peers, Signing,
 };
-pub use self::redis_rules::Program;
+pub use self::redis_rules::PeerSoftware;
 use self::redis_rules::RedisRules;
-pub use self::role::{Gap, Group, Handover, Members, NoFailover, Obstacle, Role, Standing, Writes};
-use self::routing::SlotSource;
-pub use self::routing::{Census, Query, Route, Router, Routing, SlotTable, State};
-pub use self::settings::{EndpointType, Seed, Settings};
-use self::shared::Shared;
-pub use self::slot_states::{
-    GiveOutcome, Import, KeyState, LogProgress, Moves, OpenSlot, Service, SlotState, SlotStates,
+pub use self::role::{
+    DurabilityGap, FailoverRefusal, Group, Handover, Members, PrimaryStatus, Role, StallReason,
+    WriteProgress,
 };
-pub use self::start::Founder;
+use self::routing::SlotSource;
+pub use self::routing::{
+    ClusterState, KeyPresence, Route, RouteRequest, Router, Routing, SlotTable,
+};
+pub use self::settings::{ClusterSettings, EndpointType, Seed};
+use self::shared::SharedItems;
+pub use self::slot_states::{
+    KeyState, LogProgress, OpenSlot, ServiceState, SlotImport, SlotMoves, SlotState, SlotStates,
+    TransferOutcome,
+};
+pub use self::start::BootstrapNode;
 use self::store::{ChangeCount, Counted};
-pub use self::store::{NodesConfError, Store, Urgency};
+pub use self::store::{NodesConfError, SaveUrgency, Store};
 pub use self::wire::message::Fence;
 
-/// How complete and how recent this node's data is. Replication reports this.
+/// How complete and how recent this node's dataset is, as reported by replication.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Copied {
-    /// The replication offset. 0 for a replica without a complete copy of its primary's data.
+pub struct ReplicationProgress {
+    /// The replication offset, or 0 for a replica that has not completed a full sync.
     pub offset: u64,
-    /// For a replica: the time since its primary last sent something. `None` if the replica has no
-    /// complete copy, or had no working link to this primary yet.
+    /// On a replica, the time since it last heard from its primary. `None` if it has not completed
+    /// a full sync, or has never had a working link to this primary.
     pub age_ms: Option<u64>,
-    /// Whether the node loads a file or receives a snapshot. Then `offset` does not show which data
-    /// the node has.
+    /// Whether the node is loading a file or receiving a snapshot, in which case `offset` does not
+    /// describe its dataset.
     pub is_loading: bool,
-    /// The offset up to which the keys reflect the log, also while a snapshot is on its way. `None`
-    /// while the keys change without the log.
+    /// The log offset that the keyspace reflects, which stays valid while a snapshot is being
+    /// transferred. `None` while keys are changing outside the log.
     pub log_end: Option<u64>,
     /// Whether the log is a copy of a primary's log. After a promotion, this stays true until the
-    /// event loop has performed [`Action::Follow`].
+    /// event loop has performed [`ClusterAction::Follow`].
     pub is_copy: bool,
-    /// The shard that this replica has left, until its next synchronization.
+    /// The shard that this replica has left. Cleared by its next sync.
     pub former_shard: Option<ShardId>,
 }
 
-/// The time and the data of this node at the moment of an event.
+/// The inputs that accompany every event: the current time and the state of the local dataset.
 #[derive(Clone, Copy)]
 pub struct Env<'a> {
     /// A fresh reading of `io::clock::now_ms`. Leases depend on it.
     pub now_ms: u64,
     pub keys: &'a dyn SlotKeys,
-    /// This node's copy of the data.
-    pub copied: Copied,
+    /// How much of the shard's data this node has.
+    pub copied: ReplicationProgress,
 }
 
-/// The cluster as one node sees it.
+/// The cluster as seen by one node.
 ///
-/// A shared reference is a read-only view of all parts. Changes go through named operations,
-/// because most of them concern several parts, whose invariants only this type can keep.
+/// A shared reference gives read-only access to every component. Mutation goes through methods of
+/// this type, because most changes touch several components and must preserve the invariants
+/// between them.
 pub struct Cluster {
-    settings: Settings,
+    settings: ClusterSettings,
     peers: Peers,
     leaders: Leaders,
     role: Role,
     slot_states: SlotSource,
     routing: Routing,
     store: Store,
-    leaving: Leaving,
+    in_flight: InFlightKeys,
     libraries: Libraries,
-    shared: Shared,
-    entries: Entries,
+    shared: SharedItems,
+    entries: ShardLogEntries,
     ownership: Ownership,
     out: Outbox,
     rng: Rng,
 }
 
 impl Cluster {
-    // ---- the parts, for reading
+    // ---- read-only access to the components
 
     #[inline]
-    pub fn settings(&self) -> &Settings {
+    pub fn settings(&self) -> &ClusterSettings {
         &self.settings
     }
 
@@ -194,21 +211,22 @@ impl Cluster {
     }
 
     #[inline]
-    pub fn leaving(&self) -> &Leaving {
-        &self.leaving
+    pub fn in_flight(&self) -> &InFlightKeys {
+        &self.in_flight
     }
 
     #[inline]
-    pub fn shared(&self) -> &Shared {
+    pub fn shared(&self) -> &SharedItems {
         &self.shared
     }
 
-    /// The cluster-wide items, for changing. No other part depends on their content.
-    pub fn shared_mut(&mut self) -> &mut Shared {
+    /// Mutable access to the cluster-wide items. This is safe to expose because no other component
+    /// depends on their content.
+    pub fn shared_mut(&mut self) -> &mut SharedItems {
         &mut self.shared
     }
 
-    // ---- frequent questions
+    // ---- shortcuts for common queries
 
     #[inline]
     pub fn nodes(&self) -> &Nodes {
@@ -226,7 +244,7 @@ impl Cluster {
     }
 
     #[inline]
-    pub fn me(&self) -> &Node {
+    pub fn me(&self) -> &ClusterNode {
         self.peers.nodes.me()
     }
 
@@ -262,9 +280,9 @@ impl Cluster {
         Router { settings, nodes: self.nodes(), leaders, role, slot_states, routing }
     }
 
-    pub fn moves(&self) -> Moves<'_> {
-        let Cluster { leaders, routing, slot_states, leaving, .. } = self;
-        Moves { nodes: self.nodes(), leaders, routing, slot_states, leaving }
+    pub fn moves(&self) -> SlotMoves<'_> {
+        let Cluster { leaders, routing, slot_states, in_flight, .. } = self;
+        SlotMoves { nodes: self.nodes(), leaders, routing, slot_states, in_flight }
     }
 
     fn redis_rules(&self) -> RedisRules<'_> {
@@ -272,24 +290,24 @@ impl Cluster {
         RedisRules { nodes: self.nodes(), leaders, routing, slot_states }
     }
 
-    // ---- calls of a part with its context
+    // ---- calling a component with its context
 
-    fn with_peers<R>(&mut self, call: impl FnOnce(&mut Peers, &mut peers::Context) -> R) -> R {
+    fn with_peers<R>(&mut self, call: impl FnOnce(&mut Peers, &mut peers::PeersContext) -> R) -> R {
         let Cluster { settings, peers, routing, role, out, .. } = self;
-        call(peers, &mut peers::Context { settings, routing, shard: role.shard(), out })
+        call(peers, &mut peers::PeersContext { settings, routing, shard: role.shard(), out })
     }
 
     fn with_leaders<R>(
         &mut self,
-        call: impl FnOnce(&mut Leaders, &mut leaders::Context) -> R,
+        call: impl FnOnce(&mut Leaders, &mut leaders::LeadersContext) -> R,
     ) -> R {
         let Cluster { settings, peers, leaders, routing, role, store, out, .. } = self;
         let shard = role.shard();
-        call(leaders, &mut leaders::Context { settings, peers, routing, shard, store, out })
+        call(leaders, &mut leaders::LeadersContext { settings, peers, routing, shard, store, out })
     }
 
-    fn with_role<R>(&mut self, call: impl FnOnce(&mut Role, &mut role::Context) -> R) -> R {
-        let mut cx = role::Context {
+    fn with_role<R>(&mut self, call: impl FnOnce(&mut Role, &mut role::RoleContext) -> R) -> R {
+        let mut cx = role::RoleContext {
             settings: &self.settings,
             peers: &mut self.peers,
             leaders: &mut self.leaders,
@@ -303,19 +321,28 @@ impl Cluster {
         call(&mut self.role, &mut cx)
     }
 
-    fn with_leaving<R>(
+    fn with_in_flight<R>(
         &mut self,
-        call: impl FnOnce(&mut Leaving, &mut leaving::Context) -> R,
+        call: impl FnOnce(&mut InFlightKeys, &mut in_flight::InFlightContext) -> R,
     ) -> R {
         let Cluster { peers, leaders, role, routing, slot_states, entries, rng, out, .. } = self;
         call(
-            &mut self.leaving,
-            &mut leaving::Context { peers, leaders, role, routing, slot_states, entries, rng, out },
+            &mut self.in_flight,
+            &mut in_flight::InFlightContext {
+                peers,
+                leaders,
+                role,
+                routing,
+                slot_states,
+                entries,
+                rng,
+                out,
+            },
         )
     }
 
-    /// Asserts the invariants that one node can check. Builds with debug assertions call this at
-    /// the end of each turn that has changed something.
+    /// Asserts the invariants that can be checked locally. With debug assertions, this runs at the
+    /// end of each event-loop iteration that changed something.
     fn check(&mut self) {
         self.peers.check();
         self.role.check(self.nodes());
@@ -324,10 +351,13 @@ impl Cluster {
         if !self.out.todo.contains(Todo::LEADERS) {
             self.leaders.check(self.nodes());
         }
+
         assert_eq!(self.slot_states.map().shard(), self.me().shard, "the map is of this shard");
-        let decides = self.slot_states.led_term().is_some();
-        assert!(self.me().is_primary() || !decides, "a replica decides nothing");
-        // The role counts a change of the shard protocol only at fixed points of a turn.
+        let writes_versions = self.slot_states.led_term().is_some();
+        assert!(self.me().is_primary() || !writes_versions, "a replica writes no versions");
+
+        // The role only records changes of the shard protocol at fixed points of an iteration, so
+        // the store can be compared only when none is pending.
         if !self.role.shard().is_dirty() {
             let member = self.role.shard().saved().clone();
             self.store.check(self.change_count(), store::Additions { member, ..self.additions() });

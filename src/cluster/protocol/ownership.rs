@@ -1,72 +1,95 @@
-//! Connects the slot map with the rest of the cluster: with this node's role, with the primaries of
-//! the other shards, with the bus and with the slot table. All rules are in `slot_map/`.
+//! Connects the slot map to the rest of the cluster: this node's role, the primaries of other
+//! shards, the cluster bus and the slot table. The rules themselves are in `consensus/slot_map/`.
+//!
+//! A slot changes hands when its owner writes an *offer* and the new owner writes an *accept*; each
+//! is a new *version* of the slot. A *forced assignment* takes a slot without an offer. Primaries
+//! send each other *questions* to find the newest copy of a slot (*ownership recovery*), or to get
+//! permission to delete their own. A *mixed* cluster includes Redis or Valkey nodes.
+//!
+//! [`Cluster::poll_slots`] applies the rules and sends what they produce, and
+//! [`Cluster::on_routing_change`] reacts to the resulting changes of the slot table.
 
 use std::collections::BTreeMap;
 
 use base::slots::{Slot, all_slots};
 use consensus::slot_map::{
-    Command, Context, End, Gossip, Keys, Kind, Leftovers, Question, Questions, Ranges, Refusal,
-    Route, Slots, Span, Status,
+    CopyState, Leftovers, QuestionsByShard, RangeMap, ShardEnd, ShardRoute, SlotCommand,
+    SlotGossip, SlotMapContext, SlotQuestion, SlotRefusal, SlotSpan, SlotStatus, Slots,
+    VersionKind,
 };
 
-use crate::protocol::leaders::Known;
-use crate::protocol::routing::{Open, Row};
-use crate::protocol::slot_states::{Changes, to_set, to_slots};
-use crate::protocol::wire::message::{Message, SlotAnswers, SlotQuestions};
+use crate::protocol::leaders::RecordFingerprints;
+use crate::protocol::routing::{OpenSlotPeer, SlotRow};
+use crate::protocol::slot_states::{SlotMapChanges, to_set, to_slots};
+use crate::protocol::wire::message::{BusMessage, SlotAnswers, SlotQuestions};
 use crate::protocol::{
-    Action, Cluster, Env, KeyState, LinkId, LogProgress, NodeFlags, NodeIndex, Service, ShardId,
-    SlotKeys, SlotSet, SlotStates, Todo, Urgency,
+    Cluster, ClusterAction, Env, KeyState, LinkId, LogProgress, NodeFlags, NodeIndex, SaveUrgency,
+    ServiceState, ShardId, SlotKeys, SlotSet, SlotStates, Todo,
 };
 
-/// A node sends its whole map at most this often between two cron runs. After many failovers at
-/// once, most heartbeats show another map.
+/// How many times a node sends its whole map between two cron runs, at most. After many
+/// simultaneous failovers, most heartbeats carry a different digest.
 const MAPS_PER_TICK_MAX: usize = 4;
-/// A map of scattered slots counts as one more map for each this many ranges.
+/// A map with scattered slots counts as one extra map for every this many ranges.
 const RANGES_PER_MAP: usize = 256;
-/// Requests wait at most this long for a slot whose owner is about to change.
+/// How long a request waits on the source for a slot that it has offered to another shard.
 const WAIT_MS: u64 = 1000;
-/// After this time without an answer, a question also goes through a third node.
+/// How long a request waits on the new owner. This is longer than on the source, because ownership
+/// recovery may have to wait for a shard that does not answer.
+const OWNER_WAIT_MS: u64 = 3 * WAIT_MS;
+/// A question that has gone unanswered for this long is also relayed through a third node.
 const RELAY_MS: u64 = 200;
-/// A handshake usually ends within this time.
+/// A handshake usually completes within this time.
 const HANDSHAKE_MS: u64 = 1000;
 /// In a mixed cluster, a node announces nothing for this many cron runs after ADDSLOTS.
 const QUIET_TICKS: u8 = 10;
 
-/// The state of this file. Only `former_shards` survives a restart.
+/// The state for the code in this file. Only `former_shards` survives a restart.
 #[derive(Debug, Default)]
 pub(super) struct Ownership {
     /// Whether the node has loaded its data files.
     pub is_loaded: bool,
-    /// Whether the node has been a replica or has led since its start.
+    /// Whether the node has been a replica or an acting primary since it started.
     pub has_had_role: bool,
-    /// The last shards that this node has left, the newest first.
+    /// The shards that this node has left most recently, newest first.
     pub former_shards: Vec<ShardId>,
-    /// The whole maps that were sent lately. Each cron run subtracts [`MAPS_PER_TICK_MAX`].
+    /// The number of whole maps sent recently. Each cron run subtracts [`MAPS_PER_TICK_MAX`].
     sent_maps: usize,
-    /// For so many cron runs, only heartbeats spread the versions of this node.
+    /// For this many more cron runs, this node's versions are spread only by heartbeats.
     quiet_ticks: u8,
-    /// The shard that has got the last slots of this shard. This node joins it.
-    pub heir: Option<ShardId>,
-    /// When a slot was last given from or to this shard.
-    given_ms: u64,
-    /// Whether `given_ms` is out of date.
-    has_new_give: bool,
+    /// The slots for which this node has written new versions. They are announced at the end of the
+    /// event-loop iteration.
+    unannounced: Slots,
+    /// The shard that has received this shard's last slots, and that this node is going to join.
+    pub shard_to_join: Option<ShardId>,
+    /// When a slot was last offered by or to this shard.
+    offered_ms: u64,
+    /// Whether there has been an offer since `offered_ms` was last updated.
+    has_new_offer: bool,
+}
+
+/// A range of slots that has just left this shard.
+struct LostSlots {
+    span: SlotSpan,
+    /// The new owner.
+    owner: ShardId,
+    /// Whether the new owner got the slots by forced assignment.
+    is_forced: bool,
 }
 
 impl Cluster {
-    // ---- what the node asks
+    // ---- queries
 
-    /// Whether a request for `slot` should wait, because the take will follow in a moment. Without
-    /// a slot, whether that holds for any slot of this primary.
+    /// Whether a request for `slot` should wait, because the slot is about to be accepted. With
+    /// `None`, whether this primary is about to accept any slot.
     pub fn is_changing_owner(&self, slot: Option<Slot>, now_ms: u64) -> bool {
-        let Ownership { given_ms, has_new_give, .. } = self.ownership;
+        let Ownership { offered_ms, has_new_offer, .. } = self.ownership;
         let is_changing = match slot {
-            Some(slot) => self.slot_states.state(slot).keys == KeyState::Given,
-            None => self.slot_states.any(|state| state.service == Service::Awaited),
+            Some(slot) => self.slot_states.state(slot).keys == KeyState::Offered,
+            None => self.slot_states.any(|state| state.service == ServiceState::Awaited),
         };
-        // The owner waits longer than the source, because its search may wait for a silent shard.
-        let wait_ms = if slot.is_some() { WAIT_MS } else { 3 * WAIT_MS };
-        self.me().is_primary() && is_changing && (has_new_give || now_ms - given_ms < wait_ms)
+        let wait_ms = if slot.is_some() { WAIT_MS } else { OWNER_WAIT_MS };
+        self.me().is_primary() && is_changing && (has_new_offer || now_ms - offered_ms < wait_ms)
     }
 
     /// Whether this node may change the slots and the keys of its shard now.
@@ -74,29 +97,33 @@ impl Cluster {
         self.may_write_versions() && self.role.has_lease(env.now_ms) && !self.store.has_failed()
     }
 
-    /// A primary that is paused for a failover must not add to its log.
+    /// Whether this node may write slot versions. A primary that is paused for a failover must not
+    /// append to its log.
     pub(super) fn may_write_versions(&self) -> bool {
         self.slot_states.led_term().is_some()
             && self.role.leads()
             && self.role.paused_for().is_none()
     }
 
-    // ---- calls of the slot map
+    // ---- slot map commands
 
-    /// Executes a command of the slot map for all of `slots`, or for none.
+    /// Executes a slot map command for all of `slots` or, on an error, for none of them.
     pub(super) fn execute(
         &mut self,
-        command: Command<ShardId>,
+        command: SlotCommand<ShardId>,
         slots: &Slots,
         env: Env,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), SlotRefusal> {
         self.follow_role(env);
-        // `redis-cli --cluster fix` sends ADDSLOTS and BUMPEPOCH here, and then DELSLOTS to the
-        // former owner. A node of Redis deletes its keys if it hears of the claim in between. Each
-        // announcement has all claims, and the new epoch causes one for the other slots.
-        if command == Command::AddSlots && self.leaders.is_mixed() {
+
+        // `redis-cli --cluster fix` sends ADDSLOTS and BUMPEPOCH to this node, and then DELSLOTS to
+        // the former owner. If that is a Redis node and hears of the claim in between, it deletes
+        // its keys. All announcements must pause, because each one carries every claim, and the
+        // new epoch would trigger one for the other slots.
+        if command == SlotCommand::AddSlots && self.leaders.is_mixed() {
             self.ownership.quiet_ticks = QUIET_TICKS;
         }
+
         self.with_slot_map(env, |states, cx| {
             states.note_trimmed(cx);
             states.execute(command, slots, cx)
@@ -109,9 +136,9 @@ impl Cluster {
     /// `rows` has the old and the new value of each changed row.
     pub(super) fn on_routing_change(
         &mut self,
-        changes: &Changes,
-        rows: &Ranges<(Row, Row)>,
-        statuses: &Ranges<Status<ShardId>>,
+        changes: &SlotMapChanges,
+        rows: &RangeMap<(SlotRow, SlotRow)>,
+        statuses: &RangeMap<SlotStatus<ShardId>>,
     ) {
         self.on_new_rows(rows, statuses);
         self.mark(Todo::SLOTS);
@@ -120,61 +147,78 @@ impl Cluster {
         if changes.has_gained && self.bump_epoch() && may_announce {
             self.mark(Todo::ANNOUNCE);
         }
-        if !changes.announced.is_empty() && may_announce {
-            self.announce_versions(&changes.announced);
+        if may_announce {
+            self.ownership.unannounced.set_all(&changes.announced);
         }
     }
 
-    fn on_new_rows(&mut self, rows: &Ranges<(Row, Row)>, statuses: &Ranges<Status<ShardId>>) {
+    /// Handles the changed rows of the slot table: schedules a save, ends shard channel
+    /// subscriptions, and reacts to the slots that this shard has lost.
+    fn on_new_rows(
+        &mut self,
+        rows: &RangeMap<(SlotRow, SlotRow)>,
+        statuses: &RangeMap<SlotStatus<ShardId>>,
+    ) {
         let mut lost = Vec::new();
         for (span, &(old, new), status) in rows.zip(statuses) {
             self.count_row_change(old, new);
             self.mark(Todo::UPDATE_STATE);
+
             let is_mine = new.owner == Some(self.myself());
-            self.ownership.has_new_give |= is_mine && !new.is_served || old.is_served && !is_mine;
-            // Subscribers may be connected to the owner of the slot or to its replicas.
+            // The slot now waits for this node's accept, or has just left this node.
+            self.ownership.has_new_offer |=
+                (is_mine && !new.is_served) || (old.is_served && !is_mine);
+
+            // Shard channel subscribers may be connected to the slot's owner or to its replicas.
             if old.is_in_shard && (old.owner != new.owner || !new.is_in_shard) && !is_mine {
                 let slots = (span.first()..=span.last()).map(Slot);
-                self.out.actions.extend(slots.map(Action::DropSlotChannels));
+                self.out.actions.extend(slots.map(ClusterAction::DropSlotChannels));
             }
-            // A shard that returns a given slot has never served it.
+
+            // A shard that hands back an offered slot has never served it, and so loses nothing.
             if old.is_in_shard
-                && (!old.is_given || matches!(status.keys, Keys::Stamped { .. }))
-                && let Route::Remote(owner) = status.route
+                && (!old.is_offered || matches!(status.keys, CopyState::Versioned { .. }))
+                && let ShardRoute::Remote(owner) = status.route
             {
-                lost.push((span, owner, is_forced(status)));
+                lost.push(LostSlots { span, owner, is_forced: is_forced(status) });
             }
         }
+
         if self.me().is_primary() {
-            warn_of_dirty_slots(&statuses.within(&lost.iter().map(|it| (it.0, ())).collect()));
+            let slots = lost.iter().map(|lost| (lost.span, ())).collect();
+            warn_of_dirty_slots(&statuses.within(&slots));
         }
         self.mark_first_owners(rows);
-        self.choose_heir(&lost);
+        self.choose_shard_to_join(&lost);
     }
 
-    /// nodes.conf shows the rows, but a start derives them from the map. The exception is an open
-    /// slot of a primary without members, whose data files may be old.
-    fn count_row_change(&mut self, old: Row, new: Row) {
+    /// Schedules a save of nodes.conf for a changed row. This is rarely urgent: nodes.conf shows
+    /// the rows, but they are derived from the map again at startup. The exception is an open slot
+    /// on a primary outside quorum mode, whose data files may be out of date.
+    fn count_row_change(&mut self, old: SlotRow, new: SlotRow) {
         let is_read_back = self.me().is_primary() && !self.role.has_members();
         let urgency = match new.open {
-            _ if !self.ownership.is_loaded => Urgency::Write,
-            _ if !is_read_back || old.open == new.open || old.owner != new.owner => Urgency::Later,
+            _ if !self.ownership.is_loaded => SaveUrgency::Write,
+            _ if !is_read_back || old.open == new.open || old.owner != new.owner => {
+                SaveUrgency::Later
+            }
             // After a power failure, only nodes.conf may show that two nodes have keys of a slot.
-            Some(Open::MigratingTo(_)) => Urgency::Sync,
-            Some(Open::ImportingFrom(_)) | None => Urgency::Write,
+            Some(OpenSlotPeer::MigratingTo(_)) => SaveUrgency::Sync,
+            Some(OpenSlotPeer::ImportingFrom(_)) | None => SaveUrgency::Write,
         };
         self.slot_states.note_unsaved_change(urgency);
     }
 
-    /// A primary with its first slots becomes a target for replica migration (Redis:
+    /// Makes a primary that has received its first slots a target for replica migration (Redis:
     /// clusterAddSlot).
-    fn mark_first_owners(&mut self, rows: &Ranges<(Row, Row)>) {
+    fn mark_first_owners(&mut self, rows: &RangeMap<(SlotRow, SlotRow)>) {
         let mut gained: BTreeMap<NodeIndex, usize> = BTreeMap::new();
         for (span, (old, new)) in rows.iter() {
-            if let Some(owner) = new.owner.filter(|&it| Some(it) != old.owner) {
+            if let Some(owner) = new.owner.filter(|&owner| Some(owner) != old.owner) {
                 *gained.entry(owner).or_default() += span.count();
             }
         }
+
         gained.retain(|&owner, count| self.routing.slots().count_of(owner) == *count);
         if !gained.is_empty() && self.ownership.is_loaded && self.peers.nodes.any_replicas() {
             for &owner in gained.keys() {
@@ -183,28 +227,29 @@ impl Cluster {
         }
     }
 
-    /// `lost` has the slots that have just left this shard, their owner, and whether it has forced
-    /// them. Without replica migration, a node follows only an owner that has forced all its slots
-    /// from this shard, as in Redis.
-    fn choose_heir(&mut self, lost: &[(Span, ShardId, bool)]) {
-        let Some(&(_, heir, _)) = lost.last() else { return };
-        if self.slot_states.any(|state| state.service != Service::Elsewhere) {
+    /// If this shard has just lost its last slots, decides whether this node follows them to their
+    /// new owner. Without replica migration, it does so only if all of that owner's slots were
+    /// taken from this shard by forced assignment, as in Redis.
+    fn choose_shard_to_join(&mut self, lost: &[LostSlots]) {
+        let Some(&LostSlots { owner, .. }) = lost.last() else { return };
+        if self.slot_states.any(|state| state.service != ServiceState::Elsewhere) {
             return;
         }
-        let forced = lost.iter().filter(|&&(_, owner, is_forced)| owner == heir && is_forced);
-        let forced: usize = forced.map(|(span, ..)| span.count()).sum();
-        let is_whole = self
-            .leaders
-            .primary(heir)
-            .is_some_and(|it| self.routing.slots().count_of(it) == forced);
+
+        let forced = lost.iter().filter(|lost| lost.owner == owner && lost.is_forced);
+        let forced_count: usize = forced.map(|lost| lost.span.count()).sum();
+        let primary = self.leaders.primary(owner);
+        let has_only_forced =
+            primary.is_some_and(|primary| self.routing.slots().count_of(primary) == forced_count);
+
         if self.me().is_primary() {
             log::info!("My last slot belongs to another node. I am now an empty primary.");
         }
-        self.ownership.heir =
-            (self.peers.migrates_replicas(&self.settings) || is_whole).then_some(heir);
+        let follows = self.peers.migrates_replicas(&self.settings) || has_only_forced;
+        self.ownership.shard_to_join = follows.then_some(owner);
     }
 
-    // ---- the work of a turn
+    // ---- work in each event-loop iteration
 
     /// Call this when the node has loaded its data files.
     pub fn on_loaded(&mut self, env: Env) {
@@ -214,111 +259,131 @@ impl Cluster {
         self.mark(Todo::SHARD | Todo::FAILOVER | Todo::SLOTS);
     }
 
+    /// Commits the slot entries that the log's `progress` covers.
     pub fn note_log_progress(&mut self, progress: LogProgress, now_ms: u64) {
         self.change_slots(|states| states.note_progress(progress, now_ms));
     }
 
+    /// The periodic work: renews the allowance for sending maps, and repeats unanswered questions.
     pub(super) fn slots_cron(&mut self, env: Env) {
         self.ownership.sent_maps = self.ownership.sent_maps.saturating_sub(MAPS_PER_TICK_MAX);
         self.ownership.quiet_ticks = self.ownership.quiet_ticks.saturating_sub(1);
+
         self.follow_successor();
         if self.router().is_replaced() && self.peers.nodes.len() == 1 {
             self.begin_own_term();
         }
+
         self.change_slots(SlotStates::ask_again);
         self.mark(Todo::LEADERS | Todo::SLOTS);
-        self.send_demands(env);
+        self.send_transfer_requests(env);
     }
 
-    /// Does the work of [`Todo::SLOTS`].
+    /// Performs the work requested by [`Todo::SLOTS`].
     pub(super) fn poll_slots(&mut self, env: Env) {
         self.follow_role(env);
         self.refresh_leaders();
         self.out.todo.remove(Todo::SLOTS);
+
+        let mut questions = Default::default();
         if self.may_write_versions() || self.slot_states.led_term().is_none() {
             if self.redis_rules().lacks_config_epoch() {
                 self.leaders.take_new_epoch(&mut self.peers.nodes, &mut self.out);
             }
-            let questions = self.with_slot_map(env, |states, cx| {
+            questions = self.with_slot_map(env, |states, cx| {
                 states.note_trimmed(cx);
                 states.advance(env.now_ms, cx)
             });
-            self.send_questions(questions, env);
         }
-        self.join_heir(env);
-        if std::mem::take(&mut self.ownership.has_new_give) {
-            self.ownership.given_ms = env.now_ms;
+        self.announce_versions();
+        self.send_questions(questions, env);
+
+        self.join_shard_when_ready(env);
+        if std::mem::take(&mut self.ownership.has_new_offer) {
+            self.ownership.offered_ms = env.now_ms;
         }
-        // The log follows a new role only after this turn.
+
+        // The log only switches to a new role after this event-loop iteration, so run again then.
         let awaits_own_log = self.role.has_own_log() && env.copied.is_copy;
-        if awaits_own_log || self.may_write_versions() && self.slot_states.is_due() {
+        if awaits_own_log || (self.may_write_versions() && self.slot_states.is_due()) {
             self.mark(Todo::SLOTS);
         }
     }
 
     // ---- keys that the log does not explain
 
-    /// Finds keys in slots that this new primary neither owns nor imports (Redis:
-    /// verifyClusterConfigWithData). They may exist nowhere else. So their slot is marked as
-    /// importing from its owner, and redis-cli can move them.
+    /// Handles keys in slots that this new primary neither owns nor imports (Redis:
+    /// verifyClusterConfigWithData). They may not exist anywhere else, so their slots are marked as
+    /// importing from the owner, which lets redis-cli move them.
     ///
-    /// At the start, the node also takes the unassigned slots that have keys. After a failover that
-    /// would be unsafe, because such a slot may have an owner that this node does not know yet.
+    /// At startup, the node also assigns to itself the unassigned slots that have keys. That would
+    /// be unsafe after a failover, because such a slot may have an owner that this node has not
+    /// heard of yet.
     pub(super) fn account_for_keys(&mut self, is_start: bool, env: Env) {
-        // The keys of a group belong to no slot, and the founders give a new node its slots.
+        // The keys of a failover group belong to no slot, and a new node gets its slots when the
+        // cluster is bootstrapped.
         if self.settings.is_group() || self.is_new() || env.keys.is_empty() {
             return;
         }
         if is_start && self.has_keys_of_unknown_age(env.keys) {
-            return log::warn!(
+            log::warn!(
                 "The data files have keys, but nodes.conf gives this node no slots. Another node \
                  may have newer data, so this node serves none of the keys, and deletes none. If \
                  nodes.conf was lost, use FLUSHALL, CLUSTER MEET and CLUSTER REPLICATE. To serve \
                  the keys as they are, use CLUSTER ADDSLOTSRANGE."
             );
+            return;
         }
-        let with_keys: SlotSet = all_slots().filter(|&it| env.keys.keys_in_slot(it) > 0).collect();
+
+        let with_keys: SlotSet =
+            all_slots().filter(|&slot| env.keys.keys_in_slot(slot) > 0).collect();
         let statuses = self.slot_states.statuses(&to_slots(&with_keys));
-        for (span, status) in statuses.iter().filter(|(_, it)| it.keys == Keys::Unstamped) {
-            let (slots, shown) = (span.into(), to_set(&Slots::from(span)));
-            let done = match status.route {
-                Route::Remote(owner) => {
+        for (span, status) in statuses.iter() {
+            if status.keys != CopyState::Unversioned {
+                continue;
+            }
+
+            let slots = Slots::from(span);
+            let shown = to_set(&slots);
+            let result = match status.route {
+                ShardRoute::Remote(owner) => {
                     log::info!("I have keys for slots {shown}, which another node owns: importing");
-                    self.execute(Command::SetImporting(owner), &slots, env)
+                    self.execute(SlotCommand::SetImporting(owner), &slots, env)
                 }
-                Route::Unassigned if is_start && status.newest.is_none() => {
+                ShardRoute::Unassigned if is_start && status.newest.is_none() => {
                     log::info!("I have keys for unassigned slots {shown}: taking them");
-                    self.execute(Command::AddSlots, &slots, env)
+                    self.execute(SlotCommand::AddSlots, &slots, env)
                 }
                 _ => Ok(()),
             };
-            done.expect("the slots have no copy and no migration");
+            result.expect("the slots have no copy and no migration");
         }
     }
 
-    /// Whether this primary has keys that `min-replicas-to-ack` forbids it to show. The node has no
-    /// slots and no log of its own shard, typically because it has started without nodes.conf. So
-    /// the shard that the keys come from may have gone on without this node.
+    /// Whether this primary has keys that it must not serve because of `min-replicas-to-ack`. This
+    /// is the case if it has neither slots nor a log from its own shard, typically because it
+    /// started without nodes.conf. The shard that the keys came from may have moved on without it.
     pub fn has_keys_of_unknown_age(&self, keys: &dyn SlotKeys) -> bool {
         let has_role = self.me().is_replica() || self.has_slots();
         if has_role || self.routing.slots().importing().len() > 0 || keys.is_empty() {
             return false;
         }
+
         match self.entries.shard_of_log() {
             Some(shard) => shard != self.me().shard,
-            // A founder may have the files of a standalone server.
+            // A bootstrap node may start from the files of a standalone server.
             None => self.settings.replicas_to_ack.is_on() && !self.is_new(),
         }
     }
 
-    /// Lets the slot map discard the keys that this node has brought from another shard. The
-    /// primary deletes them in slices as soon as it leads. Returns whether there are any.
+    /// Has the slot map discard the keys that this node has brought from another shard, and returns
+    /// whether there are any. They are deleted incrementally once the node is the primary.
     pub(super) fn discard_leftovers(&mut self, leftovers: Leftovers<ShardId>, env: Env) -> bool {
         if self.settings.is_group() {
             // The keys of a failover group belong to no slot, so any slot stands for all of them.
             let drops_keys = leftovers == Leftovers::Abandoned && !self.has_slots();
             if drops_keys {
-                self.out.actions.push(Action::DropSlotKeys(Slot(0)));
+                self.out.actions.push(ClusterAction::DropSlotKeys(Slot(0)));
             }
             return drops_keys;
         }
@@ -329,18 +394,21 @@ impl Cluster {
         !discarded.is_empty()
     }
 
-    /// Whether the data files are from a shard that this node has left. That happens because
-    /// nodes.conf names the new shard before the data files have lost the keys of the former one.
+    /// Whether the data files are from a shard that this node has left. This can happen because
+    /// nodes.conf records the new shard before the former shard's keys are gone from the data
+    /// files.
     pub(super) fn has_files_of_former_shard(&self) -> bool {
-        let shard = self.slot_states.shard_of_foreign_log();
+        let shard = self.slot_states.shard_of_stray_log();
         shard.is_some_and(|shard| self.ownership.former_shards.contains(&shard))
     }
 
     // ---- gossip, questions and answers
 
+    /// Handles the digest in a heartbeat, by sending this node's map if the two differ.
     pub(super) fn on_map_digest(&mut self, sender: NodeIndex, digest: u64) {
         self.peers.nodes[sender].map_digest = Some(digest);
         self.refresh_leaders();
+
         let own = self.slot_states.map_digest();
         if digest != own && self.ownership.sent_maps < MAPS_PER_TICK_MAX {
             self.ownership.sent_maps += 1 + self.slot_states.map_len() / RANGES_PER_MAP;
@@ -348,10 +416,13 @@ impl Cluster {
         }
     }
 
-    /// After FORGET, LEAVE or half a handshake, a node knows this one, but is unknown here. It
-    /// redirects clients, so it must follow the owners, as in Redis. A handshake that is under way
-    /// needs no map, and all strangers together get one map between two cron runs.
-    pub(super) fn on_digest_of_stranger(&mut self, link: LinkId, digest: u64, now_ms: u64) {
+    /// Handles the digest of a node that knows this one but is unknown here, as happens after
+    /// FORGET, LEAVE or an incomplete handshake. That node still redirects clients, so it must keep
+    /// track of the owners, as in Redis.
+    ///
+    /// A handshake that is still in progress needs no map, and all unknown nodes together get at
+    /// most one map between two cron runs.
+    pub(super) fn on_digest_of_unknown_node(&mut self, link: LinkId, digest: u64, now_ms: u64) {
         let created_ms = self.peers.links().get(link).map_or(now_ms, |link| link.created_ms);
         if now_ms.saturating_sub(created_ms) > HANDSHAKE_MS
             && self.ownership.sent_maps == 0
@@ -368,21 +439,31 @@ impl Cluster {
         self.peers.send_message(to, &message);
     }
 
-    fn announce_versions(&mut self, slots: &Slots) {
-        let map = self.slot_states.shared_map(slots, &self.leaders, self.nodes());
+    /// Sends this node's new versions to all nodes. Only [`Cluster::before_sleep`] may do that,
+    /// because it also requests the save of nodes.conf that must precede the packets. A version can
+    /// be committed at other times too, for example during a busy script, when nothing is saved.
+    fn announce_versions(&mut self) {
+        let slots = std::mem::take(&mut self.ownership.unannounced);
+        if slots.is_empty() {
+            return;
+        }
+
+        let map = self.slot_states.shared_map(&slots, &self.leaders, self.nodes());
         let ended = BTreeMap::new();
-        let packet = self.peers.packet_of(&Message::Map { map, ended, wants_reply: false });
+        let packet = self.peers.packet_of(&BusMessage::Map { map, ended, wants_reply: false });
         self.peers.send(self.peers.links_to(|node| node.has_slot_map()), packet);
         if self.leaders.is_mixed() {
             self.mark(Todo::ANNOUNCE);
         }
     }
 
+    /// Merges a peer's map. If `wants_reply` is set and the two maps still differ, sends this
+    /// node's map back.
     pub(super) fn on_map(
         &mut self,
         from: NodeIndex,
-        map: &Gossip<ShardId>,
-        ended: &BTreeMap<ShardId, End>,
+        map: &SlotGossip<ShardId>,
+        ended: &BTreeMap<ShardId, ShardEnd>,
         wants_reply: bool,
     ) {
         self.change_slots(|states| states.on_gossip(map));
@@ -394,56 +475,73 @@ impl Cluster {
         }
     }
 
-    fn send_questions(&mut self, questions: Questions<ShardId>, env: Env) {
+    /// Sends each shard's questions to its primary.
+    fn send_questions(&mut self, questions: QuestionsByShard<ShardId>, env: Env) {
         for (to, questions) in questions {
             let Some(primary) = self.leaders.primary(to) else { continue };
             if !self.nodes()[primary].is_heard() {
                 self.change_slots(|states| states.note_unheard(to, env.now_ms));
             }
-            let copies = to_set(&questions.body.select(|it| matches!(it, Question::Release(_))));
+
+            let copies = to_set(
+                &questions.body.select(|question| matches!(question, SlotQuestion::Release(_))),
+            );
             let has_keys = copies.iter().any(|slot| env.keys.keys_in_slot(slot) > 0);
             let asked =
                 SlotQuestions { shard: self.me().shard, questions, has_keys, relay_to: None };
-            // The link between the two primaries may be cut. Each repetition tries another way.
+
+            // The link between the two primaries may be down, so each retry also goes through a
+            // randomly chosen third node.
             if self.slot_states.unanswered_ms(to, env.now_ms) >= RELAY_MS
                 && let Some(third) = self.peers.nodes.random(&mut self.rng)
             {
                 let relayed = SlotQuestions { relay_to: Some(to), ..asked.clone() };
-                self.peers.send_message(third, &Message::Questions(relayed));
+                self.peers.send_message(third, &BusMessage::Questions(relayed));
             }
-            self.peers.send_message(primary, &Message::Questions(asked));
+            self.peers.send_message(primary, &BusMessage::Questions(asked));
         }
     }
 
-    fn relay(&mut self, to: ShardId, message: &Message) {
+    /// Forwards a question or an answer to the primary of shard `to`.
+    fn relay(&mut self, to: ShardId, message: &BusMessage) {
         if let Some(primary) = self.leaders.primary(to) {
             self.peers.send_message(primary, message);
         }
     }
 
-    pub(super) fn send_demands(&mut self, env: Env) {
+    /// Asks the owners to offer the importing slots that SETSLOT NODE is waiting for.
+    pub(super) fn send_transfer_requests(&mut self, env: Env) {
         if self.routing.slots().importing().len() > 0 {
-            let demands = self.with_slot_map(env, |states, cx| states.demand_slots(env.now_ms, cx));
-            self.send_questions(demands, env);
+            let requests =
+                self.with_slot_map(env, |states, cx| states.poll_transfer_requests(env.now_ms, cx));
+            self.send_questions(requests, env);
         }
     }
 
+    /// Answers another shard's questions, or forwards them if this node is only the relay.
     pub(super) fn on_questions(&mut self, from: NodeIndex, mut asked: SlotQuestions, env: Env) {
         if let Some(to) = asked.relay_to.take() {
-            return self.relay(to, &Message::Questions(asked));
+            self.relay(to, &BusMessage::Questions(asked));
+            return;
         }
         let SlotQuestions { shard, questions, has_keys, .. } = asked;
         if shard == self.me().shard {
-            return self.change_slots(|states| states.on_gossip(&questions.gossip));
+            self.change_slots(|states| states.on_gossip(&questions.gossip));
+            return;
         }
-        // Until nodes.conf has the take, a restart could make this node forget it.
+
+        // While nodes.conf cannot be saved, a restart could make this node forget its accept. It
+        // then must not release any keys, so it answers as if it had no lease.
         let is_saved = !self.store.has_failed() || !has_keys;
         let answers = self.with_slot_map(env, |states, cx| {
-            let cx = Context { has_lease: cx.has_lease && is_saved, ..*cx };
+            let cx = SlotMapContext { has_lease: cx.has_lease && is_saved, ..*cx };
             states.on_questions(shard, questions, has_keys, &cx)
         });
+
+        // A primary that is not a voter yet may become one by accepting a slot, so it gets this
+        // node's vote records first (rule 1 of `leaders/records.rs`).
         let asker = self.leaders.primary(shard);
-        let is_voter = asker.is_some_and(|it| self.electorate().is_voter(it));
+        let is_voter = asker.is_some_and(|asker| self.electorate().is_voter(asker));
         let answers = SlotAnswers {
             shard: self.me().shard,
             answers,
@@ -451,21 +549,25 @@ impl Cluster {
             records: if is_voter {
                 Vec::new()
             } else {
-                self.leaders.records_for(&Known::default())
+                self.leaders.records_for(&RecordFingerprints::default())
             },
             is_loading: !self.ownership.is_loaded,
             relay_to: (asker != Some(from)).then_some(shard),
         };
-        self.peers.send_message(from, &Message::Answers(answers));
+        self.peers.send_message(from, &BusMessage::Answers(answers));
         self.mark(Todo::SLOTS);
     }
 
+    /// Passes another shard's answers to the slot map, or forwards them if this node is only the
+    /// relay.
     pub(super) fn on_answers(&mut self, mut answered: SlotAnswers, now_ms: u64) {
         if let Some(to) = answered.relay_to.take()
             && (to != self.me().shard || self.me().is_replica())
         {
-            return self.relay(to, &Message::Answers(answered));
+            self.relay(to, &BusMessage::Answers(answered));
+            return;
         }
+
         let SlotAnswers { shard, answers, ended, records, is_loading, .. } = answered;
         self.with_leaders(|leaders, cx| leaders.on_records(records, cx));
         self.change_slots(|states| states.on_answers(shard, &answers, is_loading, now_ms));
@@ -473,20 +575,23 @@ impl Cluster {
         self.mark(Todo::SLOTS);
     }
 
-    /// Learns from a peer which shards have ended. A shard with a known node has not.
-    fn learn_ends(&mut self, ended: &BTreeMap<ShardId, End>) {
+    /// Merges the ended shards reported by a peer, except those in which this node still knows a
+    /// node.
+    fn learn_ends(&mut self, ended: &BTreeMap<ShardId, ShardEnd>) {
         let mut ended = ended.clone();
         ended.retain(|&shard, _| self.leaders.any_node(shard).is_none());
         self.change_slots(|states| states.learn_ends(&ended));
     }
 }
 
-/// Names the `lost` slots whose keys will be deleted, although no move has copied them.
-fn warn_of_dirty_slots(lost: &Ranges<Status<ShardId>>) {
+/// Logs a warning about the `lost` slots whose keys will be deleted even though no migration has
+/// copied them.
+fn warn_of_dirty_slots(lost: &RangeMap<SlotStatus<ShardId>>) {
     let dirty = lost.select(|status| match (status.newest, status.keys) {
-        (Some(newest), Keys::Stamped { stamp, migrating_to: None, moved: None }) => {
-            !stamp.is_split_from(&newest)
-        }
+        (
+            Some(newest),
+            CopyState::Versioned { last_served_version, migrating_to: None, moved: None },
+        ) => !last_served_version.is_split_from(&newest),
         _ => false,
     });
     if let Some((span, ())) = dirty.iter().next() {
@@ -498,10 +603,12 @@ fn warn_of_dirty_slots(lost: &Ranges<Status<ShardId>>) {
     }
 }
 
-/// Whether another shard has taken a slot without a give of this shard.
-fn is_forced(status: &Status<ShardId>) -> bool {
+/// Whether another shard has taken over a slot without an offer from this shard.
+fn is_forced(status: &SlotStatus<ShardId>) -> bool {
     match (status.newest, status.keys) {
-        (Some(newest), Keys::Stamped { stamp, .. }) => newest.forces > stamp.forces,
-        (newest, _) => newest.is_some_and(|it| it.kind == Kind::Claim),
+        (Some(newest), CopyState::Versioned { last_served_version, .. }) => {
+            newest.force_epoch > last_served_version.force_epoch
+        }
+        (newest, _) => newest.is_some_and(|newest| newest.kind == VersionKind::Claim),
     }
 }

@@ -1,5 +1,14 @@
-//! Passes each incoming packet to the parts that it concerns (Redis: clusterProcessPacket). If the
-//! sender is unknown, only heartbeats and greetings are processed, because handshakes need them.
+//! Dispatches incoming packets to the cluster's components (Redis: clusterProcessPacket).
+//!
+//! From an unknown sender only heartbeats and greetings are processed, because handshakes need
+//! them.
+//!
+//! [`Cluster::receive`] decodes a packet, checks its numbers, rejects it if it comes from another
+//! cluster or a duplicate node, and identifies its sender. An `Arrival` then handles the body.
+//!
+//! A *greeting* is how a node describes itself to its `cluster-seeds`. A *message* is a
+//! [`BusMessage`], which only redis-rust nodes exchange. A *term* is the reign of one primary in a
+//! shard.
 
 use std::net::SocketAddr;
 
@@ -8,17 +17,17 @@ use base::format;
 use consensus::shard::Term;
 
 use super::leaders::VoteRequest;
-use super::peers::Received;
+use super::peers::ReceivedHeartbeat;
 use super::redis_rules;
 use super::wire::{bounds_of, decode};
-use crate::protocol::leaders::{Candidacy, Held, SharedRecord};
-use crate::protocol::wire::message::{Message, UNSIGNED};
+use crate::protocol::leaders::{Candidacy, HeldMessage, SharedRecord};
+use crate::protocol::wire::message::{BusMessage, UNSIGNED};
 use crate::protocol::wire::{
-    Body, Extension, Gossip, Header, Heartbeat, Malformed, MessageKind, Packet,
+    DecodeError, Extension, Gossip, Heartbeat, MessageKind, Packet, PacketBody, PacketHeader,
 };
 use crate::protocol::{
-    Action, Cluster, Env, Epoch, LinkId, NodeFlags, NodeId, NodeIndex, Notice, Role, Sender,
-    ShardId, Signing, State,
+    AutopilotNotice, Cluster, ClusterAction, ClusterState, Env, Epoch, LinkId, MessageSender,
+    NodeFlags, NodeId, NodeIndex, Role, ShardId, Signing,
 };
 
 impl Cluster {
@@ -29,7 +38,7 @@ impl Cluster {
         self.peers.link_accepted(peer_ip, local_ip, now_ms)
     }
 
-    /// Notes that a link could not be connected. Call [`Cluster::link_closed`] afterwards.
+    /// Records a failed connection attempt. Call [`Cluster::link_closed`] afterwards.
     pub fn link_failed(&mut self, link: LinkId, is_refused: bool) {
         self.peers.link_failed(link, is_refused);
     }
@@ -50,7 +59,8 @@ impl Cluster {
         self.peers.dial_back(link, now_ms);
     }
 
-    /// Opens a link to a seed. It carries only greetings, and so adds no node to any table.
+    /// Opens a probe link to a seed. A probe only carries greetings, so neither end adds the other
+    /// to its node table.
     pub(crate) fn open_probe(&mut self, address: SocketAddr, now_ms: u64) -> LinkId {
         self.peers.open_probe(address, now_ms)
     }
@@ -67,7 +77,7 @@ impl Cluster {
 
     // ---- packets
 
-    /// Sets how this node signs its messages, and which signatures it demands from other nodes.
+    /// Sets how this node signs its messages, and which signatures it requires from other nodes.
     pub fn set_signing(&mut self, signing: Signing) {
         self.peers.signing = signing;
     }
@@ -77,12 +87,12 @@ impl Cluster {
         self.peers.stats.received[kind as usize] += 1;
     }
 
-    /// Counts a packet whose length or signature is so wrong that the bus cannot pass it on.
+    /// Counts a packet that the bus discarded because of an invalid length or signature.
     pub fn count_malformed_packet(&mut self) {
         self.peers.stats.malformed += 1;
     }
 
-    /// Counts and logs a message of the autopilot that this node cannot read.
+    /// Counts and logs an autopilot message that could not be decoded.
     pub(crate) fn note_unreadable(&mut self, sender: NodeId, error: &format::Error, now_ms: u64) {
         self.peers.note_unreadable(sender, error, now_ms, &mut self.out);
     }
@@ -98,19 +108,22 @@ impl Cluster {
         if self.peers.links().get(link).is_none() {
             return;
         }
+
         let Packet { header, body } = match decode(packet) {
             Ok(packet) => packet,
             Err(reason) => return self.peers.refuse(link, reason),
         };
         self.peers.stats.received[body.kind() as usize] += 1;
         self.peers.stats.received_bytes[body.kind() as usize] += packet.len() as u64;
+
         let unix_ms = self.unix_ms(env.now_ms);
         let Some(bounds) = bounds_of(&header, &body, self.settings.is_group(), unix_ms) else {
-            return self.peers.refuse(link, Malformed::Value);
+            return self.peers.refuse(link, DecodeError::Value);
         };
+
         self.update_offset(env);
         let is_admitted = self.with_peers(|peers, cx| {
-            if let Body::Greeting(text) = body {
+            if let PacketBody::Greeting(text) = body {
                 peers.on_greeting(link, &header, text, env.now_ms, cx);
                 return false;
             }
@@ -120,6 +133,7 @@ impl Cluster {
         if !is_admitted {
             return;
         }
+
         let sender = self.peers.identify(link, &header, &body);
         self.peers.note_link_takes_messages(link, &header, &mut self.out);
         if let Some(sender) = sender {
@@ -129,21 +143,25 @@ impl Cluster {
             self.leaders.keep_up_with(bounds);
             self.peers.note_known_extensions(sender, link, &header, env.now_ms);
         }
-        if let Body::Heartbeat { kind, gossip, .. } = &body {
-            let heartbeat = Received { link, sender, kind: *kind, header: &header };
-            if !self.with_peers(|it, cx| it.answer_heartbeat(heartbeat, gossip, env.now_ms, cx)) {
+
+        if let PacketBody::Heartbeat { kind, gossip, .. } = &body {
+            let heartbeat = ReceivedHeartbeat { link, sender, kind: *kind, header: &header };
+            if !self
+                .with_peers(|peers, cx| peers.answer_heartbeat(heartbeat, gossip, env.now_ms, cx))
+            {
                 return;
             }
         }
+
         match (sender, body) {
             (Some(sender), body) => Arrival { sender, header: &header, env }.on_body(body, self),
-            (None, Body::Fail(about)) => {
+            (None, PacketBody::Fail(about)) => {
                 log::info!("Ignoring FAIL of unknown node {} about {about}", header.sender);
             }
-            (None, Body::Heartbeat { kind: Heartbeat::Ping, extensions, .. }) => {
+            (None, PacketBody::Heartbeat { kind: Heartbeat::Ping, extensions, .. }) => {
                 for extension in &extensions {
                     if let Extension::MapDigest(digest) = *extension {
-                        self.on_digest_of_stranger(link, digest, env.now_ms);
+                        self.on_digest_of_unknown_node(link, digest, env.now_ms);
                     }
                 }
             }
@@ -151,22 +169,28 @@ impl Cluster {
         }
     }
 
-    /// Handles a packet that arrives during a busy script. The role and the slots of this node must
-    /// not change inside a script. So the node only shows that it is alive, delivers messages,
-    /// and notices a successor. The last heartbeat of each link waits for
-    /// [`Cluster::before_sleep`]. Other packets are dropped, because their senders repeat them or
-    /// time out.
+    /// Handles a packet that arrives during a busy script.
+    ///
+    /// This node's role and slots must not change in the middle of a script, so it only answers
+    /// pings, delivers Pub/Sub messages, and watches for a successor. The latest heartbeat of each
+    /// link is postponed until [`Cluster::before_sleep`]. Other packets are dropped, since their
+    /// senders will retry or time out.
     pub fn receive_while_busy(&mut self, link: LinkId, packet: &[u8], env: Env) {
         let Packet { header, body } = match decode(packet) {
-            Ok(Packet { body: Body::Publish { .. }, .. }) | Err(_) => {
+            Ok(Packet { body: PacketBody::Publish { .. }, .. }) | Err(_) => {
                 return self.process_packet(link, packet, env);
             }
-            Ok(packet @ Packet { body: Body::Heartbeat { .. } | Body::Shard(_), .. }) => packet,
+            Ok(
+                packet @ Packet {
+                    body: PacketBody::Heartbeat { .. } | PacketBody::Shard(_), ..
+                },
+            ) => packet,
             Ok(_) => return,
         };
         if self.with_peers(|peers, cx| peers.refuses_sender(link, &header, env.now_ms, cx)) {
             return;
         }
+
         if let Some(sender) = self.peers.identify(link, &header, &body) {
             self.peers.nodes[sender].data_received_ms = env.now_ms;
             if let Some(term) = (Arrival { sender, header: &header, env }).serving_term(&body, self)
@@ -174,7 +198,8 @@ impl Cluster {
                 self.with_role(|role, cx| role.note_term_while_busy(term, cx));
             }
         }
-        if let Body::Heartbeat { kind, .. } = body {
+
+        if let PacketBody::Heartbeat { kind, .. } = body {
             if kind == Heartbeat::Ping {
                 self.peers.send_heartbeat(link, Heartbeat::Pong, env.now_ms);
             }
@@ -183,54 +208,59 @@ impl Cluster {
     }
 }
 
-/// A packet of a known node, without its body.
+/// The context for handling the body of a packet from a known node.
 #[derive(Clone, Copy)]
 struct Arrival<'a> {
     sender: NodeIndex,
-    header: &'a Header,
+    header: &'a PacketHeader,
     env: Env<'a>,
 }
 
 impl Arrival<'_> {
-    fn on_body(self, body: Body<'_>, cluster: &mut Cluster) {
+    fn on_body(self, body: PacketBody<'_>, cluster: &mut Cluster) {
         let Arrival { sender, header, env } = self;
         match body {
-            Body::Greeting(_) => unreachable!("a greeting needs no known sender"),
-            Body::Heartbeat { gossip, extensions, .. } => {
+            PacketBody::Greeting(_) => unreachable!("a greeting needs no known sender"),
+            PacketBody::Heartbeat { gossip, extensions, .. } => {
                 self.on_heartbeat(&gossip, &extensions, cluster)
             }
-            Body::Fail(about) => cluster.peers.on_fail(sender, about, env.now_ms, &mut cluster.out),
-            Body::Publish { sharded, channel, message } => {
-                let (channel, message) = (channel.into(), message.into());
-                cluster.out.actions.push(Action::Deliver { sharded, channel, message });
+            PacketBody::Fail(about) => {
+                cluster.peers.on_fail(sender, about, env.now_ms, &mut cluster.out)
             }
-            Body::AuthRequest => {
+            PacketBody::Publish { sharded, channel, message } => {
+                let channel = channel.into();
+                let message = message.into();
+                cluster.out.actions.push(ClusterAction::Deliver { sharded, channel, message });
+            }
+            PacketBody::AuthRequest => {
                 cluster.with_role(|role, cx| role.note_rival_election(header, env.now_ms, cx));
                 cluster.with_role(|role, cx| role.let_rival_ask(sender, header, env, cx));
                 let candidacy = Candidacy::plain(cluster.nodes()[sender].shard, header);
                 self.on_ballot(candidacy, cluster);
             }
-            Body::AuthAck => {
+            PacketBody::AuthAck => {
                 cluster.with_role(|role, cx| role.on_vote(sender, header.current_epoch, cx))
             }
-            Body::Update { node, config_epoch, slots } => {
+            PacketBody::Update { node, config_epoch, slots } => {
                 if let Some(about) = cluster.nodes().find(&node) {
                     redis_rules::on_update(cluster, about, config_epoch, &slots, env);
                 }
             }
-            Body::MfStart => cluster.with_role(|role, cx| role.on_manual_start(sender, env, cx)),
-            Body::Shard(text) => {
+            PacketBody::MfStart => {
+                cluster.with_role(|role, cx| role.on_manual_start(sender, env, cx))
+            }
+            PacketBody::Shard(text) => {
                 if let Some(message) = self.checked_message(text, cluster) {
                     self.on_message(message, cluster);
                 }
             }
-            Body::Autopilot(text) => match cluster.peers.signing.check(header.sender, text) {
-                (text, true) => {
-                    cluster.out.notify(Notice::Message(Sender::of(header), text.into()))
-                }
+            PacketBody::Autopilot(text) => match cluster.peers.signing.check(header.sender, text) {
+                (text, true) => cluster
+                    .out
+                    .notify(AutopilotNotice::Message(MessageSender::of(header), text.into())),
                 (_, false) => self.warn_of_missing_signature(cluster),
             },
-            Body::Module => log::debug!("Ignoring a module's message of {}", header.sender),
+            PacketBody::Module => log::debug!("Ignoring a module's message of {}", header.sender),
         }
     }
 
@@ -240,17 +270,19 @@ impl Arrival<'_> {
         }
     }
 
-    /// A term of this node's shard that needs no data of this node any more, if the packet names
-    /// one. With members, that is a term with a commit.
-    fn serving_term(self, body: &Body<'_>, cluster: &mut Cluster) -> Option<Term<NodeId>> {
-        let (own, unix_ms) = (cluster.me().shard, cluster.unix_ms(self.env.now_ms));
+    /// Returns the term of this node's shard that the packet names, if that term no longer needs
+    /// this node's data. In quorum mode, this means that the term has committed something.
+    fn serving_term(self, body: &PacketBody<'_>, cluster: &mut Cluster) -> Option<Term<NodeId>> {
+        let own = cluster.me().shard;
+        let unix_ms = cluster.unix_ms(self.env.now_ms);
         bounds_of(self.header, body, cluster.settings.is_group(), unix_ms)?;
+
         match body {
-            Body::Heartbeat { extensions, .. } if !cluster.role.has_members() => {
+            PacketBody::Heartbeat { extensions, .. } if !cluster.role.has_members() => {
                 if extensions.contains(&Extension::Shard(own)) { self.term() } else { None }
             }
-            Body::Shard(text) => match self.checked_message(text, cluster)? {
-                Message::Status { shard, status, .. } if shard == own && status.has_commit() => {
+            PacketBody::Shard(text) => match self.checked_message(text, cluster)? {
+                BusMessage::Status { shard, status, .. } if shard == own && status.has_commit() => {
                     status.term
                 }
                 _ => None,
@@ -263,17 +295,20 @@ impl Arrival<'_> {
 
     /// The term of the sender's shard, as the header names it.
     fn term(self) -> Option<Term<NodeId>> {
-        let Header { sender, replica_of, extra, .. } = *self.header;
+        let PacketHeader { sender, replica_of, extra, .. } = *self.header;
         let epoch = extra?.term_epoch;
         (epoch > 0).then_some(Term { epoch, primary: replica_of.unwrap_or(sender) })
     }
 
     fn on_heartbeat(self, gossip: &[Gossip], extensions: &[Extension], cluster: &mut Cluster) {
         let Arrival { sender, header, env } = self;
-        let is_shard =
-            |it: &Extension| if let Extension::Shard(id) = it { Some(*id) } else { None };
-        self.process_shard(extensions.iter().find_map(is_shard), cluster);
+        let announced_shard = extensions.iter().find_map(|extension| match extension {
+            Extension::Shard(id) => Some(*id),
+            _ => None,
+        });
+        self.process_shard(announced_shard, cluster);
         cluster.with_peers(|peers, cx| peers.process_gossip(Some(sender), gossip, env.now_ms, cx));
+
         let mut is_forgotten = false;
         for extension in extensions {
             match *extension {
@@ -286,6 +321,7 @@ impl Arrival<'_> {
                 _ => {}
             }
         }
+
         cluster.shared.on_heartbeat(header.sender, extensions, &mut cluster.peers, env.now_ms);
         cluster.peers.process_names(sender, extensions);
         cluster.peers.note_shared_place(sender);
@@ -301,21 +337,25 @@ impl Arrival<'_> {
         if !self.process_term(shard, cluster) {
             return cluster.set_shard(sender, shard);
         }
-        // Only a heartbeat raises the config epoch. Redis also takes the epoch from other packets,
-        // but ignores their slots. An UPDATE of Redis can then pair old slots with a new epoch.
+
+        // Only heartbeats raise the config epoch. Redis also takes the epoch from other packets
+        // while ignoring their slots, which lets its UPDATE pair stale slots with a new epoch.
         cluster.peers.nodes.raise_config_epoch(sender, header.config_epoch, &mut cluster.out);
         if let Some(shard) = cluster.with_peers(|peers, cx| peers.process_role(sender, header, cx))
         {
             cluster.set_shard(sender, shard);
         }
+
         let shard =
             cluster.redis_rules().shard_of_foreign(sender, announced, header).unwrap_or(shard);
         cluster.set_shard(sender, shard);
         self.learn_shard_of_primary(shard, cluster);
+
         redis_rules::process_claims(cluster, sender, header, env);
         if let Some(next) = Role::next_primary(cluster.nodes()) {
             cluster.become_replica_of(next);
         }
+
         if cluster.role.has_lease(env.now_ms)
             && cluster.nodes()[sender].is_primary()
             && header.config_epoch == cluster.me().config_epoch
@@ -328,8 +368,8 @@ impl Arrival<'_> {
         }
     }
 
-    /// Gossip names no shards. So if a primary has died before this node has heard it, only its
-    /// replica can tell which slots are those of that primary.
+    /// Gossip does not carry shard IDs. If a primary dies before this node has heard from it, only
+    /// its replica can reveal its shard, and thereby its slots.
     fn learn_shard_of_primary(self, shard: ShardId, cluster: &mut Cluster) {
         let Some(primary) = cluster.nodes()[self.sender].replica_of else { return };
         let node = &cluster.nodes()[primary];
@@ -350,21 +390,31 @@ impl Arrival<'_> {
         if let Some(term) = term {
             cluster.on_term(shard, term, env);
         }
+
         let newer = cluster.leaders.term_of(shard).filter(|&known| Some(known) > term);
-        let is_in_shard = |&it: &NodeIndex| it == sender || cluster.nodes()[it].shard == shard;
-        let winner = newer.and_then(|it| cluster.nodes().find(&it.primary)).filter(is_in_shard);
+        let is_in_shard =
+            |&index: &NodeIndex| index == sender || cluster.nodes()[index].shard == shard;
+        let winner =
+            newer.and_then(|newer| cluster.nodes().find(&newer.primary)).filter(is_in_shard);
         let Some((newer, winner)) = newer.zip(winner) else {
             if header.replica_of.is_none() {
                 self.tell_of_lost_successor(shard, extra.term_epoch, cluster);
             }
             return true;
         };
+
+        // The sender is behind, so tell it about the newer term.
         let config_epoch = cluster.nodes()[winner].config_epoch;
-        cluster.peers.send_message(sender, &Message::Leader { shard, term: newer, config_epoch });
+        cluster
+            .peers
+            .send_message(sender, &BusMessage::Leader { shard, term: newer, config_epoch });
+        // An outdated claim to be the primary is ignored, and so is an outdated claim of the winner
+        // to be a replica. Any other replica's role still applies.
         header.replica_of.is_some() && winner != sender
     }
 
-    /// Handles this order of events. The sender A is the primary of the term `epoch`.
+    /// Tells a returning primary A, whose term is `epoch`, that it was replaced by a node that has
+    /// since gone:
     ///
     /// 1. A is cut off, and B wins a newer term of A's shard.
     /// 2. B leaves the shard, or is forgotten. No heartbeat names B's term any more.
@@ -373,18 +423,22 @@ impl Arrival<'_> {
         let primary = self.sender;
         let newest = cluster.slot_states.map().terms().of(shard);
         // A node that is cut off, or has just started, may lack a still newer term.
-        if newest <= epoch || cluster.routing.state() != State::Ok {
+        if newest <= epoch || cluster.routing.state() != ClusterState::Ok {
             return;
         }
-        // The map names no winners, so any other node of the shard could be the winner.
+
+        // The slot map does not record who won a term, so any other node of the shard could be the
+        // winner.
         let knows_winner = cluster.leaders.term_of(shard).is_some_and(|term| term.epoch == newest);
         let is_alone =
-            cluster.nodes().iter().all(|(it, node)| it == primary || node.shard != shard);
+            cluster.nodes().iter().all(|(index, node)| index == primary || node.shard != shard);
         if knows_winner || is_alone {
             let map =
                 cluster.slot_states.map_message(false, &cluster.leaders, &cluster.peers.nodes);
             cluster.peers.send_message(primary, &map);
-            cluster.peers.send_message(primary, &Message::Replaced { shard, epoch: Epoch(newest) });
+            cluster
+                .peers
+                .send_message(primary, &BusMessage::Replaced { shard, epoch: Epoch(newest) });
         }
     }
 
@@ -406,14 +460,15 @@ impl Arrival<'_> {
 
     // ---- messages
 
-    /// Returns the message in a packet of a known node, if this node may obey it.
-    fn checked_message(self, text: &[u8], cluster: &mut Cluster) -> Option<Message> {
-        let Arrival { header: &Header { sender, .. }, env, .. } = self;
+    /// Decodes and validates a bus message. Returns `None` if it is malformed, or if it is a
+    /// command that lacks the required signature.
+    fn checked_message(self, text: &[u8], cluster: &mut Cluster) -> Option<BusMessage> {
+        let Arrival { header: &PacketHeader { sender, .. }, env, .. } = self;
         let (text, may_command) = cluster.peers.signing.check(sender, text);
         let is_possible = |map: &_| cluster.slot_states.is_possible_map(map);
         let bounds = Bounds::at(cluster.unix_ms(env.now_ms));
         let (message, bounds) = match format::decode_within(text, bounds) {
-            Ok((message, bounds)) if Message::map(&message).is_none_or(is_possible) => {
+            Ok((message, bounds)) if BusMessage::map(&message).is_none_or(is_possible) => {
                 (message, bounds)
             }
             other => {
@@ -423,107 +478,126 @@ impl Arrival<'_> {
                 return None;
             }
         };
+
         if may_command || !message.is_command() {
             cluster.leaders.keep_up_with(bounds);
             return Some(message);
         }
-        if let Message::AskExport { id, .. } = message {
+
+        if let BusMessage::AskExport { id, .. } = message {
             cluster.peers.refuse_export(id, &sender, UNSIGNED);
         }
         self.warn_of_missing_signature(cluster);
         None
     }
 
-    fn on_message(self, message: Message, cluster: &mut Cluster) {
+    fn on_message(self, message: BusMessage, cluster: &mut Cluster) {
         let Arrival { sender: from, header, env } = self;
         match message {
-            Message::Status { shard, status, .. } if shard != cluster.me().shard => {
-                cluster.with_role(|role, cx| role.answer_as_stranger(from, &status, cx));
+            BusMessage::Status { shard, status, .. } if shard != cluster.me().shard => {
+                cluster.with_role(|role, cx| role.answer_as_non_member(from, &status, cx));
             }
-            Message::Status { status, wants_reply, awaited, .. } => {
+            BusMessage::Status { status, wants_reply, awaited, .. } => {
                 cluster.with_role(|role, cx| role.on_status(from, status, awaited, env.now_ms, cx));
                 cluster.adopt_term();
                 if wants_reply {
                     cluster.role.request_reply(header.sender);
                 }
             }
-            Message::Stranger { term } => {
-                cluster.role.on_stranger(header.sender, term, &mut cluster.out)
+            BusMessage::NotInShard { term } => {
+                cluster.role.on_non_member(header.sender, term, &mut cluster.out)
             }
-            Message::Leader { shard, term, config_epoch } => {
-                cluster.on_term(shard, term, env);
-                if let Some(winner) = cluster.nodes().find_other(&term.primary) {
-                    cluster.peers.nodes.raise_config_epoch(winner, config_epoch, &mut cluster.out);
-                }
+            BusMessage::Leader { shard, term, config_epoch } => {
+                self.on_leader(shard, term, config_epoch, cluster)
             }
-            Message::Replaced { shard, epoch } => cluster.on_replaced(shard, epoch, env),
-            Message::Ballot { candidacy } => self.on_ballot(candidacy, cluster),
-            Message::Refusal { shard, lists } => {
-                cluster.with_role(|role, cx| role.on_refusal(shard, &lists, cx))
+            BusMessage::Replaced { shard, epoch } => cluster.on_replaced(shard, epoch, env),
+            BusMessage::Ballot { candidacy } => self.on_ballot(candidacy, cluster),
+            BusMessage::Refusal { shard, config } => {
+                cluster.with_role(|role, cx| role.on_refusal(shard, &config, cx))
             }
-            Message::SaveVote { term, record } => self.on_save_vote(term, record, cluster),
-            Message::VoteSaved { term } => self.on_vote_saved(term, cluster),
-            Message::Records { records } => {
+            BusMessage::SaveVote { term, record } => self.on_save_vote(term, record, cluster),
+            BusMessage::VoteSaved { term } => self.on_vote_saved(term, cluster),
+            BusMessage::Records { records } => {
                 cluster.with_leaders(|leaders, cx| leaders.on_records(records, cx))
             }
-            Message::AskRecords { known, is_answer } => {
+            BusMessage::AskRecords { known, is_answer } => {
                 cluster.leaders.on_known(from, &known, is_answer, &mut cluster.peers)
             }
-            Message::Map { map, ended, wants_reply } => {
+            BusMessage::Map { map, ended, wants_reply } => {
                 cluster.on_map(from, &map, &ended, wants_reply)
             }
-            Message::Questions(questions) => cluster.on_questions(from, questions, env),
-            Message::Answers(answers) => cluster.on_answers(answers, env.now_ms),
-            Message::ClaimLost { slots } => {
+            BusMessage::Questions(questions) => cluster.on_questions(from, questions, env),
+            BusMessage::Answers(answers) => cluster.on_answers(answers, env.now_ms),
+            BusMessage::ClaimLost { slots } => {
                 cluster.claim_lost_slots(&Vec::from_iter(slots.iter()), env)
             }
-            Message::RollBack { fence, slot, keys } => cluster
-                .with_leaving(|leaving, cx| leaving.on_roll_back(from, fence, slot, keys, cx)),
-            Message::RolledBack { fence, slot } => {
-                cluster.with_leaving(|leaving, cx| leaving.on_rolled_back(fence, slot, cx))
+            BusMessage::RollBack { fence, slot, keys } => {
+                cluster.with_in_flight(|in_flight, cx| {
+                    in_flight.on_roll_back(from, fence, slot, keys, cx)
+                })
             }
-            Message::AskExport { id, slots } => {
-                cluster.out.actions.push(Action::Export { id, target: header.sender, slots });
+            BusMessage::RolledBack { fence, slot } => {
+                cluster.with_in_flight(|in_flight, cx| in_flight.on_rolled_back(fence, slot, cx))
             }
-            Message::NoExport { id, reason } => {
-                cluster.out.actions.push(Action::NoExport { id, reason })
+            BusMessage::AskExport { id, slots } => {
+                let target = header.sender;
+                cluster.out.actions.push(ClusterAction::Export { id, target, slots });
             }
-            Message::AskLibraries {} | Message::Libraries { .. }
+            BusMessage::NoExport { id, reason } => {
+                cluster.out.actions.push(ClusterAction::NoExport { id, reason })
+            }
+            BusMessage::AskLibraries {} | BusMessage::Libraries { .. }
                 if !cluster.may_move_slots(env) => {}
-            Message::AskLibraries {} => {
-                cluster.out.actions.push(Action::SendLibraries(header.sender))
+            BusMessage::AskLibraries {} => {
+                cluster.out.actions.push(ClusterAction::SendLibraries(header.sender))
             }
-            Message::Libraries { texts } => {
+            BusMessage::Libraries { texts } => {
                 cluster.libraries.on_libraries(texts, cluster.has_slots(), &mut cluster.out)
             }
-            Message::Shared(message) => self.on_shared(message, cluster),
+            BusMessage::Shared(message) => self.on_shared(message, cluster),
         }
     }
 
-    fn on_shared(self, message: super::shared::Message, cluster: &mut Cluster) {
+    /// Handles a peer's notice that `shard` has a newer term, whose primary has the config `epoch`.
+    fn on_leader(self, shard: ShardId, term: Term<NodeId>, epoch: Epoch, cluster: &mut Cluster) {
+        cluster.on_term(shard, term, self.env);
+        if let Some(winner) = cluster.nodes().find_other(&term.primary) {
+            cluster.peers.nodes.raise_config_epoch(winner, epoch, &mut cluster.out);
+        }
+    }
+
+    fn on_shared(self, message: super::shared::ItemMessage, cluster: &mut Cluster) {
         let Cluster { shared, peers, out, .. } = cluster;
         shared.on_message(self.header.sender, message, peers, out, self.env.now_ms);
     }
 
+    /// This node's primary has voted, and asks its members to persist that. The confirmation waits
+    /// until nodes.conf is on disk.
     fn on_save_vote(self, term: Term<NodeId>, record: SharedRecord, cluster: &mut Cluster) {
         if cluster.with_leaders(|leaders, cx| leaders.on_save_vote(self.sender, term, record, cx)) {
-            cluster.store.hold(Held::Receipt { primary: self.header.sender, term });
+            cluster.store.hold(HeldMessage::Receipt { primary: self.header.sender, term });
         }
     }
 
+    /// A member has persisted this primary's vote. The vote is sent once enough of them have.
     fn on_vote_saved(self, term: Term<NodeId>, cluster: &mut Cluster) {
         let from = self.header.sender;
-        if let Some(vote) = cluster.with_leaders(|it, cx| it.on_vote_saved(from, term, cx)) {
+        if let Some(vote) =
+            cluster.with_leaders(|leaders, cx| leaders.on_vote_saved(from, term, cx))
+        {
             cluster.send_vote(vote);
         }
     }
 
+    /// Handles a vote request. A granted vote is held back until nodes.conf is on disk.
     fn on_ballot(self, candidacy: Candidacy, cluster: &mut Cluster) {
         let Arrival { sender, header, env } = self;
         let is_for_own_shard = candidacy.asks_survivors && candidacy.shard == cluster.me().shard;
         let claims = cluster.redis_rules().check_claims(header);
         let request = VoteRequest { sender, header, candidacy, claims };
-        if let Some(vote) = cluster.with_leaders(|it, cx| it.vote(request, env.now_ms, cx)) {
+        if let Some(vote) =
+            cluster.with_leaders(|leaders, cx| leaders.vote(request, env.now_ms, cx))
+        {
             cluster.store.hold(vote);
             if is_for_own_shard {
                 cluster.role.end_candidacy();

@@ -4,8 +4,10 @@ use base::limits::SLOTS;
 use base::rng::Rng;
 use base::slots::Slot;
 
-use super::shared::{self, Shared};
-use super::{Address, Cluster, Copied, Env, Founder, Settings, SlotKeys};
+use super::shared::{self, SharedItems};
+use super::{
+    BootstrapNode, Cluster, ClusterSettings, Env, NodeAddress, ReplicationProgress, SlotKeys,
+};
 
 pub const NODE_TIMEOUT_MS: u64 = 2000;
 pub const START_MS: u64 = 1_700_000_000_000;
@@ -19,16 +21,21 @@ impl SlotKeys for NoKeys {
     }
 }
 
-/// The data for an event at this time after the start. A replica has a complete copy.
+/// The `Env` for an event `time_ms` after the start, in which a replica has completed its sync.
 pub fn after(time_ms: u64) -> Env<'static> {
-    let copied = Copied { offset: 1, age_ms: Some(0), log_end: Some(1), ..Copied::default() };
+    let copied = ReplicationProgress {
+        offset: 1,
+        age_ms: Some(0),
+        log_end: Some(1),
+        ..ReplicationProgress::default()
+    };
     Env { now_ms: START_MS + time_ms, keys: &NoKeys, copied }
 }
 
 /// A node that knows no other node.
 pub fn alone(number: usize) -> Cluster {
     let port = 7000 + number as u16;
-    let settings = Settings {
+    let settings = ClusterSettings {
         node_timeout_ms: NODE_TIMEOUT_MS,
         gossip_percent: 10,
         forget_seconds: 60,
@@ -36,35 +43,35 @@ pub fn alone(number: usize) -> Cluster {
         require_full_coverage: true,
         port,
         bus_port: port + 10_000,
-        ..Settings::default()
+        ..ClusterSettings::default()
     };
     Cluster::new(settings, Rng::seeded(number as u64 + 1), START_MS)
 }
 
 /// The nodes of a new cluster, without links. Node 0 is the primary of all nodes from `shards` on.
-pub fn founded<const COUNT: usize>(shards: usize) -> [Cluster; COUNT] {
+pub fn bootstrapped<const COUNT: usize>(shards: usize) -> [Cluster; COUNT] {
     let nodes: [Cluster; COUNT] = std::array::from_fn(alone);
-    let founders = founders(&nodes, shards);
-    nodes.map(|node| found(node, &founders))
+    let roles = bootstrap_roles(&nodes, shards);
+    nodes.map(|node| bootstrap(node, &roles))
 }
 
-/// The roles of [`founded`].
-pub fn founders(nodes: &[Cluster], shards: usize) -> Vec<Founder> {
+/// The roles of [`bootstrapped`].
+pub fn bootstrap_roles(nodes: &[Cluster], shards: usize) -> Vec<BootstrapNode> {
     let first_slot = |shard: usize| (shard.min(shards) * SLOTS / shards) as u16;
-    let founder = |(at, node): (usize, &Cluster)| Founder {
+    let role = |(index, node): (usize, &Cluster)| BootstrapNode {
         id: node.me().id,
         shard: node.me().shard,
-        address: Address { ip: IP.into(), ..node.me().address },
-        slots: first_slot(at)..first_slot(at + 1),
-        replica_of: (at >= shards).then_some(0),
+        address: NodeAddress { ip: IP.into(), ..node.me().address },
+        slots: first_slot(index)..first_slot(index + 1),
+        replica_of: (index >= shards).then_some(0),
     };
-    nodes.iter().enumerate().map(founder).collect()
+    nodes.iter().enumerate().map(role).collect()
 }
 
-/// Gives a new node its role among the founders.
-pub fn found(mut node: Cluster, founders: &[Founder]) -> Cluster {
+/// Bootstraps a new node with the given roles.
+pub fn bootstrap(mut node: Cluster, roles: &[BootstrapNode]) -> Cluster {
     node.on_loaded(after(0));
-    node.found(founders, START_MS);
+    node.bootstrap(roles, START_MS);
     for _ in 0..2 {
         node.before_sleep(after(0));
         node.take_actions();
@@ -73,21 +80,22 @@ pub fn found(mut node: Cluster, founders: &[Founder]) -> Cluster {
     node
 }
 
-/// Starts a node from the files of `node`. An error about nodes.conf has its text.
+/// Restarts a node from its files. If nodes.conf is rejected, the error includes its text.
 pub fn restart(node: &Cluster) -> Result<Cluster, String> {
-    let (text, settings) = (node.to_nodes_conf(), node.settings.clone());
+    let text = node.to_nodes_conf();
+    let settings = node.settings.clone();
     let loaded = Cluster::from_nodes_conf(text.as_bytes(), settings, Rng::seeded(1), START_MS);
     let mut loaded = loaded.map_err(|error| format!("{error}\n{text}"))?;
     let file = shared::read_file(&node.shared.to_file(node.me().id));
-    loaded.shared = Shared::restored(file.map_err(|error| error.to_string())?.1);
+    loaded.shared = SharedItems::restored(file.map_err(|error| error.to_string())?.1);
     if loaded.is_group_from_cluster_file() { Err(text) } else { Ok(loaded) }
 }
 
 /// The greatest counter that a node accepts at the start of a test.
 pub const GREATEST: u64 = i64::MAX as u64 + START_MS;
 
-/// The JSON of messages. `@` stands for a node, `%` for a shard, and `#` for a counter that has a
-/// bound. [`PARTS`] has the words in capitals.
+/// JSON templates of bus messages. `@` stands for a node ID, `%` for a shard ID and `#` for a
+/// bounded counter. Words in capitals are defined in [`PARTS`].
 pub const MESSAGES: &[&str] = &[
     r#"{"status":{"shard":"%","status":{STATUS,"role":PRIMARY},"wants_reply":true}}"#,
     r#"{"status":{"shard":"%","status":{STATUS,"role":"candidate"},"wants_reply":true}}"#,

@@ -1,9 +1,8 @@
-//! Settings of the cluster. The core sets them from the directives, at the start and after each
-//! change.
+//! Cluster settings. The core derives them from the configuration at startup and on every change.
 
-use consensus::shard::{Acks, Timing};
+use consensus::shard::{Acks, LeaseTiming};
 
-use super::{Deployment, ForClients};
+use super::{ClientEndpoints, Deployment};
 
 /// The kind of host in redirects and in CLUSTER SLOTS (cluster-preferred-endpoint-type).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,7 +23,7 @@ pub struct Seed {
 
 /// Directives that the cluster uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Settings {
+pub struct ClusterSettings {
     /// failover-group: the cluster is one shard, which clients see as a standalone server.
     pub group: Option<Box<str>>,
     /// cluster-name
@@ -35,11 +34,11 @@ pub struct Settings {
     /// cluster-ping-interval: a node is pinged after this time of silence. 0 means half the node
     /// timeout.
     pub ping_interval_ms: u64,
-    /// A heartbeat has gossip about this percentage of all nodes.
+    /// The percentage of known nodes that each heartbeat gossips about.
     pub gossip_percent: usize,
     /// cluster-blacklist-ttl: how long gossip cannot bring back a forgotten node.
     pub forget_seconds: u64,
-    /// The time limit of a manual failover.
+    /// Timeout of a manual failover.
     pub manual_failover_ms: u64,
     pub require_full_coverage: bool,
     pub allow_reads_when_down: bool,
@@ -48,8 +47,9 @@ pub struct Settings {
     /// A replica may replace its primary only if it has heard from the primary within this time.
     /// Derived from cluster-replica-validity-factor. `None` means no limit.
     pub replica_age_ms_max: Option<u64>,
-    /// min-replicas-to-ack: how many replicas must have a write before its reply is sent. 0 means
-    /// that replies do not wait. [`super::Members::replicas_to_ack`] counts for the shard.
+    /// min-replicas-to-ack: how many replicas must have a write before its reply is sent, or 0 to
+    /// reply without waiting. This is the local setting; the value in effect for the shard is
+    /// [`super::Members::replicas_to_ack`].
     pub replicas_to_ack: Acks,
     pub replica_keeps_data: bool,
     pub migration_barrier: usize,
@@ -62,7 +62,7 @@ pub struct Settings {
     pub hostname: Box<str>,
     /// cluster-announce-human-nodename. Empty if not set.
     pub human_name: Box<str>,
-    pub for_clients: ForClients,
+    pub for_clients: ClientEndpoints,
     /// The announced port for clients: cluster-announce-port, or by default the port that the node
     /// listens on.
     pub port: u16,
@@ -75,14 +75,14 @@ pub struct Settings {
     pub bus_port: u16,
 }
 
-/// Shortest pause between two votes for replicas of the same primary. In this time, the candidate
-/// and the voters write nodes.conf to the disk.
+/// Minimum interval between two votes for replicas of the same primary. It leaves the candidate and
+/// the voters time to fsync nodes.conf.
 const VOTE_PAUSE_MS_MIN: u64 = 1000;
 
-/// The time limit of an election is two node timeouts, and at least this long.
+/// Minimum election timeout. The timeout is normally twice the node timeout.
 const ELECTION_MS_MIN: u64 = 2000;
 
-impl Settings {
+impl ClusterSettings {
     #[inline]
     pub fn is_group(&self) -> bool {
         self.group.is_some()
@@ -93,18 +93,20 @@ impl Settings {
         !self.seeds.is_empty()
     }
 
-    /// The pause between two votes for replicas of the same primary. In this time, the winner of an
-    /// election tells all nodes that it is the new primary. Redis waits four times as long. With
-    /// the shorter pause, the next election after split votes begins sooner.
+    /// The interval between two votes for replicas of the same primary, during which the winner
+    /// announces itself to all nodes. Redis waits four times as long; the shorter interval lets an
+    /// election be retried sooner after a split vote.
     pub(super) fn vote_pause_ms(&self) -> u64 {
         (self.node_timeout_ms / 2).max(VOTE_PAUSE_MS_MIN)
     }
 
+    /// The election timeout.
     pub(super) fn election_ms(&self) -> u64 {
         self.node_timeout_ms.saturating_mul(2).max(ELECTION_MS_MIN)
     }
 
-    pub fn timing(&self) -> Timing {
-        Timing::new(self.node_timeout_ms)
+    /// The durations of the primary's lease in quorum mode, derived from the node timeout.
+    pub fn timing(&self) -> LeaseTiming {
+        LeaseTiming::new(self.node_timeout_ms)
     }
 }

@@ -1,5 +1,7 @@
-//! The first state of a node: new, from nodes.conf, or as a founder of a cluster. Founders have
-//! agreed on their roles (`crate::autopilot`), and know each other from the start.
+//! Creates a node's initial state: from scratch, from nodes.conf, or by bootstrapping a cluster.
+//!
+//! Bootstrap nodes have already agreed on their roles (see `crate::autopilot`), so they know each
+//! other from the start and need no handshake.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -7,77 +9,81 @@ use std::ops::Range;
 use base::limits::SLOTS;
 use base::rng::Rng;
 use base::slots::Slot;
-use consensus::shard::{Saved, Term};
-use consensus::slot_map::Command;
+use consensus::shard::{SavedShard, Term};
+use consensus::slot_map::SlotCommand;
 use serde::{Deserialize, Serialize};
 
 use super::NodesConfError;
-use super::routing::{Open, Reader, SlotSource};
+use super::routing::{NodeLineReader, OpenSlotPeer, SlotSource};
 use super::store::{Additions, IP_BYTES_MAX, LostAddress, NodesConf};
 use crate::protocol::{
-    Address, Cluster, Entries, Epoch, Leaders, Leaving, Node, NodeFlags, NodeId, NodeIndex, Nodes,
-    Outbox, Peers, Profile, Role, Routing, Settings, ShardId, SlotStates, Store, Todo, Urgency,
+    Cluster, ClusterNode, ClusterSettings, Epoch, InFlightKeys, Leaders, NodeAddress, NodeFlags,
+    NodeId, NodeIndex, NodeProfile, Nodes, Outbox, Peers, Role, Routing, SaveUrgency, ShardId,
+    ShardLogEntries, SlotStates, Store, Todo,
 };
 
-/// A node of a new cluster. Its text leaves out empty fields, because the list of all founders must
-/// fit into one packet.
+/// One of the nodes that bootstrap a new cluster. Empty fields are not serialized, because the list
+/// of all bootstrap nodes must fit into one packet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Founder {
+pub struct BootstrapNode {
     pub id: NodeId,
-    /// The shard that the node is in before the founding. With any other ID, the founders begin
-    /// with different slot maps, and the cluster is down until heartbeats have corrected them.
+    /// The node's shard ID before the bootstrap. With any other ID the nodes would start with
+    /// different slot maps, and the cluster would be down until heartbeats reconciled them.
     pub shard: ShardId,
     /// The address at which other nodes reach the node.
-    pub address: Address,
+    pub address: NodeAddress,
     /// The slots that the node owns. Empty for a replica.
     #[serde(default, skip_serializing_if = "Range::is_empty")]
     pub slots: Range<u16>,
-    /// The position of its primary in the list of all founders, if the node is a replica.
+    /// For a replica, the index of its primary in the list of bootstrap nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replica_of: Option<usize>,
 }
 
-impl Founder {
-    /// Whether a list from another node is fit for [`Cluster::found`].
-    pub fn are_valid(founders: &[Founder]) -> bool {
-        let ids: BTreeSet<NodeId> = founders.iter().map(|founder| founder.id).collect();
-        let is_valid = |(at, founder): (usize, &Founder)| {
-            let is_earlier =
-                |primary: usize| primary < at && founders[primary].replica_of.is_none();
-            let ip = &founder.address.ip;
+impl BootstrapNode {
+    /// Whether a list received from another node is safe to pass to [`Cluster::bootstrap`].
+    pub fn are_valid(nodes: &[BootstrapNode]) -> bool {
+        let ids: BTreeSet<NodeId> = nodes.iter().map(|node| node.id).collect();
+        let is_valid = |(index, node): (usize, &BootstrapNode)| {
+            let is_earlier_primary =
+                |primary: usize| primary < index && nodes[primary].replica_of.is_none();
+            let ip = &node.address.ip;
             let is_plain = ip.bytes().all(|b| b.is_ascii_alphanumeric() || b".:-_%".contains(&b));
-            founder.replica_of.is_none_or(is_earlier)
-                && usize::from(founder.slots.end) <= SLOTS
+            node.replica_of.is_none_or(is_earlier_primary)
+                && usize::from(node.slots.end) <= SLOTS
                 && is_plain
                 && ip.len() <= IP_BYTES_MAX
         };
-        ids.len() == founders.len() && founders.iter().enumerate().all(is_valid)
+        ids.len() == nodes.len() && nodes.iter().enumerate().all(is_valid)
     }
 }
 
 impl Cluster {
     /// Creates a new node. It has a random id and no slots, and knows no other nodes.
-    pub fn new(settings: Settings, mut rng: Rng, now_ms: u64) -> Self {
+    pub fn new(settings: ClusterSettings, mut rng: Rng, now_ms: u64) -> Self {
         let mut nodes = Nodes::default();
         let flags = NodeFlags::MYSELF | NodeFlags::PRIMARY;
         let id = NodeId::random(&mut rng);
         let shard = ShardId::random(&mut rng);
-        let me = Node::new(id, shard, flags, Address::default(), now_ms);
+        let me = ClusterNode::new(id, shard, flags, NodeAddress::default(), now_ms);
         let myself = nodes.insert(me).expect("the table is empty");
         nodes.set_myself(myself);
+
         let mut cluster =
-            Cluster::assemble(settings, nodes, Leaders::default(), Saved::default(), rng);
+            Cluster::assemble(settings, nodes, Leaders::default(), SavedShard::default(), rng);
         cluster.refresh_leaders();
         cluster.peers.note_first_place(&cluster.settings);
-        cluster.store.request_save(Urgency::Sync);
+        cluster.store.request_save(SaveUrgency::Sync);
         cluster
     }
 
+    /// Builds the components around a node table. `member` is this node's persisted state in its
+    /// shard's consensus protocol.
     fn assemble(
-        settings: Settings,
+        settings: ClusterSettings,
         nodes: Nodes,
         leaders: Leaders,
-        member: Saved<NodeId>,
+        member: SavedShard<NodeId>,
         mut rng: Rng,
     ) -> Cluster {
         let shard = nodes.me().shard;
@@ -90,10 +96,10 @@ impl Cluster {
             leaders,
             routing: Routing::default(),
             store: Store::default(),
-            leaving: Leaving::default(),
+            in_flight: InFlightKeys::default(),
             libraries: Default::default(),
             shared: Default::default(),
-            entries: Entries::default(),
+            entries: ShardLogEntries::default(),
             ownership: Default::default(),
             out: Outbox::default(),
             rng,
@@ -104,7 +110,7 @@ impl Cluster {
     }
 
     /// Replaces the settings, for example after CONFIG SET.
-    pub fn configure(&mut self, settings: Settings) {
+    pub fn configure(&mut self, settings: ClusterSettings) {
         if settings != self.settings {
             self.settings = settings;
             self.apply_settings();
@@ -113,34 +119,41 @@ impl Cluster {
 
     fn apply_settings(&mut self) {
         self.peers.describe_myself(&self.settings);
-        // The settings decide which additions nodes.conf has.
-        self.store.request_save(Urgency::Write);
+        // The settings determine which additions are written to nodes.conf.
+        self.store.request_save(SaveUrgency::Write);
         self.mark(Todo::UPDATE_STATE | Todo::SHARD | Todo::FAILOVER);
     }
 
     // ---- nodes.conf
 
-    /// The text of nodes.conf (Redis: clusterSaveConfig).
+    /// Serializes the state in nodes.conf format (Redis: clusterSaveConfig).
     pub fn to_nodes_conf(&self) -> String {
-        let (current, vote) = (self.leaders.current_epoch(), self.leaders.last_vote_epoch());
-        let nodes = self.router().node_lines(NodeFlags::HANDSHAKE, Reader::File);
-        let slot_map = Some(self.slot_states.map().saved()).filter(|it| *it != Default::default());
-        nodes + &NodesConf::vars(current, vote, &Additions { slot_map, ..self.additions() })
+        let current_epoch = self.leaders.current_epoch();
+        let last_vote_epoch = self.leaders.last_vote_epoch();
+        let nodes = self.router().node_lines(NodeFlags::HANDSHAKE, NodeLineReader::File);
+        let slot_map =
+            Some(self.slot_states.map().saved()).filter(|map| *map != Default::default());
+        let additions = Additions { slot_map, ..self.additions() };
+        nodes + &NodesConf::vars(current_epoch, last_vote_epoch, &additions)
     }
 
-    /// The additions to nodes.conf, without the slot map.
+    /// The state that we store in nodes.conf beyond Redis's format, except for the slot map.
     pub(super) fn additions(&self) -> Additions {
         let saved = self.role.shard().saved();
-        let keeps_promise = self.members().is_governed() || self.settings.replicas_to_ack.is_on();
+        // An election promise only needs to survive a restart if quorum mode is on or configured.
+        let keeps_promise =
+            self.members().is_quorum_mode() || self.settings.replicas_to_ack.is_on();
         let is_member =
-            saved.lists != Default::default() || keeps_promise && saved.promised.is_some();
+            saved.config != Default::default() || (keeps_promise && saved.promised.is_some());
+
         let nodes = || self.peers.nodes.values();
         let in_use: BTreeSet<ShardId> = nodes().map(|node| node.shard).collect();
         let shards = self.leaders.records().iter().filter(|(shard, _)| in_use.contains(shard));
         let lost = nodes().filter(|node| node.is(NodeFlags::NOADDR) && !node.lost_ip.is_empty());
+
         let (affiliation, first_place) = self.peers.saved();
         Additions {
-            member: if is_member { saved.clone() } else { Saved::default() },
+            member: if is_member { saved.clone() } else { SavedShard::default() },
             shards: shards.map(|(&shard, record)| (shard, record.clone())).collect(),
             slot_map: None,
             lost_addresses: lost
@@ -157,16 +170,18 @@ impl Cluster {
     /// Creates a node from the text of nodes.conf.
     pub fn from_nodes_conf(
         text: &[u8],
-        settings: Settings,
+        settings: ClusterSettings,
         mut rng: Rng,
         now_ms: u64,
     ) -> Result<Cluster, NodesConfError> {
         let file = NodesConf::parse(text, Rng::seeded(rng.next_u64()), now_ms)?;
         let saved = file.additions;
         if saved.affiliation.has_left() && settings.has_seeds() {
-            // The node is wanted again. For example, a StatefulSet grows on its old volumes.
+            // A node that left is being deployed again, as when a StatefulSet scales up onto its
+            // old volumes.
             return Ok(Cluster::new(settings, rng, now_ms));
         }
+
         let leaders = Leaders::restore(file.current_epoch, file.last_vote_epoch, saved.shards);
         let mut cluster = Cluster::assemble(settings, file.nodes, leaders, saved.member, rng);
         cluster.peers.restore(saved.affiliation, saved.first_place);
@@ -174,29 +189,35 @@ impl Cluster {
         cluster.ownership.former_shards = saved.former_shards;
 
         let shard = cluster.me().shard;
-        let is_file_of_redis = saved.slot_map.is_none();
+        let is_redis_file = saved.slot_map.is_none();
         let mut map = saved.slot_map.unwrap_or_default();
         map.ended.remove(&shard);
         let mut states = SlotStates::start(shard, &map, cluster.settings.is_group());
-        if is_file_of_redis {
-            // Redis has no slot map, so the slots in the line of each node become its claims.
+        if is_redis_file {
+            // A file written by Redis has no slot map, so treat each node's slots as its claims.
             for (&owner, slots) in &file.owned {
-                let Profile { shard, config_epoch, .. } = *cluster.peers.nodes[owner];
+                let NodeProfile { shard, config_epoch, .. } = *cluster.peers.nodes[owner];
                 states.assign(shard, config_epoch.0, slots);
             }
         }
-        // With members, the log alone says which slots are open.
+
+        // In quorum mode, the log is the only source of truth for migrating and importing slots.
         if !cluster.role.has_members() {
             for (slot, open) in file.open {
                 let command = match open {
-                    Open::MigratingTo(to) => Command::SetMigrating(cluster.nodes()[to].shard),
-                    Open::ImportingFrom(from) => Command::SetImporting(cluster.nodes()[from].shard),
+                    OpenSlotPeer::MigratingTo(to) => {
+                        SlotCommand::SetMigrating(cluster.nodes()[to].shard)
+                    }
+                    OpenSlotPeer::ImportingFrom(from) => {
+                        SlotCommand::SetImporting(cluster.nodes()[from].shard)
+                    }
                 };
                 states.reopen(slot, command);
             }
         }
         cluster.slot_states = SlotSource::new(states);
-        if is_file_of_redis && file.owned.contains_key(&cluster.myself()) {
+
+        if is_redis_file && file.owned.contains_key(&cluster.myself()) {
             cluster.adopt_config_epoch_as_term();
         }
 
@@ -208,46 +229,49 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Redis has no terms, but its config epoch also identifies the newest primary of a shard. So
-    /// that epoch becomes the first term of a primary that starts from a file of Redis.
+    /// Redis has no terms, but its config epoch likewise identifies the newest primary of a shard.
+    /// A primary that starts from a Redis file therefore uses that epoch as its first term.
     fn adopt_config_epoch_as_term(&mut self) {
-        let Profile { id: primary, shard, config_epoch: Epoch(epoch), .. } = **self.me();
+        let NodeProfile { id: primary, shard, config_epoch: Epoch(epoch), .. } = **self.me();
         if self.me().is_primary() && epoch > 0 {
             self.set_term(shard, Term { epoch, primary });
             self.with_role(|role, cx| role.reload_protocol(cx));
         }
     }
 
-    /// Whether this node of a failover group has read the nodes.conf of a cluster with several
-    /// shards. False for each file that a group has written, so that no peer can prevent a start.
+    /// Whether this failover-group node has loaded the nodes.conf of a multi-shard cluster. Always
+    /// false for a file written by a group, so that no peer can keep this node from starting.
     pub fn is_group_from_cluster_file(&self) -> bool {
         let owners = self.peers.nodes.iter().filter(|&(index, _)| self.routing.owns_slots(index));
         self.settings.is_group() && !self.store.has_group_file() && owners.count() > 1
     }
 
-    // ---- founding
+    // ---- bootstrapping
 
-    /// Makes this new node a founder of a cluster. All founders get the same list, in which the
-    /// primaries come first. The cluster accepts commands at once, because no other node can have a
-    /// newer state.
-    pub fn found(&mut self, founders: &[Founder], now_ms: u64) {
-        let mut indexes: Vec<NodeIndex> = Vec::with_capacity(founders.len());
-        for (epoch, founder) in (1..).map(Epoch).zip(founders) {
-            let Founder { id, shard, address, slots, replica_of } = founder.clone();
+    /// Forms a new cluster from `nodes`, which include this one. Every node must be given the same
+    /// list, with the primaries first. The cluster accepts commands immediately, because no other
+    /// node can have newer state.
+    pub fn bootstrap(&mut self, nodes: &[BootstrapNode], now_ms: u64) {
+        let mut indexes: Vec<NodeIndex> = Vec::with_capacity(nodes.len());
+        for (epoch, node) in (1..).map(Epoch).zip(nodes) {
+            let BootstrapNode { id, shard, address, slots, replica_of } = node.clone();
             let known = self.peers.nodes.find(&id);
-            let node = Node::new(id, shard, NodeFlags::PRIMARY, address.clone(), now_ms);
+            let node = ClusterNode::new(id, shard, NodeFlags::PRIMARY, address.clone(), now_ms);
             let Some(index) = known.or_else(|| self.peers.nodes.insert(node)) else { return };
             self.peers.nodes.edit(index, |node| node.address = address);
             indexes.push(index);
+
             if let Some(primary) = replica_of {
-                // A primary that gets its slots after the first replica would count as orphaned.
+                // Apply the slot assignments before adding the first replica. A primary that got
+                // its slots afterwards would count as orphaned.
                 if !self.peers.nodes.any_replicas() {
                     self.mark(Todo::LEADERS);
                     self.refresh_leaders();
                 }
-                self.found_replica(index, indexes[primary]);
+                self.bootstrap_replica(index, indexes[primary]);
                 continue;
             }
+
             self.peers.nodes.edit(index, |node| node.config_epoch = epoch);
             if index != self.myself() {
                 self.peers.nodes.set_shard(index, shard);
@@ -256,24 +280,28 @@ impl Cluster {
             self.leaders.note_epoch(epoch);
             self.change_slots(|states| states.assign(shard, epoch.0, &slots.map(Slot).collect()));
         }
+
         // A new cluster has no older state that this node must wait for.
         self.routing.skip_start_delay();
         self.mark(Todo::all() - Todo::ANNOUNCE);
         self.refresh_leaders();
     }
 
-    /// Call this after [`Cluster::found`] if the other founders may have begun long ago. A replica
-    /// may have replaced this node by now, so it waits for news as after a restart.
-    pub(crate) fn note_late_founding(&mut self) {
-        self.routing.note_late_founding();
+    /// Call this after [`Cluster::bootstrap`] if the other nodes may have started long ago. A
+    /// replica may have replaced this node in the meantime, so it delays serving as it does after a
+    /// restart.
+    pub(crate) fn note_late_bootstrap(&mut self) {
+        self.routing.note_late_bootstrap();
     }
 
-    fn found_replica(&mut self, replica: NodeIndex, primary: NodeIndex) {
-        let Profile { shard, config_epoch, .. } = *self.peers.nodes[primary];
+    /// Makes the bootstrap node `replica`, which may be this node, a replica of `primary`.
+    fn bootstrap_replica(&mut self, replica: NodeIndex, primary: NodeIndex) {
+        let NodeProfile { shard, config_epoch, .. } = *self.peers.nodes[primary];
         self.peers.nodes.edit(replica, |node| node.config_epoch = config_epoch);
         if replica == self.myself() {
             return self.become_replica_of(primary);
         }
+
         self.peers.nodes.edit(replica, |node| node.flags = NodeFlags::REPLICA);
         self.peers.nodes.set_shard(replica, shard);
         self.peers.nodes.set_primary_of(replica, Some(primary), &mut self.out);
@@ -285,37 +313,42 @@ mod tests {
     use base::rng::Rng;
 
     use super::*;
-    use crate::protocol::{Settings, State};
+    use crate::protocol::{ClusterSettings, ClusterState};
 
     #[test]
     fn the_members_agree_and_serve_at_once() {
         let now_ms = 1_700_000_000_000;
         let mut members: Vec<Cluster> = (1..7)
-            .map(|seed| Cluster::new(Settings::default(), Rng::seeded(seed), now_ms))
+            .map(|seed| Cluster::new(ClusterSettings::default(), Rng::seeded(seed), now_ms))
             .collect();
-        let founder = |(index, member): (usize, &Cluster)| Founder {
+        let role = |(index, member): (usize, &Cluster)| BootstrapNode {
             id: member.me().id,
             shard: member.me().shard,
-            address: Address { ip: "127.0.0.1".into(), port: 7000, tls_port: 0, bus_port: 17_000 },
+            address: NodeAddress {
+                ip: "127.0.0.1".into(),
+                port: 7000,
+                tls_port: 0,
+                bus_port: 17_000,
+            },
             slots: match index {
                 0..3 => (index * 16_384 / 3) as u16..((index + 1) * 16_384 / 3) as u16,
                 _ => 0..0,
             },
             replica_of: index.checked_sub(3),
         };
-        let founders: Vec<Founder> = members.iter().enumerate().map(founder).collect();
+        let roles: Vec<BootstrapNode> = members.iter().enumerate().map(role).collect();
         for member in &mut members {
-            member.found(&founders, now_ms);
+            member.bootstrap(&roles, now_ms);
             member.update_state(now_ms);
-            assert_eq!((member.routing.state(), member.routing.size()), (State::Ok, 3));
+            assert_eq!((member.routing.state(), member.routing.size()), (ClusterState::Ok, 3));
             assert_eq!((member.peers.nodes.len(), member.leaders.current_epoch()), (6, Epoch(3)));
-            let mine = founders.iter().find(|founder| founder.id == member.me().id).unwrap();
+            let mine = roles.iter().find(|role| role.id == member.me().id).unwrap();
             assert_eq!(member.slots().count_of(member.myself()), mine.slots.len());
-            for founder in &founders {
-                let node = &member.peers.nodes[member.peers.nodes.find(&founder.id).unwrap()];
+            for role in &roles {
+                let node = &member.peers.nodes[member.peers.nodes.find(&role.id).unwrap()];
                 let primary = node.replica_of.map(|primary| member.peers.nodes[primary].id);
-                assert_eq!(primary, founder.replica_of.map(|at| founders[at].id));
-                assert_eq!(node.is_primary(), founder.replica_of.is_none());
+                assert_eq!(primary, role.replica_of.map(|at| roles[at].id));
+                assert_eq!(node.is_primary(), role.replica_of.is_none());
             }
         }
     }

@@ -10,7 +10,7 @@ impl Cluster {
         &mut self.peers
     }
 
-    /// Requests work for the end of the turn.
+    /// Schedules work for the end of the event-loop iteration.
     pub fn request_work(&mut self, todo: Todo) {
         self.mark(todo);
     }
@@ -23,9 +23,10 @@ impl Cluster {
     /// Marks a slot as migrating to `peer`, or as importing from it if the slot is elsewhere.
     pub fn open_slot(&mut self, slot: Slot, peer: NodeIndex) {
         let id = self.peers.nodes[peer].id;
-        let change = match self.slots().owner(slot) == Some(self.myself()) {
-            true => SlotChange::Migrating(id.as_bytes()),
-            false => SlotChange::Importing(id.as_bytes()),
+        let change = if self.slots().owner(slot) == Some(self.myself()) {
+            SlotChange::Migrating(id.as_bytes())
+        } else {
+            SlotChange::Importing(id.as_bytes())
         };
         self.mark(Todo::LEADERS);
         self.set_slot(slot, change, 0, samples::after(0)).expect("the slot is at rest");

@@ -1,24 +1,29 @@
-//! Each change of this node's role, term or shard. Such a change concerns the role, the slot
-//! states, the log and nodes.conf together.
+//! Changes of this node's role, term or shard. They live in one place because each must update the
+//! role, the slot states, the log and nodes.conf together.
+//!
+//! A *term* is the reign of one primary in a shard. In *quorum mode* (`min-replicas-to-ack`), the
+//! *members* of a shard are the nodes whose acknowledgements commit its writes. The *slot map* is
+//! the versioned record of which shard owns each slot, and the *log* is the replication stream.
 
 use base::slots::all_slots;
 use consensus::shard::Term;
 use consensus::slot_map::Leftovers;
 
 use crate::protocol::{
-    Action, Cluster, Env, Epoch, Handover, KeyState, Leaving, NodeFlags, NodeId, NodeIndex, Notice,
-    Profile, ResetKind, Service, ShardId, SlotStates, Todo,
+    AutopilotNotice, Cluster, ClusterAction, Env, Epoch, Handover, InFlightKeys, KeyState,
+    NodeFlags, NodeId, NodeIndex, NodeProfile, ResetKind, ServiceState, ShardId, SlotStates, Todo,
 };
 
-/// Data files are rarely older than this many changes of the shard.
+/// How many former shards to remember. Data files are rarely older than this many shard changes.
 const FORMER_SHARDS_MAX: usize = 8;
 
 impl Cluster {
     // ---- this node becomes a primary
 
     /// Begins the term that this node has won (Redis: clusterFailoverReplaceYourMaster).
-    pub(super) fn take_office(&mut self, term: Term<NodeId>, env: Env) {
+    pub(super) fn assume_leadership(&mut self, term: Term<NodeId>, env: Env) {
         self.set_term(self.me().shard, term);
+
         if let Some(primary) = self.me().replica_of {
             log::info!("Failover election won: I'm the new master.");
             self.peers.nodes.edit_me(|me| me.config_epoch = Epoch(term.epoch));
@@ -26,6 +31,7 @@ impl Cluster {
             if self.peers.nodes[primary].config_epoch >= Epoch(term.epoch) {
                 self.leaders.take_new_epoch(&mut self.peers.nodes, &mut self.out);
             }
+
             self.with_role(|role, cx| role.become_primary(cx));
             self.role.end_manual_failover(&mut self.out);
             if let Some(former) = env.copied.former_shard
@@ -37,28 +43,30 @@ impl Cluster {
         } else {
             log::info!("This primary begins the term of epoch {}.", term.epoch);
         }
+
         self.mark(Todo::UPDATE_STATE);
         self.with_role(|role, cx| role.note_shard_change(cx));
         self.with_role(|role, cx| role.follow_primary(cx));
         self.broadcast_pong(env.now_ms);
     }
 
-    /// Queues the mark of this primary's term.
+    /// Queues the no-op entry that opens this primary's term.
     pub fn begin_term(&mut self) {
         if !self.role.shard().is_primary() {
             return;
         }
         let Some(term) = self.role.shard().term() else { return };
+
         self.entries.begin_term(self.me().shard, term);
         self.change_slots(SlotStates::step_down);
         self.role.end_term();
-        self.leaving.abandon_all();
+        self.in_flight.abandon_all();
         self.role.restart_manual_failover();
         self.mark(Todo::SHARD | Todo::SLOTS);
     }
 
-    /// Begins a term without an election. This primary was replaced, but its successor is gone, and
-    /// its shard has no members.
+    /// Begins a term without an election. Used outside quorum mode when this primary was replaced,
+    /// but its successor has since gone.
     pub(super) fn begin_own_term(&mut self) {
         let epoch = self.leaders.max_epoch(&self.peers.nodes).next().0;
         let term = Term { epoch, primary: self.me().id };
@@ -67,7 +75,8 @@ impl Cluster {
         self.with_role(|role, cx| role.reload_protocol(cx));
     }
 
-    /// Lets the slot map write versions exactly while this node is a primary with its own log.
+    /// Keeps the slot map in step with the role: it may write new versions exactly while this node
+    /// is a primary that writes its own log.
     pub(super) fn follow_role(&mut self, env: Env) {
         let has_own_log = self.ownership.is_loaded && !env.copied.is_loading && !env.copied.is_copy;
         let leads = has_own_log && self.role.leads() && self.role.has_own_log();
@@ -76,12 +85,15 @@ impl Cluster {
         if term == self.slot_states.led_term() {
             return;
         }
+
         self.change_slots(SlotStates::step_down);
         let known = self.slot_states.map().terms().of(self.me().shard);
         let Some(term) = term.filter(|&term| term >= known) else { return };
-        if self.slot_states.shard_of_foreign_log().is_some() {
-            self.leaving = Leaving::default();
+
+        if self.slot_states.shard_of_stray_log().is_some() {
+            self.in_flight = InFlightKeys::default();
         }
+
         let is_start = !std::mem::replace(&mut self.ownership.has_had_role, true);
         let has_old_files = is_start && self.has_files_of_former_shard();
         if has_old_files {
@@ -90,6 +102,7 @@ impl Cluster {
             );
             self.discard_leftovers(Leftovers::Abandoned, env);
         }
+
         let nonce = self.rng.next_u64();
         self.with_slot_map(env, |states, cx| states.lead(term, nonce, cx));
         self.log_imports();
@@ -104,15 +117,15 @@ impl Cluster {
         self.with_role(|role, cx| role.rescue_data(now_ms, cx));
     }
 
-    /// Notes that the loaded files have all writes that this member has acknowledged, so that it
-    /// counts in elections again, one node timeout after `started_ms`.
+    /// Records that the loaded files contain every write that this member acknowledged. It counts
+    /// toward election quorums again one node timeout after `started_ms`.
     pub fn note_complete_files(&mut self, started_ms: u64) {
         self.role.restore(started_ms, &self.settings);
     }
 
     // ---- this node shuts down
 
-    /// Keeps this node from taking over, because it is about to end.
+    /// Prevents this node from being promoted, because it is about to exit.
     pub fn begin_shutdown(&mut self) {
         self.with_role(|role, cx| role.begin_shutdown(cx));
     }
@@ -122,13 +135,13 @@ impl Cluster {
         self.role.cancel_shutdown();
     }
 
-    /// Begins to pass the role of this primary to a replica.
+    /// Starts handing the primary role over to a replica.
     pub fn begin_handover(&mut self, now_ms: u64) {
         self.role.begin_handover(now_ms);
     }
 
-    /// Does the next step of the handover. `replicas` has the replicas that receive the log, the
-    /// best one first. Returns `None` if no handover runs.
+    /// Advances the handover, or returns `None` if none is in progress. `replicas` lists the
+    /// connected replicas, best candidate first.
     pub fn poll_handover(&mut self, replicas: &[NodeId], now_ms: u64) -> Option<Handover> {
         self.with_role(|role, cx| role.poll_handover(replicas, now_ms, cx))
     }
@@ -141,8 +154,8 @@ impl Cluster {
         self.slot_states.learn_term(shard, term.epoch);
     }
 
-    /// Adopts the term that the shard protocol has learned. A status may name a newer term before a
-    /// heartbeat does.
+    /// Adopts a term that the shard protocol has learned, since a status message can announce a new
+    /// term before any heartbeat does.
     pub(super) fn adopt_term(&mut self) {
         let shard = self.me().shard;
         if let Some(term) =
@@ -152,7 +165,7 @@ impl Cluster {
         }
     }
 
-    /// Processes the news that `term` has begun in `shard`.
+    /// Handles learning that `term` has begun in `shard`.
     pub(super) fn on_term(&mut self, shard: ShardId, term: Term<NodeId>, env: Env) {
         if Some(term) <= self.leaders.term_of(shard) {
             return;
@@ -163,7 +176,7 @@ impl Cluster {
             && self.ownership.is_loaded
             && self.with_role(|role, cx| role.resume_term(term, cx))
         {
-            self.take_office(term, env);
+            self.assume_leadership(term, env);
         }
     }
 
@@ -173,12 +186,15 @@ impl Cluster {
             return;
         };
         self.set_term(shard, term);
-        // This replica changes its shard together with its primary. Only a heartbeat of that
-        // primary causes the change, and not the packet of a third node.
+
+        // If the winner is this replica's primary and has moved to another shard, this replica
+        // moves with it. Only a heartbeat from the primary itself may trigger that, not a third
+        // node's packet.
         if self.me().replica_of != Some(new) || shard == self.me().shard {
             self.peers.nodes.set_as_primary(new, &mut self.out);
             self.peers.nodes.set_shard(new, shard);
         }
+
         if shard == self.me().shard {
             self.follow_successor();
             if self.me().replica_of == Some(new) {
@@ -194,9 +210,9 @@ impl Cluster {
         }
     }
 
-    /// Processes the news that the term `epoch` has replaced this primary, and that its winner has
-    /// left the shard or is forgotten. The sender's map has come first, so this node knows which
-    /// slots the shard has passed on meanwhile.
+    /// Handles learning that this primary was replaced in `epoch` by a node that has since left the
+    /// shard or been forgotten. The sender's slot map arrived first, so this node already knows
+    /// which slots the shard has transferred in the meantime.
     pub(super) fn on_replaced(&mut self, shard: ShardId, Epoch(epoch): Epoch, env: Env) {
         let is_newest = self.slot_states.map().terms().of(shard) == epoch;
         let is_news =
@@ -206,7 +222,9 @@ impl Cluster {
         }
         if !self.role.has_members() {
             self.begin_own_term();
-        } else if !self.has_slots() && !self.slot_states.any(|it| it.keys == KeyState::Given) {
+        } else if !self.has_slots()
+            && !self.slot_states.any(|state| state.keys == KeyState::Offered)
+        {
             // The members have left, too, so this node would never win an election.
             log::info!("This primary was replaced in epoch {epoch}. It leaves its shard.");
             self.leave_shard_with_keys(env);
@@ -216,7 +234,7 @@ impl Cluster {
     // ---- this node becomes a replica
 
     fn reconfigure_as_replica_of(&mut self, primary: NodeIndex) {
-        let Profile { id, human_name, .. } = &*self.peers.nodes[primary];
+        let NodeProfile { id, human_name, .. } = &*self.peers.nodes[primary];
         log::info!(
             "Configuration change detected. Reconfiguring myself as a replica of {id} \
              ({human_name})"
@@ -226,53 +244,59 @@ impl Cluster {
 
     /// Makes this node a replica of another node (Redis: clusterSetMaster).
     pub(super) fn become_replica_of(&mut self, primary: NodeIndex) {
-        if self.entries.has_mark_of_other_shard(&self.peers.nodes) {
+        if self.entries.has_noop_of_other_shard(&self.peers.nodes) {
             self.entries.note_left_shard();
         }
         let former_shard = self.me().shard;
         let changes_shard = former_shard != self.peers.nodes[primary].shard;
         let has_data_of_other_shard = changes_shard && self.me().replica_of != Some(primary);
+
         self.with_role(|role, cx| role.become_replica(primary, cx));
         if changes_shard {
             self.join_shard(self.peers.nodes[primary].shard);
         }
+
         if self.peers.nodes[primary].writes_no_entries() {
-            // Without entries, the records of the slots would become outdated.
+            // This primary logs no cluster entries, so the slot records would go stale.
             self.change_slots(SlotStates::on_log_dropped);
         } else {
             self.change_slots(SlotStates::step_down);
         }
+
         self.with_role(|role, cx| role.follow_primary(cx));
-        self.out
-            .actions
-            .extend(has_data_of_other_shard.then_some(Action::DisownData(former_shard)));
+        if has_data_of_other_shard {
+            self.out.actions.push(ClusterAction::DisownData(former_shard));
+        }
     }
 
-    /// Joins the heir as soon as no move needs this node in its shard.
-    pub(super) fn join_heir(&mut self, env: Env) {
-        let Some(heir) = self.ownership.heir else { return };
-        if self.slot_states.any(|state| state.service != Service::Elsewhere) {
-            self.ownership.heir = None;
+    /// Joins the shard that received this shard's last slots, as soon as no migration needs this
+    /// node where it is.
+    pub(super) fn join_shard_when_ready(&mut self, env: Env) {
+        let Some(shard_to_join) = self.ownership.shard_to_join else { return };
+        if self.slot_states.any(|state| state.service != ServiceState::Elsewhere) {
+            self.ownership.shard_to_join = None;
             return;
         }
+
         let has_keys = |(slot, _)| env.keys.keys_in_slot(slot) > 0;
         if self.routing.slots().importing().any(has_keys) || !self.slot_states.imports().is_empty()
         {
             log::warn!("This node has no slots, but stays in its shard: slots are moving to it");
-            self.ownership.heir = None;
+            self.ownership.shard_to_join = None;
             return;
         }
-        let is_keeper = self.slot_states.any(|state| state.is_kept());
+
+        let is_source = self.slot_states.any(|state| state.is_kept());
         let may_leave = match self.me().replica_of.map(|primary| &self.peers.nodes[primary]) {
-            // The primary needs its members for its last commit. So members leave after the
-            // primary.
+            // The primary needs its members for its final commit, so they leave after it.
             Some(primary) => {
-                !is_keeper && (!self.role.has_members() || primary.is(NodeFlags::FAILING))
+                !is_source && (!self.role.has_members() || primary.is(NodeFlags::FAILING))
             }
-            None if self.slot_states.led_term().is_none() => !is_keeper && self.ownership.is_loaded,
+            None if self.slot_states.led_term().is_none() => !is_source && self.ownership.is_loaded,
             None => self.with_slot_map(env, |states, cx| states.map().may_end(cx).is_ok()),
         };
-        if may_leave && let Some(primary) = self.leaders.primary(heir) {
+
+        if may_leave && let Some(primary) = self.leaders.primary(shard_to_join) {
             self.reconfigure_as_replica_of(primary);
         }
     }
@@ -286,11 +310,13 @@ impl Cluster {
             self.mark(Todo::LEADERS);
         }
         if self.me().replica_of == Some(index) && self.me().shard != shard {
-            let disown = Action::DisownData(self.me().shard);
+            let former_shard = self.me().shard;
             self.join_shard(shard);
-            // If `index` is still a primary, this replica has only learned the ID of its shard. The
-            // data of this replica is still valid then.
-            self.out.actions.extend(self.peers.nodes[index].is_replica().then_some(disown));
+            // If `index` is still a primary, this replica has merely learned its shard's ID, and
+            // its data remains valid.
+            if self.peers.nodes[index].is_replica() {
+                self.out.actions.push(ClusterAction::DisownData(former_shard));
+            }
         }
     }
 
@@ -302,12 +328,13 @@ impl Cluster {
         self.store.note_new_shard();
         self.mark(Todo::LEADERS);
         self.change_slots(|states| states.join(shard));
-        // The former shard keeps its slots, so an heir that this change has found does not count.
-        self.ownership.heir = None;
+        // The former shard keeps its slots, so discard any `shard_to_join` set by the change above.
+        self.ownership.shard_to_join = None;
     }
 
-    /// Makes this node, which has no slots, the primary of a shard of its own.
-    pub(super) fn found_empty_shard(&mut self, was_replica: bool, env: Env<'_>) {
+    /// Makes this node, which has no slots, the primary of a shard of its own. With `was_replica`,
+    /// the keys that it has copied are deleted.
+    pub(super) fn create_empty_shard(&mut self, was_replica: bool, env: Env<'_>) {
         self.with_role(|role, cx| role.become_primary(cx));
         let shard = ShardId::random(&mut self.rng);
         self.join_shard(shard);
@@ -316,14 +343,14 @@ impl Cluster {
         if was_replica {
             // The keys belong to the former primary.
             let with_keys = all_slots().filter(|&slot| env.keys.keys_in_slot(slot) > 0);
-            self.out.actions.extend(with_keys.map(Action::DropSlotKeys));
+            self.out.actions.extend(with_keys.map(ClusterAction::DropSlotKeys));
         }
         self.mark(Todo::UPDATE_STATE);
     }
 
-    /// Moves this node to a shard of its own, and deletes its keys in slices.
+    /// Moves this node to a shard of its own, and deletes its keys incrementally.
     pub(super) fn leave_shard_with_keys(&mut self, env: Env) {
-        self.found_empty_shard(false, env);
+        self.create_empty_shard(false, env);
         self.discard_leftovers(Leftovers::Abandoned, env);
     }
 
@@ -335,7 +362,7 @@ impl Cluster {
         self.role.on_node_removed(&gone, &self.peers.nodes);
         self.mark(Todo::UPDATE_STATE);
         if !gone.in_handshake() {
-            self.change_slots(SlotStates::give_up_dissolved);
+            self.change_slots(SlotStates::mark_dissolved_as_forgotten);
         }
     }
 
@@ -343,19 +370,23 @@ impl Cluster {
     pub(super) fn forget_everything(&mut self, kind: ResetKind, env: Env<'_>) {
         let was_replica = self.me().is_replica();
         self.with_role(|role, cx| role.become_primary(cx));
+
         for node in self.peers.nodes.indexes() {
             if node != self.myself() {
                 self.remove_node(node);
             }
         }
         self.peers.reset();
+
         if kind == ResetKind::Hard {
             self.reset_identity();
         }
+
         self.leaders.forget_terms();
         self.store.reset(&mut self.out);
         self.shared.reset();
-        self.found_empty_shard(was_replica, env);
+        self.create_empty_shard(was_replica, env);
+
         // An operator may now bring back the data files of any shard.
         self.ownership.former_shards.clear();
         let shard = self.me().shard;
@@ -367,7 +398,7 @@ impl Cluster {
 
     /// Sets the epochs to 0 and takes a new id (RESET HARD).
     pub fn reset_identity(&mut self) {
-        // The file of the shared items names its node.
+        // The file of cluster-wide items contains the node ID.
         self.shared.request_save();
         self.leaders.forget_epochs();
         self.peers.nodes.me_mut().voted_epoch = Epoch(0);
@@ -381,23 +412,26 @@ impl Cluster {
         self.peers.note_first_place(&self.settings);
     }
 
-    /// Processes the news that another node has forgotten this node. That completes CLUSTER LEAVE.
-    /// This node keeps its tables, because clients with an old map still need its redirects.
+    /// Handles learning that another node has forgotten this node, which completes CLUSTER LEAVE.
+    /// The node and slot tables are kept, because clients with a stale slot map still need
+    /// redirects.
     pub(super) fn on_forgotten(&mut self, env: Env) {
         // A replica that was down when its shard ended still counts as a replica of this node.
-        let works = |replica| !self.nodes()[replica].is(NodeFlags::FAILING);
-        let is_followed = self.nodes().replicas_of(self.myself()).any(works);
-        let is_empty = self.me().is_primary() && !self.has_slots() && !self.slot_states.is_keeper();
+        let is_up = |replica| !self.nodes()[replica].is(NodeFlags::FAILING);
+        let is_followed = self.nodes().replicas_of(self.myself()).any(is_up);
+        let is_empty =
+            self.me().is_primary() && !self.has_slots() && !self.slot_states.is_migration_source();
+
         if self.peers.is_leaving_cluster() && is_empty && !is_followed {
             let epoch = self.leaders.current_epoch();
             self.reset_identity();
             self.leaders.note_epoch(epoch);
             self.store.reset(&mut self.out);
             self.shared.reset();
-            self.found_empty_shard(false, env);
+            self.create_empty_shard(false, env);
             self.peers.note_left();
-            self.out.actions.push(Action::DropData);
-            self.out.notify(Notice::HasLeft);
+            self.out.actions.push(ClusterAction::DropData);
+            self.out.notify(AutopilotNotice::HasLeft);
         }
     }
 }

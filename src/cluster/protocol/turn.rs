@@ -1,32 +1,37 @@
-//! The work of the cluster in each turn of the event loop, and ten times a second.
+//! The cluster's work in each event-loop iteration and in the cron, and its outgoing packets.
+//!
+//! Handlers of packets and commands mostly just set [`Todo`] flags. [`Cluster::before_sleep`] does
+//! that work once per iteration, and [`Cluster::take_actions`] then hands the resulting packets and
+//! saves to the event loop.
 
-use base::io::clock::Skew;
+use base::io::clock::ClockSkew;
 use consensus::shard::Term;
 
-use super::peers::Outline;
-use crate::protocol::leaders::{Held, Vote};
-use crate::protocol::peers::Outgoing;
-use crate::protocol::wire::message::Message;
-use crate::protocol::wire::{Body, Extra, Header, MessageFlags};
+use super::peers::PacketTemplate;
+use crate::protocol::leaders::{HeldMessage, Vote};
+use crate::protocol::peers::OutgoingPacket;
+use crate::protocol::wire::message::BusMessage;
+use crate::protocol::wire::{HeaderExtra, MessageFlags, PacketBody, PacketHeader};
 use crate::protocol::{
-    Action, Address, ChangeCount, Cluster, Copied, Electorate, Env, LinkId, NodeFlags, NodeId,
-    NodeIndex, Notice, Sender, State, Todo, Urgency, Writes,
+    AutopilotNotice, ChangeCount, Cluster, ClusterAction, ClusterState, Electorate, Env, LinkId,
+    MessageSender, NodeAddress, NodeFlags, NodeId, NodeIndex, ReplicationProgress, SaveUrgency,
+    Todo, WriteProgress,
 };
 
 impl Cluster {
-    /// Call this at the start of each turn, before requests run.
+    /// Call this at the start of each event-loop iteration, before executing requests.
     #[inline]
     pub fn wake(&mut self, now_ms: u64) {
         self.routing.wake(now_ms, &self.peers.nodes, &self.settings);
     }
 
-    /// Sets the difference between wall-clock time and the time of timers.
+    /// Sets the offset between wall-clock time and the timer clock.
     #[inline]
-    pub fn set_clock_skew(&mut self, skew: Skew) {
+    pub fn set_clock_skew(&mut self, skew: ClockSkew) {
         self.peers.nodes.skew = skew;
     }
 
-    /// Converts a time of a timer to the time of day.
+    /// Converts a reading of the timer clock to wall-clock time.
     pub fn unix_ms(&self, timer_ms: u64) -> u64 {
         self.peers.nodes.skew.to_unix_ms(timer_ms)
     }
@@ -35,30 +40,33 @@ impl Cluster {
     pub fn cron(&mut self, env: Env) {
         self.update_offset(env);
         let has_new_suspect =
-            self.with_peers(|it, cx| it.tick(env.now_ms, env.copied.is_loading, cx));
+            self.with_peers(|peers, cx| peers.tick(env.now_ms, env.copied.is_loading, cx));
         if let Some(orphan) = self.with_role(|role, cx| role.orphan_to_join(env.now_ms, cx)) {
             self.become_replica_of(orphan);
         }
+
         self.slots_cron(env);
-        self.with_leaving(|leaving, cx| leaving.cron(env, cx));
+        self.with_in_flight(|in_flight, cx| in_flight.cron(env, cx));
         self.ask_for_libraries(env);
         self.shared.cron(&mut self.peers, env.now_ms);
         if self.routing.size() > 0 {
             let electorate = Electorate::new(&self.peers.nodes, &self.routing, self.role.shard());
             self.shared.compare_with_voters(&electorate, &self.peers.nodes);
         }
+
         self.leaders.share_records(&mut self.rng, &mut self.peers);
         self.with_role(|role, cx| role.on_tick(env.now_ms, cx));
-        if has_new_suspect || self.routing.state() == State::Fail {
+        if has_new_suspect || self.routing.state() == ClusterState::Fail {
             self.update_state(env.now_ms);
         }
     }
 
-    /// Does the work that this turn's events requested (Redis: clusterBeforeSleep). A save is
-    /// performed before all queued packets are sent.
+    /// Performs the work deferred during this iteration (Redis: clusterBeforeSleep). If nodes.conf
+    /// must be saved, the save precedes all queued packets.
     pub fn before_sleep(&mut self, env: Env) {
-        let is_checked =
+        let should_check =
             cfg!(debug_assertions) && (self.wants_save() || self.out.todo.contains(Todo::SLOTS));
+
         if self.out.todo.contains(Todo::POSTPONED) {
             self.out.todo.remove(Todo::POSTPONED);
             if let Some(term) = self.role.take_successor() {
@@ -68,29 +76,34 @@ impl Cluster {
                 self.receive(link, &packet, env);
             }
         }
+
         self.update_offset(env);
         self.log_left_shard(env);
         if self.out.todo.contains(Todo::UPDATE_STATE) {
             self.update_state(env.now_ms);
         }
-        // A node must not win while it loads. The winner would rewrite its data files from an
-        // incomplete set of keys.
+
+        // A node must not win an election while loading, because it would then rewrite its data
+        // files from an incomplete keyspace.
         if self.out.todo.contains(Todo::FAILOVER)
             && self.ownership.is_loaded
             && let Some(term) = self.with_role(|role, cx| role.continue_failover(env, cx))
         {
-            self.take_office(term, env);
+            self.assume_leadership(term, env);
         }
+
         if self.out.todo.contains(Todo::SHARD) {
             self.adopt_term();
             self.with_role(|role, cx| role.poll_shard(env, cx));
         }
         self.with_role(|role, cx| role.note_shard_change(cx));
-        self.with_leaving(|leaving, cx| leaving.poll(env, cx));
+        self.with_in_flight(|in_flight, cx| in_flight.poll(env, cx));
         self.with_role(|role, cx| role.follow_primary(cx));
+
         if self.out.todo.intersects(Todo::SLOTS | Todo::LEADERS) {
             self.poll_slots(env);
         }
+
         if self.out.todo.contains(Todo::ANNOUNCE) {
             self.broadcast_pong(env.now_ms);
         }
@@ -100,13 +113,15 @@ impl Cluster {
                 self.peers.pong(&primary, env.now_ms);
             }
         }
+
         if self.out.todo.contains(Todo::UPDATE_STATE) {
             self.update_state(env.now_ms);
         }
         if self.shared.is_due() {
             self.shared.poll(&mut self.peers);
         }
-        if is_checked {
+
+        if should_check {
             self.check();
         }
         self.store.poll(self.change_count(), env.now_ms, &mut self.out);
@@ -120,55 +135,57 @@ impl Cluster {
         me.replication_offset_ms = env.now_ms;
     }
 
+    /// Recomputes whether the cluster is up (Redis: clusterUpdateState).
     pub(super) fn update_state(&mut self, now_ms: u64) {
         self.refresh_leaders();
         self.out.todo.remove(Todo::UPDATE_STATE);
         self.routing.update(now_ms, &self.peers, &self.role, &self.settings);
     }
 
-    /// Requests work for [`Cluster::before_sleep`].
+    /// Schedules work for [`Cluster::before_sleep`].
     pub(super) fn mark(&mut self, todo: Todo) {
         self.out.mark(todo);
     }
 
-    /// Whether the next turn must not wait for an event.
+    /// Whether work is pending, in which case the event loop must not block.
     #[inline]
     pub fn has_work(&self) -> bool {
         self.out.todo.intersects(Todo::SHARD | Todo::SLOTS | Todo::ANNOUNCE) || self.shared.is_due()
     }
 
-    /// A number that changes when requests that wait for this shard should try again.
+    /// A counter that changes whenever requests blocked on this shard should be retried.
     pub fn progress(&self) -> u64 {
         self.peers.ticks() + self.entries.taken() + self.slot_states.version()
     }
 
-    // ---- the progress of the log
+    // ---- log progress
 
-    /// Moves the commit point. `own` is the offset up to which this node has the log as safely as
-    /// its settings promise. `replicas` has the node, the term and the same offset of each replica.
+    /// Advances the commit point, the log offset up to which enough nodes have stored the writes.
+    /// `own` is the offset up to which this node has stored the log as durably as its settings
+    /// require. `replicas` yields each replica's ID, term and corresponding offset.
     pub fn advance_commit_point(
         &mut self,
         own: u64,
         replicas: impl Iterator<Item = (NodeId, Term<NodeId>, u64)>,
-        copied: Copied,
+        copied: ReplicationProgress,
     ) {
         self.with_role(|role, cx| role.commit(own, replicas, copied, cx));
     }
 
-    /// Shares the commit point among the members, at the end of a turn. On a replica, readers are
-    /// waiting for the commit of the offset `awaited`.
+    /// Propagates the commit point among the members at the end of an iteration. On a replica,
+    /// `awaited` is the offset whose commit readers are waiting for.
     pub fn exchange_commit_point(&mut self, awaited: Option<u64>, env: Env) {
         self.with_role(|role, cx| role.exchange_commit_point(awaited, env, cx));
     }
 
     /// Reports whether writes can commit, so that a stalled primary is replaced. Call this at least
     /// ten times a second, also during a busy script.
-    pub fn note_writes(&mut self, writes: Writes, env: Env) {
+    pub fn note_writes(&mut self, writes: WriteProgress, env: Env) {
         self.with_role(|role, cx| role.note_writes(writes, env, cx));
     }
 
-    /// Reports, before the end of a turn, whether changes of this primary still wait for the
-    /// acknowledgements of replicas.
+    /// Reports whether this primary has writes that replicas have yet to acknowledge. Call this
+    /// before the end of each iteration.
     #[inline]
     pub fn note_uncommitted_writes(&mut self, is_waiting: bool) {
         self.role.note_uncommitted_writes(is_waiting, &mut self.out);
@@ -177,11 +194,11 @@ impl Cluster {
     // ---- actions and packets
 
     /// Removes and returns the queued actions, in order.
-    pub fn take_actions(&mut self) -> Vec<Action> {
+    pub fn take_actions(&mut self) -> Vec<ClusterAction> {
         let mut actions = std::mem::take(&mut self.out.actions);
         if self.peers.has_actions() {
             let header = self.header();
-            let outline = Outline {
+            let template = PacketTemplate {
                 hold_after_ms: self.hold_after_ms(&header),
                 header,
                 map_digest: self.slot_states.map_digest(),
@@ -189,31 +206,35 @@ impl Cluster {
                 slots: self.routing.slots(),
                 gossip_percent: self.settings.gossip_percent,
             };
-            self.peers.take_actions(&outline, &mut actions);
+            self.peers.take_actions(&template, &mut actions);
         }
         actions
     }
 
-    /// A heartbeat for a foreign node waits for a whole claim, but not so long that this node would
-    /// count as failed. Nothing is committed during a busy script, so then no heartbeat waits.
-    fn hold_after_ms(&self, header: &Header) -> Option<u64> {
+    /// Heartbeats to a Redis or Valkey node are held back while this node's slot claim is only
+    /// partial, but not for so long that this node would be marked as failing. Nothing can commit
+    /// during a busy script, so heartbeats are not held then.
+    fn hold_after_ms(&self, header: &PacketHeader) -> Option<u64> {
         let is_busy = self.out.todo.contains(Todo::POSTPONED);
-        (!is_busy && self.redis_rules().is_partial_claim(&header.slots))
-            .then(|| self.routing.awake_ms().saturating_sub(self.settings.node_timeout_ms / 4))
+        if is_busy || !self.redis_rules().is_partial_claim(&header.slots) {
+            return None;
+        }
+        Some(self.routing.awake_ms().saturating_sub(self.settings.node_timeout_ms / 4))
     }
 
     /// The header of every packet from this node (Redis: clusterBuildMessageHdr).
-    pub fn header(&self) -> Header {
+    pub fn header(&self) -> PacketHeader {
         let me = self.me();
         let primary = if me.is_replica() { me.replica_of } else { None };
         let source = primary.unwrap_or(self.myself());
-        let address = Address {
+        let address = NodeAddress {
             ip: self.settings.announce_ip.clone().unwrap_or_default(),
             port: self.settings.port,
             tls_port: self.settings.tls_port,
             bus_port: self.settings.bus_port,
         };
-        Header {
+
+        PacketHeader {
             sender: me.id,
             current_epoch: self.leaders.current_epoch(),
             config_epoch: self.peers.nodes[source].config_epoch,
@@ -222,9 +243,9 @@ impl Cluster {
             replica_of: primary.map(|primary| self.peers.nodes[primary].id),
             address,
             flags: me.flags & NodeFlags::ON_BUS,
-            state_ok: self.routing.state() == State::Ok,
+            state_ok: self.routing.state() == ClusterState::Ok,
             message_flags: self.role.message_flags(),
-            extra: Some(Extra {
+            extra: Some(HeaderExtra {
                 term_epoch: self.leaders.term_epoch_of(source, &self.peers.nodes),
                 has_members: self.role.has_members(),
                 cluster: self.peers.cluster_id(),
@@ -236,7 +257,7 @@ impl Cluster {
         }
     }
 
-    /// Tells all nodes of a change of this node.
+    /// Announces a change in this node's state to all nodes.
     pub fn broadcast_pong(&mut self, now_ms: u64) {
         self.refresh_leaders();
         self.out.todo.remove(Todo::ANNOUNCE);
@@ -247,32 +268,34 @@ impl Cluster {
     /// clusterPropagatePublish). The message is encoded once for all receivers.
     pub fn publish(&mut self, sharded: bool, channel: &[u8], message: &[u8]) {
         let shard = self.me().shard;
-        let body = Body::Publish { sharded, channel, message };
+        let body = PacketBody::Publish { sharded, channel, message };
         let links = self.peers.links_to(|node| !sharded || node.shard == shard);
         if !links.is_empty() {
             self.peers.send_now(links, &self.header(), &body);
         }
     }
 
-    // ---- the packets of the autopilot, which the cluster carries but does not read
+    // ---- autopilot packets, which the cluster transports without parsing
 
     /// Sends a message to each node of `to` that has a link. This node may be among them.
     pub fn send_autopilot_message(&mut self, to: &[NodeId], text: &[u8]) {
         let header = self.header();
         let signed = self.peers.signing.sign(header.sender, text.to_vec());
         if to.contains(&header.sender) {
-            self.out.notify(Notice::Message(Sender::of(&header), text.into()));
+            self.out.notify(AutopilotNotice::Message(MessageSender::of(&header), text.into()));
         }
+
         let link_to = |id| self.peers.link_for_messages(self.nodes().find(id)?);
         let links = to.iter().filter_map(link_to).collect();
-        self.peers.send_now(links, &header, &Body::Autopilot(&signed));
+        self.peers.send_now(links, &header, &PacketBody::Autopilot(&signed));
     }
 
+    /// Sends the message in which this node describes itself to a seed, or answers such a message.
     pub fn send_greeting(&mut self, link: LinkId, text: &[u8]) {
-        self.peers.send_now(vec![link], &self.header(), &Body::Greeting(text));
+        self.peers.send_now(vec![link], &self.header(), &PacketBody::Greeting(text));
     }
 
-    /// Asks a node for a heartbeat, unless a ping is on its way.
+    /// Pings a node, unless a ping is already outstanding.
     pub(crate) fn ping(&mut self, node: NodeIndex, now_ms: u64) {
         self.peers.ping(node, now_ms);
     }
@@ -289,7 +312,7 @@ impl Cluster {
     }
 
     /// Removes and returns the events for the autopilot, in order.
-    pub(crate) fn take_notices(&mut self) -> Vec<Notice> {
+    pub(crate) fn take_notices(&mut self) -> Vec<AutopilotNotice> {
         self.out.take_notices()
     }
 
@@ -301,22 +324,23 @@ impl Cluster {
     // ---- nodes.conf
 
     /// Requests a save although nothing has changed, for example because the file has moved.
-    pub fn request_save(&mut self, urgency: Urgency) {
+    pub fn request_save(&mut self, urgency: SaveUrgency) {
         self.store.request_save(urgency);
     }
 
-    /// Saves the state of the autopilot in nodes.conf at the end of this turn, if it has changed.
+    /// Saves the state of the autopilot in nodes.conf after this iteration, if it has changed.
     pub(crate) fn set_autopilot_state(&mut self, state: String) {
         self.store.set_autopilot_state(state);
     }
 
-    /// Whether nodes.conf lacks a change, so that [`Cluster::before_sleep`] must precede a reply.
+    /// Whether nodes.conf is out of date, in which case [`Cluster::before_sleep`] must run before
+    /// any reply is sent.
     #[inline]
     pub fn wants_save(&self) -> bool {
         self.store.is_behind(self.change_count())
     }
 
-    /// The changes of all parts that have state in nodes.conf.
+    /// The sum of the change counters of all components that persist state in nodes.conf.
     #[inline]
     pub(super) fn change_count(&self) -> ChangeCount {
         self.peers.change_count()
@@ -330,23 +354,24 @@ impl Cluster {
     pub fn note_synced(&mut self) {
         self.store.on_synced(&mut self.out);
         if self.with_role(|role, cx| role.on_synced(cx)) {
-            // A winner has just stopped recovering. The next request must find the cluster up.
+            // An election winner has just finished recovering. The next request must find the
+            // cluster up.
             self.update_state(self.routing.awake_ms());
         }
     }
 
-    /// Processes the result of a save. `ok` is whether nodes.conf was written. If not, the votes
-    /// that wait for this save are not sent.
+    /// Handles the result of a save. If it succeeded, this sends the votes that were waiting for
+    /// it; otherwise it drops them.
     pub fn note_saved(&mut self, ok: bool, now_ms: u64) {
         for held in self.store.on_saved(ok, now_ms) {
             match held {
-                Held::Vote(vote) => self.send_vote(vote),
-                Held::VoteOfMembers(shard, vote) => {
+                HeldMessage::Vote(vote) => self.send_vote(vote),
+                HeldMessage::VoteOfMembers(shard, vote) => {
                     self.with_leaders(|leaders, cx| leaders.ask_to_save(shard, vote, cx))
                 }
-                Held::Receipt { primary, term } => {
+                HeldMessage::Receipt { primary, term } => {
                     if let Some(primary) = self.nodes().find(&primary) {
-                        self.peers.send_message(primary, &Message::VoteSaved { term });
+                        self.peers.send_message(primary, &BusMessage::VoteSaved { term });
                     }
                 }
             }
@@ -359,25 +384,31 @@ impl Cluster {
         let Some(index) = self.peers.nodes.find(&candidate) else { return };
         let digest = self.slot_states.map_digest();
         let node = &self.peers.nodes[index];
-        // The winner must know the members and the moves that its voters know.
-        let mut news = Vec::new();
+
+        // The winner must learn the memberships and slot moves that its voters know about.
+        let mut updates = Vec::new();
         if !node.ignores_messages() {
-            news.extend(self.leaders.records_message(&known));
+            updates.extend(self.leaders.records_message(&known));
             if node.map_digest != Some(digest) {
-                news.push(self.slot_states.map_message(false, &self.leaders, self.nodes()));
+                updates.push(self.slot_states.map_message(false, &self.leaders, self.nodes()));
             }
         }
+
         // The link to a candidate that has just restarted may not be open yet.
         let is_open = |link: &_| self.peers.links().get(*link).is_some_and(|link| link.connected);
-        let link = if news.is_empty() {
+        let link = if updates.is_empty() {
             node.link.filter(is_open).or(node.inbound)
         } else {
             self.peers.link_for_messages(index)
         };
         let Some(link) = link else { return };
-        // One link carries the records, the map and the vote. So the vote never arrives alone.
-        news.iter().for_each(|message| self.peers.send([link], self.peers.packet_of(message)));
-        let vote = Outgoing::from(Body::AuthAck).in_election(epoch, MessageFlags::empty());
+
+        // The updates and the vote share one link, so the vote cannot arrive without them.
+        for message in &updates {
+            self.peers.send([link], self.peers.packet_of(message));
+        }
+        let vote =
+            OutgoingPacket::from(PacketBody::AuthAck).in_election(epoch, MessageFlags::empty());
         self.peers.send([link], vote);
     }
 }

@@ -1,45 +1,54 @@
-//! The events of `sentinel-port`. They are the differences between the group and what the
-//! subscribers were told last.
+//! The Pub/Sub events of `sentinel-port`, derived by comparing the group's current state with what
+//! subscribers were last told.
 
-use super::{Asker, Kind, View};
-use crate::protocol::{Node, NodeFlags, NodeId};
+use super::{InstanceKind, SentinelCaller, SentinelView};
+use crate::protocol::{ClusterNode, NodeFlags, NodeId};
 
 /// A message for the channel `channel`.
 #[derive(Debug)]
-pub struct Event {
+pub struct SentinelEvent {
     pub channel: &'static str,
     subject: Subject,
 }
 
+/// What an event is about, which determines the format of its message.
 #[derive(Debug)]
 enum Subject {
-    Instance(Kind, Box<Node>),
+    Instance(InstanceKind, Box<ClusterNode>),
     /// The former primary.
-    Switch(Box<Node>),
+    Switch(Box<ClusterNode>),
+    /// The config epoch of the current primary.
     Epoch,
 }
 
-impl Event {
-    fn about(channel: &'static str, kind: Kind, node: &Node) -> Event {
-        Event { channel, subject: Subject::Instance(kind, Box::new(node.clone())) }
+impl SentinelEvent {
+    fn about(channel: &'static str, kind: InstanceKind, node: &ClusterNode) -> SentinelEvent {
+        SentinelEvent { channel, subject: Subject::Instance(kind, Box::new(node.clone())) }
     }
 
     /// The text for one subscriber (Redis: sentinelEvent).
-    pub fn message(&self, view: &View<'_>, asker: Asker<'_>) -> String {
+    pub fn message(&self, view: &SentinelView<'_>, caller: SentinelCaller<'_>) -> String {
         let address = |kind, node| {
-            let (host, port) = view.address(kind, node, asker);
+            let (host, port) = view.address(kind, node, caller);
             format!("{host} {port}")
         };
-        let (name, primary) = (view.name, address(Kind::Primary, view.primary()));
+        let name = view.name;
+        let primary = address(InstanceKind::Primary, view.primary());
+
         match &self.subject {
             Subject::Epoch => view.primary().config_epoch.to_string(),
-            Subject::Switch(old) => format!("{name} {} {primary}", address(Kind::Primary, old)),
+            Subject::Switch(old) => {
+                format!("{name} {} {primary}", address(InstanceKind::Primary, old))
+            }
             Subject::Instance(kind, node) => {
-                let (word, own) = (kind.word(), view.name_of(*kind, node, asker));
+                let word = kind.word();
+                let own = view.name_of(*kind, node, caller);
                 let rest = match (kind, self.channel) {
-                    (Kind::Primary, "+odown") => format!(" #quorum {0}/{0}", view.quorum()),
-                    (Kind::Primary, _) => String::new(),
-                    (Kind::Replica | Kind::Sentinel, _) => format!(" @ {name} {primary}"),
+                    (InstanceKind::Primary, "+odown") => format!(" #quorum {0}/{0}", view.quorum()),
+                    (InstanceKind::Primary, _) => String::new(),
+                    (InstanceKind::Replica | InstanceKind::Sentinel, _) => {
+                        format!(" @ {name} {primary}")
+                    }
                 };
                 format!("{word} {own} {}{rest}", address(*kind, node))
             }
@@ -49,27 +58,29 @@ impl Event {
 
 /// What the subscribers know about one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Told {
+struct NodeSnapshot {
     id: NodeId,
-    /// Whether the node is the primary, a replica and a Sentinel.
+    /// Whether the node is listed as each of [`KINDS`].
     kinds: [bool; 3],
     is_down: bool,
     has_failed: bool,
 }
 
-const KINDS: [Kind; 3] = [Kind::Primary, Kind::Replica, Kind::Sentinel];
+const KINDS: [InstanceKind; 3] =
+    [InstanceKind::Primary, InstanceKind::Replica, InstanceKind::Sentinel];
 
 /// What the subscribers were told last.
 #[derive(Debug, Default)]
-pub struct Events {
-    primary: Option<Node>,
-    nodes: Vec<Told>,
+pub struct SentinelEvents {
+    primary: Option<ClusterNode>,
+    nodes: Vec<NodeSnapshot>,
 }
 
-impl Events {
+impl SentinelEvents {
     /// Returns the events since the last call.
-    pub fn poll(&mut self, view: &View<'_>) -> Vec<Event> {
-        let (mut events, new) = (Vec::new(), view.primary());
+    pub fn poll(&mut self, view: &SentinelView<'_>) -> Vec<SentinelEvent> {
+        let mut events = Vec::new();
+        let new = view.primary();
         let old = self.primary.get_or_insert_with(|| new.clone());
         let is_same = (old.id, &old.address, &old.hostname, &old.for_clients)
             == (new.id, &new.address, &new.hostname, &new.for_clients);
@@ -80,35 +91,50 @@ impl Events {
             // All events name the primary, so they wait until this node names the new one.
             return events;
         }
-        let nodes = || view.cluster.nodes().iter().map(|(_, node)| (node, told(view, node)));
-        if !nodes().map(|(_, told)| told).eq(self.nodes.iter().copied()) {
+
+        let nodes = || view.cluster.nodes().iter().map(|(_, node)| (node, snapshot(view, node)));
+        if !nodes().map(|(_, seen)| seen).eq(self.nodes.iter().copied()) {
             for (node, now) in nodes() {
-                let before = self.nodes.iter().find(|it| it.id == node.id);
+                let before = self.nodes.iter().find(|seen| seen.id == node.id);
                 compare(node, before, now, &mut events);
             }
-            self.nodes = nodes().map(|(_, told)| told).collect();
+            self.nodes = nodes().map(|(_, seen)| seen).collect();
         }
         events
     }
 
-    fn announce_switch(&mut self, old: Node, new: &Node, events: &mut Vec<Event>) {
+    /// Adds the events for a new primary, or for a new address of the same primary.
+    fn announce_switch(
+        &mut self,
+        old: ClusterNode,
+        new: &ClusterNode,
+        events: &mut Vec<SentinelEvent>,
+    ) {
         if old.id != new.id {
-            events.push(Event { channel: "+new-epoch", subject: Subject::Epoch });
-            events.push(Event::about("+failover-end", Kind::Primary, &old));
-            // As in Redis, all replicas are announced again.
-            self.nodes.iter_mut().for_each(|told| told.kinds[..2].fill(false));
+            events.push(SentinelEvent { channel: "+new-epoch", subject: Subject::Epoch });
+            events.push(SentinelEvent::about("+failover-end", InstanceKind::Primary, &old));
+            // As in Redis, all replicas are announced again. Clearing the first two kinds (primary
+            // and replica) makes them look new.
+            for seen in &mut self.nodes {
+                seen.kinds[..2].fill(false);
+            }
         }
-        // A node learns its own address and the ports of other Sentinels a moment after its start.
+
+        // A node only learns its own IP address and the other nodes' Sentinel ports shortly after
+        // it starts. Neither is a move of the primary, so neither is announced.
         let has_moved = old.address != new.address && !old.address.ip.is_empty();
-        let ports = |node: &Node| [false, true].map(|tls| node.client_port(tls));
+        let ports = |node: &ClusterNode| [false, true].map(|tls| node.client_port(tls));
         if old.id != new.id || has_moved || ports(&old) != ports(new) {
-            events.push(Event { channel: "+switch-master", subject: Subject::Switch(old.into()) });
+            events.push(SentinelEvent {
+                channel: "+switch-master",
+                subject: Subject::Switch(old.into()),
+            });
         }
     }
 }
 
-fn told(view: &View<'_>, node: &Node) -> Told {
-    Told {
+fn snapshot(view: &SentinelView<'_>, node: &ClusterNode) -> NodeSnapshot {
+    NodeSnapshot {
         id: node.id,
         kinds: KINDS.map(|kind| view.is_of_kind(node, kind)),
         is_down: node.is(NodeFlags::FAILING),
@@ -116,22 +142,30 @@ fn told(view: &View<'_>, node: &Node) -> Told {
     }
 }
 
-/// Adds the events about one node.
-fn compare(node: &Node, before: Option<&Told>, now: Told, events: &mut Vec<Event>) {
+/// Adds an event for each difference between two snapshots of `node`.
+fn compare(
+    node: &ClusterNode,
+    before: Option<&NodeSnapshot>,
+    now: NodeSnapshot,
+    events: &mut Vec<SentinelEvent>,
+) {
     for (index, kind) in KINDS.into_iter().enumerate().filter(|&(index, _)| now.kinds[index]) {
-        let before = before.filter(|it| it.kinds[index]);
-        let (was_down, had_failed) =
-            before.map_or((false, false), |it| (it.is_down, it.has_failed));
-        let is_primary = kind == Kind::Primary;
+        let before = before.filter(|before| before.kinds[index]);
+        let was_down = before.is_some_and(|before| before.is_down);
+        let had_failed = before.is_some_and(|before| before.has_failed);
+        let is_primary = kind == InstanceKind::Primary;
         let changes = [
-            (kind == Kind::Replica && before.is_none(), "+slave"),
-            (kind == Kind::Sentinel && before.is_none(), "+sentinel"),
+            (kind == InstanceKind::Replica && before.is_none(), "+slave"),
+            (kind == InstanceKind::Sentinel && before.is_none(), "+sentinel"),
             (now.is_down && !was_down, "+sdown"),
             (is_primary && now.has_failed && !had_failed, "+odown"),
             (!now.is_down && was_down, "-sdown"),
             (is_primary && !now.has_failed && had_failed, "-odown"),
         ];
-        let channels = changes.into_iter().filter(|&(has_happened, _)| has_happened);
-        events.extend(channels.map(|(_, channel)| Event::about(channel, kind, node)));
+        for (has_happened, channel) in changes {
+            if has_happened {
+                events.push(SentinelEvent::about(channel, kind, node));
+            }
+        }
     }
 }

@@ -1,70 +1,75 @@
-//! A failover group in the words of Redis Sentinel, for the clients of `sentinel-port`. Each node
-//! of the group is both a server and a Sentinel. Nothing here decides about a failover: all answers
-//! come from the cluster's table of nodes.
+//! Presents a failover group (`failover-group`: one primary and its replicas) in Redis Sentinel's
+//! terms, for the clients of `sentinel-port`.
 //!
-//! - An *informed* node names the last known primary, also during an election, as Sentinel does.
-//!   Each change of this answer is a `+switch-master`, because some libraries never ask again.
-//! - Any other node would miss a failover, so it sends its clients to the next Sentinel.
-//! - Lists mark the primary as down unless its [`Standing`] is `Current`.
-//! - A client is told the ports of its own kind of connection, with or without TLS.
+//! Every node of the group acts as both a server and a Sentinel. Nothing here decides on failovers;
+//! all answers are derived from the cluster's node table.
 //!
-//! `describe.rs` has the fields of the replies, and `events.rs` finds the events. The handlers are
-//! in `commands/sentinel.rs`.
+//! - A node that would learn of a failover is *informed*. Like Sentinel, it reports the last known
+//!   primary even during an election. Every change of that answer is published as `+switch-master`,
+//!   because some client libraries never ask again.
+//! - Any other node could miss a failover, so it sends its clients on to the next Sentinel.
+//! - Listings mark the primary as down unless its [`PrimaryStatus`] is `Current`.
+//! - A client is given the ports that match its own connection, with or without TLS.
 //!
-//! `protocol/role/group.rs` decides whether a primary may be named. `dispatch/group.rs` is the
-//! gate.
+//! `describe.rs` builds the fields of the replies and `events.rs` derives the events. The command
+//! handlers are in `commands/sentinel.rs`. `protocol/role/group.rs` decides whether a primary may
+//! be reported, and `dispatch/group.rs` gates the requests.
 
 mod describe;
 mod events;
 
-pub use events::Events;
+pub use events::SentinelEvents;
 
-use crate::protocol::{Cluster, EndpointType, Node, NodeFlags, NodeIndex, Standing, Viewer};
+use crate::protocol::{
+    ClientTransport, Cluster, ClusterNode, EndpointType, NodeFlags, NodeIndex, PrimaryStatus,
+};
 
-/// A client of `sentinel-port`, as far as addresses depend on it.
+/// The properties of a `sentinel-port` client that determine which addresses it is given.
 #[derive(Clone, Copy, Debug)]
-pub struct Asker<'a> {
-    pub viewer: Viewer,
+pub struct SentinelCaller<'a> {
+    pub viewer: ClientTransport,
     /// The address at which the client has reached this node.
     pub local_ip: &'a str,
 }
 
 /// The kinds of instances that a Sentinel knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum InstanceKind {
     Primary,
     Replica,
     Sentinel,
 }
 
-impl Kind {
+impl InstanceKind {
     fn word(self) -> &'static str {
         match self {
-            Kind::Primary => "master",
-            Kind::Replica => "slave",
-            Kind::Sentinel => "sentinel",
+            InstanceKind::Primary => "master",
+            InstanceKind::Replica => "slave",
+            InstanceKind::Sentinel => "sentinel",
         }
     }
 }
 
-/// Whether a node has followed its group until now.
+/// Whether a node has stayed in touch with its group without interruption.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Contact {
-    /// The node was informed at the end of the last turn.
+pub enum GroupContact {
+    /// The node was informed at the end of the last event-loop iteration.
     Kept,
-    /// The node may have missed a failover. The first packets after a gap can be old, so it is not
-    /// enough to hear the majority again.
+    /// The node may have missed a failover. The first packets after a gap can be stale, so hearing
+    /// from a majority again is not enough.
     #[default]
     Lost,
-    /// A busy script keeps the node from following.
+    /// A busy script keeps the node from tracking the group.
     Busy,
 }
 
-/// A founded group at one moment.
+/// A read-only view of a bootstrapped failover group.
 #[derive(Clone, Copy)]
-pub struct View<'a> {
+pub struct SentinelView<'a> {
+    /// The name of the group, which Sentinel clients know as the master name.
     pub name: &'a str,
-    pub standing: Standing,
+    /// How sure this node is that `primary` is up and still the primary.
+    pub standing: PrimaryStatus,
     /// Whether this node knows the address of the primary, and would learn of a successor.
     pub is_informed: bool,
     cluster: &'a Cluster,
@@ -72,59 +77,69 @@ pub struct View<'a> {
     now_ms: u64,
 }
 
-impl<'a> View<'a> {
+impl<'a> SentinelView<'a> {
     /// `None` if the cluster is no group, or if this node knows no primary yet.
-    pub fn new(cluster: &'a Cluster, contact: Contact, now_ms: u64) -> Option<View<'a>> {
+    pub fn new(
+        cluster: &'a Cluster,
+        contact: GroupContact,
+        now_ms: u64,
+    ) -> Option<SentinelView<'a>> {
         let group = cluster.group();
-        let (name, primary) = (cluster.settings().group.as_deref()?, group.primary()?);
-        let is_deaf = contact == Contact::Busy && cluster.electorate().shard_votes();
+        let name = cluster.settings().group.as_deref()?;
+        let primary = group.primary()?;
+
+        let is_deaf = contact == GroupContact::Busy && cluster.electorate().shard_votes();
         let standing =
-            if is_deaf { Standing::Unconfirmed } else { group.standing(primary, now_ms) };
+            if is_deaf { PrimaryStatus::Unconfirmed } else { group.standing(primary, now_ms) };
+
         let node = &cluster.nodes()[primary];
-        let awaits_successor = (contact == Contact::Kept || standing == Standing::Failed)
+        let awaits_successor = (contact == GroupContact::Kept || standing == PrimaryStatus::Failed)
             && node.is_primary()
             && !node.is(NodeFlags::NOADDR);
-        let is_informed =
-            standing == Standing::Current || awaits_successor && group.hears_majority(now_ms);
-        Some(View { name, standing, is_informed, cluster, primary, now_ms })
+        let is_informed = standing == PrimaryStatus::Current
+            || (awaits_successor && group.hears_majority(now_ms));
+        Some(SentinelView { name, standing, is_informed, cluster, primary, now_ms })
     }
 
-    /// The last known primary, whatever its standing.
-    pub fn primary(&self) -> &'a Node {
+    /// The last known primary, whatever its status.
+    pub fn primary(&self) -> &'a ClusterNode {
         &self.cluster.nodes()[self.primary]
     }
 
-    /// The address of the primary, if it is known to work.
-    pub fn current_address(&self, asker: Asker<'a>) -> Option<(&'a str, u16)> {
-        let is_current = self.standing == Standing::Current;
-        is_current.then(|| self.address(Kind::Primary, self.primary(), asker))
+    /// The address of the primary, if it is known to be up.
+    pub fn current_address(&self, caller: SentinelCaller<'a>) -> Option<(&'a str, u16)> {
+        let is_current = self.standing == PrimaryStatus::Current;
+        is_current.then(|| self.address(InstanceKind::Primary, self.primary(), caller))
     }
 
-    /// Whether the primary works, and no node that this node hears follows another one.
+    /// Whether the primary is up, and no reachable node follows a different one.
     pub fn is_agreed(&self) -> bool {
-        let differs = |(index, node): (NodeIndex, &Node)| {
-            node.replica_of.is_some_and(|it| it != self.primary)
+        let differs = |(index, node): (NodeIndex, &ClusterNode)| {
+            node.replica_of.is_some_and(|primary| primary != self.primary)
                 && self.cluster.group().hears(index, self.now_ms)
         };
-        self.standing == Standing::Current && !self.cluster.nodes().iter().any(differs)
+        self.standing == PrimaryStatus::Current && !self.cluster.nodes().iter().any(differs)
     }
 
-    /// The nodes of one kind. As in Redis, the list of Sentinels lacks this one.
-    pub fn instances(&self, kind: Kind) -> impl Iterator<Item = &'a Node> + use<'a> {
+    /// The instances of one kind. As in Redis, the list of Sentinels excludes this node.
+    pub fn instances(&self, kind: InstanceKind) -> impl Iterator<Item = &'a ClusterNode> + use<'a> {
         let view = *self;
         let nodes = self.cluster.nodes().iter().map(|(_, node)| node);
         nodes.filter(move |node| view.is_of_kind(node, kind))
     }
 
-    fn is_of_kind(&self, node: &Node, kind: Kind) -> bool {
+    /// Whether `node` is listed as `kind`. A node can be both a server and a Sentinel.
+    fn is_of_kind(&self, node: &ClusterNode, kind: InstanceKind) -> bool {
         let primary = self.primary();
         let has_address = node.is(NodeFlags::MYSELF) || !node.address.ip.is_empty();
         let is_listed = has_address && !node.in_handshake();
         match kind {
-            Kind::Primary => node.id == primary.id,
+            InstanceKind::Primary => node.id == primary.id,
             // A replaced primary counts, although it has not announced its new role yet.
-            Kind::Replica => is_listed && node.id != primary.id && node.shard == primary.shard,
-            Kind::Sentinel => {
+            InstanceKind::Replica => {
+                is_listed && node.id != primary.id && node.shard == primary.shard
+            }
+            InstanceKind::Sentinel => {
                 is_listed && !node.is(NodeFlags::MYSELF) && node.for_clients.sentinel != [0; 2]
             }
         }
@@ -138,7 +153,7 @@ impl<'a> View<'a> {
 
     /// The number of nodes that an election needs.
     pub fn quorum(&self) -> usize {
-        self.instances(Kind::Replica).count().div_ceil(2) + 1
+        self.instances(InstanceKind::Replica).count().div_ceil(2) + 1
     }
 
     /// Why the nodes that this node hears could not replace the primary, if they could not.
@@ -146,31 +161,43 @@ impl<'a> View<'a> {
         self.cluster.group().obstacle_to_failover(self.primary, self.now_ms)
     }
 
-    /// The host and the port of a node in the role `kind`. If the node lacks a port for the asker's
+    /// The host and port of a node in the role `kind`. If the node lacks a port for the caller's
     /// kind of connection, this is its other port.
-    pub fn address<'n>(&self, kind: Kind, node: &'n Node, asker: Asker<'n>) -> (&'n str, u16) {
+    pub fn address<'n>(
+        &self,
+        kind: InstanceKind,
+        node: &'n ClusterNode,
+        caller: SentinelCaller<'n>,
+    ) -> (&'n str, u16) {
         let wants_name = self.cluster.settings().preferred_endpoint == EndpointType::Hostname;
-        let host = match node.client_ip(asker.viewer) {
+        let host = match node.client_ip(caller.viewer) {
             _ if wants_name && !node.hostname.is_empty() => &node.hostname,
-            "" if node.is(NodeFlags::MYSELF) => asker.local_ip,
+            "" if node.is(NodeFlags::MYSELF) => caller.local_ip,
             "" => &node.hostname,
             ip => ip,
         };
         let port = |tls: bool| match kind {
-            Kind::Primary | Kind::Replica => node.client_port(tls),
-            Kind::Sentinel => node.for_clients.sentinel[usize::from(tls)],
+            InstanceKind::Primary | InstanceKind::Replica => node.client_port(tls),
+            InstanceKind::Sentinel => node.for_clients.sentinel[usize::from(tls)],
         };
-        let tls = asker.viewer.tls;
+        let tls = caller.viewer.tls;
         (host, if port(tls) != 0 { port(tls) } else { port(!tls) })
     }
 
     /// The name of an instance in replies and events.
-    fn name_of(&self, kind: Kind, node: &Node, asker: Asker<'_>) -> String {
-        match (kind, self.address(kind, node, asker)) {
-            (Kind::Primary, _) => self.name.into(),
-            (Kind::Replica, (host, port)) if host.contains(':') => format!("[{host}]:{port}"),
-            (Kind::Replica, (host, port)) => format!("{host}:{port}"),
-            (Kind::Sentinel, _) => node.id.to_string(),
+    fn name_of(
+        &self,
+        kind: InstanceKind,
+        node: &ClusterNode,
+        caller: SentinelCaller<'_>,
+    ) -> String {
+        match (kind, self.address(kind, node, caller)) {
+            (InstanceKind::Primary, _) => self.name.into(),
+            (InstanceKind::Replica, (host, port)) if host.contains(':') => {
+                format!("[{host}]:{port}")
+            }
+            (InstanceKind::Replica, (host, port)) => format!("{host}:{port}"),
+            (InstanceKind::Sentinel, _) => node.id.to_string(),
         }
     }
 }

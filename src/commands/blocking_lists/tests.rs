@@ -9,7 +9,7 @@ use node::clients::client::ClientFlags;
 use node::clients::{Client, ClientId};
 use node::config::Config;
 use node::core::{Core, Now, Task};
-use node::dispatch::blocked::{End, serve_ready_keys, time_out, unblock};
+use node::dispatch::blocked::{WaitEnd, serve_ready_keys, time_out, unblock};
 use node::dispatch::declare::*;
 use node::dispatch::{Context, Table, execute};
 use storage::keyspace::waiting::WaitFor;
@@ -176,8 +176,8 @@ fn a_blocked_command_counts_as_memory_of_its_client() {
     let during = node.core.clients.by_id(id).map(Client::memory);
     assert!(during > before.map(|bytes| bytes + 10_000), "{before:?} {during:?}");
     let error = Error::Unblocked;
-    assert!(unblock(&mut node.core, node.table, id, End::Failed(&error)));
-    assert!(!unblock(&mut node.core, node.table, id, End::Replies));
+    assert!(unblock(&mut node.core, node.table, id, WaitEnd::Failed(&error)));
+    assert!(!unblock(&mut node.core, node.table, id, WaitEnd::Replies));
     assert_eq!(node.read(id), "-UNBLOCKED client unblocked via CLIENT UNBLOCK");
     assert_eq!(node.calls(b"blpop"), (1, 0, 1));
 }

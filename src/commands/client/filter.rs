@@ -1,5 +1,6 @@
 //! The filters of CLIENT LIST and CLIENT KILL. A client must pass all filters. A filter replaces an
-//! earlier filter with the same name, except for lists of IDs.
+//! earlier filter with the same name. The exceptions are NOT-ID, and ID in CLIENT LIST, whose
+//! values accumulate.
 
 use std::collections::BTreeSet;
 
@@ -21,32 +22,38 @@ const NAMES: [&str; 15] = [
     "SKIPME", "MAXAGE", "IDLE", "ID", "TYPE", "USER", "ADDR", "LADDR", "IP", "NAME", "LIB-NAME",
     "LIB-VER", "DB", "FLAGS", "CAPA",
 ];
+/// The index of `ID` in [`NAMES`].
 const FIRST_WITH_NOT: usize = 3;
 
 /// The command that uses a filter.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum FilterPurpose {
     List,
     Kill,
 }
 
+/// All filters of one command.
 #[derive(Default)]
-pub(super) struct Filter<'a> {
+pub(super) struct ClientFilter<'a> {
     /// The values of ID. CLIENT LIST shows the clients in this order.
     ids: Option<Vec<ClientId>>,
     /// The values of NOT-ID.
     excluded: BTreeSet<ClientId>,
+    /// All filters other than ID, NOT-ID and SKIPME.
     tests: Vec<(Name, Test<'a>)>,
+    /// The value of SKIPME.
     skips_caller: bool,
 }
 
+/// The name of a filter, such as `USER` or `NOT-USER`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Name {
+    /// One of [`NAMES`], without the prefix `NOT-`.
     word: &'static str,
     is_negated: bool,
 }
 
-/// A property that a client may have.
+/// A property that a client may have. Each variant is one filter, without its `NOT-`.
 enum Test<'a> {
     Type(ClientType),
     User(UserId),
@@ -57,9 +64,9 @@ enum Test<'a> {
     LibName(&'a [u8]),
     LibVersion(&'a [u8]),
     Db(usize),
-    /// The client has all of these letters in its field `flags`.
+    /// The client has all of these letters in the `flags` field of CLIENT LIST.
     Flags(&'a [u8]),
-    /// The client has all of these letters in its field `capa`.
+    /// The client has all of these letters in the `capa` field of CLIENT LIST.
     Capabilities(&'a [u8]),
     /// The client has been connected for at least this number of seconds.
     Age(u64),
@@ -67,16 +74,17 @@ enum Test<'a> {
     Idle(u64),
 }
 
-impl<'a> Filter<'a> {
+impl<'a> ClientFilter<'a> {
     /// The filter of `CLIENT KILL ip:port`.
     pub(super) fn of_address(address: &'a [u8]) -> Self {
         let name = Name { word: "ADDR", is_negated: false };
-        Filter { tests: vec![(name, Test::Address(address))], ..Filter::default() }
+        ClientFilter { tests: vec![(name, Test::Address(address))], ..ClientFilter::default() }
     }
 
-    pub(super) fn parse(ctx: &Context<'a>, purpose: Purpose) -> Result<Self, Error> {
-        let skips_caller = purpose == Purpose::Kill;
-        let mut filter = Filter { skips_caller, ..Filter::default() };
+    /// Parses the arguments that follow `CLIENT LIST` or `CLIENT KILL`.
+    pub(super) fn parse(ctx: &Context<'a>, purpose: FilterPurpose) -> Result<Self, Error> {
+        let skips_caller = purpose == FilterPurpose::Kill;
+        let mut filter = ClientFilter { skips_caller, ..ClientFilter::default() };
         let mut options = ctx.cursor(2);
         while let Some(word) = options.next() {
             let name = Name::parse(word).ok_or(Error::Syntax)?;
@@ -85,14 +93,15 @@ impl<'a> Filter<'a> {
                 ("SKIPME", _) => filter.skips_caller = parse_switch(value, "yes", "no")?,
                 ("ID", false) => {
                     // In CLIENT KILL of Redis 7.2, only the last ID counts.
-                    if purpose != Purpose::List {
+                    if purpose != FilterPurpose::List {
                         filter.ids = None;
                     }
                     let ids = parse_ids(value, &mut options, purpose)?;
                     filter.ids.get_or_insert_default().extend(ids);
                 }
                 ("ID", true) => {
-                    let ids = parse_ids(value, &mut options, Purpose::Kill)?;
+                    // NOT-ID follows the stricter ID syntax of CLIENT KILL in both commands.
+                    let ids = parse_ids(value, &mut options, FilterPurpose::Kill)?;
                     filter.excluded.extend(ids);
                 }
                 _ => filter.set(name, Test::parse(name, value, ctx.core)?),
@@ -101,23 +110,25 @@ impl<'a> Filter<'a> {
         Ok(filter)
     }
 
+    /// Adds a test, replacing any earlier one with the same name.
     fn set(&mut self, name: Name, test: Test<'a>) {
         self.tests.retain(|(known, _)| *known != name);
         self.tests.push((name, test));
     }
 
-    /// Returns the clients that pass. A client occurs as often as the filter ID names it.
+    /// Returns the clients that pass. An ID that was given twice yields its client twice.
     pub(super) fn select<'c>(&self, core: &'c Core, caller: &'c Client) -> Vec<&'c Client> {
         let find = |id: &ClientId| (*id == caller.id).then_some(caller).or(core.clients.by_id(*id));
         let mut clients: Vec<&Client> = match &self.ids {
             Some(ids) => ids.iter().filter_map(find).collect(),
             None => core.clients.in_order(Some(caller)).collect(),
         };
+
         clients.retain(|client| {
             let passes =
                 |(name, test): &(Name, Test<'_>)| test.holds(core, client) != name.is_negated;
             let is_skipped =
-                self.skips_caller && client.id == caller.id || self.excluded.contains(&client.id);
+                (self.skips_caller && client.id == caller.id) || self.excluded.contains(&client.id);
             !is_skipped && self.tests.iter().all(passes)
         });
         clients
@@ -125,6 +136,7 @@ impl<'a> Filter<'a> {
 }
 
 impl Name {
+    /// Parses the name of a filter, ignoring case. Returns `None` for an unknown name.
     fn parse(arg: &[u8]) -> Option<Self> {
         let is_negated = arg.get(..4).is_some_and(|start| start.eq_ignore_ascii_case(b"NOT-"));
         let (names, arg) =
@@ -135,27 +147,34 @@ impl Name {
 
     /// Returns the error for a letter that FLAGS or CAPA do not know.
     fn unknown_letter(self, letters: &[u8]) -> Error {
-        let (what, letters) = (self.word.to_lowercase(), String::from_utf8_lossy(letters));
+        let what = self.word.to_lowercase();
+        let letters = String::from_utf8_lossy(letters);
         let filter = if self.is_negated { format!("NOT-{}", self.word) } else { "provided".into() };
         Error::err(format_args!("Unknown {what} found in the {filter} filter: {letters}"))
     }
 }
 
-/// Parses the IDs up to the next filter. Each command has the errors of Redis 7.2.
+/// Parses `first` and the IDs that follow it.
+///
+/// CLIENT LIST accepts any integer and reads up to the next filter name. CLIENT KILL accepts only
+/// positive IDs and reads up to the first non-integer. The error messages match Redis 7.2.
 fn parse_ids(
     first: &[u8],
     options: &mut Cursor<'_>,
-    purpose: Purpose,
+    purpose: FilterPurpose,
 ) -> Result<Vec<ClientId>, Error> {
     let parse = |arg: &[u8]| match (purpose, parse_i64(arg)) {
-        (Purpose::List, Some(id)) | (Purpose::Kill, Some(id @ 1..)) => Ok(ClientId(id as u64)),
-        (Purpose::List, None) => Err(Error::err("Invalid client ID")),
-        (Purpose::Kill, _) => Err(Error::err("client-id should be greater than 0")),
+        (FilterPurpose::List, Some(id)) | (FilterPurpose::Kill, Some(id @ 1..)) => {
+            Ok(ClientId(id as u64))
+        }
+        (FilterPurpose::List, None) => Err(Error::err("Invalid client ID")),
+        (FilterPurpose::Kill, _) => Err(Error::err("client-id should be greater than 0")),
     };
     let is_id = |arg: &[u8]| match purpose {
-        Purpose::List => Name::parse(arg).is_none(),
-        Purpose::Kill => parse_i64(arg).is_some(),
+        FilterPurpose::List => Name::parse(arg).is_none(),
+        FilterPurpose::Kill => parse_i64(arg).is_some(),
     };
+
     let mut ids = vec![parse(first)?];
     while options.peek().is_some_and(is_id) {
         ids.push(parse(options.required()?)?);
@@ -165,9 +184,9 @@ fn parse_ids(
 
 impl<'a> Test<'a> {
     fn parse(name: Name, value: &'a [u8], core: &Core) -> Result<Self, Error> {
-        let letters = |known: &[u8]| match value.iter().all(|letter| known.contains(letter)) {
-            true => Ok(value),
-            false => Err(name.unknown_letter(value)),
+        let checked_letters = |known: &[u8]| {
+            let all_known = value.iter().all(|letter| known.contains(letter));
+            if all_known { Ok(value) } else { Err(name.unknown_letter(value)) }
         };
         Ok(match name.word {
             "TYPE" => Test::Type(ClientType::parse(value)?),
@@ -179,18 +198,19 @@ impl<'a> Test<'a> {
             "LIB-NAME" => Test::LibName(value),
             "LIB-VER" => Test::LibVersion(value),
             "DB" => Test::Db(parse_db(name, value, core.keyspace.databases())?),
-            "FLAGS" => Test::Flags(letters(FLAG_LETTERS)?),
-            "CAPA" => Test::Capabilities(letters(b"r")?),
+            "FLAGS" => Test::Flags(checked_letters(FLAG_LETTERS)?),
+            "CAPA" => Test::Capabilities(checked_letters(b"r")?),
             "MAXAGE" => Test::Age(parse_seconds("maxage", value)?),
             "IDLE" => Test::Idle(parse_seconds("idle", value)?),
             _ => return Err(Error::Syntax),
         })
     }
 
+    /// Whether the client has this property. The caller applies `NOT-`.
     fn holds(&self, core: &Core, client: &Client) -> bool {
-        let seconds = |since_ms: u64| core.now.ms().saturating_sub(since_ms) / 1000;
+        let seconds_since = |since_ms: u64| core.now.ms().saturating_sub(since_ms) / 1000;
         let has_all =
-            |own: &str, wanted: &[u8]| wanted.iter().all(|it| own.as_bytes().contains(it));
+            |own: &str, wanted: &[u8]| wanted.iter().all(|letter| own.as_bytes().contains(letter));
         match *self {
             Test::Type(kind) => ClientType::of(client) == kind,
             Test::User(user) => client.user == user,
@@ -203,8 +223,8 @@ impl<'a> Test<'a> {
             Test::Db(db) => client.db == db,
             Test::Flags(letters) => has_all(&client.flag_letters(&core.keyspace), letters),
             Test::Capabilities(letters) => has_all(client.capability_letters(), letters),
-            Test::Age(least) => seconds(client.created_ms) >= least,
-            Test::Idle(least) => seconds(client.active_ms) >= least,
+            Test::Age(min) => seconds_since(client.created_ms) >= min,
+            Test::Idle(min) => seconds_since(client.active_ms) >= min,
         }
     }
 }

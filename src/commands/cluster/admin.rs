@@ -12,7 +12,7 @@ use node::dispatch::Context;
 
 use super::{FIRST, apply, change, refused, wrong_shape};
 
-/// How long CLUSTER SETSLOT waits for the replicas without TIMEOUT, as in Valkey.
+/// How long CLUSTER SETSLOT waits for the replicas if it has no TIMEOUT option, as in Valkey.
 const SETSLOT_TIMEOUT_MS: u64 = 2000;
 
 pub(super) fn parse_slot(arg: &[u8]) -> Result<Slot, AdminError> {
@@ -40,6 +40,7 @@ pub(super) fn parse_ranges(
     })
 }
 
+/// Fails unless the arguments of the subcommand come in pairs.
 fn check_pairs(ctx: &Context<'_>) -> Result<(), Error> {
     let paired = ctx.args.len().is_multiple_of(2);
     if paired { Ok(()) } else { Err(Error::WrongArity(ctx.command.full_name.into())) }
@@ -78,22 +79,31 @@ pub fn cluster_flushslots(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// CLUSTER SETSLOT slot MIGRATING node | IMPORTING node | STABLE | NODE node [TIMEOUT ms]
+///
+/// Unlike in Redis 7.2, the command can block. It waits for an earlier migration of the slot to
+/// finish, for a requested transfer of ownership, and for the replicas to receive the change.
 pub fn cluster_setslot(ctx: &mut Context<'_>) -> Result<(), Error> {
-    // Valkey passes the command on to its replicas. This node learns the result from the bus.
-    if ctx.client.is_obeyed() {
+    // Valkey propagates this command to its replicas. Ignore it, because this node learns the
+    // result from the cluster bus.
+    if ctx.client.must_obey() {
         ctx.client.reply.ok();
         return Ok(());
     }
+
     super::cluster(ctx)?.check_set_slot().map_err(refused)?;
     super::migration::check_no_migration(ctx.core)?;
     let slot = parse_slot(ctx.args.at(FIRST)).map_err(refused)?;
+
     let is = |at: usize, word: &str| ctx.args.at(at).eq_ignore_ascii_case(word.as_bytes());
+    // `len` is the number of arguments before TIMEOUT. If TIMEOUT is not the last option, the value
+    // 0 leads to the error below.
     let (len, deadline) = match (FIRST + 2..ctx.args.len()).find(|&at| is(at, "TIMEOUT")) {
         None => (ctx.args.len(), Deadline::At(ctx.now_ms() + SETSLOT_TIMEOUT_MS)),
         Some(at) if at + 1 == ctx.args.len() => return Err(Error::err("Missing timeout value")),
         Some(at) if at + 2 == ctx.args.len() => (at, ctx.parse_timeout_ms(ctx.args.at(at + 1))?),
         Some(_) => (0, Deadline::Never),
     };
+
     let node = if len == FIRST + 3 { ctx.args.get(FIRST + 2) } else { None };
     let wanted = match node {
         Some(node) if is(FIRST + 1, "MIGRATING") => SlotChange::Migrating(node),
@@ -106,37 +116,49 @@ pub fn cluster_setslot(ctx: &mut Context<'_>) -> Result<(), Error> {
             ));
         }
     };
+
     if matches!(wanted, SlotChange::Migrating(_)) {
         check_movable_by_keys(ctx, slot)?;
     }
+
     let until_ms = if let Deadline::At(at_ms) = deadline { at_ms } else { u64::MAX };
-    let (may_block, mut must_wait) = (ctx.may_block(), false);
+    let may_block = ctx.may_block();
+    // `Unsettled` means that the slot's previous migration is about to finish. The command then
+    // blocks, and runs again when the slot states have changed.
+    let mut must_wait = false;
     apply(ctx, |cluster, env| {
         let result = cluster.set_slot(slot, wanted, until_ms, env);
         must_wait = may_block && result == Err(AdminError::Unsettled(slot));
         if must_wait { Ok(()) } else { result }
     })?;
+
     let cluster = super::cluster(ctx)?;
     if must_wait {
         ctx.block_on_shard(Awaited::Settled(slot, cluster.slot_states().version()), deadline);
         return Ok(());
     }
-    let (demanded, is_primary) =
-        (cluster.slot_states().demands(slot).then_some(slot), cluster.me().is_primary());
+
+    // The slot, if this node has asked its source for the ownership and is still waiting for it.
+    let demanded = cluster.slot_states().has_transfer_request(slot).then_some(slot);
+    let is_primary = cluster.me().is_primary();
     let has_replicas_to_wait_for = !ctx.core.has_replicated(u64::MAX);
     if is_primary && (demanded.is_some() || has_replicas_to_wait_for) && ctx.may_block() {
-        // `redis-cli --cluster reshard` must work beside a lagging replica, as in Redis.
-        let needs_replicas = ctx.core.is_governed() || len < ctx.args.len();
+        // A timeout is an error only in quorum mode (`min-replicas-to-ack`) or with an explicit
+        // TIMEOUT, because `redis-cli --cluster reshard` must succeed even if a replica lags.
+        let needs_replicas = ctx.core.is_quorum_mode() || len < ctx.args.len();
         ctx.block_on_shard(Awaited::SlotState { needs_replicas, demanded, offset: None }, deadline);
         return Ok(());
     }
-    // A transaction cannot wait, but its reply can.
+
+    // A transaction cannot block, but its reply can be held until the change is durable.
     ctx.core.durability.note_any_access(ctx.client);
     ctx.client.reply.ok();
     Ok(())
 }
 
-/// A transaction in an unsharded database may use any keys, so they must never lie on two nodes.
+/// Refuses a key-by-key migration of a slot that holds an unsharded database, whose keys all live
+/// in this one slot. A transaction there may use any keys, so they must never be split between two
+/// nodes.
 fn check_movable_by_keys(ctx: &Context<'_>, slot: Slot) -> Result<(), Error> {
     let keyspace = &ctx.core.keyspace;
     let mut unsharded = keyspace.ordinary_databases()..keyspace.databases();
@@ -155,12 +177,15 @@ pub fn cluster_meet(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.args.len() > FIRST + 3 {
         return Err(wrong_shape(ctx));
     }
-    let (ip, port) = (ctx.args.at(FIRST), ctx.args.at(FIRST + 1));
+
+    let ip = ctx.args.at(FIRST);
+    let port = ctx.args.at(FIRST + 1);
     let number = parse_port(port, "base")?;
     let bus_number = match ctx.args.get(FIRST + 2) {
         Some(bus_port) => parse_port(bus_port, "bus")?,
         None => number.saturating_add(BUS_PORT_OFFSET.into()),
     };
+
     change(ctx, |cluster, env| {
         let invalid = || AdminError::InvalidAddress { ip: ip.into(), port: port.into() };
         let (Ok(number), Ok(bus_number)) = (number.try_into(), bus_number.try_into()) else {
@@ -174,6 +199,7 @@ pub fn cluster_meet(ctx: &mut Context<'_>) -> Result<(), Error> {
     })
 }
 
+/// Parses a port number without checking its range. `kind` names the port in the error.
 fn parse_port(arg: &[u8], kind: &str) -> Result<i64, Error> {
     parse_i64(arg).map_err(|_| {
         let shown = String::from_utf8_lossy(arg);
@@ -262,8 +288,8 @@ pub fn cluster_saveconfig(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// CLUSTER INTRODUCE introduction
 ///
-/// The first request of a replica, and of the source of a migration. It precedes the login, so that
-/// a stranger at the address of this node gets no password.
+/// The first request of a replica or a migration source. It precedes AUTH, so that the password is
+/// never sent to an unknown node that has taken over the address of this one.
 pub fn cluster_introduce(ctx: &mut Context<'_>) -> Result<(), Error> {
     let cluster = super::cluster(ctx)?;
     cluster

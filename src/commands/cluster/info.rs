@@ -14,7 +14,8 @@ pub fn cluster_info(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// CLUSTER COUNT-FAILURE-REPORTS node
 pub fn cluster_count_failure_reports(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (id, now_ms) = (ctx.args.at(FIRST), ctx.now_ms());
+    let id = ctx.args.at(FIRST);
+    let now_ms = ctx.now_ms();
     let cluster = cluster_mut(ctx)?;
     let node = cluster.nodes().expect_node(id).map_err(refused)?;
     let reports = cluster.count_failure_reports(node, now_ms);

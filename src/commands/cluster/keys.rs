@@ -6,7 +6,7 @@ use base::resp::cursor::parse_i64;
 use base::slots::Slot;
 use cluster::KeyState;
 use node::dispatch::Context;
-use storage::keyspace::Free;
+use storage::keyspace::FreeMode;
 
 use super::{FIRST, cluster, parse_ranges, parse_slot, refused, wrong_shape};
 use crate::server::parse_flush;
@@ -37,8 +37,10 @@ pub fn cluster_getkeysinslot(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (Some(slot), Ok(count)) = (Slot::of_number(slot), usize::try_from(count)) else {
         return Err(Error::err("Invalid slot or number of keys"));
     };
+
     let count = count.min(count_keys(ctx, slot)?);
-    let (keyspace, db) = (&ctx.core.keyspace, ctx.client.db);
+    let keyspace = &ctx.core.keyspace;
+    let db = ctx.client.db;
     ctx.client.reply.array(count);
     for record in keyspace.iter_slot(db, slot).take(count) {
         ctx.client.reply.bulk(record.key());
@@ -46,12 +48,15 @@ pub fn cluster_getkeysinslot(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Keys that a migration has left behind do not count once their slot is taken. Otherwise
-/// `redis-cli --cluster fix` would take this node for a second owner, and move them.
+/// Counts the keys of a slot, except those that a migration has left behind after the target has
+/// accepted the slot. Otherwise `redis-cli --cluster fix` would mistake this node for a second
+/// owner, and move them.
 fn count_keys(ctx: &Context<'_>, slot: Slot) -> Result<usize, Error> {
     let keyspace = &ctx.core.keyspace;
     let states = &cluster(ctx)?.slot_states();
     let is_moving = states.is_in_move(slot) && states.state(slot).keys != KeyState::Kept;
+    // A hidden slot is one whose stored keys clients cannot see. `Kept` means that another shard
+    // owns the slot already, and this node only keeps its old copy.
     let is_left_behind = keyspace.is_hidden(slot) && !is_moving;
     Ok(if is_left_behind { 0 } else { keyspace.count_in_slot(ctx.client.db, slot) })
 }
@@ -64,9 +69,10 @@ pub fn cluster_flushslot(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     let slot = parse_slot(ctx.args.at(FIRST)).map_err(refused)?;
     let free = parse_flush(ctx, FIRST + 1)?;
-    if crate::server::waits_for_take(ctx, Some(slot))? {
+    if crate::server::block_until_transfer_accepted(ctx, Some(slot))? {
         return Ok(());
     }
+
     ctx.core.keyspace.notify_slot_deletion(slot);
     flush_slots(ctx, [slot], free);
     Ok(())
@@ -74,25 +80,27 @@ pub fn cluster_flushslot(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// TRIMSLOTS RANGES count first last [first last …]
 ///
-/// A primary of Redis 8 sends this command after it has given slots away. The replica may not know
+/// A Redis 8 primary sends this command after it has migrated slots away. The replica may not know
 /// their new owner yet.
 pub fn trimslots(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (cluster, mut words) = (cluster(ctx)?, ctx.cursor(1));
+    let cluster = cluster(ctx)?;
+    let mut words = ctx.cursor(1);
     if !words.take_word("RANGES") {
         return Err(Error::err("missing ranges argument"));
     }
     if words.required_i64()?.checked_mul(2) != Some(words.remaining() as i64) {
         return Err(Error::err("invalid number of ranges"));
     }
+
     let ranges = parse_ranges(ctx.args, words.position());
-    let slots = cluster.moves().slots_to_trim(ranges, ctx.client.is_obeyed()).map_err(refused)?;
-    flush_slots(ctx, slots.iter(), Free::Lazily);
+    let slots = cluster.moves().slots_to_trim(ranges, ctx.client.must_obey()).map_err(refused)?;
+    flush_slots(ctx, slots.iter(), FreeMode::Lazily);
     Ok(())
 }
 
-/// Removes the keys of slots, and replies OK. The log gets a deletion for each key, because Redis
-/// and Valkey do not know each other's command.
-fn flush_slots(ctx: &mut Context<'_>, slots: impl IntoIterator<Item = Slot>, free: Free) {
+/// Removes the keys of slots, and replies OK. A deletion is propagated for each key, because Redis
+/// lacks FLUSHSLOT and Valkey lacks TRIMSLOTS.
+fn flush_slots(ctx: &mut Context<'_>, slots: impl IntoIterator<Item = Slot>, free: FreeMode) {
     let keyspace = &mut ctx.core.keyspace;
     for slot in slots {
         keyspace.dirty += keyspace.flush_slot_everywhere(slot, free) as u64;

@@ -1,26 +1,33 @@
-//! Atomic slot migration in two grammars: CLUSTER MIGRATESLOTS, GETSLOTMIGRATIONS and
-//! CANCELSLOTMIGRATIONS of Valkey 9, and CLUSTER MIGRATION of Redis 8.4. Each has the errors of its
-//! program. CLUSTER SYNCSLOTS is what the nodes say to each other.
+//! Atomic slot migration, in two syntaxes: CLUSTER MIGRATESLOTS, GETSLOTMIGRATIONS and
+//! CANCELSLOTMIGRATIONS from Valkey 9, and CLUSTER MIGRATION from Redis 8.4. Each uses the error
+//! texts of the server that defines it. CLUSTER SYNCSLOTS is the protocol between the two nodes.
+//!
+//! A migration is an *export* on its source node and an *import* on its target. This file only
+//! checks requests and formats replies; the jobs themselves run in `node::migration`.
 
 use base::io::clock::Now;
 use base::resp::cursor::parse_i64;
 use base::resp::{Cursor, Error, Reply};
 use base::slots::Slot;
 use base::text::error_text;
-use cluster::{Cluster, Import, MigrationId, NodeId, NodeIndex, SlotSet, slots_of_ranges};
+use cluster::{Cluster, MigrationId, NodeId, NodeIndex, SlotImport, SlotSet, slots_of_ranges};
 use node::clients::client::{Blocked, ClientFlags};
 use node::core::Core;
 use node::dispatch::Context;
-use node::migration::slots::{Facts, Job, Operation, Outcome, check_start};
+use node::migration::slots::{
+    MigrationJob, MigrationOperation, MigrationOutcome, MigrationSummary, check_start,
+};
 
 use super::{FIRST, cluster, cluster_mut, parse_ranges, parse_slot, refused};
 
-// ---- Valkey's grammar
+// ---- Valkey's syntax
 
 /// CLUSTER MIGRATESLOTS SLOTSRANGE first last [first last …] NODE node [SLOTSRANGE …]
 pub fn cluster_migrateslots(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (cluster, mut words) = (cluster(ctx)?, ctx.cursor(FIRST));
+    let cluster = cluster(ctx)?;
+    let mut words = ctx.cursor(FIRST);
     check_start(cluster).map_err(Error::err)?;
+
     let mut exports: Vec<(NodeId, SlotSet)> = Vec::new();
     while words.remaining() > 0 {
         let slots = parse_exported_slots(ctx.core, cluster, &mut words)?;
@@ -29,20 +36,22 @@ pub fn cluster_migrateslots(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
         exports.push((parse_target(cluster, &mut words)?, slots));
     }
+
     for (target, slots) in exports {
         let id = MigrationId::random(&mut ctx.core.rng);
-        ctx.core.with_migrations(|it, env| it.begin_export(id, target, slots, env));
+        ctx.core.with_migrations(|migrations, env| migrations.begin_export(id, target, slots, env));
     }
     ctx.client.reply.ok();
     Ok(())
 }
 
+/// Parses one SLOTSRANGE group. This node must own all its slots, and not be exporting any yet.
 fn parse_exported_slots(
     core: &Core,
     cluster: &Cluster,
     words: &mut Cursor<'_>,
 ) -> Result<SlotSet, Error> {
-    // valkey-cli 9.1 sends the end of its C string, too.
+    // valkey-cli 9.1 includes the NUL terminator of its C string.
     if !words.take_word("SLOTSRANGE") && !words.take_word("SLOTSRANGE\0") {
         return Err(Error::Syntax);
     }
@@ -50,19 +59,22 @@ fn parse_exported_slots(
     if owner_of(cluster, &slots)? != cluster.myself() {
         return Err(Error::err("Slots are not served by this node."));
     }
-    let running = core.migration.slots.overlapping(Operation::Export, &slots);
-    match running.and_then(|job| slots.iter().find(|&slot| job.facts.slots.contains(slot))) {
+
+    let running = core.migration.slots.overlapping(MigrationOperation::Export, &slots);
+    match running.and_then(|job| slots.iter().find(|&slot| job.summary.slots.contains(slot))) {
         Some(Slot(slot)) => Err(Error::err(format_args!("I am already migrating slot {slot}."))),
         None => Ok(slots),
     }
 }
 
+/// Parses `NODE node-id`, which must name another known node.
 fn parse_target(cluster: &Cluster, words: &mut Cursor<'_>) -> Result<NodeId, Error> {
     if !words.take_word("NODE") {
         return Err(Error::Syntax);
     }
+
     let name = words.required()?;
-    let refuse = |words: &str| Error::err(format_args!("{words}: {}", error_text(name)));
+    let refuse = |reason: &str| Error::err(format_args!("{reason}: {}", error_text(name)));
     let id = NodeId::parse(name).map_err(|_| refuse("Invalid node name"))?;
     match cluster.nodes().find(&id).ok_or_else(|| refuse("Unknown node name"))? {
         node if node == cluster.myself() => Err(Error::err("Target node can not be this node.")),
@@ -70,17 +82,19 @@ fn parse_target(cluster: &Cluster, words: &mut Cursor<'_>) -> Result<NodeId, Err
     }
 }
 
-/// Parses pairs of slots up to the next word that is no number.
+/// Parses pairs of slots, up to the first argument that is not a number.
 fn parse_slot_ranges(words: &mut Cursor<'_>) -> Result<SlotSet, Error> {
-    let (mut slots, mut ranges) = (SlotSet::default(), Vec::new());
+    let mut slots = SlotSet::default();
+    let mut ranges = Vec::new();
     while words.peek().is_some_and(|word| parse_i64(word).is_ok()) {
         let Slot(first) = parse_slot(words.required()?).map_err(refused)?;
         let last = words.next().ok_or_else(|| Error::err("No end slot for final slot range"))?;
         let Slot(last) = parse_slot(last).map_err(refused)?;
+
         if first > last {
-            let words =
+            let message =
                 format!("Start slot number {first} is greater than end slot number {last}.");
-            return Err(Error::err(words));
+            return Err(Error::err(message));
         }
         if !(first..=last).all(|slot| slots.insert(Slot(slot))) {
             let earlier = ranges.iter().find(|&&(from, to)| from <= last && first <= to);
@@ -91,15 +105,18 @@ fn parse_slot_ranges(words: &mut Cursor<'_>) -> Result<SlotSet, Error> {
         }
         ranges.push((first, last));
     }
+
     if slots.is_empty() { Err(Error::err("No slot ranges specified")) } else { Ok(slots) }
 }
 
+/// Returns the node that owns all `slots`. Fails if one has no owner, or if the owners differ.
 fn owner_of(cluster: &Cluster, slots: &SlotSet) -> Result<NodeIndex, Error> {
     let mut owners = slots.iter().map(|slot| {
         let unserved = || Error::err(format_args!("Slot {} has no node served.", slot.0));
         cluster.slots().owner(slot).ok_or_else(unserved)
     });
     let first = owners.next().ok_or(Error::Syntax)??;
+
     for owner in owners {
         if owner? != first {
             return Err(Error::err("Requested slots span multiple shards"));
@@ -110,31 +127,36 @@ fn owner_of(cluster: &Cluster, slots: &SlotSet) -> Result<NodeIndex, Error> {
 
 pub fn cluster_cancelslotmigrations(ctx: &mut Context<'_>) -> Result<(), Error> {
     cluster(ctx)?;
-    let is_export = |job: &Job| job.operation() == Operation::Export;
+    let is_export = |job: &MigrationJob| job.operation() == MigrationOperation::Export;
     if !ctx.core.migration.slots.running().any(is_export) {
         return Err(Error::err("No migrations ongoing"));
     }
-    ctx.core.with_migrations(|it, env| it.cancel(is_export, env));
+
+    ctx.core.with_migrations(|migrations, env| migrations.cancel(is_export, env));
     ctx.client.reply.ok();
     Ok(())
 }
 
 pub fn cluster_getslotmigrations(ctx: &mut Context<'_>) -> Result<(), Error> {
     cluster(ctx)?;
-    let (core, now_ms, reply) = (&*ctx.core, ctx.now_ms(), &mut ctx.client.reply);
+    let core = &*ctx.core;
+    let now_ms = ctx.now_ms();
+    let reply = &mut ctx.client.reply;
     let skew = core.now.skew();
+
     reply.array(core.migration.slots.jobs().count());
-    for job @ Job { facts, .. } in core.migration.slots.jobs() {
-        let operation = if job.operation() == Operation::Export { "EXPORT" } else { "IMPORT" };
+    for job @ MigrationJob { summary, .. } in core.migration.slots.jobs() {
+        let operation =
+            if job.operation() == MigrationOperation::Export { "EXPORT" } else { "IMPORT" };
         let fields = [
-            ("name", Text(facts.id.as_str())),
+            ("name", Text(summary.id.as_str())),
             ("operation", Text(operation)),
-            ("slot_ranges", Text(&facts.slots.to_string())),
-            ("target_node", Text(facts.target.as_str())),
-            ("source_node", Text(facts.source.as_str())),
-            ("create_time", Number(skew.to_unix_ms(facts.created_ms) / 1000)),
-            ("last_update_time", Number(skew.to_unix_ms(facts.updated_ms) / 1000)),
-            ("last_ack_time", Number(skew.to_unix_ms(facts.heard_ms) / 1000)),
+            ("slot_ranges", Text(&summary.slots.to_string())),
+            ("target_node", Text(summary.target.as_str())),
+            ("source_node", Text(summary.source.as_str())),
+            ("create_time", Number(skew.to_unix_ms(summary.created_ms) / 1000)),
+            ("last_update_time", Number(skew.to_unix_ms(summary.updated_ms) / 1000)),
+            ("last_ack_time", Number(skew.to_unix_ms(summary.heard_ms) / 1000)),
             ("state", Text(job.state_name())),
             ("message", Text(job.message())),
             // No process is forked, so no page is copied.
@@ -146,15 +168,16 @@ pub fn cluster_getslotmigrations(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// The value of a field in the description of a migration.
 enum Field<'a> {
     Text(&'a str),
     Number(u64),
 }
 use Field::{Number, Text};
 
-/// Writes the fields of a grammar, and then the progress, which neither grammar has.
-fn reply_job(reply: &mut Reply, fields: &[(&str, Field<'_>)], job: &Job, now_ms: u64) {
-    let Facts { bytes, keys, keys_total, .. } = job.facts;
+/// Replies with `fields`, followed by progress fields that neither Redis nor Valkey has.
+fn reply_job(reply: &mut Reply, fields: &[(&str, Field<'_>)], job: &MigrationJob, now_ms: u64) {
+    let MigrationSummary { bytes, keys, keys_total, .. } = job.summary;
     let progress =
         [("bytes", Number(bytes)), ("keys", Number(keys)), ("keys_total", Number(keys_total))];
     reply.map(fields.len() + progress.len() + 1);
@@ -169,7 +192,7 @@ fn reply_job(reply: &mut Reply, fields: &[(&str, Field<'_>)], job: &Job, now_ms:
     reply.int(job.remaining_ms(now_ms).map_or(-1, |ms| ms as i64));
 }
 
-// ---- Redis's grammar
+// ---- Redis's syntax
 
 /// CLUSTER MIGRATION IMPORT first last [first last …] | STATUS which | CANCEL which
 pub fn cluster_migration(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -178,32 +201,42 @@ pub fn cluster_migration(ctx: &mut Context<'_>) -> Result<(), Error> {
     if words.take_word("IMPORT") {
         return import(ctx);
     }
+
     let cancels = words.take_word("CANCEL");
     if !cancels && !words.take_word("STATUS") {
         return Err(Error::err("unknown argument"));
     }
+    // The requested ID, or `None` for ALL.
     let chosen = match (words.take_word("ID"), words.remaining()) {
         (true, 1) => words.next(),
         (false, 1) if words.take_word("ALL") => None,
         (false, _) if !words.take_word("ALL") => return Err(Error::err("unknown argument")),
         _ => return Err(Error::WrongArity(ctx.command.full_name.into())),
     };
-    let is_chosen = |job: &Job| chosen.is_none_or(|id| id == job.facts.id.as_bytes());
+
+    let is_chosen = |job: &MigrationJob| chosen.is_none_or(|id| id == job.summary.id.as_bytes());
     if cancels {
-        let count = ctx.core.with_migrations(|it, env| it.cancel(is_chosen, env));
+        let count = ctx.core.with_migrations(|migrations, env| migrations.cancel(is_chosen, env));
         ctx.client.reply.int(count as i64);
         return Ok(());
     }
-    let (now, jobs) = (ctx.unit.now, ctx.core.migration.slots.jobs().filter(|it| is_chosen(it)));
+
+    let now = ctx.unit.now;
+    let jobs = ctx.core.migration.slots.jobs().filter(|job| is_chosen(job));
     ctx.client.reply.array(jobs.clone().count());
-    jobs.for_each(|job| reply_status(&mut ctx.client.reply, job, now));
+    for job in jobs {
+        reply_status(&mut ctx.client.reply, job, now);
+    }
     Ok(())
 }
 
+/// CLUSTER MIGRATION IMPORT: asks the owner of the slots to migrate them to this node. Replies with
+/// the ID of the migration.
 fn import(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.args.len().is_multiple_of(2) {
         return Err(Error::WrongArity(ctx.command.full_name.into()));
     }
+
     let cluster = cluster(ctx)?;
     let slots = slots_of_ranges(parse_ranges(ctx.args, FIRST + 1)).map_err(refused)?;
     check_target(cluster)?;
@@ -214,42 +247,47 @@ fn import(ctx: &mut Context<'_>) -> Result<(), Error> {
     if source == cluster.myself() {
         return Err(Error::err("this node is already the owner of the slot range"));
     }
-    if ctx.core.migration.slots.overlapping(Operation::Import, &slots).is_some() {
+    if ctx.core.migration.slots.overlapping(MigrationOperation::Import, &slots).is_some() {
         return Err(Error::err(format_args!("overlapping import exists for slot range: {slots}")));
     }
     if !cluster.peers().takes_messages(source) {
         return Err(Error::err(
-            "the source is not connected, or runs another program. Send CLUSTER MIGRATESLOTS to a \
-             source of Valkey",
+            "the source is not connected, or runs Redis or Valkey. Send CLUSTER MIGRATESLOTS to a \
+             Valkey source",
         ));
     }
+
     let id = MigrationId::random(&mut ctx.core.rng);
-    ctx.core.with_migrations(|it, env| it.request_import(id, source, slots, env));
+    ctx.core.with_migrations(|migrations, env| migrations.request_import(id, source, slots, env));
     ctx.client.reply.bulk(id.as_bytes());
     Ok(())
 }
 
-fn reply_status(reply: &mut Reply, job: &Job, now: Now) {
-    let (facts, now_ms, skew) = (&job.facts, now.ms(), now.skew());
+/// Writes one migration in the format of CLUSTER MIGRATION STATUS.
+fn reply_status(reply: &mut Reply, job: &MigrationJob, now: Now) {
+    let summary = &job.summary;
+    let now_ms = now.ms();
+    let skew = now.skew();
     let state = match job.outcome() {
-        Some(Outcome::Success) => "completed",
-        Some(Outcome::Cancelled) => "canceled",
-        Some(Outcome::Failed(_)) | None => job.state_name(),
+        Some(MigrationOutcome::Success) => "completed",
+        Some(MigrationOutcome::Cancelled) => "canceled",
+        Some(MigrationOutcome::Failed(_)) | None => job.state_name(),
     };
-    let operation = if job.operation() == Operation::Export { "migrate" } else { "import" };
+    let operation =
+        if job.operation() == MigrationOperation::Export { "migrate" } else { "import" };
     let fields = [
-        ("id", Text(facts.id.as_str())),
-        ("slots", Text(&facts.slots.to_string())),
-        ("source", Text(facts.source.as_str())),
-        ("dest", Text(facts.target.as_str())),
+        ("id", Text(summary.id.as_str())),
+        ("slots", Text(&summary.slots.to_string())),
+        ("source", Text(summary.source.as_str())),
+        ("dest", Text(summary.target.as_str())),
         ("operation", Text(operation)),
         ("state", Text(state)),
         ("last_error", Text(job.outcome().map_or("", |_| job.message()))),
         ("retries", Number(0)),
-        ("create_time", Number(skew.to_unix_ms(facts.created_ms))),
-        ("start_time", Number(skew.to_unix_ms(facts.started_ms))),
-        ("end_time", Number(job.outcome().map_or(0, |_| skew.to_unix_ms(facts.updated_ms)))),
-        ("write_pause_ms", Number(facts.pause_ms)),
+        ("create_time", Number(skew.to_unix_ms(summary.created_ms))),
+        ("start_time", Number(skew.to_unix_ms(summary.started_ms))),
+        ("end_time", Number(job.outcome().map_or(0, |_| skew.to_unix_ms(summary.updated_ms)))),
+        ("write_pause_ms", Number(summary.pause_ms)),
     ];
     reply_job(reply, &fields, job, now_ms);
 }
@@ -270,6 +308,9 @@ fn check_target(cluster: &Cluster) -> Result<(), Error> {
 // ---- between nodes
 
 /// CLUSTER SYNCSLOTS subcommand [argument …]
+///
+/// The command can come from this node's primary or the AOF, from the source of a running import,
+/// or from a new connection. A new connection may only send ESTABLISH.
 pub fn cluster_syncslots(ctx: &mut Context<'_>) -> Result<(), Error> {
     const STEPS: [&str; 7] = [
         "ACK",
@@ -280,16 +321,20 @@ pub fn cluster_syncslots(ctx: &mut Context<'_>) -> Result<(), Error> {
         "REQUEST-FAILOVER",
         "FAILOVER-GRANTED",
     ];
-    if ctx.client.is_obeyed() {
+
+    if ctx.client.must_obey() {
         follow_primary(ctx);
         return Ok(());
     }
+
     cluster(ctx)?;
     if ctx.client.is(ClientFlags::IMPORTER) {
-        let (client, args) = (&mut *ctx.client, ctx.args);
-        ctx.core.with_migrations(|it, env| it.on_source_message(client, args, env));
+        let client = &mut *ctx.client;
+        let args = ctx.args;
+        ctx.core.with_migrations(|migrations, env| migrations.on_source_message(client, args, env));
         return Ok(());
     }
+
     let mut words = ctx.cursor(FIRST);
     match STEPS.into_iter().find(|step| words.take_word(step)) {
         Some(step) => Err(Error::err(format_args!(
@@ -302,31 +347,33 @@ pub fn cluster_syncslots(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// The arguments of ESTABLISH and FINISH, in any order.
 #[derive(Default)]
-struct Terms<'a> {
+struct SyncSlotsArgs<'a> {
     source: Option<NodeId>,
     id: Option<MigrationId>,
     slots: Option<SlotSet>,
     state: Option<&'a [u8]>,
 }
 
-impl<'a> Terms<'a> {
-    fn parse(mut words: Cursor<'a>) -> Result<Terms<'a>, Error> {
-        let mut terms = Terms::default();
+impl<'a> SyncSlotsArgs<'a> {
+    fn parse(mut words: Cursor<'a>) -> Result<SyncSlotsArgs<'a>, Error> {
+        let mut parsed = SyncSlotsArgs::default();
         while words.remaining() > 0 {
-            if terms.source.is_none() && words.take_word("SOURCE") {
-                terms.source = Some(NodeId::parse(words.required()?).map_err(|_| Error::Syntax)?);
-            } else if terms.id.is_none() && words.take_word("NAME") {
-                terms.id = Some(MigrationId::parse(words.required()?).map_err(|_| Error::Syntax)?);
-            } else if terms.slots.is_none() && words.take_word("SLOTSRANGE") {
-                terms.slots = Some(parse_slot_ranges(&mut words)?);
-            } else if terms.state.is_none() && words.take_word("STATE") {
-                terms.state = words.next();
-            } else if terms.state.is_none() || !words.take_word("MESSAGE") || words.next().is_none()
+            if parsed.source.is_none() && words.take_word("SOURCE") {
+                parsed.source = Some(NodeId::parse(words.required()?).map_err(|_| Error::Syntax)?);
+            } else if parsed.id.is_none() && words.take_word("NAME") {
+                parsed.id = Some(MigrationId::parse(words.required()?).map_err(|_| Error::Syntax)?);
+            } else if parsed.slots.is_none() && words.take_word("SLOTSRANGE") {
+                parsed.slots = Some(parse_slot_ranges(&mut words)?);
+            } else if parsed.state.is_none() && words.take_word("STATE") {
+                parsed.state = words.next();
+            } else if parsed.state.is_none()
+                || !words.take_word("MESSAGE")
+                || words.next().is_none()
             {
                 return Err(Error::Syntax);
             }
         }
-        Ok(terms)
+        Ok(parsed)
     }
 }
 
@@ -336,12 +383,13 @@ impl<'a> Terms<'a> {
 fn establish(ctx: &mut Context<'_>, words: Cursor<'_>) -> Result<(), Error> {
     let cluster = cluster(ctx)?;
     check_target(cluster)?;
-    let Terms { source: Some(source), id: Some(id), slots: Some(slots), state: None } =
-        Terms::parse(words)?
+    let SyncSlotsArgs { source: Some(source), id: Some(id), slots: Some(slots), state: None } =
+        SyncSlotsArgs::parse(words)?
     else {
         return Err(Error::Syntax);
     };
-    let refuse = |words| Err(Error::err(words));
+
+    let refuse = |message| Err(Error::err(message));
     let Some(source) = cluster.nodes().find(&source) else {
         return refuse("Target node does not know the source node");
     };
@@ -355,8 +403,11 @@ fn establish(ctx: &mut Context<'_>, words: Cursor<'_>) -> Result<(), Error> {
     } else if migrations.was_cancelled(id) {
         return refuse("The migration was cancelled on the target");
     }
+
     let client = &mut *ctx.client;
-    ctx.core.with_migrations(|it, env| it.begin_import(id, source, slots, client.id, env));
+    ctx.core.with_migrations(|migrations, env| {
+        migrations.begin_import(id, source, slots, client.id, env)
+    });
     client.reply.ok();
     client.flags |= ClientFlags::IMPORTER | ClientFlags::REPLY_OFF;
     client.update_mute();
@@ -364,29 +415,33 @@ fn establish(ctx: &mut Context<'_>, words: Cursor<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// A primary of Valkey tells its replicas when an import begins and ends. Redis 8 has other
-/// subcommands, and an append-only file is older than nodes.conf, so these are ignored.
+/// Applies the SYNCSLOTS commands with which a Valkey primary tells its replicas that an import has
+/// begun or ended. Redis 8's subcommands are ignored, and so is everything from the AOF, which is
+/// older than nodes.conf.
 fn follow_primary(ctx: &mut Context<'_>) {
     let is_from_primary = ctx.client.is(ClientFlags::PRIMARY);
-    let terms = if is_from_primary { Terms::parse(ctx.cursor(FIRST + 1)).ok() } else { None };
+    let parsed =
+        if is_from_primary { SyncSlotsArgs::parse(ctx.cursor(FIRST + 1)).ok() } else { None };
+
     let Ok(cluster) = cluster_mut(ctx) else { return };
-    match terms {
-        Some(Terms { source: Some(source), id: Some(id), slots: Some(slots), .. }) => {
-            cluster.on_import_start(Import { id, source, slots });
+    match parsed {
+        Some(SyncSlotsArgs { source: Some(source), id: Some(id), slots: Some(slots), .. }) => {
+            cluster.on_import_start(SlotImport { id, source, slots });
         }
-        Some(Terms { id: Some(id), state: Some(state), .. }) => {
+        Some(SyncSlotsArgs { id: Some(id), state: Some(state), .. }) => {
             cluster.on_import_end(id, state.eq_ignore_ascii_case(b"success"));
         }
         _ => {}
     }
+
     ctx.core.follow_hidden_slots();
 }
 
 /// Refuses CLUSTER SETSLOT while an atomic migration runs, as Valkey does.
 pub(super) fn check_no_migration(core: &Core) -> Result<(), Error> {
-    match core.migration.slots.running().next().map(Job::operation) {
-        Some(Operation::Import) => Err(Error::err("Slot import in progress.")),
-        Some(Operation::Export) => Err(Error::err("Slot export in progress.")),
+    match core.migration.slots.running().next().map(MigrationJob::operation) {
+        Some(MigrationOperation::Import) => Err(Error::err("Slot import in progress.")),
+        Some(MigrationOperation::Export) => Err(Error::err("Slot export in progress.")),
         None => Ok(()),
     }
 }

@@ -1,12 +1,13 @@
 //! CLUSTERSCAN: one scan over all nodes, slot by slot.
 //!
 //! A cursor is `fingerprint-{tag}-position`, as in Valkey. The hash tag leads a client to the node
-//! that has the slot. The position is a cursor in the table of this slot. It is valid only in a
-//! process with that fingerprint, so any other process begins the slot again.
+//! that has the slot. The position is a cursor in the hash table of this slot, so it depends on the
+//! seed of the hash function, which the fingerprint identifies. A process with another fingerprint
+//! begins the slot again.
 //!
-//! SCAN on the standalone port is the same with a number as its cursor. From the low bits up, it
-//! has 14 bits of slot, 11 of fingerprint and the position. Up to 28 of those fit a JavaScript
-//! number.
+//! SCAN in proxy mode, where the cluster acts as one server, works the same way, but its cursor
+//! must be a number. From the low bits up, it holds 14 bits of slot, 11 bits of fingerprint, and
+//! the position. With a position of up to 28 bits, the cursor fits a JavaScript number.
 
 use std::sync::LazyLock;
 
@@ -18,10 +19,10 @@ use base::text::error_text;
 use cluster::Cluster;
 use node::config::Config;
 use node::dispatch::Context;
-use storage::value::Type;
+use storage::value::ValueType;
 
 use super::{cluster, parse_slot, refused};
-use crate::scan::{Found, Options};
+use crate::scan::{ScanMatches, ScanOptions};
 
 const LAST_SLOT: Slot = Slot(SLOTS as u16 - 1);
 
@@ -36,61 +37,79 @@ pub fn clusterscan(ctx: &mut Context<'_>) -> Result<(), Error> {
     if slot.zip(position).is_some_and(|(slot, (at, _))| slot != at) {
         return Err(Error::err("Cursor slot mismatch with SLOT argument"));
     }
-    let only = [slot, Slot::of_pattern(options.pattern)].into_iter().flatten();
-    let (first, last) = (only.clone().max().unwrap_or(Slot(0)), only.min().unwrap_or(LAST_SLOT));
-    let mut found = Found::default();
+
+    // SLOT and a hash tag in the pattern each restrict the scan to one slot. If they disagree,
+    // `first` is greater than `last`, and the scan ends at once.
+    let required_slots = [slot, Slot::of_pattern(options.pattern)].into_iter().flatten();
+    let first = required_slots.clone().max().unwrap_or(Slot(0));
+    let last = required_slots.min().unwrap_or(LAST_SLOT);
+    let mut found = ScanMatches::default();
     let next = match position.filter(|&(at, _)| at >= first) {
         None => (first <= last).then(|| slot_cursor(first)),
         Some((at, _)) if at > last => None,
         Some(position) => {
-            let end = end_of_range(cluster(ctx)?, position.0, last);
+            let range_end = end_of_range(cluster(ctx)?, position.0, last);
             let keyspace = &ctx.core.keyspace;
             let visit = |record: &_| found.add(keyspace, &options, record);
-            match keyspace.scan_slots(ctx.client.db, position, end, options.count, visit) {
+            match keyspace.scan_slots(ctx.client.db, position, range_end, options.count, visit) {
                 Some((slot, cursor)) => Some(format!("{fingerprint}-{{{}}}-{cursor}", tag(slot))),
-                None => (end < last).then(|| slot_cursor(Slot(end.0 + 1))),
+                None => (range_end < last).then(|| slot_cursor(Slot(range_end.0 + 1))),
             }
         }
     };
+
     ctx.core.durability.note_any_access(ctx.client);
     found.reply(ctx, next.as_deref().unwrap_or("0"));
     Ok(())
 }
 
-/// SCAN for a client of the standalone port. The gate has checked that this node serves the slot of
-/// the cursor. At the end of this node's range of slots, the reply's cursor has no fingerprint.
-/// The entry then continues on the next owner.
-pub(crate) fn scan_one_server(ctx: &mut Context<'_>, cursor: u64, options: &Options) {
+/// SCAN for a client in proxy mode. Dispatch has already checked that this node serves the slot of
+/// the cursor. At the end of this node's range of slots, the returned cursor has no fingerprint,
+/// and the proxy node continues on the owner of the next slot.
+pub(crate) fn scan_in_proxy_mode(ctx: &mut Context<'_>, cursor: u64, options: &ScanOptions) {
     const SLOT_RANGE: u64 = SLOTS as u64;
     const FINGERPRINTS: u64 = 1 << 11;
-    let (keyspace, db) = (&ctx.core.keyspace, ctx.client.db);
+
+    let keyspace = &ctx.core.keyspace;
+    let db = ctx.client.db;
     let cluster = ctx.core.cluster.as_deref().expect("the standalone port needs a cluster");
-    let own = 1 + u64::from(fingerprint(cluster, &ctx.core.config)) % (FINGERPRINTS - 1);
+
+    // The fingerprint is never 0, because that marks a cursor for the beginning of a slot.
+    let own_fingerprint =
+        1 + u64::from(fingerprint(cluster, &ctx.core.config)) % (FINGERPRINTS - 1);
     let rest = cursor / SLOT_RANGE;
-    let position = if rest % FINGERPRINTS == own { rest / FINGERPRINTS } else { 0 };
+    let position = if rest % FINGERPRINTS == own_fingerprint { rest / FINGERPRINTS } else { 0 };
+
     let slot = keyspace.slot_of_db(db).unwrap_or(Slot((cursor % SLOT_RANGE) as u16));
-    let only = keyspace.slot_of_db(db).or_else(|| Slot::of_pattern(options.pattern));
-    let mut found = Found::default();
-    let next = match only {
-        Some(only) if only > slot => only.0.into(),
-        Some(only) if only < slot => 0,
+    // An unsharded database, or a pattern with a hash tag, restricts the scan to one slot. The scan
+    // then jumps forward to that slot, or ends with the cursor 0 if it is already past it.
+    let only_slot = keyspace.slot_of_db(db).or_else(|| Slot::of_pattern(options.pattern));
+    let mut found = ScanMatches::default();
+    let next = match only_slot {
+        Some(only_slot) if only_slot > slot => only_slot.0.into(),
+        Some(only_slot) if only_slot < slot => 0,
         _ => {
-            let last = only.unwrap_or(LAST_SLOT);
-            let end = cluster.slots().last_stable(slot).min(last);
+            let last = only_slot.unwrap_or(LAST_SLOT);
+            let range_end = cluster.slots().last_stable(slot).min(last);
             let visit = |record: &_| found.add(keyspace, options, record);
-            match keyspace.scan_slots(db, (slot, position), end, options.count, visit) {
-                Some((slot, at)) => (at * FINGERPRINTS + own) * SLOT_RANGE + u64::from(slot.0),
-                None if end < last => u64::from(end.0) + 1,
+            match keyspace.scan_slots(db, (slot, position), range_end, options.count, visit) {
+                Some((slot, at)) => {
+                    (at * FINGERPRINTS + own_fingerprint) * SLOT_RANGE + u64::from(slot.0)
+                }
+                None if range_end < last => u64::from(range_end.0) + 1,
                 None => 0,
             }
         }
     };
+
     found.reply(ctx, itoa::Buffer::new().format(next));
 }
 
 /// Returns the options of SCAN, and the value of SLOT.
-fn parse_options<'a>(ctx: &Context<'a>) -> Result<(Options<'a>, Option<Slot>), Error> {
-    let (mut words, mut options, mut slot) = (ctx.cursor(2), Options::default(), None);
+fn parse_options<'a>(ctx: &Context<'a>) -> Result<(ScanOptions<'a>, Option<Slot>), Error> {
+    let mut words = ctx.cursor(2);
+    let mut options = ScanOptions::default();
+    let mut slot = None;
     while words.remaining() > 0 {
         if words.take_word("SLOT") {
             let number = words.required()?;
@@ -101,7 +120,7 @@ fn parse_options<'a>(ctx: &Context<'a>) -> Result<(Options<'a>, Option<Slot>), E
         } else if words.take_word("TYPE") {
             let name = words.required()?;
             let unknown = || Error::err(format_args!("unknown type name '{}'", error_text(name)));
-            options.show_only(Type::from_name(name).ok_or_else(unknown)?);
+            options.show_only(ValueType::from_name(name).ok_or_else(unknown)?);
         } else {
             options.parse_one(&mut words)?;
         }
@@ -114,10 +133,12 @@ fn parse_cursor(text: &[u8], fingerprint: &str) -> Result<Option<Position>, Erro
     if text == b"0" {
         return Ok(None);
     }
+
     let parts: Vec<&[u8]> = text.splitn(3, |&byte| byte == b'-').collect();
     let invalid = || Error::err("Invalid cursor");
     let [origin, _, cursor] = parts[..] else { return Err(invalid()) };
-    let cursor = str::from_utf8(cursor).ok().and_then(|it| it.parse().ok()).ok_or_else(invalid)?;
+    let cursor =
+        str::from_utf8(cursor).ok().and_then(|text| text.parse().ok()).ok_or_else(invalid)?;
     // The slot is the one by which the request was routed.
     Ok(Some((Slot::of_key(text), if origin == fingerprint.as_bytes() { cursor } else { 0 })))
 }
@@ -132,10 +153,11 @@ fn end_of_range(cluster: &Cluster, first: Slot, last: Slot) -> Slot {
     (first.0 + 1..=last.0).map(Slot).take_while(goes_on).last().unwrap_or(first)
 }
 
-/// The order of keys depends on the seed of the hash function. Each process has its own seed,
-/// unless `hash-seed` is set.
+/// Identifies the iteration order of keys, which depends on the seed of the hash function. Each
+/// process has its own seed, unless `hash-seed` is set.
 fn fingerprint(cluster: &Cluster, config: &Config) -> u32 {
-    let (id, shares_seed) = (cluster.me().id, config.hash_seed.is_some());
+    let id = cluster.me().id;
+    let shares_seed = config.hash_seed.is_some();
     hash(if shares_seed { &[][..] } else { &id.as_bytes()[..] }) as u32
 }
 
@@ -144,12 +166,14 @@ fn slot_cursor(slot: Slot) -> String {
     format!("0-{{{}}}-0", tag(slot))
 }
 
-/// The first of the shortest hash tags of a slot. Three characters reach all slots.
+/// Returns the first of the shortest hash tags that map to a slot. Three characters are enough to
+/// reach every slot.
 fn tag(slot: Slot) -> &'static str {
     const CHARACTERS: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
-    /// Shorter tags begin with zero bytes.
+    /// The tag of each slot. Tags shorter than three characters are padded with leading zero bytes.
     static TAGS: LazyLock<Vec<[u8; 3]>> = LazyLock::new(|| {
         let mut tags = vec![[0; 3]; SLOTS];
+        // Try all tags of one, two and then three characters. A slot keeps its first tag.
         let pairs = CHARACTERS.iter().flat_map(|&a| CHARACTERS.iter().map(move |&b| [a, b]));
         for [a, b] in [[0, 0]].into_iter().chain(CHARACTERS.iter().map(|&b| [0, b])).chain(pairs) {
             let padding = usize::from(a == 0) + usize::from(b == 0);

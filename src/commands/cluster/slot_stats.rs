@@ -1,4 +1,4 @@
-//! CLUSTER SLOT-STATS: the keys, the processor time and the traffic of the slots of this shard.
+//! CLUSTER SLOT-STATS: the keys, the CPU time and the traffic of the slots of this shard.
 
 use std::cmp::Reverse;
 
@@ -13,7 +13,7 @@ use node::dispatch::Context;
 
 use super::{FIRST, admin, cluster, refused, wrong_shape};
 
-/// The name of a figure, the word of `cluster-slot-stats-enabled` that it needs, and its value.
+/// A metric's name, the value of `cluster-slot-stats-enabled` that it requires, and its getter.
 type Metric = (&'static str, SlotMetrics, fn(&Core, Slot) -> u64);
 
 const METRICS: [Metric; 4] = [
@@ -26,13 +26,17 @@ const METRICS: [Metric; 4] = [
 /// CLUSTER SLOT-STATS SLOTSRANGE first last | ORDERBY metric [LIMIT limit] [ASC | DESC]
 pub fn cluster_slot_stats(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.core.stats.forget_lost_slots(ctx.core.cluster.as_deref());
-    let (cluster, core) = (cluster(ctx)?, &*ctx.core);
+    let cluster = cluster(ctx)?;
+    let core = &*ctx.core;
     let enabled = core.config.cluster_slot_stats_enabled;
-    let metrics: Vec<Metric> = METRICS.into_iter().filter(|it| enabled.contains(it.1)).collect();
+    let metrics: Vec<Metric> =
+        METRICS.into_iter().filter(|&(_, required, _)| enabled.contains(required)).collect();
     let is_own = |slot: &Slot| cluster.router().is_in_shard(*slot);
+
     let mut options = ctx.cursor(FIRST);
     let slots: Vec<Slot> = if options.remaining() == 3 && options.take_word("SLOTSRANGE") {
-        let (first, last) = (parse_slot(options.required()?)?, parse_slot(options.required()?)?);
+        let first = parse_slot(options.required()?)?;
+        let last = parse_slot(options.required()?)?;
         if first > last {
             return Err(Error::err(format_args!(
                 "Start slot number {first} is greater than end slot number {last}"
@@ -41,31 +45,32 @@ pub fn cluster_slot_stats(ctx: &mut Context<'_>) -> Result<(), Error> {
         (first..=last).map(Slot).filter(is_own).collect()
     } else if options.take_word("ORDERBY") {
         let name = options.required()?;
-        let metric = metrics.iter().find(|it| name.eq_ignore_ascii_case(it.0.as_bytes()));
-        let (_, _, figure) =
+        let metric = metrics.iter().find(|(known, ..)| name.eq_ignore_ascii_case(known.as_bytes()));
+        let (_, _, value_of) =
             metric.ok_or_else(|| Error::err("Unrecognized sort metric for ORDERBY."))?;
         let (limit, is_ascending) = parse_order(options)?;
         let mut slots: Vec<Slot> = all_slots().filter(is_own).collect();
-        // Both sorts are stable, so slots with equal figures keep the order of their numbers.
+        // Both sorts are stable, so slots with equal values stay in numeric order.
         if is_ascending {
-            slots.sort_by_cached_key(|&slot| figure(core, slot));
+            slots.sort_by_cached_key(|&slot| value_of(core, slot));
         } else {
-            slots.sort_by_cached_key(|&slot| Reverse(figure(core, slot)));
+            slots.sort_by_cached_key(|&slot| Reverse(value_of(core, slot)));
         }
         slots.truncate(limit);
         slots
     } else {
         return Err(wrong_shape(ctx));
     };
+
     let reply = &mut ctx.client.reply;
     reply.array(slots.len());
     for slot in slots {
         reply.array(2);
         reply.int(slot.0.into());
         reply.map(metrics.len());
-        for (name, _, figure) in &metrics {
+        for (name, _, value_of) in &metrics {
             reply.bulk(name.as_bytes());
-            reply.int(figure(ctx.core, slot) as i64);
+            reply.int(value_of(ctx.core, slot) as i64);
         }
     }
     Ok(())
@@ -78,7 +83,8 @@ pub fn parse_slot(arg: &[u8]) -> Result<u16, Error> {
 
 /// Returns the limit, and whether the order is ascending.
 fn parse_order(mut options: Cursor<'_>) -> Result<(usize, bool), Error> {
-    let (mut limit, mut is_ascending) = (None, None);
+    let mut limit = None;
+    let mut is_ascending = None;
     while options.remaining() > 0 {
         let is_repeated = match () {
             () if options.take_word("LIMIT") => {
@@ -97,6 +103,6 @@ fn parse_order(mut options: Cursor<'_>) -> Result<(usize, bool), Error> {
 
 fn parse_limit(arg: &[u8]) -> Result<usize, Error> {
     let limit = parse_i64(arg).filter(|limit| (1..=SLOTS as i64).contains(limit));
-    let words = "Limit has to lie in between 1 and 16384 (maximum number of slots).";
-    limit.map(|limit| limit as usize).ok_or_else(|| Error::err(words))
+    let message = "Limit has to lie in between 1 and 16384 (maximum number of slots).";
+    limit.map(|limit| limit as usize).ok_or_else(|| Error::err(message))
 }

@@ -1,5 +1,5 @@
-//! DEBUG DIGEST: a checksum of the dataset. The algorithm is Redis's, so datasets of both servers
-//! can be compared. `add` adds unordered data, and `mix` adds ordered data.
+//! DEBUG DIGEST: a checksum of the dataset. It uses Redis's algorithm, so that a dataset can be
+//! compared with that of a Redis server.
 
 use base::numbers::write_shortest;
 use base::resp::{Error, Reply};
@@ -9,7 +9,7 @@ use node::dispatch::Context;
 use sha1::{Digest as _, Sha1};
 use storage::value::list::Direction;
 use storage::value::stream::Id;
-use storage::value::{Record, Stream, Type, ValueRef};
+use storage::value::{Record, Stream, ValueRef, ValueType};
 
 /// A digest under construction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,7 +19,9 @@ impl Digest {
     /// Adds unordered data: combines the hashes with XOR.
     fn add(&mut self, bytes: &[u8]) {
         let hash = Sha1::digest(bytes);
-        self.0.iter_mut().zip(hash).for_each(|(mine, theirs)| *mine ^= theirs);
+        for (mine, theirs) in self.0.iter_mut().zip(hash) {
+            *mine ^= theirs;
+        }
     }
 
     /// Adds ordered data: hashes the digest again after each element.
@@ -39,26 +41,28 @@ impl Digest {
                 set.iter().for_each(|member| self.add(member.bytes(&mut digits)));
             }
             ValueRef::Hash(hash) => {
-                let (mut name, mut text) = (itoa::Buffer::new(), itoa::Buffer::new());
+                let mut name = itoa::Buffer::new();
+                let mut text = itoa::Buffer::new();
                 for (field, value, expiry) in hash.entries() {
-                    let mut one = Digest::default();
-                    one.mix(field.bytes(&mut name));
-                    one.mix(value.bytes(&mut text));
+                    let mut entry_digest = Digest::default();
+                    entry_digest.mix(field.bytes(&mut name));
+                    entry_digest.mix(value.bytes(&mut text));
                     if expiry.is_some() {
-                        one.add(b"!!hexpire!!");
+                        entry_digest.add(b"!!hexpire!!");
                     }
-                    self.add(&one.0);
+                    self.add(&entry_digest.0);
                 }
             }
             ValueRef::Zset(zset) => {
-                let (mut name, mut score_text) = (itoa::Buffer::new(), Vec::new());
+                let mut name = itoa::Buffer::new();
+                let mut score_text = Vec::new();
                 for (member, score) in zset.iter() {
                     score_text.clear();
                     write_shortest(&mut score_text, score);
-                    let mut one = Digest::default();
-                    one.mix(member.bytes(&mut name));
-                    one.mix(&score_text);
-                    self.add(&one.0);
+                    let mut entry_digest = Digest::default();
+                    entry_digest.mix(member.bytes(&mut name));
+                    entry_digest.mix(&score_text);
+                    self.add(&entry_digest.0);
                 }
             }
             ValueRef::List(list) => {
@@ -79,7 +83,8 @@ impl Digest {
     }
 
     fn mix_stream(&mut self, stream: &Stream) {
-        let (mut name, mut text) = (itoa::Buffer::new(), itoa::Buffer::new());
+        let mut name = itoa::Buffer::new();
+        let mut text = itoa::Buffer::new();
         for entry in stream.log().range(Id::MIN, Id::MAX) {
             self.mix(&entry.id.joined_by(b'.'));
             for (field, value) in entry.fields() {
@@ -96,15 +101,15 @@ impl Digest {
 }
 
 /// Returns Redis's number for a type.
-fn type_number(kind: Type) -> u32 {
+fn type_number(kind: ValueType) -> u32 {
     match kind {
-        Type::String => 0,
-        Type::List => 1,
-        Type::Set => 2,
-        Type::Zset => 3,
-        Type::Hash => 4,
-        Type::Extension(_) => 5,
-        Type::Stream => 6,
+        ValueType::String => 0,
+        ValueType::List => 1,
+        ValueType::Set => 2,
+        ValueType::Zset => 3,
+        ValueType::Hash => 4,
+        ValueType::Extension(_) => 5,
+        ValueType::Stream => 6,
     }
 }
 
@@ -113,19 +118,20 @@ pub(super) fn digest(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Returns the digest of all databases. It does not depend on the order of the keys.
 fn of_all(core: &Core) -> Digest {
-    let mut all = Digest::default();
+    let mut dataset_digest = Digest::default();
     let keyspace = &core.keyspace;
     for db in (0..keyspace.databases()).filter(|&db| keyspace.dbsize(db) > 0) {
-        all.mix(&(db as u32).to_be_bytes());
+        dataset_digest.mix(&(db as u32).to_be_bytes());
         for record in keyspace.iter(db) {
-            let mut one = Digest::default();
-            one.mix(record.key());
-            one.mix_value(record);
-            all.add(&one.0);
+            let mut key_digest = Digest::default();
+            key_digest.mix(record.key());
+            key_digest.mix_value(record);
+            dataset_digest.add(&key_digest.0);
         }
     }
-    all
+    dataset_digest
 }
 
 /// DIGEST-VALUE [key ...]
@@ -133,13 +139,13 @@ pub(super) fn digest_value(ctx: &mut Context<'_>) -> Result<(), Error> {
     let keys = ctx.args.iter_from(2);
     ctx.client.reply.array(keys.len());
     for name in keys {
-        let mut one = Digest::default();
+        let mut value_digest = Digest::default();
         let key = ctx.core.keyspace.key(name);
         // Expired keys are included until they are removed.
         if let Some(record) = ctx.core.keyspace.peek_stored(ctx.client.db, &key) {
-            one.mix_value(record);
+            value_digest.mix_value(record);
         }
-        one.write(&mut ctx.client.reply);
+        value_digest.write(&mut ctx.client.reply);
     }
     Ok(())
 }

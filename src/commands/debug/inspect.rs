@@ -5,10 +5,10 @@ use std::io::{self, Write};
 use base::alloc;
 use base::resp::cursor::parse_i64;
 use node::clients::Client;
-use storage::data::hashtable::Stats;
+use storage::data::hashtable::TableStats;
 use storage::keyspace::Lookup;
 use storage::rdb::{WriteOptions, value};
-use storage::value::list::Repr;
+use storage::value::list::ListRepr;
 use storage::value::{Encoding, Record, Value, ValueRef};
 
 use super::{Context, Error};
@@ -33,7 +33,7 @@ pub(super) fn object(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// Returns the fields that OBJECT shows for quicklists only.
 fn quicklist_details(record: &Record) -> String {
     let ValueRef::List(list) = record.value() else { return String::new() };
-    let Repr::Quicklist(list) = list.repr() else { return String::new() };
+    let ListRepr::Quicklist(list) = list.repr() else { return String::new() };
     let nodes = list.nodes().len();
     format!(
         " ql_nodes:{nodes} ql_avg_node:{:.2} ql_listpack_max:{} ql_compressed:{} \
@@ -58,13 +58,14 @@ pub(super) fn quicklist(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// Prints the content of a value with this encoding to standard output.
 fn print_structure(ctx: &mut Context<'_>, encoding: Encoding, name: &str) -> Result<(), Error> {
     let key = ctx.core.keyspace.key(ctx.args.at(2));
-    let without = Lookup::NOTOUCH | Lookup::NONOTIFY;
-    let found = ctx.core.keyspace.lookup_read_with(ctx.client.db, &key, without);
+    let flags = Lookup::NOTOUCH | Lookup::NONOTIFY;
+    let found = ctx.core.keyspace.lookup_read_with(ctx.client.db, &key, flags);
     let record = found.ok_or(Error::NoSuchKey)?;
     if record.encoding() != encoding {
         let name = encoding.name();
         return Err(Error::err(format_args!("Not a {name} encoded object.")));
     }
+
     // Errors are ignored, because standard output may be closed.
     let _ = writeln!(io::stdout(), "{:?}", record.value());
     ctx.client.reply.simple(&format!("{name} structure printed on stdout"));
@@ -91,18 +92,19 @@ pub(super) fn sdslen(ctx: &mut Context<'_>) -> Result<(), Error> {
     else {
         return Err(Error::err("Not an sds encoded string."));
     };
+
     // Only a value with its own allocation can have spare capacity. Keys and short values are
     // stored inside the record.
     let capacity = record.string_capacity().unwrap_or(value.len());
-    let value_bytes = (capacity - value.len(), capacity);
+    let spare_bytes = capacity - value.len();
     let key_bytes = record.key().len();
     let line = format!(
         "key_sds_len:{key_bytes}, key_sds_avail:0, key_zmalloc: {}, \
          val_sds_len:{}, val_sds_avail:{}, val_zmalloc: {}",
         alloc::usable_size(key_bytes),
         value.len(),
-        value_bytes.0,
-        alloc::usable_size(value_bytes.1),
+        spare_bytes,
+        alloc::usable_size(capacity),
     );
     ctx.client.reply.simple(&line);
     Ok(())
@@ -127,6 +129,7 @@ pub(super) fn htstats(ctx: &mut Context<'_>) -> Result<(), Error> {
     let databases = ctx.core.keyspace.databases();
     let existing = usize::try_from(db).ok().filter(|&db| db < databases);
     let db = existing.ok_or_else(|| Error::err("Out of range database"))?;
+
     let full = is_full(ctx);
     let [keys, expires] = ctx.core.keyspace.table_stats(db);
     let text = format!(
@@ -138,37 +141,45 @@ pub(super) fn htstats(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Whether HTSTATS or HTSTATS-KEY has the option `full`.
 fn is_full(ctx: &Context<'_>) -> bool {
     ctx.args.get(3).is_some_and(|word| word.eq_ignore_ascii_case(b"full"))
 }
 
 /// Describes all tables of a database together. A cluster node has one table per slot.
-fn describe_tables(tables: &[Stats], full: bool) -> String {
+fn describe_tables(tables: &[TableStats], full: bool) -> String {
     let mut text = String::from("Hash table 0 stats (main hash table):\n");
-    let sum = |of: fn(&Stats) -> usize| tables.iter().map(of).sum::<usize>();
-    let (entries, buckets) = (sum(|t| t.entries), sum(|t| t.buckets));
+    let sum = |of: fn(&TableStats) -> usize| tables.iter().map(of).sum::<usize>();
+    let entries = sum(|table| table.entries);
+    let buckets = sum(|table| table.buckets);
     if entries == 0 {
         text.push_str("No stats available for empty dictionaries\n");
         return text;
     }
+
     text.push_str(&format!(" table size: {buckets}\n number of elements: {entries}\n"));
     if !full {
         return text;
     }
-    let mut chains = [0; Stats::CHAIN_LENGTHS];
+
+    // `chains[n]` is the number of buckets whose chain has length `n`.
+    let mut chains = [0; TableStats::CHAIN_LENGTHS];
     for table in tables {
-        chains.iter_mut().zip(table.chains).for_each(|(sum, count)| *sum += count);
+        for (sum, count) in chains.iter_mut().zip(table.chains) {
+            *sum += count;
+        }
     }
     let filled = buckets - chains[0];
     text.push_str(&format!(
         " different slots: {filled}\n max chain length: {}\n overflow nodes: {}\n \
          avg chain length: {:.2}\n Chain length distribution:\n",
-        tables.iter().map(|t| t.chain_max).max().unwrap_or(0),
-        sum(|t| t.overflow_nodes),
+        tables.iter().map(|table| table.chain_max).max().unwrap_or(0),
+        sum(|table| table.overflow_nodes),
         entries as f64 / filled.max(1) as f64,
     ));
+
     for (length, &count) in chains.iter().enumerate().filter(|(_, count)| **count > 0) {
-        let or_more = if length == Stats::CHAIN_LENGTHS - 1 { ">= " } else { "" };
+        let or_more = if length == TableStats::CHAIN_LENGTHS - 1 { ">= " } else { "" };
         let percent = count as f64 * 100.0 / buckets as f64;
         text.push_str(&format!("   {or_more}{length}: {count} ({percent:.2}%)\n"));
     }
@@ -178,8 +189,8 @@ fn describe_tables(tables: &[Stats], full: bool) -> String {
 /// HTSTATS-KEY key [full]
 pub(super) fn htstats_key(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.core.keyspace.key(ctx.args.at(2));
-    let without = Lookup::NOTOUCH | Lookup::NONOTIFY;
-    let found = ctx.core.keyspace.lookup_read_with(ctx.client.db, &key, without);
+    let flags = Lookup::NOTOUCH | Lookup::NONOTIFY;
+    let found = ctx.core.keyspace.lookup_read_with(ctx.client.db, &key, flags);
     let stats = match found.ok_or(Error::NoSuchKey)?.value() {
         ValueRef::Int(_)
         | ValueRef::String(_)
@@ -205,10 +216,12 @@ const BUCKET_LOG_MIN: u32 = 15;
 /// CLIENT_MEM_USAGE_BUCKETS).
 const BUCKETS: usize = 19;
 
+/// CLIENT-EVICTION: groups the clients into buckets by memory use, and shows the totals of each.
 pub(super) fn client_eviction(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.core.config.maxmemory_clients == 0 {
         return Err(Error::err("maxmemory-clients is disabled."));
     }
+
     let mut buckets = [(0usize, 0usize); BUCKETS];
     for client in ctx.core.clients.in_order(Some(ctx.client)) {
         let bytes = client.memory();
@@ -216,6 +229,7 @@ pub(super) fn client_eviction(ctx: &mut Context<'_>) -> Result<(), Error> {
         *sum += bytes;
         *clients += 1;
     }
+
     let mut text = String::new();
     for (index, (bytes, clients)) in buckets.iter().enumerate() {
         let low = if index == 0 { 0 } else { 1u64 << (index as u32 - 1 + BUCKET_LOG_MIN) };
@@ -232,6 +246,7 @@ pub(super) fn client_eviction(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Returns the index of the bucket for a client that uses `bytes` bytes.
 fn bucket_of(bytes: usize) -> usize {
     let log = bytes.max(1).ilog2();
     if log < BUCKET_LOG_MIN { 0 } else { ((log - BUCKET_LOG_MIN + 1) as usize).min(BUCKETS - 1) }
@@ -250,10 +265,10 @@ mod tests {
     #[test]
     fn the_statistics_of_tables_are_added() {
         let table = |entries, buckets: usize| {
-            let mut chains = [0; Stats::CHAIN_LENGTHS];
+            let mut chains = [0; TableStats::CHAIN_LENGTHS];
             chains[0] = buckets - 1;
             chains[entries] = 1;
-            Stats { buckets, entries, overflow_nodes: 0, chain_max: entries, chains }
+            TableStats { buckets, entries, overflow_nodes: 0, chain_max: entries, chains }
         };
         let text = describe_tables(&[table(3, 2), table(1, 2)], true);
         let expected = "Hash table 0 stats (main hash table):\n table size: 4\n \

@@ -19,11 +19,15 @@ pub(super) fn protocol(ctx: &mut Context<'_>) -> Result<(), Error> {
         b"null" => reply.null(),
         b"array" => {
             reply.array(3);
-            (0..3).for_each(|n| reply.int(n));
+            for n in 0..3 {
+                reply.int(n);
+            }
         }
         b"set" => {
             reply.set(3);
-            (0..3).for_each(|n| reply.int(n));
+            for n in 0..3 {
+                reply.int(n);
+            }
         }
         b"map" => {
             reply.map(3);

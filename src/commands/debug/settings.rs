@@ -7,16 +7,17 @@ use base::alloc;
 use base::numbers::parse_memory;
 use base::resp::cursor::parse_i64;
 use base::text::until_nul;
-use cluster::{Ends, NodeId};
+use cluster::{LinkDirection, NodeId};
 use node::core::debug::REPLY_PEAK_RESET_MS;
-use storage::rdb::dump::Checksum;
+use storage::rdb::dump::PayloadChecksum;
 use storage::value::list::LARGE_BYTES;
 
 use super::{Context, Error, is_nonzero, unknown};
 
 /// SLOTMIGRATION PREVENT-PAUSE | PREVENT-FAILOVER 0 | 1
 pub(super) fn slot_migration(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (step, holds) = (ctx.args.at(2).to_ascii_uppercase(), &mut ctx.core.debug.migration_holds);
+    let step = ctx.args.at(2).to_ascii_uppercase();
+    let holds = &mut ctx.core.debug.migration_holds;
     match &step[..] {
         b"PREVENT-PAUSE" => holds.pause = is_nonzero(ctx.args.at(3)),
         b"PREVENT-FAILOVER" => holds.failover = is_nonzero(ctx.args.at(3)),
@@ -41,20 +42,24 @@ pub(super) fn clusterlink(ctx: &mut Context<'_>) -> Result<(), Error> {
     let Some(cluster) = &mut ctx.core.cluster else {
         return Err(Error::err("Debug option only available for cluster mode enabled setup!"));
     };
-    let (direction, name) = (ctx.args.at(3), ctx.args.at(4));
+
+    let direction = ctx.args.at(3);
+    let name = ctx.args.at(4);
     let node = NodeId::parse(name).ok().and_then(|id| cluster.nodes().find(&id));
     let node = node.ok_or_else(|| {
         Error::err(format_args!("Unknown node {}", String::from_utf8_lossy(name)))
     })?;
-    let ends = match () {
-        () if direction.eq_ignore_ascii_case(b"TO") => Ends::To,
-        () if direction.eq_ignore_ascii_case(b"FROM") => Ends::From,
-        () if direction.eq_ignore_ascii_case(b"ALL") => Ends::All,
-        () => {
-            let direction = String::from_utf8_lossy(direction);
-            return Err(Error::err(format_args!("Unknown direction {direction}")));
-        }
+    let ends = if direction.eq_ignore_ascii_case(b"TO") {
+        LinkDirection::To
+    } else if direction.eq_ignore_ascii_case(b"FROM") {
+        LinkDirection::From
+    } else if direction.eq_ignore_ascii_case(b"ALL") {
+        LinkDirection::All
+    } else {
+        let direction = String::from_utf8_lossy(direction);
+        return Err(Error::err(format_args!("Unknown direction {direction}")));
     };
+
     cluster.kill_links(node, ends);
     ctx.client.reply.ok();
     Ok(())
@@ -77,7 +82,9 @@ pub(super) fn close_link_on_drop(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// DISABLE-CLUSTER-RANDOM-PING 0 | 1
 pub(super) fn disable_random_ping(ctx: &mut Context<'_>) -> Result<(), Error> {
     let is_disabled = is_nonzero(ctx.args.at(2));
-    ctx.core.cluster.iter_mut().for_each(|cluster| cluster.disable_random_ping(is_disabled));
+    if let Some(cluster) = &mut ctx.core.cluster {
+        cluster.disable_random_ping(is_disabled);
+    }
     ctx.client.reply.ok();
     Ok(())
 }
@@ -85,7 +92,9 @@ pub(super) fn disable_random_ping(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// DISABLE-CLUSTER-RECONNECTION 0 | 1
 pub(super) fn disable_reconnection(ctx: &mut Context<'_>) -> Result<(), Error> {
     let is_disabled = is_nonzero(ctx.args.at(2));
-    ctx.core.cluster.iter_mut().for_each(|cluster| cluster.disable_reconnection(is_disabled));
+    if let Some(cluster) = &mut ctx.core.cluster {
+        cluster.disable_reconnection(is_disabled);
+    }
     ctx.client.reply.ok();
     Ok(())
 }
@@ -121,20 +130,24 @@ pub(super) fn quicklist_packed_threshold(ctx: &mut Context<'_>) -> Result<(), Er
 /// SET-SKIP-CHECKSUM-VALIDATION 0 | 1
 pub(super) fn set_skip_checksum_validation(ctx: &mut Context<'_>) -> Result<(), Error> {
     let skip = is_nonzero(ctx.args.at(2));
-    ctx.core.debug.payload_checksum = if skip { Checksum::Ignored } else { Checksum::Verified };
+    ctx.core.debug.payload_checksum =
+        if skip { PayloadChecksum::Ignored } else { PayloadChecksum::Verified };
     ctx.client.reply.ok();
     Ok(())
 }
 
 /// REPLYBUFFER PEAK-RESET-TIME (NEVER | RESET | milliseconds), REPLYBUFFER RESIZING 0 | 1
 pub(super) fn replybuffer(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (what, value) = (ctx.args.at(2), ctx.args.at(3));
+    let what = ctx.args.at(2);
+    let value = ctx.args.at(3);
     if what.eq_ignore_ascii_case(b"PEAK-RESET-TIME") {
-        ctx.core.debug.reply_peak_reset_ms = match () {
-            () if value.eq_ignore_ascii_case(b"NEVER") => None,
-            () if value.eq_ignore_ascii_case(b"RESET") => Some(REPLY_PEAK_RESET_MS),
+        ctx.core.debug.reply_peak_reset_ms = if value.eq_ignore_ascii_case(b"NEVER") {
+            None
+        } else if value.eq_ignore_ascii_case(b"RESET") {
+            Some(REPLY_PEAK_RESET_MS)
+        } else {
             // A negative time means never.
-            () => u64::try_from(parse_i64(value)?).ok(),
+            u64::try_from(parse_i64(value)?).ok()
         };
     } else if what.eq_ignore_ascii_case(b"RESIZING") {
         ctx.core.debug.reply_resizing = is_nonzero(value);
@@ -152,14 +165,15 @@ pub(super) fn set_disable_deny_scripts(ctx: &mut Context<'_>) -> Result<(), Erro
     Ok(())
 }
 
+/// CONFIG-REWRITE-FORCE-ALL: like CONFIG REWRITE, but also writes directives with default values.
 pub(super) fn config_rewrite_force_all(ctx: &mut Context<'_>) -> Result<(), Error> {
     let config = &ctx.core.config;
     let written = match &config.startup.config_file {
         Some(file) => config.rewrite_file_in_full(file, &ctx.core.acl.config_lines()),
         None => Err(io::Error::from_raw_os_error(libc::EFAULT)),
     };
-    written.map_err(|e| {
-        let message = errno_message(e.raw_os_error().unwrap_or(libc::EIO));
+    written.map_err(|error| {
+        let message = errno_message(error.raw_os_error().unwrap_or(libc::EIO));
         Error::err(format_args!("CONFIG-REWRITE-FORCE-ALL failed: {message}"))
     })?;
     ctx.client.reply.ok();
@@ -188,6 +202,7 @@ pub(super) fn mallctl_str(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Converts an argument to a C string, cutting it off at the first NUL.
 fn c_string(bytes: &[u8]) -> CString {
     CString::new(until_nul(bytes)).unwrap_or_default()
 }

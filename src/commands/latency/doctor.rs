@@ -22,7 +22,7 @@ enum Advice {
     EnableSlowlog,
     LowerSlowlogThreshold,
     InspectSlowlog,
-    FreeProcessor,
+    ReduceCpuLoad,
     RaiseHz,
     SplitLargeObjects,
     AvoidMassEviction,
@@ -44,7 +44,7 @@ impl Advice {
             Advice::InspectSlowlog => "Look into the Slow Log for the commands that are too slow. \
                  See https://redis.io/commands/slowlog for more information."
                 .into(),
-            Advice::FreeProcessor => "Even very fast commands were slow, because the \
+            Advice::ReduceCpuLoad => "Even very fast commands were slow, because the \
                  system made this process wait for long periods. You should try to:\n  \
                  1) Lower the system load.\n  \
                  2) Run only Redis on this machine.\n  \
@@ -78,11 +78,13 @@ impl Advice {
     }
 }
 
+/// Returns the text of LATENCY DOCTOR: one line per kind of event, followed by the advice.
 pub(super) fn report(core: &Core) -> String {
     let threshold_ms = core.config.latency_monitor_threshold;
     if core.stats.latency.iter().len() == 0 && threshold_ms == 0 {
         return DISABLED.to_owned();
     }
+
     let mut report = String::new();
     let mut advice = Vec::new();
     for (index, series) in core.stats.latency.iter().enumerate() {
@@ -103,6 +105,7 @@ pub(super) fn report(core: &Core) -> String {
         ));
         advise(core, series.event, &mut advice);
     }
+
     if core.stats.system.facts.huge_page_bytes.is_some_and(|read| read() > 0) {
         advice.push(Advice::DisableHugePages);
     }
@@ -137,7 +140,7 @@ fn advise(core: &Core, event: &str, advice: &mut Vec<Advice>) {
             }
             advice.extend([Advice::InspectSlowlog, Advice::SplitLargeObjects]);
         }
-        "fast-command" => advice.push(Advice::FreeProcessor),
+        "fast-command" => advice.push(Advice::ReduceCpuLoad),
         "expire-cycle" => {
             if core.hz() < 100 {
                 advice.push(Advice::RaiseHz);

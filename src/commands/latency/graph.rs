@@ -9,6 +9,7 @@ const ROWS: usize = 4;
 const LEVELS: [char; 3] = ['_', 'o', '#'];
 /// The character for the rows below the top of a column.
 const PASSED: char = '|';
+/// The number of different heights that a column can show.
 const STEPS: usize = ROWS * LEVELS.len();
 
 /// One sample: the height of its column, and its age.
@@ -20,14 +21,15 @@ struct Column {
 /// Draws a series, which must have at least one sample.
 pub(super) fn render(series: &Series, now_seconds: u64) -> String {
     let samples: Vec<_> = series.samples().collect();
-    let low = samples.iter().map(|s| s.ms).min().unwrap_or(0);
-    let high = samples.iter().map(|s| s.ms).max().unwrap_or(0);
+    let low = samples.iter().map(|sample| sample.ms).min().unwrap_or(0);
+    let high = samples.iter().map(|sample| sample.ms).max().unwrap_or(0);
     let mut text = format!(
         "{} - high {high} ms, low {low} ms (all time high {} ms)\n{}\n",
         series.event,
         series.max_ms,
         "-".repeat(COLUMNS)
     );
+
     let span = (high - low).max(1);
     let columns: Vec<Column> = samples
         .iter()
@@ -37,6 +39,7 @@ pub(super) fn render(series: &Series, now_seconds: u64) -> String {
             Column { step: (relative as usize).min(STEPS - 1), label: age_label(age) }
         })
         .collect();
+
     for (index, part) in columns.chunks(COLUMNS).enumerate() {
         if index > 0 {
             text.push('\n');
@@ -46,6 +49,7 @@ pub(super) fn render(series: &Series, now_seconds: u64) -> String {
     text
 }
 
+/// Draws the columns from the top row down, and then their labels, which read vertically.
 fn draw(text: &mut String, columns: &[Column]) {
     for row in (0..ROWS).rev() {
         push_line(text, columns, |column| match column.step.checked_sub(row * LEVELS.len()) {
@@ -79,14 +83,14 @@ fn age_label(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use node::observe::latency::{LatencyMonitor, Sample};
+    use node::observe::latency::{LatencyMonitor, LatencySample};
 
     use super::*;
 
     fn series(samples: &[(u64, u64)]) -> LatencyMonitor {
         let mut monitor = LatencyMonitor::default();
         for &(unix_seconds, ms) in samples {
-            monitor.add("command", Sample { unix_seconds, ms });
+            monitor.add("command", LatencySample { unix_seconds, ms });
         }
         monitor
     }

@@ -1,5 +1,5 @@
 //! MEMORY DOCTOR: explains problems with the memory use. The report depends only on the given
-//! figures.
+//! metrics.
 
 use base::alloc;
 use node::memory::MemoryUsage;
@@ -49,6 +49,7 @@ pub(super) fn report(usage: &MemoryUsage, system: &System, clients: usize) -> St
     if usage.used_bytes < USED_BYTES_MIN {
         return EMPTY.to_owned();
     }
+
     let exceeds =
         |excess: Excess, ratio: f64| excess.ratio > ratio && excess.bytes > EXCESS_BYTES_MIN;
     let findings = [
@@ -59,6 +60,7 @@ pub(super) fn report(usage: &MemoryUsage, system: &System, clients: usize) -> St
         (exceeds(system.rss_overhead(), 1.1), HIGH_PROCESS_RSS),
         (usage.clients_bytes / clients.max(1) > CLIENT_BYTES_MAX, BIG_CLIENTS),
     ];
+
     let mut report = String::new();
     for (_, message) in findings.into_iter().filter(|(found, _)| *found) {
         report.push_str(&format!(" * {message}"));
@@ -67,6 +69,7 @@ pub(super) fn report(usage: &MemoryUsage, system: &System, clients: usize) -> St
         }
         report.push_str("\n\n");
     }
+
     if report.is_empty() {
         return HEALTHY.to_owned();
     }

@@ -67,14 +67,16 @@ impl Shared {
     /// Serves one connection until it ends or breaks.
     fn serve(&self, mut stream: TcpStream) -> io::Result<()> {
         stream.set_nodelay(true)?;
-        let (mut requests, mut buffer) = (Vec::new(), [0; 4096]);
+        let mut requests = Vec::new();
+        let mut buffer = [0; 4096];
         loop {
             let grain = self.get().grain.min(buffer.len());
             let read @ 1.. = stream.read(&mut buffer[..grain])? else { return Ok(()) };
             requests.extend_from_slice(&buffer[..read]);
             while let Some(request) = next_request(&mut requests) {
                 let mut world = self.get();
-                let fault = world.fault.filter(|(step, _)| *step == world.steps).map(|it| it.1);
+                let fault =
+                    world.fault.filter(|(step, _)| *step == world.steps).map(|(_, fault)| fault);
                 world.steps += 1;
                 if fault == Some(Fault::Break) {
                     return Ok(());
@@ -234,7 +236,8 @@ fn no_fault_loses_a_key() {
 }
 
 fn fail_at(step: usize, grain: usize, kept: bool) -> bool {
-    let (mut failed, world) = (false, world());
+    let mut failed = false;
+    let world = world();
     for fault in [Fault::Break, Fault::BreakAfter, Fault::Stall, Fault::Garble] {
         for options in ["", "COPY", "REPLACE", "AUTH secret"] {
             world.reset();
@@ -416,7 +419,7 @@ fn options_are_parsed() {
         let mut redacted = Redacted::default();
         let options = Options::parse(args.args(), &mut redacted);
         let shown = options.map(|options| {
-            let login = options.login().unwrap_or_default().join(&b' ');
+            let login = options.auth_args().unwrap_or_default().join(&b' ');
             let login = String::from_utf8(login).expect("the arguments are text");
             (options.copy, options.replace, login, options.keys)
         });

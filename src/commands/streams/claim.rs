@@ -5,10 +5,10 @@ use base::resp::{Cursor, Error, Reply};
 use base::text::error_text;
 use node::dispatch::Context;
 use storage::keyspace::Key;
-use storage::value::Type;
-use storage::value::stream::{self, ConsumerId, Group, Id, Log, Pending};
+use storage::value::ValueType;
+use storage::value::stream::{self, ConsumerGroup, ConsumerId, Id, PendingEntry, StreamLog};
 
-use super::groups::{Created, no_key_or_group, touch_consumer};
+use super::groups::{ConsumerCreated, no_key_or_group, touch_consumer};
 use super::propagation::{PendingState, propagate_consumer, propagate_pending, propagate_position};
 use super::{ids, stream_mut, stream_of};
 
@@ -17,7 +17,7 @@ const COUNT: i64 = 100;
 /// XAUTOCLAIM checks at most `count * ATTEMPTS_PER_ENTRY` pending entries.
 const ATTEMPTS_PER_ENTRY: i64 = 10;
 
-/// The options for claimed entries.
+/// How XCLAIM or XAUTOCLAIM claims each entry for `consumer`.
 struct Claim {
     consumer: ConsumerId,
     /// The minimum idle time in milliseconds. Entries with a shorter idle time are not claimed.
@@ -32,6 +32,7 @@ struct Claim {
     force: bool,
 }
 
+/// The result of trying to claim one entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
     Claimed,
@@ -39,44 +40,48 @@ enum Outcome {
     /// entries.
     Gone,
     /// The entry was not changed.
-    Left,
+    Unchanged,
 }
 
 impl Claim {
-    fn run(&self, group: &mut Group, log: &Log, id: Id) -> Outcome {
+    /// Tries to claim the entry `id`. An entry that XNACK has left without a consumer can be
+    /// claimed regardless of its idle time.
+    fn run(&self, group: &mut ConsumerGroup, log: &StreamLog, id: Id) -> Outcome {
         if log.get(id).is_none() {
-            return if group.remove_pending(id) { Outcome::Gone } else { Outcome::Left };
+            return if group.remove_pending(id) { Outcome::Gone } else { Outcome::Unchanged };
         }
+
         let count = match group.pending(id) {
             Some(pending) => {
                 let idle = self.now.wrapping_sub(pending.delivery_time);
                 if pending.consumer.is_some() && self.min_idle > 0 && idle < self.min_idle {
-                    return Outcome::Left;
+                    return Outcome::Unchanged;
                 }
                 pending.delivery_count
             }
             None if self.force => 1,
-            None => return Outcome::Left,
+            None => return Outcome::Unchanged,
         };
+
         let counted = stream::COUNT_MAX.min(count + u64::from(!self.just_id));
         let count = self.delivery_count.unwrap_or(counted);
-        group.set_pending(id, Pending::new(self.consumer, self.delivery_time, count));
+        group.set_pending(id, PendingEntry::new(self.consumer, self.delivery_time, count));
         group.consumer_mut(self.consumer).active_time = self.now;
         Outcome::Claimed
     }
 
     /// Runs the claim. Adds the new state of the pending entry to `states`. If the entry was
     /// removed, adds its old state instead.
-    fn run_and_note(
+    fn run_and_record(
         &self,
-        group: &mut Group,
-        log: &Log,
+        group: &mut ConsumerGroup,
+        log: &StreamLog,
         id: Id,
         states: &mut Vec<PendingState>,
     ) -> Outcome {
         let before = group.pending(id).copied();
         let outcome = self.run(group, log, id);
-        if outcome != Outcome::Left
+        if outcome != Outcome::Unchanged
             && let Some(pending) = group.pending(id).copied().or(before)
         {
             states.push(PendingState::of(group, id, pending));
@@ -84,7 +89,7 @@ impl Claim {
         outcome
     }
 
-    fn reply(&self, reply: &mut Reply, log: &Log, claimed: &[Id]) {
+    fn reply(&self, reply: &mut Reply, log: &StreamLog, claimed: &[Id]) {
         reply.array(claimed.len());
         for &id in claimed {
             match log.get(id) {
@@ -105,6 +110,7 @@ pub(super) fn check_group(ctx: &mut Context<'_>, key: &Key<'_>) -> Result<(), Er
     found.map(|_| ()).ok_or_else(|| no_key_or_group(key, name))
 }
 
+/// The options of XCLAIM that follow the IDs.
 #[derive(Default)]
 struct Options {
     delivery_time: Option<i64>,
@@ -148,29 +154,35 @@ impl Options {
 /// XCLAIM key group consumer min-idle-time id [id …] [IDLE ms] [TIME unix-time-milliseconds]
 /// [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]
 pub(crate) fn xclaim(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, db, now) = (ctx.key(1), ctx.client.db, ctx.unix_ms() as i64);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let now = ctx.unix_ms() as i64;
     check_group(ctx, &key)?;
     let min_idle = parse_i64(ctx.args.at(4))
         .map_err(|_| Error::err("Invalid min-idle-time argument for XCLAIM"))?;
     let wanted: Vec<Id> = ctx.args.iter_from(5).map_while(ids::try_parse).collect();
     let options = Options::parse(ctx.cursor(5 + wanted.len()), now)?;
+
     let Some(record) = ctx.core.keyspace.lookup_again(db, &key) else { return Ok(()) };
     let Some((group, log, counters)) = stream_mut(record)?.group_mut(ctx.args.at(2)) else {
         return Ok(());
     };
-    let (advanced, is_from_log) = (options.last_id > group.last_id, ctx.client.replays());
+
+    let advanced = options.last_id > group.last_id;
+    let is_from_log = ctx.client.replays();
     if is_from_log && wanted == [options.last_id] {
-        // XREADGROUP is logged in this form. The delivery counts for `entries-read`.
+        // XREADGROUP is propagated in this form, so count the delivery in `entries-read`.
         group.advance(options.last_id, counters);
     }
     group.last_id = group.last_id.max(options.last_id);
+
     let (consumer, created) = touch_consumer(group, ctx.args.at(3), now);
     let claim = Claim {
         consumer,
         min_idle,
         now,
-        // A time in the future or before the epoch is replaced by the current time. A time from the
-        // log stays, because the clock of the primary may be ahead.
+        // A time in the future or before the epoch is replaced by the current time, except on
+        // replay, because the clock of the primary may be ahead.
         delivery_time: options
             .delivery_time
             .filter(|at| is_from_log || (0..=now).contains(at))
@@ -179,20 +191,26 @@ pub(crate) fn xclaim(ctx: &mut Context<'_>) -> Result<(), Error> {
         just_id: options.just_id,
         force: options.force,
     };
-    let (mut claimed, mut states) = (Vec::new(), Vec::new());
+
+    let mut claimed = Vec::new();
+    let mut states = Vec::new();
     for id in wanted {
-        if claim.run_and_note(group, log, id, &mut states) == Outcome::Claimed {
+        if claim.run_and_record(group, log, id, &mut states) == Outcome::Claimed {
             claimed.push(id);
         }
     }
+
     claim.reply(&mut ctx.client.reply, log, &claimed);
-    let (last_id, entries_read) = (group.last_id, group.entries_read);
+    let last_id = group.last_id;
+    let entries_read = group.entries_read;
     if !claimed.is_empty() && group.has_claim_order() {
         // IDLE, TIME and FORCE can shorten the wait of XREADGROUP with CLAIM.
-        ctx.core.keyspace.signal_ready(db, &key, Type::Stream);
+        ctx.core.keyspace.signal_ready(db, &key, ValueType::Stream);
     }
+
     if advanced {
-        // The position comes first, so that no XCLAIM counts as a first delivery.
+        // Propagate the group's position first. An XCLAIM that advanced it on the replica would be
+        // counted there as a first delivery.
         propagate_position(ctx, &key, ctx.args.at(2), last_id, entries_read);
         ctx.core.keyspace.dirty += u64::from(states.is_empty());
     }
@@ -201,10 +219,16 @@ pub(crate) fn xclaim(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// Counts and propagates the changes of XCLAIM or XAUTOCLAIM.
-fn report_changes(ctx: &mut Context<'_>, key: &Key<'_>, created: Created, states: &[PendingState]) {
-    let (group, consumer) = (ctx.args.at(2), ctx.args.at(3));
+fn report_changes(
+    ctx: &mut Context<'_>,
+    key: &Key<'_>,
+    created: ConsumerCreated,
+    states: &[PendingState],
+) {
+    let group = ctx.args.at(2);
+    let consumer = ctx.args.at(3);
     ctx.core.keyspace.dirty += states.len() as u64;
-    ctx.core.keyspace.note_pending_entries(ctx.client.db, key);
+    ctx.core.keyspace.track_pending_entries(ctx.client.db, key);
     if created.is_new() {
         propagate_consumer(ctx, key, group, consumer, states);
     }
@@ -213,21 +237,21 @@ fn report_changes(ctx: &mut Context<'_>, key: &Key<'_>, created: Created, states
     created.report(ctx, key);
 }
 
-struct Search {
+struct AutoClaimOptions {
     min_idle: i64,
     start: Id,
     count: i64,
     just_id: bool,
 }
 
-impl Search {
+impl AutoClaimOptions {
     fn parse(ctx: &Context<'_>) -> Result<Self, Error> {
         /// The maximum COUNT of Redis. More ids would not fit into memory.
         const COUNT_MAX: i64 = i64::MAX / Id::BYTES as i64;
         let min_idle = parse_i64(ctx.args.at(4))
             .map_err(|_| Error::err("Invalid min-idle-time argument for XAUTOCLAIM"))?;
         let start = ids::parse_start(ctx.args.at(5))?;
-        let mut search = Search { min_idle, start, count: COUNT, just_id: false };
+        let mut search = AutoClaimOptions { min_idle, start, count: COUNT, just_id: false };
         let mut options = ctx.cursor(6);
         while options.remaining() > 0 {
             if options.remaining() > 1 && options.take_word("COUNT") {
@@ -245,17 +269,21 @@ impl Search {
 
 /// XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]
 pub(crate) fn xautoclaim(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, db, now) = (ctx.key(1), ctx.client.db, ctx.unix_ms() as i64);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let now = ctx.unix_ms() as i64;
     // As in Redis, an invalid argument is reported before a missing group.
     let found = check_group(ctx, &key);
-    let search = Search::parse(ctx)?;
+    let search = AutoClaimOptions::parse(ctx)?;
     found?;
+
     let Some(record) = ctx.core.keyspace.lookup_again(db, &key) else { return Ok(()) };
     let Some((group, log, _)) = stream_mut(record)?.group_mut(ctx.args.at(2)) else {
         return Ok(());
     };
+
     let (consumer, created) = touch_consumer(group, ctx.args.at(3), now);
-    let Search { min_idle, just_id, .. } = search;
+    let AutoClaimOptions { min_idle, just_id, .. } = search;
     let claim = Claim {
         consumer,
         min_idle,
@@ -265,31 +293,38 @@ pub(crate) fn xautoclaim(ctx: &mut Context<'_>) -> Result<(), Error> {
         just_id,
         force: false,
     };
-    let (mut claimed, mut gone, mut next) = (Vec::new(), Vec::new(), Some(search.start));
+
+    let mut claimed = Vec::new();
+    let mut gone = Vec::new();
+    let mut next = Some(search.start);
     let mut states = Vec::new();
-    let (mut left, mut attempts) = (search.count, search.count.saturating_mul(ATTEMPTS_PER_ENTRY));
+    let mut left = search.count;
+    let mut attempts = search.count.saturating_mul(ATTEMPTS_PER_ENTRY);
     while left > 0 && attempts > 0 {
         let Some(id) = next.and_then(|from| first_pending(group, from)) else { break };
         next = id.next();
         attempts -= 1;
-        match claim.run_and_note(group, log, id, &mut states) {
+        match claim.run_and_record(group, log, id, &mut states) {
             Outcome::Claimed => claimed.push(id),
             Outcome::Gone => gone.push(id),
-            Outcome::Left => continue,
+            Outcome::Unchanged => continue,
         }
         left -= 1;
     }
+
     let next = next.and_then(|from| first_pending(group, from)).unwrap_or(Id::MIN);
     let reply = &mut ctx.client.reply;
     reply.array(3);
     ids::reply_id(reply, next);
     claim.reply(reply, log, &claimed);
     reply.array(gone.len());
-    gone.iter().for_each(|&id| ids::reply_id(reply, id));
+    for &id in gone.iter() {
+        ids::reply_id(reply, id);
+    }
     report_changes(ctx, &key, created, &states);
     Ok(())
 }
 
-fn first_pending(group: &Group, from: Id) -> Option<Id> {
+fn first_pending(group: &ConsumerGroup, from: Id) -> Option<Id> {
     group.pending_from(from).next().map(|(id, _)| id)
 }

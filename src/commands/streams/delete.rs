@@ -1,34 +1,35 @@
-//! XDELEX and XACKDEL delete entries with regard to the consumer groups. Both are propagated as
-//! XACK and XDEL, which every replica understands.
+//! XDELEX and XACKDEL: delete entries, taking references from consumer groups into account. Both
+//! are propagated as XACK and XDEL, which every replica understands.
 
 use base::resp::cursor::parse_range;
 use base::resp::{Cursor, Error};
 use node::dispatch::Context;
 use storage::keyspace::Key;
 use storage::value::Stream;
-use storage::value::stream::{Acknowledged, Id, References};
+use storage::value::stream::{Acknowledged, Id, ReferencePolicy};
 
 use super::propagation::{propagate_acknowledged, propagate_ids};
 use super::{changed, ids, stream_mut, stream_of};
 
 /// Parses KEEPREF, DELREF or ACKED, if that is the next argument.
-pub(super) fn take_references(cursor: &mut Cursor<'_>) -> Option<References> {
+pub(super) fn take_references(cursor: &mut Cursor<'_>) -> Option<ReferencePolicy> {
     let words = [
-        ("KEEPREF", References::Keep),
-        ("DELREF", References::Delete),
-        ("ACKED", References::Respect),
+        ("KEEPREF", ReferencePolicy::Keep),
+        ("DELREF", ReferencePolicy::Delete),
+        ("ACKED", ReferencePolicy::Respect),
     ];
     words.into_iter().find(|(word, _)| cursor.take_word(word)).map(|(_, references)| references)
 }
 
 struct Options<'a> {
-    references: References,
+    references: ReferencePolicy,
     ids: Vec<&'a [u8]>,
 }
 
 impl<'a> Options<'a> {
     fn parse(mut cursor: Cursor<'a>) -> Result<Self, Error> {
-        let (mut references, mut ids) = (None, None);
+        let mut references = None;
+        let mut ids = None;
         while cursor.remaining() > 0 {
             if cursor.remaining() > 1 && cursor.take_word("IDS") {
                 let count = parse_range(cursor.required()?, 1, i64::MAX)
@@ -64,14 +65,22 @@ struct Changes {
 }
 
 impl Changes {
-    /// Returns an outcome for each ID.
-    fn delete(&mut self, stream: &mut Stream, ids: &[Id], references: References) -> Vec<Outcome> {
+    /// Deletes the entries that `references` allows. Returns an outcome for each ID.
+    fn delete(
+        &mut self,
+        stream: &mut Stream,
+        ids: &[Id],
+        references: ReferencePolicy,
+    ) -> Vec<Outcome> {
         let mut referenced = Vec::new();
         match references {
-            References::Respect => referenced = stream.referenced(ids.to_vec()),
-            References::Delete => self.acknowledged = stream.acknowledge_everywhere(ids.to_vec()),
-            References::Keep => {}
+            ReferencePolicy::Respect => referenced = stream.referenced(ids.to_vec()),
+            ReferencePolicy::Delete => {
+                self.acknowledged = stream.acknowledge_everywhere(ids.to_vec())
+            }
+            ReferencePolicy::Keep => {}
         }
+
         let delete = |&id: &Id| {
             if referenced.binary_search(&id).is_ok() {
                 Outcome::Referenced
@@ -91,21 +100,24 @@ impl Changes {
         stream: &mut Stream,
         name: &[u8],
         ids: &[Id],
-        references: References,
+        references: ReferencePolicy,
     ) -> Vec<Outcome> {
         let (group, _, _) = stream.group_mut(name).expect("the caller has found the group");
-        let (places, own): (Vec<usize>, Vec<Id>) =
+        let (positions, pending_ids): (Vec<usize>, Vec<Id>) =
             ids.iter().copied().enumerate().filter(|&(_, id)| group.remove_pending(id)).unzip();
+
         let mut outcomes = vec![Outcome::NotFound; ids.len()];
-        for (place, outcome) in places.into_iter().zip(self.delete(stream, &own, references)) {
-            outcomes[place] = match outcome {
+        for (position, outcome) in
+            positions.into_iter().zip(self.delete(stream, &pending_ids, references))
+        {
+            outcomes[position] = match outcome {
                 Outcome::Referenced => Outcome::Referenced,
                 // As in Redis, a pending entry that was deleted earlier counts as deleted.
                 Outcome::Deleted | Outcome::NotFound => Outcome::Deleted,
             };
         }
-        if !own.is_empty() {
-            self.acknowledged.push((name.into(), own));
+        if !pending_ids.is_empty() {
+            self.acknowledged.push((name.into(), pending_ids));
         }
         outcomes
     }
@@ -121,8 +133,10 @@ pub(crate) fn xackdel(ctx: &mut Context<'_>) -> Result<(), Error> {
     delete(ctx, Some(ctx.args.at(2)))
 }
 
+/// Runs XACKDEL for `group`, or XDELEX if `group` is `None`.
 fn delete(ctx: &mut Context<'_>, group: Option<&[u8]>) -> Result<(), Error> {
-    let (key, db) = (ctx.key(1), ctx.client.db);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
     let exists = match ctx.core.keyspace.lookup_write(db, &key) {
         Some(record) => {
             let stream = stream_of(&record)?;
@@ -130,28 +144,37 @@ fn delete(ctx: &mut Context<'_>, group: Option<&[u8]>) -> Result<(), Error> {
         }
         None => false,
     };
+
     let Options { references, ids } = Options::parse(ctx.cursor(2 + usize::from(group.is_some())))?;
     let reply = &mut ctx.client.reply;
     let record = match ctx.core.keyspace.lookup_again(db, &key) {
         Some(record) if exists => record,
         _ => {
             reply.array(ids.len());
-            ids.iter().for_each(|_| reply.int(Outcome::NotFound as i64));
+            for _ in &ids {
+                reply.int(Outcome::NotFound as i64);
+            }
             return Ok(());
         }
     };
-    let (stream, ids) = (stream_mut(record)?, ids::parse_all(ids.into_iter())?);
+
+    let stream = stream_mut(record)?;
+    let ids = ids::parse_all(ids.into_iter())?;
     let mut changes = Changes::default();
     let outcomes = match group {
         Some(group) => changes.acknowledge_and_delete(stream, group, &ids, references),
         None => changes.delete(stream, &ids, references),
     };
+
     reply.array(outcomes.len());
-    outcomes.into_iter().for_each(|outcome| reply.int(outcome as i64));
+    for outcome in outcomes {
+        reply.int(outcome as i64);
+    }
     report(ctx, &key, &changes.acknowledged, &changes.deleted);
     Ok(())
 }
 
+/// Counts and propagates the changes. `acknowledged` has the IDs by group name.
 fn report(
     ctx: &mut Context<'_>,
     key: &Key<'_>,
@@ -163,7 +186,7 @@ fn report(
     } else if !acknowledged.is_empty() {
         ctx.core.keyspace.dirty += 1;
     }
-    ctx.core.keyspace.note_pending_entries(ctx.client.db, key);
+    ctx.core.keyspace.track_pending_entries(ctx.client.db, key);
     propagate_acknowledged(ctx, key, acknowledged);
     propagate_ids(ctx, &[b"XDEL", key.bytes()], deleted);
 }

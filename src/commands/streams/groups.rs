@@ -4,18 +4,21 @@ use base::resp::{Cursor, Error};
 use base::text::error_text;
 use node::dispatch::Context;
 use storage::keyspace::Key;
-use storage::value::stream::{ConsumerId, Group, Id};
-use storage::value::{NewValue, Stream, Type, Value};
+use storage::value::stream::{ConsumerGroup, ConsumerId, Id};
+use storage::value::{NewValue, Stream, Value, ValueType};
 
 use super::{changed_quietly, ids, no_group, stream_mut, stream_of};
 
 /// XACK key group id [id …]
 pub(crate) fn xack(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, db, name) = (ctx.key(1), ctx.client.db, ctx.args.at(2));
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let name = ctx.args.at(2);
     let exists = match ctx.core.keyspace.lookup_read(db, &key) {
         Some(record) => stream_of(record)?.group(name).is_some(),
         None => false,
     };
+
     let mut acknowledged = 0;
     if exists {
         let ids = ids::parse_all(ctx.args.iter_from(3))?;
@@ -25,12 +28,14 @@ pub(crate) fn xack(ctx: &mut Context<'_>) -> Result<(), Error> {
             acknowledged = ids.into_iter().filter(|&id| group.remove_pending(id)).count();
         }
     }
+
     ctx.core.keyspace.dirty += acknowledged as u64;
-    ctx.core.keyspace.note_pending_entries(db, &key);
+    ctx.core.keyspace.track_pending_entries(db, &key);
     ctx.client.reply.int(acknowledged as i64);
     Ok(())
 }
 
+/// The options of XGROUP CREATE and XGROUP SETID.
 #[derive(Default)]
 struct Options {
     mkstream: bool,
@@ -38,6 +43,7 @@ struct Options {
 }
 
 impl Options {
+    /// Parses the options. `creates` is true for CREATE, which alone accepts MKSTREAM.
     fn parse(ctx: &Context<'_>, mut cursor: Cursor<'_>, creates: bool) -> Result<Self, Error> {
         let mut options = Options::default();
         while cursor.remaining() > 0 {
@@ -79,7 +85,10 @@ fn existing<'c>(ctx: &'c mut Context<'_>, key: &Key<'_>) -> Result<&'c mut Strea
 }
 
 /// Returns the group in the third argument. Fails if the stream or the group does not exist.
-fn existing_group<'c>(ctx: &'c mut Context<'_>, key: &Key<'_>) -> Result<&'c mut Group, Error> {
+fn existing_group<'c>(
+    ctx: &'c mut Context<'_>,
+    key: &Key<'_>,
+) -> Result<&'c mut ConsumerGroup, Error> {
     let name = ctx.args.at(3);
     let stream = existing(ctx, key)?;
     stream.group_mut(name).map(|(group, _, _)| group).ok_or_else(|| no_group(name, key))
@@ -90,15 +99,20 @@ pub(crate) fn xgroup_create(ctx: &mut Context<'_>) -> Result<(), Error> {
     /// The number of arguments with all options.
     const ARGS_MAX: usize = 8;
     let options = Options::parse(ctx, ctx.cursor(5), true)?;
-    let (key, db, name, id) = (ctx.key(2), ctx.client.db, ctx.args.at(3), ctx.args.at(4));
+    let key = ctx.key(2);
+    let db = ctx.client.db;
+    let name = ctx.args.at(3);
+    let id = ctx.args.at(4);
     let too_many = ctx.args.len() > ARGS_MAX;
     let syntax = syntax(ctx);
+
     let busy = || Error::Custom("BUSYGROUP Consumer Group name already exists".into());
     let group_from = |last_id: Id| match id {
         _ if too_many => Err(syntax.clone()),
-        b"$" => Ok(Group::new(last_id, options.entries_read)),
-        _ => Ok(Group::new(ids::parse_strict(id)?, options.entries_read)),
+        b"$" => Ok(ConsumerGroup::new(last_id, options.entries_read)),
+        _ => Ok(ConsumerGroup::new(ids::parse_strict(id)?, options.entries_read)),
     };
+
     match ctx.core.keyspace.lookup_write(db, &key) {
         Some(record) => {
             let stream = stream_mut(record)?;
@@ -115,6 +129,7 @@ pub(crate) fn xgroup_create(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
         None => return Err(no_key()),
     }
+
     ctx.client.reply.ok();
     changed_quietly(ctx, "xgroup-create", &key, 1);
     Ok(())
@@ -123,15 +138,21 @@ pub(crate) fn xgroup_create(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// XGROUP SETID key group id | $ [ENTRIESREAD entries-read]
 pub(crate) fn xgroup_setid(ctx: &mut Context<'_>) -> Result<(), Error> {
     let options = Options::parse(ctx, ctx.cursor(5), false)?;
-    let (key, name, id) = (ctx.key(2), ctx.args.at(3), ctx.args.at(4));
-    let (args, syntax) = (ctx.args.len(), syntax(ctx));
+    let key = ctx.key(2);
+    let name = ctx.args.at(3);
+    let id = ctx.args.at(4);
+    let args = ctx.args.len();
+    let syntax = syntax(ctx);
     let stream = existing(ctx, &key)?;
     let Some((group, _, counters)) = stream.group_mut(name) else {
         return Err(no_group(name, &key));
     };
+
+    // SETID has five arguments, or seven with ENTRIESREAD.
     if args != 5 && args != 7 {
         return Err(syntax);
     }
+
     group.last_id = if id == b"$" { counters.last_id } else { ids::parse_any(id, 0)? };
     group.entries_read = options.entries_read;
     ctx.client.reply.ok();
@@ -141,22 +162,25 @@ pub(crate) fn xgroup_setid(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// XGROUP DESTROY key group
 pub(crate) fn xgroup_destroy(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, name) = (ctx.key(2), ctx.args.at(3));
+    let key = ctx.key(2);
+    let name = ctx.args.at(3);
     let removed = existing(ctx, &key)?.remove_group(name);
     ctx.client.reply.int(removed.is_some().into());
     if let Some(group) = removed {
         ctx.core.keyspace.discard(Value::Stream(Box::new(group)));
-        ctx.core.keyspace.note_pending_entries(ctx.client.db, &key);
+        ctx.core.keyspace.track_pending_entries(ctx.client.db, &key);
         changed_quietly(ctx, "xgroup-destroy", &key, 1);
         // Unblocks the clients that wait for entries of the group.
-        ctx.core.keyspace.signal_ready(ctx.client.db, &key, Type::Stream);
+        ctx.core.keyspace.signal_ready(ctx.client.db, &key, ValueType::Stream);
     }
     Ok(())
 }
 
 /// XGROUP CREATECONSUMER key group consumer
 pub(crate) fn xgroup_createconsumer(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, name, now) = (ctx.key(2), ctx.args.at(4), ctx.unix_ms() as i64);
+    let key = ctx.key(2);
+    let name = ctx.args.at(4);
+    let now = ctx.unix_ms() as i64;
     let created = existing_group(ctx, &key)?.create_consumer(name, now).is_some();
     ctx.client.reply.int(created.into());
     if created {
@@ -167,7 +191,8 @@ pub(crate) fn xgroup_createconsumer(ctx: &mut Context<'_>) -> Result<(), Error> 
 
 /// XGROUP DELCONSUMER key group consumer
 pub(crate) fn xgroup_delconsumer(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, name) = (ctx.key(2), ctx.args.at(4));
+    let key = ctx.key(2);
+    let name = ctx.args.at(4);
     let removed = existing_group(ctx, &key)?.remove_consumer(name);
     ctx.client.reply.int(removed.unwrap_or(0) as i64);
     if removed.is_some() {
@@ -201,30 +226,35 @@ pub(crate) fn xgroup_help(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// Returns the error that most commands use for a missing group.
 pub(super) fn no_key_or_group(key: &Key<'_>, group: &[u8]) -> Error {
-    let (key, group) = (error_text(key.bytes()), error_text(group));
+    let key = error_text(key.bytes());
+    let group = error_text(group);
     Error::Custom(format!("NOGROUP No such key '{key}' or consumer group '{group}'").into())
 }
 
 /// Finds or creates a consumer, and updates its `seen_time`. The caller must then call
-/// `Created::report`.
-pub(super) fn touch_consumer(group: &mut Group, name: &[u8], now: i64) -> (ConsumerId, Created) {
+/// `ConsumerCreated::report`.
+pub(super) fn touch_consumer(
+    group: &mut ConsumerGroup,
+    name: &[u8],
+    now: i64,
+) -> (ConsumerId, ConsumerCreated) {
     match group.find_consumer(name) {
         Some(consumer) => {
             group.consumer_mut(consumer).seen_time = now;
-            (consumer, Created(false))
+            (consumer, ConsumerCreated(false))
         }
         None => {
             let consumer = group.create_consumer(name, now).expect("no consumer has this name");
-            (consumer, Created(true))
+            (consumer, ConsumerCreated(true))
         }
     }
 }
 
 /// Whether the consumer was created. The caller must call `report`.
 #[must_use]
-pub(super) struct Created(bool);
+pub(super) struct ConsumerCreated(bool);
 
-impl Created {
+impl ConsumerCreated {
     pub(super) fn is_new(&self) -> bool {
         self.0
     }

@@ -1,11 +1,15 @@
 //! Idempotent XADD: the options IDMP and IDMPAUTO, XCFGSET and XIDMPRECORD.
+//!
+//! For each producer, a stream keeps *records* that map the idempotent IDs of recent messages to
+//! the IDs of their entries, so that XADD can recognize a repeated message. The *window* limits the
+//! age and the number of these records.
 
 use base::resp::{Cursor, Error};
 use node::core::value_limits::idempotency_window;
 use node::dispatch::Context;
 use storage::keyspace::Key;
 use storage::value::Value;
-use storage::value::stream::{Id, Message, Window};
+use storage::value::stream::{Id, IdempotencyWindow, MessageKey};
 
 use super::{ids, stream_mut, stream_of};
 
@@ -15,13 +19,13 @@ const OLD_RECORD_MS: u64 = 1000;
 
 /// The option IDMP or IDMPAUTO.
 #[derive(Clone, Copy)]
-pub(super) struct Idempotent<'a> {
+pub(super) struct IdempotentOption<'a> {
     pub(super) producer: &'a [u8],
-    /// `None` if the content of the message names it.
+    /// `None` for IDMPAUTO, which derives the ID from the content of the message.
     pub(super) idempotent_id: Option<&'a [u8]>,
 }
 
-impl<'a> Idempotent<'a> {
+impl<'a> IdempotentOption<'a> {
     /// Parses the option into `found`. Returns false if the next argument is not this option.
     pub(super) fn take(cursor: &mut Cursor<'a>, found: &mut Option<Self>) -> Result<bool, Error> {
         let (name, producer, idempotent_id) = if cursor.remaining() > 2 && cursor.take_word("IDMP")
@@ -32,9 +36,10 @@ impl<'a> Idempotent<'a> {
         } else {
             return Ok(false);
         };
+
         let empty =
             |what| Error::err(format_args!("syntax error, {name} requires a non-empty {what} ID"));
-        if found.replace(Idempotent { producer, idempotent_id }).is_some() {
+        if found.replace(IdempotentOption { producer, idempotent_id }).is_some() {
             Err(Error::err("syntax error, IDMP/IDMPAUTO specified multiple times"))
         } else if producer.is_empty() {
             Err(empty("producer"))
@@ -51,21 +56,25 @@ impl<'a> Idempotent<'a> {
 pub(super) fn propagate_duplicate(
     ctx: &mut Context<'_>,
     key: &Key<'_>,
-    Message { producer, idempotent_id }: Message<'_>,
+    MessageKey { producer, idempotent_id }: MessageKey<'_>,
     id: Id,
 ) {
     ctx.propagate(&[b"XADD", key.bytes(), b"IDMP", producer, idempotent_id, &id.text(), b"", b""]);
 }
 
 /// Parses the options of XCFGSET. A missing option keeps its value from `window`.
-fn parse_window(mut cursor: Cursor<'_>, window: Window) -> Result<Window, Error> {
-    let (mut duration_s, mut size) = (None, None);
+fn parse_window(
+    mut cursor: Cursor<'_>,
+    window: IdempotencyWindow,
+) -> Result<IdempotencyWindow, Error> {
+    let mut duration_s = None;
+    let mut size = None;
     while cursor.remaining() > 0 {
         let has_value = cursor.remaining() > 1;
         let (name, value, max, unit) = if has_value && cursor.take_word("IDMP-DURATION") {
-            ("IDMP-DURATION", &mut duration_s, Window::DURATION_S_MAX, "seconds")
+            ("IDMP-DURATION", &mut duration_s, IdempotencyWindow::DURATION_S_MAX, "seconds")
         } else if has_value && cursor.take_word("IDMP-MAXSIZE") {
-            ("IDMP-MAXSIZE", &mut size, Window::SIZE_MAX, "entries")
+            ("IDMP-MAXSIZE", &mut size, IdempotencyWindow::SIZE_MAX, "entries")
         } else {
             return Err(Error::Syntax);
         };
@@ -77,10 +86,11 @@ fn parse_window(mut cursor: Cursor<'_>, window: Window) -> Result<Window, Error>
             return Err(Error::err(format_args!("{name} must be between 1 and {max} {unit}")));
         }
     }
+
     if duration_s.is_none() && size.is_none() {
         return Err(Error::err("At least one parameter must be specified"));
     }
-    Ok(Window {
+    Ok(IdempotencyWindow {
         duration_s: duration_s.unwrap_or(window.duration_s),
         size: size.unwrap_or(window.size),
     })
@@ -88,7 +98,9 @@ fn parse_window(mut cursor: Cursor<'_>, window: Window) -> Result<Window, Error>
 
 /// XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]
 pub(crate) fn xcfgset(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, db, options) = (ctx.key(1), ctx.client.db, ctx.cursor(2));
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let options = ctx.cursor(2);
     let configured = idempotency_window(ctx.core);
     let keyspace = &mut ctx.core.keyspace;
     let stream = stream_mut(keyspace.lookup_write(db, &key).ok_or(Error::NoSuchKey)?)?;
@@ -98,20 +110,24 @@ pub(crate) fn xcfgset(ctx: &mut Context<'_>) -> Result<(), Error> {
     if window == before {
         return Ok(());
     }
+
     let old_records = stream.set_window(window, configured);
     keyspace.discard(Value::Stream(Box::new(old_records)));
-    keyspace.note_stream(db, &key);
+    keyspace.track_stream(db, &key);
     keyspace.dirty += 1;
-    // A replica may have other directives, so it gets both values.
-    let (duration, size) = (window.duration_s.to_string(), window.size.to_string());
-    let (duration, size) = (duration.as_bytes(), size.as_bytes());
+
+    // A replica may be configured with other defaults, so both values are propagated.
+    let duration = window.duration_s.to_string();
+    let size = window.size.to_string();
+    let duration = duration.as_bytes();
+    let size = size.as_bytes();
     ctx.propagate(&[b"XCFGSET", key.bytes(), b"IDMP-DURATION", duration, b"IDMP-MAXSIZE", size]);
     Ok(())
 }
 
 /// XIDMPRECORD key producer idempotent-id id
 pub(crate) fn xidmprecord(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let message = Message { producer: ctx.args.at(2), idempotent_id: ctx.args.at(3) };
+    let message = MessageKey { producer: ctx.args.at(2), idempotent_id: ctx.args.at(3) };
     let id = ids::parse_strict(ctx.args.at(4))?;
     if message.producer.is_empty() {
         return Err(Error::err("producer ID must be non-empty"));
@@ -119,11 +135,16 @@ pub(crate) fn xidmprecord(ctx: &mut Context<'_>) -> Result<(), Error> {
     if message.idempotent_id.is_empty() {
         return Err(Error::err("idempotent ID must be non-empty"));
     }
-    let (key, db, now_ms) = (ctx.key(1), ctx.client.db, ctx.unix_ms());
-    let (configured, is_from_log) = (idempotency_window(ctx.core), ctx.client.replays());
+
+    let key = ctx.key(1);
+    let db = ctx.client.db;
+    let now_ms = ctx.unix_ms();
+    let configured = idempotency_window(ctx.core);
+    let is_from_log = ctx.client.replays();
     let keyspace = &mut ctx.core.keyspace;
     let record = keyspace.lookup_write(db, &key).ok_or(Error::NoSuchKey)?;
     let stream = stream_of(&record)?;
+
     // The log may have records of deleted entries, and may replace records that have expired.
     if !is_from_log {
         stream.log().get(id).ok_or_else(|| Error::err("No such message in stream"))?;
@@ -137,8 +158,9 @@ pub(crate) fn xidmprecord(ctx: &mut Context<'_>) -> Result<(), Error> {
             return Ok(());
         }
     }
+
     stream_mut(record)?.idempotency_mut(configured).record(message, id, now_ms + OLD_RECORD_MS);
-    keyspace.note_stream(db, &key);
+    keyspace.track_stream(db, &key);
     keyspace.dirty += 1;
     ctx.client.reply.ok();
     Ok(())

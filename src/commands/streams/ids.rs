@@ -105,15 +105,17 @@ pub(super) fn reply_entry(reply: &mut Reply, entry: &Entry<'_>) {
 
 /// Does the same as [`reply_entry`], and adds numbers to the entry's array.
 #[inline]
-pub(super) fn reply_entry_with(reply: &mut Reply, entry: &Entry<'_>, figures: &[i64]) {
-    reply.array(2 + figures.len());
+pub(super) fn reply_entry_with(reply: &mut Reply, entry: &Entry<'_>, extra: &[i64]) {
+    reply.array(2 + extra.len());
     reply_id(reply, entry.id);
     reply.array(2 * entry.len());
     for (field, value) in entry.fields() {
         reply_element(reply, field);
         reply_element(reply, value);
     }
-    figures.iter().for_each(|&figure| reply.int(figure));
+    for &number in extra {
+        reply.int(number);
+    }
 }
 
 /// Replies with an array of at most `count` entries. 0 means all.
@@ -123,15 +125,15 @@ pub(super) fn reply_entries<'a>(
     count: usize,
 ) {
     let begun = reply.array_deferred();
-    let mut given = 0;
+    let mut returned = 0;
     for entry in entries {
         reply_entry(reply, &entry);
-        given += 1;
-        if given == count {
+        returned += 1;
+        if returned == count {
             break;
         }
     }
-    reply.end(begun, given);
+    reply.end(begun, returned);
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use base::resp::cursor::parse_i64;
 use base::resp::{Error, Reply};
 use node::dispatch::Context;
-use storage::value::stream::{Group, Id, Pending};
+use storage::value::stream::{ConsumerGroup, Id, PendingEntry};
 
 use super::groups::no_key_or_group;
 use super::{ids, stream_of};
@@ -26,7 +26,9 @@ impl<'a> Selection<'a> {
             6..=9 => {}
             _ => return Err(Error::Syntax),
         }
-        let (mut first, mut min_idle) = (3, 0);
+
+        let mut first = 3;
+        let mut min_idle = 0;
         if args.at(3).eq_ignore_ascii_case(b"IDLE") {
             min_idle = parse_i64(args.at(4))?;
             if args.len() < 8 {
@@ -34,49 +36,64 @@ impl<'a> Selection<'a> {
             }
             first += 2;
         }
+
         let count = parse_i64(args.at(first + 2))?.max(0) as usize;
         let start = ids::parse_start(args.at(first))?;
         let end = ids::parse_end(args.at(first + 1))?;
         Ok(Some(Selection { start, end, count, min_idle, consumer: args.get(first + 3) }))
     }
 
-    fn reply(&self, reply: &mut Reply, group: &Group, now: i64) {
-        let range = self.end.next();
-        let within = |id: &Id| range.is_none_or(|behind| *id < behind);
+    /// Writes the pending entries of `group` that pass the filters.
+    fn reply(&self, reply: &mut Reply, group: &ConsumerGroup, now: i64) {
+        let after_end = self.end.next();
+        let within = |id: &Id| after_end.is_none_or(|after_end| *id < after_end);
+
         let begun = reply.array_deferred();
-        let mut given = 0;
-        let mut deliver = |id: Id, pending: &Pending| {
-            if given == self.count {
+        let mut returned = 0;
+        // Writes an entry if it passes the IDLE filter. Returns false once `count` is reached.
+        let mut deliver = |id: Id, pending: &PendingEntry| {
+            if returned == self.count {
                 return false;
             }
             let idle = now.wrapping_sub(pending.delivery_time);
             if pending.consumer.is_none() {
-                // A released entry has no idle time, and passes any filter for it.
+                // An entry that XNACK has released has no consumer and no idle time. It passes any
+                // IDLE filter.
                 reply_one(reply, group, id, pending, -1);
-                given += 1;
+                returned += 1;
             } else if self.min_idle == 0 || idle >= self.min_idle {
                 reply_one(reply, group, id, pending, idle.max(0));
-                given += 1;
+                returned += 1;
             }
             true
         };
+
         match self.consumer {
             None => {
-                let mut all = group.pending_from(self.start).take_while(|(id, _)| within(id));
-                let _ = all.all(|(id, pending)| deliver(id, pending));
+                let candidates = group.pending_from(self.start).take_while(|(id, _)| within(id));
+                for (id, pending) in candidates {
+                    if !deliver(id, pending) {
+                        break;
+                    }
+                }
             }
             Some(name) => {
                 let consumer = group.find_consumer(name).map(|id| group.consumer(id));
-                let all = consumer.into_iter().flat_map(|one| one.pending_from(self.start));
-                let mut all = all.take_while(within);
-                let _ = all.all(|id| group.pending(id).is_none_or(|pending| deliver(id, pending)));
+                let candidates = consumer
+                    .into_iter()
+                    .flat_map(|consumer_state| consumer_state.pending_from(self.start));
+                for id in candidates.take_while(within) {
+                    if group.pending(id).is_some_and(|pending| !deliver(id, pending)) {
+                        break;
+                    }
+                }
             }
         }
-        reply.end(begun, given);
+        reply.end(begun, returned);
     }
 }
 
-fn reply_one(reply: &mut Reply, group: &Group, id: Id, pending: &Pending, idle: i64) {
+fn reply_one(reply: &mut Reply, group: &ConsumerGroup, id: Id, pending: &PendingEntry, idle: i64) {
     reply.array(4);
     ids::reply_id(reply, id);
     reply.bulk(group.owner(pending));
@@ -86,34 +103,38 @@ fn reply_one(reply: &mut Reply, group: &Group, id: Id, pending: &Pending, idle: 
 
 /// Writes the summary: the number of pending entries, the first and the last id, and the number of
 /// pending entries of each consumer.
-fn reply_summary(reply: &mut Reply, group: &Group) {
+fn reply_summary(reply: &mut Reply, group: &ConsumerGroup) {
     reply.array(4);
     reply.int(group.pending_len() as i64);
-    let mut all = group.pending_from(Id::MIN).map(|(id, _)| id);
-    let Some(first) = all.next() else {
+    let mut pending_ids = group.pending_from(Id::MIN).map(|(id, _)| id);
+    let Some(first) = pending_ids.next() else {
         reply.null();
         reply.null();
         reply.null_array();
         return;
     };
-    let last = all.next_back().unwrap_or(first);
+
+    let last = pending_ids.next_back().unwrap_or(first);
     ids::reply_id(reply, first);
     ids::reply_id(reply, last);
+
     let begun = reply.array_deferred();
-    let mut given = 0;
+    let mut returned = 0;
     for consumer in group.consumers().filter(|consumer| consumer.pending_len() > 0) {
         reply.array(2);
         reply.bulk(consumer.name());
         reply.bulk_int(consumer.pending_len() as i64);
-        given += 1;
+        returned += 1;
     }
-    reply.end(begun, given);
+    reply.end(begun, returned);
 }
 
 /// XPENDING key group [[IDLE min-idle-time] start end count [consumer]]
 pub(crate) fn xpending(ctx: &mut Context<'_>) -> Result<(), Error> {
     let selection = Selection::parse(ctx)?;
-    let (key, name, now) = (ctx.key(1), ctx.args.at(2), ctx.unix_ms() as i64);
+    let key = ctx.key(1);
+    let name = ctx.args.at(2);
+    let now = ctx.unix_ms() as i64;
     let group = match ctx.core.keyspace.lookup_read(ctx.client.db, &key) {
         Some(record) => stream_of(record)?.group(name),
         None => None,

@@ -1,17 +1,19 @@
-//! Propagation of entries that were delivered to consumers. Replicas and the append-only file get
-//! the state of each pending entry, so that they reproduce the consumer group exactly (Redis:
+//! Propagation of entries that were delivered to consumers. Replicas and the AOF get the state of
+//! each pending entry, so that they reproduce the consumer group exactly (Redis:
 //! streamPropagateXCLAIM, streamPropagateGroupID).
 
 use node::dispatch::Context;
 use storage::keyspace::Key;
-use storage::value::stream::{Group, Id, Pending};
+use storage::value::stream::{ConsumerGroup, Id, PendingEntry};
 
-/// The most ids in one propagated command.
+/// The maximum number of ids in one propagated command.
 const IDS_PER_COMMAND: usize = 1000;
 
+/// A copy of a pending entry, taken when a command changes it and propagated afterwards.
 pub(super) struct PendingState {
     id: Id,
-    /// `None` if the entry was released, and is no longer pending.
+    /// `None` for an entry that had no consumer after XNACK and has now been removed from the
+    /// pending entries. It is propagated as XACK.
     consumer: Option<Box<[u8]>>,
     delivery_time: i64,
     delivery_count: u64,
@@ -21,7 +23,7 @@ pub(super) struct PendingState {
 
 impl PendingState {
     /// The state of an entry that is or was pending.
-    pub(super) fn of(group: &Group, id: Id, pending: Pending) -> PendingState {
+    pub(super) fn of(group: &ConsumerGroup, id: Id, pending: PendingEntry) -> PendingState {
         PendingState {
             id,
             consumer: pending.consumer.map(|id| group.consumer(id).name().into()),
@@ -58,7 +60,8 @@ pub(super) fn propagate_pending(
             propagate_ids(ctx, &[b"XACK", key.bytes(), group], &[state.id]);
             continue;
         };
-        let (mut time, mut count) = (itoa::Buffer::new(), itoa::Buffer::new());
+        let mut time = itoa::Buffer::new();
+        let mut count = itoa::Buffer::new();
         ctx.propagate(&[
             b"XCLAIM",
             key.bytes(),

@@ -1,7 +1,7 @@
 //! XREAD and XREADGROUP: return the entries of streams after an id. They can wait for new entries.
 //! XREADGROUP delivers each new entry to one consumer of a group. The entry is then pending for
-//! this consumer. With CLAIM, the consumer first takes over entries that have been pending for
-//! long.
+//! this consumer. With CLAIM, the consumer first takes over entries that have been idle for long
+//! enough.
 
 use base::resp::cursor::{Keyword, parse_i64};
 use base::resp::reply::Deferred;
@@ -12,8 +12,10 @@ use node::dispatch::keyspec::KeyRef;
 use node::dispatch::{Context, find_keys};
 use storage::keyspace::Key;
 use storage::keyspace::waiting::WaitFor;
-use storage::value::Type;
-use storage::value::stream::{COUNT_MAX, ConsumerId, Counters, Entry, Group, Id, Log, Pending};
+use storage::value::ValueType;
+use storage::value::stream::{
+    COUNT_MAX, ConsumerGroup, ConsumerId, Entry, Id, PendingEntry, StreamCounters, StreamLog,
+};
 
 use super::groups::touch_consumer;
 use super::propagation::{PendingState, propagate_consumer, propagate_pending, propagate_position};
@@ -30,14 +32,17 @@ struct Reader<'a> {
     min_idle: Option<i64>,
 }
 
+/// The parsed arguments of XREAD or XREADGROUP.
 struct Request<'a> {
     /// COUNT: the maximum number of entries per stream. 0 means all.
     count: usize,
     /// BLOCK: the deadline.
     block: Option<Deadline>,
+    /// `None` for XREAD.
     reader: Option<Reader<'a>>,
     /// The index of the first key. The ids follow the keys.
     first_key: usize,
+    /// The number of streams.
     keys: usize,
 }
 
@@ -66,20 +71,26 @@ pub(super) fn read_keys(args: Args<'_>, out: &mut Vec<KeyRef>) {
     let mut options = Cursor::new(args, 1).options(KEYWORDS).flatten();
     if let Some((_, streams)) = options.find(|(word, _)| *word == Word::Streams) {
         let keys = (streams.position()..).take(streams.remaining() / 2);
-        keys.for_each(|index| find_keys::push(args, out, index, find_keys::READ));
+        for index in keys {
+            find_keys::push(args, out, index, find_keys::READ);
+        }
     }
 }
 
 impl<'a> Request<'a> {
     fn parse(ctx: &Context<'a>, of_group: bool) -> Result<Self, Error> {
         let mut options = ctx.cursor(1).options(KEYWORDS);
-        let (mut count, mut block, mut group, mut noack) = (0, None, None, false);
+        let mut count = 0;
+        let mut block = None;
+        let mut group = None;
+        let mut noack = false;
         let mut min_idle = None;
         let only_group = |option: &str| {
             Error::err(format_args!(
                 "The {option} option is only supported by XREADGROUP. You called XREAD instead."
             ))
         };
+
         let streams = loop {
             let (word, mut values) = options.next().ok_or(Error::Syntax)??;
             match word {
@@ -94,8 +105,10 @@ impl<'a> Request<'a> {
                 Word::Streams => break values,
             }
         };
+
         if !streams.remaining().is_multiple_of(2) {
-            let (name, id) = (ctx.command.full_name, if of_group { '>' } else { '$' });
+            let name = ctx.command.full_name;
+            let id = if of_group { '>' } else { '$' };
             return Err(Error::err(format_args!(
                 "Unbalanced '{name}' list of streams: for each stream key an ID or '{id}' must be \
                  specified."
@@ -104,6 +117,7 @@ impl<'a> Request<'a> {
         if of_group && group.is_none() {
             return Err(Error::err("Missing GROUP option for XREADGROUP"));
         }
+
         let reader = group.map(|(group, consumer)| Reader { group, consumer, noack, min_idle });
         let keys = streams.remaining() / 2;
         Ok(Request { count, block, reader, first_key: streams.position(), keys })
@@ -120,7 +134,7 @@ fn parse_min_idle(arg: &[u8]) -> Result<i64, Error> {
 
 /// Where to start reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum From {
+enum ReadFrom {
     /// The entries after an id.
     After(Id),
     /// `>`: entries that were not delivered to the group yet.
@@ -129,30 +143,33 @@ enum From {
     Last,
 }
 
-impl From {
+impl ReadFrom {
     /// Returns the id after which reading starts. Only the result for `$` is used.
     fn id(self) -> Id {
         match self {
-            From::After(id) => id,
-            From::New | From::Last => Id::MAX,
+            ReadFrom::After(id) => id,
+            ReadFrom::New | ReadFrom::Last => Id::MAX,
         }
     }
 }
 
 /// Parses where to start reading each stream. All ids are parsed before the first entry is
 /// delivered.
-fn parse_ids(ctx: &mut Context<'_>, request: &Request<'_>) -> Result<Vec<From>, Error> {
+fn parse_ids(ctx: &mut Context<'_>, request: &Request<'_>) -> Result<Vec<ReadFrom>, Error> {
     let mut found = Vec::with_capacity(request.keys);
     for index in request.first_key..request.first_key + request.keys {
-        let (key, id) = (ctx.key(index), ctx.args.at(index + request.keys));
+        let key = ctx.key(index);
+        let id = ctx.args.at(index + request.keys);
         let stream = match ctx.core.keyspace.lookup_read(ctx.client.db, &key) {
             Some(record) => Some(stream_of(record)?),
             None => None,
         };
+
         if let Some(reader) = request.reader {
             let group = stream.and_then(|stream| stream.group(reader.group));
             group.ok_or_else(|| no_group(&key, reader.group))?;
         }
+
         found.push(match id {
             [sign @ (b'$' | b'+')] if request.reader.is_some() => {
                 let sign = char::from(*sign);
@@ -162,19 +179,19 @@ fn parse_ids(ctx: &mut Context<'_>, request: &Request<'_>) -> Result<Vec<From>, 
                      get new messages. The {sign} ID would just return an empty result set."
                 )));
             }
-            b"+" => From::Last,
-            b"$" => From::After(stream.map_or(Id::MIN, |stream| stream.counters().last_id)),
+            b"+" => ReadFrom::Last,
+            b"$" => ReadFrom::After(stream.map_or(Id::MIN, |stream| stream.counters().last_id)),
             b">" if request.reader.is_none() => {
                 return Err(Error::err(
                     "The > ID can be specified only when calling XREADGROUP using the GROUP \
                      <group> <consumer> option.",
                 ));
             }
-            b">" => From::New,
+            b">" => ReadFrom::New,
             // As in Redis, the greatest id has the same meaning as `>`.
             _ => match ids::parse_strict(id)? {
-                Id::MAX if request.reader.is_some() => From::New,
-                id => From::After(id),
+                Id::MAX if request.reader.is_some() => ReadFrom::New,
+                id => ReadFrom::After(id),
             },
         });
     }
@@ -182,7 +199,8 @@ fn parse_ids(ctx: &mut Context<'_>, request: &Request<'_>) -> Result<Vec<From>, 
 }
 
 fn no_group(key: &Key<'_>, group: &[u8]) -> Error {
-    let (key, group) = (error_text(key.bytes()), error_text(group));
+    let key = error_text(key.bytes());
+    let group = error_text(group);
     Error::Custom(
         format!(
             "NOGROUP No such key '{key}' or consumer group '{group}' in XREADGROUP with GROUP \
@@ -203,44 +221,50 @@ pub(crate) fn xreadgroup(ctx: &mut Context<'_>) -> Result<(), Error> {
     read(ctx, true)
 }
 
+/// Runs XREAD, or XREADGROUP if `of_group` is true. Blocks only if no stream has anything to
+/// return.
 fn read(ctx: &mut Context<'_>, of_group: bool) -> Result<(), Error> {
     let request = Request::parse(ctx, of_group)?;
     let starts = parse_ids(ctx, &request)?;
-    let mut answer = Answer { begun: None, streams: 0, claimable_ms: None };
+
+    let mut response = ReadReply { begun: None, streams: 0, claimable_ms: None };
     for (index, &start) in starts.iter().enumerate() {
         let key = ctx.key(request.first_key + index);
         match request.reader {
-            Some(reader) => deliver(ctx, &key, reader, start, request.count, &mut answer)?,
-            None => show_new(ctx, &key, start, request.count, &mut answer)?,
+            Some(reader) => deliver(ctx, &key, reader, start, request.count, &mut response)?,
+            None => read_new(ctx, &key, start, request.count, &mut response)?,
         }
     }
-    match (answer.begun, request.block) {
-        (Some(begun), _) => ctx.client.reply.end(begun, answer.streams),
+
+    match (response.begun, request.block) {
+        (Some(begun), _) => ctx.client.reply.end(begun, response.streams),
         (None, Some(deadline)) if ctx.may_block() => {
             wait(ctx, &request, &starts, deadline);
-            if let Some(ms) = answer.claimable_ms {
+            if let Some(ms) = response.claimable_ms {
                 ctx.retry_after(ms.saturating_sub(1));
             }
         }
         (None, _) => ctx.client.reply.null_array(),
     }
+
     // The deliveries were already propagated as XCLAIM or XGROUP.
     ctx.propagate_nothing();
     Ok(())
 }
 
 /// Blocks the client until one of the streams has new entries, or until the group is deleted.
-fn wait(ctx: &mut Context<'_>, request: &Request<'_>, starts: &[From], deadline: Deadline) {
+fn wait(ctx: &mut Context<'_>, request: &Request<'_>, starts: &[ReadFrom], deadline: Deadline) {
     let keys = request.first_key..request.first_key + request.keys;
     if request.reader.is_some() {
         return ctx.block_on(keys, WaitFor::Group, deadline);
     }
+
     // `$` is replaced by the current last id. Otherwise the retried command would resolve `$` again
     // and skip the new entries.
     let last_ids: Vec<_> = starts.iter().map(|start| start.id().text()).collect();
     let parts =
         ctx.args.iter_from(0).enumerate().map(|(index, arg)| match index.checked_sub(keys.end) {
-            Some(place) if arg == b"$" => &last_ids[place][..],
+            Some(position) if arg == b"$" => &last_ids[position][..],
             _ => arg,
         });
     let args = OwnedArgs::from_parts(parts);
@@ -248,14 +272,15 @@ fn wait(ctx: &mut Context<'_>, request: &Request<'_>, starts: &[From], deadline:
 }
 
 /// The state of the reply. The reply contains only streams with entries.
-struct Answer {
+struct ReadReply {
+    /// The reply's header, whose length is filled in at the end. `None` until a stream has entries.
     begun: Option<Deferred>,
     streams: usize,
-    /// The first millisecond in which CLAIM would find an entry that is too young now.
+    /// The earliest time, in milliseconds, at which another entry becomes idle enough for CLAIM.
     claimable_ms: Option<u64>,
 }
 
-impl Answer {
+impl ReadReply {
     /// Begins the reply for one stream. The caller must then write the entries.
     fn begin(&mut self, reply: &mut Reply, key: &Key<'_>) {
         if self.begun.is_none() {
@@ -268,24 +293,24 @@ impl Answer {
 }
 
 /// Runs XREAD for one stream: replies with the entries after an id.
-fn show_new(
+fn read_new(
     ctx: &mut Context<'_>,
     key: &Key<'_>,
-    start: From,
+    start: ReadFrom,
     count: usize,
-    answer: &mut Answer,
+    response: &mut ReadReply,
 ) -> Result<(), Error> {
     let reply = &mut ctx.client.reply;
     let Some(record) = ctx.core.keyspace.lookup_read(ctx.client.db, key) else { return Ok(()) };
     let log = stream_of(record)?.log();
-    if let From::After(id) = start
+    if let ReadFrom::After(id) = start
         && let Some(first) = id.next()
         && log.last_id().is_some_and(|last| last > id)
     {
-        answer.begin(reply, key);
+        response.begin(reply, key);
         ids::reply_entries(reply, log.range(first, Id::MAX), count);
-    } else if start == From::Last && log.node_count() > 0 {
-        answer.begin(reply, key);
+    } else if start == ReadFrom::Last && log.node_count() > 0 {
+        response.begin(reply, key);
         ids::reply_entries(reply, log.range_back(Id::MIN, Id::MAX), 1);
     }
     Ok(())
@@ -297,11 +322,12 @@ fn deliver(
     ctx: &mut Context<'_>,
     key: &Key<'_>,
     reader: Reader<'_>,
-    start: From,
+    start: ReadFrom,
     count: usize,
-    answer: &mut Answer,
+    response: &mut ReadReply,
 ) -> Result<(), Error> {
-    let (db, now) = (ctx.client.db, ctx.unix_ms() as i64);
+    let db = ctx.client.db;
+    let now = ctx.unix_ms() as i64;
     if ctx.core.keyspace.lookup_read(db, key).is_none() {
         return Ok(());
     }
@@ -309,39 +335,49 @@ fn deliver(
     let Some((group, log, counters)) = stream_mut(record)?.group_mut(reader.group) else {
         return Ok(());
     };
+
     let (consumer, created) = touch_consumer(group, reader.consumer, now);
-    let (reply, last_id) = (&mut ctx.client.reply, group.last_id);
+    let reply = &mut ctx.client.reply;
+    let last_id = group.last_id;
     let states = ctx.core.log.is_wanted().then(Vec::new);
     let mut delivery = Delivery { group, log, counters, reader, consumer, now, states };
-    let streams_before = answer.streams;
-    if let From::After(id) = start {
-        answer.begin(reply, key);
+
+    let streams_before = response.streams;
+    if let ReadFrom::After(id) = start {
+        response.begin(reply, key);
         delivery.reply_history(reply, id, count);
     } else {
         let count = if count == 0 { usize::MAX } else { count };
         let (claimable, next_ms) = delivery.claimable(count);
-        answer.claimable_ms = answer.claimable_ms.into_iter().chain(next_ms).min();
+        response.claimable_ms = response.claimable_ms.into_iter().chain(next_ms).min();
         if !claimable.is_empty() || log.last_id().is_some_and(|last| last > last_id) {
-            answer.begin(reply, key);
+            response.begin(reply, key);
             delivery.reply_new(reply, &claimable, count);
         }
     }
+
     let Delivery { group, states, .. } = delivery;
-    let (new_last_id, entries_read) = (group.last_id, group.entries_read);
+    let new_last_id = group.last_id;
+    let entries_read = group.entries_read;
     let states = states.unwrap_or_default();
-    let (has_advanced, has_claim_order) = (new_last_id != last_id, group.has_claim_order());
+    let has_advanced = new_last_id != last_id;
+    let has_claim_order = group.has_claim_order();
     if has_advanced && has_claim_order {
         // A client that waits with CLAIM must learn when the new pending entries become idle.
-        ctx.core.keyspace.signal_ready(db, key, Type::Stream);
+        ctx.core.keyspace.signal_ready(db, key, ValueType::Stream);
     }
-    ctx.core.keyspace.dirty += (answer.streams - streams_before) as u64;
-    ctx.core.keyspace.note_pending_entries(db, key);
+
+    ctx.core.keyspace.dirty += (response.streams - streams_before) as u64;
+    ctx.core.keyspace.track_pending_entries(db, key);
+
     if created.is_new() {
         propagate_consumer(ctx, key, reader.group, reader.consumer, &states);
     }
     propagate_pending(ctx, key, reader.group, &states);
-    // Our replicas count `entries-read` from the XCLAIMs. Redis and Valkey need the position. A
-    // transaction has exactly the commands of Redis 7.2, so the next read tells them the position.
+
+    // redis-rust replicas derive `entries-read` from the XCLAIMs, but Redis and Valkey need the
+    // position. A transaction propagates exactly the commands that Redis 7.2 would, so there the
+    // position is left to the next read.
     if has_advanced && (reader.noack || ctx.is_alone() || ctx.is_in_script()) {
         propagate_position(ctx, key, reader.group, new_last_id, entries_read);
     }
@@ -351,9 +387,9 @@ fn deliver(
 
 /// Delivers entries of one stream to a consumer.
 struct Delivery<'a> {
-    group: &'a mut Group,
-    log: &'a Log,
-    counters: &'a Counters,
+    group: &'a mut ConsumerGroup,
+    log: &'a StreamLog,
+    counters: &'a StreamCounters,
     reader: Reader<'a>,
     consumer: ConsumerId,
     now: i64,
@@ -364,7 +400,7 @@ struct Delivery<'a> {
 impl<'a> Delivery<'a> {
     /// Makes an entry pending for the consumer. It was delivered `earlier` times before.
     fn assign(&mut self, id: Id, earlier: u64) {
-        let pending = Pending::new(self.consumer, self.now, COUNT_MAX.min(earlier + 1));
+        let pending = PendingEntry::new(self.consumer, self.now, COUNT_MAX.min(earlier + 1));
         self.group.set_pending(id, pending);
         if let Some(states) = &mut self.states {
             states.push(PendingState::of(self.group, id, pending));
@@ -389,35 +425,41 @@ impl<'a> Delivery<'a> {
     /// Replies with the `claimed` entries, and then with new entries up to a total of `count`.
     fn reply_new(&mut self, reply: &mut Reply, claimed: &[Entry<'_>], count: usize) {
         let begun = reply.array_deferred();
-        let mut given = claimed.len();
+        let mut delivered = claimed.len();
+
         for entry in claimed {
-            let before = self.group.pending(entry.id).copied().unwrap_or(Pending::released(0));
+            let before = self.group.pending(entry.id).copied().unwrap_or(PendingEntry::released(0));
             let idle = self.now.saturating_sub(before.delivery_time);
             ids::reply_entry_with(reply, entry, &[idle, before.delivery_count as i64]);
             self.assign(entry.id, before.delivery_count);
         }
-        let figures: &[i64] = if self.reader.min_idle.is_some() { &[0, 0] } else { &[] };
+
+        // With CLAIM, each entry also has its idle time and its earlier deliveries: 0 for a new
+        // one.
+        let claim_info: &[i64] = if self.reader.min_idle.is_some() { &[0, 0] } else { &[] };
         let log = self.log;
         let entries = self.group.last_id.next().map(|first| log.range(first, Id::MAX));
-        for entry in entries.into_iter().flatten().take(count - given) {
-            ids::reply_entry_with(reply, &entry, figures);
+        for entry in entries.into_iter().flatten().take(count - delivered) {
+            ids::reply_entry_with(reply, &entry, claim_info);
             self.group.advance(entry.id, self.counters);
             if !self.reader.noack {
                 self.assign(entry.id, 0);
             }
-            given += 1;
+            delivered += 1;
         }
+
         if !claimed.is_empty() || !self.reader.noack {
             self.group.consumer_mut(self.consumer).active_time = self.now;
         }
-        reply.end(begun, given);
+        reply.end(begun, delivered);
     }
 
     /// Replies with the consumer's pending entries after an id. This counts as one more delivery of
     /// each entry.
     fn reply_history(&mut self, reply: &mut Reply, after: Id, count: usize) {
         let begun = reply.array_deferred();
-        let (mut given, mut next) = (0, after.next());
+        let mut delivered = 0;
+        let mut next = after.next();
         while let Some(from) = next {
             let Some(id) = self.group.consumer(self.consumer).pending_from(from).next() else {
                 break;
@@ -428,17 +470,18 @@ impl<'a> Delivery<'a> {
                     self.assign(id, pending.delivery_count);
                 }
                 _ => {
+                    // The entry was deleted from the stream, but is still pending.
                     reply.array(2);
                     ids::reply_id(reply, id);
                     reply.null_array();
                 }
             }
-            given += 1;
-            if given == count {
+            delivered += 1;
+            if delivered == count {
                 break;
             }
             next = id.next();
         }
-        reply.end(begun, given);
+        reply.end(begun, delivered);
     }
 }

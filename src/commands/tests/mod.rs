@@ -1,4 +1,4 @@
 //! Tests of the whole command table. `tests/commands/` has the tests of single commands.
 
-mod rights;
+mod permissions;
 mod table;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use node::dispatch::command::Group;
-use node::dispatch::keyspec::{Begin, Find, KeySpec};
+use node::dispatch::keyspec::{BeginSearch, Find, KeySpec};
 use node::dispatch::syntax::{self, Argument, ArgumentType};
 use node::dispatch::{Registered, Table};
 use serde_json::{Map, Value, json};
@@ -93,11 +93,11 @@ fn argument(argument: &Argument) -> Value {
 
 fn key_spec(spec: &KeySpec) -> Value {
     let begin = match spec.begin {
-        Begin::Index(index) => json!({"type": "index", "spec": {"index": index}}),
-        Begin::Keyword { word, start_from } => {
+        BeginSearch::Index(index) => json!({"type": "index", "spec": {"index": index}}),
+        BeginSearch::Keyword { word, start_from } => {
             json!({"type": "keyword", "spec": {"keyword": word, "startfrom": start_from}})
         }
-        Begin::Unknown => json!({"type": "unknown", "spec": {}}),
+        BeginSearch::Unknown => json!({"type": "unknown", "spec": {}}),
     };
     let find = match spec.find {
         Find::Range { last, step, limit } => {
@@ -172,7 +172,7 @@ fn every_command_matches_its_description_in_a_real_server() {
     let servers = [("Redis 7.2", REDIS_7_2), NEWER[0], NEWER[1]];
     let servers = servers.map(|(server, file)| (server, descriptions(file)));
     let mut wrong = Vec::new();
-    for registered in table.all().iter().filter(|it| !OURS_ALONE.contains(&it.full_name)) {
+    for registered in table.all().iter().filter(|entry| !OURS_ALONE.contains(&entry.full_name)) {
         let name = registered.full_name;
         // The recorded servers have no modules.
         if matches!(registered.command.group, Group::Extension(_)) {

@@ -1,90 +1,114 @@
-//! An election, as the candidate sees it: it collects the promises of members, then asks the voters
-//! with a [`Ballot`], and wins with their majority.
+//! The candidate's side of an election. It collects promises from the members, sends a [`Ballot`]
+//! to the voters, and wins once a majority of them has voted for it.
+//!
+//! A *promise* is a member's commitment to reject all earlier terms, which it gives only to a
+//! candidate whose log is at least as recent as its own. A *vote* confirms that the candidate has
+//! not missed a membership change. A member is *complete* if it has every write that it may have
+//! acknowledged. The [parent module](super) describes the whole protocol.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Ballot, Lists, Members, Position, Primary, Quorum, Role, Saved, Shard, Status, Term, Version,
+    Ballot, JointConfig, MemberStatus, Membership, MembershipVersion, Primary, Quorum, Role,
+    SavedShard, Shard, ShardPosition, Term,
 };
 
-/// What a candidate stands for.
+/// What a candidate asks for, besides becoming the primary.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Demand<Id: Ord> {
-    /// Members that replace the present ones, which need not be able to commit.
+pub struct CampaignOptions<Id: Ord> {
+    /// A quorum to replace the current one. This works even if the current one cannot commit.
     pub quorum: Option<Quorum<Id>>,
-    /// Whether the candidate needs no promises. This may lose committed writes.
+    /// Whether the candidate may win without promises, which can lose committed writes.
     pub is_forced: bool,
 }
 
-impl<Id: Ord> Default for Demand<Id> {
+impl<Id: Ord> Default for CampaignOptions<Id> {
     fn default() -> Self {
-        Demand { quorum: None, is_forced: false }
+        CampaignOptions { quorum: None, is_forced: false }
     }
 }
 
+/// The state that a member keeps only while it campaigns.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Candidate<Id: Ord> {
+    /// The term in which the candidate wants to be the primary.
     term: Term<Id>,
-    demand: Demand<Id>,
+    options: CampaignOptions<Id>,
+    /// The promises for `term` received so far, including the candidate's own.
     promises: BTreeMap<Id, Promise<Id>>,
 }
 
+/// What a member reported together with its promise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Promise<Id> {
     is_complete: bool,
-    /// A node that has left the shard no longer knows its lists.
+    /// Whether the node has left the shard. Such a node no longer knows the shard's configuration.
     has_left: bool,
-    /// The primary that has a lease from the member, and the end of it on the candidate's clock.
+    /// The primary to which the member has granted a lease, and the expiry time on the candidate's
+    /// clock.
     lease: Option<(Id, u64)>,
 }
 
 impl<Id: Copy + Ord> Candidate<Id> {
-    /// `position` is that of the candidate.
+    /// Records the promise in `status`, if there is one. `position` is the candidate's own
+    /// position.
     pub(super) fn on_status(
         &mut self,
         from: Id,
-        status: &Status<Id>,
-        position: Option<Position<Id>>,
+        status: &MemberStatus<Id>,
+        position: Option<ShardPosition<Id>>,
         now_ms: u64,
     ) {
-        // A member may have loaded other data since its promise.
+        // The position is checked again because the member may have loaded different data since
+        // it made its promise.
         let is_behind = status.position.is_some() && status.position <= position;
-        if status.promised == Some(self.term) && is_behind {
-            let lease = status.grant.map(|it| (it.term.primary, now_ms.saturating_add(it.ms)));
-            let promise = Promise { is_complete: status.is_complete, has_left: false, lease };
-            let known = self.promises.entry(from).or_insert(promise);
-            if promise.is_complete && !known.is_complete {
-                *known = promise;
-            }
+        if status.promised != Some(self.term) || !is_behind {
+            return;
+        }
+
+        let lease = status.grant.map(|grant| (grant.term.primary, now_ms.saturating_add(grant.ms)));
+        let promise = Promise { is_complete: status.is_complete, has_left: false, lease };
+        let known = self.promises.entry(from).or_insert(promise);
+        if promise.is_complete && !known.is_complete {
+            *known = promise;
         }
     }
 
-    /// For [`Quorum::elects`]. A promise does not count while another primary may use its lease.
+    /// Returns a member's promise in the form that [`Quorum::elects`] expects. A promise does not
+    /// count while another primary may still be using that member's lease.
     fn promise(&self, member: Id, now_ms: u64) -> Option<bool> {
         let Promise { is_complete, lease, .. } = *self.promises.get(&member)?;
+        // A lease also ends when its holder promises, because the holder then stops serving.
         let has_ended = |(holder, end_ms)| now_ms >= end_ms || self.promises.contains_key(&holder);
         lease.is_none_or(has_ended).then_some(is_complete)
     }
 }
 
 impl<Id: Copy + Ord> Shard<Id> {
-    /// Begins an election. A primary gives up its term. `epoch` must be greater than the epochs of
-    /// all terms that this member knows, and the member must have a position.
-    pub fn stand(&mut self, epoch: u64, demand: Demand<Id>, now_ms: u64) {
+    /// Starts an election. If this member is the primary, it gives up its term.
+    ///
+    /// # Panics
+    ///
+    /// If `epoch` does not exceed all terms that this member knows, or if the member has no
+    /// position.
+    pub fn campaign(&mut self, epoch: u64, options: CampaignOptions<Id>, now_ms: u64) {
         let term = Term { epoch, primary: self.me };
         assert!(Some(term) > self.saved.promised.max(self.term) && self.position.is_some());
-        let lease = self.grant_left(now_ms).map(|it| (it.term.primary, now_ms + it.ms));
+
+        let lease = self.grant_left(now_ms).map(|grant| (grant.term.primary, now_ms + grant.ms));
         let own = Promise { is_complete: self.is_complete(), has_left: false, lease };
         let promises = [(self.me, own)].into();
+
         self.change().promised = Some(term);
-        self.role = Role::Candidate(Candidate { term, demand, promises });
+        self.role = Role::Candidate(Candidate { term, options, promises });
     }
 
-    /// A node that has left the shard has no data, and confirms nothing. This is its answer to the
-    /// candidate's status in `term`.
-    pub fn on_stranger(&mut self, node: Id, term: Term<Id>) {
+    /// Handles the reply of a node that has left the shard to this candidate's status for `term`.
+    /// Such a node has no data and acknowledges nothing, so it counts as an incomplete member that
+    /// has promised.
+    pub fn on_former_member(&mut self, node: Id, term: Term<Id>) {
         if let Role::Candidate(candidate) = &mut self.role
             && candidate.term == term
         {
@@ -94,90 +118,115 @@ impl<Id: Copy + Ord> Shard<Id> {
     }
 
     /// Whether `node` has told this candidate that it has left the shard.
-    pub(super) fn is_stranger(&self, node: Id) -> bool {
+    pub(super) fn is_former_member(&self, node: Id) -> bool {
         let Role::Candidate(candidate) = &self.role else { return false };
         candidate.promises.get(&node).is_some_and(|promise| promise.has_left)
     }
 
-    /// The request for the voters. `None` unless this member is a candidate with enough promises.
+    /// Returns the vote request, or `None` unless this member is a candidate with enough promises.
     pub fn ballot(&self, now_ms: u64) -> Option<Ballot<Id>> {
         let Role::Candidate(candidate) = &self.role else { return None };
+
+        // A member that is permanently gone counts as an incomplete member that has promised.
         let has_departed = |member| self.saved.departed.contains(&member).then_some(false);
         let promise = |member| candidate.promise(member, now_ms).or_else(|| has_departed(member));
-        let is_elected = self.saved.lists.electing().all(|quorum| quorum.elects(promise));
-        (!self.is_dirty && (is_elected || candidate.demand.is_forced)).then(|| Ballot {
+        let has_promises = self.saved.config.electing().all(|quorum| quorum.elects(promise));
+        if self.is_dirty || !(has_promises || candidate.options.is_forced) {
+            return None;
+        }
+
+        Some(Ballot {
             term: candidate.term,
-            lists: self.saved.lists.clone(),
-            demand: candidate.demand.clone(),
+            config: self.saved.config.clone(),
+            options: candidate.options.clone(),
         })
     }
 
-    /// Whether this candidate must rely on the voters to know all lists. A newer list comes from a
-    /// member of an older one, so it need not if all members have promised.
+    /// Whether this candidate depends on the voters to tell it about newer configurations. It does
+    /// not if all members have promised, because a newer configuration always originates from a
+    /// member of an older one.
     pub fn relies_on_voters(&self) -> bool {
-        let Role::Candidate(Candidate { promises, demand, .. }) = &self.role else { return false };
-        let mut members = self.saved.lists.electing().flat_map(|quorum| &quorum.members);
-        !demand.is_forced && members.any(|it| promises.get(it).is_none_or(|it| it.has_left))
+        let Role::Candidate(Candidate { promises, options, .. }) = &self.role else { return false };
+        let mut members = self.saved.config.electing().flat_map(|quorum| &quorum.members);
+        !options.is_forced
+            && members.any(|member| promises.get(member).is_none_or(|promise| promise.has_left))
     }
 
-    /// A voter has refused, and knows these lists. If they are news, the election ends.
-    pub fn on_refusal(&mut self, lists: &Lists<Id>) {
-        let mut merged = self.saved.lists.clone();
-        merged.merge(lists);
-        if merged == self.saved.lists {
+    /// Handles a voter's refusal, which carries the voter's configuration. If that contains
+    /// anything new, this member adopts it and abandons the election.
+    pub fn on_refusal(&mut self, config: &JointConfig<Id>) {
+        let mut merged = self.saved.config.clone();
+        merged.merge(config);
+        if merged == self.saved.config {
             return;
         }
-        // Another candidate may have listed a node after its return. This member has not proposed
-        // a node since its departure.
+
+        // If another candidate has added a departed node, that node may have come back, so its
+        // departure is forgotten. This member's own proposals prove nothing of the sort, because
+        // it never proposes a node after its departure.
         let mut of_others = merged.clone();
         of_others.proposals.retain(|proposal| proposal.term.primary != self.me);
-        let Saved { lists, departed, .. } = self.change();
-        departed.retain(|&node| lists.contains(node) || !of_others.contains(node));
-        *lists = merged;
+        let SavedShard { config, departed, .. } = self.change();
+        departed.retain(|&node| config.contains(node) || !of_others.contains(node));
+
+        *config = merged;
         self.step_down();
     }
 
-    /// Call this when this member votes for another one in place of voters that have lost their
-    /// volumes. They may have voted for a proposal of this member, which nobody else knows now.
+    /// Call this when this member votes for another candidate on behalf of voters that have lost
+    /// their volumes. Those voters may have accepted a proposal from this member, which nobody else
+    /// remembers now.
     pub fn end_candidacy(&mut self) {
         if self.is_candidate() {
             self.step_down();
         }
     }
 
-    /// Continues a term that this node has won and forgotten. The shard must have no members, so
-    /// that nobody relies on the promises of this node.
+    /// Resumes a term that this node won earlier but has forgotten. This is only allowed outside
+    /// quorum mode, where nobody relies on this node's promises.
     pub fn resume(&mut self, term: Term<Id>) {
-        assert!(term.primary == self.me && self.saved.lists.is_empty());
+        assert!(term.primary == self.me && self.saved.config.is_empty());
         self.change().promised = Some(term);
-        (self.term, self.role) = (Some(term), Role::Primary(Primary::default()));
+        self.term = Some(term);
+        self.role = Role::Primary(Primary::default());
     }
 
-    /// Call this when the majority of the voters has voted for the [ballot](Shard::ballot). If the
-    /// shard has members, the caller must append the mark of the term to the log before any write.
+    /// Call this once a majority of the voters has voted for the [ballot](Shard::ballot). In quorum
+    /// mode, the caller must then append the term's no-op entry to the log before any write.
     pub fn win(&mut self) {
-        let Role::Candidate(Candidate { term, demand, .. }) = self.role.clone() else {
+        let Role::Candidate(Candidate { term, options, .. }) = self.role.clone() else {
             panic!("only a candidate has a ballot");
         };
-        (self.term, self.role) = (Some(term), Role::Primary(Primary::default()));
-        (self.confirmed_max, self.restored, self.grant) = (self.position, None, None);
-        let lists = &self.saved.lists;
-        if *lists == Lists::default() && demand.quorum.is_none() {
+
+        self.term = Some(term);
+        self.role = Role::Primary(Primary::default());
+        self.confirmed_max = self.position;
+        self.restored = None;
+        self.grant = None;
+
+        let config = &self.saved.config;
+        // A shard that has never been in quorum mode, and is not entering it, has no membership.
+        if *config == JointConfig::default() && options.quorum.is_none() {
             return;
         }
-        let mut is_voted = demand.quorum.is_some() || lists.members.is_voted;
-        let mut current = demand.quorum.unwrap_or_else(|| lists.members.current.clone());
-        // An election by all members does not wait for a lease, so it must include the primary.
+
+        let mut is_voted = options.quorum.is_some() || config.members.is_voted;
+        let mut current = options.quorum.unwrap_or_else(|| config.members.current.clone());
+        // The primary must be a member. An election by all members does not wait for leases to
+        // expire, which is only safe if the lease holder is among those that promised.
         if !current.is_empty() && current.members.insert(self.me) {
             is_voted = false;
         }
+
+        // Any other known quorum may have committed writes, so it stays as a former quorum.
         let mut former: Vec<Quorum<Id>> = Vec::new();
-        for quorum in lists.electing() {
+        for quorum in config.electing() {
             if !quorum.is_empty() && *quorum != current && !former.contains(quorum) {
                 former.push(quorum.clone());
             }
         }
-        let version = Some(Version { term, number: 0 });
-        self.set_members(Members { version, current, former, is_voted });
+
+        let version = Some(MembershipVersion { term, number: 0 });
+        self.set_members(Membership { version, current, former, is_voted });
     }
 }

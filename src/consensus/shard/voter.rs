@@ -1,44 +1,55 @@
-//! What a voter remembers about the elections in one shard. The voters of a list with three or more
-//! members are these members. The primaries of the cluster vote for a shorter list, so that such a
-//! list can still be replaced after the loss of a member.
+//! The voter's side of an election, and what it remembers about one shard.
+//!
+//! A candidate first collects *promises* from the shard's members, which prove that it has every
+//! committed write. It then sends a [`Ballot`] to the voters, who check that it has not missed a
+//! change of the membership. The [parent module](super) describes the whole protocol.
+//!
+//! A [`Quorum`] is a whole set of members with its commit rule, not a majority of them. In a quorum
+//! of three or more, the members themselves are the voters. For a smaller quorum the cluster's
+//! primaries vote instead, so that it can still be replaced after losing a member.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Demand, Lists, Proposal, Quorum, Shard, Term};
+use super::{CampaignOptions, JointConfig, Quorum, QuorumProposal, Shard, Term};
 
-/// The fewest voters that still have a majority when one of them fails.
+/// The smallest number of voters that still has a majority after one of them fails.
 pub const VOTERS_MIN: usize = 3;
 
-/// Whether `counts` accepts more than half of the voters.
+/// Whether the predicate `counts` is true for more than half of the voters.
 pub fn is_majority<Id: Copy>(voters: &BTreeSet<Id>, counts: impl Fn(Id) -> bool) -> bool {
     2 * voters.iter().filter(|&&voter| counts(voter)).count() > voters.len()
 }
 
-impl<Id: Copy + Ord> Lists<Id> {
-    /// Whether an election needs the votes of the primaries, because a list is too short.
+impl<Id: Copy + Ord> JointConfig<Id> {
+    /// Whether an election needs votes from the cluster's primaries, because some quorum is too
+    /// small to have its own voters.
     pub fn needs_primaries(&self) -> bool {
         !self.electing().all(Quorum::has_own_voters)
     }
 }
 
 impl<Id: Copy + Ord> Shard<Id> {
-    /// Whether `counts` accepts the majority of each quorum with at least `members_min` members.
-    /// If it accepts all running nodes of the shard (`hears_all`), the members that have neither
-    /// departed nor left are enough, too.
+    /// Whether the predicate `counts` is true for a majority of every quorum that has at least
+    /// `members_min` members.
+    ///
+    /// `hears_all` tells whether `counts` is true for every running node of the shard. If so, a
+    /// quorum needs no majority, provided that each member that does not count is permanently gone
+    /// (*departed*) or has told this candidate that it has left the shard.
     pub fn has_majority(
         &self,
         members_min: usize,
         counts: impl Fn(Id) -> bool,
         hears_all: impl Fn() -> bool,
     ) -> bool {
-        let is_settled = |&member: &Id| {
-            counts(member) || self.saved.departed.contains(&member) || self.is_stranger(member)
+        let counts_or_is_gone = |&member: &Id| {
+            counts(member) || self.saved.departed.contains(&member) || self.is_former_member(member)
         };
-        let lists = self.saved.lists.electing().map(|quorum| &quorum.members);
-        lists.filter(|members| members.len() >= members_min).all(|members| {
-            is_majority(members, &counts) || members.iter().all(is_settled) && hears_all()
+
+        let member_sets = self.saved.config.electing().map(|quorum| &quorum.members);
+        member_sets.filter(|members| members.len() >= members_min).all(|members| {
+            is_majority(members, &counts) || (members.iter().all(counts_or_is_gone) && hears_all())
         })
     }
 }
@@ -46,85 +57,101 @@ impl<Id: Copy + Ord> Shard<Id> {
 /// A request for votes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Ballot<Id: Ord> {
+    /// The term in which the candidate wants to be the primary.
     pub term: Term<Id>,
-    /// The quorums that have given the candidate their promises.
-    pub lists: Lists<Id>,
-    pub demand: Demand<Id>,
+    /// The quorums from which the candidate has collected promises.
+    #[serde(rename = "lists")]
+    pub config: JointConfig<Id>,
+    #[serde(rename = "demand")]
+    pub options: CampaignOptions<Id>,
 }
 
 impl<Id: Copy + Ord> Ballot<Id> {
-    /// Whether members decide this election. Otherwise the rules of Redis apply, too.
-    pub fn has_members(&self) -> bool {
-        !self.lists.is_empty() || self.demand.quorum.is_some()
+    /// Whether this is an election in quorum mode, where writes need acknowledgements from replicas
+    /// (`min-replicas-to-ack`). If not, the voting rules of Redis apply as well.
+    pub fn is_quorum_mode(&self) -> bool {
+        !self.config.is_empty() || self.options.quorum.is_some()
     }
 
-    /// The quorum that later candidates must ask. No promise stops a candidate that has proposed
-    /// the empty quorum. So the present members are then a new proposal, too.
+    /// The quorum from which later candidates must collect promises because of this ballot.
+    ///
+    /// Normally this is the replacement quorum that the candidate asks for, if any. The exception
+    /// is when the empty quorum has been proposed earlier. That quorum needs no members, so no
+    /// promise can stop its proposer. Even keeping the current quorum then counts as a proposal.
     fn proposed_quorum(&self) -> Option<&Quorum<Id>> {
-        let may_be_empty = self.lists.proposals.iter().any(|proposal| proposal.quorum.is_empty());
-        self.demand.quorum.as_ref().or(may_be_empty.then_some(&self.lists.members.current))
+        let may_be_empty = self.config.proposals.iter().any(|proposal| proposal.quorum.is_empty());
+        self.options.quorum.as_ref().or(may_be_empty.then_some(&self.config.members.current))
     }
 }
 
+/// Why a voter has rejected a ballot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
-    /// The voter has voted for a later term.
+pub enum VoteRefusal {
+    /// The voter has already voted for a later term.
     OldTerm,
-    /// The candidate has not asked a quorum that may have committed writes. The voter sends its
-    /// lists to the candidate.
-    OldLists,
+    /// The candidate has overlooked a quorum that may have committed writes. The voter replies with
+    /// its own configuration.
+    OldConfig,
 }
 
-/// The state must be on the disk before a vote is sent.
+/// What a voter remembers about one shard. It must be persisted before a vote is sent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Voter<Id: Ord> {
+    /// The latest term that this voter has voted for.
     pub voted: Option<Term<Id>>,
-    pub lists: Lists<Id>,
+    /// Every quorum that may have committed writes, as far as this voter knows.
+    #[serde(rename = "lists")]
+    pub config: JointConfig<Id>,
 }
 
 impl<Id: Ord> Default for Voter<Id> {
     fn default() -> Self {
-        Voter { voted: None, lists: Lists::default() }
+        Voter { voted: None, config: JointConfig::default() }
     }
 }
 
 impl<Id: Copy + Ord> Voter<Id> {
-    /// Whether the shard has had members, or a candidate has proposed some.
+    /// Whether the shard has ever been in quorum mode, or a candidate has proposed a quorum.
     pub fn knows_members(&self) -> bool {
-        self.lists.newest_term().is_some()
+        self.config.newest_term().is_some()
     }
 
-    /// Adds what another voter knows.
-    pub fn learn(&mut self, lists: &Lists<Id>) {
-        self.lists.merge(lists);
+    /// Merges in the configuration known to another voter.
+    pub fn learn(&mut self, config: &JointConfig<Id>) {
+        self.config.merge(config);
     }
 
-    /// Decides about a ballot. A repeated ballot gets the same vote again.
-    pub fn vote(&mut self, ballot: &Ballot<Id>) -> Result<(), Refusal> {
-        let Ballot { term, lists, demand } = ballot;
+    /// Votes for a ballot or rejects it. A duplicate of an accepted ballot is accepted again.
+    pub fn vote(&mut self, ballot: &Ballot<Id>) -> Result<(), VoteRefusal> {
+        let Ballot { term, config, options } = ballot;
         if self.voted == Some(*term) {
             return Ok(());
         }
         if self.voted > Some(*term) {
-            return Err(Refusal::OldTerm);
+            return Err(VoteRefusal::OldTerm);
         }
-        // A candidate does not know which voters have its own earlier proposals. So a quorum counts
-        // as asked, whatever the term of its proposal is.
-        let is_asked = |proposal: &Proposal<Id>| {
-            // Another voter may have passed on the proposal of this very ballot.
+
+        // The candidate must know a membership at least as new as this voter's, and must have
+        // accounted for every proposal that this voter has stored.
+        //
+        // A candidate cannot know which voters have stored its own earlier proposals, so a quorum
+        // from which it has collected promises counts regardless of the term of the proposal.
+        let is_accounted_for = |proposal: &QuorumProposal<Id>| {
+            // Another voter may already have forwarded the proposal in this very ballot.
             proposal.term == *term
-                || lists.covers(proposal)
-                || lists.electing().any(|quorum| *quorum == proposal.quorum)
+                || config.covers(proposal)
+                || config.electing().any(|quorum| *quorum == proposal.quorum)
         };
-        let is_informed = lists.members.version >= self.lists.members.version
-            && self.lists.proposals.iter().all(is_asked);
-        if !is_informed && !demand.is_forced {
-            return Err(Refusal::OldLists);
+        let is_informed = config.members.version >= self.config.members.version
+            && self.config.proposals.iter().all(is_accounted_for);
+        if !is_informed && !options.is_forced {
+            return Err(VoteRefusal::OldConfig);
         }
+
         self.voted = Some(*term);
-        self.lists.merge(lists);
+        self.config.merge(config);
         if let Some(quorum) = ballot.proposed_quorum().cloned() {
-            self.lists.add_proposal(Proposal { term: *term, quorum });
+            self.config.add_proposal(QuorumProposal { term: *term, quorum });
         }
         Ok(())
     }
@@ -137,18 +164,22 @@ mod tests {
 
     fn ballot(epoch: u64, quorum: Option<Quorum<u8>>, is_forced: bool) -> Ballot<u8> {
         let term = Term { epoch, primary: 0 };
-        Ballot { term, lists: Lists::default(), demand: Demand { quorum, is_forced } }
+        Ballot {
+            term,
+            config: JointConfig::default(),
+            options: CampaignOptions { quorum, is_forced },
+        }
     }
 
     #[test]
-    fn force_ignores_the_lists_but_not_the_terms() {
+    fn a_forced_ballot_ignores_the_configuration_but_not_the_term() {
         let mut voter = Voter::default();
         assert_eq!(
             voter.vote(&ballot(2, Some(Quorum::new([0, 1].into(), Acks::fixed(1))), false)),
             Ok(())
         );
-        assert_eq!(voter.vote(&ballot(3, None, false)), Err(Refusal::OldLists));
-        assert_eq!(voter.vote(&ballot(1, None, true)), Err(Refusal::OldTerm));
+        assert_eq!(voter.vote(&ballot(3, None, false)), Err(VoteRefusal::OldConfig));
+        assert_eq!(voter.vote(&ballot(1, None, true)), Err(VoteRefusal::OldTerm));
         assert_eq!(voter.vote(&ballot(3, None, true)), Ok(()));
     }
 }

@@ -1,25 +1,33 @@
-//! What operators and atomic migrations ask of a primary, and why a primary refuses.
+//! The commands that operators and atomic migrations send to a primary, and the reasons for
+//! refusing them.
+//!
+//! A slot changes hands in two steps: the owner *offers* it, and the new owner *accepts* it. A
+//! *forced assignment* takes a slot without an offer. To *close* a slot is to clear its MIGRATING
+//! or IMPORTING state, and a *foreign* node runs Redis or Valkey. The [parent module](super) has
+//! the details and the numbered invariants.
 
-/// A request for some slots. An `Id` names another shard, except in [`Command::SetNode`].
+/// A command that applies to a set of slots. Each `Id` is another shard, except in
+/// [`SlotCommand::SetNode`], where it may be this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Command<Id> {
-    /// The source of an atomic migration names its target, and goes on serving the keys. The
-    /// server sends this after it has copied the keys, right before [`Command::Give`].
+pub enum SlotCommand<Id> {
+    /// Starts an atomic migration to the given shard. The source keeps serving the keys. The server
+    /// issues this after it has copied them, immediately before [`SlotCommand::OfferTransfer`].
     Export(Id),
-    /// The source gives the slots away. Writes must be paused, and the target must have all keys.
-    /// A foreign target needs no give, because its claim ends the export.
-    Give,
-    /// The target of an atomic migration is about to get the keys.
+    /// Offers the exported slots to the target. Writes must be paused, and the target must have all
+    /// keys. A foreign target needs no offer, because its claim ends the export.
+    OfferTransfer,
+    /// Prepares the target of an atomic migration to receive the keys from the given shard.
     Import(Id),
-    /// The target forces the slots of an import, because the foreign source has told it to.
-    TakeFromForeign,
-    /// ADDSLOTS closes and forces slots. For a slot with keys here, the force is a merge. The
-    /// caller checks that this node shows no owner.
+    /// Ends an import with a forced assignment, because the foreign source has told the target to
+    /// take over.
+    AcceptFromForeign,
+    /// ADDSLOTS: closes the slots and forces their assignment, which is a merge for a slot that has
+    /// keys here. The caller must check that this node shows no owner for them.
     AddSlots,
-    /// Closes and forces slots: those of a lost shard, and an imported slot in a shard without
-    /// members, as SETSLOT NODE does in Redis.
-    Force,
-    /// DELSLOTS, or FLUSHSLOTS for the own slots. Only this node shows them without an owner.
+    /// Closes the slots and forces their assignment. This is used for the slots of a lost shard
+    /// and, outside quorum mode, for an imported slot, as SETSLOT NODE does in Redis.
+    ForceAssign,
+    /// DELSLOTS, or FLUSHSLOTS for this shard's slots. They appear unassigned on this node only.
     DelSlots,
     /// SETSLOT MIGRATING.
     SetMigrating(Id),
@@ -27,8 +35,8 @@ pub enum Command<Id> {
     SetImporting(Id),
     /// SETSLOT STABLE.
     SetStable,
-    /// SETSLOT NODE. The named shard forces, unless it is importing. The owner gives. Each other
-    /// shard changes only its view.
+    /// SETSLOT NODE. On the named shard, this is a forced assignment unless the shard is importing
+    /// the slot. On the owner, it is an offer. Any other shard only changes its local view.
     SetNode(Id),
 }
 
@@ -43,18 +51,18 @@ pub enum Leftovers<Id> {
     Abandoned,
 }
 
-/// A command has changed nothing, because of one slot.
+/// A command was refused because of one slot, and has changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Refusal {
-    /// The lowest slot that stands in the way.
+pub struct SlotRefusal {
+    /// The lowest slot for which the command was refused.
     pub slot: u16,
-    /// What is the matter with the slot.
-    pub reason: Reason,
+    /// Why it was refused for that slot.
+    pub reason: RefusalReason,
 }
 
-/// The reason of a [`Refusal`].
+/// The reason for a [`SlotRefusal`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Reason {
+pub enum RefusalReason {
     /// This node is a replica.
     NotPrimary,
     /// The slot has no owner.
@@ -71,10 +79,10 @@ pub enum Reason {
     Moving,
     /// The atomic migration of the slot has ended.
     NotMoving,
-    /// This shard searches, keeps a copy, or deletes one. All three end without an operator, so
-    /// try again.
+    /// This shard is recovering the slot, keeping a copy of it, or deleting one. All three finish
+    /// without an operator, so retry later.
     Unresolved,
-    /// The importing shard has not got the slot yet. Send the
-    /// [demands](super::SlotMap::demands), and try again.
-    AwaitsGive,
+    /// The importing shard has not been offered the slot yet. Send the [transfer
+    /// requests](super::SlotMap::transfer_requests) and retry.
+    AwaitsOffer,
 }

@@ -1,93 +1,115 @@
-//! The plain data that leaves a node: in nodes.conf, in the log, and on the bus.
+//! The types that are serialized: to nodes.conf, to the shard's log and on the cluster bus. Their
+//! serialized names are part of these formats, and must not change.
+//!
+//! A slot changes hands in two versions: an *offer* names the new owner, which then writes an
+//! *accept*. A *forced assignment* is an accept without an offer. It is a *merge* if it comes from
+//! ADDSLOTS on a node that has keys in the slot, while other nodes may have the rest. A *foreign*
+//! node runs Redis or Valkey. The [parent module](super) has the details and the numbered
+//! invariants.
 
 use std::collections::BTreeMap;
 
 use base::bounds;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::ranges::Ranges;
+use super::ranges::RangeMap;
 
-/// One step in the history of a slot. The fields are compared in their order, and the greater
-/// version wins.
+/// One step in the ownership history of a slot. Versions are compared field by field, in
+/// declaration order, and the higher one wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Version<Id> {
-    /// Each force raises this number, and no election or move does. The number starts at a config
-    /// epoch, so it can be compared with the claims of foreign nodes.
+pub struct SlotVersion<Id> {
+    /// Raised by every forced assignment, but never by an election or a migration. It starts at a
+    /// config epoch, so that it can be compared with the claims of foreign nodes.
     #[serde(deserialize_with = "bounds::epoch")]
-    pub forces: u64,
-    /// The greatest term in which a version of this history was written.
+    #[serde(rename = "forces")]
+    pub force_epoch: u64,
+    /// The highest term in which any version in this history was written.
     #[serde(deserialize_with = "bounds::epoch")]
     pub epoch: u64,
     /// The number of versions before this one.
     #[serde(deserialize_with = "bounds::counter")]
     pub count: u64,
-    /// The shard that the slot belongs to.
+    /// The shard that owns the slot.
     pub owner: Id,
     /// Whether the owner has the keys yet.
-    pub kind: Kind<Id>,
-    /// The `forces` of the last merge in this history, or 0.
+    pub kind: VersionKind<Id>,
+    /// The `force_epoch` of the last merge in this history, or 0 if there was none.
     #[serde(deserialize_with = "bounds::epoch")]
     pub merged: u64,
 }
 
-/// What a [`Version`] says about its owner.
+/// What a [`SlotVersion`] says about its owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Kind<Id> {
-    /// The owner is to have the slot. Nobody serves the slot yet.
-    Give {
-        /// The source of the move, which keeps its keys until the owner releases them. `None` if
-        /// no move has ended, for example if a search gives the slot back.
-        keeper: Option<Id>,
+pub enum VersionKind<Id> {
+    /// The slot has been offered to the owner. Nobody serves it yet.
+    #[serde(rename = "give")]
+    TransferOffer {
+        /// The migration source, which keeps its keys until the owner releases them. `None` if the
+        /// offer does not end a migration, for example when recovery hands the slot back.
+        #[serde(rename = "keeper")]
+        source: Option<Id>,
     },
-    /// The owner has the keys, and serves them.
-    Take,
-    /// A foreign primary serves the slot. The version is made from its heartbeat.
+    /// The owner has the keys and serves them.
+    #[serde(rename = "take")]
+    TransferAccept,
+    /// A foreign primary serves the slot. The version is derived from its heartbeat.
     Claim,
 }
 
-impl<Id: Copy> Version<Id> {
-    /// A version without a history.
-    pub fn first(config_epoch: u64, owner: Id, kind: Kind<Id>) -> Self {
-        Version { forces: config_epoch, epoch: 0, count: 0, owner, kind, merged: 0 }
+impl<Id: Copy> SlotVersion<Id> {
+    /// The first version in a slot's history.
+    pub fn first(config_epoch: u64, owner: Id, kind: VersionKind<Id>) -> Self {
+        SlotVersion { force_epoch: config_epoch, epoch: 0, count: 0, owner, kind, merged: 0 }
     }
 
     /// The version after this one, written in `term`.
-    pub(super) fn next(&self, term: u64, owner: Id, kind: Kind<Id>) -> Self {
-        let (epoch, count) = (self.epoch.max(term), self.count.saturating_add(1));
-        Version { epoch, count, owner, kind, ..*self }
+    pub(super) fn next(&self, term: u64, owner: Id, kind: VersionKind<Id>) -> Self {
+        let epoch = self.epoch.max(term);
+        let count = self.count.saturating_add(1);
+        SlotVersion { epoch, count, owner, kind, ..*self }
     }
 
-    /// Whether a merge may lie between this stamp and `other`, in either history. Two merges that
-    /// did not know of each other may have the same number.
+    /// Whether a copy that was last served under this version may have keys that the owner of
+    /// `other` lacks, because a merge may lie between the two versions.
+    ///
+    /// That is so if their last merges differ. Equal values do not rule it out while no forced
+    /// assignment has followed the merge, because two independent merges can have the same force
+    /// epoch.
     pub fn is_split_from(&self, other: &Self) -> bool {
-        self.merged != other.merged || self.merged > 0 && self.merged == self.forces
+        self.merged != other.merged || (self.merged > 0 && self.merged == self.force_epoch)
     }
 
-    /// The keeper that this version names. Only a give can name one.
-    pub fn keeper(&self) -> Option<Id> {
+    /// Whether this version is a transfer offer, so that nobody serves the slot yet.
+    pub fn is_offer(&self) -> bool {
+        matches!(self.kind, VersionKind::TransferOffer { .. })
+    }
+
+    /// The migration source that this version names. Only an offer can name one.
+    pub fn migration_source(&self) -> Option<Id> {
         match self.kind {
-            Kind::Give { keeper } => keeper,
-            Kind::Take | Kind::Claim => None,
+            VersionKind::TransferOffer { source } => source,
+            VersionKind::TransferAccept | VersionKind::Claim => None,
         }
     }
 }
 
 /// The epoch of the newest term of each shard that has had an election.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
-pub struct Terms<Id>(pub BTreeMap<Id, u64>);
+pub struct ShardTerms<Id>(pub BTreeMap<Id, u64>);
 
-impl<'de, Id: Deserialize<'de> + Ord> Deserialize<'de> for Terms<Id> {
+impl<'de, Id: Deserialize<'de> + Ord> Deserialize<'de> for ShardTerms<Id> {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         struct Epoch(#[serde(deserialize_with = "bounds::epoch")] u64);
+
         let terms = BTreeMap::<Id, Epoch>::deserialize(input)?;
-        Ok(Terms(terms.into_iter().map(|(shard, Epoch(epoch))| (shard, epoch)).collect()))
+        Ok(ShardTerms(terms.into_iter().map(|(shard, Epoch(epoch))| (shard, epoch)).collect()))
     }
 }
 
-impl<Id: Ord> Terms<Id> {
-    /// The term of a shard is 0 before its first election.
+impl<Id: Ord> ShardTerms<Id> {
+    /// The epoch of a shard's newest term, or 0 before its first election.
     pub fn of(&self, shard: Id) -> u64 {
         self.0.get(&shard).copied().unwrap_or(0)
     }
@@ -95,200 +117,215 @@ impl<Id: Ord> Terms<Id> {
 
 // ---- the log
 
-/// An entry of the log replaces the records of some slots. A snapshot has one for all slots.
+/// A log entry that replaces the records of some slots. A snapshot contains one such entry that
+/// covers all slots.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(bound(
     serialize = "Id: Serialize + Ord",
     deserialize = "Id: Deserialize<'de> + Ord + Clone"
 ))]
-pub struct Entry<Id> {
-    /// The terms that the writer knew. A successor must pass them on with the versions.
-    pub terms: Terms<Id>,
+pub struct SlotMapEntry<Id> {
+    /// The terms known to the writer. A successor must send them along with the versions (invariant
+    /// 1).
+    pub terms: ShardTerms<Id>,
     /// The new records.
-    pub records: Ranges<Record<Id>>,
+    pub records: RangeMap<SlotRecord<Id>>,
 }
 
-/// What the log of a shard says about a slot. A record is always as old as the keys beside it.
+/// What a shard's log says about a slot. Because it is in the same log as the keys, it always
+/// describes the same point in time as they do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Record<Id> {
-    /// The last version that the shard has written, or under which it has given up its keys.
-    pub version: Option<Version<Id>>,
-    /// What the keys of the slot are in this shard.
-    pub keys: Keys<Id>,
+pub struct SlotRecord<Id> {
+    /// The last version that the shard has written, or under which it gave up its keys.
+    pub version: Option<SlotVersion<Id>>,
+    /// The state of the shard's copy of the keys.
+    pub keys: CopyState<Id>,
 }
 
-/// What the keys of a slot are in one shard. Each state may have no keys at all.
+/// The state of one shard's copy of a slot. In every state, the copy may be empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Keys<Id> {
-    /// Nothing is known. Keys may come from a foreign primary, or from an import that was closed.
-    Unstamped,
-    /// The keys are to be deleted, unless a running atomic migration is bringing them.
+pub enum CopyState<Id> {
+    /// Nothing is known about the keys. They may come from a foreign primary, or from an import
+    /// that was closed.
+    #[serde(rename = "unstamped")]
+    Unversioned,
+    /// The keys are to be deleted, unless a running atomic migration is importing them.
     Discarded,
-    /// The keys have come one by one, and may exist nowhere else.
+    /// The keys were imported one by one, and may not exist anywhere else.
     Importing {
-        /// The shard that the operator has named as the source.
+        /// The shard that the operator named as the source.
         from: Id,
     },
-    /// The shard serves the keys, or keeps them hidden.
-    Stamped {
-        /// The take under which the shard last served the keys. The newer copy has the greater one.
-        stamp: Version<Id>,
-        /// The target, while the keys leave one by one. After DELSLOTS it is this shard itself, so
-        /// that a force of another shard spares the keys.
+    /// The shard serves the keys, or has served them and now keeps them hidden.
+    #[serde(rename = "stamped")]
+    Versioned {
+        /// The accept under which the shard last served the keys. Of two copies, the one with the
+        /// higher version is newer.
+        #[serde(rename = "stamp")]
+        last_served_version: SlotVersion<Id>,
+        /// The target, while the keys are migrated one by one. After DELSLOTS it is this shard
+        /// itself, so that a forced assignment to another shard does not delete the keys.
         migrating_to: Option<Id>,
-        /// The move that has brought all these keys to another shard, if there was one.
-        moved: Option<Move>,
+        /// The migration that has copied all of these keys to another shard, if any.
+        moved: Option<MoveKind>,
     },
 }
 
-/// The kind of a move that has ended with a give.
+/// How the keys were migrated before the slot was offered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Move {
-    /// The keeper has no keys left.
+pub enum MoveKind {
+    /// The source has no keys left.
     KeyByKey,
-    /// The keeper has a whole copy.
+    /// The source still has a complete copy.
     Atomic,
 }
 
-impl<Id: Copy + Ord> Record<Id> {
-    /// Whether the log of `shard` can have this record. Check that for records from outside.
+impl<Id: Copy + Ord> SlotRecord<Id> {
+    /// Whether this record can occur in the log of `shard`. Check this for untrusted records.
     pub fn is_possible_in(&self, shard: Id) -> bool {
-        self.stamp().is_none_or(|stamp| {
-            stamp.owner == shard && stamp.kind == Kind::Take && Some(stamp) <= self.version
+        self.last_served_version().is_none_or(|served| {
+            served.owner == shard
+                && served.kind == VersionKind::TransferAccept
+                && Some(served) <= self.version
         })
     }
 }
 
-impl<Id: Copy> Record<Id> {
+impl<Id: Copy> SlotRecord<Id> {
     /// The record of a slot that the log does not mention.
-    pub const EMPTY: Self = Record { version: None, keys: Keys::Unstamped };
+    pub const EMPTY: Self = SlotRecord { version: None, keys: CopyState::Unversioned };
 
-    /// The stamp of the shard's copy, if the shard has one.
-    pub fn stamp(&self) -> Option<Version<Id>> {
+    /// The version under which the shard last served its copy, if it has a versioned copy.
+    pub fn last_served_version(&self) -> Option<SlotVersion<Id>> {
         match self.keys {
-            Keys::Stamped { stamp, .. } => Some(stamp),
-            Keys::Unstamped | Keys::Discarded | Keys::Importing { .. } => None,
+            CopyState::Versioned { last_served_version, .. } => Some(last_served_version),
+            CopyState::Unversioned | CopyState::Discarded | CopyState::Importing { .. } => None,
         }
     }
 
-    /// The target, if the keys leave one by one.
+    /// The target, if the keys are being migrated one by one.
     pub fn migrating_to(&self) -> Option<Id> {
         match self.keys {
-            Keys::Stamped { migrating_to, .. } => migrating_to,
-            Keys::Unstamped | Keys::Discarded | Keys::Importing { .. } => None,
+            CopyState::Versioned { migrating_to, .. } => migrating_to,
+            CopyState::Unversioned | CopyState::Discarded | CopyState::Importing { .. } => None,
         }
     }
 }
 
 // ---- nodes.conf
 
-/// What a node keeps in nodes.conf.
+/// The part of the slot map that is stored in nodes.conf.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(bound(
     serialize = "Id: Serialize + Ord",
     deserialize = "Id: Deserialize<'de> + Ord + Clone"
 ))]
-pub struct Saved<Id> {
+pub struct SavedSlotMap<Id> {
     /// The terms and the committed versions that the node knows.
-    pub map: Gossip<Id>,
+    pub map: SlotGossip<Id>,
     /// The slots that the node routes differently from the map.
-    pub views: Ranges<View<Id>>,
+    pub views: RangeMap<LocalView<Id>>,
     /// The shards that no longer exist.
-    pub ended: BTreeMap<Id, End>,
+    pub ended: BTreeMap<Id, ShardEnd>,
 }
 
-impl<Id> Default for Saved<Id> {
+impl<Id> Default for SavedSlotMap<Id> {
     fn default() -> Self {
-        let map = Gossip { terms: Terms(BTreeMap::new()), versions: Ranges::default() };
-        Saved { map, views: Ranges::default(), ended: BTreeMap::new() }
+        let map = SlotGossip { terms: ShardTerms(BTreeMap::new()), versions: RangeMap::default() };
+        SavedSlotMap { map, views: RangeMap::default(), ended: BTreeMap::new() }
     }
 }
 
-/// What only this node shows to its clients. Gossip does not carry a view.
+/// A local override of the owner that this node shows to its clients. It is never gossiped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum View<Id> {
+pub enum LocalView<Id> {
     /// DELSLOTS has left the slot without an owner.
     Unassigned,
-    /// SETSLOT NODE has named another shard than the owner.
+    /// SETSLOT NODE has named a shard other than the owner.
     Assigned(Id),
-    /// The foreign primary of the owner does not claim the slot. Requests still go there.
+    /// The owner's foreign primary has stopped claiming the slot. Requests are still sent there.
     Unclaimed,
 }
 
 /// Why a shard no longer exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum End {
+pub enum ShardEnd {
     /// This node was the last primary of the shard, and has joined another shard.
     Left,
     /// Another node was the last primary, and has joined another shard.
     Dissolved,
-    /// No node answers for the shard, because all are forgotten or reset.
+    /// All nodes of the shard have been forgotten or reset.
     Forgotten,
 }
 
 // ---- the bus
 
-/// The map, or the part of it for some slots.
+/// The slot map, or a part of it, as it is sent to other nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(bound(
     serialize = "Id: Serialize + Ord",
     deserialize = "Id: Deserialize<'de> + Ord + Clone"
 ))]
-pub struct Gossip<Id> {
+pub struct SlotGossip<Id> {
     /// All terms that the sender knows.
-    pub terms: Terms<Id>,
+    pub terms: ShardTerms<Id>,
     /// Committed versions.
-    pub versions: Ranges<Version<Id>>,
+    pub versions: RangeMap<SlotVersion<Id>>,
 }
 
-/// Questions or answers between the primaries of two shards. A message may be lost, repeated or
-/// late.
+/// A batch of questions or answers between the primaries of two shards. It may be lost, duplicated
+/// or delayed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(bound(
     serialize = "Id: Serialize + Ord, T: Serialize + Ord",
     deserialize = "Id: Deserialize<'de> + Ord + Clone, T: Deserialize<'de> + PartialEq + Clone"
 ))]
-pub struct Message<Id, T> {
-    /// The sender's versions of the slots in question. The body counts only for these versions.
-    pub gossip: Gossip<Id>,
-    /// Names the process that asks. An answer repeats the nonce of its question.
+pub struct SlotMessage<Id, T> {
+    /// The sender's versions of the slots concerned. The body is valid only for these versions.
+    pub gossip: SlotGossip<Id>,
+    /// Identifies the process that asks. An answer echoes the nonce of its question.
     pub nonce: u64,
-    /// An answer leaves out the slots for which the sender cannot answer yet.
-    pub body: Ranges<T>,
+    /// The question or answer for each slot. Slots that the sender cannot answer yet are omitted.
+    pub body: RangeMap<T>,
 }
 
 /// A question about a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Question<Id> {
-    /// From a search to each shard: which copy do you have?
-    Search,
-    /// To the owner: may I delete my copy, which has this stamp?
-    Release(Version<Id>),
-    /// From an importing shard to the owner: give me the slot.
-    Demand,
+pub enum SlotQuestion<Id> {
+    /// Sent to every shard during ownership recovery: which copy do you have?
+    #[serde(rename = "search")]
+    FindCopy,
+    /// Sent to the owner: may I delete my copy, which I last served under this version?
+    Release(SlotVersion<Id>),
+    /// Sent by an importing shard to the owner: please offer me the slot.
+    #[serde(rename = "demand")]
+    TransferRequest,
 }
 
-/// An answer to a [`Question`].
+/// An answer to a [`SlotQuestion`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Answer<Id> {
-    /// To [`Question::Search`].
+pub enum SlotAnswer<Id> {
+    /// The answer to [`SlotQuestion::FindCopy`].
     Found {
-        /// `None` if the shard has no copy.
-        stamp: Option<Version<Id>>,
-        /// Whether the copy has keys, or is the whole copy of an atomic move. Another copy only
-        /// shows that the keys of older copies are outdated.
+        /// `None` if the shard has no versioned copy.
+        #[serde(rename = "stamp")]
+        last_served_version: Option<SlotVersion<Id>>,
+        /// Whether the copy has keys, or is the complete copy left by an atomic migration. Any
+        /// other copy only proves that the keys in older copies are outdated.
         wants_slot: bool,
     },
-    /// To [`Question::Release`].
+    /// An answer to [`SlotQuestion::Release`]: the copy may be deleted.
     Delete,
-    /// To [`Question::Release`]: the owner migrates the slot to the asker, so it may lack keys.
+    /// An answer to [`SlotQuestion::Release`]: the owner is migrating the slot to the asking shard,
+    /// so its own copy may be missing keys.
     Split,
-    /// To [`Question::Demand`]: keys are left, or the slot is moving to a third shard.
+    /// The answer to [`SlotQuestion::TransferRequest`] if the owner still has keys, or is migrating
+    /// the slot to a third shard.
     Refused,
 }

@@ -1,109 +1,130 @@
-//! Which shard owns a slot. [`SlotMap`] is the state machine of one node. It has no I/O and reads
-//! no clock. The caller hands it gossip, log entries and commands, and obeys its [`Output`]. In
-//! the server, that caller is `protocol/slot_states/`.
+//! Slot ownership: which shard owns each slot, and when a copy of a slot's keys may be deleted.
 //!
-//! A failover changes no owner, and a move changes no primary. The owner is written in the log of
-//! the shard, beside the keys. So a primary that lacks the keys also knows that it lacks them.
+//! [`SlotMap`] is the state machine of one node. It performs no I/O and reads no clock. The caller
+//! feeds it gossip, log entries and commands, and then carries out its [`SlotMapOutput`]. In the
+//! server, the caller is `cluster/protocol/slot_states/`.
 //!
-//! | word | meaning |
-//! |---|---|
-//! | [version](Version) | One step in the history of a slot. It names a shard, the *owner*. |
-//! | map | The newest term of each shard, and the newest version of each slot, that a node knows. |
-//! | give | A version that says: this shard is to have the slot. Nobody serves the slot yet. |
-//! | take | A version that says: this shard has the keys, and serves them. |
-//! | force | A take without the consent of the owner. |
-//! | merge | A force by ADDSLOTS on a node that has keys of the slot. Others may have the rest. |
-//! | keeper | The source of a move. It keeps its keys, hidden, until the owner releases them. |
-//! | stamp | The take under which a shard last served its keys. It shows which copy is newer. |
-//! | search | An owner without the take asks all shards for their stamps. |
-//! | open | A slot is open while it is migrating or importing key by key. |
-//! | foreign | A node of another program. It has no map, and follows the rules of Redis. |
+//! Slots are owned by shards rather than by nodes, so a failover never changes an owner and a
+//! migration never changes a primary. Ownership is recorded in the shard's log, in order with the
+//! writes to the keys. A primary that is missing a slot's keys is therefore also missing the record
+//! that would let it serve them.
 //!
-//! A move: shard A serves a slot under take 5. A copies the keys to B, pauses writes, and commits
-//! give 6 (owner B, keeper A). B gets the give, and commits take 7. A asks B, hears "delete", and
-//! deletes its keys.
+//! # Concepts
 //!
-//! The same move with a failure: B's primary dies before the take. Its successor sees give 6
-//! without a take. It deletes the imported keys, repeats the give in its own term, and searches.
-//! A has the newest stamp, 5. So B gives the slot back. A searches, too, finds no newer stamp, and
-//! takes the slot.
+//! - The history of a slot is a sequence of [versions](SlotVersion), each of which names an
+//!   *owner*. A node's *map* holds the newest version of each slot and the newest term of each
+//!   shard that the node knows.
+//! - Moving a slot takes two versions. A *transfer offer* names the new owner, and nobody serves
+//!   the slot until that owner writes a *transfer accept*, which states that it has the keys.
+//! - The *migration source* keeps its copy of the keys, hidden, until the new owner releases it.
+//! - A *versioned copy* is a copy that remembers its `last_served_version`, which is the accept
+//!   under which the shard last served it. Comparing these tells which of two copies is newer.
+//! - A *forced assignment* is an accept without the owner's consent. It is a *merge* if it comes
+//!   from ADDSLOTS on a node that has keys in the slot, while other nodes may have the rest.
+//! - A slot is *open* while it is migrating or importing key by key.
+//! - A *foreign* node runs Redis or Valkey. It has no map, and follows the rules of Redis.
+//!
+//! # Examples
+//!
+//! A successful migration: shard A serves a slot under accept 5. It copies the keys to B, pauses
+//! writes, and commits offer 6 (owner B, source A). B receives the offer and commits accept 7. A
+//! asks B whether it may delete its copy, and does so when B agrees.
+//!
+//! The same migration with a failure: B's primary dies before accepting. Its successor sees offer 6
+//! but no accept, so it deletes the imported keys, repeats the offer in its own term and starts
+//! ownership recovery. A has the newest copy, last served under version 5, so B offers the slot
+//! back to A. A runs recovery too, finds no newer copy, and accepts.
 //!
 //! # Invariants
 //!
-//! 1. **Map.** The greater version wins, so the version of a slot never falls on a node. A version
-//!    travels with the terms that its sender knows. So a replaced primary steps down before it can
-//!    build on a version of its successor. A node saves its own versions before it sends them. A
-//!    restart may lose the versions that the node has only heard.
-//! 2. **Versions.** Only the owner's primary writes the next version, with an epoch that is at
-//!    least its term. The version goes into the log, and enters the map when it is committed. A
-//!    primary obeys the newer of log and map. Invariants 9 to 11 name the other writers.
-//! 3. **Service.** A primary serves a slot only while the newest version is a take in its own log.
-//!    A take stamps the keys, unless they are leaving one by one.
-//! 4. **Election.** A winner takes again each slot that it could serve. So a move that neither the
-//!    winner nor its voters knew cannot take the slot away later.
-//! 5. **Moves.** A move ends with a give that names the source as the keeper. The keeper keeps its
-//!    keys and its stamp. The target takes at once only if the give arrives on the connection that
-//!    has brought the keys. No import begins over a stamp.
-//! 6. **Search.** An owner without the take searches, under a version of its own term. While the
-//!    cluster is up, the search skips unavailable shards, but never the keeper or the source of an
-//!    open import. It skips a starting shard only if it has found a stamp. If the newest stamp is
-//!    elsewhere, and has keys or belongs to an atomic move, the owner gives the slot there.
-//!    Otherwise the owner takes. A newer, empty copy shows that the owner's own keys are outdated.
-//!    The owner then deletes its keys before the take, but only if a move has copied them.
-//! 7. **Deletion.** A shard with a stamp for the slot of another shard keeps asking the owner. A
-//!    serving owner gives the slot to a stamp that is newer than its own, and otherwise answers
-//!    "delete". Only invariants 6, 7 and 11 discard stamped keys, and none discards importing
-//!    keys. A flush can delete both kinds (invariant 10). At rest, only the owner has a stamp.
-//! 8. **Answers.** A primary answers only with a lease, and when its entries for the slot are
-//!    committed. An answer counts for one version and for one process.
-//! 9. **End of a shard.** A keeper fails over even without slots, and does not dissolve. If the map
-//!    names a dissolved shard, its last primary gives the slot to its new shard. If the owner is
-//!    forgotten, each shard with a stamp searches, and skips nobody.
-//! 10. **Operators.** A force has more [`Version::forces`] than the version before it, so it beats
-//!     all elections and moves of the former owner. As in Redis, the former owner deletes its
-//!     keys. But a slot is *split* if it is open, or if a merge lies between copy and owner. Keys
-//!     of a split slot that have never moved become importing instead. A [`View`] stays on its
-//!     node, and ends with the next version or with a heartbeat of the owner. FLUSHALL spares the
-//!     copy of a keeper until the keeper knows of the take.
-//! 11. **Foreign nodes.** The claim of a primary of Redis or Valkey is a version whose `forces` is
-//!     the config epoch. It releases all copies. While a primary knows a foreign node, it claims
-//!     only takes whose `forces` is its own config epoch, and raises the smaller of the two
-//!     numbers. So the map ranks all claims as Redis does. Invariants 1 to 10 hold all the time,
-//!     and nothing has to change when the last foreign node is forgotten.
-//! 12. **Leftovers.** A node that changes its shard may still have keys of the former one. It
-//!     discards such [`Leftovers`] before it leads, because they would otherwise reappear when
-//!     their slot moves here. It never discards keys that a record of its present shard explains,
-//!     nor keys in a slot of that shard, because these may be the only copy.
+//! 1. **Map.** The higher version wins, so a slot's version never decreases on a node. A version is
+//!    always sent together with the terms that the sender knows, so a replaced primary steps down
+//!    before it can build on a version written by its successor. A node persists its own versions
+//!    before it sends them. Versions that it has only heard of may be lost in a restart.
+//! 2. **Versions.** Only the owner's primary writes the next version, with an epoch no lower than
+//!    its term. The version goes into the log first, and enters the map once it is committed. A
+//!    primary acts on whichever of the two is newer. Invariants 9 to 11 describe the other writers.
+//! 3. **Service.** A primary serves a slot only while the newest version is an accept in its own
+//!    log. The accept becomes the copy's `last_served_version`, unless the keys are being migrated
+//!    away one by one.
+//! 4. **Election.** A newly elected primary accepts again every slot that it could serve. This
+//!    prevents a migration that neither it nor its voters knew about from taking the slot away
+//!    later.
+//! 5. **Migration.** A migration ends with an offer that names the source, which keeps its
+//!    versioned copy. The target accepts immediately only if the offer arrives on the connection
+//!    that carried the keys. An import never starts on top of a versioned copy.
+//! 6. **Ownership recovery.** A shard can own a slot without having accepted it, typically because
+//!    its primary failed during an import. It cannot tell who has the latest data, so it asks every
+//!    shard for its `last_served_version`, under a version from its own term. It always waits for
+//!    the migration source and for the source of an open import. While the cluster is up it may
+//!    skip other unavailable shards, and also shards that are still starting once it has found some
+//!    versioned copy. If another shard has the newest copy (non-empty, or left by an atomic
+//!    migration), the owner offers the slot to that shard. Otherwise it accepts. A newer but empty
+//!    copy shows that the owner's own keys are outdated; the owner then deletes them before
+//!    accepting, but only if a migration has copied them.
+//! 7. **Deletion.** A shard that has a versioned copy of another shard's slot keeps asking the
+//!    owner about it. A serving owner offers the slot to a copy that is newer than its own, and
+//!    otherwise answers "delete". Only invariants 6, 7 and 11 discard a versioned copy, and none of
+//!    them discards importing keys. A flush can delete both kinds (invariant 10). In a steady
+//!    state, only the owner has a versioned copy.
+//! 8. **Answers.** A primary answers questions only while it holds a lease and its entries for the
+//!    slot are committed. An answer is valid only for one version and for the process that asked.
+//! 9. **End of a shard.** A migration source fails over even if it owns no slots, and does not
+//!    dissolve. If the map still names a dissolved shard, that shard's last primary offers the slot
+//!    to the shard that it has joined. If the owner is forgotten, every shard with a versioned copy
+//!    runs recovery, without skipping anyone.
+//! 10. **Operators.** A forced assignment raises [`SlotVersion::force_epoch`], so it overrides all
+//!     elections and migrations of the former owner. As in Redis, the former owner then deletes its
+//!     keys. The exception is a *split* slot: one that is open, or where a merge lies between the
+//!     copy and the owner's version. Keys of a split slot that were never migrated become importing
+//!     keys instead. A [`LocalView`] never leaves its node, and ends with the next version or a
+//!     heartbeat from the owner. FLUSHALL spares a migration source's copy until the source has
+//!     learned of the accept.
+//! 11. **Foreign nodes.** A claim by a Redis or Valkey primary becomes a version whose
+//!     `force_epoch` is the claimant's config epoch, and it releases all other copies. While a
+//!     primary knows a foreign node, it claims only the accepts whose `force_epoch` equals its own
+//!     config epoch, and raises whichever of the two is lower. The map therefore ranks claims
+//!     exactly as Redis does. Invariants 1 to 10 hold throughout, so nothing has to change when the
+//!     last foreign node is forgotten.
+//! 12. **Leftovers.** A node that changes shards may still have keys from the former one. It
+//!     discards these [`Leftovers`] before it becomes a primary, because they would otherwise
+//!     reappear when their slot migrates here. It never discards keys that a record of its current
+//!     shard accounts for, nor keys in a slot that this shard owns, because they may be the only
+//!     copy.
 //!
-//! # What the caller guarantees
+//! # Requirements on the caller
 //!
-//! - The caller obeys each [`Output`] before the next call.
-//! - With members, a reply to a client waits for the commit of all earlier entries. A slot is
-//!   routed here as soon as its take is in the log.
-//! - The current epoch is at least each term, `epoch` and `forces` in the map. So a new term is
-//!   greater than all of them.
-//! - The caller reports the [end](SlotMap::set_end) of each shard that the map names, even to a
-//!   node that has never met that shard. A search waits for an unknown keeper.
-//! - The caller checks that the counters from a peer are plausible.
+//! - Carry out each [`SlotMapOutput`] before making the next call.
+//! - In quorum mode, hold every reply to a client until all earlier entries are committed, because
+//!   a slot is routed to this node as soon as its accept is in the log.
+//! - Keep the current epoch at or above every term, `epoch` and `force_epoch` in the map, so that a
+//!   new term exceeds all of them.
+//! - Report the [end](SlotMap::set_end) of every shard that the map names, even on a node that has
+//!   never met that shard, because recovery waits for an unknown migration source.
+//! - Check that the counters received from peers are plausible.
 //!
-//! # Promises
+//! # Guarantees
 //!
-//! If all shards have members, at most one primary serves a slot, and no acknowledged write is
-//! lost. A force ends this promise for its slots. So do FORGET and RESET of a shard that is still
-//! needed, a move to or from a foreign primary, and a fault in a shard without members.
+//! If all shards are in quorum mode, at most one primary serves a slot and no acknowledged write is
+//! lost. A forced assignment voids this guarantee for its slots. So do FORGET or RESET of a shard
+//! that is still needed, a migration to or from a foreign primary, and a fault in a shard that is
+//! not in quorum mode.
 //!
-//! Without members, each slot ends with one serving owner, which has the newest surviving copy. A
-//! failover may lose the latest writes, also those of MIGRATE, and may undo a move that no voter
-//! knew. A search overlooks a copy only if the search skips that shard, involves a replaced
-//! primary, or asks before the copy returns.
+//! Without quorum mode, each slot eventually has one serving owner, which has the newest surviving
+//! copy. A failover may lose the latest writes, including those of MIGRATE, and may undo a
+//! migration that no voter knew about. Recovery misses a copy only if it skips that shard, if a
+//! replaced primary takes part, or if it asks before the copy reappears.
 //!
-//! | file | job |
+//! # Files
+//!
+//! | file | contents |
 //! |---|---|
-//! | `mod.rs` | the inputs and outputs, for ranges of slots |
-//! | `rules.rs` | what a primary decides about one slot |
-//! | `slot.rs` | the state of one slot, and its route |
-//! | `commands.rs`, `formats.rs` | commands and refusals; what goes to the disk and to peers |
-//! | `ranges.rs` | values for ranges, so that the cost depends on their number |
+//! | `mod.rs` | the inputs and outputs, which operate on ranges of slots |
+//! | `rules.rs` | the decisions that a primary makes about one slot |
+//! | `slot.rs` | the state of one slot, and where its requests go |
+//! | `commands.rs` | commands, and the reasons for refusing them |
+//! | `formats.rs` | the types that are stored on disk or sent to peers |
+//! | `ranges.rs` | a range map, so that costs depend on the number of ranges rather than slots |
 
 mod commands;
 mod formats;
@@ -114,362 +135,412 @@ mod slot;
 use std::collections::BTreeMap;
 use std::mem::take;
 
-pub use self::commands::{Command, Leftovers, Reason, Refusal};
+pub use self::commands::{Leftovers, RefusalReason, SlotCommand, SlotRefusal};
 pub use self::formats::{
-    Answer, End, Entry, Gossip, Keys, Kind, Message, Question, Record, Saved, Terms, Version, View,
+    CopyState, LocalView, SavedSlotMap, ShardEnd, ShardTerms, SlotAnswer, SlotGossip, SlotMapEntry,
+    SlotMessage, SlotQuestion, SlotRecord, SlotVersion, VersionKind,
 };
-pub use self::ranges::{Ranges, Slots, Span};
+pub use self::ranges::{RangeMap, SlotSpan, Slots};
 use self::rules::Decision;
-pub use self::slot::{Migration, Route, Status};
+pub use self::slot::{MigrationRole, ShardRoute, SlotStatus};
 use self::slot::{Slot, Work};
 
-/// The facts that other parts of the node own. They are valid for one call.
-pub struct Context<'a, Id> {
+/// The facts that the slot map needs from the rest of the node. They are valid for one call.
+pub struct SlotMapContext<'a, Id> {
     /// The other shards that this node knows, with or without slots.
-    pub peers: &'a BTreeMap<Id, Peer>,
-    /// Returns the slots of a span that have keys here, hidden or not. A key that MIGRATE may still
-    /// get back counts, too.
-    pub occupied: &'a dyn Fn(Span) -> Slots,
-    /// Whether this primary has a lease. A primary without members always has one.
+    pub peers: &'a BTreeMap<Id, PeerShard>,
+    /// Returns the slots in a span that have keys on this node, whether hidden or not. An in-flight
+    /// key that MIGRATE may still roll back counts too.
+    pub occupied: &'a dyn Fn(SlotSpan) -> Slots,
+    /// Whether this primary holds a lease. Always true outside quorum mode.
     pub has_lease: bool,
-    /// Whether this node reaches the majority of the primaries.
+    /// Whether this node can reach a majority of the primaries.
     pub is_cluster_up: bool,
-    /// Whether this node knows a primary or a replica of another program.
+    /// Whether this node knows any Redis or Valkey node, primary or replica.
     pub knows_foreign_node: bool,
     /// The config epoch of this node.
     pub config_epoch: u64,
-    /// The greatest epoch that another node may use. A force exceeds it.
+    /// The highest epoch that another node may be using. A forced assignment must exceed it.
     pub others_epoch: u64,
 }
 
-impl<Id> Context<'_, Id> {
-    /// Those of `slots` that are [occupied](Context::occupied).
+impl<Id> SlotMapContext<'_, Id> {
+    /// Returns the subset of `slots` that is [occupied](SlotMapContext::occupied).
     pub fn with_keys(&self, slots: &Slots) -> Slots {
         let mut found = Slots::default();
         for (span, ()) in slots.iter() {
             let occupied = (self.occupied)(span).within(&span.into());
-            occupied.iter().for_each(|(span, ())| found.push(span, ()));
+            for (span, ()) in occupied.iter() {
+                found.push(span, ());
+            }
         }
         found
     }
 }
 
-/// The condition of another shard.
+/// Whether another shard can be expected to answer questions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Peer {
+pub enum PeerShard {
     /// The primary is expected to answer.
     Working,
-    /// The primary will answer when it has loaded its data, which may take minutes.
+    /// The primary will answer once it has loaded its data, which can take minutes.
     Starting,
-    /// The primary has failed, or lacks a lease.
+    /// The primary has failed or holds no lease.
     Unavailable,
-    /// The primary runs another program, so it never answers.
+    /// The primary runs Redis or Valkey, so it never answers.
     Foreign {
-        /// The config epoch of that primary. A greater term of the shard shows a successor.
+        /// That primary's config epoch. If the shard has a higher term, the primary has been
+        /// replaced.
         config_epoch: u64,
     },
 }
 
-/// What the caller must do after a call, in the order of the fields.
+/// What the caller must do after a call, in field order.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Output<Id> {
-    /// Write [`SlotMap::saved`] to nodes.conf.
-    pub save: Save,
-    /// Append these entries before any further change of keys. Hand each to
-    /// [`SlotMap::on_commit`] later.
-    pub entries: Vec<Entry<Id>>,
-    /// The slots with a version that this node has made. Send their [gossip](SlotMap::gossip) to
-    /// all nodes. A source also sends its give on the connection of the migration.
+pub struct SlotMapOutput<Id> {
+    /// Whether to write [`SlotMap::saved`] to nodes.conf.
+    pub save: SaveRequest,
+    /// Entries to append to the log before any further change to the keys. Pass each one to
+    /// [`SlotMap::on_commit`] once it is committed.
+    pub entries: Vec<SlotMapEntry<Id>>,
+    /// Slots for which this node has created a version. Send their [gossip](SlotMap::gossip) to all
+    /// nodes. A migration source also sends its offer on the migration's connection.
     pub announced: Slots,
-    /// The slots that may have a new route, new [questions](SlotMap::questions) or discarded keys.
-    /// Their atomic migrations may have ended.
+    /// Slots that may have a new route, new [questions](SlotMap::questions) or discarded keys, or
+    /// whose atomic migration may have ended.
     pub changed: Slots,
 }
 
-/// How soon nodes.conf needs a change.
+/// How urgently a change must be written to nodes.conf.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Save {
+pub enum SaveRequest {
     /// Nothing has changed.
     #[default]
     No,
-    /// A restart may undo the change. The node then hears the versions again.
+    /// The change may be lost in a restart, because the node will hear these versions again.
     Later,
-    /// No gossip, question or answer may leave the node until the file is synced.
+    /// No gossip, question or answer may be sent until the file is fsynced.
     Now,
 }
 
-impl<Id> Default for Output<Id> {
+impl<Id> Default for SlotMapOutput<Id> {
     fn default() -> Self {
-        let (announced, changed) = Default::default();
-        Output { save: Save::No, entries: Vec::new(), announced, changed }
+        SlotMapOutput {
+            save: SaveRequest::No,
+            entries: Vec::new(),
+            announced: Slots::default(),
+            changed: Slots::default(),
+        }
     }
 }
 
-/// Questions for the primaries of other shards.
-pub type Questions<Id> = BTreeMap<Id, Message<Id, Question<Id>>>;
+/// The questions to send to the primaries of other shards, by shard.
+pub type QuestionsByShard<Id> = BTreeMap<Id, SlotMessage<Id, SlotQuestion<Id>>>;
 
+/// Whether this node writes versions. A primary puts `nonce` in its questions, so that it can
+/// recognize and ignore the answers meant for an earlier process or term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Role {
     Replica,
     Primary { nonce: u64 },
 }
 
-/// What one node knows about the owners of the slots. `Id` names a shard.
+/// What one node knows about slot ownership. `Id` identifies a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SlotMap<Id> {
     /// The shard of this node.
     me: Id,
     role: Role,
-    terms: Terms<Id>,
-    ended: BTreeMap<Id, End>,
-    /// Has a value for each slot.
-    slots: Ranges<Slot<Id>>,
-    output: Output<Id>,
+    terms: ShardTerms<Id>,
+    /// The shards that no longer exist.
+    ended: BTreeMap<Id, ShardEnd>,
+    /// The state of every slot. There are no gaps.
+    slots: RangeMap<Slot<Id>>,
+    /// What the caller has to do, collected until [`SlotMap::take_output`].
+    output: SlotMapOutput<Id>,
 }
 
 impl<Id: Copy + Ord> SlotMap<Id> {
-    /// A node of the shard `me` that has just started. The node is a replica with an empty log.
-    /// After CLUSTER RESET, a node starts with `Saved::default()` and with a new `me`.
-    pub fn start(me: Id, saved: &Saved<Id>) -> Self {
-        let (terms, ended) = (saved.map.terms.clone(), saved.ended.clone());
-        let (slots, output) = (Ranges::of(Span::ALL, Slot::EMPTY), Output::default());
-        let mut map = SlotMap { me, role: Role::Replica, terms, ended, slots, output };
+    /// Creates the map of a node in shard `me` that has just started, as a replica with an empty
+    /// log. After CLUSTER RESET, pass a new `me` and `SavedSlotMap::default()`.
+    pub fn start(me: Id, saved: &SavedSlotMap<Id>) -> Self {
+        let mut map = SlotMap {
+            me,
+            role: Role::Replica,
+            terms: saved.map.terms.clone(),
+            ended: saved.ended.clone(),
+            slots: RangeMap::of(SlotSpan::ALL, Slot::EMPTY),
+            output: SlotMapOutput::default(),
+        };
+
         map.update(&saved.map.versions, |slot, &version| slot.known = Some(version));
         map.update(&saved.views, |slot, &view| slot.view = Some(view));
-        map.output.save = Save::No;
+        map.output.save = SaveRequest::No;
         map
     }
 
-    // ---- what the node asks
+    // ---- queries
 
     /// The shard of this node.
     pub fn shard(&self) -> Id {
         self.me
     }
 
-    /// False as soon as the map has a newer term of this shard. The node has then
-    /// [stepped down](SlotMap::step_down).
+    /// Whether this node acts as the primary. It [steps down](SlotMap::step_down) as soon as the
+    /// map learns of a newer term for its shard.
     pub fn is_primary(&self) -> bool {
         self.role != Role::Replica
     }
 
-    /// The states of some slots. Keep the result until a slot has [changed](Output::changed).
-    pub fn statuses(&self, slots: &Slots) -> Ranges<Status<Id>> {
+    /// The status of each of `slots`. The result stays valid until a slot is reported as
+    /// [changed](SlotMapOutput::changed).
+    pub fn statuses(&self, slots: &Slots) -> RangeMap<SlotStatus<Id>> {
         let status = |slot: &Slot<Id>| {
             let route = match slot.route(self.me, &self.ended) {
-                // A foreign primary writes no takes, so its replica goes by the claim.
-                Route::Waiting if !self.is_primary() && slot.is_claimed_by(self.me) => Route::Local,
+                // A foreign primary writes no accepts, so its replicas rely on the claim instead.
+                ShardRoute::Waiting if !self.is_primary() && slot.is_claimed_by(self.me) => {
+                    ShardRoute::Local
+                }
                 route => route,
             };
-            let Slot { view, record: Record { keys, .. }, .. } = *slot;
-            Status { route, newest: slot.newest(), keys, view, migration: slot.work.migration }
+            let Slot { view, record: SlotRecord { keys, .. }, .. } = *slot;
+            SlotStatus { route, newest: slot.newest(), keys, view, migration: slot.work.migration }
         };
         slots.zip_map(&self.slots, |(), slot| Some(status(slot)))
     }
 
     /// The newest term of each shard.
-    pub fn terms(&self) -> &Terms<Id> {
+    pub fn terms(&self) -> &ShardTerms<Id> {
         &self.terms
     }
 
     /// The shards that no longer exist.
-    pub fn ended(&self) -> &BTreeMap<Id, End> {
+    pub fn ended(&self) -> &BTreeMap<Id, ShardEnd> {
         &self.ended
     }
 
-    /// The slots for the header of this primary's heartbeats.
-    pub fn claimed(&self, cx: &Context<'_, Id>) -> Slots {
-        // If foreign nodes ranked a claim otherwise than the map ranks the take, two shards could
-        // each yield to the other. Then both would delete their keys (invariant 11).
-        self.announced_takes()
-            .select(|take| !cx.knows_foreign_node || take.forces == cx.config_epoch)
+    /// The slots that this primary claims in the header of its heartbeats.
+    pub fn claimed(&self, cx: &SlotMapContext<'_, Id>) -> Slots {
+        // If foreign nodes ranked a claim differently from how the map ranks its accept, two shards
+        // could each yield to the other, and both would delete their keys (invariant 11).
+        self.announced_accepts()
+            .select(|accept| !cx.knows_foreign_node || accept.force_epoch == cx.config_epoch)
     }
 
-    /// The slots that this shard has already claimed with `config_epoch`. A restarted primary puts
-    /// them into its heartbeats until it leads, because [`SlotMap::claimed`] needs the loaded log.
+    /// The slots that this shard has previously claimed under `config_epoch`. A restarted primary
+    /// puts these in its heartbeats until it leads again, because [`SlotMap::claimed`] needs the
+    /// log to be loaded.
     pub fn claimed_before(&self, config_epoch: u64) -> Slots {
-        let is_claim = |it: Version<Id>| {
-            it.owner == self.me
-                && it.forces == config_epoch
-                && !matches!(it.kind, Kind::Give { .. })
+        let is_claim = |version: SlotVersion<Id>| {
+            version.owner == self.me && version.force_epoch == config_epoch && !version.is_offer()
         };
         self.slots.select(|slot| {
-            let versions = [slot.known, slot.newest()];
-            slot.view.is_none() && versions.iter().all(|it| it.is_some_and(is_claim))
+            slot.view.is_none()
+                && slot.known.is_some_and(is_claim)
+                && slot.newest().is_some_and(is_claim)
         })
     }
 
-    /// Whether this primary needs a new config epoch for its claims. The new one must be greater
-    /// than the [`Version::forces`] in the map.
-    pub fn lacks_config_epoch(&self, cx: &Context<'_, Id>) -> bool {
-        let is_ahead = |(_, take): (Span, &Version<Id>)| take.forces > cx.config_epoch;
-        cx.knows_foreign_node && self.announced_takes().iter().any(is_ahead)
+    /// Whether this primary needs a new config epoch before it can claim its slots. The new epoch
+    /// must exceed every [`SlotVersion::force_epoch`] in the map.
+    pub fn lacks_config_epoch(&self, cx: &SlotMapContext<'_, Id>) -> bool {
+        let is_ahead =
+            |(_, accept): (SlotSpan, &SlotVersion<Id>)| accept.force_epoch > cx.config_epoch;
+        cx.knows_foreign_node && self.announced_accepts().iter().any(is_ahead)
     }
 
-    fn announced_takes(&self) -> Ranges<Version<Id>> {
+    /// The committed versions of the slots that this shard serves and shows as its own.
+    fn announced_accepts(&self) -> RangeMap<SlotVersion<Id>> {
         self.slots.filter_map(|slot| {
             let known = slot.known?;
-            let is_announced = known.owner == self.me && !matches!(known.kind, Kind::Give { .. });
-            (is_announced && slot.view.is_none() && slot.is_taken_by(self.me)).then_some(known)
+            let is_announced = known.owner == self.me && !known.is_offer();
+            (is_announced && slot.view.is_none() && slot.is_accepted_by(self.me)).then_some(known)
         })
     }
 
-    /// The slots that this shard has given away, and whose take it does not know. A flush must
-    /// wait, because the owner may lack the keys (invariant 10).
-    pub fn spared(&self) -> Slots {
+    /// The slots that this shard has offered to another shard without having seen the accept yet. A
+    /// flush must wait for them, because the new owner may not have the keys (invariant 10).
+    pub fn offered_slots(&self) -> Slots {
         self.slots.select(|slot| {
-            let keeper = slot.newest().and_then(|newest| newest.keeper());
-            slot.record.stamp().is_some() && keeper == Some(self.me)
+            let source = slot.newest().and_then(|newest| newest.migration_source());
+            slot.record.last_served_version().is_some() && source == Some(self.me)
         })
     }
 
-    /// Whether this shard has a stamp. Then it fails over even without slots (invariant 9).
-    pub fn has_stamp(&self) -> bool {
-        self.slots.iter().any(|(_, slot)| slot.record.stamp().is_some())
+    /// Whether this shard has a versioned copy of any slot. If so, it fails over even if it owns no
+    /// slots (invariant 9).
+    pub fn has_versioned_copy(&self) -> bool {
+        self.slots.iter().any(|(_, slot)| slot.record.last_served_version().is_some())
     }
 
-    /// What nodes.conf must have.
-    pub fn saved(&self) -> Saved<Id> {
+    /// The state to store in nodes.conf.
+    pub fn saved(&self) -> SavedSlotMap<Id> {
         let views = self.slots.filter_map(|slot| slot.view);
-        Saved { map: self.gossip(&Slots::all()), views, ended: self.ended.clone() }
+        SavedSlotMap { map: self.gossip(&Slots::all()), views, ended: self.ended.clone() }
     }
 
-    /// Call this after each call that takes `&mut self`.
-    pub fn take_output(&mut self) -> Output<Id> {
+    /// Returns and clears the pending output. Call this after every method that takes `&mut self`.
+    pub fn take_output(&mut self) -> SlotMapOutput<Id> {
         take(&mut self.output)
     }
 
-    /// Asserts the invariants that one node can check.
+    /// Asserts the invariants that can be checked on a single node.
     pub fn check(&self) {
         assert!(self.slots.select(|_| true) == Slots::all(), "each slot has a state");
         assert!(!self.ended.contains_key(&self.me), "the shard of a node exists");
-        self.slots.iter().for_each(|(_, slot)| slot.check(self.me, self.is_primary()));
+        for (_, slot) in self.slots.iter() {
+            slot.check(self.me, self.is_primary());
+        }
     }
 
     // ---- the log
 
-    /// The records of all slots, for a snapshot of the keys.
-    pub fn snapshot(&self) -> Entry<Id> {
+    /// The records of all slots, to be stored with a snapshot of the keys.
+    pub fn snapshot(&self) -> SlotMapEntry<Id> {
         let records = self.slots.filter_map(|slot| Some(slot.record));
-        Entry { terms: self.terms.clone(), records }
+        SlotMapEntry { terms: self.terms.clone(), records }
     }
 
-    /// Applies an entry or a snapshot of this shard, from the data files or from the primary.
-    pub fn on_entry(&mut self, entry: &Entry<Id>) {
+    /// Applies a log entry or a snapshot of this shard, read from the data files or received from
+    /// the primary.
+    pub fn on_entry(&mut self, entry: &SlotMapEntry<Id>) {
         assert!(!self.is_primary(), "a primary writes its own entries");
         self.learn_terms(&entry.terms);
         self.update(&entry.records, |slot, &record| slot.record = record);
     }
 
-    /// The replica drops its keys and its log, for example before a full synchronization.
+    /// Call this when the replica drops its keys and its log, for example before a full sync.
     pub fn on_log_dropped(&mut self) {
         assert!(!self.is_primary(), "a primary keeps its log");
-        self.update(&Slots::all(), |slot, ()| slot.record = Record::EMPTY);
+        self.update(&Slots::all(), |slot, ()| slot.record = SlotRecord::EMPTY);
     }
 
-    /// An entry from this term's [`Output`] is committed. Without members, this means that the
-    /// working replicas have the entry, or that a short wait for them has ended.
-    pub fn on_commit(&mut self, entry: &Entry<Id>) {
+    /// Call this when an entry from this term's [`SlotMapOutput`] is committed. Outside quorum
+    /// mode, that means that the working replicas have it, or that a short wait for them has timed
+    /// out.
+    pub fn on_commit(&mut self, entry: &SlotMapEntry<Id>) {
         assert!(self.is_primary(), "the entries of a primary end with its role");
         self.update(&entry.records, |slot, _| slot.work.uncommitted -= 1);
         self.announce(&entry.records.filter_map(|record| record.version));
     }
 
-    /// The primary has deleted all keys of some [discarded](Keys::Discarded) slots.
-    pub fn on_trimmed(&mut self, slots: &Slots, cx: &Context<'_, Id>) {
+    /// Call this when the primary has deleted all keys in some [discarded](CopyState::Discarded)
+    /// slots.
+    pub fn on_trimmed(&mut self, slots: &Slots, cx: &SlotMapContext<'_, Id>) {
         let trimmed = self.slots.within(slots).select(Slot::is_discarded);
-        self.decide(&trimmed, cx, |it, ()| it.slot.record.keys = Keys::Unstamped);
+        self.decide(&trimmed, cx, |decision, ()| {
+            decision.slot.record.keys = CopyState::Unversioned
+        });
     }
 
     // ---- roles and shards
 
-    /// This node has won `term`, or has started as a primary without members. The node must have
-    /// loaded its data, and learned the maps in its votes. `nonce` is a new random number. The node
-    /// stays a replica if the map has a newer term.
-    pub fn lead(&mut self, term: u64, nonce: u64, cx: &Context<'_, Id>) {
+    /// Makes this node the primary, because it has won `term` or has started as a primary outside
+    /// quorum mode. It must have loaded its data and merged the maps that came with its votes.
+    /// `nonce` must be a fresh random number.
+    ///
+    /// The node remains a replica if the map already has a newer term.
+    pub fn lead(&mut self, term: u64, nonce: u64, cx: &SlotMapContext<'_, Id>) {
         self.step_down();
         if term < self.terms.of(self.me) {
             return;
         }
-        self.learn_terms(&Terms([(self.me, term)].into()));
+
+        self.learn_terms(&ShardTerms([(self.me, term)].into()));
         self.role = Role::Primary { nonce };
-        // The log may end with entries that were never committed. They count after this entry.
+
+        // The log may end with entries that were never committed. Repeating all records makes them
+        // take effect when this entry commits.
         self.append(self.snapshot().records);
-        self.decide(&Slots::all(), cx, |it, ()| it.begin_term());
+        self.decide(&Slots::all(), cx, |decision, ()| decision.begin_term());
     }
 
-    /// Ends the role of a primary, with its searches and atomic migrations. No earlier entry may
-    /// reach [`SlotMap::on_commit`] afterwards.
+    /// Makes this node a replica, which aborts its recoveries and atomic migrations. Earlier
+    /// entries must not be passed to [`SlotMap::on_commit`] afterwards.
     pub fn step_down(&mut self) {
-        (self.role, self.output.changed) = (Role::Replica, Slots::all());
+        self.role = Role::Replica;
+        self.output.changed = Slots::all();
         self.update(&Slots::all(), |slot, ()| slot.work = Work::NONE);
     }
 
-    /// Checks that this primary may end its shard by a [join](SlotMap::join) (invariant 9).
-    pub fn may_end(&self, cx: &Context<'_, Id>) -> Result<(), Refusal> {
-        self.check_rule(&Slots::all(), cx, |it| it.expect_unneeded())
+    /// Checks that this primary may dissolve its shard by [joining](SlotMap::join) another one
+    /// (invariant 9).
+    pub fn may_end(&self, cx: &SlotMapContext<'_, Id>) -> Result<(), SlotRefusal> {
+        self.check_rule(&Slots::all(), cx, |decision| decision.expect_unneeded())
     }
 
-    /// Makes this node a replica in another shard, with an empty log. The shard of a primary ends
-    /// by that. So a primary asks [`SlotMap::may_end`] first, unless an operator gives data up.
+    /// Makes this node a replica of another shard, with an empty log. If the node is a primary,
+    /// this dissolves its shard, so check [`SlotMap::may_end`] first unless an operator has chosen
+    /// to give up the data.
     pub fn join(&mut self, shard: Id) {
         assert!(shard != self.me, "a primary that stays in its shard steps down");
         if self.is_primary() {
-            self.ended.insert(self.me, End::Left);
+            self.ended.insert(self.me, ShardEnd::Left);
         }
+
         self.step_down();
-        self.update(&Slots::all(), |slot, ()| (slot.view, slot.record) = (None, Record::EMPTY));
+        self.update(&Slots::all(), |slot, ()| {
+            slot.view = None;
+            slot.record = SlotRecord::EMPTY;
+        });
         self.me = shard;
         self.set_end(shard, None);
     }
 
     /// Discards the keys that this node has brought from another shard (invariant 12), and returns
     /// their slots. Call this before [`SlotMap::lead`], whose first entry logs the change.
-    pub fn discard_leftovers(&mut self, leftovers: Leftovers<Id>, cx: &Context<'_, Id>) -> Slots {
+    pub fn discard_leftovers(
+        &mut self,
+        leftovers: Leftovers<Id>,
+        cx: &SlotMapContext<'_, Id>,
+    ) -> Slots {
         assert!(!self.is_primary(), "the log of a primary explains all of its keys");
 
         let verdicts = self.evaluate(&Slots::all(), cx, |slot, ()| slot.has_leftovers(leftovers));
         let discarded = verdicts.select(|&has_leftovers| has_leftovers);
-        self.update(&discarded, |slot, ()| slot.record.keys = Keys::Discarded);
+        self.update(&discarded, |slot, ()| slot.record.keys = CopyState::Discarded);
         discarded
     }
 
-    /// Another shard has ended. With `None`, the shard has a primary again, for example after
-    /// FORGET and MEET.
-    pub fn set_end(&mut self, shard: Id, end: Option<End>) {
+    /// Records that another shard no longer exists. `None` means that it has a primary again, for
+    /// example after FORGET followed by MEET.
+    pub fn set_end(&mut self, shard: Id, end: Option<ShardEnd>) {
         match end {
-            // Only this node can pass on the slots of a shard that it has left.
-            Some(_) if self.ended.get(&shard) == Some(&End::Left) => return,
+            // Keep `Left`, because only this node can pass on the slots of a shard that it left.
+            Some(_) if self.ended.get(&shard) == Some(&ShardEnd::Left) => return,
             Some(end) => self.ended.insert(shard, end),
             None => self.ended.remove(&shard),
         };
-        (self.output.save, self.output.changed) = (Save::Now, Slots::all());
+
+        self.output.save = SaveRequest::Now;
+        self.output.changed = Slots::all();
     }
 
     // ---- gossip and heartbeats
 
-    /// The map for some slots. Heartbeats and votes carry it for all slots.
-    pub fn gossip<T>(&self, slots: &Ranges<T>) -> Gossip<Id> {
+    /// The part of the map that covers `slots`. Heartbeats and votes carry the whole map.
+    pub fn gossip<T>(&self, slots: &RangeMap<T>) -> SlotGossip<Id> {
         let versions = slots.zip_map(&self.slots, |_, slot| slot.known);
-        Gossip { terms: self.terms.clone(), versions }
+        SlotGossip { terms: self.terms.clone(), versions }
     }
 
-    /// Learns the newer terms and versions in the map of another node.
-    pub fn on_gossip(&mut self, gossip: &Gossip<Id>) {
+    /// Merges the newer terms and versions from another node's map.
+    pub fn on_gossip(&mut self, gossip: &SlotGossip<Id>) {
         self.learn_terms(&gossip.terms);
         self.learn(&gossip.versions);
     }
 
-    fn learn(&mut self, versions: &Ranges<Version<Id>>) {
+    /// Adds to the map those of `versions` that are newer than the known ones.
+    fn learn(&mut self, versions: &RangeMap<SlotVersion<Id>>) {
         self.update(versions, |slot, &version| slot.learn(version));
     }
 
-    /// Learns the newer ones of some terms.
-    pub fn learn_terms(&mut self, terms: &Terms<Id>) {
+    /// Merges the terms that are newer than the known ones.
+    pub fn learn_terms(&mut self, terms: &ShardTerms<Id>) {
         for (&shard, &term) in &terms.0 {
             if term > self.terms.of(shard) {
                 self.terms.0.insert(shard, term);
-                self.output.save = Save::Now;
+                self.output.save = SaveRequest::Now;
                 // A replaced primary must not build on the versions of its successor.
                 if shard == self.me {
                     self.step_down();
@@ -478,7 +549,8 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         }
     }
 
-    /// The primary of `shard` claims `slots` in a heartbeat. This ends the views of its slots.
+    /// Handles a heartbeat in which the primary of `shard` claims `slots`. This clears the local
+    /// views of those that the shard owns.
     pub fn on_claim(&mut self, shard: Id, slots: &Slots) {
         self.update(slots, |slot, ()| {
             if slot.owner() == Some(shard) {
@@ -487,130 +559,154 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         });
     }
 
-    /// The foreign primary of `shard` claims `slots` and no others, in a heartbeat or in an UPDATE
-    /// about it (invariant 11).
+    /// Handles a heartbeat or an UPDATE according to which the foreign primary of `shard` claims
+    /// exactly `slots` (invariant 11).
     pub fn on_foreign_claim(
         &mut self,
         shard: Id,
         config_epoch: u64,
         slots: &Slots,
-        cx: &Context<'_, Id>,
+        cx: &SlotMapContext<'_, Id>,
     ) {
-        let is_native = cx.peers.get(&shard).is_some_and(|it| !matches!(it, Peer::Foreign { .. }));
+        let is_native =
+            cx.peers.get(&shard).is_some_and(|peer| !matches!(peer, PeerShard::Foreign { .. }));
         let is_replaced = is_native || config_epoch < self.terms.of(shard);
         if is_replaced || self.ended.contains_key(&shard) {
             return;
         }
-        let claim = Version::first(config_epoch, shard, Kind::Claim);
+
+        let claim = SlotVersion::first(config_epoch, shard, VersionKind::Claim);
         self.update(slots, |slot, ()| slot.learn(claim));
-        // As in Redis 7.2, a claim for a vacant slot wins even with a smaller config epoch.
+
+        // As in Redis 7.2, a claim for a vacant slot wins even with a lower config epoch.
         let vacant = self.slots.within(slots).filter_map(|slot| {
             let known = slot.known?;
             let is_vacant =
                 slot.newest() == slot.known && self.is_vacant_for(shard, known, slot.view);
-            is_vacant.then(|| known.next(0, shard, Kind::Claim))
+            is_vacant.then(|| known.next(0, shard, VersionKind::Claim))
         });
         self.update(&vacant, |slot, &claim| slot.learn(claim));
+
         self.on_claim(shard, slots);
         self.update(&slots.complement(), |slot, ()| {
             if slot.owner() == Some(shard) {
-                slot.view.get_or_insert(View::Unclaimed);
+                slot.view.get_or_insert(LocalView::Unclaimed);
             }
         });
     }
 
-    /// Whether a slot has no owner that could object to the claim of a foreign `claimant`.
-    fn is_vacant_for(&self, claimant: Id, known: Version<Id>, view: Option<View<Id>>) -> bool {
-        let Version { owner, kind, .. } = known;
+    /// Whether a slot has no owner that could contest the claim of the foreign shard `claimant`.
+    fn is_vacant_for(
+        &self,
+        claimant: Id,
+        known: SlotVersion<Id>,
+        view: Option<LocalView<Id>>,
+    ) -> bool {
+        let SlotVersion { owner, kind, .. } = known;
         if owner == claimant {
-            return matches!(kind, Kind::Give { .. });
+            return matches!(kind, VersionKind::TransferOffer { .. });
         }
-        // A view on a third node must not take a slot away from a shard that writes versions.
+
+        // A local view on a third node must not take a slot away from a shard that writes
+        // versions.
         let is_own = owner == self.me && self.is_primary();
         match view {
-            Some(View::Unclaimed) => true,
-            Some(_) if is_own || kind == Kind::Claim => true,
-            _ => self.ended.get(&owner) == Some(&End::Forgotten),
+            Some(LocalView::Unclaimed) => true,
+            Some(_) if is_own || kind == VersionKind::Claim => true,
+            _ => self.ended.get(&owner) == Some(&ShardEnd::Forgotten),
         }
     }
 
-    // ---- searches, questions and answers
+    // ---- ownership recovery, questions and answers
 
-    /// Does all that is due for some slots. Call this for the slots that have changed or got
-    /// answers, and for all slots when the [`Context`] has changed.
-    pub fn advance(&mut self, slots: &Slots, cx: &Context<'_, Id>) {
+    /// Applies the rules that are due for `slots`. Call this for slots that have changed or
+    /// received answers, and for all slots when the [`SlotMapContext`] has changed.
+    pub fn advance(&mut self, slots: &Slots, cx: &SlotMapContext<'_, Id>) {
         self.pass_on(slots);
-        self.decide(slots, cx, |it, ()| it.advance());
+        self.decide(slots, cx, |decision, ()| decision.advance());
     }
 
-    /// Gives the slots of shards that this node has left to its present shard (invariant 9). An
-    /// ended shard has no log, so these versions enter the map at once.
+    /// Offers the slots of the shards that this node has left to its current shard (invariant 9). A
+    /// dissolved shard has no log, so these versions enter the map immediately.
     fn pass_on(&mut self, slots: &Slots) {
-        if !self.ended.values().any(|&end| end == End::Left) {
+        if !self.ended.values().any(|&end| end == ShardEnd::Left) {
             return;
         }
-        self.announce(&self.gossip(slots).versions.filter_map(|known| {
-            let give = Kind::Give { keeper: known.keeper() };
-            let has_left = self.ended.get(&known.owner) == Some(&End::Left);
-            has_left.then(|| known.next(self.terms.of(known.owner), self.me, give))
-        }));
+
+        let offers = self.gossip(slots).versions.filter_map(|known| {
+            if self.ended.get(&known.owner) != Some(&ShardEnd::Left) {
+                return None;
+            }
+            let offer = VersionKind::TransferOffer { source: known.migration_source() };
+            Some(known.next(self.terms.of(known.owner), self.me, offer))
+        });
+        self.announce(&offers);
     }
 
-    /// The open questions about some slots. Send those about all slots on each tick, because a
-    /// question or its answer may be lost.
-    pub fn questions(&self, slots: &Slots, cx: &Context<'_, Id>) -> Questions<Id> {
-        self.by_shard(&self.evaluate(slots, cx, |it, ()| it.questions()))
+    /// The unanswered questions about `slots`. Resend the questions for all slots on every tick,
+    /// because a question or its answer can be lost.
+    pub fn questions(&self, slots: &Slots, cx: &SlotMapContext<'_, Id>) -> QuestionsByShard<Id> {
+        self.by_shard(&self.evaluate(slots, cx, |decision, ()| decision.questions()))
     }
 
-    /// The questions for a SETSLOT NODE that was refused with [`Reason::AwaitsGive`].
-    pub fn demands(&self, slots: &Slots, cx: &Context<'_, Id>) -> Questions<Id> {
-        self.by_shard(&self.evaluate(slots, cx, |it, ()| it.demand()))
+    /// The requests to send after SETSLOT NODE was refused with [`RefusalReason::AwaitsOffer`].
+    pub fn transfer_requests(
+        &self,
+        slots: &Slots,
+        cx: &SlotMapContext<'_, Id>,
+    ) -> QuestionsByShard<Id> {
+        self.by_shard(&self.evaluate(slots, cx, |decision, ()| decision.transfer_request()))
     }
 
-    fn by_shard(&self, questions: &Ranges<Vec<(Id, Question<Id>)>>) -> Questions<Id> {
-        let Role::Primary { nonce } = self.role else { return Questions::new() };
-        let mut bodies: BTreeMap<Id, Ranges<Question<Id>>> = BTreeMap::new();
+    /// Groups per-slot questions into one message per shard.
+    fn by_shard(&self, questions: &RangeMap<Vec<(Id, SlotQuestion<Id>)>>) -> QuestionsByShard<Id> {
+        let Role::Primary { nonce } = self.role else { return QuestionsByShard::new() };
+
+        let mut bodies: BTreeMap<Id, RangeMap<SlotQuestion<Id>>> = BTreeMap::new();
         for (span, questions) in questions.iter() {
             for &(shard, question) in questions {
                 bodies.entry(shard).or_default().push(span, question);
             }
         }
-        let message = |body| Message { gossip: self.gossip(&body), nonce, body };
+
+        let message = |body| SlotMessage { gossip: self.gossip(&body), nonce, body };
         bodies.into_iter().map(|(shard, body)| (shard, message(body))).collect()
     }
 
-    /// Answers the primary of the shard `from`. Send even an empty answer, because its gossip may
-    /// have newer versions.
+    /// Answers the questions from the primary of shard `from`. Send the result even if its body is
+    /// empty, because its gossip may contain newer versions.
     pub fn on_questions(
         &mut self,
         from: Id,
-        questions: &Message<Id, Question<Id>>,
-        cx: &Context<'_, Id>,
-    ) -> Message<Id, Answer<Id>> {
+        questions: &SlotMessage<Id, SlotQuestion<Id>>,
+        cx: &SlotMapContext<'_, Id>,
+    ) -> SlotMessage<Id, SlotAnswer<Id>> {
         let current = self.receive(questions);
-        let answers = self.decide(&current, cx, |it, &question| it.on_question(from, question));
+        let answers =
+            self.decide(&current, cx, |decision, &question| decision.on_question(from, question));
         let body = answers.filter_map(|&answer| answer);
-        Message { gossip: self.gossip(&questions.body), nonce: questions.nonce, body }
+        SlotMessage { gossip: self.gossip(&questions.body), nonce: questions.nonce, body }
     }
 
-    /// Keeps the answers of the shard `from` for [`SlotMap::advance`]. Returns the slots for which
-    /// that shard has refused a demand.
-    pub fn on_answers(&mut self, from: Id, answers: &Message<Id, Answer<Id>>) -> Slots {
+    /// Stores the answers from shard `from` for the next [`SlotMap::advance`]. Returns the slots
+    /// for which that shard has refused a transfer request.
+    pub fn on_answers(&mut self, from: Id, answers: &SlotMessage<Id, SlotAnswer<Id>>) -> Slots {
         let current = self.receive(answers);
         if self.role != (Role::Primary { nonce: answers.nonce }) {
             return Slots::default();
         }
+
         self.update(&current, |slot, &answer| {
-            if answer != Answer::Refused {
+            if answer != SlotAnswer::Refused {
                 slot.work.answers.insert(from, answer);
             }
         });
-        current.select(|&answer| answer == Answer::Refused)
+        current.select(|&answer| answer == SlotAnswer::Refused)
     }
 
-    /// Learns the gossip of a message. Returns the part of the body that is about the newest
+    /// Merges the gossip in a message, and returns the part of its body that refers to the newest
     /// versions (invariant 8).
-    fn receive<T: Copy + Eq>(&mut self, message: &Message<Id, T>) -> Ranges<T> {
+    fn receive<T: Copy + Eq>(&mut self, message: &SlotMessage<Id, T>) -> RangeMap<T> {
         self.on_gossip(&message.gossip);
         let versions = message.gossip.versions.zip(&self.slots);
         let same = versions.filter(|&(_, &version, slot)| slot.newest() == Some(version));
@@ -619,135 +715,155 @@ impl<Id: Copy + Ord> SlotMap<Id> {
 
     // ---- operators and atomic migrations
 
-    /// Executes a command for all of `slots`, or for none. Reply when the entries are committed.
+    /// Executes a command for all of `slots` or, on an error, for none of them. Reply to the client
+    /// only once the resulting entries are committed.
     pub fn execute(
         &mut self,
-        command: Command<Id>,
+        command: SlotCommand<Id>,
         slots: &Slots,
-        cx: &Context<'_, Id>,
-    ) -> Result<(), Refusal> {
-        if !self.is_primary() && command == Command::DelSlots {
-            self.update(slots, |slot, ()| slot.view = Some(View::Unassigned));
-        } else if let Some((span, ())) = slots.iter().next()
-            && !self.is_primary()
-        {
-            return Err(Refusal { slot: span.first(), reason: Reason::NotPrimary });
-        }
+        cx: &SlotMapContext<'_, Id>,
+    ) -> Result<(), SlotRefusal> {
         if self.is_primary() {
-            self.check_rule(slots, cx, |it| it.execute(command))?;
-            self.decide(slots, cx, |it, ()| it.execute(command));
+            self.check_rule(slots, cx, |decision| decision.execute(command))?;
+            self.decide(slots, cx, |decision, ()| decision.execute(command));
+        } else if command == SlotCommand::DelSlots {
+            self.update(slots, |slot, ()| slot.view = Some(LocalView::Unassigned));
+        } else if let Some((span, ())) = slots.iter().next() {
+            return Err(SlotRefusal { slot: span.first(), reason: RefusalReason::NotPrimary });
         }
-        if command == Command::DelSlots {
-            self.output.save = Save::Now;
+
+        if command == SlotCommand::DelSlots {
+            self.output.save = SaveRequest::Now;
         }
         Ok(())
     }
 
-    /// The source's give has come on the connection that has brought the keys of `slots`. The
-    /// import ends: this primary takes each slot whose newest version is that give.
-    pub fn on_give(&mut self, slots: &Slots, give: &Gossip<Id>, cx: &Context<'_, Id>) {
-        self.on_gossip(give);
-        self.decide(&give.versions.within(slots), cx, |it, &give| it.on_give(give));
+    /// Handles the source's offer when it arrives on the connection that carried the keys of
+    /// `slots`. This ends the import, and the primary accepts every slot for which the offer is the
+    /// newest version.
+    pub fn on_offer(&mut self, slots: &Slots, offer: &SlotGossip<Id>, cx: &SlotMapContext<'_, Id>) {
+        self.on_gossip(offer);
+        self.decide(&offer.versions.within(slots), cx, |decision, &offer| decision.on_offer(offer));
     }
 
-    /// The connection of an atomic migration has ended, at either end. Keys that have arrived are
-    /// discarded. A give stays in force.
+    /// Call this on either side when the connection of an atomic migration closes. Imported keys
+    /// are discarded, but an offer that was already made remains in effect.
     pub fn on_disconnected(&mut self, slots: &Slots) {
         self.update(slots, |slot, ()| slot.work.migration = None);
     }
 
-    // ---- from ranges to the rules for one slot
+    // ---- applying the per-slot rules to ranges
 
-    /// The result of a rule for each slot of `items`. Nothing changes.
+    /// Evaluates a rule for each slot in `items`, without changing anything.
+    ///
+    /// The rule runs twice for each range, once assuming that the slots have keys and once assuming
+    /// that they are empty. Each slot then gets the result that matches its real state.
     fn evaluate<T, R: Clone + Eq>(
         &self,
-        items: &Ranges<T>,
-        cx: &Context<'_, Id>,
+        items: &RangeMap<T>,
+        cx: &SlotMapContext<'_, Id>,
         rule: impl Fn(&mut Decision<'_, Id>, &T) -> R,
-    ) -> Ranges<R> {
-        let (me, terms, ended) = (self.me, &self.terms, &self.ended);
-        let [mut results, with_keys] = [false, true].map(|has_keys| {
+    ) -> RangeMap<R> {
+        let evaluate_with = |has_keys| {
             items.zip_map(&self.slots, |item, slot| {
-                Some(rule(
-                    &mut Decision { me, terms, ended, cx, has_keys, slot: slot.clone() },
-                    item,
-                ))
+                let mut decision = Decision {
+                    me: self.me,
+                    terms: &self.terms,
+                    ended: &self.ended,
+                    cx,
+                    has_keys,
+                    slot: slot.clone(),
+                };
+                Some(rule(&mut decision, item))
             })
-        });
-        // A look at the keys costs time for each slot, so it happens only if the keys matter.
+        };
+        let mut results = evaluate_with(false);
+        let with_keys = evaluate_with(true);
+
+        // Checking for keys costs time per slot rather than per range, so it is only done where
+        // the two results differ.
         let keys_matter =
             with_keys.zip_map(&results, |with, without| (with != without).then_some(()));
         results.set_all(&with_keys.within(&cx.with_keys(&keys_matter)));
         results
     }
 
-    /// Applies a rule, and returns its results. A replica applies no rules.
+    /// Applies a rule to each slot in `items`, logs the changed records, and returns the rule's
+    /// results. Does nothing on a replica.
     fn decide<T, R: Clone + Eq>(
         &mut self,
-        items: &Ranges<T>,
-        cx: &Context<'_, Id>,
+        items: &RangeMap<T>,
+        cx: &SlotMapContext<'_, Id>,
         rule: impl Fn(&mut Decision<'_, Id>, &T) -> R,
-    ) -> Ranges<R> {
+    ) -> RangeMap<R> {
         if !self.is_primary() {
-            return Ranges::default();
+            return RangeMap::default();
         }
-        let decided = self.evaluate(items, cx, |it, item| (rule(it, item), it.slot.clone()));
+
+        let decided = self
+            .evaluate(items, cx, |decision, item| (rule(decision, item), decision.slot.clone()));
         let records = decided
             .zip_map(&self.slots, |(_, new), old| (new.record != old.record).then_some(new.record));
+
         self.update(&decided, |slot, (_, new)| slot.clone_from(new));
         self.append(records);
         decided.filter_map(|(result, _)| Some(result.clone()))
     }
 
-    /// Checks that a rule accepts all slots. Nothing changes.
+    /// Checks that a rule succeeds for all of `slots`, without changing anything.
     fn check_rule(
         &self,
         slots: &Slots,
-        cx: &Context<'_, Id>,
-        rule: impl Fn(&mut Decision<'_, Id>) -> Result<(), Reason>,
-    ) -> Result<(), Refusal> {
-        for (span, result) in self.evaluate(slots, cx, |it, ()| rule(it)).iter() {
-            result.map_err(|reason| Refusal { slot: span.first(), reason })?;
+        cx: &SlotMapContext<'_, Id>,
+        rule: impl Fn(&mut Decision<'_, Id>) -> Result<(), RefusalReason>,
+    ) -> Result<(), SlotRefusal> {
+        for (span, result) in self.evaluate(slots, cx, |decision, ()| rule(decision)).iter() {
+            result.map_err(|reason| SlotRefusal { slot: span.first(), reason })?;
         }
         Ok(())
     }
 
-    fn append(&mut self, records: Ranges<Record<Id>>) {
+    /// Outputs a log entry with `records`, and counts it as uncommitted in each of its slots.
+    fn append(&mut self, records: RangeMap<SlotRecord<Id>>) {
         if !records.is_empty() {
             self.update(&records, |slot, _| slot.work.uncommitted += 1);
-            self.output.entries.push(Entry { terms: self.terms.clone(), records });
+            self.output.entries.push(SlotMapEntry { terms: self.terms.clone(), records });
         }
     }
 
-    /// Puts versions that this node has made into the map.
-    fn announce(&mut self, versions: &Ranges<Version<Id>>) {
+    /// Adds versions created by this node to the map, and reports them for broadcast.
+    fn announce(&mut self, versions: &RangeMap<SlotVersion<Id>>) {
         let announced = versions.zip_map(&self.slots, |&version, slot| {
             if Some(version) <= slot.known {
                 return None;
             }
-            self.output.save = Save::Now;
-            // Only heartbeats spread a merge, as in Redis. `redis-cli --cluster fix` gives up if
-            // a node learns of the new owner between two of its commands.
+            self.output.save = SaveRequest::Now;
+
+            // As in Redis, a merge spreads only through heartbeats, because `redis-cli --cluster
+            // fix` gives up if a node learns of the new owner between two of its commands.
             slot.known.is_none_or(|known| known.merged == version.merged).then_some(())
         });
+
         self.output.announced.set_all(&announced);
         self.learn(versions);
     }
 
-    /// Each change of a slot passes here, so no rule can forget to save or to report it.
-    fn update<T>(&mut self, items: &Ranges<T>, change: impl Fn(&mut Slot<Id>, &T)) {
+    /// Changes the slots in `items`. Every change goes through here, so that no rule can forget to
+    /// save or report it.
+    fn update<T>(&mut self, items: &RangeMap<T>, change: impl Fn(&mut Slot<Id>, &T)) {
         let changed = items.zip_map(&self.slots, |item, old| {
             let mut new = old.clone();
             change(&mut new, item);
             assert!(new.known >= old.known, "the version of a slot never falls");
             if new.known != old.known || new.view != old.view {
-                self.output.save = self.output.save.max(Save::Later);
+                self.output.save = self.output.save.max(SaveRequest::Later);
             }
             (new != *old).then_some(new)
         });
-        let shown =
+
+        let visible =
             changed.zip_map(&self.slots, |new, old| new.differs_for_caller(old).then_some(()));
-        self.output.changed.set_all(&shown);
+        self.output.changed.set_all(&visible);
         self.slots.set_all(&changed);
     }
 }

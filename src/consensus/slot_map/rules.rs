@@ -1,38 +1,58 @@
-//! What a primary decides about one slot. No function here sees another slot, so a range behaves
-//! like its slots one by one.
+//! The decisions that a primary makes about one slot. No rule looks at any other slot, so applying
+//! a rule to a range is the same as applying it to each slot in turn.
+//!
+//! The rules fall into three groups: what the primary does unprompted ([`Decision::advance`]), how
+//! it answers other shards ([`Decision::on_question`]), and commands ([`Decision::execute`]). They
+//! change `Decision::slot`, and the caller logs the difference.
+//!
+//! A slot changes hands when its owner writes an *offer* and the new owner writes an *accept*. A
+//! shard's *copy* is its keys in the slot, and is *versioned* if the shard has served it. In
+//! *ownership recovery*, an owner without an accept asks all shards who has the newest copy. A
+//! *foreign* node runs Redis or Valkey. The [parent module](super) defines the other terms and the
+//! numbered invariants.
 
 use std::collections::BTreeMap;
 
-use super::commands::{Command, Leftovers, Reason};
-use super::formats::{Answer, End, Keys, Kind, Move, Question, Terms, Version, View};
-use super::slot::{Migration, Slot};
-use super::{Context, Peer};
+use super::commands::{Leftovers, RefusalReason, SlotCommand};
+use super::formats::{
+    CopyState, LocalView, MoveKind, ShardEnd, ShardTerms, SlotAnswer, SlotQuestion, SlotVersion,
+    VersionKind,
+};
+use super::slot::{MigrationRole, Slot};
+use super::{PeerShard, SlotMapContext};
 
-/// The decision about one slot. It works on a copy of the state, so a refusal changes nothing.
+/// A decision about one slot in progress. It works on a copy of the slot's state, so that a refused
+/// command changes nothing.
 pub(super) struct Decision<'a, Id> {
+    /// The shard of this node.
     pub me: Id,
-    pub terms: &'a Terms<Id>,
-    pub ended: &'a BTreeMap<Id, End>,
-    pub cx: &'a Context<'a, Id>,
+    pub terms: &'a ShardTerms<Id>,
+    pub ended: &'a BTreeMap<Id, ShardEnd>,
+    pub cx: &'a SlotMapContext<'a, Id>,
+    /// Whether the slot has keys on this node.
     pub has_keys: bool,
+    /// The working copy of the slot's state.
     pub slot: Slot<Id>,
 }
 
-/// What a primary does for a slot without being told.
+/// What a primary has to do about a slot on its own initiative.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Duty {
+    /// Keep serving the slot, which this shard has accepted.
     Serve,
-    /// Give the slot to the own shard again, so that the search has a version of this term.
+    /// Offer the slot to this shard again, so that recovery runs under a version from this term.
     Renew,
-    Search,
+    /// Run ownership recovery (invariant 6).
+    Recover,
+    /// Ask the owner whether this shard's copy may be deleted (invariant 7).
     AskOwner,
-    /// Give up the copy without a question. A foreign owner cannot answer. The keys of a split
-    /// slot become importing, so none is lost.
+    /// Give up the copy without asking. Either the owner is foreign and cannot answer, or the slot
+    /// is split, in which case the keys become importing keys and none are lost.
     Release,
 }
 
 impl<Id: Copy + Ord> Decision<'_, Id> {
-    fn newest(&self) -> Version<Id> {
+    fn newest(&self) -> SlotVersion<Id> {
         self.slot.newest().expect("the slot has a version")
     }
 
@@ -40,79 +60,99 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
         self.terms.of(self.me)
     }
 
-    fn is_taken(&self) -> bool {
-        self.slot.is_taken_by(self.me)
+    fn last_served_version(&self) -> Option<SlotVersion<Id>> {
+        self.slot.record.last_served_version()
     }
 
+    fn is_accepted(&self) -> bool {
+        self.slot.is_accepted_by(self.me)
+    }
+
+    /// Whether `shard` has a Redis or Valkey primary that no later term has replaced.
     fn is_foreign(&self, shard: Id) -> bool {
         match self.cx.peers.get(&shard) {
-            Some(&Peer::Foreign { config_epoch }) => config_epoch >= self.terms.of(shard),
+            Some(&PeerShard::Foreign { config_epoch }) => config_epoch >= self.terms.of(shard),
             _ => false,
         }
     }
 
     fn is_forgotten(&self, shard: Id) -> bool {
-        self.ended.get(&shard) == Some(&End::Forgotten)
+        self.ended.get(&shard) == Some(&ShardEnd::Forgotten)
     }
 
     // ---- writing versions
 
-    fn next(&self, owner: Id, kind: Kind<Id>) -> Version<Id> {
+    /// Builds the version that follows the newest one, without writing it.
+    fn next(&self, owner: Id, kind: VersionKind<Id>) -> SlotVersion<Id> {
         let next = self.newest().next(self.term(), owner, kind);
-        // A merge may lose against another force, and then get the slot back with its stamp.
-        let merged = self.slot.record.stamp().map_or(0, |stamp| stamp.merged);
-        Version { merged: next.merged.max(merged), ..next }
+        // Preserve the merge recorded in this shard's copy. A merge can lose to another forced
+        // assignment, and the shard can later get the slot back because of that copy.
+        let merged = self.last_served_version().map_or(0, |served| served.merged);
+        SlotVersion { merged: next.merged.max(merged), ..next }
     }
 
-    fn give(&mut self, to: Id, keeper: Option<Id>) {
-        self.slot.write(self.next(to, Kind::Give { keeper }), self.slot.record.keys);
+    /// Offers the slot to shard `to`. `source` is the shard that keeps a copy meanwhile, if any.
+    fn offer(&mut self, to: Id, source: Option<Id>) {
+        let offer = self.next(to, VersionKind::TransferOffer { source });
+        self.slot.write(offer, self.slot.record.keys);
     }
 
-    /// Ends a move. The target has all keys, and this shard becomes the keeper (invariant 5).
-    fn end_move(&mut self, to: Id, how: Move) {
-        let stamp = self.slot.record.stamp().expect("only a served slot moves");
-        self.slot.record.keys = Keys::Stamped { stamp, migrating_to: None, moved: Some(how) };
-        self.give(to, Some(self.me));
+    /// Ends a migration after the target has received all keys. This shard keeps its copy as the
+    /// migration source (invariant 5).
+    fn end_migration(&mut self, to: Id, how: MoveKind) {
+        let last_served_version = self.last_served_version().expect("only a served slot moves");
+        self.slot.record.keys =
+            CopyState::Versioned { last_served_version, migrating_to: None, moved: Some(how) };
+        self.offer(to, Some(self.me));
     }
 
-    fn take(&mut self) {
-        self.write_take(self.next(self.me, Kind::Take));
+    fn accept(&mut self) {
+        self.write_accept(self.next(self.me, VersionKind::TransferAccept));
     }
 
-    fn write_take(&mut self, take: Version<Id>) {
-        // A migrating copy may lack keys. It must not look newer than the target's later take.
+    /// Writes `accept`, which normally also becomes the version of this shard's copy.
+    fn write_accept(&mut self, accept: SlotVersion<Id>) {
+        // A copy that is migrating key by key may be missing keys. It keeps its old version, so
+        // that it cannot look newer than the target's later accept.
         let is_partial = self.slot.record.migrating_to().is_some();
-        let whole = Keys::Stamped { stamp: take, migrating_to: None, moved: None };
-        self.slot.write(take, if is_partial { self.slot.record.keys } else { whole });
+        let whole =
+            CopyState::Versioned { last_served_version: accept, migrating_to: None, moved: None };
+        self.slot.write(accept, if is_partial { self.slot.record.keys } else { whole });
     }
 
-    /// Takes the slot without the consent of its owner (invariant 10).
+    /// Assigns the slot to this shard without the owner's consent (invariant 10).
     fn force(&mut self, is_merge: bool) {
-        let take = match self.slot.newest() {
+        let accept = match self.slot.newest() {
             Some(newest) => {
-                let forces = newest.forces.max(self.cx.others_epoch).saturating_add(1);
-                let next = self.next(self.me, Kind::Take);
-                Version { forces, merged: if is_merge { forces } else { next.merged }, ..next }
+                let force_epoch = newest.force_epoch.max(self.cx.others_epoch).saturating_add(1);
+                let next = self.next(self.me, VersionKind::TransferAccept);
+                let merged = if is_merge { force_epoch } else { next.merged };
+                SlotVersion { force_epoch, merged, ..next }
             }
             None => {
-                let first = Version::first(self.cx.config_epoch, self.me, Kind::Take);
-                Version { epoch: self.term(), ..first }
+                let first =
+                    SlotVersion::first(self.cx.config_epoch, self.me, VersionKind::TransferAccept);
+                SlotVersion { epoch: self.term(), ..first }
             }
         };
-        // Even a migrating copy gets the stamp. Otherwise a newer copy could undo the force.
+
+        // Even a migrating copy gets the new version here. Otherwise a newer copy elsewhere could
+        // undo the forced assignment.
         let migrating_to = self.slot.record.migrating_to();
-        self.slot.write(take, Keys::Stamped { stamp: take, migrating_to, moved: None });
+        let keys = CopyState::Versioned { last_served_version: accept, migrating_to, moved: None };
+        self.slot.write(accept, keys);
     }
 
-    /// Logs the version, too. Otherwise a successor could obey an older version without the keys.
-    fn give_up_copy(&mut self, keys: Keys<Id>) {
+    /// Replaces this shard's copy with `keys`. The newest version is logged as well, because a
+    /// successor could otherwise act on an older version for which it no longer has the keys.
+    fn give_up_copy(&mut self, keys: CopyState<Id>) {
         self.slot.write(self.newest(), keys);
     }
 
     /// Whether the slot has keys from another shard that nobody needs (invariant 12).
     pub fn has_leftovers(&self, leftovers: Leftovers<Id>) -> bool {
         let owner = self.slot.shown_owner(self.ended);
-        let is_explained = self.slot.record.keys != Keys::Unstamped;
+        let is_explained = self.slot.record.keys != CopyState::Unversioned;
         if !self.has_keys || is_explained || owner == Some(self.me) {
             return false;
         }
@@ -126,154 +166,177 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
         }
     }
 
-    // ---- what a primary does by itself
+    // ---- what a primary does on its own initiative
 
-    /// The node has become the primary, by an election or by its start (invariant 4).
+    /// Runs when this node becomes the primary, through an election or at startup (invariant 4).
     pub fn begin_term(&mut self) {
         if self.slot.is_claimed_by(self.me) {
-            // The foreign predecessor has written no records, so the record is outdated.
-            self.slot.record.keys = Keys::Unstamped;
-            self.take();
-        } else if self.is_taken() && self.newest().epoch < self.term() {
-            self.take();
+            // The previous primary was foreign and wrote no records, so this one is outdated.
+            self.slot.record.keys = CopyState::Unversioned;
+            self.accept();
+        } else if self.is_accepted() && self.newest().epoch < self.term() {
+            self.accept();
         }
     }
 
+    /// What this primary has to do about the slot. `None` if there is nothing, or if it must first
+    /// wait for a commit or for the deletion of discarded keys.
     fn duty(&self) -> Option<Duty> {
         let newest = self.slot.newest()?;
-        if !self.slot.is_committed() || self.slot.record.keys == Keys::Discarded {
+        if !self.slot.is_committed() || self.slot.record.keys == CopyState::Discarded {
             None
-        } else if self.is_taken() {
+        } else if self.is_accepted() {
             Some(Duty::Serve)
         } else if newest.owner == self.me {
-            Some(if newest.epoch < self.term() { Duty::Renew } else { Duty::Search })
-        } else if self.slot.record.stamp().is_none() {
+            Some(if newest.epoch < self.term() { Duty::Renew } else { Duty::Recover })
+        } else if self.last_served_version().is_none() {
             None
         } else if self.is_forgotten(newest.owner) {
-            Some(Duty::Search)
-        } else if newest.kind == Kind::Claim || self.is_split() {
+            Some(Duty::Recover)
+        } else if newest.kind == VersionKind::Claim || self.is_split() {
             Some(Duty::Release)
-        } else if self.slot.view == Some(View::Unclaimed) && self.wants_slot() {
-            // A foreign replica has replaced the owner's primary, and will never take the slot.
-            Some(Duty::Search)
+        } else if self.slot.view == Some(LocalView::Unclaimed) && self.wants_slot() {
+            // A foreign replica has replaced the owner's primary, and will never accept the slot.
+            Some(Duty::Recover)
         } else {
             Some(Duty::AskOwner)
         }
     }
 
+    /// Performs the slot's current [`Duty`], unless that is still waiting for answers.
     pub fn advance(&mut self) {
         match self.duty() {
             Some(Duty::Serve) => self.serve(),
-            Some(Duty::Renew) => self.give(self.me, self.newest().keeper()),
-            Some(Duty::Search) if !self.awaits_answers() => self.end_search(),
+            Some(Duty::Renew) => self.offer(self.me, self.newest().migration_source()),
+            Some(Duty::Recover) if !self.awaits_answers() => self.finish_recovery(),
             Some(Duty::AskOwner) if self.owner_answer().is_some() => self.release(),
             Some(Duty::Release) => self.release(),
-            Some(Duty::Search | Duty::AskOwner) | None => {}
+            Some(Duty::Recover | Duty::AskOwner) | None => {}
         }
     }
 
+    /// Maintains a served slot: hands it to a shard that has reported a newer copy, and keeps its
+    /// force epoch in step with the config epoch while there are foreign nodes.
     fn serve(&mut self) {
         let is_compared = self.cx.knows_foreign_node && self.slot.view.is_none();
         if let Some((shard, _)) = self.newer_copy() {
-            self.give(shard, None);
-        } else if is_compared && self.newest().forces < self.cx.config_epoch {
-            // Foreign nodes compare config epochs. This take makes the map agree (invariant 11).
-            let forces = self.cx.config_epoch;
-            self.write_take(Version { forces, ..self.next(self.me, Kind::Take) });
+            self.offer(shard, None);
+        } else if is_compared && self.newest().force_epoch < self.cx.config_epoch {
+            // Foreign nodes rank claims by config epoch. Accept the slot again under that epoch,
+            // so that the map ranks them the same way (invariant 11).
+            let next = self.next(self.me, VersionKind::TransferAccept);
+            self.write_accept(SlotVersion { force_epoch: self.cx.config_epoch, ..next });
         }
     }
 
-    /// The shards whose answers a search still lacks.
+    /// The shards that have not answered this recovery yet.
     fn unanswered(&self) -> impl Iterator<Item = Id> {
-        // This node may not have met the keeper yet.
-        let unknown = self.newest().keeper().filter(|it| !self.cx.peers.contains_key(it));
+        // The migration source must be asked even if this node has not met it yet.
+        let source = self.newest().migration_source();
+        let unknown = source.filter(|source| !self.cx.peers.contains_key(source));
         self.cx.peers.keys().copied().chain(unknown).filter(|&shard| {
             let can_answer = !self.ended.contains_key(&shard) && !self.is_foreign(shard);
             shard != self.me && can_answer && !self.slot.work.answers.contains_key(&shard)
         })
     }
 
+    /// Whether recovery is still missing an answer that it must not skip (invariant 6).
     fn awaits_answers(&self) -> bool {
-        // Without an owner, no version says which shard must have the newest copy.
+        // If the owner is forgotten, no version tells which shard has the newest copy, so no
+        // shard may be skipped.
         let may_skip = self.cx.is_cluster_up && self.newest().owner == self.me;
-        let has_found = self.slot.record.stamp().is_some() || self.newer_copy().is_some();
+        let has_found = self.last_served_version().is_some() || self.newer_copy().is_some();
+
         self.unanswered().any(|shard| {
-            let is_keeper = self.newest().keeper() == Some(shard);
-            // Imported keys must not get a stamp that is older than their source's.
-            let is_source = self.slot.record.keys == Keys::Importing { from: shard };
+            let is_migration_source = self.newest().migration_source() == Some(shard);
+            // Imported keys must not be served under a version older than their source's copy.
+            let is_import_source = self.slot.record.keys == CopyState::Importing { from: shard };
             let is_available = match self.cx.peers.get(&shard) {
-                Some(Peer::Unavailable) => false,
-                // After a restart of all nodes, the slowest one may have the only copy.
-                Some(Peer::Starting) => !has_found,
-                Some(Peer::Working | Peer::Foreign { .. }) | None => true,
+                Some(PeerShard::Unavailable) => false,
+                // After the whole cluster restarts, the slowest node may have the only copy.
+                Some(PeerShard::Starting) => !has_found,
+                Some(PeerShard::Working | PeerShard::Foreign { .. }) | None => true,
             };
-            is_keeper || is_source || is_available || !may_skip
+            is_migration_source || is_import_source || is_available || !may_skip
         })
     }
 
-    /// The shard with the newest stamp, and whether it wants the slot. `None` for this shard.
+    /// The shard that has reported the newest copy, and whether it wants the slot. `None` if no
+    /// reported copy is newer than this shard's own.
     fn newer_copy(&self) -> Option<(Id, bool)> {
         let copies = self.slot.work.answers.iter().filter_map(|(&shard, answer)| match *answer {
-            Answer::Found { stamp, wants_slot } => Some((stamp, shard, wants_slot)),
-            Answer::Delete | Answer::Split | Answer::Refused => None,
+            SlotAnswer::Found { last_served_version, wants_slot } => {
+                Some((last_served_version, shard, wants_slot))
+            }
+            SlotAnswer::Delete | SlotAnswer::Split | SlotAnswer::Refused => None,
         });
-        let newer = copies.filter(|&(stamp, ..)| stamp > self.slot.record.stamp());
+        let newer = copies.filter(|&(version, ..)| version > self.last_served_version());
         newer.max().map(|(_, shard, wants_slot)| (shard, wants_slot))
     }
 
-    fn end_search(&mut self) {
-        let has_copy = self.slot.record.stamp().is_some();
+    /// Ends ownership recovery once the answers are in (invariant 6). If the newest copy is
+    /// elsewhere and wanted, its shard is offered the slot. Otherwise this shard accepts, after
+    /// giving up its own copy if that is outdated.
+    fn finish_recovery(&mut self) {
+        let has_copy = self.last_served_version().is_some();
         match self.newer_copy() {
-            Some((shard, true)) => self.give(shard, None),
-            // In the next two cases, the answers stay valid. So the take follows.
+            Some((shard, true)) => self.offer(shard, None),
+            // The next two cases write no new version, so the answers remain valid and the accept
+            // follows in a later step.
             Some((from, false)) if self.has_unmoved_keys() => {
-                self.give_up_copy(Keys::Importing { from });
+                self.give_up_copy(CopyState::Importing { from });
             }
-            Some((_, false)) if has_copy => self.give_up_copy(Keys::Discarded),
-            Some((_, false)) | None => self.take(),
+            Some((_, false)) if has_copy => self.give_up_copy(CopyState::Discarded),
+            Some((_, false)) | None => self.accept(),
         }
     }
 
-    /// The owner's answer to [`Question::Release`].
-    fn owner_answer(&self) -> Option<Answer<Id>> {
+    /// The owner's answer to [`SlotQuestion::Release`].
+    fn owner_answer(&self) -> Option<SlotAnswer<Id>> {
         let answer = self.slot.work.answers.get(&self.newest().owner).copied();
-        answer.filter(|it| matches!(it, Answer::Delete | Answer::Split))
+        answer.filter(|answer| matches!(answer, SlotAnswer::Delete | SlotAnswer::Split))
     }
 
-    /// Whether this shard's copy should be served again if no newer one exists. An atomic move
-    /// fails as a whole, with its empty slots. Another empty copy may be what MIGRATE has left.
+    /// Whether this shard's copy should be served again if there is no newer one.
+    ///
+    /// An atomic migration is rolled back as a whole, including its empty slots. Any other empty
+    /// copy may just be what MIGRATE left behind.
     fn wants_slot(&self) -> bool {
         match self.slot.record.keys {
-            Keys::Stamped { moved, .. } => self.has_keys || moved == Some(Move::Atomic),
-            Keys::Unstamped | Keys::Discarded | Keys::Importing { .. } => false,
+            CopyState::Versioned { moved, .. } => self.has_keys || moved == Some(MoveKind::Atomic),
+            CopyState::Unversioned | CopyState::Discarded | CopyState::Importing { .. } => false,
         }
     }
 
-    /// Whether this shard has stamped keys that may exist nowhere else.
+    /// Whether this shard has a versioned copy with keys that may not exist anywhere else.
     fn has_unmoved_keys(&self) -> bool {
-        self.has_keys && matches!(self.slot.record.keys, Keys::Stamped { moved: None, .. })
+        self.has_keys && matches!(self.slot.record.keys, CopyState::Versioned { moved: None, .. })
     }
 
-    /// Whether another shard serves the slot without the keys of this shard, although no operator
-    /// has given these keys up (invariant 10).
+    /// Whether another shard serves the slot without this shard's keys, even though no operator has
+    /// chosen to give those keys up (invariant 10).
     fn is_split(&self) -> bool {
         let newest = self.newest();
-        let is_merged = newest.kind == Kind::Take
-            && self.slot.record.stamp().is_some_and(|stamp| stamp.is_split_from(&newest));
-        self.has_unmoved_keys() && (is_merged || self.owner_answer() == Some(Answer::Split))
+        let is_merged = newest.kind == VersionKind::TransferAccept
+            && self.last_served_version().is_some_and(|served| served.is_split_from(&newest));
+        self.has_unmoved_keys() && (is_merged || self.owner_answer() == Some(SlotAnswer::Split))
     }
 
     /// Gives up the copy of a slot that another shard serves (invariant 7).
     fn release(&mut self) {
-        let (newest, record) = (self.newest(), self.slot.record);
-        // The claim for a vacant slot has no more forces than the version before it.
-        let is_forced = matches!(newest.kind, Kind::Claim)
-            || record.version.is_some_and(|own| own.forces < newest.forces);
+        let newest = self.newest();
+        let record = self.slot.record;
+        // A claim always counts as forced, because claiming a vacant slot does not raise the
+        // force epoch.
+        let is_forced = matches!(newest.kind, VersionKind::Claim)
+            || record.version.is_some_and(|own| own.force_epoch < newest.force_epoch);
+
         if self.is_split() || is_forced && record.migrating_to().is_some() && self.has_keys {
-            // The new owner has not waited for these keys. `redis-cli --cluster fix` moves them.
-            self.give_up_copy(Keys::Importing { from: newest.owner });
+            // The new owner did not wait for these keys. Keep them, so that `redis-cli --cluster
+            // fix` can move them.
+            self.give_up_copy(CopyState::Importing { from: newest.owner });
         } else {
-            self.give_up_copy(Keys::Discarded);
+            self.give_up_copy(CopyState::Discarded);
         }
         self.slot.work.answers.clear();
     }
@@ -281,164 +344,197 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     // ---- questions about the newest version
 
     /// The questions about the slot, each with the shard to ask.
-    pub fn questions(&self) -> Vec<(Id, Question<Id>)> {
-        match (self.duty(), self.slot.record.stamp()) {
-            (Some(Duty::Search), _) => self.unanswered().map(|it| (it, Question::Search)).collect(),
-            (Some(Duty::AskOwner), Some(stamp)) if self.owner_answer().is_none() => {
-                vec![(self.newest().owner, Question::Release(stamp))]
+    pub fn questions(&self) -> Vec<(Id, SlotQuestion<Id>)> {
+        match (self.duty(), self.last_served_version()) {
+            (Some(Duty::Recover), _) => {
+                self.unanswered().map(|shard| (shard, SlotQuestion::FindCopy)).collect()
+            }
+            (Some(Duty::AskOwner), Some(last_served_version)) if self.owner_answer().is_none() => {
+                vec![(self.newest().owner, SlotQuestion::Release(last_served_version))]
             }
             _ => Vec::new(),
         }
     }
 
-    /// The question for SETSLOT NODE on an importing shard.
-    pub fn demand(&self) -> Vec<(Id, Question<Id>)> {
+    /// The transfer request that SETSLOT NODE causes on an importing shard, with the shard to ask.
+    pub fn transfer_request(&self) -> Vec<(Id, SlotQuestion<Id>)> {
         match (self.slot.owner(), self.slot.record.keys) {
-            (Some(owner), Keys::Importing { .. }) if owner != self.me => {
-                vec![(owner, Question::Demand)]
+            (Some(owner), CopyState::Importing { .. }) if owner != self.me => {
+                vec![(owner, SlotQuestion::TransferRequest)]
             }
             _ => Vec::new(),
         }
     }
 
-    pub fn on_question(&mut self, from: Id, question: Question<Id>) -> Option<Answer<Id>> {
+    /// Answers a question from shard `from`. Returns `None` if there is no answer to send, either
+    /// because this primary may not answer yet or because a new version will serve as the reply.
+    pub fn on_question(&mut self, from: Id, question: SlotQuestion<Id>) -> Option<SlotAnswer<Id>> {
         if !self.slot.is_committed() || !self.cx.has_lease || self.is_forgotten(from) {
             return None;
         }
-        let own = self.slot.record.stamp();
+
+        let own = self.last_served_version();
         match question {
-            Question::Search => Some(Answer::Found { stamp: own, wants_slot: self.wants_slot() }),
-            Question::Release(_) | Question::Demand if !self.is_taken() => None,
-            Question::Release(stamp) if Some(stamp) > own => {
-                let newer = Answer::Found { stamp: Some(stamp), wants_slot: true };
+            SlotQuestion::FindCopy => {
+                Some(SlotAnswer::Found { last_served_version: own, wants_slot: self.wants_slot() })
+            }
+            SlotQuestion::Release(_) | SlotQuestion::TransferRequest if !self.is_accepted() => None,
+            SlotQuestion::Release(theirs) if Some(theirs) > own => {
+                // Remember the newer copy, so that `serve` offers the slot to that shard.
+                let newer =
+                    SlotAnswer::Found { last_served_version: Some(theirs), wants_slot: true };
                 self.slot.work.answers.insert(from, newer);
                 None
             }
-            Question::Release(_) if self.slot.record.migrating_to() == Some(from) => {
-                Some(Answer::Split)
+            SlotQuestion::Release(_) if self.slot.record.migrating_to() == Some(from) => {
+                Some(SlotAnswer::Split)
             }
-            Question::Release(_) => Some(Answer::Delete),
-            Question::Demand => {
+            SlotQuestion::Release(_) => Some(SlotAnswer::Delete),
+            SlotQuestion::TransferRequest => {
                 let is_for_other = self.slot.record.migrating_to().is_some_and(|to| to != from);
-                let is_refused = is_for_other || self.give_empty(from).is_err();
-                is_refused.then_some(Answer::Refused)
+                let is_refused = is_for_other || self.offer_empty(from).is_err();
+                is_refused.then_some(SlotAnswer::Refused)
             }
         }
     }
 
     // ---- commands
 
-    pub fn execute(&mut self, command: Command<Id>) -> Result<(), Reason> {
+    /// Applies a command to the slot. During an atomic migration, only the command that completes
+    /// it is allowed.
+    pub fn execute(&mut self, command: SlotCommand<Id>) -> Result<(), RefusalReason> {
         match (command, self.slot.work.migration) {
-            (Command::Give, Some(Migration::Export(to))) => self.end_move(to, Move::Atomic),
-            (Command::TakeFromForeign, Some(Migration::Import(_))) => {
+            (SlotCommand::OfferTransfer, Some(MigrationRole::Export(to))) => {
+                self.end_migration(to, MoveKind::Atomic)
+            }
+            (SlotCommand::AcceptFromForeign, Some(MigrationRole::Import(_))) => {
                 self.slot.work.migration = None;
                 self.force(false);
             }
-            (Command::Give | Command::TakeFromForeign, _) => return Err(Reason::NotMoving),
-            (_, Some(_)) => return Err(Reason::Moving),
-            (Command::Export(to), None) => self.begin_export(to)?,
-            (Command::Import(from), None) => self.begin_import(from)?,
-            (Command::AddSlots, None) => self.close_and_force(self.has_keys)?,
-            (Command::Force, None) => self.close_and_force(false)?,
-            (Command::DelSlots, None) => self.unassign()?,
-            (Command::SetMigrating(to), None) => self.set_migrating(to)?,
-            (Command::SetImporting(from), None) => self.set_importing(from)?,
-            (Command::SetStable, None) => self.set_stable(),
-            (Command::SetNode(owner), None) if owner == self.me => self.assign_to_me()?,
-            (Command::SetNode(owner), None) => self.assign_to_other(owner)?,
+            (SlotCommand::OfferTransfer | SlotCommand::AcceptFromForeign, _) => {
+                return Err(RefusalReason::NotMoving);
+            }
+            (_, Some(_)) => return Err(RefusalReason::Moving),
+            (SlotCommand::Export(to), None) => self.begin_export(to)?,
+            (SlotCommand::Import(from), None) => self.begin_import(from)?,
+            (SlotCommand::AddSlots, None) => self.close_and_force(self.has_keys)?,
+            (SlotCommand::ForceAssign, None) => self.close_and_force(false)?,
+            (SlotCommand::DelSlots, None) => self.unassign()?,
+            (SlotCommand::SetMigrating(to), None) => self.set_migrating(to)?,
+            (SlotCommand::SetImporting(from), None) => self.set_importing(from)?,
+            (SlotCommand::SetStable, None) => self.set_stable(),
+            (SlotCommand::SetNode(owner), None) if owner == self.me => self.assign_to_me()?,
+            (SlotCommand::SetNode(owner), None) => self.assign_to_other(owner)?,
         }
         Ok(())
     }
 
-    fn expect_served(&self) -> Result<(), Reason> {
-        require(self.slot.shown_owner(self.ended) == Some(self.me), Reason::NotOwner)?;
-        require(self.is_taken(), Reason::Unresolved)
+    /// Checks that this shard shows the slot as its own and has accepted it.
+    fn expect_served(&self) -> Result<(), RefusalReason> {
+        require(self.slot.shown_owner(self.ended) == Some(self.me), RefusalReason::NotOwner)?;
+        require(self.is_accepted(), RefusalReason::Unresolved)
     }
 
-    /// Checks that keys of another shard may come here.
-    fn expect_vacant(&self) -> Result<(), Reason> {
-        require(self.slot.owner() != Some(self.me), Reason::AlreadyOwner)?;
-        require(self.slot.record.stamp().is_none(), Reason::Unresolved)?;
+    /// Checks that this shard may import keys for the slot.
+    fn expect_vacant(&self) -> Result<(), RefusalReason> {
+        require(self.slot.owner() != Some(self.me), RefusalReason::AlreadyOwner)?;
+        require(self.last_served_version().is_none(), RefusalReason::Unresolved)?;
         self.expect_trimmed()
     }
 
-    fn expect_trimmed(&self) -> Result<(), Reason> {
-        require(self.slot.record.keys != Keys::Discarded, Reason::Unresolved)
+    /// Checks that the slot has no discarded keys that are still waiting to be deleted.
+    fn expect_trimmed(&self) -> Result<(), RefusalReason> {
+        require(self.slot.record.keys != CopyState::Discarded, RefusalReason::Unresolved)
     }
 
-    fn begin_export(&mut self, to: Id) -> Result<(), Reason> {
+    fn begin_export(&mut self, to: Id) -> Result<(), RefusalReason> {
         self.expect_served()?;
-        require(self.slot.record.migrating_to().is_none(), Reason::Open)?;
-        self.slot.work.migration = Some(Migration::Export(to));
+        require(self.slot.record.migrating_to().is_none(), RefusalReason::Open)?;
+        self.slot.work.migration = Some(MigrationRole::Export(to));
         Ok(())
     }
 
-    fn begin_import(&mut self, from: Id) -> Result<(), Reason> {
+    fn begin_import(&mut self, from: Id) -> Result<(), RefusalReason> {
         self.expect_vacant()?;
-        require(!matches!(self.slot.record.keys, Keys::Importing { .. }), Reason::Open)?;
-        require(!self.has_keys, Reason::HasKeys)?;
-        self.slot.record.keys = Keys::Discarded;
-        self.slot.work.migration = Some(Migration::Import(from));
+        let is_importing = matches!(self.slot.record.keys, CopyState::Importing { .. });
+        require(!is_importing, RefusalReason::Open)?;
+        require(!self.has_keys, RefusalReason::HasKeys)?;
+
+        // The keys are logged as discarded, so that a successor without the accept deletes them.
+        self.slot.record.keys = CopyState::Discarded;
+        self.slot.work.migration = Some(MigrationRole::Import(from));
         Ok(())
     }
 
-    /// `give` has come on the connection that has brought the keys (invariant 5).
-    pub fn on_give(&mut self, give: Version<Id>) {
-        let Some(Migration::Import(from)) = self.slot.work.migration else { return };
+    /// Handles an offer that has arrived on the connection that carried the keys (invariant 5).
+    pub fn on_offer(&mut self, offer: SlotVersion<Id>) {
+        let Some(MigrationRole::Import(from)) = self.slot.work.migration else { return };
         self.slot.work.migration = None;
-        if give == self.newest() && give.owner == self.me && give.keeper() == Some(from) {
-            self.take();
+        if offer == self.newest()
+            && offer.owner == self.me
+            && offer.migration_source() == Some(from)
+        {
+            self.accept();
         }
     }
 
-    fn close_and_force(&mut self, is_merge: bool) -> Result<(), Reason> {
+    /// Clears the slot's MIGRATING or IMPORTING state, and assigns it to this shard by force.
+    fn close_and_force(&mut self, is_merge: bool) -> Result<(), RefusalReason> {
         self.expect_trimmed()?;
         self.set_stable();
         self.force(is_merge);
         Ok(())
     }
 
-    fn unassign(&mut self) -> Result<(), Reason> {
-        require(self.slot.shown_owner(self.ended).is_some(), Reason::Unassigned)?;
-        if self.is_taken() && self.has_keys && self.slot.record.migrating_to().is_none() {
-            // As in Redis, the claim of another node spares the keys of an unassigned slot.
+    /// DELSLOTS: shows the slot as unassigned on this node, without writing a new version.
+    fn unassign(&mut self) -> Result<(), RefusalReason> {
+        require(self.slot.shown_owner(self.ended).is_some(), RefusalReason::Unassigned)?;
+        if self.is_accepted() && self.has_keys && self.slot.record.migrating_to().is_none() {
+            // As in Redis, the keys of an unassigned slot survive a claim by another node. Marking
+            // the slot as migrating to this shard itself has that effect.
             self.set_target(Some(self.me));
         }
-        self.slot.view = Some(View::Unassigned);
+        self.slot.view = Some(LocalView::Unassigned);
         Ok(())
     }
 
-    fn set_migrating(&mut self, to: Id) -> Result<(), Reason> {
+    fn set_migrating(&mut self, to: Id) -> Result<(), RefusalReason> {
         self.expect_served()?;
         self.set_target(Some(to));
         Ok(())
     }
 
+    /// Sets or clears the shard to which a versioned copy is migrating key by key.
     fn set_target(&mut self, to: Option<Id>) {
-        if let Keys::Stamped { migrating_to, .. } = &mut self.slot.record.keys {
+        if let CopyState::Versioned { migrating_to, .. } = &mut self.slot.record.keys {
             *migrating_to = to;
         }
     }
 
-    fn set_importing(&mut self, from: Id) -> Result<(), Reason> {
+    fn set_importing(&mut self, from: Id) -> Result<(), RefusalReason> {
         self.expect_vacant()?;
-        self.slot.record.keys = Keys::Importing { from };
+        self.slot.record.keys = CopyState::Importing { from };
         Ok(())
     }
 
     fn set_stable(&mut self) {
         match self.slot.record.keys {
-            Keys::Importing { .. } => self.slot.record.keys = Keys::Unstamped,
+            CopyState::Importing { .. } => self.slot.record.keys = CopyState::Unversioned,
             _ => self.set_target(None),
         }
     }
 
-    fn assign_to_me(&mut self) -> Result<(), Reason> {
-        if let (Keys::Importing { .. }, Some(owner)) = (self.slot.record.keys, self.slot.owner()) {
-            require(self.is_forgotten(owner) || self.is_foreign(owner), Reason::AwaitsGive)?;
+    /// SETSLOT NODE that names this shard. An importing shard waits for the offer if the owner is
+    /// able to make one. Any other shard that does not serve the slot takes it by force.
+    fn assign_to_me(&mut self) -> Result<(), RefusalReason> {
+        if matches!(self.slot.record.keys, CopyState::Importing { .. })
+            && let Some(owner) = self.slot.owner()
+        {
+            let cannot_offer = self.is_forgotten(owner) || self.is_foreign(owner);
+            require(cannot_offer, RefusalReason::AwaitsOffer)?;
         }
         self.expect_trimmed()?;
+
         if self.expect_served().is_err() {
             self.force(false);
         } else if !self.has_keys {
@@ -447,39 +543,47 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
         Ok(())
     }
 
-    fn assign_to_other(&mut self, to: Id) -> Result<(), Reason> {
+    /// SETSLOT NODE that names another shard. The owner offers the slot, while any other shard only
+    /// changes what it shows to its clients.
+    fn assign_to_other(&mut self, to: Id) -> Result<(), RefusalReason> {
+        let is_unassigned = self.slot.view == Some(LocalView::Unassigned);
         match self.slot.owner() {
-            // `redis-cli --cluster fix` moves these keys next.
-            _ if self.is_taken() && self.has_keys && self.slot.view == Some(View::Unassigned) => {
-                let give = self.next(to, Kind::Give { keeper: None });
-                self.slot.write(give, Keys::Importing { from: to });
+            // Keep the keys, because `redis-cli --cluster fix` is about to move them.
+            _ if self.is_accepted() && self.has_keys && is_unassigned => {
+                let offer = self.next(to, VersionKind::TransferOffer { source: None });
+                self.slot.write(offer, CopyState::Importing { from: to });
             }
-            Some(owner) if owner == self.me => self.give_empty(to)?,
+            Some(owner) if owner == self.me => self.offer_empty(to)?,
             Some(owner) if owner == to => self.slot.view = None,
-            _ => self.slot.view = Some(View::Assigned(to)),
+            _ => self.slot.view = Some(LocalView::Assigned(to)),
         }
         Ok(())
     }
 
-    fn give_empty(&mut self, to: Id) -> Result<(), Reason> {
-        require(self.is_taken(), Reason::Unresolved)?;
-        require(self.slot.work.migration.is_none(), Reason::Moving)?;
-        require(!self.has_keys, Reason::HasKeys)?;
-        self.end_move(to, Move::KeyByKey);
+    /// Ends a key-by-key migration by offering the slot, which must have no keys left here.
+    fn offer_empty(&mut self, to: Id) -> Result<(), RefusalReason> {
+        require(self.is_accepted(), RefusalReason::Unresolved)?;
+        require(self.slot.work.migration.is_none(), RefusalReason::Moving)?;
+        require(!self.has_keys, RefusalReason::HasKeys)?;
+        self.end_migration(to, MoveKind::KeyByKey);
         Ok(())
     }
 
-    /// Checks that the shard may end, as far as this slot is concerned (invariant 9).
-    pub fn expect_unneeded(&self) -> Result<(), Reason> {
-        require(self.slot.shown_owner(self.ended) != Some(self.me), Reason::AlreadyOwner)?;
-        require(self.slot.work.migration.is_none(), Reason::Moving)?;
-        // After FLUSHSLOTS, Redis lets an empty primary become a replica.
-        let is_keeper = self.slot.record.stamp().is_some() && !self.is_taken();
-        require(self.slot.is_committed() && !is_keeper, Reason::Unresolved)?;
-        require(!self.has_keys || self.slot.record.keys == Keys::Discarded, Reason::HasKeys)
+    /// Checks that this slot does not prevent the shard from being dissolved (invariant 9).
+    pub fn expect_unneeded(&self) -> Result<(), RefusalReason> {
+        require(self.slot.shown_owner(self.ended) != Some(self.me), RefusalReason::AlreadyOwner)?;
+        require(self.slot.work.migration.is_none(), RefusalReason::Moving)?;
+
+        // A copy that this shard has accepted itself is no obstacle, because Redis lets an empty
+        // primary become a replica after FLUSHSLOTS.
+        let is_migration_source = self.last_served_version().is_some() && !self.is_accepted();
+        require(self.slot.is_committed() && !is_migration_source, RefusalReason::Unresolved)?;
+
+        let has_live_keys = self.has_keys && self.slot.record.keys != CopyState::Discarded;
+        require(!has_live_keys, RefusalReason::HasKeys)
     }
 }
 
-fn require(condition: bool, otherwise: Reason) -> Result<(), Reason> {
+fn require(condition: bool, otherwise: RefusalReason) -> Result<(), RefusalReason> {
     if condition { Ok(()) } else { Err(otherwise) }
 }

@@ -1,18 +1,21 @@
-//! The handlers of the commands that begin with `BF.`.
+//! The `BF.*` command handlers.
+//!
+//! A filter is a chain of *layers* (sub-filters); a new one is appended when the last is full.
 
 use base::numbers::{parse_f64, parse_i64};
 use base::resp::{Cursor, Error, Protocol};
 use node::dispatch::Context;
 use node::module::values::{changed, read, store, write};
 
-use super::layer::{Hash, Shape};
+use super::layer::{ItemHash, LayerShape};
 use super::{Filter, file, too_big};
 
-/// The limits of Redis 8. A higher error rate is lowered.
+/// The same limits as in Redis 8. A higher error rate is capped rather than refused.
 const ERROR_RATE_MAX: f64 = 0.25;
 const CAPACITY_MAX: i64 = 1 << 30;
 const EXPANSION_MAX: i64 = 1 << 15;
-/// The smallest `proto-max-bulk-len`.
+/// The chunk size of BF.SCANDUMP. It is the smallest allowed `proto-max-bulk-len`, so that any
+/// server accepts the chunks.
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// The settings for a new filter.
@@ -21,6 +24,7 @@ struct Settings {
     error_rate: f64,
     capacity: u64,
     expansion: Option<u32>,
+    /// False with NONSCALING: a full filter then refuses items instead of growing.
     scales: bool,
 }
 
@@ -28,7 +32,7 @@ impl Settings {
     const DEFAULT: Settings =
         Settings { error_rate: 0.01, capacity: 100, expansion: None, scales: true };
 
-    /// Takes EXPANSION or NONSCALING.
+    /// Parses one EXPANSION or NONSCALING option.
     fn parse_scaling(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Error> {
         if cursor.take_word("EXPANSION") {
             self.expansion =
@@ -41,11 +45,12 @@ impl Settings {
         Ok(())
     }
 
-    fn filter(self, room: u64) -> Result<Box<Filter>, Error> {
+    /// Creates an empty filter whose first layer takes at most `size_limit` bytes.
+    fn filter(self, size_limit: u64) -> Result<Box<Filter>, Error> {
         let expansion = self.expansion.unwrap_or(2);
         let mut filter =
             Filter { layers: Vec::new(), expansion, scales: self.scales && expansion > 0 };
-        filter.grow(self.capacity, self.error_rate, room)?;
+        filter.grow(self.capacity, self.error_rate, size_limit)?;
         Ok(Box::new(filter))
     }
 }
@@ -64,9 +69,10 @@ fn parse_count(arg: &[u8], name: &str, min: i64, max: i64) -> Result<u64, Error>
     }
 }
 
-/// The most bytes of a new layer. As for SETBIT, a short request must not take any amount of
-/// memory. A replica follows its primary, whose limits may be higher.
-fn room(ctx: &Context<'_>) -> u64 {
+/// Returns the maximum size of a new layer in bytes. As with SETBIT, a short request must not be
+/// able to allocate unbounded memory. Replayed commands are exempt, because the primary's limits
+/// may be higher.
+fn size_limit(ctx: &Context<'_>) -> u64 {
     let limit = ctx.core.config.proto_max_bulk_len as u64;
     match ctx.core.memory.limits().maxmemory_bytes {
         _ if ctx.client.replays() => u64::MAX,
@@ -81,7 +87,8 @@ fn not_found() -> Error {
 
 /// BF.RESERVE key error_rate capacity [EXPANSION expansion] [NONSCALING]
 pub fn reserve(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, mut cursor) = (ctx.key(1), ctx.cursor(4));
+    let key = ctx.key(1);
+    let mut cursor = ctx.cursor(4);
     let error_rate = parse_error_rate(ctx.args.at(2))?;
     let capacity = parse_count(ctx.args.at(3), "capacity", 1, CAPACITY_MAX)?;
     let mut settings = Settings { error_rate, capacity, ..Settings::DEFAULT };
@@ -91,18 +98,21 @@ pub fn reserve(ctx: &mut Context<'_>) -> Result<(), Error> {
     if !settings.scales && settings.expansion > Some(0) {
         return Err(Error::Custom("Nonscaling filters cannot expand".into()));
     }
+
     if write::<Filter>(&mut ctx.core.keyspace, ctx.client.db, &key)?.is_some() {
         return Err(Error::err("item exists"));
     }
-    store(ctx, &key, settings.filter(room(ctx))?);
+    store(ctx, &key, settings.filter(size_limit(ctx))?);
     changed(ctx, &key, "bf.reserve");
     ctx.client.reply.ok();
     Ok(())
 }
 
 pub fn add(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (are_new, end) = add_items(ctx, 2, Some(Settings::DEFAULT))?;
-    end.map(|()| ctx.client.reply.boolean(are_new[0]))
+    let (are_new, outcome) = add_items(ctx, 2, Some(Settings::DEFAULT))?;
+    outcome?;
+    ctx.client.reply.boolean(are_new[0]);
+    Ok(())
 }
 
 pub fn madd(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -111,7 +121,9 @@ pub fn madd(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// BF.INSERT key [option ...] ITEMS item [item ...]
 pub fn insert(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (mut cursor, mut settings, mut creates) = (ctx.cursor(2), Settings::DEFAULT, true);
+    let mut cursor = ctx.cursor(2);
+    let mut settings = Settings::DEFAULT;
+    let mut creates = true;
     while cursor.remaining() > 0 && !cursor.take_word("ITEMS") {
         if cursor.take_word("CAPACITY") {
             settings.capacity = parse_count(cursor.required()?, "capacity", 1, CAPACITY_MAX)?;
@@ -123,68 +135,85 @@ pub fn insert(ctx: &mut Context<'_>) -> Result<(), Error> {
             settings.parse_scaling(&mut cursor)?;
         }
     }
+
     if cursor.remaining() == 0 {
         return Err(Error::WrongArity(ctx.command.full_name.into()));
     }
     add_and_list(ctx, cursor.position(), creates.then_some(settings))
 }
 
-/// If an item does not fit, its error is the last element of the reply.
+/// Adds items and replies with an array. If an item does not fit, its error ends the array.
 fn add_and_list(
     ctx: &mut Context<'_>,
     first: usize,
     settings: Option<Settings>,
 ) -> Result<(), Error> {
-    let ((are_new, end), reply) = (add_items(ctx, first, settings)?, &mut ctx.client.reply);
-    reply.array(are_new.len() + usize::from(end.is_err()));
-    are_new.into_iter().for_each(|is_new| reply.boolean(is_new));
-    if let Err(error) = end {
+    let (are_new, outcome) = add_items(ctx, first, settings)?;
+
+    let reply = &mut ctx.client.reply;
+    reply.array(are_new.len() + usize::from(outcome.is_err()));
+    for is_new in are_new {
+        reply.boolean(is_new);
+    }
+    if let Err(error) = outcome {
         reply.error(&error);
     }
     Ok(())
 }
 
-/// For each added item whether it was new, and whether all items were added.
+/// Whether each added item was new, and the error that stopped the command early, if any.
 type Added = (Vec<bool>, Result<(), Error>);
 
-/// Adds the arguments from `first` on. Without `settings`, the filter must exist.
+/// Adds the arguments from index `first` on. If `settings` is `None`, the filter must exist.
 fn add_items(
     ctx: &mut Context<'_>,
     first: usize,
     settings: Option<Settings>,
 ) -> Result<Added, Error> {
-    let (key, args, room, mut are_new) = (ctx.key(1), ctx.args, room(ctx), Vec::new());
-    let mut add_to = |filter: &mut Filter| {
-        args.iter_from(first)
-            .try_for_each(|item| filter.add(Hash::of(item), room).map(|it| are_new.push(it)))
+    let key = ctx.key(1);
+    let args = ctx.args;
+    let size_limit = size_limit(ctx);
+    let mut are_new = Vec::new();
+    let mut add_to = |filter: &mut Filter| -> Result<(), Error> {
+        for item in args.iter_from(first) {
+            are_new.push(filter.add(ItemHash::of(item), size_limit)?);
+        }
+        Ok(())
     };
-    let end = match write(&mut ctx.core.keyspace, ctx.client.db, &key)? {
+
+    let outcome = match write(&mut ctx.core.keyspace, ctx.client.db, &key)? {
         Some(filter) => add_to(filter),
         None => {
-            let mut filter = settings.ok_or_else(not_found)?.filter(room)?;
-            let end = add_to(&mut filter);
+            let mut filter = settings.ok_or_else(not_found)?.filter(size_limit)?;
+            let outcome = add_to(&mut filter);
             store(ctx, &key, filter);
-            end
+            outcome
         }
     };
+
     if are_new.contains(&true) {
         changed(ctx, &key, "bf.add");
-        // A replica might have room for the other items.
-        if end.is_err() {
+        // Propagate only the items that were added, because a replica might have room for the rest.
+        if outcome.is_err() {
             ctx.propagate(&Vec::from_iter(args.iter_from(0).take(first + are_new.len())));
         }
     }
-    Ok((are_new, end))
+    Ok((are_new, outcome))
 }
 
-/// BF.EXISTS key item, and with `is_list` BF.MEXISTS key item [item ...]
+/// BF.EXISTS key item, or BF.MEXISTS key item [item ...] if `is_list` is set.
 pub fn exists(ctx: &mut Context<'_>, is_list: bool) -> Result<(), Error> {
-    let (key, items, reply) = (ctx.key(1), ctx.args.iter_from(2), &mut ctx.client.reply);
+    let key = ctx.key(1);
+    let items = ctx.args.iter_from(2);
+    let reply = &mut ctx.client.reply;
     let filter = read::<Filter>(&mut ctx.core.keyspace, ctx.client.db, &key)?;
+
     if is_list {
         reply.array(items.len());
     }
-    items.for_each(|item| reply.boolean(filter.is_some_and(|it| it.contains(Hash::of(item)))));
+    for item in items {
+        reply.boolean(filter.is_some_and(|filter| filter.contains(ItemHash::of(item))));
+    }
     Ok(())
 }
 
@@ -198,34 +227,41 @@ pub fn card(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// BF.INFO key [CAPACITY | SIZE | FILTERS | ITEMS | EXPANSION]
 pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.cursor(3).end().map_err(|_| Error::WrongArity(ctx.command.full_name.into()))?;
-    let (key, wanted, reply) = (ctx.key(1), ctx.args.get(2), &mut ctx.client.reply);
+    let key = ctx.key(1);
+    let wanted = ctx.args.get(2);
+    let reply = &mut ctx.client.reply;
     let filter: &Filter =
         read(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)?;
+
     let layers = filter.layers.len() as u64;
-    let mut figures = vec![
+    let mut fields = vec![
         ("CAPACITY", "Capacity", Some(filter.sum(|layer| layer.shape.capacity))),
-        // With the overhead that Redis counts.
+        // Includes the same overhead that Redis reports.
         ("SIZE", "Size", Some(filter.bytes() + 32 + 64 * layers)),
         ("FILTERS", "Number of filters", Some(layers)),
         ("ITEMS", "Number of items inserted", Some(filter.items())),
         ("EXPANSION", "Expansion rate", filter.scales.then_some(filter.expansion.into())),
     ];
-    figures.retain(|(word, ..)| wanted.is_none_or(|it| it.eq_ignore_ascii_case(word.as_bytes())));
-    if figures.is_empty() {
+    fields.retain(|(word, ..)| {
+        wanted.is_none_or(|wanted| wanted.eq_ignore_ascii_case(word.as_bytes()))
+    });
+
+    if fields.is_empty() {
         return Err(Error::Custom("Invalid information value".into()));
     }
+
     let has_names = wanted.is_none() || reply.protocol == Protocol::Resp3;
     if has_names {
-        reply.map(figures.len())
+        reply.map(fields.len())
     } else {
         reply.array(1)
     }
-    for (_, name, figure) in figures {
+    for (_, name, value) in fields {
         if has_names {
             reply.simple(name);
         }
-        match figure {
-            Some(figure) => reply.int(figure as i64),
+        match value {
+            Some(value) => reply.int(value as i64),
             None => reply.null(),
         }
     }
@@ -233,14 +269,16 @@ pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn debug(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, reply) = (ctx.key(1), &mut ctx.client.reply);
+    let key = ctx.key(1);
+    let reply = &mut ctx.client.reply;
     let filter: &Filter =
         read(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)?;
+
     reply.array(1 + filter.layers.len());
     reply.bulk(format!("size:{}", filter.items()).as_bytes());
     for layer in &filter.layers {
-        let (Shape { bytes, bits, hashes, capacity, error_rate, .. }, items) =
-            (layer.shape, layer.items);
+        let LayerShape { bytes, bits, hashes, capacity, error_rate, .. } = layer.shape;
+        let items = layer.items;
         let line = format!(
             "bytes:{bytes} bits:{bits} hashes:{hashes} hashwidth:64 capacity:{capacity} \
              size:{items} ratio:{error_rate}"
@@ -256,32 +294,42 @@ fn parse_cursor(arg: &[u8]) -> Result<u64, Error> {
         .ok_or_else(|| Error::err("Second argument must be numeric"))
 }
 
+/// BF.SCANDUMP key iterator. After the last chunk, it replies with 0 and an empty string.
 pub fn scandump(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, cursor, reply) = (ctx.key(1), parse_cursor(ctx.args.at(2))?, &mut ctx.client.reply);
+    let key = ctx.key(1);
+    let cursor = parse_cursor(ctx.args.at(2))?;
+    let reply = &mut ctx.client.reply;
     let filter = read(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)?;
     let (next, chunk) = file::chunk(filter, cursor, CHUNK_BYTES).unwrap_or_default();
+
     reply.array(2);
     reply.int(next as i64);
     reply.bulk_owned(chunk);
     Ok(())
 }
 
-/// BF.LOADCHUNK key iterator data. A header replaces an existing filter.
+/// BF.LOADCHUNK key iterator data. Loading the header chunk replaces an existing filter.
 pub fn loadchunk(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, cursor, data) = (ctx.key(1), parse_cursor(ctx.args.at(2))?, ctx.args.at(3));
+    let key = ctx.key(1);
+    let cursor = parse_cursor(ctx.args.at(2))?;
+    let data = ctx.args.at(3);
+
     let stored = write(&mut ctx.core.keyspace, ctx.client.db, &key)?;
     if cursor == 1 {
         let filter = file::from_header(data).ok_or_else(file::bad_data)?;
-        // RESTORE would refuse a bigger layer. With the usual expansion, the earlier layers
-        // together are smaller than the last one.
-        let mut sizes = filter.layers.iter().map(|it| it.shape.bytes).chain([filter.bytes() / 2]);
-        if sizes.any(|bytes| bytes > room(ctx)) {
+        // Limit each layer, because RESTORE would refuse a larger one. Also limit half of the
+        // total: with the default expansion, all earlier layers together are smaller than the last
+        // one.
+        let mut sizes =
+            filter.layers.iter().map(|layer| layer.shape.bytes).chain([filter.bytes() / 2]);
+        if sizes.any(|bytes| bytes > size_limit(ctx)) {
             return Err(too_big());
         }
         store(ctx, &key, Box::new(filter));
     } else {
         file::put_chunk(stored.ok_or_else(not_found)?, cursor, data)?;
     }
+
     changed(ctx, &key, "bf.loadchunk");
     ctx.client.reply.ok();
     Ok(())

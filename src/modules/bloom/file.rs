@@ -1,16 +1,16 @@
-//! A filter in a snapshot, and in the chunks of BF.SCANDUMP. The formats are those of Redis, as the
-//! tool RedisShake describes them.
+//! Serialization of filters for RDB files and for BF.SCANDUMP and BF.LOADCHUNK. The formats are
+//! those of Redis, as documented by the RedisShake tool.
 //!
-//! The first chunk is a header of little-endian numbers, and has the cursor 1. The others have the
-//! bits of all layers. Their cursor is 1 plus the offset of their end.
+//! The first chunk is a header of little-endian numbers and has cursor 1. The other chunks hold the
+//! bits of all layers, and the cursor of each is 1 plus the offset at which it ends.
 
 use base::resp::Error;
-use storage::value::extension::{Extension, Field, Fields};
+use storage::value::extension::{Extension, ModuleField, ModuleFields};
 
 use super::Filter;
-use super::layer::{PAGE_BYTES, Shape};
+use super::layer::{LayerShape, PAGE_BYTES};
 
-/// The options of a filter.
+/// The option flags of a serialized filter.
 const EXACT_SIZE: u32 = 1;
 const WIDE_HASH: u32 = 4;
 const NO_SCALING: u32 = 8;
@@ -19,21 +19,24 @@ fn options(filter: &Filter) -> u32 {
     EXACT_SIZE | WIDE_HASH | if filter.scales { 0 } else { NO_SCALING }
 }
 
-/// Refuses the very old filters with a hash of 32 bits.
+/// Creates a filter with no layers yet. Returns `None` for very old filters with 32-bit hashes.
 fn without_layers(options: u32, expansion: u32) -> Option<Filter> {
     let scales = options & NO_SCALING == 0;
     (options & WIDE_HASH != 0).then_some(Filter { layers: Vec::new(), expansion, scales })
 }
 
-pub(super) fn save(filter: &Filter, out: &mut dyn FnMut(Field<'_>)) {
-    use Field::{Double, Pages, Unsigned};
+pub(super) fn save(filter: &Filter, out: &mut dyn FnMut(ModuleField<'_>)) {
+    use ModuleField::{Double, Pages, Unsigned};
     let head = [
         filter.items(),
         filter.layers.len() as u64,
         options(filter).into(),
         filter.expansion.into(),
     ];
-    head.into_iter().map(Unsigned).for_each(&mut *out);
+    for number in head {
+        out(Unsigned(number));
+    }
+
     for layer in &filter.layers {
         out(Unsigned(layer.shape.capacity));
         out(Double(layer.shape.error_rate));
@@ -46,18 +49,24 @@ pub(super) fn save(filter: &Filter, out: &mut dyn FnMut(Field<'_>)) {
     }
 }
 
-pub(super) fn load(fields: &mut dyn Fields, version: u16) -> Option<Box<dyn Extension>> {
-    let (_items, layers) = (fields.unsigned()?, fields.unsigned().filter(|&count| count > 0)?);
+pub(super) fn load(fields: &mut dyn ModuleFields, version: u16) -> Option<Box<dyn Extension>> {
+    let _items = fields.unsigned()?;
+    let layers = fields.unsigned().filter(|&count| count > 0)?;
     let options = if version >= 2 { fields.unsigned()?.try_into().ok()? } else { 0 };
     let expansion = if version >= 4 { fields.unsigned()?.try_into().ok()? } else { 2 };
     let mut filter = without_layers(options, expansion)?;
+
     for _ in 0..layers {
-        let (capacity, error_rate) = (fields.unsigned()?, fields.double()?);
-        let (hashes, bits_per_item) = (fields.unsigned()?.try_into().ok()?, fields.double()?);
-        let (bits, power) = (fields.unsigned()?, fields.unsigned()?.try_into().ok()?);
+        let capacity = fields.unsigned()?;
+        let error_rate = fields.double()?;
+        let hashes = fields.unsigned()?.try_into().ok()?;
+        let bits_per_item = fields.double()?;
+        let bits = fields.unsigned()?;
+        let power = fields.unsigned()?.try_into().ok()?;
         let content = fields.string()?;
         let bytes = content.len() as u64;
-        let shape = Shape { capacity, error_rate, bits_per_item, hashes, bits, power, bytes };
+
+        let shape = LayerShape { capacity, error_rate, bits_per_item, hashes, bits, power, bytes };
         let layer = filter.push(shape)?;
         layer.write(0, content);
         layer.items = fields.unsigned()?;
@@ -65,7 +74,7 @@ pub(super) fn load(fields: &mut dyn Fields, version: u16) -> Option<Box<dyn Exte
     Some(Box::new(filter))
 }
 
-/// Returns the chunk after the one with `cursor`, and its own cursor. `None` at the end.
+/// Returns the cursor and data of the chunk that follows `cursor`, or `None` at the end.
 pub(super) fn chunk(filter: &Filter, cursor: u64, bytes_max: usize) -> Option<(u64, Vec<u8>)> {
     let Some(offset) = cursor.checked_sub(1) else { return Some((1, header(filter))) };
     let (layer, offset) = locate(filter, offset)?;
@@ -91,7 +100,7 @@ pub(super) fn bad_data() -> Error {
     Error::err("received bad data")
 }
 
-/// The layer with a byte, and the offset there.
+/// Translates an offset within the whole filter to a layer index and an offset within that layer.
 fn locate(filter: &Filter, mut offset: u64) -> Option<(usize, usize)> {
     for (index, layer) in filter.layers.iter().enumerate() {
         if offset < layer.shape.bytes {
@@ -102,6 +111,7 @@ fn locate(filter: &Filter, mut offset: u64) -> Option<(usize, usize)> {
     None
 }
 
+/// Returns the first chunk, which describes the filter and the shape of each layer.
 fn header(filter: &Filter) -> Vec<u8> {
     let mut out = filter.items().to_le_bytes().to_vec();
     out.extend(
@@ -109,6 +119,7 @@ fn header(filter: &Filter) -> Vec<u8> {
             .map(u32::to_le_bytes)
             .as_flattened(),
     );
+
     for layer in &filter.layers {
         let shape = layer.shape;
         out.extend([shape.bytes, shape.bits, layer.items].map(u64::to_le_bytes).as_flattened());
@@ -120,18 +131,30 @@ fn header(filter: &Filter) -> Vec<u8> {
     out
 }
 
-/// Returns a filter in which no bit is set.
+/// Parses a header chunk into a filter with all bits clear.
 pub(super) fn from_header(mut header: &[u8]) -> Option<Filter> {
+    // Consumes a little-endian integer of this many bytes.
     let mut number = |bytes: usize| {
-        Some(header.split_off(..bytes)?.iter().rfold(0, |high, &it| high << 8 | u64::from(it)))
+        Some(
+            header.split_off(..bytes)?.iter().rfold(0, |high, &byte| (high << 8) | u64::from(byte)),
+        )
     };
-    let (_items, layers) = (number(8)?, number(4)?);
+
+    let _items = number(8)?;
+    let layers = number(4)?;
     let mut filter = without_layers(number(4)? as u32, number(4)? as u32)?;
+
     for _ in 0..layers {
-        let (bytes, bits, items) = (number(8)?, number(8)?, number(8)?);
-        let (error_rate, bits_per_item) = (f64::from_bits(number(8)?), f64::from_bits(number(8)?));
-        let (hashes, capacity, power) = (number(4)? as u32, number(8)?, number(1)? as u8);
-        let shape = Shape { capacity, error_rate, bits_per_item, hashes, bits, power, bytes };
+        let bytes = number(8)?;
+        let bits = number(8)?;
+        let items = number(8)?;
+        let error_rate = f64::from_bits(number(8)?);
+        let bits_per_item = f64::from_bits(number(8)?);
+        let hashes = number(4)? as u32;
+        let capacity = number(8)?;
+        let power = number(1)? as u8;
+
+        let shape = LayerShape { capacity, error_rate, bits_per_item, hashes, bits, power, bytes };
         filter.push(shape)?.items = items;
     }
     (layers > 0 && header.is_empty()).then_some(filter)

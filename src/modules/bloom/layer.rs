@@ -1,5 +1,5 @@
-//! One Bloom filter of a fixed size. Its bits lie in pages, which a snapshot shares. A page gets
-//! its memory with its first bit, so a huge layer is made without a pause.
+//! A single Bloom filter of fixed size. Its bits are stored in pages that can be shared with a
+//! snapshot. Pages are allocated on first write, so creating a huge layer causes no latency spike.
 
 use std::f64::consts::LN_2;
 
@@ -10,49 +10,63 @@ use storage::data::shareable::Shareable;
 pub const PAGE_BYTES: usize = 32 * 1024;
 /// Enough for the smallest error rate.
 const HASHES_MAX: u32 = 1100;
-/// With the digits that give the same `bits_per_item` as in Redis's files.
+/// Has exactly the digits needed to get the same `bits_per_item` as in files written by Redis.
 const LN_2_SQUARED: f64 = 0.480_453_013_918_201;
 
 static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 
-/// The two numbers from which all bits of an item follow.
+/// The two hashes from which all bit positions of an item are derived (double hashing).
 #[derive(Clone, Copy, Debug)]
-pub struct Hash(u64, u64);
+pub struct ItemHash(u64, u64);
 
-impl Hash {
-    pub fn of(item: &[u8]) -> Hash {
+impl ItemHash {
+    pub fn of(item: &[u8]) -> ItemHash {
         let first = murmur64a(item, 0xc6a4_a793_5bd1_e995);
-        Hash(first, murmur64a(item, first))
+        ItemHash(first, murmur64a(item, first))
     }
 }
 
+/// The parameters of a layer, which are fixed when it is created.
 #[derive(Clone, Copy, Debug)]
-pub struct Shape {
+pub struct LayerShape {
     pub capacity: u64,
     pub error_rate: f64,
     pub bits_per_item: f64,
+    /// The number of bits that each item sets.
     pub hashes: u32,
     pub bits: u64,
-    /// If this is not 0, only 2 to this power of the bits are used. Old filters have that.
+    /// If nonzero, only the first 2^power bits are used. This occurs in filters from old versions.
     pub power: u8,
     pub bytes: u64,
 }
 
-impl Shape {
-    pub fn new(capacity: u64, error_rate: f64) -> Option<Shape> {
+impl LayerShape {
+    /// Computes the optimal number of bits and hashes. Returns `None` if the size overflows.
+    pub fn new(capacity: u64, error_rate: f64) -> Option<LayerShape> {
         let bits_per_item = -error_rate.ln() / LN_2_SQUARED;
         let bits =
             ((capacity as f64 * bits_per_item) as u64).max(1).checked_next_multiple_of(64)?;
         let hashes = (LN_2 * bits_per_item).ceil() as u32;
-        Some(Shape { capacity, error_rate, bits_per_item, hashes, bits, power: 0, bytes: bits / 8 })
+        Some(LayerShape {
+            capacity,
+            error_rate,
+            bits_per_item,
+            hashes,
+            bits,
+            power: 0,
+            bytes: bits / 8,
+        })
     }
 
     fn used_bits(self) -> u64 {
         if self.power == 0 { self.bits } else { 1u64.unbounded_shl(self.power.into()) }
     }
 
-    /// For each bit of an item: its page, its byte there, and its mask.
-    fn places(self, Hash(first, step): Hash) -> impl Iterator<Item = (usize, usize, u8)> {
+    /// Yields the page index, byte offset and mask of each bit of an item.
+    fn bit_positions(
+        self,
+        ItemHash(first, step): ItemHash,
+    ) -> impl Iterator<Item = (usize, usize, u8)> {
         (0..self.hashes.into()).map(move |n| {
             let bit = (first.wrapping_add(step.wrapping_mul(n)) % self.used_bits()) as usize;
             (bit / 8 / PAGE_BYTES, bit / 8 % PAGE_BYTES, 1 << (bit % 8))
@@ -66,15 +80,15 @@ impl Shape {
 
 #[derive(Clone, Debug)]
 pub struct Layer {
-    pub shape: Shape,
+    pub shape: LayerShape,
     pub items: u64,
-    /// An empty page stands for zeros.
+    /// An empty page represents all zeros.
     pages: Vec<Shareable<Box<[u8]>>>,
 }
 
 impl Layer {
-    /// Returns `None` for an impossible shape. The caller limits its bytes.
-    pub fn new(shape: Shape) -> Option<Layer> {
+    /// Returns `None` if the shape is invalid. The caller must limit `shape.bytes`.
+    pub fn new(shape: LayerShape) -> Option<Layer> {
         let is_valid = (1..=shape.bytes * 8).contains(&shape.used_bits())
             && (1..=HASHES_MAX).contains(&shape.hashes)
             && shape.capacity > 0
@@ -83,12 +97,14 @@ impl Layer {
         is_valid.then(|| Layer { shape, items: 0, pages: vec![Shareable::default(); pages] })
     }
 
-    pub fn contains(&self, hash: Hash) -> bool {
-        self.shape.places(hash).all(|(page, byte, mask)| self.page(page)[byte] & mask != 0)
+    pub fn contains(&self, hash: ItemHash) -> bool {
+        self.shape.bit_positions(hash).all(|(page, byte, mask)| self.page(page)[byte] & mask != 0)
     }
 
-    pub fn add(&mut self, hash: Hash) {
-        self.shape.places(hash).for_each(|(page, byte, mask)| self.page_mut(page)[byte] |= mask);
+    pub fn add(&mut self, hash: ItemHash) {
+        for (page, byte, mask) in self.shape.bit_positions(hash) {
+            self.page_mut(page)[byte] |= mask;
+        }
         self.items += 1;
     }
 
@@ -111,30 +127,35 @@ impl Layer {
         pages.map(move |index| &self.page(index)[offset.saturating_sub(index * PAGE_BYTES)..])
     }
 
-    /// The bytes must end within the layer.
+    /// Overwrites the bytes at `offset`. They must fit within the layer.
     pub fn write(&mut self, mut offset: usize, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let (page, at) = (offset / PAGE_BYTES, offset % PAGE_BYTES);
+            let page = offset / PAGE_BYTES;
+            let at = offset % PAGE_BYTES;
             let (piece, rest) = bytes.split_at(bytes.len().min(PAGE_BYTES - at));
+            // Skip unchanged data, so that all-zero pages stay unallocated.
             if !self.page(page)[at..].starts_with(piece) {
                 self.page_mut(page)[at..at + piece.len()].copy_from_slice(piece);
             }
-            (offset, bytes) = (offset + piece.len(), rest);
+            offset += piece.len();
+            bytes = rest;
         }
     }
 
-    /// Counts empty pages, too, because a few items touch all pages.
+    /// Includes unallocated pages, because it takes only a few items to touch them all.
     pub fn heap_bytes(&self) -> usize {
         let last = self.pages.len() - 1;
         let bits = last * PAGE_BYTES + size_class(self.shape.page_bytes(last));
         size_of::<Layer>() + size_of_val(&self.pages[..]) + bits
     }
 
+    /// Returns a copy-on-write clone, which shares the pages with this layer.
     pub fn share(&mut self) -> Layer {
         Layer { pages: self.pages.iter_mut().map(Shareable::share).collect(), ..*self }
     }
 
-    /// Full pages are too big for the slabs of the allocator, so they leave no gaps.
+    /// Defragments the layer. Only the last page is moved, because full pages are too large for the
+    /// allocator's slabs and cause no fragmentation.
     pub fn relocate(&mut self, mover: &mut Mover) {
         mover.vec(&mut self.pages);
         if let Some(page) = self.pages.last_mut().and_then(Shareable::edit_alone) {

@@ -1,11 +1,14 @@
-//! Scalable Bloom filters, with the same bits as in Redis. A filter is a chain of *layers*. New
-//! items go to the last layer. When that is full, a bigger layer with half the error rate follows.
+//! Scalable Bloom filters that are bit-compatible with Redis. A filter is a chain of *layers*
+//! (sub-filters), and new items go into the last one. When it is full, a larger layer with half
+//! the error rate is appended.
 //!
-//! - `layer`: one plain Bloom filter.
-//! - `file`: a filter in a snapshot, and in the chunks of BF.SCANDUMP.
-//! - `commands`: the handlers. `table` declares them.
+//! - `layer`: a single fixed-size Bloom filter.
+//! - `file`: serialization for RDB files and BF.SCANDUMP.
+//! - `commands`: the command handlers.
+//! - `table`: the command declarations.
 //!
-//! A filter has from 1 to [`LAYERS_MAX`] layers, and at most [`BYTES_MAX`] of bits.
+//! A filter has between 1 and [`LAYERS_MAX`] layers, whose bits take at most [`BYTES_MAX`] in
+//! total.
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
 
@@ -17,11 +20,11 @@ mod table;
 use base::alloc::Mover;
 use base::resp::Error;
 use node::module::Module;
-use storage::value::extension::{Extension, Field, Kind};
+use storage::value::extension::{Extension, ModuleField, ModuleType};
 
-use self::layer::{Hash, Layer, PAGE_BYTES, Shape};
+use self::layer::{ItemHash, Layer, LayerShape, PAGE_BYTES};
 
-/// What the module adds to a node.
+/// The module's descriptor, which registers its commands and data type.
 pub static MODULE: Module = Module {
     name: "bf",
     version: 80_000,
@@ -35,7 +38,7 @@ pub static MODULE: Module = Module {
 /// The group of the module's commands, which is also their ACL category.
 pub const GROUP_NAME: &str = "bloom";
 
-const KIND: &Kind = &Kind { name: "MBbloom--", version: 4, load: file::load };
+const KIND: &ModuleType = &ModuleType { name: "MBbloom--", version: 4, load: file::load };
 
 /// After this many halvings, every error rate is 0.
 const LAYERS_MAX: usize = 1075;
@@ -44,8 +47,9 @@ const BYTES_MAX: u64 = 16 << 30;
 #[derive(Clone, Debug)]
 struct Filter {
     layers: Vec<Layer>,
-    /// The capacity of a layer, divided by that of the layer before it.
+    /// The factor by which the capacity grows from one layer to the next.
     expansion: u32,
+    /// Whether a full filter gets another layer. If not, it refuses new items.
     scales: bool,
 }
 
@@ -54,15 +58,16 @@ fn too_big() -> Error {
 }
 
 impl Filter {
-    /// `room` is the most bytes that a new layer may have.
-    fn grow(&mut self, capacity: u64, error_rate: f64, room: u64) -> Result<(), Error> {
-        let shape = Shape::new(capacity, if self.scales { error_rate / 2.0 } else { error_rate });
-        let shape = shape.filter(|shape| shape.bytes <= room);
+    /// Appends a layer of at most `size_limit` bytes.
+    fn grow(&mut self, capacity: u64, error_rate: f64, size_limit: u64) -> Result<(), Error> {
+        let shape =
+            LayerShape::new(capacity, if self.scales { error_rate / 2.0 } else { error_rate });
+        let shape = shape.filter(|shape| shape.bytes <= size_limit);
         shape.and_then(|shape| self.push(shape)).map(drop).ok_or_else(too_big)
     }
 
     /// Adds an empty layer, if its shape is valid and the filter stays within its limits.
-    fn push(&mut self, shape: Shape) -> Option<&mut Layer> {
+    fn push(&mut self, shape: LayerShape) -> Option<&mut Layer> {
         if self.layers.len() == LAYERS_MAX || shape.bytes > BYTES_MAX - self.bytes() {
             return None;
         }
@@ -71,15 +76,16 @@ impl Filter {
         self.layers.last_mut()
     }
 
-    fn contains(&self, hash: Hash) -> bool {
+    fn contains(&self, hash: ItemHash) -> bool {
         self.layers.iter().rev().any(|layer| layer.contains(hash))
     }
 
     /// Returns whether the item is new.
-    fn add(&mut self, hash: Hash, room: u64) -> Result<bool, Error> {
+    fn add(&mut self, hash: ItemHash, size_limit: u64) -> Result<bool, Error> {
         if self.contains(hash) {
             return Ok(false);
         }
+
         let &Layer { shape, items, .. } = self.layers.last().expect("a filter has a layer");
         if items >= shape.capacity {
             if !self.scales {
@@ -88,16 +94,18 @@ impl Filter {
             self.grow(
                 shape.capacity.saturating_mul(self.expansion.into()),
                 shape.error_rate,
-                room,
+                size_limit,
             )?;
         }
+
         self.layers.last_mut().expect("a filter has a layer").add(hash);
         Ok(true)
     }
 
-    /// The result fits an integer reply, whatever a file has claimed.
-    fn sum(&self, figure: fn(&Layer) -> u64) -> u64 {
-        self.layers.iter().map(figure).fold(0, u64::saturating_add).min(i64::MAX as u64)
+    /// Sums a statistic over all layers. The result is capped to fit an integer reply, because the
+    /// values may come from an untrusted file.
+    fn sum(&self, statistic: fn(&Layer) -> u64) -> u64 {
+        self.layers.iter().map(statistic).fold(0, u64::saturating_add).min(i64::MAX as u64)
     }
 
     fn bytes(&self) -> u64 {
@@ -110,7 +118,7 @@ impl Filter {
 }
 
 impl Extension for Filter {
-    fn kind(&self) -> &'static Kind {
+    fn kind(&self) -> &'static ModuleType {
         KIND
     }
 
@@ -130,13 +138,14 @@ impl Extension for Filter {
         Box::new(Filter { layers: self.layers.iter_mut().map(Layer::share).collect(), ..*self })
     }
 
-    fn save(&self, out: &mut dyn FnMut(Field<'_>)) {
+    fn save(&self, out: &mut dyn FnMut(ModuleField<'_>)) {
         file::save(self, out);
     }
 
     fn rewrite(&self, key: &[u8], bytes_max: usize, out: &mut dyn FnMut(&[&[u8]])) {
         let mut cursor = 0;
         while let Some((next, chunk)) = file::chunk(self, cursor, bytes_max) {
+            // The header creates a filter of zeros, so chunks without any set bit can be skipped.
             if chunk.iter().any(|&byte| byte != 0) {
                 out(&[b"BF.LOADCHUNK", key, next.to_string().as_bytes(), &chunk]);
             }
@@ -146,7 +155,9 @@ impl Extension for Filter {
 
     fn relocate(&mut self, _: u64, mover: &mut Mover) -> u64 {
         mover.vec(&mut self.layers);
-        self.layers.iter_mut().for_each(|layer| layer.relocate(mover));
+        for layer in &mut self.layers {
+            layer.relocate(mover);
+        }
         0
     }
 }

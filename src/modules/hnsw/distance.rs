@@ -1,13 +1,13 @@
-//! Distances. Floats are added in a fixed order and without fused multiplication, so the result
-//! does not depend on the width of the processor's registers.
+//! Distance functions. Floats are summed in a fixed order and without fused multiply-add, so that
+//! results do not depend on the CPU's SIMD width.
 
 #![allow(unsafe_code)]
 
 /// The number of partial sums.
 const LANES: usize = 16;
-/// [`dot_bytes`] takes a multiple of this length.
+/// The inputs of [`dot_bytes`] must be a multiple of this length.
 pub const BLOCK_BYTES: usize = 32;
-/// A smaller cosine distance comes from rounding the numbers of parallel vectors.
+/// Cosine distances below this value are rounding noise between parallel vectors.
 pub const COSINE_NOISE: f64 = 1e-14;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -20,16 +20,16 @@ pub enum Metric {
     Cosine,
 }
 
-/// A vector from which distances are computed with 64 bits.
-pub struct Exact {
+/// A query vector whose distances are computed in double precision.
+pub struct ExactVector {
     numbers: Vec<f64>,
     norm: f64,
     metric: Metric,
 }
 
-impl Exact {
-    pub fn new(numbers: Vec<f64>, metric: Metric) -> Exact {
-        Exact { norm: sum(&numbers, &numbers, |x, _| x * x).sqrt(), numbers, metric }
+impl ExactVector {
+    pub fn new(numbers: Vec<f64>, metric: Metric) -> ExactVector {
+        ExactVector { norm: sum(&numbers, &numbers, |x, _| x * x).sqrt(), numbers, metric }
     }
 
     /// Never returns NaN. A vector with a NaN or an infinity is infinitely far from all vectors.
@@ -48,7 +48,7 @@ impl Exact {
     }
 }
 
-/// Adds up `term` of each pair. The shorter slice decides the number of pairs.
+/// Sums `term(a[i], b[i])` over the length of the shorter slice.
 pub fn sum<A: Copy, B: Copy>(a: &[A], b: &[B], term: impl Fn(A, B) -> f64) -> f64 {
     #[cfg(target_arch = "x86_64")]
     if a.len() >= LANES && is_x86_feature_detected!("avx2") {
@@ -64,12 +64,13 @@ fn sum_avx2<A: Copy, B: Copy>(a: &[A], b: &[B], term: impl Fn(A, B) -> f64) -> f
     sum_portable(a, b, term)
 }
 
-// Only inlined code gets the instructions of its caller. Iterators would be several times slower
-// in an unoptimized build.
+// The caller's target features only apply to inlined code. The `while` loops are there because
+// iterators would be several times slower in an unoptimized build.
 #[inline(always)]
 fn sum_portable<A: Copy, B: Copy>(a: &[A], b: &[B], term: impl Fn(A, B) -> f64) -> f64 {
     let len = a.len().min(b.len());
-    let (mut total, mut at) = (0.0, len - len % LANES);
+    let mut total = 0.0;
+    let mut at = len - len % LANES;
     if at > 0 {
         let mut lanes = [0.0; LANES];
         for (a, b) in a.as_chunks::<LANES>().0.iter().zip(b.as_chunks::<LANES>().0) {
@@ -81,6 +82,7 @@ fn sum_portable<A: Copy, B: Copy>(a: &[A], b: &[B], term: impl Fn(A, B) -> f64) 
         }
         total = lanes.iter().sum();
     }
+
     while at < len {
         total += term(a[at], b[at]);
         at += 1;
@@ -88,7 +90,7 @@ fn sum_portable<A: Copy, B: Copy>(a: &[A], b: &[B], term: impl Fn(A, B) -> f64) 
     total
 }
 
-/// The dot product of signed bytes from -127 to 127.
+/// Returns the dot product of two vectors of signed bytes in the range -127 to 127.
 #[inline]
 pub fn dot_bytes(a: &[u8], b: &[u8]) -> i32 {
     assert!(a.len() == b.len() && !a.is_empty() && a.len().is_multiple_of(BLOCK_BYTES));
@@ -162,7 +164,7 @@ mod tests {
     #[test]
     fn distances_follow_their_definitions() {
         let distance =
-            |metric, a: &[f64], b: &[f64]| Exact::new(a.to_vec(), metric).distance(b, |x| x);
+            |metric, a: &[f64], b: &[f64]| ExactVector::new(a.to_vec(), metric).distance(b, |x| x);
         assert_eq!(distance(Metric::L2, &[1.0; 19], &[3.0; 19]), 76.0);
         assert_eq!(distance(Metric::InnerProduct, &[1.0, 2.0], &[3.0, 4.0]), -10.0);
         assert_eq!(distance(Metric::Cosine, &[0.1, 0.1, 0.5], &[0.3, 0.3, 1.5]), 0.0);

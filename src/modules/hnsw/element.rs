@@ -1,9 +1,9 @@
-//! The types of the numbers in a vector. All are little-endian.
+//! The numeric types of vector elements. All are stored little-endian.
 
 use half::{bf16, f16};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Element {
+pub enum ElementType {
     F32,
     F64,
     F16,
@@ -12,47 +12,48 @@ pub enum Element {
     U8,
 }
 
-impl Element {
+impl ElementType {
     pub fn bytes(self) -> usize {
         match self {
-            Element::F64 => 8,
-            Element::F32 => 4,
-            Element::F16 | Element::Bf16 => 2,
-            Element::I8 | Element::U8 => 1,
+            ElementType::F64 => 8,
+            ElementType::F32 => 4,
+            ElementType::F16 | ElementType::Bf16 => 2,
+            ElementType::I8 | ElementType::U8 => 1,
         }
     }
 
-    /// Floats are rounded. Returns false if an integer type cannot hold `number`.
+    /// Encodes `number` and appends it to `blob`. Float types round it. Returns false if an integer
+    /// type cannot represent it exactly.
     pub fn append(self, number: f64, blob: &mut Vec<u8>) -> bool {
         match self {
-            Element::F64 => blob.extend(number.to_le_bytes()),
-            Element::F32 => blob.extend((number as f32).to_le_bytes()),
-            Element::F16 => blob.extend(f16::from_f32(number as f32).to_le_bytes()),
-            Element::Bf16 => blob.extend(bf16::from_f32(number as f32).to_le_bytes()),
-            Element::I8 if f64::from(number as i8) == number => blob.push(number as i8 as u8),
-            Element::U8 if f64::from(number as u8) == number => blob.push(number as u8),
-            Element::I8 | Element::U8 => return false,
+            ElementType::F64 => blob.extend(number.to_le_bytes()),
+            ElementType::F32 => blob.extend((number as f32).to_le_bytes()),
+            ElementType::F16 => blob.extend(f16::from_f32(number as f32).to_le_bytes()),
+            ElementType::Bf16 => blob.extend(bf16::from_f32(number as f32).to_le_bytes()),
+            ElementType::I8 if f64::from(number as i8) == number => blob.push(number as i8 as u8),
+            ElementType::U8 if f64::from(number as u8) == number => blob.push(number as u8),
+            ElementType::I8 | ElementType::U8 => return false,
         }
         true
     }
 
-    /// The exact numbers of a vector.
+    /// Decodes a vector without loss of precision.
     pub fn doubles(self, blob: &[u8]) -> Vec<f64> {
         match self {
-            Element::F64 => decode(blob, f64::from_le_bytes),
+            ElementType::F64 => decode(blob, f64::from_le_bytes),
             _ => self.floats(blob).into_iter().map(f64::from).collect(),
         }
     }
 
-    /// The numbers of a vector. Only those of `F64` are rounded.
+    /// Decodes a vector to `f32`. Only `F64` loses precision.
     pub fn floats(self, blob: &[u8]) -> Vec<f32> {
         match self {
-            Element::F64 => decode(blob, |bytes| f64::from_le_bytes(bytes) as f32),
-            Element::F32 => decode(blob, f32::from_le_bytes),
-            Element::F16 => decode(blob, |bytes| f16::from_le_bytes(bytes).to_f32()),
-            Element::Bf16 => decode(blob, |bytes| bf16::from_le_bytes(bytes).to_f32()),
-            Element::I8 => decode(blob, |[byte]| f32::from(byte as i8)),
-            Element::U8 => decode(blob, |[byte]| f32::from(byte)),
+            ElementType::F64 => decode(blob, |bytes| f64::from_le_bytes(bytes) as f32),
+            ElementType::F32 => decode(blob, f32::from_le_bytes),
+            ElementType::F16 => decode(blob, |bytes| f16::from_le_bytes(bytes).to_f32()),
+            ElementType::Bf16 => decode(blob, |bytes| bf16::from_le_bytes(bytes).to_f32()),
+            ElementType::I8 => decode(blob, |[byte]| f32::from(byte as i8)),
+            ElementType::U8 => decode(blob, |[byte]| f32::from(byte)),
         }
     }
 }

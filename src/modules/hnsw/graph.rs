@@ -1,67 +1,74 @@
-//! Inserts and removes nodes.
+//! Insertion and removal of nodes.
 //!
-//! A link has a direction, but most links have an opposite one. The others are noted at their
-//! destination. So a removal finds all links to a node, and its number can be used again at once.
+//! Links are directed, but most have a reverse link. The remaining one-way links are also recorded
+//! at their destination. A removal can therefore find every link to a node, which needs no
+//! tombstone and makes its ID available for reuse immediately.
 
 use std::collections::BTreeSet;
 
-use super::search::{Near, Search, Target};
-use super::{LAYERS_MAX, Links, Node, Pages};
+use super::search::{GraphSearch, Near, SearchTarget};
+use super::{LAYERS_MAX, Links, NodeId, PagedArray};
 
-/// So many nodes share a set of one-way links.
+/// The number of destination nodes that share one set of one-way links.
 const GROUP_NODES: u32 = 32;
-/// The average size of an entry in such a set.
+/// The average memory usage of an entry in such a set.
 const ONE_WAY_BYTES: usize = 15;
 
-/// The vectors of the nodes.
-pub trait Space {
-    /// Symmetric, and never NaN. It is infinite for a node without a vector.
-    fn distance(&self, a: Node, b: Node) -> f64;
-    /// Like [`Target::measure`], for the distances from the node `from`.
-    fn measure(&self, from: Node, nodes: &[Node], distances: &mut Vec<f64>);
+/// Provides the distances between the nodes of a graph.
+pub trait VectorSpace {
+    /// Must be symmetric and never NaN. The distance to a node without a vector is infinite.
+    fn distance(&self, a: NodeId, b: NodeId) -> f64;
+    /// Like [`SearchTarget::measure`], for the distances from the node `from`.
+    fn measure(&self, from: NodeId, nodes: &[NodeId], distances: &mut Vec<f64>);
 }
 
 /// The parameters of HNSW.
 #[derive(Clone, Copy)]
-pub struct Shape {
-    /// The most links of a new node in each layer. At least 2.
+pub struct GraphParams {
+    /// The maximum number of links that a new node gets in each layer. Must be at least 2.
     pub m: usize,
-    /// The number of candidates for these links.
+    /// The number of candidates from which these links are chosen.
     pub ef_construction: usize,
 }
 
-impl Shape {
+impl GraphParams {
     pub fn links_max(self, layer: usize) -> usize {
         if layer == 0 { 2 * self.m } else { self.m }
     }
 
-    /// One in `m` nodes of a layer is also in the next one.
+    /// Derives a node's number of layers from `random`, so that one in `m` nodes of each layer also
+    /// appears in the layer above.
     fn height(self, random: u64) -> usize {
         LAYERS_MAX.min(1 + (u64::MAX / random.max(1)).ilog(self.m as u64) as usize)
     }
 }
 
-/// A graph that can change.
+/// A mutable HNSW graph.
 #[derive(Clone)]
 pub struct Graph {
-    shape: Shape,
+    params: GraphParams,
     links: Links,
     one_way: OneWay,
 }
 
 impl Graph {
-    /// If `links` is not empty, each of its nodes must pass [`Graph::adopt`] before any change.
-    pub fn new(shape: Shape, links: Links) -> Graph {
-        Graph { shape, links, one_way: OneWay::default() }
+    /// If `links` is not empty, call [`Graph::adopt`] for each of its nodes before making changes.
+    pub fn new(params: GraphParams, links: Links) -> Graph {
+        Graph { params, links, one_way: OneWay::default() }
     }
 
-    /// Takes in the links of a node from a file. Returns false if they are invalid. The graph is
-    /// useless then.
-    pub fn adopt(&mut self, node: Node) -> bool {
+    /// Validates the links of a node that was loaded from a file, and records its one-way links.
+    /// Returns false if they are invalid, in which case the graph must be discarded.
+    pub fn adopt(&mut self, node: NodeId) -> bool {
         for layer in 0..self.links.height(node) {
             let list = self.links.of(layer, node);
-            list.iter().for_each(|&to| self.links.prefetch(layer, to));
-            list.iter().for_each(|&to| self.links.prefetch_list(layer, to));
+            for &to in list {
+                self.links.prefetch(layer, to);
+            }
+            for &to in list {
+                self.links.prefetch_list(layer, to);
+            }
+
             for (at, &to) in list.iter().enumerate() {
                 if to == node || !self.links.contains(layer, to) || list[..at].contains(&to) {
                     return false;
@@ -83,40 +90,44 @@ impl Graph {
     }
 
     pub fn set_ef_construction(&mut self, ef: usize) {
-        self.shape.ef_construction = ef;
+        self.params.ef_construction = ef;
     }
 
-    /// The nodes that link to `node`, and to which it has no link.
-    pub fn one_way_sources(&self, layer: usize, node: Node) -> impl Iterator<Item = Node> {
+    /// Returns the nodes that link to `node` without a link back from it.
+    pub fn one_way_sources(&self, layer: usize, node: NodeId) -> impl Iterator<Item = NodeId> {
         self.one_way.sources(layer, node)
     }
 
-    /// Adds a node whose vector is in `space`. The bits of `random` choose its layers.
-    pub fn insert(&mut self, space: &impl Space, node: Node, random: u64) {
+    /// Adds a node whose vector is in `space`. `random` determines how many layers it appears in.
+    pub fn insert(&mut self, space: &impl VectorSpace, node: NodeId, random: u64) {
         assert!(!self.links.contains(0, node));
-        let (height, target) = (self.shape.height(random), Around { space, node });
-        let ef = self.shape.ef_construction.max(self.shape.m);
+        let height = self.params.height(random);
+        let target = Around { space, node };
+        let ef = self.params.ef_construction.max(self.params.m);
         let top = self.links.entry().map(|(top, _)| top);
-        let mut search = Search::above(&self.links, &target, height - 1, ef);
+
+        let mut search = GraphSearch::above(&self.links, &target, height - 1, ef);
         for layer in (0..height).rev() {
             if top.is_none_or(|top| layer > top) {
                 self.links.set(layer, node, Some(&[]));
                 continue;
             }
+
             let candidates = search.run(&self.links, &target, layer, ef);
-            let chosen = self.select(space, &candidates, self.shape.m);
+            let chosen = self.select(space, &candidates, self.params.m);
             self.relink(layer, node, &chosen);
             for neighbour in chosen {
                 self.offer(space, layer, neighbour, node);
             }
-            let others = Vec::from_iter(candidates.into_iter().map(Near::node));
-            self.keep_reachable(space, layer, node, &others);
+
+            let nearby = Vec::from_iter(candidates.into_iter().map(Near::node));
+            self.keep_reachable(space, layer, node, &nearby);
         }
     }
 
-    /// Removes a node, and links its neighbours with each other. Its vector is not needed. The time
-    /// is proportional to the number of links to the node.
-    pub fn remove(&mut self, space: &impl Space, node: Node) {
+    /// Removes a node and reconnects its neighbours to each other. The node's vector is not needed.
+    /// Takes time proportional to the number of links to the node.
+    pub fn remove(&mut self, space: &impl VectorSpace, node: NodeId) {
         for layer in (0..self.links.height(node)).rev() {
             let neighbours = self.links.of(layer, node).to_vec();
             for source in Vec::from_iter(self.sources(layer, node)) {
@@ -125,6 +136,7 @@ impl Graph {
                 list.extend(self.replacement(space, source, &list, &neighbours));
                 self.relink(layer, source, &list);
             }
+
             self.relink(layer, node, &[]);
             self.links.set(layer, node, None);
             for &neighbour in &neighbours {
@@ -133,8 +145,8 @@ impl Graph {
         }
     }
 
-    /// Gives the node `old` the unused number `new`.
-    pub fn renumber(&mut self, old: Node, new: Node) {
+    /// Changes the ID of the node `old` to the unused ID `new`.
+    pub fn renumber(&mut self, old: NodeId, new: NodeId) {
         assert!(!self.links.contains(0, new));
         for layer in (0..self.links.height(old)).rev() {
             let neighbours = self.links.of(layer, old).to_vec();
@@ -149,97 +161,115 @@ impl Graph {
         }
     }
 
-    /// Chooses links in different directions from sorted candidates.
-    fn select(&self, space: &impl Space, candidates: &[Near], count: usize) -> Vec<Node> {
+    /// Selects up to `count` neighbours from candidates sorted by distance, preferring ones that
+    /// lie in different directions (the neighbour selection heuristic of the paper).
+    fn select(&self, space: &impl VectorSpace, candidates: &[Near], count: usize) -> Vec<NodeId> {
         let mut chosen = Vec::with_capacity(count);
         for &candidate in candidates {
             if chosen.len() < count && !is_covered(space, candidate, &chosen) {
                 chosen.push(candidate.node());
             }
         }
-        // One vector in the middle of all others would cover them all.
+
+        // One neighbour in the middle of the others could rule them all out, so enforce a minimum.
         for candidate in candidates {
-            if chosen.len() < self.shape.m / 2 && !chosen.contains(&candidate.node()) {
+            if chosen.len() < self.params.m / 2 && !chosen.contains(&candidate.node()) {
                 chosen.push(candidate.node());
             }
         }
         chosen
     }
 
-    /// Adds a link. If the list overflows, its links are chosen again.
-    fn offer(&mut self, space: &impl Space, layer: usize, from: Node, to: Node) {
+    /// Adds a link. If the list overflows, its links are selected again.
+    fn offer(&mut self, space: &impl VectorSpace, layer: usize, from: NodeId, to: NodeId) {
         let mut list = self.links.of(layer, from).to_vec();
         if list.contains(&to) {
             return;
         }
+
         list.push(to);
-        if list.len() <= self.shape.links_max(layer) {
-            return self.relink(layer, from, &list);
+        if list.len() <= self.params.links_max(layer) {
+            self.relink(layer, from, &list);
+            return;
         }
-        let chosen = self.select(space, &ranked(space, from, &list), self.shape.links_max(layer));
+
+        let chosen = self.select(space, &ranked(space, from, &list), self.params.links_max(layer));
         self.relink(layer, from, &chosen);
         for &dropped in list.iter().filter(|&&node| node != to && !chosen.contains(&node)) {
             self.keep_reachable(space, layer, dropped, &list);
         }
     }
 
-    /// Chooses one of `offered` for `node`, which has lost a link and still has those of `list`.
+    /// Picks a new neighbour from `offered` for `node`, which has lost a link. `list` holds its
+    /// remaining links.
     fn replacement(
         &self,
-        space: &impl Space,
-        node: Node,
-        list: &[Node],
-        offered: &[Node],
-    ) -> Option<Node> {
+        space: &impl VectorSpace,
+        node: NodeId,
+        list: &[NodeId],
+        offered: &[NodeId],
+    ) -> Option<NodeId> {
         let mut offered = offered.to_vec();
         offered.retain(|to| *to != node && !list.contains(to));
-        let (candidates, kept) = (ranked(space, node, &offered), ranked(space, node, list));
+        let candidates = ranked(space, node, &offered);
+        let kept = ranked(space, node, list);
+
         let sorted = Vec::from_iter(kept.iter().map(|near| near.node()));
+        // Prefer the nearest candidate to which no shorter remaining link already leads.
         let replacement = candidates.iter().find(|&&candidate| {
             !is_covered(space, candidate, &sorted[..kept.partition_point(|&link| link < candidate)])
         });
-        let fallback = if list.len() < self.shape.m { candidates.first() } else { None };
+        let fallback = if list.len() < self.params.m { candidates.first() } else { None };
         Some(replacement.or(fallback)?.node())
     }
 
-    /// If few links lead to `node`, adds one from the nearest of `others` that has room.
-    fn keep_reachable(&mut self, space: &impl Space, layer: usize, node: Node, others: &[Node]) {
-        if self.sources(layer, node).nth(self.shape.m / 4).is_some() {
+    /// If `node` has few incoming links, adds one from the nearest node that has room for it, among
+    /// `others` and its own neighbours.
+    fn keep_reachable(
+        &mut self,
+        space: &impl VectorSpace,
+        layer: usize,
+        node: NodeId,
+        others: &[NodeId],
+    ) {
+        if self.sources(layer, node).nth(self.params.m / 4).is_some() {
             return;
         }
+
         let mut others = [others, self.links.of(layer, node)].concat();
         others.retain(|&other| {
             let list = self.links.of(layer, other);
-            other != node && list.len() < self.shape.links_max(layer) && !list.contains(&node)
+            other != node && list.len() < self.params.links_max(layer) && !list.contains(&node)
         });
         if let Some(nearest) = ranked(space, node, &others).first() {
             self.offer(space, layer, nearest.node(), node);
         }
     }
 
-    fn has_link(&self, layer: usize, from: Node, to: Node) -> bool {
+    fn has_link(&self, layer: usize, from: NodeId, to: NodeId) -> bool {
         self.links.of(layer, from).contains(&to)
     }
 
     /// The nodes that link to `node`.
-    fn sources(&self, layer: usize, node: Node) -> impl Iterator<Item = Node> {
+    fn sources(&self, layer: usize, node: NodeId) -> impl Iterator<Item = NodeId> {
         let neighbours = self.links.of(layer, node).iter().copied();
         let mutual = neighbours.filter(move |&other| self.has_link(layer, other, node));
         mutual.chain(self.one_way.sources(layer, node))
     }
 
-    /// Replaces the links of `node`, and keeps `one_way` right.
-    fn relink(&mut self, layer: usize, node: Node, new: &[Node]) {
+    /// Replaces the links of `node` and updates `one_way` accordingly.
+    fn relink(&mut self, layer: usize, node: NodeId, new: &[NodeId]) {
         let old = self.links.of(layer, node);
-        let same = old.iter().zip(new).take_while(|(old, new)| old == new).count();
-        for &lost in old[same..].iter().filter(|to| !new.contains(to)) {
+        let common_prefix = old.iter().zip(new).take_while(|(old, new)| old == new).count();
+        for &lost in old[common_prefix..].iter().filter(|to| !new.contains(to)) {
             if self.has_link(layer, lost, node) {
                 self.one_way.insert(layer, lost, node);
             } else {
                 self.one_way.remove(layer, node, lost);
             }
         }
-        for &gained in new[same..].iter().filter(|to| !old.contains(to)) {
+
+        for &gained in new[common_prefix..].iter().filter(|to| !old.contains(to)) {
             if self.has_link(layer, gained, node) {
                 self.one_way.remove(layer, gained, node);
             } else {
@@ -250,52 +280,57 @@ impl Graph {
     }
 }
 
-/// Whether a search gets closer to `candidate` through one of `links`.
-fn is_covered(space: &impl Space, candidate: Near, links: &[Node]) -> bool {
+/// Returns true if one of `links` is closer to `candidate` than the node itself is, so that a
+/// direct link would add little.
+fn is_covered(space: &impl VectorSpace, candidate: Near, links: &[NodeId]) -> bool {
     links.iter().any(|&link| space.distance(candidate.node(), link) < candidate.distance())
 }
 
-fn ranked(space: &impl Space, from: Node, nodes: &[Node]) -> Vec<Near> {
+/// Returns `nodes` sorted by their distance from `from`.
+fn ranked(space: &impl VectorSpace, from: NodeId, nodes: &[NodeId]) -> Vec<Near> {
     let mut distances = Vec::with_capacity(nodes.len());
     space.measure(from, nodes, &mut distances);
-    let mut all = Vec::from_iter(nodes.iter().zip(distances).map(|(&to, it)| Near::new(it, to)));
-    all.sort_unstable();
-    all
+    let mut by_distance =
+        Vec::from_iter(nodes.iter().zip(distances).map(|(&to, distance)| Near::new(distance, to)));
+    by_distance.sort_unstable();
+    by_distance
 }
 
-/// The search for the neighbours of a new node.
+/// The search target used to find the neighbours of a new node.
 struct Around<'a, S> {
     space: &'a S,
-    node: Node,
+    node: NodeId,
 }
 
-impl<S: Space> Target for Around<'_, S> {
-    fn measure(&self, nodes: &[Node], distances: &mut Vec<f64>) {
+impl<S: VectorSpace> SearchTarget for Around<'_, S> {
+    fn measure(&self, nodes: &[NodeId], distances: &mut Vec<f64>) {
         self.space.measure(self.node, nodes, distances);
     }
 
-    fn accepts(&self, _: Node) -> bool {
+    fn accepts(&self, _: NodeId) -> bool {
         true
     }
 }
 
-/// The links without an opposite one, sorted by destination. A hub can have very many.
+/// The links that have no reverse link, sorted by destination. A hub can have very many of them.
 #[derive(Clone, Default)]
 struct OneWay {
-    groups: Pages<BTreeSet<u64>>,
+    /// One set of [`Self::key`]s for every [`GROUP_NODES`] destinations.
+    groups: PagedArray<BTreeSet<u64>>,
     len: usize,
 }
 
 impl OneWay {
-    fn key(layer: usize, from: Node, to: Node) -> u64 {
-        u64::from(to % GROUP_NODES) << 40 | (layer as u64) << 32 | u64::from(from)
+    /// Packs a link so that the links to one node in one layer form a contiguous range.
+    fn key(layer: usize, from: NodeId, to: NodeId) -> u64 {
+        (u64::from(to % GROUP_NODES) << 40) | ((layer as u64) << 32) | u64::from(from)
     }
 
     fn heap_bytes(&self) -> usize {
         self.groups.heap_bytes() + self.len * ONE_WAY_BYTES
     }
 
-    fn insert(&mut self, layer: usize, from: Node, to: Node) {
+    fn insert(&mut self, layer: usize, from: NodeId, to: NodeId) {
         let key = OneWay::key(layer, from, to);
         match self.groups.get_mut(to / GROUP_NODES) {
             Some(group) => assert!(group.insert(key)),
@@ -304,8 +339,8 @@ impl OneWay {
         self.len += 1;
     }
 
-    fn remove(&mut self, layer: usize, from: Node, to: Node) {
-        let group = self.groups.get_mut(to / GROUP_NODES).expect("the link was noted");
+    fn remove(&mut self, layer: usize, from: NodeId, to: NodeId) {
+        let group = self.groups.get_mut(to / GROUP_NODES).expect("the link was recorded");
         assert!(group.remove(&OneWay::key(layer, from, to)));
         if group.is_empty() {
             self.groups.remove(to / GROUP_NODES);
@@ -313,10 +348,10 @@ impl OneWay {
         self.len -= 1;
     }
 
-    fn sources(&self, layer: usize, to: Node) -> impl Iterator<Item = Node> {
-        let keys = OneWay::key(layer, 0, to)..=OneWay::key(layer, Node::MAX, to);
+    fn sources(&self, layer: usize, to: NodeId) -> impl Iterator<Item = NodeId> {
+        let keys = OneWay::key(layer, 0, to)..=OneWay::key(layer, NodeId::MAX, to);
         let group = self.groups.get(to / GROUP_NODES).into_iter();
-        group.flat_map(move |group| group.range(keys.clone())).map(|&key| key as Node)
+        group.flat_map(move |group| group.range(keys.clone())).map(|&key| key as NodeId)
     }
 }
 
@@ -329,25 +364,25 @@ mod tests {
     /// Has many equal distances, and some nodes without a vector.
     struct Bits;
 
-    impl Space for Bits {
-        fn distance(&self, a: Node, b: Node) -> f64 {
+    impl VectorSpace for Bits {
+        fn distance(&self, a: NodeId, b: NodeId) -> f64 {
             if a.min(b) < 4 { f64::INFINITY } else { f64::from((a ^ b).count_ones()) }
         }
 
-        fn measure(&self, from: Node, nodes: &[Node], distances: &mut Vec<f64>) {
+        fn measure(&self, from: NodeId, nodes: &[NodeId], distances: &mut Vec<f64>) {
             distances.extend(nodes.iter().map(|&to| self.distance(from, to)));
         }
     }
 
-    fn check(graph: &Graph, nodes: &BTreeSet<Node>) {
+    fn check(graph: &Graph, nodes: &BTreeSet<NodeId>) {
         let present = (0..graph.links.end()).filter(|&node| graph.links.contains(0, node));
         assert_eq!(&BTreeSet::from_iter(present), nodes);
-        let mut loaded = Graph::new(graph.shape, graph.links.clone());
+        let mut loaded = Graph::new(graph.params, graph.links.clone());
         assert!(nodes.iter().all(|&node| loaded.adopt(node)));
         assert_eq!(loaded.one_way.len, graph.one_way.len);
         for &node in nodes {
             for layer in 0..graph.links.height(node) {
-                assert!(graph.links.of(layer, node).len() <= graph.shape.links_max(layer));
+                assert!(graph.links.of(layer, node).len() <= graph.params.links_max(layer));
                 assert!(graph.sources(layer, node).eq(loaded.sources(layer, node)));
             }
         }
@@ -361,8 +396,9 @@ mod tests {
             m in 2..5_usize,
             changes in prop::collection::vec((0..70_u32, any::<u64>()), 0..200),
         ) {
-            let mut graph = Graph::new(Shape { m, ef_construction: 8 }, Links::default());
-            let (mut nodes, mut clones) = (BTreeSet::new(), Vec::new());
+            let mut graph = Graph::new(GraphParams { m, ef_construction: 8 }, Links::default());
+            let mut nodes = BTreeSet::new();
+            let mut clones = Vec::new();
             for (node, random) in changes {
                 if nodes.remove(&node) {
                     graph.remove(&Bits, node);
@@ -374,9 +410,13 @@ mod tests {
                     clones.push((graph.clone(), nodes.clone()));
                 }
             }
-            nodes.iter().for_each(|&node| graph.remove(&Bits, node));
+            for &node in &nodes {
+                graph.remove(&Bits, node);
+            }
             assert_eq!((graph.links.heap_bytes(), graph.one_way.len), (0, 0));
-            clones.iter().for_each(|(graph, nodes)| check(graph, nodes));
+            for (graph, nodes) in &clones {
+                check(graph, nodes);
+            }
         }
     }
 }

@@ -1,18 +1,21 @@
-//! Vectors, and a graph that finds the nearest ones: HNSW (Malkov and Yashunin, 2016).
+//! Approximate nearest neighbour search with Hierarchical Navigable Small World (HNSW) graphs
+//! (Malkov and Yashunin, 2016). Both the search module and vector sets build on this crate.
 //!
-//! - All processors compute the same distances, bit for bit, and so build the same graph.
-//! - The graph knows only the numbers of its nodes. Its owner stores the vectors in any form, and
-//!   supplies the distances as a [`Space`] or a [`Target`].
-//! - A clone of a graph shares its memory with the original, until one of them changes.
+//! Start with [`Graph`] to build an index, and with [`GraphSearch`] to query it.
+//!
+//! - Distances are bit-for-bit identical on all CPUs, so the same input builds the same graph.
+//! - The graph knows only node IDs. Its owner stores the vectors in any form, and supplies the
+//!   distances through a [`VectorSpace`] or a [`SearchTarget`].
+//! - Graphs are copy-on-write: a clone shares memory with the original until either changes.
 //!
 //! | file | contents |
 //! |---|---|
-//! | `element.rs` | the types of numbers in a vector |
-//! | `distance.rs` | the metrics, and the loops that compute them |
-//! | `code.rs` | small copies of vectors, with a known error |
-//! | `pages.rs` | the sparse array whose clones share memory |
-//! | `links.rs` | the part of a graph that searches and files need |
-//! | `search.rs` | a search in steps |
+//! | `element.rs` | the numeric types of vector elements |
+//! | `distance.rs` | distance metrics and their SIMD kernels |
+//! | `code.rs` | quantized vectors ("codes") with a known error bound |
+//! | `pages.rs` | a sparse copy-on-write array |
+//! | `links.rs` | the adjacency lists, which are all that searches and snapshots need |
+//! | `search.rs` | an incremental graph search |
 //! | `graph.rs` | insertion and removal |
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
@@ -25,16 +28,17 @@ mod links;
 mod pages;
 mod search;
 
-pub use code::{Code, Source};
-pub use distance::{BLOCK_BYTES, Exact, Metric, dot_bytes, sum};
-pub use element::Element;
-pub use graph::{Graph, Shape, Space};
+pub use code::{QuantizedVector, Quantizer};
+pub use distance::{BLOCK_BYTES, ExactVector, Metric, dot_bytes, sum};
+pub use element::ElementType;
+pub use graph::{Graph, GraphParams, VectorSpace};
 pub use links::{LAYERS_MAX, Links};
-pub use pages::Pages;
-pub use search::{Search, Target};
+pub use pages::PagedArray;
+pub use search::{GraphSearch, SearchTarget};
 
-/// The number of a node in a graph. The owner chooses the numbers, and keeps them dense.
-pub type Node = u32;
+/// Identifies a node in a graph. The graph's owner assigns the IDs and must keep them dense (small,
+/// with few gaps), because they serve as array indices.
+pub type NodeId = u32;
 
-/// The bounds of rounding errors rely on this limit.
+/// The maximum number of dimensions. The rounding error bounds in `code.rs` rely on this limit.
 pub const DIMENSIONS_MAX: usize = 32_768;

@@ -1,5 +1,5 @@
-//! A sparse array in pages. Clones share a page until one of them changes it. An empty page is
-//! freed.
+//! A sparse, paged, copy-on-write array. Clones share a page until one of them modifies it. Pages
+//! are freed when they become empty.
 
 use std::sync::Arc;
 
@@ -10,27 +10,28 @@ const PAGE_LEN: usize = 32;
 
 type Page<T> = [Option<T>; PAGE_LEN];
 
-/// Takes a quarter of a byte for each index up to the greatest, so indexes must be dense.
+/// The page table costs a quarter of a byte per index up to the highest, so indexes must be dense.
 #[derive(Clone)]
-pub struct Pages<T> {
-    /// The last page exists.
+pub struct PagedArray<T> {
+    /// The last entry is never `None`.
     pages: Vec<Option<Arc<Page<T>>>>,
+    /// The number of entries of `pages` that are not `None`.
     allocated: usize,
 }
 
-impl<T> Default for Pages<T> {
+impl<T> Default for PagedArray<T> {
     fn default() -> Self {
-        Pages { pages: Vec::new(), allocated: 0 }
+        PagedArray { pages: Vec::new(), allocated: 0 }
     }
 }
 
-impl<T: Clone> Pages<T> {
-    /// All indexes in use are less than this. It is 0 for an empty array.
+impl<T: Clone> PagedArray<T> {
+    /// Returns an exclusive upper bound of the indexes in use, or 0 if the array is empty.
     pub fn end(&self) -> u32 {
         (self.pages.len() * PAGE_LEN) as u32
     }
 
-    /// Returns the allocated bytes, without the memory to which values point.
+    /// Returns the allocated bytes, excluding memory owned by the values.
     pub fn heap_bytes(&self) -> usize {
         let page_bytes = usable_size(size_of::<([usize; 2], Page<T>)>());
         self.pages.capacity() * size_of::<usize>() + self.allocated * page_bytes
@@ -57,7 +58,7 @@ impl<T: Clone> Pages<T> {
         Arc::make_mut(page)[index as usize % PAGE_LEN].as_mut()
     }
 
-    /// Returns the former value.
+    /// Returns the previous value.
     pub fn insert(&mut self, index: u32, value: T) -> Option<T> {
         let number = index as usize / PAGE_LEN;
         if number >= self.pages.len() {
@@ -71,11 +72,11 @@ impl<T: Clone> Pages<T> {
     }
 
     pub fn remove(&mut self, index: u32) -> Option<T> {
-        let place = self.pages.get_mut(index as usize / PAGE_LEN)?;
-        let page = Arc::make_mut(place.as_mut()?);
+        let page_ref = self.pages.get_mut(index as usize / PAGE_LEN)?;
+        let page = Arc::make_mut(page_ref.as_mut()?);
         let value = page[index as usize % PAGE_LEN].take();
         if page.iter().all(Option::is_none) {
-            *place = None;
+            *page_ref = None;
             self.allocated -= 1;
             while self.pages.pop_if(|page| page.is_none()).is_some() {}
             self.pages.shrink_to(fitted_capacity(self.pages.len(), self.pages.capacity()));

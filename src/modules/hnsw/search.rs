@@ -1,35 +1,37 @@
-//! A best-first search from the top layer down. It borrows the links only during a step, and they
-//! may change between steps.
+//! A best-first search from the top layer down. It runs in steps and borrows the links only during
+//! a step, so the graph may change between steps.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::mem::take;
 
-use super::{LAYERS_MAX, Links, Node};
+use super::{LAYERS_MAX, Links, NodeId};
 
-/// Limits the time of the descent, which is a single step.
+/// Limits `ef` in the upper layers, because the descent through them cannot be interrupted.
 const UPPER_EF_MAX: usize = 24;
-/// The highest layers may lack a large cluster, and few links lead into it. Some arbitrary nodes
-/// are further ways in.
+/// The number of additional, arbitrary entry points in layer 1. They help to reach a large cluster
+/// of vectors that is missing from the highest layers and has few incoming links.
 const EXTRA_STARTS: u32 = 8;
+/// The initial capacity of the heaps and lists of a search.
+const INITIAL_CAPACITY: usize = 256;
 
-/// What a search looks for.
-pub trait Target {
-    /// Appends the distance of each node to `distances`. It is never NaN, and infinite for a node
-    /// without a vector. A batch lets the memory accesses overlap.
-    fn measure(&self, nodes: &[Node], distances: &mut Vec<f64>);
-    /// Whether `node` may be a result. The search passes through the other nodes.
-    fn accepts(&self, node: Node) -> bool;
+/// The query of a search: supplies distances and filters results.
+pub trait SearchTarget {
+    /// Appends the distance of each node to `distances`: never NaN, and infinite for a node without
+    /// a vector. Nodes come in batches so that their memory accesses can overlap.
+    fn measure(&self, nodes: &[NodeId], distances: &mut Vec<f64>);
+    /// Whether `node` may be a result. The search still traverses nodes that are not accepted.
+    fn accepts(&self, node: NodeId) -> bool;
 }
 
-/// A node with its distance. The nearer one is less.
+/// A node and its distance, packed into one integer that sorts by distance.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Near(i128);
 
 impl Near {
     #[inline]
-    pub fn new(distance: f64, node: Node) -> Near {
-        Near(i128::from(flip_negative(distance.to_bits() as i64)) << 64 | i128::from(node))
+    pub fn new(distance: f64, node: NodeId) -> Near {
+        Near((i128::from(flip_negative(distance.to_bits() as i64)) << 64) | i128::from(node))
     }
 
     #[inline]
@@ -38,61 +40,77 @@ impl Near {
     }
 
     #[inline]
-    pub fn node(self) -> Node {
-        self.0 as Node
+    pub fn node(self) -> NodeId {
+        self.0 as NodeId
     }
 }
 
-/// Turns the bits of a float into an integer with the same order, and back.
+/// Maps the bits of a float to an integer with the same ordering. It is its own inverse.
 #[inline]
 fn flip_negative(bits: i64) -> i64 {
-    bits ^ (bits >> 63 & i64::MAX)
+    bits ^ ((bits >> 63) & i64::MAX)
 }
 
 /// Finds the accepted nodes within a radius, and the `ef` nearest ones outside of it.
-pub struct Search {
+pub struct GraphSearch {
     layer: usize,
     ef: usize,
     radius: f64,
     /// The greatest distance in `best`, once it is full.
     horizon: f64,
-    inside: Vec<Node>,
+    /// The accepted nodes within the radius.
+    inside: Vec<NodeId>,
+    /// The `ef` nearest accepted nodes outside of the radius, with the farthest on top.
     best: BinaryHeap<Near>,
-    /// The nodes whose links are not followed yet.
+    /// The nodes whose links have not been followed yet.
     frontier: BinaryHeap<Reverse<Near>>,
-    /// A bit for each node. Nodes beyond its end are newer than the search, and are skipped.
+    /// A bitmap of visited nodes. Nodes beyond its end were added during the search and are
+    /// skipped.
     seen: Vec<u64>,
-    /// The nodes seen above layer 0. Each layer begins with all of them.
+    /// The nodes visited above layer 0. All of them serve as entry points for each lower layer.
     upper: Vec<Near>,
-    batch: Vec<Node>,
+    /// Reusable buffers for the unvisited neighbours of a node, and for their distances.
+    batch: Vec<NodeId>,
     distances: Vec<f64>,
 }
 
-impl Search {
-    /// Descends to layer 0. `ef` is at least 1.
-    pub fn new(links: &Links, target: &impl Target, ef: usize, radius: Option<f64>) -> Search {
-        let mut search = Search::above(links, target, 0, ef);
+impl GraphSearch {
+    /// Starts a search and descends to layer 0. `ef` must be at least 1.
+    pub fn new(
+        links: &Links,
+        target: &impl SearchTarget,
+        ef: usize,
+        radius: Option<f64>,
+    ) -> GraphSearch {
+        let mut search = GraphSearch::above(links, target, 0, ef);
         search.radius = radius.unwrap_or(search.radius);
         search.enter(target, 0, ef);
         search
     }
 
-    /// Searches the layers above `lowest`. Unlike in the paper, a greater `ef` also widens this
-    /// part. Otherwise no `ef` would help a search that has entered the wrong cluster.
-    pub(super) fn above(links: &Links, target: &impl Target, lowest: usize, ef: usize) -> Search {
-        let mut search = Search {
+    /// Searches the layers above `lowest`. Unlike in the paper, a larger `ef` also widens the
+    /// search in these layers. Otherwise, raising `ef` would not help once it is in the wrong
+    /// cluster.
+    pub(super) fn above(
+        links: &Links,
+        target: &impl SearchTarget,
+        lowest: usize,
+        ef: usize,
+    ) -> GraphSearch {
+        let mut search = GraphSearch {
             layer: LAYERS_MAX,
             ef: 1,
             radius: f64::NEG_INFINITY,
             horizon: f64::INFINITY,
             inside: Vec::new(),
-            best: BinaryHeap::with_capacity(ef.min(256)),
-            frontier: BinaryHeap::with_capacity(256),
+            best: BinaryHeap::with_capacity(ef.min(INITIAL_CAPACITY)),
+            frontier: BinaryHeap::with_capacity(INITIAL_CAPACITY),
             seen: vec![0; links.end().div_ceil(64) as usize],
-            upper: Vec::with_capacity(256),
+            upper: Vec::with_capacity(INITIAL_CAPACITY),
             batch: Vec::new(),
             distances: Vec::new(),
         };
+
         if let Some((top, entry)) = links.entry() {
             search.visit(target, &[entry]);
             for layer in (lowest + 1..=top).rev() {
@@ -105,11 +123,11 @@ impl Search {
         search
     }
 
-    /// Searches the next lower layer to the end. The nearest node comes first.
+    /// Searches `layer` to completion and returns the results, nearest first.
     pub(super) fn run(
         &mut self,
         links: &Links,
-        target: &impl Target,
+        target: &impl SearchTarget,
         layer: usize,
         ef: usize,
     ) -> Vec<Near> {
@@ -120,11 +138,16 @@ impl Search {
         best
     }
 
-    fn enter(&mut self, target: &impl Target, layer: usize, ef: usize) {
-        (self.layer, self.ef, self.horizon) = (layer, ef, f64::INFINITY);
+    /// Starts the search of a layer from the nodes that were visited in the layers above.
+    fn enter(&mut self, target: &impl SearchTarget, layer: usize, ef: usize) {
+        self.layer = layer;
+        self.ef = ef;
+        self.horizon = f64::INFINITY;
         self.best.clear();
         self.frontier.clear();
-        // The last nodes tend to be the nearest, and then keep the others out of the heaps.
+
+        // The latest nodes tend to be the nearest. Adding them first keeps the rest out of the
+        // heaps.
         for at in (0..self.upper.len()).rev() {
             self.consider(target, self.upper[at]);
         }
@@ -132,7 +155,7 @@ impl Search {
 
     /// Follows the links of one node. Returns the number of computed distances, or `None` at the
     /// end of the search.
-    pub fn step(&mut self, links: &Links, target: &impl Target) -> Option<usize> {
+    pub fn step(&mut self, links: &Links, target: &impl SearchTarget) -> Option<usize> {
         let Reverse(nearest) = self.frontier.pop()?;
         if nearest.distance() > self.horizon {
             return None;
@@ -143,17 +166,22 @@ impl Search {
         Some(self.visit(target, links.of(self.layer, nearest.node())))
     }
 
-    fn visit(&mut self, target: &impl Target, nodes: &[Node]) -> usize {
+    /// Measures and considers those of `nodes` that have not been seen yet, and returns their
+    /// number.
+    fn visit(&mut self, target: &impl SearchTarget, nodes: &[NodeId]) -> usize {
         self.batch.resize(self.batch.len().max(nodes.len()), 0);
-        let (batch, seen, mut count) = (&mut self.batch[..], &mut self.seen[..], 0);
+        let batch = &mut self.batch[..];
+        let seen = &mut self.seen[..];
+        let mut count = 0;
         for &node in nodes {
-            // A branch on the bit would be mispredicted half of the time.
+            // This is branchless, because a branch on the bit would often be mispredicted.
             if let Some(word) = seen.get_mut(node as usize / 64) {
                 batch[count] = node;
-                count += (!*word >> (node % 64) & 1) as usize;
+                count += ((!*word >> (node % 64)) & 1) as usize;
                 *word |= 1 << (node % 64);
             }
         }
+
         self.distances.clear();
         target.measure(&batch[..count], &mut self.distances);
         for at in 0..count {
@@ -166,8 +194,9 @@ impl Search {
         count
     }
 
+    /// Queues a node for exploration if it is near enough, and keeps it if it may be a result.
     #[inline]
-    fn consider(&mut self, target: &impl Target, near: Near) {
+    fn consider(&mut self, target: &impl SearchTarget, near: Near) {
         if near.distance() < self.horizon || self.best.len() < self.ef {
             self.frontier.push(Reverse(near));
             if self.layer > 0 || target.accepts(near.node()) {
@@ -176,6 +205,7 @@ impl Search {
         }
     }
 
+    /// Adds a node to `inside` or `best`, and updates the horizon.
     fn keep(&mut self, near: Near) {
         if near.distance() <= self.radius {
             self.inside.push(near.node());
@@ -190,9 +220,10 @@ impl Search {
     }
 
     /// Takes the nodes within the radius and the `count` nearest others, in no particular order.
-    /// Also returns the distance of the farthest one, which is infinite if there are fewer.
-    pub fn take_results(&mut self, count: usize) -> (Vec<Node>, f64) {
-        let (mut nodes, mut best) = (take(&mut self.inside), take(&mut self.best).into_vec());
+    /// Also returns the distance of the `count`th nearest, or infinity if there are fewer.
+    pub fn take_results(&mut self, count: usize) -> (Vec<NodeId>, f64) {
+        let mut nodes = take(&mut self.inside);
+        let mut best = take(&mut self.best).into_vec();
         let mut farthest = f64::INFINITY;
         if (1..=best.len()).contains(&count) {
             farthest = best.select_nth_unstable(count - 1).1.distance();

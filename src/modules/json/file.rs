@@ -1,13 +1,13 @@
-//! A document in a snapshot, and as commands.
+//! Loads documents from RDB files, and turns them into commands for AOF rewrites.
 //!
-//! Format 3 is the text of the document. Format 2 adds fields for indexes that no longer exist.
-//! Format 0 is a tree, in which each value begins with a code.
+//! Encoding version 3 is the JSON text of the document. Version 2 adds fields for indexes that no
+//! longer exist. Version 0 is a tree in which each value starts with a type code.
 
 use std::mem::take;
 
-use storage::value::extension::{Extension, Fields};
+use storage::value::extension::{Extension, ModuleFields};
 
-use crate::document::{Container, DEPTH_MAX, Document, Node, Number, View, write_string};
+use crate::document::{Container, DEPTH_MAX, Document, JsonRef, JsonView, Number, write_string};
 
 const NULL: u64 = 0x01;
 const STRING: u64 = 0x02;
@@ -18,7 +18,7 @@ const OBJECT: u64 = 0x20;
 const ARRAY: u64 = 0x40;
 const MEMBER: u64 = 0x80;
 
-pub fn load(fields: &mut dyn Fields, version: u16) -> Option<Box<dyn Extension>> {
+pub fn load(fields: &mut dyn ModuleFields, version: u16) -> Option<Box<dyn Extension>> {
     let mut text = Vec::new();
     let document = match version {
         0 => read_tree(fields, &mut text, DEPTH_MAX).map(|()| Document::parse(&text))?,
@@ -28,17 +28,20 @@ pub fn load(fields: &mut dyn Fields, version: u16) -> Option<Box<dyn Extension>>
     Some(Box::new(document.ok()?))
 }
 
-fn read_tree(fields: &mut dyn Fields, text: &mut Vec<u8>, levels_left: usize) -> Option<()> {
+/// Converts a value in encoding version 0 to JSON text.
+fn read_tree(fields: &mut dyn ModuleFields, text: &mut Vec<u8>, levels_left: usize) -> Option<()> {
     match fields.unsigned()? {
         NULL => text.extend(b"null"),
         STRING => write_string(text, fields.string()?),
-        FLOAT => Number::Float(fields.double().filter(|it| it.is_finite())?).write(text),
+        FLOAT => Number::Float(fields.double().filter(|float| float.is_finite())?).write(text),
         INTEGER => Number::Int(fields.unsigned()?.cast_signed().into()).write(text),
         BOOLEAN => text.extend(if fields.string()? == b"1" { "true" } else { "false" }.bytes()),
         code @ (OBJECT | ARRAY) => {
             text.push(if code == OBJECT { b'{' } else { b'[' });
             for index in 0..fields.unsigned()? {
-                text.extend((index > 0).then_some(b','));
+                if index > 0 {
+                    text.push(b',');
+                }
                 if code == OBJECT {
                     fields.unsigned().filter(|&code| code == MEMBER)?;
                     write_string(text, fields.string()?);
@@ -53,14 +56,16 @@ fn read_tree(fields: &mut dyn Fields, text: &mut Vec<u8>, levels_left: usize) ->
     Some(())
 }
 
-/// A big value begins empty, and further commands add its pieces.
-pub fn rewrite(root: Node<'_>, key: &[u8], bytes_max: usize, out: &mut dyn FnMut(&[&[u8]])) {
+/// Emits the commands that recreate a document. A large value is created empty and then filled in
+/// by further commands, to keep each command within about `bytes_max`.
+pub fn rewrite(root: JsonRef<'_>, key: &[u8], bytes_max: usize, out: &mut dyn FnMut(&[&[u8]])) {
     // The text of a value can be seven times as long as the value.
     Rewrite { key, piece_bytes: bytes_max / 8, path: b"$".to_vec(), out }.value(root);
 }
 
 struct Rewrite<'a> {
     key: &'a [u8],
+    /// Values above this size are split over several commands.
     piece_bytes: usize,
     /// The path of the current value.
     path: Vec<u8>,
@@ -74,16 +79,16 @@ impl Rewrite<'_> {
         (self.out)(&args);
     }
 
-    fn value(&mut self, node: Node<'_>) {
+    fn value(&mut self, node: JsonRef<'_>) {
         match (node.bytes() > self.piece_bytes, node.view()) {
-            (true, View::String(text)) => self.string(&String::from_utf8_lossy(text)),
-            (true, View::Array(array)) => self.array(array),
-            (true, View::Object(object)) => self.object(object),
+            (true, JsonView::String(text)) => self.string(&String::from_utf8_lossy(text)),
+            (true, JsonView::Array(array)) => self.array(array),
+            (true, JsonView::Object(object)) => self.object(object),
             _ => self.command("JSON.SET", &[node.to_text()]),
         }
     }
 
-    fn child(&mut self, selector: &[u8], node: Node<'_>) {
+    fn child(&mut self, selector: &[u8], node: JsonRef<'_>) {
         let len = self.path.len();
         self.path.extend([b"[", selector, b"]"].concat());
         self.value(node);
@@ -95,16 +100,21 @@ impl Rewrite<'_> {
         while !rest.is_empty() {
             let (piece, after) = rest.split_at(rest.ceil_char_boundary(self.piece_bytes));
             self.command(name, &[quoted(piece.as_bytes())]);
-            (name, rest) = ("JSON.STRAPPEND", after);
+            name = "JSON.STRAPPEND";
+            rest = after;
         }
     }
 
     fn array(&mut self, array: Container<'_>) {
-        /// About the memory of an argument besides its text.
+        /// The approximate memory overhead of an argument.
         const ARGUMENT_BYTES: usize = 16;
-        self.value(Node::EMPTY_ARRAY);
-        let (mut batch, mut bytes, len) = (Vec::new(), 0, array.len());
+        self.value(JsonRef::EMPTY_ARRAY);
+
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        let len = array.len();
         for (position, element) in array.iter().enumerate() {
+            // A large element is appended as null, and then replaced piece by piece.
             let is_big = element.bytes() > self.piece_bytes;
             let text = if is_big { b"null".to_vec() } else { element.to_text() };
             bytes += text.len() + ARGUMENT_BYTES;
@@ -119,15 +129,17 @@ impl Rewrite<'_> {
         }
     }
 
+    /// Adds the members in batches with JSON.MERGE. Large members, and those whose nulls a merge
+    /// would drop, are set individually.
     fn object(&mut self, object: Container<'_>) {
-        self.value(Node::EMPTY_OBJECT);
+        self.value(JsonRef::EMPTY_OBJECT);
         let mut patch = Vec::new();
         for (name, value) in object.entries() {
-            let is_apart = value.bytes() > self.piece_bytes || !survives_merge(value);
-            if is_apart || patch.len() + name.len() > self.piece_bytes {
+            let is_set_separately = value.bytes() > self.piece_bytes || !survives_merge(value);
+            if is_set_separately || patch.len() + name.len() > self.piece_bytes {
                 self.merge(take(&mut patch));
             }
-            if is_apart {
+            if is_set_separately {
                 self.child(&quoted(name), value);
             } else {
                 patch.push(if patch.is_empty() { b'{' } else { b',' });
@@ -147,8 +159,8 @@ impl Rewrite<'_> {
     }
 }
 
-/// A patch cannot add a member whose value is null.
-fn survives_merge(value: Node<'_>) -> bool {
+/// Returns true if JSON.MERGE can add `value` unchanged. It cannot add members that are null.
+fn survives_merge(value: JsonRef<'_>) -> bool {
     !value.is_null() && value.as_object().is_none_or(|object| object.iter().all(survives_merge))
 }
 

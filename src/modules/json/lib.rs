@@ -1,12 +1,12 @@
-//! The JSON module: documents as values of keys, and the JSON.* commands.
+//! The JSON module: a data type for JSON documents, and the `JSON.*` commands.
 //!
-//! - [`document`]: the documents and JSONPath. The search module indexes them, too.
-//! - `file`: a document in a snapshot, and as commands.
-//! - `table`: declares the commands. `read`, `set` and `update` have their handlers.
+//! - [`document`]: documents and JSONPath. The search module uses them too.
+//! - `file`: RDB loading and AOF rewriting.
+//! - `table`: the command declarations. The handlers are in `read`, `set` and `update`.
 //!
-//! With a path that begins with `$`, most commands reply with an array that has an element for
-//! each match, and null for a match of the wrong type. With a legacy path, they reply for one
-//! match, and fail without one. A command that fails changes nothing.
+//! For a path that starts with `$`, most commands reply with an array that has one element per
+//! match, which is null for a match of the wrong type. For a legacy path, they reply for a single
+//! match and fail if there is none. A command that fails changes nothing.
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
 
@@ -21,11 +21,11 @@ use base::alloc::Mover;
 use base::resp::{Error, Reply};
 use node::dispatch::Context;
 use node::module::Module;
-use storage::value::extension::{Extension, Field, Kind};
+use storage::value::extension::{Extension, ModuleField, ModuleType};
 
-use crate::document::{Document, Node, Number, Path, View};
+use crate::document::{Document, JsonPath, JsonRef, JsonView, Number};
 
-/// What the module adds to a node.
+/// The module's descriptor, which registers its commands and data type.
 pub static MODULE: Module = Module {
     name: "ReJSON",
     version: 80_800,
@@ -39,10 +39,10 @@ pub static MODULE: Module = Module {
 /// The group of the module's commands, which is also their ACL category.
 pub const GROUP_NAME: &str = "json";
 
-const KIND: &Kind = &Kind { name: "ReJSON-RL", version: 3, load: file::load };
+const KIND: &ModuleType = &ModuleType { name: "ReJSON-RL", version: 3, load: file::load };
 
 impl Extension for Document {
-    fn kind(&self) -> &'static Kind {
+    fn kind(&self) -> &'static ModuleType {
         KIND
     }
 
@@ -62,8 +62,8 @@ impl Extension for Document {
         self.duplicate()
     }
 
-    fn save(&self, out: &mut dyn FnMut(Field<'_>)) {
-        out(Field::String(&self.root().to_text()));
+    fn save(&self, out: &mut dyn FnMut(ModuleField<'_>)) {
+        out(ModuleField::String(&self.root().to_text()));
     }
 
     fn rewrite(&self, key: &[u8], bytes_max: usize, out: &mut dyn FnMut(&[&[u8]])) {
@@ -75,21 +75,22 @@ impl Extension for Document {
     }
 }
 
-/// The path of a command.
-struct Target<'a> {
-    path: Path,
+/// The path argument of a command, with its original text for error messages.
+struct PathArg<'a> {
+    path: JsonPath,
     text: &'a [u8],
 }
 
-impl<'a> Target<'a> {
-    /// If the argument is missing, the path is the root in the legacy syntax.
+impl<'a> PathArg<'a> {
+    /// Parses the argument at `index`. A missing argument means the root, in legacy syntax.
     fn at(ctx: &Context<'a>, index: usize) -> Result<Self, Error> {
         let text = ctx.args.get(index).unwrap_or(b".");
-        let path = Path::parse(text)?;
-        Ok(Target { path: if ctx.client.replays() { path.without_limits() } else { path }, text })
+        let path = JsonPath::parse(text)?;
+        Ok(PathArg { path: if ctx.client.replays() { path.without_limits() } else { path }, text })
     }
 
-    /// Redis shows a legacy path in the other syntax.
+    /// Builds the error for a legacy path with no match. Like Redis, it shows the path in `$`
+    /// syntax.
     fn missing(&self, suffix: &str) -> Error {
         let (root, rest) = match self.text {
             b"." => ("$", &[][..]),
@@ -113,20 +114,21 @@ fn no_key() -> Error {
     Error::err("could not perform this operation on a key that doesn't exist")
 }
 
-fn wrong_type(expected: &str, found: Node<'_>) -> Error {
-    let (text, found) = ("WRONGTYPE wrong type of path value", type_name(found));
+fn wrong_type(expected: &str, found: JsonRef<'_>) -> Error {
+    let text = "WRONGTYPE wrong type of path value";
+    let found = type_name(found);
     Error::Custom(format!("{text} - expected {expected} but found {found}").into())
 }
 
-fn type_name(node: Node<'_>) -> &'static str {
+fn type_name(node: JsonRef<'_>) -> &'static str {
     match node.view() {
-        View::Null => "null",
-        View::Bool(_) => "boolean",
-        View::Number(Number::Int(_)) => "integer",
-        View::Number(Number::Float(_)) => "number",
-        View::String(_) => "string",
-        View::Array(_) => "array",
-        View::Object(_) => "object",
+        JsonView::Null => "null",
+        JsonView::Bool(_) => "boolean",
+        JsonView::Number(Number::Int(_)) => "integer",
+        JsonView::Number(Number::Float(_)) => "number",
+        JsonView::String(_) => "string",
+        JsonView::Array(_) => "array",
+        JsonView::Object(_) => "object",
     }
 }
 
@@ -137,7 +139,7 @@ fn reply_number(reply: &mut Reply, number: Number) {
     }
 }
 
-/// A negative index counts from the end. The result may be outside of the array.
+/// Resolves a negative index, which counts from the end. The result may be out of bounds.
 fn from_start(index: i64, len: usize) -> i64 {
     if index < 0 { index + len as i64 } else { index }
 }

@@ -1,4 +1,4 @@
-//! The commands that only read a document. With a legacy path, they use its first match.
+//! The read-only commands. For a legacy path (one without `$`), they use the first match.
 
 use std::collections::BTreeSet;
 
@@ -8,17 +8,19 @@ use node::dispatch::Context;
 use node::module::values::read;
 use storage::value::Extension;
 
-use super::{Target, check_args_max, from_start, no_key, reply_number, type_name, wrong_type};
-use crate::document::{self, Container, Document, Layout, Node, Printer, View};
+use super::{PathArg, check_args_max, from_start, no_key, reply_number, type_name, wrong_type};
+use crate::document::{self, Container, Document, JsonPrinter, JsonRef, JsonView, Whitespace};
 
-/// Paths and white space can make a text far longer than its document. It may have this many
-/// bytes, and [`TEXT_BYTES_PER_BYTE`] for each byte of the document.
+/// Paths and whitespace can make a reply far larger than its document, so its size is limited to
+/// this many bytes plus [`TEXT_BYTES_PER_BYTE`] per byte of the document.
 const TEXT_BYTES_GRANTED: usize = 64 << 20;
 const TEXT_BYTES_PER_BYTE: usize = 16;
 
 /// JSON.GET key [INDENT indent] [NEWLINE newline] [SPACE space] [path ...]
 pub fn get(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (mut cursor, mut layout, mut targets) = (ctx.cursor(2), None::<Layout>, Vec::new());
+    let mut cursor = ctx.cursor(2);
+    let mut layout: Option<Whitespace> = None;
+    let mut targets = Vec::new();
     while cursor.remaining() > 0 {
         if cursor.take_word("INDENT") {
             layout.get_or_insert_default().indent = cursor.required()?;
@@ -31,8 +33,10 @@ pub fn get(ctx: &mut Context<'_>) -> Result<(), Error> {
             cursor.next();
         }
     }
-    let first = Target::at(ctx, targets.first().copied().unwrap_or(ctx.args.len()))?;
-    let (key, args) = (ctx.key(1), ctx.args);
+
+    let first = PathArg::at(ctx, targets.first().copied().unwrap_or(ctx.args.len()))?;
+    let key = ctx.key(1);
+    let args = ctx.args;
     match read::<Document>(&mut ctx.core.keyspace, ctx.client.db, &key)?.map(Document::root) {
         None => ctx.client.reply.null(),
         Some(root) if targets.len() <= 1 => {
@@ -46,63 +50,74 @@ pub fn get(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn text_bytes_max(root: Node<'_>) -> usize {
+fn text_bytes_max(root: JsonRef<'_>) -> usize {
     TEXT_BYTES_GRANTED + root.bytes() * TEXT_BYTES_PER_BYTE
 }
 
+/// Returns the JSON text for one path: an array of all matches, or the first for a legacy path.
 fn text_of(
-    root: Node<'_>,
-    target: &Target<'_>,
-    layout: Option<Layout<'_>>,
+    root: JsonRef<'_>,
+    target: &PathArg<'_>,
+    layout: Option<Whitespace<'_>>,
 ) -> Result<Vec<u8>, Error> {
     let mut text =
         Vec::with_capacity(if target.path.is_root() { root.bytes() * 3 / 2 } else { 64 });
-    let mut printer = Printer::new(&mut text, layout, text_bytes_max(root));
+    let mut printer = JsonPrinter::new(&mut text, layout, text_bytes_max(root));
     print(&mut printer, root, target, target.path.is_legacy())?;
     Ok(text)
 }
 
-/// An object with a member for each path. One path is parsed at a time, because its patterns may
-/// take much memory.
+/// Prints an object with one member per path. Paths are parsed one at a time, because their
+/// compiled patterns can use a lot of memory.
 fn text_of_several(
-    root: Node<'_>,
+    root: JsonRef<'_>,
     paths: &[&[u8]],
-    layout: Option<Layout<'_>>,
+    layout: Option<Whitespace<'_>>,
 ) -> Result<Vec<u8>, Error> {
     let is_legacy =
-        paths.iter().all(|text| document::Path::parse(text).is_ok_and(|it| it.is_legacy()));
-    let (mut text, mut seen) = (Vec::new(), BTreeSet::new());
-    let mut printer = Printer::new(&mut text, layout, text_bytes_max(root));
+        paths.iter().all(|text| document::JsonPath::parse(text).is_ok_and(|path| path.is_legacy()));
+
+    let mut text = Vec::new();
+    let mut seen = BTreeSet::new();
+    let mut printer = JsonPrinter::new(&mut text, layout, text_bytes_max(root));
     printer.open(b'{');
     for &text in paths.iter().filter(|&text| seen.insert(text)) {
         printer.name(text);
-        print(&mut printer, root, &Target { path: document::Path::parse(text)?, text }, is_legacy)?;
+        print(
+            &mut printer,
+            root,
+            &PathArg { path: document::JsonPath::parse(text)?, text },
+            is_legacy,
+        )?;
     }
     printer.close(b'}');
     Ok(text)
 }
 
 fn print(
-    printer: &mut Printer<'_>,
-    root: Node<'_>,
-    target: &Target<'_>,
+    printer: &mut JsonPrinter<'_>,
+    root: JsonRef<'_>,
+    target: &PathArg<'_>,
     is_legacy: bool,
 ) -> Result<(), Error> {
     let matches = target.path.select(root)?;
-    match is_legacy {
-        true => printer.value(*matches.first().ok_or_else(|| target.missing(""))?),
-        false => printer.array(matches),
+    if is_legacy {
+        printer.value(*matches.first().ok_or_else(|| target.missing(""))?);
+    } else {
+        printer.array(matches);
     }
-    if printer.is_full() { Err(document::Error::TooCostly.into()) } else { Ok(()) }
+    if printer.is_full() { Err(document::JsonError::TooCostly.into()) } else { Ok(()) }
 }
 
 /// JSON.MGET key [key ...] path
 pub fn mget(ctx: &mut Context<'_>) -> Result<(), Error> {
     let last = ctx.args.len() - 1;
-    let target = Target::at(ctx, last)?;
+    let target = PathArg::at(ctx, last)?;
+
     ctx.client.reply.array(last - 1);
     for index in 1..last {
-        let (key, reply) = (ctx.key(index), &mut ctx.client.reply);
+        let key = ctx.key(index);
+        let reply = &mut ctx.client.reply;
         let document = read::<Document>(&mut ctx.core.keyspace, ctx.client.db, &key).ok().flatten();
         match document.map(|document| text_of(document.root(), &target, None)) {
             Some(Ok(text)) => reply.bulk_owned(text),
@@ -116,16 +131,17 @@ pub fn mget(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// The matches of a command's path.
 struct Found<'a> {
     /// `None` if the key is missing.
-    matches: Option<Vec<Node<'a>>>,
-    target: Target<'a>,
+    matches: Option<Vec<JsonRef<'a>>>,
+    target: PathArg<'a>,
     reply: &'a mut Reply,
 }
 
 impl<'a> Found<'a> {
-    /// The arguments begin with the key and the path.
+    /// Evaluates a command of the form `COMMAND key [path ...]`.
     fn new(ctx: &'a mut Context<'_>, args_max: usize) -> Result<Self, Error> {
         check_args_max(ctx, args_max)?;
-        let (key, target) = (ctx.key(1), Target::at(ctx, 2)?);
+        let key = ctx.key(1);
+        let target = PathArg::at(ctx, 2)?;
         let document = read::<Document>(&mut ctx.core.keyspace, ctx.client.db, &key)?;
         let matches = document.map(|document| target.path.select(document.root())).transpose()?;
         Ok(Found { matches, target, reply: &mut ctx.client.reply })
@@ -137,11 +153,12 @@ impl<'a> Found<'a> {
         self
     }
 
-    /// `cast` accepts the values of the type `expected`, and `write` replies for one of them.
+    /// Writes the reply. `cast` converts a match if it has the type named by `expected`, and
+    /// `write` replies for one converted match.
     fn answer<T>(
         self,
         expected: &str,
-        cast: fn(Node<'a>) -> Option<T>,
+        cast: fn(JsonRef<'a>) -> Option<T>,
         write: &dyn Fn(&mut Reply, T),
     ) -> Result<(), Error> {
         let Found { matches, target, reply } = self;
@@ -165,8 +182,8 @@ impl<'a> Found<'a> {
         Ok(())
     }
 
-    /// For a command that takes values of all types. A missing key gives null in both syntaxes.
-    fn answer_any(self, write: &dyn Fn(&mut Reply, Node<'a>)) -> Result<(), Error> {
+    /// Like `answer`, for commands that accept any type. A missing key is null in both syntaxes.
+    fn answer_any(self, write: &dyn Fn(&mut Reply, JsonRef<'a>)) -> Result<(), Error> {
         if self.matches.is_none() {
             self.reply.null();
             return Ok(());
@@ -175,6 +192,7 @@ impl<'a> Found<'a> {
     }
 }
 
+/// JSON.TYPE key [path]
 pub fn kind(ctx: &mut Context<'_>) -> Result<(), Error> {
     let found = Found::new(ctx, 3)?.or_null();
     if found.reply.protocol == Protocol::Resp3 {
@@ -185,15 +203,15 @@ pub fn kind(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 pub fn strlen(ctx: &mut Context<'_>) -> Result<(), Error> {
     Found::new(ctx, 3)?
-        .answer("string", Node::as_string, &|reply, text| reply.int(text.len() as i64))
+        .answer("string", JsonRef::as_string, &|reply, text| reply.int(text.len() as i64))
 }
 
 pub fn arrlen(ctx: &mut Context<'_>) -> Result<(), Error> {
-    Found::new(ctx, 3)?.answer("array", Node::as_array, &reply_len)
+    Found::new(ctx, 3)?.answer("array", JsonRef::as_array, &reply_len)
 }
 
 pub fn objlen(ctx: &mut Context<'_>) -> Result<(), Error> {
-    Found::new(ctx, 3)?.or_null().answer("object", Node::as_object, &reply_len)
+    Found::new(ctx, 3)?.or_null().answer("object", JsonRef::as_object, &reply_len)
 }
 
 fn reply_len(reply: &mut Reply, container: Container<'_>) {
@@ -201,9 +219,11 @@ fn reply_len(reply: &mut Reply, container: Container<'_>) {
 }
 
 pub fn objkeys(ctx: &mut Context<'_>) -> Result<(), Error> {
-    Found::new(ctx, 3)?.or_null().answer("object", Node::as_object, &|reply, object| {
+    Found::new(ctx, 3)?.or_null().answer("object", JsonRef::as_object, &|reply, object| {
         reply.array(object.len());
-        object.entries().for_each(|(name, _)| reply.bulk(name));
+        for (name, _) in object.entries() {
+            reply.bulk(name);
+        }
     })
 }
 
@@ -211,12 +231,14 @@ pub fn objkeys(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub fn arrindex(ctx: &mut Context<'_>) -> Result<(), Error> {
     let wanted = Document::parse(ctx.args.at(3))?;
     let bound = |index| ctx.args.get(index).map_or(Ok(0), parse_i64);
-    let (start, stop) = (bound(4)?, bound(5)?);
+    let start = bound(4)?;
+    let stop = bound(5)?;
     let found = Found::new(ctx, 6)?;
     if found.matches.is_none() {
         return Err(no_key());
     }
-    found.answer("array", Node::as_array, &|reply, array| {
+
+    found.answer("array", JsonRef::as_array, &|reply, array| {
         let len = array.len();
         let start = from_start(start, len).min(len as i64 - 1).max(0);
         let stop = if stop == 0 { len as i64 } else { from_start(stop, len) };
@@ -230,18 +252,21 @@ pub fn resp(ctx: &mut Context<'_>) -> Result<(), Error> {
     Found::new(ctx, 3)?.answer_any(&reply_tree)
 }
 
-fn reply_tree(reply: &mut Reply, node: Node<'_>) {
+/// Writes a value in the format of JSON.RESP, where a container starts with `[` or `{`.
+fn reply_tree(reply: &mut Reply, node: JsonRef<'_>) {
     match node.view() {
-        View::Null => reply.null(),
-        View::Bool(value) => reply.simple(if value { "true" } else { "false" }),
-        View::Number(number) => reply_number(reply, number),
-        View::String(text) => reply.bulk(text),
-        View::Array(array) => {
+        JsonView::Null => reply.null(),
+        JsonView::Bool(value) => reply.simple(if value { "true" } else { "false" }),
+        JsonView::Number(number) => reply_number(reply, number),
+        JsonView::String(text) => reply.bulk(text),
+        JsonView::Array(array) => {
             reply.array(1 + array.len());
             reply.simple("[");
-            array.iter().for_each(|element| reply_tree(reply, element));
+            for element in array.iter() {
+                reply_tree(reply, element);
+            }
         }
-        View::Object(object) => {
+        JsonView::Object(object) => {
             reply.array(1 + 2 * object.len());
             reply.simple("{");
             for (name, value) in object.entries() {
@@ -255,7 +280,9 @@ fn reply_tree(reply: &mut Reply, node: Node<'_>) {
 /// JSON.DEBUG MEMORY key [path]
 pub fn debug_memory(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_args_max(ctx, 4)?;
-    let (key, target, reply) = (ctx.key(2), Target::at(ctx, 3)?, &mut ctx.client.reply);
+    let key = ctx.key(2);
+    let target = PathArg::at(ctx, 3)?;
+    let reply = &mut ctx.client.reply;
     let Some(document) = read::<Document>(&mut ctx.core.keyspace, ctx.client.db, &key)? else {
         if target.path.is_legacy() {
             reply.int(0)
@@ -264,6 +291,7 @@ pub fn debug_memory(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
         return Ok(());
     };
+
     let whole = target.path.is_root().then(|| Extension::heap_bytes(document));
     let found = Found { matches: Some(target.path.select(document.root())?), target, reply };
     found.answer_any(&|reply, node| reply.int(whole.unwrap_or(node.bytes()) as i64))

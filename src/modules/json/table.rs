@@ -12,7 +12,7 @@ const COMPLEXITY: &str = "O(N) for N values that the command visits";
 const READ_KEY: &[KeySpec] = &[KeySpec::key(1, &[RO, ACCESS])];
 const EDITED_KEY: &[KeySpec] = &[KeySpec::key(1, &[RW, ACCESS, UPDATE])];
 
-/// `since` is a version of Redis's module.
+/// `since` is the RedisJSON version that introduced the command.
 const fn reads(name: &'static str, arity: i32, handler: Handler, since: &'static str) -> Command {
     let command = Command::new(name, arity, handler).since(since, GROUP).complexity(COMPLEXITY);
     command.flags(&[READONLY]).keys(READ_KEY)

@@ -1,5 +1,7 @@
-//! The commands that change numbers, booleans, strings and arrays. A legacy path changes all
-//! matches of the right type, too, but the reply is only for the last one.
+//! The commands that modify numbers, booleans, strings and arrays in place. A legacy path also
+//! modifies every match of the right type, but the reply covers only the last one.
+//!
+//! A *legacy path* is one that does not start with `$`.
 
 use base::resp::cursor::parse_i64;
 use base::resp::{Error, Protocol, Reply};
@@ -7,8 +9,8 @@ use node::dispatch::Context;
 use node::module::values::{changed, write};
 
 use super::set::apply;
-use super::{Target, check_args_max, from_start, no_key, reply_number, wrong_type};
-use crate::document::{Change, Document, Edits, Node, Number, Place, View};
+use super::{PathArg, check_args_max, from_start, no_key, reply_number, wrong_type};
+use crate::document::{Change, Document, EditBatch, JsonRef, JsonView, Location, Number};
 
 /// The result for one match.
 enum Outcome {
@@ -32,71 +34,88 @@ impl Outcome {
     }
 }
 
-/// Adds the edits for one match.
-type Plan<'p, 'v> = &'p dyn Fn(&mut Edits<'v>, Place, Node<'_>) -> Result<Outcome, Error>;
+/// A callback that adds the edits for one match and returns its result.
+type Plan<'p, 'v> = &'p dyn Fn(&mut EditBatch<'v>, Location, JsonRef<'_>) -> Result<Outcome, Error>;
 
-/// Ends of the error for a legacy path without a match of the right type. The words are Redis's.
+/// Suffixes of the error for a legacy path with no match of the right type, worded as in Redis.
 const NO_ARRAY: &str = " or not an array";
 const NO_BOOLEAN: &str = " or not a bool";
 const NO_NUMBER: &str = " or does not contains a number";
 const NO_STRING: &str = " or not a string";
 
+/// Plans the edits for every match of `target`, applies them, and returns the outcome of each.
 fn edit(
     ctx: &mut Context<'_>,
-    target: &Target<'_>,
+    target: &PathArg<'_>,
     plan: Plan<'_, '_>,
 ) -> Result<Vec<Outcome>, Error> {
-    let (key, mut edits) = (ctx.key(1), Edits::default());
+    let key = ctx.key(1);
+    let mut edits = EditBatch::default();
     let document: &mut Document =
         write(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(no_key)?;
-    let matches = target.path.places(document.root())?.into_iter();
-    let outcomes =
-        matches.map(|(place, node)| plan(&mut edits, place, node)).collect::<Result<_, _>>()?;
+    let matches = target.path.locations(document.root())?.into_iter();
+    let outcomes = matches
+        .map(|(location, node)| plan(&mut edits, location, node))
+        .collect::<Result<_, _>>()?;
+
     if apply(edits, document)? {
         changed(ctx, &key, ctx.command.full_name);
     }
     Ok(outcomes)
 }
 
-fn last(outcomes: Vec<Outcome>, target: &Target<'_>, lack: &str) -> Result<Outcome, Error> {
+/// Returns the outcome of the last match of the right type, which is the reply for a legacy path.
+fn last(
+    outcomes: Vec<Outcome>,
+    target: &PathArg<'_>,
+    error_suffix: &str,
+) -> Result<Outcome, Error> {
     outcomes
         .into_iter()
-        .rfind(|it| !matches!(it, Outcome::WrongType))
-        .ok_or_else(|| target.missing(lack))
+        .rfind(|outcome| !matches!(outcome, Outcome::WrongType))
+        .ok_or_else(|| target.missing(error_suffix))
 }
 
 fn write_all(outcomes: Vec<Outcome>, reply: &mut Reply) {
     reply.array(outcomes.len());
-    outcomes.into_iter().for_each(|outcome| outcome.write(reply));
+    for outcome in outcomes {
+        outcome.write(reply);
+    }
 }
 
+/// Runs [`edit`] and writes the reply in the form that the syntax of the path calls for.
 fn update(
     ctx: &mut Context<'_>,
-    target: &Target<'_>,
-    lack: &str,
+    target: &PathArg<'_>,
+    error_suffix: &str,
     plan: Plan<'_, '_>,
 ) -> Result<(), Error> {
     let outcomes = edit(ctx, target, plan)?;
-    match target.path.is_legacy() {
-        true => last(outcomes, target, lack)?.write(&mut ctx.client.reply),
-        false => write_all(outcomes, &mut ctx.client.reply),
+    if target.path.is_legacy() {
+        last(outcomes, target, error_suffix)?.write(&mut ctx.client.reply);
+    } else {
+        write_all(outcomes, &mut ctx.client.reply);
     }
     Ok(())
 }
 
-/// JSON.NUMINCRBY key path value, and its siblings. RESP2 gets JSON text, and RESP3 an array.
+/// JSON.NUMINCRBY, JSON.NUMMULTBY and JSON.NUMPOWBY. The reply is JSON text in RESP2, and an array
+/// in RESP3.
 pub fn calculate(
     ctx: &mut Context<'_>,
     operation: fn(Number, Number) -> Option<Number>,
 ) -> Result<(), Error> {
-    let (target, operand) = (Target::at(ctx, 2)?, Document::parse(ctx.args.at(3))?);
+    let target = PathArg::at(ctx, 2)?;
+    let operand = Document::parse(ctx.args.at(3))?;
     let operand = operand.root().as_number().ok_or_else(|| Error::err("bad input number"))?;
-    let outcomes = edit(ctx, &target, &|edits, place, node| {
+
+    let outcomes = edit(ctx, &target, &|edits, location, node| {
         let Some(old) = node.as_number() else { return Ok(Outcome::WrongType) };
         let new = operation(old, operand).ok_or_else(|| Error::err("result is not a number"))?;
-        edits.push(place, Change::SetNumber(new));
+        edits.push(location, Change::SetNumber(new));
         Ok(Outcome::Number(new))
     })?;
+
     let reply = &mut ctx.client.reply;
     if reply.protocol == Protocol::Resp3 {
         write_all(outcomes, reply);
@@ -123,14 +142,15 @@ fn numbers_text(outcomes: &[Outcome]) -> Vec<u8> {
 
 pub fn toggle(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_args_max(ctx, 3)?;
-    let target = Target::at(ctx, 2)?;
-    update(ctx, &target, NO_BOOLEAN, &|edits, place, node| {
-        let View::Bool(old) = node.view() else { return Ok(Outcome::WrongType) };
-        edits.push(place, Change::Replace(Node::boolean(!old)));
-        Ok(match target.path.is_legacy() {
-            true => Outcome::Text(Node::boolean(!old).to_text()),
-            false => Outcome::count(usize::from(!old)),
-        })
+    let target = PathArg::at(ctx, 2)?;
+    update(ctx, &target, NO_BOOLEAN, &|edits, location, node| {
+        let JsonView::Bool(old) = node.view() else { return Ok(Outcome::WrongType) };
+        edits.push(location, Change::Replace(JsonRef::boolean(!old)));
+        if target.path.is_legacy() {
+            Ok(Outcome::Text(JsonRef::boolean(!old).to_text()))
+        } else {
+            Ok(Outcome::count(usize::from(!old)))
+        }
     })
 }
 
@@ -138,12 +158,13 @@ pub fn toggle(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub fn strappend(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_args_max(ctx, 4)?;
     let count = ctx.args.len();
-    let target = Target::at(ctx, if count == 4 { 2 } else { count })?;
+    let target = PathArg::at(ctx, if count == 4 { 2 } else { count })?;
     let value = Document::parse(ctx.args.at(count - 1))?;
     let tail = value.root().as_string().ok_or_else(|| wrong_type("string", value.root()))?;
-    update(ctx, &target, NO_STRING, &|edits, place, node| {
+
+    update(ctx, &target, NO_STRING, &|edits, location, node| {
         let Some(old) = node.as_string() else { return Ok(Outcome::WrongType) };
-        edits.push(place, Change::Append(tail));
+        edits.push(location, Change::Append(tail));
         Ok(Outcome::count(old.len() + tail.len()))
     })
 }
@@ -161,40 +182,46 @@ pub fn arrinsert(ctx: &mut Context<'_>) -> Result<(), Error> {
 fn insert(ctx: &mut Context<'_>, index: Option<i64>, first_value: usize) -> Result<(), Error> {
     let values: Vec<_> =
         ctx.args.iter_from(first_value).map(Document::parse).collect::<Result<_, _>>()?;
-    update(ctx, &Target::at(ctx, 2)?, NO_ARRAY, &|edits, place, node| {
-        let Some(len) = node.as_array().map(|it| it.len()) else { return Ok(Outcome::WrongType) };
+    update(ctx, &PathArg::at(ctx, 2)?, NO_ARRAY, &|edits, location, node| {
+        let Some(len) = node.as_array().map(|array| array.len()) else {
+            return Ok(Outcome::WrongType);
+        };
         let position = index.map_or(len as i64, |index| from_start(index, len));
         if !(0..=len as i64).contains(&position) {
             return Err(Error::err("index out of bounds"));
         }
-        edits.push_inside(&place, position as usize, Change::Insert(&values));
+        edits.push_inside(&location, position as usize, Change::Insert(&values));
         Ok(Outcome::count(len + values.len()))
     })
 }
 
-/// JSON.ARRPOP key [path [index]]. An index outside of the array means its nearest end.
+/// JSON.ARRPOP key [path [index]]. An out-of-range index is clamped to the nearest end.
 pub fn arrpop(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_args_max(ctx, 4)?;
     let index = ctx.args.get(3).map_or(Ok(-1), parse_i64)?;
-    update(ctx, &Target::at(ctx, 2)?, NO_ARRAY, &|edits, place, node| {
+    update(ctx, &PathArg::at(ctx, 2)?, NO_ARRAY, &|edits, location, node| {
         let Some(array) = node.as_array() else { return Ok(Outcome::WrongType) };
         let len = array.len();
         let position = from_start(index, len).min(len as i64 - 1).max(0) as usize;
         let Some(element) = array.get(position) else { return Ok(Outcome::Null) };
-        edits.push_inside(&place, position, Change::Remove(1));
+        edits.push_inside(&location, position, Change::Remove(1));
         Ok(Outcome::Text(element.to_text()))
     })
 }
 
 /// JSON.ARRTRIM key path start stop. The range includes `stop`.
 pub fn arrtrim(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (start, stop) = (parse_i64(ctx.args.at(3))?, parse_i64(ctx.args.at(4))?);
-    update(ctx, &Target::at(ctx, 2)?, NO_ARRAY, &|edits, place, node| {
-        let Some(len) = node.as_array().map(|it| it.len()) else { return Ok(Outcome::WrongType) };
+    let start = parse_i64(ctx.args.at(3))?;
+    let stop = parse_i64(ctx.args.at(4))?;
+    update(ctx, &PathArg::at(ctx, 2)?, NO_ARRAY, &|edits, location, node| {
+        let Some(len) = node.as_array().map(|array| array.len()) else {
+            return Ok(Outcome::WrongType);
+        };
         let position = |index| from_start(index, len).clamp(0, len as i64) as usize;
         let kept = position(start)..(position(stop) + 1).clamp(position(start), len);
-        for removed in [0..kept.start, kept.end..len].into_iter().filter(|it| !it.is_empty()) {
-            edits.push_inside(&place, removed.start, Change::Remove(removed.len()));
+        for removed in [0..kept.start, kept.end..len].into_iter().filter(|range| !range.is_empty())
+        {
+            edits.push_inside(&location, removed.start, Change::Remove(removed.len()));
         }
         Ok(Outcome::count(kept.len()))
     })

@@ -1,7 +1,11 @@
-//! The catalog has all that clients have defined: indexes, aliases and dictionaries.
+//! The catalog of everything that clients have defined: indexes, aliases and dictionaries.
 //!
-//! The *text* of an entry is the commands that create it, in RESP. Files, shared items and backups
-//! carry this text. A handler only computes [`Edit`]s, so one node and a cluster share its code.
+//! Each entry is stored as its *text*: the RESP encoding of the commands that create it. RDB and
+//! AOF files, cluster-wide items and backups all carry this text. Command handlers only compute
+//! [`CatalogEdit`]s and do not apply them, so the same handlers work with and without a cluster.
+//!
+//! *Cluster-wide items* are the named values that all nodes of a cluster share; `shared_items.rs`
+//! maps entries to them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,12 +13,13 @@ use std::sync::Arc;
 use base::numbers::parse_i64;
 use base::resp::{Encoded, Error, OwnedArgs, Scanner, write_command};
 
-/// The longest text of an entry. It fits into a shared item.
+/// The maximum length of an entry's text, chosen so that it fits into a cluster-wide item.
 const TEXT_BYTES_MAX: usize = 500_000;
 
-/// An alias comes after its index, so the texts can run in this order.
+/// The type of a catalog entry. Indexes sort before aliases, so replaying the entries in order
+/// creates each index before the aliases that refer to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum CatalogKind {
     /// `FT.CREATE name ...`, and an `FT.SYNUPDATE name ...` for each change of its synonyms.
     Index,
     /// `FT.ALIASADD name index`
@@ -23,14 +28,15 @@ pub enum Kind {
     Dictionary,
 }
 
-impl Kind {
-    const ALL: [Kind; 3] = [Kind::Index, Kind::Alias, Kind::Dictionary];
+impl CatalogKind {
+    const ALL: [CatalogKind; 3] = [CatalogKind::Index, CatalogKind::Alias, CatalogKind::Dictionary];
 
+    /// The name of this kind within an encoded [`CatalogName`].
     fn word(self) -> &'static str {
         ["index", "alias", "dictionary"][self as usize]
     }
 
-    /// The first command of a text.
+    /// Returns the name of the command with which the text of such an entry starts.
     pub fn command(self) -> &'static [u8] {
         ["FT.CREATE", "FT.ALIASADD", "FT.DICTADD"][self as usize].as_bytes()
     }
@@ -39,32 +45,35 @@ impl Kind {
 /// The command that may follow FT.CREATE in a text.
 pub const SYNUPDATE: &[u8] = b"FT.SYNUPDATE";
 
+/// The key of a catalog entry. Each database has a separate namespace for each kind of entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Name {
+pub struct CatalogName {
     pub db: usize,
-    pub kind: Kind,
+    pub kind: CatalogKind,
     pub bytes: Box<[u8]>,
 }
 
 /// The new text of an entry, or `None` for its removal.
-pub type Edit = (Name, Option<Vec<u8>>);
+pub type CatalogEdit = (CatalogName, Option<Vec<u8>>);
 
-impl Name {
-    pub fn new(db: usize, kind: Kind, bytes: &[u8]) -> Name {
-        Name { db, kind, bytes: bytes.into() }
+impl CatalogName {
+    pub fn new(db: usize, kind: CatalogKind, bytes: &[u8]) -> CatalogName {
+        CatalogName { db, kind, bytes: bytes.into() }
     }
 
-    /// For example `0/index/books`.
+    /// Encodes the name as `<db>/<kind>/<name>`, for example `0/index/books`.
     pub fn encode(&self) -> Vec<u8> {
         [format!("{}/{}/", self.db, self.kind.word()).as_bytes(), &self.bytes].concat()
     }
 
-    /// Returns `None` also for a kind of a later release.
-    pub fn parse(encoded: &[u8]) -> Option<Name> {
+    /// The inverse of [`Self::encode`]. Returns `None` if the name is malformed or has a kind that
+    /// was introduced by a later release.
+    pub fn parse(encoded: &[u8]) -> Option<CatalogName> {
         let mut parts = encoded.splitn(3, |&byte| byte == b'/');
-        let (db, word) = (parse_i64(parts.next()?)?.try_into().ok()?, parts.next()?);
-        let kind = Kind::ALL.into_iter().find(|kind| kind.word().as_bytes() == word)?;
-        Some(Name::new(db, kind, parts.next()?))
+        let db = parse_i64(parts.next()?)?.try_into().ok()?;
+        let word = parts.next()?;
+        let kind = CatalogKind::ALL.into_iter().find(|kind| kind.word().as_bytes() == word)?;
+        Some(CatalogName::new(db, kind, parts.next()?))
     }
 
     /// Encodes a command with this name as its first argument.
@@ -75,69 +84,78 @@ impl Name {
         text
     }
 
-    /// Splits a text into its commands. Each has at least three words. Refuses commands that do not
-    /// belong to this entry, because a text may come from a damaged file.
+    /// Splits the text of this entry into its commands, each of which has at least three words.
+    ///
+    /// Fails if the text is too long, is malformed, or contains a command that does not belong to
+    /// this entry. We check this because the text may come from a corrupt file.
     pub fn commands(&self, mut text: &[u8]) -> Result<Vec<OwnedArgs>, Error> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(Error::err(format_args!(
                 "A definition has at most {TEXT_BYTES_MAX} bytes"
             )));
         }
+
         let mut commands = Vec::new();
         while commands.is_empty() || !text.is_empty() {
-            let is_later = !commands.is_empty() && self.kind == Kind::Index;
-            let head = [if is_later { SYNUPDATE } else { self.kind.command() }, &self.bytes];
-            let words = take_words(&mut text).filter(|it| it.len() > 2 && it.starts_with(&head));
-            let words = words.ok_or_else(|| Error::err("The definition is damaged"))?;
+            let is_update = !commands.is_empty() && self.kind == CatalogKind::Index;
+            let expected_start =
+                [if is_update { SYNUPDATE } else { self.kind.command() }, &self.bytes];
+            let words = take_words(&mut text)
+                .filter(|words| words.len() > 2 && words.starts_with(&expected_start))
+                .ok_or_else(|| Error::err("The definition is corrupt"))?;
             commands.push(OwnedArgs::from_parts(words.into_iter()));
         }
         Ok(commands)
     }
 }
 
-/// Takes an array of strings from the front of `text`.
+/// Removes one RESP array of strings from the front of `text` and returns its elements. Returns
+/// `None` if `text` does not start with such an array.
 pub fn take_words<'a>(text: &mut &'a [u8]) -> Option<Vec<&'a [u8]>> {
     let length = Scanner::default().scan(text).ok()??;
     Encoded(text.split_off(..length)?).elements().map(Encoded::string).collect()
 }
 
-/// Each text has passed [`Name::commands`].
+/// Maps each name to the text of its entry. Every text has been validated by
+/// [`CatalogName::commands`].
 #[derive(Debug, Default)]
-pub struct Catalog(pub(super) BTreeMap<Name, Arc<[u8]>>);
+pub struct Catalog(pub(super) BTreeMap<CatalogName, Arc<[u8]>>);
 
 impl Catalog {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
+    /// Returns the highest database number that has an entry.
     pub fn last_db(&self) -> Option<usize> {
         self.0.last_key_value().map(|(name, _)| name.db)
     }
 
-    pub fn text(&self, name: &Name) -> Option<&[u8]> {
+    pub fn text(&self, name: &CatalogName) -> Option<&[u8]> {
         self.0.get(name).map(AsRef::as_ref)
     }
 
-    /// The words after the name in the first command of an entry.
-    pub fn words(&self, name: &Name) -> Option<Vec<&[u8]>> {
+    /// Returns the arguments that follow the name in the first command of an entry.
+    pub fn words(&self, name: &CatalogName) -> Option<Vec<&[u8]>> {
         Some(take_words(&mut self.text(name)?)?.split_off(2))
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&Name, &Arc<[u8]>)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&CatalogName, &Arc<[u8]>)> {
         self.0.iter()
     }
 
-    pub fn names(&self, db: usize, kind: Kind) -> impl Iterator<Item = &Name> {
-        let later = self.0.range(Name::new(db, kind, b"")..).map(|(name, _)| name);
-        later.take_while(move |name| (name.db, name.kind) == (db, kind))
+    pub fn names(&self, db: usize, kind: CatalogKind) -> impl Iterator<Item = &CatalogName> {
+        let from_first = self.0.range(CatalogName::new(db, kind, b"")..).map(|(name, _)| name);
+        from_first.take_while(move |name| (name.db, name.kind) == (db, kind))
     }
 
-    /// The index for which an alias stands.
-    pub fn target(&self, alias: &Name) -> Option<Name> {
-        Some(Name::new(alias.db, Kind::Index, self.words(alias)?[0]))
+    /// Returns the name of the index to which an alias refers.
+    pub fn target(&self, alias: &CatalogName) -> Option<CatalogName> {
+        Some(CatalogName::new(alias.db, CatalogKind::Index, self.words(alias)?[0]))
     }
 
-    pub fn aliases<'a>(&'a self, index: &'a Name) -> impl Iterator<Item = &'a Name> {
-        self.names(index.db, Kind::Alias).filter(|it| self.target(it).as_ref() == Some(index))
+    pub fn aliases<'a>(&'a self, index: &'a CatalogName) -> impl Iterator<Item = &'a CatalogName> {
+        self.names(index.db, CatalogKind::Alias)
+            .filter(|alias| self.target(alias).as_ref() == Some(index))
     }
 }

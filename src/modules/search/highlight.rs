@@ -1,5 +1,5 @@
-//! HIGHLIGHT and SUMMARIZE of FT.SEARCH: puts tags around the matching words of a text, and cuts
-//! the text down to their surroundings.
+//! The HIGHLIGHT and SUMMARIZE options of FT.SEARCH. HIGHLIGHT wraps the matching words of a text
+//! in tags, and SUMMARIZE cuts the text down to the fragments around them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -9,18 +9,20 @@ use base::resp::{Cursor, Error};
 
 use crate::matcher::Matcher;
 use crate::schema::arguments::{count, error, list, shown, value};
-use crate::schema::{Definition, IndexFlags, Kind, text};
+use crate::schema::{FieldType, IndexDefinition, IndexFlags, text};
 
-/// A tag or a separator is repeated for each match, so its length multiplies that of the reply.
+/// The maximum length of a tag or a separator. These are repeated for each match, so a long one
+/// would multiply the size of the reply.
 const MARKUP_BYTES_MAX: usize = 256;
 
+/// The parsed options: `tags` is set by HIGHLIGHT, and `summary` by SUMMARIZE.
 #[derive(Clone, Debug, Default)]
 pub struct Highlighter {
     tags: Option<Tags>,
     summary: Option<Summary>,
 }
 
-/// The names after FIELDS. An empty set stands for all fields.
+/// The field names given after FIELDS. An empty set means all fields.
 type Fields = BTreeSet<Vec<u8>>;
 
 #[derive(Clone, Debug)]
@@ -33,14 +35,15 @@ struct Tags {
 #[derive(Clone, Debug)]
 struct Summary {
     fields: Fields,
+    /// The maximum number of fragments (FRAGS).
     fragments: usize,
-    /// The words around a match, on both sides together.
+    /// The total number of words before and after a match.
     context_words: usize,
     separator: Vec<u8>,
 }
 
 impl Highlighter {
-    /// Takes HIGHLIGHT or SUMMARIZE with its values. Returns false if neither comes next.
+    /// Consumes HIGHLIGHT or SUMMARIZE and its arguments. Returns false if neither comes next.
     pub fn parse_option(&mut self, cursor: &mut Cursor<'_>) -> Result<bool, Error> {
         if cursor.take_word("HIGHLIGHT") {
             self.tags = Some(Tags::parse(cursor)?);
@@ -52,10 +55,10 @@ impl Highlighter {
         Ok(true)
     }
 
-    /// Fails if the options do not fit the index.
-    pub fn check(&self, definition: &Definition) -> Result<(), Error> {
-        let of_tags = self.tags.iter().map(|tags| &tags.fields);
-        for fields in of_tags.chain(self.summary.iter().map(|summary| &summary.fields)) {
+    /// Fails if the index does not support highlighting, or if FIELDS names an unknown field.
+    pub fn check(&self, definition: &IndexDefinition) -> Result<(), Error> {
+        let tag_fields = self.tags.iter().map(|tags| &tags.fields);
+        for fields in tag_fields.chain(self.summary.iter().map(|summary| &summary.fields)) {
             if definition.flags.intersects(IndexFlags::NOHL | IndexFlags::NOOFFSETS) {
                 return Err(error("Cannot use HIGHLIGHT or SUMMARIZE with NOOFFSETS or NOHL"));
             }
@@ -66,39 +69,43 @@ impl Highlighter {
         Ok(())
     }
 
-    /// Returns what the reply shows for the value of a field, or `None` if the value stays.
+    /// Returns the highlighted or summarized text of a field, or `None` if neither option applies
+    /// to it.
     pub fn apply(
         &self,
         matcher: &Matcher,
-        definition: &Definition,
+        definition: &IndexDefinition,
         field: usize,
         text: &[u8],
     ) -> Option<Vec<u8>> {
-        let Kind::Text { .. } = definition.fields[field].kind else { return None };
+        let FieldType::Text { .. } = definition.fields[field].kind else { return None };
         let name = &definition.fields[field].name;
-        let is_among = |fields: &Fields| fields.is_empty() || fields.contains(name);
-        let tags = self.tags.as_ref().filter(|tags| is_among(&tags.fields));
-        let summary = self.summary.as_ref().filter(|summary| is_among(&summary.fields));
+        let is_selected = |fields: &Fields| fields.is_empty() || fields.contains(name);
+        let tags = self.tags.as_ref().filter(|tags| is_selected(&tags.fields));
+        let summary = self.summary.as_ref().filter(|summary| is_selected(&summary.fields));
         if tags.is_none() && summary.is_none() {
             return None;
         }
-        let marks = matcher.marks(definition, field, text);
-        let parts = match summary {
-            Some(summary) => summary.fragments(text, &marks),
+
+        let matches = matcher.matching_words(definition, field, text);
+        let fragments = match summary {
+            Some(summary) => summary.fragments(text, &matches),
             None => Vec::from_iter(Some(0..text.len())),
         };
+
         let mut out = Vec::new();
-        for mut part in parts {
+        for mut fragment in fragments {
             if let Some(tags) = tags {
-                for mark in marks_in(&marks, &part) {
-                    let (before, word) = (&text[part.start..mark.start], &text[mark.clone()]);
+                for matched in matches_in(&matches, &fragment) {
+                    let before = &text[fragment.start..matched.start];
+                    let word = &text[matched.clone()];
                     out.extend([before, &tags.open, word, &tags.close].concat());
-                    part.start = mark.end;
+                    fragment.start = matched.end;
                 }
             }
-            out.extend(&text[part]);
+            out.extend(&text[fragment]);
             if let Some(summary) = summary
-                && !marks.is_empty()
+                && !matches.is_empty()
             {
                 out.extend(&summary.separator);
             }
@@ -123,8 +130,9 @@ impl Tags {
 
 impl Summary {
     fn parse(cursor: &mut Cursor<'_>) -> Result<Summary, Error> {
-        let (fields, separator) = (parse_fields(cursor)?, b"... ".into());
-        let mut summary = Summary { fields, fragments: 3, context_words: 20, separator };
+        let fields = parse_fields(cursor)?;
+        let mut summary =
+            Summary { fields, fragments: 3, context_words: 20, separator: b"... ".into() };
         loop {
             if cursor.take_word("FRAGS") {
                 summary.fragments = count(cursor, "FRAGS")?;
@@ -138,32 +146,40 @@ impl Summary {
         }
     }
 
-    /// Returns the stretches with the most marks. Without marks, returns the beginning of the text.
-    fn fragments(&self, text: &[u8], marks: &[Range<usize>]) -> Vec<Range<usize>> {
-        if marks.is_empty() {
-            let cut = text::words(text).nth(self.context_words.saturating_mul(self.fragments));
-            let head = cut.map_or(text, |word| text[..word.start].trim_ascii_end());
+    /// Returns the byte ranges of the fragments with the most matches. If there are no matches,
+    /// returns the start of the text.
+    fn fragments(&self, text: &[u8], matches: &[Range<usize>]) -> Vec<Range<usize>> {
+        if matches.is_empty() {
+            let first_omitted =
+                text::words(text).nth(self.context_words.saturating_mul(self.fragments));
+            let head = first_omitted.map_or(text, |word| text[..word.start].trim_ascii_end());
             return Vec::from_iter(Some(0..head.len()));
         }
-        let (words, side) = (Vec::from_iter(text::words(text)), self.context_words / 2);
-        let (mut fragments, mut end) = (Vec::new(), 0);
-        for mark in marks {
-            let nth = words.partition_point(|word| word.start < mark.start);
+
+        let words = Vec::from_iter(text::words(text));
+        let words_per_side = self.context_words / 2;
+        let mut fragments = Vec::new();
+        // The index of the first word after the last fragment. Fragments never overlap.
+        let mut end = 0;
+        for matched in matches {
+            let nth = words.partition_point(|word| word.start < matched.start);
             if nth >= end {
-                let first = nth.saturating_sub(side).max(end);
-                end = words.len().min(nth + side + 1);
+                let first = nth.saturating_sub(words_per_side).max(end);
+                end = words.len().min(nth + words_per_side + 1);
                 fragments.push(words[first].start..words[end - 1].end);
             }
         }
-        fragments.sort_by_key(|fragment| Reverse(marks_in(marks, fragment).len()));
+
+        fragments.sort_by_key(|fragment| Reverse(matches_in(matches, fragment).len()));
         fragments.truncate(self.fragments);
         fragments
     }
 }
 
-fn marks_in<'a>(marks: &'a [Range<usize>], part: &Range<usize>) -> &'a [Range<usize>] {
-    let before = |offset| marks.partition_point(|mark| mark.start < offset);
-    &marks[before(part.start)..before(part.end)]
+/// Returns the matches that start within the byte range `part`. `matches` must be sorted.
+fn matches_in<'a>(matches: &'a [Range<usize>], part: &Range<usize>) -> &'a [Range<usize>] {
+    let before = |offset| matches.partition_point(|matched| matched.start < offset);
+    &matches[before(part.start)..before(part.end)]
 }
 
 fn parse_fields(cursor: &mut Cursor<'_>) -> Result<Fields, Error> {

@@ -1,80 +1,100 @@
-//! All indexes of a node. They follow the catalog and the journal.
+//! The set of all indexes on a node.
+//!
+//! [`Indexes`] creates and drops indexes as the catalog changes, routes key changes from the
+//! journal to the indexes with a matching prefix, and drives their background work: backfills,
+//! sweeps for hidden slots, and the exchange of work with the HNSW builder.
+//!
+//! The *journal* is the keyspace's list of changed keys. A *backfill* indexes the keys that existed
+//! before an index did. A *sweep* finds the documents in *hidden* slots, whose keys this node
+//! stores but does not show to clients. Both run in steps that are bounded by a [`WorkBudget`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::resp::Error;
 use storage::keyspace::Keyspace;
-use storage::keyspace::journal::{Change, Changes};
+use storage::keyspace::journal::{KeyChange, KeyChanges};
 
-use super::catalog::{Catalog, Kind, Name};
-use super::index::{Index, Layout, Serial};
-use super::vectors::Linker;
-use super::work::Allowance;
+use super::catalog::{Catalog, CatalogKind, CatalogName};
+use super::index::{Index, IndexLayout, IndexSerial};
+use super::vectors::HnswBuilder;
+use super::work::WorkBudget;
 
-/// How often the loop looks for the results of the linker.
-const LINKER_INTERVAL: Duration = Duration::from_millis(3);
+/// How often the event loop polls the HNSW builder while it has work.
+const BUILDER_POLL_INTERVAL: Duration = Duration::from_millis(3);
+/// The cost of visiting one bucket of the keyspace, excluding the cost of indexing its keys.
+const BUCKET_UNITS: usize = 100;
 
-/// Large things that another thread should free.
+/// Large objects that are waiting to be freed on a background thread.
 pub type Garbage = Vec<Box<dyn Send>>;
 
+/// The catalog, one [`Index`] for each of its index entries, and their pending background work.
 #[derive(Default)]
 pub struct Indexes {
     catalog: Catalog,
-    all: BTreeMap<Serial, Box<Index>>,
-    by_name: BTreeMap<Name, Serial>,
-    by_prefix: Prefixes,
-    last_serial: Serial,
-    /// The indexes that may lack keys, or may not know their hidden documents.
-    incomplete: BTreeSet<Serial>,
-    /// By database.
-    scans: BTreeMap<usize, Scan>,
-    /// The indexes that may have work for the linker.
-    linking: BTreeSet<Serial>,
-    /// Whether the writers of some index must wait for the linker.
+    /// Owns the indexes. The other collections refer to them by serial.
+    all: BTreeMap<IndexSerial, Box<Index>>,
+    by_name: BTreeMap<CatalogName, IndexSerial>,
+    by_prefix: PrefixMap,
+    last_serial: IndexSerial,
+    /// The indexes that may have an unfinished backfill or sweep.
+    incomplete: BTreeSet<IndexSerial>,
+    /// The running backfills, by database.
+    backfills: BTreeMap<usize, Backfill>,
+    /// The indexes that may have work for the HNSW builder.
+    with_vector_backlog: BTreeSet<IndexSerial>,
+    /// Whether the writers of some index must wait for the HNSW builder to catch up.
     is_behind: bool,
-    linker: Linker,
+    builder: HnswBuilder,
     pub garbage: Garbage,
-    /// In a cluster: the digest of the shared items that the catalog equals, if that is known.
+    /// In a cluster, the digest of the cluster-wide items with which the catalog is in sync. `None`
+    /// if they must be compared again.
     pub items_digest: Option<u64>,
 }
 
-/// One walk over the keys of a database, for all indexes that have waited at its beginning.
+/// One pass over the keys of a database. It is shared by all indexes that were waiting for a
+/// backfill when it started; indexes created later wait for the next pass.
 #[derive(Default)]
-struct Scan {
-    members: BTreeSet<Serial>,
+struct Backfill {
+    /// The indexes that this pass fills. If it is empty, no pass is running.
+    members: BTreeSet<IndexSerial>,
+    /// The position in the keyspace, like the cursor of SCAN.
     cursor: u64,
+    /// The number of keys visited so far, for estimating the progress.
     visited: usize,
 }
 
-/// Finds the indexes of a key with one lookup for each length of a prefix. Some applications have
-/// thousands of indexes.
+/// Maps key prefixes to indexes. The prefixes are grouped by database and length, so finding the
+/// indexes of a key takes one lookup per distinct length. That matters because some applications
+/// have thousands of indexes.
 #[derive(Default)]
-struct Prefixes(BTreeMap<(usize, usize), OfOneLength>);
+struct PrefixMap(BTreeMap<(usize, usize), PrefixesOfOneLength>);
 
-type OfOneLength = BTreeMap<Box<[u8]>, BTreeSet<Serial>>;
+type PrefixesOfOneLength = BTreeMap<Box<[u8]>, BTreeSet<IndexSerial>>;
 
-impl Prefixes {
-    fn set(&mut self, index: &Index, is_listed: bool) {
+impl PrefixMap {
+    /// Registers or unregisters all prefixes of an index.
+    fn set(&mut self, index: &Index, is_registered: bool) {
         for prefix in index.layout().prefixes() {
-            let place = (index.name.db, prefix.len());
-            let of_length = self.0.entry(place).or_default();
-            let serials = of_length.entry(prefix.into()).or_default();
-            _ = if is_listed {
-                serials.insert(index.serial)
+            let group = (index.name.db, prefix.len());
+            let prefixes = self.0.entry(group).or_default();
+            let serials = prefixes.entry(prefix.into()).or_default();
+            if is_registered {
+                serials.insert(index.serial);
             } else {
-                serials.remove(&index.serial)
-            };
-            if serials.is_empty() {
-                of_length.remove(prefix);
+                serials.remove(&index.serial);
             }
-            if of_length.is_empty() {
-                self.0.remove(&place);
+
+            if serials.is_empty() {
+                prefixes.remove(prefix);
+            }
+            if prefixes.is_empty() {
+                self.0.remove(&group);
             }
         }
     }
 
-    fn of_key(&self, db: usize, key: &[u8]) -> impl Iterator<Item = Serial> {
+    fn of_key(&self, db: usize, key: &[u8]) -> impl Iterator<Item = IndexSerial> {
         let lengths = self.0.range((db, 0)..=(db, key.len()));
         lengths.filter_map(|(&(_, len), prefixes)| prefixes.get(&key[..len])).flatten().copied()
     }
@@ -88,34 +108,45 @@ impl Indexes {
 
     /// Finds an index by its name or by an alias.
     pub fn find(&self, db: usize, name: &[u8]) -> Option<&Index> {
-        let by_alias =
-            || self.by_name.get(&self.catalog.target(&Name::new(db, Kind::Alias, name))?);
-        self.get(*self.by_name.get(&Name::new(db, Kind::Index, name)).or_else(by_alias)?)
+        let by_alias = || {
+            self.by_name.get(&self.catalog.target(&CatalogName::new(
+                db,
+                CatalogKind::Alias,
+                name,
+            ))?)
+        };
+        self.get(
+            *self.by_name.get(&CatalogName::new(db, CatalogKind::Index, name)).or_else(by_alias)?,
+        )
     }
 
-    pub fn get(&self, serial: Serial) -> Option<&Index> {
+    pub fn get(&self, serial: IndexSerial) -> Option<&Index> {
         self.all.get(&serial).map(Box::as_ref)
     }
 
+    /// Returns an index for modification. The caller may change its vectors, so the index is
+    /// included in the next poll of the HNSW builder.
+    ///
     /// # Panics
-    /// If the index is dropped.
-    pub fn edit(&mut self, serial: Serial) -> &mut Index {
-        self.linking.insert(serial);
+    /// If the index has been dropped.
+    pub fn edit(&mut self, serial: IndexSerial) -> &mut Index {
+        self.with_vector_backlog.insert(serial);
         self.all.get_mut(&serial).expect("the index exists")
     }
 
-    /// All indexes, in the order of their databases and names.
+    /// Iterates over all indexes, ordered by database and name.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Index> {
         self.by_name.values().map(|serial| &*self.all[serial])
     }
 
-    /// Sets or removes an entry of the catalog. After an error, nothing has changed.
-    pub fn define(&mut self, name: &Name, text: Option<&[u8]>) -> Result<(), Error> {
+    /// Sets a catalog entry, or removes it if `text` is `None`, and updates the indexes to match.
+    /// Fails without changing anything if the text is invalid.
+    pub fn define(&mut self, name: &CatalogName, text: Option<&[u8]>) -> Result<(), Error> {
         match text {
             _ if text == self.catalog.text(name) => {}
             None => self.remove(name),
             Some(text) => {
-                if let Some(layout) = Layout::of_entry(name, text)? {
+                if let Some(layout) = IndexLayout::of_entry(name, text)? {
                     self.define_index(name, layout);
                 }
                 self.catalog.0.insert(name.clone(), text.into());
@@ -125,11 +156,12 @@ impl Indexes {
         Ok(())
     }
 
-    fn define_index(&mut self, name: &Name, layout: Layout) {
+    /// Extends the existing index if the new layout only adds to it, and otherwise replaces it.
+    fn define_index(&mut self, name: &CatalogName, layout: IndexLayout) {
         match self.by_name.get(name) {
             Some(&serial) if layout.extends(self.all[&serial].layout()) => {
                 self.edit(serial).extend(layout);
-                self.leave_scan(name.db, serial);
+                self.leave_backfill(name.db, serial);
                 self.incomplete.insert(serial);
             }
             _ => {
@@ -139,6 +171,8 @@ impl Indexes {
         }
     }
 
+    /// Registers an index under a new serial, which invalidates any queries that were running on
+    /// it.
     fn add(&mut self, mut index: Box<Index>) {
         self.last_serial += 1;
         index.serial = self.last_serial;
@@ -148,47 +182,58 @@ impl Indexes {
         self.all.insert(index.serial, index);
     }
 
-    fn take(&mut self, name: &Name) -> Option<Box<Index>> {
+    /// Unregisters an index and returns it. Its catalog entry is left alone.
+    fn take(&mut self, name: &CatalogName) -> Option<Box<Index>> {
         let index = self.all.remove(&self.by_name.remove(name)?)?;
         self.by_prefix.set(&index, false);
         self.incomplete.remove(&index.serial);
-        self.linking.remove(&index.serial);
-        self.leave_scan(name.db, index.serial);
+        self.with_vector_backlog.remove(&index.serial);
+        self.leave_backfill(name.db, index.serial);
         Some(index)
     }
 
-    pub fn remove(&mut self, name: &Name) {
+    pub fn remove(&mut self, name: &CatalogName) {
         self.catalog.0.remove(name);
         if let Some(index) = self.take(name) {
             self.garbage.push(index);
         }
     }
 
-    /// Drops all entries, and takes those of `others`.
-    pub fn replace(&mut self, others: Indexes) {
+    /// Replaces all catalog entries and indexes with those of `replacement`.
+    pub fn replace(&mut self, replacement: Indexes) {
         let old = std::mem::take(&mut self.catalog);
-        old.0.keys().for_each(|name| self.remove(name));
-        others.all.into_values().for_each(|index| self.add(index));
-        (self.catalog, self.items_digest) = (others.catalog, None);
+        for name in old.0.keys() {
+            self.remove(name);
+        }
+
+        for index in replacement.all.into_values() {
+            self.add(index);
+        }
+        self.catalog = replacement.catalog;
+        self.items_digest = None;
     }
 }
 
-/// Changes of keys.
+/// Applying key changes.
 impl Indexes {
-    pub fn follow(&mut self, changes: &Changes, keyspace: &Keyspace) {
+    /// Applies a batch of journal entries to the affected indexes.
+    pub fn follow(&mut self, changes: &KeyChanges, keyspace: &Keyspace) {
         if self.catalog.is_empty() {
             return;
         }
         #[cfg(debug_assertions)]
-        let _any_key = storage::keyspace::audit::Scope::unlimited();
+        let _any_key = storage::keyspace::audit::AuditScope::unlimited();
+
         let mut last_key = None;
         for (change, key) in changes.iter() {
             match change {
-                Change::Key { db, .. } if last_key.replace((db, key)) == Some((db, key)) => {}
-                Change::Key { db, .. } => self.follow_key(db, key, keyspace),
-                Change::Cleared { db } => self.rebuild(db),
-                Change::Swapped(first, second) => self.swap(first, second),
-                Change::Hidden => self.with_all(Index::begin_sweep),
+                // A key is indexed from its current value, so consecutive changes need only one
+                // read.
+                KeyChange::Key { db, .. } if last_key.replace((db, key)) == Some((db, key)) => {}
+                KeyChange::Key { db, .. } => self.follow_key(db, key, keyspace),
+                KeyChange::Cleared { db } => self.rebuild(db),
+                KeyChange::Swapped(first, second) => self.swap(first, second),
+                KeyChange::Hidden => self.begin_on_all(Index::begin_sweep),
             }
         }
     }
@@ -198,33 +243,37 @@ impl Indexes {
             let index = self.all.get_mut(&serial).expect("a listed index exists");
             index.follow_key(key, keyspace);
             if index.vectors.backlog() > 0 {
-                self.linking.insert(serial);
+                self.with_vector_backlog.insert(serial);
                 self.is_behind |= index.vectors.is_behind();
             }
         }
     }
 
+    /// Restarts all indexes of a database that has been flushed.
     fn rebuild(&mut self, db: usize) {
-        for name in self.catalog.names(db, Kind::Index).cloned().collect::<Vec<_>>() {
+        for name in self.catalog.names(db, CatalogKind::Index).cloned().collect::<Vec<_>>() {
             let mut index = self.take(&name).expect("each entry has its index");
-            // An index without documents may have come with the new keys, and with its graph.
+            // Keep an index that has no documents: it may have just been loaded along with the new
+            // keys, and would lose its saved graph.
             if index.documents.len() > 0 {
                 let empty = Box::new(Index::new(name, index.layout().clone()));
                 self.garbage.push(index);
                 index = empty;
             }
-            index.begin_scan();
+            index.begin_backfill();
             self.add(index);
         }
     }
 
-    /// The entries of a database stay with its keys, as in Valkey.
+    /// Handles SWAPDB. As in Valkey, the definitions of a database move with its keys.
     fn swap(&mut self, first: usize, second: usize) {
-        let is_swapped = |name: &Name, _: &mut _| name.db == first || name.db == second;
+        let is_swapped = |name: &CatalogName, _: &mut _| name.db == first || name.db == second;
         let entries: Vec<_> = self.catalog.0.extract_if(.., is_swapped).collect();
         let indexes: Vec<_> = entries.iter().filter_map(|(name, _)| self.take(name)).collect();
+
+        // `first + second - db` is the other one of the two databases.
         for (name, text) in entries {
-            self.catalog.0.insert(Name { db: first + second - name.db, ..name }, text);
+            self.catalog.0.insert(CatalogName { db: first + second - name.db, ..name }, text);
         }
         for mut index in indexes {
             index.name.db = first + second - index.name.db;
@@ -232,21 +281,24 @@ impl Indexes {
         }
     }
 
-    /// Call this if keys come without the journal.
-    pub fn scan_again(&mut self) {
-        self.scans.clear();
-        self.with_all(Index::begin_scan);
+    /// Backfills all indexes again. Call this after adding keys without recording them in the
+    /// journal.
+    pub fn restart_backfill(&mut self) {
+        self.backfills.clear();
+        self.begin_on_all(Index::begin_backfill);
     }
 
-    fn with_all(&mut self, begin_work: fn(&mut Index)) {
-        self.all.values_mut().for_each(|index| begin_work(index));
+    fn begin_on_all(&mut self, begin_work: fn(&mut Index)) {
+        for index in self.all.values_mut() {
+            begin_work(index);
+        }
         self.incomplete.extend(self.all.keys());
     }
 }
 
-/// Work in the background.
+/// Background work.
 impl Indexes {
-    /// Whether a turn has nothing to do for indexes.
+    /// Returns true if there are no definitions and there is no garbage to free.
     #[inline]
     pub fn is_unused(&self) -> bool {
         self.catalog.is_empty() && self.garbage.is_empty()
@@ -258,93 +310,115 @@ impl Indexes {
         !self.incomplete.is_empty()
     }
 
-    /// The time after which [`Indexes::link`] must run again.
+    /// Returns how long the event loop may wait before it calls [`Indexes::poll_builder`] again.
     #[inline]
-    pub fn linker_interval(&self) -> Duration {
-        if self.linking.is_empty() { Duration::MAX } else { LINKER_INTERVAL }
+    pub fn builder_poll_interval(&self) -> Duration {
+        if self.with_vector_backlog.is_empty() { Duration::MAX } else { BUILDER_POLL_INTERVAL }
     }
 
-    /// Whether an index has not seen all keys yet.
-    pub fn is_scanning(&self) -> bool {
-        self.incomplete.iter().any(|serial| self.all[serial].is_scanning())
+    /// Returns true if some index has not seen all existing keys yet.
+    pub fn is_backfilling(&self) -> bool {
+        self.incomplete.iter().any(|serial| self.all[serial].is_backfilling())
     }
 
-    /// From 0 to 1. It is 1 only after the scan.
-    pub fn scanned_share(&self, index: &Index, keyspace: &Keyspace) -> f64 {
-        let scan = self.scans.get(&index.name.db).filter(|it| it.members.contains(&index.serial));
-        let (visited, keys) = (scan.map_or(0, |it| it.visited), keyspace.dbsize(index.name.db));
-        if index.is_scanning() { (visited as f64 / keys.max(1) as f64).min(0.99) } else { 1.0 }
+    /// Estimates the progress of an index's backfill, from 0 to 1. It is 1 only when the backfill
+    /// has finished.
+    pub fn backfill_progress(&self, index: &Index, keyspace: &Keyspace) -> f64 {
+        if !index.is_backfilling() {
+            return 1.0;
+        }
+
+        let visited = match self.backfills.get(&index.name.db) {
+            Some(backfill) if backfill.members.contains(&index.serial) => backfill.visited,
+            _ => 0,
+        };
+        let keys = keyspace.dbsize(index.name.db);
+        (visited as f64 / keys.max(1) as f64).min(0.99)
     }
 
-    /// Continues all scans and sweeps. Returns whether they have ended.
-    pub fn complete_all(&mut self, keyspace: &Keyspace, allowance: &mut Allowance) -> bool {
+    /// Continues all backfills and sweeps. Returns true when all of them have finished.
+    pub fn complete_all(&mut self, keyspace: &Keyspace, budget: &mut WorkBudget) -> bool {
         while let Some(&serial) = self.incomplete.first() {
-            if !self.complete(serial, keyspace, allowance) {
+            if !self.complete(serial, keyspace, budget) {
                 return false;
             }
         }
         true
     }
 
-    /// The same for one index. The journal must be on.
+    /// Continues the backfill and the sweep of one index, and returns true when both have finished.
+    /// The journal must be enabled, or changes to keys that were already visited would be missed.
     pub fn complete(
         &mut self,
-        serial: Serial,
+        serial: IndexSerial,
         keyspace: &Keyspace,
-        allowance: &mut Allowance,
+        budget: &mut WorkBudget,
     ) -> bool {
-        while self.all[&serial].is_scanning() {
-            if allowance.is_spent() {
+        while self.all[&serial].is_backfilling() {
+            if budget.is_spent() {
                 return false;
             }
-            self.scan_bucket(self.all[&serial].name.db, keyspace, allowance);
+            self.backfill_bucket(self.all[&serial].name.db, keyspace, budget);
         }
-        let is_complete = self.edit(serial).sweep(keyspace, allowance);
+
+        let is_complete = self.edit(serial).sweep(keyspace, budget);
         if is_complete {
             self.incomplete.remove(&serial);
         }
         is_complete
     }
 
-    fn scan_bucket(&mut self, db: usize, keyspace: &Keyspace, allowance: &mut Allowance) {
-        let Indexes { all, by_prefix, incomplete, scans, .. } = self;
-        let scan = scans.entry(db).or_default();
-        if scan.members.is_empty() {
-            let waits = |serial: &Serial| all[serial].name.db == db && all[serial].is_scanning();
-            *scan = Scan {
-                members: incomplete.iter().copied().filter(waits).collect(),
-                ..Scan::default()
-            };
+    /// Indexes the keys in the next hash table bucket of a database, starting a new pass if none is
+    /// running.
+    fn backfill_bucket(&mut self, db: usize, keyspace: &Keyspace, budget: &mut WorkBudget) {
+        let Indexes { all, by_prefix, incomplete, backfills, .. } = self;
+        let backfill = backfills.entry(db).or_default();
+        if backfill.members.is_empty() {
+            let is_waiting =
+                |serial: &IndexSerial| all[serial].name.db == db && all[serial].is_backfilling();
+            let members = incomplete.iter().copied().filter(is_waiting).collect();
+            *backfill = Backfill { members, ..Backfill::default() };
         }
-        scan.cursor = keyspace.scan_stored(db, scan.cursor, |record| {
-            scan.visited += 1;
-            for serial in by_prefix.of_key(db, record.key()).filter(|it| scan.members.contains(it))
-            {
-                let index = all.get_mut(&serial).expect("a listed index exists");
-                index.scan_key(record.key(), keyspace, allowance);
+
+        backfill.cursor = keyspace.scan_stored(db, backfill.cursor, |record| {
+            backfill.visited += 1;
+            for serial in by_prefix.of_key(db, record.key()) {
+                if backfill.members.contains(&serial) {
+                    let index = all.get_mut(&serial).expect("a listed index exists");
+                    index.backfill_key(record.key(), keyspace, budget);
+                }
             }
         });
-        allowance.spend(100);
-        if scan.cursor == 0 {
-            std::mem::take(&mut scan.members).into_iter().for_each(|it| self.edit(it).end_scan());
+        budget.spend(BUCKET_UNITS);
+
+        if backfill.cursor == 0 {
+            for serial in std::mem::take(&mut backfill.members) {
+                self.edit(serial).end_backfill();
+            }
         }
     }
 
-    /// Lets an index wait for the next scan of its database.
-    fn leave_scan(&mut self, db: usize, serial: Serial) {
-        self.scans.entry(db).and_modify(|scan| _ = scan.members.remove(&serial));
+    /// Removes an index from the running backfill of its database, so that it waits for the next
+    /// pass.
+    fn leave_backfill(&mut self, db: usize, serial: IndexSerial) {
+        if let Some(backfill) = self.backfills.get_mut(&db) {
+            backfill.members.remove(&serial);
+        }
     }
 
-    /// Exchanges work with the linker. Returns whether some writers may go on.
-    pub fn link(&mut self) -> bool {
-        let (was_behind, mut has_caught_up) = (std::mem::take(&mut self.is_behind), false);
-        self.linking.retain(|serial| {
+    /// Collects the results of the HNSW builder and sends it more work. Returns true if some
+    /// postponed writers may now continue.
+    pub fn poll_builder(&mut self) -> bool {
+        let was_behind = std::mem::take(&mut self.is_behind);
+        let mut has_caught_up = false;
+        self.with_vector_backlog.retain(|serial| {
             let vectors = &mut self.all.get_mut(serial).expect("a listed index exists").vectors;
-            has_caught_up |= vectors.poll(&mut self.linker);
+            has_caught_up |= vectors.poll(&mut self.builder);
             self.is_behind |= vectors.is_behind();
             vectors.backlog() > 0
         });
-        has_caught_up || was_behind && !self.is_behind
+
+        has_caught_up || (was_behind && !self.is_behind)
     }
 
     #[inline]
@@ -352,12 +426,12 @@ impl Indexes {
         self.is_behind
     }
 
-    /// The indexes that have a prefix of this key.
+    /// Iterates over the indexes that have a prefix matching this key.
     pub fn of_key(&self, db: usize, key: &[u8]) -> impl Iterator<Item = &Index> {
         self.by_prefix.of_key(db, key).map(|serial| &*self.all[&serial])
     }
 
-    /// Whether a write to this key must wait for the linker.
+    /// Returns true if a write to this key must wait for the HNSW builder to catch up.
     pub fn is_behind_for(&self, db: usize, key: &[u8]) -> bool {
         self.of_key(db, key).any(|index| index.vectors.is_behind())
     }

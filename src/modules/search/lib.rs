@@ -1,24 +1,29 @@
-//! The search module: indexes on hashes and JSON documents, and the FT.* commands that define and
-//! query them. It performs no I/O.
+//! The search module: secondary indexes on hashes and JSON documents, and the FT.* commands that
+//! define and query them. The crate performs no I/O.
 //!
-//! 1. An index is derived from the keys. Only its definition goes to the log, and a replica keeps
-//!    its own index. [`Indexes`] reads the journal after each command, so a search finds each
-//!    write.
-//! 2. One function decides whether a document matches (`matcher/`). Postings and graphs only
-//!    propose candidates. So a document that changes during a query is simply judged again.
-//! 3. All long work goes in steps (`work.rs`). It ends with the whole answer or with an error.
+//! Three decisions shape the design:
 //!
-//! | part | job |
+//! 1. **Indexes are derived data.** Only the definition of an index is written to the AOF and
+//!    replicated; every node builds its own index from its keys. [`Indexes`] reads the keyspace
+//!    journal after each command, so a search sees every write that preceded it.
+//! 2. **Queries run in two phases.** The inverted index and the HNSW graphs produce candidates,
+//!    which may include false positives. The matcher (`matcher/`) then verifies and scores each one
+//!    against the forward index. Because a query yields to the event loop, documents can change
+//!    while it runs. Those are verified again, so we need no index snapshot.
+//! 3. **Long work is incremental.** It runs in steps that are bounded by a work budget (`work.rs`).
+//!    A query ends with either the complete result or an error, never a partial result.
+//!
+//! | module | responsibility |
 //! |---|---|
-//! | `catalog.rs`, `schema/` | what clients have defined |
-//! | `indexes.rs`, `index/` | keeps each index equal to its keys |
-//! | `postings/`, `vectors/` | the words, tags, numbers and vectors of the documents |
-//! | `query/`, `matcher/`, `highlight.rs` | the query language, and its meaning |
-//! | `aggregate/`, `expression/`, `value.rs` | the pipeline of FT.AGGREGATE |
-//! | `tasks/`, `queries.rs` | the commands in steps, and their state between two turns |
-//! | `saving.rs` | definitions and graphs in snapshots |
-//! | `state.rs`, `shared_items.rs`, `metrics.rs` | the node's interface for a derived index |
-//! | `commands/`, `scheduling.rs` | the handlers, and the time slices of their tasks |
+//! | `catalog.rs`, `schema/` | the indexes, aliases and dictionaries that clients have defined |
+//! | `indexes.rs`, `index/` | keeping each index in sync with its keys |
+//! | `postings/`, `vectors/` | the inverted, forward and vector indexes |
+//! | `query/`, `matcher/`, `highlight.rs` | parsing and evaluating queries |
+//! | `aggregate/`, `expression/`, `value.rs` | the FT.AGGREGATE pipeline |
+//! | `tasks/`, `queries.rs` | resumable query commands, and their state while they are paused |
+//! | `saving.rs` | definitions and HNSW graphs in RDB files |
+//! | `state.rs`, `shared_items.rs`, `metrics.rs` | the interface to the node and the cluster |
+//! | `commands/`, `scheduling.rs` | the command handlers, and time slicing |
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
 
@@ -47,10 +52,10 @@ pub mod work;
 
 pub use indexes::Indexes;
 use node::module::{IndexHooks, Module};
-use queries::{Job, Parked, Queries};
+use queries::{ParkedCommand, Queries, QueryJob};
 pub use state::SearchAccess;
 
-/// What the module adds to a node.
+/// The commands, directives and hooks that this module registers with a node.
 pub static MODULE: Module = Module {
     name: "search",
     version: 80_000,
@@ -72,7 +77,7 @@ pub static MODULE: Module = Module {
 /// The group of the module's commands, which is also their ACL category.
 const GROUP_NAME: &str = "search";
 
-/// The number of a document in its index. It stays while the key is indexed, and is used again
-/// afterwards. So the numbers are dense.
+/// Identifies a document within its index. The ID is stable while the key is indexed and is reused
+/// afterwards, which keeps the IDs dense.
 pub type DocId = u32;
 pub type DocSet = roaring::RoaringBitmap;

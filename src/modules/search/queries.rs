@@ -1,70 +1,78 @@
-//! The queries that outlast a call of their handler: those that wait for a turn, and cursors.
+//! Holds the queries that outlive a single call of their command handler: paused queries, which
+//! wait for their next time slice, and cursors.
+//!
+//! To *park* a command is to store its state under its client's ID until it is executed again; see
+//! `scheduling.rs`.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::index::{Index, Serial};
+use super::index::{Index, IndexSerial};
 use super::indexes::Garbage;
-use super::tasks::Task;
+use super::tasks::QueryTask;
 use super::{DocSet, Indexes};
 
-/// A larger job is freed by another thread.
+/// Jobs above this size are freed on a background thread.
 const SMALL_JOB_BYTES: usize = 256 * 1024;
-/// What a job counts besides its results, in bytes.
+/// The fixed overhead that is added to the memory estimate of each job, in bytes.
 const JOB_BYTES: usize = 4096;
 
-/// A task with all that its handler needs to continue it.
-pub struct Job {
-    pub task: Box<dyn Task>,
-    pub serial: Serial,
-    /// The epoch of the index. `None` if the task only merges the results of shards.
+/// A query task, together with the state that its handler needs to resume it.
+pub struct QueryJob {
+    pub task: Box<dyn QueryTask>,
+    /// The index on which the task runs.
+    pub serial: IndexSerial,
+    /// The [`Index::epoch`] when the task started; the task must restart if that changes. `None` if
+    /// the task only merges the results of shards, and so does not depend on the local index.
     pub epoch: Option<u64>,
     /// The documents that have changed since the last step of the task.
     pub changed: DocSet,
-    /// When the present command has begun, on the clock for timers.
+    /// When the current command started, on the monotonic clock.
     pub began_ms: u64,
     /// An estimate of the memory for the parsed request.
     pub request_bytes: usize,
 }
 
-impl Job {
+impl QueryJob {
     pub fn heap_bytes(&self) -> usize {
         JOB_BYTES + self.request_bytes + self.task.heap_bytes()
     }
 
-    /// Whether the work so far is still valid.
-    pub fn fits(&self, index: &Index) -> bool {
+    /// Returns false if the index has changed in a way that invalidates the work done so far.
+    pub fn is_valid_for(&self, index: &Index) -> bool {
         self.serial == index.serial && self.epoch.is_none_or(|epoch| epoch == index.epoch())
     }
 }
 
-/// What a command finds when it runs again.
-pub enum Parked {
-    /// The command begins.
+/// The state that a paused command finds when it is executed again.
+pub enum ParkedCommand {
+    /// The command is running for the first time.
     Nothing,
-    /// FT.DROPINDEX deletes the keys of this index.
-    Deletion(Serial),
-    Job(Job),
+    /// `FT.DROPINDEX ... DD` is deleting the keys of this index.
+    Deletion(IndexSerial),
+    Job(QueryJob),
 }
 
-impl Parked {
+impl ParkedCommand {
     fn heap_bytes(&self) -> usize {
         match self {
-            Parked::Nothing | Parked::Deletion(_) => 0,
-            Parked::Job(job) => job.heap_bytes(),
+            ParkedCommand::Nothing | ParkedCommand::Deletion(_) => 0,
+            ParkedCommand::Job(job) => job.heap_bytes(),
         }
     }
 }
 
+/// All paused queries and open cursors of a node.
 #[derive(Default)]
 pub struct Queries {
-    /// By the ID of the client.
-    parked: BTreeMap<u64, Parked>,
-    /// The clients of `parked`, in the order of their next slices.
+    /// The paused commands, by client ID.
+    parked: BTreeMap<u64, ParkedCommand>,
+    /// The clients in `parked`, in the order in which they get their next time slice.
     queue: VecDeque<u64>,
-    /// By the ID of the cursor. Each has the time at which it expires.
-    cursors: BTreeMap<u64, (Job, u64)>,
+    /// The job and the expiry time (monotonic milliseconds) of each cursor, by cursor ID.
+    cursors: BTreeMap<u64, (QueryJob, u64)>,
+    /// The estimated memory of the jobs in `parked` and `cursors`.
     job_bytes: usize,
-    /// The time that queries have taken in this phase of the turn.
+    /// The time spent on queries in the current phase of the event-loop iteration.
     pub spent_us: u64,
     pub garbage: Garbage,
 }
@@ -79,47 +87,51 @@ impl Queries {
         self.queue.len()
     }
 
-    /// The memory of all jobs but the running one.
+    /// Returns the estimated memory of all paused jobs and cursors. The running job is not
+    /// included.
     pub fn heap_bytes(&self) -> usize {
         self.job_bytes
     }
 
-    pub fn park(&mut self, client: u64, parked: Parked) {
+    pub fn park(&mut self, client: u64, parked: ParkedCommand) {
         self.job_bytes += parked.heap_bytes();
         assert!(self.parked.insert(client, parked).is_none(), "a handler takes what it has parked");
         self.queue.push_back(client);
     }
 
-    /// The client whose command must run again next.
+    /// Dequeues the next client whose command should be resumed.
     pub fn next_client(&mut self) -> Option<u64> {
         self.queue.pop_front()
     }
 
-    pub fn take(&mut self, client: u64) -> Parked {
-        let parked = self.parked.remove(&client).unwrap_or(Parked::Nothing);
+    /// Removes and returns what the command of this client has parked, if anything.
+    pub fn take(&mut self, client: u64) -> ParkedCommand {
+        let parked = self.parked.remove(&client).unwrap_or(ParkedCommand::Nothing);
         self.job_bytes -= parked.heap_bytes();
         parked
     }
 
-    /// Call this if the command of a client will not run again.
+    /// Drops the paused command of a client, for example because the client has disconnected.
     pub fn forget(&mut self, client: u64) {
-        if let Parked::Job(job) = self.take(client) {
+        if let ParkedCommand::Job(job) = self.take(client) {
             self.discard(job);
         }
     }
 
-    pub fn discard(&mut self, job: Job) {
+    /// Drops a job, or queues it to be freed in the background if it is large.
+    pub fn discard(&mut self, job: QueryJob) {
         if job.heap_bytes() > SMALL_JOB_BYTES {
             self.garbage.push(Box::new(job));
         }
     }
 
-    /// Tells the parked jobs which documents have changed. Returns these documents.
-    pub fn spread_changes(&mut self, index: &mut Index) -> DocSet {
+    /// Takes the set of changed documents from the index, adds it to each paused job on that index,
+    /// and returns it.
+    pub fn distribute_changes(&mut self, index: &mut Index) -> DocSet {
         let changed = index.take_changed();
         if !changed.is_empty() {
             for parked in self.parked.values_mut() {
-                if let Parked::Job(job) = parked
+                if let ParkedCommand::Job(job) = parked
                     && job.serial == index.serial
                 {
                     job.changed |= &changed;
@@ -136,33 +148,33 @@ impl Queries {
         self.cursors.len()
     }
 
-    pub fn cursors_of(&self, serial: Serial) -> usize {
+    pub fn cursors_of(&self, serial: IndexSerial) -> usize {
         self.cursors.values().filter(|(job, _)| job.serial == serial).count()
     }
 
-    pub fn cursor(&self, id: u64) -> Option<&Job> {
+    pub fn cursor(&self, id: u64) -> Option<&QueryJob> {
         self.cursors.get(&id).map(|(job, _)| job)
     }
 
-    /// Keeps a job until `until_ms`.
-    pub fn keep_cursor(&mut self, id: u64, job: Job, until_ms: u64) {
+    /// Stores a job as a cursor that expires at `until_ms`.
+    pub fn keep_cursor(&mut self, id: u64, job: QueryJob, until_ms: u64) {
         self.take_cursor(id);
         self.job_bytes += job.heap_bytes();
         self.cursors.insert(id, (job, until_ms));
     }
 
-    pub fn take_cursor(&mut self, id: u64) -> Option<Job> {
+    pub fn take_cursor(&mut self, id: u64) -> Option<QueryJob> {
         let (job, _) = self.cursors.remove(&id)?;
         self.job_bytes -= job.heap_bytes();
         Some(job)
     }
 
-    /// Drops the cursors that are idle for too long, or have lost their index.
+    /// Drops the cursors that have been idle for too long or whose index no longer exists.
     pub fn expire_cursors(&mut self, indexes: &Indexes, now_ms: u64) {
-        let is_over = |_: &u64, (job, until_ms): &mut (Job, u64)| {
+        let is_expired = |_: &u64, (job, until_ms): &mut (QueryJob, u64)| {
             now_ms > *until_ms || indexes.get(job.serial).is_none()
         };
-        for (_, (job, _)) in self.cursors.extract_if(.., is_over).collect::<Vec<_>>() {
+        for (_, (job, _)) in self.cursors.extract_if(.., is_expired).collect::<Vec<_>>() {
             self.job_bytes -= job.heap_bytes();
             self.discard(job);
         }

@@ -1,20 +1,21 @@
-//! Indexes in snapshots. They are AUX fields, which other servers skip.
+//! Saves and loads indexes in RDB files. We use AUX fields, because other servers skip them.
 //!
-//! | field | value, as an array of strings in RESP |
+//! | field | value (a RESP array of strings) |
 //! |---|---|
-//! | `search-entry` | the encoded name of an entry of the catalog, and its text |
-//! | `search-graph` | the name of an index, the number of one of its VECTOR fields, and a chunk |
+//! | `search-entry` | the encoded name of a catalog entry, and its text |
+//! | `search-graph` | the index name, the ordinal of one of its VECTOR fields, and a graph chunk |
 //!
-//! The postings are built again after a load. So is a graph that is missing or damaged.
+//! Postings are not saved; they are rebuilt from the keys after loading. An HNSW graph is expensive
+//! to build, so it is rebuilt only if the saved one is missing or corrupt.
 
 use base::numbers::parse_u64;
 use base::resp::{Error, write_command};
 use node::module::SavedDefinition;
-use storage::rdb::writer::Extras;
+use storage::rdb::writer::FileExtras;
 
 use super::Indexes;
-use super::catalog::{Name, take_words};
-use super::index::Layout;
+use super::catalog::{CatalogName, take_words};
+use super::index::IndexLayout;
 
 const ENTRY: &str = "search-entry";
 const GRAPH: &str = "search-graph";
@@ -25,35 +26,42 @@ fn encode(words: &[&[u8]]) -> Vec<u8> {
     value
 }
 
-pub fn save(indexes: &Indexes, extras: &mut Extras) {
-    let entries = Vec::from_iter(indexes.catalog().iter().map(|it| (it.0.clone(), it.1.clone())));
+/// Adds the catalog and a snapshot of each HNSW graph to `extras`. The graphs are serialized
+/// lazily, one chunk at a time, as the file is written.
+pub fn save(indexes: &Indexes, extras: &mut FileExtras) {
+    let entries: Vec<_> =
+        indexes.catalog().iter().map(|(name, text)| (name.clone(), text.clone())).collect();
     extras.commands.extend(entries.iter().map(|(name, text)| (name.db, text.clone())));
     let fields = entries.into_iter().map(|(name, text)| (ENTRY, encode(&[&name.encode(), &text])));
     extras.fields.push(Box::new(fields));
+
     for index in indexes.iter() {
-        for (nth, vectors) in index.vectors.iter().enumerate() {
-            let Some(mut image) = vectors.image() else { continue };
-            let (name, nth) = (index.name.encode(), nth.to_string());
-            let next =
-                move || Some((GRAPH, encode(&[&name, nth.as_bytes(), &image.next_chunk()?])));
-            extras.fields.push(Box::new(std::iter::from_fn(next)));
+        for (ordinal, vectors) in index.vectors.iter().enumerate() {
+            let Some(mut snapshot) = vectors.snapshot() else { continue };
+            let name = index.name.encode();
+            let ordinal = ordinal.to_string();
+            let next_field = move || {
+                let chunk = snapshot.next_chunk()?;
+                Some((GRAPH, encode(&[&name, ordinal.as_bytes(), &chunk])))
+            };
+            extras.fields.push(Box::new(std::iter::from_fn(next_field)));
         }
     }
 }
 
-/// Returns the entry of the catalog that an AUX field has, if it has one.
-fn entry_in<'a>(field: &[u8], mut value: &'a [u8]) -> Option<(Name, &'a [u8])> {
+/// Returns the name and text of the catalog entry in an AUX field, or `None` for any other field.
+fn entry_in<'a>(field: &[u8], mut value: &'a [u8]) -> Option<(CatalogName, &'a [u8])> {
     if field != ENTRY.as_bytes() {
         return None;
     }
     let [name, text] = take_words(&mut value)?[..] else { return None };
-    Some((Name::parse(name)?, text))
+    Some((CatalogName::parse(name)?, text))
 }
 
 /// Returns the definition in an AUX field, as the commands that a restore must send.
 pub fn read_definition(field: &[u8], value: &[u8]) -> Option<Result<SavedDefinition, Error>> {
     let (name, text) = entry_in(field, value)?;
-    let commands = Layout::of_entry(&name, text).and(name.commands(text));
+    let commands = IndexLayout::of_entry(&name, text).and(name.commands(text));
 
     Some(commands.map(|commands| SavedDefinition {
         db: name.db,
@@ -63,17 +71,23 @@ pub fn read_definition(field: &[u8], value: &[u8]) -> Option<Result<SavedDefinit
     }))
 }
 
-/// Takes any AUX field. Fails for an invalid definition.
+/// Loads one AUX field, ignoring those that belong to other modules. An invalid definition is an
+/// error, whereas an unusable graph is only logged, because it can be rebuilt.
 pub fn load(indexes: &mut Indexes, field: &[u8], value: &[u8]) -> Result<(), Error> {
     if field == GRAPH.as_bytes() && load_chunk(indexes, value).is_none() {
-        log::warn!("A part of a saved graph of vectors is unusable. The graph is built again.");
+        log::warn!("A chunk of a saved HNSW graph is unusable. The graph will be rebuilt.");
     }
-    entry_in(field, value).map_or(Ok(()), |(name, text)| indexes.define(&name, Some(text)))
+
+    match entry_in(field, value) {
+        Some((name, text)) => indexes.define(&name, Some(text)),
+        None => Ok(()),
+    }
 }
 
 fn load_chunk(indexes: &mut Indexes, mut value: &[u8]) -> Option<()> {
-    let [name, nth, chunk] = take_words(&mut value)?[..] else { return None };
-    let name = Name::parse(name)?;
+    let [name, ordinal, chunk] = take_words(&mut value)?[..] else { return None };
+    let name = CatalogName::parse(name)?;
     let serial = indexes.find(name.db, &name.bytes)?.serial;
-    indexes.edit(serial).vectors.iter_mut().nth(parse_u64(nth)? as usize)?.load_chunk(chunk).ok()
+    let vectors = indexes.edit(serial).vectors.iter_mut().nth(parse_u64(ordinal)? as usize)?;
+    vectors.load_chunk(chunk).ok()
 }

@@ -1,14 +1,20 @@
-//! Gives searches their share of the event loop's time.
+//! Shares the event loop's time between queries, index backfills and other clients.
 //!
-//! A search runs for one slice. If it is not done then, it parks its job and waits like a blocked
-//! command. It runs again at the end of a turn, through all gates. So at the moment of its reply,
-//! the user has the rights, the node has its lease, and a shard has the slots that the entry
-//! expects. In a transaction or a script, a search runs to its end.
+//! A query runs for one time slice. If it has not finished by then, it parks its job and waits like
+//! a blocked command. At the end of an event-loop iteration, the command is dispatched again and
+//! passes through all the usual checks. So when it finally replies, the user still has the
+//! permissions, the node still holds its lease, and a shard still owns the slots that the
+//! coordinator expects. Inside a transaction or a script, a query cannot pause and runs to
+//! completion.
+//!
+//! A time slice consists of *steps*, each of which is bounded by a [`WorkBudget`]. A *turn* is one
+//! event-loop iteration. Backfills (indexing existing keys) and sweeps (finding the documents in
+//! slots that are hidden from clients) get their own slices in [`poll`].
 
 use std::time::Duration;
 
 use base::alloc;
-use base::io::budget::Slice;
+use base::io::budget::TimeSlice;
 use base::io::clock;
 use base::resp::Error;
 use node::clients::client::{Awaited, Deadline};
@@ -19,28 +25,32 @@ use node::dispatch::execute::Request;
 use node::dispatch::{Context, Table, blocked};
 use node::module::DerivedIndex;
 
-use crate::index::{Index, Serial};
+use crate::index::{Index, IndexSerial};
 use crate::state::{SearchAccess, SearchState};
-use crate::tasks::View;
-use crate::work::Allowance;
-use crate::{Job, Parked, directives};
+use crate::tasks::IndexView;
+use crate::work::WorkBudget;
+use crate::{ParkedCommand, QueryJob, directives};
 
-/// The searches of a turn share this many slices. Those that have waited get as many again.
+/// The time slices that new queries share in one event-loop iteration. Paused queries get the same
+/// number again.
 const SLICES_PER_TURN: u64 = 2;
-/// A slice has about ten steps. The clock is read after each.
+/// Sizes a step so that a slice has about ten of them. The clock is read after each step.
 const STEP_UNITS_PER_SLICE_US: usize = 10;
-/// A step gets this much more for each changed document, so that it catches up with the writers.
+/// The extra budget that a step gets for each changed document, so that a query can keep up with
+/// concurrent writers.
 const UNITS_PER_CHANGE: usize = 500;
+/// The maximum number of changed documents for which one step gets extra budget.
+const CREDITED_CHANGES_MAX: u64 = 2000;
 
-/// Queries keep at most `maxmemory / MAXMEMORY_PART` bytes.
-const MAXMEMORY_PART: usize = 8;
+/// Queries may use at most `maxmemory / MAXMEMORY_DIVISOR` bytes.
+const MAXMEMORY_DIVISOR: usize = 8;
 
-/// How a slice of a job ends.
-pub enum Progress {
+/// The state of a job after it has run for one time slice.
+pub enum SliceOutcome {
     /// The task must reply now.
     Done,
     Paused,
-    /// The job no longer fits its index, and must begin again.
+    /// A change to the index has invalidated the job, which must be restarted.
     Outdated,
 }
 
@@ -48,41 +58,47 @@ fn slice_us(core: &Core) -> u64 {
     directives::SLICE_US.value(&core.config) as u64
 }
 
-fn step_allowance(core: &Core) -> Allowance {
-    Allowance::new(slice_us(core) as usize * STEP_UNITS_PER_SLICE_US)
+fn step_budget(core: &Core) -> WorkBudget {
+    WorkBudget::new(slice_us(core) as usize * STEP_UNITS_PER_SLICE_US)
 }
 
+/// The time that one kind of work (new queries, paused queries or backfills) gets per turn.
 fn turn_us(core: &Core) -> u64 {
     SLICES_PER_TURN * slice_us(core)
 }
 
-/// Whether more memory could end the process. Scripts have the same limit.
+/// Returns true if the process is close to being OOM-killed. Queries and index backfills stop at
+/// the same hard limit as Lua scripts; 0 means no limit.
 fn is_memory_exhausted(core: &Core) -> bool {
-    (1..alloc::used_memory()).contains(&core.memory.limits().script_bytes)
+    let limit = core.memory.limits().script_bytes;
+    limit != 0 && alloc::used_memory() > limit
 }
 
-/// The memory that paused queries and cursors keep now.
+/// Returns the memory held by paused queries, cursors and the buffered replies of shards.
 pub fn kept_query_bytes(core: &Core) -> usize {
     core.search().queries.heap_bytes() + core.gathered.heap_bytes()
 }
 
-/// The memory that all queries and cursors may keep.
+/// Returns the limit on [`kept_query_bytes`].
 pub fn query_bytes_max(core: &Core) -> usize {
     let configured = directives::MAX_QUERY_MEMORY.value(&core.config);
     match core.memory.limits().maxmemory_bytes as usize {
         0 => configured,
-        maxmemory => configured.min(maxmemory / MAXMEMORY_PART),
+        maxmemory => configured.min(maxmemory / MAXMEMORY_DIVISOR),
     }
 }
 
-/// Does the work of one turn. Returns whether postponed writers may go on.
+/// Does the background work of one event-loop iteration. Returns true if postponed writers may now
+/// continue.
 pub fn poll(core: &mut Core, table: &'static Table) -> bool {
     if core.search().is_idle() {
         return false;
     }
 
     core.update_indexes(None);
-    let slice = Slice::begin(turn_us(core));
+
+    // Resume the paused queries in round-robin order, each at most once.
+    let slice = TimeSlice::begin(turn_us(core));
     for _ in 0..core.search().queries.waiting() {
         let Some(id) = core.search_mut().queries.next_client() else { break };
         core.search_mut().queries.spent_us = 0;
@@ -94,12 +110,13 @@ pub fn poll(core: &mut Core, table: &'static Table) -> bool {
     }
     core.search_mut().queries.spent_us = 0;
 
-    if core.search().indexes.is_incomplete() && may_scan(core) {
-        let slice = Slice::begin(turn_us(core));
+    // Continue backfills and sweeps.
+    if core.search().indexes.is_incomplete() && may_backfill(core) {
+        let slice = TimeSlice::begin(turn_us(core));
         loop {
-            let mut allowance = step_allowance(core);
+            let mut budget = step_budget(core);
             let state: &mut SearchState = core.indexes.get_mut();
-            if state.indexes.complete_all(&core.keyspace, &mut allowance) || slice.is_over() {
+            if state.indexes.complete_all(&core.keyspace, &mut budget) || slice.is_over() {
                 break;
             }
         }
@@ -111,122 +128,145 @@ pub fn poll(core: &mut Core, table: &'static Table) -> bool {
             core.reclaimer.drop_later(std::mem::take(garbage));
         }
     }
-    indexes.link()
+    indexes.poll_builder()
 }
 
-fn may_scan(core: &Core) -> bool {
+fn may_backfill(core: &Core) -> bool {
     !core.is_loading() && !is_memory_exhausted(core)
 }
 
-/// How long the loop may sleep.
+/// Returns how long the event loop may sleep before [`poll`] must run again.
 pub fn sleep_limit(core: &Core) -> Duration {
-    match core.search().queries.has_work()
-        || core.search().indexes.is_incomplete() && may_scan(core)
-    {
-        true => Duration::ZERO,
-        false => core.search().indexes.linker_interval(),
+    let SearchState { indexes, queries } = core.search();
+    if queries.has_work() || (indexes.is_incomplete() && may_backfill(core)) {
+        Duration::ZERO
+    } else {
+        indexes.builder_poll_interval()
     }
 }
 
-/// The gate for requests that may write a vector, while some graph is far behind.
+/// Applies backpressure: returns true if the request may write a vector to an index whose HNSW
+/// builder is too far behind.
 pub fn write_must_wait(core: &Core, client: &Client, request: &Request<'_>) -> bool {
-    let Some((command, (_, key))) = request.entry.map(|it| it.command).zip(request.key) else {
+    let Some((command, (_, key))) = request.entry.map(|entry| entry.command).zip(request.key)
+    else {
         return false;
     };
+
     let writes_documents =
         matches!(command.group, Group::Hash | Group::Generic | Group::Extension(json::GROUP_NAME));
-    (writes_documents && command.flags.contains(Flags::DENYOOM)
-        || command.flags.intersects(Flags::RUNS_SCRIPT))
-        && core.search().indexes.is_behind_for(client.db, key.bytes())
+    let may_add_vector = (writes_documents && command.flags.contains(Flags::DENYOOM))
+        || command.flags.intersects(Flags::RUNS_SCRIPT);
+    may_add_vector && core.search().indexes.is_behind_for(client.db, key.bytes())
 }
 
-/// Repeats `step` until it returns a result. Returns `None` if the slice ends first.
+/// Calls `step` until it returns a result. Returns `None` if the time slice ends first, which can
+/// only happen if the client may block.
 pub fn in_slice<T>(
     ctx: &mut Context<'_>,
-    step: &mut dyn FnMut(&mut Context<'_>, &mut Allowance) -> Option<T>,
+    step: &mut dyn FnMut(&mut Context<'_>, &mut WorkBudget) -> Option<T>,
 ) -> Option<T> {
     if ctx.may_block() && ctx.core.search().queries.spent_us >= turn_us(ctx.core) {
         return None;
     }
-    let slice = Slice::begin(slice_us(ctx.core));
+
+    let slice = TimeSlice::begin(slice_us(ctx.core));
     loop {
-        let result = step(ctx, &mut step_allowance(ctx.core));
-        if result.is_some() || ctx.may_block() && slice.is_over() {
+        let result = step(ctx, &mut step_budget(ctx.core));
+        if result.is_some() || (ctx.may_block() && slice.is_over()) {
             ctx.core.search_mut().queries.spent_us += slice.elapsed_us();
             return result;
         }
     }
 }
 
-/// Lets the command run again in a later turn.
-pub fn pause(ctx: &mut Context<'_>, parked: Parked) {
+/// Blocks the client, so that its command is executed again in a later event-loop iteration.
+pub fn pause(ctx: &mut Context<'_>, parked: ParkedCommand) {
     ctx.core.search_mut().queries.park(ctx.client.id.0, parked);
     ctx.keep(ctx.args.to_owned(), Deadline::Never, Awaited::Query);
 }
 
-/// Returns whether an index agrees with the keys that a reader sees now.
+/// Continues the backfill, sweep and expiry of an index. Returns true once the index reflects
+/// exactly the keys that a reader sees now. Fails if a backfill cannot proceed for lack of memory.
 pub fn catch_up(
     ctx: &mut Context<'_>,
-    serial: Serial,
-    allowance: &mut Allowance,
+    serial: IndexSerial,
+    budget: &mut WorkBudget,
 ) -> Result<bool, Error> {
-    let is_scanning = ctx.core.search().indexes.get(serial).is_some_and(Index::is_scanning);
-    if is_scanning && is_memory_exhausted(ctx.core) {
+    let is_backfilling = ctx.core.search().indexes.get(serial).is_some_and(Index::is_backfilling);
+    if is_backfilling && is_memory_exhausted(ctx.core) {
         return Err(Error::Custom("OOM The node has no memory to complete the index".into()));
     }
+
     let keyspace = &mut ctx.core.keyspace;
     let SearchState { indexes, .. } = ctx.core.indexes.get_mut();
-    Ok(indexes.complete(serial, keyspace, allowance)
-        && indexes.edit(serial).expire(keyspace, allowance))
+    Ok(indexes.complete(serial, keyspace, budget) && indexes.edit(serial).expire(keyspace, budget))
 }
 
-/// Runs a job for one slice.
-pub fn advance(ctx: &mut Context<'_>, job: &mut Job) -> Result<Progress, Error> {
-    let mut run_step =
-        |ctx: &mut Context<'_>, allowance: &mut Allowance| match step(ctx, job, allowance) {
-            Ok(Progress::Paused) => check_limits(ctx, job).err().map(Err),
-            ended => Some(ended),
-        };
-    in_slice(ctx, &mut run_step).unwrap_or(Ok(Progress::Paused))
+/// Runs a job for one time slice. Fails if the task fails or exceeds its time or memory limit.
+pub fn advance(ctx: &mut Context<'_>, job: &mut QueryJob) -> Result<SliceOutcome, Error> {
+    let mut run_step = |ctx: &mut Context<'_>, budget: &mut WorkBudget| match step(ctx, job, budget)
+    {
+        Ok(SliceOutcome::Paused) => check_limits(ctx, job).err().map(Err),
+        ended => Some(ended),
+    };
+    in_slice(ctx, &mut run_step).unwrap_or(Ok(SliceOutcome::Paused))
 }
 
+/// Runs one step: first brings the index up to date, and then continues the task.
 fn step(
     ctx: &mut Context<'_>,
-    job: &mut Job,
-    allowance: &mut Allowance,
-) -> Result<Progress, Error> {
-    let is_ready =
-        if job.epoch.is_some() { catch_up(ctx, job.serial, allowance) } else { Ok(true) };
+    job: &mut QueryJob,
+    budget: &mut WorkBudget,
+) -> Result<SliceOutcome, Error> {
+    // A coordinator only merges the results of shards, so it does not wait for its local index.
+    let is_ready = if job.epoch.is_some() { catch_up(ctx, job.serial, budget) } else { Ok(true) };
+
     let keyspace = &ctx.core.keyspace;
     let SearchState { indexes, queries } = ctx.core.indexes.get_mut();
     let index = indexes.edit(job.serial);
-    if (job.task.awaits_scan() || !index.is_scanning()) && !is_ready? {
-        return Ok(Progress::Paused);
-    } else if !job.fits(index) {
-        return Ok(Progress::Outdated);
+    // FT.INFO reports on a running backfill, so it neither waits for it nor fails with it.
+    let must_be_ready = job.task.awaits_backfill() || !index.is_backfilling();
+    if must_be_ready && !is_ready? {
+        return Ok(SliceOutcome::Paused);
     }
-    let changed = &(std::mem::take(&mut job.changed) | queries.spread_changes(index));
-    allowance.add(1 + UNITS_PER_CHANGE * changed.len().min(2000) as usize);
-    let is_done = job.task.advance(View::new(indexes, job.serial, keyspace, changed), allowance)?;
-    Ok(if is_done { Progress::Done } else { Progress::Paused })
+    if !job.is_valid_for(index) {
+        return Ok(SliceOutcome::Outdated);
+    }
+
+    let changed = std::mem::take(&mut job.changed) | queries.distribute_changes(index);
+    // Catching up may have used the whole budget, and a task needs one unit to make progress.
+    budget.add(1 + UNITS_PER_CHANGE * changed.len().min(CREDITED_CHANGES_MAX) as usize);
+    let view = IndexView::new(indexes, job.serial, keyspace, &changed);
+    let is_done = job.task.advance(view, budget)?;
+    Ok(if is_done { SliceOutcome::Done } else { SliceOutcome::Paused })
 }
 
-/// Refuses to keep a job that has taken too much time or memory.
-pub fn check_limits(ctx: &Context<'_>, job: &Job) -> Result<(), Error> {
-    const MODEST_BYTES: usize = 1 << 20;
-    let (config, bytes) = (&ctx.core.config, job.heap_bytes());
-    let usual_ms = directives::TIMEOUT_MS.value(config) as u64;
-    let is_past = |limit_ms| (1..clock::now_ms().saturating_sub(job.began_ms)).contains(&limit_ms);
-    let is_short = || {
-        bytes + kept_query_bytes(ctx.core) > query_bytes_max(ctx.core)
-            || is_memory_exhausted(ctx.core)
+/// Fails if a job has exceeded its timeout, or is large while query memory is scarce.
+pub fn check_limits(ctx: &Context<'_>, job: &QueryJob) -> Result<(), Error> {
+    // Jobs up to this size are never aborted for lack of memory.
+    const EXEMPT_BYTES: usize = 1 << 20;
+
+    let default_timeout_ms = directives::TIMEOUT_MS.value(&ctx.core.config) as u64;
+    let has_exceeded = |limit_ms: u64| {
+        let elapsed_ms = clock::now_ms().saturating_sub(job.began_ms);
+        limit_ms != 0 && elapsed_ms > limit_ms
     };
-    // A query that cannot pause stops all clients, so it cannot ask for more time.
-    if is_past(job.task.timeout_ms().unwrap_or(usual_ms)) || !ctx.may_block() && is_past(usual_ms) {
-        Err(Error::Custom("Timeout limit was reached".into()))
-    } else if bytes > MODEST_BYTES && is_short() {
-        Err(Error::Custom("OOM The query needs too much memory (search-max-query-memory)".into()))
-    } else {
-        Ok(())
+    // A query that cannot pause blocks all other clients, so its TIMEOUT option cannot extend the
+    // default.
+    if has_exceeded(job.task.timeout_ms().unwrap_or(default_timeout_ms))
+        || (!ctx.may_block() && has_exceeded(default_timeout_ms))
+    {
+        return Err(Error::Custom("Timeout limit was reached".into()));
     }
+
+    let bytes = job.heap_bytes();
+    if bytes > EXEMPT_BYTES
+        && (bytes + kept_query_bytes(ctx.core) > query_bytes_max(ctx.core)
+            || is_memory_exhausted(ctx.core))
+    {
+        let message = "OOM The query needs too much memory (search-max-query-memory)";
+        return Err(Error::Custom(message.into()));
+    }
+    Ok(())
 }

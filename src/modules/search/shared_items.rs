@@ -1,35 +1,40 @@
-//! In a cluster, the catalog of indexes is a copy of the shared items. Each node follows the items
-//! by itself, so the log has no definitions.
+//! Keeps the catalog in sync with the cluster-wide items.
+//!
+//! In a cluster, the cluster-wide items are the source of truth for definitions, and the catalog is
+//! a local copy. Every node applies the items independently, so definitions are neither written to
+//! the AOF nor sent to replicas.
+//!
+//! The items are named values that all nodes of a cluster share. Each catalog entry is one item.
 
-use cluster::shared::{Kind, Text, Value};
+use cluster::shared::{ItemKind, ItemText, ItemValue};
 use node::core::Core;
-use node::dispatch::sharing::Values;
+use node::dispatch::sharing::ItemValues;
 
-use crate::catalog::{Edit, Name};
+use crate::catalog::{CatalogEdit, CatalogName};
 use crate::state::{SearchAccess, SearchState};
 
 const ITEM_PREFIX: &str = "search/";
 
-/// Returns the name of the shared item for an entry of the catalog.
-pub fn item_name(name: &Name) -> Text {
-    Kind::Module(ITEM_PREFIX).name(&name.encode())
+/// Returns the name of the cluster-wide item that stores a catalog entry.
+pub fn item_name(name: &CatalogName) -> ItemText {
+    ItemKind::Module(ITEM_PREFIX).name(&name.encode())
 }
 
 /// The inverse of [`item_name`].
-pub fn catalog_name(item: &Text) -> Option<Name> {
-    Name::parse(item.0.strip_prefix(ITEM_PREFIX.as_bytes())?)
+pub fn catalog_name(item: &ItemText) -> Option<CatalogName> {
+    CatalogName::parse(item.0.strip_prefix(ITEM_PREFIX.as_bytes())?)
 }
 
-/// The items that stand for changes of the catalog.
-pub fn values(edits: Vec<Edit>) -> Values {
-    let item = |(name, text): Edit| {
-        let value = text.map_or(Value::Deleted, |text| Value::Set(Text(text)));
+/// Converts catalog edits to updates of cluster-wide items.
+pub fn values(edits: Vec<CatalogEdit>) -> ItemValues {
+    let item = |(name, text): CatalogEdit| {
+        let value = text.map_or(ItemValue::Deleted, |text| ItemValue::Set(ItemText(text)));
         (item_name(&name), value)
     };
     edits.into_iter().map(item).collect()
 }
 
-/// Makes the catalog equal to the items, if either has changed.
+/// Updates the catalog from the cluster-wide items, if either has changed since the last call.
 pub fn follow_items(core: &mut Core) {
     if let Some(cluster) = &core.cluster
         && core.search().indexes.items_digest != Some(cluster.shared().digest())
@@ -44,25 +49,30 @@ pub fn follow_items(core: &mut Core) {
 fn copy_items(core: &mut Core) {
     let Core { cluster: Some(cluster), indexes, keyspace, .. } = core else { return };
     let indexes = &mut indexes.get_mut::<SearchState>().indexes;
+
     let items = cluster.shared().items();
     for item in items.in_force() {
-        if let Some(name) = item.subject(Kind::Module(ITEM_PREFIX)).and_then(Name::parse)
+        if let Some(name) = item.subject(ItemKind::Module(ITEM_PREFIX)).and_then(CatalogName::parse)
             && name.db < keyspace.databases()
             && let Err(error) = indexes.define(&name, item.value.text())
         {
             log::warn!("This node cannot apply {}: {error}", item.name);
         }
     }
+
+    // Drop the local entries for which the cluster has no item.
     let names = indexes.catalog().iter().map(|(name, _)| name);
-    let strays: Vec<Name> =
-        names.filter(|it| !items.overrides(&item_name(it).0)).cloned().collect();
-    // A new replica may get an index with its graph before it gets the item.
-    if !strays.is_empty() && cluster.shared().is_behind(cluster.nodes()) {
+    let orphans: Vec<CatalogName> =
+        names.filter(|name| !items.overrides(&item_name(name).0)).cloned().collect();
+    // A new replica can receive an index and its graph in a full sync before it learns of the item,
+    // so drop nothing until the items are up to date.
+    if !orphans.is_empty() && cluster.shared().is_behind(cluster.nodes()) {
         return;
     }
-    for name in strays {
-        log::warn!("Dropping {}, which the cluster does not have.", item_name(&name));
+    for name in orphans {
+        log::warn!("Dropping {}, which is not defined in the cluster.", item_name(&name));
         indexes.remove(&name);
     }
+
     indexes.items_digest = Some(cluster.shared().digest());
 }

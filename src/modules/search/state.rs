@@ -1,4 +1,4 @@
-//! The module's state on a node, as the [`DerivedIndex`] that the node sees.
+//! The per-node state of the search module, which the node accesses as a [`DerivedIndex`].
 
 use std::any::Any;
 
@@ -6,10 +6,10 @@ use base::resp::Error;
 use node::clients::ClientId;
 use node::core::Core;
 use node::module::{Definition, DerivedIndex};
-use node::observe::sheet::Sheet;
+use node::observe::prometheus::MetricsText;
 use storage::keyspace::Keyspace;
-use storage::keyspace::journal::Changes;
-use storage::rdb::writer::Extras;
+use storage::keyspace::journal::KeyChanges;
+use storage::rdb::writer::FileExtras;
 
 use crate::{Indexes, Queries, metrics, saving, shared_items};
 
@@ -19,7 +19,7 @@ pub struct SearchState {
     pub queries: Queries,
 }
 
-/// Finds the module's state in a node.
+/// Gives typed access to the search state, which the node stores as a trait object.
 pub trait SearchAccess {
     fn search(&self) -> &SearchState;
     fn search_mut(&mut self) -> &mut SearchState;
@@ -36,16 +36,16 @@ impl SearchAccess for Core {
 }
 
 impl DerivedIndex for SearchState {
-    fn follow(&mut self, changes: &Changes, keyspace: &Keyspace) {
+    fn follow(&mut self, changes: &KeyChanges, keyspace: &Keyspace) {
         self.indexes.follow(changes, keyspace);
     }
 
     fn restart_backfill(&mut self) {
-        self.indexes.scan_again();
+        self.indexes.restart_backfill();
     }
 
     fn is_backfilling(&self) -> bool {
-        self.indexes.is_scanning()
+        self.indexes.is_backfilling()
     }
 
     fn is_behind(&self) -> bool {
@@ -70,7 +70,7 @@ impl DerivedIndex for SearchState {
         self.indexes.remove(&name.expect("this module has listed the definition"));
     }
 
-    fn save(&self, extras: &mut Extras) {
+    fn save(&self, extras: &mut FileExtras) {
         saving::save(&self.indexes, extras);
     }
 
@@ -110,7 +110,7 @@ impl DerivedIndex for SearchState {
         self.indexes.of_key(db, key).map(|index| index.commands_per_write()).sum()
     }
 
-    fn write_metrics(&self, keyspace: &Keyspace, shows_names: bool, sheet: &mut Sheet) {
+    fn write_metrics(&self, keyspace: &Keyspace, shows_names: bool, sheet: &mut MetricsText) {
         metrics::write(self, keyspace, shows_names, sheet);
     }
 }

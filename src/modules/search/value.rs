@@ -1,4 +1,4 @@
-//! The value of a property in a row of results.
+//! The dynamically typed value of a property in a result row, and its binary encoding.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -7,14 +7,14 @@ use std::sync::Arc;
 use base::numbers;
 use base::resp::Reply;
 
-/// The significant digits of a number in a reply, unless the number is an integer.
+/// The number of significant digits with which a reply shows a non-integer.
 const DIGITS: usize = 12;
-/// The levels of lists that [`Value::decode`] accepts.
+/// The maximum nesting depth of lists that [`Value::decode`] accepts.
 const DEPTH_MAX: usize = 16;
-/// The two counters of an `Arc`.
+/// The size of the two reference counts of an `Arc`.
 const ARC_BYTES: usize = 16;
 
-// The first byte of the binary form.
+// The type tags of the binary encoding.
 const MISSING: u8 = 0;
 const NULL: u8 = 1;
 const NATURAL: u8 = 2;
@@ -22,8 +22,8 @@ const DOUBLE: u8 = 3;
 const TEXT: u8 = 4;
 const LIST: u8 = 5;
 
-/// Values have a total order: numbers, NaN, texts by their bytes, lists, null, missing. The two
-/// zeros are equal, and so are all NaNs.
+/// Values are totally ordered: numbers, then NaN, strings (bytewise), lists, null and missing. -0
+/// equals +0, and all NaNs are equal.
 #[derive(Clone, Debug, Default)]
 pub enum Value {
     /// The row lacks the property.
@@ -55,7 +55,7 @@ impl Value {
         }
     }
 
-    /// Returns a number, or the number that a text spells. As in Redis, an empty text is 0.
+    /// Converts a number or a numeric string. As in Redis, the empty string is 0.
     #[inline]
     pub fn to_number(&self) -> Option<f64> {
         match self {
@@ -65,8 +65,8 @@ impl Value {
         }
     }
 
-    /// Returns a text, or a number as replies show it: all digits of a 64-bit integer, and
-    /// otherwise C's `%.12g`.
+    /// Converts a string or a number to the text that replies show. A 64-bit integer keeps all its
+    /// digits, and other numbers use C's `%.12g`.
     pub fn to_text(&self) -> Option<Cow<'_, [u8]>> {
         match *self {
             Value::Text(ref text) => Some(Cow::Borrowed(text)),
@@ -93,7 +93,7 @@ impl Value {
         }
     }
 
-    /// The order of SORTBY. Values that do not exist come last in both directions.
+    /// Compares two values for SORTBY. Null and missing values come last in both directions.
     pub fn order(&self, other: &Value, descending: bool) -> Ordering {
         match (self.exists(), other.exists()) {
             (true, true) if descending => other.cmp(self),
@@ -102,8 +102,8 @@ impl Value {
         }
     }
 
-    /// Abbreviates the value for sorting. If two abbreviations differ, they compare like
-    /// [`Value::order`].
+    /// Returns an abbreviated sort key. If two abbreviations differ, they compare in the same way
+    /// as [`Value::order`]; if they are equal, the full values must be compared.
     pub fn abbreviation(&self, descending: bool) -> u64 {
         let bits = match self {
             Value::Missing | Value::Null => return u64::MAX,
@@ -113,7 +113,9 @@ impl Value {
             }
             Value::List(_) => 0,
         };
-        let ascending = self.type_rank() << 62 | bits >> 2;
+
+        // The top two bits order the types.
+        let ascending = (self.type_rank() << 62) | (bits >> 2);
         if descending { !ascending } else { ascending }
     }
 
@@ -131,7 +133,9 @@ impl Value {
     pub fn write(&self, reply: &mut Reply) {
         if let Value::List(items) = self {
             reply.array(items.len());
-            items.iter().for_each(|item| item.write(reply));
+            for item in items.iter() {
+                item.write(reply);
+            }
         } else if let Some(text) = self.to_text() {
             reply.bulk(&text);
         } else {
@@ -139,7 +143,7 @@ impl Value {
         }
     }
 
-    /// Shared memory counts for each of its owners.
+    /// Estimates the heap memory. Shared memory is counted once for each of its owners.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
         match self {
@@ -149,12 +153,13 @@ impl Value {
         }
     }
 
-    /// Appends the binary form: a byte for the type, and then a natural number, a big-endian
-    /// double, or a length with the bytes or items. Natural numbers and lengths are LEB128.
+    /// Appends the binary encoding: a type tag, followed by a natural number, a big-endian double,
+    /// or a length and that many bytes or items. Natural numbers and lengths use LEB128.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Value::Missing => out.push(MISSING),
             Value::Null => out.push(NULL),
+            // Comparing the bits instead of the values excludes -0, which would lose its sign.
             Value::Number(number) if f64::from(*number as u32).to_bits() == number.to_bits() => {
                 encode_header(out, NATURAL, *number as usize);
             }
@@ -168,7 +173,9 @@ impl Value {
             }
             Value::List(items) => {
                 encode_header(out, LIST, items.len());
-                items.iter().for_each(|item| item.encode(out));
+                for item in items.iter() {
+                    item.encode(out);
+                }
             }
         }
     }
@@ -182,7 +189,7 @@ impl Value {
         }
     }
 
-    /// Takes one value from the front of `input`. Returns `None` for malformed bytes.
+    /// Consumes one value from the front of `input`. Returns `None` if the input is malformed.
     pub fn decode(input: &mut &[u8]) -> Option<Value> {
         decode_within(input, DEPTH_MAX)
     }
@@ -230,11 +237,15 @@ fn canonical(number: f64) -> f64 {
     if number.is_nan() { f64::NAN.abs() } else { number + 0.0 }
 }
 
+/// Maps a number to an integer with the same sort order.
 fn ordered_bits(number: f64) -> u64 {
     let bits = canonical(number).to_bits();
-    if number < 0.0 { !bits } else { bits | 1 << 63 }
+    // A negative float sorts in the reverse order of its bits, so those are inverted. Setting the
+    // top bit of the other numbers puts them after the negative ones.
+    if number < 0.0 { !bits } else { bits | (1 << 63) }
 }
 
+/// Appends a type tag, and then `natural` in LEB128.
 fn encode_header(out: &mut Vec<u8>, kind: u8, mut natural: usize) {
     out.push(kind);
     while natural >= 0x80 {
@@ -256,6 +267,7 @@ fn decode_natural(input: &mut &[u8]) -> Option<usize> {
     None
 }
 
+/// Like [`Value::decode`], with at most `depth` further levels of lists.
 fn decode_within(input: &mut &[u8], depth: usize) -> Option<Value> {
     Some(match *input.split_off_first()? {
         MISSING => Value::Missing,

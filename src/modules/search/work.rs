@@ -1,13 +1,15 @@
-//! Long work stops when its [`Allowance`] is spent, and goes on in a later call.
+//! Bounds long-running work, which pauses when its [`WorkBudget`] is spent and resumes in a later
+//! call.
 
-/// The work that one call may still do. A unit is about 10 ns of an optimized build. Counting is
-/// cheaper than reading a clock, and lets a test stop the work at any step.
+/// The amount of work that the current call may still do. One unit is about 10 ns in an optimized
+/// build. We count units because that is cheaper than reading a clock, and because it lets a test
+/// interrupt the work at any step.
 #[derive(Debug)]
-pub struct Allowance(usize);
+pub struct WorkBudget(usize);
 
-impl Allowance {
+impl WorkBudget {
     pub fn new(units: usize) -> Self {
-        Allowance(units)
+        WorkBudget(units)
     }
 
     #[inline]
@@ -19,7 +21,8 @@ impl Allowance {
         self.0 = self.0.saturating_add(units);
     }
 
-    /// A call that begins with at least one unit must make progress.
+    /// Returns true if the work should pause. A call that starts with at least one unit must make
+    /// progress.
     #[inline]
     pub fn is_spent(&self) -> bool {
         self.0 == 0

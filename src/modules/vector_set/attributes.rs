@@ -1,25 +1,26 @@
-//! Reads one member from the attributes of an element. The parser of `json/` would miss matches of
-//! Redis, which stops at the member, and barely checks the text before it.
+//! Extracts one member from an element's JSON attributes. The JSON module's parser is too strict
+//! for this: Redis stops at the member and barely validates the text before it, so it finds matches
+//! in attributes that are not valid JSON.
 
 use std::borrow::Cow;
 
 use base::numbers::strtod;
 use base::text::is_space;
 
-/// Of arrays within arrays.
+/// The maximum nesting depth of arrays.
 const DEPTH_MAX: usize = 128;
 
-/// Booleans are the numbers 1 and 0.
+/// A value in a filter expression. Booleans are represented as the numbers 1 and 0.
 #[derive(Clone)]
-pub enum Value<'a> {
+pub enum FilterValue<'a> {
     Null,
     Number(f64),
     Text(Cow<'a, [u8]>),
-    List(Vec<Value<'a>>),
+    List(Vec<FilterValue<'a>>),
 }
 
-/// Returns the first member with this name. Returns `None` if it is missing or has an object.
-pub fn member<'a>(attributes: &'a [u8], name: &[u8]) -> Option<Value<'a>> {
+/// Returns the first member with this name, or `None` if it is missing or contains an object.
+pub fn member<'a>(attributes: &'a [u8], name: &[u8]) -> Option<FilterValue<'a>> {
     let mut scanner = Scanner(attributes);
     scanner.take("{")?;
     loop {
@@ -33,7 +34,7 @@ pub fn member<'a>(attributes: &'a [u8], name: &[u8]) -> Option<Value<'a>> {
     }
 }
 
-/// The rest of some attributes, or of a filter.
+/// A tokenizer over the remaining bytes of attributes or of a filter expression.
 pub struct Scanner<'a>(pub &'a [u8]);
 
 impl<'a> Scanner<'a> {
@@ -43,7 +44,7 @@ impl<'a> Scanner<'a> {
         taken
     }
 
-    /// Skips blanks.
+    /// Skips whitespace and returns the next byte without consuming it.
     pub fn peek(&mut self) -> Option<u8> {
         self.take_while(is_space);
         self.0.first().copied()
@@ -55,10 +56,11 @@ impl<'a> Scanner<'a> {
         Some(())
     }
 
-    /// Returns the bytes between two quotes, with their backslashes.
+    /// Consumes a quoted string and returns its contents without unescaping them.
     pub fn quoted(&mut self, quote: u8) -> Option<&'a [u8]> {
         self.peek()?;
-        let (text, mut end) = (self.0.strip_prefix(&[quote])?, 0);
+        let text = self.0.strip_prefix(&[quote])?;
+        let mut end = 0;
         while *text.get(end)? != quote {
             end += if text[end] == b'\\' { 2 } else { 1 };
         }
@@ -66,12 +68,12 @@ impl<'a> Scanner<'a> {
         Some(&text[..end])
     }
 
-    /// Takes `null`, `true` or `false`.
-    pub fn constant(&mut self) -> Option<Value<'a>> {
+    /// Consumes `null`, `true` or `false`.
+    pub fn constant(&mut self) -> Option<FilterValue<'a>> {
         match self.take_while(|byte| byte.is_ascii_alphanumeric()) {
-            b"null" => Some(Value::Null),
-            b"true" => Some(Value::Number(1.0)),
-            b"false" => Some(Value::Number(0.0)),
+            b"null" => Some(FilterValue::Null),
+            b"true" => Some(FilterValue::Number(1.0)),
+            b"false" => Some(FilterValue::Number(0.0)),
             _ => None,
         }
     }
@@ -80,10 +82,10 @@ impl<'a> Scanner<'a> {
         self.take_while(|byte| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E'))
     }
 
-    fn value(&mut self, depth: usize) -> Option<Value<'a>> {
+    fn value(&mut self, depth: usize) -> Option<FilterValue<'a>> {
         match self.peek()? {
-            b'"' => Some(Value::Text(unescape(self.quoted(b'"')?))),
-            b'0'..=b'9' | b'-' | b'+' => strtod(self.digits()).map(Value::Number),
+            b'"' => Some(FilterValue::Text(unescape(self.quoted(b'"')?))),
+            b'0'..=b'9' | b'-' | b'+' => strtod(self.digits()).map(FilterValue::Number),
             b'[' if depth < DEPTH_MAX => {
                 self.take("[")?;
                 let mut items = Vec::new();
@@ -93,7 +95,7 @@ impl<'a> Scanner<'a> {
                     }
                     items.push(self.value(depth + 1)?);
                 }
-                Some(Value::List(items))
+                Some(FilterValue::List(items))
             }
             _ => self.constant(),
         }
@@ -126,7 +128,8 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// As in Redis, other escapes only lose their backslash, even `\u0041`.
+/// Decodes `\n`, `\r` and `\t`. As in Redis, other escapes just lose their backslash, even
+/// `\u0041`.
 fn unescape(text: &[u8]) -> Cow<'_, [u8]> {
     if !text.contains(&b'\\') {
         return text.into();

@@ -1,4 +1,4 @@
-//! A set in a file, as payloads of Redis 8.8 show it:
+//! RDB serialization and AOF rewriting. The RDB format was derived from payloads of Redis 8.8:
 //!
 //! ```text
 //! set:      dimensions, length, M << 8 | quantization, flags, [inputs, matrix], element...
@@ -7,56 +7,67 @@
 //! layer:    number of links, capacity, ID..., [the worst link, in version 1]
 //! ```
 //!
-//! The *body* has the quantized numbers. A *word* is an unsigned integer of 64 bits.
+//! The *body* holds the quantized elements, and the *scales* are the vector's norm and range. A
+//! *word* is an unsigned 64-bit integer. A node's *own links* are those that our graph has.
 //!
-//! Redis refuses a link without an opposite one. So each list that we write has the node's own
-//! links first, and then the missing opposites. The numbers of own links follow at the end, where
-//! Redis ignores them. We write version 0, for which Redis finds the worst links itself.
+//! Redis refuses a link that has no reverse link. Each list that we write therefore contains the
+//! node's own links, followed by the missing reverse links. The counts of own links are appended at
+//! the end, where Redis ignores them. We write version 0, for which Redis computes the worst links
+//! itself.
 
 use std::ops::Bound;
 
-use hnsw::{LAYERS_MAX, Links, Node};
-use storage::value::extension::{Field, Fields};
+use hnsw::{LAYERS_MAX, Links, NodeId};
+use storage::value::extension::{ModuleField, ModuleFields};
 
-use super::set::{Element, Elements, M_RANGE, Settings, VectorSet};
-use super::vector::{DIMENSIONS_MAX, Format, Projection, Quantization};
+use super::set::{Element, Elements, M_RANGE, SetSettings, VectorSet};
+use super::vector::{DIMENSIONS_MAX, Projection, Quantization, VectorFormat};
 
 const HAS_PROJECTION: u64 = 1;
 const HAS_ATTRIBUTES: u64 = 2;
-/// A loaded list is cut to M times this. The check of a list takes quadratic time.
+/// Loaded link lists are truncated to M times this, because validating a list takes quadratic time.
 const LINKS_PER_M_MAX: usize = 4;
 
-pub fn save(set: &VectorSet, out: &mut dyn FnMut(Field<'_>)) {
+pub fn save(set: &VectorSet, out: &mut dyn FnMut(ModuleField<'_>)) {
     save_header(set, out);
     for node in set.elements().nodes() {
         let element = set.elements().at(node);
-        out(Field::String(element.name));
+        out(ModuleField::String(element.name));
         if set.elements().with_attributes() > 0 {
-            out(Field::String(element.attributes));
+            out(ModuleField::String(element.attributes));
         }
-        out(Field::String(element.vector.body()));
+        out(ModuleField::String(element.vector.body()));
         let words = words_of(set, node);
-        out(Field::Unsigned(words.len() as u64));
-        words.into_iter().map(Field::Unsigned).for_each(&mut *out);
+        out(ModuleField::Unsigned(words.len() as u64));
+        for word in words {
+            out(ModuleField::Unsigned(word));
+        }
     }
 }
 
-fn save_header(set: &VectorSet, out: &mut dyn FnMut(Field<'_>)) {
-    let Settings { format, m, projection } = set.settings();
-    for number in [format.dimensions, set.len(), m << 8 | format.quantization as usize] {
-        out(Field::Unsigned(number as u64));
+fn save_header(set: &VectorSet, out: &mut dyn FnMut(ModuleField<'_>)) {
+    let SetSettings { format, m, projection } = set.settings();
+    for number in [format.dimensions, set.len(), (m << 8) | format.quantization as usize] {
+        out(ModuleField::Unsigned(number as u64));
     }
+
     let flags = if set.elements().with_attributes() > 0 { HAS_ATTRIBUTES } else { 0 };
-    let Some(projection) = projection else { return out(Field::Unsigned(flags)) };
-    out(Field::Unsigned(flags | HAS_PROJECTION));
-    out(Field::Unsigned(projection.inputs as u64));
-    out(Field::String(&projection.matrix));
+    let Some(projection) = projection else {
+        out(ModuleField::Unsigned(flags));
+        return;
+    };
+    out(ModuleField::Unsigned(flags | HAS_PROJECTION));
+    out(ModuleField::Unsigned(projection.inputs as u64));
+    out(ModuleField::String(&projection.matrix));
 }
 
-fn words_of(set: &VectorSet, node: Node) -> Vec<u64> {
-    let (links, id) = (set.graph().links(), |node| u64::from(node) + 1);
+/// Returns the `words` of an element, in the format above. IDs in the file start at 1.
+fn words_of(set: &VectorSet, node: NodeId) -> Vec<u64> {
+    let links = set.graph().links();
+    let id = |node| u64::from(node) + 1;
     let height = links.height(node);
     let mut words = vec![id(node), height as u64 - 1];
+
     for layer in 0..height {
         let own = links.of(layer, node).iter().copied();
         let list = Vec::from_iter(own.chain(set.graph().one_way_sources(layer, node)).map(id));
@@ -64,36 +75,46 @@ fn words_of(set: &VectorSet, node: Node) -> Vec<u64> {
         words.extend([list.len() as u64, list.len().max(capacity) as u64]);
         words.extend(list);
     }
+
     words.push(set.elements().at(node).vector.scales());
     words.extend((0..height).map(|layer| links.of(layer, node).len() as u64));
     words
 }
 
-/// Leaves out the links and the order of the nodes.
-pub fn contents(set: &VectorSet, out: &mut dyn FnMut(Field<'_>)) {
+/// Emits the logical contents only, without the links and the node order, which can differ between
+/// equal sets.
+pub fn contents(set: &VectorSet, out: &mut dyn FnMut(ModuleField<'_>)) {
     save_header(set, out);
     for Element { name, vector, attributes } in set.elements().sorted_from(Bound::Unbounded) {
-        [name, vector.0, attributes].into_iter().map(Field::String).for_each(&mut *out);
+        for bytes in [name, vector.0, attributes] {
+            out(ModuleField::String(bytes));
+        }
     }
 }
 
-pub fn load(fields: &mut dyn Fields) -> Option<VectorSet> {
-    let (dimensions, len) = (fields.unsigned()? as usize, Node::try_from(fields.unsigned()?).ok()?);
-    let (shape, flags) = (fields.unsigned()? as usize, fields.unsigned()?);
-    let (m, quantization) = (shape >> 8, *Quantization::ALL.get(shape & 0xff)?);
-    let is_known = flags <= HAS_PROJECTION | HAS_ATTRIBUTES;
+pub fn load(fields: &mut dyn ModuleFields) -> Option<VectorSet> {
+    let dimensions = fields.unsigned()? as usize;
+    let len = NodeId::try_from(fields.unsigned()?).ok()?;
+    let m_and_quantization = fields.unsigned()? as usize;
+    let flags = fields.unsigned()?;
+    let m = m_and_quantization >> 8;
+    let quantization = *Quantization::ALL.get(m_and_quantization & 0xff)?;
+    let is_known = flags <= (HAS_PROJECTION | HAS_ATTRIBUTES);
     if !(is_known && len > 0 && M_RANGE.contains(&m) && (1..=DIMENSIONS_MAX).contains(&dimensions))
     {
         return None;
     }
-    let projection = match flags & HAS_PROJECTION {
-        0 => None,
-        _ => {
-            Some(Projection::of_matrix(fields.unsigned()? as usize, dimensions, fields.string()?)?)
-        }
+
+    let projection = if flags & HAS_PROJECTION == 0 {
+        None
+    } else {
+        let inputs = fields.unsigned()? as usize;
+        Some(Projection::of_matrix(inputs, dimensions, fields.string()?)?)
     };
-    let format = Format { quantization, dimensions };
-    let (mut elements, mut links) = (Elements::new(format), LinksById::default());
+
+    let format = VectorFormat { quantization, dimensions };
+    let mut elements = Elements::new(format);
+    let mut links = LinksById::default();
     for node in 0..len {
         let name = fields.string()?.to_vec();
         let attributes = if flags & HAS_ATTRIBUTES == 0 { &[] } else { fields.string()? }.to_vec();
@@ -101,36 +122,39 @@ pub fn load(fields: &mut dyn Fields) -> Option<VectorSet> {
         let words: Option<Vec<_>> = (0..fields.unsigned()?).map(|_| fields.unsigned()).collect();
         let mut scales = links.read(node, &words?, m * LINKS_PER_M_MAX)?;
         if quantization != Quantization::Byte {
-            // Redis writes any bits in place of an unused range.
+            // Redis writes arbitrary bits for the range when it is unused.
             scales &= u64::from(u32::MAX);
         }
         let vector = [&scales.to_le_bytes(), &body[..]].concat();
         let vector = format.check(&vector)?;
         elements.push(Element { name: &name, vector, attributes: &attributes })?;
     }
-    VectorSet::of_parts(Settings { format, m, projection }, elements, links.resolve()?)
+    VectorSet::of_parts(SetSettings { format, m, projection }, elements, links.resolve()?)
 }
 
-/// The links of a file, which may name elements that come later.
+/// The links read from a file. They are resolved at the end, as they may refer to later elements.
 #[derive(Default)]
 struct LinksById {
-    nodes: Vec<(u64, Node)>,
+    /// The ID of each element in the file, and its node ID in the set.
+    nodes: Vec<(u64, NodeId)>,
     /// A node, a layer, and the IDs of the neighbours.
-    lists: Vec<(Node, usize, Box<[u64]>)>,
+    lists: Vec<(NodeId, usize, Box<[u64]>)>,
 }
 
 impl LinksById {
-    /// Takes the words of an element. Returns the scales of its vector.
-    fn read(&mut self, node: Node, words: &[u64], links_max: usize) -> Option<u64> {
+    /// Records the links in an element's words, and returns the scales of its vector.
+    fn read(&mut self, node: NodeId, words: &[u64], links_max: usize) -> Option<u64> {
         let (&[id, head], mut words) = words.split_first_chunk()?;
         let version @ 0..=1 = (head >> 24) as usize else { return None };
         let mut lists = Vec::new();
         for _ in 0..=head & 0xff {
             let len = words.split_off(..2)?[0] as usize;
             lists.push(words.split_off(..len)?);
+            // Skip the worst link, which takes one word in version 1 and none in version 0.
             words.split_off(..version)?;
         }
         let (&scales, own_counts) = words.split_first()?;
+
         for (layer, list) in lists.into_iter().enumerate().take(LAYERS_MAX) {
             let own = match own_counts.get(layer) {
                 Some(&count) if version == 0 => list.get(..count as usize)?,
@@ -142,15 +166,17 @@ impl LinksById {
         Some(scales)
     }
 
+    /// Translates the file's IDs to node IDs. Returns `None` if an ID is repeated or unknown.
     fn resolve(mut self) -> Option<Links> {
         self.nodes.sort_unstable();
         if !self.nodes.is_sorted_by(|a, b| a.0 < b.0) {
             return None;
         }
-        // The IDs of our own files have no gaps, which saves the search.
+
+        // IDs in our own files are consecutive, which avoids the binary search.
         let node_of = |id: &u64| match self.nodes.get(id.wrapping_sub(1) as usize) {
             Some((found, node)) if found == id => Some(*node),
-            _ => Some(self.nodes[self.nodes.binary_search_by_key(id, |it| it.0).ok()?].1),
+            _ => Some(self.nodes[self.nodes.binary_search_by_key(id, |entry| entry.0).ok()?].1),
         };
         let mut links = Links::default();
         for (node, layer, ids) in self.lists {
@@ -161,14 +187,17 @@ impl LinksById {
     }
 }
 
-/// Writes a VADD for each element. Quantization and projection cannot be undone, so the commands
-/// have the options STORED and MATRIX, which Redis lacks.
+/// Emits one VADD per element. Quantization and projection are irreversible, so the commands use
+/// the options STORED and MATRIX, which are our own extensions.
 pub fn rewrite(set: &VectorSet, key: &[u8], out: &mut dyn FnMut(&[&[u8]])) {
-    let Settings { format, m, projection } = set.settings();
-    let inputs = projection.as_ref().map_or(format.dimensions, |it| it.inputs);
-    let [dimensions, inputs, m] = [format.dimensions, inputs, *m].map(|it| it.to_string());
-    let mut unusual =
-        projection.as_ref().filter(|it| **it != Projection::standard(it.inputs, format.dimensions));
+    let SetSettings { format, m, projection } = set.settings();
+    let inputs = projection.as_ref().map_or(format.dimensions, |projection| projection.inputs);
+    let [dimensions, inputs, m] = [format.dimensions, inputs, *m].map(|number| number.to_string());
+    // A non-standard matrix is sent once, with the command that creates the set.
+    let mut custom_projection = projection.as_ref().filter(|projection| {
+        **projection != Projection::standard(projection.inputs, format.dimensions)
+    });
+
     for node in set.elements().nodes() {
         let Element { name, vector, attributes } = set.elements().at(node);
         let mut args = vec![b"VADD", key];
@@ -180,7 +209,7 @@ pub fn rewrite(set: &VectorSet, key: &[u8], out: &mut dyn FnMut(&[&[u8]])) {
         if !attributes.is_empty() {
             args.extend([b"SETATTR", attributes]);
         }
-        if let Some(projection) = unusual.take() {
+        if let Some(projection) = custom_projection.take() {
             args.extend([b"MATRIX", &*projection.matrix]);
         }
         out(&args);

@@ -1,29 +1,29 @@
-//! The expressions of VSIM's FILTER. They look like those of FT.AGGREGATE and of JSON paths, but
-//! have other meanings: each value converts to a number, and nothing is an error.
+//! The FILTER expressions of VSIM. They resemble those of FT.AGGREGATE and JSONPath, but their
+//! semantics differ: every value converts to a number, and evaluation never raises an error.
 
 use std::borrow::Cow;
 
 use base::numbers::strtod;
 use base::resp::Error;
 
-use super::attributes::{Scanner, Value, member};
+use super::attributes::{FilterValue, Scanner, member};
 
-/// Of parentheses and operators within each other.
+/// The maximum nesting depth of parentheses and operators.
 const DEPTH_MAX: usize = 256;
-/// A filter runs once for each element, so these limit the time of a search.
+/// A filter runs once per element, so these limits bound the duration of a search.
 const BYTES_MAX: usize = 1 << 20;
 const STEPS_MAX: usize = 10_000;
 const NAMES_MAX: usize = 256;
-/// Redis takes a longer string for 0.
+/// Redis converts longer strings to 0.
 const NUMBER_BYTES_MAX: usize = 255;
 
-/// A spelling, a precedence, and a meaning.
+/// An operator's token, precedence and implementation.
 type Operator = (&'static str, u8, Apply);
-type Apply = fn(&Value<'_>, &Value<'_>) -> f64;
+type Apply = fn(&FilterValue<'_>, &FilterValue<'_>) -> f64;
 
-/// The precedence of the one operator that groups from the right. Only `not` binds more tightly.
+/// The precedence of `**`, the only right-associative operator. Only `not` binds more tightly.
 const POWER: u8 = 5;
-/// A spelling comes before its prefixes.
+/// Each token must be listed before its prefixes, because the first match wins.
 const OPERATORS: &[Operator] = &[
     ("or", 0, |a, b| (is_true(a) || is_true(b)).into()),
     ("||", 0, |a, b| (is_true(a) || is_true(b)).into()),
@@ -45,21 +45,21 @@ const OPERATORS: &[Operator] = &[
 ];
 
 enum Step<'a> {
-    Literal(Value<'a>),
+    Literal(FilterValue<'a>),
     /// An index into the names.
     Member(usize),
     Not,
     Binary(Apply),
 }
 
-/// The program of a stack machine.
-pub struct Filter<'a> {
+/// A filter expression, compiled to instructions for a stack machine.
+pub struct FilterExpression<'a> {
     steps: Vec<Step<'a>>,
-    /// Each member is read once, however often the filter names it.
+    /// The distinct member names, so that each is extracted only once per element.
     names: Vec<&'a [u8]>,
 }
 
-impl<'a> Filter<'a> {
+impl<'a> FilterExpression<'a> {
     pub fn parse(text: &'a [u8]) -> Result<Self, Error> {
         let mut parser = Parser { scanner: Scanner(text), steps: Vec::new(), names: Vec::new() };
         let is_valid = text.len() <= BYTES_MAX && parser.expression(0, 0).is_some();
@@ -67,14 +67,15 @@ impl<'a> Filter<'a> {
             return Err(Error::err("FILTER expression is too long"));
         }
         if is_valid && parser.scanner.peek().is_none() {
-            return Ok(Filter { steps: parser.steps, names: parser.names });
+            return Ok(FilterExpression { steps: parser.steps, names: parser.names });
         }
+
         let near = if parser.scanner.0.is_empty() { text } else { parser.scanner.0 };
         let near = String::from_utf8_lossy(&near[..near.len().min(256)]);
         Err(Error::err(format_args!("syntax error in FILTER expression near: {near}")))
     }
 
-    /// Attributes never match if they lack a member that the filter names, even beside an `or`.
+    /// Attributes that lack a member used by the filter never match, even if it is inside an `or`.
     pub fn matches(&self, attributes: &[u8]) -> bool {
         !attributes.is_empty() && self.evaluate(attributes) == Some(true)
     }
@@ -82,15 +83,17 @@ impl<'a> Filter<'a> {
     fn evaluate(&self, attributes: &[u8]) -> Option<bool> {
         let members: Vec<_> =
             self.names.iter().map(|name| member(attributes, name)).collect::<Option<_>>()?;
-        let mut stack: Vec<Cow<'_, Value<'_>>> = Vec::new();
+
+        let mut stack: Vec<Cow<'_, FilterValue<'_>>> = Vec::new();
         for step in &self.steps {
             let value = match step {
                 Step::Literal(value) => Cow::Borrowed(value),
                 Step::Member(index) => Cow::Borrowed(&members[*index]),
-                Step::Not => Cow::Owned(Value::Number((!is_true(&*stack.pop()?)).into())),
+                Step::Not => Cow::Owned(FilterValue::Number((!is_true(&*stack.pop()?)).into())),
                 Step::Binary(apply) => {
-                    let (right, left) = (stack.pop()?, stack.pop()?);
-                    Cow::Owned(Value::Number(apply(&left, &right)))
+                    let right = stack.pop()?;
+                    let left = stack.pop()?;
+                    Cow::Owned(FilterValue::Number(apply(&left, &right)))
                 }
             };
             stack.push(value);
@@ -99,43 +102,46 @@ impl<'a> Filter<'a> {
     }
 }
 
-fn number(value: &Value<'_>) -> f64 {
+fn number(value: &FilterValue<'_>) -> f64 {
     match value {
-        Value::Number(number) => *number,
-        Value::Text(text) if text.len() > NUMBER_BYTES_MAX => 0.0,
-        Value::Text(text) if text.eq_ignore_ascii_case(b"nan") => f64::NAN,
-        Value::Text(text) => strtod(text).unwrap_or(0.0),
-        Value::Null | Value::List(_) => 0.0,
+        FilterValue::Number(number) => *number,
+        FilterValue::Text(text) if text.len() > NUMBER_BYTES_MAX => 0.0,
+        FilterValue::Text(text) if text.eq_ignore_ascii_case(b"nan") => f64::NAN,
+        FilterValue::Text(text) => strtod(text).unwrap_or(0.0),
+        FilterValue::Null | FilterValue::List(_) => 0.0,
     }
 }
 
-fn is_true(value: &Value<'_>) -> bool {
+fn is_true(value: &FilterValue<'_>) -> bool {
     match value {
-        Value::Null => false,
-        Value::Number(number) => *number != 0.0,
-        Value::Text(text) => !text.is_empty(),
-        Value::List(_) => true,
+        FilterValue::Null => false,
+        FilterValue::Number(number) => *number != 0.0,
+        FilterValue::Text(text) => !text.is_empty(),
+        FilterValue::List(_) => true,
     }
 }
 
-fn are_equal(a: &Value<'_>, b: &Value<'_>) -> bool {
+fn are_equal(a: &FilterValue<'_>, b: &FilterValue<'_>) -> bool {
     match (a, b) {
-        (Value::Text(a), Value::Text(b)) => a == b,
-        (Value::Null, Value::Null) => true,
-        (Value::Null, _) | (_, Value::Null) => false,
+        (FilterValue::Text(a), FilterValue::Text(b)) => a == b,
+        (FilterValue::Null, FilterValue::Null) => true,
+        (FilterValue::Null, _) | (_, FilterValue::Null) => false,
         _ => number(a) == number(b),
     }
 }
 
-fn is_in(part: &Value<'_>, whole: &Value<'_>) -> bool {
+/// The operator `in`: membership in a list, or a substring test for two strings.
+fn is_in(part: &FilterValue<'_>, whole: &FilterValue<'_>) -> bool {
     match (part, whole) {
-        (_, Value::List(items)) => items.iter().any(|item| are_equal(part, item)),
-        (Value::Text(part), Value::Text(whole)) => memchr::memmem::find(whole, part).is_some(),
+        (_, FilterValue::List(items)) => items.iter().any(|item| are_equal(part, item)),
+        (FilterValue::Text(part), FilterValue::Text(whole)) => {
+            memchr::memmem::find(whole, part).is_some()
+        }
         _ => false,
     }
 }
 
-/// `None` stands for a syntax error, or for an exceeded limit.
+/// A precedence climbing parser. Its methods return `None` on a syntax error or an exceeded limit.
 struct Parser<'a> {
     scanner: Scanner<'a>,
     steps: Vec<Step<'a>>,
@@ -155,6 +161,7 @@ impl<'a> Parser<'a> {
             && precedence >= precedence_min
         {
             self.scanner.take(word)?;
+            // Capping the precedence at POWER makes `**` right-associative.
             self.expression(POWER.min(precedence + 1), depth + 1)?;
             self.steps.push(Step::Binary(apply));
         }
@@ -165,6 +172,7 @@ impl<'a> Parser<'a> {
         if depth > DEPTH_MAX || self.is_full() {
             return None;
         }
+
         let mut take = |word| self.scanner.take(word).is_some();
         let step = if take("(") {
             self.expression(0, depth + 1)?;
@@ -189,7 +197,7 @@ impl<'a> Parser<'a> {
         Some(())
     }
 
-    fn list(&mut self) -> Option<Value<'a>> {
+    fn list(&mut self) -> Option<FilterValue<'a>> {
         let mut items = Vec::new();
         while self.scanner.take("]").is_none() {
             items.push(self.scalar()?);
@@ -197,13 +205,13 @@ impl<'a> Parser<'a> {
                 self.scanner.take(",")?;
             }
         }
-        Some(Value::List(items))
+        Some(FilterValue::List(items))
     }
 
-    /// As in Redis, a string keeps its backslashes.
-    fn scalar(&mut self) -> Option<Value<'a>> {
+    /// Parses a string, number or constant. As in Redis, strings are not unescaped.
+    fn scalar(&mut self) -> Option<FilterValue<'a>> {
         match self.scanner.peek()? {
-            quote @ (b'"' | b'\'') => Some(Value::Text(self.scanner.quoted(quote)?.into())),
+            quote @ (b'"' | b'\'') => Some(FilterValue::Text(self.scanner.quoted(quote)?.into())),
             b'0'..=b'9' | b'-' => {
                 let pairs = self.scanner.0.windows(2).take_while(|pair| {
                     matches!(
@@ -214,7 +222,7 @@ impl<'a> Parser<'a> {
                 let (digits, rest) = self.scanner.0.split_at(1 + pairs.count());
                 let number = strtod(digits)?;
                 self.scanner.0 = rest;
-                Some(Value::Number(number))
+                Some(FilterValue::Number(number))
             }
             _ => self.scanner.constant(),
         }

@@ -1,18 +1,18 @@
-//! Vector sets: named vectors with attributes, and a graph of `data/vectors` that finds similar
-//! ones. Stored vectors have the same bits as in Redis. The links differ.
+//! Vector sets: named vectors with attributes, indexed by an HNSW graph for similarity search.
+//! Stored vectors are bit-identical to those in Redis, but the links of the graph differ.
 //!
-//! - `vector`: quantization, distances, and the projection of REDUCE.
-//! - `set`: the elements and their graph. `order` sorts them by name.
-//! - `similar`: the search of VSIM. `filter` has its expressions, and `attributes` their input.
-//! - `file`: a set in a snapshot, and as commands.
-//! - `table` declares the commands. `read` and `write` have their handlers.
+//! - `vector`: quantization, distances, and the projection for REDUCE.
+//! - `set`: the elements and their graph. `order` keeps them sorted by name.
+//! - `similar`: the VSIM search. `filter` evaluates its expressions against `attributes`.
+//! - `file`: RDB serialization and AOF rewriting.
+//! - `table`: the command declarations. The handlers are in `read` and `write`.
 //!
 //! Invariants:
 //!
-//! - The set of a key is not empty. Its elements have the nodes `0..len`.
-//! - A clone shares all big parts with its original, until one of them changes.
-//! - A replica may have another graph for the same elements. So the graph never decides the result
-//!   of a write.
+//! - A set stored under a key is never empty. Its elements have the node IDs `0..len`.
+//! - A clone shares all large allocations with its original until either of them changes.
+//! - A replica may have a different graph for the same elements, so the result of a write must
+//!   never depend on the graph.
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
 
@@ -35,12 +35,12 @@ use base::alloc::Mover;
 use base::numbers::{parse_f64, parse_i64};
 use base::resp::{Cursor, Error};
 use node::module::Module;
-use storage::value::extension::{Extension, Field, Kind};
+use storage::value::extension::{Extension, ModuleField, ModuleType};
 
 use self::set::VectorSet;
 use self::vector::{DIMENSIONS_MAX, floats};
 
-/// What the module adds to a node.
+/// The module's descriptor, which registers its commands and data type.
 pub static MODULE: Module = Module {
     name: "vectorset",
     version: 1,
@@ -54,13 +54,16 @@ pub static MODULE: Module = Module {
 /// The group of the module's commands, which is also their ACL category.
 pub const GROUP_NAME: &str = "vectorset";
 
-const KIND: &Kind =
-    &Kind { name: "vectorset", version: 0, load: |fields, _| Some(Box::new(file::load(fields)?)) };
+const KIND: &ModuleType = &ModuleType {
+    name: "vectorset",
+    version: 0,
+    load: |fields, _| Some(Box::new(file::load(fields)?)),
+};
 
 const EF_RANGE: RangeInclusive<usize> = 1..=1_000_000;
 
 impl Extension for VectorSet {
-    fn kind(&self) -> &'static Kind {
+    fn kind(&self) -> &'static ModuleType {
         KIND
     }
 
@@ -80,11 +83,11 @@ impl Extension for VectorSet {
         self.duplicate()
     }
 
-    fn save(&self, out: &mut dyn FnMut(Field<'_>)) {
+    fn save(&self, out: &mut dyn FnMut(ModuleField<'_>)) {
         file::save(self, out);
     }
 
-    fn contents(&self, out: &mut dyn FnMut(Field<'_>)) {
+    fn contents(&self, out: &mut dyn FnMut(ModuleField<'_>)) {
         file::contents(self, out);
     }
 
@@ -92,13 +95,13 @@ impl Extension for VectorSet {
         file::rewrite(self, key, out);
     }
 
-    /// All parts have reference counts, and a [`Mover`] cannot move such memory.
+    /// Does nothing, because all memory is reference-counted and a [`Mover`] cannot move that.
     fn relocate(&mut self, _: u64, _: &mut Mover) -> u64 {
         0
     }
 }
 
-/// Takes an integer. The error calls it `name`.
+/// Parses an integer within `range`. `name` identifies the argument in the error.
 fn parse_count(
     cursor: &mut Cursor<'_>,
     range: RangeInclusive<usize>,
@@ -114,7 +117,7 @@ fn parse_dimensions(cursor: &mut Cursor<'_>) -> Result<usize, Error> {
     parse_count(cursor, 1..=DIMENSIONS_MAX, VECTOR)
 }
 
-/// Takes `FP32 bytes` or `VALUES count number...`.
+/// Parses `FP32 bytes` or `VALUES count number...`.
 fn parse_numbers(cursor: &mut Cursor<'_>) -> Result<Vec<f32>, Error> {
     let numbers = if cursor.take_word("FP32") {
         let fits = |len: usize| len.is_multiple_of(4) && (1..=DIMENSIONS_MAX).contains(&(len / 4));

@@ -6,27 +6,30 @@ use base::numbers::{parse_f64, parse_i64};
 use base::resp::cursor::Keyword;
 use base::resp::draws::{self, Draw};
 use base::resp::{Cursor, Error, Protocol, Reply};
-use hnsw::{Node, Space};
+use hnsw::{NodeId, VectorSpace};
 use node::dispatch::Context;
 use node::module::values::read;
 
-use super::filter::Filter;
-use super::set::{Settings, VectorSet};
-use super::similar::Query;
+use super::filter::FilterExpression;
+use super::set::{SetSettings, VectorSet};
+use super::similar::SimilarityQuery;
 use super::vector::{Quantization, Vector};
 use super::{EF_RANGE, invalid, parse_count, parse_numbers, wrong_dimensions, wrong_inputs};
 
+/// Looks up the set named by the first argument, and also returns the reply buffer.
 fn open<'c>(ctx: &'c mut Context<'_>) -> Result<(Option<&'c VectorSet>, &'c mut Reply), Error> {
     let key = ctx.key(1);
     Ok((read(&mut ctx.core.keyspace, ctx.client.db, &key)?, &mut ctx.client.reply))
 }
 
-/// Lets `describe` reply about the element after the key. The reply is null if it is missing.
+/// Calls `describe` to reply about the element named by the second argument. Replies with null if
+/// the element does not exist.
 fn with_element(
     ctx: &mut Context<'_>,
-    describe: &dyn Fn(&VectorSet, Node, &mut Reply),
+    describe: &dyn Fn(&VectorSet, NodeId, &mut Reply),
 ) -> Result<(), Error> {
-    let (name, (set, reply)) = (ctx.args.at(2), open(ctx)?);
+    let name = ctx.args.at(2);
+    let (set, reply) = open(ctx)?;
     match set.and_then(|set| Some((set, set.elements().find(name)?))) {
         Some((set, node)) => describe(set, node, reply),
         None => reply.null(),
@@ -51,7 +54,8 @@ pub fn dimensions(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn is_member(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (name, (set, reply)) = (ctx.args.at(2), open(ctx)?);
+    let name = ctx.args.at(2);
+    let (set, reply) = open(ctx)?;
     reply.boolean(set.is_some_and(|set| set.elements().find(name).is_some()));
     Ok(())
 }
@@ -60,31 +64,37 @@ pub fn attributes(ctx: &mut Context<'_>) -> Result<(), Error> {
     with_element(ctx, &reply_attributes)
 }
 
-fn reply_attributes(set: &VectorSet, node: Node, reply: &mut Reply) {
+fn reply_attributes(set: &VectorSet, node: NodeId, reply: &mut Reply) {
     match set.elements().at(node).attributes {
         [] => reply.null(),
         attributes => reply.bulk(attributes),
     }
 }
 
+/// VEMB key element [RAW]
 pub fn embedding(ctx: &mut Context<'_>) -> Result<(), Error> {
     if !ctx.cursor(3).all(|word| word.eq_ignore_ascii_case(b"RAW")) {
         return Err(invalid("option"));
     }
     let is_raw = ctx.args.len() > 3;
     with_element(ctx, &|set, node, reply| {
-        let (format, vector) = (set.settings().format, set.elements().at(node).vector);
+        let format = set.settings().format;
+        let vector = set.elements().at(node).vector;
+
         let numbers = match format.quantization {
             _ if !is_raw => format.decode(vector),
             Quantization::Byte => vec![vector.norm(), vector.range()],
             Quantization::Float | Quantization::Bit => vec![vector.norm()],
         };
+
         reply.array(numbers.len() + if is_raw { 2 } else { 0 });
         if is_raw {
             reply.simple(format.quantization.name());
             reply.bulk(vector.body());
         }
-        numbers.into_iter().for_each(|number| reply.double(number.into()));
+        for number in numbers {
+            reply.double(number.into());
+        }
     })
 }
 
@@ -94,23 +104,25 @@ pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
         reply.null_array();
         return Ok(());
     };
-    let Settings { format, m, projection } = set.settings();
-    let figures = [
+
+    let SetSettings { format, m, projection } = set.settings();
+    let fields = [
         ("hnsw-m", *m),
         ("vector-dim", format.dimensions),
-        ("projection-input-dim", projection.as_ref().map_or(0, |it| it.inputs)),
+        ("projection-input-dim", projection.as_ref().map_or(0, |projection| projection.inputs)),
         ("size", set.len()),
         ("max-level", set.graph().links().entry().map_or(0, |(top, _)| top)),
         ("attributes-count", set.elements().with_attributes()),
         ("vset-uid", 0),
         ("hnsw-max-node-uid", set.insertions() as usize),
     ];
-    reply.map(1 + figures.len());
+
+    reply.map(1 + fields.len());
     reply.simple("quant-type");
     reply.simple(format.quantization.name());
-    for (name, figure) in figures {
+    for (name, value) in fields {
         reply.simple(name);
-        reply.int(figure as i64);
+        reply.int(value as i64);
     }
     Ok(())
 }
@@ -134,18 +146,22 @@ pub fn random_members(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.args.len() > 3 {
         return Err(wrong_arity(ctx));
     }
-    let (key, bytes_max) = (ctx.key(1), ctx.client.output_bytes_max(&ctx.core.config));
+    let key = ctx.key(1);
+    let bytes_max = ctx.client.output_bytes_max(&ctx.core.config);
     let (draw, _) = draws::parse(&ctx.args, b"", bytes_max).map_err(|error| match error {
         Error::NotAnInteger => Error::err("COUNT value is not an integer"),
         error => error,
     })?;
+
     let set: Option<&VectorSet> = match draw {
         Draw::Different(0) => None,
         _ => read(&mut ctx.core.keyspace, ctx.client.db, &key)?,
     };
-    let (rng, reply) = (&mut ctx.core.rng, &mut ctx.client.reply);
+
+    let rng = &mut ctx.core.rng;
+    let reply = &mut ctx.client.reply;
     let mut pick = |set: &VectorSet, reply: &mut Reply| {
-        reply.bulk(set.elements().at(rng.below(set.len() as u64) as Node).name);
+        reply.bulk(set.elements().at(rng.below(set.len() as u64) as NodeId).name);
     };
     match (set, draw) {
         (None, Draw::One) => reply.null(),
@@ -153,14 +169,16 @@ pub fn random_members(ctx: &mut Context<'_>) -> Result<(), Error> {
         (Some(set), Draw::One) => pick(set, reply),
         (Some(set), Draw::Repeated(count)) => {
             reply.array(count as usize);
-            draws::repeat(reply, count, bytes_max, |reply, some| {
-                (0..some).for_each(|_| pick(set, reply));
+            draws::repeat(reply, count, bytes_max, |reply, batch_len| {
+                for _ in 0..batch_len {
+                    pick(set, reply);
+                }
             });
         }
         (Some(set), Draw::Different(count)) => {
             reply.array(count.min(set.len()));
             for node in rng.distinct_below(set.len(), count) {
-                reply.bulk(set.elements().at(node as Node).name);
+                reply.bulk(set.elements().at(node as NodeId).name);
             }
         }
     }
@@ -173,6 +191,7 @@ pub fn range(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(wrong_arity(ctx));
     }
     let count = args.get(4).map_or(Some(-1), parse_i64).ok_or_else(|| invalid("COUNT value"))?;
+
     let bound = |index, name| match args.at(index) {
         b"-" | b"+" => Ok(Bound::Unbounded),
         bound @ [b'[', _, ..] => Ok(Bound::Included(&bound[1..])),
@@ -183,10 +202,13 @@ pub fn range(ctx: &mut Context<'_>) -> Result<(), Error> {
     if args.at(2) == b"+" || args.at(3) == b"-" {
         return Err(Error::err("'-' can only be used as first argument, '+' only as second"));
     }
+
     let (set, reply) = open(ctx)?;
     let elements = set.into_iter().flat_map(|set| set.elements().sorted_from(bounds.0));
-    let inside = elements.take_while(|it| RangeBounds::<[u8]>::contains(&bounds, it.name));
-    let (begun, mut len) = (reply.array_deferred(), 0);
+    let inside =
+        elements.take_while(|element| RangeBounds::<[u8]>::contains(&bounds, element.name));
+    let begun = reply.array_deferred();
+    let mut len = 0;
     for element in inside.take(usize::try_from(count).unwrap_or(usize::MAX)) {
         reply.bulk(element.name);
         len += 1;
@@ -220,15 +242,19 @@ const OPTIONS: &[Keyword<SimOption>] = &[
     ("NOTHREAD", 0, SimOption::NoThread),
 ];
 
+/// VSIM key (ELE | FP32 | VALUES) ... [option ...]
 pub fn similar(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (mut cursor, (set, reply)) = (ctx.cursor(2), open(ctx)?);
+    let mut cursor = ctx.cursor(2);
+    let (set, reply) = open(ctx)?;
     let Some(set) = set else {
         reply.array(0);
         return Ok(());
     };
+
     let vector = set.settings().format.encode(&parse_origin(set, &mut cursor)?);
-    let mut query = Query::new(Vector(&vector));
-    let (mut columns, mut epsilon) = (Columns::default(), 1.0);
+    let mut query = SimilarityQuery::new(Vector(&vector));
+    let mut columns = Columns::default();
+    let mut epsilon = 1.0;
     for option in cursor.options(OPTIONS) {
         let (option, mut value) = option.map_err(|_| Error::err("syntax error in VSIM command"))?;
         let mut positive = |name| parse_count(&mut value, 1..=usize::MAX, name);
@@ -241,21 +267,24 @@ pub fn similar(ctx: &mut Context<'_>) -> Result<(), Error> {
                 epsilon = number.ok_or_else(|| invalid("EPSILON"))? as f32;
             }
             SimOption::Ef => query.ef = parse_count(&mut value, EF_RANGE, "EF")?,
-            SimOption::Filter => query.filter = Some(Filter::parse(value.required()?)?),
+            SimOption::Filter => query.filter = Some(FilterExpression::parse(value.required()?)?),
             SimOption::Effort => query.effort = Some(positive("FILTER-EF")?),
             SimOption::Truth => query.is_exact = true,
             SimOption::NoThread => {}
         }
     }
+
     let mut rows = query.run(set);
+    // Distances range from 0 to 2, whereas EPSILON and scores range from 0 to 1.
     rows.retain(|(distance, _)| distance / 2.0 <= f64::from(epsilon));
     columns.reply(set, &rows, reply);
     Ok(())
 }
 
-/// Takes the vector of VSIM. As in Redis, one with the dimensions of the set is never projected.
+/// Parses the query vector of VSIM. As in Redis, it is not projected if it already has the
+/// dimensions of the set.
 fn parse_origin(set: &VectorSet, cursor: &mut Cursor<'_>) -> Result<Vec<f32>, Error> {
-    let Settings { format, projection, .. } = set.settings();
+    let SetSettings { format, projection, .. } = set.settings();
     if cursor.take_word("ELE") {
         let node = set.elements().find(cursor.required()?);
         let node = node.ok_or_else(|| Error::err("element not found in set"))?;
@@ -270,7 +299,7 @@ fn parse_origin(set: &VectorSet, cursor: &mut Cursor<'_>) -> Result<Vec<f32>, Er
     }
 }
 
-/// What a reply shows beside the names.
+/// What a reply includes in addition to the element names.
 #[derive(Clone, Copy, Default)]
 struct Columns {
     scores: bool,
@@ -279,13 +308,14 @@ struct Columns {
 
 impl Columns {
     /// A row is a distance and a node.
-    fn reply(self, set: &VectorSet, rows: &[(f64, Node)], reply: &mut Reply) {
+    fn reply(self, set: &VectorSet, rows: &[(f64, NodeId)], reply: &mut Reply) {
         let count = usize::from(self.scores) + usize::from(self.attributes);
         if count > 0 && reply.protocol == Protocol::Resp3 {
             reply.map(rows.len());
         } else {
             reply.array(rows.len() * (1 + count));
         }
+
         for &(distance, node) in rows {
             reply.bulk(set.elements().at(node).name);
             if count == 2 {

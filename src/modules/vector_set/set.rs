@@ -6,21 +6,23 @@ use std::sync::Arc;
 
 use base::alloc::usable_size;
 use base::rng::Rng;
-use hnsw::{Graph, Links, Node, Pages, Shape, Space};
+use hnsw::{Graph, GraphParams, Links, NodeId, PagedArray, VectorSpace};
 use storage::data::prefetch::prefetch;
 
-use super::order::{Order, Place};
-use super::vector::{Format, Projection, Vector};
+use super::order::{NameOrder, OrderPosition};
+use super::vector::{Projection, Vector, VectorFormat};
 
 pub const M_RANGE: RangeInclusive<usize> = 4..=4096;
 pub const EF_CONSTRUCTION: usize = 200;
-/// The processor notices by itself that a longer vector is read in order.
+/// Beyond this length, the CPU's hardware prefetcher detects the sequential read by itself.
 const PREFETCH_BYTES_MAX: usize = 256;
+const CACHE_LINE_BYTES: usize = 64;
 
-/// What the first VADD decides for a whole set.
+/// The parameters of a set, which are fixed by the first VADD.
 #[derive(Clone)]
-pub struct Settings {
-    pub format: Format,
+pub struct SetSettings {
+    pub format: VectorFormat,
+    /// The HNSW parameter M: the maximum number of links that a new node gets in each layer.
     pub m: usize,
     pub projection: Option<Projection>,
 }
@@ -33,25 +35,32 @@ pub struct Element<'a> {
     pub attributes: &'a [u8],
 }
 
-/// The elements by node and by name.
+/// The elements of a set, accessible by node ID and by name.
 #[derive(Clone)]
 pub struct Elements {
-    format: Format,
-    /// The vector, the length of the name, the name, and the attributes.
-    packed: Pages<Arc<[u8]>>,
+    format: VectorFormat,
+    /// One allocation per element: the vector, the length of the name, the name and the attributes.
+    packed: PagedArray<Arc<[u8]>>,
     packed_bytes: usize,
-    by_name: Order,
-    len: Node,
+    by_name: NameOrder,
+    len: NodeId,
+    /// The number of elements that have attributes.
     with_attributes: usize,
 }
 
 impl Elements {
-    pub fn new(format: Format) -> Elements {
-        let (packed, by_name) = Default::default();
-        Elements { format, packed, packed_bytes: 0, by_name, len: 0, with_attributes: 0 }
+    pub fn new(format: VectorFormat) -> Elements {
+        Elements {
+            format,
+            packed: PagedArray::default(),
+            packed_bytes: 0,
+            by_name: NameOrder::default(),
+            len: 0,
+            with_attributes: 0,
+        }
     }
 
-    pub fn nodes(&self) -> Range<Node> {
+    pub fn nodes(&self) -> Range<NodeId> {
         0..self.len
     }
 
@@ -59,62 +68,68 @@ impl Elements {
         self.with_attributes
     }
 
-    fn packed(&self, node: Node) -> &Arc<[u8]> {
+    fn packed(&self, node: NodeId) -> &Arc<[u8]> {
         self.packed.get(node).expect("the nodes have no gaps")
     }
 
-    fn vector(&self, node: Node) -> Vector<'_> {
+    fn vector(&self, node: NodeId) -> Vector<'_> {
         Vector(&self.packed(node)[..self.format.vector_bytes()])
     }
 
-    pub fn at(&self, node: Node) -> Element<'_> {
+    pub fn at(&self, node: NodeId) -> Element<'_> {
         let (vector, rest) = self.packed(node).split_at(self.format.vector_bytes());
         let (name_len, rest) = rest.split_first_chunk().expect("a length follows the vector");
         let (name, attributes) = rest.split_at(usize::from_le_bytes(*name_len));
         Element { name, vector: Vector(vector), attributes }
     }
 
-    pub fn find(&self, name: &[u8]) -> Option<Node> {
+    pub fn find(&self, name: &[u8]) -> Option<NodeId> {
         self.locate(name).1
     }
 
-    /// Returns the place for a name, and its node if it has one.
-    fn locate(&self, name: &[u8]) -> (Place, Option<Node>) {
-        let place = self.by_name.find(|node| self.at(node).name < name);
-        (place, self.by_name.iter_from(place).next().filter(|&node| self.at(node).name == name))
+    /// Returns the position where `name` belongs, and its node if the element exists.
+    fn locate(&self, name: &[u8]) -> (OrderPosition, Option<NodeId>) {
+        let position = self.by_name.find(|node| self.at(node).name < name);
+        (
+            position,
+            self.by_name.iter_from(position).next().filter(|&node| self.at(node).name == name),
+        )
     }
 
     /// The elements in the order of their names.
     pub fn sorted_from(&self, start: Bound<&[u8]>) -> impl Iterator<Item = Element<'_>> {
-        let place = self.by_name.find(|node| match start {
+        let position = self.by_name.find(|node| match start {
             Bound::Included(start) => self.at(node).name < start,
             Bound::Excluded(start) => self.at(node).name <= start,
             Bound::Unbounded => false,
         });
-        self.by_name.iter_from(place).map(|node| self.at(node))
+        self.by_name.iter_from(position).map(|node| self.at(node))
     }
 
     /// Appends the distance of each node from `vector`.
-    pub fn measure_from(&self, vector: Vector<'_>, nodes: &[Node], distances: &mut Vec<f64>) {
+    pub fn measure_from(&self, vector: Vector<'_>, nodes: &[NodeId], distances: &mut Vec<f64>) {
         self.packed.prefetch(nodes);
         for &node in nodes {
-            let lines = self.vector(node).0.chunks(64).take(PREFETCH_BYTES_MAX / 64);
-            lines.for_each(|line| prefetch(line.as_ptr()));
+            let lines = self.vector(node).0.chunks(CACHE_LINE_BYTES);
+            for line in lines.take(PREFETCH_BYTES_MAX / CACHE_LINE_BYTES) {
+                prefetch(line.as_ptr());
+            }
         }
         distances.extend(nodes.iter().map(|&node| self.format.distance(vector, self.vector(node))));
     }
 
-    /// Gives the element the next node. Returns `None` if its name is in use.
-    pub fn push(&mut self, element: Element<'_>) -> Option<Node> {
-        let ((place, None), node) = (self.locate(element.name), self.len) else { return None };
+    /// Adds an element under the next node ID. Returns `None` if its name is already in use.
+    pub fn push(&mut self, element: Element<'_>) -> Option<NodeId> {
+        let (position, None) = self.locate(element.name) else { return None };
+        let node = self.len;
         self.put(node, self.pack(element));
-        self.by_name.splice(place, 0, &[node]);
+        self.by_name.splice(position, 0, &[node]);
         self.len += 1;
         Some(node)
     }
 
-    /// Removes an element, and gives its node to the last element.
-    fn swap_remove(&mut self, node: Node) {
+    /// Removes an element. The last element takes over its node ID, so that the IDs stay dense.
+    fn swap_remove(&mut self, node: NodeId) {
         self.by_name.splice(self.locate(self.at(node).name).0, 1, &[]);
         self.take(node);
         self.len -= 1;
@@ -125,8 +140,8 @@ impl Elements {
         }
     }
 
-    /// `None` keeps a part.
-    fn update(&mut self, node: Node, vector: Option<Vector<'_>>, attributes: Option<&[u8]>) {
+    /// Replaces the vector and the attributes of an element. `None` leaves that part unchanged.
+    fn update(&mut self, node: NodeId, vector: Option<Vector<'_>>, attributes: Option<&[u8]>) {
         let old = self.at(node);
         let packed = self.pack(Element {
             name: old.name,
@@ -142,36 +157,38 @@ impl Elements {
         [vector.0, &name.len().to_le_bytes(), name, attributes].concat().into()
     }
 
-    fn put(&mut self, node: Node, packed: Arc<[u8]>) {
+    fn put(&mut self, node: NodeId, packed: Arc<[u8]>) {
         self.packed_bytes += shared_bytes(&packed);
         assert!(self.packed.insert(node, packed).is_none());
         self.with_attributes += usize::from(!self.at(node).attributes.is_empty());
     }
 
-    fn take(&mut self, node: Node) -> Arc<[u8]> {
+    fn take(&mut self, node: NodeId) -> Arc<[u8]> {
         self.with_attributes -= usize::from(!self.at(node).attributes.is_empty());
         self.packed_bytes -= shared_bytes(self.packed(node));
         self.packed.remove(node).expect("the node was just read")
     }
 }
 
+/// Returns the allocation size of an `Arc` of these bytes, including its two reference counts.
 fn shared_bytes(bytes: &[u8]) -> usize {
     usable_size(2 * size_of::<usize>() + bytes.len())
 }
 
-impl Space for Elements {
-    fn distance(&self, a: Node, b: Node) -> f64 {
+impl VectorSpace for Elements {
+    fn distance(&self, a: NodeId, b: NodeId) -> f64 {
         self.format.distance(self.vector(a), self.vector(b))
     }
 
-    fn measure(&self, from: Node, nodes: &[Node], distances: &mut Vec<f64>) {
+    fn measure(&self, from: NodeId, nodes: &[NodeId], distances: &mut Vec<f64>) {
         self.measure_from(self.vector(from), nodes, distances);
     }
 }
 
+/// The value of a key: its elements, and an HNSW graph with one node for each of them.
 #[derive(Clone)]
 pub struct VectorSet {
-    settings: Settings,
+    settings: SetSettings,
     elements: Elements,
     graph: Graph,
     /// The number of insertions into the graph. It seeds the height of the next node.
@@ -179,20 +196,21 @@ pub struct VectorSet {
 }
 
 impl VectorSet {
-    pub fn new(settings: Settings) -> VectorSet {
+    pub fn new(settings: SetSettings) -> VectorSet {
         let elements = Elements::new(settings.format);
         VectorSet::of_parts(settings, elements, Links::default()).expect("there are no links")
     }
 
     /// `links` must have the same nodes as `elements`. Returns `None` if a link is invalid.
-    pub fn of_parts(settings: Settings, elements: Elements, links: Links) -> Option<VectorSet> {
-        let shape = Shape { m: settings.m, ef_construction: EF_CONSTRUCTION };
-        let (mut graph, insertions) = (Graph::new(shape, links), elements.len.into());
+    pub fn of_parts(settings: SetSettings, elements: Elements, links: Links) -> Option<VectorSet> {
+        let params = GraphParams { m: settings.m, ef_construction: EF_CONSTRUCTION };
+        let mut graph = Graph::new(params, links);
+        let insertions = elements.len.into();
         let is_valid = elements.nodes().all(|node| graph.adopt(node));
         is_valid.then_some(VectorSet { settings, elements, graph, insertions })
     }
 
-    pub fn settings(&self) -> &Settings {
+    pub fn settings(&self) -> &SetSettings {
         &self.settings
     }
 
@@ -214,11 +232,16 @@ impl VectorSet {
 
     pub fn heap_bytes(&self) -> usize {
         let Elements { packed, packed_bytes, by_name, .. } = &self.elements;
-        let matrix = self.settings.projection.as_ref().map_or(0, |it| shared_bytes(&it.matrix));
+        let matrix = self
+            .settings
+            .projection
+            .as_ref()
+            .map_or(0, |projection| shared_bytes(&projection.matrix));
         packed.heap_bytes() + packed_bytes + by_name.heap_bytes() + self.graph.heap_bytes() + matrix
     }
 
-    /// Returns whether the name is new. Without `attributes`, an old element keeps its own.
+    /// Adds or updates an element, and returns whether it is new. If `attributes` is `None`, an
+    /// existing element keeps its attributes.
     pub fn add(
         &mut self,
         name: &[u8],
@@ -231,6 +254,7 @@ impl VectorSet {
             self.link(node, ef);
             return true;
         }
+
         let node = self.elements.find(name).expect("the name is in use");
         let has_moved = self.elements.vector(node).body() != vector.body();
         self.elements.update(node, Some(vector), attributes);
@@ -241,7 +265,8 @@ impl VectorSet {
         false
     }
 
-    fn link(&mut self, node: Node, ef: usize) {
+    /// Inserts an element into the graph, choosing its links from `ef` candidates.
+    fn link(&mut self, node: NodeId, ef: usize) {
         self.insertions += 1;
         self.graph.set_ef_construction(ef);
         self.graph.insert(&self.elements, node, Rng::seeded(self.insertions).next_u64());
@@ -254,7 +279,7 @@ impl VectorSet {
         true
     }
 
-    /// Returns whether the element has existed.
+    /// Returns whether the element existed.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         let Some(node) = self.elements.find(name) else { return false };
         self.graph.remove(&self.elements, node);

@@ -1,68 +1,77 @@
-//! Finds the elements that are nearest to a vector, by a walk in the graph or by a scan.
+//! Finds the elements nearest to a vector, either by a graph search or by a linear scan.
 
 use std::collections::BinaryHeap;
 
-use hnsw::{Node, Search, Target};
+use hnsw::{GraphSearch, NodeId, SearchTarget};
 
-use super::filter::Filter;
+use super::filter::FilterExpression;
 use super::set::{Elements, VectorSet};
 use super::vector::Vector;
 
-/// A step of a walk costs about as much as a scan of this many elements.
+/// One step of a graph search costs about as much as scanning this many elements.
 const ELEMENTS_PER_STEP: usize = 16;
-/// Redis takes one step for each unit of FILTER-EF after the first. Its steps meet other elements
-/// than ours, so a walk needs more steps to cover those.
+/// Redis takes one step per unit of FILTER-EF after the first. Its graph differs from ours, so we
+/// need more steps to cover the elements that it would visit.
 const STEPS_PER_EFFORT: usize = 8;
 
-pub struct Query<'a> {
+/// The parameters of VSIM.
+pub struct SimilarityQuery<'a> {
     pub vector: Vector<'a>,
     pub count: usize,
     pub ef: usize,
-    pub filter: Option<Filter<'a>>,
-    /// FILTER-EF, at least 1. Without it, a reply is short only if no further element matches.
+    pub filter: Option<FilterExpression<'a>>,
+    /// FILTER-EF, at least 1. If unset, a reply has fewer than `count` elements only if no others
+    /// match.
     pub effort: Option<usize>,
+    /// Set by TRUTH, which always scans all elements.
     pub is_exact: bool,
 }
 
-impl<'a> Query<'a> {
+impl<'a> SimilarityQuery<'a> {
     /// A query with the defaults of VSIM.
     pub fn new(vector: Vector<'a>) -> Self {
-        Query { vector, count: 10, ef: 100, filter: None, effort: None, is_exact: false }
+        SimilarityQuery { vector, count: 10, ef: 100, filter: None, effort: None, is_exact: false }
     }
 
     /// Returns the distances and the nodes, ordered by distance and then by name.
-    pub fn run(&self, set: &VectorSet) -> Vec<(f64, Node)> {
+    pub fn run(&self, set: &VectorSet) -> Vec<(f64, NodeId)> {
         let target = Candidates { query: self, elements: set.elements() };
         match self.walk(set, &target) {
             Some(nodes) => self.best(set, &mut nodes.into_iter()),
-            None => self.best(set, &mut set.elements().nodes().filter(|&it| target.accepts(it))),
+            None => {
+                self.best(set, &mut set.elements().nodes().filter(|&node| target.accepts(node)))
+            }
         }
     }
 
-    /// Returns matching nodes, or `None` if a scan is needed or cheaper.
-    fn walk(&self, set: &VectorSet, target: &Candidates<'_>) -> Option<Vec<Node>> {
-        let (links, ef) = (set.graph().links(), self.ef.max(self.count));
+    /// Searches the graph for matching nodes. Returns `None` if a scan is required or cheaper.
+    fn walk(&self, set: &VectorSet, target: &Candidates<'_>) -> Option<Vec<NodeId>> {
+        let links = set.graph().links();
+        let ef = self.ef.max(self.count);
         let scan_steps = set.len() / ELEMENTS_PER_STEP;
         let allowed_steps = match (&self.filter, self.effort) {
             (Some(_), Some(effort)) => (effort - 1).saturating_mul(STEPS_PER_EFFORT),
             _ => usize::MAX,
         };
         let may_scan = scan_steps <= allowed_steps;
-        if self.is_exact || may_scan && scan_steps <= ef {
+        if self.is_exact || (may_scan && scan_steps <= ef) {
             return None;
         }
-        let mut search = Search::new(links, target, ef, None);
+
+        let mut search = GraphSearch::new(links, target, ef, None);
         let mut steps = 0..scan_steps.min(allowed_steps);
         let has_ended = steps.any(|_| search.step(links, target).is_none());
         let (nodes, _) = search.take_results(self.count);
-        (has_ended && nodes.len() == self.count || !may_scan).then_some(nodes)
+        // An unfinished or short result is replaced by a scan, unless FILTER-EF rules that out.
+        ((has_ended && nodes.len() == self.count) || !may_scan).then_some(nodes)
     }
 
-    fn best(&self, set: &VectorSet, nodes: &mut dyn Iterator<Item = Node>) -> Vec<(f64, Node)> {
+    /// Returns the `count` nearest of `nodes`, in order.
+    fn best(&self, set: &VectorSet, nodes: &mut dyn Iterator<Item = NodeId>) -> Vec<(f64, NodeId)> {
         let mut best = BinaryHeap::new();
         for node in nodes {
             let element = set.elements().at(node);
-            // No distance is negative, so the bits have the order of the values.
+            // Distances are never negative, so their bit patterns sort like their values.
             let distance = set.settings().format.distance(self.vector, element.vector).to_bits();
             let entry = (distance, element.name, node);
             if best.len() < self.count {
@@ -78,16 +87,19 @@ impl<'a> Query<'a> {
 }
 
 struct Candidates<'a> {
-    query: &'a Query<'a>,
+    query: &'a SimilarityQuery<'a>,
     elements: &'a Elements,
 }
 
-impl Target for Candidates<'_> {
-    fn measure(&self, nodes: &[Node], distances: &mut Vec<f64>) {
+impl SearchTarget for Candidates<'_> {
+    fn measure(&self, nodes: &[NodeId], distances: &mut Vec<f64>) {
         self.elements.measure_from(self.query.vector, nodes, distances);
     }
 
-    fn accepts(&self, node: Node) -> bool {
-        self.query.filter.as_ref().is_none_or(|it| it.matches(self.elements.at(node).attributes))
+    fn accepts(&self, node: NodeId) -> bool {
+        self.query
+            .filter
+            .as_ref()
+            .is_none_or(|filter| filter.matches(self.elements.at(node).attributes))
     }
 }

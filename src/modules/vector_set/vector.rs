@@ -1,5 +1,5 @@
-//! Stored vectors. The order of the operations on floats is chosen so that a replica of Redis 8.8
-//! stores the same bits as its primary.
+//! The storage format of vectors. Floating-point operations are ordered so that the stored bits are
+//! the same as in Redis 8.8, which matters when one replicates from the other.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ pub const DIMENSIONS_MAX: usize = 65_536;
 /// The bytes of [`Vector::scales`].
 const SCALES_BYTES: usize = 8;
 
-/// The numbers are those in files.
+/// The discriminants are stored in RDB files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Quantization {
     Float = 0,
@@ -29,11 +29,12 @@ impl Quantization {
     }
 }
 
-/// The norm and the range as little-endian floats, and then the body.
+/// A stored vector: its norm and its range as little-endian `f32`s, followed by the body.
 #[derive(Clone, Copy)]
 pub struct Vector<'a>(pub &'a [u8]);
 
 impl<'a> Vector<'a> {
+    /// The bits of the norm (low half) and of the range (high half), as RDB files store them.
     pub fn scales(self) -> u64 {
         u64::from_le_bytes(*self.0.first_chunk().expect("a vector begins with its scales"))
     }
@@ -42,25 +43,25 @@ impl<'a> Vector<'a> {
         f32::from_bits(self.scales() as u32)
     }
 
-    /// The number for which the byte 127 stands. It is 0 with the other quantizations.
+    /// The value that the byte 127 represents. It is 0 unless the quantization is Q8.
     pub fn range(self) -> f32 {
         f32::from_bits((self.scales() >> 32) as u32)
     }
 
-    /// The numbers after the division by the norm.
+    /// The quantized elements of the normalized vector.
     pub fn body(self) -> &'a [u8] {
         &self.0[SCALES_BYTES..]
     }
 }
 
-/// The form of all vectors in a set.
+/// The storage format shared by all vectors in a set.
 #[derive(Clone, Copy, Debug)]
-pub struct Format {
+pub struct VectorFormat {
     pub quantization: Quantization,
     pub dimensions: usize,
 }
 
-impl Format {
+impl VectorFormat {
     pub fn vector_bytes(self) -> usize {
         let body_bytes = match self.quantization {
             Quantization::Float => 4 * self.dimensions,
@@ -70,7 +71,7 @@ impl Format {
         SCALES_BYTES + body_bytes
     }
 
-    /// Checks the bytes of a vector from a file or a client.
+    /// Validates the bytes of a stored vector that come from a file or a client.
     pub fn check(self, bytes: &[u8]) -> Option<Vector<'_>> {
         let vector = Vector(bytes);
         let is_valid = bytes.len() == self.vector_bytes()
@@ -81,7 +82,7 @@ impl Format {
         is_valid.then_some(vector)
     }
 
-    /// Returns the bytes of a [`Vector`].
+    /// Normalizes and quantizes `numbers`, and returns the bytes of a [`Vector`].
     pub fn encode(self, numbers: &[f32]) -> Vec<u8> {
         assert_eq!(numbers.len(), self.dimensions);
         let norm = norm(numbers);
@@ -90,6 +91,7 @@ impl Format {
             Quantization::Byte => unit.iter().fold(0.0, |range, x| x.abs().max(range)),
             Quantization::Float | Quantization::Bit => 0.0,
         };
+
         let mut bytes = [norm, range].map(f32::to_le_bytes).concat();
         match self.quantization {
             Quantization::Float => bytes.extend(unit.iter().flat_map(|x| x.to_le_bytes())),
@@ -98,16 +100,18 @@ impl Format {
                 bytes.extend(scaled.map(|x| if x.is_finite() { x as i8 as u8 } else { 0 }));
             }
             Quantization::Bit => bytes.extend(unit.chunks(64).flat_map(|word| {
-                word.iter().rfold(0, |bits, &x| bits << 1 | u64::from(x > 0.0)).to_le_bytes()
+                word.iter().rfold(0, |bits, &x| (bits << 1) | u64::from(x > 0.0)).to_le_bytes()
             })),
         }
         bytes
     }
 
-    /// Bits become 1 and -1, whatever the norm was.
+    /// Reconstructs the approximate vector. Binary elements become 1 or -1, regardless of the norm.
     pub fn decode(self, vector: Vector<'_>) -> Vec<f32> {
-        let (body, norm, range) = (vector.body(), vector.norm(), vector.range());
-        let sign = |at: usize| if body[at / 8] >> (at % 8) & 1 == 1 { 1.0 } else { -1.0 };
+        let body = vector.body();
+        let norm = vector.norm();
+        let range = vector.range();
+        let sign = |at: usize| if (body[at / 8] >> (at % 8)) & 1 == 1 { 1.0 } else { -1.0 };
         match self.quantization {
             Quantization::Float => floats(body).map(|x| x * norm).collect(),
             Quantization::Byte => {
@@ -117,9 +121,10 @@ impl Format {
         }
     }
 
-    /// One minus the cosine, from 0 to 2. A vector with a NaN has the distance 1.
+    /// Returns the cosine distance, from 0 to 2. It is 1 if either vector contains a NaN.
     pub fn distance(self, a: Vector<'_>, b: Vector<'_>) -> f64 {
-        let (x, y) = (a.body(), b.body());
+        let x = a.body();
+        let y = b.body();
         let distance = match self.quantization {
             Quantization::Float => {
                 let float = |bytes| f64::from(f32::from_le_bytes(bytes));
@@ -142,7 +147,7 @@ pub fn floats(bytes: &[u8]) -> impl Iterator<Item = f32> {
     bytes.as_chunks().0.iter().map(|&bytes| f32::from_le_bytes(bytes))
 }
 
-/// Returns 1 in place of 0.
+/// Returns the Euclidean norm, or 1 for a zero vector so that it is safe to divide by.
 fn norm(numbers: &[f32]) -> f32 {
     let (groups, rest) = numbers.as_chunks();
     let groups = groups.iter().map(|[a, b, c, d]| a * a + b * b + c * c + d * d);
@@ -150,14 +155,15 @@ fn norm(numbers: &[f32]) -> f32 {
     if square == 0.0 { 1.0 } else { square.sqrt() }
 }
 
+/// Returns the dot product of signed bytes, using the SIMD kernel for all whole blocks.
 fn dot_signed(a: &[u8], b: &[u8]) -> i32 {
-    let end = a.len() - a.len() % BLOCK_BYTES;
-    let blocks = if end == 0 { 0 } else { dot_bytes(&a[..end], &b[..end]) };
-    let rest = a[end..].iter().zip(&b[end..]);
+    let blocks_end = a.len() - a.len() % BLOCK_BYTES;
+    let blocks = if blocks_end == 0 { 0 } else { dot_bytes(&a[..blocks_end], &b[..blocks_end]) };
+    let rest = a[blocks_end..].iter().zip(&b[blocks_end..]);
     rest.fold(blocks, |dot, (&x, &y)| dot + i32::from(x as i8) * i32::from(y as i8))
 }
 
-/// Maps the vectors of clients to fewer dimensions.
+/// The linear map with which REDUCE lowers the dimensions of input vectors.
 #[derive(Clone, PartialEq)]
 pub struct Projection {
     pub inputs: usize,
@@ -177,7 +183,7 @@ impl Projection {
         Projection { inputs, matrix: matrix.as_flattened().into() }
     }
 
-    /// Returns `None` if the sizes do not fit.
+    /// Returns `None` if the size of `matrix` does not match the dimensions.
     pub fn of_matrix(inputs: usize, outputs: usize, matrix: &[u8]) -> Option<Projection> {
         let fits =
             (outputs..=DIMENSIONS_MAX).contains(&inputs) && matrix.len() == 4 * inputs * outputs;

@@ -1,13 +1,13 @@
-//! VADD, VREM and VSETATTR. As in Redis, they have no keyspace events of their own.
+//! VADD, VREM and VSETATTR. As in Redis, they emit no keyspace notifications of their own.
 
 use base::resp::cursor::Keyword;
 use base::resp::{Cursor, Error};
 use node::dispatch::Context;
 use node::module::values::{store, write};
-use storage::keyspace::{Free, Key};
+use storage::keyspace::{FreeMode, Key};
 
-use super::set::{EF_CONSTRUCTION, M_RANGE, Settings, VectorSet};
-use super::vector::{Format, Projection, Quantization, Vector};
+use super::set::{EF_CONSTRUCTION, M_RANGE, SetSettings, VectorSet};
+use super::vector::{Projection, Quantization, Vector, VectorFormat};
 use super::{EF_RANGE, VECTOR, invalid, parse_count, parse_dimensions, parse_numbers};
 use super::{wrong_dimensions, wrong_inputs};
 
@@ -43,8 +43,9 @@ enum Input<'a> {
 
 /// The arguments of VADD.
 struct Addition<'a> {
-    /// The dimensions before and after REDUCE.
+    /// The dimensions of the vector as the client has it.
     inputs: usize,
+    /// The dimensions after REDUCE, if that option is given.
     reduced: Option<usize>,
     input: Input<'a>,
     name: &'a [u8],
@@ -80,6 +81,7 @@ impl<'a> Addition<'a> {
             attributes: None,
             matrix: None,
         };
+
         for option in cursor.options(OPTIONS) {
             let (option, mut value) = option.map_err(|_| invalid("option after element"))?;
             match option {
@@ -94,7 +96,9 @@ impl<'a> Addition<'a> {
         Ok(addition)
     }
 
-    fn new_settings(&self, replays: bool) -> Result<Settings, Error> {
+    /// Returns the settings of the set that this command creates. A replayed command (`replays`) is
+    /// exempt from the limit on the matrix.
+    fn new_settings(&self, replays: bool) -> Result<SetSettings, Error> {
         let Addition { inputs, quantization, m, .. } = *self;
         let projection = match (self.reduced, self.matrix) {
             (None, None) => None,
@@ -103,15 +107,17 @@ impl<'a> Addition<'a> {
             }
             (Some(outputs), None) => Some(Projection::standard(inputs, outputs)),
             (outputs, Some(matrix)) => {
-                let projection = outputs.and_then(|it| Projection::of_matrix(inputs, it, matrix));
+                let projection =
+                    outputs.and_then(|outputs| Projection::of_matrix(inputs, outputs, matrix));
                 Some(projection.ok_or_else(|| invalid("MATRIX"))?)
             }
         };
-        let format = Format { quantization, dimensions: self.reduced.unwrap_or(inputs) };
-        Ok(Settings { format, m, projection })
+        let format = VectorFormat { quantization, dimensions: self.reduced.unwrap_or(inputs) };
+        Ok(SetSettings { format, m, projection })
     }
 
-    fn check(&self, Settings { format, m, projection }: &Settings) -> Result<(), Error> {
+    /// Fails if the arguments conflict with the settings of an existing set.
+    fn check(&self, SetSettings { format, m, projection }: &SetSettings) -> Result<(), Error> {
         let mismatch =
             |what| Error::err(format_args!("asked {what} mismatch with existing vector set"));
         let dimensions = if projection.is_some() { self.reduced } else { Some(self.inputs) };
@@ -124,7 +130,9 @@ impl<'a> Addition<'a> {
             None if self.reduced.is_some() => {
                 Error::err("cannot add projection to existing set without projection")
             }
-            Some(it) if it.inputs != self.inputs => wrong_inputs(self.inputs, it.inputs),
+            Some(projection) if projection.inputs != self.inputs => {
+                wrong_inputs(self.inputs, projection.inputs)
+            }
             _ => return Ok(()),
         })
     }
@@ -132,10 +140,12 @@ impl<'a> Addition<'a> {
     /// Returns whether the element is new.
     fn apply(&self, set: &mut VectorSet) -> Result<bool, Error> {
         self.check(set.settings())?;
-        let Settings { format, projection, .. } = set.settings();
+        let SetSettings { format, projection, .. } = set.settings();
         let vector = match (&self.input, projection) {
             (Input::Numbers(numbers), None) => format.encode(numbers),
-            (Input::Numbers(numbers), Some(it)) => format.encode(&it.apply(numbers)),
+            (Input::Numbers(numbers), Some(projection)) => {
+                format.encode(&projection.apply(numbers))
+            }
             (Input::Stored(bytes), _) => {
                 format.check(bytes).ok_or_else(|| invalid(VECTOR))?.0.into()
             }
@@ -145,7 +155,9 @@ impl<'a> Addition<'a> {
 }
 
 pub fn add(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, addition) = (ctx.key(1), Addition::parse(ctx.cursor(2))?);
+    let key = ctx.key(1);
+    let addition = Addition::parse(ctx.cursor(2))?;
+
     let is_new = match write(&mut ctx.core.keyspace, ctx.client.db, &key)? {
         Some(set) => addition.apply(set)?,
         None => {
@@ -155,6 +167,7 @@ pub fn add(ctx: &mut Context<'_>) -> Result<(), Error> {
             true
         }
     };
+
     changed(ctx, &key);
     ctx.client.reply.boolean(is_new);
     Ok(())
@@ -166,18 +179,21 @@ pub fn remove(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn set_attributes(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (name, attributes) = (ctx.args.at(2), ctx.args.at(3));
+    let name = ctx.args.at(2);
+    let attributes = ctx.args.at(3);
     edit(ctx, &|set| set.set_attributes(name, attributes))
 }
 
-/// `change` returns whether it has found its element, which is also the reply.
+/// Runs `change` on the set. It returns whether it found its element, which is also the reply.
 fn edit(ctx: &mut Context<'_>, change: &dyn Fn(&mut VectorSet) -> bool) -> Result<(), Error> {
-    let (key, db) = (ctx.key(1), ctx.client.db);
+    let key = ctx.key(1);
+    let db = ctx.client.db;
     let mut set = write(&mut ctx.core.keyspace, db, &key)?;
     let is_found = set.as_deref_mut().is_some_and(change);
     if set.is_some_and(|set| set.len() == 0) {
-        ctx.core.keyspace.remove(db, &key, Free::Now);
+        ctx.core.keyspace.remove(db, &key, FreeMode::Now);
     }
+
     if is_found {
         changed(ctx, &key);
     }

@@ -1,27 +1,30 @@
-//! Commands and categories that Redis 8 or Valkey 9 have, and this server lacks. A rule may name
-//! them, so that the users of these servers load. Such a rule is kept, but allows nothing. Other
-//! unknown names are errors, because a misspelled `-flushall` must not go unnoticed.
+//! Commands and categories that exist in Redis 8 or Valkey 9 but not here, or that belong to a
+//! module omitted from this build.
 //!
-//! The same holds for the modules that this build leaves out.
+//! ACL rules may name them, so that users defined for those servers can be loaded. Such a rule is
+//! kept but grants nothing. Any other unknown name is an error, because a misspelled `-flushall`
+//! must not go unnoticed.
 
 use crate::module::omitted;
 
 const COMMANDS: &str = "arcount ardel ardelrange arget argetrange argrep arinfo arinsert \
     arlastitems arlen armget armset arnext arop arring arscan arseek arset";
 
-/// The names of the commands in the modules that come with Redis 8 begin with one of these words
-/// and a dot.
+/// The command prefixes, before the dot, of the modules bundled with Redis 8.
 const MODULES: &str = "cf cms ft _ft search tdigest timeseries topk ts";
 
 const CATEGORIES: &str = "array cms cuckoo tdigest timeseries topk";
 
-/// Whether a rule names something that only other servers have. `name` follows the sign of the
-/// rule.
+/// Returns true if a rule names something that only other servers have. `name` is the rule without
+/// its leading `+` or `-`.
 pub(super) fn contains(name: &[u8]) -> bool {
     let is_in = |list: &str, word: &[u8]| {
         list.split(' ').any(|known| word.eq_ignore_ascii_case(known.as_bytes()))
     };
-    let before = |end: u8| name.iter().position(|&byte| byte == end).map(|at| &name[..at]);
+    // The part of the name before a separator, if it has that separator.
+    let before =
+        |separator: u8| name.iter().position(|&byte| byte == separator).map(|at| &name[..at]);
+
     match name {
         [b'@', category @ ..] => {
             is_in(CATEGORIES, category)

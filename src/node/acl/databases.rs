@@ -13,7 +13,7 @@ pub(super) enum Databases {
 }
 
 impl Databases {
-    /// Parses the numbers after `db=`, which commas separate.
+    /// Parses the comma-separated numbers after `db=`.
     pub(super) fn parse(list: &[u8]) -> Result<Self, RuleError> {
         let numbers = list.split(|&byte| byte == b',').map(parse_number);
         numbers.collect::<Result<_, _>>().map(Databases::Only)

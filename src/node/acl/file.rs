@@ -1,5 +1,5 @@
-//! The ACL file (`aclfile`). It has one line per user, and does not support quotes. A line that
-//! begins with `#` is a comment. Loading replaces all users. If one line is wrong, no user changes.
+//! The ACL file (`aclfile`). It has one line per user and does not support quoting. Lines that
+//! start with `#` are comments. Loading replaces all users, or none if any line is invalid.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,14 +12,14 @@ use super::user::User;
 use super::{Acl, DEFAULT_USER, RuleContext, RuleError, RulesError, UserId, has_blanks};
 use crate::config::{Config, OPEN_BUS};
 
-/// All errors of a file, in Redis's words. Rules that may contain a password are left out.
+/// All errors in a file, worded as in Redis. Rules that may contain a password are not quoted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileErrors(pub String);
 
 impl Acl {
-    /// ACL LOAD: replaces all users with the users of `aclfile`. If the file lacks the default
-    /// user, this user gets all rights and the password of `requirepass`. Returns the existing
-    /// users whose rights have changed.
+    /// ACL LOAD: replaces all users with those in `aclfile`. If the file does not define the
+    /// default user, that user gets all permissions and the password from `requirepass`. Returns
+    /// the existing users whose permissions have changed.
     pub fn load(
         &mut self,
         config: &Config,
@@ -37,32 +37,35 @@ impl Acl {
     ) -> Result<Vec<UserId>, FileErrors> {
         let name = String::from_utf8_lossy(&config.aclfile);
         let text = disk().read(&config.path(&config.aclfile)).map_err(|error| {
-            let words = strerror(&error);
-            FileErrors(format!("Error loading ACLs, opening file '{name}': {words}"))
+            FileErrors(format!("Error loading ACLs, opening file '{name}': {}", strerror(&error)))
         })?;
+
         let mut users = parse(&text, &name, context)?;
         if !users.iter().any(|user| *user.name == *DEFAULT_USER) {
-            let mut default = User::with_all_rights(DEFAULT_USER);
+            let mut default = User::new_unrestricted(DEFAULT_USER);
             default.set_passwords(&config.accepted_passwords());
             users.push(default);
         }
+
         users.retain(|user| !stays(&user.name));
         let is_closed = |user: &User| *user.name == *DEFAULT_USER && !user.is_open();
         if context.forbids_password && users.iter().any(is_closed) {
             return Err(FileErrors(format!("{name}: {OPEN_BUS}")));
         }
+
         let names: BTreeSet<Box<[u8]>> = users.iter().map(|user| user.name.clone()).collect();
         let mut changed = Vec::new();
         // New users are added before old users are removed, so that no new user gets the ID of an
         // old one.
         for user in users {
             if let Some((id, known)) = self.by_name(&user.name)
-                && !known.has_rights_of(&user)
+                && !known.has_same_permissions(&user)
             {
                 changed.push(id);
             }
             self.put(user);
         }
+
         let gone = self.ids.keys().filter(|name| !names.contains(*name) && !stays(name));
         for name in gone.cloned().collect::<Vec<_>>() {
             self.delete_user(&name);
@@ -81,6 +84,7 @@ impl Acl {
     }
 }
 
+/// Parses all users of a file. It continues after an error, so that all errors are reported.
 fn parse(text: &[u8], file: &str, context: RuleContext<'_>) -> Result<Vec<User>, FileErrors> {
     let mut users: Vec<User> = Vec::new();
     let mut errors = String::new();
@@ -89,6 +93,7 @@ fn parse(text: &[u8], file: &str, context: RuleContext<'_>) -> Result<Vec<User>,
         if line.is_empty() || line.starts_with(b"#") {
             continue;
         }
+
         let number = index + 1;
         let words: Vec<&[u8]> = line.split(|b| *b == b' ').map(<[u8]>::trim_ascii).collect();
         let [b"user", name, rules @ ..] = words.as_slice() else {
@@ -97,6 +102,7 @@ fn parse(text: &[u8], file: &str, context: RuleContext<'_>) -> Result<Vec<User>,
             );
             continue;
         };
+
         let shown = String::from_utf8_lossy(name);
         if has_blanks(name) {
             errors +=
@@ -109,6 +115,7 @@ fn parse(text: &[u8], file: &str, context: RuleContext<'_>) -> Result<Vec<User>,
             users.push(user);
         }
     }
+
     if errors.is_empty() {
         return Ok(users);
     }
@@ -117,7 +124,7 @@ fn parse(text: &[u8], file: &str, context: RuleContext<'_>) -> Result<Vec<User>,
     Err(FileErrors(errors))
 }
 
-/// Applies the rules of a line. Returns the errors.
+/// Applies the rules of a line. Returns the error text, which is empty on success.
 fn apply(user: &mut User, rules: &[&[u8]], context: RuleContext<'_>, place: &str) -> String {
     match user.apply_all(rules, context) {
         Ok(()) => String::new(),

@@ -1,21 +1,21 @@
-//! ACL LOG: refused requests and failed logins. Equal refusals within a minute share one entry. The
-//! number and the size of entries are limited.
+//! ACL LOG: denied requests and failed authentications. Identical denials within a minute share one
+//! entry. Both the number and the size of entries are limited.
 
 use std::collections::VecDeque;
 
 use base::alloc::fitted_capacity;
 
-/// The maximum time between two refusals that share an entry, in milliseconds (Redis:
-/// ACL_LOG_GROUPING_MAX_TIME_DELTA).
+/// The maximum time between two denials that share an entry, in milliseconds (Redis:
+/// `ACL_LOG_GROUPING_MAX_TIME_DELTA`).
 const GROUPING_MS: u64 = 60_000;
-/// How many of the newest entries are searched for an equal refusal.
-const LOOKED_AT: usize = 10;
+/// How many of the newest entries are searched for an identical denial.
+const GROUPING_ENTRIES: usize = 10;
 /// Names in an entry are truncated to this many bytes.
 const NAME_BYTES_MAX: usize = 1024;
 
-/// The kind of thing that was refused.
+/// What was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub enum DenialReason {
     Command,
     Key,
     Channel,
@@ -25,71 +25,70 @@ pub enum Reason {
     Certificate,
 }
 
-impl Reason {
+impl DenialReason {
     /// The name of the reason in ACL LOG.
     pub fn name(self) -> &'static str {
         match self {
-            Reason::Command => "command",
-            Reason::Key => "key",
-            Reason::Channel => "channel",
-            Reason::Database => "database",
-            Reason::Auth => "auth",
-            Reason::Certificate => "tls-cert",
+            DenialReason::Command => "command",
+            DenialReason::Key => "key",
+            DenialReason::Channel => "channel",
+            DenialReason::Database => "database",
+            DenialReason::Auth => "auth",
+            DenialReason::Certificate => "tls-cert",
         }
     }
 }
 
-/// The origin of the refused command.
+/// Where the denied command was issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Context {
+pub enum DenialContext {
     /// A request.
     TopLevel,
     Multi,
     Script,
 }
 
-impl Context {
+impl DenialContext {
     /// The name of the origin in ACL LOG.
     pub fn name(self) -> &'static str {
         match self {
-            Context::TopLevel => "toplevel",
-            Context::Multi => "multi",
-            Context::Script => "lua",
+            DenialContext::TopLevel => "toplevel",
+            DenialContext::Multi => "multi",
+            DenialContext::Script => "lua",
         }
     }
 }
 
-/// One or more equal refusals.
+/// One or more identical denials.
 #[derive(Clone, Debug)]
-pub struct Entry {
+pub struct AclLogEntry {
     /// The ID. It is unique while the process runs.
     pub id: u64,
     pub count: u64,
-    pub reason: Reason,
-    pub context: Context,
-    /// The name of the refused command, key, channel or database.
+    pub reason: DenialReason,
+    pub context: DenialContext,
+    /// The name of the denied command, key, channel or database.
     pub object: Box<[u8]>,
     pub user: Box<[u8]>,
     /// CLIENT INFO of the last client.
     pub client: String,
-    /// The time of the first refusal, in milliseconds since the epoch.
+    /// The time of the first denial, in Unix milliseconds.
     pub created_ms: u64,
-    /// The time of the last refusal, in milliseconds since the epoch.
+    /// The time of the last denial, in Unix milliseconds.
     pub updated_ms: u64,
 }
 
-impl Entry {
-    pub fn new(reason: Reason, object: &[u8], context: Context, user: &[u8]) -> Self {
+impl AclLogEntry {
+    pub fn new(reason: DenialReason, object: &[u8], context: DenialContext, user: &[u8]) -> Self {
         let shorten = |name: &[u8]| name[..name.len().min(NAME_BYTES_MAX)].into();
-        let (object, user, client) = (shorten(object), shorten(user), String::new());
-        Entry {
+        AclLogEntry {
             id: 0,
             count: 1,
             reason,
             context,
-            object,
-            user,
-            client,
+            object: shorten(object),
+            user: shorten(user),
+            client: String::new(),
             created_ms: 0,
             updated_ms: 0,
         }
@@ -98,10 +97,14 @@ impl Entry {
     /// An upper estimate of the memory, with the unused capacity of the queue and the rounding of
     /// the allocator.
     fn heap_bytes(&self) -> usize {
-        2 * (size_of::<Entry>() + self.object.len() + self.user.len() + self.client.capacity())
+        2 * (size_of::<AclLogEntry>()
+            + self.object.len()
+            + self.user.len()
+            + self.client.capacity())
     }
 
-    fn is_like(&self, other: &Entry) -> bool {
+    /// Whether two denials are identical, and close enough in time to share an entry.
+    fn is_like(&self, other: &AclLogEntry) -> bool {
         self.reason == other.reason
             && self.context == other.context
             && self.updated_ms.abs_diff(other.updated_ms) <= GROUPING_MS
@@ -110,17 +113,18 @@ impl Entry {
     }
 }
 
+/// The most recent denials.
 #[derive(Debug, Default)]
-pub struct Log {
+pub struct AclLog {
     /// The entries, newest first.
-    entries: VecDeque<Entry>,
+    entries: VecDeque<AclLogEntry>,
     next_id: u64,
     heap_bytes: usize,
 }
 
-impl Log {
+impl AclLog {
     /// All entries, newest first.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Entry> {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &AclLogEntry> {
         self.entries.iter()
     }
 
@@ -131,18 +135,26 @@ impl Log {
 
     /// Removes all entries. IDs are not used again.
     pub fn clear(&mut self) {
-        (self.entries, self.heap_bytes) = (VecDeque::new(), 0);
+        self.entries = VecDeque::new();
+        self.heap_bytes = 0;
     }
 
-    /// Adds a refusal. Removes the oldest entries if there are more than `entries_max`.
-    pub fn add(&mut self, mut entry: Entry, now_ms: u64, entries_max: usize) {
-        (entry.created_ms, entry.updated_ms) = (now_ms, now_ms);
+    /// Records a denial, dropping the oldest entries if there are more than `entries_max`.
+    pub fn add(&mut self, mut entry: AclLogEntry, now_ms: u64, entries_max: usize) {
+        entry.created_ms = now_ms;
+        entry.updated_ms = now_ms;
         self.heap_bytes += entry.heap_bytes();
-        let like = self.entries.iter().take(LOOKED_AT).position(|known| known.is_like(&entry));
+
+        let like =
+            self.entries.iter().take(GROUPING_ENTRIES).position(|known| known.is_like(&entry));
         if let Some(known) = like.and_then(|at| self.entries.remove(at)) {
             self.heap_bytes -= known.heap_bytes();
-            let (id, count, created_ms) = (known.id, known.count + 1, known.created_ms);
-            self.entries.push_front(Entry { id, count, created_ms, ..entry });
+            self.entries.push_front(AclLogEntry {
+                id: known.id,
+                count: known.count + 1,
+                created_ms: known.created_ms,
+                ..entry
+            });
         } else {
             entry.id = self.next_id;
             self.next_id += 1;
@@ -158,19 +170,21 @@ impl Log {
 mod tests {
     use super::*;
 
-    fn log(log: &mut Log, key: &str, now_ms: u64) {
-        let entry = Entry::new(Reason::Key, key.as_bytes(), Context::TopLevel, b"alice");
+    fn log(log: &mut AclLog, key: &str, now_ms: u64) {
+        let entry =
+            AclLogEntry::new(DenialReason::Key, key.as_bytes(), DenialContext::TopLevel, b"alice");
         log.add(entry, now_ms, 3);
     }
 
-    fn shown(log: &Log) -> Vec<(u64, u64, String)> {
-        let show = |e: &Entry| (e.id, e.count, String::from_utf8_lossy(&e.object).into_owned());
+    fn shown(log: &AclLog) -> Vec<(u64, u64, String)> {
+        let show =
+            |e: &AclLogEntry| (e.id, e.count, String::from_utf8_lossy(&e.object).into_owned());
         log.iter().map(show).collect()
     }
 
     #[test]
     fn the_same_refusal_is_counted_and_old_entries_go() {
-        let mut entries = Log::default();
+        let mut entries = AclLog::default();
         log(&mut entries, "a", 0);
         log(&mut entries, "b", 1);
         log(&mut entries, "a", 60_000);

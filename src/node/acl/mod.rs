@@ -1,12 +1,14 @@
-//! Users with their passwords and rights. Parses the rules of ACL SETUSER, of `user` lines and of
-//! the ACL file, and decides whether a user may run a request. `dispatch::rights` calls this module
-//! for requests, and provides the commands and their categories ([`Commands`]).
+//! ACL users, with their passwords and permissions.
 //!
-//! Rules become one bit per command, patterns, and a set of databases. A command declares the
-//! databases that it uses (`Reach`).
+//! This module parses the rules of ACL SETUSER, of `user` directives and of the ACL file, and
+//! decides whether a user may run a request. `dispatch::permissions` calls it for each request, and
+//! supplies the commands and their categories through [`CommandLookup`].
+//!
+//! Rules are compiled into one bit per command, lists of patterns, and a set of databases. Each
+//! command declares which databases it uses (`DbReach`).
 
 mod absent;
-mod command_rights;
+mod command_permissions;
 mod databases;
 mod file;
 pub mod log;
@@ -21,22 +23,22 @@ use std::ops::Range;
 
 use base::crc64;
 use base::io::net::Address;
-pub use log::{Context, Entry, Log, Reason};
-pub use selector::{Access, DbUse, Demand, Denied, KeyUse, Selector};
+pub use log::{AclLog, AclLogEntry, DenialContext, DenialReason};
+pub use selector::{Access, AccessRequest, DbUse, Denied, KeyUse, Selector};
 use slab::Slab;
 use user::Hash;
 pub use user::User;
 
 use crate::config::Config;
 
-/// The name of the user for clients that did not log in.
+/// The name of the user for clients that have not authenticated.
 pub const DEFAULT_USER: &[u8] = b"default";
 
 /// All command numbers are below this limit.
 pub const COMMANDS_MAX: usize = 640;
 
 /// The command table. Rules use the declared names, which `rename-command` does not change.
-pub trait Commands {
+pub trait CommandLookup {
     /// Returns the number of a command or subcommand (`container|word`). Case is ignored.
     fn number(&self, name: &[u8]) -> Option<usize>;
     fn full_name(&self, command: usize) -> &'static str;
@@ -51,10 +53,11 @@ pub trait Commands {
 /// Settings that change the meaning of rules.
 #[derive(Clone, Copy)]
 pub struct RuleContext<'a> {
-    pub commands: &'a dyn Commands,
+    pub commands: &'a dyn CommandLookup,
     /// Whether new users and selectors may use all channels (`acl-pubsub-default`).
     pub all_channels: bool,
-    /// Whether the default user must stay open to everybody, because the cluster bus is.
+    /// Whether the default user must keep working without a password, because anybody could bypass
+    /// that password through an unauthenticated cluster bus (`Config::forbids_password`).
     pub forbids_password: bool,
 }
 
@@ -65,10 +68,11 @@ pub struct UserId(u32);
 impl UserId {
     /// The default user, which always exists.
     pub const DEFAULT: UserId = UserId(0);
-    /// No user has this ID, so it has no rights.
+    /// An ID that no user has, and that therefore has no permissions.
     pub const NOBODY: UserId = UserId(u32::MAX);
 }
 
+/// Why an ACL rule is invalid. `Display` gives the text for the error reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleError {
     /// No command or category has this name.
@@ -118,31 +122,37 @@ impl fmt::Display for RuleError {
     }
 }
 
+/// Why a list of ACL rules could not be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RulesError {
     /// The selector that begins with this word has no closing parenthesis.
     OpenSelector(Vec<u8>),
     /// This rule has an error.
     Rule(Vec<u8>, RuleError),
-    /// The rules break [`RuleContext::forbids_password`].
+    /// The rules would lock the default user although [`RuleContext::forbids_password`] is set.
     OpenBus,
 }
 
+/// All ACL users of a node, and the ACL log.
 #[derive(Debug)]
 pub struct Acl {
     users: Slab<User>,
     ids: BTreeMap<Box<[u8]>, UserId>,
-    pub log: Log,
+    pub log: AclLog,
     /// The result of [`Acl::fingerprint`], until a user changes.
     fingerprint: Option<u64>,
 }
 
 impl Default for Acl {
-    /// Creates the default user with all rights and without a password.
+    /// Creates the default user with all permissions and no password.
     fn default() -> Self {
-        let (users, ids) = (Slab::new(), BTreeMap::new());
-        let mut acl = Acl { users, ids, log: Log::default(), fingerprint: None };
-        acl.put(User::with_all_rights(DEFAULT_USER));
+        let mut acl = Acl {
+            users: Slab::new(),
+            ids: BTreeMap::new(),
+            log: AclLog::default(),
+            fingerprint: None,
+        };
+        acl.put(User::new_unrestricted(DEFAULT_USER));
         acl
     }
 }
@@ -157,7 +167,7 @@ impl Acl {
     /// Whether a user may act as any other user (CLIENT FORWARD).
     pub fn may_forward(&self, id: UserId, config: &Config) -> bool {
         let is_masteruser = |user: &User| config.masteruser.as_deref() == Some(&user.name);
-        self.get(id).is_some_and(|user| user.has_all_rights() || is_masteruser(user))
+        self.get(id).is_some_and(|user| user.is_unrestricted() || is_masteruser(user))
     }
 
     pub fn by_name(&self, name: &[u8]) -> Option<(UserId, &User)> {
@@ -174,8 +184,8 @@ impl Acl {
         self.ids.len()
     }
 
-    /// A checksum of all users and their rules, for a comparison with other nodes. Only the number
-    /// of passwords counts, so that nobody can test a guessed password against the checksum.
+    /// Returns a checksum of all users and their rules, for comparison with other nodes. It covers
+    /// only the number of passwords, so that it cannot be used to test a guessed password.
     pub fn fingerprint(&mut self) -> u64 {
         let compute = || {
             let lines: Vec<Vec<u8>> = self.iter().map(User::line_without_passwords).collect();
@@ -209,10 +219,11 @@ impl Acl {
     /// Logs a warning if `requirepass` is set, but the default user has other passwords, or none.
     /// The rules of this user take precedence over `requirepass`, as in Redis.
     pub fn warn_if_requirepass_is_overridden(&self, config: &Config) {
-        let (accepted, is_set) =
-            (config.accepted_passwords(), config.requirepass.plain().is_some());
+        let accepted = config.accepted_passwords();
+        let is_set = config.requirepass.plain().is_some();
         let place = if config.aclfile.is_empty() { "configuration" } else { "ACL" };
         let default = &self.users[UserId::DEFAULT.0 as usize];
+
         if self.is_open() && !accepted.contains(&None) {
             ::log::warn!(
                 "WARNING requirepass has no effect, because the default user has the rule \
@@ -239,8 +250,8 @@ impl Acl {
         }
     }
 
-    /// ACL SETUSER: applies rules to an existing or new user. After an error, nothing has changed.
-    /// Returns the user's ID if the user has lost the right to some channels.
+    /// ACL SETUSER: applies rules to a new or existing user, changing nothing on error. Returns the
+    /// user's ID if it has lost access to some channels.
     pub fn set_user(
         &mut self,
         name: &[u8],
@@ -303,8 +314,8 @@ impl Acl {
         self.users[UserId::DEFAULT.0 as usize].set_passwords(&config.accepted_passwords());
     }
 
-    /// The hashes of the passwords that log a client in as this user. Returns `None` if the user
-    /// needs no password.
+    /// Returns the hashes of the passwords that authenticate this user, or `None` if it needs no
+    /// password.
     pub fn password_hashes(&self, name: &[u8]) -> Option<Vec<[u8; 32]>> {
         match self.by_name(name) {
             Some((_, user)) if user.is_open() => None,
@@ -313,9 +324,8 @@ impl Acl {
         }
     }
 
-    /// Checks a name and a password. Returns the user, or `None` if the login fails. The password
-    /// is hashed even if the name is unknown, so that the response time does not reveal which names
-    /// exist.
+    /// Checks a name and a password, and returns the user on success. The password is hashed even
+    /// if the name is unknown, so that the response time does not reveal which names exist.
     pub fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<UserId> {
         let given = black_box(Hash::of(password));
         let (id, user) = self.by_name(name)?;

@@ -7,7 +7,7 @@ use base::resp::Args;
 use base::text::split_args;
 use bitflags::bitflags;
 
-use super::command_rights::CommandRights;
+use super::command_permissions::CommandPermissions;
 use super::databases::Databases;
 use super::pattern::Pattern;
 use super::{RuleContext, RuleError, has_blanks};
@@ -40,9 +40,9 @@ pub enum DbUse {
     All(usize),
 }
 
-/// The parts of a request that rights can allow or deny.
+/// The parts of a request that are subject to ACL rules.
 #[derive(Clone, Debug)]
-pub struct Demand<'a> {
+pub struct AccessRequest<'a> {
     /// The number of the command.
     pub command: usize,
     /// The arguments. The first one is the command's name.
@@ -89,7 +89,7 @@ struct KeyPattern {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selector {
     databases: Databases,
-    commands: CommandRights,
+    commands: CommandPermissions,
     all_keys: bool,
     keys: Vec<KeyPattern>,
     all_channels: bool,
@@ -101,7 +101,7 @@ impl Selector {
     pub(super) fn new(all_channels: bool) -> Self {
         Selector {
             databases: Databases::All,
-            commands: CommandRights::new(false),
+            commands: CommandPermissions::new(false),
             all_keys: false,
             keys: Vec::new(),
             all_channels,
@@ -109,13 +109,14 @@ impl Selector {
         }
     }
 
-    pub(super) fn with_all_rights() -> Self {
-        let commands = CommandRights::new(true);
+    pub(super) fn new_unrestricted() -> Self {
+        let commands = CommandPermissions::new(true);
         Selector { commands, all_keys: true, ..Selector::new(true) }
     }
 
     /// Parses `(rule …)`.
     pub(super) fn parse(text: &[u8], context: RuleContext<'_>) -> Result<Self, RuleError> {
+        // Strip the parentheses.
         let inside = &text[1..text.len().max(2) - 1];
         let mut selector = Selector::new(context.all_channels);
         for rule in split_args(inside).ok_or(RuleError::Syntax)? {
@@ -126,15 +127,15 @@ impl Selector {
 
     pub(super) fn apply(&mut self, rule: &[u8], context: RuleContext<'_>) -> Result<(), RuleError> {
         match rule.to_ascii_lowercase().as_slice() {
-            b"allkeys" | b"~*" => (self.all_keys, self.keys) = (true, Vec::new()),
-            b"resetkeys" => (self.all_keys, self.keys) = (false, Vec::new()),
-            b"allchannels" | b"&*" => (self.all_channels, self.channels) = (true, Vec::new()),
-            b"resetchannels" => (self.all_channels, self.channels) = (false, Vec::new()),
+            b"allkeys" | b"~*" => self.reset_keys(true),
+            b"resetkeys" => self.reset_keys(false),
+            b"allchannels" | b"&*" => self.reset_channels(true),
+            b"resetchannels" => self.reset_channels(false),
             b"alldbs" => self.databases = Databases::All,
             b"resetdbs" => self.databases = Databases::Only(Default::default()),
             [b'd', b'b', b'=', list @ ..] => self.databases = Databases::parse(list)?,
-            b"allcommands" => self.commands = CommandRights::new(true),
-            b"nocommands" => self.commands = CommandRights::new(false),
+            b"allcommands" => self.commands = CommandPermissions::new(true),
+            b"nocommands" => self.commands = CommandPermissions::new(false),
             [b'+' | b'-', ..] => self.commands.apply(rule, context.commands)?,
             [b'~' | b'%', ..] => self.add_keys(rule)?,
             [b'&', ..] => self.add_channels(&rule[1..])?,
@@ -143,14 +144,28 @@ impl Selector {
         Ok(())
     }
 
+    /// Drops all key patterns, and allows either every key or none.
+    fn reset_keys(&mut self, allows_all: bool) {
+        self.all_keys = allows_all;
+        self.keys = Vec::new();
+    }
+
+    /// Drops all channel patterns, and allows either every channel or none.
+    fn reset_channels(&mut self, allows_all: bool) {
+        self.all_channels = allows_all;
+        self.channels = Vec::new();
+    }
+
     /// Adds a key pattern: `~pattern`, `%R~pattern`, `%W~pattern` or `%RW~pattern`.
     fn add_keys(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         if self.all_keys {
             return Err(RuleError::HasAllKeys);
         }
+
         // As in Redis, a rule without a tilde has the empty pattern.
         let tilde = rule.iter().position(|&b| b == b'~').unwrap_or(rule.len());
-        let (letters, text) = (&rule[..tilde], rule.get(tilde + 1..).unwrap_or_default());
+        let letters = &rule[..tilde];
+        let text = rule.get(tilde + 1..).unwrap_or_default();
         let access = match letters.to_ascii_uppercase().as_slice() {
             b"" | b"%RW" | b"%WR" => Access::all(),
             b"%R" => Access::READ,
@@ -160,6 +175,7 @@ impl Selector {
         if has_blanks(text) {
             return Err(RuleError::Syntax);
         }
+
         match self.keys.iter_mut().find(|known| *known.pattern.text == *text) {
             Some(known) => known.access |= access,
             None => self.keys.push(KeyPattern { pattern: Pattern::new(text), access }),
@@ -192,6 +208,7 @@ impl Selector {
         self.channels.iter().map(|known| &known.text[..])
     }
 
+    /// Whether the selector allows every request.
     pub(super) fn allows_all(&self) -> bool {
         self.allows_prefix(b"", Access::all())
             && self.all_channels
@@ -220,7 +237,7 @@ impl Selector {
         let fits = |known: &KeyPattern| known.access.contains(access) && known.pattern.matches(key);
         self.all_keys
             || self.keys.iter().any(fits)
-            || key.is_empty() && self.allows_prefix(b"", Access::all())
+            || (key.is_empty() && self.allows_prefix(b"", Access::all()))
     }
 
     /// Whether `access` to every key with this prefix is allowed.
@@ -230,6 +247,7 @@ impl Selector {
         self.all_keys || self.keys.iter().any(fits)
     }
 
+    /// Whether a channel is allowed. A PSUBSCRIBE pattern must literally equal one of the rules.
     pub(super) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.all_channels
             || if is_pattern {
@@ -240,25 +258,29 @@ impl Selector {
     }
 
     /// Checks a request. The error is the first part that is not allowed.
-    pub(super) fn check(&self, demand: &Demand<'_>) -> Result<(), Denied> {
-        let (command, args) = (demand.command, demand.args);
-        match demand.databases.iter().find(|used| !self.allows_db(**used)) {
+    pub(super) fn check(&self, request: &AccessRequest<'_>) -> Result<(), Denied> {
+        let command = request.command;
+        let args = request.args;
+
+        match request.databases.iter().find(|used| !self.allows_db(**used)) {
             Some(DbUse::Named { index, .. }) => return Err(Denied::Database(*index)),
             Some(DbUse::Selected(_) | DbUse::All(_)) => return Err(Denied::Database(0)),
             None => {}
         }
+
         let by_first_arg =
             || args.get(1).is_some_and(|word| self.commands.allows_first_arg(command, word));
         if !self.commands.allows(command) && !by_first_arg() {
             return Err(Denied::Command);
         }
-        for key in &demand.keys {
+
+        for key in &request.keys {
             if !self.allows_key(args.at(key.index), key.access) {
                 return Err(Denied::Key(key.index));
             }
         }
-        for index in demand.channels.clone() {
-            if !self.allows_channel(args.at(index), demand.are_patterns) {
+        for index in request.channels.clone() {
+            if !self.allows_channel(args.at(index), request.are_patterns) {
                 return Err(Denied::Channel(index));
             }
         }

@@ -7,7 +7,7 @@ use base::text::{self, repr};
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
 
-use super::selector::{Access, DbUse, Demand, Denied, Selector};
+use super::selector::{Access, AccessRequest, DbUse, Denied, Selector};
 use super::{RuleContext, RuleError, RulesError};
 
 /// The SHA-256 hash of a password. The password itself is not stored.
@@ -37,10 +37,11 @@ impl Hash {
     }
 }
 
+/// An ACL user. It may run a request if any one of its selectors allows the whole request.
 #[derive(Clone, Debug)]
 pub struct User {
     pub name: Box<[u8]>,
-    /// Whether the user may log in.
+    /// Whether the user may authenticate.
     pub(super) enabled: bool,
     /// Whether every password is accepted.
     pub(super) nopass: bool,
@@ -54,7 +55,7 @@ pub struct User {
 }
 
 impl User {
-    /// Creates a disabled user without rights.
+    /// Creates a disabled user without any permissions.
     pub fn new(name: &[u8], all_channels: bool) -> Self {
         User {
             name: name.into(),
@@ -67,8 +68,8 @@ impl User {
         }
     }
 
-    pub(super) fn with_all_rights(name: &[u8]) -> Self {
-        let selectors = vec![Selector::with_all_rights()];
+    pub(super) fn new_unrestricted(name: &[u8]) -> Self {
+        let selectors = vec![Selector::new_unrestricted()];
         User { enabled: true, nopass: true, selectors, ..User::new(name, true) }
     }
 
@@ -84,6 +85,7 @@ impl User {
         Ok(())
     }
 
+    /// Applies one rule of ACL SETUSER. Rules about permissions go to the first selector.
     pub(super) fn apply(&mut self, rule: &[u8], context: RuleContext<'_>) -> Result<(), RuleError> {
         self.line.take();
         match rule.to_ascii_lowercase().as_slice() {
@@ -92,8 +94,8 @@ impl User {
             b"off" => self.enabled = false,
             b"skip-sanitize-payload" => self.skips_sanitizing = true,
             b"sanitize-payload" => self.skips_sanitizing = false,
-            b"nopass" => (self.nopass, self.passwords) = (true, Vec::new()),
-            b"resetpass" => (self.nopass, self.passwords) = (false, Vec::new()),
+            b"nopass" => self.reset_passwords(true),
+            b"resetpass" => self.reset_passwords(false),
             b"clearselectors" => self.selectors.truncate(1),
             b"reset" => *self = User::new(&self.name, context.all_channels),
             [b'>', ..] => self.add_password(Hash::of(&rule[1..])),
@@ -104,6 +106,11 @@ impl User {
             _ => self.selectors[0].apply(rule, context)?,
         }
         Ok(())
+    }
+
+    fn reset_passwords(&mut self, nopass: bool) {
+        self.nopass = nopass;
+        self.passwords = Vec::new();
     }
 
     fn add_password(&mut self, hash: Hash) {
@@ -129,17 +136,18 @@ impl User {
 
     /// Whether this user needs a password, and has exactly these.
     pub(super) fn has_only_passwords(&self, passwords: &[Option<&[u8]>]) -> bool {
-        let is_known =
-            |it: &Option<&[u8]>| it.is_some_and(|it| self.passwords.contains(&Hash::of(it)));
+        let is_known = |password: &Option<&[u8]>| {
+            password.is_some_and(|password| self.passwords.contains(&Hash::of(password)))
+        };
         self.passwords.len() == passwords.len() && passwords.iter().all(is_known)
     }
 
-    /// Whether a client is logged in as this user without a password.
+    /// Whether a client can be authenticated as this user without a password.
     pub(super) fn is_open(&self) -> bool {
         self.nopass && self.enabled
     }
 
-    /// The hashes of the passwords that log a client in.
+    /// Returns the hashes of the passwords that currently authenticate this user.
     pub(super) fn valid_hashes(&self) -> Vec<[u8; 32]> {
         let passwords = if self.enabled { &self.passwords[..] } else { &[] };
         passwords.iter().map(|hash| hash.0).collect()
@@ -151,20 +159,21 @@ impl User {
         for known in &self.passwords {
             found |= known.0.ct_eq(&given.0);
         }
+        // `|` and `&` do not short-circuit, so the time does not depend on the outcome.
         (self.nopass | bool::from(found)) & self.enabled
     }
 
-    /// Whether a client gets in with this password, or with `None` without one.
-    pub fn logs_in_with(&self, password: Option<&[u8]>) -> bool {
+    /// Whether a client can authenticate with this password, or without one if it is `None`.
+    pub fn accepts_password(&self, password: Option<&[u8]>) -> bool {
         password.map_or(self.is_open(), |password| self.accepts(&Hash::of(password)))
     }
 
-    /// Whether the user has a password, or is a default user that keeps strangers out.
+    /// Whether the user has a password, or is the default user and rejects anonymous clients.
     pub fn is_guarded(&self) -> bool {
-        !self.passwords.is_empty() || *self.name == *super::DEFAULT_USER && !self.is_open()
+        !self.passwords.is_empty() || (*self.name == *super::DEFAULT_USER && !self.is_open())
     }
 
-    /// Logs a hint if the user may not log in.
+    /// Logs a hint if the user is disabled.
     pub(super) fn warn_if_disabled(&self) {
         if !self.enabled {
             log::info!(
@@ -179,12 +188,12 @@ impl User {
         self.nopass
     }
 
-    pub fn has_all_rights(&self) -> bool {
+    pub fn is_unrestricted(&self) -> bool {
         self.selectors.iter().any(Selector::allows_all)
     }
 
     /// Whether both users have the same rules. Passwords are not compared.
-    pub fn has_rights_of(&self, other: &User) -> bool {
+    pub fn has_same_permissions(&self, other: &User) -> bool {
         let rules = |user: &User| user.selectors.iter().map(Selector::rules).collect::<Vec<_>>();
         self.enabled == other.enabled && rules(self) == rules(other)
     }
@@ -193,8 +202,8 @@ impl User {
     pub(super) fn has_channels_of(&self, other: &User) -> bool {
         let patterns = || other.selectors.iter().flat_map(Selector::channel_patterns);
         self.selectors.iter().any(Selector::allows_all_channels)
-            || !other.selectors.iter().any(Selector::allows_all_channels)
-                && patterns().all(|pattern| self.allows_channel(pattern, true))
+            || (!other.selectors.iter().any(Selector::allows_all_channels)
+                && patterns().all(|pattern| self.allows_channel(pattern, true)))
     }
 
     /// Whether the user may run a command with one key in the database `db`, and no channel.
@@ -223,10 +232,12 @@ impl User {
         self.selectors.iter().any(|selector| selector.allows_key(key, access))
     }
 
-    pub fn check(&self, demand: &Demand<'_>) -> Result<(), Denied> {
+    /// Checks a request against all selectors. One of them must allow the whole request.
+    pub fn check(&self, request: &AccessRequest<'_>) -> Result<(), Denied> {
+        // Start with the least `Denied` value, and report the greatest of all selectors.
         let mut denied = Denied::Database(0);
         for selector in &self.selectors {
-            match selector.check(demand) {
+            match selector.check(request) {
                 Ok(()) => return Ok(()),
                 Err(reason) => denied = denied.max(reason),
             }
@@ -235,8 +246,15 @@ impl User {
     }
 
     /// Whether a single selector allows both the request and `access` to all keys with a prefix.
-    pub fn allows_with_prefix(&self, demand: &Demand<'_>, prefix: &[u8], access: Access) -> bool {
-        let fits = |s: &Selector| s.check(demand).is_ok() && s.allows_prefix(prefix, access);
+    pub fn allows_with_prefix(
+        &self,
+        request: &AccessRequest<'_>,
+        prefix: &[u8],
+        access: Access,
+    ) -> bool {
+        let fits = |selector: &Selector| {
+            selector.check(request).is_ok() && selector.allows_prefix(prefix, access)
+        };
         self.selectors.iter().any(fits)
     }
 
@@ -249,7 +267,9 @@ impl User {
         let sanitizing =
             if self.skips_sanitizing { "skip-sanitize-payload" } else { "sanitize-payload" };
         let mut flags = vec![if self.enabled { "on" } else { "off" }];
-        flags.extend(self.nopass.then_some("nopass"));
+        if self.nopass {
+            flags.push("nopass");
+        }
         flags.push(sanitizing);
         flags
     }
@@ -289,6 +309,7 @@ impl User {
         self.words_with(self.password_hashes())
     }
 
+    /// Returns the name and all rules, one word each, with `hashes` as the passwords.
     fn words_with(&self, hashes: impl Iterator<Item = String>) -> Vec<Vec<u8>> {
         let mut words = vec![self.name.to_vec()];
         words.extend(self.flags().iter().map(|flag| flag.as_bytes().to_vec()));
@@ -317,6 +338,7 @@ fn quote_inner(rule: Vec<u8>) -> Vec<u8> {
 /// The error is the first word of a selector that does not end.
 fn join_selectors(words: &[&[u8]]) -> Result<Vec<Vec<u8>>, Vec<u8>> {
     let mut rules: Vec<Vec<u8>> = Vec::with_capacity(words.len());
+    // The selector whose `)` has not been seen yet: its text so far, and its first word.
     let mut open: Option<(Vec<u8>, &[u8])> = None;
     for &word in words {
         let (selector, first) = match open.take() {

@@ -1,41 +1,48 @@
-//! Builds the contents of the append-only file from the log. Annotations contain the replication ID
-//! and the offset. So a node can continue with a partial synchronization after a restart. Redis
-//! ignores the annotations. A loader trusts them only if the checksum of the file is right
-//! (`checksum.rs`).
+//! Builds the contents of the AOF from the log.
+//!
+//! Annotations (`#REPL:id:offset`) record the replication ID and offset, so that a node can
+//! continue with a partial sync after a restart. Redis ignores them. The loader trusts them only if
+//! the AOF's checksum is correct (`checksum.rs`).
+//!
+//! The *log* is the node's replication stream, and a *history* is the stream under one replication
+//! ID. A loader computes the offset by adding the size of each command to the last annotation.
+//! Bytes that are only in the file, or only in the log, therefore need a new annotation. An empty
+//! `#REPL:` says that the following commands belong to no history.
 
 use base::bounds::Bounds;
 use bytes::Bytes;
 use storage::keyspace::Sharding;
-use storage::log::{FileOnlyChange, FilePiece, Log, Position, ReplicationId, write_select};
+use storage::log::{AofOnlyChange, AofPiece, Log, LogPosition, ReplicationId, write_select};
 
 const PREFIX: &str = "#REPL:";
 
 /// Parses an annotation. Returns `None` if the annotation has another meaning, and `Some(None)` if
 /// the commands after it belong to no history.
-pub fn parse(annotation: &[u8]) -> Option<Option<Position>> {
+pub fn parse(annotation: &[u8]) -> Option<Option<LogPosition>> {
     let text = str::from_utf8(annotation.strip_prefix(PREFIX.as_bytes())?).ok()?;
     Some(text.trim_end().split_once(':').and_then(|(id, offset)| {
         let offset = Bounds::OWN.counter(offset.parse().ok()?)?;
-        Some(Position { id: ReplicationId::parse(id.as_bytes())?, offset })
+        Some(LogPosition { id: ReplicationId::parse(id.as_bytes())?, offset })
     }))
 }
 
-fn encode(position: &Position) -> Bytes {
+fn encode(position: &LogPosition) -> Bytes {
     format!("{PREFIX}{}:{}\r\n", position.id, position.offset).into()
 }
 
-/// The state of the annotations in the append-only file.
+/// Tracks which annotations the AOF needs.
 #[derive(Debug, Default)]
 pub struct Annotator {
     /// The replication ID and the offset at the end of the file, as a loader computes them from the
     /// last annotation.
-    position: Option<Position>,
+    position: Option<LogPosition>,
     /// The database for the next command of the log, if the file still needs a SELECT before this
     /// command.
     select: Option<usize>,
     sharding: Sharding,
     /// The time of the last annotation without a command.
     noted_s: u64,
+    /// The output of the running [`Annotator::collect`].
     pieces: Vec<Bytes>,
 }
 
@@ -51,13 +58,13 @@ impl Annotator {
         self.position.is_some()
     }
 
-    /// Lets the next contents end with the exact offset, even if the last annotation is recent.
+    /// Makes the next contents end with the exact offset, even if the last annotation is recent.
     pub fn end_delay(&mut self) {
         self.noted_s = 0;
     }
 
-    /// Whether the file needs an annotation, although it gets no new command. The history may have
-    /// ended, or PINGs for replicas may have increased the offset to `end`.
+    /// Whether the file needs an annotation even though there is no new command, because the
+    /// history has ended or because PINGs to replicas have advanced the offset to `end`.
     #[inline]
     pub fn is_due(&self, id: Option<&ReplicationId>, end: u64, now_s: u64) -> bool {
         match (id, &self.position) {
@@ -79,10 +86,11 @@ impl Annotator {
         now_s: u64,
     ) -> Vec<Bytes> {
         self.sharding = log.sharding();
-        log.drain_for_file(offset, |piece| match piece {
-            FilePiece::Logged { at, bytes } => self.push_log(at, bytes, id),
-            FilePiece::FileOnly(change) => self.push_file_only(change),
+        log.drain_for_aof(offset, |piece| match piece {
+            AofPiece::Logged { at, bytes } => self.push_log(at, bytes, id),
+            AofPiece::AofOnly(change) => self.push_file_only(change),
         });
+
         let end = log.end();
         match id {
             Some(id) if self.is_due(Some(id), end, now_s) => {
@@ -95,10 +103,13 @@ impl Annotator {
         std::mem::take(&mut self.pieces)
     }
 
+    /// Adds log bytes that start at the offset `at`, preceded by an annotation if a loader would
+    /// compute another position for them.
     fn push_log(&mut self, at: u64, bytes: Bytes, id: Option<&ReplicationId>) {
         if bytes.is_empty() {
             return;
         }
+
         match id {
             Some(id) => {
                 let position = self.position.as_ref();
@@ -111,11 +122,14 @@ impl Annotator {
             }
             None => self.leave_history(),
         }
+
         self.write_select();
         self.pieces.push(bytes);
     }
 
-    fn push_file_only(&mut self, change: FileOnlyChange) {
+    /// Adds a change that is not in the log. It may select another database, so the log's next
+    /// command needs a SELECT.
+    fn push_file_only(&mut self, change: AofOnlyChange) {
         self.leave_history();
         self.select = Some(change.stream_db);
         self.pieces.push(change.bytes.into());
@@ -131,7 +145,7 @@ impl Annotator {
     /// Writes an annotation with the position of the next command.
     fn note(&mut self, id: &ReplicationId, offset: u64) {
         self.write_select();
-        let position = Position { id: id.clone(), offset };
+        let position = LogPosition { id: id.clone(), offset };
         self.pieces.push(encode(&position));
         self.position = Some(position);
     }
@@ -149,7 +163,7 @@ impl Annotator {
 
 #[cfg(test)]
 mod tests {
-    use storage::log::Follower;
+    use storage::log::LogConsumer;
 
     use super::*;
 
@@ -165,8 +179,8 @@ mod tests {
     fn the_file_names_its_position() {
         let id = ReplicationId::parse(ID.as_bytes()).expect("an id");
         let mut log = Log::default();
-        log.set_follower(Follower::File, true);
-        log.set_follower(Follower::Replicas, true);
+        log.set_consumer(LogConsumer::Aof, true);
+        log.set_consumer(LogConsumer::Replicas, true);
         let mut annotator = Annotator::default();
         log.push(2, [&b"INCR"[..], b"a"].into_iter());
         log.commit(true);
@@ -178,7 +192,7 @@ mod tests {
         assert_eq!(text(&annotator.collect(&mut log, offset, Some(&id), 1)), "INCR b ");
         // Only replicas get a PING. The next annotation in the file counts its bytes.
         let offset = log.end();
-        log.tell_replicas(&[b"PING"]);
+        log.send_to_replicas(&[b"PING"]);
         let end = log.end();
         assert!(annotator.is_due(Some(&id), end, 2));
         let noted = text(&annotator.collect(&mut log, offset, Some(&id), 2));
@@ -193,12 +207,14 @@ mod tests {
     #[test]
     fn the_blocks_of_a_backlog_are_full() {
         let (mut log, mut annotator) = (Log::default(), Annotator::default());
-        log.set_follower(Follower::File, true);
-        log.set_follower(Follower::Replicas, true);
+        log.set_consumer(LogConsumer::Aof, true);
+        log.set_consumer(LogConsumer::Replicas, true);
         for _ in 0..100 {
             // The changes of each turn fill a little more than half a block.
             let offset = log.end();
-            (0..33).for_each(|_| log.append(&mut vec![b'x'; 1000]));
+            for _ in 0..33 {
+                log.append(&mut vec![b'x'; 1000]);
+            }
             annotator.collect(&mut log, offset, None, 1);
         }
         assert!(log.memory() < log.end() * 11 / 10);
@@ -208,12 +224,12 @@ mod tests {
     fn own_changes_of_a_replica_stand_at_their_position() {
         let id = ReplicationId::parse(ID.as_bytes()).expect("an id");
         let mut log = Log::default();
-        log.set_follower(Follower::File, true);
-        log.copy_primary(true);
+        log.set_consumer(LogConsumer::Aof, true);
+        log.set_mirroring(true);
         let mut annotator = Annotator::new(Some(7));
         log.append(&mut b"one ".to_vec());
         log.push(2, [&b"INCR"[..], b"own"].into_iter());
-        log.commit_file_only(7);
+        log.commit_aof_only(7);
         log.append(&mut b"two ".to_vec());
         let pieces = text(&annotator.collect(&mut log, 0, Some(&id), 1));
         let own = "#REPL: SELECT 2 INCR own";
@@ -224,7 +240,7 @@ mod tests {
     #[test]
     fn annotations_are_parsed() {
         let id = ReplicationId::parse(ID.as_bytes()).expect("an id");
-        let position = Position { id, offset: 12 };
+        let position = LogPosition { id, offset: 12 };
         assert_eq!(parse(&encode(&position)), Some(Some(position)));
         assert_eq!(parse(b"#REPL:"), Some(None));
         assert_eq!(parse(b"#REPL:x:1"), Some(None));

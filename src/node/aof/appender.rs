@@ -1,5 +1,9 @@
-//! The loop's side of an append-only file that is being written. It gives the new bytes of the log
-//! to the writer, and decides up to which offset changes are safe.
+//! The event loop's side of writing the AOF. It hands the new bytes of the log to the writer, and
+//! decides up to which offset changes are safe.
+//!
+//! The *log* is the node's replication stream, and the *writer* is the pair of threads that write
+//! and fsync it. A change is *safe* once it is as durable as `appendfsync` demands, so that its
+//! reply may be sent. A *turn* is one event-loop iteration.
 
 use std::io;
 use std::sync::Arc;
@@ -7,11 +11,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use storage::log::Log;
 
-use super::Env;
+use super::AofEnv;
 use super::annotations::Annotator;
-use super::lease::Lease;
+use super::lease::FileLease;
 use super::unsynced::Unsynced;
-use super::writer::{Start, Writer};
+use super::writer::{AofWriter, WriterStart};
 use crate::config::AppendFsync;
 
 /// With `appendfsync everysec`, replies wait for the disk if an unsynced change exceeds this age.
@@ -21,9 +25,10 @@ const TURNS_WAITED_MAX: u32 = 8;
 /// Collected changes go to the writer in the current turn if they exceed this size.
 const COLLECTED_BYTES_MAX: u64 = 256 * 1024;
 
+/// Feeds the log to an [`AofWriter`].
 pub struct Appender {
-    pub writer: Writer,
-    /// The offset of the log up to which the writer has got the bytes.
+    pub writer: AofWriter,
+    /// The log offset up to which the writer has been given the bytes.
     pub fed: u64,
     /// The number of turns for which changes have been collected.
     turns_waited: u32,
@@ -42,9 +47,14 @@ pub struct Appender {
 
 impl Appender {
     /// Starts a writer at the end of the log.
-    pub fn start(files: Start, lease: Arc<Lease>, env: &mut Env<'_>) -> io::Result<Box<Appender>> {
-        let (offset, policy) = (env.log.end(), env.sync_policy());
-        let writer = Writer::start(files, lease, offset, policy, env.waker)?;
+    pub fn start(
+        files: WriterStart,
+        lease: Arc<FileLease>,
+        env: &mut AofEnv<'_>,
+    ) -> io::Result<Box<Appender>> {
+        let offset = env.log.end();
+        let policy = env.sync_policy();
+        let writer = AofWriter::start(files, lease, offset, policy, env.waker)?;
         env.follow_log(true);
         Ok(Box::new(Appender {
             writer,
@@ -60,21 +70,21 @@ impl Appender {
         }))
     }
 
-    /// Lets later changes go to a new increment, which must begin with a SELECT and an annotation.
-    pub fn begin_increment(&mut self, env: &mut Env<'_>) {
-        self.writer.begin_increment();
-        env.log.select_again();
+    /// Directs later changes to a new incremental file, which must start with a SELECT and an
+    /// annotation.
+    pub fn begin_incr_file(&mut self, env: &mut AofEnv<'_>) {
+        self.writer.begin_incr_file();
+        env.log.force_select();
         self.annotator = Annotator::new(env.stream_db);
     }
 
-    /// Returns whether the changes may wait for those of the next turn, and if so, counts the turn.
-    /// So a long pipeline needs only a few write calls.
+    /// Returns whether the changes may be batched with those of the next turn, and if so counts
+    /// this turn. Batching lets a long pipeline get by with few write calls.
     pub fn collects(&mut self, log: &Log) -> bool {
-        // Replies do not wait for changes that clients make on a replica. So the writer gets these
-        // changes at once.
+        // Replies do not wait for local writes on a replica, so pass those on immediately.
         let collects = self.turns_waited < TURNS_WAITED_MAX
             && log.end() - self.fed < COLLECTED_BYTES_MAX
-            && !log.has_file_only_changes();
+            && !log.has_aof_only_changes();
         self.turns_waited += u32::from(collects);
         collects
     }
@@ -83,27 +93,31 @@ impl Appender {
         self.turns_waited > 0
     }
 
-    /// Gives all changes to the writer.
-    pub fn feed(&mut self, writers: u32, env: &mut Env<'_>) {
+    /// Gives all new changes to the writer. `writers` is the number of clients that wait for them.
+    pub fn feed(&mut self, writers: u32, env: &mut AofEnv<'_>) {
         if self.policy != env.sync_policy() {
             self.policy = env.sync_policy();
             self.writer.set_policy(self.policy);
-            // With the old policy, the last sync may be long ago. So the age of unsynced changes is
-            // measured from now.
+            // Under the old policy, the last fsync may have been long ago, so measure the age of
+            // unsynced changes from now.
             self.unsynced = Unsynced::new(env.now.ms());
         }
+
         self.turns_waited = 0;
-        let (end, now_s) = (env.log.end(), env.now.seconds());
-        let has_changes = end > self.fed || env.log.has_file_only_changes();
+        let end = env.log.end();
+        let now_s = env.now.seconds();
+        let has_changes = end > self.fed || env.log.has_aof_only_changes();
         if !has_changes && !self.annotator.is_due(env.history, end, now_s) {
             return;
         }
+
         let mut pieces = self.annotator.collect(env.log, self.fed, env.history, now_s);
         let unix_s = env.now.unix_s();
         if env.config.aof_timestamp_enabled && unix_s > self.stamped_s {
             self.stamped_s = unix_s;
             pieces.insert(0, Bytes::from(format!("#TS:{unix_s}\r\n")));
         }
+
         self.writer.set_delay(env.flush_sleep_us);
         self.writer.write(pieces, end, self.annotator.has_position(), writers);
         self.fed = end;
@@ -111,7 +125,7 @@ impl Appender {
 
     /// Like [`Appender::feed`], but the file ends with the exact offset, even if the last
     /// annotation is recent.
-    pub fn feed_last(&mut self, env: &mut Env<'_>) {
+    pub fn feed_last(&mut self, env: &mut AofEnv<'_>) {
         self.annotator.end_delay();
         self.feed(0, env);
     }
@@ -121,28 +135,32 @@ impl Appender {
     pub fn on_turn(&mut self, now_ms: u64, has_held_replies: bool) -> bool {
         self.unsynced.note(self.fed, self.writer.synced(), now_ms);
         let delays = has_held_replies && self.is_late(now_ms);
-        !std::mem::replace(&mut self.delays_replies, delays) && delays
+        let was_delaying = std::mem::replace(&mut self.delays_replies, delays);
+        delays && !was_delaying
     }
 
-    /// Whether an unsynced change is too old for `appendfsync everysec`. Then replies wait for the
-    /// disk, so that at most some seconds of changes can be lost.
+    /// Whether an unsynced change is too old for `appendfsync everysec`. Replies then wait for the
+    /// fsync, which bounds the possible loss to a few seconds of changes.
     fn is_late(&self, now_ms: u64) -> bool {
         self.policy == AppendFsync::Everysec && self.unsynced.age_ms(now_ms) > UNSYNCED_MS_MAX
     }
 
     /// The offset of the log up to which changes are safe, so that replies may be sent.
     pub fn safe_offset(&self, now_ms: u64) -> u64 {
-        match self.policy == AppendFsync::Always || self.is_late(now_ms) {
-            true => self.writer.synced(),
-            false => self.written_offset(),
+        if self.policy == AppendFsync::Always || self.is_late(now_ms) {
+            self.writer.synced()
+        } else {
+            self.written_offset()
         }
     }
 
-    /// The offset of the log up to which changes outlive the process.
+    /// The log offset up to which changes survive a process crash.
     pub fn written_offset(&self) -> u64 {
-        // Read in this order, `written` never counts bytes that were dropped from a lost file.
-        let (written, is_lost) = (self.writer.written(), self.writer.is_lost());
-        // `synced` stands still until a lost file is repaired.
+        // The order of these reads matters: it ensures that `written` never includes bytes that
+        // were dropped from a lost file.
+        let written = self.writer.written();
+        let is_lost = self.writer.is_lost();
+        // `synced` does not advance until a lost file is repaired.
         if is_lost { self.writer.synced() } else { written }
     }
 }

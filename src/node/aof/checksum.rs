@@ -1,7 +1,9 @@
-//! The checksum of all parts of an append-only file. A node that has a replication history ends
-//! each write with a *seal*: an annotation with the checksum of all bytes before it. A file that
-//! ends with the right seal is exactly as the node has written it. Only such a file continues its
-//! history.
+//! A checksum over all parts of an AOF: the base file and the incremental files.
+//!
+//! A node whose data is identified by a replication ID and offset (a *history*) ends each write
+//! with a *seal*, which is an annotation (a `#` comment line) with the checksum of all preceding
+//! bytes. A correct seal at the end proves that the AOF is exactly as the node wrote it, and only
+//! then is its history continued after a restart.
 
 use std::io::{self, Read, Take};
 
@@ -13,7 +15,9 @@ const SEAL_BYTES: u64 = "#SUM:01234567\r\n".len() as u64;
 /// The number of bytes that [`Checksum::read_slice`] reads at most.
 const SLICE_BYTES: u64 = 256 * 1024;
 
-/// The checksum of parts, in their order. Empty parts do not count.
+/// A running checksum of a sequence of parts. Each part has its own CRC, and these are chained, so
+/// that a rewrite can replace the earlier parts without reading the current one again. Empty parts
+/// do not count.
 #[derive(Clone, Debug)]
 pub struct Checksum {
     /// The checksum of the parts before the current one.
@@ -43,13 +47,15 @@ impl Checksum {
 
     /// Ends the current part, and begins an empty one.
     pub fn begin_part(&mut self) {
-        (self.earlier, self.current) = (self.value(), Digest::new(ALGORITHM));
+        self.earlier = self.value();
+        self.current = Digest::new(ALGORITHM);
     }
 
     /// Replaces the parts before the current one with a base. `crc32c` covers the bytes of the
     /// base.
     pub fn replace_base(&mut self, crc32c: u32) {
-        (self.earlier, self.is_sealed) = (chain(0, crc32c), false);
+        self.earlier = chain(0, crc32c);
+        self.is_sealed = false;
     }
 
     /// The checksum of all bytes so far.
@@ -77,12 +83,14 @@ impl Checksum {
     /// Adds the next bytes of a file to the current part. The limit of `file` is the number of its
     /// remaining bytes.
     pub fn read_slice(&mut self, file: &mut Take<impl Read>) -> io::Result<()> {
+        // Read the last bytes separately, so that they can be compared with the expected seal.
         let length = match file.limit() {
             left @ ..=SEAL_BYTES => left,
             left => (left - SEAL_BYTES).min(SLICE_BYTES),
         };
         let mut bytes = vec![0; length as usize];
         file.read_exact(&mut bytes)?;
+
         let is_seal = bytes == self.next_seal().as_bytes();
         self.update(&bytes);
         self.is_sealed |= is_seal;

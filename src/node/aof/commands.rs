@@ -1,9 +1,11 @@
-//! Reads the commands of an append-only file one by one, with their positions. Used by the load at
-//! the start and by `redis-check-aof`.
+//! Reads the commands of an AOF along with their positions, for loading and for `redis-check-aof`.
 //!
-//! After a power loss, zeros or old data can follow the last synced bytes. So this reader checks
-//! every line end, unlike the parser for client requests. Memory use grows with the bytes read, not
-//! with the lengths declared in the file.
+//! After a power loss, the last fsynced bytes can be followed by zeros or by stale data. Unlike the
+//! parser for client requests, this reader therefore checks every line ending. Its memory use grows
+//! with the bytes actually read, not with the lengths that the file declares.
+//!
+//! [`CommandReader`] owns the buffer and tracks positions and transactions. The free functions at
+//! the end of the file parse one entry from a slice, without I/O.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -20,7 +22,7 @@ const ANNOTATION_BYTES_MAX: usize = 1024;
 const DIGITS_MAX: usize = 18;
 
 #[derive(Clone, Copy, Debug)]
-pub enum Entry<'a> {
+pub enum AofEntry<'a> {
     Command,
     /// A line that begins with `#`, without its line end. Most annotations contain the time.
     Annotation(&'a [u8]),
@@ -28,11 +30,10 @@ pub enum Entry<'a> {
 
 /// The reason why an entry cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mistake {
+pub enum AofFormatError {
     /// The file ends in the middle of an entry.
     End,
-    /// The file ends inside a line. The value is the byte at the place of the line end, or 0 if
-    /// there is none.
+    /// The file ends inside a line. Holds the byte found where the line should end, or 0 if none.
     ShortLine(u8),
     /// The file ends inside an argument.
     ShortArgument {
@@ -62,28 +63,30 @@ pub enum Mistake {
 }
 
 /// The messages of `redis-check-aof`.
-impl fmt::Display for Mistake {
+impl fmt::Display for AofFormatError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Mistake::End => f.write_str("Unexpected end of file"),
-            Mistake::ShortLine(got) => write!(f, "Expected \\r\\n, got: {got:02x}00"),
-            Mistake::ShortArgument { expected, found } => {
+            AofFormatError::End => f.write_str("Unexpected end of file"),
+            AofFormatError::ShortLine(got) => write!(f, "Expected \\r\\n, got: {got:02x}00"),
+            AofFormatError::ShortArgument { expected, found } => {
                 write!(f, "Expected to read {expected} bytes, got {found} bytes")
             }
-            Mistake::OpenTransaction => f.write_str("Reached EOF before reading EXEC for MULTI"),
-            Mistake::Start => f.write_str("Expected prefix '*' or '#'"),
-            Mistake::Argument(got) => {
+            AofFormatError::OpenTransaction => {
+                f.write_str("Reached EOF before reading EXEC for MULTI")
+            }
+            AofFormatError::Start => f.write_str("Expected prefix '*' or '#'"),
+            AofFormatError::Argument(got) => {
                 write!(f, "Expected prefix '$', got: '{}'", got.escape_ascii())
             }
-            Mistake::LineEnd([a, b]) => write!(f, "Expected \\r\\n, got: {a:02x}{b:02x}"),
-            Mistake::Count(count) => write!(f, "Expected a command, got {count} arguments"),
-            Mistake::Length(length) => write!(
+            AofFormatError::LineEnd([a, b]) => write!(f, "Expected \\r\\n, got: {a:02x}{b:02x}"),
+            AofFormatError::Count(count) => write!(f, "Expected a command, got {count} arguments"),
+            AofFormatError::Length(length) => write!(
                 f,
                 "Expected to read string of {length} bytes, which is not in the suitable range"
             ),
-            Mistake::LongAnnotation => f.write_str("Expected the end of an annotation"),
-            Mistake::NestedMulti => f.write_str("Unexpected MULTI in AOF"),
-            Mistake::LoneExec => f.write_str("Unexpected EXEC in AOF"),
+            AofFormatError::LongAnnotation => f.write_str("Expected the end of an annotation"),
+            AofFormatError::NestedMulti => f.write_str("Unexpected MULTI in AOF"),
+            AofFormatError::LoneExec => f.write_str("Unexpected EXEC in AOF"),
         }
     }
 }
@@ -91,9 +94,9 @@ impl fmt::Display for Mistake {
 #[derive(Debug)]
 pub enum ReadError {
     Io(io::Error),
-    Mistake {
-        mistake: Mistake,
-        /// The position in the file of the line or argument with the mistake.
+    Format {
+        problem: AofFormatError,
+        /// The file position of the malformed line or argument.
         at: u64,
         /// The position of the first wrong byte.
         wrong: u64,
@@ -117,6 +120,7 @@ pub struct CommandReader<R> {
     lines: u64,
     /// Whether the buffer contains the end of the file.
     ended: bool,
+    /// The places of the arguments of the last parsed command, relative to its start.
     spans: Vec<Span>,
     /// The result of `next_commands`: the place of each command in the buffer, and the range of its
     /// arguments in `batch_spans`.
@@ -124,18 +128,18 @@ pub struct CommandReader<R> {
     batch_spans: Vec<Span>,
 }
 
-/// Commands that are in memory together.
+/// A batch of commands, borrowed from the reader's buffer.
 #[derive(Clone, Copy)]
-pub struct Commands<'a> {
+pub struct AofCommands<'a> {
     buffer: &'a [u8],
     places: &'a [(Range<usize>, Range<usize>)],
     spans: &'a [Span],
     annotation: Option<&'a [u8]>,
 }
 
-impl<'a> Commands<'a> {
+impl<'a> AofCommands<'a> {
     pub fn iter(self) -> impl ExactSizeIterator<Item = Args<'a>> {
-        let Commands { buffer, places, spans, .. } = self;
+        let AofCommands { buffer, places, spans, .. } = self;
         let args = move |(bytes, args): &(Range<usize>, Range<usize>)| {
             Args::new(&buffer[bytes.clone()], &spans[args.clone()])
         };
@@ -149,13 +153,15 @@ impl<'a> Commands<'a> {
 
     /// The length of the commands in the file.
     pub fn bytes(self) -> usize {
-        let (first, last) = (self.places.first(), self.places.last());
-        first.zip(last).map_or(0, |((first, _), (last, _))| last.end - first.start)
+        match (self.places.first(), self.places.last()) {
+            (Some((first, _)), Some((last, _))) => last.end - first.start,
+            _ => 0,
+        }
     }
 
     /// The length of the commands before the command with this index.
     pub fn bytes_before(self, index: usize) -> usize {
-        Commands { places: &self.places[..index], ..self }.bytes()
+        AofCommands { places: &self.places[..index], ..self }.bytes()
     }
 
     pub fn is_end(self) -> bool {
@@ -187,7 +193,7 @@ impl<R: Read> CommandReader<R> {
     }
 
     /// The length of the usable part of the file. It ends with a complete command or transaction.
-    pub fn whole_up_to(&self) -> u64 {
+    pub fn valid_up_to(&self) -> u64 {
         self.whole
     }
 
@@ -198,30 +204,30 @@ impl<R: Read> CommandReader<R> {
 
     /// Returns the next entry. Returns `None` at the end of the file. Must not be called after an
     /// error.
-    pub fn next_entry(&mut self) -> Result<Option<Entry<'_>>, ReadError> {
+    pub fn next_entry(&mut self) -> Result<Option<AofEntry<'_>>, ReadError> {
         let Some((place, kind)) = self.advance(true)? else { return Ok(None) };
         let bytes = &self.buffer[place];
         Ok(Some(match kind {
-            Kind::Command => Entry::Command,
-            Kind::Annotation => Entry::Annotation(&bytes[..bytes.len() - LINE_END.len()]),
+            EntryKind::Command => AofEntry::Command,
+            EntryKind::Annotation => AofEntry::Annotation(&bytes[..bytes.len() - LINE_END.len()]),
         }))
     }
 
-    /// Returns the next commands, at most `max`, up to the next annotation. If a mistake follows
-    /// valid commands, returns the commands, and the next call reports the mistake.
-    pub fn next_commands(&mut self, max: usize) -> Result<Commands<'_>, ReadError> {
+    /// Returns up to `max` commands, stopping at the next annotation. If valid commands are
+    /// followed by a format error, this returns the commands and the next call reports the error.
+    pub fn next_commands(&mut self, max: usize) -> Result<AofCommands<'_>, ReadError> {
         self.batch.clear();
         self.batch_spans.clear();
         let mut annotation = None;
         while self.batch.len() < max {
-            // A read would move the commands that are in the batch.
+            // Only read while the batch is empty, because reading moves the commands in the buffer.
             match self.advance(self.batch.is_empty()) {
-                Ok(Some((place, Kind::Command))) => {
+                Ok(Some((place, EntryKind::Command))) => {
                     let first = self.batch_spans.len();
                     self.batch_spans.extend_from_slice(&self.spans);
                     self.batch.push((place, first..self.batch_spans.len()));
                 }
-                Ok(Some((place, Kind::Annotation))) => {
+                Ok(Some((place, EntryKind::Annotation))) => {
                     annotation = Some(place.start..place.end - LINE_END.len());
                     break;
                 }
@@ -229,7 +235,8 @@ impl<R: Read> CommandReader<R> {
                 Ok(None) | Err(_) => break,
             }
         }
-        Ok(Commands {
+
+        Ok(AofCommands {
             buffer: &self.buffer,
             places: &self.batch,
             spans: &self.batch_spans,
@@ -239,38 +246,41 @@ impl<R: Read> CommandReader<R> {
 
     /// Moves to the end of the next entry. Returns the entry's place in the buffer. Returns `None`
     /// at the end of the file, and if more bytes are needed but `may_read` is false.
-    fn advance(&mut self, may_read: bool) -> Result<Option<(Range<usize>, Kind)>, ReadError> {
+    fn advance(&mut self, may_read: bool) -> Result<Option<(Range<usize>, EntryKind)>, ReadError> {
         let (length, kind) = loop {
             let input = &self.buffer[self.next..];
             match parse(input, self.ended, &mut self.spans) {
                 Ok(Parsed::Entry { length, kind }) => break (length, kind),
-                Ok(Parsed::Nothing) if self.in_transaction => {
-                    return Err(self.mistake(Mistake::OpenTransaction, 0));
+                Ok(Parsed::EndOfFile) if self.in_transaction => {
+                    return Err(self.format_error(AofFormatError::OpenTransaction, 0));
                 }
-                Ok(Parsed::Nothing) => return Ok(None),
-                Ok(Parsed::Part { .. }) if !may_read => return Ok(None),
-                Ok(Parsed::Part { needed }) => self.read_more(needed).map_err(ReadError::Io)?,
-                Err(Fault { mistake, at, wrong, lines }) => {
+                Ok(Parsed::EndOfFile) => return Ok(None),
+                Ok(Parsed::Incomplete { .. }) if !may_read => return Ok(None),
+                Ok(Parsed::Incomplete { needed }) => {
+                    self.read_more(needed).map_err(ReadError::Io)?
+                }
+                Err(ParseError { problem, at, wrong, lines }) => {
                     self.lines += lines;
-                    return Err(self.mistake_at(mistake, at, wrong));
+                    return Err(self.format_error_at(problem, at, wrong));
                 }
             }
         };
         self.finish(length, kind)
     }
 
-    fn mistake(&self, mistake: Mistake, at: usize) -> ReadError {
-        self.mistake_at(mistake, at, at)
+    fn format_error(&self, problem: AofFormatError, at: usize) -> ReadError {
+        self.format_error_at(problem, at, at)
     }
 
-    fn mistake_at(&self, mistake: Mistake, at: usize, wrong: usize) -> ReadError {
-        let (at, wrong) = (self.position + at as u64, self.position + wrong as u64);
-        ReadError::Mistake { mistake, at, wrong }
+    fn format_error_at(&self, problem: AofFormatError, at: usize, wrong: usize) -> ReadError {
+        let at = self.position + at as u64;
+        let wrong = self.position + wrong as u64;
+        ReadError::Format { problem, at, wrong }
     }
 
-    /// Whether a command begins after a mistake. If so, the middle of the file is damaged.
-    /// Otherwise, the rest of the file counts as garbage from a power loss and can be cut off. Call
-    /// this only after a mistake.
+    /// Whether another command starts after a format error, which means that the middle of the file
+    /// is corrupt. Otherwise, the rest counts as garbage from a power loss and can be truncated.
+    /// Call this only after a format error.
     pub fn has_later_command(&mut self) -> io::Result<bool> {
         loop {
             let rest = &self.buffer[self.next..];
@@ -292,22 +302,24 @@ impl<R: Read> CommandReader<R> {
     fn finish(
         &mut self,
         length: usize,
-        kind: Kind,
-    ) -> Result<Option<(Range<usize>, Kind)>, ReadError> {
+        kind: EntryKind,
+    ) -> Result<Option<(Range<usize>, EntryKind)>, ReadError> {
         let start = self.next;
-        if let Kind::Command = kind {
+        if let EntryKind::Command = kind {
             let name = Args::new(&self.buffer[start..], &self.spans).at(0);
-            let (multi, exec) =
-                (name.eq_ignore_ascii_case(b"multi"), name.eq_ignore_ascii_case(b"exec"));
+            let multi = name.eq_ignore_ascii_case(b"multi");
+            let exec = name.eq_ignore_ascii_case(b"exec");
             if multi && self.in_transaction {
-                return Err(self.mistake(Mistake::NestedMulti, 0));
+                return Err(self.format_error(AofFormatError::NestedMulti, 0));
             }
             if exec && !self.in_transaction {
-                return Err(self.mistake(Mistake::LoneExec, 0));
+                return Err(self.format_error(AofFormatError::LoneExec, 0));
             }
-            self.in_transaction = multi || self.in_transaction && !exec;
+            self.in_transaction = multi || (self.in_transaction && !exec);
+            // One line for the argument count, and two for each argument: its length and its value.
             self.lines += 1 + 2 * self.spans.len() as u64;
         }
+
         self.next += length;
         self.position += length as u64;
         if !self.in_transaction {
@@ -316,16 +328,17 @@ impl<R: Read> CommandReader<R> {
         Ok(Some((start..self.next, kind)))
     }
 
-    /// Reads more of the file. Stops when the entry has `needed` bytes, or when its size has
-    /// doubled. So a wrong length does not allocate much memory.
+    /// Reads more of the file, until the entry has `needed` bytes or its size has doubled. The
+    /// second limit keeps a corrupt length from causing a huge allocation.
     fn read_more(&mut self, needed: usize) -> io::Result<()> {
         self.buffer.drain(..self.next);
         self.next = 0;
-        let there = self.buffer.len();
-        if there == 0 {
+        let buffered = self.buffer.len();
+        if buffered == 0 {
             self.buffer.shrink_to(CHUNK_BYTES);
         }
-        let wanted = needed.saturating_sub(there).min(there).max(CHUNK_BYTES);
+
+        let wanted = needed.saturating_sub(buffered).min(buffered).max(CHUNK_BYTES);
         self.buffer.reserve_exact(wanted);
         let got = self.file.by_ref().take(wanted as u64).read_to_end(&mut self.buffer)?;
         self.ended = got < wanted;
@@ -336,7 +349,7 @@ impl<R: Read> CommandReader<R> {
 const LINE_END: &[u8] = b"\r\n";
 
 #[derive(Clone, Copy)]
-enum Kind {
+enum EntryKind {
     Command,
     Annotation,
 }
@@ -345,24 +358,24 @@ enum Kind {
 enum Parsed {
     Entry {
         length: usize,
-        kind: Kind,
+        kind: EntryKind,
     },
     /// An incomplete entry. It has at least `needed` bytes.
-    Part {
+    Incomplete {
         needed: usize,
     },
     /// The end of the file.
-    Nothing,
+    EndOfFile,
 }
 
-/// A mistake in an entry. All offsets count from the start of the entry.
-struct Fault {
-    mistake: Mistake,
-    /// The offset of the line or argument with the mistake.
+/// A format error in an entry. All offsets are relative to the start of the entry.
+struct ParseError {
+    problem: AofFormatError,
+    /// The offset of the malformed line or argument.
     at: usize,
     /// The offset of the first wrong byte.
     wrong: usize,
-    /// The number of line ends before the mistake.
+    /// The number of line ends before the error.
     lines: u64,
 }
 
@@ -381,75 +394,81 @@ fn begins_command(input: &[u8]) -> bool {
 
 /// Parses one entry. `spans` receives the places of a command's arguments. `ended` means that the
 /// file ends with `input`.
-fn parse(input: &[u8], ended: bool, spans: &mut Vec<Span>) -> Result<Parsed, Fault> {
+fn parse(input: &[u8], ended: bool, spans: &mut Vec<Span>) -> Result<Parsed, ParseError> {
     match input.first() {
-        None if ended => Ok(Parsed::Nothing),
-        None => Ok(Parsed::Part { needed: 1 }),
+        None if ended => Ok(Parsed::EndOfFile),
+        None => Ok(Parsed::Incomplete { needed: 1 }),
         Some(b'*') => parse_command(input, ended, spans),
         Some(b'#') => parse_annotation(input, ended),
-        Some(_) => Err(Fault { mistake: Mistake::Start, at: 0, wrong: 0, lines: 0 }),
+        Some(_) => Err(ParseError { problem: AofFormatError::Start, at: 0, wrong: 0, lines: 0 }),
     }
 }
 
-fn parse_annotation(input: &[u8], ended: bool) -> Result<Parsed, Fault> {
+fn parse_annotation(input: &[u8], ended: bool) -> Result<Parsed, ParseError> {
     let window = &input[..input.len().min(ANNOTATION_BYTES_MAX)];
-    let fault = |mistake, wrong| Err(Fault { mistake, at: 0, wrong, lines: 0 });
+    let fault = |problem, wrong| Err(ParseError { problem, at: 0, wrong, lines: 0 });
     // An annotation never contains a zero byte, but a power loss can leave zeros.
     match memchr2(b'\n', 0, window) {
-        Some(end) if input[end] == 0 => fault(Mistake::LineEnd([0, 0]), end),
+        Some(end) if input[end] == 0 => fault(AofFormatError::LineEnd([0, 0]), end),
         Some(end) if input[end - 1] == b'\r' => {
-            Ok(Parsed::Entry { length: end + 1, kind: Kind::Annotation })
+            Ok(Parsed::Entry { length: end + 1, kind: EntryKind::Annotation })
         }
-        Some(end) => fault(Mistake::LineEnd([input[end - 1], b'\n']), end),
-        None if window.len() == ANNOTATION_BYTES_MAX => fault(Mistake::LongAnnotation, 0),
-        None if ended => fault(Mistake::ShortLine(0), window.len()),
-        None => Ok(Parsed::Part { needed: 2 * input.len() }),
+        Some(end) => fault(AofFormatError::LineEnd([input[end - 1], b'\n']), end),
+        None if window.len() == ANNOTATION_BYTES_MAX => fault(AofFormatError::LongAnnotation, 0),
+        None if ended => fault(AofFormatError::ShortLine(0), window.len()),
+        None => Ok(Parsed::Incomplete { needed: 2 * input.len() }),
     }
 }
 
+/// Parses a RESP array of bulk strings. The line counts are only for error reports.
 #[inline]
-fn parse_command(input: &[u8], ended: bool, spans: &mut Vec<Span>) -> Result<Parsed, Fault> {
+fn parse_command(input: &[u8], ended: bool, spans: &mut Vec<Span>) -> Result<Parsed, ParseError> {
     spans.clear();
-    let fault = |mistake, at, lines| Err(Fault { mistake, at, wrong: at, lines });
+    let fault = |problem, at, lines| Err(ParseError { problem, at, wrong: at, lines });
     let (count, mut at) = match header(input, 0) {
         Header::Number { value: value @ 1.., next } => (value, next),
-        Header::Number { value, .. } => return fault(Mistake::Count(value), 0, 1),
-        Header::Wrong { mistake, wrong } => {
-            return Err(Fault { mistake, at: 0, wrong, lines: 0 });
+        Header::Number { value, .. } => return fault(AofFormatError::Count(value), 0, 1),
+        Header::Wrong { problem, wrong } => {
+            return Err(ParseError { problem, at: 0, wrong, lines: 0 });
         }
-        Header::Short(mistake) if ended => return fault(mistake, 0, 0),
-        Header::Short(_) => return Ok(Parsed::Part { needed: 2 * input.len() }),
+        Header::Short(problem) if ended => return fault(problem, 0, 0),
+        Header::Short(_) => return Ok(Parsed::Incomplete { needed: 2 * input.len() }),
     };
+
     while (spans.len() as i64) < count {
         let lines = 1 + 2 * spans.len() as u64;
         let (length, start) = match header(input, at) {
             Header::Number { value, next } => (value, next),
-            Header::Wrong { mistake, wrong } => return Err(Fault { mistake, at, wrong, lines }),
-            Header::Short(mistake) if ended => return fault(mistake, at, lines),
-            Header::Short(_) => return Ok(Parsed::Part { needed: 2 * input.len() }),
+            Header::Wrong { problem, wrong } => {
+                return Err(ParseError { problem, at, wrong, lines });
+            }
+            Header::Short(problem) if ended => return fault(problem, at, lines),
+            Header::Short(_) => return Ok(Parsed::Incomplete { needed: 2 * input.len() }),
         };
+
         let end = usize::try_from(length).ok().and_then(|length| start.checked_add(length));
         let Some(end) = end.filter(|&end| end <= u32::MAX as usize - LINE_END.len()) else {
-            return fault(Mistake::Length(length), at, lines + 1);
+            return fault(AofFormatError::Length(length), at, lines + 1);
         };
-        let whole = end + LINE_END.len();
-        match input.get(end..whole) {
+        let after_line_end = end + LINE_END.len();
+        match input.get(end..after_line_end) {
             Some(LINE_END) => {}
             Some(other) => {
-                let mistake = Mistake::LineEnd([other[0], other[1]]);
+                let problem = AofFormatError::LineEnd([other[0], other[1]]);
                 let wrong = end + usize::from(other[0] == b'\r');
-                return Err(Fault { mistake, at: start, wrong, lines: lines + 1 });
+                return Err(ParseError { problem, at: start, wrong, lines: lines + 1 });
             }
             None if ended => {
-                let (expected, found) = ((whole - start) as u64, (input.len() - start) as u64);
-                return fault(Mistake::ShortArgument { expected, found }, start, lines + 1);
+                let expected = (after_line_end - start) as u64;
+                let found = (input.len() - start) as u64;
+                return fault(AofFormatError::ShortArgument { expected, found }, start, lines + 1);
             }
-            None => return Ok(Parsed::Part { needed: whole }),
+            None => return Ok(Parsed::Incomplete { needed: after_line_end }),
         }
         spans.push(Span { start: start as u32, len: length as u32 });
-        at = whole;
+        at = after_line_end;
     }
-    Ok(Parsed::Entry { length: at, kind: Kind::Command })
+    Ok(Parsed::Entry { length: at, kind: EntryKind::Command })
 }
 
 /// A header: a type byte, a number, and a line end.
@@ -458,13 +477,13 @@ enum Header {
         value: i64,
         next: usize,
     },
-    /// A mistake, and the offset of the first wrong byte.
+    /// A format error, and the offset of the first wrong byte.
     Wrong {
-        mistake: Mistake,
+        problem: AofFormatError,
         wrong: usize,
     },
-    /// The input ends inside the header. If the file also ends there, it has this mistake.
-    Short(Mistake),
+    /// The input ends inside the header. This is the error if the file ends there too.
+    Short(AofFormatError),
 }
 
 /// Parses the header at `at`. A wrong type byte is reported only for an argument, because the
@@ -472,29 +491,31 @@ enum Header {
 #[inline]
 fn header(input: &[u8], at: usize) -> Header {
     let Some((&kind, rest)) = input.get(at..).and_then(<[u8]>::split_first) else {
-        return Header::Short(Mistake::End);
+        return Header::Short(AofFormatError::End);
     };
     if at > 0 && kind != b'$' {
-        return Header::Wrong { mistake: Mistake::Argument(kind), wrong: at };
+        return Header::Wrong { problem: AofFormatError::Argument(kind), wrong: at };
     }
     let negative = rest.first() == Some(&b'-');
-    let (mut value, mut used) = (0, usize::from(negative));
+    let mut value = 0;
+    let mut used = usize::from(negative);
     while let Some(digit @ b'0'..=b'9') = rest.get(used)
         && used < DIGITS_MAX
     {
         value = value * 10 + i64::from(digit - b'0');
         used += 1;
     }
+
     match rest[used..] {
         [b'\r', b'\n', ..] => {
             let value = if negative { -value } else { value };
             Header::Number { value, next: at + 1 + used + LINE_END.len() }
         }
-        [] => Header::Short(Mistake::ShortLine(0)),
-        [b'\r'] => Header::Short(Mistake::ShortLine(b'\r')),
+        [] => Header::Short(AofFormatError::ShortLine(0)),
+        [b'\r'] => Header::Short(AofFormatError::ShortLine(b'\r')),
         [a, ref rest @ ..] => {
-            let mistake = Mistake::LineEnd([a, rest.first().copied().unwrap_or(0)]);
-            Header::Wrong { mistake, wrong: at + 1 + used + usize::from(a == b'\r') }
+            let problem = AofFormatError::LineEnd([a, rest.first().copied().unwrap_or(0)]);
+            Header::Wrong { problem, wrong: at + 1 + used + usize::from(a == b'\r') }
         }
     }
 }

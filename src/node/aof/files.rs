@@ -1,6 +1,8 @@
-//! The files of the append-only file: the manifest and the parts that it names. A new part is on
-//! the disk before the manifest names it. Replaced parts may be missing. A new part never
-//! overwrites a file that the manifest does not name. This module does not read the parts.
+//! Manages the AOF directory: the manifest and the *parts* that it lists, which are the base file
+//! and the incremental files. The contents of the parts are not read here.
+//!
+//! A new part is on disk before the manifest lists it, and never overwrites a file that the
+//! manifest does not list. Parts that a rewrite has replaced may be missing.
 
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
@@ -8,10 +10,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use base::io::descriptors::shell_word;
-use base::io::disk::{File, Mode, Replacement, disk, lost, parent};
+use base::io::disk::{File, OpenMode, Replacement, disk, lost, parent};
 use base::text::strerror;
 
-use super::manifest::{BaseFormat, Manifest, Part};
+use super::manifest::{AofPart, BaseFormat, Manifest};
 use super::synced_length;
 use crate::config::Config;
 
@@ -20,15 +22,15 @@ use crate::config::Config;
 pub struct AofFiles {
     /// The directory (appenddirname).
     dir: PathBuf,
-    /// The beginning of all file names (appendfilename).
-    stem: Vec<u8>,
-    /// The path of an append-only file of Redis 6.
+    /// The prefix of all file names (appendfilename).
+    prefix: Vec<u8>,
+    /// Where a single-file AOF from Redis 6 would be.
     old_file: PathBuf,
     /// Whether `old_file` is the base, and has not moved into the directory yet.
     is_upgrading: bool,
     manifest: Manifest,
-    /// Whether the current increment waits for its first base. Until then no manifest names the
-    /// increment, because the manifest on the disk belongs to older data.
+    /// Whether the current incremental file is waiting for its first base. Until then it is not
+    /// listed, because the manifest on disk describes older data.
     waits_for_base: bool,
 }
 
@@ -50,20 +52,21 @@ impl AofFiles {
         Ok(files)
     }
 
-    /// Finds the parts to load, without changing a file. An append-only file of Redis 6, which is
-    /// in `dir` itself, becomes the base.
+    /// Finds the parts to load, without modifying any file. A Redis 6 AOF, which lives directly in
+    /// `dir`, becomes the base.
     pub fn for_load(config: &Config) -> io::Result<AofFiles> {
         let mut files = AofFiles::open(config)?;
-        let AofFiles { manifest, stem, .. } = &files;
+        let AofFiles { manifest, prefix, .. } = &files;
         if manifest.is_empty() {
             files.refuse_unlisted_parts()?;
         }
+
         // A crash may have interrupted `finish_upgrade` after the manifest was written.
-        let is_interrupted = manifest.increments().is_empty()
-            && manifest.base().is_some_and(|base| base.name == *stem)
-            && !disk().exists(&files.path(stem));
+        let is_interrupted = manifest.incr_files().is_empty()
+            && manifest.base().is_some_and(|base| base.name == *prefix)
+            && !disk().exists(&files.path(prefix));
         if disk().exists(&files.old_file) && (manifest.is_empty() || is_interrupted) {
-            files.manifest.take_over(&files.stem);
+            files.manifest.take_over(&files.prefix);
             files.is_upgrading = true;
         }
         Ok(files)
@@ -73,7 +76,7 @@ impl AofFiles {
     pub fn unread(config: &Config) -> AofFiles {
         AofFiles {
             dir: config.path(&config.appenddirname),
-            stem: config.appendfilename.clone(),
+            prefix: config.appendfilename.clone(),
             old_file: config.path(&config.appendfilename),
             is_upgrading: false,
             manifest: Manifest::default(),
@@ -83,33 +86,36 @@ impl AofFiles {
 
     /// Reads the manifest, if it exists.
     pub fn read(&mut self) -> io::Result<()> {
-        match disk().read(&self.manifest_path()) {
-            Ok(text) => {
-                self.manifest = Manifest::parse(&text).map_err(|error| {
-                    let mut lines = error.report();
-                    let last = lines.pop().unwrap_or_default();
-                    lines.iter().for_each(|line| log::warn!("{line}"));
-                    let (path, remedy) = (self.manifest_path(), self.manifest_remedy());
-                    let words = format!("{}: {}. {remedy}", last.trim_end(), path.display());
-                    io::Error::new(ErrorKind::InvalidData, words)
-                })?;
-            }
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
+        let path = self.manifest_path();
+        let text = match disk().read(&path) {
+            Ok(text) => text,
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             Err(error) => {
-                let path = self.manifest_path();
-                let words = format!(
+                let message = format!(
                     "Fatal error: can't open the AOF manifest file {} for reading: {}",
                     path.display(),
                     strerror(&error)
                 );
-                return Err(io::Error::new(error.kind(), words));
+                return Err(io::Error::new(error.kind(), message));
             }
-        }
+        };
+
+        self.manifest = Manifest::parse(&text).map_err(|error| {
+            // The last line of the report becomes the error, and the others are logged.
+            let mut lines = error.report();
+            let last = lines.pop().unwrap_or_default();
+            for line in &lines {
+                log::warn!("{line}");
+            }
+            let remedy = self.manifest_remedy();
+            let message = format!("{}: {}. {remedy}", last.trim_end(), path.display());
+            io::Error::new(ErrorKind::InvalidData, message)
+        })?;
         Ok(())
     }
 
-    /// Call this at a start without a manifest. Fails if parts with data exist, because the node
-    /// would start without their data and replace them.
+    /// Call this at startup if there is no manifest. Fails if non-empty parts exist, because the
+    /// node would otherwise start without their data and then replace them.
     fn refuse_unlisted_parts(&self) -> io::Result<()> {
         let was_being_created = disk().exists(&self.creation_mark());
         for entry in disk().list(&self.dir).unwrap_or_default() {
@@ -129,7 +135,7 @@ impl AofFiles {
         Ok(())
     }
 
-    /// The advice for a missing or damaged manifest.
+    /// The advice for a missing or corrupt manifest.
     fn manifest_remedy(&self) -> String {
         format!(
             "Restore the manifest, or write it: a line 'file <name> seq <number> type b' for the \
@@ -142,26 +148,27 @@ impl AofFiles {
     /// Tells the operator how to start without the part number `index`. Later parts depend on the
     /// dropped part, so the advice drops them too.
     pub fn how_to_drop_parts(&self, index: usize) -> String {
-        let (dir, manifest) = (shell_word(&self.dir), shell_word(&self.manifest_path()));
+        let dir = shell_word(&self.dir);
+        let manifest = shell_word(&self.manifest_path());
         let old_file = shell_word(&self.old_file);
-        match index {
-            _ if self.is_upgrading => {
-                format!("To start without this data, use: mv {old_file} {old_file}.old")
-            }
-            // An empty manifest would stop the start too.
-            0 => format!("To start without this data, use: mv {dir} {dir}.old"),
-            _ => format!(
+        if self.is_upgrading {
+            format!("To start without this data, use: mv {old_file} {old_file}.old")
+        } else if index == 0 {
+            // Removing all lines would leave an empty manifest, which also prevents startup.
+            format!("To start without this data, use: mv {dir} {dir}.old")
+        } else {
+            format!(
                 "To start without this data, remove the file's line and all later lines from \
                  {manifest}, then use ./redis-check-aof {manifest}"
-            ),
+            )
         }
     }
 
     /// The sequence number in the name of a part. `None` for other files.
     fn part_number(&self, name: &[u8]) -> Option<u64> {
-        let rest = str::from_utf8(name.strip_prefix(&self.stem[..])?).ok()?;
+        let rest = str::from_utf8(name.strip_prefix(&self.prefix[..])?).ok()?;
         if rest.is_empty() {
-            // A file of Redis 6 keeps its name.
+            // A Redis 6 AOF keeps its name.
             return Some(0);
         }
         let (number, kind) = rest.strip_prefix('.')?.split_once('.')?;
@@ -179,9 +186,9 @@ impl AofFiles {
         })
     }
 
-    /// Whether `file`, the last increment, was removed or replaced on the disk.
-    pub fn lacks_increment(&self, file: &File) -> bool {
-        let Some(last) = self.manifest.increments().last() else { return false };
+    /// Whether `file`, the last incremental file, has been deleted or replaced on disk.
+    pub fn lacks_incr_file(&self, file: &File) -> bool {
+        let Some(last) = self.manifest.incr_files().last() else { return false };
         match (disk().metadata(&self.path(&last.name)), file.metadata()) {
             (Ok(named), Ok(open)) => named.id != open.id,
             (Err(error), _) | (_, Err(error)) => matches!(
@@ -191,18 +198,21 @@ impl AofFiles {
         }
     }
 
-    /// Moves a file of Redis 6 into the directory, if it is the base (Redis: aofUpgradePrepare).
-    /// Call this after the file is loaded.
+    /// If the base is a Redis 6 AOF, moves it into the directory (Redis: aofUpgradePrepare). Call
+    /// this after the file has been loaded.
     pub fn finish_upgrade(&mut self) -> io::Result<()> {
         if !std::mem::take(&mut self.is_upgrading) {
             return Ok(());
         }
+
         self.save(self.manifest.clone())?;
-        let (old, new) = (&self.old_file, self.path(&self.stem));
+        let old = &self.old_file;
+        let new = self.path(&self.prefix);
         disk()
             .rename(old, &new)
             .and_then(|()| disk().sync_directory(&self.dir))
-            .map_err(failed("Error trying to move the old AOF file", old))?;
+            .map_err(with_context("Error trying to move the old AOF file", old))?;
+
         log::info!(
             "Successfully migrated an old-style AOF file ({}) into the AOF directory ({}).",
             old.display(),
@@ -222,7 +232,7 @@ impl AofFiles {
             {
                 Ok(())
             }
-            made => made.map_err(failed("Can't open or create append-only dir", &self.dir)),
+            made => made.map_err(with_context("Can't open or create append-only dir", &self.dir)),
         }
     }
 
@@ -236,34 +246,35 @@ impl AofFiles {
     }
 
     fn manifest_path(&self) -> PathBuf {
-        self.path(&[&self.stem, &b".manifest"[..]].concat())
+        self.path(&[&self.prefix, &b".manifest"[..]].concat())
     }
 
     fn temporary_manifest(&self) -> PathBuf {
-        self.path(&[b"temp-", &self.stem[..], b".manifest"].concat())
+        self.path(&[b"temp-", &self.prefix[..], b".manifest"].concat())
     }
 
-    /// An empty file that exists from before the first part gets its name until a manifest is on
-    /// the disk. It tells a start that the manifest was never complete, and is not lost. The
-    /// temporary manifest cannot tell that, because a failed save removes it before the parts.
+    /// An empty file that exists from before the first part is renamed until the first manifest is
+    /// on disk. It tells the next startup that the manifest was never written, rather than lost.
+    /// The temporary manifest cannot serve this purpose, because a failed save removes it before
+    /// the parts.
     fn creation_mark(&self) -> PathBuf {
-        self.path(&[b"temp-", &self.stem[..], b".new"].concat())
+        self.path(&[b"temp-", &self.prefix[..], b".new"].concat())
     }
 
     /// Returns the parts to load, in order. Fails if a part is missing.
     pub fn parts(&self) -> io::Result<Vec<PartFile>> {
-        let part_file = |(index, part): (usize, &Part)| {
+        let part_file = |(index, part): (usize, &AofPart)| {
             let name = String::from_utf8_lossy(&part.name);
             let path =
                 if self.is_upgrading { self.old_file.clone() } else { self.path(&part.name) };
             let metadata = disk().metadata(&path).map_err(|error| {
-                let words = strerror(&error);
-                let words = format!(
-                    "Unable to obtain the AOF file {name} length. stat: {words}. Restore the file \
+                let reason = strerror(&error);
+                let message = format!(
+                    "Unable to obtain the AOF file {name} length. stat: {reason}. Restore the file \
                      from a backup. {}",
                     self.how_to_drop_parts(index)
                 );
-                io::Error::new(error.kind(), words)
+                io::Error::new(error.kind(), message)
             })?;
             let is_base = index == 0 && self.manifest.base().is_some();
             Ok(PartFile { name: name.into_owned(), path, bytes: metadata.bytes, is_base })
@@ -274,37 +285,43 @@ impl AofFiles {
     /// Replaces the manifest, first on the disk, then in memory.
     fn save(&mut self, manifest: Manifest) -> io::Result<()> {
         let path = self.manifest_path();
-        let unsaved = |error| failed("Error trying to write the AOF manifest file", &path)(error);
+        let unsaved =
+            |error| with_context("Error trying to write the AOF manifest file", &path)(error);
+
         // The parts that the manifest names must be on the disk before it.
         disk().sync_directory(&self.dir).map_err(unsaved)?;
         let new = Replacement::with(self.temporary_manifest(), &manifest.to_text());
-        new.and_then(|new| new.sync()?.rename(&path)).map_err(|it| unsaved(it.error))?;
+        new.and_then(|new| new.sync()?.rename(&path)).map_err(|failure| unsaved(failure.error))?;
+
         // From now on the new manifest is in use, even if the sync of the directory fails.
         self.manifest = manifest;
         disk().sync_directory(&self.dir).map_err(unsaved)
     }
 
-    /// Syncs all parts and their names. Call this after a load, before any file changes. A killed
-    /// process may have left any of them unsynced, and the workers sync only what they write.
+    /// Fsyncs all parts and their directory entries. Call this after a load, before modifying any
+    /// file. A killed process may have left them unsynced, and the workers only sync what they
+    /// write.
     pub fn sync_parts(&self) -> io::Result<()> {
-        let words = "Can't sync the append-only file";
+        let message = "Can't sync the append-only file";
         for PartFile { path, .. } in self.parts()? {
-            File::open(&path).and_then(|file| file.sync_all()).map_err(failed(words, &path))?;
+            File::open(&path)
+                .and_then(|file| file.sync_all())
+                .map_err(with_context(message, &path))?;
         }
-        let sync = |dir| disk().sync_directory(dir).map_err(failed(words, dir));
+        let sync = |dir| disk().sync_directory(dir).map_err(with_context(message, dir));
         sync(&self.dir).and_then(|()| sync(parent(&self.dir)))
     }
 
-    /// Opens the last increment, or creates the first one. Also returns its name.
-    pub fn open_increment(&mut self) -> io::Result<(File, String)> {
-        let Some(last) = self.manifest.increments().last() else { return self.begin_increment() };
+    /// Opens the last incremental file, or creates the first one. Also returns its name.
+    pub fn open_incr_file(&mut self) -> io::Result<(File, String)> {
+        let Some(last) = self.manifest.incr_files().last() else { return self.begin_incr_file() };
         let name = String::from_utf8_lossy(&last.name).into_owned();
         let file = self.append_to(&last.name)?;
         synced_length::limit_to_file(&file);
         Ok((file, name))
     }
 
-    /// Keeps later increments out of the manifest until they have a new base.
+    /// Keeps new incremental files out of the manifest until they have a base.
     pub fn wait_for_base(&mut self) {
         self.waits_for_base = true;
     }
@@ -314,17 +331,17 @@ impl AofFiles {
         self.waits_for_base
     }
 
-    /// Removes the increment that waits for its base, if there is one.
-    pub fn remove_temporary_increment(&self) {
-        let _ = disk().remove(&self.path(&self.temporary_increment()));
+    /// Removes the incremental file that is waiting for its base, if there is one.
+    pub fn remove_temporary_incr_file(&self) {
+        let _ = disk().remove(&self.path(&self.temporary_incr_file()));
     }
 
-    /// Removes the temporary files of a killed node. An increment that has not got its base is kept
-    /// under another name, because no other file has its changes.
+    /// Removes the temporary files of a killed node. An incremental file that never got its base is
+    /// kept under another name, because no other file has its changes.
     pub fn remove_leftovers(&self) {
-        // After an error, the increment keeps its name.
-        if self.free_name(&self.temporary_increment()).is_ok() {
-            self.remove_temporary_increment();
+        // If it cannot be renamed, it stays where it is.
+        if self.free_name(&self.temporary_incr_file()).is_ok() {
+            self.remove_temporary_incr_file();
         }
         self.clean_up(&self.manifest);
         let _ = disk().remove(&self.creation_mark());
@@ -333,43 +350,54 @@ impl AofFiles {
     /// Cleans up after an attempt to save the manifest `wanted`. Removes the parts that only
     /// `wanted` names, and the temporary manifest.
     fn clean_up(&self, wanted: &Manifest) {
-        let unused = wanted.parts().filter(|part| !self.manifest.parts().any(|it| it == *part));
+        let unused =
+            wanted.parts().filter(|part| !self.manifest.parts().any(|listed| listed == *part));
         for path in unused.map(|part| self.path(&part.name)).chain([self.temporary_manifest()]) {
             // The file may not exist.
             let _ = disk().remove(&path);
         }
     }
 
-    /// Creates an increment whose base does not exist yet. Also returns its name.
+    /// Creates an incremental file whose base does not exist yet. Also returns its name.
     fn begin_before_base(&mut self) -> io::Result<(File, String)> {
         self.make_directory()?;
-        // New parts must not get names that the manifest on the disk uses. If that manifest is
-        // damaged, the manifest in memory is enough.
-        self.read().or_else(|error| if self.manifest.is_empty() { Err(error) } else { Ok(()) })?;
-        let name = self.temporary_increment();
+        // New parts must not reuse names from the manifest on disk. If that manifest is corrupt,
+        // the one in memory is sufficient.
+        if let Err(error) = self.read()
+            && self.manifest.is_empty()
+        {
+            return Err(error);
+        }
+
+        let name = self.temporary_incr_file();
         // An earlier attempt may have left bytes that belong to another base.
         let file = self.create_empty(&name)?;
         Ok((file, String::from_utf8_lossy(&name).into_owned()))
     }
 
-    fn temporary_increment(&self) -> Vec<u8> {
-        [b"temp-", &self.stem[..], b".incr"].concat()
+    fn temporary_incr_file(&self) -> Vec<u8> {
+        [b"temp-", &self.prefix[..], b".incr"].concat()
     }
 
-    /// The size of all parts except the current increment.
+    /// The size of all parts except the current incremental file.
     pub fn other_bytes(&self) -> u64 {
         let parts = self.parts().unwrap_or_default();
-        let others = parts.len().saturating_sub(1);
-        if self.waits_for_base { 0 } else { parts[..others].iter().map(|part| part.bytes).sum() }
+        let earlier_count = parts.len().saturating_sub(1);
+        if self.waits_for_base {
+            0
+        } else {
+            parts[..earlier_count].iter().map(|part| part.bytes).sum()
+        }
     }
 
-    /// Creates a new increment and adds it to the manifest. Also returns its name.
-    pub fn begin_increment(&mut self) -> io::Result<(File, String)> {
+    /// Creates a new incremental file and adds it to the manifest. Also returns its name.
+    pub fn begin_incr_file(&mut self) -> io::Result<(File, String)> {
         if self.waits_for_base {
             return self.begin_before_base();
         }
+
         let mut manifest = self.manifest.clone();
-        let name = manifest.add_increment(&self.stem).name.clone();
+        let name = manifest.add_incr_file(&self.prefix).name.clone();
         let file = self.create_empty(&name)?;
         self.save(manifest.clone()).inspect_err(|_| self.clean_up(&manifest))?;
         Ok((file, String::from_utf8_lossy(&name).into_owned()))
@@ -382,21 +410,23 @@ impl AofFiles {
         Ok(file)
     }
 
-    /// Frees the name of a new part. A crash, or a manifest that has lost a line, can leave a file
-    /// with this name.
+    /// Moves any file with this name out of the way. One can be left by a crash, or by a manifest
+    /// that has lost a line.
     fn free_name(&self, name: &[u8]) -> io::Result<()> {
         let path = self.path(name);
-        lost::move_away(&path).map_err(failed("Can't rename the file", &path))
+        lost::move_away(&path).map_err(with_context("Can't rename the file", &path))
     }
 
     fn append_to(&self, name: &[u8]) -> io::Result<File> {
         let path = self.path(name);
-        disk().open(&path, Mode::Append).map_err(failed("Can't open the append-only file", &path))
+        disk()
+            .open(&path, OpenMode::Append)
+            .map_err(with_context("Can't open the append-only file", &path))
     }
 
-    /// Makes the file `written` the new base. `written` must be complete and synced. The base
-    /// replaces all parts except the last `kept` increments. Returns the new name of the base.
-    /// After an error, `written` is removed.
+    /// Makes the file `written`, which must be complete and fsynced, the new base. It replaces all
+    /// parts except the last `kept` incremental files. Returns the base's new name. On error,
+    /// `written` is removed.
     pub fn replace_base(
         &mut self,
         written: &Path,
@@ -404,12 +434,14 @@ impl AofFiles {
         kept: usize,
     ) -> io::Result<String> {
         let mut manifest = self.manifest.clone();
-        let name = manifest.replace_base(&self.stem, format).name.clone();
-        manifest.retire_increments(if self.waits_for_base { 0 } else { kept });
+        let name = manifest.replace_base(&self.prefix, format).name.clone();
+        manifest.retire_incr_files(if self.waits_for_base { 0 } else { kept });
         if self.waits_for_base {
-            manifest.add_increment(&self.stem);
+            manifest.add_incr_file(&self.prefix);
         }
-        let new_parts = manifest.parts().filter(|part| self.manifest.parts().all(|it| it != *part));
+
+        let new_parts =
+            manifest.parts().filter(|part| self.manifest.parts().all(|listed| listed != *part));
         let freed = new_parts.map(|part| &part.name).try_for_each(|name| self.free_name(name));
         freed.inspect_err(|_| _ = disk().remove(written))?;
         self.install(written, &name, manifest.clone()).inspect_err(|_| {
@@ -417,6 +449,7 @@ impl AofFiles {
             let _ = disk().remove(written);
             self.clean_up(&manifest);
         })?;
+
         self.waits_for_base = false;
         Ok(String::from_utf8_lossy(&name).into_owned())
     }
@@ -426,51 +459,55 @@ impl AofFiles {
         if self.manifest.is_empty() {
             let mark = self.creation_mark();
             disk()
-                .open(&mark, Mode::Append)
+                .open(&mark, OpenMode::Append)
                 .map(drop)
                 .and_then(|()| disk().sync_directory(&self.dir))
-                .map_err(failed("Can't open the AOF manifest file", &mark))?;
+                .map_err(with_context("Can't open the AOF manifest file", &mark))?;
         }
+
         if self.waits_for_base
-            && let Some(last) = manifest.increments().last()
+            && let Some(last) = manifest.incr_files().last()
         {
-            let increment = self.path(&last.name);
-            let words = "Error trying to rename the temporary AOF incr file";
-            let renamed = disk().rename(&self.path(&self.temporary_increment()), &increment);
-            renamed.map_err(failed(words, &increment))?;
+            let incr_file = self.path(&last.name);
+            let message = "Error trying to rename the temporary AOF incr file";
+            let renamed = disk().rename(&self.path(&self.temporary_incr_file()), &incr_file);
+            renamed.map_err(with_context(message, &incr_file))?;
         }
+
         disk()
             .rename(written, &self.path(base))
-            .map_err(failed("Error trying to rename the temporary AOF base file", written))?;
+            .map_err(with_context("Error trying to rename the temporary AOF base file", written))?;
         self.save(manifest)?;
         // Only the first base has a mark.
         let _ = disk().remove(&self.creation_mark());
         Ok(())
     }
 
-    /// Removes the replaced parts, then their names from the manifest. So after a crash, the
-    /// manifest names all remaining parts. Returns the removed files, which are still open. Closing
-    /// them may take long, because that frees their space. After an error, the next rewrite tries
-    /// again.
+    /// Deletes the replaced parts first and their manifest lines second, so that after a crash the
+    /// manifest still lists every remaining part. After an error, the next rewrite tries again.
+    ///
+    /// Returns the deleted files still open, because closing them frees their space and can be
+    /// slow.
     pub fn remove_history(&mut self) -> Vec<File> {
         self.try_remove_history().inspect_err(|error| log::warn!("{error}")).unwrap_or_default()
     }
 
     fn try_remove_history(&mut self) -> io::Result<Vec<File>> {
         let mut removed = Vec::new();
-        // Redis may give a new increment the name of a history file.
-        let is_unused = |old: &&Part| self.manifest.parts().all(|part| part.name != old.name);
+        // Redis may give a new incremental file the name of a history file.
+        let is_unused = |old: &&AofPart| self.manifest.parts().all(|part| part.name != old.name);
         for part in self.manifest.history().iter().filter(is_unused) {
-            let (name, path) = (String::from_utf8_lossy(&part.name), self.path(&part.name));
+            let name = String::from_utf8_lossy(&part.name);
+            let path = self.path(&part.name);
             log::info!("Removing the history file {name} in the background");
             removed.extend(File::open(&path));
-            match disk().remove(&path) {
-                Err(error) if error.kind() != ErrorKind::NotFound => {
-                    return Err(failed("Can't remove the history file", &path)(error));
-                }
-                _ => {}
+            if let Err(error) = disk().remove(&path)
+                && error.kind() != ErrorKind::NotFound
+            {
+                return Err(with_context("Can't remove the history file", &path)(error));
             }
         }
+
         if !self.manifest.history().is_empty() {
             let mut manifest = self.manifest.clone();
             manifest.forget_history();
@@ -480,10 +517,10 @@ impl AofFiles {
     }
 }
 
-/// For `map_err`: adds what has failed, and for which path.
-fn failed<'a>(words: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> io::Error + 'a {
+/// Returns a closure for `map_err` that prefixes an error with a message and a path.
+fn with_context<'a>(message: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> io::Error + 'a {
     move |error| {
-        io::Error::new(error.kind(), format!("{words} {}: {}", path.display(), strerror(&error)))
+        io::Error::new(error.kind(), format!("{message} {}: {}", path.display(), strerror(&error)))
     }
 }
 
@@ -507,9 +544,9 @@ mod tests {
         let mut files = open(dir.path());
         assert!(files.manifest().is_empty());
         files.make_directory().expect("a directory");
-        assert_eq!(files.open_increment().expect("a file").1, "appendonly.aof.1.incr.aof");
-        assert_eq!(files.open_increment().expect("a file").1, "appendonly.aof.1.incr.aof");
-        files.begin_increment().expect("a file");
+        assert_eq!(files.open_incr_file().expect("a file").1, "appendonly.aof.1.incr.aof");
+        assert_eq!(files.open_incr_file().expect("a file").1, "appendonly.aof.1.incr.aof");
+        files.begin_incr_file().expect("a file");
         let written = dir.path().join("temporary");
         fs::write(&written, "base").expect("a file");
         let base = files.replace_base(&written, BaseFormat::Rdb, 1).expect("a base");
@@ -524,14 +561,14 @@ mod tests {
     }
 
     #[test]
-    fn the_manifest_names_an_increment_after_its_first_base() {
+    fn the_manifest_lists_an_incr_file_after_its_first_base() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut files = open(dir.path());
         files.make_directory().expect("a directory");
         files.wait_for_base();
-        files.begin_increment().expect("a file");
+        files.begin_incr_file().expect("a file");
         assert!(open(dir.path()).manifest().is_empty());
-        files.begin_increment().expect("a file");
+        files.begin_incr_file().expect("a file");
         let written = dir.path().join("temporary");
         fs::write(&written, "base").expect("a file");
         files.replace_base(&written, BaseFormat::Rdb, 1).expect("a base");
@@ -540,7 +577,7 @@ mod tests {
     }
 
     #[test]
-    fn a_history_file_stays_if_it_is_also_an_increment() {
+    fn a_history_file_stays_if_it_is_also_an_incr_file() {
         let dir = tempfile::tempdir().expect("a directory");
         let files = open(dir.path());
         files.make_directory().expect("a directory");

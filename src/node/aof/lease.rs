@@ -1,18 +1,20 @@
-//! Lets one owner at a time change the files. Each writer has its own copy of the manifest, and a
-//! writer that was switched off finishes in the background. So the next owner must wait for it.
+//! Ensures that only one owner at a time modifies the AOF's files.
+//!
+//! Each writer has its own copy of the manifest, and a writer that has been stopped finishes in the
+//! background. The next owner must therefore wait for it.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// How often a worker asks [`Lease::has_begun`].
+/// How often a worker asks [`FileLease::has_begun`].
 pub const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The right to change the files. It ends when its last holder drops it.
-pub struct Lease {
-    earlier: Leases,
+/// Permission to modify the files. It ends when its last holder drops it.
+pub struct FileLease {
+    earlier: FileLeases,
 }
 
-impl Lease {
+impl FileLease {
     /// Whether all earlier leases have ended. Until then, the holder must not touch the files.
     pub fn has_begun(&self) -> bool {
         self.earlier.have_ended()
@@ -21,12 +23,13 @@ impl Lease {
 
 /// The leases that were issued so far.
 #[derive(Clone, Default)]
-pub struct Leases(Vec<Weak<Lease>>);
+pub struct FileLeases(Vec<Weak<FileLease>>);
 
-impl Leases {
-    pub fn issue(&mut self) -> Arc<Lease> {
+impl FileLeases {
+    /// Returns a new lease, which begins when all earlier ones have been dropped.
+    pub fn issue(&mut self) -> Arc<FileLease> {
         self.0.retain(|lease| lease.strong_count() > 0);
-        let lease = Arc::new(Lease { earlier: self.clone() });
+        let lease = Arc::new(FileLease { earlier: self.clone() });
         self.0.push(Arc::downgrade(&lease));
         lease
     }

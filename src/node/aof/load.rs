@@ -1,107 +1,116 @@
-//! Loads the append-only file. The parts are loaded one after the other, in slices. Between slices,
-//! clients get the error `LOADING`. Commands run as if a client had sent them, but without gates. A
-//! part that is missing, damaged or not understood ends the node, and no file changes. The
-//! exception is a damaged end of the last increment, which a power loss can cause. That end moves
-//! to a `.lost` file.
+//! Loads the AOF, one part after another, in time slices. Between slices, clients get the error
+//! `LOADING`.
+//!
+//! Commands run as if a client had sent them, but without the usual checks (`dispatch/gates.rs`).
+//! If a part is missing, corrupt or not understood, the node exits without modifying any file. The
+//! exception is a corrupt tail of the last incremental file, which a power loss can cause. That
+//! tail is moved to a `.lost` file.
+//!
+//! The *parts* are the base file and the incremental files. Each one passes through the stages of
+//! [`PartStage`]. The caller drives the load with [`AofLoad::step`], and runs the commands when
+//! asked to. Along the way, the load follows the replication ID and offset in the `#REPL:`
+//! annotations, so that a partial sync is possible after the restart.
 
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Take};
 use std::path::Path;
 
-use base::io::budget::Slice;
+use base::io::budget::TimeSlice;
 use base::io::clock::Stopwatch;
 use base::io::descriptors::shell_word;
 use base::io::disk::space::is_full;
-use base::io::disk::{File, Mode, disk, lost};
+use base::io::disk::{File, OpenMode, disk, lost};
 use base::limits::{LOAD_SLICE_US, PIPELINE_BATCH};
 use base::text::strerror;
-use storage::log::Position;
-use storage::rdb::Unsupported;
+use storage::log::LogPosition;
+use storage::rdb::UnsupportedData;
 
 use super::checksum::Checksum;
-use super::commands::{CommandReader, Commands, Mistake, ReadError};
+use super::commands::{AofCommands, AofFormatError, CommandReader, ReadError};
 use super::files::{AofFiles, PartFile};
-use super::{Env, HEAD_BYTES, annotations, begins_with_snapshot, synced_length};
+use super::{AofEnv, HEAD_BYTES, annotations, begins_with_snapshot, synced_length};
 use crate::clients::client::ClientFlags;
 use crate::clients::{Client, ClientId};
 use crate::config::Config;
-use crate::snapshot::{LoadError, LoadOptions, Loaded, Loader, remove_leftovers};
+use crate::snapshot::{LoadError, LoadOptions, LoadOutcome, SnapshotLoader, remove_leftovers};
 
 /// A running load.
-pub struct Load {
+pub struct AofLoad {
     files: AofFiles,
     parts: Vec<PartFile>,
     /// The index of the current part.
     index: usize,
-    stage: Stage,
+    stage: PartStage,
     /// The client that runs the commands.
     client: Client,
     /// The position that the loaded commands have reached.
-    position: Option<Position>,
+    position: Option<LogPosition>,
     /// The offset of the last position, which stays known when a history ends.
     offset: u64,
-    /// Whether a command has failed, or a damaged end was cut off. Then `position` may count
-    /// commands that have had no effect.
+    /// Whether a command has failed or a corrupt tail was truncated, in which case `position` may
+    /// include commands that had no effect.
     lacks_commands: bool,
     checksum: Checksum,
     /// The database that is selected at the end of the last part with data.
     selected_db: usize,
     options: LoadOptions,
-    reload: Option<Reload>,
+    reload: Option<AofReload>,
     watch: Stopwatch,
 }
 
 /// The request of DEBUG LOADAOF.
-pub struct Reload {
+pub struct AofReload {
     /// The client that waits for its reply.
     pub client: ClientId,
     /// The position of the data that the load replaces.
-    pub old_position: Option<Position>,
+    pub old_position: Option<LogPosition>,
 }
 
 /// The progress in the current part.
-enum Stage {
+enum PartStage {
     Unopened,
     /// The part begins with a snapshot. Commands may follow.
-    Snapshot(Box<Loader<File>>),
+    Snapshot(Box<SnapshotLoader<File>>),
     Commands(CommandReader<File>),
-    /// The commands have run up to a mistake.
-    Damaged(Damage),
+    /// The commands have run up to a format error.
+    Corrupt(Corruption),
     /// The part is loaded, and is read again for the checksum.
     Checksum(Take<File>),
 }
 
-/// A mistake among the commands of a part.
+/// A format error among the commands of a part.
 #[derive(Clone, Copy)]
-struct Damage {
-    mistake: Mistake,
+struct Corruption {
+    problem: AofFormatError,
     at: u64,
     /// The end of the last complete command or transaction.
-    whole: u64,
+    valid_bytes: u64,
+    /// Whether the error is in a disk block that a power loss has left zeroed.
     is_in_lost_block: bool,
+    /// Whether something that looks like a command follows the error.
     has_later_command: bool,
 }
 
-/// What follows [`Load::step`].
+/// What the caller must do after [`AofLoad::step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum AofLoadStep {
     /// Another step.
     Step,
-    /// A call of [`Load::replay`], and then another step.
+    /// A call of [`AofLoad::replay`], and then another step.
     Replay,
-    /// A call of [`Load::finish`].
+    /// A call of [`AofLoad::finish`].
     Finish,
 }
 
 /// The result of running a batch of commands.
-pub enum Replayed {
+pub enum ReplayOutcome {
     /// Each command has succeeded.
     All,
-    /// Each command was understood, but the data has made one of them fail.
+    /// Every command was understood, but one of them failed because of the data.
     WithFailures,
     /// The command with this index in the batch is not understood, for this reason.
     Rejected(usize, String),
     /// A command changes this data, which must not be skipped.
-    Unsupported(Unsupported),
+    Unsupported(UnsupportedData),
 }
 
 /// What a complete load has found.
@@ -109,35 +118,37 @@ pub struct LoadedFiles {
     pub(super) files: AofFiles,
     pub(super) checksum: Checksum,
     /// The position of the data, if the files are exactly as the node has written them.
-    pub position: Option<Position>,
+    pub position: Option<LogPosition>,
     /// The offset that the data has reached, even if `position` is not certain enough to continue.
     pub offset: u64,
     /// The database that is selected at `position`.
     pub selected_db: usize,
-    /// `None` at the start of the node.
-    pub reload: Option<Reload>,
+    /// `None` at startup.
+    pub reload: Option<AofReload>,
 }
 
-impl Load {
+impl AofLoad {
     /// Fails if a part is missing.
     pub(super) fn begin(
         files: AofFiles,
         options: LoadOptions,
-        reload: Option<Reload>,
-        env: &mut Env<'_>,
-    ) -> io::Result<Load> {
+        reload: Option<AofReload>,
+        env: &mut AofEnv<'_>,
+    ) -> io::Result<AofLoad> {
         let parts = files.parts()?;
         let (snapshots, mut snapshot_env) = env.for_snapshot();
         snapshots.begin_load(parts.iter().map(|part| part.bytes).sum(), false, &mut snapshot_env);
+
         let mut client = Client::new(ClientId(u64::MAX), Client::UNCONNECTED, env.now.ms());
         client.flags |=
-            ClientFlags::AUTHENTICATED | ClientFlags::ALL_RIGHTS | ClientFlags::REPLY_OFF;
+            ClientFlags::AUTHENTICATED | ClientFlags::UNRESTRICTED | ClientFlags::REPLY_OFF;
         client.update_mute();
-        Ok(Load {
+
+        Ok(AofLoad {
             parts,
             files,
             index: 0,
-            stage: Stage::Unopened,
+            stage: PartStage::Unopened,
             client,
             position: None,
             offset: 0,
@@ -153,10 +164,10 @@ impl Load {
 
     pub(super) fn loaded_bytes(&self) -> u64 {
         let current = match &self.stage {
-            Stage::Unopened => 0,
-            Stage::Snapshot(loader) => loader.bytes_read(),
-            Stage::Commands(reader) => reader.position(),
-            Stage::Damaged(_) | Stage::Checksum(_) => self.part().bytes,
+            PartStage::Unopened => 0,
+            PartStage::Snapshot(loader) => loader.bytes_read(),
+            PartStage::Commands(reader) => reader.position(),
+            PartStage::Corrupt(_) | PartStage::Checksum(_) => self.part().bytes,
         };
         self.parts[..self.index].iter().map(|part| part.bytes).sum::<u64>() + current
     }
@@ -165,81 +176,89 @@ impl Load {
         &self.parts[self.index]
     }
 
-    /// Does at most one slice of the work that runs no commands. An error ends the node.
-    pub fn step(&mut self, env: &mut Env<'_>) -> io::Result<Next> {
-        let Some(part) = self.parts.get(self.index) else { return Ok(Next::Finish) };
+    /// Does up to one time slice of the work that involves no commands. An error is fatal.
+    pub fn step(&mut self, env: &mut AofEnv<'_>) -> io::Result<AofLoadStep> {
+        let Some(part) = self.parts.get(self.index) else { return Ok(AofLoadStep::Finish) };
         match &mut self.stage {
-            Stage::Unopened => self.open(0)?,
-            Stage::Snapshot(loader) => {
+            PartStage::Unopened => self.open(0)?,
+            PartStage::Snapshot(loader) => {
                 let (snapshots, mut snapshot_env) = env.for_snapshot();
                 let loaded = snapshots.load(loader, &mut snapshot_env);
                 let at = loader.bytes_read();
                 if let Some(cluster) = &mut env.cluster {
                     cluster.load_entries(&loader.take_shard_entries());
                 }
-                if loaded.map_err(|error| damaged_base(part, at, &error))? == Loaded::All {
+                if loaded.map_err(|error| corrupt_base(part, at, &error))? == LoadOutcome::All {
                     self.open(at)?;
                 }
             }
-            Stage::Commands(_) => return Ok(Next::Replay),
-            &mut Stage::Damaged(damage) => {
-                self.cut_damaged_end(damage, env.config)?;
+            PartStage::Commands(_) => return Ok(AofLoadStep::Replay),
+            &mut PartStage::Corrupt(corruption) => {
+                self.truncate_corrupt_tail(corruption, env.config)?;
                 self.lacks_commands = true;
                 self.open_for_checksum()?;
             }
-            Stage::Checksum(file) => {
+            PartStage::Checksum(file) => {
                 self.checksum.read_slice(file).map_err(|error| unreadable(part, &error))?;
                 if file.limit() == 0 {
                     self.end_part();
                 }
             }
         }
-        Ok(Next::Step)
+        Ok(AofLoadStep::Step)
     }
 
-    /// Gives batches of commands to `run`, for one slice or until about `bytes_max` bytes are read.
+    /// Passes batches of commands to `run`, for one time slice or until about `bytes_max` bytes
+    /// have been read.
     pub fn replay(
         &mut self,
         bytes_max: u64,
-        mut run: impl FnMut(&mut Client, Commands<'_>) -> Replayed,
+        mut run: impl FnMut(&mut Client, AofCommands<'_>) -> ReplayOutcome,
     ) -> io::Result<()> {
-        let Stage::Commands(reader) = &mut self.stage else { unreachable!("no commands are due") };
-        let (part, slice) = (&self.parts[self.index], Slice::begin(LOAD_SLICE_US));
-        let end = reader.position() + bytes_max;
-        while reader.position() < end && !slice.is_over() {
+        let PartStage::Commands(reader) = &mut self.stage else {
+            unreachable!("no commands are due")
+        };
+        let part = &self.parts[self.index];
+        let slice = TimeSlice::begin(LOAD_SLICE_US);
+        let stop_at = reader.position() + bytes_max;
+        while reader.position() < stop_at && !slice.is_over() {
             let start = reader.position();
             let commands = match reader.next_commands(PIPELINE_BATCH) {
                 Ok(commands) if commands.is_end() => return self.open_for_checksum(),
                 Ok(commands) => commands,
                 Err(ReadError::Io(error)) => return Err(unreadable(part, &error)),
-                Err(ReadError::Mistake { mistake, at, wrong }) => {
-                    self.stage = Stage::Damaged(Damage {
-                        mistake,
+                Err(ReadError::Format { problem, at, wrong }) => {
+                    self.stage = PartStage::Corrupt(Corruption {
+                        problem,
                         at,
-                        whole: reader.whole_up_to(),
+                        valid_bytes: reader.valid_up_to(),
                         is_in_lost_block: is_in_lost_block(&part.path, wrong)?,
-                        has_later_command: mistake != Mistake::OpenTransaction
+                        has_later_command: problem != AofFormatError::OpenTransaction
                             && reader.has_later_command()?,
                     });
                     return Ok(());
                 }
             };
+
             match run(&mut self.client, commands) {
-                Replayed::All => {}
-                Replayed::WithFailures => self.lacks_commands = true,
-                Replayed::Unsupported(found) => return Err(unsupported(part, &found)),
-                Replayed::Rejected(index, words) => {
+                ReplayOutcome::All => {}
+                ReplayOutcome::WithFailures => self.lacks_commands = true,
+                ReplayOutcome::Unsupported(found) => return Err(unsupported(part, &found)),
+                ReplayOutcome::Rejected(index, reason) => {
                     let at = start + commands.bytes_before(index) as u64;
-                    return Err(not_understood(part, at, &words));
+                    return Err(not_understood(part, at, &reason));
                 }
             }
+
             if let Some(position) = &mut self.position {
                 position.offset += commands.bytes() as u64;
             }
             if let Some(position) = commands.annotation().and_then(annotations::parse) {
                 self.position = position;
             }
-            self.offset = self.position.as_ref().map_or(self.offset, |position| position.offset);
+            if let Some(position) = &self.position {
+                self.offset = position.offset;
+            }
         }
         Ok(())
     }
@@ -248,8 +267,9 @@ impl Load {
     pub fn finish(self, config: &Config) -> LoadedFiles {
         let seconds = self.watch.elapsed_us() as f64 / 1e6;
         log::info!("DB loaded from append only file: {seconds:.3} seconds");
-        let Load { files, checksum, position, offset, selected_db, lacks_commands, reload, .. } =
-            self;
+        let AofLoad {
+            files, checksum, position, offset, selected_db, lacks_commands, reload, ..
+        } = self;
         let is_unchanged = checksum.is_sealed() && !lacks_commands;
         if position.is_some() && !is_unchanged {
             log::info!("The AOF does not end with its checksum. A new replication history begins");
@@ -267,6 +287,7 @@ impl Load {
         if *bytes == 0 && name.ends_with(".base.rdb") {
             return Err(self.unknown_format());
         }
+
         let mut head = Vec::new();
         let opened = File::open(path).and_then(|mut file| {
             (&file).take(HEAD_BYTES).read_to_end(&mut head)?;
@@ -274,28 +295,28 @@ impl Load {
             Ok(file)
         });
         let file = opened.map_err(|error| {
-            let words = strerror(&error);
+            let reason = strerror(&error);
             fatal(format!(
-                "Fatal error: can't open the append log file {name} for reading: {words}"
+                "Fatal error: can't open the append log file {name} for reading: {reason}"
             ))
         })?;
-        self.stage = match at == 0 && begins_with_snapshot(&head) {
-            true => {
-                let loader = Loader::open(file, self.options)
-                    .map_err(|error| damaged_base(self.part(), 0, &error))?;
-                log::info!("Reading RDB base file on AOF loading...");
-                Stage::Snapshot(Box::new(loader))
-            }
-            false => Stage::Commands(CommandReader::new(file, at)),
+
+        self.stage = if at == 0 && begins_with_snapshot(&head) {
+            let loader = SnapshotLoader::open(file, self.options)
+                .map_err(|error| corrupt_base(self.part(), 0, &error))?;
+            log::info!("Reading RDB base file on AOF loading...");
+            PartStage::Snapshot(Box::new(loader))
+        } else {
+            PartStage::Commands(CommandReader::new(file, at))
         };
         Ok(())
     }
 
     fn open_for_checksum(&mut self) -> io::Result<()> {
-        // The part may have been cut.
+        // Read the length again, because the part may have been truncated.
         let file = File::open(&self.part().path)
             .and_then(|file| file.bytes_now().map(|bytes| file.take(bytes)));
-        self.stage = Stage::Checksum(file.map_err(|error| unreadable(self.part(), &error))?);
+        self.stage = PartStage::Checksum(file.map_err(|error| unreadable(self.part(), &error))?);
         self.checksum.begin_part();
         Ok(())
     }
@@ -304,36 +325,49 @@ impl Load {
         if self.part().bytes > 0 {
             self.selected_db = self.client.db;
         }
-        (self.index, self.stage) = (self.index + 1, Stage::Unopened);
+        self.index += 1;
+        self.stage = PartStage::Unopened;
+
         // Each part begins with database 0 and outside of MULTI.
         self.client.db = 0;
         self.client.flags -= ClientFlags::MULTI | ClientFlags::DIRTY_EXEC;
         self.client.transaction = None;
     }
 
-    /// Cuts off a damaged end, or returns the error that ends the node. Only the end of the last
-    /// increment with data may be cut off. Valid commands may follow the damage only if a power
-    /// loss has kept a block from being written. A crash cannot damage synced bytes. So the node
-    /// also ends if the damaged bytes are known to have been synced, unless
-    /// `aof-load-corrupt-tail-max-size` allows the loss.
-    fn cut_damaged_end(&self, damage: Damage, config: &Config) -> io::Result<()> {
-        let Damage { mistake, at, whole, is_in_lost_block, has_later_command } = damage;
-        let (part, name) = (self.part(), &self.part().name);
+    /// Truncates a corrupt tail, or returns a fatal error.
+    ///
+    /// Only the last non-empty incremental file may be truncated, and only if a crash explains the
+    /// corruption. Valid commands may follow it only if a power loss has left a block unwritten.
+    /// Since a crash cannot corrupt fsynced bytes, corruption in bytes that are known to have been
+    /// fsynced is fatal too, unless `aof-load-corrupt-tail-max-size` allows the loss.
+    fn truncate_corrupt_tail(&self, corruption: Corruption, config: &Config) -> io::Result<()> {
+        let Corruption { problem, at, valid_bytes, is_in_lost_block, has_later_command } =
+            corruption;
+        let part = self.part();
+        let name = &part.name;
+
         let is_last = self.parts[self.index + 1..].iter().all(|part| part.bytes == 0);
         // If the file ends inside a command, text that looks like a command may be part of a value.
-        let is_torn =
-            matches!(mistake, Mistake::End | Mistake::ShortLine(_) | Mistake::ShortArgument { .. });
-        let is_from_crash = !synced_length::covers(&File::open(&part.path)?, at)
-            && (is_torn || is_last && is_in_lost_block || !has_later_command);
-        log::warn!(
-            "{mistake}, at byte {at} of the AOF file {name}, which is valid up to byte {whole}"
+        let is_torn = matches!(
+            problem,
+            AofFormatError::End
+                | AofFormatError::ShortLine(_)
+                | AofFormatError::ShortArgument { .. }
         );
-        let is_corrupt = !is_torn && mistake != Mistake::OpenTransaction;
+        let is_from_crash = !synced_length::covers(&File::open(&part.path)?, at)
+            && (is_torn || (is_last && is_in_lost_block) || !has_later_command);
+
+        log::warn!(
+            "{problem}, at byte {at} of the AOF file {name}, which is valid up to byte \
+             {valid_bytes}"
+        );
+
+        let is_corrupt = !is_torn && problem != AofFormatError::OpenTransaction;
         let max_bytes = config.aof_load_corrupt_tail_max_size;
         if is_corrupt && is_last && !part.is_base && part.bytes.saturating_sub(at) <= max_bytes {
-            return cut(part, damage, "aof-load-corrupt-tail-max-size", config);
+            return discard_tail(part, corruption, "aof-load-corrupt-tail-max-size", config);
         }
-        if (mistake, at) == (Mistake::Start, 0) && !is_in_lost_block {
+        if (problem, at) == (AofFormatError::Start, 0) && !is_in_lost_block {
             return Err(self.unknown_format());
         }
         if !is_from_crash {
@@ -345,12 +379,12 @@ impl Load {
         if !is_last {
             return Err(fatal(format!(
                 "Fatal error: the truncated file is not the last file: {name} is valid up to byte \
-                 {whole}. Restore the file from a backup. {}",
+                 {valid_bytes}. Restore the file from a backup. {}",
                 self.files.how_to_drop_parts(self.index)
             )));
         }
         if part.is_base {
-            return Err(short_base(part, whole));
+            return Err(short_base(part, valid_bytes));
         }
         if !config.aof_load_truncated {
             return Err(fatal(format!(
@@ -360,10 +394,10 @@ impl Load {
                  and restart the server."
             )));
         }
-        if mistake == Mistake::OpenTransaction {
+        if problem == AofFormatError::OpenTransaction {
             log::warn!("Revert incomplete MULTI/EXEC transaction in AOF file {name}");
         }
-        cut(part, damage, "aof-load-truncated", config)
+        discard_tail(part, corruption, "aof-load-truncated", config)
     }
 
     /// The error for a part that begins neither with a snapshot nor with a command.
@@ -378,31 +412,40 @@ impl Load {
     }
 }
 
-/// Whether the invalid byte at `at` is in a block that was not written because of a power loss.
-/// Such a block has only zeros from `at` to its end. An earlier write may have filled the beginning
-/// of the block. The blocks after it may have data.
+/// Whether the invalid byte at `at` lies in a block that a power loss has left unwritten. Such a
+/// block contains only zeros from `at` to its end, although an earlier write may have filled its
+/// start and later blocks may contain data.
 fn is_in_lost_block(path: &Path, at: u64) -> io::Result<bool> {
     const BLOCK_BYTES: u64 = 512;
-    let (mut file, mut rest) = (File::open(path)?, Vec::new());
+    let mut file = File::open(path)?;
+    let mut rest = Vec::new();
     file.seek(SeekFrom::Start(at))?;
     (&file).take(BLOCK_BYTES - at % BLOCK_BYTES).read_to_end(&mut rest)?;
     Ok(!rest.is_empty() && rest.iter().all(|&byte| byte == 0))
 }
 
-/// Moves the damaged end of an increment to a `.lost` file, as `directive` allows. On a full disk,
-/// the end is dropped, unless commands follow the damage.
-fn cut(part: &PartFile, damage: Damage, directive: &str, config: &Config) -> io::Result<()> {
+/// Moves the corrupt tail of an incremental file to a `.lost` file. `directive` is the setting that
+/// allows this. If the disk is full, the tail is dropped instead, unless it contains commands.
+fn discard_tail(
+    part: &PartFile,
+    corruption: Corruption,
+    directive: &str,
+    config: &Config,
+) -> io::Result<()> {
     assert!(!part.is_base, "a base is never cut");
     // The copy may need the space of these files.
     remove_leftovers(config);
-    let (name, at) = (&part.name, damage.whole);
+
+    let name = &part.name;
+    let at = corruption.valid_bytes;
     match lost::copy_end(&part.path, at) {
-        Ok(copy) => log::warn!("The damaged end of {name} is copied to {}", copy.display()),
-        Err(error) if is_full(&error) && !damage.has_later_command => {
-            log::warn!("The volume has no room for a copy of the damaged end of {name}");
+        Ok(copy) => log::warn!("The corrupt tail of {name} is copied to {}", copy.display()),
+        Err(error) if is_full(&error) && !corruption.has_later_command => {
+            log::warn!("The volume has no room for a copy of the corrupt tail of {name}");
         }
-        Err(error) => return Err(end_not_kept(part, at, &error)),
+        Err(error) => return Err(tail_not_saved(part, at, &error)),
     }
+
     log::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
     log::warn!("!!! Truncating the AOF {name} at offset {at} !!!");
     truncate(&part.path, at).map_err(|error| {
@@ -413,46 +456,51 @@ fn cut(part: &PartFile, damage: Damage, directive: &str, config: &Config) -> io:
 }
 
 fn truncate(path: &Path, at: u64) -> io::Result<()> {
-    let file = disk().open(path, Mode::Edit)?;
+    let file = disk().open(path, OpenMode::Edit)?;
     file.set_len(at)?;
     file.sync_all()
 }
 
 fn unreadable(part: &PartFile, error: &io::Error) -> io::Error {
-    let (name, words) = (&part.name, strerror(error));
-    fatal(format!("Unrecoverable error reading the append only file {name}: {words}"))
+    let name = &part.name;
+    let reason = strerror(error);
+    fatal(format!("Unrecoverable error reading the append only file {name}: {reason}"))
 }
 
-/// The error for a base that is valid only up to the byte `whole`.
-fn short_base(part: &PartFile, whole: u64) -> io::Error {
-    let (name, path) = (&part.name, shell_word(&part.path));
+/// The error for a base that is valid only up to the byte `valid_bytes`.
+fn short_base(part: &PartFile, valid_bytes: u64) -> io::Error {
+    let name = &part.name;
+    let path = shell_word(&part.path);
     fatal(format!(
         "Unexpected end of file reading the append only file {name}. This file is the base, which \
          the node never cuts. Restore the file from a backup. To drop the bytes after the last \
-         complete command, make a backup, then use: truncate -s {whole} {path}"
+         complete command, make a backup, then use: truncate -s {valid_bytes} {path}"
     ))
 }
 
-/// The error for a damaged end that cannot be copied. The end begins at the byte `at`.
-fn end_not_kept(part: &PartFile, at: u64, error: &io::Error) -> io::Error {
-    let (name, path, bytes) = (&part.name, shell_word(&part.path), part.bytes.saturating_sub(at));
+/// The error for a corrupt tail, starting at byte `at`, that cannot be copied.
+fn tail_not_saved(part: &PartFile, at: u64, error: &io::Error) -> io::Error {
+    let name = &part.name;
+    let path = shell_word(&part.path);
+    let bytes = part.bytes.saturating_sub(at);
     fatal(format!(
-        "Can't copy the damaged end of {name} to a .lost file: {}. The copy needs {bytes} bytes. \
+        "Can't copy the corrupt tail of {name} to a .lost file: {}. The copy needs {bytes} bytes. \
          To drop the end without a copy, use: truncate -s {at} {path}",
         strerror(error)
     ))
 }
 
-fn unsupported(part: &PartFile, found: &Unsupported) -> io::Error {
+fn unsupported(part: &PartFile, found: &UnsupportedData) -> io::Error {
     fatal(format!("Can't load the append only file {}: {}", part.name, found.refusal()))
 }
 
 /// The error for a snapshot that cannot be read at the byte `at`.
-fn damaged_base(part: &PartFile, at: u64, error: &LoadError) -> io::Error {
+fn corrupt_base(part: &PartFile, at: u64, error: &LoadError) -> io::Error {
     if let LoadError::Unsupported(found) = error {
         return unsupported(part, found);
     }
-    let (name, path) = (&part.name, shell_word(&part.path));
+    let name = &part.name;
+    let path = shell_word(&part.path);
     fatal(format!(
         "Error reading the RDB base file {name}, AOF loading aborted at byte {at}: {error}. \
          Restore the file from a backup. For details, use ./redis-check-rdb {path}"
@@ -461,16 +509,17 @@ fn damaged_base(part: &PartFile, at: u64, error: &LoadError) -> io::Error {
 
 /// The error for a command at the byte `at` that another server may be able to run.
 #[cold]
-fn not_understood(part: &PartFile, at: u64, words: &str) -> io::Error {
-    let (name, path) = (&part.name, shell_word(&part.path));
+fn not_understood(part: &PartFile, at: u64, reason: &str) -> io::Error {
+    let name = &part.name;
+    let path = shell_word(&part.path);
     fatal(format!(
-        "{words} reading the append only file {name}, at byte {at}. Check rename-command, \
+        "{reason} reading the append only file {name}, at byte {at}. Check rename-command, \
          databases and cluster-databases, and which server has written the file. To drop the rest \
          of the file, make a backup, then use: truncate -s {at} {path}"
     ))
 }
 
-/// The error that ends the node.
-fn fatal(words: String) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, words)
+/// Builds an error that makes the node exit.
+fn fatal(reason: String) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, reason)
 }

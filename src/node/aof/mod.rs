@@ -1,42 +1,44 @@
-//! The append-only file (AOF). As in Redis 7, it has several parts: the *base* is a snapshot, the
-//! *increments* contain the later commands, and the *manifest* lists all parts.
+//! The append-only file (AOF). As in Redis 7, it consists of several *parts*: the *base* is a
+//! snapshot, the *incremental files* hold the commands since then, and the *manifest* lists them.
 //!
-//! [`Aof`] owns the files, the workers that write them, the running load and the running rewrite.
-//! The loop never waits for the disk. It gives the new bytes of the log to the workers, and replies
-//! wait for [`Aof::safe_offset`]: until the operating system has the bytes, or with `appendfsync
-//! always` until the disk has them. So a killed process loses no acknowledged write.
+//! [`Aof`] owns the files, the worker threads that write them, and any running load or rewrite. The
+//! event loop never waits for the disk. It hands the new bytes of the log to the workers, and
+//! replies are held until [`Aof::safe_offset`] has passed them, that is, until the kernel has the
+//! bytes or, with `appendfsync always`, until they are fsynced. A killed process therefore loses no
+//! acknowledged write.
 //!
 //! ```text
 //! Off --start--> Loading --> On --shutdown--> Finished --DEBUG LOADAOF--> Loading
-//! Off --appendonly yes--> WaitsForBase --first rewrite--> On --appendonly no--> Off
+//! Off --appendonly yes--> WaitingForBase --first rewrite--> On --appendonly no--> Off
 //! ```
 //!
-//! If a part is removed or a sync fails, the files count as *lost*. Then writes get the error
-//! MISCONF until a rewrite has succeeded. Writes also get this error while the disk is full, and
-//! while a disk operation hangs for 30 seconds or more.
+//! If a part is deleted or an fsync fails, the AOF counts as *lost*, and writes fail with MISCONF
+//! until a rewrite has succeeded. They also fail with MISCONF while the disk is full, and while a
+//! disk operation has been hanging for 30 seconds or more.
 //!
-//! A restart finds no change until the first base is installed. `FirstBase` says when the replies
-//! of a primary wait for this base. Writes then get MISCONF if the base cannot be written, and a
-//! replica confirms nothing meanwhile ([`Aof::kept_offset`]).
+//! Until the first base is installed, a restart would not find any changes. `FirstBase` decides
+//! whether a primary's replies wait for that base. If they do and it cannot be written, writes fail
+//! with MISCONF. A replica confirms nothing in the meantime ([`Aof::kept_offset`]).
 //!
 //! Invariants:
-//! - A part is on the disk before the manifest names it, and an increment is synced before the next
-//!   one gets a byte. So the manifest on the disk always describes a state that the node has had.
-//! - At the start, the node syncs all loaded parts to the disk before it serves clients.
-//! - Replies begin to wait before the manifest names the first base, and all earlier changes are
-//!   synced by then.
-//! - One owner at a time changes the files. After `appendonly no`, the workers finish in the
+//! - A part is on disk before the manifest lists it, and an incremental file is fsynced before
+//!   anything is written to the next one. The manifest on disk therefore always describes a state
+//!   that the node really had.
+//! - At startup, the node fsyncs all loaded parts before it serves clients.
+//! - Replies start waiting before the manifest lists the first base, and all earlier changes are
+//!   fsynced by then.
+//! - Only one owner at a time modifies the files. After `appendonly no`, the workers finish in the
 //!   background, and their successors wait for them.
-//! - A load changes no file until all parts are understood. Bytes that the node cuts off or would
-//!   overwrite go to a `.lost` file.
+//! - A load modifies no file until all parts have been understood. Bytes that the node truncates or
+//!   would overwrite are saved in a `.lost` file.
 //!
-//! | file | job |
+//! | file | purpose |
 //! |---|---|
-//! | `mod.rs` | the states and their changes |
+//! | `mod.rs` | the states and their transitions |
 //! | `appender.rs` | when the workers get changes, and which changes are safe |
-//! | `writer/` | the workers that write and sync, and group commit |
+//! | `writer/` | the workers that write and fsync, and group commit |
 //! | `rewrite.rs` | when a new base is written, and how it is installed |
-//! | `load.rs` | loads the parts, and decides about damaged ones |
+//! | `load.rs` | loads the parts, and handles corrupt ones |
 //! | `files.rs`, `manifest.rs`, `commands.rs` | the directory, and the formats of its files |
 //! | `annotations.rs`, `checksum.rs` | the position in the log at which a file ends |
 //! | `check.rs` | `redis-check-aof` |
@@ -66,24 +68,24 @@ use base::limits::LOG_BEHIND_BYTES_MAX;
 use cluster::Cluster;
 use scripting::Scripts;
 use storage::keyspace::Keyspace;
-use storage::log::{Follower, Log, ReplicationId};
+use storage::log::{Log, LogConsumer, ReplicationId};
 
 use self::appender::Appender;
 use self::checksum::Checksum;
 use self::files::AofFiles;
-use self::lease::Leases;
-pub use self::load::{Load, LoadedFiles, Next, Reload, Replayed};
+use self::lease::FileLeases;
+pub use self::load::{AofLoad, AofLoadStep, AofReload, LoadedFiles, ReplayOutcome};
 use self::manifest::BaseFormat;
 use self::rewrite::Rewrite;
 pub use self::rewrite::Rewrites;
-pub use self::writer::{Increment, WriteError};
-use self::writer::{STALL_SECONDS, Start};
+pub use self::writer::{IncrFile, WriteError};
+use self::writer::{STALL_SECONDS, WriterStart};
 use crate::config::{AppendFsync, Config};
 use crate::module::DerivedIndexes;
 use crate::snapshot::{self, LoadOptions, Snapshots};
 
-/// The parts of the node that the append-only file uses.
-pub struct Env<'a> {
+/// The parts of the node that the AOF uses.
+pub struct AofEnv<'a> {
     pub config: &'a Config,
     pub log: &'a mut Log,
     pub keyspace: &'a mut Keyspace,
@@ -98,21 +100,26 @@ pub struct Env<'a> {
     pub history: Option<&'a ReplicationId>,
     /// On a replica: the database that the stream of the primary has selected.
     pub stream_db: Option<usize>,
-    /// DEBUG AOF-FLUSH-SLEEP
+    /// The delay that DEBUG AOF-FLUSH-SLEEP has set.
     pub flush_sleep_us: u64,
 }
 
-impl Env<'_> {
-    fn for_snapshot(&mut self) -> (&mut Snapshots, snapshot::Env<'_>) {
-        let Env { config, keyspace, scripts, indexes, snapshots, cluster, log, now, .. } = self;
+impl AofEnv<'_> {
+    fn for_snapshot(&mut self) -> (&mut Snapshots, snapshot::SnapshotEnv<'_>) {
+        let AofEnv { config, keyspace, scripts, indexes, snapshots, cluster, log, now, .. } = self;
         let cluster = cluster.as_deref().map(|cluster| (cluster, log.end()));
-        (snapshots, snapshot::Env { config, keyspace, scripts, indexes, cluster, now: *now })
+        (
+            snapshots,
+            snapshot::SnapshotEnv { config, keyspace, scripts, indexes, cluster, now: *now },
+        )
     }
 
+    /// The effective `appendfsync`, taking `no-appendfsync-on-rewrite` into account.
     fn sync_policy(&self) -> AppendFsync {
-        match self.config.no_appendfsync_on_rewrite && self.snapshots.purpose().is_some() {
-            true => AppendFsync::No,
-            false => self.config.appendfsync,
+        if self.config.no_appendfsync_on_rewrite && self.snapshots.purpose().is_some() {
+            AppendFsync::No
+        } else {
+            self.config.appendfsync
         }
     }
 
@@ -120,73 +127,78 @@ impl Env<'_> {
         if self.config.aof_use_rdb_preamble { BaseFormat::Rdb } else { BaseFormat::Aof }
     }
 
+    /// Starts or stops keeping the log for the AOF.
     fn follow_log(&mut self, follows: bool) {
-        self.log.set_follower(Follower::File, follows);
-        self.keyspace.note_deletions(self.log.is_wanted());
+        self.log.set_consumer(LogConsumer::Aof, follows);
+        self.keyspace.set_collect_deletions(self.log.is_wanted());
     }
 }
 
+/// The states of the diagram in the module documentation.
 #[derive(Default)]
-enum State {
+enum AofState {
     #[default]
     Off,
-    /// The load is taken out while its commands run. `status` is the one from before the load.
+    /// `load` is `None` while it is lent out to run commands. `status` is that from before the
+    /// load.
     Loading {
-        load: Option<Box<Load>>,
-        status: Status,
+        load: Option<Box<AofLoad>>,
+        status: AofStatus,
     },
     /// The manifest on the disk belongs to older data (Redis: AOF_WAIT_REWRITE).
-    WaitsForBase(Box<Appender>),
+    WaitingForBase(Box<Appender>),
     On(Box<Appender>),
-    /// The workers have ended while the loop waited. The fields keep the last answers of
-    /// [`Aof::status`], [`Aof::safe_offset`] and [`Aof::last_increment`].
+    /// The workers have ended while the event loop waited for them. The fields preserve the last
+    /// results of [`Aof::status`], [`Aof::safe_offset`] and [`Aof::last_incr_file`].
     Finished {
-        status: Status,
+        status: AofStatus,
         safe_offset: Option<u64>,
-        increment: Option<Increment>,
+        incr_file: Option<IncrFile>,
     },
 }
 
 /// The state as clients see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Status {
+pub enum AofStatus {
     Off,
-    /// The file is switched on, but a restart would not find the data.
-    WaitsForBase,
+    /// The AOF is enabled, but a restart would not find the data yet.
+    WaitingForBase,
     On,
 }
 
-/// Why the files need a first base. With `appendfsync always`, replies wait for it in each case.
+/// Why the AOF needs a first base. With `appendfsync always`, replies always wait for it.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum FirstBase {
-    /// CONFIG SET has switched the file on. The memory has been enough so far, and stays enough
-    /// until the base is installed.
-    Introduced,
-    /// The keys were replaced. With `min-replicas-to-ack`, the other nodes rely on the file.
+    /// CONFIG SET has enabled the AOF. Keeping changes in memory was sufficient so far, and remains
+    /// so until the base is installed.
+    EnabledAtRuntime,
+    /// The data set was replaced. With `min-replicas-to-ack`, other nodes rely on this AOF.
     #[default]
-    Renewed,
-    /// The start could not write the files. No write may go on without them.
-    Overdue,
+    DataReplaced,
+    /// The files could not be written at startup. No write may proceed without them.
+    FailedAtStartup,
 }
 
-/// Workers that were switched off before they had written the changes for which replies wait. They
-/// can outlast [`State::Off`], because the file may be switched on again.
+/// Workers that were stopped before they had written all changes that replies wait for. They can
+/// outlive [`AofState::Off`], because the AOF may be enabled again.
 struct Closing {
-    leases: Leases,
-    /// The time after which replies no longer wait. So `appendonly no` frees the clients from a
-    /// hanging disk.
+    leases: FileLeases,
+    /// When replies stop waiting, so that `appendonly no` frees clients from a hanging disk.
     until_s: u64,
 }
 
-/// The append-only file of a node.
+/// The AOF of a node.
 #[derive(Default)]
 pub struct Aof {
-    state: State,
+    state: AofState,
     closing: Option<Closing>,
+    /// The running rewrite.
     rewrite: Rewrite,
+    /// The statistics of earlier rewrites, and the backoff after failures.
     rewrites: Rewrites,
-    leases: Leases,
-    /// The writer's error at the last [`Aof::poll`]. The gates read it for each command.
+    /// Makes each new worker wait until earlier ones have stopped using the files.
+    leases: FileLeases,
+    /// The writer's error as of the last [`Aof::poll`], cached because every command checks it.
     error: Option<WriteError>,
     is_behind: bool,
     /// Whether replies wait for the first base ([`Aof::configure_waiting`]).
@@ -196,30 +208,30 @@ pub struct Aof {
     delayed_syncs: u64,
 }
 
-/// What other subjects and INFO read.
+/// Queries for other modules and for INFO.
 impl Aof {
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> AofStatus {
         match self.state {
-            State::Off => Status::Off,
-            State::WaitsForBase(_) => Status::WaitsForBase,
-            State::On(_) => Status::On,
-            State::Loading { status, .. } | State::Finished { status, .. } => status,
+            AofState::Off => AofStatus::Off,
+            AofState::WaitingForBase(_) => AofStatus::WaitingForBase,
+            AofState::On(_) => AofStatus::On,
+            AofState::Loading { status, .. } | AofState::Finished { status, .. } => status,
         }
     }
 
     #[inline]
     fn appender(&self) -> Option<&Appender> {
         match &self.state {
-            State::WaitsForBase(appender) | State::On(appender) => Some(appender),
-            State::Off | State::Loading { .. } | State::Finished { .. } => None,
+            AofState::WaitingForBase(appender) | AofState::On(appender) => Some(appender),
+            AofState::Off | AofState::Loading { .. } | AofState::Finished { .. } => None,
         }
     }
 
     #[inline]
     fn appender_mut(&mut self) -> Option<&mut Appender> {
         match &mut self.state {
-            State::WaitsForBase(appender) | State::On(appender) => Some(appender),
-            State::Off | State::Loading { .. } | State::Finished { .. } => None,
+            AofState::WaitingForBase(appender) | AofState::On(appender) => Some(appender),
+            AofState::Off | AofState::Loading { .. } | AofState::Finished { .. } => None,
         }
     }
 
@@ -231,7 +243,7 @@ impl Aof {
 
     #[inline]
     pub fn is_loading(&self) -> bool {
-        matches!(self.state, State::Loading { .. })
+        matches!(self.state, AofState::Loading { .. })
     }
 
     /// Whether changes wait for the end of the next turn ([`Aof::collects`]).
@@ -246,17 +258,17 @@ impl Aof {
         self.error
     }
 
-    /// Whether the first base is on its way, and no attempt has failed.
+    /// Whether the first base is pending, and no attempt to write it has failed.
     pub fn expects_base(&self) -> bool {
-        self.status() == Status::WaitsForBase && !self.rewrites.has_failed
+        self.status() == AofStatus::WaitingForBase && !self.rewrites.has_failed
     }
 
     /// Whether only a rewrite can make the files complete again.
     pub fn is_lost(&self) -> bool {
-        matches!(&self.state, State::On(appender) if appender.writer.is_lost())
+        matches!(&self.state, AofState::On(appender) if appender.writer.is_lost())
     }
 
-    /// Whether so many bytes wait in memory that write commands must wait.
+    /// Whether so many bytes are buffered that write commands must wait.
     #[inline]
     pub fn is_behind(&self) -> bool {
         self.is_behind
@@ -271,23 +283,25 @@ impl Aof {
     pub fn safe_offset(&self, now_ms: u64) -> Option<u64> {
         match &self.state {
             _ if self.closing.is_some() => Some(0),
-            State::On(appender) => Some(appender.safe_offset(now_ms)),
-            State::WaitsForBase(_) if self.awaits_base => Some(0),
-            // The next start may load the new base even before the loop hears of the result.
-            State::WaitsForBase(appender) if matches!(self.rewrite, Rewrite::Installing { .. }) => {
+            AofState::On(appender) => Some(appender.safe_offset(now_ms)),
+            AofState::WaitingForBase(_) if self.awaits_base => Some(0),
+            // The next start may load the new base even before the event loop hears of the result.
+            AofState::WaitingForBase(appender)
+                if matches!(self.rewrite, Rewrite::Installing { .. }) =>
+            {
                 Some(appender.safe_offset(now_ms))
             }
-            State::Off | State::Loading { .. } | State::WaitsForBase(_) => None,
-            State::Finished { safe_offset, .. } => *safe_offset,
+            AofState::Off | AofState::Loading { .. } | AofState::WaitingForBase(_) => None,
+            AofState::Finished { safe_offset, .. } => *safe_offset,
         }
     }
 
-    /// The offset of the log up to which this node has the changes as safely as its settings
-    /// promise. Without `appendonly`, the memory is enough.
+    /// The log offset up to which this node has stored changes as durably as its settings
+    /// guarantee. Without `appendonly`, having them in memory is enough.
     pub fn kept_offset(&self, config: &Config, now_ms: u64) -> u64 {
         match &self.state {
-            State::On(appender) => appender.safe_offset(now_ms),
-            _ if self.first_base == FirstBase::Introduced
+            AofState::On(appender) => appender.safe_offset(now_ms),
+            _ if self.first_base == FirstBase::EnabledAtRuntime
                 && config.appendfsync != AppendFsync::Always
                 && self.is_writing() =>
             {
@@ -305,28 +319,28 @@ impl Aof {
         self.appender().is_some_and(|appender| appender.removes_history)
     }
 
-    /// The offset of the log up to which a complete file is on the disk.
+    /// The log offset up to which the AOF is fsynced. `None` unless the AOF is complete.
     pub fn synced_offset(&self) -> Option<u64> {
-        let State::On(appender) = &self.state else { return None };
+        let AofState::On(appender) = &self.state else { return None };
         Some(appender.writer.synced())
     }
 
-    /// The offset of the log up to which a complete file outlives the process.
+    /// The log offset up to which the AOF survives a process crash. `None` unless it is complete.
     pub fn written_offset(&self) -> Option<u64> {
-        let State::On(appender) = &self.state else { return None };
+        let AofState::On(appender) = &self.state else { return None };
         Some(appender.written_offset())
     }
 
-    /// The last part, if the files are complete and have no error.
-    pub fn last_increment(&self) -> Option<Increment> {
+    /// The last incremental file, if the AOF is complete and has no error.
+    pub fn last_incr_file(&self) -> Option<IncrFile> {
         match &self.state {
-            State::On(appender) => appender.writer.increment(),
-            State::Finished { increment, .. } => *increment,
-            State::Off | State::Loading { .. } | State::WaitsForBase(_) => None,
+            AofState::On(appender) => appender.writer.incr_file(),
+            AofState::Finished { incr_file, .. } => *incr_file,
+            AofState::Off | AofState::Loading { .. } | AofState::WaitingForBase(_) => None,
         }
     }
 
-    /// The offset from which the log must keep its bytes for the file.
+    /// The offset from which the log must be retained for the AOF.
     #[inline]
     pub fn needed_offset(&self) -> u64 {
         self.appender().map_or(u64::MAX, |appender| appender.fed)
@@ -363,89 +377,107 @@ impl Aof {
         is_saving: bool,
     ) -> impl Iterator<Item = (&'static str, u64)> + use<> {
         let latencies = self.appender().map(|appender| appender.writer.take_latencies(is_saving));
-        latencies.into_iter().flatten().map(|(event, us)| (event, us / 1000)).filter(|it| it.1 > 0)
+        let in_ms = latencies.into_iter().flatten().map(|(event, us)| (event, us / 1000));
+        in_ms.filter(|&(_, ms)| ms > 0)
     }
 }
 
-/// Loading, and switching on and off.
+/// Loading, enabling and disabling.
 impl Aof {
     /// Begins to load the files. Returns false if there are none.
     pub fn begin_load(
         &mut self,
         options: LoadOptions,
-        reload: Option<Reload>,
-        env: &mut Env<'_>,
+        reload: Option<AofReload>,
+        env: &mut AofEnv<'_>,
     ) -> io::Result<bool> {
         assert!(!self.is_writing(), "the workers would change the files during the load");
         let files = AofFiles::for_load(env.config)?;
         if files.manifest().is_empty() {
             return Ok(false);
         }
-        let load = Some(Box::new(Load::begin(files, options, reload, env)?));
-        self.state = State::Loading { load, status: self.status() };
+
+        let load = Some(Box::new(AofLoad::begin(files, options, reload, env)?));
+        self.state = AofState::Loading { load, status: self.status() };
         Ok(true)
     }
 
-    /// Whether [`Aof::begin_load`] would find all parts. The server log gets the reason if not.
+    /// Whether [`Aof::begin_load`] would find all parts. Logs the reason if not.
     pub fn can_load(config: &Config) -> bool {
-        let parts = AofFiles::for_load(config).and_then(|files| files.parts());
-        parts.inspect_err(|error| log::warn!("{error}")).is_ok_and(|parts| !parts.is_empty())
+        match AofFiles::for_load(config).and_then(|files| files.parts()) {
+            Ok(parts) => !parts.is_empty(),
+            Err(error) => {
+                log::warn!("{error}");
+                false
+            }
+        }
     }
 
     /// Lends the running load to the caller, who runs its commands.
-    pub fn take_load(&mut self) -> Option<Box<Load>> {
-        let State::Loading { load, .. } = &mut self.state else { return None };
+    pub fn take_load(&mut self) -> Option<Box<AofLoad>> {
+        let AofState::Loading { load, .. } = &mut self.state else { return None };
         load.take()
     }
 
     /// Takes back an unfinished load.
-    pub fn put_back(&mut self, load: Box<Load>, snapshots: &mut Snapshots) {
+    pub fn put_back(&mut self, load: Box<AofLoad>, snapshots: &mut Snapshots) {
         snapshots.set_loaded_bytes(load.loaded_bytes());
-        self.state = State::Loading { load: Some(load), status: self.status() };
+        self.state = AofState::Loading { load: Some(load), status: self.status() };
     }
 
-    /// Ends a complete load, and continues to write the files if they are switched on.
-    pub fn end_load(&mut self, loaded: LoadedFiles, env: &mut Env<'_>) -> io::Result<()> {
+    /// Ends a complete load, and resumes appending to the files if the AOF is enabled.
+    pub fn end_load(&mut self, loaded: LoadedFiles, env: &mut AofEnv<'_>) -> io::Result<()> {
         let status = self.status();
-        self.state = State::Off;
+        self.state = AofState::Off;
         match status {
             // DEBUG LOADAOF ran before the first base was complete.
-            Status::WaitsForBase => _ = self.switch_on(env),
-            // DEBUG LOADAOF also works while the append-only file is off.
-            Status::Off if !env.config.appendonly => {}
-            Status::Off | Status::On => self.open(loaded.files, loaded.checksum, env)?,
+            AofStatus::WaitingForBase => _ = self.switch_on(env),
+            // DEBUG LOADAOF also works while the AOF is off.
+            AofStatus::Off if !env.config.appendonly => {}
+            AofStatus::Off | AofStatus::On => self.open(loaded.files, loaded.checksum, env)?,
         }
         Ok(())
     }
 
-    /// Call this at a start that has found no files. The current keys become the first base.
-    pub fn create(&mut self, env: &mut Env<'_>) -> io::Result<()> {
+    /// Call this at startup if there are no files. The current keys become the first base.
+    pub fn create(&mut self, env: &mut AofEnv<'_>) -> io::Result<()> {
         self.open(AofFiles::open(env.config)?, Checksum::default(), env)
     }
 
-    /// Like [`Aof::open_files`]. On a full volume, the node serves reads until a rewrite succeeds.
-    fn open(&mut self, files: AofFiles, checksum: Checksum, env: &mut Env<'_>) -> io::Result<()> {
+    /// Like [`Aof::open_files`], but if the disk is full, the node serves only reads until a
+    /// rewrite succeeds.
+    fn open(
+        &mut self,
+        files: AofFiles,
+        checksum: Checksum,
+        env: &mut AofEnv<'_>,
+    ) -> io::Result<()> {
         let Err(error) = self.open_files(files, checksum, env) else { return Ok(()) };
+
         if !is_full(&error) || !self.switch_on(env) {
             return Err(error);
         }
+
         log::warn!("{error}. Writes are refused until the volume has room for the AOF.");
-        self.first_base = FirstBase::Overdue;
-        self.appender_mut().into_iter().for_each(|appender| appender.has_failed_base = true);
+        self.first_base = FirstBase::FailedAtStartup;
+        if let Some(appender) = self.appender_mut() {
+            appender.has_failed_base = true;
+        }
         Ok(())
     }
 
-    /// Creates missing parts, and starts to write to the last increment. `checksum` covers the
-    /// existing parts.
+    /// Creates any missing parts, and starts appending to the last incremental file. `checksum`
+    /// covers the existing parts.
     fn open_files(
         &mut self,
         mut files: AofFiles,
         mut checksum: Checksum,
-        env: &mut Env<'_>,
+        env: &mut AofEnv<'_>,
     ) -> io::Result<()> {
         files.make_directory()?;
         files.sync_parts()?;
         files.finish_upgrade()?;
+
         if files.manifest().is_empty() {
             let (snapshots, snapshot_env) = env.for_snapshot();
             let (base, crc32c) = snapshots.write_base(snapshot_env)?;
@@ -453,8 +485,9 @@ impl Aof {
             let name = files.replace_base(&base, env.base_format(), 0)?;
             log::info!("Creating AOF base file {name} on server start");
         }
-        let is_new = files.manifest().increments().is_empty();
-        let (file, name) = files.open_increment()?;
+
+        let is_new = files.manifest().incr_files().is_empty();
+        let (file, name) = files.open_incr_file()?;
         if is_new {
             checksum.begin_part();
         }
@@ -462,19 +495,21 @@ impl Aof {
         log::info!("{verb} AOF incr file {name} on server start");
         files.remove_leftovers();
         self.base_bytes = files.parts()?.first().map_or(0, |part| part.bytes);
-        let files = Start::Complete(files, file, Box::new(checksum));
-        self.state = State::On(Appender::start(files, self.leases.issue(), env)?);
+
+        let files = WriterStart::Complete(files, file, Box::new(checksum));
+        self.state = AofState::On(Appender::start(files, self.leases.issue(), env)?);
         Ok(())
     }
 
-    /// Follows the directive `appendonly`. The file is in use as soon as its first base is
-    /// complete. Returns false if the first rewrite has neither begun nor is scheduled.
-    pub fn apply_appendonly(&mut self, env: &mut Env<'_>) -> bool {
+    /// Applies the directive `appendonly`. The AOF is in use once its first base is complete.
+    /// Returns false if the first rewrite could neither be started nor scheduled.
+    pub fn apply_appendonly(&mut self, env: &mut AofEnv<'_>) -> bool {
         if !env.config.appendonly {
             self.switch_off(env);
         } else if !self.is_writing() {
-            self.first_base = FirstBase::Introduced;
+            self.first_base = FirstBase::EnabledAtRuntime;
         }
+
         let is_applied = !env.config.appendonly || self.resume(env);
         if !is_applied {
             self.switch_off(env);
@@ -482,27 +517,34 @@ impl Aof {
         is_applied
     }
 
-    /// Switches the file on, unless it is on. Returns false if the first rewrite has neither begun
-    /// nor is scheduled. The cron then tries the rewrite again.
-    pub fn resume(&mut self, env: &mut Env<'_>) -> bool {
+    /// Enables the AOF unless it is already on. Returns false if the first rewrite could neither be
+    /// started nor scheduled, in which case the cron retries it.
+    pub fn resume(&mut self, env: &mut AofEnv<'_>) -> bool {
         self.is_writing() || self.switch_on(env)
     }
 
     /// Decides whether replies wait for the first base. Call this after the state, the role or the
-    /// configuration has changed. The clients of a replica do not wait, because they only read. But
-    /// a former primary may still hold replies to writes.
-    pub fn configure_waiting(&mut self, config: &Config, has_promise: bool, is_replica: bool) {
+    /// configuration has changed.
+    ///
+    /// A replica's clients only read, so they do not start waiting. A demoted primary keeps
+    /// waiting, however, because it may still hold replies to writes.
+    pub fn configure_waiting(
+        &mut self,
+        config: &Config,
+        has_durability_guarantee: bool,
+        is_replica: bool,
+    ) {
         let is_relied_on = match self.first_base {
-            FirstBase::Introduced => false,
-            FirstBase::Renewed => has_promise,
-            FirstBase::Overdue => true,
+            FirstBase::EnabledAtRuntime => false,
+            FirstBase::DataReplaced => has_durability_guarantee,
+            FirstBase::FailedAtStartup => true,
         };
-        self.awaits_base = self.status() == Status::WaitsForBase
+        self.awaits_base = self.status() == AofStatus::WaitingForBase
             && (config.appendfsync == AppendFsync::Always || is_relied_on)
             && (!is_replica || self.awaits_base);
     }
 
-    /// Follows the directive `aof-disable-auto-gc`.
+    /// Applies the directive `aof-disable-auto-gc`.
     pub fn apply_auto_gc(&mut self, config: &Config) {
         if !config.aof_disable_auto_gc
             && let Some(appender) = self.appender_mut()
@@ -512,17 +554,24 @@ impl Aof {
         }
     }
 
-    fn switch_on(&mut self, env: &mut Env<'_>) -> bool {
+    /// Starts a writer that waits for its first base. Returns false if the rewrite for that base
+    /// could neither be started nor scheduled.
+    fn switch_on(&mut self, env: &mut AofEnv<'_>) -> bool {
         self.abandon_rewrite(env);
-        let files = Start::WithoutBase(AofFiles::unread(env.config));
-        let appender = Appender::start(files, self.leases.issue(), env);
-        let Ok(appender) = appender.inspect_err(|error| log::warn!("{error}")) else {
-            return false;
+        let files = WriterStart::WithoutBase(AofFiles::unread(env.config));
+        let appender = match Appender::start(files, self.leases.issue(), env) {
+            Ok(appender) => appender,
+            Err(error) => {
+                log::warn!("{error}");
+                return false;
+            }
         };
-        self.state = State::WaitsForBase(appender);
+
+        self.state = AofState::WaitingForBase(appender);
         if env.snapshots.purpose().is_none() {
             return self.begin_rewrite(env);
         }
+
         self.schedule_rewrite();
         log::info!(
             "AOF was enabled but there is already another background operation. An AOF background \
@@ -531,39 +580,46 @@ impl Aof {
         true
     }
 
-    /// Stops writing, if the file is on. The workers write the remaining bytes in the background.
-    /// Replies that wait for these bytes continue to wait, unless the disk has failed.
-    pub fn switch_off(&mut self, env: &mut Env<'_>) {
+    /// Disables the AOF if it is on. The workers write the remaining bytes in the background, and
+    /// replies keep waiting for those bytes unless the disk has failed.
+    pub fn switch_off(&mut self, env: &mut AofEnv<'_>) {
         let safe_offset = self.safe_offset(env.now.ms());
         let Some(appender) = self.appender_mut() else { return };
         appender.feed(0, env);
+
         if safe_offset.is_some_and(|safe| safe < appender.fed) && appender.writer.error().is_none()
         {
             let until_s = env.now.seconds() + STALL_SECONDS;
             self.closing = Some(Closing { leases: self.leases.clone(), until_s });
         }
+
         self.abandon_rewrite(env);
         self.rewrites.is_scheduled = false;
-        (self.state, self.error) = (State::Off, None);
+        self.state = AofState::Off;
+        self.error = None;
         env.follow_log(false);
     }
 
-    /// Blocks the loop until everything is written and synced. If that succeeds, all changes are
-    /// safe. Without a running writer, waits for older workers at most [`STALL_SECONDS`].
-    pub fn finish(&mut self, env: &mut Env<'_>) {
-        let (status, holds_replies) = (self.status(), self.holds_replies());
-        self.appender_mut().into_iter().for_each(|appender| appender.feed_last(env));
+    /// Blocks the event loop until everything is written and fsynced. If that succeeds, all changes
+    /// are safe. If no writer is running, waits up to [`STALL_SECONDS`] for older workers.
+    pub fn finish(&mut self, env: &mut AofEnv<'_>) {
+        let status = self.status();
+        let holds_replies = self.holds_replies();
+        if let Some(appender) = self.appender_mut() {
+            appender.feed_last(env);
+        }
         self.abandon_rewrite(env);
+
         match std::mem::take(&mut self.state) {
-            State::WaitsForBase(appender) | State::On(appender) => {
+            AofState::WaitingForBase(appender) | AofState::On(appender) => {
                 log::info!("Calling fsync() on the AOF file.");
                 let is_safe = appender.writer.finish() && !self.awaits_base;
                 let safe_offset = if is_safe { u64::MAX } else { 0 };
                 let safe_offset = holds_replies.then_some(safe_offset);
-                let increment =
-                    if status == Status::On { appender.writer.increment() } else { None };
-                (self.state, self.error) =
-                    (State::Finished { status, safe_offset, increment }, None);
+                let incr_file =
+                    if status == AofStatus::On { appender.writer.incr_file() } else { None };
+                self.state = AofState::Finished { status, safe_offset, incr_file };
+                self.error = None;
                 env.follow_log(false);
             }
             state => {
@@ -577,7 +633,7 @@ impl Aof {
     }
 }
 
-/// The work of each turn, and of the cron.
+/// Work for each event-loop iteration, and for the cron.
 impl Aof {
     /// Whether [`Aof::poll`] may have something to do.
     #[inline]
@@ -585,47 +641,59 @@ impl Aof {
         self.is_writing() || self.is_rewriting() || self.closing.is_some() || self.is_behind
     }
 
-    /// Handles the progress and the errors of the workers. Call this at the beginning of a turn.
-    /// Returns whether commands that wait because the file [is behind](Aof::is_behind) must try
-    /// again.
-    pub fn poll(&mut self, has_held_replies: bool, env: &mut Env<'_>) -> bool {
+    /// Handles the workers' progress and errors. Call this at the start of a turn. Returns whether
+    /// to retry the commands that are waiting because the AOF [is behind](Aof::is_behind).
+    pub fn poll(&mut self, has_held_replies: bool, env: &mut AofEnv<'_>) -> bool {
         self.poll_workers(env);
         self.poll_closing(env.now);
+
         let appender = self.appender_mut();
-        let is_delayed = appender.is_some_and(|it| it.on_turn(env.now.ms(), has_held_replies));
+        let is_delayed =
+            appender.is_some_and(|appender| appender.on_turn(env.now.ms(), has_held_replies));
         self.delayed_syncs += u64::from(is_delayed);
-        let (had_error, was_behind) = (self.error.is_some(), self.is_behind);
+
+        let had_error = self.error.is_some();
+        let was_behind = self.is_behind;
         self.error = self.appender().and_then(|appender| {
-            let lacks_base = self.awaits_base && appender.has_failed_base;
-            lacks_base.then_some(WriteError::NoBase).or(appender.writer.error())
+            if self.awaits_base && appender.has_failed_base {
+                Some(WriteError::NoBase)
+            } else {
+                appender.writer.error()
+            }
         });
         match self.error {
             Some(error) if !had_error => log::warn!("Error writing to the AOF file: {error}"),
             None if had_error => log::info!("AOF write error looks solved, Redis can write again."),
             _ => {}
         }
+
+        // Once writes wait, let half of the buffer drain before they resume, to avoid flapping.
         let limit = if was_behind { LOG_BEHIND_BYTES_MAX / 2 } else { LOG_BEHIND_BYTES_MAX };
         self.is_behind = self.buffered_bytes() > limit;
-        // After a new error, the waiting commands get the error, too.
-        was_behind && !self.is_behind || self.error.is_some() && !had_error
+        // After a new error, retrying makes the waiting commands fail with it too.
+        (was_behind && !self.is_behind) || (self.error.is_some() && !had_error)
     }
 
+    /// Stops waiting for the workers of a disabled AOF once they have ended or timed out.
     fn poll_closing(&mut self, now: Now) {
-        self.closing.take_if(|it| it.leases.have_ended() || now.seconds() >= it.until_s);
+        self.closing
+            .take_if(|closing| closing.leases.have_ended() || now.seconds() >= closing.until_s);
     }
 
-    /// Call this at the end of a turn after which clients have more requests. Returns whether the
-    /// changes may wait for those of the next turn. If not, call [`Aof::feed`].
+    /// Call this at the end of a turn if clients have more requests pending. Returns whether the
+    /// changes may be batched with those of the next turn. If not, call [`Aof::feed`].
     pub fn collects(&mut self, log: &Log) -> bool {
         self.appender_mut().is_some_and(|appender| appender.collects(log))
     }
 
     /// Gives all changes to the workers. `writers` is the number of clients that wait for them.
-    pub fn feed(&mut self, writers: u32, env: &mut Env<'_>) {
-        self.appender_mut().into_iter().for_each(|appender| appender.feed(writers, env));
+    pub fn feed(&mut self, writers: u32, env: &mut AofEnv<'_>) {
+        if let Some(appender) = self.appender_mut() {
+            appender.feed(writers, env);
+        }
     }
 
-    /// Looks for removed files and for a stalled disk. Call this once per second.
+    /// Checks for deleted files and for a stalled disk. Call this once per second.
     pub fn tick(&self, config: &Config, is_replica: bool) {
         let Some(Appender { writer, .. }) = self.appender() else { return };
         writer.tick();
@@ -635,7 +703,7 @@ impl Aof {
     }
 }
 
-/// The first bytes of a file that tell its format.
+/// The number of bytes at the start of a file that identify its format.
 const HEAD_BYTES: u64 = 16;
 
 /// Whether a part with these first bytes begins with an RDB file.

@@ -1,6 +1,10 @@
-//! Rewrites of the append-only file. The current keyspace becomes the new base, and later changes
-//! go to a new increment. Reasons for a rewrite are BGREWRITEAOF, the growth of the file, CONFIG
-//! SET appendonly yes, and a lost part.
+//! AOF rewrites. A snapshot of the keyspace becomes the new base, and later changes go to a new
+//! incremental file. A rewrite is triggered by BGREWRITEAOF, by the growth of the AOF, by `CONFIG
+//! SET appendonly yes`, or by a lost part.
+//!
+//! The AOF is *lost* if one of its files (*parts*) was deleted or could not be fsynced. The *first
+//! base* is the one that is written after the AOF has been enabled. In both cases a restart would
+//! not find the data, so failed rewrites are retried within seconds instead of minutes.
 
 use std::io;
 
@@ -9,16 +13,16 @@ use base::io::worker::{Handle, Step, Thread, block_until};
 
 use super::files::AofFiles;
 use super::manifest::BaseFormat;
-use super::writer::{Event, NewBase};
-use super::{Aof, Env, FirstBase, State, Status, lease};
-use crate::snapshot::{Ended, Outcome, Purpose};
+use super::writer::{NewBase, WriterEvent};
+use super::{Aof, AofEnv, AofState, AofStatus, FirstBase, lease};
+use crate::snapshot::{EndedSnapshot, SnapshotOutcome, SnapshotPurpose};
 
 /// Number of failures in a row after which automatic rewrites are delayed (Redis:
 /// AOF_REWRITE_LIMITE_THRESHOLD).
 const FAILURES_MAX: u32 = 3;
 /// The longest delay (Redis: AOF_REWRITE_LIMITE_MAX_MINUTES).
 const DELAY_MINUTES_MAX: u64 = 60;
-/// The limits of the retry delay while the append-only file is incomplete.
+/// The limits of the retry delay while the AOF is incomplete.
 const REPAIR_DELAY_S_MIN: u64 = 2;
 const REPAIR_DELAY_S_MAX: u64 = 30;
 
@@ -27,14 +31,14 @@ const REPAIR_DELAY_S_MAX: u64 = 30;
 pub enum Rewrite {
     #[default]
     Idle,
-    /// The background snapshot is the new base. With `lacks_increment`, the snapshot was cancelled
-    /// because of an error.
-    Writing { started_s: u64, format: BaseFormat, lacks_increment: bool },
-    /// The writer adds the base to the manifest. While the file is off, `worker` does that.
+    /// A background snapshot is writing the new base. `lacks_incr_file` means that it has been
+    /// cancelled because the new incremental file could not be created.
+    Writing { started_s: u64, format: BaseFormat, lacks_incr_file: bool },
+    /// The AOF writer is adding the base to the manifest. If the AOF is off, `worker` does so.
     Installing { started_s: u64, worker: Option<Handle<io::Result<Vec<File>>>> },
 }
 
-/// What earlier rewrites have done, and when the next one may begin.
+/// Statistics of earlier rewrites, and the backoff after failures.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Rewrites {
     /// Whether a rewrite begins as soon as possible.
@@ -47,7 +51,7 @@ pub struct Rewrites {
     pub begun: u64,
     /// The duration of the last rewrite.
     pub last_seconds: Option<u64>,
-    /// The most memory that the last rewrite needed for copies.
+    /// The peak memory that the last rewrite used for copies.
     pub last_copies_bytes: u64,
     /// The last delay after failures.
     delay_minutes: u64,
@@ -61,14 +65,19 @@ impl Rewrites {
     /// Whether an automatic rewrite may begin (Redis: aofRewriteLimited).
     fn may_try(&mut self, now_s: u64) -> bool {
         if self.failures < FAILURES_MAX {
-            (self.delay_minutes, self.not_before_s) = (0, 0);
+            self.delay_minutes = 0;
+            self.not_before_s = 0;
             return true;
         }
+
         if self.not_before_s != 0 {
             let is_over = now_s >= self.not_before_s;
-            self.not_before_s = if is_over { 0 } else { self.not_before_s };
+            if is_over {
+                self.not_before_s = 0;
+            }
             return is_over;
         }
+
         self.delay_minutes = (2 * self.delay_minutes).clamp(1, DELAY_MINUTES_MAX);
         self.not_before_s = now_s + 60 * self.delay_minutes;
         log::warn!(
@@ -80,13 +89,13 @@ impl Rewrites {
     }
 }
 
-/// The delay after a failed rewrite of an incomplete file, in seconds. The delay is at least the
-/// duration of that rewrite. For a first base, it also doubles with each failure. For a lost file
-/// it does not grow, because writes are refused until the repair.
+/// The delay in seconds before retrying the rewrite of an incomplete AOF. It is at least as long as
+/// the failed rewrite took. For a first base, it also doubles with each failure. For a lost AOF it
+/// does not, because writes are refused until the repair.
 fn repair_delay_s(took_s: u64, failures: u32, is_first_base: bool) -> u64 {
     let doublings = if is_first_base { failures.saturating_sub(FAILURES_MAX) } else { 0 };
-    let least_s = REPAIR_DELAY_S_MIN.saturating_mul(2u64.saturating_pow(doublings));
-    took_s.max(least_s).min(REPAIR_DELAY_S_MAX)
+    let min_s = REPAIR_DELAY_S_MIN.saturating_mul(2u64.saturating_pow(doublings));
+    took_s.max(min_s).min(REPAIR_DELAY_S_MAX)
 }
 
 impl Aof {
@@ -126,29 +135,34 @@ impl Aof {
     }
 
     /// Begins a rewrite if one is due and possible.
-    pub fn rewrite_if_due(&mut self, env: &mut Env<'_>) {
+    pub fn rewrite_if_due(&mut self, env: &mut AofEnv<'_>) {
         let may_begin = env.snapshots.is_idle() && !self.is_rewriting();
         if may_begin && self.is_rewrite_due(env) {
             self.begin_rewrite(env);
         }
     }
 
-    fn is_rewrite_due(&mut self, env: &Env<'_>) -> bool {
-        let (config, now_s) = (env.config, env.now.seconds());
+    /// Whether a rewrite is needed because the AOF is incomplete, because one was scheduled, or
+    /// because the AOF has grown by `auto-aof-rewrite-percentage`.
+    fn is_rewrite_due(&mut self, env: &AofEnv<'_>) -> bool {
+        let config = env.config;
+        let now_s = env.now.seconds();
         let Rewrites { is_scheduled, failures, repair_not_before_s, .. } = self.rewrites;
         let is_lost = self.is_lost();
-        if is_lost || matches!(self.state, State::WaitsForBase(_)) {
+        if is_lost || matches!(self.state, AofState::WaitingForBase(_)) {
             let is_due = failures < FAILURES_MAX || now_s >= repair_not_before_s;
             if is_due && is_lost {
                 log::warn!("A part of the AOF was lost. Rewriting the AOF");
             }
             return is_due;
         }
+
         match self.state {
-            State::Loading { .. } | State::Finished { .. } => return false,
-            State::On(_) if !is_scheduled => {}
+            AofState::Loading { .. } | AofState::Finished { .. } => return false,
+            AofState::On(_) if !is_scheduled => {}
             _ => return is_scheduled,
         }
+
         let bytes = self.current_bytes();
         let growth = (100 * bytes / self.base_bytes.max(1)).saturating_sub(100);
         let is_due = config.auto_aof_rewrite_percentage > 0
@@ -162,27 +176,34 @@ impl Aof {
         is_due
     }
 
-    /// Begins a rewrite, and returns whether that succeeded. No background snapshot may run.
-    pub fn begin_rewrite(&mut self, env: &mut Env<'_>) -> bool {
+    /// Starts a rewrite, and returns whether that succeeded. No background snapshot may be running.
+    pub fn begin_rewrite(&mut self, env: &mut AofEnv<'_>) -> bool {
         assert!(!self.is_rewriting(), "one rewrite runs at a time");
-        // The base contains all changes so far, so they belong to the old increment.
+        // The base will contain all changes so far, so they belong in the old incremental file.
         self.feed(0, env);
         self.rewrites.is_scheduled = false;
+
         let (snapshots, snapshot_env) = env.for_snapshot();
-        if snapshots.start(Purpose::Base, None, snapshot_env).is_err() {
+        if snapshots.start(SnapshotPurpose::Base, None, snapshot_env).is_err() {
             self.end_rewrite(Some(false), env);
             return false;
         }
-        let (started_s, format) = (env.now.seconds(), env.base_format());
-        self.rewrite = Rewrite::Writing { started_s, format, lacks_increment: false };
+
+        self.rewrite = Rewrite::Writing {
+            started_s: env.now.seconds(),
+            format: env.base_format(),
+            lacks_incr_file: false,
+        };
         self.rewrites.begun += 1;
-        self.appender_mut().into_iter().for_each(|appender| appender.begin_increment(env));
+        if let Some(appender) = self.appender_mut() {
+            appender.begin_incr_file(env);
+        }
         true
     }
 
-    /// Cancels the base that is being written. Returns whether there is one that was not cancelled
-    /// before. The message is Redis's, although there is no child process.
-    pub fn cancel_rewrite(&mut self, env: &mut Env<'_>) -> bool {
+    /// Cancels the base that is being written, and returns whether there was one to cancel. The log
+    /// message is Redis's, although there is no child process.
+    pub fn cancel_rewrite(&mut self, env: &mut AofEnv<'_>) -> bool {
         let is_cancelled =
             matches!(self.rewrite, Rewrite::Writing { .. }) && env.snapshots.cancel(env.keyspace);
         if is_cancelled {
@@ -191,9 +212,9 @@ impl Aof {
         is_cancelled
     }
 
-    /// Call this before a writer starts or ends, because a rewrite belongs to one writer. A worker
-    /// that installs the base continues, but its result is ignored.
-    pub(super) fn abandon_rewrite(&mut self, env: &mut Env<'_>) {
+    /// Call this before a writer starts or ends, because a rewrite belongs to a single writer. A
+    /// worker that is installing the base keeps running, but its result is ignored.
+    pub(super) fn abandon_rewrite(&mut self, env: &mut AofEnv<'_>) {
         match self.rewrite {
             Rewrite::Idle => {}
             Rewrite::Writing { .. } => _ = self.cancel_rewrite(env),
@@ -201,43 +222,54 @@ impl Aof {
         }
     }
 
-    /// Handles the end of a snapshot with [`Purpose::Base`]. `is_serving` is false at shutdown.
-    pub fn on_base_ended(&mut self, base: Ended, is_serving: bool, env: &mut Env<'_>) {
-        let Rewrite::Writing { started_s, format, lacks_increment } = self.rewrite else {
+    /// Handles the end of a snapshot with [`SnapshotPurpose::Base`]. `is_serving` is false at
+    /// shutdown.
+    pub fn on_base_ended(&mut self, base: EndedSnapshot, is_serving: bool, env: &mut AofEnv<'_>) {
+        let Rewrite::Writing { started_s, format, lacks_incr_file } = self.rewrite else {
             unreachable!("only a rewrite writes a base in the background")
         };
         self.rewrites.last_copies_bytes = base.progress.copies_peak_bytes;
-        if let Outcome::Complete { crc32c } = base.outcome {
+        if let SnapshotOutcome::Complete { crc32c } = base.outcome {
             log::info!("Background AOF rewrite terminated with success");
             let keeps_history = env.config.aof_disable_auto_gc;
             let base = NewBase { path: base.path, format, crc32c, keeps_history };
             return self.install_base(base, started_s, env);
         }
+
         env.reclaimer.remove_file(base.path);
-        let is_broken = matches!(base.outcome, Outcome::Failed(_));
+        let is_broken = matches!(base.outcome, SnapshotOutcome::Failed(_));
         if is_broken {
             log::warn!("Background AOF rewrite terminated with error");
         }
-        let has_failed = is_broken || lacks_increment;
+        let has_failed = is_broken || lacks_incr_file;
         self.end_rewrite(has_failed.then_some(false), env);
-        // Retry at once. Otherwise, polling clients could think that the first base is done.
-        if !has_failed && is_serving && self.status() == Status::WaitsForBase {
+
+        // Retry immediately, or clients that poll INFO could conclude that the first base is done.
+        if !has_failed && is_serving && self.status() == AofStatus::WaitingForBase {
             self.rewrite_if_due(env);
         }
     }
 
-    fn install_base(&mut self, base: NewBase, started_s: u64, env: &mut Env<'_>) {
+    /// Has a finished base added to the manifest: by the AOF writer, or by a one-off worker if the
+    /// AOF is off.
+    fn install_base(&mut self, base: NewBase, started_s: u64, env: &mut AofEnv<'_>) {
         self.rewrite = Rewrite::Installing { started_s, worker: None };
         if let Some(appender) = self.appender_mut() {
-            // Before the first base, clients got their replies without waiting for the file. So the
+            // Before the first base, clients got their replies without waiting for the AOF, so the
             // writer must have all their changes before it installs the base.
             appender.feed(0, env);
-            return appender.writer.install_base(base);
+            appender.writer.install_base(base);
+            return;
         }
-        let (mut files, lease) = (AofFiles::unread(env.config), self.leases.issue());
-        let step = move || match lease.has_begun() {
-            true => Step::Done(install_while_off(&mut files, &base)),
-            false => Step::ParkFor(lease::POLL_INTERVAL),
+
+        let mut files = AofFiles::unread(env.config);
+        let lease = self.leases.issue();
+        let step = move || {
+            if lease.has_begun() {
+                Step::Done(install_while_off(&mut files, &base))
+            } else {
+                Step::ParkFor(lease::POLL_INTERVAL)
+            }
         };
         match Thread::named("aof-base").waking(env.waker.clone()).start(step) {
             Ok(worker) => self.rewrite = Rewrite::Installing { started_s, worker: Some(worker) },
@@ -246,41 +278,49 @@ impl Aof {
     }
 
     /// Handles the results of the workers' jobs.
-    pub(super) fn poll_workers(&mut self, env: &mut Env<'_>) {
+    pub(super) fn poll_workers(&mut self, env: &mut AofEnv<'_>) {
         if let Rewrite::Installing { worker, .. } = &mut self.rewrite
             && let Some(worker) = worker.take_if(|worker| worker.is_done())
         {
             self.on_base_installed(worker.join(), env);
         }
+
         for event in self.appender().map_or(Vec::new(), |appender| appender.writer.take_events()) {
             match event {
-                Event::IncrementFailed(error) => {
+                WriterEvent::IncrFileFailed(error) => {
                     log::warn!("{error}");
-                    // Without a new increment, changes after the start of the rewrite go to the
-                    // last increment. The new base does not contain these changes, so it cannot
-                    // replace the last increment.
+                    // Without a new incremental file, changes made during the rewrite go to the old
+                    // one. The new base lacks those changes, so it must not replace that file.
                     if self.cancel_rewrite(env)
-                        && let Rewrite::Writing { lacks_increment, .. } = &mut self.rewrite
+                        && let Rewrite::Writing { lacks_incr_file, .. } = &mut self.rewrite
                     {
-                        *lacks_increment = true;
+                        *lacks_incr_file = true;
                     }
                 }
-                Event::BaseInstalled(installed) => self.on_base_installed(installed, env),
-                Event::HistoryRemoved(removed) => {
+                WriterEvent::BaseInstalled(installed) => self.on_base_installed(installed, env),
+                WriterEvent::HistoryRemoved(removed) => {
                     env.reclaimer.drop_later(removed);
-                    self.appender_mut().into_iter().for_each(|it| it.removes_history = false);
+                    if let Some(appender) = self.appender_mut() {
+                        appender.removes_history = false;
+                    }
                 }
             }
         }
     }
 
-    fn on_base_installed(&mut self, installed: io::Result<Vec<File>>, env: &mut Env<'_>) {
-        let Ok(removed) = installed.inspect_err(|error| log::warn!("{error}")) else {
-            return self.end_rewrite(Some(false), env);
+    fn on_base_installed(&mut self, installed: io::Result<Vec<File>>, env: &mut AofEnv<'_>) {
+        let removed = match installed {
+            Ok(removed) => removed,
+            Err(error) => {
+                log::warn!("{error}");
+                self.end_rewrite(Some(false), env);
+                return;
+            }
         };
+
         env.reclaimer.drop_later(removed);
         self.state = match std::mem::take(&mut self.state) {
-            State::WaitsForBase(appender) => State::On(appender),
+            AofState::WaitingForBase(appender) => AofState::On(appender),
             state => state,
         };
         self.base_bytes = self.current_bytes();
@@ -289,11 +329,13 @@ impl Aof {
         self.end_rewrite(Some(true), env);
     }
 
-    /// `is_ok` is `None` if the rewrite was cancelled.
-    fn end_rewrite(&mut self, is_ok: Option<bool>, env: &Env<'_>) {
-        let (now_s, is_first) = (env.now.seconds(), matches!(self.state, State::WaitsForBase(_)));
+    /// Records the end of a rewrite. `is_ok` is `None` if it was cancelled.
+    fn end_rewrite(&mut self, is_ok: Option<bool>, env: &AofEnv<'_>) {
+        let now_s = env.now.seconds();
+        let is_first = matches!(self.state, AofState::WaitingForBase(_));
         let took_s = self.rewrite_started_s().map(|started_s| now_s.saturating_sub(started_s));
         self.rewrite = Rewrite::Idle;
+
         if let (Some(is_ok), Some(appender)) = (is_ok, self.appender_mut()) {
             appender.has_failed_base = is_first && !is_ok;
         }
@@ -306,22 +348,27 @@ impl Aof {
         rewrites.is_scheduled |= is_first;
         rewrites.repair_not_before_s =
             now_s + repair_delay_s(took_s.unwrap_or(0), rewrites.failures, is_first);
+
         if is_ok != Some(true)
             && let Some(appender) = self.appender()
         {
             if is_first {
                 log::info!("Removing the temp incr aof file in the background");
             }
-            appender.writer.drop_increment();
+            appender.writer.drop_incr_file();
         }
     }
 
-    /// Rewrites a lost file before the node ends, while the loop does no other work. Returns false
-    /// if the file is still lost. No background save may run. A base must contain either all
-    /// changes of a script or none, so it needs `has_whole_data`.
-    pub fn repair(&mut self, has_whole_data: bool, env: &mut Env<'_>) -> bool {
-        self.appender().into_iter().for_each(|appender| appender.writer.check_now());
-        if self.is_lost() && has_whole_data {
+    /// Rewrites a lost AOF before shutdown, blocking the event loop. Returns false if the AOF is
+    /// still lost. No background save may be running.
+    ///
+    /// A base must contain either all or none of a script's changes, so the rewrite only happens
+    /// with `has_consistent_data`.
+    pub fn repair(&mut self, has_consistent_data: bool, env: &mut AofEnv<'_>) -> bool {
+        if let Some(appender) = self.appender() {
+            appender.writer.check_now();
+        }
+        if self.is_lost() && has_consistent_data {
             log::warn!("A part of the AOF was lost. Rewriting the AOF before exiting.");
             self.wait_for_rewrite(env);
             if self.is_lost() && self.begin_rewrite(env) {
@@ -331,7 +378,8 @@ impl Aof {
         !self.is_lost()
     }
 
-    fn wait_for_rewrite(&mut self, env: &mut Env<'_>) {
+    /// Blocks the event loop until the running rewrite, if any, has ended.
+    fn wait_for_rewrite(&mut self, env: &mut AofEnv<'_>) {
         if matches!(self.rewrite, Rewrite::Writing { .. }) {
             let base = env.snapshots.wait(env.keyspace).expect("the base is being written");
             self.on_base_ended(base, false, env);

@@ -1,9 +1,9 @@
-//! Records how many bytes of an increment of the append-only file are on the disk. A power loss
-//! cannot damage these bytes. So the next load can tell a power loss from other damage.
+//! Records how many bytes of an incremental AOF file have been fsynced. A power loss cannot corrupt
+//! those bytes, so the next load can tell its effects from other kinds of corruption.
 //!
-//! The length is a decimal number in an extended attribute, so the file keeps Redis's format. It is
-//! a lower bound. Some file systems have no extended attributes, and a copy of the file may lack
-//! them. Then the length is 0.
+//! The length is stored as a decimal number in an extended attribute, which leaves the file in
+//! Redis's format. It is only a lower bound, and reads as 0 if the file system has no extended
+//! attributes or the file was copied without them.
 
 use base::io::disk::File;
 
@@ -11,8 +11,8 @@ const ATTRIBUTE: &str = "user.redis-rust.synced";
 /// The number of digits of `u64::MAX`.
 const DIGITS_MAX: usize = 20;
 
-/// Whether the byte at the position `at` is known to have been synced. If the file is shorter than
-/// the recorded length, another program has truncated it. Then nothing is known.
+/// Whether the byte at position `at` is known to have been fsynced. Nothing is known about a file
+/// that is shorter than the recorded length, because another program has truncated it.
 pub fn covers(file: &File, at: u64) -> bool {
     let synced = read(file);
     at < synced && file.bytes_now().is_ok_and(|bytes| synced <= bytes)

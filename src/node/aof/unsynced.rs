@@ -1,4 +1,7 @@
-//! The age of the oldest change that is not on the disk. `appendfsync everysec` limits this age.
+//! Tracks the age of the oldest change that is not fsynced, which `appendfsync everysec` bounds.
+//!
+//! Remembering the time of every change would cost too much, so changes are grouped. A group has
+//! the time of its oldest change, which can only overestimate an age.
 
 use std::collections::VecDeque;
 
@@ -7,7 +10,7 @@ const GROUP_MS: u64 = 50;
 /// The maximum number of groups. Further changes join the last group.
 const GROUPS_MAX: usize = 64;
 
-/// The changes that are not on the disk.
+/// The changes that are not fsynced yet.
 pub struct Unsynced {
     /// For each group, oldest first: the offset of the log at its end, and its time.
     groups: VecDeque<(u64, u64)>,
@@ -21,13 +24,15 @@ impl Unsynced {
         Unsynced { groups: VecDeque::new(), turn_ms: now_ms }
     }
 
-    /// Call this at the beginning of a turn. The workers have the log up to `fed`, and the disk
-    /// has it up to `synced`.
+    /// Call this at the start of a turn. The workers have been given the log up to `fed`, and have
+    /// fsynced it up to `synced`.
     pub fn note(&mut self, fed: u64, synced: u64, now_ms: u64) {
+        // The new changes were made during the previous turn (event-loop iteration).
         let made_ms = std::mem::replace(&mut self.turn_ms, now_ms);
         while self.groups.front().is_some_and(|&(end, _)| end <= synced) {
             self.groups.pop_front();
         }
+
         let is_full = self.groups.len() == GROUPS_MAX;
         match self.groups.back_mut() {
             Some((end, ms)) if *end == fed || is_full || made_ms < *ms + GROUP_MS => {

@@ -1,4 +1,9 @@
 //! The state of one connected client, without its socket.
+//!
+//! The *gates* are the checks that precede a command ([`crate::dispatch::gates`]). In proxy mode
+//! ([`crate::proxy`]), a *proxy node* forwards its clients' requests over a *link* to the
+//! *upstream*, the node that has the keys. Output is *held* until the changes that it reveals are
+//! committed ([`crate::durability`]).
 
 use base::CommandId;
 use base::limits::KEPT_PUSHES_BYTES_MAX;
@@ -9,7 +14,7 @@ use storage::keyspace::watched::WatcherId;
 use storage::keyspace::{Key, Keyspace};
 
 use super::held_messages::HeldMessages;
-use super::link::Link;
+use super::link::ProxyLink;
 use super::tracking::ClientTracking;
 use crate::acl::UserId;
 
@@ -36,11 +41,11 @@ bitflags! {
         const NO_TOUCH = 1 << 5;
         /// The client may run commands: it has `LOGGED_IN`, or the default user needs no password.
         const AUTHENTICATED = 1 << 6;
-        /// The client has logged in, or it has connected while the default user needed no password.
-        /// A later change of passwords does not affect such a client.
+        /// The client has authenticated, or connected while the default user needed no password.
+        /// Later password changes do not affect it.
         const LOGGED_IN = 1 << 28;
         /// Authenticated, and its user may run every request.
-        const ALL_RIGHTS = 1 << 12;
+        const UNRESTRICTED = 1 << 12;
         const REPLY_OFF = 1 << 7;
         /// CLIENT REPLY SKIP: the next command gets no reply.
         const REPLY_SKIP_NEXT = 1 << 8;
@@ -67,9 +72,9 @@ bitflags! {
         const TLS = 1 << 20;
         /// The client is in `WriteList::Pushes`.
         const PENDING_PUSH = 1 << 21;
-        /// The client is in the list of those whose replies wait for the commit point.
+        /// The client is in the list of clients whose replies are held until a commit.
         const HELD = 1 << 22;
-        /// The client is in the list of those whose push messages wait for the commit point.
+        /// The client is in the list of clients whose push messages are held until a commit.
         const HELD_MESSAGES = 1 << 23;
         /// The client is connected to `sentinel-port` or `sentinel-tls-port`.
         const SENTINEL = 1 << 24;
@@ -83,7 +88,7 @@ bitflags! {
         const IMPORTER = 1 << 29;
         /// The client is the connection to the target of an atomic slot migration.
         const EXPORTER = 1 << 30;
-        /// The client is a link of another node, and acts for the clients of its standalone port.
+        /// The client is a link from a proxy node, and acts on behalf of that node's clients.
         const FORWARDED = 1 << 31;
     }
 }
@@ -91,28 +96,28 @@ bitflags! {
 /// The reason why a client is blocked.
 #[derive(Debug)]
 pub enum Blocked {
-    /// The next request is delayed and stays in the input. Possible causes are CLIENT PAUSE, a
-    /// snapshot, the append-only file, and the synchronization of a replica.
+    /// The next request is delayed and stays in the input buffer, because of CLIENT PAUSE, a
+    /// snapshot, the AOF or a replica's synchronization.
     Postponed,
     /// The client is the primary of this node. Replication reads its input.
     PrimaryLink,
     /// The client is the other end of a slot migration, and runs no commands now.
     Migration,
-    /// Requests of the client are on their way to other nodes (`forward/`).
+    /// The client's requests are being forwarded to other nodes (`proxy/`).
     Forwarded,
-    /// The same, and the request is one that waits there, such as BLPOP.
-    OnOwner,
+    /// Like `Forwarded`, but the request blocks on the upstream, as BLPOP does.
+    OnUpstream,
     /// The next request of a link, or the next forwarded request, waits until the output is sent.
     Draining,
     /// The client's script is busy or in the debugger while other clients are served.
     Script,
-    /// The client has sent SHUTDOWN. The node waits for its replicas before it ends.
+    /// The client has sent SHUTDOWN, and the node is waiting for its replicas before exiting.
     Shutdown,
     /// The client's command waits for keys, or for acknowledgements (`dispatch::blocked`).
-    Waits(Box<KeptCommand>),
-    /// The client's command has waited for a key, and the key is ready. But one of the reasons for
-    /// `Postponed` delays the command.
-    Woken(Box<KeptCommand>),
+    Waits(Box<BlockedCommand>),
+    /// The key that the client's command was waiting for is ready, but the command is delayed for
+    /// one of the reasons listed under `Postponed`.
+    Woken(Box<BlockedCommand>),
 }
 
 /// How the scripts of a client are debugged (SCRIPT DEBUG).
@@ -128,13 +133,13 @@ pub enum DebugMode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deadline {
     Never,
-    /// The wait ends after this millisecond.
+    /// The wait ends after this monotonic time, in milliseconds.
     At(u64),
 }
 
-/// A command that waits. If it waits for keys, it runs again when one of them is ready.
+/// A blocked command, stored so that it can be run again or replied to later.
 #[derive(Debug)]
-pub struct KeptCommand {
+pub struct BlockedCommand {
     pub command: CommandId,
     /// The arguments, including the command name.
     pub args: OwnedArgs,
@@ -151,21 +156,22 @@ pub struct KeptCommand {
 pub enum Awaited {
     Keys,
     Acks(Acks),
-    /// CLUSTER SETSLOT waits until this node owns the slot that it has demanded, and then until the
-    /// replicas have the log up to `offset`. With `needs_replicas`, a timeout is an error.
+    /// CLUSTER SETSLOT waits until this node owns the slot whose transfer it has requested, and
+    /// then until the replicas have the log up to `offset`. With `needs_replicas`, a timeout is an
+    /// error.
     SlotState {
         needs_replicas: bool,
         demanded: Option<Slot>,
         offset: Option<u64>,
     },
-    /// CLUSTER SETSLOT or a flush waits until the last move of the slot has ended. It runs again
-    /// when the slots have another version than this.
+    /// CLUSTER SETSLOT or a flush waits for the slot's last migration to finish. It runs again when
+    /// the version of the slot states differs from the one stored here.
     Settled(Slot, u64),
     /// MIGRATE waits until its keys may leave the slot. Then it runs again.
     Migrate(Slot),
     /// A command of the autopilot waits for the reports of all nodes. Then it runs again.
     View,
-    /// A change of shared items waits for the receipts of other nodes (`dispatch/sharing/`).
+    /// A change of cluster-wide items waits for other nodes to acknowledge (`dispatch/sharing/`).
     Shared,
     /// The query of a module waits for its next slice of time, or for the other shards. Only its
     /// handler or a gate ends this wait.
@@ -184,7 +190,7 @@ pub struct Acks {
     pub on_disk: Option<bool>,
 }
 
-impl KeptCommand {
+impl BlockedCommand {
     /// Whether another node could run the command from its beginning.
     pub fn has_changed_nothing(&self) -> bool {
         matches!(self.awaited, Awaited::Keys | Awaited::Acks(_) | Awaited::Settled(..))
@@ -217,7 +223,7 @@ pub struct Transaction {
 
 /// Sizes of the query buffer for CLIENT LIST.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct QueryFigures {
+pub struct QueryBufferStats {
     /// Number of bytes that are not parsed yet.
     pub used: usize,
     pub free: usize,
@@ -227,7 +233,7 @@ pub struct QueryFigures {
     pub peak: usize,
 }
 
-impl QueryFigures {
+impl QueryBufferStats {
     /// Records the sizes after a read. The buffer of size `capacity` holds `used` bytes.
     #[inline]
     pub fn note(&mut self, used: usize, capacity: usize) {
@@ -235,8 +241,8 @@ impl QueryFigures {
         self.peak = self.peak.max(used);
     }
 
-    /// Records the sizes between two turns. The first `parsed` bytes of the input are already
-    /// parsed.
+    /// Records the sizes between two event-loop iterations. The first `parsed` bytes of the input
+    /// have already been parsed.
     #[inline]
     pub fn keep(&mut self, parsed: usize, input: usize, capacity: usize) {
         self.args = parsed;
@@ -254,6 +260,7 @@ pub struct Traffic {
     pub commands: u64,
 }
 
+/// The state of one client.
 #[derive(Debug, Default)]
 pub struct Client {
     pub id: ClientId,
@@ -274,7 +281,7 @@ pub struct Client {
     pub caller_protocol: Option<Protocol>,
     pub debug_mode: Option<DebugMode>,
     pub flags: ClientFlags,
-    /// The client's user. Until the client logs in, this is the default user.
+    /// The client's ACL user, which is the default user until the client authenticates.
     pub user: UserId,
     pub name: Option<Box<[u8]>>,
     pub lib_name: Option<Box<[u8]>>,
@@ -287,7 +294,8 @@ pub struct Client {
     /// Only [`Clients::set_blocked`](super::Clients::set_blocked) may change the result of
     /// [`Client::is_blocked`].
     pub blocked: Option<Blocked>,
-    /// The output waits until the changes of this event loop turn are committed.
+    /// The number of the event-loop iteration whose changes must be committed before the output may
+    /// be sent.
     pub waits_for_turn: u64,
     /// The push messages in the output that wait for the changes of other clients.
     pub held_messages: HeldMessages,
@@ -296,12 +304,12 @@ pub struct Client {
     pub transaction: Option<Box<Transaction>>,
     pub tracking: Option<Box<ClientTracking>>,
     /// Exists with the flag `FORWARDED`.
-    pub link: Option<Box<Link>>,
+    pub link: Option<Box<ProxyLink>>,
     /// On the standalone port and on a link: the slot of the watched keys.
     pub watched_slot: Option<Slot>,
     /// The memory of forwarded requests, and of their replies that are not in the output yet.
     pub forwarded_bytes: usize,
-    pub query: QueryFigures,
+    pub query: QueryBufferStats,
     pub traffic: Traffic,
     /// The time when the output went over the soft limit.
     pub(super) soft_limit_since_s: Option<u64>,
@@ -309,11 +317,12 @@ pub struct Client {
     pub(super) counted_bytes: usize,
     /// The client's memory at the last visit of the cron.
     pub(super) visited_bytes: usize,
-    /// The kernel's memory for the queues of the socket at the last measurement, in bytes. It is
-    /// measured only before the login, or if `maxmemory` is a percentage.
+    /// The kernel memory of the socket's queues at the last measurement, in bytes. It is measured
+    /// only before authentication, or if `maxmemory` is a percentage.
     pub socket_bytes: usize,
     /// Whether the last write to the socket found earlier output unread, and no room for more.
     pub is_throttled: bool,
+    /// The estimated memory of the keys that the client watches on this node.
     pub(super) watched_bytes: usize,
     /// The memory of the client's script while other clients are served (SCRIPT DEBUG YES).
     pub script_bytes: usize,
@@ -326,32 +335,39 @@ pub struct Client {
 }
 
 impl Client {
-    /// The token of a client without a connection, such as the client that runs the commands of the
-    /// append-only file.
+    /// The token of a client without a connection, such as the one that replays the AOF.
     pub const UNCONNECTED: usize = usize::MAX;
 
-    /// Whether the client runs the commands of the primary or of the append-only file (Redis:
-    /// mustObeyClient).
-    pub fn is_obeyed(&self) -> bool {
+    /// Returns true if the client runs commands from the primary or the AOF, which must never be
+    /// refused (Redis: `mustObeyClient`).
+    pub fn must_obey(&self) -> bool {
         self.is(ClientFlags::PRIMARY) || self.token == Client::UNCONNECTED
     }
 
-    /// Whether the commands of this client have run before, on this node or on another. They must
-    /// have the same effect again, whatever the limits and the clock of this node say.
+    /// Returns true if this client's commands have already run, on this node or another. They must
+    /// have the same effect again, regardless of this node's limits and clock.
     pub fn replays(&self) -> bool {
-        self.is_obeyed() || self.is(ClientFlags::IMPORTER)
+        self.must_obey() || self.is(ClientFlags::IMPORTER)
     }
 
-    /// Whether the request has come through a standalone port, of this node or of another.
+    /// Returns true if the client's requests arrive through a standalone port, either directly or
+    /// over a link from a proxy node.
     #[inline]
-    pub fn sees_one_server(&self) -> bool {
+    pub fn is_proxy_client(&self) -> bool {
         self.is(ClientFlags::STANDALONE | ClientFlags::FORWARDED)
     }
 
     /// Creates a client that is not authenticated.
     pub fn new(id: ClientId, token: usize, now_ms: u64) -> Self {
-        let (created_ms, active_ms, output_peak_ms) = (now_ms, now_ms, now_ms);
-        Client { id, token, fd: -1, created_ms, active_ms, output_peak_ms, ..Client::default() }
+        Client {
+            id,
+            token,
+            fd: -1,
+            created_ms: now_ms,
+            active_ms: now_ms,
+            output_peak_ms: now_ms,
+            ..Client::default()
+        }
     }
 
     /// Whether at least one of the flags is set.
@@ -380,13 +396,13 @@ impl Client {
                     | Blocked::Waits(_)
                     | Blocked::Woken(_)
                     | Blocked::Shutdown
-                    | Blocked::OnOwner
+                    | Blocked::OnUpstream
             )
         )
     }
 
     /// Returns the client's blocked command ([`Blocked::Waits`] or [`Blocked::Woken`]).
-    pub fn kept_command(&self) -> Option<&KeptCommand> {
+    pub fn blocked_command(&self) -> Option<&BlockedCommand> {
         match &self.blocked {
             Some(Blocked::Waits(kept) | Blocked::Woken(kept)) => Some(kept),
             Some(
@@ -395,7 +411,7 @@ impl Client {
                 | Blocked::Migration
                 | Blocked::Shutdown
                 | Blocked::Forwarded
-                | Blocked::OnOwner
+                | Blocked::OnUpstream
                 | Blocked::Draining
                 | Blocked::Script,
             )
@@ -405,20 +421,19 @@ impl Client {
 
     /// Whether a command waits for the reports of all nodes. It works in any role of this node.
     pub fn awaits_view(&self) -> bool {
-        self.kept_command().is_some_and(|kept| kept.awaited == Awaited::View)
+        self.blocked_command().is_some_and(|kept| kept.awaited == Awaited::View)
     }
 
+    /// Whether the client is blocked in a module's query ([`Awaited::Query`]).
     pub fn is_in_query(&self) -> bool {
-        self.kept_command().is_some_and(|kept| kept.awaited == Awaited::Query)
+        self.blocked_command().is_some_and(|kept| kept.awaited == Awaited::Query)
     }
 
-    /// The protocol that shapes the replies of queries. GLIDE speaks RESP3, but expects the arrays
-    /// of Valkey's module.
+    /// Returns the protocol that determines the shape of search replies. GLIDE speaks RESP3, but
+    /// expects the arrays that Valkey's search module returns.
     pub fn query_protocol(&self) -> Protocol {
-        match self.lib_name.as_ref().is_some_and(|name| name.starts_with(b"Glide")) {
-            true => Protocol::Resp2,
-            false => self.reply.protocol,
-        }
+        let is_glide = self.lib_name.as_ref().is_some_and(|name| name.starts_with(b"Glide"));
+        if is_glide { Protocol::Resp2 } else { self.reply.protocol }
     }
 
     /// Returns the protocol version for push messages to this client.
@@ -472,6 +487,7 @@ impl Client {
         if keyspace.is_watch_dirty(watcher) {
             return;
         }
+
         let before = keyspace.watched_keys(watcher);
         keyspace.watch(self.db, key, watcher);
         if keyspace.watched_keys(watcher) > before {
@@ -490,7 +506,8 @@ impl Client {
     }
 
     pub fn unwatch(&mut self, keyspace: &mut Keyspace) {
-        (self.watched_bytes, self.watched_slot) = (0, None);
+        self.watched_bytes = 0;
+        self.watched_slot = None;
         keyspace.unwatch_all(WatcherId(self.id.0));
     }
 
@@ -509,6 +526,6 @@ impl Client {
             + self.subscription_bytes
             + self.transaction.as_ref().map_or(0, |open| open.queue.heap_bytes())
             + self.tracking_bytes
-            + self.kept_command().map_or(0, KeptCommand::memory)
+            + self.blocked_command().map_or(0, BlockedCommand::memory)
     }
 }

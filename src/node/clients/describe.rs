@@ -8,12 +8,12 @@ use base::resp::Protocol;
 use storage::keyspace::Keyspace;
 use storage::keyspace::watched::WatcherId;
 
-use super::client::{Client, ClientFlags, KeptCommand};
-use super::{Clients, Env};
+use super::client::{BlockedCommand, Client, ClientFlags};
+use super::{Clients, ClientsEnv};
 
 impl Clients {
     /// Like [`Clients::describe`], but obeys `hide-user-data-from-log`.
-    pub fn describe_for_log(&self, env: &Env<'_>, client: &Client) -> String {
+    pub fn describe_for_log(&self, env: &ClientsEnv<'_>, client: &Client) -> String {
         let shown = |field: &str| match field.split_once('=') {
             Some((name @ ("name" | "user"), value)) => {
                 format!("{name}={}", redact::text_for_log(value.as_bytes()))
@@ -24,15 +24,17 @@ impl Clients {
     }
 
     /// Returns the line for a client, without a line end.
-    pub fn describe(&self, env: &Env<'_>, client: &Client) -> String {
+    pub fn describe(&self, env: &ClientsEnv<'_>, client: &Client) -> String {
         let now_ms = env.now.ms();
         let seconds = |since_ms: u64| now_ms.saturating_sub(since_ms) / 1000;
-        let text = |bytes: &Option<Box<[u8]>>| {
+        let to_text = |bytes: &Option<Box<[u8]>>| {
             String::from_utf8_lossy(bytes.as_deref().unwrap_or_default()).into_owned()
         };
+        // The last chunk of the output corresponds to Redis's static reply buffer.
         let (used, room) = client.reply.output.tail_size();
         let queued = client.transaction.as_ref();
         let subscribed = self.pubsub_of(client).counts(client.token);
+
         let mut line = format!(
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} \
              ssub={}",
@@ -40,7 +42,7 @@ impl Clients {
             client.peer,
             client.local,
             client.fd,
-            text(&client.name),
+            to_text(&client.name),
             seconds(client.created_ms),
             seconds(client.active_ms),
             client.flag_letters(env.keyspace),
@@ -49,6 +51,7 @@ impl Clients {
             subscribed.patterns,
             subscribed.shard_channels,
         );
+
         let command = client.last_command.map_or("NULL", |id| env.command_names[id.0 as usize]);
         // Writing into a String cannot fail.
         let _ = write!(
@@ -59,7 +62,7 @@ impl Clients {
             queued.map_or(-1, |open| open.queue.iter().len() as i64),
             client.query.used,
             client.query.free,
-            client.query.args + client.kept_command().map_or(0, KeptCommand::memory),
+            client.query.args + client.blocked_command().map_or(0, BlockedCommand::memory),
             queued.map_or(0, |open| open.queue.heap_bytes()),
             client.output_peak,
             client.reply.output.chunks(),
@@ -69,9 +72,10 @@ impl Clients {
             String::from_utf8_lossy(client.user_name(env.acl)),
             client.redirect_number(),
             if client.reply.protocol == Protocol::Resp3 { 3 } else { 2 },
-            text(&client.lib_name),
-            text(&client.lib_ver),
+            to_text(&client.lib_name),
+            to_text(&client.lib_ver),
         );
+
         // Valkey and Redis 8 have `watch` and `capa` earlier in the line. Here, the fields of Redis
         // 7.2 keep their positions.
         let _ = write!(
@@ -92,7 +96,8 @@ impl Client {
     pub fn flag_letters(&self, keyspace: &Keyspace) -> String {
         // The flag `d` depends on the watched keys, which the running command does not declare.
         #[cfg(debug_assertions)]
-        let _any_key = storage::keyspace::audit::Scope::unlimited();
+        let _any_key = storage::keyspace::audit::AuditScope::unlimited();
+
         let tracking = self.tracking.as_deref();
         let letters = [
             (self.is(ClientFlags::REPLICA), 'S'),
@@ -115,6 +120,7 @@ impl Client {
             (self.is(ClientFlags::IMPORTER), 'i'),
             (self.is(ClientFlags::EXPORTER), 'E'),
         ];
+
         let set: String = letters.iter().filter(|(on, _)| *on).map(|(_, letter)| *letter).collect();
         if set.is_empty() { "N".into() } else { set }
     }

@@ -1,13 +1,15 @@
-//! Holds a push message back until the changes that it reveals are committed (`durability/mod.rs`).
-//! The node still sends the output before the first held message. Otherwise a subscriber with a
-//! steady flow of new messages would never receive anything.
+//! Holds push messages back until the changes that they reveal are committed (`durability/mod.rs`).
+//!
+//! The output that precedes the first held message is still sent. Otherwise a subscriber with a
+//! steady stream of new messages would never receive anything. A `turn` here is the sequence number
+//! of an event-loop iteration.
 
 use std::collections::VecDeque;
 
-/// The places in the output of one client at which the node may have to stop sending.
+/// The positions in a client's output at which sending may have to stop.
 #[derive(Debug, Default)]
 pub struct HeldMessages {
-    /// The places, in the order of the output. Their turns increase.
+    /// The stops in output order, which is also the order of their turns.
     stops: VecDeque<Stop>,
     /// The number of bytes that were sent so far. This is the position of the next byte to send.
     sent: usize,

@@ -1,5 +1,9 @@
 //! The limits of clients: `client-output-buffer-limit`, `maxmemory-clients`, `timeout`, and the
 //! size of the reply buffer. `memory/` also evicts clients here, when the whole process is full.
+//!
+//! A client's output consists of the *reply buffer*, which is being filled, and of the full
+//! (*sealed*) chunks before it. These correspond to Redis's static buffer and reply list. A client
+//! that is *taken out* has been removed from [`Clients`] temporarily, as the running client is.
 
 use base::alloc;
 use base::limits::{
@@ -8,7 +12,7 @@ use base::limits::{
 use base::resp::Overflow;
 
 use super::client::{Blocked, ClientFlags};
-use super::{Client, Clients, CloseReason, Env};
+use super::{Client, Clients, ClientsEnv, CloseReason};
 use crate::config::{Config, OutputClass, OutputLimit};
 
 /// Below this `maxmemory-clients`, no client could connect to raise the limit (Redis:
@@ -16,26 +20,26 @@ use crate::config::{Config, OutputClass, OutputLimit};
 const CLIENTS_BYTES_MIN: usize = 128 * 1024;
 
 /// Measures a client, in bytes. 0 protects the client from eviction.
-pub type Size = fn(&Client) -> usize;
+pub type ClientSizeFn = fn(&Client) -> usize;
 
 /// Which clients are evicted first.
 #[derive(Clone, Copy)]
 pub enum Victims {
-    Largest(Size),
-    /// In a flood, all clients have similar sizes, and old clients are most likely not a part of
-    /// it.
-    Newest(Size),
+    Largest(ClientSizeFn),
+    /// For floods, in which all clients have similar sizes and the old ones are probably not
+    /// involved.
+    Newest(ClientSizeFn),
 }
 
 /// The result of [`Client::fit_reply_buffer`].
-pub enum Fit {
+pub enum BufferFit {
     Kept,
     Shrunk,
     Grown,
 }
 
 impl Client {
-    /// A quick test that is false for most clients.
+    /// A cheap check that rules out most clients before the output limits are evaluated.
     #[inline]
     pub fn may_exceed_output_limits(&self) -> bool {
         let is_ordinary = self.is(ClientFlags::AUTHENTICATED) && !self.is(ClientFlags::REPLICA);
@@ -58,8 +62,9 @@ impl Client {
 
     /// Whether the output exceeds the limit of the client's class. As in Redis, the reply buffer
     /// does not count.
-    pub(super) fn exceeds_class_limit(&mut self, env: &Env<'_>) -> bool {
-        // The entry applies the limit to each client of a link.
+    pub(super) fn exceeds_class_limit(&mut self, env: &ClientsEnv<'_>) -> bool {
+        // A link from a proxy node carries the replies of many clients, and that node enforces the
+        // limit on each of them.
         if self.is(ClientFlags::FORWARDED) && !self.reply.is_subscriber {
             return false;
         }
@@ -73,7 +78,7 @@ impl Client {
     pub fn output_bytes_max(&self, config: &Config) -> Option<u64> {
         let hard_bytes = config.client_output_buffer_limit[self.output_class()].hard_bytes;
         // A limit below the size of the reply buffer has no effect.
-        (hard_bytes > 0).then(|| hard_bytes.max(REPLY_CHUNK_BYTES as u64))
+        if hard_bytes > 0 { Some(hard_bytes.max(REPLY_CHUNK_BYTES as u64)) } else { None }
     }
 
     /// The class of output buffer limits (Redis: getClientType).
@@ -111,27 +116,30 @@ impl Client {
 
     /// Halves the reply buffer if less than half was used, and doubles it if it was full (Redis:
     /// clientsCronResizeOutputBuffer). An idle client also loses the smallest buffer.
-    pub fn fit_reply_buffer(&mut self, now_ms: u64, peak_reset_ms: Option<u64>) -> Fit {
+    pub fn fit_reply_buffer(&mut self, now_ms: u64, peak_reset_ms: Option<u64>) -> BufferFit {
         let (used, capacity) = self.reply.output.tail_size();
         if capacity <= REPLY_MIN_BYTES && self.is_idle(now_ms) && self.reply.output.pending() == 0 {
             self.reply.output.clear();
             self.output_peak = 0;
-            return Fit::Kept;
+            return BufferFit::Kept;
         }
+
         self.reply.output.fit_queue();
         let smaller = (capacity / 2).max(REPLY_MIN_BYTES);
         let larger = (capacity * 2).min(REPLY_CHUNK_BYTES);
         let fit = if used == 0 && self.output_peak < smaller && smaller < capacity {
             self.reply.output.resize_tail(smaller);
-            Fit::Shrunk
+            BufferFit::Shrunk
         } else if used == 0 && self.output_peak >= capacity && capacity < larger {
             self.reply.output.resize_tail(larger);
-            Fit::Grown
+            BufferFit::Grown
         } else {
-            Fit::Kept
+            BufferFit::Kept
         };
+
         if peak_reset_ms.is_some_and(|ms| now_ms.saturating_sub(self.output_peak_ms) > ms) {
-            (self.output_peak, self.output_peak_ms) = (used, now_ms);
+            self.output_peak = used;
+            self.output_peak_ms = now_ms;
         }
         fit
     }
@@ -152,37 +160,40 @@ impl Clients {
     }
 
     /// Closes a client whose output is over its limit (Redis:
-    /// closeClientOnOutputBufferLimitReached). The output of a replica is in the log, so
-    /// replication must judge a replica, and call [`Clients::close_over_output_limit`]. A slot
-    /// migration applies the limit of replicas to its own link.
-    pub fn check_output_limits(&mut self, env: &Env<'_>, token: usize) {
+    /// `closeClientOnOutputBufferLimitReached`).
+    ///
+    /// A replica's output is in the log, so the replication code checks replicas itself and calls
+    /// [`Clients::close_over_output_limit`]. A slot migration applies the replica limit to its own
+    /// link.
+    pub fn check_output_limits(&mut self, env: &ClientsEnv<'_>, token: usize) {
         if let Some(mut client) = self.take(token) {
             self.check_output(env, &mut client);
             self.put_back(client);
         }
     }
 
-    fn check_output(&mut self, env: &Env<'_>, client: &mut Client) {
-        let is_over_before_login = !client.is(ClientFlags::AUTHENTICATED)
+    /// Like [`Clients::check_output_limits`], for a client that is taken out.
+    fn check_output(&mut self, env: &ClientsEnv<'_>, client: &mut Client) {
+        let is_over_before_auth = !client.is(ClientFlags::AUTHENTICATED)
             && client.reply.output.pending() > UNAUTHENTICATED_OUTPUT_BYTES_MAX;
         if client.reply.overflow.is_some()
-            || !client.is(ClientFlags::REPLICA | ClientFlags::EXPORTER)
-                && (client.exceeds_class_limit(env) || is_over_before_login)
+            || (!client.is(ClientFlags::REPLICA | ClientFlags::EXPORTER)
+                && (client.exceeds_class_limit(env) || is_over_before_auth))
         {
             self.close_over_output_limit(env, client);
         }
     }
 
-    /// `client` is taken out.
+    /// Schedules `client`, which must be taken out of the table, to be closed.
     #[cold]
-    pub fn close_over_output_limit(&mut self, env: &Env<'_>, client: &mut Client) {
+    pub fn close_over_output_limit(&mut self, env: &ClientsEnv<'_>, client: &mut Client) {
         if client.is(ClientFlags::CLOSE_ASAP) {
             return;
         }
         client.flags |= ClientFlags::CLOSE_ASAP;
         if client.reply.overflow == Some(Overflow::Memory) {
             self.evict_client(env, client);
-            // The memory is freed at once, because the next request of this turn may need it.
+            // Free the memory now, because the next request in this iteration may need it.
             client.reply.output.clear();
             let _unmapped = alloc::take_freed();
         } else {
@@ -223,7 +234,7 @@ impl Clients {
     /// client has too much output, it is closed first.
     pub fn enforce_maxmemory_clients(
         &mut self,
-        env: &Env<'_>,
+        env: &ClientsEnv<'_>,
         maxmemory_bytes: u64,
         mut running: Option<&mut Client>,
     ) {
@@ -231,7 +242,9 @@ impl Clients {
             self.check_output(env, client);
             client.recount(&mut self.counted_bytes);
         }
+
         let limit = match env.config.maxmemory_clients {
+            // A negative value is a percentage of `maxmemory`.
             percent @ ..0 => {
                 (u128::from(maxmemory_bytes) * u128::from(percent.unsigned_abs()) / 100) as usize
             }
@@ -246,7 +259,7 @@ impl Clients {
     /// Evicts clients until they free `excess` bytes together. Returns their size.
     pub fn evict(
         &mut self,
-        env: &Env<'_>,
+        env: &ClientsEnv<'_>,
         excess: usize,
         victims: Victims,
         mut running: Option<&mut Client>,
@@ -254,12 +267,16 @@ impl Clients {
         if excess == 0 {
             return 0;
         }
+
         let (Victims::Largest(size) | Victims::Newest(size)) = victims;
         let sizes = self.in_order(running.as_deref()).map(|client| (size(client), client.token));
         let mut candidates: Vec<_> = sizes.filter(|&(bytes, _)| bytes > 0).collect();
         if let Victims::Largest(_) = victims {
             candidates.sort_unstable();
         }
+
+        // Victims are popped from the end, which has the largest or, if unsorted, the newest
+        // client.
         let mut freed = 0;
         while freed < excess
             && let Some((bytes, token)) = candidates.pop()
@@ -276,8 +293,8 @@ impl Clients {
         freed
     }
 
-    /// `client` is taken out.
-    pub fn evict_client(&mut self, env: &Env<'_>, client: &mut Client) {
+    /// Evicts `client`, which must be taken out of the table.
+    pub fn evict_client(&mut self, env: &ClientsEnv<'_>, client: &mut Client) {
         log::info!("Evicting client: {}", self.describe_for_log(env, client));
         client.flags |= ClientFlags::CLOSE_ASAP;
         self.closed.push((client.id, CloseReason::Evicted));

@@ -1,5 +1,7 @@
-//! A client that is a link of another node (`forward/`). It has logged in as that node, and acts
-//! as the user of each section in turn.
+//! The state of a client that is a *link*: a connection over which another node (the *proxy node*)
+//! forwards its clients' requests ([`crate::proxy`]). It authenticates as that node. The requests
+//! of each client (a *per-node batch*) follow a CLIENT FORWARD *header*, which names the user to
+//! impersonate.
 
 use base::resp::Error;
 
@@ -8,56 +10,66 @@ use super::client::ClientFlags;
 use crate::acl::{Acl, UserId};
 use crate::config::Config;
 
+/// The state of a link. Every header resets all fields except `node_user`.
 #[derive(Debug)]
-pub struct Link {
-    /// The user with which the other node has logged in.
-    login: UserId,
-    /// The address of the client whose requests run.
+pub struct ProxyLink {
+    /// The user as which the proxy node authenticated.
+    node_user: UserId,
+    /// The address of the client whose requests are running.
     address: String,
-    pub verdict: Verdict,
-    /// The digest of the slots that the entry expects on this node.
+    pub verdict: BatchVerdict,
+    /// The digest of the slots that the proxy node expects this node to serve.
     pub slots: Option<i64>,
-    /// Whether the entry has sent the scripts that it has.
+    /// Whether the header included all the scripts that the proxy node has.
     pub has_scripts: bool,
-    /// The section is full when the link has had this much output, in bytes.
+    /// The per-node batch is cut short once the link's total output exceeds this many bytes.
     pub output_max: u64,
 }
 
-/// What happens to the remaining requests of a section.
+/// What happens to the remaining requests of a per-node batch.
 #[derive(Debug)]
-pub enum Verdict {
+pub enum BatchVerdict {
     Runs,
-    /// The entry sends them again.
+    /// They are refused, and the proxy node resends them.
     Refused,
+    /// They fail with this error.
     Denied(Error),
 }
 
 impl Client {
     /// Whether the client may act as any user.
     pub fn may_be_link(&self, acl: &Acl, config: &Config) -> bool {
-        acl.may_forward(self.link.as_ref().map_or(self.user, |link| link.login), config)
+        acl.may_forward(self.link.as_ref().map_or(self.user, |link| link.node_user), config)
     }
 
-    /// Begins a section. The client that it acts for is never local, even if the link is.
-    pub fn act_as(&mut self, acl: &Acl, user: Result<UserId, Error>, address: &str) -> &mut Link {
-        let login = self.link.as_ref().map_or(self.user, |link| link.login);
+    /// Starts a per-node batch. The impersonated client never counts as local, even if the link is.
+    pub fn act_as(
+        &mut self,
+        acl: &Acl,
+        user: Result<UserId, Error>,
+        address: &str,
+    ) -> &mut ProxyLink {
+        let node_user = self.link.as_ref().map_or(self.user, |link| link.node_user);
         self.flags -= ClientFlags::LOOPBACK | ClientFlags::UNIX_SOCKET;
         self.flags |= ClientFlags::FORWARDED | ClientFlags::NO_EVICT;
-        self.log_in(acl, *user.as_ref().unwrap_or(&UserId::NOBODY));
+        self.authenticate_as(acl, *user.as_ref().unwrap_or(&UserId::NOBODY));
+
         let link = self.link.get_or_insert_with(|| {
             self.name = Some(b"forwarding-link"[..].into());
-            let (address, verdict) = (String::new(), Verdict::Runs);
-            Box::new(Link {
-                login,
-                address,
-                verdict,
+            Box::new(ProxyLink {
+                node_user,
+                address: String::new(),
+                verdict: BatchVerdict::Runs,
                 slots: None,
                 has_scripts: false,
                 output_max: 0,
             })
         });
         address.clone_into(&mut link.address);
-        link.verdict = user.map_or_else(Verdict::Denied, |_| Verdict::Runs);
+        link.verdict = match user {
+            Ok(_) => BatchVerdict::Runs,
+            Err(error) => BatchVerdict::Denied(error),
+        };
         link
     }
 
@@ -66,10 +78,12 @@ impl Client {
         self.link.as_ref().map_or(&self.peer, |link| &link.address)
     }
 
-    /// Follows a change of the users. Returns false if the link must be closed. Otherwise a deleted
-    /// user loses only the rest of its section, because the link serves other clients, too.
+    /// Updates the link after users have changed. Returns false if it must be closed. If only the
+    /// impersonated user was deleted, just the rest of its per-node batch fails, because the link
+    /// serves other clients too.
     pub(super) fn renew_link(&mut self, acl: &Acl, config: &Config) -> bool {
-        self.log_in(acl, if acl.get(self.user).is_some() { self.user } else { UserId::NOBODY });
+        let user = if acl.get(self.user).is_some() { self.user } else { UserId::NOBODY };
+        self.authenticate_as(acl, user);
         self.may_be_link(acl, config)
     }
 }

@@ -2,30 +2,31 @@
 //! that refers to clients: subscriptions, tracked keys, deadlines, pauses and sums of memory.
 //!
 //! - A client has an ID, which is never reused, and a token, which is its index in the tables.
-//! - The client whose command runs is taken out of the table, so that the handler can borrow the
-//!   other clients. Functions get this client as `running`. Push messages for the running client
-//!   follow its reply.
-//! - This folder closes no connection. It reports the clients to close ([`Clients::take_closed`]).
-//! - A client is in a list for writing exactly while it has the flag of this list.
+//! - The client whose command is running is taken out of the table, so that the handler can borrow
+//!   the other clients. Functions receive it as `running`. Push messages for the running client are
+//!   sent after its reply.
+//! - This module never closes a connection. It only reports which clients must be closed
+//!   ([`Clients::take_closed`]).
+//! - A client is in a write list if and only if it has that list's flag.
 //!
 //! | file | contents |
 //! |---|---|
-//! | `client` | the record of one client |
-//! | `limits` | `client-output-buffer-limit`, `maxmemory-clients`, `timeout`, sizes of buffers |
-//! | `login` | the user of a client, and what happens when users change |
-//! | `link` | a connection of another node that acts for the clients of its standalone port |
-//! | `preauth` | the memory budget of connections that have not logged in |
+//! | `client` | the state of one client |
+//! | `limits` | `client-output-buffer-limit`, `maxmemory-clients`, `timeout`, buffer sizes |
+//! | `auth` | a client's user, and what happens when users change |
+//! | `link` | a connection from a proxy node, which acts on behalf of that node's clients |
+//! | `preauth` | the memory budget for unauthenticated connections |
 //! | `pause` | CLIENT PAUSE, and pauses for a failover or a shutdown |
 //! | `pubsub`, `tracking` | subscriptions and messages; client-side caching |
-//! | `held_messages` | the places in an output at which a message waits for the commit point |
-//! | `describe` | the line of CLIENT LIST |
+//! | `held_messages` | the output positions at which a message waits for a commit |
+//! | `describe` | the CLIENT LIST line |
 
+mod auth;
 pub mod client;
 mod describe;
 pub mod held_messages;
 pub mod limits;
 pub mod link;
-mod login;
 pub mod pause;
 pub mod preauth;
 pub mod pubsub;
@@ -56,9 +57,9 @@ const VISITED_PER_RUN_MIN: usize = 5;
 /// Up to this number of clients, [`Clients::memory`] measures all of them.
 const MEASURED_MAX: usize = 32;
 
-/// What the clients read from the rest of the node.
+/// The parts of the node that operations on clients need to read.
 #[derive(Clone, Copy)]
-pub struct Env<'a> {
+pub struct ClientsEnv<'a> {
     pub config: &'a Config,
     pub acl: &'a Acl,
     pub keyspace: &'a Keyspace,
@@ -73,15 +74,15 @@ pub enum CloseReason {
     OutputLimit,
     /// The node needs the client's memory.
     Evicted,
-    /// The client's user was deleted, or has lost rights.
-    Rights,
+    /// The client's user was deleted or has lost permissions.
+    PermissionsRevoked,
 }
 
-/// A list of clients whose output is sent at the end of the turn.
+/// A list of clients whose output is flushed at the end of the event-loop iteration.
 #[derive(Clone, Copy, Debug)]
 pub enum WriteList {
     Replies,
-    /// Clients that have only push messages. Their writes may wait for some turns.
+    /// Clients that have only push messages. Their writes may be delayed for a few iterations.
     Pushes,
 }
 
@@ -98,16 +99,19 @@ impl WriteList {
 /// The clients by token. `None` is a client that is taken out.
 type Slots = Slab<Option<Box<Client>>>;
 
+/// All clients of a node.
 #[derive(Default)]
 pub struct Clients {
     slots: Slots,
+    /// The token of each client. IDs only grow, so this is also the order of connection.
     tokens: BTreeMap<ClientId, usize>,
     last_id: u64,
     /// The tokens in each [`WriteList`].
     write_lists: [Vec<usize>; 2],
+    /// The clients that must be closed, until [`Clients::take_closed`] is called.
     closed: Vec<(ClientId, CloseReason)>,
     monitors: Vec<ClientId>,
-    /// The tokens of the links that get all keyspace events.
+    /// The tokens of the links from proxy nodes that get all keyspace events.
     feeds: Vec<u32>,
     /// The deadlines of waiting commands.
     deadlines: BTreeSet<(u64, ClientId)>,
@@ -122,7 +126,7 @@ pub struct Clients {
     reply_limits: Arc<ReplyLimits>,
     /// An empty transaction that has kept its memory for the next MULTI.
     spare_transaction: Option<Box<Transaction>>,
-    /// The client that the cron visited last. 0 if the next run begins a round over all clients.
+    /// The client that the cron visited last, or 0 if the next run starts a new pass.
     last_visited: ClientId,
     /// The sum of `Client::visited_bytes`.
     visited_bytes: usize,
@@ -136,7 +140,8 @@ impl Clients {
     pub fn add(&mut self, now_ms: u64) -> usize {
         self.last_id += 1;
         let entry = self.slots.vacant_entry();
-        let (id, token) = (ClientId(self.last_id), entry.key());
+        let id = ClientId(self.last_id);
+        let token = entry.key();
         let mut client = Box::new(Client::new(id, token, now_ms));
         client.reply.limits = Some(Arc::clone(&self.reply_limits));
         entry.insert(Some(client));
@@ -152,6 +157,7 @@ impl Clients {
             keyspace.stop_waiting(WaiterId(client.id.0));
             self.remove_deadline(client.id, kept.alarm());
         }
+
         self.counted_bytes = self.counted_bytes.saturating_sub(client.counted_bytes);
         self.visited_bytes -= client.visited_bytes;
         self.blocked -= usize::from(client.is_blocked());
@@ -227,8 +233,8 @@ impl Clients {
         self.slots.shrink_to_fit();
     }
 
-    /// Returns the memory of all clients in bytes. With many clients, the figure for each client is
-    /// from the last visit of the cron, as in Redis.
+    /// Returns the memory of all clients in bytes. With many clients, this uses the value that the
+    /// cron last measured for each, as Redis does.
     pub fn memory(&self, running: Option<&Client>) -> usize {
         match self.len() {
             ..=MEASURED_MAX => self.in_order(running).map(Client::memory).sum(),
@@ -315,14 +321,15 @@ impl Clients {
     /// Keeps the memory of an ended transaction for the next one.
     pub fn recycle_transaction(&mut self, mut ended: Box<Transaction>) {
         ended.queue.clear();
-        (ended.flags, ended.db) = (0, None);
+        ended.flags = 0;
+        ended.db = None;
         self.spare_transaction = Some(ended);
     }
 }
 
-/// Output that waits for the end of the turn.
+/// Output that is flushed at the end of the event-loop iteration.
 impl Clients {
-    /// If a client has unsent output, lists it for the write at the end of the turn.
+    /// Schedules a client for writing, if it has unsent output.
     #[inline]
     pub fn list_for_writing(&mut self, token: usize) {
         if let Some(Some(client)) = self.slots.get_mut(token)
@@ -353,7 +360,7 @@ impl Clients {
         self.write_lists.iter().any(|list| !list.is_empty())
     }
 
-    /// Whether push messages wait, and no receiver has much unsent output.
+    /// Returns true if push messages are pending, but no receiver has much unsent output.
     #[inline]
     pub fn has_few_pushes(&self) -> bool {
         let tokens = &self.write_lists[WriteList::Pushes as usize];
@@ -376,7 +383,7 @@ impl Clients {
         }
     }
 
-    /// The link gets the limits of a subscriber.
+    /// Starts sending all keyspace events to a proxy link, which gets a subscriber's output limits.
     pub fn start_feed(&mut self, client: &mut Client) {
         if !self.feeds.contains(&(client.token as u32)) {
             self.feeds.push(client.token as u32);
@@ -399,7 +406,7 @@ impl Clients {
     }
 
     /// Sends an encoded line to all clients that run MONITOR.
-    pub fn show_to_monitors(&mut self, env: &Env<'_>, running: &mut Client, line: &[u8]) {
+    pub fn show_to_monitors(&mut self, env: &ClientsEnv<'_>, running: &mut Client, line: &[u8]) {
         for index in 0..self.monitors.len() {
             let id = self.monitors[index];
             if id == running.id {
@@ -418,6 +425,7 @@ impl Clients {
     }
 }
 
+/// Adds a client to [`WriteList::Replies`], unless it is already there.
 #[inline]
 fn list_replies(write_lists: &mut [Vec<usize>; 2], client: &mut Client) {
     if !client.is(ClientFlags::PENDING_WRITE) {
@@ -452,13 +460,14 @@ impl Clients {
     }
 }
 
-/// The rounds of the cron, which visits each client about once a second.
+/// The client cron, which visits each client about once a second.
 impl Clients {
     /// Returns the IDs and tokens for this run. Call `end_visits` after the visits.
     pub fn begin_visits(&mut self, hz: u32) -> Vec<(ClientId, usize)> {
         let count = (self.len() / hz as usize).max(VISITED_PER_RUN_MIN);
         let next = self.tokens.range((Excluded(self.last_visited), Unbounded)).take(count);
         let visited: Vec<_> = next.map(|(&id, &token)| (id, token)).collect();
+        // Fewer than `count` clients means that the pass is complete, so the next run starts over.
         self.last_visited = visited.get(count - 1).map_or(ClientId(0), |&(id, _)| id);
         visited
     }
@@ -475,7 +484,7 @@ impl Clients {
         if self.last_visited == ClientId(0) {
             debug_assert_eq!(
                 self.blocked,
-                self.in_order(None).filter(|it| it.is_blocked()).count()
+                self.in_order(None).filter(|client| client.is_blocked()).count()
             );
         }
     }
@@ -486,7 +495,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_figures_of_many_clients_follow_visits_and_removals() {
+    fn the_totals_of_many_clients_follow_visits_and_removals() {
         let (mut clients, mut keyspace) = (Clients::default(), Keyspace::new(1, false));
         let tokens: Vec<_> = (0..100).map(|_| clients.add(0)).collect();
         for id in [1, 2, 2, 3] {

@@ -94,9 +94,10 @@ impl Pause {
         self.pauses[PauseBy::Failover as usize].is_some()
     }
 
-    /// Whether the log must not grow. The pause of a slot migration concerns only clients. So two
-    /// nodes can send slots to each other.
+    /// Returns true if the log must not grow. A slot migration's pause applies only to ordinary
+    /// clients, so that two nodes can migrate slots to each other at the same time.
     pub fn freezes_log(&self) -> bool {
+        // `Migration` is the last origin, so this covers all others.
         self.pauses[..PauseBy::Migration as usize].iter().any(Option::is_some)
     }
 

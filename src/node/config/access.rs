@@ -1,20 +1,20 @@
-//! Who may use the client port and the cluster bus, as far as the directives decide that. The
-//! password and the secret can each have an old value besides the new one, so that a rolling update
-//! can change them.
+//! Who may use the client port and the cluster bus, as far as directives decide that. The password
+//! and the secret can each have an old value next to the new one, so that they can be rotated in a
+//! rolling update.
 
 use super::Config;
 
-/// The old value that says that there was no password, or no secret. An empty text cannot say this,
-/// because CONFIG GET shows an unset directive as an empty text.
+/// The old value that means "there was no password or secret". An empty string cannot express this,
+/// because CONFIG GET shows an unset directive that way.
 pub(super) const NO_VALUE: &[u8] = b"none";
 
-/// Why a node with seeds cannot have a password.
+/// Why a node with `cluster-seeds` and an unauthenticated cluster bus cannot have a password.
 pub const OPEN_BUS: &str = "with cluster-seeds and a password, the cluster bus must be \
     closed, because anybody who reaches it could join, and get the password and the keys. Set \
     cluster-secret or tls-cluster. If only the nodes can reach the bus, set \
     cluster-allow-open-bus to yes";
 
-/// The new value first. `None` stands for peers that have no value.
+/// Returns the accepted values, the new one first. `None` stands for peers that have no value.
 fn accepted<'a>(new: Option<&'a [u8]>, old: Option<&'a [u8]>) -> Vec<Option<&'a [u8]>> {
     let mut values = vec![new];
     values.extend(old.map(|old| (old != NO_VALUE).then_some(old)));
@@ -33,12 +33,12 @@ impl Config {
         accepted(self.cluster_secret.as_deref(), self.cluster_secret_old.as_deref())
     }
 
-    /// Whether the node has a bus that asks a peer for neither a secret nor a certificate.
+    /// Whether the node has a cluster bus that requires neither a secret nor a certificate.
     pub(crate) fn has_open_bus(&self) -> bool {
         self.has_bus() && !self.tls_cluster && self.accepted_secrets().contains(&None)
     }
 
-    /// Whether the client port must stay open to everybody, for the reason [`OPEN_BUS`].
+    /// Whether a password must be refused, for the reason given in [`OPEN_BUS`].
     pub fn forbids_password(&self) -> bool {
         self.has_open_bus() && !self.cluster_seeds.is_empty() && !self.cluster_allow_open_bus
     }

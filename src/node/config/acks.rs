@@ -3,7 +3,7 @@
 use consensus::shard::Acks;
 
 use super::Config;
-use super::setting::{Before, Message, Range, Rewrite, Setting, eq_ignore_case};
+use super::setting::{Before, Range, Rewrite, Setting, SettingError, eq_ignore_case};
 
 pub(super) const NO_MEMBERS: &str =
     "min-replicas-to-ack majority needs cluster-enabled yes, or failover-group";
@@ -11,7 +11,11 @@ pub(super) const NO_MEMBERS: &str =
 impl Setting for Acks {
     type Rule = Range;
 
-    fn parse(range: &Range, args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
+    fn allowed_values(range: &Range) -> String {
+        format!("`majority`, or an {}", range.describe())
+    }
+
+    fn parse(range: &Range, args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, SettingError> {
         if args.first().is_some_and(|word| eq_ignore_case("majority", word)) {
             return Ok(Acks::MAJORITY);
         }
@@ -28,7 +32,8 @@ impl Setting for Acks {
     }
 }
 
-/// A standalone server has no list of members, so it does not know what their majority is.
+/// Whether `majority` is configured on a standalone server, which has no fixed set of nodes of
+/// which to count a majority.
 pub(super) fn lacks_members(config: &Config) -> bool {
     config.min_replicas_to_ack.is_majority && !config.has_bus()
 }

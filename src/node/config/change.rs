@@ -1,16 +1,16 @@
-//! CONFIG SET and CONFIG GET. CONFIG SET changes all given directives or none. It reports the same
-//! errors as Redis.
+//! CONFIG SET and CONFIG GET. CONFIG SET is atomic: it changes either all of the given directives
+//! or none, and reports the same errors as Redis.
 
 use std::fmt;
 
 use super::directive::Source;
-use super::setting::Message;
-use super::{Apply, Config, Directive, Flags, Found, all_directives, lookup};
+use super::setting::SettingError;
+use super::{Apply, Config, Directive, Flags, FoundDirective, all_directives, lookup};
 
-/// The circumstances of a CONFIG SET. They decide which directives it may change.
+/// The circumstances of a CONFIG SET, which determine the directives that it may change.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Caller {
-    /// Whether a snapshot or an append-only file is being loaded.
+pub struct ConfigCaller {
+    /// Whether a snapshot or an AOF is being loaded.
     pub loading: bool,
     /// Whether the connection comes from this host.
     pub local: bool,
@@ -21,20 +21,20 @@ pub struct Caller {
 pub enum SetError {
     /// No directive has this name.
     Unknown(Vec<u8>),
-    /// The directive cannot change while a snapshot or an append-only file is being loaded.
+    /// The directive cannot change while a snapshot or an AOF is being loaded.
     Loading,
     /// The directive does not accept the value.
     Refused {
         /// The directive's name for the message.
         name: Vec<u8>,
         /// The reason, with Redis's text.
-        words: Message,
+        words: SettingError,
     },
 }
 
 impl SetError {
     /// Refuses a directive. Also used when the node cannot apply a change (see [`Apply::failure`]).
-    pub fn refused(name: impl AsRef<[u8]>, words: impl Into<Message>) -> Self {
+    pub fn refused(name: impl AsRef<[u8]>, words: impl Into<SettingError>) -> Self {
         SetError::Refused { name: name.as_ref().to_vec(), words: words.into() }
     }
 }
@@ -68,17 +68,18 @@ pub struct Reaction {
     pub name: &'static str,
 }
 
-/// A change that was made. The caller performs all reactions in order. If one fails, the caller
-/// undoes the change and performs the reactions again.
+/// A change that has been made. The caller must perform all reactions in order. If one fails, it
+/// undoes the change and performs the reactions again for the old values.
 #[derive(Debug)]
 #[must_use = "the reactions must be performed"]
-pub struct Change {
+pub struct ConfigChange {
     /// The actions that the node must perform, each once.
     pub reactions: Vec<Reaction>,
+    /// The configuration before the change, for [`ConfigChange::undo`].
     before: Box<Config>,
 }
 
-impl Change {
+impl ConfigChange {
     pub fn undo(self, config: &mut Config) {
         let refused = std::mem::replace(config, *self.before);
         config.dir.restore(&refused.dir);
@@ -98,28 +99,31 @@ pub(super) fn words(directive: &Directive, value: &[u8]) -> Vec<Vec<u8>> {
     if value.is_empty() {
         return Vec::new();
     }
-    value.split(|b| *b == b' ').map(<[u8]>::to_vec).collect()
+    value.split(|byte| *byte == b' ').map(<[u8]>::to_vec).collect()
 }
 
 impl Config {
-    /// CONFIG SET: changes all given directives, or none if one is refused.
+    /// Implements CONFIG SET: changes all given directives, or none if one is refused.
     pub fn set_many(
         &mut self,
         pairs: &[(&[u8], &[u8])],
-        caller: Caller,
-    ) -> Result<Change, SetError> {
+        caller: ConfigCaller,
+    ) -> Result<ConfigChange, SetError> {
         let found = self.settable(pairs, caller)?;
         self.dir.refresh();
+
         let mut candidate = self.clone();
         let reactions = candidate.change(&found, pairs).inspect_err(|_| {
             self.dir.restore(&candidate.dir);
         })?;
-        Ok(Change { reactions, before: Box::new(std::mem::replace(self, candidate)) })
+        Ok(ConfigChange { reactions, before: Box::new(std::mem::replace(self, candidate)) })
     }
 
+    /// Sets the directives in order and validates the result. Returns the actions that the changed
+    /// values need. After an error, `self` may be partly changed, so call this on a copy.
     fn change(
         &mut self,
-        found: &[Found],
+        found: &[FoundDirective],
         pairs: &[(&[u8], &[u8])],
     ) -> Result<Vec<Reaction>, SetError> {
         let mut reactions: Vec<Reaction> = Vec::new();
@@ -129,14 +133,15 @@ impl Config {
             let changed = found
                 .directive
                 .set(self, &args, Source::Set)
-                .map_err(|words| SetError::refused(found.name, words))?;
+                .map_err(|reason| SetError::refused(found.name, reason))?;
             if changed
                 && let Some(apply) = found.directive.apply
-                && reactions.iter().all(|r| r.apply != apply)
+                && reactions.iter().all(|reaction| reaction.apply != apply)
             {
                 reactions.push(Reaction { apply, name: found.name });
             }
         }
+
         self.normalize();
         if super::acks::lacks_members(self) {
             return Err(SetError::refused("min-replicas-to-ack", super::acks::NO_MEMBERS));
@@ -147,8 +152,13 @@ impl Config {
         }
     }
 
-    fn settable(&self, pairs: &[(&[u8], &[u8])], caller: Caller) -> Result<Vec<Found>, SetError> {
-        let mut all: Vec<Found> = Vec::with_capacity(pairs.len());
+    /// Looks up the directives, and checks that `caller` may change them.
+    fn settable(
+        &self,
+        pairs: &[(&[u8], &[u8])],
+        caller: ConfigCaller,
+    ) -> Result<Vec<FoundDirective>, SetError> {
+        let mut directives: Vec<FoundDirective> = Vec::with_capacity(pairs.len());
         for (name, _) in pairs {
             let found = lookup(name).ok_or_else(|| SetError::Unknown(name.to_vec()))?;
             let flags = found.directive.flags;
@@ -164,16 +174,16 @@ impl Config {
                 return Err(SetError::Loading);
             }
             // Redis treats a directive's name and its alias as two directives.
-            if all.iter().any(|earlier| earlier.name == found.name) {
+            if directives.iter().any(|earlier| earlier.name == found.name) {
                 return Err(SetError::refused(name, "duplicate parameter"));
             }
-            all.push(found);
+            directives.push(found);
         }
-        Ok(all)
+        Ok(directives)
     }
 
-    /// CONFIG GET: the names and values of all directives that match, each name once. `matches`
-    /// returns whether a pattern matches a name, ignoring case.
+    /// Implements CONFIG GET: returns the names and values of all matching directives, each name
+    /// once. `matches` tells whether a pattern matches a name, ignoring case.
     pub fn get_matching(
         &self,
         patterns: &[&[u8]],
@@ -185,6 +195,7 @@ impl Config {
                 shown.push((name.to_vec(), directive.get(self)));
             }
         };
+
         for pattern in patterns {
             if !pattern.iter().any(|b| matches!(b, b'[' | b'*' | b'?')) {
                 // The reply repeats an exact name as the client wrote it.
@@ -193,7 +204,9 @@ impl Config {
                 }
                 continue;
             }
-            let visible = all_directives().filter(|d| !d.flags.contains(Flags::HIDDEN));
+
+            let visible =
+                all_directives().filter(|directive| !directive.flags.contains(Flags::HIDDEN));
             for directive in visible {
                 let hides_alias = directive.flags.contains(Flags::HIDDEN_ALIAS);
                 let alias = if hides_alias { None } else { directive.alias };

@@ -1,10 +1,10 @@
-//! Directives whose value is one word of a fixed list, or a set of such words.
+//! Directives whose value is one word from a fixed list, or a set of such words.
 
 use std::borrow::Cow;
 
 use bitflags::Flags;
 
-use super::setting::{Before, Message, Rewrite, Setting, eq_ignore_case};
+use super::setting::{Before, Rewrite, Setting, SettingError, eq_ignore_case};
 
 /// A type whose values are written as words of a fixed list. If several words mean the same value,
 /// the first word is shown.
@@ -23,6 +23,8 @@ pub trait Choice: Copy + PartialEq + Sized + 'static {
     }
 }
 
+// Declares enums whose variants are written `Variant = "word" | "synonym"`, and implements `Choice`
+// and `Setting` for them.
 macro_rules! choices {
     ($($(#[$meta:meta])* $name:ident {
         $($(#[$doc:meta])* $variant:ident = $word:literal $(| $more:literal)*,)+
@@ -39,7 +41,11 @@ macro_rules! choices {
         impl Setting for $name {
             type Rule = ();
 
-            fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
+            fn allowed_values(_: &()) -> String {
+                format!("one of {}", quoted_words::<Self>())
+            }
+
+            fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, SettingError> {
                 let word = match args { [word] => Some(*word), _ => None };
                 word.and_then(Self::from_word).ok_or_else(one_of::<Self>)
             }
@@ -55,7 +61,13 @@ macro_rules! choices {
     )+};
 }
 
-fn one_of<C: Choice>() -> Message {
+fn quoted_words<C: Choice>() -> String {
+    let words: Vec<String> = C::WORDS.iter().map(|(word, _)| format!("`{word}`")).collect();
+    words.join(", ")
+}
+
+/// The error for an unknown word, which lists the accepted ones.
+fn one_of<C: Choice>() -> SettingError {
     let words: Vec<&str> = C::WORDS.iter().map(|(word, _)| *word).collect();
     Cow::Owned(format!("argument(s) must be one of the following: {}", words.join(", ")))
 }
@@ -137,7 +149,7 @@ choices! {
         /// No init system.
         No = "no",
     }
-    /// appendfsync: when the append-only file is synced to disk.
+    /// appendfsync: when the AOF is fsynced.
     AppendFsync {
         /// Once a second, in the background.
         Everysec = "everysec",
@@ -146,7 +158,7 @@ choices! {
         /// When the operating system decides.
         No = "no",
     }
-    /// rdb-family: the programs that files and DUMP payloads are written for.
+    /// rdb-family: the kind of server that files and DUMP payloads are written for.
     RdbFamily {
         Redis = "redis",
         Valkey = "valkey",
@@ -166,9 +178,9 @@ choices! {
         OnEmptyDb = "on-empty-db",
         /// Yes, into a second keyspace.
         Swapdb = "swapdb",
-        /// Yes, after the old keys are removed. This is the word of Redis 8.
+        /// Yes, after the old keys are removed. This is Redis 8's name for it.
         Flushdb = "flushdb",
-        /// The same, in the word of Valkey.
+        /// Valkey's name for `flushdb`.
         FlushBeforeLoad = "flush-before-load",
     }
     /// tls-auth-clients: whether clients need a certificate.
@@ -181,7 +193,7 @@ choices! {
     }
     /// tls-auth-clients-user: which field of a client's certificate contains the user name.
     TlsAuthClientsUser {
-        /// None. The client has the default user until it logs in.
+        /// None. The client is the default user until it authenticates.
         Off = "off",
         /// The common name of the subject.
         CommonName = "CN",
@@ -203,7 +215,7 @@ choices! {
         Resetchannels = "resetchannels",
     }
     /// sanitize-dump-payload: where a small set with a duplicate member is refused. All other
-    /// damage is always refused.
+    /// corruption is always refused.
     SanitizeDumpPayload {
         /// Nowhere.
         No = "no",
@@ -232,7 +244,8 @@ choices! {
     ClusterSaveBehavior {
         /// It exits, as Redis does.
         Sync = "sync",
-        /// It serves on and tries again, but gives no votes and makes no promises meanwhile.
+        /// It keeps serving and retries, but takes no part in elections meanwhile, because its
+        /// answers must be on disk first.
         BestEffort = "best-effort",
     }
     /// replica-keep-data: whether a replica keeps its data if the primary has lost its own.
@@ -247,7 +260,7 @@ choices! {
     PropagationErrorBehavior {
         /// The error is only counted.
         Ignore = "ignore",
-        /// The node stops if it is a read-only replica or loads its append-only file.
+        /// The node stops if it is a read-only replica or is loading its AOF.
         Panic = "panic",
         /// The node stops if it is a read-only replica.
         PanicOnReplicas = "panic-on-replicas",
@@ -299,7 +312,11 @@ impl Choice for ShutdownFlags {
 impl Setting for ShutdownFlags {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
+    fn allowed_values(_: &()) -> String {
+        format!("one or more of {}", quoted_words::<Self>())
+    }
+
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, SettingError> {
         let flags: Self = parse_words(args)?;
         if flags.contains(ShutdownFlags::SAVE | ShutdownFlags::NOSAVE) {
             return Err("shutdown options SAVE and NOSAVE can't be used simultaneously".into());
@@ -340,7 +357,11 @@ impl Choice for SlotMetrics {
 impl Setting for SlotMetrics {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
+    fn allowed_values(_: &()) -> String {
+        format!("one or more of {}", quoted_words::<Self>())
+    }
+
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, SettingError> {
         parse_words(args)
     }
 
@@ -354,7 +375,7 @@ impl Setting for SlotMetrics {
 }
 
 /// Parses a set of one or more words.
-fn parse_words<F: Choice + Flags>(args: &[&[u8]]) -> Result<F, Message> {
+fn parse_words<F: Choice + Flags>(args: &[&[u8]]) -> Result<F, SettingError> {
     if args.is_empty() {
         return Err(one_of::<F>());
     }
@@ -362,7 +383,7 @@ fn parse_words<F: Choice + Flags>(args: &[&[u8]]) -> Result<F, Message> {
     args.iter().try_fold(F::empty(), add).ok_or_else(one_of::<F>)
 }
 
-/// Shows a set by the word for the whole set, or else by the word of each member.
+/// Shows a set as the word for the whole set if there is one, or else as the words of its members.
 fn show_words<F: Choice + Flags>(flags: F) -> Vec<u8> {
     if F::WORDS.iter().any(|(_, named)| *named == flags) {
         return flags.word().into();

@@ -1,12 +1,12 @@
-//! `cluster-name`: the name of a deployment. Nodes with different names never talk.
+//! `cluster-name`: the name of a deployment. Nodes with different names never talk to each other.
 
-use super::setting::{Before, Message, Rewrite, Setting};
+use super::setting::{Before, Rewrite, Setting, SettingError};
 
 const NAME_BYTES_MAX: usize = 255;
-/// How CONFIG GET and CONFIG SET write an empty name beside another name.
+/// How CONFIG GET and CONFIG SET spell an empty name next to another name.
 const EMPTY: &str = "\"\"";
 
-/// `name` or `name other`. The second name lets a rolling update change the name.
+/// `name` or `name other`. The second name allows renaming a cluster in a rolling update.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterName {
     /// Empty if the deployment has no name.
@@ -15,7 +15,7 @@ pub struct ClusterName {
     pub other: Option<String>,
 }
 
-fn parse_name(word: &[u8]) -> Result<String, Message> {
+fn parse_name(word: &[u8]) -> Result<String, SettingError> {
     let is_valid = |b: &u8| b.is_ascii_alphanumeric() || b"-._/:".contains(b);
     if word == EMPTY.as_bytes() {
         Ok(String::new())
@@ -29,7 +29,11 @@ fn parse_name(word: &[u8]) -> Result<String, Message> {
 impl Setting for ClusterName {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
+    fn allowed_values(_: &()) -> String {
+        "one or two names".into()
+    }
+
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, SettingError> {
         match *args {
             [] => Ok(ClusterName::default()),
             [name] => Ok(ClusterName { name: parse_name(name)?, other: None }),

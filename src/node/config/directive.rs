@@ -1,8 +1,11 @@
-//! The type of a directive: its names, its flags, and the action that a change needs. The table of
+//! Describes a directive: its names, its flags, and the action that a change requires. The table of
 //! all directives is in `directives`.
+//!
+//! Each entry of that table is written as a [`Row`], whose `rule` constrains the value, and becomes
+//! a [`Directive`], which hides the type of the field behind function pointers.
 
 use super::Config;
-use super::setting::{Before, Message, Range, Rewrite, Setting};
+use super::setting::{Before, Range, Rewrite, Setting, SettingError};
 
 bitflags::bitflags! {
     /// How a directive may be used.
@@ -20,18 +23,18 @@ bitflags::bitflags! {
         const PROTECTED = 1 << 4;
         /// The value has several words.
         const MULTI_ARG = 1 << 5;
-        /// CONFIG SET is refused while a snapshot or an append-only file is being loaded.
+        /// CONFIG SET is refused while a snapshot or an AOF is being loaded.
         const DENY_LOADING = 1 << 6;
         /// Setting the same value again counts as a change, because the content of the named file
         /// may be new.
         const VOLATILE = 1 << 7;
         /// The directive tunes something that this server does not have. If the configuration
-        /// contains it, the log says so at the start.
+        /// contains it, a message at startup says so.
         const WITHOUT_EFFECT = 1 << 8;
         /// CONFIG GET shows the alias only for its exact name, not for patterns.
         const HIDDEN_ALIAS = 1 << 9;
-        /// CONFIG SET on the standalone port changes all nodes. Never for a path, an address, TLS
-        /// or a secret, nor for a directive whose action concerns the process or can fail.
+        /// In proxy mode, CONFIG SET changes the directive on all nodes. Never use this for a path,
+        /// an address, TLS or a secret, nor if the action concerns the process or can fail.
         const SHARABLE = 1 << 10;
     }
 }
@@ -64,13 +67,13 @@ pub enum Apply {
     MaxMemory,
     /// Count the memory of all clients again.
     MaxMemoryClients,
-    /// Close the subscribers of the Sentinel port that need a login now.
+    /// Close those subscribers on the Sentinel port that now have to authenticate.
     SentinelLogin,
     /// Update whether writes and replies depend on replicas.
     GoodReplicas,
-    /// Start or stop the append-only file.
+    /// Start or stop the AOF.
     AppendOnly,
-    /// Delete old append-only files.
+    /// Delete old AOF files.
     AofAutoGc,
     /// Install or remove the crash handlers.
     CrashLog,
@@ -86,7 +89,7 @@ pub enum Apply {
     JemallocBgThread,
     /// End a running defragmentation, or begin the next one at once.
     ActiveDefrag,
-    /// Change the processor time of a running defragmentation.
+    /// Change the CPU time of a running defragmentation.
     DefragShare,
     /// Update this node's cluster flags.
     ClusterFlags,
@@ -183,6 +186,7 @@ impl<R: Copy> Row<R> {
         self.flags(Flags::WITHOUT_EFFECT)
     }
 
+    /// Lets the value consist of several words.
     pub const fn words(self) -> Self {
         self.flags(Flags::MULTI_ARG)
     }
@@ -202,8 +206,9 @@ pub enum Source {
     Set,
 }
 
-type SetFn = fn(&mut Config, &[&[u8]], Source) -> Result<bool, Message>;
+type SetFn = fn(&mut Config, &[&[u8]], Source) -> Result<bool, SettingError>;
 
+/// A configuration directive, with the functions that parse, show and rewrite its value.
 pub struct Directive {
     /// The name in files, CONFIG GET and CONFIG SET.
     pub name: &'static str,
@@ -212,13 +217,20 @@ pub struct Directive {
     pub flags: Flags,
     /// The action that a change needs.
     pub apply: Option<Apply>,
+    /// The directive's entry in the manual's configuration reference, in Markdown.
+    pub description: &'static str,
     storage: Storage,
 }
 
 /// Where a [`Config`] keeps the value of a directive.
 enum Storage {
     /// In a typed field of its own.
-    Field { set: SetFn, get: fn(&Config) -> Vec<u8>, rewrite: fn(&Config, &Config) -> Rewrite },
+    Field {
+        set: SetFn,
+        get: fn(&Config) -> Vec<u8>,
+        rewrite: fn(&Config, &Config) -> Rewrite,
+        allowed_values: fn() -> String,
+    },
     /// In `Config::module_values`, because `Config` cannot have fields for modules.
     Module { range: Range, default: usize },
 }
@@ -226,27 +238,39 @@ enum Storage {
 impl Directive {
     pub const fn new<R: Copy>(
         row: &Row<R>,
+        description: &'static str,
         set: SetFn,
         get: fn(&Config) -> Vec<u8>,
         rewrite: fn(&Config, &Config) -> Rewrite,
+        allowed_values: fn() -> String,
     ) -> Self {
         Directive {
             name: row.name,
             alias: row.alias,
             flags: row.flags,
             apply: row.apply,
-            storage: Storage::Field { set, get, rewrite },
+            description,
+            storage: Storage::Field { set, get, rewrite, allowed_values },
         }
     }
 
     /// Declares a numeric directive of a module.
-    pub const fn of_module(row: Row<Range>, default: usize) -> Self {
+    pub const fn of_module(row: Row<Range>, default: usize, description: &'static str) -> Self {
         Directive {
             name: row.name,
             alias: row.alias,
             flags: row.flags,
             apply: row.apply,
+            description,
             storage: Storage::Module { range: row.rule, default },
+        }
+    }
+
+    /// Describes the values that the directive accepts, in Markdown.
+    pub fn allowed_values(&self) -> String {
+        match &self.storage {
+            Storage::Field { allowed_values, .. } => allowed_values(),
+            Storage::Module { range, .. } => range.describe(),
         }
     }
 
@@ -268,7 +292,7 @@ impl Directive {
         config: &mut Config,
         args: &[&[u8]],
         source: Source,
-    ) -> Result<bool, Message> {
+    ) -> Result<bool, SettingError> {
         let changed = match &self.storage {
             Storage::Field { set, .. } => set(config, args, source)?,
             Storage::Module { range, default } => {
@@ -304,7 +328,7 @@ pub(crate) fn set_field<T: Setting>(
     rule: &T::Rule,
     args: &[&[u8]],
     source: Source,
-) -> Result<bool, Message> {
+) -> Result<bool, SettingError> {
     let before = Before { value: &*field, adding: source == Source::Load };
     let value = T::parse(rule, args, before)?;
     let changed = value != *field;

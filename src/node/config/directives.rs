@@ -4,12 +4,15 @@
 //!
 //! An immutable directive that Redis 7.2 lacks is hidden from patterns. Tools give the reply of
 //! `CONFIG GET *` to CONFIG SET, and they skip only the immutable directives that they know.
+//!
+//! The doc comment of each directive is also its description in `src/guide/configuration.md`, so
+//! write it for operators. `tests/server/reference.rs` generates that chapter.
 
 use std::collections::BTreeMap;
 
-use base::limits::{BULK_BYTES_MAX_MIN, FOUNDERS_MAX};
+use base::limits::{BOOTSTRAP_NODES_MAX, BULK_BYTES_MAX_MIN};
 use consensus::shard::Acks;
-use scripting::Version;
+use scripting::RedisVersion;
 use storage::keyspace::events::EventClass;
 
 use super::choices::{
@@ -51,11 +54,11 @@ const fn text() -> Text {
 }
 
 macro_rules! directives {
-    ($($(#[$doc:meta])* $field:ident: $type:ty = $default:expr => $row:expr;)+) => {
+    ($($(#[doc = $doc:literal])+ $field:ident: $type:ty = $default:expr => $row:expr;)+) => {
         /// The configuration of a node: a value for each directive of `redis.conf`.
         #[derive(Clone, Debug)]
         pub struct Config {
-            $($(#[$doc])* pub $field: $type,)+
+            $($(#[doc = $doc])+ pub $field: $type,)+
             /// Settings that are needed only at startup.
             pub startup: Startup,
             /// The directives of modules that were set, by name. See [`Directive::value`].
@@ -77,9 +80,11 @@ macro_rules! directives {
             const ROW: Row<<$type as Setting>::Rule> = $row;
             Directive::new(
                 &ROW,
+                concat!($($doc),+),
                 |config, args, source| set_field(&mut config.$field, &ROW.rule, args, source),
                 |config| config.$field.show(&ROW.rule),
                 |config, default| config.$field.rewrite(&ROW.rule, &default.$field),
+                || <$type as Setting>::allowed_values(&ROW.rule),
             )
         },)+];
     };
@@ -95,10 +100,12 @@ directives! {
     protected_mode: bool = true => row("protected-mode", ());
     /// TCP port. 0 disables it.
     port: u16 = 6379 => row("port", plain(0, 65535)).apply(Apply::Port);
-    /// TCP port for health checks, metrics and the page for browsers. 0 disables it.
+    /// The TCP port for the [dashboard, Prometheus metrics and health checks](monitoring.md). 0
+    /// disables it.
     http_port: u16 = 0 => row("http-port", plain(0, 65535)).apply(Apply::HttpPort);
-    /// Patterns of the host names under which http-port shows data without a password, separated by
-    /// spaces.
+    /// Space-separated glob patterns of the host names under which `http-port` serves data without
+    /// a password. IP addresses and `localhost` are always allowed. This protects against DNS
+    /// rebinding.
     http_allowed_hosts: Option<Vec<u8>> = None => row("http-allowed-hosts", text());
     /// Connections that the kernel queues until they are accepted.
     tcp_backlog: u32 = 511 => row("tcp-backlog", plain(0, INT_MAX)).immutable();
@@ -106,12 +113,12 @@ directives! {
     unixsocket: Option<Vec<u8>> = None => row("unixsocket", text()).immutable();
     /// Permission bits of the Unix socket. 0 does not change them.
     unixsocketperm: u32 = 0 => row("unixsocketperm", Range::octal(0, 0o777)).immutable();
-    /// The group that owns the Unix socket: a name or a number.
+    /// The group that owns the Unix socket, as a name or a numeric ID.
     unixsocketgroup: Option<Vec<u8>> = None => row("unixsocketgroup", text()).immutable().hidden();
-    /// Maximum number of connections without TLS that one turn of the event loop accepts.
+    /// The maximum number of plaintext connections accepted in one event-loop iteration.
     max_new_connections_per_cycle: u32 = 1000 =>
         row("max-new-connections-per-cycle", plain(1, 1000));
-    /// Maximum number of connections with TLS that one turn of the event loop accepts.
+    /// The maximum number of TLS connections accepted in one event-loop iteration.
     max_new_tls_connections_per_cycle: u32 = 1000 =>
         row("max-new-tls-connections-per-cycle", plain(1, 1000));
     /// Seconds without requests until a client is closed. 0 means never.
@@ -150,7 +157,8 @@ directives! {
     /// Whether clients need a certificate.
     tls_auth_clients: TlsAuthClients = TlsAuthClients::Yes =>
         row("tls-auth-clients", ()).apply(Apply::Tls);
-    /// Which field of a client's certificate contains the user name. Not in Redis 7.2.
+    /// The field of a client's certificate that names the ACL user as which the client is
+    /// authenticated. See [TLS](tls.md).
     tls_auth_clients_user: TlsAuthClientsUser = TlsAuthClientsUser::Off =>
         row("tls-auth-clients-user", ()).hidden();
     /// Whether replication links use TLS.
@@ -174,14 +182,16 @@ directives! {
     /// Seconds until a cached session expires.
     tls_session_cache_timeout: u32 = 300 =>
         row("tls-session-cache-timeout", plain(0, INT_MAX)).apply(Apply::Tls);
-    /// Seconds between the checks for changed certificates. 0 means every second.
+    /// The number of seconds between checks for changed certificate files. 0 means every second.
     tls_auto_reload_interval: u32 = 0 => row("tls-auto-reload-interval", plain(0, INT_MAX));
 
-    /// The version of Redis that clients and scripts see. Redis does not have this directive.
-    redis_version: Version = version::default_version() =>
+    /// The Redis version that is reported to clients and scripts. See [Installation and
+    /// configuration](installation.md).
+    redis_version: RedisVersion = version::default_version() =>
         row("redis-version", ()).immutable().hidden();
-    /// Nodes with the same seed order their keys alike, so they understand each other's cursors of
-    /// SCAN. Without a seed, the order is random.
+    /// The seed of the hash function for keys. Nodes with the same seed iterate over keys in the
+    /// same order, so a `SCAN` cursor from one is valid on the others. By default, the seed is
+    /// random.
     hash_seed: Option<Vec<u8>> = None =>
         row("hash-seed", Text::binary()).flags(Flags::SENSITIVE).immutable().hidden();
     /// Whether the process runs in the background.
@@ -192,26 +202,26 @@ directives! {
     pidfile: Option<Vec<u8>> = None => row("pidfile", text()).immutable();
     /// The least severe level that is logged.
     loglevel: LogLevel = LogLevel::Notice => row("loglevel", ()).apply(Apply::Log);
-    /// The layout of the lines of the log.
+    /// The format of lines in the [server log](logging.md).
     log_format: LogFormat = LogFormat::Legacy => row("log-format", ()).apply(Apply::Log);
-    /// The layout of the time in these lines.
+    /// The format of timestamps in the [server log](logging.md).
     log_timestamp_format: LogTimestampFormat = LogTimestampFormat::Legacy =>
         row("log-timestamp-format", ()).apply(Apply::Log);
     /// Log file. Empty means standard output.
     logfile: Vec<u8> = Vec::new() => row("logfile", text()).immutable();
-    /// Whether the log leaves out keys, values and the arguments of commands.
+    /// Whether keys, values and command arguments are omitted from the server log.
     hide_user_data_from_log: bool = false =>
         row("hide-user-data-from-log", ()).apply(Apply::HideUserData);
     /// Whether messages also go to syslog.
     syslog_enabled: bool = false => row("syslog-enabled", ()).immutable();
-    /// The program's name in syslog.
+    /// The server's name in syslog.
     syslog_ident: Vec<u8> = b"redis".to_vec() => row("syslog-ident", text()).immutable();
     /// The syslog facility.
     syslog_facility: SyslogFacility = SyslogFacility::Local0 =>
         row("syslog-facility", ()).immutable();
     /// Whether a crash writes a report to the log.
     crash_log_enabled: bool = true => row("crash-log-enabled", ()).apply(Apply::CrashLog);
-    /// Any text. Crash reports show it.
+    /// Free-form text that is included in crash reports.
     debug_context: Option<Vec<u8>> = None =>
         row("debug-context", text()).flags(Flags::DEBUG).hidden();
     /// Whether a panic ends the process with exit instead of abort.
@@ -242,7 +252,8 @@ directives! {
     enable_protected_configs: ProtectedAction = ProtectedAction::No =>
         row("enable-protected-configs", ()).immutable();
 
-    /// Save points.
+    /// Save points: an RDB snapshot is saved after the given number of seconds if at least the
+    /// given number of changes were made.
     save: Vec<SavePoint> = vec![
         SavePoint { seconds: 3600, changes: 1 },
         SavePoint { seconds: 300, changes: 100 },
@@ -254,15 +265,17 @@ directives! {
     rdbcompression: bool = true => row("rdbcompression", ()).sharable();
     /// Whether snapshots end with a checksum.
     rdbchecksum: bool = true => row("rdbchecksum", ()).immutable();
-    /// Whether snapshots and payloads of versions that are not known yet are tried.
+    /// Whether the server rejects RDB files and `DUMP` payloads that have an unknown version
+    /// (`strict`), or tries to load them anyway (`relaxed`).
     rdb_version_check: RdbVersionCheck = RdbVersionCheck::Strict => row("rdb-version-check", ());
-    /// Whether snapshots and DUMP payloads are written for Redis or for Valkey, if the data needs a
-    /// format that only one of them reads. Redis does not have this directive.
+    /// Whether RDB files and `DUMP` payloads are written for Redis or for Valkey when the data
+    /// needs a format that only one of them can read. See [Migrating from Redis or
+    /// Valkey](migrating-from-redis.md).
     rdb_family: RdbFamily = RdbFamily::Redis => row("rdb-family", ());
-    /// Whether keys of unsupported types are left out of the data from files and from a primary.
-    /// Redis does not have this directive.
+    /// Whether keys of unsupported types are skipped when loading a file or syncing from a primary.
+    /// With `no`, such a key makes the load fail.
     skip_unsupported_keys: bool = false => row("skip-unsupported-keys", ());
-    /// Where a small set with a duplicate member is refused.
+    /// In which RDB files and `RESTORE` payloads a small set with a duplicate member is rejected.
     sanitize_dump_payload: SanitizeDumpPayload = SanitizeDumpPayload::No =>
         row("sanitize-dump-payload", ()).flags(Flags::DEBUG).sharable();
     /// File name of the snapshot.
@@ -270,14 +283,14 @@ directives! {
         row("dbfilename", Text::checked(checks::dbfilename)).flags(Flags::PROTECTED);
     /// Whether to delete snapshot files that were written only for replication.
     rdb_del_sync_files: bool = false => row("rdb-del-sync-files", ());
-    /// Whether a snapshot is synced to disk in parts while it is written.
+    /// Whether a snapshot is fsynced incrementally while it is written.
     rdb_save_incremental_fsync: bool = true => row("rdb-save-incremental-fsync", ());
     /// The directory for files with relative names.
     dir: Directory = Directory::default() =>
         row("dir", ()).flags(Flags::PROTECTED.union(Flags::DENY_LOADING)).apply(Apply::Dir);
     /// Microseconds to wait after each saved key. -n waits 1 microsecond after n keys.
     rdb_key_save_delay: i32 = 0 => row("rdb-key-save-delay", plain(INT_MIN, INT_MAX)).hidden();
-    /// For tests: divides the sizes of a snapshot's steps, copies and buffers.
+    /// For tests only. Divides the sizes of a snapshot's steps, copies and buffers by this number.
     snapshot_limits_divisor: i32 = 1 => row("snapshot-limits-divisor", plain(1, 16_384)).hidden();
     /// Microseconds to wait after each loaded key. -n waits 1 microsecond after n keys.
     key_load_delay: i32 = 0 => row("key-load-delay", plain(INT_MIN, INT_MAX)).hidden();
@@ -303,11 +316,12 @@ directives! {
     /// Whether replicas leave eviction to the primary.
     replica_ignore_maxmemory: bool = true =>
         row("replica-ignore-maxmemory", ()).alias("slave-ignore-maxmemory");
-    /// Whether a replica applies changes while it cannot write its append-only file.
+    /// Whether a replica applies changes while it cannot write its AOF.
     replica_ignore_disk_write_errors: bool = false =>
         row("replica-ignore-disk-write-errors", ());
-    /// Whether a replica keeps its data if its primary has restarted without data. Redis does not
-    /// have this directive.
+    /// Whether a replica keeps its data when its primary restarts without it, instead of copying
+    /// the empty dataset. `auto` means `yes` in a cluster and `no` otherwise. See
+    /// [Replication](replication.md).
     replica_keep_data: ReplicaKeepData = ReplicaKeepData::Auto => row("replica-keep-data", ());
     /// Whether Sentinel reports this replica.
     replica_announced: bool = true => row("replica-announced", ());
@@ -333,8 +347,7 @@ directives! {
     /// Seconds between the pings of a primary to its replicas.
     repl_ping_replica_period: u32 = 10 =>
         row("repl-ping-replica-period", plain(1, INT_MAX)).alias("repl-ping-slave-period");
-    /// The RDB version of the snapshots for replicas. Redis 7.0 needs 10. Redis does not have this
-    /// directive.
+    /// The RDB version of the snapshots that are sent to replicas. Redis 7.0 replicas need 10.
     repl_rdb_version: u32 = 11 => row("repl-rdb-version", plain(10, 11));
     /// Seconds without data until a replication link is closed.
     repl_timeout: u32 = 60 => row("repl-timeout", plain(1, INT_MAX)).sharable();
@@ -351,12 +364,13 @@ directives! {
     /// Maximum lag of a healthy replica in seconds. 0 disables the check.
     min_replicas_max_lag: u32 = 10 => row("min-replicas-max-lag", plain(0, INT_MAX))
         .alias("min-slaves-max-lag").apply(Apply::GoodReplicas).sharable();
-    /// The reply to a write waits until this many replicas have the change. Replies to reads of the
-    /// changed data wait, too. 0 disables the wait. `majority` follows the number of members.
+    /// The number of replicas that must have a write before the client gets its reply. Reads of the
+    /// changed data wait as well. 0 means asynchronous replication, and `majority` derives the
+    /// number from the size of the shard. See [Quorum replication](quorum-replication.md).
     min_replicas_to_ack: Acks = Acks::fixed(0) =>
         row("min-replicas-to-ack", plain(0, INT_MAX)).apply(Apply::GoodReplicas).sharable();
-    /// Whether a primary neither expires nor evicts keys, because a tool copies another server to
-    /// it.
+    /// Whether a primary stops actively expiring and evicting keys. Enable it while a migration
+    /// tool is copying another server to this one.
     import_mode: bool = false => row("import-mode", ()).flags(Flags::DEBUG);
     /// The effect of an error in a propagated command.
     propagation_error_behavior: PropagationErrorBehavior = PropagationErrorBehavior::Ignore =>
@@ -366,7 +380,8 @@ directives! {
     aclfile: Vec<u8> = Vec::new() => row("aclfile", text()).immutable();
     /// Password of the default user.
     requirepass: Password = Password::None => row("requirepass", ()).flags(Flags::SENSITIVE);
-    /// The password before a change, which is accepted, too. `none` if there was no password.
+    /// A second password that is accepted for the default user while you [rotate](security.md)
+    /// `requirepass`. Use `none` if there was no password before.
     requirepass_old: Password = Password::None =>
         row("requirepass-old", ()).flags(Flags::SENSITIVE).hidden();
     /// Channels that a new user may use.
@@ -377,11 +392,12 @@ directives! {
 
     /// Maximum number of connected clients.
     maxclients: u32 = 10_000 => row("maxclients", plain(1, UINT_MAX)).apply(Apply::MaxClients);
-    /// Maximum memory, in bytes or as a percentage. 0 means no limit.
+    /// The memory limit, in bytes or as a percentage of the memory of the container or machine. 0
+    /// means no limit.
     maxmemory: MaxMemory = MaxMemory::Bytes(0) =>
         row("maxmemory", ()).apply(Apply::MaxMemory).sharable();
-    /// Maximum memory of all clients in bytes. A negative number is a percentage of maxmemory. 0
-    /// means no limit.
+    /// Maximum memory of all clients combined, in bytes or as a percentage of `maxmemory` (stored
+    /// as a negative number). 0 means no limit.
     maxmemory_clients: i64 = 0 =>
         row("maxmemory-clients", Range::memory_or_percent(100, LONG_MAX))
             .apply(Apply::MaxMemoryClients).sharable();
@@ -426,50 +442,51 @@ directives! {
         row("oom-score-adj-values", ()).words().apply(Apply::OomScoreAdj);
     /// Whether transparent huge pages are disabled for the process.
     disable_thp: bool = true => row("disable-thp", ()).immutable();
-    /// Processors for the main thread.
+    /// The CPUs for the main thread.
     server_cpulist: Option<Vec<u8>> = None =>
         row("server_cpulist", text()).hidden_alias("server-cpulist").immutable();
-    /// Processors for background threads.
+    /// The CPUs for background threads.
     bio_cpulist: Option<Vec<u8>> = None =>
         row("bio_cpulist", text()).hidden_alias("bio-cpulist").immutable();
-    /// Processors for the thread that rewrites the append-only file.
+    /// The CPUs for the thread that rewrites the AOF.
     aof_rewrite_cpulist: Option<Vec<u8>> = None =>
         row("aof_rewrite_cpulist", text()).hidden_alias("aof-rewrite-cpulist").immutable();
-    /// Processors for the thread that writes a snapshot.
+    /// The CPUs for the thread that writes a snapshot.
     bgsave_cpulist: Option<Vec<u8>> = None =>
         row("bgsave_cpulist", text()).hidden_alias("bgsave-cpulist").immutable();
 
-    /// Whether every write is logged to the append-only file.
+    /// Whether every write is logged to the AOF.
     appendonly: bool = false =>
         row("appendonly", ()).flags(Flags::DENY_LOADING).apply(Apply::AppendOnly);
-    /// Base name of the append-only files.
+    /// Base name of the AOF files.
     appendfilename: Vec<u8> = b"appendonly.aof".to_vec() =>
         row("appendfilename", Text::checked(checks::appendfilename)).immutable();
-    /// Directory of the append-only files.
+    /// Directory of the AOF files.
     appenddirname: Vec<u8> = b"appendonlydir".to_vec() =>
         row("appenddirname", Text::checked(checks::appenddirname)).immutable();
-    /// When the append-only file is synced to disk.
+    /// When the AOF is fsynced.
     appendfsync: AppendFsync = AppendFsync::Everysec => row("appendfsync", ()).sharable();
-    /// Whether to skip syncs of the append-only file during a save or a rewrite.
+    /// Whether to skip fsyncs of the AOF during a save or a rewrite.
     no_appendfsync_on_rewrite: bool = false => row("no-appendfsync-on-rewrite", ());
-    /// Growth in percent after which the append-only file is rewritten. 0 means never.
+    /// Growth in percent after which the AOF is rewritten. 0 means never.
     auto_aof_rewrite_percentage: u32 = 100 =>
         row("auto-aof-rewrite-percentage", plain(0, INT_MAX)).sharable();
-    /// An append-only file smaller than this number of bytes is not rewritten.
+    /// An AOF smaller than this number of bytes is not rewritten.
     auto_aof_rewrite_min_size: u64 = 64 << 20 =>
         row("auto-aof-rewrite-min-size", memory(0, LONG_MAX)).sharable();
-    /// Whether an append-only file with an incomplete last command is loaded.
+    /// Whether an AOF with an incomplete last command is loaded.
     aof_load_truncated: bool = true => row("aof-load-truncated", ());
-    /// A damaged end of the append-only file is cut off if it has at most this many bytes.
+    /// The maximum size in bytes of a corrupt tail that is truncated automatically when the AOF is
+    /// loaded.
     aof_load_corrupt_tail_max_size: u64 = 0 =>
         row("aof-load-corrupt-tail-max-size", plain(0, LONG_MAX));
-    /// Whether the base file of the append-only files is a snapshot.
+    /// Whether the base file of the AOF is in RDB format.
     aof_use_rdb_preamble: bool = true => row("aof-use-rdb-preamble", ());
-    /// Whether the append-only file contains timestamps.
+    /// Whether the AOF contains timestamps.
     aof_timestamp_enabled: bool = false => row("aof-timestamp-enabled", ());
-    /// Whether a rewritten append-only file is synced to disk in parts while it is written.
+    /// Whether a rewritten AOF is fsynced incrementally while it is written.
     aof_rewrite_incremental_fsync: bool = true => row("aof-rewrite-incremental-fsync", ());
-    /// Whether to keep obsolete append-only files.
+    /// Whether to keep obsolete AOF files.
     aof_disable_auto_gc: bool = false =>
         row("aof-disable-auto-gc", ()).hidden().apply(Apply::AofAutoGc);
 
@@ -487,72 +504,89 @@ directives! {
 
     /// Whether this node is part of a cluster.
     cluster_enabled: bool = false => row("cluster-enabled", ()).immutable();
-    /// The name of the deployment. Nodes with different names never talk.
+    /// The name of the cluster or failover group. Nodes with different names refuse to communicate.
+    /// A second name is accepted from other nodes while you rename the cluster.
     cluster_name: ClusterName = ClusterName::default() => row("cluster-name", ()).words();
-    /// The hosts of all nodes. With seeds, the cluster forms, grows and heals by itself.
+    /// The addresses used to discover other nodes. Setting this enables the
+    /// [autopilot](autopilot.md), which forms, scales and repairs the cluster.
     cluster_seeds: Vec<Seed> = Vec::new() => row("cluster-seeds", ()).words();
-    /// A new cluster needs this number of nodes. With 0, this node only joins an existing cluster.
+    /// The number of nodes, including replicas, that is required to form a new cluster. With 0, the
+    /// node only joins an existing cluster.
     cluster_bootstrap_nodes: u32 = 0 =>
-        row("cluster-bootstrap-nodes", plain(0, FOUNDERS_MAX as i128));
-    /// The replicas that each shard gets from `cluster-seeds`.
+        row("cluster-bootstrap-nodes", plain(0, BOOTSTRAP_NODES_MAX as i128));
+    /// The number of replicas that the [autopilot](autopilot.md) gives each shard. If
+    /// `min-replicas-to-ack` is higher, that value is used instead.
     cluster_replicas_per_shard: u32 = 1 =>
         row("cluster-replicas-per-shard", plain(0, 100)).sharable();
-    /// Whether slots move whenever the memory or the load of the shards is uneven.
+    /// Whether the [autopilot](autopilot.md) migrates slots automatically when memory usage or load
+    /// is uneven across shards.
     cluster_auto_balance: bool = false => row("cluster-auto-balance", ()).sharable();
-    /// Whether the slots of a shard that has lost all its data go on without their keys.
+    /// Whether the [autopilot](autopilot.md) gives up the keys of a shard that has lost all of its
+    /// nodes, so that its slots are served again. Intended for caches.
     cluster_replace_lost_shards: bool = false => row("cluster-replace-lost-shards", ()).sharable();
-    /// TCP port on which a cluster or a group looks like one standalone server. 0 disables it.
+    /// The TCP port for [proxy mode](proxy-mode.md), on which a cluster or failover group looks
+    /// like a single standalone server. 0 disables it.
     standalone_port: u16 = 0 => row("standalone-port", plain(0, 65535)).immutable().hidden();
-    /// The same with TLS.
+    /// The TLS port for [proxy mode](proxy-mode.md). 0 disables it.
     standalone_tls_port: u16 = 0 =>
         row("standalone-tls-port", plain(0, 65535)).immutable().hidden();
-    /// Whether the standalone port runs a transaction over several slots as a pipeline.
+    /// Whether proxy mode executes a transaction that spans several slots as a pipeline, without
+    /// atomicity, instead of rejecting it.
     standalone_split_transactions: bool = false =>
         row("standalone-split-transactions", ()).hidden().sharable();
-    /// The name of the group of nodes that clients see as one standalone server.
+    /// The name of this node's [failover group](high-availability.md): a primary and its replicas
+    /// that fail over without Sentinel. Sentinel clients use it as the master name.
     failover_group: Option<Vec<u8>> = None =>
         row("failover-group", Text::checked(checks::group_name)).immutable().hidden();
-    /// TCP port on which a node of a group answers like Redis Sentinel. 0 disables it.
+    /// The TCP port on which a node of a failover group answers Sentinel clients. 0 disables it.
     sentinel_port: u16 = 0 => row("sentinel-port", plain(0, 65535)).immutable().hidden();
-    /// The same with TLS.
+    /// The TLS port on which a node of a failover group answers Sentinel clients. 0 disables it.
     sentinel_tls_port: u16 = 0 => row("sentinel-tls-port", plain(0, 65535)).immutable().hidden();
-    /// The port that other nodes name instead of sentinel-port. 0 means the real port.
+    /// The port that is advertised instead of `sentinel-port`, for use behind a port mapping. 0
+    /// means the actual port.
     sentinel_announce_port: u16 = 0 => row("sentinel-announce-port", plain(0, 65535)).hidden();
-    /// The port that other nodes name instead of sentinel-tls-port. 0 means the real port.
+    /// The port that is advertised instead of `sentinel-tls-port`, for use behind a port mapping. 0
+    /// means the actual port.
     sentinel_announce_tls_port: u16 = 0 =>
         row("sentinel-announce-tls-port", plain(0, 65535)).hidden();
-    /// Whether the clients of sentinel-port need a login, like those of the other ports.
-    sentinel_requires_login: bool = true =>
-        row("sentinel-requires-login", ()).apply(Apply::SentinelLogin).hidden();
-    /// Number of databases of a cluster node. It replaces `databases`.
+    /// Whether clients of the Sentinel port must authenticate like those of the regular port. With
+    /// `no`, unauthenticated clients can run every Sentinel command except `SENTINEL FAILOVER`.
+    sentinel_require_auth: bool = true =>
+        row("sentinel-require-auth", ()).apply(Apply::SentinelLogin).hidden();
+    /// The number of sharded databases in [cluster mode](cluster.md). All nodes must have the same
+    /// value.
     cluster_databases: u32 = 1 => row("cluster-databases", plain(1, INT_MAX)).immutable().hidden();
     /// File for the state of the cluster.
     cluster_config_file: Vec<u8> = b"nodes.conf".to_vec() =>
         row("cluster-config-file", text()).immutable();
-    /// Whether the node exits if it cannot write nodes.conf. Valkey's default is `sync`.
+    /// Whether the node exits (`sync`) or keeps running (`best-effort`) if it cannot write
+    /// `nodes.conf`. Valkey's default is `sync`.
     cluster_config_save_behavior: ClusterSaveBehavior = ClusterSaveBehavior::BestEffort =>
         row("cluster-config-save-behavior", ());
-    /// Seconds in which gossip cannot bring back a node after CLUSTER FORGET.
+    /// The number of seconds after `CLUSTER FORGET` during which gossip cannot add the node again.
     cluster_blacklist_ttl: u64 = 60 => row("cluster-blacklist-ttl", plain(0, ULONG_MAX));
-    /// Milliseconds after which a manual failover is given up.
+    /// The number of milliseconds after which a manual failover is aborted.
     cluster_manual_failover_timeout: u64 = 5000 =>
         row("cluster-manual-failover-timeout", plain(1, INT_MAX));
-    /// An atomic slot migration pauses writes when its target lacks at most this many bytes.
+    /// An [atomic slot migration](slot-migration.md) pauses writes for the handoff once the target
+    /// lags by at most this many bytes.
     cluster_slot_migration_handoff_max_lag_bytes: u64 = 1 << 20 =>
         row("cluster-slot-migration-handoff-max-lag-bytes", memory(0, LONG_MAX));
-    /// It also waits until at most this many bytes are unsent. With -1, it waits for neither.
+    /// An atomic slot migration pauses writes only when at most this many bytes are still unsent.
+    /// -1 disables both this condition and `cluster-slot-migration-handoff-max-lag-bytes`.
     slot_migration_max_failover_repl_bytes: i64 = 0 =>
         row("slot-migration-max-failover-repl-bytes", memory(-1, LONG_MAX));
-    /// Milliseconds for which an atomic slot migration may pause writes.
+    /// The maximum time in milliseconds for which an atomic slot migration pauses writes.
     cluster_slot_migration_write_pause_timeout: u64 = 10_000 =>
         row("cluster-slot-migration-write-pause-timeout", plain(0, LONG_MAX));
-    /// Number of finished atomic slot migrations that are remembered.
+    /// The number of finished atomic slot migrations that are kept in the history.
     cluster_slot_migration_log_max_len: u64 = 1000 =>
         row("cluster-slot-migration-log-max-len", plain(0, LONG_MAX));
-    /// Bytes per second for all atomic slot migrations from this node. 0 means no limit.
+    /// The combined bandwidth limit, in bytes per second, of all atomic slot migrations from this
+    /// node. 0 means no limit.
     cluster_slot_migration_max_bandwidth: u64 = 0 =>
         row("cluster-slot-migration-max-bandwidth", memory(0, LONG_MAX)).sharable();
-    /// A heartbeat has gossip about this percentage of all nodes.
+    /// The percentage of all nodes that each heartbeat includes gossip about.
     cluster_message_gossip_perc: u32 = 10 =>
         row("cluster-message-gossip-perc", plain(1, 100)).hidden();
     /// Milliseconds without an answer until a node is suspected to have failed.
@@ -587,20 +621,23 @@ directives! {
     /// means no limit.
     cluster_link_sendbuf_limit: u64 = 0 =>
         row("cluster-link-sendbuf-limit", memory(0, ULONG_MAX));
-    /// Secret that all nodes of the cluster share. The bus then accepts only nodes that have it.
-    /// Redis lacks this.
+    /// A secret shared by all nodes, which authenticates and encrypts the cluster bus. Nodes
+    /// without it cannot connect. See [TLS](tls.md).
     cluster_secret: Option<Vec<u8>> = None =>
         row("cluster-secret", Text::checked(checks::cluster_secret).never_empty_at_start())
             .flags(Flags::SENSITIVE)
             .hidden()
             .apply(Apply::Tls);
-    /// The secret before a change, which the bus accepts, too. `none` if there was no secret.
+    /// A second secret that the cluster bus accepts while you rotate `cluster-secret`. Use `none`
+    /// if there was no secret before.
     cluster_secret_old: Option<Vec<u8>> = None =>
         row("cluster-secret-old", Text::checked(checks::old_cluster_secret))
             .flags(Flags::SENSITIVE)
             .hidden()
             .apply(Apply::Tls);
-    /// Whether a node with a password may have a bus without a secret and without certificates.
+    /// Whether a node that has passwords may start although neither `cluster-secret` nor TLS
+    /// certificates protect its cluster bus. Enable it only if a firewall protects the bus. See
+    /// [Security and ACL](security.md).
     cluster_allow_open_bus: bool = false => row("cluster-allow-open-bus", ()).hidden();
     /// IP address or host name that is announced to the cluster.
     cluster_announce_ip: Option<Vec<u8>> = None =>
@@ -623,20 +660,22 @@ directives! {
     /// Bus port that is announced to the cluster. 0 means the real port.
     cluster_announce_bus_port: u16 = 0 =>
         row("cluster-announce-bus-port", plain(0, 65535)).apply(Apply::ClusterPorts);
-    /// Address of this node for clients that connect over IPv4, if it differs from the address for
-    /// other nodes.
+    /// The address announced to clients that connect over IPv4, if it differs from the address that
+    /// other nodes use.
     cluster_announce_client_ipv4: Option<Vec<u8>> = None =>
         row("cluster-announce-client-ipv4", Text::checked(checks::ipv4)).apply(Apply::ClusterIp);
-    /// The same for clients that connect over IPv6.
+    /// The address announced to clients that connect over IPv6, if it differs from the address that
+    /// other nodes use.
     cluster_announce_client_ipv6: Option<Vec<u8>> = None =>
         row("cluster-announce-client-ipv6", Text::checked(checks::ipv6)).apply(Apply::ClusterIp);
-    /// Port of this node for clients. 0 means the port that other nodes use.
+    /// The port announced to clients. 0 means the port that is announced to other nodes.
     cluster_announce_client_port: u16 = 0 =>
         row("cluster-announce-client-port", plain(0, 65535)).apply(Apply::ClusterPorts);
-    /// The same for clients with TLS.
+    /// The TLS port announced to clients. 0 means the TLS port that is announced to other nodes.
     cluster_announce_client_tls_port: u16 = 0 =>
         row("cluster-announce-client-tls-port", plain(0, 65535)).apply(Apply::ClusterPorts);
-    /// Where this node runs. Clients use it to read from a replica in their own zone.
+    /// The availability zone of this node. Clients can use it to read from a replica in their own
+    /// zone.
     availability_zone: Option<Vec<u8>> = None =>
         row("availability-zone", Text::checked(checks::availability_zone));
     /// The kind of address that redirections contain.
@@ -670,7 +709,8 @@ directives! {
     /// Maximum number of bytes of an argument in an entry of a command log.
     slowlog_entry_max_string_len: usize = 128 =>
         row("slowlog-entry-max-string-len", memory(1, LONG_MAX)).sharable();
-    /// The figures that CLUSTER SLOT-STATS has besides the number of keys.
+    /// The metrics that `CLUSTER SLOT-STATS` reports in addition to the number of keys. `mem` is
+    /// accepted but has no effect.
     cluster_slot_stats_enabled: SlotMetrics = SlotMetrics::empty() =>
         row("cluster-slot-stats-enabled", ()).words();
     /// The latency monitor records events that take at least this number of milliseconds. 0
@@ -731,6 +771,11 @@ directives! {
     /// Maximum number of entries in a stream's node. 0 means no limit.
     stream_node_max_entries: usize = 100 =>
         row("stream-node-max-entries", plain(0, LONG_MAX)).sharable();
+    /// The number of seconds for which a [stream](streams.md) remembers the IDs of idempotent
+    /// `XADD` calls. `XCFGSET` overrides it for one stream.
+    stream_idmp_duration: usize = 100 => row("stream-idmp-duration", plain(1, 86_400));
+    /// The maximum number of idempotent `XADD` IDs that a stream remembers for each producer.
+    stream_idmp_maxsize: usize = 100 => row("stream-idmp-maxsize", plain(1, 10_000));
     /// Limits for the replies that a client has not read yet.
     client_output_buffer_limit: OutputLimits = OutputLimits::default() =>
         row("client-output-buffer-limit", ()).words().sharable();
@@ -741,9 +786,9 @@ directives! {
     proto_max_bulk_len: usize = 512 << 20 =>
         row("proto-max-bulk-len", memory(BULK_BYTES_MAX_MIN as i128, LONG_MAX)).flags(Flags::DEBUG)
             .sharable();
-    /// How often the cron tasks run each second, from 1 to 500.
+    /// How often background tasks run each second, from 1 to 500.
     hz: u32 = 10 => row("hz", plain(0, INT_MAX)).apply(Apply::Hz);
-    /// Whether the cron tasks run more often when there are many clients.
+    /// Whether background tasks run more often when there are many clients.
     dynamic_hz: bool = true => row("dynamic-hz", ());
     /// Whether the allocator returns memory to the system in a background thread.
     jemalloc_bg_thread: bool = true =>
@@ -757,13 +802,13 @@ directives! {
     /// Defragmentation needs at least this percentage of wasted memory.
     active_defrag_threshold_lower: u32 = 10 =>
         row("active-defrag-threshold-lower", plain(0, 1000));
-    /// The percentage of wasted memory at which defragmentation uses its maximum processor time.
+    /// The percentage of wasted memory at which defragmentation uses its maximum CPU time.
     active_defrag_threshold_upper: u32 = 100 =>
         row("active-defrag-threshold-upper", plain(0, 1000));
-    /// Minimum processor time of defragmentation, in percent.
+    /// Minimum CPU time of defragmentation, in percent.
     active_defrag_cycle_min: u32 = 1 =>
         row("active-defrag-cycle-min", plain(1, 99)).apply(Apply::DefragShare);
-    /// Maximum processor time of defragmentation, in percent.
+    /// Maximum CPU time of defragmentation, in percent.
     active_defrag_cycle_max: u32 = 25 =>
         row("active-defrag-cycle-max", plain(1, 99)).apply(Apply::DefragShare);
     /// Defragmentation moves a value with at most this number of elements in one step.
@@ -772,7 +817,7 @@ directives! {
 
     // The remaining directives tune something that this server does not have. A directive does not
     // belong here if data or security depends on it.
-    /// Number of I/O threads. Here, one thread does all work.
+    /// Number of I/O threads. In redis-rust, one thread does all work.
     io_threads: u32 = 1 =>
         row("io-threads", plain(1, 128))
             .flags(Flags::IMMUTABLE.union(Flags::DEBUG)).without_effect();
@@ -791,14 +836,14 @@ directives! {
     /// Length from which a string is not copied into a reply.
     min_string_size_avoid_copy_reply: u32 = 16_384 =>
         row("min-string-size-avoid-copy-reply", plain(0, INT_MAX)).hidden().without_effect();
-    /// The same length with I/O threads.
+    /// The length from which a string is not copied into a reply, when I/O threads are enabled.
     min_string_size_avoid_copy_reply_threaded: u32 = 65_536 =>
         row("min-string-size-avoid-copy-reply-threaded", plain(0, INT_MAX))
             .hidden().without_effect();
-    /// Number of requests whose keys are prefetched together. Here, the number is fixed.
+    /// Number of requests whose keys are prefetched together. In redis-rust, the number is fixed.
     prefetch_batch_max_size: u32 = 16 =>
         row("prefetch-batch-max-size", plain(0, 128)).without_effect();
-    /// Number of requests that are parsed ahead. Here, the number is fixed.
+    /// Number of requests that are parsed ahead. In redis-rust, the number is fixed.
     lookahead: u32 = 16 => row("lookahead", plain(1, INT_MAX)).without_effect();
     /// Whether clients may use Multipath TCP. Such clients fall back to TCP.
     mptcp: bool = false => row("mptcp", ()).immutable().hidden().without_effect();
@@ -849,10 +894,6 @@ directives! {
     /// Whether SCAN and RANDOMKEY delete expired keys inside a transaction or a script.
     lazyexpire_nested_arbitrary_keys: bool = true =>
         row("lazyexpire-nested-arbitrary-keys", ()).hidden().without_effect();
-    /// Seconds for which a stream records the IDs of idempotent XADD. XCFGSET sets it per stream.
-    stream_idmp_duration: usize = 100 => row("stream-idmp-duration", plain(1, 86_400));
-    /// Maximum number of these IDs for each producer of a stream.
-    stream_idmp_maxsize: usize = 100 => row("stream-idmp-maxsize", plain(1, 10_000));
     /// Whether tables are rehashed in idle time.
     activerehashing: bool = true => row("activerehashing", ()).without_effect();
     /// Microseconds that one step of defragmentation takes.
@@ -863,7 +904,7 @@ directives! {
     /// Whether the server runs additional assertions.
     enable_debug_assert: bool = false =>
         row("enable-debug-assert", ()).immutable().hidden().without_effect();
-    /// Whether scripts have `getfenv`, `setfenv` and `newproxy`. Here, they never do.
+    /// Whether scripts have `getfenv`, `setfenv` and `newproxy`. In redis-rust, they never do.
     lua_enable_insecure_api: bool = false => row("lua-enable-insecure-api", ())
         .alias("lua-enable-deprecated-api").flags(Flags::PROTECTED).hidden().without_effect();
     /// Whether INFO has histograms of the memory of keys.

@@ -1,9 +1,9 @@
 //! `dir`: the directory that file names are relative to.
 //!
-//! The program changes its working directory to `dir`, as Redis does. So it finds its files even
-//! after the directory was renamed, or if it has no right to search a parent directory. An embedded
-//! node must not change the working directory of its process. It joins file names with the path of
-//! `dir` instead.
+//! Like Redis, the server changes its working directory to `dir`, so that it finds its files even
+//! if the directory is renamed or it lacks permission to search a parent directory. An embedded
+//! node must not change the working directory of its host process, so it joins file names to the
+//! path of `dir` instead.
 
 use std::env;
 use std::ffi::OsStr;
@@ -15,7 +15,7 @@ use base::io::disk::disk;
 use base::text::strerror;
 use base::text::{repr, until_nul};
 
-use super::setting::{Before, Message, Rewrite, Setting};
+use super::setting::{Before, Rewrite, Setting, SettingError};
 
 /// The value of `dir`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,21 +67,27 @@ impl Default for Directory {
 impl Setting for Directory {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], before: Before<'_, Self>) -> Result<Self, Message> {
+    fn allowed_values(_: &()) -> String {
+        "path of an existing directory".into()
+    }
+
+    fn parse(_: &(), args: &[&[u8]], before: Before<'_, Self>) -> Result<Self, SettingError> {
         let [dir] = args else { return Err("wrong number of arguments".into()) };
         let dir = Path::new(OsStr::from_bytes(until_nul(dir)));
-        let entered = match before.value.of_process {
+        let entered = if before.value.of_process {
             // Change the directory now, because the next line may name a file relative to it.
-            true => env::set_current_dir(dir).map(|()| Directory::of_process()),
-            false if dir.as_os_str().is_empty() => Err(io::Error::from_raw_os_error(libc::ENOENT)),
-            false => enter(&before.value.path.join(dir)),
+            env::set_current_dir(dir).map(|()| Directory::of_process())
+        } else if dir.as_os_str().is_empty() {
+            Err(io::Error::from_raw_os_error(libc::ENOENT))
+        } else {
+            enter(&before.value.path.join(dir))
         };
         entered.map_err(|error| strerror(&error).into())
     }
 
     fn show(&self, _: &()) -> Vec<u8> {
         // The directory may have been renamed.
-        let now = self.of_process.then(|| env::current_dir().ok()).flatten();
+        let now = if self.of_process { env::current_dir().ok() } else { None };
         now.unwrap_or_else(|| self.path.clone()).into_os_string().into_encoded_bytes()
     }
 

@@ -1,5 +1,6 @@
-//! Reads the configuration before the start: first files with their includes, then standard input,
-//! then options of the command line. Error messages are Redis's. No input can cause a panic.
+//! Reads the configuration at startup: first the files with their includes, then standard input,
+//! and finally the command-line options. The error messages are Redis's, and no input can cause a
+//! panic.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -14,9 +15,12 @@ use base::text::{split_args, until_nul};
 
 use super::directive::Source;
 use super::modules::BundledLine;
-use super::setting::Message;
+use super::setting::SettingError;
 use super::version::REDIS_VERSION;
-use super::{Config, Flags, Found, Line, LogLevel, Origin, RenameCommand, UserLine, lookup};
+use super::{
+    Config, ConfigLine, Flags, FoundDirective, LogLevel, RenameCommand, UserLine, UserOrigin,
+    lookup,
+};
 
 /// Directives of older versions. They are accepted and ignored.
 const DEPRECATED: [&[u8]; 3] =
@@ -24,7 +28,7 @@ const DEPRECATED: [&[u8]; 3] =
 
 /// The sources of the configuration. Later sources override earlier ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sources {
+pub struct ConfigSources {
     pub file: Option<PathBuf>,
     /// Whether to read standard input.
     pub stdin: bool,
@@ -32,9 +36,9 @@ pub struct Sources {
     pub options: Vec<u8>,
 }
 
-/// A message for the server log. It is written as soon as the server log is open.
+/// A message that is logged as soon as the server log is open.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Note {
+pub struct StartupLogLine {
     pub level: LogLevel,
     pub text: String,
 }
@@ -50,19 +54,19 @@ pub enum LoadError {
     /// A line is wrong, or the lines contradict each other.
     Directive {
         /// The wrong line. None if the error is not in a single line.
-        line: Option<Line>,
+        line: Option<ConfigLine>,
         /// The reason, with Redis's text.
-        message: Message,
+        message: SettingError,
     },
 }
 
 impl LoadError {
     /// An error in a line. Other modules also call this function, for example for unknown commands.
-    pub fn at(line: &Line, message: impl Into<Message>) -> Self {
+    pub fn at(line: &ConfigLine, message: impl Into<SettingError>) -> Self {
         LoadError::Directive { line: Some(line.clone()), message: message.into() }
     }
 
-    fn whole(message: impl Into<Message>) -> Self {
+    fn without_line(message: impl Into<SettingError>) -> Self {
         LoadError::Directive { line: None, message: message.into() }
     }
 
@@ -70,7 +74,7 @@ impl LoadError {
         LoadError::File { path: path.to_owned(), message: strerror(error) }
     }
 
-    /// The message that the program prints before it ends.
+    /// The message that the server prints before it exits.
     pub fn report(&self) -> Vec<u8> {
         match self {
             LoadError::File { path, message } => {
@@ -103,9 +107,9 @@ impl Config {
     /// only if `sources` asks for it. Returns messages for the log.
     pub fn load(
         &mut self,
-        sources: &Sources,
+        sources: &ConfigSources,
         stdin: &mut dyn Read,
-    ) -> Result<Vec<Note>, LoadError> {
+    ) -> Result<Vec<StartupLogLine>, LoadError> {
         let mut loader = Loader::new(self);
         let mut text = Vec::new();
         if let Some(file) = &sources.file {
@@ -117,10 +121,12 @@ impl Config {
             read_bounded(stdin, &mut text)
                 .map_err(|error| LoadError::file(Path::new("-"), &error))?;
         }
+
         text.push(b'\n');
         loader.main_lines = memchr::memchr_iter(b'\n', &text).count();
         text.extend_from_slice(&sources.options);
         loader.read_text(&text, 0)?;
+
         loader.config.startup.bind_is_set = true;
         // A node that is started from files and options saves snapshots.
         loader.config.startup.keeps_snapshots = true;
@@ -133,7 +139,7 @@ impl Config {
     /// feature, or has both `user` lines and an ACL file.
     pub fn validate(&self) -> Result<(), LoadError> {
         if !self.aclfile.is_empty() && !self.startup.users.is_empty() {
-            return Err(LoadError::whole(
+            return Err(LoadError::without_line(
                 "Configuring Redis with users defined in redis.conf and at the same setting an ACL \
                  file path is invalid. This setup is very likely to lead to configuration errors \
                  and security holes, please define either an ACL file or declare users directly in \
@@ -141,25 +147,26 @@ impl Config {
             ));
         }
         if super::acks::lacks_members(self) {
-            return Err(LoadError::whole(super::acks::NO_MEMBERS));
+            return Err(LoadError::without_line(super::acks::NO_MEMBERS));
         }
-        if let Some(words) = self.seeds_conflict() {
-            return Err(LoadError::whole(words));
+        if let Some(conflict) = self.seeds_conflict() {
+            return Err(LoadError::without_line(conflict));
         }
         match self.missing_feature() {
             Some(feature) => {
-                Err(LoadError::whole(format!("{}: {}", feature.name, feature.message)))
+                Err(LoadError::without_line(format!("{}: {}", feature.name, feature.message)))
             }
             None => Ok(()),
         }
     }
 
-    /// Why the directives for seeds or for a failover group do not fit the others, if they do not.
+    /// Describes a conflict between the seed or failover-group directives and the others, if any.
     fn seeds_conflict(&self) -> Option<&'static str> {
         let has_sentinel = self.sentinel_port != 0
             || self.sentinel_tls_port != 0
             || self.startup.any_sentinel_port;
         let has_bus = self.cluster_enabled || self.failover_group.is_some();
+
         if !self.cluster_seeds.is_empty() && !has_bus {
             return Some("cluster-seeds needs cluster-enabled yes, or failover-group");
         }
@@ -170,27 +177,26 @@ impl Config {
             return has_sentinel
                 .then_some("sentinel-port and sentinel-tls-port need failover-group");
         }
-        Some(match () {
-            () if self.cluster_enabled => {
-                "failover-group excludes cluster-enabled: clients see a standalone server"
-            }
-            () if self.replicaof.is_some() => {
-                "failover-group excludes replicaof: the nodes of a group elect their primary"
-            }
-            () if self.cluster_seeds.is_empty() => {
-                "failover-group needs cluster-seeds, which names the hosts of its nodes"
-            }
-            () => return None,
-        })
+        if self.cluster_enabled {
+            Some("failover-group excludes cluster-enabled: clients see a standalone server")
+        } else if self.replicaof.is_some() {
+            Some("failover-group excludes replicaof: the nodes of a group elect their primary")
+        } else if self.cluster_seeds.is_empty() {
+            Some("failover-group needs cluster-seeds, which names the hosts of its nodes")
+        } else {
+            None
+        }
     }
 
-    /// Replaces defaults. `options` has the format of the command line. CONFIG REWRITE compares
-    /// with these defaults, so a rewritten file gives the same configuration at the next start.
+    /// Replaces the defaults with `options`, given in command-line format. CONFIG REWRITE compares
+    /// with these defaults, so that a rewritten file yields the same configuration at the next
+    /// startup.
     pub fn load_defaults(&mut self, options: &[u8]) -> Result<(), LoadError> {
-        let words = split_args(options).ok_or(LoadError::whole("Unbalanced quotes in defaults"))?;
-        let sources = Sources::from_args(&words, Path::new(""));
+        let words =
+            split_args(options).ok_or(LoadError::without_line("Unbalanced quotes in defaults"))?;
+        let sources = ConfigSources::from_args(&words, Path::new(""));
         if sources.file.is_some() {
-            return Err(LoadError::whole("Defaults must have the form --directive value"));
+            return Err(LoadError::without_line("Defaults must have the form --directive value"));
         }
         self.load_text(&sources.options)?;
         self.startup.defaults = sources.options;
@@ -198,7 +204,7 @@ impl Config {
     }
 
     /// Reads the lines of a configuration file.
-    pub fn load_text(&mut self, text: &[u8]) -> Result<Vec<Note>, LoadError> {
+    pub fn load_text(&mut self, text: &[u8]) -> Result<Vec<StartupLogLine>, LoadError> {
         let mut loader = Loader::new(self);
         loader.read_text(text, 0)?;
         Ok(loader.into_notes())
@@ -213,6 +219,7 @@ impl std::fmt::Display for LoadError {
 
 impl std::error::Error for LoadError {}
 
+/// Appends all of `source` to `text`. Fails if `text` would exceed `CONFIG_BYTES_MAX`.
 fn read_bounded(source: &mut dyn Read, text: &mut Vec<u8>) -> io::Result<()> {
     let limit = CONFIG_BYTES_MAX.saturating_sub(text.len());
     let read = source.take(limit as u64 + 1).read_to_end(text)?;
@@ -222,9 +229,11 @@ fn read_bounded(source: &mut dyn Read, text: &mut Vec<u8>) -> io::Result<()> {
     Ok(())
 }
 
+/// Applies configuration text to a [`Config`] line by line, and collects messages for the log,
+/// which is not open yet.
 struct Loader<'a> {
     config: &'a mut Config,
-    notes: Vec<Note>,
+    notes: Vec<StartupLogLine>,
     /// Whether a `save` line was read. The first line replaces the defaults, later lines add to it.
     save_seen: bool,
     /// Number of included files.
@@ -250,7 +259,7 @@ impl<'a> Loader<'a> {
         }
     }
 
-    fn into_notes(mut self) -> Vec<Note> {
+    fn into_notes(mut self) -> Vec<StartupLogLine> {
         let list = |names: &BTreeSet<String>| Vec::from_iter(names.iter().cloned()).join(", ");
         if !self.without_effect.is_empty() {
             let names = list(&self.without_effect);
@@ -267,7 +276,7 @@ impl<'a> Loader<'a> {
     }
 
     fn note(&mut self, level: LogLevel, text: String) {
-        self.notes.push(Note { level, text });
+        self.notes.push(StartupLogLine { level, text });
     }
 
     /// The text of a file, or of all files that match a pattern. Zero matches are allowed.
@@ -276,6 +285,7 @@ impl<'a> Loader<'a> {
         let named = Path::new(OsStr::from_bytes(name));
         let is_pattern = name.iter().any(|b| matches!(b, b'*' | b'?' | b'['));
         let paths = if is_pattern { self.glob(named) } else { vec![self.config.path(name)] };
+
         for path in paths {
             // Errors show the name as the user wrote it.
             let shown = if is_pattern { path.as_path() } else { named };
@@ -286,6 +296,7 @@ impl<'a> Loader<'a> {
         Ok(text)
     }
 
+    /// The files that match `pattern`. A relative pattern is resolved against `dir`.
     fn glob(&self, pattern: &Path) -> Vec<PathBuf> {
         let options = glob::MatchOptions {
             case_sensitive: true,
@@ -305,13 +316,15 @@ impl<'a> Loader<'a> {
         }
     }
 
+    /// Applies each line of `text`. `depth` is the number of `include` lines that led to it.
     fn read_text(&mut self, text: &[u8], depth: usize) -> Result<(), LoadError> {
         for (index, raw) in text.split(|b| *b == b'\n').enumerate() {
             let text = trim(until_nul(raw));
             if text.is_empty() || text.starts_with(b"#") {
                 continue;
             }
-            let line = Line { number: index + 1, text: text.to_vec() };
+
+            let line = ConfigLine { number: index + 1, text: text.to_vec() };
             let Some(mut words) = split_args(text) else {
                 return Err(LoadError::at(&line, "Unbalanced quotes in configuration line"));
             };
@@ -327,11 +340,13 @@ impl<'a> Loader<'a> {
         self.check()
     }
 
-    fn directive(&mut self, found: Found, words: &[Vec<u8>]) -> Result<(), Message> {
+    /// Applies a line that names a directive of the table. `words` are its arguments.
+    fn directive(&mut self, found: FoundDirective, words: &[Vec<u8>]) -> Result<(), SettingError> {
         let multi_arg = found.directive.flags.contains(Flags::MULTI_ARG);
         if !multi_arg && words.len() != 1 {
             return Err("wrong number of arguments".into());
         }
+
         // `--save "900 1 300 10"` gives several words in one argument.
         let split = match words {
             [word] if multi_arg && !word.is_empty() => Some(split_args(word).unwrap_or_default()),
@@ -339,11 +354,13 @@ impl<'a> Loader<'a> {
         };
         let args: Vec<&[u8]> =
             split.as_deref().unwrap_or(words).iter().map(Vec::as_slice).collect();
+
         if found.directive.name == "save" && !self.save_seen {
             self.save_seen = true;
             self.config.save.clear();
         }
         found.directive.set(self.config, &args, Source::Load)?;
+
         if found.directive.flags.contains(Flags::WITHOUT_EFFECT) {
             self.without_effect.insert(found.name.to_owned());
         }
@@ -359,7 +376,7 @@ impl<'a> Loader<'a> {
     fn special(
         &mut self,
         mut words: Vec<Vec<u8>>,
-        line: Line,
+        line: ConfigLine,
         depth: usize,
     ) -> Result<(), LoadError> {
         if let Some(bundled) = BundledLine::of(&words) {
@@ -370,6 +387,7 @@ impl<'a> Loader<'a> {
             names.insert(String::from_utf8_lossy(name).into_owned());
             return Ok(());
         }
+
         let name = words.remove(0);
         if DEPRECATED.contains(&name.as_slice()) && words.len() == 1 {
             return Ok(());
@@ -384,11 +402,11 @@ impl<'a> Loader<'a> {
             (b"user", 1..) => {
                 // Errors show this text instead of the rules, because rules may contain passwords.
                 let text = [b"user ", &words[0][..], b" ..."].concat();
-                let line = Line { text, ..line };
+                let line = ConfigLine { text, ..line };
                 let origin = match depth {
-                    0 if line.number > self.main_lines => Origin::Options,
-                    0 => Origin::Main,
-                    _ => Origin::Included,
+                    0 if line.number > self.main_lines => UserOrigin::Options,
+                    0 => UserOrigin::Main,
+                    _ => UserOrigin::Included,
                 };
                 self.config.startup.users.push(UserLine { words, line, origin });
             }
@@ -410,7 +428,7 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    fn include(&mut self, name: &[u8], line: &Line, depth: usize) -> Result<(), LoadError> {
+    fn include(&mut self, name: &[u8], line: &ConfigLine, depth: usize) -> Result<(), LoadError> {
         self.includes += 1;
         if depth >= CONFIG_INCLUDE_DEPTH_MAX || self.includes > CONFIG_INCLUDES_MAX {
             return Err(LoadError::at(line, "Too many included configuration files"));
@@ -422,16 +440,17 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Checks the configuration after each text. As in Redis, corrects some values.
+    /// Checks the configuration after each file or text, and corrects some values as Redis does.
     fn check(&mut self) -> Result<(), LoadError> {
         if !self.config.logfile.is_empty() {
             let path = self.config.path(&self.config.logfile);
             OpenOptions::new().append(true).create(true).open(path).map_err(|error| {
-                LoadError::whole(format!("Can't open the log file: {}", strerror(&error)))
+                LoadError::without_line(format!("Can't open the log file: {}", strerror(&error)))
             })?;
         }
+
         if self.config.cluster_enabled && self.config.replicaof.is_some() {
-            return Err(LoadError::whole("replicaof directive not allowed in cluster mode"));
+            return Err(LoadError::without_line("replicaof directive not allowed in cluster mode"));
         }
         self.config.databases = self.config.databases_in_use();
         self.config.normalize();

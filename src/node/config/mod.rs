@@ -1,7 +1,11 @@
-//! The configuration: one typed field for each directive, and one table that describes all
-//! directives. This module reads configuration files and options, and does the work of CONFIG GET,
-//! SET and REWRITE. If a changed directive needs an action ([`Apply`]), the node performs it. The
-//! exception is `dir`: this module changes the working directory itself.
+//! The server's configuration: a typed field for each directive, and a table that describes them.
+//!
+//! This module reads configuration files and command-line options, and implements CONFIG GET, SET
+//! and REWRITE. If changing a directive requires an action ([`Apply`]), the node performs it. The
+//! exception is `dir`, for which this module changes the working directory itself.
+//!
+//! An *embedded* node is one that runs as a library inside another program, which configures it
+//! with the builder methods in this file.
 
 mod access;
 mod acks;
@@ -35,7 +39,7 @@ use std::path::{Path, PathBuf};
 
 pub use access::OPEN_BUS;
 use base::text::split_args;
-pub use change::{Caller, Change, SetError};
+pub use change::{ConfigCaller, ConfigChange, SetError};
 pub use choices::{
     AclPubsubDefault, AppendFsync, Choice, ClusterEndpointType, ClusterSaveBehavior, LogFormat,
     LogLevel, LogTimestampFormat, MaxmemoryPolicy, OomScoreAdj, PropagationErrorBehavior,
@@ -47,12 +51,12 @@ pub use directive::{Apply, Directive, Flags, row};
 use directives::DIRECTIVES;
 pub use directives::{Config, memory, plain};
 pub use directory::Directory;
-pub use load::{LoadError, Note, Sources};
+pub use load::{ConfigSources, LoadError, StartupLogLine};
 pub use options::absolute_path;
 pub use rewrite::debug_lines;
 pub use seeds::Seed;
 pub use special::{BindAddresses, MaxMemory, OutputClass, OutputLimit, ReplicaOf, SavePoint};
-pub use startup::{Line, Origin, RenameCommand, Startup, UserLine};
+pub use startup::{ConfigLine, RenameCommand, Startup, UserLine, UserOrigin};
 pub use title::process_title;
 
 /// How often the cron tasks may run each second (Redis: CONFIG_MIN_HZ, CONFIG_MAX_HZ).
@@ -62,7 +66,7 @@ const SNAPSHOT_DIRECTIVES: [&str; 3] = ["dir", "dbfilename", "save"];
 
 /// A directive that was found by one of its names.
 #[derive(Clone, Copy)]
-pub struct Found {
+pub struct FoundDirective {
     pub directive: &'static Directive,
     /// The name that matched: the directive's name or its alias.
     pub name: &'static str,
@@ -75,17 +79,19 @@ pub fn all_directives() -> impl Iterator<Item = &'static Directive> {
 }
 
 /// The directive with this name, ignoring case.
-pub fn lookup(name: &[u8]) -> Option<Found> {
+pub fn lookup(name: &[u8]) -> Option<FoundDirective> {
     let matches = |known: &&'static str| known.as_bytes().eq_ignore_ascii_case(name);
     all_directives().find_map(|directive| {
         let name = Some(directive.name).filter(matches).or(directive.alias.filter(matches))?;
-        Some(Found { directive, name })
+        Some(FoundDirective { directive, name })
     })
 }
 
-/// The directive with this name, if it may be a shared item.
+/// The directive with this name, if it may be a cluster-wide setting.
 pub fn sharable(name: &[u8]) -> Option<&'static Directive> {
-    lookup(name).map(|found| found.directive).filter(|it| it.flags.contains(Flags::SHARABLE))
+    lookup(name)
+        .map(|found| found.directive)
+        .filter(|directive| directive.flags.contains(Flags::SHARABLE))
 }
 
 impl Config {
@@ -97,7 +103,7 @@ impl Config {
         self
     }
 
-    /// Serves health checks, metrics and the web page on this TCP port, like the directive
+    /// Serves health checks, metrics and the dashboard on this TCP port, like the directive
     /// `http-port`. 0 chooses any free port. (The directive `http-port 0` disables HTTP instead.)
     pub fn http_port(mut self, port: u16) -> Self {
         self.http_port = port;
@@ -113,8 +119,8 @@ impl Config {
         self
     }
 
-    /// Lets the cluster or the group look like one server on this TCP port, like the directive
-    /// `standalone-port`. 0 chooses any free port.
+    /// Serves the cluster or the failover group in proxy mode, as if it were a single server, on
+    /// this TCP port, like the directive `standalone-port`. 0 chooses any free port.
     pub fn standalone_port(mut self, port: u16) -> Self {
         self.standalone_port = port;
         self.startup.any_standalone_port = port == 0;
@@ -124,7 +130,7 @@ impl Config {
     /// Listens on these addresses, like the directive `bind`. By default, an embedded node listens
     /// on 127.0.0.1. `["0.0.0.0"]` means all IPv4 addresses.
     pub fn bind<A: AsRef<str>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
-        let addresses = addresses.into_iter().map(|a| a.as_ref().as_bytes().to_vec());
+        let addresses = addresses.into_iter().map(|address| address.as_ref().as_bytes().to_vec());
         self.bind = BindAddresses(addresses.collect());
         self.startup.bind_is_set = true;
         self
@@ -141,7 +147,7 @@ impl Config {
         self.cluster_enabled || self.failover_group.is_some()
     }
 
-    /// Whether commands add their cost to their slots.
+    /// Whether per-slot CPU or network statistics are collected.
     pub fn counts_slots(&self) -> bool {
         let metrics = self.cluster_slot_stats_enabled;
         self.cluster_enabled && metrics.intersects(SlotMetrics::CPU | SlotMetrics::NET)
@@ -164,13 +170,14 @@ impl Config {
         Ok(self)
     }
 
-    /// Applies lines in the format of `redis.conf`, also `user` and `rename-command`.
+    /// Applies lines in the format of `redis.conf`, including `user` and `rename-command`.
     ///
     /// # Errors
     ///
     /// Fails if a directive is wrong. The message names its line.
     pub fn lines(mut self, text: impl AsRef<[u8]>) -> io::Result<Self> {
         self.load_text(text.as_ref()).map_err(io::Error::other)?;
+
         let lines = text.as_ref().split(|&byte| byte == b'\n');
         for found in lines.filter_map(|line| lookup(split_args(line)?.first()?)) {
             self.end_embedded_default(found);
@@ -178,16 +185,16 @@ impl Config {
         Ok(self)
     }
 
-    /// Reads arguments as the program does: an optional configuration file, and then options such
-    /// as `--maxmemory 1gb`. The defaults are the program's, too: the node listens on all
-    /// addresses, and saves snapshots.
+    /// Parses arguments as the redis-rust binary does: an optional configuration file, followed by
+    /// options such as `--maxmemory 1gb`. The binary's defaults apply too, so the node listens on
+    /// all addresses and saves snapshots.
     ///
     /// # Errors
     ///
     /// Fails if the file cannot be read, or if a directive is wrong. The message names its line.
     pub fn from_args<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> io::Result<Self> {
         let args: Vec<_> = args.into_iter().map(|arg| arg.as_ref().as_bytes().to_vec()).collect();
-        let sources = Sources::from_args(&args, &std::env::current_dir()?);
+        let sources = ConfigSources::from_args(&args, &std::env::current_dir()?);
         let mut config = Config::default();
         config.load(&sources, &mut io::stdin()).map_err(io::Error::other)?;
         Ok(config)
@@ -200,14 +207,15 @@ impl Config {
         found
             .directive
             .set(self, &args, Source::Set)
-            .map_err(|words| SetError::refused(found.name, words))?;
+            .map_err(|reason| SetError::refused(found.name, reason))?;
+
         self.end_embedded_default(found);
         self.normalize();
         Ok(())
     }
 
     /// An embedded node listens on 127.0.0.1 and saves nothing, until a directive says otherwise.
-    fn end_embedded_default(&mut self, found: Found) {
+    fn end_embedded_default(&mut self, found: FoundDirective) {
         self.startup.bind_is_set |= found.directive.name == "bind";
         self.startup.keeps_snapshots |= SNAPSHOT_DIRECTIVES.contains(&found.directive.name);
     }

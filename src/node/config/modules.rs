@@ -1,8 +1,11 @@
-//! The modules that come with Redis 8. Its image and its `redis-full.conf` always load them, so a
-//! line for such a module does not mean that anybody uses it. The node starts without them. A
-//! snapshot with a key of a type that is not built in is still refused.
+//! Recognizes configuration lines for the modules that are bundled with Redis 8.
 //!
-//! Any other module stops the start, because it may guard the data, for example by checking logins.
+//! Redis 8's image and its `redis-full.conf` always load these modules, so such a line does not
+//! mean that anyone uses them, and the node starts without them. A snapshot with a key whose type
+//! is not built in is still refused.
+//!
+//! Any other module prevents startup, because it may be protecting the data, for example by
+//! authenticating clients.
 
 const FILES: [&[u8]; 4] = [b"redisbloom.so", b"redisearch.so", b"rejson.so", b"redistimeseries.so"];
 /// The names of the modules' own directives begin like this.
@@ -23,6 +26,7 @@ impl<'a> BundledLine<'a> {
             let file = value.rsplit(|b| *b == b'/').next()?;
             return FILES.contains(&file).then_some(BundledLine::Load(file));
         }
+
         let lower = name.to_ascii_lowercase();
         let is_bundled = DIRECTIVE_PREFIXES.iter().any(|prefix| lower.starts_with(prefix));
         (is_bundled && super::lookup(name).is_none()).then_some(BundledLine::Directive(name))

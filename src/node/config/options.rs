@@ -1,6 +1,6 @@
-//! Turns the command line of `redis-server` into lines of a configuration file. `--port 7000`
-//! becomes the line `port "7000"`. The caller removes the program's own options (`--version`,
-//! `--help`) first.
+//! Converts the command line of `redis-server` into configuration file lines, so that `--port 7000`
+//! becomes `port "7000"`. The caller first removes the binary's own options (`--version`,
+//! `--help`).
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use base::text::{repr, split_args};
 
-use super::load::{Sources, trim};
+use super::load::{ConfigSources, trim};
 
-/// The kind of a command-line argument. It depends on the position.
+/// The kind of a command-line argument, which depends on its position.
 enum Argument<'a> {
     /// `-` as the first or last argument.
     Stdin,
@@ -20,10 +20,10 @@ enum Argument<'a> {
     Value(&'a [u8]),
 }
 
-impl Sources {
-    /// Reads the arguments after the program's name. A relative file name is relative to `cwd`.
+impl ConfigSources {
+    /// Parses the arguments after the program name. A relative file name is resolved against `cwd`.
     pub fn from_args(args: &[Vec<u8>], cwd: &Path) -> Self {
-        let mut sources = Sources::default();
+        let mut sources = ConfigSources::default();
         let first_option = match args.first() {
             Some(file) if !file.starts_with(b"-") => {
                 sources.file = Some(absolute_path(file, cwd));
@@ -31,6 +31,7 @@ impl Sources {
             }
             _ => 0,
         };
+
         // If the previous option has no value yet, the value may begin with dashes.
         let mut option_is_complete = true;
         for (index, arg) in args.iter().enumerate().skip(first_option) {
@@ -52,6 +53,7 @@ impl Sources {
         sources
     }
 
+    /// Starts a new configuration line with `option`, without its leading `--`.
     fn add_option(&mut self, option: &[u8], empty_value: bool) {
         if !self.options.is_empty() {
             self.options.push(b'\n');
@@ -61,6 +63,7 @@ impl Sources {
     }
 }
 
+/// Decides what an argument is. `at_an_end` tells whether it is the first or the last one.
 fn classify(arg: &[u8], at_an_end: bool, option_is_complete: bool) -> Argument<'_> {
     match arg {
         b"-" if at_an_end => Argument::Stdin,
@@ -69,6 +72,7 @@ fn classify(arg: &[u8], at_an_end: bool, option_is_complete: bool) -> Argument<'
     }
 }
 
+/// How an option such as `--save` continues, which depends on the argument after it.
 struct OptionLine {
     /// Whether the option needs no value. Then a following argument with `--` is the next option.
     is_complete: bool,
@@ -82,6 +86,7 @@ impl OptionLine {
         if !is_name_only {
             return OptionLine { is_complete: true, empty_value: false };
         }
+
         let before_option = next.is_some_and(|next| next.starts_with(b"--"));
         // `--save` without a value means no save points. A shell script produces this if `$POINTS`
         // in `--save $POINTS` is empty.

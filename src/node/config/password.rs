@@ -3,7 +3,7 @@
 
 use base::text::repr;
 
-use super::setting::{Before, Message, Rewrite, Setting};
+use super::setting::{Before, Rewrite, Setting, SettingError};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Password {
@@ -23,7 +23,11 @@ impl Password {
 impl Setting for Password {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
+    fn allowed_values(_: &()) -> String {
+        "string".into()
+    }
+
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, SettingError> {
         Ok(match args {
             [password] if !password.is_empty() => Password::Plain(password.to_vec()),
             _ => Password::None,

@@ -1,6 +1,9 @@
-//! CONFIG REWRITE: makes the new text of a configuration file from its old text and the
-//! configuration. It keeps comments and the order of lines. Lines that it does not understand
-//! become comments.
+//! CONFIG REWRITE: builds the new text of a configuration file from its old text and the current
+//! configuration. Comments and the order of lines are preserved, and unrecognized lines are
+//! commented out.
+//!
+//! [`Lines`] first indexes the old lines by directive. Each directive's new lines then overwrite
+//! its old ones in place, further ones are appended, and leftover old ones are removed.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::io;
@@ -38,20 +41,24 @@ enum Selection {
 fn new_text(old: &[u8], config: &Config, users: &[Vec<u8>], which: Selection) -> Vec<u8> {
     let mut file = Lines::read(old);
     let mut default = Config::default();
-    // These lines were accepted at the start.
+    // This cannot fail, because the same lines were accepted at startup.
     let _ = default.load_text(&config.startup.defaults);
+
     for directive in all_directives() {
         let lines = match directive.rewrite(config, &default) {
             // In a cluster, nodes.conf contains the primary.
             _ if directive.name == "replicaof" && config.has_bus() => Rewrite::Remove,
             Rewrite::Lines(mut lines) if which == Selection::All => {
-                lines.iter_mut().for_each(|line| line.force = true);
+                for line in &mut lines {
+                    line.force = true;
+                }
                 Rewrite::Lines(lines)
             }
             lines => lines,
         };
         file.put(directive.name, lines);
     }
+
     // If there is an ACL file, the users are stored there.
     let users = if config.aclfile.is_empty() { users } else { &[] };
     let lines = users.iter().map(|user| RewriteLine { value: user.clone(), force: true });
@@ -65,7 +72,7 @@ fn new_text(old: &[u8], config: &Config, users: &[Vec<u8>], which: Selection) ->
 pub fn debug_lines(config: &Config) -> Vec<u8> {
     let default = Config::default();
     let mut text = Vec::new();
-    for directive in all_directives().filter(|d| d.flags.contains(Flags::DEBUG)) {
+    for directive in all_directives().filter(|directive| directive.flags.contains(Flags::DEBUG)) {
         if let Rewrite::Lines(lines) = directive.rewrite(config, &default) {
             for line in lines {
                 text.extend_from_slice(&whole_line(directive.name, &line.value));
@@ -87,6 +94,7 @@ struct Lines {
     unused: HashMap<Vec<u8>, VecDeque<usize>>,
     /// Directives whose new lines are written. Their remaining old lines are removed.
     done: HashSet<&'static str>,
+    /// Whether [`SIGNATURE`] must still be written before the first appended line.
     needs_signature: bool,
 }
 
@@ -99,7 +107,9 @@ impl Lines {
             needs_signature: true,
         };
         if !old.is_empty() {
-            old.split(|b| *b == b'\n').for_each(|line| file.read_line(trim(line)));
+            for line in old.split(|byte| *byte == b'\n') {
+                file.read_line(trim(line));
+            }
         }
         file
     }
@@ -110,9 +120,10 @@ impl Lines {
             self.lines.push(line.to_vec());
             return;
         }
+
         let words = split_args(line).unwrap_or_default();
         if BundledLine::of(&words).is_some() {
-            // The file must still work for Redis 8.
+            // Keep the line, so that the file still works with Redis 8.
             self.lines.push(line.to_vec());
             return;
         }
@@ -125,6 +136,8 @@ impl Lines {
         }
     }
 
+    /// Overwrites a directive's old lines with `lines`. A line without an old one to replace is
+    /// appended only if it has `force` set.
     fn put(&mut self, name: &'static str, lines: Rewrite) {
         self.done.insert(name);
         let Rewrite::Lines(lines) = lines else { return };
@@ -147,11 +160,14 @@ impl Lines {
         self.lines.push(line);
     }
 
+    /// Blanks the old lines that no new line has replaced (Redis: rewriteConfigRemoveOrphaned).
     fn remove_orphans(&mut self) {
         for (name, lines) in &self.unused {
             let is_done = std::str::from_utf8(name).is_ok_and(|name| self.done.contains(name));
             if is_done {
-                lines.iter().for_each(|index| self.lines[*index].clear());
+                for &index in lines {
+                    self.lines[index].clear();
+                }
             }
         }
     }
@@ -182,11 +198,11 @@ fn known_name(word: &[u8]) -> Option<Vec<u8>> {
 }
 
 impl Config {
-    /// CONFIG REWRITE: replaces the text of the file, or creates the file.
+    /// Implements CONFIG REWRITE: replaces the text of the file, or creates the file.
     pub fn rewrite_file(&self, path: &Path, users: &[Vec<u8>]) -> io::Result<()> {
         let text = rewrite(&read_old_file(path)?, self, users);
         if text.len() > CONFIG_BYTES_MAX {
-            // The next start would refuse the file.
+            // The next startup would refuse the file.
             return Err(io::Error::from_raw_os_error(libc::EFBIG));
         }
         disk::overwrite(path, &text)

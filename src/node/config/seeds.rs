@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::Ipv6Addr;
 
-use super::setting::{Before, Message, Rewrite, Setting};
+use super::setting::{Before, Rewrite, Setting, SettingError};
 
 /// `host`, `host:port` or `host:port@bus-port`. An IPv6 address with a port has brackets.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,28 +12,33 @@ pub struct Seed {
     pub host: String,
     /// The port for clients. `None` means the port of this node.
     pub port: Option<u16>,
-    /// `None` means the bus port that follows from `port`.
+    /// The cluster bus port. `None` means the default for `port`.
     pub bus_port: Option<u16>,
 }
 
 impl Seed {
     fn parse(word: &str) -> Option<Seed> {
         let is_ipv6 = |host: &str| host.parse::<Ipv6Addr>().is_ok();
+        // The colons of a bare IPv6 address do not introduce a port.
         let (host, ports) = match word.rsplit_once(':') {
             Some((host, ports)) if !is_ipv6(word) => (host, Some(ports)),
             _ => (word, None),
         };
+
         let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         let is_name = |b: u8| b.is_ascii_alphanumeric() || b"-._".contains(&b);
         let host = match bracketed {
             Some(inner) if is_ipv6(inner) => inner,
-            None if is_ipv6(word) || !host.is_empty() && host.bytes().all(is_name) => host,
+            None if is_ipv6(word) || (!host.is_empty() && host.bytes().all(is_name)) => host,
             _ => return None,
         };
+
         let number = |text: &str| text.parse().ok().filter(|&port: &u16| port != 0);
-        let (port, bus_port) = match ports.map(|ports| ports.split_once('@').ok_or(ports)) {
-            Some(Ok((port, bus_port))) => (Some(number(port)?), Some(number(bus_port)?)),
-            Some(Err(port)) => (Some(number(port)?), None),
+        let (port, bus_port) = match ports {
+            Some(ports) => match ports.split_once('@') {
+                Some((port, bus_port)) => (Some(number(port)?), Some(number(bus_port)?)),
+                None => (Some(number(ports)?), None),
+            },
             None => (None, None),
         };
         Some(Seed { host: host.into(), port, bus_port })
@@ -54,7 +59,11 @@ impl fmt::Display for Seed {
 impl Setting for Vec<Seed> {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
+    fn allowed_values(_: &()) -> String {
+        "list of `host`, `host:port` or `host:port@bus-port`".into()
+    }
+
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, SettingError> {
         let words = args.iter().flat_map(|arg| arg.split(|b| b" ,".contains(b)));
         let seeds = words.filter(|word| !word.is_empty());
         let seeds = seeds.map(|word| Seed::parse(str::from_utf8(word).ok()?));
@@ -67,10 +76,12 @@ impl Setting for Vec<Seed> {
     }
 
     fn rewrite(&self, (): &(), default: &Self) -> Rewrite {
-        match self.is_empty() {
-            true if default.is_empty() => Rewrite::Remove,
-            true => Rewrite::line(b"\"\"".to_vec(), true),
-            false => Rewrite::line(self.show(&()), true),
+        if !self.is_empty() {
+            Rewrite::line(self.show(&()), true)
+        } else if default.is_empty() {
+            Rewrite::Remove
+        } else {
+            Rewrite::line(b"\"\"".to_vec(), true)
         }
     }
 }

@@ -9,16 +9,23 @@ use base::text::{repr, until_nul};
 const NOT_AN_INTEGER: &str = "argument couldn't be parsed into an integer";
 
 /// The error message for a refused value, with Redis's text.
-pub type Message = Cow<'static, str>;
+pub type SettingError = Cow<'static, str>;
 
 /// The type of a directive's value.
 pub trait Setting: Clone + PartialEq {
     /// The limits for one directive of this type, for example a range or a check.
     type Rule: 'static;
 
-    /// Parses the words of a directive. Most types replace the old value, some change only a part
-    /// of it.
-    fn parse(rule: &Self::Rule, args: &[&[u8]], before: Before<'_, Self>) -> Result<Self, Message>;
+    /// Describes the accepted values in Markdown, for the manual's configuration reference.
+    fn allowed_values(rule: &Self::Rule) -> String;
+
+    /// Parses the arguments of a directive. Most types replace the old value, but some change only
+    /// a part of it.
+    fn parse(
+        rule: &Self::Rule,
+        args: &[&[u8]],
+        before: Before<'_, Self>,
+    ) -> Result<Self, SettingError>;
 
     /// The value that CONFIG GET shows.
     fn show(&self, rule: &Self::Rule) -> Vec<u8>;
@@ -31,8 +38,8 @@ pub trait Setting: Clone + PartialEq {
 #[derive(Clone, Copy, Debug)]
 pub struct Before<'a, T> {
     pub value: &'a T,
-    /// Whether the words come from a configuration file or the command line. There, several lines
-    /// of a directive may add up.
+    /// Whether the arguments come from a configuration file or the command line, where several
+    /// lines for one directive may accumulate.
     pub adding: bool,
 }
 
@@ -74,7 +81,11 @@ fn single<'a>(args: &[&'a [u8]]) -> &'a [u8] {
 impl Setting for bool {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
+    fn allowed_values(_: &()) -> String {
+        "`yes` or `no`".into()
+    }
+
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, SettingError> {
         match single(args) {
             word if eq_ignore_case("yes", word) => Ok(true),
             word if eq_ignore_case("no", word) => Ok(false),
@@ -91,6 +102,7 @@ impl Setting for bool {
     }
 }
 
+/// How the value of a numeric directive is written. The constructors of [`Range`] describe each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unit {
     Plain,
@@ -99,6 +111,7 @@ enum Unit {
     Octal,
 }
 
+/// The bounds and the unit of a numeric directive.
 #[derive(Clone, Copy, Debug)]
 pub struct Range {
     lower: i128,
@@ -127,7 +140,30 @@ impl Range {
         Range { lower, upper, unit: Unit::Octal }
     }
 
-    fn read(&self, word: &[u8]) -> Result<i128, Message> {
+    /// Describes the range in Markdown. Bounds that only reflect the size of an integer type are
+    /// left out.
+    pub(super) fn describe(&self) -> String {
+        let kind = match self.unit {
+            Unit::Plain => "integer",
+            Unit::Memory => "size",
+            Unit::MemoryOrPercent => {
+                return format!("size, or a percentage up to {}%", -self.lower);
+            }
+            Unit::Octal => "octal number",
+        };
+        let lower = self.rewritten(self.lower);
+
+        if self.lower <= i128::from(i32::MIN) {
+            kind.to_owned()
+        } else if self.upper >= i128::from(i32::MAX) {
+            format!("{kind}, at least {lower}")
+        } else {
+            format!("{kind} from {lower} to {}", self.rewritten(self.upper))
+        }
+    }
+
+    /// Parses a word in this range's unit, without checking the bounds.
+    fn read(&self, word: &[u8]) -> Result<i128, SettingError> {
         let percent = || word.strip_suffix(b"%").and_then(decimal).filter(|n| *n >= 0);
         let negative = || if self.lower < 0 { decimal(word).map(i128::from) } else { None };
         let (value, message) = match self.unit {
@@ -146,11 +182,11 @@ impl Range {
         value.ok_or(Cow::Borrowed(message))
     }
 
-    fn check(&self, value: i128) -> Result<i128, Message> {
+    fn check(&self, value: i128) -> Result<i128, SettingError> {
         if (self.lower..=self.upper).contains(&value) {
             return Ok(value);
         }
-        let (lower, upper) = (self.lower, self.upper);
+        let Range { lower, upper, .. } = *self;
         Err(Cow::Owned(match self.unit {
             Unit::MemoryOrPercent if value < 0 => {
                 format!("percentage argument must be less or equal to {}", -lower)
@@ -168,6 +204,7 @@ impl Range {
         }
     }
 
+    /// Formats a value for a configuration file, where sizes have a unit such as `mb`.
     fn rewritten(&self, value: i128) -> String {
         match self.unit {
             Unit::Memory => format_memory(value),
@@ -191,6 +228,7 @@ pub(crate) fn format_memory(bytes: i128) -> String {
 pub fn decimal(word: &[u8]) -> Option<i64> {
     let text = std::str::from_utf8(word).ok()?;
     let value: i64 = text.parse().ok()?;
+    // Formatting the value again gives the same text only if the text was in canonical form.
     (itoa::Buffer::new().format(value) == text).then_some(value)
 }
 
@@ -209,11 +247,14 @@ fn octal(word: &[u8]) -> Option<i64> {
     lenient(word, 8).filter(|(_, overflow)| !overflow).map(|(value, _)| value)
 }
 
+/// Parses a number like C's strtoll. Returns the clamped value, and whether it overflowed.
 fn lenient(word: &[u8], radix: u8) -> Option<(i64, bool)> {
     let word = until_nul(word);
     if word.is_empty() {
         return Some((0, false));
     }
+
+    // C's isspace also accepts the vertical tab, 0x0b, which Rust's ASCII whitespace excludes.
     let blank = word.iter().take_while(|b| b.is_ascii_whitespace() || **b == 0x0b).count();
     let (negative, digits) = match &word[blank..] {
         [b'-', digits @ ..] => (true, digits),
@@ -223,6 +264,7 @@ fn lenient(word: &[u8], radix: u8) -> Option<(i64, bool)> {
     if digits.is_empty() || !digits.iter().all(|b| (b'0'..b'0' + radix).contains(b)) {
         return None;
     }
+
     let limit = if negative { 1u128 << 63 } else { (1u128 << 63) - 1 };
     let mut value: u128 = 0;
     for digit in digits {
@@ -231,6 +273,7 @@ fn lenient(word: &[u8], radix: u8) -> Option<(i64, bool)> {
             return Some((if negative { i64::MIN } else { i64::MAX }, true));
         }
     }
+
     let value = if negative { -(value as i128) } else { value as i128 };
     Some((value as i64, false))
 }
@@ -240,7 +283,15 @@ macro_rules! numbers {
         impl Setting for $number {
             type Rule = Range;
 
-            fn parse(rule: &Range, args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
+            fn allowed_values(rule: &Range) -> String {
+                rule.describe()
+            }
+
+            fn parse(
+                rule: &Range,
+                args: &[&[u8]],
+                _: Before<'_, Self>,
+            ) -> Result<Self, SettingError> {
                 let value = rule.check(rule.read(single(args))?)?;
                 Self::try_from(value).map_err(|_| NOT_AN_INTEGER.into())
             }
@@ -258,7 +309,7 @@ macro_rules! numbers {
 
 numbers! { u16 i32 u32 i64 u64 usize }
 
-/// The limits for a text.
+/// The constraints on a string value.
 #[derive(Clone, Copy)]
 pub struct Text {
     /// Returns an error with Redis's text if the value is not allowed.
@@ -285,12 +336,13 @@ impl Text {
         Text { check, ..Text::any() }
     }
 
-    /// For a secret. At the start, an empty one most likely comes from a variable that is missing.
+    /// Refuses an empty value at startup. This is for secrets, where an empty value most likely
+    /// comes from an unset environment variable.
     pub const fn never_empty_at_start(self) -> Self {
         Text { may_start_empty: false, ..self }
     }
 
-    fn read(&self, args: &[&[u8]]) -> Result<Vec<u8>, Message> {
+    fn read(&self, args: &[&[u8]]) -> Result<Vec<u8>, SettingError> {
         let word = single(args);
         let text = if self.binary { word } else { until_nul(word) };
         (self.check)(text)?;
@@ -301,7 +353,11 @@ impl Text {
 impl Setting for Vec<u8> {
     type Rule = Text;
 
-    fn parse(rule: &Text, args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
+    fn allowed_values(_: &Text) -> String {
+        "string".into()
+    }
+
+    fn parse(rule: &Text, args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, SettingError> {
         rule.read(args)
     }
 
@@ -318,7 +374,11 @@ impl Setting for Vec<u8> {
 impl Setting for Option<Vec<u8>> {
     type Rule = Text;
 
-    fn parse(rule: &Text, args: &[&[u8]], before: Before<'_, Self>) -> Result<Self, Message> {
+    fn allowed_values(_: &Text) -> String {
+        "string".into()
+    }
+
+    fn parse(rule: &Text, args: &[&[u8]], before: Before<'_, Self>) -> Result<Self, SettingError> {
         let text = rule.read(args)?;
         if text.is_empty() && before.adding && !rule.may_start_empty {
             return Err("the value is empty. To run without one, leave the directive out".into());

@@ -1,12 +1,12 @@
-//! Types of directives with several words, for example save points, output buffer limits and
+//! The types of directives with structured values, such as save points, output buffer limits and
 //! addresses.
 
 use base::text::{repr, until_nul};
 use storage::keyspace::events::EventClass;
 
 use super::setting::{
-    Before, Message, Rewrite, RewriteLine, Setting, eq_ignore_case, format_memory, lenient_decimal,
-    memory,
+    Before, Rewrite, RewriteLine, Setting, SettingError, eq_ignore_case, format_memory,
+    lenient_decimal, memory,
 };
 
 const WRONG_NUMBER: &str = "wrong number of arguments";
@@ -14,7 +14,7 @@ const WRONG_NUMBER: &str = "wrong number of arguments";
 /// Maximum number of addresses in `bind` (Redis: CONFIG_BINDADDR_MAX).
 const BIND_ADDRESSES_MAX: usize = 16;
 
-fn one_empty(args: &[&[u8]]) -> bool {
+fn is_one_empty_arg(args: &[&[u8]]) -> bool {
     matches!(args, [word] if word.is_empty())
 }
 
@@ -35,14 +35,20 @@ pub struct SavePoint {
 impl Setting for Vec<SavePoint> {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], before: Before<'_, Self>) -> Result<Self, Message> {
-        if one_empty(args) {
+    fn allowed_values(_: &()) -> String {
+        "pairs of `seconds changes`".into()
+    }
+
+    fn parse(_: &(), args: &[&[u8]], before: Before<'_, Self>) -> Result<Self, SettingError> {
+        if is_one_empty_arg(args) {
             return Ok(Vec::new());
         }
-        let invalid = || Message::Borrowed("Invalid save parameters");
+
+        let invalid = || SettingError::Borrowed("Invalid save parameters");
         if args.len() % 2 == 1 {
             return Err(invalid());
         }
+
         let mut points = if before.adding { before.value.clone() } else { Vec::new() };
         for pair in args.chunks_exact(2) {
             let seconds = lenient_decimal(pair[0]).filter(|n| *n >= 1).ok_or_else(invalid)?;
@@ -140,10 +146,15 @@ impl OutputLimits {
 impl Setting for OutputLimits {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], before: Before<'_, Self>) -> Result<Self, Message> {
+    fn allowed_values(_: &()) -> String {
+        "groups of `class hard-limit soft-limit soft-seconds`".into()
+    }
+
+    fn parse(_: &(), args: &[&[u8]], before: Before<'_, Self>) -> Result<Self, SettingError> {
         if !args.len().is_multiple_of(4) {
             return Err("Wrong number of arguments in buffer limit configuration.".into());
         }
+
         let mut limits = *before.value;
         for words in args.chunks_exact(4) {
             let Some(class) = OutputClass::named(words[0]) else {
@@ -201,11 +212,15 @@ fn is_address_byte(byte: u8) -> bool {
 impl Setting for BindAddresses {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
+    fn allowed_values(_: &()) -> String {
+        "list of addresses".into()
+    }
+
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, SettingError> {
         if args.len() > BIND_ADDRESSES_MAX {
             return Err("Too many bind addresses specified.".into());
         }
-        let args = if one_empty(args) { &[] } else { args };
+        let args = if is_one_empty_arg(args) { &[] } else { args };
         Ok(BindAddresses(args.iter().map(|word| until_nul(word).to_vec()).collect()))
     }
 
@@ -217,9 +232,9 @@ impl Setting for BindAddresses {
         if self == default {
             return Rewrite::Remove;
         }
-        let quoted = |word: &Vec<u8>| match word.iter().all(|&b| is_address_byte(b)) {
-            true if !word.is_empty() => word.clone(),
-            _ => repr(word),
+        let quoted = |word: &Vec<u8>| {
+            let is_plain = !word.is_empty() && word.iter().all(|&byte| is_address_byte(byte));
+            if is_plain { word.clone() } else { repr(word) }
         };
         let addresses: Vec<_> = self.0.iter().map(quoted).collect();
         let line = if addresses.is_empty() { repr(b"") } else { addresses.join(&b' ') };
@@ -246,7 +261,11 @@ impl MaxMemory {
 impl Setting for MaxMemory {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
+    fn allowed_values(_: &()) -> String {
+        "size, or a percentage from `1%` to `100%`".into()
+    }
+
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, SettingError> {
         let [word] = args else { return Err(WRONG_NUMBER.into()) };
         let Some(percent) = word.strip_suffix(b"%") else {
             return memory(word)
@@ -284,7 +303,11 @@ pub struct ReplicaOf {
 impl Setting for Option<ReplicaOf> {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
+    fn allowed_values(_: &()) -> String {
+        "`host port`, or `no one`".into()
+    }
+
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, SettingError> {
         let [host, port] = args else { return Err(WRONG_NUMBER.into()) };
         if eq_ignore_case("no", host) && eq_ignore_case("one", port) {
             return Ok(None);
@@ -317,7 +340,10 @@ impl OomScoreAdjValues {
     /// Returns a warning if a value is lower than the value before it. Only privileged processes
     /// may lower their score.
     pub fn warning(self) -> Option<&'static str> {
-        (!self.0.is_sorted()).then_some(
+        if self.0.is_sorted() {
+            return None;
+        }
+        Some(
             "The oom-score-adj-values configuration may not work for non-privileged processes! \
              Please consult the documentation.",
         )
@@ -327,7 +353,11 @@ impl OomScoreAdjValues {
 impl Setting for OomScoreAdjValues {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
+    fn allowed_values(_: &()) -> String {
+        "three integers".into()
+    }
+
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, SettingError> {
         let [primary, replica, child] = args else { return Err(WRONG_NUMBER.into()) };
         let mut values = [0; 3];
         for (value, word) in values.iter_mut().zip([primary, replica, child]) {
@@ -355,8 +385,12 @@ pub struct Percentiles(pub Vec<f64>);
 impl Setting for Percentiles {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
-        let args = if one_empty(args) { &[] } else { args };
+    fn allowed_values(_: &()) -> String {
+        "list of numbers from 0 to 100".into()
+    }
+
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, SettingError> {
+        let args = if is_one_empty_arg(args) { &[] } else { args };
         let mut percentiles = Vec::with_capacity(args.len());
         for word in args {
             let read = std::str::from_utf8(word).ok().and_then(|text| text.parse::<f64>().ok());
@@ -421,7 +455,11 @@ fn event_class(letter: u8) -> Option<EventClass> {
 impl Setting for EventClass {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
+    fn allowed_values(_: &()) -> String {
+        "string of event class letters, such as `KEA`".into()
+    }
+
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, SettingError> {
         let [letters] = args else { return Err(WRONG_NUMBER.into()) };
         let mut flags = EventClass::empty();
         for letter in until_nul(letters) {
@@ -433,11 +471,12 @@ impl Setting for EventClass {
 
     fn show(&self, _: &()) -> Vec<u8> {
         // As in Redis (keyspaceEventsFlagsToString), `n` is not shown after `A`.
-        let hidden = match self.contains(EventClass::ALL) {
-            true => EventClass::ALL | EventClass::ARRAY | EventClass::NEW,
-            false => EventClass::empty(),
+        let (mut shown, hidden) = if self.contains(EventClass::ALL) {
+            (b"A".to_vec(), EventClass::ALL | EventClass::ARRAY | EventClass::NEW)
+        } else {
+            (Vec::new(), EventClass::empty())
         };
-        let mut shown = if hidden.is_empty() { Vec::new() } else { b"A".to_vec() };
+
         let left = self.difference(hidden);
         let letters = EVENT_LETTERS.iter().filter(|(_, flag)| left.contains(*flag));
         shown.extend(letters.map(|(letter, _)| *letter));

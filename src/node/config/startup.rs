@@ -1,11 +1,11 @@
-//! Settings that are needed only at startup, for example users, renamed commands and modules. Users
-//! and renamed commands are kept with their lines of the configuration file, because error messages
-//! show these lines.
+//! Settings that are only needed at startup, such as users, renamed commands and modules. Users and
+//! renamed commands keep their configuration file lines, so that error messages can show them.
 
 use std::path::PathBuf;
 
+/// A line of a configuration file, for error messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Line {
+pub struct ConfigLine {
     /// Line number from 1. Options of the command line count as lines after the end of the file.
     pub number: usize,
     /// The line without spaces at both ends.
@@ -17,7 +17,7 @@ pub struct Line {
 pub struct RenameCommand {
     pub from: Vec<u8>,
     pub to: Vec<u8>,
-    pub line: Line,
+    pub line: ConfigLine,
 }
 
 /// `user name rule …`.
@@ -25,13 +25,13 @@ pub struct RenameCommand {
 pub struct UserLine {
     /// The words after `user`. There is at least one.
     pub words: Vec<Vec<u8>>,
-    pub line: Line,
-    pub origin: Origin,
+    pub line: ConfigLine,
+    pub origin: UserOrigin,
 }
 
 /// Where a `user` line comes from. If two origins define the same user, the greater origin wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Origin {
+pub enum UserOrigin {
     Included,
     /// The main configuration file, or standard input.
     Main,
@@ -39,17 +39,18 @@ pub enum Origin {
     Options,
 }
 
+/// The part of the configuration that has no directive in the table.
 #[derive(Clone, Debug, Default)]
 pub struct Startup {
     /// Absolute path of the configuration file. CONFIG REWRITE writes to it.
     pub config_file: Option<PathBuf>,
     /// The lines that [`Config::load_defaults`](super::Config::load_defaults) has read.
     pub defaults: Vec<u8>,
-    /// Absolute path of the program.
+    /// Absolute path of the binary.
     pub executable: PathBuf,
-    /// Absolute path of the directory where the program was started.
+    /// Absolute path of the directory in which the process was started.
     pub directory: PathBuf,
-    /// The arguments of the program. The first one is the program's name.
+    /// The command-line arguments, starting with the program name.
     pub argv: Vec<Vec<u8>>,
     /// The init system that supervises the process. `supervised` only says which one to look for.
     pub supervisor: Option<super::Supervised>,
@@ -65,8 +66,8 @@ pub struct Startup {
     /// false, the node listens on 127.0.0.1 only. False for an embedded node that does not set
     /// `bind`.
     pub bind_is_set: bool,
-    /// Whether the node loads a snapshot at the start and saves snapshots later. False for an
-    /// embedded node whose configuration does not mention files, because it must not leave files
+    /// Whether the node loads a snapshot at startup and saves snapshots later. False for an
+    /// embedded node whose configuration does not mention files, because it must not leave any
     /// behind.
     pub keeps_snapshots: bool,
     /// The `rename-command` lines, in order.

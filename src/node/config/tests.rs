@@ -10,8 +10,8 @@ use proptest::prelude::*;
 use super::password::Password;
 use super::rewrite::rewrite;
 use super::{
-    Apply, Caller, Choice, Config, DIRECTIVES, Flags, LoadError, LogLevel, MaxMemory,
-    MaxmemoryPolicy, OutputClass, ReplicaOf, SavePoint, SetError, ShutdownFlags, Sources,
+    Apply, Choice, Config, ConfigCaller, ConfigSources, DIRECTIVES, Flags, LoadError, LogLevel,
+    MaxMemory, MaxmemoryPolicy, OutputClass, ReplicaOf, SavePoint, SetError, ShutdownFlags,
     absolute_path, lookup,
 };
 
@@ -37,13 +37,13 @@ fn get(config: &Config, name: &str) -> String {
 }
 
 fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<Vec<(Apply, &'static str)>, String> {
-    set_as(config, pairs, Caller::default())
+    set_as(config, pairs, ConfigCaller::default())
 }
 
 fn set_as(
     config: &mut Config,
     pairs: &[(&str, &str)],
-    caller: Caller,
+    caller: ConfigCaller,
 ) -> Result<Vec<(Apply, &'static str)>, String> {
     let pairs: Vec<(&[u8], &[u8])> =
         pairs.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
@@ -276,7 +276,7 @@ fn a_change_can_be_undone() {
     let mut config = Config::default();
     let before = all(&config);
     let pairs: [(&[u8], &[u8]); 2] = [(b"port", b"7"), (b"maxclients", b"9")];
-    let change = config.set_many(&pairs, Caller::default()).unwrap();
+    let change = config.set_many(&pairs, ConfigCaller::default()).unwrap();
     assert_eq!((config.port, config.maxclients), (7, 9));
     change.undo(&mut config);
     assert_eq!(all(&config), before);
@@ -306,8 +306,8 @@ fn directives_that_cannot_be_set() {
     assert_eq!(config.replica_priority, 2);
 
     let mut config = Config::default().set("enable-protected-configs", "local").unwrap();
-    let local = Caller { local: true, loading: false };
-    assert!(set_as(&mut config, &[("dir", "/")], Caller::default()).is_err());
+    let local = ConfigCaller { local: true, loading: false };
+    assert!(set_as(&mut config, &[("dir", "/")], ConfigCaller::default()).is_err());
     assert_eq!(
         set_as(&mut config, &[("dir", "/")], local).unwrap(),
         if get(&Config::default(), "dir") == "/" { vec![] } else { vec![(Apply::Dir, "dir")] }
@@ -317,7 +317,7 @@ fn directives_that_cannot_be_set() {
         refused("dir", "No such file or directory")
     );
     let pairs: [(&[u8], &[u8]); 1] = [(b"appendonly", b"yes")];
-    let loading = Caller { local: true, loading: true };
+    let loading = ConfigCaller { local: true, loading: true };
     assert_eq!(config.set_many(&pairs, loading).unwrap_err(), SetError::Loading);
 }
 
@@ -446,7 +446,7 @@ fn sources_are_read_in_order_and_files_include_files() {
     );
     write("conf.d/1.conf", "timeout 3\ntcp-keepalive 4\n");
     write("conf.d/2.conf", "timeout 5");
-    let sources = Sources {
+    let sources = ConfigSources {
         file: Some(dir.path().join("main.conf")),
         stdin: true,
         options: b"port 3".to_vec(),
@@ -459,15 +459,16 @@ fn sources_are_read_in_order_and_files_include_files() {
     assert_eq!(config.startup.config_file, sources.file);
 
     write("self.conf", &format!("include {path}/self.conf\ninclude {path}/self.conf\n"));
-    let sources = Sources { file: Some(dir.path().join("self.conf")), ..Sources::default() };
+    let sources =
+        ConfigSources { file: Some(dir.path().join("self.conf")), ..ConfigSources::default() };
     let error = Config::default().load(&sources, &mut empty()).unwrap_err();
     assert!(error.to_string().contains("Too many included configuration files"), "{error}");
 }
 
-/// Loads lines as the program does at its start.
+/// Loads lines as the server does at startup.
 fn start(lines: &str) -> Result<Config, String> {
     let mut config = Config::default();
-    let sources = Sources { options: lines.as_bytes().to_vec(), ..Sources::default() };
+    let sources = ConfigSources { options: lines.as_bytes().to_vec(), ..ConfigSources::default() };
     let loaded = config.load(&sources, &mut empty());
     loaded.map(|_| config).map_err(|error| error.to_string())
 }
@@ -532,7 +533,7 @@ fn options_become_lines() {
     ];
     let read = |args: &[&str]| {
         let args: Vec<Vec<u8>> = args.iter().map(|arg| arg.as_bytes().to_vec()).collect();
-        Sources::from_args(&args, Path::new("/home/me"))
+        ConfigSources::from_args(&args, Path::new("/home/me"))
     };
     for (args, options) in cases {
         let sources = read(args);
@@ -692,10 +693,14 @@ fn flags_that_other_modules_rely_on() {
 fn a_sharable_directive_is_harmless_and_takes_its_own_text() {
     let unfit = Flags::IMMUTABLE | Flags::SENSITIVE | Flags::PROTECTED | Flags::DENY_LOADING;
     let mut config = Config::default();
-    for directive in DIRECTIVES.iter().filter(|it| it.flags.contains(Flags::SHARABLE)) {
+    for directive in DIRECTIVES.iter().filter(|directive| directive.flags.contains(Flags::SHARABLE))
+    {
         let (name, text) = (directive.name, directive.get(&config));
         assert!(!directive.flags.intersects(unfit), "{name}");
-        assert!(directive.apply.is_none_or(|it| it.failure() == "unknown error"), "{name}");
-        assert!(config.set_many(&[(name.as_bytes(), &text)], Caller::default()).is_ok(), "{name}");
+        assert!(directive.apply.is_none_or(|apply| apply.failure() == "unknown error"), "{name}");
+        assert!(
+            config.set_many(&[(name.as_bytes(), &text)], ConfigCaller::default()).is_ok(),
+            "{name}"
+        );
     }
 }

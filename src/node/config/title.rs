@@ -24,26 +24,29 @@ pub fn expand(template: &[u8], value: impl Fn(&[u8]) -> Option<Vec<u8>>) -> Opti
         rest = &rest[end + 1..];
     }
     title.extend_from_slice(rest);
+
     let start = title.iter().position(|b| *b != b' ').unwrap_or(title.len());
     let end = title.iter().rposition(|b| *b != b' ').map_or(start, |last| last + 1);
     Some(title[start..end].to_vec())
 }
 
-/// The process title for this configuration. `program` is the name that the program was started
-/// with. Returns None if the template is invalid.
+/// The process title for this configuration, or `None` if the template is invalid. `program` is the
+/// name under which the binary was started.
 pub fn process_title(config: &Config, program: &[u8]) -> Option<Vec<u8>> {
     let unixsocket = || config.unixsocket.clone().unwrap_or_default();
     expand(&config.proc_title_template, |variable| {
         Some(match variable {
             b"title" => program.to_vec(),
-            b"listen-addr" => match [config.port, config.tls_port].into_iter().find(|p| *p != 0) {
-                Some(port) => {
-                    let mut shown = config.bind.0.first().cloned().unwrap_or(b"*".to_vec());
-                    shown.extend_from_slice(format!(":{port}").as_bytes());
-                    shown
+            b"listen-addr" => {
+                match [config.port, config.tls_port].into_iter().find(|port| *port != 0) {
+                    Some(port) => {
+                        let mut shown = config.bind.0.first().cloned().unwrap_or(b"*".to_vec());
+                        shown.extend_from_slice(format!(":{port}").as_bytes());
+                        shown
+                    }
+                    None => [b"unixsocket:".as_slice(), &unixsocket()].concat(),
                 }
-                None => [b"unixsocket:".as_slice(), &unixsocket()].concat(),
-            },
+            }
             b"server-mode" if config.cluster_enabled => b"[cluster]".to_vec(),
             b"server-mode" => Vec::new(),
             b"config-file" => match &config.startup.config_file {

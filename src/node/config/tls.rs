@@ -1,6 +1,6 @@
 //! The `tls-*` directives in the form that `io::tls` takes.
 
-use base::io::tls::{ClientAuth, Identity, NameField, Settings};
+use base::io::tls::{ClientAuth, NameField, TlsIdentity, TlsSettings};
 
 use super::{Config, TlsAuthClients, TlsAuthClientsUser};
 
@@ -15,23 +15,24 @@ impl Config {
     }
 
     /// The TLS directives, with paths instead of file names.
-    pub fn tls_settings(&self) -> Settings {
+    pub fn tls_settings(&self) -> TlsSettings {
         let path = |name: &Option<Vec<u8>>| name.as_ref().map(|name| self.path(name));
         let text = |value: &Option<Vec<u8>>| {
             value.as_ref().map(|value| String::from_utf8_lossy(value).into_owned())
         };
         let secrets = if self.has_bus() { self.accepted_secrets() } else { Vec::new() };
-        Settings {
+
+        TlsSettings {
             has_port: [self.tls_port, self.sentinel_tls_port, self.standalone_tls_port] != [0; 3],
             replication: self.tls_replication,
             cluster: self.tls_cluster,
-            cluster_secrets: secrets.into_iter().map(|it| it.map(<[u8]>::to_vec)).collect(),
-            server: Identity {
+            cluster_secrets: secrets.into_iter().map(|secret| secret.map(<[u8]>::to_vec)).collect(),
+            server: TlsIdentity {
                 certificate: path(&self.tls_cert_file),
                 key: path(&self.tls_key_file),
                 password: self.tls_key_file_pass.clone(),
             },
-            client: Identity {
+            client: TlsIdentity {
                 certificate: path(&self.tls_client_cert_file),
                 key: path(&self.tls_client_key_file),
                 password: self.tls_client_key_file_pass.clone(),

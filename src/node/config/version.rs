@@ -1,14 +1,14 @@
-//! The version numbers that the program reports, and the directive `redis-version`.
+//! The version numbers that the server reports, and the directive `redis-version`.
 
-use scripting::Version;
+use scripting::RedisVersion;
 
-use super::setting::{Before, Message, Rewrite, Setting};
+use super::setting::{Before, Rewrite, Setting, SettingError};
 
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// The newest version of Redis whose commands are all here. Client libraries choose their commands
-/// by the version, and some refuse to send a newer one. Redis 8.8 adds arrays, which are missing.
+/// The newest Redis version whose commands are all implemented. Client libraries choose commands by
+/// version, and some refuse to send newer ones. Redis 8.8 adds arrays, which are missing.
 pub const REDIS_VERSION: &str = "8.6.0";
-/// The commit that the program was built from. The build may set it in `REDIS_GIT_SHA1`.
+/// The commit that the binary was built from. The build may set it in `REDIS_GIT_SHA1`.
 pub const GIT_SHA1: &str = match option_env!("REDIS_GIT_SHA1") {
     Some(sha1) => sha1,
     None => "00000000",
@@ -19,16 +19,19 @@ pub const GIT_DIRTY: bool = option_env!("REDIS_GIT_DIRTY").is_some();
 pub const MALLOC: &str = if cfg!(feature = "jemalloc") { "jemalloc-5.3.0" } else { "libc" };
 pub const ARCH_BITS: u32 = usize::BITS;
 
-/// A number that identifies the build: a hash of its versions, its commit and its allocator.
+/// Identifies the build by an FNV-1a hash of its versions, its commit and its allocator.
 pub const fn build_id() -> u64 {
+    const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
+
     let parts = [VERSION, REDIS_VERSION, GIT_SHA1, MALLOC];
-    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
+    let mut hash = FNV_OFFSET_BASIS;
     let mut part = 0;
     while part < parts.len() {
         let bytes = parts[part].as_bytes();
         let mut i = 0;
         while i < bytes.len() {
-            hash = (hash ^ bytes[i] as u64).wrapping_mul(0x0000_0100_0000_01b3);
+            hash = (hash ^ bytes[i] as u64).wrapping_mul(FNV_PRIME);
             i += 1;
         }
         part += 1;
@@ -36,8 +39,7 @@ pub const fn build_id() -> u64 {
     hash
 }
 
-/// The output of `--version`. The line begins as in Redis, because scripts read its words by their
-/// position.
+/// The output of `--version`. It starts like Redis's, because scripts pick its words by position.
 pub fn version_line() -> String {
     format!(
         "Redis server v={REDIS_VERSION} sha={GIT_SHA1}:{} malloc={MALLOC} bits={ARCH_BITS} \
@@ -48,19 +50,23 @@ pub fn version_line() -> String {
 }
 
 /// The default of `redis-version`.
-pub(super) fn default_version() -> Version {
+pub(super) fn default_version() -> RedisVersion {
     parse_version(REDIS_VERSION.as_bytes()).expect("REDIS_VERSION has three numbers")
 }
 
-fn parse_version(text: &[u8]) -> Option<Version> {
+fn parse_version(text: &[u8]) -> Option<RedisVersion> {
     let numbers = str::from_utf8(text).ok()?.split('.').map(|number| number.parse().ok());
-    numbers.collect::<Option<Vec<u8>>>()?.try_into().ok().map(Version)
+    numbers.collect::<Option<Vec<u8>>>()?.try_into().ok().map(RedisVersion)
 }
 
-impl Setting for Version {
+impl Setting for RedisVersion {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
+    fn allowed_values(_: &()) -> String {
+        "`major.minor.patch`".into()
+    }
+
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, SettingError> {
         let version = args.first().and_then(|text| parse_version(text));
         version.ok_or("argument must be three numbers up to 255, such as 7.2.6".into())
     }

@@ -1,23 +1,29 @@
-//! Connects the users with the cluster bus: the bus should be as closed as the client port.
+//! Derives the cluster bus's authentication from the ACL users, so that the bus is no more open
+//! than the client port.
 
 use cluster::{Cluster, Signing};
 
 use crate::acl::{Acl, DEFAULT_USER, User, hash_of_password};
 use crate::config::Config;
 
-/// Gives the cluster the passwords for its signatures, and warns when the bus begins to be more
-/// open than the client port. Call this after each change of the directives or the users.
+/// Gives the cluster the passwords with which to sign its messages, and warns when the bus becomes
+/// more open than the client port. Call this after every change to the directives or users.
 pub(super) fn configure_signing(cluster: Option<&mut Cluster>, config: &Config, acl: &Acl) {
     let Some(cluster) = cluster else { return };
 
-    let own = config.masterauth.as_deref().map(hash_of_password);
+    // This node signs with `masterauth`. If the bus has no protection of its own but clients need a
+    // password, peers must sign with that, or with a password of the user as which nodes
+    // authenticate.
+    let own_hash = config.masterauth.as_deref().map(hash_of_password);
     let is_exposed = config.has_open_bus() && !acl.is_open();
     let user = config.masteruser.as_deref().unwrap_or(DEFAULT_USER);
-    let mut demanded = if is_exposed { acl.password_hashes(user) } else { None };
-    demanded.iter_mut().for_each(|hashes| hashes.extend(own));
+    let mut accepted_hashes = if is_exposed { acl.password_hashes(user) } else { None };
+    if let Some(hashes) = &mut accepted_hashes {
+        hashes.extend(own_hash);
+    }
 
-    if demanded.is_some()
-        && !cluster.peers().signing.is_demanded()
+    if accepted_hashes.is_some()
+        && !cluster.peers().signing.is_required_from_peers()
         && !config.cluster_allow_open_bus
     {
         log::warn!(
@@ -26,6 +32,6 @@ pub(super) fn configure_signing(cluster: Option<&mut Cluster>, config: &Config, 
              tls-cluster. If only the nodes can reach the bus, set cluster-allow-open-bus."
         );
     }
-    cluster.set_signing(Signing::new(own, demanded));
+    cluster.set_signing(Signing::new(own_hash, accepted_hashes));
     cluster.shared_mut().set_exposed(config.has_open_bus() && acl.iter().any(User::is_guarded));
 }

@@ -1,22 +1,26 @@
 //! Connects the clients with the keyspace, the users, the statistics and the tasks.
+//!
+//! A `running` parameter is the client whose command is running. It is taken out of [`Clients`]
+//! meanwhile, so it must be passed separately. [`Clients`] only reports which clients must be
+//! closed; [`Core::with_clients`] turns those reports into [`Task`]s for the event loop.
 
 use base::resp::Encoded;
 use storage::keyspace::Listeners;
 
 use super::access::configure_signing;
 use super::{Actor, Core, Task};
-use crate::acl::{Context, Entry, Reason, UserId};
+use crate::acl::{AclLogEntry, DenialContext, DenialReason, UserId};
 use crate::clients::ClientId;
 use crate::clients::client::{Client, ClientFlags};
-use crate::clients::pubsub::{EventSource, Events, Kind};
-use crate::clients::{Clients, CloseReason, Env};
+use crate::clients::pubsub::{EventSource, KeyspaceEvents, SubscriptionKind};
+use crate::clients::{Clients, ClientsEnv, CloseReason};
 use crate::config::TlsAuthClientsUser;
-use crate::forward::{self, Forwarding};
+use crate::proxy::{Proxy, ProxyEnv};
 
-/// Borrows only the fields of an [`Env`], so that the caller may change the other fields.
+/// Borrows only the fields of a [`ClientsEnv`], so that the caller can mutate the other fields.
 macro_rules! clients_env {
     ($core:expr) => {
-        &$crate::clients::Env {
+        &$crate::clients::ClientsEnv {
             config: &$core.config,
             acl: &$core.acl,
             keyspace: &$core.keyspace,
@@ -30,15 +34,19 @@ pub(super) use clients_env;
 impl Core {
     /// Runs an operation that may close clients.
     #[inline]
-    pub fn with_clients<R>(&mut self, operation: impl FnOnce(&mut Clients, &Env<'_>) -> R) -> R {
+    pub fn with_clients<R>(
+        &mut self,
+        operation: impl FnOnce(&mut Clients, &ClientsEnv<'_>) -> R,
+    ) -> R {
         let result = operation(&mut self.clients, clients_env!(self));
         self.schedule_closes();
         result
     }
 
-    /// Runs a step of forwarding, and publishes the keyspace events that have arrived.
-    pub fn forward(&mut self, step: fn(&mut Forwarding, &mut Clients, &forward::Env<'_>)) {
-        let env = forward::Env {
+    /// Runs one of the proxy's event-loop steps, and publishes the keyspace events that have
+    /// arrived.
+    pub fn forward(&mut self, step: fn(&mut Proxy, &mut Clients, &ProxyEnv<'_>)) {
+        let env = ProxyEnv {
             config: &self.config,
             cluster: self.cluster.as_deref().expect("the standalone port needs a cluster"),
             acl: &self.acl,
@@ -49,11 +57,12 @@ impl Core {
             ports: [self.ports.client, self.ports.tls],
             now_ms: self.now.ms(),
         };
-        step(&mut self.forwarding, &mut self.clients, &env);
-        for (client, replies) in self.forwarding.take_gathered() {
+        step(&mut self.proxy, &mut self.clients, &env);
+
+        for (client, replies) in self.proxy.take_gathered() {
             self.gathered.add(client, replies);
         }
-        for event in self.forwarding.take_events() {
+        for event in self.proxy.take_events() {
             self.with_clients(|clients, env| clients.publish_fed(env, Encoded(&event)));
         }
     }
@@ -64,7 +73,7 @@ impl Core {
             match reason {
                 CloseReason::OutputLimit => self.stats.output_limit_disconnections += 1,
                 CloseReason::Evicted => self.stats.evicted_clients += 1,
-                CloseReason::Rights => {}
+                CloseReason::PermissionsRevoked => {}
             }
             self.tasks.push(Task::Close(id));
         }
@@ -80,8 +89,8 @@ impl Core {
         self.clients.describe_for_log(clients_env!(self), client)
     }
 
-    /// Call this after requests of a client have run. Lists the client for writing, and closes it
-    /// if too much output waits.
+    /// Call this after running a client's requests. Schedules the client for writing, and closes it
+    /// if its pending output is over the limit.
     #[inline]
     pub fn after_serving(&mut self, token: usize) {
         if self.clients.list_after_requests(token) {
@@ -105,10 +114,14 @@ impl Core {
         }
     }
 
-    /// The unsent bytes of the log count as the output of a replica.
+    /// Checks a replica's output limit, toward which the unsent part of the log counts.
     fn is_replica_over_limit(&self, client: &mut Client) -> bool {
-        let (limits, now) = (self.memory.limits(), self.now);
-        let memory_max = limits.is_share().then_some(limits.evict_bytes as u64 / 2);
+        let now = self.now;
+        let limits = self.memory.limits();
+        // If `maxmemory` is a percentage, the log counts toward it, so a replica's lag is also
+        // limited to half of the eviction limit.
+        let memory_max = if limits.is_share() { Some(limits.evict_bytes as u64 / 2) } else { None };
+
         let budget = self.replication.output_budget(
             client.id,
             &self.log,
@@ -116,12 +129,14 @@ impl Core {
             memory_max,
             now.ms(),
         );
-        budget.is_some_and(|it| {
-            client.exceeds(it.limit, it.unsent_bytes, now.seconds()) || it.is_too_far_behind
+
+        budget.is_some_and(|budget| {
+            client.exceeds(budget.limit, budget.unsent_bytes, now.seconds())
+                || budget.is_too_far_behind
         })
     }
 
-    /// Applies `maxmemory-clients`, after each request and at the end of a turn.
+    /// Enforces `maxmemory-clients`. Runs after each request and each event-loop iteration.
     #[inline]
     pub fn limit_clients(&mut self, running: Option<&mut Client>) {
         if self.config.maxmemory_clients != 0 {
@@ -154,8 +169,8 @@ impl Core {
         self.announce_changes(running);
     }
 
-    /// Gives the journal to the indexes, and sends invalidation messages and keyspace events.
-    /// `running` is the client whose command runs or is being checked by the gates.
+    /// Passes the keyspace's list of changed keys to the indexes, and sends invalidation messages
+    /// and keyspace events. `running` is the client whose command is running or about to run.
     #[inline]
     pub fn announce_changes(&mut self, running: Option<&mut Client>) {
         if self.keyspace.has_changes() || self.keyspace.has_events() {
@@ -165,23 +180,29 @@ impl Core {
 
     #[cold]
     fn announce_changes_now(&mut self, running: Option<&mut Client>) {
-        let (changes, mut events) = (self.keyspace.take_changes(), self.keyspace.take_events());
+        let changes = self.keyspace.take_changes();
+        let mut events = self.keyspace.take_events();
         self.indexes.follow(&changes, &self.keyspace);
+
         let pubsub = self.clients.pubsub();
-        if pubsub.len(Kind::Channel) + pubsub.len(Kind::Pattern) == 0 && !self.clients.has_feeds() {
+        if pubsub.len(SubscriptionKind::Channel) + pubsub.len(SubscriptionKind::Pattern) == 0
+            && !self.clients.has_feeds()
+        {
             events.clear();
         }
+        // The events are held until the changes of this event-loop iteration are committed.
         let turn = if events.is_empty() { 0 } else { self.durability.turn_for_message() };
         let source =
             if self.is_replica() { EventSource::ThisReplica } else { EventSource::ThisPrimary };
-        let events = Events { list: &events, turn, source };
+        let events = KeyspaceEvents { list: &events, turn, source };
         self.with_clients(|clients, env| clients.announce_changes(env, running, &changes, events));
+
         self.keyspace.recycle_changes(changes);
         self.keyspace.set_listening(Listeners::TRACKING, self.clients.tracking().is_in_use());
     }
 
-    /// Call this at the end of a turn. Sends messages about changes outside of commands, for
-    /// example after a full synchronization. Also sends the invalidation messages for prefixes.
+    /// Call this at the end of an event-loop iteration. Sends the notifications for changes made
+    /// outside commands, such as by a full sync, and the invalidations for broadcast tracking.
     #[inline]
     pub fn send_messages_of_turn(&mut self) {
         self.announce_changes(None);
@@ -197,67 +218,72 @@ impl Core {
         self.schedule_closes();
     }
 
-    /// Logs a client in with the names in its certificate. If they select no enabled user, the
-    /// client keeps its user, and ACL LOG gets an entry. Several common names select nobody,
-    /// because the authority may have checked only one of them.
-    pub fn log_in_certified(&mut self, client: &mut Client, names: &[Vec<u8>]) {
+    /// Authenticates a client by the names in its TLS certificate. If they match no enabled user,
+    /// the client keeps its current user and the failure is added to the ACL log. A certificate
+    /// with several common names matches nobody, because the CA may have verified only one of them.
+    pub fn authenticate_by_certificate(&mut self, client: &mut Client, names: &[Vec<u8>]) {
         let is_ambiguous =
             self.config.tls_auth_clients_user == TlsAuthClientsUser::CommonName && names.len() > 1;
         let user = names.iter().find_map(|name| self.acl.enabled(name));
         if !is_ambiguous && let Some(user) = user {
-            client.log_in(&self.acl, user);
+            client.authenticate_as(&self.acl, user);
         } else if !names.is_empty() {
             let names = names.join(&b' ');
             self.log_denied(
                 client,
                 Actor::Client,
-                Reason::Certificate,
+                DenialReason::Certificate,
                 b"certificate",
                 Some(&names),
             );
         }
     }
 
-    /// Gives the default user the password of `requirepass`. As in Redis, connected clients keep
-    /// their login.
+    /// Gives the default user the password from `requirepass`. As in Redis, connected clients stay
+    /// authenticated.
     pub fn apply_requirepass(&mut self, running: Option<&mut Client>) {
         self.acl.set_default_passwords(&self.config);
         self.users_changed(running, &[], false);
     }
 
-    /// Code that changes users must call this. See [`Clients::on_users_changed`].
+    /// Code that changes users must call this. See [`Clients::on_users_changed`], whose `is_strict`
+    /// is `ends` here.
     pub fn users_changed(&mut self, running: Option<&mut Client>, narrowed: &[UserId], ends: bool) {
         self.acl.forget_fingerprint();
         configure_signing(self.cluster.as_deref_mut(), &self.config, &self.acl);
         self.with_clients(|clients, env| clients.on_users_changed(env, running, narrowed, ends));
     }
 
-    /// Counts a refusal and adds it to ACL LOG. For a failed login, `user` is the given name.
+    /// Counts a denial and adds it to the ACL log. For a failed authentication, `user` is the name
+    /// that the client supplied.
     #[cold]
     pub fn log_denied(
         &mut self,
         client: &Client,
         actor: Actor,
-        reason: Reason,
+        reason: DenialReason,
         object: &[u8],
         user: Option<&[u8]>,
     ) {
-        *match reason {
-            Reason::Auth => &mut self.stats.acl_denied_auth,
-            Reason::Certificate => &mut self.stats.acl_denied_certificates,
-            Reason::Database => &mut self.stats.acl_denied_databases,
-            Reason::Command => &mut self.stats.acl_denied_commands,
-            Reason::Key => &mut self.stats.acl_denied_keys,
-            Reason::Channel => &mut self.stats.acl_denied_channels,
-        } += 1;
-        let context = match actor {
-            Actor::Script(_) => Context::Script,
-            Actor::Exec => Context::Multi,
-            Actor::Client if client.is(ClientFlags::MULTI) => Context::Multi,
-            Actor::Client | Actor::Loader | Actor::Primary => Context::TopLevel,
+        let counter = match reason {
+            DenialReason::Auth => &mut self.stats.acl_denied_auth,
+            DenialReason::Certificate => &mut self.stats.acl_denied_certificates,
+            DenialReason::Database => &mut self.stats.acl_denied_databases,
+            DenialReason::Command => &mut self.stats.acl_denied_commands,
+            DenialReason::Key => &mut self.stats.acl_denied_keys,
+            DenialReason::Channel => &mut self.stats.acl_denied_channels,
         };
+        *counter += 1;
+
+        let context = match actor {
+            Actor::Script(_) => DenialContext::Script,
+            Actor::Exec => DenialContext::Multi,
+            Actor::Client if client.is(ClientFlags::MULTI) => DenialContext::Multi,
+            Actor::Client | Actor::Loader | Actor::Primary => DenialContext::TopLevel,
+        };
+
         let user = user.unwrap_or(client.user_name(&self.acl));
-        let mut entry = Entry::new(reason, object, context, user);
+        let mut entry = AclLogEntry::new(reason, object, context, user);
         entry.client = self.describe_client(client);
         self.acl.log.add(entry, self.now.unix_ms(), self.config.acllog_max_len);
     }

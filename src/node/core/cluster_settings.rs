@@ -1,16 +1,21 @@
-//! Creates the cluster settings from the configuration, and applies changes to them. Gives the
-//! cluster, its autopilot and a failover group the parts of the node that they need.
+//! Derives the cluster's settings from the configuration, and connects the cluster, its autopilot
+//! and failover groups to the rest of the node.
+//!
+//! The *autopilot* forms, balances and repairs a cluster without an operator. A *failover group* is
+//! a single shard that looks like standalone servers with Sentinel to its clients. A *unit* is a
+//! group of changes that are logged together ([`super::unit`]).
 
 use std::net::SocketAddr;
 
 use base::io::clock;
 use base::slots::Slot;
-use cluster::autopilot::{self, Activity, Autopilot, Status};
-use cluster::sentinel::View;
+use cluster::autopilot::{self, Autopilot, AutopilotActivity, AutopilotStatus};
+use cluster::sentinel::SentinelView;
 use cluster::{
-    Cluster, Copied, Deployment, EndpointType, Env, ForClients, KeyNames, Seed, Settings,
+    ClientEndpoints, Cluster, ClusterSettings, Deployment, EndpointType, Env, KeyNames,
+    ReplicationProgress, Seed,
 };
-use storage::keyspace::Free;
+use storage::keyspace::FreeMode;
 
 use super::access::configure_signing;
 use super::clients::clients_env;
@@ -37,7 +42,7 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// Whether an address of this node is on a port of Sentinel.
+    /// Returns true if a local address is on one of the Sentinel ports.
     pub fn is_sentinel(&self, address: SocketAddr) -> bool {
         self.sentinel.contains(&address.port())
     }
@@ -58,14 +63,16 @@ impl Ports {
     }
 }
 
-/// Returns the cluster settings of a node that listens on these ports.
-pub fn cluster_settings(config: &Config, ports: Ports) -> Settings {
-    let text = |value: &Option<Vec<u8>>| -> Option<Box<str>> {
+/// Returns the cluster settings of a node that listens on these ports. An announced port of 0
+/// stands for the real one.
+pub fn cluster_settings(config: &Config, ports: Ports) -> ClusterSettings {
+    let to_text = |value: &Option<Vec<u8>>| -> Option<Box<str>> {
         value.as_ref().map(|v| String::from_utf8_lossy(v).into_owned().into())
     };
-    let or = |announced: u16, own: u16| if announced != 0 { announced } else { own };
-    Settings {
-        group: text(&config.failover_group),
+    let announced_or = |announced: u16, own: u16| if announced != 0 { announced } else { own };
+
+    ClusterSettings {
+        group: to_text(&config.failover_group),
         deployment: Deployment::new(
             &config.cluster_name.name,
             config.cluster_name.other.as_deref(),
@@ -80,7 +87,7 @@ pub fn cluster_settings(config: &Config, ports: Ports) -> Settings {
         allow_reads_when_down: config.cluster_allow_reads_when_down,
         allow_pubsubshard_when_down: config.cluster_allow_pubsubshard_when_down,
         replica_no_failover: config.cluster_replica_no_failover
-            || config.failover_group.is_some() && config.replica_priority == 0,
+            || (config.failover_group.is_some() && config.replica_priority == 0),
         replica_age_ms_max: replica_age_ms_max(config),
         replicas_to_ack: config.min_replicas_to_ack,
         replica_keeps_data: config.replica_keep_data != ReplicaKeepData::No,
@@ -92,38 +99,45 @@ pub fn cluster_settings(config: &Config, ports: Ports) -> Settings {
             ClusterEndpointType::Hostname => EndpointType::Hostname,
             ClusterEndpointType::UnknownEndpoint => EndpointType::Unknown,
         },
-        announce_ip: text(&config.cluster_announce_ip),
-        hostname: text(&config.cluster_announce_hostname).unwrap_or_default(),
-        human_name: text(&config.cluster_announce_human_nodename).unwrap_or_default(),
-        for_clients: ForClients {
-            ipv4: text(&config.cluster_announce_client_ipv4).unwrap_or_default(),
-            ipv6: text(&config.cluster_announce_client_ipv6).unwrap_or_default(),
+        announce_ip: to_text(&config.cluster_announce_ip),
+        hostname: to_text(&config.cluster_announce_hostname).unwrap_or_default(),
+        human_name: to_text(&config.cluster_announce_human_nodename).unwrap_or_default(),
+        for_clients: ClientEndpoints {
+            ipv4: to_text(&config.cluster_announce_client_ipv4).unwrap_or_default(),
+            ipv6: to_text(&config.cluster_announce_client_ipv6).unwrap_or_default(),
             port: config.cluster_announce_client_port,
             tls_port: config.cluster_announce_client_tls_port,
-            zone: text(&config.availability_zone).unwrap_or_default(),
+            zone: to_text(&config.availability_zone).unwrap_or_default(),
             sentinel: [
-                or(config.sentinel_announce_port, ports.sentinel[0]),
-                or(config.sentinel_announce_tls_port, ports.sentinel[1]),
+                announced_or(config.sentinel_announce_port, ports.sentinel[0]),
+                announced_or(config.sentinel_announce_tls_port, ports.sentinel[1]),
             ],
         },
-        port: or(config.cluster_announce_port, ports.client),
-        tls_port: or(config.cluster_announce_tls_port, ports.tls),
+        port: announced_or(config.cluster_announce_port, ports.client),
+        tls_port: announced_or(config.cluster_announce_tls_port, ports.tls),
         tls_replication: config.tls_replication,
-        bus_port: or(config.cluster_announce_bus_port, ports.bus),
+        bus_port: announced_or(config.cluster_announce_bus_port, ports.bus),
     }
 }
 
-fn seeds(config: &Config, own: Ports) -> Vec<Seed> {
+/// Returns the bus addresses of `cluster-seeds`. Without an explicit bus port, a seed with no port
+/// or with one of this node's client ports is assumed to have this node's bus port. Any other seed
+/// gets its port plus [`BUS_PORT_OFFSET`].
+fn seeds(config: &Config, own_ports: Ports) -> Vec<Seed> {
     let seeds = config.cluster_seeds.iter().map(|seed| {
-        let other_port = seed.port.filter(|port| ![own.client, own.tls].contains(port));
-        let usual = other_port.map_or(own.bus, |port| port.saturating_add(BUS_PORT_OFFSET));
-        Seed { host: seed.host.as_str().into(), bus_port: seed.bus_port.unwrap_or(usual) }
+        let other_port = seed.port.filter(|port| ![own_ports.client, own_ports.tls].contains(port));
+        let default_bus_port =
+            other_port.map_or(own_ports.bus, |port| port.saturating_add(BUS_PORT_OFFSET));
+        Seed {
+            host: seed.host.as_str().into(),
+            bus_port: seed.bus_port.unwrap_or(default_bus_port),
+        }
     });
     seeds.collect()
 }
 
-pub fn autopilot_settings(config: &Config) -> autopilot::Settings {
-    autopilot::Settings {
+pub fn autopilot_settings(config: &Config) -> autopilot::AutopilotSettings {
+    autopilot::AutopilotSettings {
         bootstrap_nodes: config.cluster_bootstrap_nodes as usize,
         replicas_per_shard: config.cluster_replicas_per_shard as usize,
         auto_balance: config.cluster_auto_balance,
@@ -164,13 +178,13 @@ impl Core {
         configure_signing(self.cluster.as_deref_mut(), &self.config, &self.acl);
     }
 
-    /// Call this after an operator has set these directives, before their reactions.
+    /// Call this after an operator has set the named directives, before their side effects run.
     pub fn directives_set<'a>(&mut self, names: impl IntoIterator<Item = &'a [u8]>) {
         // New thresholds of the command logs apply to the running command, too.
         self.stats.renew_triggers();
         self.configure_keyspace();
         self.configure_cluster();
-        // An unchanged value counts, too, because the shard may have kept a greater one.
+        // Setting the same value again counts too, because the shard may still use a higher one.
         if names.into_iter().any(|name| name.eq_ignore_ascii_case(b"min-replicas-to-ack"))
             && let Some(cluster) = &mut self.cluster
         {
@@ -178,22 +192,26 @@ impl Core {
         }
     }
 
-    /// Returns the state of this node's copy of the data, for the cluster.
-    pub fn copied(&self) -> Copied {
+    /// Returns the state of this node's copy of the data, for the cluster protocol.
+    pub fn replication_progress(&self) -> ReplicationProgress {
         self.replication.copy_state(&self.log, self.is_loading(), self.now.ms())
     }
 
-    /// The cluster, and the data that its event functions need.
+    /// Returns the cluster together with the environment that its event handlers need.
     pub fn cluster_and_env(&mut self) -> Option<(&mut Cluster, Env<'_>)> {
-        let (now_ms, copied) = (clock::now_ms(), self.copied());
+        let now_ms = clock::now_ms();
+        let copied = self.replication_progress();
+
         let cluster = self.cluster.as_deref_mut()?;
         Some((cluster, Env { now_ms, keys: &self.keyspace, copied }))
     }
 
     /// Like [`Core::cluster_and_env`], with the autopilot.
     pub fn autopilot_and_env(&mut self) -> Option<(&mut Autopilot, &mut Cluster, Env<'_>)> {
-        let (now_ms, copied) = (clock::now_ms(), self.copied());
-        let (autopilot, cluster) = (self.autopilot.as_deref_mut()?, self.cluster.as_deref_mut()?);
+        let now_ms = clock::now_ms();
+        let copied = self.replication_progress();
+        let autopilot = self.autopilot.as_deref_mut()?;
+        let cluster = self.cluster.as_deref_mut()?;
         let env = Env { now_ms, keys: &self.keyspace, copied };
         Some((autopilot, cluster, env))
     }
@@ -210,7 +228,7 @@ impl Core {
         Some(result)
     }
 
-    /// Passes the notices of the cluster to the autopilot.
+    /// Passes the cluster's pending events (*notices*) to the autopilot.
     #[inline]
     pub fn notify_autopilot(&mut self) {
         if self.cluster.as_ref().is_some_and(|cluster| cluster.has_notices()) {
@@ -224,10 +242,10 @@ impl Core {
     }
 
     /// A standalone node has the status "off".
-    pub fn autopilot_status(&self) -> Status {
+    pub fn autopilot_status(&self) -> AutopilotStatus {
         match (&self.autopilot, &self.cluster) {
             (Some(autopilot), Some(cluster)) => autopilot.status(cluster, clock::now_ms()),
-            _ => Status { activity: Activity::Off, ..Status::default() },
+            _ => AutopilotStatus { activity: AutopilotActivity::Off, ..AutopilotStatus::default() },
         }
     }
 
@@ -237,12 +255,13 @@ impl Core {
         self.cluster.as_deref().filter(|cluster| cluster.settings().is_group())
     }
 
-    pub fn group_view(&self) -> Option<View<'_>> {
+    pub fn group_view(&self) -> Option<SentinelView<'_>> {
         self.group.view(self.group()?, self.scripts.busy().is_some())
     }
 
-    /// Call this after the cluster's actions, and before [`Task`]s run. Returns whether this node
-    /// has just dismissed the clients of its time as the primary.
+    /// Reacts to changes in the failover group. Call this after the cluster's actions and before
+    /// [`Task`]s run. Returns true if this node has just disconnected the clients that it served as
+    /// the primary.
     #[inline]
     pub fn follow_group(&mut self) -> bool {
         self.config.failover_group.is_some() && self.follow_group_now()
@@ -258,21 +277,31 @@ impl Core {
 
         let group = self.cluster.as_deref().filter(|cluster| cluster.settings().is_group());
         let is_busy = self.scripts.busy().is_some();
-        self.group.follow_office(group, is_busy, self.now.ms(), &mut self.clients, &mut self.tasks)
+        self.group.follow_service_level(
+            group,
+            is_busy,
+            self.now.ms(),
+            &mut self.clients,
+            &mut self.tasks,
+        )
     }
 
-    /// Adds the new entries of the cluster to the running unit. Returns whether there were any.
+    /// Adds the cluster's pending log entries, such as slot state changes, to the current unit,
+    /// each as the argument of a PING. Returns true if there were any.
     pub fn propagate_shard_entries(&mut self) -> bool {
         let cluster = self.cluster.as_deref_mut().filter(|cluster| cluster.has_entries());
         let entries = cluster.map(Cluster::take_entries).unwrap_or_default();
-        if entries.is_empty() || !self.log.is_wanted() || self.log.is_copy() {
+        if entries.is_empty() || !self.log.is_wanted() || self.log.is_mirroring() {
             return false;
         }
+
         for entry in &entries {
             self.log.push(0, [&b"PING"[..], entry].into_iter());
         }
-        // With members, a client must not read a slot before its take is committed.
-        if self.is_governed() {
+
+        // An entry may record that this shard has accepted a slot. In quorum mode, a client must
+        // not read that slot before the entry is committed.
+        if self.is_quorum_mode() {
             self.durability.note_own_change();
         } else {
             self.durability.note_unread_change();
@@ -285,7 +314,7 @@ impl Core {
     #[inline]
     pub fn log_shard_entries(&mut self) {
         let has_entries = self.cluster.as_ref().is_some_and(|cluster| cluster.has_entries());
-        if has_entries && self.has_whole_data() && self.propagate_shard_entries() {
+        if has_entries && self.has_consistent_data() && self.propagate_shard_entries() {
             self.commit_effects(true);
         }
     }
@@ -296,7 +325,8 @@ impl Core {
             // The source has more databases, so it could not send these keys.
             return;
         }
-        let free = Free::lazily_if(self.config.lazyfree_lazy_server_del);
+
+        let free = FreeMode::lazily_if(self.config.lazyfree_lazy_server_del);
         self.run_own_unit("slot-del", None, |core| {
             for name in names {
                 let key = core.keyspace.key(&name);
@@ -308,22 +338,22 @@ impl Core {
         });
     }
 
-    /// Deletes the keys of a slot at once, because this replica has left its shard.
+    /// Deletes the keys of a slot immediately, because this replica has left its shard.
     pub fn drop_slot_keys(&mut self, slot: Slot) {
-        if self.log.is_copy() {
-            // CLUSTER RESET deletes the keys of a replica, but the log does not contain these
-            // deletions. So no node may continue with this log.
+        if self.log.is_mirroring() {
+            // CLUSTER RESET deletes a replica's keys without logging the deletions, so no node may
+            // resume replication from this log.
             self.replication.restart_history();
         }
-        let free = Free::lazily_if(self.config.lazyfree_lazy_server_del);
+        let free = FreeMode::lazily_if(self.config.lazyfree_lazy_server_del);
         self.run_own_unit("slot-del", None, |core| core.keyspace.flush_slot_everywhere(slot, free));
     }
 
-    /// Deletes what the files still have of a cluster that this node has left. A node with data
-    /// could not join again.
+    /// Deletes the data that the files still hold from a cluster that this node has left, because a
+    /// node with data could not join a cluster again.
     pub fn drop_data(&mut self) {
         self.run_own_unit("slot-del", None, |core| {
-            core.with_snapshots(|_, data| data.clear(Free::Lazily));
+            core.with_snapshots(|_, data| data.clear(FreeMode::Lazily));
             if core.log.is_wanted() {
                 core.log.push(0, [&b"FLUSHALL"[..]].into_iter());
                 core.log.push(0, [&b"FUNCTION"[..], b"FLUSH"].into_iter());
@@ -343,6 +373,7 @@ impl Core {
     /// Returns how many file descriptors are reserved for links of the cluster bus. Clients can use
     /// the rest (Redis: getClusterConnectionsCount).
     pub fn cluster_connections(&self) -> usize {
+        // One inbound and one outbound link for every other node.
         self.cluster.as_ref().map_or(0, |cluster| (cluster.nodes().len() - 1) * 2)
     }
 

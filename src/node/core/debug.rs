@@ -1,16 +1,16 @@
 //! The settings of DEBUG, which tests use: cron, active expiry, reply buffers and others.
 
-use storage::rdb::dump::Checksum;
+use storage::rdb::dump::PayloadChecksum;
 use storage::value::list::LARGE_BYTES;
 
-use crate::migration::slots::Holds;
+use crate::migration::slots::DebugHolds;
 
 /// Settings of DEBUG, with their defaults.
 #[derive(Clone, Copy, Debug)]
 pub struct DebugSettings {
     /// DEBUG SET-ACTIVE-EXPIRE: whether active expiry runs.
     pub active_expire: bool,
-    /// DEBUG AOF-FLUSH-SLEEP: the delay before each write to the append-only file, in microseconds.
+    /// DEBUG AOF-FLUSH-SLEEP: the delay before each AOF write, in microseconds.
     pub aof_flush_sleep_us: u64,
     /// DEBUG PAUSE-CRON: whether the cron is paused.
     pub cron_paused: bool,
@@ -28,18 +28,22 @@ pub struct DebugSettings {
     /// DEBUG SET-DISABLE-DENY-SCRIPTS: whether scripts may run all commands.
     pub scripts_may_all: bool,
     /// DEBUG SET-SKIP-CHECKSUM-VALIDATION: whether checksums are verified.
-    pub payload_checksum: Checksum,
-    /// DEBUG SLOTMIGRATION
-    pub migration_holds: Holds,
+    pub payload_checksum: PayloadChecksum,
+    /// DEBUG SLOTMIGRATION: the steps at which slot migrations are held up.
+    pub migration_holds: DebugHolds,
 }
 
 /// The default time in milliseconds after which the peak use of a reply buffer is reset (Redis:
 /// REPLY_BUFFER_DEFAULT_PEAK_RESET_TIME).
 pub const REPLY_PEAK_RESET_MS: u64 = 5000;
 
+/// The value of DEBUG DROP-CLUSTER-PACKET-FILTER that drops every packet.
+const DROP_ALL_PACKETS: i64 = -2;
+
 impl DebugSettings {
     pub fn drops_packet(&self, kind: Option<u16>) -> bool {
-        self.dropped_packet_kind == -2 || kind.map(i64::from) == Some(self.dropped_packet_kind)
+        self.dropped_packet_kind == DROP_ALL_PACKETS
+            || kind.map(i64::from) == Some(self.dropped_packet_kind)
     }
 }
 
@@ -55,8 +59,8 @@ impl Default for DebugSettings {
             closes_link_on_drop: false,
             list_large_bytes: LARGE_BYTES,
             scripts_may_all: false,
-            payload_checksum: Checksum::default(),
-            migration_holds: Holds::default(),
+            payload_checksum: PayloadChecksum::default(),
+            migration_holds: DebugHolds::default(),
         }
     }
 }

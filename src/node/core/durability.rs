@@ -1,13 +1,19 @@
-//! Connects the held replies with the append-only file and the replicas.
+//! Connects held replies with the AOF and the replicas, and maintains the durability marker.
+//!
+//! A reply is *held* until the changes that it reveals are committed, which means that the AOF and
+//! enough replicas have them ([`crate::durability`]). In *quorum mode*, the nodes of a shard are
+//! *members*, whose quorum commits writes and elects the primary. The *durability marker* is a file
+//! with which a member proves after a restart that its data files contain every write that it has
+//! acknowledged.
 
 use base::io::clock;
 use base::io::net::Waker;
-use cluster::{LogProgress, NodeFlags, NodeId, Obstacle, Writes};
+use cluster::{LogProgress, NodeFlags, NodeId, StallReason, WriteProgress};
 
 use super::Core;
 use crate::clients::Clients;
 use crate::config::AppendFsync;
-use crate::durability::{Cover, Durability, Loaded, Quorum};
+use crate::durability::{CoveredFile, Durability, LoadedFrom, Quorum};
 
 /// Borrows only the fields of a [`Quorum`], so that the caller may change the other fields.
 macro_rules! quorum {
@@ -23,6 +29,7 @@ macro_rules! quorum {
 }
 
 impl Core {
+    /// Returns a view that says how many replicas a write needs, and whether they are available.
     pub fn quorum(&self) -> Quorum<'_> {
         quorum!(self)
     }
@@ -35,21 +42,21 @@ impl Core {
         call(&mut self.durability, &quorum, &mut self.clients)
     }
 
-    /// Call this after the append-only file, the role or the configuration has changed.
+    /// Call this after the AOF state, the role or the configuration has changed.
     pub fn configure_durability(&mut self) {
-        let has_promise = self.config.min_replicas_to_ack.is_on() || self.is_governed();
-        self.aof.configure_waiting(&self.config, has_promise, self.is_replica());
+        let requires_quorum = self.config.min_replicas_to_ack.is_on() || self.is_quorum_mode();
+        self.aof.configure_waiting(&self.config, requires_quorum, self.is_replica());
         self.durability.set_active(self.aof.holds_replies() || self.quorum().is_required());
     }
 
-    /// Ends a turn, after the append-only file got its changes.
+    /// Finishes an event-loop iteration. Call this after its changes have been passed to the AOF.
     #[inline]
     pub fn end_durability_turn(&mut self) {
         let is_awaited = self.durability.end_turn(&self.log, !self.aof.is_collecting());
         if is_awaited && self.quorum().is_required() && !self.is_replica() {
             self.replication.request_acks();
         }
-        // Replicas may have acknowledged changes during this turn.
+        // Replicas may have acknowledged changes during this iteration.
         self.commit();
     }
 
@@ -61,145 +68,181 @@ impl Core {
         }
     }
 
-    /// `maxmemory` and `min-replicas-to-write` are left out, because a replica has the same limits.
-    fn writes(&self) -> Writes {
+    /// Determines whether writes are being committed, and if not, why. `maxmemory` and
+    /// `min-replicas-to-write` are ignored, because a failover would not help: a replica has the
+    /// same limits.
+    fn writes(&self) -> WriteProgress {
         if self.aof.error().is_some() || self.snapshots.refuses_writes(&self.config) {
-            return Writes::Fail;
+            return WriteProgress::Fail;
         }
         if let Some(script) = &self.scripts.running {
-            return Writes::Busy { for_ms: script.elapsed_ms() };
+            return WriteProgress::Busy { for_ms: script.elapsed_ms() };
         }
-        let copies = self.copied().is_loading
+
+        let is_syncing = self.replication_progress().is_loading
             || self.lacks_data()
-            || self.is_replica() && self.aof.expects_base();
-        if copies || self.clients.pause().mode().is_some() {
-            return Writes::Paused;
+            || (self.is_replica() && self.aof.expects_base());
+        if is_syncing || self.clients.pause().mode().is_some() {
+            return WriteProgress::Paused;
         }
-        let kept = self.confirmable_offset();
-        let (awaited, progress) = match self.is_replica() {
-            true => (Some(self.log.end()).filter(|&end| end > kept), kept),
-            false => (self.durability.next_commit_offset(), self.durability.committed_turn()),
+
+        let stored_offset = self.confirmable_offset();
+        // `awaited_offset` is the log offset that uncommitted changes are waiting for, if any.
+        // `progress` is a counter that grows as long as commits are being made.
+        let (awaited_offset, progress) = if self.is_replica() {
+            (Some(self.log.end()).filter(|&end| end > stored_offset), stored_offset)
+        } else {
+            (self.durability.next_commit_offset(), self.durability.committed_turn())
         };
         let lacks_peers = self.cluster.as_deref().is_some_and(|cluster| {
             let serves = || cluster.role().has_lease(self.now.ms()) && self.quorum().is_reached();
             let is_cut_off = cluster.has_slots() && !cluster.electorate().reaches_majority();
-            cluster.role().leads() && (is_cut_off || cluster.role().has_members() && !serves())
+            cluster.role().leads() && (is_cut_off || (cluster.role().has_members() && !serves()))
         });
-        match awaited {
-            Some(end) if end > kept => Writes::Wait { obstacle: Obstacle::Disk, progress },
-            None if !lacks_peers => Writes::Commit,
-            _ => Writes::Wait { obstacle: Obstacle::Peers, progress },
+
+        // If this node has not stored that offset itself, its disk is the obstacle. Any other wait
+        // is caused by the peers.
+        match awaited_offset {
+            Some(end) if end > stored_offset => {
+                WriteProgress::Wait { obstacle: StallReason::Disk, progress }
+            }
+            None if !lacks_peers => WriteProgress::Commit,
+            _ => WriteProgress::Wait { obstacle: StallReason::Peers, progress },
         }
     }
 
-    /// Call this after a start. The files may have changes that were never committed.
-    pub fn distrust_data(&mut self) {
-        if self.is_governed() {
+    /// Call this after startup, because the loaded files may contain changes that were never
+    /// committed.
+    pub fn mark_loaded_data_uncommitted(&mut self) {
+        if self.is_quorum_mode() {
             self.durability.note_own_change();
         }
     }
 
-    /// The offset up to which this node has the log as safely as its settings and its voucher say.
+    /// Returns the log offset that this node may acknowledge, given its fsync policy and its
+    /// durability marker.
     pub fn confirmable_offset(&self) -> u64 {
-        self.aof.kept_offset(&self.config, self.now.ms()).min(self.voucher.limit(&self.aof))
+        self.aof
+            .kept_offset(&self.config, self.now.ms())
+            .min(self.durability_marker.limit(&self.aof))
     }
 
-    /// This node, if it is a member whose data is exactly a log of its shard. A load ends without
-    /// a history if the files are not as the node has written them.
+    /// Returns this node's ID if it is a member whose data corresponds exactly to a prefix of its
+    /// shard's log. A load leaves no replication history if the files were modified externally.
     fn member_with_log(&self) -> Option<NodeId> {
-        let cluster = self.cluster.as_deref().filter(|it| it.role().has_members())?;
-        let has_mark = cluster.role().shard().position()?.term.is_some();
-        (has_mark && self.replication.has_history(&self.log)).then_some(cluster.me().id)
+        let cluster = self.cluster.as_deref().filter(|cluster| cluster.role().has_members())?;
+        let has_term = cluster.role().shard().position()?.term.is_some();
+        (has_term && self.replication.has_history(&self.log)).then_some(cluster.me().id)
     }
 
-    fn vouching_member(&self) -> Option<NodeId> {
+    /// Returns this node's ID if it may write a durability marker.
+    fn marker_writer(&self) -> Option<NodeId> {
         let node = self.member_with_log()?;
-        self.cluster.as_ref()?.role().shard().may_vouch().then_some(node)
+        self.cluster.as_ref()?.role().shard().may_write_durability_marker().then_some(node)
     }
 
-    fn cover_of_aof(&self) -> Option<Cover> {
-        Cover::of_aof(self.vouching_member()?, &self.aof)
+    /// Describes the AOF for a durability marker. Returns `None` if no marker may cover it.
+    fn covered_aof(&self) -> Option<CoveredFile> {
+        CoveredFile::of_aof(self.marker_writer()?, &self.aof)
     }
 
-    /// Call this after the load at the start, when the cluster knows the position of the data.
-    pub fn redeem_voucher(&mut self, loaded: Loaded) {
+    /// Checks the loaded files against the durability marker. Call this after the load at startup,
+    /// once the cluster knows the log position of the data.
+    pub fn restore_durability_marker(&mut self, loaded: LoadedFrom) {
         let is_covered = self.member_with_log().is_some_and(|node| match loaded {
-            Loaded::Snapshot => self.voucher.covers_snapshot(node, &self.config, self.log.end()),
-            Loaded::Aof => self.voucher.covers_aof(node, &self.aof),
+            LoadedFrom::Snapshot => {
+                self.durability_marker.covers_snapshot(node, &self.config, self.log.end())
+            }
+            LoadedFrom::Aof => self.durability_marker.covers_aof(node, &self.aof),
         });
         if is_covered && let Some(cluster) = &mut self.cluster {
             log::info!("The files have all writes that this member has confirmed.");
-            cluster.note_complete_files(self.voucher.started_ms());
+            cluster.note_complete_files(self.durability_marker.started_ms());
         }
     }
 
-    /// Lets the voucher follow the append-only file. Call this once per turn.
+    /// Keeps the durability marker in step with the AOF. Call this once per event-loop iteration.
     #[inline]
-    pub fn poll_voucher(&mut self, waker: &Waker) {
-        // A load still needs the old voucher, and an exit must keep the final one.
+    pub fn poll_durability_marker(&mut self, waker: &Waker) {
+        // A load still needs the old marker, and a shutdown must preserve the final one.
         if self.cluster.is_some() && !self.is_loading() && self.lifecycle.is_serving() {
-            self.voucher.poll(self.cover_of_aof(), &self.aof, self.log.end(), waker);
+            self.durability_marker.poll(self.covered_aof(), &self.aof, self.log.end(), waker);
         }
     }
 
-    /// Call this right after the last save of a run.
-    pub fn vouch_for_snapshot(&mut self) {
+    /// Writes the durability marker for the RDB file. Call this right after the final save.
+    pub fn write_snapshot_durability_marker(&mut self) {
         if !self.config.appendonly
-            && let Some(node) = self.vouching_member()
+            && let Some(node) = self.marker_writer()
         {
-            self.voucher.finish(Cover::of_snapshot(node, &self.config, self.log.end()));
+            self.durability_marker.finish(CoveredFile::of_snapshot(
+                node,
+                &self.config,
+                self.log.end(),
+            ));
         }
     }
 
-    /// Call this at the end of a run, after the append-only file is finished.
-    pub fn finish_voucher(&mut self) {
-        self.voucher.finish(self.cover_of_aof());
+    /// Writes the durability marker for the AOF. Call this at shutdown, after the AOF is closed.
+    pub fn finish_durability_marker(&mut self) {
+        self.durability_marker.finish(self.covered_aof());
     }
 
     /// Tells the shard protocol how much of the log each member has.
     fn commit_in_shard(&mut self) {
-        let (own, copied) = (self.confirmable_offset().min(self.log.end()), self.copied());
+        let own_offset = self.confirmable_offset().min(self.log.end());
+        let copied = self.replication_progress();
         let replicas = self.replication.sessions().iter().filter_map(|session| {
             Some((session.options().node?, session.options().term?, session.confirmed()))
         });
         self.cluster
             .as_mut()
             .expect("the shard has members")
-            .advance_commit_point(own, replicas, copied);
+            .advance_commit_point(own_offset, replicas, copied);
     }
 
-    /// The offset up to which the replicas have the log, as far as changes of slots wait for them.
-    /// Without members, these are the working replicas that understand the entries of slots.
+    /// Returns the replicated offset, for the purposes of slot state changes. In quorum mode this
+    /// is the commit offset. Otherwise it is the lowest offset acknowledged by the healthy replicas
+    /// that understand slot entries.
     pub fn replicated_offset(&self) -> u64 {
         let Some(cluster) = self.cluster.as_deref() else { return u64::MAX };
         if cluster.role().has_members() {
             return cluster.role().committed_offset().unwrap_or(0);
         }
-        let works = |id| {
-            cluster.nodes().find(&id).is_some_and(|it| !cluster.nodes()[it].is(NodeFlags::FAILING))
+
+        let is_healthy = |id| {
+            cluster
+                .nodes()
+                .find(&id)
+                .is_some_and(|index| !cluster.nodes()[index].is(NodeFlags::FAILING))
         };
         let sessions = self.replication.online_sessions();
-        let awaited = sessions.filter(|it| it.options().node.is_some_and(works));
-        awaited.map(|it| it.acked()).min().unwrap_or(u64::MAX)
+        let awaited = sessions.filter(|session| session.options().node.is_some_and(is_healthy));
+        awaited.map(|session| session.acked()).min().unwrap_or(u64::MAX)
     }
 
     pub fn has_replicated(&self, offset: u64) -> bool {
         self.replicated_offset() >= offset
     }
 
-    /// Tells the slot map how far its entries have come.
+    /// Tells the slot map how far the log has been replicated and stored.
     fn commit_slot_entries(&mut self) {
-        let (end, replicated) = (self.log.end(), self.replicated_offset());
+        let end = self.log.end();
+        let replicated = self.replicated_offset();
         let kept = self.aof.kept_offset(&self.config, self.now.ms());
         let is_synced = self.config.appendfsync != AppendFsync::No;
+        // Unless `appendfsync` is `no`, an entry counts as stored only once it is fsynced.
         let stored = self.aof.synced_offset().filter(|&synced| is_synced && synced < kept);
+        let stored = stored.unwrap_or(kept);
+
         let cluster = self.cluster.as_mut().expect("the node has a slot map");
-        let (stored, has_members) = (stored.unwrap_or(kept), cluster.role().has_members());
-        let progress = LogProgress { end, replicated, stored, has_members };
+        let is_quorum_mode = cluster.role().has_members();
+        let progress = LogProgress { end, replicated, stored, is_quorum_mode };
         cluster.note_log_progress(progress, clock::now_ms());
     }
 
-    /// Moves the commit point.
+    /// Advances the commit point, the log offset that the AOF and enough replicas have reached, and
+    /// releases the replies that were waiting for it.
     #[inline]
     pub fn commit(&mut self) {
         if self.cluster.as_ref().is_some_and(|cluster| cluster.role().has_members()) {

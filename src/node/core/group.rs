@@ -1,60 +1,69 @@
-//! Connects a failover group with its clients: closes them when this node stops being the primary,
-//! and sends the events of `sentinel-port`.
+//! Connects a failover group with its clients: disconnects them when this node stops being the
+//! primary, and publishes the events on `sentinel-port`. A *failover group* is a primary and its
+//! replicas that elect a new primary themselves, and also answer as Sentinels.
 //!
-//! Some libraries ask a Sentinel only when their connection closes, and do not check the role. They
-//! return to a former primary until the Sentinels name its successor. So a replica closes such
-//! clients once more when the group agrees, as Sentinel does after `+switch-master`.
+//! Some client libraries ask Sentinel only when their connection closes, and never check the role.
+//! They keep reconnecting to the former primary until the Sentinels name its successor. A replica
+//! therefore disconnects such clients a second time once the group agrees on the new primary, as
+//! Sentinel does after `+switch-master`.
 
 use base::io::clock;
-use cluster::sentinel::{Asker, Contact, Events, View};
-use cluster::{Cluster, Viewer};
+use cluster::sentinel::{GroupContact, SentinelCaller, SentinelEvents, SentinelView};
+use cluster::{ClientTransport, Cluster};
 
 use super::Task;
 use crate::clients::client::{Blocked, ClientFlags};
-use crate::clients::{Client, Clients, Env};
+use crate::clients::{Client, Clients, ClientsEnv};
 
-/// What the clients of the data ports can expect from this node, in rising order.
+/// The level of service that clients of the data ports can expect, from lowest to highest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Office {
+enum ServiceLevel {
+    /// A replica in a group that agrees on its primary.
     #[default]
     Replica,
-    /// A replica that a client may take for the primary, because the group does not agree on one.
+    /// A replica that a client may mistake for the primary, because the group has not agreed on
+    /// one.
     InDoubt,
     /// A primary that refuses commands: it may have been replaced, or it has not joined yet.
     Suspended,
+    /// A primary that can reach a quorum.
     Serving,
 }
 
-/// The state of the group at the end of the last turn.
+/// The state of the failover group at the end of the last event-loop iteration.
 #[derive(Debug, Default)]
 pub struct Group {
-    office: Office,
-    /// The last time in [`Office::Replica`]. Older clients have come for a replica.
+    level: ServiceLevel,
+    /// When the level was last [`ServiceLevel::Replica`]. Clients that connected before then knew
+    /// that they were connecting to a replica.
     agreed_ms: u64,
-    contact: Contact,
-    events: Events,
+    contact: GroupContact,
+    /// Derives Sentinel events, such as `+switch-master`, from changes in the group.
+    events: SentinelEvents,
 }
 
-/// Returns what decides the addresses in redirects and in descriptions of the cluster.
-pub fn viewer(client: &Client) -> Viewer {
-    Viewer { tls: client.is(ClientFlags::TLS), ipv6: client.peer.starts_with('[') }
+/// Returns the properties of a connection that determine which addresses it is shown in
+/// redirections and cluster descriptions.
+pub fn client_transport(client: &Client) -> ClientTransport {
+    ClientTransport { tls: client.is(ClientFlags::TLS), ipv6: client.peer.starts_with('[') }
 }
 
-pub fn asker(client: &Client) -> Asker<'_> {
+/// Like [`client_transport`], together with the local IP address that the client connected to.
+pub fn sentinel_caller(client: &Client) -> SentinelCaller<'_> {
     let host = client.local.rsplit_once(':').map_or("", |(host, _)| host);
-    Asker { viewer: viewer(client), local_ip: host.trim_matches(['[', ']']) }
+    SentinelCaller { viewer: client_transport(client), local_ip: host.trim_matches(['[', ']']) }
 }
 
 impl Group {
     /// Describes the group as a Sentinel would. `is_busy` is whether a script is busy.
-    pub(super) fn view<'a>(&self, group: &'a Cluster, is_busy: bool) -> Option<View<'a>> {
-        let contact = if is_busy { Contact::Busy } else { self.contact };
-        View::new(group, contact, clock::now_ms())
+    pub(super) fn view<'a>(&self, group: &'a Cluster, is_busy: bool) -> Option<SentinelView<'a>> {
+        let contact = if is_busy { GroupContact::Busy } else { self.contact };
+        SentinelView::new(group, contact, clock::now_ms())
     }
 
-    /// Closes clients if they can expect less from this node than in the last turn. Returns whether
-    /// these were the clients of its time as the primary.
-    pub(super) fn follow_office(
+    /// Disconnects clients if the service level has dropped since the last call. Returns true if
+    /// this node had been serving them as the primary.
+    pub(super) fn follow_service_level(
         &mut self,
         group: Option<&Cluster>,
         is_busy: bool,
@@ -63,31 +72,36 @@ impl Group {
         tasks: &mut Vec<Task>,
     ) -> bool {
         let is_agreed = |cluster| self.view(cluster, is_busy).is_some_and(|view| view.is_agreed());
-        let office = match group {
-            Some(cluster) if cluster.group().is_in_office() => Office::Serving,
-            Some(cluster) if cluster.me().is_primary() => Office::Suspended,
-            Some(cluster) if is_agreed(cluster) => Office::Replica,
-            _ => Office::InDoubt,
+        let level = match group {
+            Some(cluster) if cluster.group().is_in_office() => ServiceLevel::Serving,
+            Some(cluster) if cluster.me().is_primary() => ServiceLevel::Suspended,
+            Some(cluster) if is_agreed(cluster) => ServiceLevel::Replica,
+            _ => ServiceLevel::InDoubt,
         };
 
-        let before = std::mem::replace(&mut self.office, office);
-        if office < before {
-            let since_ms = if before == Office::InDoubt { self.agreed_ms } else { 0 };
+        let before = std::mem::replace(&mut self.level, level);
+        if level < before {
+            let since_ms = if before == ServiceLevel::InDoubt { self.agreed_ms } else { 0 };
             dismiss_clients(clients, tasks, since_ms);
         }
-        if office == Office::Replica {
+        if level == ServiceLevel::Replica {
             self.agreed_ms = now_ms;
         }
-        office < before && before >= Office::Suspended
+        level < before && before >= ServiceLevel::Suspended
     }
 
     /// Publishes the changes of the group to the clients of `sentinel-port`.
-    pub(super) fn send_events(&mut self, cluster: &Cluster, clients: &mut Clients, env: &Env<'_>) {
-        let Some(view) = View::new(cluster, self.contact, clock::now_ms()) else { return };
-        self.contact = if view.is_informed { Contact::Kept } else { Contact::Lost };
+    pub(super) fn send_events(
+        &mut self,
+        cluster: &Cluster,
+        clients: &mut Clients,
+        env: &ClientsEnv<'_>,
+    ) {
+        let Some(view) = SentinelView::new(cluster, self.contact, clock::now_ms()) else { return };
+        self.contact = if view.is_informed { GroupContact::Kept } else { GroupContact::Lost };
 
         for event in self.events.poll(&view) {
-            let message = |client: &Client| event.message(&view, asker(client));
+            let message = |client: &Client| event.message(&view, sentinel_caller(client));
             clients.publish_to_sentinel_port(env, event.channel.as_bytes(), message);
         }
     }
@@ -99,7 +113,7 @@ fn dismiss_clients(clients: &mut Clients, tasks: &mut Vec<Task>, since_ms: u64) 
     use ClientFlags as Flags;
     let stays = |client: &Client| {
         client.is(Flags::SENTINEL | Flags::REPLICA | Flags::PRIMARY | Flags::MONITOR)
-            || client.sees_one_server()
+            || client.is_proxy_client()
             || client.created_ms <= since_ms
             || matches!(client.blocked, Some(Blocked::Shutdown))
             || client.awaits_view()
@@ -114,9 +128,10 @@ fn dismiss_clients(clients: &mut Clients, tasks: &mut Vec<Task>, since_ms: u64) 
         let Some(client) = clients.get_mut(token) else { continue };
         // Clients still get the replies to the commands that have run.
         client.flags |= Flags::CLOSE_AFTER_REPLY;
-        match client.reply.output.pending() {
-            0 => tasks.push(Task::Close(client.id)),
-            _ => clients.list_for_writing(token),
+        if client.reply.output.pending() == 0 {
+            tasks.push(Task::Close(client.id));
+        } else {
+            clients.list_for_writing(token);
         }
     }
 }

@@ -1,19 +1,22 @@
-//! Work on the keys outside of commands: expiry, saves and loads, and the settings that the
-//! keyspace gets from the configuration.
+//! Keyspace work that happens outside commands: active expiry, saving and loading, and applying the
+//! configuration.
+//!
+//! Background deletions run as an execution *unit* of their own ([`super::unit`]), so that they are
+//! propagated and announced like those of a command. A *turn* is one event-loop iteration.
 
-use base::io::budget::Slice;
+use base::io::budget::TimeSlice;
 use base::io::clock;
 use base::limits::EXPIRE_SLICE_US;
 use storage::keyspace::eviction::EvictionPolicy;
 use storage::keyspace::expiry::ExpireEffort;
-use storage::keyspace::{AccessMode, Free, LazyFree};
+use storage::keyspace::{AccessMode, FreeMode, LazyFree};
 
 use super::Core;
 use crate::clients::pause::PauseMode;
 use crate::config::Config;
 use crate::config::MaxmemoryPolicy::{AllkeysLrm, VolatileLrm};
 use crate::memory::eviction_policy;
-use crate::snapshot::{Env, Snapshots};
+use crate::snapshot::{SnapshotEnv, Snapshots};
 
 /// With dynamic-hz, the rate of the cron doubles until each run visits at most this number of
 /// clients (Redis: MAX_CLIENTS_PER_CLOCK_TICK).
@@ -21,7 +24,7 @@ const CLIENTS_PER_RUN: usize = 200;
 const HZ_MAX: u32 = 500;
 
 impl Core {
-    /// Runs of the cron per second.
+    /// Returns the number of cron runs per second.
     pub fn hz(&self) -> u32 {
         let mut hz = self.config.hz;
         while self.config.dynamic_hz
@@ -39,23 +42,28 @@ impl Core {
         self.keyspace.set_access_mode(access_mode(config));
         self.keyspace.set_events(config.notify_keyspace_events);
         self.keyspace.set_lazy_free(LazyFree {
-            expire: Free::lazily_if(config.lazyfree_lazy_expire),
-            eviction: Free::lazily_if(config.lazyfree_lazy_eviction),
-            server_del: Free::lazily_if(config.lazyfree_lazy_server_del),
+            expire: FreeMode::lazily_if(config.lazyfree_lazy_expire),
+            eviction: FreeMode::lazily_if(config.lazyfree_lazy_eviction),
+            server_del: FreeMode::lazily_if(config.lazyfree_lazy_server_del),
         });
+
         let monitored = config.latency_monitor_threshold > 0;
         self.keyspace.time_removals(monitored.then_some(clock::monotonic_us));
+
         self.update_expire_mode();
         self.update_gates();
         self.clients.configure(&self.config);
         self.stats.renew_triggers();
     }
 
-    /// Calls a method of [`Snapshots`] that needs an [`Env`].
-    pub fn with_snapshots<R>(&mut self, call: impl FnOnce(&mut Snapshots, Env<'_>) -> R) -> R {
+    /// Calls a method of [`Snapshots`] that needs a [`SnapshotEnv`].
+    pub fn with_snapshots<R>(
+        &mut self,
+        call: impl FnOnce(&mut Snapshots, SnapshotEnv<'_>) -> R,
+    ) -> R {
         let Core { snapshots, config, keyspace, scripts, indexes, cluster, log, now, .. } = self;
         let cluster = cluster.as_deref().map(|cluster| (cluster, log.end()));
-        call(snapshots, Env { config, keyspace, scripts, indexes, cluster, now: *now })
+        call(snapshots, SnapshotEnv { config, keyspace, scripts, indexes, cluster, now: *now })
     }
 
     /// Ends a load. Keys expire again.
@@ -64,8 +72,8 @@ impl Core {
         self.update_expire_mode();
     }
 
-    /// Starts a slow cycle of active expiry. At the end of each turn,
-    /// [`Core::expire_between_turns`] continues the work.
+    /// Starts a slow active-expiry cycle. [`Core::expire_between_turns`] continues the work at the
+    /// end of each event-loop iteration.
     pub fn expire_cycle(&mut self) {
         if self.expires_actively() {
             let effort = ExpireEffort::new(self.config.active_expire_effort as u8);
@@ -75,18 +83,18 @@ impl Core {
         }
     }
 
-    /// Removes idempotent IDs of streams that have expired, for a short time. XADD also removes
+    /// Spends a short time slice removing expired idempotency IDs from streams. XADD also removes
     /// some, so that a busy stream does not depend on the cron.
     pub fn expire_idempotent_ids(&mut self) {
         if self.debug.active_expire && self.keyspace.has_idempotent_streams() {
-            let slice = Slice::begin(2 * EXPIRE_SLICE_US);
+            let slice = TimeSlice::begin(2 * EXPIRE_SLICE_US);
             self.keyspace.set_now(self.now.unix_ms());
             self.keyspace.expire_idempotent_ids(|| slice.is_over());
         }
     }
 
-    /// Whether active expiry continues in the next turn. During a pause, expired keys stay, and the
-    /// event loop must not stay busy because of them.
+    /// Returns true if active expiry has work for the next event-loop iteration. Expired keys
+    /// cannot be deleted during a pause, and must not keep the event loop spinning.
     #[inline]
     pub fn is_expiring(&self) -> bool {
         self.keyspace.has_expiry_work()
@@ -94,6 +102,7 @@ impl Core {
             && !self.snapshots.is_loading_any()
     }
 
+    /// Whether active expiry may run: DEBUG has not disabled it, and clients are not paused.
     fn expires_actively(&self) -> bool {
         self.debug.active_expire && self.clients.pause().mode() < Some(PauseMode::Write)
     }
@@ -123,9 +132,9 @@ impl Core {
         }
     }
 
-    /// Reports the slowest removals of expired and evicted keys since the last turn to the latency
-    /// monitor. The event loop itself frees small and medium values. The helper thread frees large
-    /// ones.
+    /// Reports the slowest deletions of expired and evicted keys since the last iteration to the
+    /// latency monitor. Small and medium values are freed on the event loop, and large ones on a
+    /// background thread.
     #[inline]
     pub fn sample_removals(&mut self) {
         if self.config.latency_monitor_threshold > 0 {
@@ -146,6 +155,7 @@ impl Core {
     }
 }
 
+/// Returns what the keyspace must record about each access for the eviction policy.
 fn access_mode(config: &Config) -> AccessMode {
     match eviction_policy(config.maxmemory_policy) {
         EvictionPolicy::Lfu(_) => AccessMode::Lfu {

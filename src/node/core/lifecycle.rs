@@ -1,4 +1,4 @@
-//! How far a node is from its end. `event_loop/shutdown.rs` moves the node through these states.
+//! The stages of a shutdown. `event_loop/shutdown.rs` moves the node through them.
 
 /// The options of SHUTDOWN.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -7,24 +7,24 @@ pub struct ShutdownOptions {
     pub save: bool,
     /// Whether no keys are saved even with a save point.
     pub nosave: bool,
-    /// Whether the node ends without waiting for replicas.
+    /// Whether to exit without waiting for replicas.
     pub now: bool,
-    /// Whether the node ends even if saving fails.
+    /// Whether to exit even if saving fails.
     pub force: bool,
     /// Whether a primary in a cluster first hands its slots to a replica.
     pub failover: bool,
-    /// Whether a primary in a cluster refuses to end while it has slots. `force` overrides this.
+    /// Whether a cluster primary refuses to exit while it owns slots. `force` overrides this.
     pub safe: bool,
 }
 
 /// The states follow each other in this order, but some may be skipped. A shutdown that fails or is
 /// aborted returns to `Running`. There is no way back from `Exiting`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)] // Each step of a turn checks the state, so the tag must be simple to read.
+#[repr(u8)] // Checked at every step of the event loop, so the tag must be cheap to read.
 pub enum Lifecycle {
     Running,
-    /// A signal or a failed command of the primary has demanded a shutdown, or a shutdown waits for
-    /// a busy script. Each turn tries to begin the shutdown.
+    /// A signal or a failed replicated command has requested a shutdown, or a shutdown is waiting
+    /// for a busy script. Every event-loop iteration tries to start it.
     ShutdownScheduled(ShutdownOptions),
     /// Writes are paused until the replicas have the log up to `offset`, or until the time
     /// `until_ms`. A handover of the slots runs in this state, too.
@@ -33,8 +33,8 @@ pub enum Lifecycle {
         offset: u64,
         until_ms: u64,
     },
-    /// The data is saved, so no further request runs. The running turn sends the last replies. The
-    /// number is the exit code.
+    /// The data has been saved and no more requests run. The current event-loop iteration sends the
+    /// last replies. Holds the exit code.
     Exiting(i32),
     /// The files are closed, and no step runs. A script that was busy may still have to unwind. Its
     /// changes reach no file, replica or client.

@@ -1,41 +1,52 @@
-//! Connects the limits of memory with the subjects that use or free memory.
+//! Enforces the memory limits across the subsystems that use or can free memory.
+//!
+//! `maxmemory` is either a number of bytes or a *share*, a percentage of the memory of the
+//! container or machine (the *budget*). [`crate::memory`] derives the limits from it. A `running`
+//! parameter is the client whose command is running, which is taken out of the client table.
 
 use base::alloc;
 use base::limits::DEBUGGER_EXTRA_BYTES_MIN;
 use cluster::planner::Footprint;
-use storage::keyspace::eviction::{Evicted, EvictionScope};
+use storage::keyspace::eviction::{EvictionOutcome, EvictionScope};
 
 use super::clients::clients_env;
 use super::{Core, Task};
 use crate::clients::Client;
 use crate::clients::client::ClientFlags;
 use crate::config::MaxMemory;
-use crate::memory::{Budget, DbOverhead, MemoryUsage, counted_bytes, eviction_policy};
+use crate::memory::{DbOverhead, MemoryBudget, MemoryUsage, counted_bytes, eviction_policy};
 
-/// A session of SCRIPT DEBUG YES may have `maxmemory / DEBUGGER_PART` bytes on top of `maxmemory`.
+/// A SCRIPT DEBUG YES session may use `maxmemory / DEBUGGER_PART` bytes on top of `maxmemory`.
 const DEBUGGER_PART: usize = 16;
 
 impl Core {
-    /// Evicts keys until memory is within maxmemory. The time of one call is limited. The next
-    /// command or the end of the next turn continues the work. `running` is the client whose
-    /// request needs the memory.
-    pub fn evict(&mut self, mut running: Option<&mut Client>) -> Evicted {
+    /// Evicts keys until memory usage is within `maxmemory`. Each call has a time limit; the next
+    /// command or event-loop iteration continues the work. `running` is the client whose request
+    /// needs the memory.
+    pub fn evict(&mut self, mut running: Option<&mut Client>) -> EvictionOutcome {
         if self.memory.is_check_due() {
             self.check_memory(running.as_deref_mut());
         }
+
+        // Nothing is evicted without a limit, or while this node must not delete keys on its own:
+        // during a pause, as a primary that has not been elected yet, or as a replica that leaves
+        // eviction to its primary.
         if self.memory.limits().evict_bytes == 0
             || self.clients.pause().mode().is_some()
             || self.lacks_term()
-            || self.is_replica() && (self.config.replica_ignore_maxmemory || self.is_governed())
+            || (self.is_replica()
+                && (self.config.replica_ignore_maxmemory || self.is_quorum_mode()))
         {
             self.memory.cancel_eviction();
-            return Evicted::Enough;
+            return EvictionOutcome::Enough;
         }
+
         if self.migration.slots.is_trimming() && self.exceeds_maxmemory() {
-            // The keys that a slot migration has left behind go first.
+            // Delete the keys of slots that a migration has left behind before evicting live ones.
             self.trim_slice(running);
-            return Evicted::StillRunning;
+            return EvictionOutcome::StillRunning;
         }
+
         let uncounted = self.uncounted_bytes();
         let evicted_before = self.keyspace.stats().evicted_keys;
         let outcome = self.run_own_unit("eviction-cycle", running, |core| {
@@ -47,27 +58,31 @@ impl Core {
         outcome
     }
 
-    /// Copies for a snapshot, unsent changes and queries are freed soon. No key is evicted
-    /// because of them, unless maxmemory is a percentage of all memory.
+    /// Returns the memory that does not trigger eviction. Snapshot copies, unsent changes and query
+    /// state will be freed soon, so they are exempt unless `maxmemory` is a percentage of the
+    /// available memory.
     fn uncounted_bytes(&self) -> usize {
-        let copies = match self.config.maxmemory {
+        let temporary_bytes = match self.config.maxmemory {
             MaxMemory::Bytes(_) => {
                 let changes = self.log_surplus_bytes() + self.aof.buffered_bytes();
-                (self.snapshots.progress().map_or(0, |it| it.copies_bytes) + changes) as usize
+                (self.snapshots.progress().map_or(0, |progress| progress.copies_bytes) + changes)
+                    as usize
                     + self.migration.slots.unsent_bytes(&self.clients)
                     + self.gathered.heap_bytes()
                     + self.indexes.iter().map(|index| index.query_bytes()).sum::<usize>()
             }
             MaxMemory::Share(_) => 0,
         };
-        copies + self.preauth_bytes() + self.scripts.overlay_bytes.unwrap_or(0)
+        temporary_bytes + self.preauth_bytes() + self.scripts.overlay_bytes.unwrap_or(0)
     }
 
-    /// Notes the memory of a session of SCRIPT DEBUG YES, before other clients are served. The
-    /// session may last for ever, so no key is evicted for it. Instead, its client is evicted if
-    /// the session takes the node too far beyond `maxmemory`. The limits of clients apply, too.
+    /// Records the memory of a SCRIPT DEBUG YES session before other clients are served. A session
+    /// can last indefinitely, so no keys are evicted for it. Instead, its client is evicted if the
+    /// session takes the node too far beyond `maxmemory`. The client memory limits also apply.
     pub fn count_debugger(&mut self, client: &mut Client, bytes: usize) {
-        (self.scripts.overlay_bytes, client.script_bytes) = (Some(bytes), bytes);
+        self.scripts.overlay_bytes = Some(bytes);
+        client.script_bytes = bytes;
+
         let limit = self.memory.limits().evict_bytes;
         let extra = (limit / DEBUGGER_PART).max(DEBUGGER_EXTRA_BYTES_MIN);
         let is_too_large = limit > 0 && bytes > extra && alloc::used_memory() > limit;
@@ -89,31 +104,35 @@ impl Core {
             && !self.keyspace.can_evict(eviction_policy(self.config.maxmemory_policy))
     }
 
-    /// The memory of the keys and their tables: all that has no other known use.
+    /// Estimates the memory of the keys and their tables as everything that has no other known use.
     pub(super) fn keyspace_bytes(&self) -> u64 {
         let usage = self.memory_usage(self.clients.memory(None), Vec::new());
-        let copies = self.snapshots.progress().map_or(0, |it| it.copies_bytes);
+        let copies = self.snapshots.progress().map_or(0, |progress| progress.copies_bytes);
         let changes = self.log.memory() + self.aof.buffered_bytes();
         (usage.dataset_bytes() as u64).saturating_sub(copies + changes)
     }
 
-    /// Divides the memory that counts toward `maxmemory`. The keys have `key_bytes`, and the
-    /// fraction `expiring` of these bytes belongs to keys with an expiry.
+    /// Breaks down the memory that counts toward `maxmemory`, for the planner that balances the
+    /// slots. The keys use `key_bytes`, of which the fraction `expiring` belongs to keys with a
+    /// TTL.
     pub(super) fn footprint(&self, key_bytes: u64, expiring: f64) -> Footprint {
         let limits = self.memory.limits();
         let used = counted_bytes(&self.keyspace, self.uncounted_bytes()) as u64;
-        let all = used + limits.maxmemory_bytes.saturating_sub(limits.evict_bytes as u64);
-        // The same keys cause the same gaps on another node.
-        let with_gaps = key_bytes as f64 * (1.0 + limits.gap_bytes as f64 / used.max(1) as f64);
+        let with_overhead = used + limits.maxmemory_bytes.saturating_sub(limits.evict_bytes as u64);
+
+        // Include fragmentation, because the same keys would fragment another node just as much.
+        let with_fragmentation =
+            key_bytes as f64 * (1.0 + limits.gap_bytes as f64 / used.max(1) as f64);
         let evictable = match eviction_policy(self.config.maxmemory_policy).scope() {
             None => 0.0,
-            Some(EvictionScope::Volatile) => with_gaps * expiring,
-            Some(EvictionScope::AllKeys) => with_gaps,
+            Some(EvictionScope::Volatile) => with_fragmentation * expiring,
+            Some(EvictionScope::AllKeys) => with_fragmentation,
         };
+
         Footprint {
-            lasting_bytes: (with_gaps - evictable) as u64,
+            lasting_bytes: (with_fragmentation - evictable) as u64,
             evictable_bytes: evictable as u64,
-            other_bytes: all.saturating_sub(with_gaps as u64),
+            other_bytes: with_overhead.saturating_sub(with_fragmentation as u64),
         }
     }
 
@@ -125,19 +144,20 @@ impl Core {
         }
     }
 
-    /// Returns the memory that connections without a login can take: their own memory, and ACL LOG.
+    /// Returns the memory that unauthenticated connections can consume: their own, and the ACL log.
     #[inline]
     pub(super) fn preauth_bytes(&self) -> usize {
         self.clients.preauth().uncounted_bytes() + self.acl.log.heap_bytes()
     }
 
-    /// Call this after `system` was sampled. `budget` is a sample of the same moment.
-    pub fn on_memory_sample(&mut self, budget: Option<Budget>) {
+    /// Call this after the system metrics were sampled. `budget` must be from the same moment.
+    pub fn on_memory_sample(&mut self, budget: Option<MemoryBudget>) {
         self.memory.on_sample(&self.config, &self.stats.system.allocator, budget);
         self.limit_clients_share(None);
     }
 
-    /// The replies of one turn can fill a container, so clients are closed within the turn.
+    /// Checks memory in the middle of an event-loop iteration, because the replies of a single
+    /// iteration can be enough to exhaust a container's memory.
     #[cold]
     fn check_memory(&mut self, mut running: Option<&mut Client>) {
         self.memory.refresh(&self.config, &mut self.stats.system.allocator);
@@ -145,34 +165,41 @@ impl Core {
         self.relieve_memory(freed, running);
     }
 
+    /// While keys are being evicted, limits all clients together to half of the memory. Returns the
+    /// memory of the evicted clients.
     fn limit_clients_share(&mut self, running: Option<&mut Client>) -> usize {
         let freed = self.memory.limit_clients_share(&mut self.clients, clients_env!(self), running);
         self.schedule_closes();
         freed
     }
 
-    /// Closes clients before the kernel ends the process. `freed` bytes belong to clients that are
-    /// about to be closed.
+    /// Disconnects clients if the process is about to be OOM-killed. `freed` is the memory of
+    /// clients that are already being closed.
     #[inline]
     pub fn relieve_memory(&mut self, freed: usize, running: Option<&mut Client>) {
-        if let excess @ 1.. = self.memory.critical_excess().saturating_sub(freed) {
+        let excess = self.memory.critical_excess().saturating_sub(freed);
+        if excess > 0 {
             self.shed_clients(excess, running);
         }
     }
 
+    /// Evicts clients to free `excess` bytes, and may schedule the release of unused buffers.
     #[cold]
     fn shed_clients(&mut self, excess: usize, running: Option<&mut Client>) {
         let env = clients_env!(self);
         let frees_buffers = self.memory.shed_clients(&mut self.clients, env, excess, running);
         self.schedule_closes();
-        self.tasks.extend(frees_buffers.then_some(Task::FreeEmptyBuffers));
+        if frees_buffers {
+            self.tasks.push(Task::FreeEmptyBuffers);
+        }
     }
 
     /// Runs a slice of defragmentation, if its time has come.
     #[inline]
     pub fn poll_defrag(&mut self) {
         if self.memory.defrag().wait().is_zero() {
-            let (is_loading, pages) = (self.is_loading(), &mut self.stats.system.allocator);
+            let is_loading = self.is_loading();
+            let pages = &mut self.stats.system.allocator;
             let us = self.memory.step_defrag(&self.config, pages, &mut self.keyspace, is_loading);
             self.stats.latency_event(&self.config, self.now, "active-defrag-cycle", us / 1000);
         }
@@ -188,7 +215,7 @@ impl Core {
 
     /// `clients_bytes` is the memory of all clients.
     pub fn memory_usage(&self, clients_bytes: usize, dbs: Vec<DbOverhead>) -> MemoryUsage {
-        let scripts = self.scripts.figures();
+        let scripts = self.scripts.stats();
         MemoryUsage {
             scripts_bytes: scripts.scripts_bytes,
             libraries_bytes: scripts.libraries_bytes,
@@ -204,8 +231,8 @@ impl Core {
     pub fn log_verbose_summary(&self) {
         if log::log_enabled!(log::Level::Debug) {
             self.memory.log_dbs(&self.keyspace);
-            let (replicas, used) =
-                (self.replication.sessions().len(), self.memory.usage().used_bytes);
+            let replicas = self.replication.sessions().len();
+            let used = self.memory.usage().used_bytes;
             let clients = self.clients.len() - replicas;
             log::trace!("{clients} clients connected ({replicas} replicas), {used} bytes in use");
         }

@@ -1,25 +1,36 @@
-//! Gives atomic slot migrations the parts of the node that they need, and follows their state with
-//! the pause of writes, the log and the hidden slots.
+//! Connects atomic slot migration to the rest of the node, and keeps the write pause, the log and
+//! the hidden slots in step with it. Also synchronizes function libraries between shards.
+//!
+//! An *export* sends slots to another shard, and an *import* receives them. A *hidden* slot has
+//! keys on this node that clients must not see, because they are still being imported or because a
+//! migration has left them behind. Leftover (*stale*) keys are deleted in time slices, which is
+//! called *trimming*. *Cluster-wide items* are values, such as libraries, that all nodes share.
 
 use cluster::{LibraryTexts, NodeId};
-use storage::log::Follower;
+use storage::log::LogConsumer;
 
 use super::{Core, Task, propagation};
 use crate::clients::pause::{PauseBy, PauseMode};
 use crate::clients::{Client, ClientId};
 use crate::config::AppendFsync;
 use crate::migration::libraries;
-use crate::migration::slots::{Action, Env, SlotMigrations};
+use crate::migration::slots::{MigrationAction, MigrationEnv, SlotMigrations};
+
+/// An export ends its write pause itself. The pause lasts this much longer than the export's
+/// deadline, so that it never expires first.
+const PAUSE_MARGIN_MS: u64 = 1000;
 
 impl Core {
-    /// Calls the migrations of a cluster node, and performs the actions that they ask for.
+    /// Calls into the slot migrations of a cluster node, and performs the actions that they
+    /// request.
     pub fn with_migrations<R>(
         &mut self,
-        call: impl FnOnce(&mut SlotMigrations, &mut Env<'_>) -> R,
+        call: impl FnOnce(&mut SlotMigrations, &mut MigrationEnv<'_>) -> R,
     ) -> R {
-        let (copied, replicated) = (self.copied(), self.replicated_offset());
+        let copied = self.replication_progress();
+        let replicated = self.replicated_offset();
         let is_synced = self.config.appendfsync != AppendFsync::No;
-        let mut env = Env {
+        let mut env = MigrationEnv {
             config: &self.config,
             now: self.now.with_fresh_timers(),
             cluster: self.cluster.as_deref_mut().expect("only a cluster node migrates slots"),
@@ -38,31 +49,33 @@ impl Core {
             actions: Vec::new(),
         };
         let result = call(&mut self.migration.slots, &mut env);
+
         for action in env.actions {
             match action {
-                Action::Close(client) => self.tasks.push(Task::Close(client)),
-                Action::Resume(client) => self.tasks.push(Task::Unblocked(client)),
-                Action::RequestAcks => self.replication.request_acks(),
+                MigrationAction::Close(client) => self.tasks.push(Task::Close(client)),
+                MigrationAction::Resume(client) => self.tasks.push(Task::Unblocked(client)),
+                MigrationAction::RequestAcks => self.replication.request_acks(),
             }
         }
+
         self.pause_for_exports();
         let has_exports = self.migration.slots.needed_offset().is_some();
         if has_exports != self.log.has_exports() {
-            propagation::set_follower(
+            propagation::set_consumer(
                 &mut self.log,
                 &mut self.keyspace,
-                Follower::Exports,
+                LogConsumer::Exports,
                 has_exports,
             );
         }
         result
     }
 
+    /// Starts or ends the write pause that an export needs for its final step.
     fn pause_for_exports(&mut self) {
         let pause = self.clients.pause_mut();
         if let Some(until_ms) = self.migration.slots.paused_until_ms() {
-            // The export ends the pause itself. The margin lets it come first.
-            pause.start(PauseBy::Migration, PauseMode::Write, until_ms + 1000);
+            pause.start(PauseBy::Migration, PauseMode::Write, until_ms + PAUSE_MARGIN_MS);
             self.update_expire_mode();
         } else if pause.end(PauseBy::Migration) {
             self.tasks.push(Task::Unpaused);
@@ -71,18 +84,20 @@ impl Core {
 
     /// Answers a new shard that asks for the function libraries.
     pub fn send_libraries(&mut self, to: NodeId) {
-        if self.has_whole_data()
+        if self.has_consistent_data()
             && let Some(cluster) = &mut self.cluster
         {
             cluster.send_libraries(to, libraries::texts_of(&self.scripts));
         }
     }
 
-    /// Takes the function libraries of another shard. During a pause, the cluster asks again.
+    /// Installs the function libraries received from another shard. During a pause they are
+    /// ignored, and the cluster will request them again.
     pub fn copy_libraries(&mut self, texts: &LibraryTexts) {
-        if !self.has_whole_data() || self.clients.pause().mode().is_some() {
+        if !self.has_consistent_data() || self.clients.pause().mode().is_some() {
             return;
         }
+
         let before = libraries::texts_of(&self.scripts);
         self.run_own_unit("command", None, |core| {
             core.migration.libraries.follow(texts, &mut core.scripts, &mut core.log);
@@ -90,34 +105,40 @@ impl Core {
         if libraries::texts_of(&self.scripts) != before {
             self.keyspace.dirty += 1;
             self.durability.note_own_change();
-            self.doubt_libraries();
+            self.schedule_library_check();
         }
+
         if self.cluster.as_mut().is_some_and(|cluster| cluster.note_libraries_copied()) {
             self.migration.libraries = Default::default();
         }
     }
 
-    /// Call this when another node has changed the libraries. That node may lack shared items.
-    pub fn doubt_libraries(&mut self) {
+    /// Schedules a check of the libraries against the cluster-wide items. Call this when another
+    /// node has changed the libraries, because it may have been missing some items.
+    pub fn schedule_library_check(&mut self) {
         if let Some(cluster) = &mut self.cluster {
             cluster.shared_mut().has_checked_libraries = false;
         }
     }
 
-    /// Makes the libraries agree with the shared items, if this is a primary that may write now.
+    /// Brings the libraries in line with the cluster-wide items, if this is a primary that may
+    /// write.
     pub fn load_shared_libraries(&mut self) {
-        if self.is_replica() || self.is_loading() || self.log.is_copy() {
-            return self.doubt_libraries();
+        if self.is_replica() || self.is_loading() || self.log.is_mirroring() {
+            self.schedule_library_check();
+            return;
         }
+
         let is_paused = self.clients.pause().mode().is_some();
-        let is_due = self.cluster_and_env().is_some_and(|(it, env)| {
-            !it.shared().has_checked_libraries
-                && it.may_move_slots(env)
-                && !it.shared().is_behind(it.nodes())
+        let is_due = self.cluster_and_env().is_some_and(|(cluster, env)| {
+            !cluster.shared().has_checked_libraries
+                && cluster.may_move_slots(env)
+                && !cluster.shared().is_behind(cluster.nodes())
         });
         if is_paused || !is_due {
             return;
         }
+
         self.run_own_unit("command", None, |core| {
             if let Some(cluster) = &mut core.cluster
                 && libraries::follow_items(cluster.shared_mut(), &mut core.scripts, &mut core.log)
@@ -132,7 +153,7 @@ impl Core {
     /// Ends the import whose source is `client`.
     #[cold]
     pub fn fail_import(&mut self, client: ClientId, reason: &str) {
-        self.with_migrations(|it, env| it.fail_import(client, reason, env));
+        self.with_migrations(|migrations, env| migrations.fail_import(client, reason, env));
     }
 
     /// Hides the slots that the cluster names, if they may have changed.
@@ -144,7 +165,8 @@ impl Core {
         }
     }
 
-    /// Also runs in the cron, because a new role and a load can leave stale keys, too.
+    /// Updates the hidden slots. The cron also calls this, because a role change or a load can
+    /// leave stale keys too.
     pub fn update_hidden_slots(&mut self) {
         let Some(cluster) = &self.cluster else { return };
         let follows = cluster.me().is_replica() && !cluster.slot_states().imports().is_empty();
@@ -153,7 +175,7 @@ impl Core {
             self.migration.slots.look_for_stale_keys();
         }
         if follows {
-            self.with_migrations(|it, env| it.follow_imports(env));
+            self.with_migrations(|migrations, env| migrations.follow_imports(env));
         }
     }
 
@@ -166,11 +188,12 @@ impl Core {
         }
     }
 
+    /// Deletes stale keys for one time slice.
     pub(super) fn trim_slice(&mut self, running: Option<&mut Client>) {
-        let end = self.log.end();
+        let log_end_before = self.log.end();
         self.run_own_unit("slot-del", running, |core| core.with_migrations(SlotMigrations::trim));
         // Readers on replicas wait for the commit of these deletions.
-        if self.log.end() > end && self.quorum().is_required() {
+        if self.log.end() > log_end_before && self.quorum().is_required() {
             self.replication.request_acks();
         }
     }

@@ -1,10 +1,11 @@
-//! [`Core`] holds the subjects of a node, its configuration and its time. `dispatch` runs commands
-//! on it. `server` has the sockets, and provides the input and the time. The files of this folder
-//! connect subjects where a command handler needs that.
+//! [`Core`] owns all subsystems of a node, along with its configuration and its clock. `dispatch`
+//! runs commands against it, while the `server` crate owns the sockets and supplies the input and
+//! the time.
 //!
-//! `unit.rs` has the execution units. Code that needs only a few subjects takes them as arguments
-//! (`access.rs`, `group.rs`, `propagation.rs`). `info/` assembles INFO, and `report.rs` the reports
-//! for the autopilot.
+//! The files in this directory are the glue for operations that involve several subsystems.
+//! `unit.rs` defines execution units, `info/` assembles INFO, and `report.rs` builds the reports
+//! for the autopilot. Code that needs only a few subsystems takes them as arguments instead of
+//! taking the whole `Core` (`access.rs`, `group.rs`, `propagation.rs`).
 
 mod access;
 mod clients;
@@ -44,13 +45,13 @@ use crate::acl::Acl;
 use crate::aof::Aof;
 use crate::clients::Clients;
 use crate::config::Config;
-use crate::durability::{Durability, Voucher};
-use crate::forward::Forwarding;
+use crate::durability::{Durability, DurabilityMarker};
 use crate::memory::Memory;
 use crate::migration::Migration;
 use crate::module::DerivedIndexes;
 use crate::module::scatter_gather::Gathered;
 use crate::observe::Stats;
+use crate::proxy::Proxy;
 use crate::replication::Replication;
 use crate::snapshot::Snapshots;
 
@@ -68,9 +69,11 @@ pub struct Core {
     pub indexes: DerivedIndexes,
     pub snapshots: Snapshots,
     pub aof: Aof,
+    /// Holds replies until the changes that they reveal are committed.
     pub durability: Durability,
-    pub voucher: Voucher,
-    /// The log: the stream of all changes, as commands. Replicas and the append-only file read it.
+    /// The file that proves after a restart that no acknowledged write was lost.
+    pub durability_marker: DurabilityMarker,
+    /// The stream of all changes, encoded as commands. Replicas and the AOF consume it.
     pub log: Log,
     /// Frees values and files in the background.
     pub reclaimer: Reclaimer,
@@ -85,50 +88,52 @@ pub struct Core {
     pub replication: Replication,
     /// The cluster, or the failover group. Keys have slots only with `config.cluster_enabled`.
     pub cluster: Option<Box<Cluster>>,
-    /// Exists together with `cluster`.
+    /// Forms, balances and repairs the cluster. Exists together with `cluster`.
     pub autopilot: Option<Box<Autopilot>>,
+    /// What the clients of a failover group have last been told about it.
     group: group::Group,
     /// The ports that the node listens on.
     pub ports: cluster_settings::Ports,
     /// Opens connections to other nodes.
     pub connector: Connector,
-    /// The TLS of new connections.
+    /// The TLS configuration for new connections.
     pub certificates: Certificates,
     /// Atomic slot migrations, and the connections of MIGRATE.
     pub migration: Migration,
-    /// The requests of the standalone port that other nodes serve.
-    pub forwarding: Forwarding,
+    /// Forwards the requests on the standalone port that other nodes must serve.
+    pub proxy: Proxy,
 
     // ---- the event loop: time, and tasks for the node
-    /// The time of the node. It is read once per turn of the loop, and after long units. Commands
-    /// use the time of their [`Unit`].
+    /// The cached current time. It is refreshed once per event-loop iteration and after long units.
+    /// Commands use the time of their [`Unit`] instead.
     pub now: Now,
     /// Measures the duration of each command. Code that does other work between two commands must
     /// call `laps.pause()`, so that this work does not count as part of the next command.
     pub laps: LapClock,
-    /// Random numbers for sampling. They are not secret.
+    /// Random numbers for sampling. Not cryptographically secure.
     pub rng: Rng,
+    /// Work that handlers have deferred to the event loop.
     pub tasks: Vec<Task>,
     /// The running request, for the crash report.
     pub running: unit::RunningRequest,
     pub lifecycle: Lifecycle,
 
     // ---- statistics
-    /// Counters, the slow log, latencies, and the figures of the system.
+    /// Counters, the slow log, latencies and system metrics.
     pub stats: Stats,
 }
 
-/// Facts about the process, and the names of all commands. Only `listeners` can change after the
-/// start.
+/// Information about the process, and the names of all commands. Only `listeners` can change after
+/// startup.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// Forty hex digits that are new at each start.
+    /// Forty random hex digits, regenerated at every startup.
     pub run_id: String,
-    /// When the process has started.
+    /// When the process started.
     pub started: Now,
     /// The addresses that the node listens on, for INFO.
     pub listeners: Vec<Listening>,
-    /// The path of the program, for INFO.
+    /// The path of the binary, for INFO.
     pub executable: String,
     /// The full names of all commands. The index is the `CommandId`.
     pub command_names: Vec<&'static str>,
@@ -148,7 +153,8 @@ pub struct Listening {
 impl Core {
     /// Creates a node with an empty keyspace. `command_names` are the full names by `CommandId`.
     pub fn new(config: Config, command_names: Vec<&'static str>, now: Now) -> Self {
-        let sharded_dbs = config.cluster_enabled.then_some(config.cluster_databases as usize);
+        let sharded_dbs =
+            if config.cluster_enabled { Some(config.cluster_databases as usize) } else { None };
         let keyspace =
             Keyspace::with_sharding(config.databases as usize, sharded_dbs.map(Sharding::new));
         let identity = Identity {
@@ -158,9 +164,11 @@ impl Core {
             executable: String::new(),
             command_names,
         };
-        let (clients, scripts) = (Clients::default(), Scripts::new(config.redis_version));
+        let clients = Clients::default();
+        let scripts = Scripts::new(config.redis_version);
         let memory = Memory::new(clients.reply_limits().clone(), scripts.limits.clone());
         let mut rng = Rng::from_entropy();
+
         let mut core = Core {
             acl: Acl::default(),
             log: Log::new(keyspace.sharding()),
@@ -185,16 +193,17 @@ impl Core {
             connector: Connector::default(),
             certificates: Certificates::default(),
             migration: Migration::default(),
-            forwarding: Forwarding::new(rng.next_u64()),
+            proxy: Proxy::new(rng.next_u64()),
             now,
             aof: Aof::default(),
-            voucher: Voucher::default(),
+            durability_marker: DurabilityMarker::default(),
             durability: Durability::new(),
             replication: Replication::default(),
             rng,
             identity,
             config,
         };
+
         core.keyspace.seed(core.rng.next_u64());
         core.acl.set_default_passwords(&core.config);
         core.configure_keyspace();
@@ -211,10 +220,10 @@ impl Core {
         }
     }
 
-    /// Whether the keys, the functions and the log show the same moment between two units. This is
-    /// false during a script, and after the end of the node.
+    /// Returns true if the keys, the functions and the log all reflect the same point between two
+    /// units. This is false while a script is running and after the node has exited.
     #[inline]
-    pub fn has_whole_data(&self) -> bool {
+    pub fn has_consistent_data(&self) -> bool {
         self.scripts.running.is_none() && !self.lifecycle.has_ended()
     }
 
@@ -224,8 +233,8 @@ impl Core {
         self.snapshots.is_loading()
     }
 
-    /// Whether a load is running or has failed. Then the node does not replace its files by itself,
-    /// because they have more data than the keyspace.
+    /// Returns true if a load is in progress or has failed. The node then does not overwrite its
+    /// files automatically, because they contain more data than the keyspace.
     pub fn lacks_data(&self) -> bool {
         self.is_loading() || self.replication.lacks_data()
     }

@@ -1,21 +1,22 @@
-//! Logs the keys and fields that the node removes by itself, as deletions in the running unit. The
-//! log is the stream of all changes, as commands.
+//! Propagates the keys and hash fields that the node removes on its own, through expiry or
+//! eviction, to replicas and the AOF. They are logged as deletions, together with the other changes
+//! of the current execution unit ([`super::unit`]).
 
 use storage::keyspace::deletions::Deletion;
-use storage::keyspace::{Free, Keyspace};
-use storage::log::{Follower, Log};
+use storage::keyspace::{FreeMode, Keyspace};
+use storage::log::{Log, LogConsumer};
 
 use crate::durability::Durability;
 
-/// Notes that a kind of reader starts or stops reading the log.
-pub(super) fn set_follower(
+/// Records that a consumer starts or stops reading the log.
+pub(super) fn set_consumer(
     log: &mut Log,
     keyspace: &mut Keyspace,
-    follower: Follower,
+    follower: LogConsumer,
     follows: bool,
 ) {
-    log.set_follower(follower, follows);
-    keyspace.note_deletions(log.is_wanted());
+    log.set_consumer(follower, follows);
+    keyspace.set_collect_deletions(log.is_wanted());
 }
 
 /// Logs what the keyspace has removed since the last call.
@@ -26,6 +27,7 @@ pub(super) fn log_deletions(log: &mut Log, keyspace: &mut Keyspace, durability: 
     }
 }
 
+/// Logs one removal as DEL, UNLINK or HDEL, and makes later reads of the key wait for its commit.
 pub(super) fn log_deletion(
     log: &mut Log,
     keyspace: &Keyspace,
@@ -34,8 +36,8 @@ pub(super) fn log_deletion(
 ) {
     let name: &[u8] = match (fields.is_empty(), free) {
         (false, _) => b"HDEL",
-        (true, Free::Now) => b"DEL",
-        (true, Free::Lazily) => b"UNLINK",
+        (true, FreeMode::Now) => b"DEL",
+        (true, FreeMode::Lazily) => b"UNLINK",
     };
     let mut args = vec![name, &key[..]];
     args.extend(fields.iter().map(|field| &field[..]));

@@ -1,10 +1,14 @@
-//! What commands and the cluster need of replication together with other subjects.
+//! Connects replication with the keyspace, the log, the clients and the cluster.
+//!
+//! The *log* is the stream of all changes, which replicas and the AOF read. In *quorum mode*, the
+//! nodes of a shard (its *members*) commit writes by quorum and elect their primary. The *gates*
+//! are the checks that precede a command ([`crate::dispatch::gates`]).
 
 use base::resp::{Error, write_command};
 use storage::keyspace::ExpireMode;
-use storage::log::{Follower, Position};
+use storage::log::{LogConsumer, LogPosition};
 
-use super::group::asker;
+use super::group::sentinel_caller;
 use super::{Core, Task, propagation};
 use crate::clients::client::{Acks, Client, ClientFlags};
 use crate::config::ReplicaOf;
@@ -16,20 +20,21 @@ impl Core {
         self.replication.is_replica()
     }
 
-    /// Whether this node is in a shard with members. Then only the log may change its data.
+    /// Returns true if this node's shard uses quorum replication, in which case every change to its
+    /// data must go through the log.
     #[inline]
-    pub fn is_governed(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| cluster.members().is_governed())
+    pub fn is_quorum_mode(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.members().is_quorum_mode())
     }
 
-    /// Whether this node is a replica that refuses writes. A member may become the primary because
-    /// of its offset, so `replica-read-only no` does not apply to it.
+    /// Returns true if this node is a replica that refuses writes. `replica-read-only no` is
+    /// ignored in quorum mode, because a member may be elected on the strength of its offset alone.
     pub fn is_read_only_replica(&self) -> bool {
-        self.is_replica() && (self.config.replica_read_only || self.is_governed())
+        self.is_replica() && (self.config.replica_read_only || self.is_quorum_mode())
     }
 
-    /// Makes this node a replica of `primary`, or a primary. Commands see the new role at once. The
-    /// connections change in a task.
+    /// Makes this node a replica of `primary`, or a primary if that is `None`. Commands see the new
+    /// role immediately, while the connections are updated by a task.
     pub fn follow(&mut self, primary: Option<ReplicaOf>) {
         match primary {
             Some(_) => {
@@ -48,7 +53,7 @@ impl Core {
             return None;
         }
         if self.cluster.is_some() {
-            let (host, port) = self.group_view()?.current_address(asker(client))?;
+            let (host, port) = self.group_view()?.current_address(sentinel_caller(client))?;
             return Some(Error::ToPrimary(format!("{host}:{port}").into()));
         }
         let primary = self.config.replicaof.as_ref()?;
@@ -62,6 +67,7 @@ impl Core {
         if self.is_replica() { NewRole::ReplicaAgain } else { NewRole::Replica { db } }
     }
 
+    /// Changes the role immediately, and schedules the task that updates the connections.
     pub fn set_role(&mut self, role: NewRole, primary: Option<ReplicaOf>) {
         self.tasks.push(Task::ChangeRole { was_replica: self.is_replica() });
         self.replication.set_role(role, self.now.ms());
@@ -70,8 +76,8 @@ impl Core {
 
     /// Adapts the log, the expiry and the gates to the role.
     pub fn apply_role(&mut self) {
-        self.log.copy_primary(self.is_replica());
-        self.keyspace.note_deletions(self.log.is_wanted());
+        self.log.set_mirroring(self.is_replica());
+        self.keyspace.set_collect_deletions(self.log.is_wanted());
         self.update_expire_mode();
         self.update_gates();
     }
@@ -86,30 +92,35 @@ impl Core {
     /// Updates what lookups do with expired keys. This depends on pauses, loading, the role and the
     /// configuration. Call this after one of them has changed.
     pub fn update_expire_mode(&mut self) {
-        let has_promise = self.quorum().is_required();
+        let requires_quorum = self.quorum().is_required();
+        // Whether this node must not delete expired keys itself.
         let is_frozen = self.clients.pause().mode().is_some()
             || self.lacks_term()
             || self.is_read_only_replica();
+
         let mode = if self.is_loading() {
             ExpireMode::Ignore
         } else if is_frozen {
-            if has_promise { ExpireMode::Await } else { ExpireMode::Hide }
+            if requires_quorum { ExpireMode::Await } else { ExpireMode::Hide }
         } else if self.is_replica() {
             ExpireMode::RemoveOnWrite
         } else if self.config.import_mode {
-            if has_promise { ExpireMode::Ignore } else { ExpireMode::Import }
+            if requires_quorum { ExpireMode::Ignore } else { ExpireMode::Import }
         } else {
             ExpireMode::Remove
         };
+
         self.keyspace.set_expire_mode(mode);
-        self.keyspace.set_logs_shown_expiry(has_promise);
+        self.keyspace.set_logs_shown_expiry(requires_quorum);
     }
 
     /// Asks the primary of this replica to remove a key or its fields, if they have expired.
     pub fn ask_about_due_key(&mut self, db: usize, key: &[u8]) {
         let primary = self.replication.primary_client().and_then(|id| self.clients.by_id_mut(id));
         let Some(primary) = primary else { return };
-        let (token, mut digits) = (primary.token, itoa::Buffer::new());
+
+        let token = primary.token;
+        let mut digits = itoa::Buffer::new();
         let words = [b"REPLCONF", &b"EXPIRE"[..], key, b"DB", digits.format(db).as_bytes()];
         let mut request = Vec::new();
         write_command(&mut request, words.into_iter());
@@ -119,8 +130,8 @@ impl Core {
 
     /// Answers [`Core::ask_about_due_key`], if this primary may remove keys now.
     pub fn expire_for_replica(&mut self, db: usize, key: &[u8]) {
-        let may_answer = self.is_governed() && self.keyspace.expire_mode() != ExpireMode::Await;
-        if may_answer && self.has_whole_data() && !self.is_loading() {
+        let may_answer = self.is_quorum_mode() && self.keyspace.expire_mode() != ExpireMode::Await;
+        if may_answer && self.has_consistent_data() && !self.is_loading() {
             self.run_own_unit("expire-cycle", None, |core| {
                 let key = core.keyspace.key(key);
                 core.keyspace.expire_if_needed(db, &key);
@@ -130,26 +141,28 @@ impl Core {
         }
     }
 
-    /// Call this after the role or the configuration has changed.
+    /// Recomputes which replication checks requests need, and whether replies are held. Call this
+    /// after the role or the configuration has changed.
     pub fn update_gates(&mut self) {
-        self.replication.update_gates(&self.config, self.is_governed());
+        self.replication.update_gates(&self.config, self.is_quorum_mode());
         self.configure_durability();
     }
 
     /// Continues the replication history of a file that a starting node loads.
-    pub fn continue_history(&mut self, position: Position, db: usize) {
+    pub fn continue_history(&mut self, position: LogPosition, db: usize) {
         self.log.reset(position.offset);
         self.replication.continue_history(position, db, self.now.ms());
-        propagation::set_follower(&mut self.log, &mut self.keyspace, Follower::Replicas, true);
+        propagation::set_consumer(&mut self.log, &mut self.keyspace, LogConsumer::Replicas, true);
     }
 
-    /// Frees the part of the log that the replicas, the backlog and the append-only file no longer
-    /// need. The append-only file has all bytes up to `aof_offset`.
+    /// Frees the part of the log that the replicas, the backlog and the AOF no longer need. The AOF
+    /// has everything up to `aof_offset`.
     #[inline]
     pub fn release_log(&mut self, aof_offset: u64) {
-        let needed = match self.log.has_backlog() {
-            true => self.replication.oldest_needed(&self.log, &self.config),
-            false => self.log.end(),
+        let needed = if self.log.has_backlog() {
+            self.replication.oldest_needed(&self.log, &self.config)
+        } else {
+            self.log.end()
         };
         let exported = self.migration.slots.needed_offset().unwrap_or(u64::MAX);
         self.log.release(needed.min(aof_offset).min(exported));
@@ -166,15 +179,15 @@ impl Core {
         self.log_bytes().saturating_sub(self.config.repl_backlog_size)
     }
 
-    /// Returns whether this node has a change on disk, and the number of replicas that have the
-    /// change. For WAITAOF, replicas count only if they have the change on disk.
+    /// Returns whether a write has been fsynced locally, and how many replicas have acknowledged
+    /// it. For WAITAOF, a replica counts only if it has fsynced the write too.
     pub fn copies_of(&self, acks: &Acks) -> (bool, i64) {
         let is_synced = self.aof.synced_offset().is_some_and(|synced| synced >= acks.offset);
         (is_synced, self.replication.copies_of(acks.offset, acks.on_disk.is_some()) as i64)
     }
 
     /// Whether a change has enough acknowledgements for WAIT or WAITAOF.
-    pub fn has_copies(&self, acks: &Acks) -> bool {
+    pub fn has_enough_acks(&self, acks: &Acks) -> bool {
         let (is_synced, replicas) = self.copies_of(acks);
         replicas >= acks.replicas && (is_synced || acks.on_disk != Some(true))
     }

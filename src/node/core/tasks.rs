@@ -1,14 +1,15 @@
-//! Tasks that command handlers give to the node, because the node has the connections, the files
-//! and the threads. The node performs the tasks in order, directly after the request. If a
-//! task replies, `client` gets the reply. `None` means that a transaction has already replied.
+//! Work that command handlers defer to the event loop, which owns the connections, files and
+//! threads. Tasks run in order, right after the request. A task that replies sends the reply to
+//! `client`; `None` means that a transaction has already replied.
 
 use base::resp::OwnedArgs;
 
 use super::ShutdownOptions;
 use crate::clients::ClientId;
-use crate::config::Change;
+use crate::config::ConfigChange;
 use crate::replication::PsyncRequest;
 
+/// One piece of deferred work, queued in `Core::tasks`.
 #[derive(Debug)]
 pub enum Task {
     /// Closes a client immediately. Replies that were not sent yet are lost.
@@ -19,13 +20,13 @@ pub enum Task {
     /// with the error.
     Reconfigure {
         client: Option<ClientId>,
-        change: Change,
+        change: ConfigChange,
         /// Whether the default user gets the password of `requirepass` if the change succeeds. This
         /// step comes last, because the old passwords cannot be restored from the configuration.
         sets_password: bool,
     },
-    /// Makes this node a replica after it has aborted a script. With `drops_data`, the keys have
-    /// changes that the log lacks, so the node needs a full copy.
+    /// Makes this node a replica after it has aborted a script. With `drops_data`, the keyspace has
+    /// changes that are missing from the log, so the node needs a full sync.
     FollowSuccessor { drops_data: bool },
     /// Cancels a shutdown that has not ended the node yet (SHUTDOWN ABORT).
     AbortShutdown,
@@ -43,13 +44,13 @@ pub enum Task {
     Segfault { client: ClientId, args: OwnedArgs },
     /// Runs the requests that CLIENT PAUSE has delayed.
     Unpaused,
-    /// Reads the requests that a client has sent while its command waited.
+    /// Processes the requests that a client sent while it was blocked.
     Unblocked(ClientId),
     /// Writes nodes.conf to disk, then replies (CLUSTER SAVECONFIG).
     SaveClusterConfig { client: Option<ClientId> },
-    /// Begins to rewrite the append-only file, then replies (BGREWRITEAOF).
+    /// Starts an AOF rewrite, then replies (BGREWRITEAOF).
     RewriteAof { client: ClientId },
-    /// Removes all data and loads the append-only file, then replies (DEBUG LOADAOF).
+    /// Removes all data and loads the AOF, then replies (DEBUG LOADAOF).
     LoadAof { client: ClientId },
     /// Saves all keys, then replies (SAVE).
     Save { client: ClientId },
@@ -69,7 +70,8 @@ pub enum Task {
         /// Whether this node was a replica before.
         was_replica: bool,
     },
-    /// Writes the mark of a new term. Follows `ChangeRole` if the node was a replica.
+    /// Writes the no-op entry with which a newly elected primary begins its term, as in Raft.
+    /// Follows `ChangeRole` if the node was a replica.
     BeginTerm,
     /// Ends a failover (FAILOVER ABORT).
     AbortFailover,

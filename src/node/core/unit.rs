@@ -1,13 +1,17 @@
-//! The execution unit: changes that belong together. There are four kinds of units:
+//! Execution units: groups of changes that are applied and propagated together. A unit is one of:
 //!
-//! - a request of a client, including the queue of EXEC or the commands of a script
-//! - a command that runs again after a wait
-//! - a command from the append-only file or from the primary
-//! - work of the node itself, such as a cycle of expiry or eviction
+//! - a client request, including the commands run by EXEC or by a script;
+//! - a blocked command that runs again;
+//! - a command from the AOF or from the primary;
+//! - background work, such as an expiry or eviction cycle.
 //!
-//! The code that starts a unit creates a [`Unit`] and lends it to the commands. The [`Unit`] is not
-//! stored in `Core`, because other clients have their own units while a script is busy. Work of the
-//! node itself runs no commands, so it needs no [`Unit`].
+//! The code that starts a unit creates a [`Unit`] and lends it to the commands. It is not stored in
+//! `Core`, because other clients run their own units while a script is busy. Background work runs
+//! no commands, so it needs no [`Unit`] value.
+//!
+//! A unit's changes (its *effects*) collect in the log's buffer, and [`Core::end_unit`] appends
+//! them to the log that replicas and the AOF read. The *gates* are the checks that precede a
+//! command ([`crate::dispatch::gates`]).
 
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, Ordering::Relaxed};
@@ -15,13 +19,14 @@ use std::sync::atomic::{AtomicPtr, Ordering::Relaxed};
 use base::io::clock;
 use base::resp::Args;
 use base::slots::Slot;
-use storage::keyspace::Free;
+use storage::keyspace::FreeMode;
 use storage::keyspace::deletions::Deletion;
 use storage::log::Targets;
 
 use super::{Core, Now, Task, propagation};
 use crate::clients::Client;
 
+/// The state shared by the commands of one execution unit.
 #[derive(Debug)]
 pub struct Unit {
     /// All commands of the unit see the same time, so no key expires in the middle of the unit
@@ -29,7 +34,7 @@ pub struct Unit {
     pub now: Now,
     pub actor: Actor,
     pub redacted: Redacted,
-    /// Whether the gates could not free enough memory for maxmemory.
+    /// Whether eviction failed to bring memory usage below `maxmemory`.
     pub memory_is_short: bool,
     /// Whether the running command itself is left out of the log. Its handler may log other
     /// commands instead.
@@ -49,12 +54,13 @@ pub enum Actor {
     /// The queue of EXEC.
     Exec,
     Script(ScriptLimits),
-    /// The append-only file that is being loaded. Its commands skip the gates.
+    /// The AOF that is being loaded. Its commands skip the gates.
     Loader,
     /// The primary of this node. Its commands skip the gates.
     Primary,
 }
 
+/// The restrictions on the commands of a running script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScriptLimits {
     /// Whether write commands are refused.
@@ -68,8 +74,8 @@ pub struct ScriptLimits {
     pub slot: Option<Slot>,
 }
 
-/// The arguments that the slow log, MONITOR and the crash report must hide, as bits. The last bit
-/// applies to all arguments from the 64th on.
+/// A bit set of the arguments that the slow log, MONITOR and the crash report must hide. The last
+/// bit covers all arguments from the 64th onward.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Redacted(u64);
 
@@ -79,7 +85,7 @@ impl Redacted {
     }
 
     pub fn contains(self, index: usize) -> bool {
-        self.0 & 1 << index.min(63) != 0
+        self.0 & (1 << index.min(63)) != 0
     }
 }
 
@@ -120,9 +126,9 @@ impl Unit {
 }
 
 impl Core {
-    /// Ends a unit: adds its changes to the log, and appends the waiting push messages after the
-    /// client's reply. A single change may be in the log already (`dispatch/propagate.rs`). Do not
-    /// call this for a request that did not run.
+    /// Ends a unit: appends its changes to the log, and queues pending push messages after the
+    /// client's reply. A lone change may already be in the log (`dispatch/propagate.rs`). Must not
+    /// be called for a request that did not run.
     #[inline(always)] // every request runs this
     pub fn end_unit(&mut self, client: Option<&mut Client>) {
         let is_logged = self.log.is_wanted()
@@ -136,15 +142,15 @@ impl Core {
         }
     }
 
-    /// Moves the changes of an ended unit to the log. With `whole`, MULTI and EXEC enclose several
-    /// commands. Returns whether the log has grown. On a replica, only the append-only file gets
-    /// the changes.
+    /// Moves the changes of a finished unit to the log. With `whole`, multiple commands are wrapped
+    /// in MULTI and EXEC. Returns true if the log has grown. On a replica, the changes go only to
+    /// the AOF.
     pub(super) fn commit_effects(&mut self, whole: bool) -> bool {
         self.propagate_deletions();
         if let Some(db) = self.replication.stream_db()
-            && self.log.is_copy()
+            && self.log.is_mirroring()
         {
-            self.log.commit_file_only(db);
+            self.log.commit_aof_only(db);
             return false;
         }
         self.log.commit(whole)
@@ -163,7 +169,7 @@ impl Core {
     /// key.
     pub fn log_expired(&mut self, db: usize, key: &[u8]) {
         if self.log.is_wanted() {
-            let free = Free::lazily_if(self.config.lazyfree_lazy_expire);
+            let free = FreeMode::lazily_if(self.config.lazyfree_lazy_expire);
             let deletion = Deletion { db, key: key.into(), fields: Vec::new(), free };
             propagation::log_deletion(
                 &mut self.log,
@@ -181,20 +187,22 @@ impl Core {
         self.cluster.as_ref().is_some_and(|cluster| cluster.role().is_replaced_while_busy())
     }
 
-    /// Ends the running unit of a replaced primary without an effect on the log or the files.
-    /// `has_written` is whether the script has run a write command.
+    /// Abandons the current unit of a primary that has been replaced, so that nothing reaches the
+    /// log or the files. `has_written` says whether the script has run a write command.
     #[cold]
     pub fn abort_unit(&mut self, has_written: bool) {
         self.propagate_deletions();
         let is_changed = has_written || self.log.has_effects();
+        // Take the unit's pending changes out of the log, and discard them.
         drop(self.log.suspend());
+
         self.tasks.retain(|task| !matches!(task, Task::AllFlushed));
         self.tasks.insert(0, Task::FollowSuccessor { drops_data: is_changed });
     }
 
-    /// Runs work of the node itself as one unit, such as an expiry cycle. `event` is the name of
-    /// this work in the latency monitor. `waiting` is the client whose request needs the work, for
-    /// example because an eviction must free memory for it.
+    /// Runs background work, such as an expiry cycle, as one unit. `event` is its name in the
+    /// latency monitor. `waiting` is the client whose request triggered the work, for example by
+    /// needing memory to be evicted.
     pub(super) fn run_own_unit<R>(
         &mut self,
         event: &'static str,
@@ -202,9 +210,12 @@ impl Core {
         work: impl FnOnce(&mut Core) -> R,
     ) -> R {
         #[cfg(debug_assertions)]
-        let _any_key = storage::keyspace::audit::Scope::unlimited();
-        let started_us = (self.config.latency_monitor_threshold > 0).then(clock::monotonic_us);
+        let _any_key = storage::keyspace::audit::AuditScope::unlimited();
+
+        let is_monitored = self.config.latency_monitor_threshold > 0;
+        let started_us = if is_monitored { Some(clock::monotonic_us()) } else { None };
         let result = work(self);
+
         if let Some(started_us) = started_us {
             self.stats.latency_event(
                 &self.config,
@@ -213,6 +224,7 @@ impl Core {
                 clock::monotonic_us().saturating_sub(started_us) / 1000,
             );
         }
+
         self.announce_changes(waiting.as_deref_mut());
         // Each deletion is independent, so MULTI and EXEC do not enclose them in the log.
         self.commit_effects(false);

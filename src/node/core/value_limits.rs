@@ -1,8 +1,8 @@
 //! The limits of compact encodings, from the configuration. Commands, RESTORE and the loading of
 //! files use them. The other options for loading a file are here, too.
 
-use storage::rdb::dump::Checksum;
-use storage::rdb::{Family, ReadLimits};
+use storage::rdb::dump::PayloadChecksum;
+use storage::rdb::{RdbFamily, ReadLimits};
 use storage::value::{hash, list, set, stream, zset};
 
 use super::Core;
@@ -21,8 +21,8 @@ pub fn of_lists(core: &Core) -> list::Limits {
 
 /// Returns the limits up to which a set is an intset or a listpack.
 #[inline]
-pub fn of_sets(core: &Core) -> set::Limits {
-    set::Limits {
+pub fn of_sets(core: &Core) -> set::SetLimits {
+    set::SetLimits {
         intset_entries: core.config.set_max_intset_entries,
         listpack_entries: core.config.set_max_listpack_entries,
         listpack_value: core.config.set_max_listpack_value,
@@ -31,8 +31,8 @@ pub fn of_sets(core: &Core) -> set::Limits {
 
 /// Returns the limits up to which a hash is a listpack.
 #[inline]
-pub fn of_hashes(core: &Core) -> hash::Limits {
-    hash::Limits {
+pub fn of_hashes(core: &Core) -> hash::HashLimits {
+    hash::HashLimits {
         entries: core.config.hash_max_listpack_entries,
         value_bytes: core.config.hash_max_listpack_value,
     }
@@ -49,8 +49,8 @@ pub fn of_streams(core: &Core) -> stream::Limits {
 
 /// Returns the window of idempotent XADD for streams that have none of their own.
 #[inline]
-pub fn idempotency_window(core: &Core) -> stream::Window {
-    stream::Window {
+pub fn idempotency_window(core: &Core) -> stream::IdempotencyWindow {
+    stream::IdempotencyWindow {
         duration_s: core.config.stream_idmp_duration as u64,
         size: core.config.stream_idmp_maxsize as u64,
     }
@@ -58,8 +58,8 @@ pub fn idempotency_window(core: &Core) -> stream::Window {
 
 /// Returns the limits up to which a sorted set is a listpack.
 #[inline]
-pub fn of_zsets(core: &Core) -> zset::Limits {
-    zset::Limits {
+pub fn of_zsets(core: &Core) -> zset::ZsetLimits {
+    zset::ZsetLimits {
         entries: core.config.zset_max_listpack_entries,
         value_bytes: core.config.zset_max_listpack_value,
     }
@@ -72,7 +72,7 @@ pub fn of_reading(core: &Core, string_bytes_max: usize, repeats: bool) -> ReadLi
         string_bytes_max,
         repeats,
         any_version: core.config.rdb_version_check == RdbVersionCheck::Relaxed,
-        family: Family::Redis,
+        family: RdbFamily::Redis,
         set: of_sets(core),
         hash: of_hashes(core),
         list: of_lists(core),
@@ -87,7 +87,7 @@ pub fn load_options(core: &Core) -> LoadOptions {
     LoadOptions {
         limits: of_reading(core, usize::MAX, repeats),
         verifies_checksum: core.config.rdbchecksum
-            && core.debug.payload_checksum == Checksum::Verified,
+            && core.debug.payload_checksum == PayloadChecksum::Verified,
         keeps_expired: core.is_replica() || core.quorum().is_required(),
         replaces: false,
         arrives: false,

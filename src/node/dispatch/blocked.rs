@@ -1,14 +1,19 @@
-//! Commands that wait for keys, or for other nodes (WAIT, CLUSTER SETSLOT, MIGRATE). A handler
-//! starts the wait with [`Context::block_on`] or [`Context::block_on_acks`]. The wait ends with a
-//! ready key, a timeout or CLIENT UNBLOCK. It also ends when the slot moves to another node, or
-//! when this node becomes a replica. The node calls this module after requests and at the end of a
-//! turn. `keyspace::waiting` stores which client waits for which key. `clients` stores the
-//! deadlines.
+//! Blocking commands, which wait for keys (BLPOP) or for other nodes (WAIT, CLUSTER SETSLOT,
+//! MIGRATE).
 //!
-//! A handler first looks for an element. If no key has one, the handler starts the wait instead of
-//! replying. When one of the keys gets a value of the awaited type, the handler runs again from the
-//! beginning with the same arguments. If another client has already taken the element, the command
-//! continues to wait until the same deadline. A command that waits for sorted sets looks like this:
+//! A handler blocks with [`Context::block_on`] or [`Context::block_on_acks`]. The client is
+//! unblocked by a ready key, a timeout or CLIENT UNBLOCK, and also when the slot moves to another
+//! node or this node becomes a replica. The event loop calls this module after requests and at the
+//! end of each iteration. `keyspace::waiting` tracks which client waits for which key, and
+//! `clients` tracks the deadlines.
+//!
+//! A wait ends in one of two ways: [`wake`] runs the command again, starting with the *gates* (the
+//! checks that precede every command, [`super::gates`]), while [`unblock`] only writes a reply.
+//!
+//! A handler first looks for an element, and blocks instead of replying if no key has one. When one
+//! of the keys gets a value of the awaited type, the handler is run again from the start with the
+//! same arguments. If another client has taken the element by then, the command blocks again with
+//! its original deadline. For example:
 //!
 //! ```text
 //! fn bzpopmin(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -24,16 +29,16 @@
 //! }
 //! ```
 //!
-//! The keyspace detects new keys. But clients can also wait for an existing value to grow. So a
-//! command such as XADD must call `Keyspace::signal_ready`.
+//! The keyspace detects new keys by itself. Clients can also wait for an existing value to grow,
+//! however, so a command such as XADD must call `Keyspace::signal_ready`.
 
 use std::ops::Range;
 
 use base::long_double::LongDouble;
 use base::numbers;
 use base::resp::{Args, Error, OwnedArgs};
-use cluster::shared::Progress;
-use cluster::{AdminError, Census, Query, Route, State};
+use cluster::shared::ChangeProgress;
+use cluster::{AdminError, ClusterState, KeyPresence, Route, RouteRequest};
 use storage::keyspace::waiting::{WaitFor, WaiterId};
 
 use super::Context;
@@ -41,13 +46,13 @@ use super::command::Flags;
 use super::context::CallEnv;
 use super::execute::{self, Request, RunStats};
 use super::gates::{Admission, admit};
-use super::one_server::{Refused, pass_on};
+use super::proxy::{Refused, pass_on};
 use super::registry::{Registered, Table};
 use super::{measure, sharing};
-use crate::aof::Status;
-use crate::clients::client::{Acks, Awaited, Blocked, ClientFlags, Deadline, KeptCommand};
+use crate::aof::AofStatus;
+use crate::clients::client::{Acks, Awaited, Blocked, BlockedCommand, ClientFlags, Deadline};
 use crate::clients::{Client, ClientId};
-use crate::core::group::viewer;
+use crate::core::group::client_transport;
 use crate::core::{Actor, Core, Task, Unit};
 
 impl Context<'_> {
@@ -61,14 +66,14 @@ impl Context<'_> {
         parse_timeout_ms(arg, self.now_ms())
     }
 
-    /// Whether the command may wait. In a transaction or a script, it must reply immediately, as
-    /// after a timeout.
+    /// Returns true if the command may block. In a transaction or script it must reply immediately,
+    /// as if it had timed out.
     pub fn may_block(&self) -> bool {
         self.is_alone()
     }
 
-    /// Lets the command wait until one of its keys is ready. `keys` are the argument indexes of the
-    /// keys. Before this call, the handler must not have replied. After this call, it must return.
+    /// Blocks the command until one of the keys at the argument indexes `keys` is ready. The
+    /// handler must not have replied yet, and must return after this call.
     pub fn block_on(&mut self, keys: Range<usize>, wait_for: WaitFor, deadline: Deadline) {
         self.block_as(self.args.to_owned(), keys, wait_for, deadline);
     }
@@ -88,28 +93,29 @@ impl Context<'_> {
         self.keep(args, deadline, Awaited::Keys);
     }
 
-    /// Lets a command that has begun to wait run again after the millisecond `ms`, even if none of
-    /// its keys is ready.
+    /// Makes a command that has just blocked run again after the monotonic time `ms`, even if none
+    /// of its keys is ready.
     pub fn retry_after(&mut self, ms: u64) {
         if let Some(Blocked::Waits(kept)) = &mut self.client.blocked {
             kept.retry_ms = Some(ms);
         }
     }
 
-    /// Lets WAIT or WAITAOF wait until a change has enough acknowledgements.
+    /// Blocks WAIT or WAITAOF until a write has enough acknowledgements.
     pub fn block_on_acks(&mut self, acks: Acks, deadline: Deadline) {
         self.block_on_shard(Awaited::Acks(acks), deadline);
     }
 
-    /// Lets the command wait for other nodes. [`serve_acks`] ends the wait.
+    /// Blocks the command on other nodes. [`serve_acks`] unblocks it.
     pub fn block_on_shard(&mut self, awaited: Awaited, deadline: Deadline) {
         self.core.replication.add_ack_waiter(self.client.id);
         self.core.replication.request_acks();
         self.keep(self.args.to_owned(), deadline, awaited);
     }
 
+    /// Blocks the client and stores the command, so that it can be resumed with `args`.
     pub fn keep(&mut self, args: OwnedArgs, deadline: Deadline, awaited: Awaited) {
-        let kept = KeptCommand {
+        let kept = BlockedCommand {
             command: self.command_id,
             args,
             deadline,
@@ -122,7 +128,7 @@ impl Context<'_> {
 }
 
 /// Writes the reply to WAIT or WAITAOF.
-pub fn reply_copies(core: &Core, client: &mut Client, acks: &Acks) {
+pub fn reply_ack_counts(core: &Core, client: &mut Client, acks: &Acks) {
     let (is_synced, replicas) = core.copies_of(acks);
     if acks.on_disk.is_some() {
         client.reply.array(2);
@@ -131,44 +137,49 @@ pub fn reply_copies(core: &Core, client: &mut Client, acks: &Acks) {
     client.reply.int(replicas);
 }
 
-/// Ends the waits for other nodes that can end now.
+/// Unblocks the clients that were waiting for other nodes and whose condition is now met.
 pub fn serve_acks(core: &mut Core, table: &'static Table) {
     for id in core.replication.take_ack_waiters() {
-        let Some(kept) = core.clients.by_id(id).and_then(Client::kept_command) else { continue };
+        let Some(kept) = core.clients.by_id(id).and_then(Client::blocked_command) else { continue };
+        // True if the wait has ended. Otherwise the client is checked again in a later call.
         let is_over = match kept.awaited {
             Awaited::Keys | Awaited::Query => continue,
             Awaited::Acks(acks)
-                if acks.on_disk == Some(true) && core.aof.status() == Status::Off =>
+                if acks.on_disk == Some(true) && core.aof.status() == AofStatus::Off =>
             {
-                unblock(core, table, id, End::Failed(&Error::err(NO_AOF)))
+                unblock(core, table, id, WaitEnd::Failed(&Error::err(NO_AOF)))
             }
-            Awaited::Acks(acks) => core.has_copies(&acks) && unblock(core, table, id, End::Replies),
+            Awaited::Acks(acks) => {
+                core.has_enough_acks(&acks) && unblock(core, table, id, WaitEnd::Replies)
+            }
             Awaited::SlotState { .. } => {
-                has_slot_state(core, id) && unblock(core, table, id, End::Done)
+                has_slot_state(core, id) && unblock(core, table, id, WaitEnd::Done)
             }
             Awaited::Settled(_, version) => {
-                let has_changed =
-                    core.cluster.as_ref().is_none_or(|it| it.slot_states().version() != version);
+                let has_changed = core
+                    .cluster
+                    .as_ref()
+                    .is_none_or(|cluster| cluster.slot_states().version() != version);
                 has_changed && wake(core, table, id)
             }
             Awaited::Migrate(slot) => {
-                let may_migrate = core
-                    .cluster
-                    .as_ref()
-                    .is_none_or(|it| it.leaving().may_migrate(slot, id.0, it.role()));
+                let may_migrate = core.cluster.as_ref().is_none_or(|cluster| {
+                    cluster.in_flight().may_migrate(slot, id.0, cluster.role())
+                });
                 may_migrate && wake(core, table, id)
             }
             Awaited::View => {
-                core.autopilot.as_ref().is_some_and(|it| it.has_view()) && wake(core, table, id)
+                core.autopilot.as_ref().is_some_and(|autopilot| autopilot.has_view())
+                    && wake(core, table, id)
             }
             Awaited::Shared => match sharing::progress(core, id) {
-                Progress::Waits => false,
-                Progress::MayWrite => {
+                ChangeProgress::Waits => false,
+                ChangeProgress::MayWrite => {
                     let has_run = wake(core, table, id);
                     sharing::end_abandoned_change(core);
                     has_run
                 }
-                Progress::Ended => unblock(core, table, id, End::Replies),
+                ChangeProgress::Ended => unblock(core, table, id, WaitEnd::Replies),
             },
         };
         if !is_over {
@@ -177,26 +188,30 @@ pub fn serve_acks(core: &mut Core, table: &'static Table) {
     }
 }
 
-/// Whether the replicas have the change of a CLUSTER SETSLOT.
+/// Returns true once the state change made by a client's CLUSTER SETSLOT has been replicated.
 fn has_slot_state(core: &mut Core, id: ClientId) -> bool {
     let Some(Client { blocked: Some(Blocked::Waits(kept)), .. }) = core.clients.by_id_mut(id)
     else {
         return false;
     };
     let Awaited::SlotState { demanded, offset, .. } = &mut kept.awaited else { return false };
-    let is_owned = |slot| core.cluster.as_ref().is_some_and(|it| it.slots().is_served(slot));
-    let is_logged = !core.cluster.as_ref().is_some_and(|it| it.has_entries());
-    if offset.is_none() && is_logged && demanded.is_none_or(is_owned) {
+
+    // First wait until this node serves the requested slot and has logged its slot state changes.
+    // The end of the log at that moment is the offset that must be replicated.
+    let is_owned =
+        |slot| core.cluster.as_ref().is_some_and(|cluster| cluster.slots().is_served(slot));
+    let are_entries_logged = !core.cluster.as_ref().is_some_and(|cluster| cluster.has_entries());
+    if offset.is_none() && are_entries_logged && demanded.is_none_or(is_owned) {
         *offset = Some(core.log.end());
         core.replication.request_acks();
     }
     offset.is_some_and(|offset| core.has_replicated(offset))
 }
 
-/// Runs the command of a client again. Returns false if the client has not waited.
+/// Runs a client's blocked command again. Returns false if the client was not blocked.
 pub fn wake(core: &mut Core, table: &'static Table, id: ClientId) -> bool {
     let Some(mut client) = core.clients.take_by_id(id) else { return false };
-    // A client that will be closed is skipped, so that no element is lost.
+    // Skip a client that is about to be closed, because the element it popped would be lost.
     if !client.is(ClientFlags::CLOSE_ASAP)
         && let Some(kept) = stop_waiting(core, &mut client)
     {
@@ -208,11 +223,12 @@ pub fn wake(core: &mut Core, table: &'static Table, id: ClientId) -> bool {
     false
 }
 
-/// The error for WAITAOF without an append-only file.
+/// The error for WAITAOF when the AOF is disabled.
 pub const NO_AOF: &str = "WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
 
-/// The error for a MIGRATE that has sent no key, because its shard could not commit in time.
-const NOT_LEAVING: &str = "IOERR error or timeout waiting for replicas or for an earlier MIGRATE";
+/// The error for a MIGRATE that sent no keys, because its shard could not commit in time.
+const MIGRATE_NOT_STARTED: &str =
+    "IOERR error or timeout waiting for replicas or for an earlier MIGRATE";
 
 fn waiter(client: &Client) -> WaiterId {
     WaiterId(client.id.0)
@@ -220,8 +236,8 @@ fn waiter(client: &Client) -> WaiterId {
 
 /// How a wait ends if the command does not run again.
 #[derive(Clone, Copy, Debug)]
-pub enum End<'a> {
-    /// The command replies as after its timeout. WAIT and WAITAOF report the acknowledgements.
+pub enum WaitEnd<'a> {
+    /// The command replies as if it had timed out. WAIT and WAITAOF report the acknowledgements.
     Replies,
     /// The command replies OK.
     Done,
@@ -242,7 +258,7 @@ pub fn serve_ready_keys(core: &mut Core, table: &'static Table) {
 
 /// Ends the wait of a client and returns its command. Returns `None` if the client did not wait for
 /// keys or acknowledgements.
-fn stop_waiting(core: &mut Core, client: &mut Client) -> Option<Box<KeptCommand>> {
+fn stop_waiting(core: &mut Core, client: &mut Client) -> Option<Box<BlockedCommand>> {
     match core.clients.set_blocked(client, None) {
         Some(Blocked::Waits(kept)) => {
             core.keyspace.stop_waiting(waiter(client));
@@ -256,13 +272,14 @@ fn stop_waiting(core: &mut Core, client: &mut Client) -> Option<Box<KeptCommand>
     }
 }
 
-/// Runs a command that has waited, as a new unit and with all gates. Afterwards, the command is
-/// finished, or it waits again, now behind all clients that already wait for its keys.
-fn run_again(core: &mut Core, client: &mut Client, table: &'static Table, kept: KeptCommand) {
+/// Runs a blocked command again, as a new execution [`Unit`] and through all gates. It either
+/// finishes or blocks again, this time behind all clients already waiting for its keys.
+fn run_again(core: &mut Core, client: &mut Client, table: &'static Table, kept: BlockedCommand) {
     let entry = table.by_id(kept.command);
     let args = kept.args.args();
     let request = Request::of_command(core, entry, args);
     client.reply.output.ensure_tail();
+
     let mut unit = Unit::new(core, Actor::Client);
     let env = &mut CallEnv { unit: &mut unit, table, event_loop: None };
     match admit(core, client, env, entry, &request) {
@@ -279,12 +296,15 @@ fn run_again(core: &mut Core, client: &mut Client, table: &'static Table, kept: 
             return;
         }
     }
+
     core.running.begin(client, &request.args, env.unit);
     let (run_stats, _) = execute::run(core, client, env, entry, &request);
     core.running.end();
     let nanos = kept.nanos + run_stats.nanos;
+
     if let Some(Blocked::Waits(again)) = &mut client.blocked {
-        // A change of shared items has its own time, whatever the command has waited for before.
+        // Keep the original deadline, except that a change of cluster-wide items gets its own
+        // timeout, whatever the command was waiting for before.
         if again.awaited != Awaited::Shared || kept.awaited == Awaited::Shared {
             again.deadline = kept.deadline;
         }
@@ -293,11 +313,12 @@ fn run_again(core: &mut Core, client: &mut Client, table: &'static Table, kept: 
     } else {
         finish(core, client, &unit, entry, args, RunStats { nanos, ..run_stats });
     }
+
     execute::note_latency(core, &unit, entry, run_stats.nanos);
     core.end_unit(Some(client));
 }
 
-/// Finishes a command that has waited. It is counted once, with the total time of all its runs.
+/// Finishes a command that was blocked. It is counted once, with the total time of all its runs.
 fn finish(
     core: &mut Core,
     client: &mut Client,
@@ -314,66 +335,86 @@ fn finish(
     execute::end_request(client, Some(entry));
 }
 
-/// Puts a client back into the client list after its command has waited. Schedules its replies for
-/// sending. Unless the client waits again, the node reads the requests that arrived during the
-/// wait.
+/// Returns a client to the client list after its blocked command was handled, and schedules its
+/// replies for sending. Unless it has blocked again, the requests that arrived in the meantime are
+/// processed next.
 fn put_back(core: &mut Core, mut client: Box<Client>) {
-    let (token, id, waits) = (client.token, client.id, client.blocked.is_some());
+    let token = client.token;
+    let id = client.id;
+    let is_blocked = client.blocked.is_some();
+
     client.reply.output.seal_if_full();
     core.clients.put_back(client);
     core.after_serving(token);
-    if !waits {
+    if !is_blocked {
         core.tasks.push(Task::Unblocked(id));
     }
 }
 
 /// Ends a client's wait without running its command again. Returns whether the client waited for
 /// keys or acknowledgements.
-fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: End<'_>) -> bool {
+fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: WaitEnd<'_>) -> bool {
     let Some(kept) = stop_waiting(core, client) else { return false };
     client.reply.output.ensure_tail();
-    let (entry, args) = (table.by_id(kept.command), kept.args.args());
-    if let End::Failed(error) = end
+    let entry = table.by_id(kept.command);
+    let args = kept.args.args();
+
+    // In proxy mode, a command that this node can no longer serve is retried instead of failing.
+    if let WaitEnd::Failed(error) = end
         && kept.has_changed_nothing()
         && pass_on(core, client, table, Refused { entry, args, error, has_waited: true })
     {
         execute::end_request(client, Some(entry));
         return true;
     }
+
     let queued_before = client.reply.output.queued_bytes();
     let error = match (end, kept.awaited) {
-        (End::Failed(error), _) => Some(error.clone()),
+        (WaitEnd::Failed(error), _) => Some(error.clone()),
         (_, Awaited::Shared) => {
             sharing::finish(core, client.id).map(|reply| client.reply.raw(&reply)).err()
         }
-        (End::Replies, Awaited::SlotState { demanded: Some(slot), offset: None, .. }) => {
+        (WaitEnd::Replies, Awaited::SlotState { demanded: Some(slot), offset: None, .. }) => {
             Some(Error::err(format_args!(
                 "The source of slot {} still has keys, is not migrating it, or does not answer",
                 slot.0
             )))
         }
-        (End::Replies, Awaited::SlotState { needs_replicas, .. }) => {
+        (WaitEnd::Replies, Awaited::SlotState { needs_replicas, .. }) => {
             needs_replicas.then_some(Error::NoReplicas)
         }
-        (End::Replies, Awaited::Settled(slot, _)) => Some(Error::err(AdminError::Unsettled(slot))),
-        (End::Replies, Awaited::Migrate(_)) => Some(Error::Custom(NOT_LEAVING.into())),
-        (End::Replies, Awaited::View) => Some(Error::err("Not all nodes have reported in time")),
-        (End::Done, _) | (End::Replies, Awaited::Keys | Awaited::Acks(_) | Awaited::Query) => None,
+        (WaitEnd::Replies, Awaited::Settled(slot, _)) => {
+            Some(Error::err(AdminError::Unsettled(slot)))
+        }
+        (WaitEnd::Replies, Awaited::Migrate(_)) => Some(Error::Custom(MIGRATE_NOT_STARTED.into())),
+        (WaitEnd::Replies, Awaited::View) => {
+            Some(Error::err("Not all nodes have reported in time"))
+        }
+        (WaitEnd::Done, _)
+        | (WaitEnd::Replies, Awaited::Keys | Awaited::Acks(_) | Awaited::Query) => None,
     };
+
     match (&error, end, kept.awaited) {
         (Some(error), ..) => execute::reply_error(core, client, error),
         (None, _, Awaited::Shared) => {}
-        (None, End::Done, _) | (None, _, Awaited::SlotState { .. }) => client.reply.ok(),
-        (None, _, Awaited::Acks(acks)) => reply_copies(core, client, &acks),
+        (None, WaitEnd::Done, _) | (None, _, Awaited::SlotState { .. }) => client.reply.ok(),
+        (None, _, Awaited::Acks(acks)) => reply_ack_counts(core, client, &acks),
         (None, ..) => client.reply.null_array(),
     }
+
     let reply_bytes = client.reply.output.queued_bytes() - queued_before;
-    let (failed, dirty_before) = (error.is_some(), core.keyspace.dirty);
-    let run_stats = RunStats { nanos: kept.nanos, failed, reply_bytes, dirty_before };
+    let run_stats = RunStats {
+        nanos: kept.nanos,
+        failed: error.is_some(),
+        reply_bytes,
+        dirty_before: core.keyspace.dirty,
+    };
     let mut unit = Unit::new(core, Actor::Client);
     if kept.awaited == Awaited::Shared {
-        // The handler cannot hide passwords from the command logs, because it does not run again.
-        (2..args.len()).for_each(|index| unit.redacted.hide(index));
+        // The handler does not run again, so it cannot redact passwords from the command logs.
+        for index in 2..args.len() {
+            unit.redacted.hide(index);
+        }
     }
     finish(core, client, &unit, entry, args, run_stats);
     true
@@ -381,7 +422,7 @@ fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: En
 
 /// Ends a client's wait without running its command again, for example for CLIENT UNBLOCK. Returns
 /// whether the client waited for keys or acknowledgements.
-pub fn unblock(core: &mut Core, table: &'static Table, id: ClientId, end: End<'_>) -> bool {
+pub fn unblock(core: &mut Core, table: &'static Table, id: ClientId, end: WaitEnd<'_>) -> bool {
     let Some(mut client) = core.clients.take_by_id(id) else { return false };
     let waited = !client.is_in_query() && end_wait(core, &mut client, table, end);
     if waited {
@@ -394,19 +435,20 @@ pub fn unblock(core: &mut Core, table: &'static Table, id: ClientId, end: End<'_
 
 /// Ends all waits whose timeout is reached, and runs the commands that have asked for a retry.
 pub fn time_out(core: &mut Core, table: &'static Table, now_ms: u64) {
-    // A retried command may set a new alarm, which must wait for the next call.
+    // Collect first, because a retried command may set a new alarm, which must not fire until the
+    // next call.
     let due: Vec<_> = std::iter::from_fn(|| core.clients.pop_timed_out(now_ms)).collect();
     for id in due {
-        let kept = core.clients.by_id(id).and_then(Client::kept_command);
+        let kept = core.clients.by_id(id).and_then(Client::blocked_command);
         if kept.is_some_and(|kept| kept.retry_in_time().is_some()) {
             wake(core, table, id);
         } else {
-            unblock(core, table, id, End::Replies);
+            unblock(core, table, id, WaitEnd::Replies);
         }
     }
 }
 
-/// Retries a command that was woken by a ready key and then delayed by a gate.
+/// Retries a command that was woken by a ready key and then postponed, for example by CLIENT PAUSE.
 pub fn resume_woken(core: &mut Core, table: &'static Table, id: ClientId) {
     let Some(mut client) = core.clients.take_by_id(id) else { return };
     match core.clients.set_blocked(&mut client, None) {
@@ -424,36 +466,38 @@ pub fn resume_woken(core: &mut Core, table: &'static Table, id: ClientId) {
 /// Ends the wait of a client with an error if this node no longer serves its keys (Redis:
 /// clusterRedirectBlockedClientIfNeeded).
 pub fn redirect_if_moved(core: &mut Core, table: &'static Table, id: ClientId) {
-    let Some(cluster) = core.cluster.as_deref().filter(|it| !it.settings().is_group()) else {
+    let Some(cluster) = core.cluster.as_deref().filter(|cluster| !cluster.settings().is_group())
+    else {
         return;
     };
     let Some(client) = core.clients.by_id(id) else { return };
     let Some(Blocked::Waits(kept)) = &client.blocked else { return };
     let Some(key) = core.keyspace.first_awaited_key(waiter(client)) else { return };
     let slot = core.keyspace.slot_of(client.db, &key);
-    let query = Query {
+
+    let query = RouteRequest {
         write: table.by_id(kept.command).command.flags.contains(Flags::WRITE),
         readonly: client.is(ClientFlags::READONLY),
         // A slot that is being moved does not end the wait.
         asking: true,
-        ..Query::default()
+        ..RouteRequest::default()
     };
-    let census = Census { existing: true, ..Census::default() };
+    let presence = KeyPresence { existing: true, ..KeyPresence::default() };
     let route = match cluster.routing().state() {
         // A failed cluster ends the wait, even if it still allows reads. The write that the client
         // waits for may never arrive.
-        State::Fail => Route::Down,
-        State::Ok => cluster.router().route(std::iter::once(slot), query, || census),
+        ClusterState::Fail => Route::Down,
+        ClusterState::Ok => cluster.router().route(std::iter::once(slot), query, || presence),
     };
-    if let Some(error) = cluster.router().refusal(route, viewer(client)) {
-        unblock(core, table, id, End::Failed(&error));
+    if let Some(error) = cluster.router().refusal(route, client_transport(client)) {
+        unblock(core, table, id, WaitEnd::Failed(&error));
     }
 }
 
 /// Parses a timeout in seconds, which may have a fraction. Returns the deadline.
 fn parse_timeout_s(arg: &[u8], now_ms: u64) -> Result<Deadline, Error> {
-    const WORDS: &str = "timeout is not a float or out of range";
-    let seconds = LongDouble::parse(arg).ok_or_else(|| Error::err(WORDS))?;
+    const INVALID: &str = "timeout is not a float or out of range";
+    let seconds = LongDouble::parse(arg).ok_or_else(|| Error::err(INVALID))?;
     deadline(seconds.thousandfold_ceil(), now_ms)
 }
 
@@ -466,12 +510,12 @@ fn parse_timeout_ms(arg: &[u8], now_ms: u64) -> Result<Deadline, Error> {
 /// Converts a timeout to a deadline. Zero means no timeout. The deadline must fit into a signed
 /// 64-bit integer.
 fn deadline(timeout_ms: i128, now_ms: u64) -> Result<Deadline, Error> {
-    let at = timeout_ms.saturating_add(now_ms.into());
+    let deadline_ms = timeout_ms.saturating_add(now_ms.into());
     match timeout_ms {
         ..0 => Err(Error::TimeoutNegative),
         0 => Ok(Deadline::Never),
-        _ if at > i64::MAX.into() => Err(Error::TimeoutOutOfRange),
-        _ => Ok(Deadline::At(at as u64)),
+        _ if deadline_ms > i64::MAX.into() => Err(Error::TimeoutOutOfRange),
+        _ => Ok(Deadline::At(deadline_ms as u64)),
     }
 }
 

@@ -1,13 +1,16 @@
-//! The declaration of a command and the properties derived from it: implied ACL categories, the
-//! legacy key range and `movablekeys`. COMMAND, cluster redirection, MULTI, scripts and tracking
-//! use them. No command runs here.
+//! Command declarations, and the properties derived from them: implied ACL categories, the legacy
+//! key range and `movablekeys`. They drive COMMAND, cluster redirection, MULTI, scripts and
+//! client-side caching.
+//!
+//! The *gates* are the checks that run before a handler ([`super::gates`]). A *container* is a
+//! command with subcommands, such as CONFIG, and a *family* is a source file's table of commands.
 
 use base::resp::{Args, Error};
 use bitflags::bitflags;
 
 use super::context::Context;
 use super::keyspec::{self, KeyRange, KeyRef, KeySpec};
-use super::one_server::Policy;
+use super::proxy::Policy;
 use crate::module;
 
 /// Runs a command. A handler parses all arguments before it changes data or replies. So if it
@@ -99,7 +102,7 @@ bitflags! {
         /// Runs a script of any kind.
         const RUNS_SCRIPT =
             Self::RUNS_TEXT.bits() | Self::RUNS_NAMED.bits() | Self::RUNS_FUNCTION.bits();
-        /// Edits its keys, although Redis's key specs demand no right to write (XREADGROUP,
+        /// Modifies its keys, although Redis's key specs require no write permission (XREADGROUP,
         /// PFCOUNT). Not shown by COMMAND INFO.
         const EDITS_READ_KEYS = 1 << 31;
         /// Selects the database in its first argument (SELECT). Not shown by COMMAND INFO.
@@ -110,12 +113,12 @@ bitflags! {
         /// May read and change keys that are not among its arguments (FLUSHDB). Not shown by
         /// COMMAND INFO.
         const CHANGES_OTHER_KEYS = 1 << 34;
-        /// Names the client for which a link acts (CLIENT FORWARD). Not shown by COMMAND INFO.
-        const BEGINS_SECTION = 1 << 35;
-        /// A second run would skip rows (FT.CURSOR READ). Not shown by COMMAND INFO.
-        const MOVES_CURSOR = 1 << 39;
-        /// On the standalone port, may change the shared items (`sharing/`). Not shown by COMMAND
+        /// Starts a per-node batch on a proxy link (CLIENT FORWARD). Not shown by COMMAND INFO.
+        const BEGINS_NODE_BATCH = 1 << 35;
+        /// Must not be retried, because that would skip rows (FT.CURSOR READ). Not shown by COMMAND
         /// INFO.
+        const MOVES_CURSOR = 1 << 39;
+        /// In proxy mode, may change cluster-wide items (`sharing/`). Not shown by COMMAND INFO.
         const SHARES = 1 << 40;
     }
 }
@@ -220,6 +223,7 @@ impl Categories {
         CATEGORIES.iter().copied().chain(Categories::of_modules())
     }
 
+    /// The categories of the modules, which take the bits after those of [`CATEGORIES`].
     fn of_modules() -> impl Iterator<Item = (Categories, &'static str)> + Clone {
         let bits = (CATEGORIES.len()..).map(|bit| Categories::from_bits_retain(1 << bit));
         bits.zip(module::all().iter().flat_map(|module| module.groups.iter().copied()))
@@ -238,7 +242,7 @@ impl Categories {
     }
 }
 
-/// The chapter of the documentation that a command belongs to.
+/// The command group that COMMAND DOCS reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Group {
@@ -302,9 +306,9 @@ pub enum Channels {
     Unsubscribe,
 }
 
-/// The databases whose data a command reads or changes. A user needs the rights for all of them.
+/// The databases that a command reads or changes. The user needs permission for all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reach {
+pub enum DbReach {
     None,
     /// The database that the client has selected, and the `destination_db` of the command.
     Selected,
@@ -329,7 +333,7 @@ pub struct Command {
     /// If negative, the minimum number.
     pub arity: i32,
     pub handler: Handler,
-    /// What the gates must know of the command.
+    /// The properties that the gates check.
     pub flags: Flags,
     /// The categories that the flags do not imply. `acl_categories` returns all categories.
     declared_categories: Categories,
@@ -339,17 +343,18 @@ pub struct Command {
     pub legacy_range: KeyRange,
     /// Finds the keys that `keys` cannot describe.
     pub find_keys: Option<FindKeys>,
+    /// Finds the argument that names a second database, as in MOVE and COPY.
     pub destination_db: Option<FindDb>,
     /// Index of an argument that is usually looked up in the value of the first key, such as a hash
     /// field. The element is prefetched. 0 if there is no such argument.
     pub element: usize,
     /// Which arguments are channels.
     pub channels: Channels,
-    /// `None` if the keys and the flags imply the databases. `databases` returns them in any case.
-    declared_reach: Option<Reach>,
+    /// `None` if the keys and flags imply the databases. Use [`Command::databases`] to read this.
+    declared_reach: Option<DbReach>,
     /// Hints for clients and proxies.
     pub tips: &'static [&'static str],
-    /// What the standalone port does with the command.
+    /// How proxy mode routes the command.
     pub policy: Policy,
     /// The version of Redis that introduced the command.
     pub since: &'static str,
@@ -455,7 +460,7 @@ impl Command {
         self
     }
 
-    pub const fn reach(mut self, reach: Reach) -> Self {
+    pub const fn reach(mut self, reach: DbReach) -> Self {
         self.declared_reach = Some(reach);
         self
     }
@@ -522,13 +527,13 @@ impl Command {
     /// Returns all categories, including those that the flags imply (Redis:
     /// `setImplicitACLCategories`).
     pub fn acl_categories(&self) -> Categories {
-        let mut all = self.declared_categories;
+        let mut categories = self.declared_categories;
         if let Group::Extension(group) = self.group {
             let category = Categories::of_modules().find(|(_, name)| *name == group);
-            all.extend(category.map(|(bit, _)| bit));
+            categories.extend(category.map(|(bit, _)| bit));
         }
-        if self.flags.contains(Flags::READONLY) && !all.contains(Categories::SCRIPTING) {
-            all |= Categories::READ;
+        if self.flags.contains(Flags::READONLY) && !categories.contains(Categories::SCRIPTING) {
+            categories |= Categories::READ;
         }
         for (flag, implied) in [
             (Flags::WRITE, Categories::WRITE),
@@ -538,35 +543,35 @@ impl Command {
             (Flags::BLOCKING, Categories::BLOCKING),
         ] {
             if self.flags.contains(flag) {
-                all |= implied;
+                categories |= implied;
             }
         }
-        if !all.contains(Categories::FAST) {
-            all |= Categories::SLOW;
+        if !categories.contains(Categories::FAST) {
+            categories |= Categories::SLOW;
         }
-        all
+        categories
     }
 
-    /// Returns the databases that the command uses. A command that changes keys beyond its
-    /// arguments counts as using all databases, unless it declares less.
-    pub fn databases(&self) -> Reach {
+    /// Returns the databases that the command uses. A command that changes keys not named in its
+    /// arguments is assumed to use all of them, unless it declares otherwise.
+    pub fn databases(&self) -> DbReach {
         let data = Categories::KEYSPACE | Categories::READ | Categories::WRITE;
         let uses_data = self.may_have_keys()
             || self.flags.contains(Flags::READS_OTHER_KEYS)
             || self.acl_categories().intersects(data);
         match self.declared_reach {
             Some(reach) => reach,
-            None if self.flags.contains(Flags::CHANGES_OTHER_KEYS) => Reach::All,
-            None if uses_data => Reach::Selected,
-            None => Reach::None,
+            None if self.flags.contains(Flags::CHANGES_OTHER_KEYS) => DbReach::All,
+            None if uses_data => DbReach::Selected,
+            None => DbReach::None,
         }
     }
 
     /// Whether the arity allows `count` arguments, including the name.
     #[inline]
     pub fn arity_fits(&self, count: usize) -> bool {
-        let least = self.arity.unsigned_abs() as usize;
-        count == least || self.arity < 0 && count > least
+        let required = self.arity.unsigned_abs() as usize;
+        count == required || (self.arity < 0 && count > required)
     }
 
     /// Whether arguments of the command decide which node of a cluster serves it.

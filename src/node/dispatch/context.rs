@@ -1,4 +1,5 @@
-//! The parameters of a handler: the node's state, the client, the unit and the arguments.
+//! The parameters of a handler: the node's state, the client, the arguments, and the execution
+//! [`Unit`] (the request, transaction or script whose changes are propagated together).
 
 use std::time::Duration;
 
@@ -52,12 +53,14 @@ impl<'a> Context<'a> {
         self.core.keyspace.slot_of(self.client.db, key)
     }
 
-    /// The number of databases that the client can use. A client of the ordinary port would
-    /// compute wrong slots for unsharded databases.
+    /// Returns the number of databases available to the client. An *unsharded* database keeps all
+    /// its keys in one slot. Such databases are hidden on the regular port, where clients would
+    /// compute the wrong slots for their keys.
     pub fn databases(&self) -> usize {
-        match self.client.sees_one_server() || self.client.replays() {
-            true => self.core.keyspace.databases(),
-            false => self.core.keyspace.ordinary_databases(),
+        if self.client.is_proxy_client() || self.client.replays() {
+            self.core.keyspace.databases()
+        } else {
+            self.core.keyspace.ordinary_databases()
         }
     }
 
@@ -68,17 +71,18 @@ impl<'a> Context<'a> {
 
     /// Whether the client knows that it talks to a cluster node.
     pub fn shows_cluster(&self) -> bool {
-        self.core.config.cluster_enabled && !self.client.sees_one_server()
+        self.core.config.cluster_enabled && !self.client.is_proxy_client()
     }
 
+    /// For a subcommand such as CONFIG GET, returns its parent command.
     pub fn container(&self) -> Option<CommandId> {
         self.table.by_id(self.command_id).container
     }
 
-    /// Returns the state, the client and the rest of the context, for commands that this command
-    /// runs.
+    /// Splits the context into the parts needed to run a nested command.
     pub(super) fn split(&mut self) -> (&mut Core, &mut Client, CallEnv<'_>) {
-        let event_loop = self.event_loop.as_mut().map(|it| &mut **it as &mut dyn EventLoop);
+        let event_loop =
+            self.event_loop.as_mut().map(|event_loop| &mut **event_loop as &mut dyn EventLoop);
         (self.core, self.client, CallEnv { unit: self.unit, table: self.table, event_loop })
     }
 
@@ -87,20 +91,20 @@ impl<'a> Context<'a> {
         Cursor::new(self.args, first)
     }
 
-    /// Returns the unit's time of day, for expiry and for times that clients see.
+    /// Returns the unit's wall-clock time, for expiry and for timestamps that clients see.
     #[inline]
     pub fn unix_ms(&self) -> u64 {
         self.unit.now.unix_ms()
     }
 
-    /// Returns the unit's time on the clock for timers.
+    /// Returns the unit's monotonic time, for timers.
     #[inline]
     pub fn now_ms(&self) -> u64 {
         self.unit.now.ms()
     }
 
-    /// Whether the command is a whole request of a client, and not a part of EXEC or of a script.
-    /// Only such a command can wait.
+    /// Returns true if the command is a top-level client request rather than part of EXEC or a
+    /// script. Only such a command can block.
     pub fn is_alone(&self) -> bool {
         self.unit.actor == Actor::Client
     }
@@ -112,17 +116,17 @@ impl<'a> Context<'a> {
 
 /// The node's event loop, which a busy script calls to serve other clients.
 pub trait EventLoop {
-    /// Serves all other clients for a moment. While a script is busy, most of their commands are
-    /// refused. The turn may kill the script (`RunningScript::killed`).
+    /// Runs one event-loop iteration for the other clients. Most of their commands are refused
+    /// while a script is busy, but they may kill it (`RunningScript::killed`).
     fn turn_inside_script(&mut self, core: &mut Core);
 
-    /// Runs a complete turn beside a script that does not change the node's data. With `may_wait`,
-    /// the turn waits for events as usual.
+    /// Runs a full event-loop iteration alongside a script that does not change the node's data.
+    /// With `may_wait`, it blocks for events as usual.
     fn turn_beside_script(&mut self, core: &mut Core, may_wait: bool);
 
-    /// Sends `output` to a connection. If there is no output, receives into `input` instead. Waits
-    /// for at most `wait` if nothing moves. Returns the number of bytes, or `None` if the
-    /// connection is closed.
+    /// Sends `output` on a connection or, if there is no output, reads into `input`. Blocks for at
+    /// most `wait` if neither makes progress. Returns the number of bytes transferred, or `None` if
+    /// the connection is closed.
     fn exchange(
         &mut self,
         token: usize,
@@ -141,9 +145,10 @@ pub struct CallEnv<'a> {
 }
 
 impl CallEnv<'_> {
-    /// Borrows the same context for a command that this command runs.
+    /// Reborrows the environment for a nested command.
     pub fn reborrow(&mut self) -> CallEnv<'_> {
-        let event_loop = self.event_loop.as_mut().map(|it| &mut **it as &mut dyn EventLoop);
+        let event_loop =
+            self.event_loop.as_mut().map(|event_loop| &mut **event_loop as &mut dyn EventLoop);
         CallEnv { unit: &mut *self.unit, table: self.table, event_loop }
     }
 }

@@ -1,19 +1,23 @@
-//! Runs a script under the debugger (`scripting::debugger`). The session lasts as long as the EVAL.
-//! Meanwhile it reads and writes the client's socket itself. The script has its own Lua state.
+//! Runs a script under the Lua debugger (`scripting::debugger`). A session lasts as long as its
+//! EVAL, uses its own Lua state, and does its own I/O on the client's socket.
 //!
-//! With SCRIPT DEBUG SYNC, the script is an ordinary script that takes a long time. Other clients
-//! wait, and get BUSY errors after busy-reply-threshold.
+//! With SCRIPT DEBUG SYNC, the script behaves like any slow script: other clients wait, and get
+//! BUSY errors after `busy-reply-threshold`.
 //!
-//! With SCRIPT DEBUG YES, the commands of the script run on copies of the keys (`overlay.rs`). So
-//! the node's data is always whole, and the node runs complete turns beside the script. These turns
-//! run inside the script's call, so there is only one such session at a time.
+//! With SCRIPT DEBUG YES, the script's commands run on copies of the keys (`overlay.rs`). The
+//! node's data therefore stays consistent, and the event loop can run full iterations alongside the
+//! script. Those iterations are nested inside the script's call, so only one such session can exist
+//! at a time.
 
 use std::time::Duration;
 
 use base::alloc;
 use base::io::clock;
 use base::limits::DEBUGGER_INPUT_BYTES_MAX;
-use base::resp::{Args, Batch, Error, Limits, Output, OwnedArgs, Parser, Protocol, Reply, Sender};
+use base::resp::{
+    Args, Error, Output, OwnedArgs, Parser, Protocol, Reply, RequestBatch, RequestLimits,
+    RequestSender,
+};
 use base::slots::Slot;
 use scripting::debugger::{Console, Debugger, Input};
 use scripting::{Host, Refusal, ScriptArgs, Tick};
@@ -21,30 +25,33 @@ use storage::log::Targets;
 
 use super::context::Context;
 use super::overlay::Overlay;
-use super::scripts::{self, Job, ScriptHost};
+use super::scripts::{self, ScriptHost, ScriptJob};
 use crate::clients::client::{ClientFlags, DebugMode};
 
 /// How long a script runs before the debugger stops it, if busy-reply-threshold is 0.
-const PATIENCE_MS: u64 = 5000;
-/// How long a stopped script of SYNC waits for its client before it looks after the node.
+const DEFAULT_TIMEOUT_MS: u64 = 5000;
+/// How long a stopped SYNC session blocks on its client before it lets the node do other work.
 const SYNC_WAIT: Duration = Duration::from_millis(5);
 const CLIENT_LEFT: &str = "the client of the Lua debugger has left";
 
 /// The arguments of EVAL or EVAL_RO, without the script.
 #[derive(Clone, Copy, Debug)]
-pub struct Call {
+pub struct DebuggedCall {
+    /// The number of declared keys.
     pub keys: usize,
+    /// The slot of the declared keys.
     pub slot: Option<Slot>,
     pub read_only: bool,
 }
 
-/// Whether the client has got all its earlier replies. The debugger's replies would overtake them.
+/// Returns true if a session can start. All earlier replies must have been sent, because the
+/// debugger's replies would overtake them.
 pub fn may_begin(ctx: &Context<'_>) -> bool {
     ctx.is_alone() && ctx.client.reply.output.pending() == 0
 }
 
-/// Runs the script of an EVAL in a session. Afterwards, the connection closes.
-pub fn run(ctx: &mut Context<'_>, mode: DebugMode, call: Call) -> Result<(), Error> {
+/// Runs the script of an EVAL in a debugging session. The connection is closed afterwards.
+pub fn run(ctx: &mut Context<'_>, mode: DebugMode, call: DebuggedCall) -> Result<(), Error> {
     if !may_begin(ctx) {
         return Err(Error::err("A script cannot be debugged in a pipeline or a transaction"));
     }
@@ -52,56 +59,69 @@ pub fn run(ctx: &mut Context<'_>, mode: DebugMode, call: Call) -> Result<(), Err
     if is_overlaid && ctx.core.scripts.overlay_bytes.is_some() {
         return Err(Error::err("Another client is debugging a script. Try again later."));
     }
+
     log::info!("A session of the Lua debugger begins for the client {}.", ctx.client.id.0);
-    let meter = Meter::new(ctx.args.iter_from(0).map(<[u8]>::len).sum());
+    let meter = MemoryMeter::new(ctx.args.iter_from(0).map(<[u8]>::len).sum());
     let mut debugger = Debugger::new(ctx.args.at(1));
     let outcome = run_script(ctx, &mut debugger, meter, mode, call);
     log::info!("The session of the Lua debugger has ended for the client {}.", ctx.client.id.0);
     if is_overlaid {
-        (ctx.core.scripts.overlay_bytes, ctx.client.script_bytes) = (None, 0);
+        ctx.core.scripts.overlay_bytes = None;
+        ctx.client.script_bytes = 0;
     }
-    // The last log goes before the result.
+
+    // The debugger's final log must precede the script's result.
     let result = std::mem::take(&mut ctx.client.reply.output);
     debugger.end(&mut ctx.client.reply);
-    result.iter().for_each(|chunk| ctx.client.reply.raw(chunk));
+    for chunk in result.iter() {
+        ctx.client.reply.raw(chunk);
+    }
     ctx.client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
     outcome
 }
 
+/// Compiles the script in a separate Lua state, and runs it with a [`Session`] as its host.
 fn run_script(
     ctx: &mut Context<'_>,
     debugger: &mut Debugger,
-    meter: Meter,
+    meter: MemoryMeter,
     mode: DebugMode,
-    Call { keys, slot, read_only }: Call,
+    DebuggedCall { keys, slot, read_only }: DebuggedCall,
 ) -> Result<(), Error> {
     let mut engine = ctx.core.scripts.debugging_engine().map_err(Error::err)?;
     engine.limit_memory(scripts::memory_limits(ctx));
     let place = engine.define(ctx.args.at(1)).map_err(Error::err)?;
     let script = engine.script(place);
-    let job = Job { name: &script.name, flags: script.flags, read_only, is_eval: true, slot };
-    let given = ScriptArgs { args: ctx.args, first: 3, keys };
+    let job = ScriptJob { name: &script.name, flags: script.flags, read_only, is_eval: true, slot };
+    let script_args = ScriptArgs { args: ctx.args, first: 3, keys };
+
     scripts::run_with_host(ctx, job, |host, reply| {
-        let overlay = (mode == DebugMode::Overlay).then(|| Overlay::new(host.core));
-        // The scripts of other clients need a buffer meanwhile.
+        let overlay = if mode == DebugMode::Overlay { Some(Overlay::new(host.core)) } else { None };
+        // Other clients' scripts need their own scratch buffer while this one is stopped.
         host.core.scripts.renew_scratch();
-        let (wire, resumed_us) = (Wire::default(), clock::monotonic_us());
-        let mut session = Session { host, debugger, overlay, wire, meter, resumed_us };
-        engine.run(place, given, &mut session, reply)
+        let mut session = Session {
+            host,
+            debugger,
+            overlay,
+            io: SessionIo::default(),
+            meter,
+            resumed_us: clock::monotonic_us(),
+        };
+        engine.run(place, script_args, &mut session, reply)
     })
 }
 
-/// Measures all memory of a session: Lua's heap, the copies of keys, their changes and the buffers.
-/// The session has what the thread has allocated and not freed, except in the turns for others.
-struct Meter {
-    /// The balance of the thread without the session.
+/// Measures a session's total memory: the Lua heap, the copied keys, changes to them, and buffers.
+/// It counts everything that the thread has allocated and not freed, except while serving others.
+struct MemoryMeter {
+    /// The bytes that the thread has allocated and not freed, excluding those of the session.
     others: i64,
 }
 
-impl Meter {
-    /// Begins with `bytes` that the session has already.
+impl MemoryMeter {
+    /// Starts measuring a session that already holds `bytes`.
     fn new(bytes: usize) -> Self {
-        Meter { others: alloc::thread_balance() - bytes as i64 }
+        MemoryMeter { others: alloc::thread_balance() - bytes as i64 }
     }
 
     fn bytes(&self) -> usize {
@@ -111,21 +131,24 @@ impl Meter {
 
 /// The bytes on their way to and from the client.
 #[derive(Default)]
-struct Wire {
+struct SessionIo {
     reply: Reply,
     input: Vec<u8>,
     parser: Parser,
 }
 
-impl Wire {
+impl SessionIo {
     /// Takes the next command out of the input. An error ends the script.
     fn parse(&mut self) -> Result<Option<OwnedArgs>, &'static str> {
         let bulk_bytes_max = DEBUGGER_INPUT_BYTES_MAX as i64;
-        let limits = Limits { bulk_bytes_max, authenticated: true, sender: Sender::Client };
-        let mut batch = Batch::default();
+        let limits =
+            RequestLimits { bulk_bytes_max, authenticated: true, sender: RequestSender::Client };
+        let mut batch = RequestBatch::default();
         let progress = self.parser.parse(&self.input, &limits, &mut batch, 1);
         let progress = progress.map_err(|_| "protocol error")?;
-        let command = (!batch.is_empty()).then(|| batch.args(0, &self.input).to_owned());
+
+        let command =
+            if batch.is_empty() { None } else { Some(batch.args(0, &self.input).to_owned()) };
         self.input.drain(..progress.consumed);
         if command.is_none() && self.input.len() > DEBUGGER_INPUT_BYTES_MAX {
             return Err("max client buffer reached");
@@ -134,21 +157,22 @@ impl Wire {
     }
 }
 
-/// The host of a script under the debugger.
+/// The host of a script under the debugger. It wraps the ordinary [`ScriptHost`], which executes
+/// the script's commands, and adds the dialogue with the client.
 struct Session<'s, 'h> {
     host: &'s mut ScriptHost<'h>,
     debugger: &'s mut Debugger,
     /// `None` with SCRIPT DEBUG SYNC.
     overlay: Option<Overlay>,
-    wire: Wire,
-    meter: Meter,
+    io: SessionIo,
+    meter: MemoryMeter,
     /// The time of the client's last command, on the monotonic clock.
     resumed_us: u64,
 }
 
 impl Session<'_, '_> {
-    /// Lets the node do its other work. With `may_wait`, the turn may wait for events.
-    fn look_after_node(&mut self, may_wait: bool) -> Tick {
+    /// Lets the node do its other work. With `may_wait`, the event loop may block for events.
+    fn serve_node(&mut self, may_wait: bool) -> Tick {
         if self.overlay.is_none() {
             return self.host.tick();
         }
@@ -157,6 +181,7 @@ impl Session<'_, '_> {
         if self.is_closed() {
             return Tick::Kill(CLIENT_LEFT);
         }
+
         self.host.serve_others(|event_loop, core| {
             let running = core.scripts.running.take();
             // CLIENT NO-TOUCH applies only to the client of the script.
@@ -164,7 +189,10 @@ impl Session<'_, '_> {
             event_loop.turn_beside_script(core, may_wait);
             core.scripts.running = running;
         });
-        self.meter = Meter::new(bytes);
+        // Restart the meter, so that what other clients have allocated is not charged to the
+        // session.
+        self.meter = MemoryMeter::new(bytes);
+
         if self.host.core.lifecycle.has_ended() {
             self.host.client.flags |= ClientFlags::CLOSE_ASAP;
         }
@@ -175,19 +203,19 @@ impl Session<'_, '_> {
         self.host.client.is(ClientFlags::CLOSE_ASAP)
     }
 
-    /// Sends a part of the log, or else receives more input. Returns whether the session can go on
-    /// without a wait.
+    /// Sends pending log output or, if there is none, reads more input. Returns true if the session
+    /// can continue without waiting.
     fn exchange(&mut self) -> bool {
         let ScriptHost { client, env, .. } = &mut *self.host;
-        let Wire { reply, input, .. } = &mut self.wire;
+        let SessionIo { reply, input, .. } = &mut self.io;
         let wait = if self.overlay.is_some() { Duration::ZERO } else { SYNC_WAIT };
-        let moved = env.event_loop.as_mut().and_then(|event_loop| {
+        let transferred = env.event_loop.as_mut().and_then(|event_loop| {
             event_loop.exchange(client.token, &mut reply.output, input, wait)
         });
-        if moved.is_none() {
+        if transferred.is_none() {
             client.flags |= ClientFlags::CLOSE_ASAP;
         }
-        moved != Some(0)
+        transferred != Some(0)
     }
 }
 
@@ -196,13 +224,13 @@ impl Console for Session<'_, '_> {
         self.debugger
     }
 
-    /// The next command runs only after the log is sent. So a client that does not read cannot make
-    /// the output grow.
+    /// Sends the log and waits for the next debugger command. Reading only after the log has been
+    /// flushed ensures that a client that does not read cannot make the output grow.
     fn converse(&mut self) -> Input {
-        self.debugger.write_log(&mut self.wire.reply);
+        self.debugger.write_log(&mut self.io.reply);
         while !self.is_closed() {
-            if self.wire.reply.output.pending() == 0 {
-                match self.wire.parse() {
+            if self.io.reply.output.pending() == 0 {
+                match self.io.parse() {
                     Ok(Some(command)) => {
                         self.resumed_us = clock::monotonic_us();
                         return Input::Command(command);
@@ -211,10 +239,11 @@ impl Console for Session<'_, '_> {
                     Err(error) => return Input::Kill(error),
                 }
             }
+
             let may_wait = !self.exchange();
-            if let Tick::Kill(error) = self.look_after_node(may_wait) {
+            if let Tick::Kill(error) = self.serve_node(may_wait) {
                 // A part of the log may be unsent, so no further reply can follow.
-                if self.wire.reply.output.pending() > 0 {
+                if self.io.reply.output.pending() > 0 {
                     self.host.client.flags |= ClientFlags::CLOSE_ASAP;
                 }
                 return Input::Kill(error);
@@ -249,16 +278,16 @@ impl Host for Session<'_, '_> {
     }
 
     fn tick(&mut self) -> Tick {
-        let patience_ms = match self.host.core.config.busy_reply_threshold {
-            0 => PATIENCE_MS,
+        let timeout_ms = match self.host.core.config.busy_reply_threshold {
+            0 => DEFAULT_TIMEOUT_MS,
             threshold_ms => threshold_ms,
         };
-        if (clock::monotonic_us() - self.resumed_us) / 1000 >= patience_ms
+        if (clock::monotonic_us() - self.resumed_us) / 1000 >= timeout_ms
             && let Some(error) = self.debugger.on_timeout()
         {
             return Tick::Kill(error);
         }
-        self.look_after_node(false)
+        self.serve_node(false)
     }
 
     fn console(&mut self) -> Option<&mut dyn Console> {

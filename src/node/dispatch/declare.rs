@@ -3,20 +3,21 @@
 //! other names here.
 
 use super::command::{Categories, Flags};
-pub use super::command::{Channels, Command, Group, Reach};
+pub use super::command::{Channels, Command, DbReach, Group};
 pub use super::find_keys;
 use super::keyspec::KeyFlags;
 pub use super::keyspec::{KeyRef, KeySpec};
-pub use super::one_server::Policy;
-pub use crate::forward::Merge;
+pub use super::proxy::Policy;
+pub use crate::proxy::Merge;
 
+/// Exports associated constants of a flags type as plain constants.
 macro_rules! words {
     ($kind:ident: $($word:ident)*) => {
         $(#[allow(missing_docs)] pub const $word: $kind = $kind::$word;)*
     };
 }
 
-words!(Flags: BEGINS_SECTION MOVES_CURSOR);
+words!(Flags: BEGINS_NODE_BATCH MOVES_CURSOR);
 words!(Flags: WRITE READONLY DENYOOM ADMIN PUBSUB NOSCRIPT BLOCKING LOADING STALE SKIP_MONITOR
     SKIP_SLOWLOG ASKING FAST NO_AUTH MAY_REPLICATE NO_MANDATORY_KEYS PROTECTED NO_ASYNC_LOADING
     NO_MULTI ALLOW_BUSY TOUCHES_ARBITRARY_KEYS RUNS_IN_MULTI RUNS_QUEUE MOVES_KEYS SETS_ASKING

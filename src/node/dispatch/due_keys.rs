@@ -1,6 +1,10 @@
-//! The gate for reads of *due* keys: their expiry has passed, but this node may not remove them
-//! (`ExpireMode::Await`). On a paused primary, such a read waits like a write. A replica asks its
-//! primary (`durability/due_keys.rs`). A command that does not name a due key sees the key.
+//! The gate (a check that precedes a command) for reads of *due* keys: keys that have expired, but
+//! that this node may not delete yet (`ExpireMode::Await`).
+//!
+//! When writes need a quorum, a key counts as expired only once its deletion is logged, because the
+//! next primary's clock may differ. So on a paused primary, such a read is postponed like a write,
+//! and a replica asks its primary to delete the key (`durability/due_keys.rs`). Commands that do
+//! not name a due key, such as SCAN, still see it.
 
 use base::io::clock;
 use base::resp::Args;
@@ -21,9 +25,10 @@ pub(super) fn must_wait(
     args: Args<'_>,
 ) -> bool {
     let only_listens = client.is(ClientFlags::MONITOR | ClientFlags::REPLICA);
-    if only_listens || client.replays() || !core.has_whole_data() {
+    if only_listens || client.replays() || !core.has_consistent_data() {
         return false;
     }
+
     let mut due = Vec::new();
     match &client.transaction {
         Some(open) if entry.command.flags.contains(Flags::RUNS_QUEUE) => {
@@ -34,9 +39,11 @@ pub(super) fn must_wait(
                 find_due(core, db, command, args, &mut due);
             }
         }
+        // The command is only being queued. Its keys are checked at EXEC.
         _ if client.is(ClientFlags::MULTI) => {}
         _ => find_due(core, client.db, entry.command, args, &mut due),
     }
+
     if due.is_empty() {
         false
     } else if core.is_replica() {
@@ -57,7 +64,8 @@ fn find_due<'a>(
     if !command.is_routed() || command.is_routed_by_channels() {
         return;
     }
-    let (keyspace, unix_ms) = (&core.keyspace, core.now.unix_ms() as i64);
+    let keyspace = &core.keyspace;
+    let unix_ms = core.now.unix_ms() as i64;
     for name in keyspec::routed(command, args).map(|index| args.at(index)) {
         let key = keyspace.key(name);
         let cutoff_ms = || core.durability.due_keys.cutoff_ms(unix_ms, clock::now_ms());
@@ -67,17 +75,21 @@ fn find_due<'a>(
     }
 }
 
-/// Returns whether the request waits for the answer.
+/// Asks the primary to delete the due keys. Returns true if the request must wait for the answer.
 fn ask_primary(core: &mut Core, due: &[(usize, &[u8])]) -> bool {
     let now_ms = clock::now_ms();
-    let hears_primary = core.cluster.as_ref().is_some_and(|it| it.members().hears_primary(now_ms));
+    let hears_primary =
+        core.cluster.as_ref().is_some_and(|cluster| cluster.members().hears_primary(now_ms));
     if !hears_primary || core.replication.lacks_primary() {
         return false;
     }
-    due.iter().for_each(|&(db, key)| core.ask_about_due_key(db, key));
+
+    for &(db, key) in due {
+        core.ask_about_due_key(db, key);
+    }
     let waits = core.durability.due_keys.ask(now_ms);
     if waits {
-        core.with_quorum(|it, quorum, _| it.postpone(quorum));
+        core.with_quorum(|durability, quorum, _| durability.postpone(quorum));
     }
     waits
 }

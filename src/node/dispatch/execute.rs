@@ -1,6 +1,11 @@
-//! Runs one request: looks up its command, checks the gates, runs the handler, and updates the
-//! statistics and the command logs. Also shows the command to clients that run MONITOR. EXEC and
-//! scripts run each of their commands with [`call_nested`].
+//! Executes one request: looks up its command, checks the gates, calls the handler, and updates the
+//! statistics, the command logs and MONITOR clients. EXEC and scripts run each of their commands
+//! through [`call_nested`].
+//!
+//! There are three entry points: [`process`] for clients, [`apply`] for the primary, and [`replay`]
+//! for the AOF. The *gates* are the checks that may refuse or postpone a command
+//! ([`super::gates`]). An execution [`Unit`] is the request, with any nested commands, whose
+//! changes are propagated together.
 
 use base::io::clock::{self, CycleClock};
 use base::redact;
@@ -11,8 +16,8 @@ use storage::keyspace::{ExpireMode, Key};
 use super::command::{Command, Flags};
 use super::context::{CallEnv, Context, EventLoop};
 use super::gates::{Admission, admit, check_form};
-use super::keyspec::{Search, keys_of};
-use super::one_server::{Refused, pass_on};
+use super::keyspec::{KeySearch, keys_of};
+use super::proxy::{Refused, pass_on};
 use super::registry::{Registered, Table};
 use super::{audit, measure, propagate, transaction};
 use crate::clients::Client;
@@ -33,8 +38,8 @@ pub struct Request<'a> {
     pub entry: Option<&'static Registered>,
     /// The position of the first key in `args`, and that key with its hash.
     pub key: Option<(usize, Key<'a>)>,
-    /// The bytes of the request, if the log can take them as they are. Always `None` for the
-    /// commands of EXEC and of scripts.
+    /// The request's original encoding, if it can be appended to the log unchanged. Always `None`
+    /// for commands run by EXEC or a script.
     pub verbatim: Option<&'a [u8]>,
     /// Whether the previous request has the same key.
     repeats_key: bool,
@@ -53,16 +58,16 @@ impl<'a> Request<'a> {
         request
     }
 
-    /// Creates a request whose command is known: a queued command, or a command that has waited.
+    /// Creates a request whose command is already known, because it was queued or blocked.
     pub fn of_command(core: &Core, entry: &'static Registered, args: Args<'a>) -> Self {
         let mut request = Request { entry: Some(entry), ..Request::unresolved(args) };
         request.hash_key(None, core);
         request
     }
 
-    /// Looks up the command and hashes the first key. This works in place, because copying a
-    /// request would be slow. `before` is the previous request of a pipeline. If `before` has the
-    /// same command or key, its lookup or hash is reused.
+    /// Looks up the command and hashes the first key, in place because moving a `Request` is
+    /// measurably slow. `before` is the previous request in the pipeline; its lookup or hash is
+    /// reused if it has the same command or key.
     #[inline(always)]
     pub fn resolve(&mut self, before: Option<&Request<'a>>, core: &Core, table: &'static Table) {
         let known = before.and_then(|before| before.known_command(self.args));
@@ -70,6 +75,7 @@ impl<'a> Request<'a> {
         self.hash_key(before, core);
     }
 
+    /// Sets `key` to the first key with its hash, which is taken from `before` if possible.
     #[inline(always)]
     fn hash_key(&mut self, before: Option<&Request<'a>>, core: &Core) {
         let Some(index) = self.entry.and_then(|entry| entry.first_key(self.args)) else { return };
@@ -86,7 +92,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// The command of a request that is known to have one.
+    /// Returns the command. Panics if the lookup has failed.
     #[inline]
     pub(super) fn command(&self) -> &'static Command {
         self.entry.expect("an unknown command is refused").command
@@ -105,7 +111,7 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Whether two names are equal. Most names are compared without a function call.
+/// Compares two command names. The common lengths are handled inline, without calling `memcmp`.
 #[inline(always)]
 fn is_same_name(a: &[u8], b: &[u8]) -> bool {
     if a.len() != b.len() {
@@ -113,6 +119,7 @@ fn is_same_name(a: &[u8], b: &[u8]) -> bool {
     }
     match (a, b) {
         ([a, b, c], [x, y, z]) => (a, b, c) == (x, y, z),
+        // The first and the last four bytes, which may overlap, cover the whole name.
         _ if (4..=8).contains(&a.len()) => {
             a.first_chunk::<4>() == b.first_chunk::<4>() && a.last_chunk::<4>() == b.last_chunk()
         }
@@ -126,13 +133,13 @@ pub enum Outcome {
     /// The request has run, was queued or was refused. The client may still be blocked, for example
     /// by BLPOP or WAIT.
     Done,
-    /// The request cannot run yet. The cause is CLIENT PAUSE, a snapshot, a slow disk or a slow
-    /// replica. The client is blocked, and the request is parsed again later.
+    /// The request cannot run yet, because of CLIENT PAUSE, a snapshot, a slow disk or a slow
+    /// replica. The client is blocked, and the request will be parsed again later.
     Postponed,
 }
 
-/// Runs one request of a client as one unit and writes its reply. A busy script uses `event_loop`
-/// to let the event loop serve other clients.
+/// Runs a client's request as one execution unit and writes its reply. A busy script uses
+/// `event_loop` to serve other clients in the meantime.
 #[inline(always)] // called in the loop over the requests of a batch
 pub fn process(
     core: &mut Core,
@@ -146,16 +153,19 @@ pub fn process(
         return Outcome::Done;
     };
     client.last_command = Some(entry.id);
+
     let mut unit = Unit::new(core, Actor::Client);
     core.running.begin(client, &request.args, &unit);
-    let event_loop = event_loop.map(|it| it as &mut dyn EventLoop);
+    let event_loop = event_loop.map(|event_loop| event_loop as &mut dyn EventLoop);
     let env = &mut CallEnv { unit: &mut unit, table, event_loop };
     let admission = admit(core, client, env, entry, request);
+
     if core.clients.tracking().clients() > 0 {
         core.limit_tracking(Some(client));
         client.give_pushes();
         core.laps.pause();
     }
+
     let mut outcome = Outcome::Done;
     match admission {
         Ok(Admission::Run) => {
@@ -172,16 +182,17 @@ pub fn process(
             pass_on_or_refuse(core, client, table, refused);
         }
     }
+
     core.running.end();
-    // A command that waits is not finished yet.
+    // A blocked command has not finished yet.
     if matches!(client.blocked, None | Some(Blocked::Forwarded)) {
         end_request(client, Some(entry));
     }
     outcome
 }
 
-/// Runs a command from the append-only file. The command skips the gates, because it passed them
-/// before it was written to the file. Between MULTI and EXEC, the command is queued.
+/// Runs a command loaded from the AOF, or queues it if it is between MULTI and EXEC. The gates are
+/// skipped, because the command passed them before it was logged.
 pub fn replay(
     core: &mut Core,
     client: &mut Client,
@@ -191,17 +202,21 @@ pub fn replay(
 ) {
     let Some(entry) = request.entry else { return };
     client.last_command = Some(entry.id);
+
     let mut unit = Unit::new(core, Actor::Loader);
     if client.is(ClientFlags::MULTI) && !entry.command.flags.contains(Flags::RUNS_IN_MULTI) {
-        return transaction::queue(core, client, entry, request.args);
+        transaction::queue(core, client, entry, request.args);
+        return;
     }
+
     let event_loop = Some(event_loop as &mut dyn EventLoop);
     run(core, client, &mut CallEnv { unit: &mut unit, table, event_loop }, entry, request);
     core.end_unit(Some(client));
 }
 
-/// Runs a command from this node's primary. The command skips the gates that depend on the state of
-/// the node, because it passed them on the primary. Between MULTI and EXEC, the command is queued.
+/// Runs a command replicated from the primary, or queues it if it is between MULTI and EXEC. The
+/// gates that depend on the node's state are skipped, because the command passed them on the
+/// primary.
 pub fn apply(
     core: &mut Core,
     client: &mut Client,
@@ -211,20 +226,26 @@ pub fn apply(
 ) {
     let Some(entry) = request.entry else {
         client.last_command = None;
-        return match super::foreign::skips(core, client.db, request.args) {
-            Ok(true) => (),
+        match super::foreign::skips(core, client.db, request.args) {
+            Ok(true) => {}
             Ok(false) => reply_error(core, client, &table.not_found(request.args)),
-            Err(found) => reply_error(core, client, &Error::err(found.refusal())),
-        };
+            Err(unsupported) => reply_error(core, client, &Error::err(unsupported.refusal())),
+        }
+        return;
     };
+
     client.last_command = Some(entry.id);
     if let Err(error) = check_form(core, client, Actor::Primary, entry, request.args) {
-        return refuse(core, client, Some(entry), &error);
+        refuse(core, client, Some(entry), &error);
+        return;
     }
+
     let mut unit = Unit::new(core, Actor::Primary);
     if client.is(ClientFlags::MULTI) && !entry.command.flags.contains(Flags::RUNS_IN_MULTI) {
-        return transaction::queue(core, client, entry, request.args);
+        transaction::queue(core, client, entry, request.args);
+        return;
     }
+
     core.running.begin(client, &request.args, &unit);
     let event_loop = Some(event_loop as &mut dyn EventLoop);
     call_nested(core, client, &mut CallEnv { unit: &mut unit, table, event_loop }, entry, request);
@@ -254,10 +275,16 @@ fn is_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"host:") || name.eq_ignore_ascii_case(b"post")
 }
 
+/// Lets the proxy retry a refused request if it can, and replies with the error otherwise.
 #[cold]
-pub(super) fn pass_on_or_refuse(core: &mut Core, client: &mut Client, table: &Table, it: Refused) {
-    if !pass_on(core, client, table, it) {
-        refuse(core, client, Some(it.entry), it.error);
+pub(super) fn pass_on_or_refuse(
+    core: &mut Core,
+    client: &mut Client,
+    table: &Table,
+    refused: Refused,
+) {
+    if !pass_on(core, client, table, refused) {
+        refuse(core, client, Some(refused.entry), refused.error);
     }
 }
 
@@ -275,7 +302,8 @@ pub(super) fn refuse(
         core.stats.command(entry.id).rejected += 1;
         // A refused EXEC ends the transaction.
         if entry.command.flags.contains(Flags::RUNS_QUEUE) {
-            return transaction::abort(core, client, error);
+            transaction::abort(core, client, error);
+            return;
         }
     }
     reply_error(core, client, error);
@@ -284,7 +312,7 @@ pub(super) fn refuse(
 /// Writes an error reply and counts it by its error code.
 pub fn reply_error(core: &mut Core, client: &mut Client, error: &Error) {
     core.stats.count_error(error);
-    if client.is_obeyed() {
+    if client.must_obey() {
         note_divergence(core, client, error);
     } else if client.is(ClientFlags::IMPORTER) {
         core.fail_import(client.id, &describe_failure(core, client, error));
@@ -292,19 +320,19 @@ pub fn reply_error(core: &mut Core, client: &mut Client, error: &Error) {
     client.reply.error(error);
 }
 
-/// Names the client's last command and its error, without keys and values.
+/// Describes the client's last command and its error, leaving out keys and values.
 #[cold]
 fn describe_failure(core: &Core, client: &Client, error: &Error) -> String {
     let command = client.last_command.map_or("<unknown>", |id| core.command_name(id));
     let line = error.to_string();
-    let end = [", with args", " No such "].iter().find_map(|rest| line.find(rest));
-    format!("The command '{command}' fails with \"{}\"", &line[..end.unwrap_or(line.len())])
+    // What follows these phrases in an error text may quote the arguments.
+    let safe_len = [", with args", " No such "].iter().find_map(|phrase| line.find(phrase));
+    format!("The command '{command}' fails with \"{}\"", &line[..safe_len.unwrap_or(line.len())])
 }
 
-/// Logs that a command from the primary or from the append-only file has failed. The data of this
-/// node may now differ from the original data (Redis: afterErrorReply). With some values of
-/// propagation-error-behavior, the node shuts down. Otherwise the caller of [`apply`] or [`replay`]
-/// decides how the node continues.
+/// Logs the failure of a command from the primary or the AOF, after which this node's data may have
+/// diverged (Redis: `afterErrorReply`). Depending on `propagation-error-behavior`, the node shuts
+/// down. Otherwise the caller of [`apply`] or [`replay`] decides how to continue.
 #[cold]
 fn note_divergence(core: &mut Core, client: &Client, error: &Error) {
     let command = client.last_command.map_or("<unknown>", |id| core.command_name(id));
@@ -317,18 +345,20 @@ fn note_divergence(core: &mut Core, client: &Client, error: &Error) {
          command '{command}'",
         redact::text_for_log(line.as_bytes())
     );
+
     let words = describe_failure(core, client, error);
     let is_understood = error.is_about_data();
     core.replication.note_failed_command(FailedCommand { words, is_understood });
     core.stats.unexpected_errors += 1;
+
     // Clients may have changed the data of a writable replica.
     let may_differ = is_replica && !core.is_read_only_replica();
-    let must_end = match core.config.propagation_error_behavior {
+    let must_shut_down = match core.config.propagation_error_behavior {
         PropagationErrorBehavior::Ignore => false,
         PropagationErrorBehavior::Panic => !may_differ,
         PropagationErrorBehavior::PanicOnReplicas => is_replica && !may_differ,
     };
-    if must_end {
+    if must_shut_down {
         log::error!("This {from} shuts down, as propagation-error-behavior demands.");
         let options =
             ShutdownOptions { nosave: true, now: true, force: true, ..Default::default() };
@@ -336,9 +366,8 @@ fn note_divergence(core: &mut Core, client: &Client, error: &Error) {
     }
 }
 
-/// Runs an admitted command. Updates the statistics, the slow log and the latency monitor, and
-/// shows the command to clients that run MONITOR. A command that waits is counted after its wait
-/// (`dispatch::blocked`).
+/// Runs an admitted command and updates the statistics, the slow log, the latency monitor and
+/// MONITOR clients. A command that blocks is counted when it finishes, in `dispatch::blocked`.
 #[inline(always)] // every request runs this
 fn call(
     core: &mut Core,
@@ -348,6 +377,7 @@ fn call(
     request: &Request<'_>,
 ) {
     let (run_stats, ended) = run(core, client, env, entry, request);
+
     core.laps.lap(ended);
     if let Some(Blocked::Waits(kept)) = &mut client.blocked {
         kept.nanos = run_stats.nanos;
@@ -355,12 +385,13 @@ fn call(
     } else {
         record_stats(core, client, entry, run_stats);
     }
+
     if run_stats.reaches_triggers(core, request.args) {
         observe(core, client, env.unit, entry, request, run_stats);
     }
 }
 
-/// Does the work that only some commands need after their run.
+/// The slow path after a command: MONITOR, the command logs and the latency monitor.
 #[cold]
 #[inline(never)]
 fn observe(
@@ -380,8 +411,7 @@ fn observe(
     core.laps.pause();
 }
 
-/// Does the same as [`call`], but is not inlined. For the commands of EXEC, of scripts and of the
-/// primary.
+/// A non-inlined [`call`], for commands run by EXEC, by scripts and by the primary.
 #[inline(never)]
 pub(super) fn call_nested(
     core: &mut Core,
@@ -400,15 +430,17 @@ pub(super) struct RunStats {
     /// Whether the command replied with an error.
     pub(super) failed: bool,
     pub(super) reply_bytes: usize,
-    /// The keyspace's number of changes before the command.
+    /// The keyspace's change counter before the command ran.
     pub(super) dirty_before: u64,
 }
 
 impl RunStats {
+    /// Returns true if the command reaches the [`Triggers`](crate::observe::stats::Triggers), the
+    /// duration and size from which it needs [`observe`].
     #[inline(always)] // every request runs this
     pub(super) fn reaches_triggers(&self, core: &Core, args: Args<'_>) -> bool {
         let triggers = core.stats.triggers;
-        // The bits of both sizes together are at least the greater size.
+        // The OR of two sizes is at least their maximum, so one comparison covers both.
         self.nanos >= triggers.nanos || (self.reply_bytes | args.bytes_bound()) >= triggers.bytes
     }
 }
@@ -423,13 +455,16 @@ pub(super) fn run(
     request: &Request<'_>,
 ) -> (RunStats, CycleClock) {
     env.unit.begin_command(core);
+
     let dirty_before = core.keyspace.dirty;
     let has_own_lookups =
         client.is(ClientFlags::NO_TOUCH | ClientFlags::IMPORT_SOURCE | ClientFlags::IMPORTER);
     if has_own_lookups {
         begin_own_lookups(core, client);
     }
-    let event_loop = env.event_loop.as_mut().map(|it| &mut **it as &mut dyn EventLoop);
+
+    let event_loop =
+        env.event_loop.as_mut().map(|event_loop| &mut **event_loop as &mut dyn EventLoop);
     let queued_before = client.reply.output.queued_bytes();
     let started = core.laps.start();
     let mut context = Context {
@@ -443,6 +478,7 @@ pub(super) fn run(
         event_loop,
         prepared_key: request.key.as_ref(),
     };
+
     let result = if cfg!(debug_assertions) {
         audit::run_handler(&mut context)
     } else {
@@ -454,27 +490,30 @@ pub(super) fn run(
     if has_own_lookups {
         end_own_lookups(core, client, entry);
     }
+
     core.announce_changes(Some(client));
     if core.log.is_wanted() {
         let changed = core.keyspace.dirty != dirty_before;
         propagate::note(core, client, env.unit, entry, request, changed);
-    } else if core.durability.is_active() && !client.is_obeyed() {
-        // A replica without an append-only file logs nothing for its clients. But they must not see
-        // the uncommitted changes of its primary.
+    } else if core.durability.is_active() && !client.must_obey() {
+        // A replica without an AOF logs nothing for its own clients, but they still must not see
+        // its primary's uncommitted changes.
         propagate::delay_reply(core, client, entry, request, false);
     }
     if client.tracking.is_some() {
         remember_keys(core, client, entry, request);
     }
+
     let ended = CycleClock::now();
     let nanos = ended.ns_since(started);
-    // The output shrinks if it is sent during a busy script.
+    // Saturate, because the output shrinks if it is flushed during a busy script.
     let reply_bytes = client.reply.output.queued_bytes().saturating_sub(queued_before);
     (RunStats { nanos, failed: env.unit.attribute_errors(core), reply_bytes, dirty_before }, ended)
 }
 
-/// After CLIENT NO-TOUCH, lookups do not change access times. Only the command TOUCH still does.
-/// The source of an import sees expired keys, because it decides when they are removed.
+/// Applies the client's special lookup behaviour. After CLIENT NO-TOUCH, only TOUCH updates access
+/// times. The source of an import (CLIENT IMPORT-SOURCE, or a slot migration) sees expired keys,
+/// because it decides when they are deleted.
 #[inline(never)]
 fn begin_own_lookups(core: &mut Core, client: &Client) {
     core.keyspace.set_touching(!client.is(ClientFlags::NO_TOUCH));
@@ -485,7 +524,8 @@ fn begin_own_lookups(core: &mut Core, client: &Client) {
     }
 }
 
-/// A slot migration that has filled the memory ends before the writes of clients are refused.
+/// Undoes [`begin_own_lookups`]. Also aborts a slot import that has used up the memory, before
+/// writes from ordinary clients would be refused.
 #[inline(never)]
 fn end_own_lookups(core: &mut Core, client: &Client, entry: &Registered) {
     core.keyspace.set_touching(true);
@@ -506,7 +546,7 @@ pub(super) fn record_stats(
     entry: &Registered,
     run_stats: RunStats,
 ) {
-    let tracking = core.config.latency_tracking;
+    let tracks_latency = core.config.latency_tracking;
     client.traffic.commands += 1;
     core.stats.commands_processed += 1;
     core.stats.command_nanos += run_stats.nanos;
@@ -514,7 +554,7 @@ pub(super) fn record_stats(
     stats.calls += 1;
     stats.nanos += run_stats.nanos;
     stats.failed += u64::from(run_stats.failed);
-    if tracking {
+    if tracks_latency {
         stats.durations.get_or_insert_default().add(run_stats.nanos);
     }
 }
@@ -532,8 +572,8 @@ fn latency_event(core: &mut Core, unit: &Unit, entry: &Registered, nanos: u64) {
     let is_fast = entry.command.flags.contains(Flags::FAST);
     let event = if is_fast { "fast-command" } else { "command" };
     core.stats.latency_event(&core.config, core.now, event, nanos / 1_000_000);
-    // The clock is updated only after a whole request (`Actor::Client`). Commands inside EXEC or a
-    // script have another actor, and must all see the same time.
+    // Refresh the clock only after a top-level request. The commands inside EXEC or a script, which
+    // have a different actor, must all see the same time.
     if unit.actor == Actor::Client {
         core.refresh_clock();
     }
@@ -548,12 +588,14 @@ pub(super) fn end_request(client: &mut Client, entry: Option<&Registered>) {
     if !client.is(ONCE) && client.tracking.is_none() {
         return;
     }
+
     if !client.is(ClientFlags::MULTI) {
         if !entry.is_some_and(|entry| entry.command.flags.contains(Flags::SETS_ASKING)) {
             client.flags -= ClientFlags::ASKING;
         }
         client.end_caching(entry.and_then(|entry| entry.container));
     }
+
     if client.is(SKIPS) {
         client.flags -= ClientFlags::REPLY_SKIP;
         if client.flags.contains(ClientFlags::REPLY_SKIP_NEXT) {
@@ -564,8 +606,7 @@ pub(super) fn end_request(client: &mut Client, entry: Option<&Registered>) {
     }
 }
 
-/// Shows a command to all clients that run MONITOR. Administration commands are hidden (Redis:
-/// CMD_ADMIN).
+/// Sends a command to MONITOR clients, unless it is administrative (Redis: `CMD_ADMIN`).
 fn feed_monitors(
     core: &mut Core,
     client: &mut Client,
@@ -573,26 +614,28 @@ fn feed_monitors(
     entry: &Registered,
     args: Args<'_>,
 ) {
-    let hidden = Flags::SKIP_MONITOR | Flags::ADMIN;
-    if core.clients.has_monitors() && !entry.command.flags.intersects(hidden) {
+    let not_shown = Flags::SKIP_MONITOR | Flags::ADMIN;
+    if core.clients.has_monitors() && !entry.command.flags.intersects(not_shown) {
         show_to_monitors(core, client, unit, args);
     }
 }
 
-/// Shows a command to all clients that run MONITOR, regardless of its flags. EVAL and FCALL call
-/// this function first. So MONITOR shows them before the commands of their script.
+/// Sends a command to MONITOR clients regardless of its flags. EVAL and FCALL call this up front,
+/// so that they appear before the commands of their script.
 pub fn show_to_monitors(core: &mut Core, client: &mut Client, unit: &Unit, args: Args<'_>) {
     core.laps.pause();
     let line = format_line(core, client, unit, args);
     core.with_clients(|clients, env| clients.show_to_monitors(env, client, &line));
 }
 
+/// Formats a command as a line of MONITOR output.
 fn format_line(core: &Core, client: &Client, unit: &Unit, args: Args<'_>) -> Vec<u8> {
-    // As in Redis, this is the current time, not the time of the unit. So the commands of a script
-    // have different times.
+    // As in Redis, use the current time rather than the unit's, so that the commands of a script
+    // have distinct timestamps.
     let now = clock::unix_us();
     let mut line =
         format!("+{}.{:06} [{} ", now / 1_000_000, now % 1_000_000, client.db).into_bytes();
+
     if matches!(unit.actor, Actor::Script(_)) {
         line.extend_from_slice(b"lua");
     } else if client.is(ClientFlags::UNIX_SOCKET) {
@@ -602,6 +645,7 @@ fn format_line(core: &Core, client: &Client, unit: &Unit, args: Args<'_>) -> Vec
         line.extend_from_slice(client.origin().as_bytes());
     }
     line.push(b']');
+
     for (index, arg) in args.iter_from(0).enumerate() {
         line.push(b' ');
         let shown = if unit.redacted.contains(index) { REDACTED } else { arg };
@@ -611,20 +655,21 @@ fn format_line(core: &Core, client: &Client, unit: &Unit, args: Args<'_>) -> Vec
     line
 }
 
-/// Records the keys that a command has read, for a client that caches them (Redis:
-/// trackingRememberKeys).
+/// Records the keys that a command has read, for client-side caching (Redis:
+/// `trackingRememberKeys`).
 #[cold]
 fn remember_keys(core: &mut Core, client: &Client, entry: &Registered, request: &Request<'_>) {
     let flags = entry.command.flags;
     // Pub/sub commands are skipped, because their key specs describe channels, not keys. For a
     // script, the keys of each of its commands are recorded separately.
-    let others = Flags::PUBSUB | Flags::RUNS_SCRIPT;
-    let reads = flags.contains(Flags::READONLY) && !flags.intersects(others);
+    let skipped = Flags::PUBSUB | Flags::RUNS_SCRIPT;
+    let reads = flags.contains(Flags::READONLY) && !flags.intersects(skipped);
     if !reads || !client.remembers_keys() {
         return;
     }
+
     let mut keys = Vec::new();
-    if keys_of(entry.command, request.args, Search::Keys, &mut keys).is_ok() {
+    if keys_of(entry.command, request.args, KeySearch::Keys, &mut keys).is_ok() {
         for key in keys {
             core.clients.remember_key(client, request.args.at(key.index));
         }

@@ -2,8 +2,9 @@
 //! such functions with `Command::find_keys`. The arguments may be invalid, which the handler
 //! reports later.
 //!
-//! This file has the commands whose arguments decide how a key is used. If the arguments decide
-//! where a key is, the function is beside the handler, and both use `Cursor::options`.
+//! This file covers the commands whose arguments determine *how* a key is used. If the arguments
+//! determine *where* a key is, the function lives next to the handler, and both use
+//! `Cursor::options`.
 
 use base::resp::Args;
 
@@ -25,7 +26,7 @@ pub fn push(args: Args<'_>, out: &mut Vec<KeyRef>, index: usize, flags: KeyFlags
     }
 }
 
-/// Whether one of the options from the index `first` on compares the value of the key.
+/// Returns true if an option at index `first` or later is a condition on the key's value.
 fn compares(args: Args<'_>, first: usize) -> bool {
     let words = ["IFEQ", "IFNE", "IFDEQ", "IFDNE"].map(str::as_bytes);
     args.iter_from(first).any(|option| words.iter().any(|word| option.eq_ignore_ascii_case(word)))
@@ -51,13 +52,14 @@ pub fn delex(args: Args<'_>, out: &mut Vec<KeyRef>) {
 
 /// BITFIELD is read-only if all its operations are GET.
 pub fn bitfield(args: Args<'_>, out: &mut Vec<KeyRef>) {
+    // Skip over `GET encoding offset` and `OVERFLOW mode`, which do not write.
     let mut flags = READ;
     let mut at = 2;
     while let Some(word) = args.get(at) {
-        let rest = args.len() - at - 1;
-        if word.eq_ignore_ascii_case(b"get") && rest >= 2 {
+        let args_left = args.len() - at - 1;
+        if word.eq_ignore_ascii_case(b"get") && args_left >= 2 {
             at += 3;
-        } else if word.eq_ignore_ascii_case(b"overflow") && rest >= 1 {
+        } else if word.eq_ignore_ascii_case(b"overflow") && args_left >= 1 {
             at += 2;
         } else {
             // A write, or a syntax error: assume a write.

@@ -1,16 +1,17 @@
-//! Commands from a primary or from an append-only file that only Redis 8 and Valkey have. This is
-//! the only place of `dispatch` that knows names of commands, because no declaration has them.
+//! Handles commands that exist only in Redis 8 or Valkey, when they arrive from a primary or an
+//! AOF. This is the only part of `dispatch` that knows command names, because these commands have
+//! no declaration.
 
 use base::resp::Args;
-use storage::rdb::Unsupported;
+use storage::rdb::UnsupportedData;
 
 use super::Context;
 use crate::core::Core;
 use crate::module;
 
-/// The commands that change only keys of an unsupported type, and the name of that type. A name
-/// that ends with a dot stands for all commands of a module. Other modules are missing on purpose,
-/// because their commands may change ordinary keys.
+/// Commands that modify only keys of an unsupported type, with the name of that type. A name ending
+/// in a dot matches all commands of a module. Other modules are deliberately left out, because
+/// their commands may modify ordinary keys.
 const TYPES: &[(&[&str], &str)] = &[
     (&["ARDEL", "ARDELRANGE", "ARINSERT", "ARMSET", "ARRING", "ARSEEK", "ARSET"], "array"),
     (&["CF."], "MBbloomCF"),
@@ -20,33 +21,41 @@ const TYPES: &[(&[&str], &str)] = &[
     (&["TS."], "TSDB-TYPE"),
 ];
 
-/// The beginnings of the internal commands with which Redis replicates definitions of indexes.
+/// Prefixes of the internal commands with which Redis replicates index definitions.
 const DEFINITIONS: [&[u8]; 3] = [b"FT._CREATE", b"FT._ALTER", b"FT._ALIAS"];
 
-/// Decides about an unknown command that has run on another server, in the database `db`. Returns
-/// whether this node continues without the command. The error names a key that must not be skipped.
+/// The number of bytes of a command or index name that are logged.
+const LOGGED_NAME_BYTES: usize = 100;
+
+/// Decides whether to skip an unknown command that another server executed in database `db`.
+/// Returns false if the command is not recognized at all, and an error describing the data if the
+/// configuration does not allow skipping it.
 #[cold]
-pub fn skips(core: &mut Core, db: usize, args: Args<'_>) -> Result<bool, Unsupported> {
-    let (name, Some(first)) = (args.at(0).to_ascii_uppercase(), args.get(1)) else {
-        return Ok(false);
+pub fn skips(core: &mut Core, db: usize, args: Args<'_>) -> Result<bool, UnsupportedData> {
+    let name = args.at(0).to_ascii_uppercase();
+    let Some(first) = args.get(1) else { return Ok(false) };
+    let fits = |known: &&str| {
+        if known.ends_with('.') {
+            name.starts_with(known.as_bytes())
+        } else {
+            name == known.as_bytes()
+        }
     };
-    let fits = |known: &&str| match known.ends_with('.') {
-        true => name.starts_with(known.as_bytes()),
-        false => name == known.as_bytes(),
-    };
+
     let found = match TYPES.iter().find(|(names, _)| names.iter().any(fits)) {
-        Some((_, type_name)) => Unsupported::key(db as u64, first, *type_name),
+        Some((_, type_name)) => UnsupportedData::key(db as u64, first, *type_name),
         None if DEFINITIONS.iter().any(|known| name.starts_with(known)) => {
-            let [name, index] = [&name[..], first].map(|it| it[..it.len().min(100)].escape_ascii());
+            let [name, index] = [&name[..], first]
+                .map(|text| text[..text.len().min(LOGGED_NAME_BYTES)].escape_ascii());
             log::warn!("Skipped {name} {index}. Indexes of Redis must be created again.");
             return Ok(true);
         }
         None => match module::omitted().iter().find(|module| module.has_command(&name)) {
             Some(module) => match module.type_name {
-                Some(type_name) => Unsupported::key(db as u64, first, type_name),
-                None => Unsupported::ModuleData(module.feature.into()),
+                Some(type_name) => UnsupportedData::key(db as u64, first, type_name),
+                None => UnsupportedData::ModuleData(module.feature.into()),
             },
-            None if name.starts_with(b"FT.") => Unsupported::ModuleData("search".into()),
+            None if name.starts_with(b"FT.") => UnsupportedData::ModuleData("search".into()),
             None => return Ok(false),
         },
     };
@@ -54,10 +63,10 @@ pub fn skips(core: &mut Core, db: usize, args: Args<'_>) -> Result<bool, Unsuppo
 }
 
 impl Context<'_> {
-    /// Whether the running command has succeeded on another server, whose keys this node may have
-    /// skipped. A key that the command needs is then missing only because it was skipped. Old
-    /// servers propagate whole scripts, whose commands need not have succeeded.
+    /// Returns true if the current command succeeded on another server whose keys this node may
+    /// have skipped. If a key is missing, that can then only be because it was skipped. Scripts are
+    /// excluded, because old servers propagate them whole, including commands that failed.
     pub fn may_lack_skipped_keys(&self) -> bool {
-        self.client.is_obeyed() && self.core.config.skip_unsupported_keys && !self.is_in_script()
+        self.client.must_obey() && self.core.config.skip_unsupported_keys && !self.is_in_script()
     }
 }

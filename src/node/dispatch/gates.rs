@@ -1,26 +1,38 @@
-//! The gates: checks before a command runs (Redis: `processCommand`, `scriptCall`). The order is
-//! roughly that of `processCommand`, also for scripts. [`admit`] checks requests of clients and
-//! commands of scripts. Commands from the append-only file skip the gates, and those from the
-//! primary pass only [`check_form`]. A gate may evict keys, but it changes no other data.
+//! The *gates*: the checks that precede a command (Redis: `processCommand`, `scriptCall`).
+//!
+//! [`admit`] checks both client requests and commands called by scripts, in roughly the order of
+//! `processCommand`. Commands from the AOF skip the gates, and those from the primary pass only
+//! [`check_form`]. A gate may evict keys, but changes no other data.
+//!
+//! A gate lets a request pass, refuses it with an error, or *postpones* it: the client is blocked
+//! and the same request is checked again later. The order is:
+//!
+//! - the form of the request, and ACL permissions;
+//! - the cluster's slots, or this node's role in a failover group;
+//! - memory, disk errors and replication;
+//! - subscribed mode, loading, a busy script and pauses;
+//! - backpressure from the AOF, from indexes and from a snapshot.
+//!
+//! The [`Actor`] says where a command comes from: a client, EXEC, a script, the AOF or the primary.
 
 use base::io::clock;
 use base::resp::{Args, Error, Protocol};
 use base::slots::{Slot, SlotFinder};
-use cluster::{Census, Cluster, Query};
+use cluster::{Cluster, KeyPresence, RouteRequest};
 use scripting::RunningScript;
-use storage::keyspace::eviction::Evicted;
+use storage::keyspace::eviction::EvictionOutcome;
 use storage::keyspace::{ExpireMode, Key};
 
 use super::command::{Command, Flags};
 use super::context::CallEnv;
 use super::execute::Request;
-use super::one_server::{check_scope, is_forwarded};
+use super::proxy::{check_scope, is_forwarded};
 use super::registry::{Registered, Table};
-use super::{due_keys, group, keyspec, rights, saving, scripts};
+use super::{due_keys, group, keyspec, permissions, saving, scripts};
 use crate::clients::Client;
 use crate::clients::client::ClientFlags;
 use crate::clients::pause::PauseMode;
-use crate::core::group::viewer;
+use crate::core::group::client_transport;
 use crate::core::unit::ScriptLimits;
 use crate::core::{Actor, Core, Unit};
 
@@ -30,13 +42,13 @@ pub enum Admission {
     Run,
     /// MULTI is open, so the request is queued.
     Queue,
-    /// The request cannot run yet. The cause is CLIENT PAUSE, a snapshot or a slow disk. The
-    /// gates check the request again later.
+    /// The request cannot run yet, because of CLIENT PAUSE, a snapshot or a slow disk. It will be
+    /// checked again later.
     Postpone,
 }
 
-/// Checks a request, or a command of a script. Commands of scripts skip the last gates, because the
-/// request that runs the script has already passed them.
+/// Runs the gates for a request or for a command called by a script. The latter skips the final
+/// gates, which the request that started the script has already passed.
 #[inline(always)] // every request runs this
 pub fn admit(
     core: &mut Core,
@@ -45,11 +57,12 @@ pub fn admit(
     entry: &Registered,
     request: &Request<'_>,
 ) -> Result<Admission, Error> {
-    let (actor, args) = (env.unit.actor, request.args);
+    let actor = env.unit.actor;
+    let args = request.args;
     check_form(core, client, actor, entry, args)?;
     let in_transaction = client.is(ClientFlags::MULTI);
-    let flags = entry.command.flags;
     check_user(core, client, actor, entry, request)?;
+
     if let Some(cluster) = core.cluster.as_deref()
         && !is_served_here(core, cluster, client.db, entry, request)
     {
@@ -58,22 +71,24 @@ pub fn admit(
         {
             return redirect(core, client, actor, error);
         }
-        let checked = match cluster.settings().is_group() {
-            false => ClusterGate { core, cluster, table: env.table }.check(client, entry, args),
-            // Clients must find the primary whatever the state of this node's data is.
-            true if client.is(ClientFlags::SENTINEL) => {
-                return check_subscriber(client, entry).map(|()| Admission::Run);
-            }
-            true if client.sees_one_server() => Ok(()),
-            true => group::check(core, cluster, client, actor, entry, args),
+        let checked = if !cluster.settings().is_group() {
+            ClusterGate { core, cluster, table: env.table }.check(client, entry, args)
+        } else if client.is(ClientFlags::SENTINEL) {
+            // Clients must be able to discover the primary, whatever state this node's data is in.
+            return check_subscriber(client, entry).map(|()| Admission::Run);
+        } else if client.is_proxy_client() {
+            Ok(())
+        } else {
+            group::check(core, cluster, client, actor, entry, args)
         };
         if let Err(error) = checked {
             return redirect(core, client, actor, error);
         }
     }
-    // A script skips the next gates if it has already written. So does a script from the primary or
-    // from the append-only file (Redis: mustObeyClient).
-    if !(matches!(actor, Actor::Script(_)) && (scripts::has_written(core) || client.is_obeyed())) {
+
+    // These gates must not interrupt a script that has already written, or one that comes from the
+    // primary or the AOF (Redis: `mustObeyClient`).
+    if !(matches!(actor, Actor::Script(_)) && (scripts::has_written(core) || client.must_obey())) {
         if core.memory.limits().evict_bytes > 0 {
             check_memory(core, client, env.unit, entry, args)?;
         }
@@ -84,9 +99,11 @@ pub fn admit(
             return Ok(Admission::Postpone);
         }
     }
+
     if matches!(actor, Actor::Script(_)) {
         return check_script(core, client, env.unit, entry, args);
     }
+
     check_subscriber(client, entry)?;
     if core.is_loading() {
         check_loading(entry)?;
@@ -98,19 +115,21 @@ pub fn admit(
     if only_listens {
         check_monitor(core, client, entry, args)?;
     }
+
     if let Some(mode) = core.clients.pause().mode()
         && !only_listens
-        && (mode == PauseMode::All || may_replicate(core, client, entry, args))
-        && (!client.is(ClientFlags::IMPORTER) || core.clients.pause().freezes_log())
+        && is_delayed_by_pause(core, client, mode, entry, args)
     {
         return Ok(Admission::Postpone);
     }
-    if core.aof.is_behind() && may_replicate(core, client, entry, args)
-        || core.indexes.is_behind() && crate::module::write_must_wait(core, client, request)
+    // Backpressure: writes wait while the AOF or the derived indexes are lagging.
+    if (core.aof.is_behind() && may_replicate(core, client, entry, args))
+        || (core.indexes.is_behind() && crate::module::write_must_wait(core, client, request))
     {
         return Ok(Admission::Postpone);
     }
-    if in_transaction && !flags.contains(Flags::RUNS_IN_MULTI) {
+
+    if in_transaction && !entry.command.flags.contains(Flags::RUNS_IN_MULTI) {
         return Ok(Admission::Queue);
     }
     if core.keyspace.is_snapshot_full() && saving::must_wait(core, client, env.table, entry, args) {
@@ -119,7 +138,22 @@ pub fn admit(
     Ok(Admission::Run)
 }
 
-/// The gates that hold against everybody, even against this node's primary.
+/// Returns true if the current pause, whose mode is `mode`, applies to a request. An incoming slot
+/// migration continues during the pause of an outgoing one, so that two nodes can migrate slots to
+/// each other at the same time.
+#[inline(always)]
+fn is_delayed_by_pause(
+    core: &Core,
+    client: &Client,
+    mode: PauseMode,
+    entry: &Registered,
+    args: Args<'_>,
+) -> bool {
+    (mode == PauseMode::All || may_replicate(core, client, entry, args))
+        && (!client.is(ClientFlags::IMPORTER) || core.clients.pause().freezes_log())
+}
+
+/// The gates that apply to every client, even to this node's primary.
 #[inline(always)] // every request runs this
 pub(super) fn check_form(
     core: &Core,
@@ -136,7 +170,8 @@ pub(super) fn check_form(
     Ok(())
 }
 
-/// Whether a request has one key, and this node serves the slot of that key.
+/// The cluster gate's fast path: returns true if the request has one key, whose slot is served
+/// here.
 #[inline(always)] // every request to a cluster node runs this
 fn is_served_here(
     core: &Core,
@@ -152,7 +187,8 @@ fn is_served_here(
     request.key.as_ref().is_some_and(serves)
 }
 
-/// Handles the refusal of the cluster gate.
+/// Handles an error from the cluster gate. The request is postponed instead if the error is only
+/// momentary: a MIGRATE is in flight, or this node is about to take over the slot.
 #[cold]
 fn redirect(
     core: &mut Core,
@@ -161,32 +197,36 @@ fn redirect(
     error: Error,
 ) -> Result<Admission, Error> {
     let is_moving =
-        core.cluster.as_ref().is_some_and(|cluster| cluster.leaving().has_running_batch());
+        core.cluster.as_ref().is_some_and(|cluster| cluster.in_flight().has_running_batch());
     let is_changing = |slot: Option<Slot>| {
-        core.cluster.as_deref().is_some_and(|it| it.is_changing_owner(slot, clock::now_ms()))
+        core.cluster
+            .as_deref()
+            .is_some_and(|cluster| cluster.is_changing_owner(slot, clock::now_ms()))
     };
+
     let waits = match &error {
         Error::TryAgain => is_moving,
         Error::Moved(redirect) => is_changing(Some(Slot(redirect.slot))),
-        // A primary takes its slots only after it has loaded its data.
+        // A primary starts serving its slots only after it has loaded its data.
         Error::SlotNotServed if core.is_loading() => return Err(Error::Loading),
         Error::SlotNotServed => is_changing(None),
         _ => false,
     };
+
     if waits && actor == Actor::Client {
-        core.with_quorum(|it, quorum, _| it.postpone(quorum));
+        core.with_quorum(|durability, quorum, _| durability.postpone(quorum));
         return Ok(Admission::Postpone);
     }
     if matches!(error, Error::Ask(_) | Error::TryAgain) {
-        // These errors tell the client that a key has left this node. A crash must not bring the
-        // key back afterwards. So the reply waits until the removal can no longer be lost.
+        // These errors tell the client that a key has left this node, so a crash must not bring it
+        // back. Hold the reply until the deletion is durable.
         core.durability.note_any_access(client);
     }
     Err(error)
 }
 
-/// Checks whether the state of the node lets a client read keys with this command now. For readers
-/// that have no connection to the client port and run no command.
+/// Checks whether the node's current state allows reading keys as `entry` would. This is for
+/// readers that do not use the client port and run no command.
 pub fn check_readable(core: &Core, entry: &Registered) -> Result<(), Error> {
     if refuses_stale_data(core) && !entry.command.flags.contains(Flags::STALE) {
         return Err(Error::Custom(PRIMARY_DOWN.into()));
@@ -204,6 +244,7 @@ fn check_arity(entry: &Registered, args: Args<'_>) -> Result<(), Error> {
 
 /// Checks whether the configuration allows DEBUG for this client, and whether a script may run the
 /// command.
+#[inline(always)]
 fn check_allowed(
     core: &Core,
     client: &Client,
@@ -225,8 +266,8 @@ fn check_allowed(
     Ok(())
 }
 
-/// Checks the rights of the client's user. EXEC checks them again for each queued command, because
-/// they may have changed since the command was queued.
+/// Checks the ACL permissions of the client's user. EXEC checks them again for each queued command,
+/// because they may have changed in the meantime.
 #[inline]
 pub(super) fn check_user(
     core: &mut Core,
@@ -235,16 +276,16 @@ pub(super) fn check_user(
     entry: &Registered,
     request: &Request<'_>,
 ) -> Result<(), Error> {
-    if client.is(ClientFlags::ALL_RIGHTS) {
+    if client.is(ClientFlags::UNRESTRICTED) {
         return Ok(());
     }
-    rights::check(core, client, actor, entry, request)
+    permissions::check(core, client, actor, entry, request)
 }
 
-/// Evicts keys if maxmemory is exceeded. If this does not free enough memory, refuses commands that
-/// may need more. If memory is still short inside MULTI, refuses to queue any command, even a read.
-/// During a script, no keys are evicted. The gate instead checks whether memory was short when the
-/// script started.
+/// Evicts keys if `maxmemory` is exceeded. If that does not free enough, refuses commands that may
+/// use more memory and, inside MULTI, refuses to queue any command, even a read.
+///
+/// Nothing is evicted during a script. The gate then uses the result from the script's start.
 fn check_memory(
     core: &mut Core,
     client: &mut Client,
@@ -252,14 +293,15 @@ fn check_memory(
     entry: &Registered,
     args: Args<'_>,
 ) -> Result<(), Error> {
-    // A client that has not logged in adds no data, and must not cause an eviction.
+    // An unauthenticated client cannot add data, and must not be able to trigger eviction.
     if core.scripts.running.is_none() && client.is(ClientFlags::AUTHENTICATED) {
-        unit.memory_is_short = core.evict(Some(client)) == Evicted::Failed;
+        unit.memory_is_short = core.evict(Some(client)) == EvictionOutcome::Failed;
         core.laps.pause();
     }
     if !unit.memory_is_short {
         return Ok(());
     }
+
     let queued =
         client.is(ClientFlags::MULTI) && !entry.command.flags.contains(Flags::RUNS_IN_MULTI);
     let may_grow = matches!(unit.actor, Actor::Script(ScriptLimits { allow_oom: true, .. }));
@@ -267,7 +309,7 @@ fn check_memory(
     if queued || grows { Err(Error::OutOfMemory) } else { Ok(()) }
 }
 
-/// Refuses writes while snapshots fail or the append-only file cannot be written.
+/// Refuses writes while snapshots are failing or the AOF cannot be written.
 fn check_disk(
     core: &Core,
     client: &Client,
@@ -275,12 +317,12 @@ fn check_disk(
     entry: &Registered,
     args: Args<'_>,
 ) -> Result<(), Error> {
-    let refused = match actor {
+    let refused_flags = match actor {
         Actor::Script(_) => Flags::WRITE,
         _ => Flags::WRITE | Flags::SHOWS_DISK_ERRORS,
     };
     let flags = flags_of(core, client, entry, args);
-    if !flags.intersects(refused) {
+    if !flags.intersects(refused_flags) {
         return Ok(());
     }
     Err(core.aof.error().map_or(Error::CannotSave, |error| {
@@ -292,9 +334,11 @@ pub(super) const READ_ONLY_REPLICA: &str = "READONLY You can't write against a r
 pub(super) const PRIMARY_DOWN: &str =
     "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
 
-/// Checks the rules of replication. A replica may refuse writes. While it has no link to its
-/// primary, it may refuse most commands. A primary may refuse writes while it has too few replicas.
-/// Returns false if the request must wait for the shard, a due key, or the end of FAILOVER.
+/// The replication gate. A replica may refuse writes and, while its link to the primary is down,
+/// most other commands. A primary may refuse writes while it has too few replicas.
+///
+/// Returns false if the request must be postponed until the shard can serve it, an expired key has
+/// been deleted, or a FAILOVER has finished.
 #[cold]
 fn check_replication(
     core: &mut Core,
@@ -303,25 +347,29 @@ fn check_replication(
     entry: &Registered,
     args: Args<'_>,
 ) -> Result<bool, Error> {
-    let (table, flags) = (env.table, flags_of(core, client, entry, args));
+    let table = env.table;
+    let flags = flags_of(core, client, entry, args);
     let writes = flags.contains(Flags::WRITE);
-    // A script has asked at its start. Later gates refuse other requests while a script is busy,
-    // and during a load.
-    let asks_shard = core.cluster.is_some() && core.has_whole_data() && !core.is_loading();
+
+    // A script was checked against the shard's state when it started. Other requests that arrive
+    // during a busy script or a load are refused by later gates.
+    let asks_shard = core.cluster.is_some() && core.has_consistent_data() && !core.is_loading();
     let uses_keys = Flags::WRITE | Flags::READONLY | Flags::RUNS_SCRIPT | Flags::READS_OTHER_KEYS;
-    // In a group, PUBLISH adds to the log, which needs a term.
+    // In a failover group, PUBLISH appends to the log, which only an elected primary may do.
     let publishes =
         flags.contains(Flags::MAY_REPLICATE) && core.group().is_some_and(Cluster::has_slots);
-    // The gate for pauses delays the writes of a primary that hands its slots over.
-    let is_paused =
-        writes && core.cluster.as_ref().is_some_and(|it| it.role().paused_for().is_some());
+    // While this primary hands over to a replica, writes are left to the pause gate, which delays
+    // them.
+    let is_paused = writes
+        && core.cluster.as_ref().is_some_and(|cluster| cluster.role().paused_for().is_some());
     if asks_shard
         && !is_paused
         && (flags.intersects(uses_keys) || publishes)
-        && !core.with_quorum(|it, quorum, _| it.admit(quorum, writes))?
+        && !core.with_quorum(|durability, quorum, _| durability.admit(quorum, writes))?
     {
         return Ok(false);
     }
+
     if core.keyspace.expire_mode() == ExpireMode::Await
         && !writes
         && env.unit.actor == Actor::Client
@@ -329,6 +377,7 @@ fn check_replication(
     {
         return Ok(false);
     }
+
     if !core.is_replica() {
         if !writes || is_paused {
             return Ok(true);
@@ -337,34 +386,38 @@ fn check_replication(
         let ack_error = || if asks_shard { None } else { quorum.ack_error() };
         return quorum.write_error().or_else(ack_error).map_or(Ok(true), Err);
     }
+
     let reads = flags.contains(Flags::READONLY) && !client.is(ClientFlags::READONLY);
     if (writes || reads)
         && env.unit.actor == Actor::Client
         && let Some(error) = core.redirect_to_primary(client)
     {
-        // Until FAILOVER ends, the target is a replica, too, and would send the client back.
+        // Until FAILOVER completes, the target is still a replica and would redirect back.
         return if core.replication.is_failing_over() { Ok(false) } else { Err(error) };
     }
+
     if writes && core.is_read_only_replica() {
         return Err(Error::Custom(READ_ONLY_REPLICA.into()));
     }
+    // A full sync has removed the old data, and has not loaded the new data yet.
     let is_emptied = asks_shard && core.replication.lacks_data() && flags.intersects(uses_keys);
     if is_emptied
-        || core.snapshots.is_loading_async()
-            && entry.command.flags.contains(Flags::NO_ASYNC_LOADING)
+        || (core.snapshots.is_loading_async()
+            && entry.command.flags.contains(Flags::NO_ASYNC_LOADING))
     {
         return Err(Error::Loading);
     }
     if refuses_stale_data(core) && !may_be_stale(core, client, table, entry, args) {
         return Err(Error::Custom(PRIMARY_DOWN.into()));
     }
+
     if writes {
         core.replication.note_own_change();
     }
     Ok(true)
 }
 
-/// Whether this replica has no link to its primary, and must not serve its old data.
+/// Returns true if this replica has lost the link to its primary and must not serve stale data.
 pub(super) fn refuses_stale_data(core: &Core) -> bool {
     core.replication.lacks_primary() && !core.config.replica_serve_stale_data
 }
@@ -399,7 +452,8 @@ fn check_script(
     if limits.read_only && flags.intersects(Flags::WRITE | Flags::MAY_REPLICATE) {
         return Err(Error::err("Write commands are not allowed from read-only scripts."));
     }
-    let keeps_slot = core.config.cluster_enabled && !limits.cross_slot && !client.is_obeyed();
+
+    let keeps_slot = core.config.cluster_enabled && !limits.cross_slot && !client.must_obey();
     if keeps_slot && entry.command.is_routed() {
         let first = keyspec::routed(entry.command, args).next();
         let sharding = core.keyspace.sharding();
@@ -410,6 +464,7 @@ fn check_script(
             return Err(Error::err(message));
         }
     }
+
     if flags.contains(Flags::WRITE)
         && let Some(running) = &mut core.scripts.running
     {
@@ -456,13 +511,14 @@ fn check_monitor(
     entry: &Registered,
     args: Args<'_>,
 ) -> Result<(), Error> {
-    let keys = Flags::WRITE | Flags::READONLY | Flags::MAY_REPLICATE;
-    if flags_of(core, client, entry, args).intersects(keys) {
+    let uses_keyspace = Flags::WRITE | Flags::READONLY | Flags::MAY_REPLICATE;
+    if flags_of(core, client, entry, args).intersects(uses_keyspace) {
         return Err(Error::err("Replica can't interact with the keyspace"));
     }
     Ok(())
 }
 
+/// Returns true if the request may append to the replication stream.
 fn may_replicate(core: &Core, client: &Client, entry: &Registered, args: Args<'_>) -> bool {
     flags_of(core, client, entry, args).intersects(Flags::WRITE | Flags::MAY_REPLICATE)
 }
@@ -480,8 +536,8 @@ pub(super) fn flags_of(core: &Core, client: &Client, entry: &Registered, args: A
     }
 }
 
-/// The gate for clusters. It finds the slots of a request with the key specs of the command. The
-/// cluster then decides which node serves these slots.
+/// The cluster gate. It finds a request's slots from the command's key specs, and asks the cluster
+/// which node serves them.
 #[derive(Clone, Copy)]
 struct ClusterGate<'a> {
     core: &'a Core,
@@ -504,35 +560,36 @@ impl ClusterGate<'_> {
         }
     }
 
-    /// Examples are KEYS, SCAN and DBSIZE.
+    /// Checks a read without keys, such as KEYS, SCAN or DBSIZE.
     #[inline(never)]
     fn check_keyless_read(&self) -> Result<(), Error> {
-        let words = "CLUSTERDOWN This node has no slots, and its keys may be out of date";
-        match !self.core.is_loading() && self.cluster.has_keys_of_unknown_age(&self.core.keyspace) {
-            true => Err(Error::Custom(words.into())),
-            false => Ok(()),
+        if !self.core.is_loading() && self.cluster.has_keys_of_unknown_age(&self.core.keyspace) {
+            let message = "CLUSTERDOWN This node has no slots, and its keys may be out of date";
+            return Err(Error::Custom(message.into()));
         }
+        Ok(())
     }
 
+    /// Checks a request that has keys, or an EXEC with all its queued commands.
     #[inline(never)]
     fn check_all(&self, client: &Client, entry: &Registered, args: Args<'_>) -> Result<(), Error> {
-        // Scripts from the primary or from the append-only file skip this gate. They must run even
-        // while the cluster is down.
-        if client.is_obeyed() {
+        // Scripts from the primary or the AOF must run even while the cluster is down.
+        if client.must_obey() {
             return Ok(());
         }
         if client.is(ClientFlags::IMPORTER) {
             return self.check_import(client, entry.command, args);
         }
-        // `check_scope` has routed the request by the slot of its database.
+        // `check_scope` has already routed the request by its database's slot.
         if self.core.keyspace.sharding().is_unsharded(client.db) {
             return Ok(());
         }
+
         let query = self.query(client, entry, args);
         let route = if entry.command.flags.contains(Flags::RUNS_QUEUE) {
             let slots = self.queue(client).flat_map(|(command, args)| routed_keys(command, args));
-            let census = || self.count(client.db, self.queue(client));
-            self.cluster.router().route(slots.map(Slot::of_key), query, census)
+            let presence = || self.count(client.db, self.queue(client));
+            self.cluster.router().route(slots.map(Slot::of_key), query, presence)
         } else {
             let mut finder = SlotFinder::default();
             let slots = routed_keys(entry.command, args).map(|key| finder.slot_of(key));
@@ -540,10 +597,11 @@ impl ClusterGate<'_> {
                 .router()
                 .route(slots, query, || self.count_alone(client, entry.command, args))
         };
-        self.cluster.router().refusal(route, viewer(client)).map_or(Ok(()), Err)
+        self.cluster.router().refusal(route, client_transport(client)).map_or(Ok(()), Err)
     }
 
-    /// The source of a slot migration may use the keys of its slots, which no other client can.
+    /// The source of a slot migration may access only the slots that it is sending. No other client
+    /// can see their keys until the migration has finished.
     fn check_import(
         &self,
         client: &Client,
@@ -552,86 +610,92 @@ impl ClusterGate<'_> {
     ) -> Result<(), Error> {
         let slot = |key| self.core.keyspace.sharding().slot_of(client.db, key);
         let receives = |key| self.core.migration.slots.receives(client.id, slot(key));
-        match routed_keys(command, args).all(receives) {
-            true => Ok(()),
-            false => Err(Error::err("The key does not belong to the slot migration")),
+        if !routed_keys(command, args).all(receives) {
+            return Err(Error::err("The key does not belong to the slot migration"));
         }
+        Ok(())
     }
 
-    /// Returns the properties of a request that the cluster needs.
-    fn query(&self, client: &Client, entry: &Registered, args: Args<'_>) -> Query {
+    /// Returns the properties of a request that affect its routing.
+    fn query(&self, client: &Client, entry: &Registered, args: Args<'_>) -> RouteRequest {
         let flags = entry.command.flags;
-        Query {
+        RouteRequest {
             write: flags_of(self.core, client, entry, args).contains(Flags::WRITE),
             asking: client.is(ClientFlags::ASKING) || flags.contains(Flags::ASKING),
             readonly: client.is(ClientFlags::READONLY),
-            shard_channels: match flags.contains(Flags::RUNS_QUEUE) {
-                true => {
-                    self.queue(client).all(|(it, _)| !it.is_routed() || it.is_routed_by_channels())
-                }
-                false => entry.command.is_routed_by_channels(),
+            shard_channels: if flags.contains(Flags::RUNS_QUEUE) {
+                self.queue(client)
+                    .all(|(queued, _)| !queued.is_routed() || queued.is_routed_by_channels())
+            } else {
+                entry.command.is_routed_by_channels()
             },
             moves_keys: flags.contains(Flags::MOVES_KEYS),
         }
     }
 
+    /// Iterates over the commands that the client has queued since MULTI.
     fn queue<'a>(&'a self, client: &'a Client) -> impl Iterator<Item = (&'a Command, Args<'a>)> {
         let queue = client.transaction.iter().flat_map(|open| open.queue.iter());
         queue.map(|(id, args)| (self.table.by_id(id).command, args))
     }
 
-    /// Works like [`ClusterGate::count`] for one command.
-    fn count_alone(&self, client: &Client, command: &Command, args: Args<'_>) -> Census {
+    /// Like [`ClusterGate::count`], for a single command.
+    fn count_alone(&self, client: &Client, command: &Command, args: Args<'_>) -> KeyPresence {
         let queued = client.transaction.as_ref().map_or(0, |open| open.flags);
         if Flags::from_bits_retain(queued).contains(Flags::SELECTS_DB)
             && self.core.keyspace.ordinary_databases() > 1
         {
-            // The command will run in another database. EXEC looks for the keys there.
-            return Census::default();
+            // A queued SELECT changes the database. EXEC will look for the keys in the right one.
+            return KeyPresence::default();
         }
         self.count(client.db, std::iter::once((command, args)))
     }
 
-    /// Finds out whether some keys of the commands exist on this node, and whether some are
-    /// missing. The first command runs in database `db`. Does not delete expired keys.
+    /// Determines whether the commands' keys exist on this node, are missing, or both. The first
+    /// command runs in database `db`. Expired keys are not deleted.
     fn count<'a>(
         &self,
         mut db: usize,
         commands: impl Iterator<Item = (&'a Command, Args<'a>)>,
-    ) -> Census {
+    ) -> KeyPresence {
         let keyspace = &self.core.keyspace;
-        let (mut census, mut first) = (Census::default(), None);
+        let mut presence = KeyPresence::default();
+        let mut first = None;
         for (command, args) in commands {
             db = saving::selected_db(self.core, command, args).unwrap_or(db);
             if self.uses_unnamed_keys(db, command, args) {
-                return Census::SPLIT;
+                return KeyPresence::SPLIT;
             }
+
             for key in routed_keys(command, args) {
-                // ASK would show an expiry that the log lacks. After a failover, the old key could
-                // return and cover the key that the client has written to the target.
-                let exists = match keyspace.logs_shown_expiry() {
-                    true => keyspace.peek_stored(db, &keyspace.key(key)).is_some(),
-                    false => keyspace.exists(db, &keyspace.key(key)),
+                // An ASK for an expired key would expose an expiry that has not been logged. After
+                // a failover, the old key could then reappear and shadow the one that the client
+                // has written to the target.
+                let exists = if keyspace.logs_shown_expiry() {
+                    keyspace.peek_stored(db, &keyspace.key(key)).is_some()
+                } else {
+                    keyspace.exists(db, &keyspace.key(key))
                 };
-                census.leaving |= self.cluster.leaving().is_leaving(Slot::of_key(key), db, key);
-                census.existing |= exists;
-                census.missing |= !exists;
-                census.several |= *first.get_or_insert((db, key)) != (db, key);
+                presence.in_flight |= self.cluster.in_flight().contains(Slot::of_key(key), db, key);
+                presence.existing |= exists;
+                presence.missing |= !exists;
+                presence.several |= *first.get_or_insert((db, key)) != (db, key);
             }
         }
-        census
+        presence
     }
 
-    /// Whether a command writes to another database than `db` (MOVE), or scans the slot by which it
-    /// is routed (CLUSTERSCAN).
+    /// Returns true if a command writes to a database other than `db` (MOVE), or scans the slot by
+    /// which it is routed (CLUSTERSCAN).
     fn uses_unnamed_keys(&self, db: usize, command: &Command, args: Args<'_>) -> bool {
         let destination = command.destination_db.and_then(|find_db| args.get(find_db(args)?));
         let destination = destination.and_then(|index| saving::existing_db(self.core, index));
         destination.is_some_and(|destination| destination != db)
-            || command.is_routed() && command.flags.contains(Flags::TOUCHES_ARBITRARY_KEYS)
+            || (command.is_routed() && command.flags.contains(Flags::TOUCHES_ARBITRARY_KEYS))
     }
 }
 
+/// Iterates over the arguments that decide a request's slot: its keys or shard channels.
 fn routed_keys<'a>(command: &Command, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     keyspec::routed(command, args).map(move |index| args.at(index))
 }

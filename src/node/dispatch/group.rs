@@ -1,5 +1,7 @@
-//! The gate of a failover group. It replaces the gate for slots, and refuses requests only with
-//! errors that the clients of a standalone server know.
+//! The gate (a check that precedes a command) of a *failover group*: a primary and its replicas
+//! that elect a new primary themselves, but look like standalone servers with Sentinel to their
+//! clients. It replaces the gate for slots, and refuses requests only with errors that the clients
+//! of a standalone server know.
 
 use base::resp::{Args, Error};
 use cluster::Cluster;
@@ -12,10 +14,12 @@ use crate::clients::client::ClientFlags;
 use crate::core::{Actor, Core};
 use crate::durability::{NOT_SERVING_READS, NOT_SERVING_WRITES};
 
-/// Refuses writes unless this node is the primary and reaches the majority. A primary without the
-/// majority also refuses reads. The gate for replication checks the lease afterwards.
+/// Refuses writes unless this node is the primary and can reach a quorum. A primary without a
+/// quorum also refuses reads. Its *lease*, the time during which no other primary can be elected,
+/// is checked later by the replication gate.
 ///
-/// A refused client is closed after the reply, because some libraries ask a Sentinel only then.
+/// A refused client is disconnected after the reply, because some libraries only ask Sentinel for
+/// the new primary when they lose the connection.
 #[inline(never)]
 pub(super) fn check(
     core: &Core,
@@ -25,11 +29,13 @@ pub(super) fn check(
     entry: &Registered,
     args: Args<'_>,
 ) -> Result<(), Error> {
-    if cluster.group().is_in_office() || client.is_obeyed() {
+    if cluster.group().is_in_office() || client.must_obey() {
         return Ok(());
     }
+
     let checked = check_role(core, cluster, client, actor, flags_of(core, client, entry, args));
-    // A transaction ends first. Otherwise a library could send its rest again, without MULTI.
+    // In a transaction, disconnect only after EXEC. Otherwise a library could reconnect and resend
+    // the remaining commands without MULTI.
     let is_refused = if client.is(ClientFlags::MULTI) && actor == Actor::Client {
         entry.command.flags.contains(Flags::RUNS_QUEUE)
             && (checked.is_err() || client.is(ClientFlags::DIRTY_EXEC))
@@ -60,16 +66,19 @@ fn check_role(
             _ => Err(Error::Custom(READ_ONLY_REPLICA.into())),
         };
     }
+
     let reads = flags.intersects(Flags::READONLY | Flags::READS_OTHER_KEYS | Flags::RUNS_SCRIPT);
     let publishes = flags.contains(Flags::MAY_REPLICATE) && !flags.contains(Flags::READONLY);
-    let has_old_data = cluster.settings().allow_reads_when_down && cluster.has_slots();
-    match () {
-        // The gate for loading has the better error.
-        () if core.is_loading() && !flags.contains(Flags::LOADING) => Ok(()),
-        () if flags.contains(Flags::WRITE) || publishes => {
-            Err(Error::Custom(NOT_SERVING_WRITES.into()))
-        }
-        () if reads && !has_old_data => Err(Error::Custom(NOT_SERVING_READS.into())),
-        () => Ok(()),
+    let may_read_stale = cluster.settings().allow_reads_when_down && cluster.has_slots();
+
+    if core.is_loading() && !flags.contains(Flags::LOADING) {
+        // Leave this to the loading gate, whose error is more helpful.
+        Ok(())
+    } else if flags.contains(Flags::WRITE) || publishes {
+        Err(Error::Custom(NOT_SERVING_WRITES.into()))
+    } else if reads && !may_read_stale {
+        Err(Error::Custom(NOT_SERVING_READS.into()))
+    } else {
+        Ok(())
     }
 }

@@ -1,6 +1,12 @@
-//! Describes where the keys of a command are, and how the command uses them. Redirection, ACL,
-//! prefetch and COMMAND GETKEYS need this. The arguments come from clients and may be invalid: they
-//! must never cause a panic, and every count in them must be verified.
+//! Key specs, which describe where a command's keys are and how it uses them. They are needed for
+//! redirection, ACL checks, prefetching and COMMAND GETKEYS.
+//!
+//! The arguments come from clients and have not been validated, so this code must never panic on
+//! them and must check every count that they contain.
+//!
+//! As in Redis, a [`KeySpec`] has two steps: [`BeginSearch`] finds a starting argument, and
+//! [`Find`] selects the keys from there. [`keys_of`] returns a request's keys with their flags, and
+//! [`routed`] only the positions that decide its slot.
 
 use std::iter::StepBy;
 use std::ops::Range;
@@ -64,7 +70,7 @@ impl KeyFlags {
 
 /// Where the search for keys begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Begin {
+pub enum BeginSearch {
     /// At this argument. The command's name has index 0.
     Index(u32),
     /// After a keyword.
@@ -78,7 +84,7 @@ pub enum Begin {
     Unknown,
 }
 
-/// Which of the arguments are keys. The indexes are relative to the place that [`Begin`] describes.
+/// Which arguments are keys. The indexes are relative to the position found by [`BeginSearch`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Find {
     /// Every `step`th argument up to `last`.
@@ -106,21 +112,21 @@ pub enum Find {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeySpec {
     pub flags: KeyFlags,
-    pub begin: Begin,
+    pub begin: BeginSearch,
     pub find: Find,
     /// A remark that COMMAND INFO shows. May be empty.
     pub note: &'static str,
 }
 
 impl KeySpec {
-    const fn new(begin: Begin, find: Find, flags: &[KeyFlags]) -> Self {
-        let mut all = KeyFlags::empty();
+    const fn new(begin: BeginSearch, find: Find, flags: &[KeyFlags]) -> Self {
+        let mut combined = KeyFlags::empty();
         let mut i = 0;
         while i < flags.len() {
-            all = all.union(flags[i]);
+            combined = combined.union(flags[i]);
             i += 1;
         }
-        KeySpec { flags: all, begin, find, note: "" }
+        KeySpec { flags: combined, begin, find, note: "" }
     }
 
     /// One key: the argument at `index`.
@@ -130,25 +136,25 @@ impl KeySpec {
 
     /// Every `step`th argument from `index` on. [`Find::Range`] describes `last`.
     pub const fn range(index: u32, last: i32, step: u32, flags: &[KeyFlags]) -> Self {
-        KeySpec::new(Begin::Index(index), Find::Range { last, step, limit: 0 }, flags)
+        KeySpec::new(BeginSearch::Index(index), Find::Range { last, step, limit: 0 }, flags)
     }
 
     /// Several keys. The argument at `index` says how many keys follow it.
     pub const fn counted(index: u32, flags: &[KeyFlags]) -> Self {
         let find = Find::KeyNum { count_at: 0, first: 1, step: 1 };
-        KeySpec::new(Begin::Index(index), find, flags)
+        KeySpec::new(BeginSearch::Index(index), find, flags)
     }
 
     /// Like [`KeySpec::counted`], but a value follows each key.
     pub const fn counted_pairs(index: u32, flags: &[KeyFlags]) -> Self {
         let find = Find::KeyNum { count_at: 0, first: 1, step: 2 };
-        KeySpec::new(Begin::Index(index), find, flags)
+        KeySpec::new(BeginSearch::Index(index), find, flags)
     }
 
-    /// One key after a keyword. [`Begin::Keyword`] describes `start_from`.
+    /// One key after a keyword. [`BeginSearch::Keyword`] describes `start_from`.
     pub const fn after(word: &'static str, start_from: i32, flags: &[KeyFlags]) -> Self {
         let find = Find::Range { last: 0, step: 1, limit: 0 };
-        KeySpec::new(Begin::Keyword { word, start_from }, find, flags)
+        KeySpec::new(BeginSearch::Keyword { word, start_from }, find, flags)
     }
 
     /// All arguments after a keyword, or a part of them. [`Find::Range`] describes `limit`.
@@ -159,11 +165,11 @@ impl KeySpec {
         flags: &[KeyFlags],
     ) -> Self {
         let find = Find::Range { last: -1, step: 1, limit };
-        KeySpec::new(Begin::Keyword { word, start_from }, find, flags)
+        KeySpec::new(BeginSearch::Keyword { word, start_from }, find, flags)
     }
 
     pub const fn unknown(flags: &[KeyFlags]) -> Self {
-        KeySpec::new(Begin::Unknown, Find::Unknown, flags)
+        KeySpec::new(BeginSearch::Unknown, Find::Unknown, flags)
     }
 
     pub const fn note(mut self, note: &'static str) -> Self {
@@ -205,11 +211,14 @@ pub const fn legacy_range(specs: &[KeySpec]) -> (KeyRange, bool) {
             movable = true;
             continue;
         };
+
+        // Several specs can be joined only if their keys are consecutive arguments.
         let follows = joined.first == 0 || joined.last == range.first - 1;
         if specs.len() > 1 && (range.step != 1 || !follows) {
             movable = true;
             continue;
         }
+
         movable |= spec.flags.contains(KeyFlags::INCOMPLETE);
         if joined.first == 0 {
             joined = range;
@@ -226,7 +235,7 @@ pub const fn legacy_range(specs: &[KeySpec]) -> (KeyRange, bool) {
 /// to the end if negative.
 const fn indexed_range(spec: &KeySpec) -> Option<KeyRange> {
     match (spec.begin, spec.find) {
-        (Begin::Index(first), Find::Range { last, step, .. }) => {
+        (BeginSearch::Index(first), Find::Range { last, step, .. }) => {
             let first = first as i32;
             let last = if last >= 0 { first + last } else { last };
             Some(KeyRange { first, last, step: step as i32 })
@@ -245,7 +254,7 @@ pub struct KeyRef {
 
 /// Which arguments count as keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Search {
+pub enum KeySearch {
     /// Only real keys, with exact flags. For ACL and COMMAND GETKEYS.
     Keys,
     /// All arguments that decide the slot, including shard channels. Their flags may state more
@@ -255,44 +264,47 @@ pub enum Search {
 
 /// The arguments do not match the key specs. The handler reports the exact error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BadShape;
+pub struct KeySpecMismatch;
 
 /// Appends the keys in `args` to `out`. `args` starts with the command's name. It may have too few
 /// or too many arguments. If this returns an error, `out` is unchanged.
 pub fn keys_of(
     command: &Command,
     args: Args<'_>,
-    search: Search,
+    search: KeySearch,
     out: &mut Vec<KeyRef>,
-) -> Result<(), BadShape> {
+) -> Result<(), KeySpecMismatch> {
     let start = out.len();
     // A keyword such as STORE may be repeated, or be the name of a key. Key specs miss both cases.
     let is_inexact = |spec: &KeySpec| {
-        matches!(spec.begin, Begin::Keyword { .. })
-            || search == Search::Keys && spec.flags.contains(KeyFlags::VARIABLE_FLAGS)
+        matches!(spec.begin, BeginSearch::Keyword { .. })
+            || (search == KeySearch::Keys && spec.flags.contains(KeyFlags::VARIABLE_FLAGS))
     };
     let exact = command.find_keys.is_none() || !command.keys.iter().any(is_inexact);
     if exact && by_specs(command.keys, args, search, out).is_ok() {
         return Ok(());
     }
+
     out.truncate(start);
     match command.find_keys {
         Some(find_keys) => {
             find_keys(args, out);
             Ok(())
         }
-        None => Err(BadShape),
+        None => Err(KeySpecMismatch),
     }
 }
 
+/// Appends the keys that the specs find. Fails if the arguments do not match, or if a spec is
+/// `INCOMPLETE`. Some keys may have been appended by then.
 fn by_specs(
     specs: &[KeySpec],
     args: Args<'_>,
-    search: Search,
+    search: KeySearch,
     out: &mut Vec<KeyRef>,
-) -> Result<(), BadShape> {
+) -> Result<(), KeySpecMismatch> {
     for spec in specs {
-        if search == Search::Keys && !spec.is_key() {
+        if search == KeySearch::Keys && !spec.is_key() {
             continue;
         }
         let Some(first) = begin(spec, args)? else {
@@ -301,7 +313,7 @@ fn by_specs(
         let keys = span(spec, args, first)?;
         out.extend(keys.map(|index| KeyRef { index, flags: spec.flags }));
         if spec.flags.contains(KeyFlags::INCOMPLETE) {
-            return Err(BadShape);
+            return Err(KeySpecMismatch);
         }
     }
     Ok(())
@@ -309,10 +321,10 @@ fn by_specs(
 
 /// Returns the index of the argument where a spec begins. The index may be one after the last
 /// argument. Returns `None` if the keyword is missing.
-fn begin(spec: &KeySpec, args: Args<'_>) -> Result<Option<usize>, BadShape> {
+fn begin(spec: &KeySpec, args: Args<'_>) -> Result<Option<usize>, KeySpecMismatch> {
     match spec.begin {
-        Begin::Index(index) => Ok(Some(index as usize)),
-        Begin::Keyword { word, start_from } => {
+        BeginSearch::Index(index) => Ok(Some(index as usize)),
+        BeginSearch::Keyword { word, start_from } => {
             let is_word = |&i: &usize| args.at(i).eq_ignore_ascii_case(word.as_bytes());
             // The forward search skips the last argument, because no key could follow it. The
             // backward search skips the first argument after the command's name.
@@ -325,13 +337,17 @@ fn begin(spec: &KeySpec, args: Args<'_>) -> Result<Option<usize>, BadShape> {
             };
             Ok(found.map(|i| i + 1))
         }
-        Begin::Unknown => Err(BadShape),
+        BeginSearch::Unknown => Err(KeySpecMismatch),
     }
 }
 
 /// Returns the indexes of the keys of a spec that begins at `first`. All indexes are within the
 /// arguments.
-fn span(spec: &KeySpec, args: Args<'_>, first: usize) -> Result<StepBy<Range<usize>>, BadShape> {
+fn span(
+    spec: &KeySpec,
+    args: Args<'_>,
+    first: usize,
+) -> Result<StepBy<Range<usize>>, KeySpecMismatch> {
     let (first, end, step) = match spec.find {
         Find::Range { last, step, limit } => {
             // A range that reaches to the end may be empty, like the sources of PFMERGE.
@@ -343,16 +359,19 @@ fn span(spec: &KeySpec, args: Args<'_>, first: usize) -> Result<StepBy<Range<usi
             (first, end, step)
         }
         Find::KeyNum { count_at, first: first_key, step } => {
-            let count = args.get(first + count_at as usize).and_then(parse_i64).ok_or(BadShape)?;
-            let count = usize::try_from(count).ok().filter(|&count| count > 0).ok_or(BadShape)?;
+            let count =
+                args.get(first + count_at as usize).and_then(parse_i64).ok_or(KeySpecMismatch)?;
+            let count =
+                usize::try_from(count).ok().filter(|&count| count > 0).ok_or(KeySpecMismatch)?;
             let first = first + first_key as usize;
-            let to_last = (count - 1).checked_mul(step as usize).ok_or(BadShape)?;
-            (first, to_last.checked_add(first + 1).ok_or(BadShape)?, step)
+            let to_last = (count - 1).checked_mul(step as usize).ok_or(KeySpecMismatch)?;
+            (first, to_last.checked_add(first + 1).ok_or(KeySpecMismatch)?, step)
         }
-        Find::Unknown => return Err(BadShape),
+        Find::Unknown => return Err(KeySpecMismatch),
     };
+
     if end > args.len() || end < first {
-        return Err(BadShape);
+        return Err(KeySpecMismatch);
     }
     Ok((first..end).step_by(step.max(1) as usize))
 }
@@ -365,19 +384,21 @@ pub fn first_key(command: &Command, args: Args<'_>) -> Option<usize> {
 /// Returns the indexes of all arguments that decide the slot, in order. Returns none if the
 /// arguments do not match the key specs.
 pub fn routed(command: &Command, args: Args<'_>) -> impl Iterator<Item = usize> + use<> {
-    // Most commands with several keys have one spec with a range or a count. They need no list.
+    // Most multi-key commands have a single spec with a range or a count, which needs no
+    // allocation. The empty `chain` only makes both return types the same.
     if let [spec] = command.keys
-        && let Begin::Index(first) = spec.begin
+        && let BeginSearch::Index(first) = spec.begin
         && (matches!(spec.find, Find::Range { .. }) || command.find_keys.is_none())
         && !spec.flags.contains(KeyFlags::INCOMPLETE)
     {
         return span(spec, args, first as usize).unwrap_or((0..0).step_by(1)).chain(Vec::new());
     }
+
     let mut keys = Vec::new();
-    let found = keys_of(command, args, Search::Routed, &mut keys);
+    let found = keys_of(command, args, KeySearch::Routed, &mut keys);
     debug_assert!(found.is_ok() || keys.is_empty());
-    let listed: Vec<usize> = keys.iter().map(|key| key.index).collect();
-    (0..0).step_by(1).chain(listed)
+    let indexes: Vec<usize> = keys.iter().map(|key| key.index).collect();
+    (0..0).step_by(1).chain(indexes)
 }
 
 #[cfg(test)]
@@ -397,7 +418,7 @@ mod tests {
     }
 
     /// Returns the indexes of the keys, or `None` if the arguments do not match the key specs.
-    fn keys(command: &Command, request: &str, search: Search) -> Option<Vec<usize>> {
+    fn keys(command: &Command, request: &str, search: KeySearch) -> Option<Vec<usize>> {
         let args = OwnedArgs::from_parts(request.split(' ').map(str::as_bytes));
         let mut keys = Vec::new();
         let found = keys_of(command, args.args(), search, &mut keys);
@@ -406,7 +427,7 @@ mod tests {
     }
 
     fn plain(specs: &'static [KeySpec], request: &str) -> Option<Vec<usize>> {
-        keys(&declared(specs), request, Search::Keys)
+        keys(&declared(specs), request, KeySearch::Keys)
     }
 
     #[test]
@@ -458,8 +479,8 @@ mod tests {
     #[test]
     fn shard_channels_are_routed_but_are_not_keys() {
         const CHANNEL: &[KeySpec] = &[KeySpec::key(1, &[NOT_KEY])];
-        assert_eq!(keys(&declared(CHANNEL), "c a", Search::Keys), Some(vec![]));
-        assert_eq!(keys(&declared(CHANNEL), "c a", Search::Routed), Some(vec![1]));
+        assert_eq!(keys(&declared(CHANNEL), "c a", KeySearch::Keys), Some(vec![]));
+        assert_eq!(keys(&declared(CHANNEL), "c a", KeySearch::Routed), Some(vec![1]));
         assert!(!declared(CHANNEL).may_have_keys());
     }
 
@@ -471,10 +492,10 @@ mod tests {
             declared(&[KeySpec::key(1, &[RO]), KeySpec::unknown(&[OW])]).find_keys(find_keys::set);
         let args = OwnedArgs::from_parts("set k v".split(' ').map(str::as_bytes));
         let mut keys_found = Vec::new();
-        assert_eq!(keys_of(&VARIABLE, args.args(), Search::Keys, &mut keys_found), Ok(()));
+        assert_eq!(keys_of(&VARIABLE, args.args(), KeySearch::Keys, &mut keys_found), Ok(()));
         assert_eq!(keys_found, [KeyRef { index: 1, flags: OW.union(UPDATE) }]);
-        assert_eq!(keys(&HIDDEN, "c a b", Search::Routed), Some(vec![1]));
-        assert_eq!(keys(&declared(HIDDEN.keys), "c a", Search::Keys), None);
+        assert_eq!(keys(&HIDDEN, "c a b", KeySearch::Routed), Some(vec![1]));
+        assert_eq!(keys(&declared(HIDDEN.keys), "c a", KeySearch::Keys), None);
     }
 
     #[test]
@@ -514,7 +535,7 @@ mod tests {
             for request in ["c", "c a", "c a b", "c 1 b c", "c 2 b", "c a b c d e", "c STREAMS a 0"]
             {
                 let args = OwnedArgs::from_parts(request.split(' ').map(str::as_bytes));
-                let listed = keys(command, request, Search::Routed).unwrap_or_default();
+                let listed = keys(command, request, KeySearch::Routed).unwrap_or_default();
                 let counted: Vec<usize> = routed(command, args.args()).collect();
                 assert_eq!(counted, listed, "{command:?} {request}");
             }

@@ -1,5 +1,5 @@
-//! The records that only some commands need: the command logs, the statistics of slots, and hot
-//! keys. `execute` calls this module only for commands that reach the
+//! Feeds the command logs, the per-slot statistics and hot-key tracking. To keep this off the fast
+//! path, `execute` calls it only for commands that reach the
 //! [`Triggers`](crate::observe::stats::Triggers).
 
 use base::resp::{Args, command_bytes};
@@ -7,15 +7,16 @@ use base::slots::Slot;
 
 use super::command::Flags;
 use super::execute::RunStats;
-use super::keyspec::{self, Search, keys_of};
+use super::keyspec::{self, KeySearch, keys_of};
 use super::registry::Registered;
 use crate::clients::Client;
 use crate::core::{Actor, Core, Unit};
 use crate::observe::command_log::{self, LogEntry, LogKind};
-use crate::observe::hot_keys::{Cost, HotKeys};
+use crate::observe::hot_keys::{CommandCost, HotKeys};
 use crate::observe::slot_stats::SlotCost;
 
-/// Records a finished command. Call this before the end of its unit.
+/// Records a finished command. Call this before its execution [`Unit`] ends, while the changes that
+/// it will propagate are still pending.
 pub(super) fn record(
     core: &mut Core,
     client: &Client,
@@ -30,15 +31,17 @@ pub(super) fn record(
         input_bytes,
         output_bytes: run_stats.reply_bytes as u64,
     };
+
     if !entry.command.flags.contains(Flags::SKIP_SLOWLOG) {
-        for (kind, figure) in [
+        for (kind, value) in [
             (LogKind::Slow, cost.nanos / 1000),
             (LogKind::LargeRequest, cost.input_bytes),
             (LogKind::LargeReply, cost.output_bytes),
         ] {
-            log_command(core, kind, figure, unit, client, args);
+            log_command(core, kind, value, unit, client, args);
         }
     }
+
     let sharding = core.keyspace.sharding();
     let first_key = || {
         let key = args.at(keyspec::routed(entry.command, args).next()?);
@@ -50,6 +53,8 @@ pub(super) fn record(
         let slot = first_key().map(|(slot, _)| slot);
         add_to_slot(core, unit.actor, entry, slot, SlotCost { output_bytes, ..cost });
     }
+
+    // Sample the command for rebalancing. A write also costs the work of indexing its key.
     if let Some(usage) = core.stats.slot_usage.as_mut().filter(|usage| usage.wants_samples()) {
         let written = if entry.command.flags.contains(Flags::DENYOOM) { first_key() } else { None };
         let indexing_cost = written.map_or(0, |(_, key)| {
@@ -57,16 +62,17 @@ pub(super) fn record(
         });
         usage.add_sample(first_key(), indexing_cost);
     }
-    // The declared keys of a script get the cost of the whole script.
+
+    // A script's whole cost is attributed to its declared keys.
     if core.stats.hot_keys.as_deref().is_some_and(HotKeys::is_running)
         && !matches!(unit.actor, Actor::Script(_))
     {
-        let cost = Cost { nanos: cost.nanos, bytes: cost.input_bytes + cost.output_bytes };
+        let cost = CommandCost { nanos: cost.nanos, bytes: cost.input_bytes + cost.output_bytes };
         add_to_keys(core, client.db, entry, args, cost);
     }
 }
 
-/// Returns how many bytes all replicas together get because of the running unit.
+/// Returns the total number of bytes that the current unit sends to all replicas.
 fn replicated_bytes(core: &Core, has_changed: bool, input_bytes: u64) -> u64 {
     let logged = match core.log.effects_bytes() {
         // The request has gone to the log directly (`propagate.rs`).
@@ -76,7 +82,8 @@ fn replicated_bytes(core: &Core, has_changed: bool, input_bytes: u64) -> u64 {
     logged * core.replication.sessions().len() as u64
 }
 
-/// The slot of a transaction or a script gets the whole cost, after the last nested command.
+/// Adds a command's cost to its slot. A transaction or script is charged as a whole, after its last
+/// nested command.
 fn add_to_slot(
     core: &mut Core,
     actor: Actor,
@@ -84,12 +91,14 @@ fn add_to_slot(
     mut slot: Option<Slot>,
     mut cost: SlotCost,
 ) {
-    let (command, slots) = (entry.command, &mut core.stats.slots);
+    let command = entry.command;
+    let slots = &mut core.stats.slots;
     match actor {
         Actor::Exec => return slots.nested.add(slot, cost.input_bytes),
         Actor::Script(_) => return slots.nested.add(slot, 0),
         Actor::Client | Actor::Loader | Actor::Primary => {}
     }
+
     if command.flags.intersects(Flags::RUNS_QUEUE | Flags::RUNS_SCRIPT) {
         let nested = std::mem::take(&mut slots.nested);
         slot = slot.or(nested.slot());
@@ -103,10 +112,11 @@ fn add_to_slot(
     }
 }
 
-fn add_to_keys(core: &mut Core, db: usize, entry: &Registered, args: Args<'_>, cost: Cost) {
+/// Adds a command's cost to its keys, for HOTKEYS.
+fn add_to_keys(core: &mut Core, db: usize, entry: &Registered, args: Args<'_>, cost: CommandCost) {
     let mut keys = Vec::new();
     if let Some(hot_keys) = &mut core.stats.hot_keys
-        && keys_of(entry.command, args, Search::Keys, &mut keys).is_ok()
+        && keys_of(entry.command, args, KeySearch::Keys, &mut keys).is_ok()
         && !keys.is_empty()
     {
         let names: Vec<&[u8]> = keys.iter().map(|key| args.at(key.index)).collect();
@@ -114,25 +124,26 @@ fn add_to_keys(core: &mut Core, db: usize, entry: &Registered, args: Args<'_>, c
     }
 }
 
-/// Adds a command that began at about `now` to a log, if `figure` reaches the log's threshold.
+/// Adds a command that started at about `core.now` to a log, if `value` reaches the threshold.
 fn log_command(
     core: &mut Core,
     kind: LogKind,
-    figure: u64,
+    value: u64,
     unit: &Unit,
     client: &Client,
     args: Args<'_>,
 ) {
-    if figure < kind.threshold(&core.config) {
+    if value < kind.threshold(&core.config) {
         return;
     }
 
     let mut ended_us = core.now.unix_us;
     if kind == LogKind::Slow {
-        ended_us += figure;
+        ended_us += value;
         let slow = &mut core.stats.slow_commands;
-        (slow.count, slow.total_us) = (slow.count + 1, slow.total_us + figure);
-        slow.longest_us = slow.longest_us.max(figure);
+        slow.count += 1;
+        slow.total_us += value;
+        slow.longest_us = slow.longest_us.max(value);
     }
 
     // Redis runs the commands of scripts as a client without a connection.
@@ -140,7 +151,7 @@ fn log_command(
     let entry = LogEntry {
         id: 0,
         unix_seconds: ended_us / 1_000_000,
-        figure,
+        value,
         args: command_log::shorten(args, &core.config, |index| unit.redacted.contains(index)),
         peer: if by_script { "?:0".into() } else { client.origin().into() },
         name: if by_script { Box::default() } else { client.name.clone().unwrap_or_default() },

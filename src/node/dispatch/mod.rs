@@ -1,10 +1,12 @@
-//! Finds and runs the command of a request. This includes the command table, the checks before a
-//! command runs (gates), transactions, blocking commands and scripts. The code does not depend on
-//! command names: flags in the declaration of a command describe its special behaviour.
+//! Looks up and executes the command for a request.
 //!
-//! The declaration of a command names its keys. So `gates.rs` decides about redirection and rights
-//! before the command runs. `blocked.rs` has the commands that wait. `one_server/` comes before
-//! the gates for the clients of the standalone port.
+//! This module has the command table, the checks that precede execution (called *gates*),
+//! transactions, blocking commands and scripts. It never tests command names; flags in a command's
+//! declaration describe any special behaviour.
+//!
+//! Because the declaration also says which arguments are keys, `gates.rs` can decide on
+//! redirections and ACL permissions before the handler runs. `blocked.rs` manages blocked commands.
+//! Requests on the standalone port go through `proxy/` before they reach the gates.
 
 mod audit;
 pub mod blocked;
@@ -20,11 +22,11 @@ pub mod gates;
 mod group;
 pub mod keyspec;
 mod measure;
-pub mod one_server;
 mod overlay;
+pub mod permissions;
 mod propagate;
+pub mod proxy;
 pub mod registry;
-pub mod rights;
 mod saving;
 pub mod scripts;
 pub mod sharing;

@@ -1,6 +1,7 @@
-//! Private copies of keys, for a script whose changes must not stay (SCRIPT DEBUG YES). The copies
-//! are in a second [`Core`] that has no clients, no log and no files. So the events, messages and
-//! changes of the script reach nobody. A key is copied when the script first names it.
+//! Private copies of keys, for a script whose changes must be discarded (SCRIPT DEBUG YES).
+//!
+//! The copies live in a second [`Core`] that has no clients, log or files, so the script's events,
+//! messages and changes reach nobody. A key is copied when the script first names it.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use storage::value::Record;
 use super::command::Flags;
 use super::context::CallEnv;
 use super::execute::{self, Request};
-use super::keyspec::{Search, keys_of};
+use super::keyspec::{KeySearch, keys_of};
 use super::registry::Registered;
 use crate::clients::Client;
 use crate::core::{Core, Unit};
@@ -21,12 +22,16 @@ const TOO_LARGE: &str = "The keys of this command are too many or too large for 
                          which works on copies. Use SCRIPT DEBUG SYNC.";
 const NOT_UNDONE: &str = "SCRIPT DEBUG YES cannot undo this command. Use SCRIPT DEBUG SYNC.";
 
+/// The copied keys of one debugging session. For each command, call [`Overlay::prepare`] and then
+/// [`Overlay::call`]. In these methods, `node` is the real node.
 pub(super) struct Overlay {
+    /// The private node that holds the copies.
     core: Box<Core>,
     /// The keys that the script has named. Each was copied from all databases that had it.
     named: BTreeSet<Vec<u8>>,
     /// Whether all keys were copied.
     is_complete: bool,
+    /// The memory of the copies and of `named`, which [`OVERLAY_BYTES_MAX`] limits.
     copied_bytes: usize,
 }
 
@@ -35,6 +40,7 @@ impl Overlay {
         let mut config = node.config.clone();
         config.cluster_enabled = false;
         config.databases = node.keyspace.ordinary_databases() as _;
+
         let core = Box::new(Core::new(config, node.identity.command_names.clone(), node.now));
         Overlay { core, named: BTreeSet::new(), is_complete: false, copied_bytes: 0 }
     }
@@ -56,20 +62,27 @@ impl Overlay {
         if self.is_complete {
             return Ok(());
         }
+
         let counts_keys = flags.contains(Flags::READONLY) && !entry.command.may_have_keys();
         if flags.intersects(ANY_KEY) || counts_keys {
             return self.copy_all(node);
         }
+
         let mut keys = Vec::new();
         // A request with invalid arguments has no keys.
-        let _ = keys_of(entry.command, args, Search::Keys, &mut keys);
-        keys.iter().try_for_each(|key| self.copy_named(node, args.at(key.index)))
+        let _ = keys_of(entry.command, args, KeySearch::Keys, &mut keys);
+        for key in &keys {
+            self.copy_named(node, args.at(key.index))?;
+        }
+        Ok(())
     }
 
+    /// Copies a key from every database, unless the script has named it before.
     fn copy_named(&mut self, node: &Keyspace, name: &[u8]) -> Result<(), &'static str> {
         if self.named.contains(name) {
             return Ok(());
         }
+
         let key = node.key(name);
         let found =
             (0..node.ordinary_databases()).filter_map(|db| Some((db, node.peek(db, &key)?)));
@@ -78,14 +91,17 @@ impl Overlay {
         Ok(())
     }
 
+    /// Copies all remaining keys, for a command that may use keys that it does not name.
     fn copy_all(&mut self, node: &Keyspace) -> Result<(), &'static str> {
         if node.total_keys() > OVERLAY_KEYS_MAX {
             return Err(TOO_LARGE);
         }
-        let all =
-            (0..node.ordinary_databases()).flat_map(|db| node.iter(db).map(move |it| (db, it)));
-        let is_wanted = |it: &Record| !node.is_expired(it) && !self.named.contains(it.key());
-        let wanted = all.filter(|(_, record)| is_wanted(record)).collect();
+
+        let records = (0..node.ordinary_databases())
+            .flat_map(|db| node.iter(db).map(move |record| (db, record)));
+        let is_wanted =
+            |record: &Record| !node.is_expired(record) && !self.named.contains(record.key());
+        let wanted = records.filter(|(_, record)| is_wanted(record)).collect();
         self.copy(wanted, 0)?;
         self.is_complete = true;
         Ok(())
@@ -97,19 +113,22 @@ impl Overlay {
         records: Vec<(usize, &Record)>,
         name_bytes: usize,
     ) -> Result<(), &'static str> {
-        let bytes = name_bytes + records.iter().map(|(_, it)| it.heap_bytes()).sum::<usize>();
+        let bytes =
+            name_bytes + records.iter().map(|(_, record)| record.heap_bytes()).sum::<usize>();
         if self.copied_bytes + bytes > OVERLAY_BYTES_MAX {
             return Err(TOO_LARGE);
         }
+
         self.copied_bytes += bytes;
-        let own = &mut self.core.keyspace;
+        let copies = &mut self.core.keyspace;
         for (db, record) in records {
-            own.insert_record(db, &own.key(record.key()), record.duplicate(record.key()));
+            copies.insert_record(db, &copies.key(record.key()), record.duplicate(record.key()));
         }
         Ok(())
     }
 
-    /// Runs a command that has passed the gates of `node`, and `prepare`.
+    /// Runs a command against the copies. It must have passed the checks of `node`
+    /// ([`super::gates`]) and [`Overlay::prepare`].
     pub fn call(
         &mut self,
         node: &mut Core,
@@ -123,12 +142,15 @@ impl Overlay {
         core.now = node.now;
         let request = Request::of_command(core, entry, args);
         let env = &mut CallEnv { unit, table: env.table, event_loop: None };
-        // Some handlers check rights themselves, such as SORT with BY.
+
+        // Lend the overlay the node's ACL, because some handlers, such as SORT with BY, check
+        // permissions themselves.
         std::mem::swap(&mut core.acl, &mut node.acl);
         let tracking = client.tracking.take();
         execute::call_nested(core, client, env, entry, &request);
         client.tracking = tracking;
         std::mem::swap(&mut core.acl, &mut node.acl);
+
         core.now = unit.now;
         core.tasks.clear();
         drop(core.keyspace.take_garbage());

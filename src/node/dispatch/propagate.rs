@@ -1,7 +1,10 @@
-//! Propagation: which commands go to replicas and the append-only file. Most commands are
-//! propagated unchanged. If a command is not deterministic, its handler calls
-//! [`Context::propagate`] to send other commands instead (Redis: rewriteClientCommandVector,
-//! alsoPropagate).
+//! Decides what is propagated to replicas and the AOF. Most commands are propagated unchanged. The
+//! handler of a non-deterministic command calls [`Context::propagate`] to substitute other commands
+//! (Redis: `rewriteClientCommandVector`, `alsoPropagate`).
+//!
+//! Propagating a command adds it to the *effects* of the current execution [`Unit`] (a request,
+//! transaction or script). When the unit ends, they are appended together to the *log*, the stream
+//! of changes that replicas and the AOF read.
 
 use storage::log::Targets;
 
@@ -13,8 +16,8 @@ use crate::clients::Client;
 use crate::core::{Actor, Core, Unit};
 
 impl Context<'_> {
-    /// Whether the log or the append-only file needs the changes of commands. If not, a handler
-    /// need not prepare arguments for the functions below.
+    /// Returns true if changes are being logged for replicas or the AOF. If not, a handler can skip
+    /// preparing arguments for the methods below.
     #[inline]
     pub fn propagates(&self) -> bool {
         self.core.log.is_wanted()
@@ -26,8 +29,8 @@ impl Context<'_> {
         self.unit.replaced = true;
         if self.propagates() {
             self.core.propagate_deletions();
-            let (args, blobs) = (args.iter().copied(), self.args.blobs());
-            self.core.log.push_to(self.unit.targets, self.client.db, args, blobs);
+            let args = args.iter().copied();
+            self.core.log.push_to(self.unit.targets, self.client.db, args, self.args.blobs());
         }
     }
 
@@ -82,17 +85,20 @@ pub(super) fn note(
 ) {
     let deleted = core.keyspace.has_deletions();
     core.propagate_deletions();
+
     let replaced = std::mem::take(&mut unit.replaced);
     let flags = entry.command.flags;
     // The commands inside EXEC and scripts were propagated one by one.
     if changed && !replaced && !flags.intersects(Flags::RUNS_QUEUE | Flags::RUNS_SCRIPT) {
         propagate_unchanged(core, client, unit, request);
     }
+
     if core.durability.is_active() {
         // A handler may have replaced its command with nothing.
         let replaced = replaced && core.log.has_effects();
         delay_reply(core, client, entry, request, changed || replaced || deleted);
     }
+
     // SCAN and RANDOMKEY may delete several expired keys. Each deletion is independent, so MULTI
     // and EXEC do not enclose them in the log.
     if flags.contains(Flags::TOUCHES_ARBITRARY_KEYS) && unit.actor == Actor::Client {
@@ -100,8 +106,8 @@ pub(super) fn note(
     }
 }
 
-/// Propagates a command as the client has sent it. Most requests are the only effect of their unit.
-/// Their bytes go from the input directly to the log.
+/// Propagates a command as the client sent it. Usually it is the only effect of its unit, and its
+/// bytes are copied straight from the input buffer to the log.
 #[inline(always)] // every write runs this
 fn propagate_unchanged(core: &mut Core, client: &mut Client, unit: &Unit, request: &Request<'_>) {
     if let Some(bytes) = request.verbatim
@@ -113,7 +119,7 @@ fn propagate_unchanged(core: &mut Core, client: &mut Client, unit: &Unit, reques
     }
 }
 
-/// Delays the reply to a command until the last change of its keys is safe (`durability/mod.rs`).
+/// Holds a command's reply until the last change to its keys is committed (`durability/mod.rs`).
 pub(super) fn delay_reply(
     core: &mut Core,
     client: &mut Client,
@@ -128,7 +134,8 @@ pub(super) fn delay_reply(
         if changed {
             core.durability.note_change(client, false);
         }
-        return core.durability.note_access(client, key, changed);
+        core.durability.note_access(client, key, changed);
+        return;
     }
     delay_for_keys(core, client, entry, request, changed);
 }
@@ -149,6 +156,7 @@ fn delay_for_keys(
         keys.peek().is_none() && !flags.intersects(Flags::RUNS_QUEUE | Flags::RUNS_SCRIPT);
     // SCRIPT KILL and FUNCTION STATS must get through to a node with a busy script.
     let concerns_busy_script = flags.contains(Flags::ALLOW_BUSY) && core.scripts.busy().is_some();
+
     if changed {
         core.durability.note_change(client, any_key);
     } else if any_key && flags.intersects(Flags::READONLY | Flags::WRITE | Flags::READS_OTHER_KEYS)
@@ -158,6 +166,7 @@ fn delay_for_keys(
     } else if entry.command.group == Group::Scripting && !concerns_busy_script {
         core.durability.note_function_access(client);
     }
+
     for index in keys {
         let key = match request.key {
             Some((hashed, key)) if hashed == index => key,

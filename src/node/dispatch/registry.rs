@@ -1,5 +1,9 @@
-//! The table of all commands, which finds a command by name or number. It is built from the
-//! declarations at startup, when rename-command also applies. Afterwards it never changes.
+//! The command table, which looks commands up by name or number. It is built from the declarations
+//! at startup, when `rename-command` is also applied, and is immutable afterwards.
+//!
+//! A *container* is a command with subcommands, such as CONFIG. A lookup packs the name into two
+//! integers (`Packed`) and probes a hash table. The table's *slots* have nothing to do with
+//! cluster slots.
 
 use std::ops::Range;
 
@@ -7,12 +11,12 @@ use base::resp::{Args, CachedReply, Error};
 use base::text::{error_text, until_nul};
 
 use super::command::Command;
-use super::keyspec::{self, Begin, Find};
-use super::rights;
+use super::keyspec::{self, BeginSearch, Find};
+use super::permissions;
 use crate::acl::Access;
 use crate::core::CommandId;
 
-/// A command in its table.
+/// An entry of the command table.
 #[derive(Debug)]
 pub struct Registered {
     pub command: &'static Command,
@@ -21,7 +25,7 @@ pub struct Registered {
     pub full_name: &'static str,
     /// The container of a subcommand.
     pub container: Option<CommandId>,
-    /// The access to the key, if the command uses one key and no channel.
+    /// The ACL access needed, if the command uses exactly one key and no channel.
     pub(super) sole_key: Option<Access>,
     /// The name that clients use, in lower case. `None` if rename-command has removed the command.
     /// For a subcommand: its word.
@@ -35,7 +39,7 @@ impl Registered {
     pub fn first_key(&self, args: Args<'_>) -> Option<usize> {
         let spec = self.command.keys.first()?;
         match (spec.begin, spec.find) {
-            (Begin::Index(index), Find::Range { .. }) => {
+            (BeginSearch::Index(index), Find::Range { .. }) => {
                 Some(index as usize).filter(|&index| index < args.len())
             }
             _ => keyspec::first_key(self.command, args),
@@ -58,6 +62,7 @@ impl Registered {
     }
 }
 
+/// The command table.
 #[derive(Debug)]
 pub struct Table {
     /// Sorted by number. The subcommands of a container directly follow it.
@@ -66,10 +71,12 @@ pub struct Table {
     slots: Box<[Slot; SLOTS]>,
     /// Number of containers and plain commands that clients can call.
     reachable: usize,
+    /// The cached replies, by command number.
     descriptions: Box<[Description]>,
 }
 
-/// What COMMAND INFO and COMMAND DOCS say of a command. Many clients ask on each new connection.
+/// The cached COMMAND INFO and COMMAND DOCS replies for a command. Many client libraries request
+/// them on every new connection.
 #[derive(Debug, Default)]
 pub struct Description {
     pub info: CachedReply,
@@ -94,11 +101,13 @@ struct Packed {
     container: u16,
 }
 
+/// The container number of a top-level command.
 const TOP: u16 = u16::MAX;
 
 /// Up to this length, `Packed` holds every byte of a name.
 const PACKED_WHOLE: usize = 16;
 
+/// An entry of the hash table.
 #[derive(Clone, Copy, Debug, Default)]
 struct Slot {
     name: Packed,
@@ -131,9 +140,11 @@ impl Packed {
     /// table are known in advance. The search for an unknown name ends at the first free slot.
     #[inline]
     fn slot(self) -> usize {
-        let rest = u64::from(self.len) | u64::from(self.container) << 8;
-        let mixed =
-            (self.head ^ self.tail.rotate_left(23) ^ rest).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        // Multiplicative (Fibonacci) hashing. The index is taken from the high bits of the product,
+        // which are mixed best.
+        let len_and_container = u64::from(self.len) | u64::from(self.container) << 8;
+        let mixed = (self.head ^ self.tail.rotate_left(23) ^ len_and_container)
+            .wrapping_mul(0x9E37_79B9_7F4A_7C15);
         (mixed >> 40) as usize & (SLOTS - 1)
     }
 }
@@ -141,10 +152,12 @@ impl Packed {
 /// Converts the ASCII capitals among eight bytes to lower case.
 #[inline]
 fn to_lower(bytes: u64) -> u64 {
+    // Work on all bytes in parallel. The two additions set a byte's top bit if it is at least
+    // 'A' and if it is above 'Z'. Shifting that bit right by two yields the case bit, 0x20.
     const ONES: u64 = 0x0101_0101_0101_0101;
-    let seven = bytes & (0x7F * ONES);
-    let from_a = seven + (0x80 - b'A' as u64) * ONES;
-    let past_z = seven + (0x7F - b'Z' as u64) * ONES;
+    let low_bits = bytes & (0x7F * ONES);
+    let from_a = low_bits + (0x80 - b'A' as u64) * ONES;
+    let past_z = low_bits + (0x7F - b'Z' as u64) * ONES;
     let capitals = (from_a ^ past_z) & !bytes & (0x80 * ONES);
     bytes | (capitals >> 2)
 }
@@ -164,6 +177,7 @@ impl Table {
                 commands.push(register(sub, at_sub, Some(at), 0..0));
             }
         }
+
         assert!(commands.len() <= COMMANDS_MAX, "SLOTS is too small");
         let slots = Box::new([Slot::default(); SLOTS]);
         let descriptions = commands.iter().map(|_| Description::default()).collect();
@@ -172,16 +186,19 @@ impl Table {
         table
     }
 
-    /// Lets clients call only some commands. The others keep their numbers, so that rights and
-    /// statistics are the same for all ports.
+    /// Hides the commands for which `is_callable` is false. They keep their numbers, so that
+    /// permissions and statistics are the same on all ports.
     pub fn only(mut self, is_callable: fn(&Command) -> bool) -> Self {
-        let others = self.commands.iter_mut().filter(|it| !is_callable(it.command));
-        others.for_each(|registered| registered.reachable_as = None);
+        for registered in &mut self.commands {
+            if !is_callable(registered.command) {
+                registered.reachable_as = None;
+            }
+        }
         self.index();
         self
     }
 
-    /// Keeps the table in memory until the program ends, because requests refer to it.
+    /// Leaks the table, because requests hold `'static` references to its entries.
     pub fn leak(self) -> &'static Table {
         Box::leak(Box::new(self))
     }
@@ -190,10 +207,12 @@ impl Table {
         &self.descriptions[usize::from(registered.id.0)]
     }
 
-    /// Fills the hash table. Subcommands are used less often, so they are added last.
+    /// Rebuilds the hash table. Subcommands are used less often, so they are inserted last and bear
+    /// the collisions.
     fn index(&mut self) {
         self.slots.fill(Slot::default());
         self.reachable = self.iter().count();
+
         let (tops, subcommands): (Vec<_>, Vec<_>) =
             (0..self.commands.len()).partition(|&at| self.commands[at].container.is_none());
         for at in tops.into_iter().chain(subcommands) {
@@ -210,6 +229,7 @@ impl Table {
         }
     }
 
+    /// Finds a name, in any case, among the subcommands of `container` or the [`TOP`] commands.
     #[inline]
     fn find(&self, name: &[u8], container: u16) -> Option<&Registered> {
         let packed = Packed::new(name, container);
@@ -260,7 +280,7 @@ impl Table {
     /// Like `by_full_name`, but uses the declared names, even for renamed commands. ACL rules need
     /// this.
     pub fn by_declared_name(&self, name: &[u8]) -> Option<&Registered> {
-        self.commands.iter().find(|r| name.eq_ignore_ascii_case(r.full_name.as_bytes()))
+        self.commands.iter().find(|entry| name.eq_ignore_ascii_case(entry.full_name.as_bytes()))
     }
 
     #[inline]
@@ -275,12 +295,12 @@ impl Table {
 
     /// Returns the declared full names by number.
     pub fn full_names(&self) -> Vec<&'static str> {
-        self.commands.iter().map(|r| r.full_name).collect()
+        self.commands.iter().map(|entry| entry.full_name).collect()
     }
 
     /// Iterates over the commands that clients can call, without subcommands.
     pub fn iter(&self) -> impl Iterator<Item = &Registered> + Clone {
-        self.commands.iter().filter(|r| r.container.is_none() && r.is_reachable())
+        self.commands.iter().filter(|entry| entry.container.is_none() && entry.is_reachable())
     }
 
     /// Number of commands in `iter`.
@@ -290,7 +310,7 @@ impl Table {
 
     /// Returns the subcommands of a container that clients can call. Empty for other commands.
     pub fn subcommands(&self, of: &Registered) -> Vec<&Registered> {
-        self.commands[of.subcommands.clone()].iter().filter(|it| it.is_reachable()).collect()
+        self.commands[of.subcommands.clone()].iter().filter(|entry| entry.is_reachable()).collect()
     }
 
     /// Implements `rename-command`: the command `from` can only be called as `to`. If `to` is
@@ -301,7 +321,9 @@ impl Table {
         if self.by_name(to).is_some_and(|taken| usize::from(taken.id.0) != at) {
             return Err("Target command name already exists");
         }
-        let name = (!to.is_empty()).then(|| to.to_ascii_lowercase().into_boxed_slice());
+
+        let name =
+            if to.is_empty() { None } else { Some(to.to_ascii_lowercase().into_boxed_slice()) };
         self.commands[at].reachable_as = name;
         self.index();
         Ok(())
@@ -314,6 +336,7 @@ impl Table {
         if let (Some(_), Some(word)) = (self.by_name(args.at(0)), args.get(1)) {
             return Error::unknown_subcommand(&name, until_nul(word));
         }
+
         let mut shown = String::new();
         for arg in args.iter_from(1) {
             let room = NAME_SHOWN.saturating_sub(shown.len());
@@ -322,6 +345,7 @@ impl Table {
             }
             shown.push_str(&format!("'{}' ", error_text(&arg[..arg.len().min(room)])));
         }
+
         let name = error_text(&args.at(0)[..args.at(0).len().min(NAME_SHOWN)]);
         Error::err(format_args!("unknown command '{name}', with args beginning with: {shown}"))
     }
@@ -332,12 +356,14 @@ impl Table {
 const NAME_SHOWN: usize = 128;
 
 impl Registered {
+    /// Compares the whole name, for names that are too long for `Packed`.
     #[cold]
     fn is_called(&self, name: &[u8]) -> bool {
         self.reachable_as.as_ref().is_some_and(|known| known.eq_ignore_ascii_case(name))
     }
 }
 
+/// Creates the entry for the command with the number `at`.
 fn register(
     command: &'static Command,
     at: usize,
@@ -349,7 +375,7 @@ fn register(
         id: CommandId(at as u16),
         full_name: command.full_name,
         container: container.map(|at| CommandId(at as u16)),
-        sole_key: rights::sole_key(command),
+        sole_key: permissions::sole_key(command),
         reachable_as: Some(command.name().as_bytes().into()),
         subcommands,
     }

@@ -1,14 +1,16 @@
-//! Decides which writes must wait for a snapshot. Small values are copied for the snapshot before
-//! they change. So a write to an uncopied small value waits while memory for copies is short.
-//! `gates` calls this module only then. A delayed command is checked again later.
+//! Backpressure on writes during a snapshot.
+//!
+//! Snapshots do not fork. Instead, a small value is copied before it is first modified. When the
+//! memory for such copies runs short, `gates` calls this module to postpone the writes that would
+//! need another copy. A postponed command is checked again later.
 
 use base::resp::Args;
 
 use super::command::{Command, Flags};
 use super::gates::flags_of;
-use super::keyspec::{KeyFlags, Search, keys_of};
+use super::keyspec::{KeyFlags, KeySearch, keys_of};
+use super::permissions::parse_db;
 use super::registry::{Registered, Table};
-use super::rights::parse_db;
 use crate::clients::Client;
 use crate::core::Core;
 
@@ -24,6 +26,7 @@ pub(super) fn must_wait(
     if !flags_of(core, client, entry, args).contains(Flags::WRITE) {
         return false;
     }
+
     let waits = match &client.transaction {
         Some(open) if entry.command.flags.contains(Flags::RUNS_QUEUE) => {
             let mut db = client.db;
@@ -46,15 +49,18 @@ pub(super) fn selected_db(core: &Core, command: &Command, args: Args<'_>) -> Opt
     if command.flags.contains(Flags::SELECTS_DB) { existing_db(core, args.get(1)?) } else { None }
 }
 
+/// Parses a database index. Returns `None` unless this node has that database.
 pub(super) fn existing_db(core: &Core, index: &[u8]) -> Option<usize> {
     parse_db(index, core.keyspace.databases())
 }
 
+/// Returns true if the command may modify a key that the snapshot would have to copy first.
 fn waits_for_key(core: &mut Core, db: usize, command: &Command, args: Args<'_>) -> bool {
     let mut keys = Vec::new();
-    if keys_of(command, args, Search::Keys, &mut keys).is_err() {
+    if keys_of(command, args, KeySearch::Keys, &mut keys).is_err() {
         return false;
     }
+
     let edits_all = command.flags.contains(Flags::EDITS_READ_KEYS);
     let mut written = keys.iter().filter(|key| edits_all || !key.flags.contains(KeyFlags::RO));
     written.any(|key| {

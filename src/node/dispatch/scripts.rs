@@ -1,7 +1,13 @@
-//! Runs scripts and functions for EVAL and FCALL. The commands of a script run as commands of the
-//! client that has sent the script. Meanwhile, the client's own replies and database are stored
-//! separately. A script that runs for a long time is busy. A busy script pauses regularly so that
-//! the node can serve other clients.
+//! Runs scripts and functions for EVAL and FCALL.
+//!
+//! A script's commands are executed on behalf of the client that sent it, whose own reply buffer
+//! and selected database are set aside in the meantime. A script that exceeds
+//! `busy-reply-threshold` is *busy*, and yields regularly so that the node can serve other clients.
+//!
+//! [`run`] sets a script up and writes its reply. In between, the Lua engine calls the
+//! `ScriptHost` for each `redis.call`, and at regular intervals ([`Host::tick`]). Each command of
+//! a script must pass the *gates*, the checks that precede any command ([`super::gates`]). The
+//! whole script is one execution unit: its commands see the same time, and are propagated together.
 
 use std::sync::Arc;
 
@@ -10,8 +16,8 @@ use base::limits::SCRIPT_UNCHECKED_BYTES;
 use base::resp::{Args, Error, Output, Overflow, Protocol, Reply, ReplyLimits};
 use base::slots::Slot;
 use scripting::{
-    Busy, Failure, Finished, Host, Kill, NO_MEMORY, Refusal, RunningScript, ScriptFlags, Tick,
-    digest, header,
+    BusyScript, Finished, Host, KillReason, NO_MEMORY, Refusal, RunningScript, ScriptFailure,
+    ScriptFlags, Tick, digest, header,
 };
 use storage::log::Targets;
 
@@ -20,8 +26,8 @@ use super::context::{CallEnv, Context, EventLoop};
 use super::execute::{self, Request};
 use super::gates::{PRIMARY_DOWN, admit, busy, refuses_stale_data};
 use super::overlay::Overlay;
+use super::permissions;
 use super::registry::Registered;
-use super::rights;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::{Client, ClientId};
 use crate::core::unit::ScriptLimits;
@@ -30,7 +36,7 @@ use crate::replication::FailedCommand;
 
 /// A script that is about to run.
 #[derive(Debug)]
-pub struct Job<'a> {
+pub struct ScriptJob<'a> {
     /// The SHA-1 of a script, or the name of a function.
     pub name: &'a [u8],
     pub flags: ScriptFlags,
@@ -44,21 +50,22 @@ pub struct Job<'a> {
 
 /// Returns the flags of a command that runs a script. If the script declares flags, they replace
 /// some flags of the command (Redis: scriptFlagsToCmdFlags).
-pub(super) fn flags_of(core: &Core, own: Flags, args: Args<'_>) -> Flags {
-    let Some(script) = args.get(1) else { return own };
-    let declared = if own.contains(Flags::RUNS_FUNCTION) {
+pub(super) fn flags_of(core: &Core, command_flags: Flags, args: Args<'_>) -> Flags {
+    let Some(script) = args.get(1) else { return command_flags };
+    let declared = if command_flags.contains(Flags::RUNS_FUNCTION) {
         core.scripts.function_flags(script)
-    } else if own.contains(Flags::RUNS_NAMED) {
+    } else if command_flags.contains(Flags::RUNS_NAMED) {
         let name = digest::parse(script);
         name.and_then(|name| Some(core.scripts.script(&name)?.flags))
     } else {
         header::of_script(script).ok().map(|(flags, _)| flags)
     };
     let Some(declared) = declared.filter(|flags| !flags.contains(ScriptFlags::NO_HEADER)) else {
-        return own;
+        return command_flags;
     };
+
     let replaced = Flags::STALE | Flags::DENYOOM | Flags::WRITE | Flags::MAY_REPLICATE;
-    let mut flags = own - replaced;
+    let mut flags = command_flags - replaced;
     let writes = !declared.contains(ScriptFlags::NO_WRITES);
     flags.set(Flags::WRITE, writes);
     flags.set(Flags::DENYOOM, writes && !declared.contains(ScriptFlags::ALLOW_OOM));
@@ -66,30 +73,33 @@ pub(super) fn flags_of(core: &Core, own: Flags, args: Args<'_>) -> Flags {
     flags
 }
 
-/// Runs a script and writes its reply. `start` is the function that runs the script. Its parameters
-/// are the host, which runs the commands of the script, and the buffer for the result.
+/// Runs a script and writes its reply. `start` invokes the script. It receives the host, which
+/// executes the script's commands, and the buffer for the result.
 pub fn run(
     ctx: &mut Context<'_>,
-    job: Job<'_>,
+    job: ScriptJob<'_>,
     start: impl FnOnce(&mut dyn Host, &mut Reply) -> Finished,
 ) -> Result<(), Error> {
     run_with_host(ctx, job, |host, reply| start(host, reply))
 }
 
-/// Does the same as [`run`], for a caller that adds to the host.
+/// Like [`run`], but exposes the concrete host so that the debugger can wrap it.
 #[inline]
 pub(super) fn run_with_host(
     ctx: &mut Context<'_>,
-    job: Job<'_>,
+    job: ScriptJob<'_>,
     start: impl FnOnce(&mut ScriptHost<'_>, &mut Reply) -> Finished,
 ) -> Result<(), Error> {
     let limits = limits(&job, ctx.core.keyspace.slot_of_db(ctx.client.db).is_none())?;
-    // The gates have checked only scripts that declare flags.
-    let allows_stale = job.flags.contains(ScriptFlags::ALLOW_STALE) || ctx.client.is_obeyed();
+    // The gates check for stale data only if the script declares flags.
+    let allows_stale = job.flags.contains(ScriptFlags::ALLOW_STALE) || ctx.client.must_obey();
     if !allows_stale && refuses_stale_data(ctx.core) {
         return Err(Error::Custom(PRIMARY_DOWN.into()));
     }
-    let (command, args, is_alone) = (ctx.command_id, ctx.args, ctx.is_alone());
+
+    let command = ctx.command_id;
+    let args = ctx.args;
+    let is_alone = ctx.is_alone();
     let (core, client, env) = ctx.split();
     core.scripts.running = Some(RunningScript::begin(job.is_eval, is_alone));
     let actor = std::mem::replace(&mut env.unit.actor, Actor::Script(limits));
@@ -97,52 +107,66 @@ pub(super) fn run_with_host(
     let saved = CallerState::save(core, client);
     let write_limit = WriteLimit::new();
     let mut host = ScriptHost { core, client, env, saved, write_limit, name: job.name, args };
+
     let finished = start(&mut host, &mut result);
     let ScriptHost { core, client, env, saved, .. } = host;
     saved.restore(core, client);
     env.unit.actor = actor;
     env.unit.targets = Targets::all();
-    if let Some(RunningScript { killed: Some(Kill::Replaced), wrote, .. }) = core.scripts.running {
+
+    // Another node became the primary while the script was busy, so its changes must not be logged.
+    if let Some(RunningScript { killed: Some(KillReason::Replaced), wrote, .. }) =
+        core.scripts.running
+    {
         core.abort_unit(wrote);
-        // The replies to the earlier commands of a transaction would show changes that are gone.
-        client.flags |= if is_alone { ClientFlags::empty() } else { ClientFlags::CLOSE_ASAP };
+        // In a transaction, the replies to earlier commands would show changes that were undone.
+        if !is_alone {
+            client.flags |= ClientFlags::CLOSE_ASAP;
+        }
     }
     core.scripts.running = None;
+
     match (finished, result.overflow.take()) {
-        // The client is closed, as after any other command with such a reply.
+        // Disconnect the client, as for any other command whose reply exceeds the limit.
         (_, Some(Overflow::OutputLimit)) => client.reply.cut_off(Overflow::OutputLimit),
         (Ok(_), Some(Overflow::Memory)) => {
-            fail(core, client, command, job.name, &Failure::no_memory())
+            fail(core, client, command, job.name, &ScriptFailure::no_memory())
         }
         (Ok(errors), None) => {
             client.reply.take_from(&mut result.output);
-            errors.iter().for_each(|error| note_error(core, command, &error.line, error.counted));
+            for error in &errors {
+                note_error(core, command, &error.line, error.counted);
+            }
         }
         (Err(failure), _) => fail(core, client, command, job.name, &failure),
     }
+
     result.output.reset();
     core.scripts.result = result;
     Ok(())
 }
 
 /// Returns the buffer for the result of a script, with the settings of the client's reply.
-fn take_result_buffer(core: &mut Core, own: &Reply) -> Reply {
+fn take_result_buffer(core: &mut Core, client_reply: &Reply) -> Reply {
     let mut result = std::mem::take(&mut core.scripts.result);
-    (result.protocol, result.muted) = (own.protocol, own.muted);
-    result.is_subscriber = own.is_subscriber;
-    if result.limits.as_ref().map(Arc::as_ptr) != own.limits.as_ref().map(Arc::as_ptr) {
-        result.limits.clone_from(&own.limits);
+    result.protocol = client_reply.protocol;
+    result.muted = client_reply.muted;
+    result.is_subscriber = client_reply.is_subscriber;
+    if result.limits.as_ref().map(Arc::as_ptr) != client_reply.limits.as_ref().map(Arc::as_ptr) {
+        result.limits.clone_from(&client_reply.limits);
     }
+
     result
 }
 
-/// The memory limit for the scripts and libraries of a client. The primary and the append-only file
-/// have no limit, because their scripts and libraries were accepted before.
+/// Returns the memory limit for a client's scripts and libraries. The primary and the AOF have no
+/// limit, because their scripts and libraries have already been accepted.
 pub fn memory_limits<'c>(ctx: &'c Context<'_>) -> Option<&'c Arc<ReplyLimits>> {
-    (!ctx.client.is_obeyed()).then_some(&ctx.core.scripts.limits)
+    if ctx.client.must_obey() { None } else { Some(&ctx.core.scripts.limits) }
 }
 
-/// Caches a script as EVAL does, without running it. An error is left to the node that runs it.
+/// Caches a script as EVAL does, without running it. Errors are ignored, because the node that runs
+/// the script will report them.
 pub(super) fn define(core: &mut Core, text: &[u8]) {
     if core.scripts.running.is_none()
         && let Ok(mut engine) = core.scripts.take_engine()
@@ -154,11 +178,17 @@ pub(super) fn define(core: &mut Core, text: &[u8]) {
 }
 
 /// Writes the reply for a script that failed.
-fn fail(core: &mut Core, client: &mut Client, command: CommandId, name: &[u8], failure: &Failure) {
+fn fail(
+    core: &mut Core,
+    client: &mut Client,
+    command: CommandId,
+    name: &[u8],
+    failure: &ScriptFailure,
+) {
     let line = failure.describe(name);
     client.reply.error_line(&line);
     note_error(core, command, &line, failure.counted);
-    if client.is_obeyed() {
+    if client.must_obey() {
         // Old servers propagate whole scripts, even if a script has failed halfway.
         let words = "A script fails".into();
         core.replication.note_failed_command(FailedCommand { words, is_understood: true });
@@ -177,7 +207,7 @@ fn note_error(core: &mut Core, command: CommandId, line: &[u8], counted: bool) {
 
 /// Returns the limits of a script, or an error if the script must not start (Redis:
 /// scriptPrepareForRun). The gates have already checked the flags that the script declares.
-fn limits(job: &Job<'_>, is_sharded: bool) -> Result<ScriptLimits, Error> {
+fn limits(job: &ScriptJob<'_>, is_sharded: bool) -> Result<ScriptLimits, Error> {
     let flags = job.flags;
     let has_header = !flags.contains(ScriptFlags::NO_HEADER);
     if has_header && flags.contains(ScriptFlags::NO_CLUSTER) && is_sharded {
@@ -189,18 +219,19 @@ fn limits(job: &Job<'_>, is_sharded: bool) -> Result<ScriptLimits, Error> {
     }
     let cross_slot = ScriptFlags::NO_HEADER | ScriptFlags::ALLOW_CROSS_SLOT;
     Ok(ScriptLimits {
-        read_only: job.read_only || has_header && !writes,
+        read_only: job.read_only || (has_header && !writes),
         allow_oom: has_header && flags.contains(ScriptFlags::ALLOW_OOM),
         cross_slot: flags.intersects(cross_slot),
         slot: job.slot,
     })
 }
 
-/// Stops the writes of a script before they exhaust the budget. `maxmemory` does not stop a
-/// script after its first write, because half a script is worse than some extra memory. For the
-/// same reason, a script may always add a little memory, and may free memory.
+/// Stops a script's writes before they exhaust the process's memory. `maxmemory` does not stop a
+/// script after its first write, because a half-executed script is worse than some extra memory.
+/// For the same reason, a script may always allocate a little, and may always free memory.
 struct WriteLimit {
-    /// `used_memory` is read when `alloc::thread_demand` passes this value.
+    /// `used_memory` is read only when `alloc::thread_demand`, a per-thread count of allocated
+    /// bytes, passes this value.
     check_at: i64,
     /// `used_memory` at the first check.
     first_used: Option<usize>,
@@ -212,11 +243,14 @@ impl WriteLimit {
         WriteLimit { check_at, first_used: None }
     }
 
+    /// Returns true if the script must not write any more: it has made `used_memory` grow
+    /// noticeably, and `limits` leaves no spare memory.
     #[inline]
     fn is_reached(&mut self, limits: &ReplyLimits) -> bool {
         if alloc::thread_demand() < self.check_at {
             return false;
         }
+
         let used = alloc::used_memory();
         let has_grown = used > *self.first_used.get_or_insert(used) + SCRIPT_UNCHECKED_BYTES;
         let is_reached = has_grown && limits.spare_memory(0, 0).is_none();
@@ -227,11 +261,13 @@ impl WriteLimit {
     }
 }
 
-/// The time after which a script is busy. `None` means never.
+/// The time after which a script is busy: `busy-reply-threshold`, or the shard's own limit if that
+/// is lower. `None` means never.
 fn busy_threshold_ms(core: &Core) -> Option<u64> {
-    let own = Some(core.config.busy_reply_threshold).filter(|&ms| ms > 0);
-    let of_shard = core.cluster.as_ref().and_then(|it| it.role().busy_ms_max(it.settings()));
-    own.into_iter().chain(of_shard).min()
+    let configured = Some(core.config.busy_reply_threshold).filter(|&ms| ms > 0);
+    let of_shard =
+        core.cluster.as_ref().and_then(|cluster| cluster.role().busy_ms_max(cluster.settings()));
+    configured.into_iter().chain(of_shard).min()
 }
 
 pub(super) fn has_written(core: &Core) -> bool {
@@ -255,7 +291,7 @@ pub fn kill(core: &mut Core, is_eval: bool) -> Result<(), Error> {
     if running.is_eval != is_eval {
         return Err(busy(running));
     }
-    running.killed = Some(Kill::Command);
+    running.killed = Some(KillReason::Command);
     Ok(())
 }
 
@@ -300,6 +336,7 @@ pub(super) struct ScriptHost<'a> {
     pub core: &'a mut Core,
     pub client: &'a mut Client,
     pub env: CallEnv<'a>,
+    /// The client's own state, which is set aside while the script runs.
     saved: CallerState,
     write_limit: WriteLimit,
     /// The SHA-1 of the script, or the name of the function.
@@ -315,7 +352,7 @@ impl Host for ScriptHost<'_> {
 
     fn may_run(&self, args: Args<'_>) -> Option<bool> {
         let entry = self.env.table.lookup(args)?;
-        Some(rights::may_run(self.core, self.client, entry, args))
+        Some(permissions::may_run(self.core, self.client, entry, args))
     }
 
     fn set_resp3(&mut self, resp3: bool) {
@@ -327,7 +364,8 @@ impl Host for ScriptHost<'_> {
     }
 
     fn set_targets(&mut self, targets: Targets) {
-        // Under the promise of `min-replicas-to-ack`, no change may avoid the log.
+        // `redis.set_repl` is ignored under `min-replicas-to-ack`, whose durability guarantee
+        // requires every change to be logged.
         if !self.core.quorum().is_required() {
             self.env.unit.targets = targets;
         }
@@ -335,11 +373,13 @@ impl Host for ScriptHost<'_> {
 
     fn tick(&mut self) -> Tick {
         self.core.memory.poll_in_script(&self.core.config, &mut self.core.stats.system.allocator);
+
         let threshold_ms = busy_threshold_ms(self.core);
         let (Some(running), Some(_)) = (&mut self.core.scripts.running, &self.env.event_loop)
         else {
             return Tick::Continue;
         };
+
         if running.busy.is_none() {
             let elapsed_ms = running.elapsed_ms();
             if threshold_ms.is_none_or(|threshold_ms| elapsed_ms < threshold_ms) {
@@ -351,16 +391,16 @@ impl Host for ScriptHost<'_> {
                  can try killing the script using the {command} command. Script name is: {}.",
                 String::from_utf8_lossy(self.name)
             );
-            let (name, args) = (self.name.to_vec(), self.args.to_owned());
-            running.busy = Some(Busy { name, args });
+            running.busy =
+                Some(BusyScript { name: self.name.to_vec(), args: self.args.to_owned() });
         }
         self.tick_busy()
     }
 }
 
 impl ScriptHost<'_> {
-    /// Runs a command of the script, on the node's keys or on an overlay. The gates are always
-    /// those of the node.
+    /// Runs one of the script's commands, against either the node's keys or the debugger's private
+    /// copies ([`Overlay`]). In both cases it must pass the node's gates.
     #[inline(always)] // most scripts have no overlay
     pub fn call_on(
         &mut self,
@@ -374,6 +414,7 @@ impl ScriptHost<'_> {
         let Some(entry) = request.entry else {
             return Err(self.refuse(None, "Unknown Redis command called from script".into()));
         };
+
         let env = &mut CallEnv { event_loop: None, ..env.reborrow() };
         if let Err(error) = admit(core, client, env, entry, &request) {
             return Err(self.refuse(Some(entry), refusal_message(&error)));
@@ -381,10 +422,11 @@ impl ScriptHost<'_> {
         // Even a command that adds no data needs memory in the log.
         if entry.command.flags.intersects(Flags::WRITE | Flags::MAY_REPLICATE)
             && self.write_limit.is_reached(&core.scripts.limits)
-            && !client.is_obeyed()
+            && !client.must_obey()
         {
             return Err(self.refuse(Some(entry), refusal_message(&Error::OutOfMemory)));
         }
+
         if let Some(overlay) = overlay {
             if let Err(refusal) = overlay.prepare(&core.keyspace, entry, args) {
                 return Err(self.refuse(Some(entry), refusal.into()));
@@ -394,6 +436,7 @@ impl ScriptHost<'_> {
             core.laps.pause();
             execute::call_nested(core, client, env, entry, &request);
         }
+
         std::mem::swap(&mut client.reply.output, reply);
         if client.reply.overflow.take().is_some() {
             client.reply.muted = false;
@@ -402,32 +445,35 @@ impl ScriptHost<'_> {
         Ok(())
     }
 
+    /// Serves other clients during a busy script, and ends the script if it has been killed.
     fn tick_busy(&mut self) -> Tick {
         let killed = |core: &Core| core.scripts.running.as_ref().and_then(|script| script.killed);
-        // After a kill, the script gets an error at each instruction until it ends. Other clients
-        // need not be served at each instruction.
+        // Once killed, the script gets an error at every instruction until it ends. There is no
+        // need to serve other clients each time.
         if killed(self.core).is_none() {
             self.serve_others(|event_loop, core| event_loop.turn_inside_script(core));
         }
         let Some(kill) = killed(self.core) else { return Tick::Continue };
-        if kill == Kill::Exit {
+        if kill == KillReason::Exit {
             // No further request of the client may run.
             self.client.flags |= ClientFlags::CLOSE_ASAP;
         }
+
         let (line, error) = match kill {
-            Kill::Command => (
+            KillReason::Command => (
                 "Lua script killed by user with SCRIPT KILL.",
                 "Script killed by user with SCRIPT KILL...",
             ),
-            Kill::Replaced => (
+            KillReason::Replaced => (
                 "Lua script aborted because another node has become the primary.",
                 "Script aborted because another node is the primary now. Its writes are undone",
             ),
-            Kill::Shutdown | Kill::Exit => (
+            KillReason::Shutdown | KillReason::Exit => (
                 "Lua script ended because the server shuts down.",
                 "Script ended because the server shuts down",
             ),
         };
+
         if let Some(running) = &mut self.core.scripts.running
             && !std::mem::replace(&mut running.ended, true)
         {
@@ -436,14 +482,16 @@ impl ScriptHost<'_> {
         Tick::Kill(error)
     }
 
-    /// Serves other clients for one turn of the event loop. During this turn, the client of the
-    /// script is back in the client list, and the tasks that the script has queued do not run.
-    /// Afterwards, the keyspace uses the time of the unit again. The clock of the node keeps
-    /// running, so that a script that polls TIME can end.
+    /// Serves other clients for one event-loop iteration. During it, the script's client is back in
+    /// the client list, and the tasks that the script has queued are held back. Afterwards, the
+    /// keyspace returns to the unit's frozen time. The node's clock keeps running, so that a script
+    /// that polls TIME can terminate.
     pub fn serve_others(&mut self, turn: impl FnOnce(&mut dyn EventLoop, &mut Core)) {
         let ScriptHost { core, client, env, saved, .. } = self;
         let Some(event_loop) = &mut env.event_loop else { return };
-        let (running, errors) = (core.running.addresses(), core.stats.errors_total);
+
+        let running = core.running.addresses();
+        let errors = core.stats.errors_total;
         let tasks = std::mem::take(&mut core.tasks);
         let changes = core.log.suspend();
         let token = client.token;
@@ -454,7 +502,9 @@ impl ScriptHost<'_> {
             let placeholder = Client::new(ClientId(0), token, 0);
             core.clients.put_back(Box::new(std::mem::replace(client, placeholder)));
         }
+
         turn(&mut **event_loop, core);
+
         if let Some(back) = core.clients.take(token) {
             **client = *back;
         }

@@ -104,7 +104,7 @@ impl ArgumentType {
 pub struct Argument {
     /// As COMMAND DOCS shows it.
     pub name: Cow<'static, str>,
-    /// What a client writes at this place.
+    /// The type of the argument.
     pub kind: ArgumentType,
     /// The text in usage lines. Empty for blocks and choices.
     pub display: Cow<'static, str>,
@@ -112,7 +112,7 @@ pub struct Argument {
     pub token: Option<&'static str>,
     /// The index of the key spec that finds the argument.
     pub key_spec: Option<usize>,
-    /// The version that has added the argument, if the command is older.
+    /// The version that added the argument, if it is newer than the command.
     pub since: Option<&'static str>,
     /// The version from which clients should avoid the argument.
     pub deprecated_since: Option<&'static str>,
@@ -138,6 +138,7 @@ impl Argument {
     }
 }
 
+/// An error in a command's syntax declaration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadSyntax {
     pub reason: &'static str,
@@ -150,14 +151,18 @@ pub fn arguments_of(command: &Command) -> Result<Vec<Argument>, BadSyntax> {
     parse(command.syntax, command.keys.len())
 }
 
+/// Parses `syntax` for a command that has `key_specs` key specs.
 pub fn parse(syntax: &'static str, key_specs: usize) -> Result<Vec<Argument>, BadSyntax> {
     let mut parser = Parser { rest: syntax, key_specs, keys_seen: 0 };
     let arguments = parser.sequence()?;
     if parser.rest.is_empty() { Ok(arguments) } else { parser.fail("unexpected text") }
 }
 
+/// A recursive-descent parser for the notation.
 struct Parser {
+    /// The text that has not been parsed yet.
     rest: &'static str,
+    /// The number of key specs that the command has.
     key_specs: usize,
     /// Number of keys so far. It selects the key spec of the next key.
     keys_seen: usize,
@@ -182,6 +187,7 @@ impl Parser {
         self.rest = self.rest.trim_ascii_start();
     }
 
+    /// Consumes `text` and returns true if the input starts with it.
     fn eat(&mut self, text: &str) -> bool {
         let rest = self.rest.strip_prefix(text);
         self.rest = rest.unwrap_or(self.rest);
@@ -212,6 +218,7 @@ impl Parser {
         }
     }
 
+    /// Consumes the word, token or opening bracket with which an argument begins.
     fn start(&mut self) -> Result<Start, BadSyntax> {
         let Some(first) = self.rest.bytes().next() else {
             return self.fail("an argument is missing");
@@ -273,6 +280,7 @@ impl Parser {
         }
     }
 
+    /// Parses the annotations of a value, and assigns a key spec to it if it is a key.
     fn value(
         &mut self,
         word: &'static str,
@@ -312,6 +320,8 @@ impl Parser {
             }
             None => return self.fail("empty brackets"),
         };
+
+        // The token repeats only if the `...` follows the closing bracket, as in `[TOKEN a]...`.
         let repeated = argument.multiple;
         argument.optional = true;
         self.annotations(&mut argument)?;
@@ -319,6 +329,7 @@ impl Parser {
         self.name_group(argument)
     }
 
+    /// Gives a block or choice its default name if it has none. Other arguments are unchanged.
     fn name_group(&self, mut group: Argument) -> Result<Argument, BadSyntax> {
         if group.kind.is_group() && group.name.is_empty() {
             group.name = match group.token {
@@ -345,6 +356,7 @@ impl Parser {
         if self.eat(close) { Ok((kind, arguments)) } else { self.fail("unclosed bracket") }
     }
 
+    /// Parses the `...`, `:`, `#`, `@` and `!` suffixes that follow an argument.
     fn annotations(&mut self, argument: &mut Argument) -> Result<(), BadSyntax> {
         loop {
             if self.eat("...") {
@@ -381,6 +393,7 @@ impl Parser {
     }
 }
 
+/// Creates an argument without any annotations.
 fn plain(name: Cow<'static, str>, kind: ArgumentType, token: Option<&'static str>) -> Argument {
     Argument {
         name,

@@ -12,7 +12,7 @@ use crate::clients::client::{ClientFlags, Transaction};
 use crate::core::unit::Redacted;
 use crate::core::{Actor, Core};
 
-/// A transaction of at most this many bytes leaves its memory to the next transaction.
+/// The allocation of a finished transaction is reused if it is at most this large.
 const SPARE_BYTES_MAX: usize = 16 * 1024;
 
 pub const WATCH_IN_MULTI: &str = "WATCH inside MULTI is not allowed";
@@ -22,6 +22,7 @@ pub fn begin(core: &mut Core, client: &mut Client) {
     client.transaction = Some(core.clients.new_transaction());
 }
 
+/// Adds a command to the open transaction, and replies QUEUED.
 pub(super) fn queue(core: &Core, client: &mut Client, entry: &Registered, args: Args<'_>) {
     let flags = flags_of(core, client, entry, args);
     let db = selected_db(core, entry.command, args);
@@ -40,8 +41,8 @@ pub fn discard(core: &mut Core, client: &mut Client) {
     take(core, client);
 }
 
-/// Ends a transaction because a gate refused EXEC itself. The reply contains the reason. A cluster
-/// redirection is sent unchanged, so that the client can follow it.
+/// Ends a transaction because EXEC itself was refused ([`super::gates`]). The reply contains the
+/// reason. A cluster redirection is sent unchanged, so that the client can follow it.
 pub fn abort(core: &mut Core, client: &mut Client, cause: &Error) {
     discard(core, client);
     if cause.is_routing() {
@@ -71,6 +72,7 @@ pub fn run(ctx: &mut Context<'_>, open: Box<Transaction>) {
             Ok(()) => call_nested(core, client, &mut env, entry, &request),
             Err(error) => refuse(core, client, Some(entry), &error),
         }
+        // Another node became the primary during a busy script, which aborts the transaction.
         if core.is_replaced_while_busy() {
             break;
         }
@@ -82,6 +84,7 @@ pub fn run(ctx: &mut Context<'_>, open: Box<Transaction>) {
     keep_as_spare(core, open);
 }
 
+/// Keeps the allocation of a finished transaction for the next MULTI, unless it is large.
 fn keep_as_spare(core: &mut Core, ended: Box<Transaction>) {
     if ended.queue.heap_bytes() <= SPARE_BYTES_MAX {
         core.clients.recycle_transaction(ended);

@@ -1,7 +1,10 @@
-//! The keys whose last change is not committed yet. A key is known by its hash.
+//! Tracks, by hash, the keys whose last change is not committed yet.
 //!
-//! A change only appends to a list. The next read adds the new changes to an index. So a node whose
-//! clients only write builds no index.
+//! A write only appends to a list, and the next read indexes the new entries. This way, a node
+//! whose clients only write never pays for the index.
+//!
+//! Changes are committed per *turn* (event-loop iteration), so a read of a key only needs to know
+//! the turn of its last change. A hash collision is harmless: it can only make a read wait longer.
 
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
@@ -9,17 +12,17 @@ use std::collections::hash_map::Entry;
 use base::alloc::fitted_capacity;
 use nohash_hasher::IntMap;
 
-/// Capacity for this many keys is kept for later turns.
+/// The capacity, in keys, below which the list and the index are not shrunk.
 const KEPT_KEYS: usize = 4096;
 
-/// Keys, and the turns of the loop in which they have changed.
+/// Maps keys to the turn in which they last changed.
 #[derive(Debug, Default)]
 pub struct ChangedKeys {
     /// The changes, oldest first.
     list: VecDeque<Change>,
     /// The number of changes at the front of `list` that `index` contains.
     indexed: usize,
-    /// For the hash of a key, the turn of its last change.
+    /// Maps the hash of a key to the turn of its last change.
     index: IntMap<u64, u64>,
 }
 
@@ -36,7 +39,7 @@ impl ChangedKeys {
         self.list.push_back(Change { hash, turn });
     }
 
-    /// Returns the turn of the last change of a key.
+    /// Returns the turn of the key's last change, unless that turn has been forgotten.
     #[inline(never)]
     pub fn turn_of(&mut self, hash: u64) -> Option<u64> {
         for change in self.list.range(self.indexed..) {
@@ -55,14 +58,17 @@ impl ChangedKeys {
     pub fn forget_up_to(&mut self, turn: u64) {
         let count = self.list.partition_point(|change| change.turn <= turn);
         for change in self.list.range(..count.min(self.indexed)) {
+            // Keep the entry if the key has changed again in a later turn.
             if let Entry::Occupied(last) = self.index.entry(change.hash)
                 && *last.get() <= turn
             {
                 last.remove();
             }
         }
+
         self.list.drain(..count);
         self.indexed = self.indexed.saturating_sub(count);
+
         let kept = fitted_capacity(self.list.len(), self.list.capacity()).max(KEPT_KEYS);
         if kept < self.list.capacity() {
             self.list.shrink_to(kept);

@@ -1,43 +1,52 @@
-//! Holds a reply until the changes that it reveals are committed. Replies wait only if the
-//! append-only file is on or `min-replicas-to-ack` is set. The commit point is the offset of the
-//! log up to which the file and enough replicas have all changes (`release::commit_point`). So a
-//! killed process loses only changes that no client has seen. With `appendfsync everysec` or `no`,
-//! a power loss can still lose a committed change.
+//! Holds back each reply until the changes that it reveals are committed.
 //!
-//! All changes of one turn of the event loop are committed together, so a client only stores the
-//! number of a turn. A turn is running, then ended, then submitted to the file and the replicas,
-//! and then committed.
+//! Replies wait only if the AOF is enabled or `min-replicas-to-ack` is set. The *commit point* is
+//! the log offset up to which both the AOF and enough replicas have every change
+//! (`release::commit_point`). Since no reply gets ahead of it, a killed process loses only changes
+//! that no client has seen. With `appendfsync everysec` or `no`, a power loss can still lose a
+//! committed change.
+//!
+//! All changes of one event-loop iteration (a *turn*) are committed together, so a client only has
+//! to remember the number of the turn that it waits for. A turn runs, ends, is submitted to the AOF
+//! and the replicas, and is finally committed.
+//!
+//! # What a reply waits for
 //!
 //! - The reply to a write waits for its own turn.
-//! - The reply to a read waits for the last change of its keys (`changed_keys`). Expiry and
-//!   eviction are such changes, too.
+//! - The reply to a read waits for the last change to its keys (`changed_keys`), which may also be
+//!   an expiry or an eviction.
 //! - KEYS, SCAN and similar commands wait for all changes. INFO and MONITOR never wait.
-//! - On the node of its publisher, a message waits for the publisher's changes
-//!   (`clients::held_messages`). Other nodes deliver it at once.
-//! - In a shard with members, a read on a replica waits for all changes that the replica has. So
-//!   does a read after a start, because the commit point is unknown then.
-//! - No reply waits for changes of clients on a writable replica, which are not in the log.
+//! - On the publisher's node, a Pub/Sub message waits for the publisher's changes
+//!   (`clients::held_messages`). Other nodes deliver it immediately.
+//! - In quorum mode, a read on a replica waits for all changes that the replica has. So does a read
+//!   after startup, when the commit point is still unknown.
+//! - Nothing waits for the writes of clients on a writable replica, because those are not logged.
 //!
-//! With `min-replicas-to-ack`, the log is the only way in which data changes. So a key has expired
-//! only when the log has its deletion: the next primary may have another clock. `due_keys` decides
-//! about reads on a replica that lacks this deletion.
+//! With `min-replicas-to-ack`, data changes only through the log. In particular, a key has expired
+//! only once its deletion is logged, because the next primary's clock may differ. `due_keys`
+//! handles reads on a replica that has not received that deletion yet.
 //!
-//! Invariants ([`Durability::check`]):
-//! - Turns are committed in order, and only after their end.
-//! - The commit of the whole log ends each wait. So the last ended turn is committed or listed, and
-//!   no listed turn ends beyond the log.
+//! # Invariants
+//!
+//! [`Durability::check`] asserts these:
+//!
+//! - Turns are committed in order, and only after they have ended.
+//! - Committing the whole log ends every wait. The last ended turn is therefore either committed or
+//!   in `uncommitted`, and no turn in that list ends beyond the log.
 //! - A key counts as changed only until its turn is committed.
 //!
-//! This file notes what a reply reveals. `release` ends the waits, and `quorum` counts replicas.
-//! `readiness` decides about requests that arrive while a shard cannot commit. `voucher` tells
-//! the next run of a member whether its files have all confirmed writes.
+//! # Files
+//!
+//! This file records what each reply reveals. `release` ends the waits, and `quorum` counts
+//! replicas. `readiness` handles requests that arrive while a shard cannot commit. `marker` lets a
+//! restarted member prove that its files contain every write that it has confirmed.
 
 mod changed_keys;
 mod due_keys;
+mod marker;
 mod quorum;
 mod readiness;
 mod release;
-mod voucher;
 
 use std::collections::VecDeque;
 
@@ -46,26 +55,28 @@ use storage::log::Log;
 
 use self::changed_keys::ChangedKeys;
 pub use self::due_keys::DueKeys;
+pub use self::marker::{CoveredFile, DurabilityMarker, LoadedFrom};
 pub use self::quorum::Quorum;
 pub use self::readiness::Readiness;
 pub use self::readiness::{NOT_SERVING_READS, NOT_SERVING_WRITES};
 pub use self::release::{NOT_IN_FILE, UNCOMMITTED, is_uncommitted};
-pub use self::voucher::{Cover, Loaded, Voucher};
 use crate::clients::Client;
 
+/// Tracks which changes are committed, and which clients are waiting for a commit.
 #[derive(Debug, Default)]
 pub struct Durability {
-    /// Whether replies wait at all. Every logged command reads this.
+    /// Whether replies wait at all. Checked by every logged command.
     is_active: bool,
-    /// The number of the running turn. The first number is 1. If no reply waits for the changes of
-    /// a turn, the next turn has the same number.
+    /// The number of the running turn, starting at 1. It only advances after a turn whose changes
+    /// are awaited.
     turn: u64,
     /// Whether replies wait for the changes of the running turn.
     is_awaited: bool,
-    /// The ended turns that are not committed, each with the offset of the log at its end.
+    /// Turns that have ended but are not committed, each with the log offset at its end.
     uncommitted: VecDeque<(u64, u64)>,
-    /// The last turn whose changes went to the append-only file and the replicas.
+    /// The last turn whose changes were submitted to the AOF and the replicas.
     submitted_turn: u64,
+    /// The last turn whose changes are committed.
     committed_turn: u64,
     /// The number of clients whose changes are not submitted yet.
     writers: u32,
@@ -78,16 +89,17 @@ pub struct Durability {
     receivers: Vec<usize>,
     /// Whether clients in `held` may have committed replies.
     may_release: bool,
+    /// The tokens of clients that have left `held`, and whose replies must be sent now.
     released: VecDeque<usize>,
     /// When this node lost contact with the required replicas.
     cut_off_since_ms: Option<u64>,
-    /// The committed turn while clients wait, and since when it has not changed.
+    /// While clients are waiting: the committed turn, and the time since which it has not advanced.
     stall: Option<(u64, u64)>,
     /// On a replica: where the last change of the running turn ends in the log.
     copied_end: Option<u64>,
     /// Since when the shard has been unable to serve requests.
     unready_since_ms: Option<u64>,
-    /// What the shard could do when a request began to wait for it.
+    /// The shard's readiness when a request began to wait for it.
     postponed: Option<Readiness>,
     pub due_keys: DueKeys,
 }
@@ -97,8 +109,7 @@ impl Durability {
         Durability { turn: 1, ..Durability::default() }
     }
 
-    /// Switches the waiting of replies on or off. At each switch, all earlier changes count as
-    /// committed.
+    /// Enables or disables holding replies. Each switch treats all earlier changes as committed.
     pub fn set_active(&mut self, is_active: bool) {
         if is_active != self.is_active {
             self.is_active = is_active;
@@ -113,20 +124,23 @@ impl Durability {
         self.is_active
     }
 
-    /// Ends a turn. Returns whether replies wait for its changes. `is_submitted` is false if the
-    /// append-only file gets the changes together with those of the next turn.
+    /// Ends a turn, and returns whether replies wait for its changes. `is_submitted` is false if
+    /// the AOF will receive the changes together with those of the next turn.
     #[inline]
     pub fn end_turn(&mut self, log: &Log, is_submitted: bool) -> bool {
         let is_awaited = std::mem::take(&mut self.is_awaited);
+
         if is_awaited {
             let copied_end = self.copied_end.take();
             if copied_end.is_some() && self.held.is_empty() && self.receivers.is_empty() {
-                // A replica learns the commit point rarely while no client waits.
+                // While no client is waiting, a replica rarely learns the commit point. Merge this
+                // turn with the previous one, so that the list does not grow.
                 self.uncommitted.pop_back();
             }
             self.uncommitted.push_back((self.turn, copied_end.unwrap_or(log.end())));
             self.turn += 1;
         }
+
         if is_submitted {
             self.submitted_turn = self.turn - 1;
         }
@@ -143,12 +157,12 @@ impl Durability {
         self.committed_turn
     }
 
-    /// The offset of the log that the next commit needs, if a change waits.
+    /// The log offset that the next commit has to reach, if any turn is uncommitted.
     pub fn next_commit_offset(&self) -> Option<u64> {
         self.uncommitted.front().map(|&(_, end)| end)
     }
 
-    /// Like [`Durability::has_uncommitted_turns`], but the running turn counts, too.
+    /// Like [`Durability::has_uncommitted_turns`], but includes the running turn.
     #[inline]
     pub fn has_uncommitted_changes(&self) -> bool {
         self.is_awaited || self.has_uncommitted_turns()
@@ -165,10 +179,11 @@ impl Durability {
         client.last_revealed_turn() > self.committed_turn
     }
 
-    /// Whether the next request of a client must wait until the client's earlier replies are sent.
-    /// A client with held replies may keep running requests at first. It must stop once the changes
-    /// behind these replies are submitted to the file and the replicas. Until then, the client's
-    /// new changes can be submitted together with its earlier changes.
+    /// Whether a client's next request must wait until its earlier replies have been sent.
+    ///
+    /// A client with held replies may keep running requests as long as its new changes can be
+    /// submitted together with the earlier ones. It has to stop once those have been submitted to
+    /// the AOF and the replicas.
     #[inline]
     pub fn holds_requests(&self, client: &Client) -> bool {
         self.holds(client) && client.waits_for_turn <= self.submitted_turn
@@ -215,33 +230,35 @@ impl Durability {
         }
     }
 
-    /// Notes a change that no client has made. Replies to all later reads wait for this turn.
+    /// Notes a change that the node made on its own. Replies to all later reads wait for this turn.
     pub fn note_own_change(&mut self) {
         if self.is_active {
-            (self.is_awaited, self.keyless_turn, self.copied_end) = (true, self.turn, None);
+            self.is_awaited = true;
+            self.keyless_turn = self.turn;
+            self.copied_end = None;
         }
     }
 
-    /// Notes a change of the log for which no read waits.
+    /// Notes an addition to the log that has to be committed, but that no read waits for.
     pub fn note_unread_change(&mut self) {
         self.is_awaited |= self.is_active;
     }
 
-    /// Notes that the node has removed a key or fields of it by itself. Replies to later reads of
-    /// this key wait for this turn.
+    /// Notes that the node has expired or evicted a key, or expired some of its fields. Replies to
+    /// later reads of this key wait for this turn.
     pub fn note_removal(&mut self, key: &Key<'_>) {
         debug_assert!(self.is_active);
         self.changed.add(key.hash(), self.turn);
         self.is_awaited = true;
     }
 
-    /// Notes that a replica has run changes of its primary, which end at `offset`.
+    /// Notes that this replica has applied changes from its primary up to the log offset `offset`.
     pub fn note_copied_change(&mut self, offset: u64) {
         self.note_own_change();
         self.copied_end = Some(offset);
     }
 
-    /// The offset whose commit would release all clients that wait now.
+    /// The offset whose commit would release all currently waiting clients.
     pub fn awaited_offset(&self) -> Option<u64> {
         let has_waiters = !self.held.is_empty() || !self.receivers.is_empty();
         if has_waiters { self.uncommitted.back().map(|&(_, end)| end) } else { None }
@@ -266,12 +283,19 @@ impl Durability {
     pub fn check(&self, log: &Log) {
         assert!(self.committed_turn.max(self.submitted_turn) < self.turn, "the turn still runs");
         assert!(self.uncommitted.iter().is_sorted_by(|a, b| a.0 < b.0), "turns end in order");
+
         let is_in_log = self.uncommitted.iter().all(|&(_, end)| end <= log.end());
         assert!(is_in_log, "the commit point can reach the end of each turn");
-        let listed = self.uncommitted.back().map_or(0, |&(turn, _)| turn);
-        let last = if self.is_awaited { self.turn } else { listed.max(self.committed_turn) };
-        assert!(last >= self.keyless_turn.max(self.turn - 1), "a commit ends each wait");
-        let is_pending = |turn| self.committed_turn < turn && turn <= last;
+
+        let last_ended = self.uncommitted.back().map_or(0, |&(turn, _)| turn);
+        let last_committable =
+            if self.is_awaited { self.turn } else { last_ended.max(self.committed_turn) };
+        assert!(
+            last_committable >= self.keyless_turn.max(self.turn - 1),
+            "a commit ends each wait"
+        );
+
+        let is_pending = |turn| self.committed_turn < turn && turn <= last_committable;
         assert!(self.changed.outer_turns().all(is_pending), "a changed key awaits a commit");
     }
 }
@@ -291,20 +315,25 @@ mod tests {
         held.set_active(true);
         let keyspace = Keyspace::new(1, false);
         let (key, other) = (keyspace.key(b"a"), keyspace.key(b"b"));
+
         held.note_change(&mut writer, false);
         held.note_access(&mut writer, &key, true);
         held.note_access(&mut reader, &other, false);
         assert!(held.holds(&writer) && !held.holds(&reader));
+
         let (log, turn) = (Log::default(), held.turn);
         assert!(held.end_turn(&log, false));
         assert!(!held.holds_requests(&writer));
         assert!(!held.end_turn(&log, true));
         assert!(held.holds_requests(&writer));
+
         held.note_access(&mut reader, &key, false);
         assert!(held.holds(&reader));
+
         held.commit_turn(turn);
         assert!(!held.holds(&writer) && !held.holds(&reader));
         assert!(!held.has_uncommitted_turns());
+
         held.note_change(&mut writer, true);
         held.set_active(false);
         assert!(!held.holds(&writer));

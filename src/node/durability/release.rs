@@ -1,5 +1,8 @@
-//! Moves the commit point, and decides what happens to the clients that wait for it: they are
-//! released, refused, or closed.
+//! Advances the commit point, and releases, refuses or closes the clients that wait for it.
+//!
+//! A client is *held* while its reply reveals a change that is not committed yet. Changes are
+//! committed per *turn* (event-loop iteration). A held client is *released* when its turn is
+//! committed, or *refused*, with an error instead of its reply, if that may never happen.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +13,8 @@ use crate::aof::Aof;
 use crate::clients::client::ClientFlags;
 use crate::clients::{Client, ClientId, Clients};
 
-/// Each turn releases a limited number of clients, so that new requests do not wait behind all
-/// replies. This constant is the minimum of that limit.
+/// The number of clients released per turn is limited, so that new requests do not queue up behind
+/// all the replies. This is the lower bound of that limit.
 const RELEASED_PER_TURN_MIN: usize = 6;
 
 /// A held client counts as gone if its peer has closed its side and has sent nothing for this long.
@@ -21,39 +24,41 @@ const GONE_AFTER_MS: u64 = 1000;
 pub const UNCOMMITTED: &str =
     "NOREPLICAS Too few replicas have a change that this command made or read";
 
-/// The error for a client whose held reply waits for a first base that cannot be written.
+/// The error for a client whose held reply waits for a first AOF base file that cannot be written.
 pub const NOT_IN_FILE: &str = "MISCONF The AOF lacks a change that this command made or read";
 
-/// Whether an error reply has replaced a held reply. The command has run then.
+/// Whether `error` is one that replaces a held reply, which means that the command did run.
 pub fn is_uncommitted(error: &[u8]) -> bool {
-    [UNCOMMITTED, NOT_IN_FILE].iter().any(|words| error == words.as_bytes())
+    [UNCOMMITTED, NOT_IN_FILE].iter().any(|message| error == message.as_bytes())
 }
 
-/// Returns the commit point: the offset of the log up to which the append-only file and enough
-/// replicas have all changes. `None` while nothing may be committed.
+/// Returns the commit point, which is the log offset up to which the AOF and enough replicas have
+/// every change. Returns `None` while nothing may be committed.
 fn commit_point(aof: &Aof, quorum: &Quorum<'_>) -> Option<u64> {
-    // The reply to the CONFIG SET that removes old parts of the file waits for their removal. So do
-    // the replies of all writing clients.
+    // A CONFIG SET that removes old AOF files gets its reply only once they are gone. The replies
+    // to all writing clients wait along with it.
     if aof.removes_history() {
         return None;
     }
     let in_file = aof.safe_offset(quorum.now_ms).unwrap_or(u64::MAX);
-    match quorum.is_required() {
+    if !quorum.is_required() {
+        Some(in_file)
+    } else if quorum.is_replica {
         // The primary's commit point already covers the files of enough members.
-        true if quorum.is_replica => quorum.offset(),
-        true => Some(in_file.min(quorum.offset()?)),
-        false => Some(in_file),
+        quorum.offset()
+    } else {
+        Some(in_file.min(quorum.offset()?))
     }
 }
 
 impl Durability {
     /// Commits the turns that end before the commit point.
     pub fn commit(&mut self, aof: &Aof, quorum: &Quorum<'_>, clients: &mut Clients) {
-        let Some(turn) = commit_point(aof, quorum).and_then(|at| self.last_turn_within(at)) else {
-            return;
-        };
+        let Some(offset) = commit_point(aof, quorum) else { return };
+        let Some(turn) = self.last_turn_within(offset) else { return };
         self.commit_turn(turn);
-        // The write sends the committed messages. If others remain, the client is held again.
+
+        // Writing to a client sends its committed messages, and holds it again if others remain.
         for token in self.receivers.drain(..) {
             if let Some(client) = clients.get_mut(token) {
                 client.flags -= ClientFlags::HELD_MESSAGES;
@@ -62,9 +67,11 @@ impl Durability {
         }
     }
 
+    /// Marks all turns up to and including `turn` as committed.
     pub(super) fn commit_turn(&mut self, turn: u64) {
         assert!(turn < self.turn, "the running turn may get further changes");
-        self.uncommitted.drain(..self.uncommitted.partition_point(|&(it, _)| it <= turn));
+        let count = self.uncommitted.partition_point(|&(ended, _)| ended <= turn);
+        self.uncommitted.drain(..count);
         self.committed_turn = self.committed_turn.max(turn);
         self.changed.forget_up_to(turn);
         self.may_release = self.has_held_clients();
@@ -84,6 +91,7 @@ impl Durability {
             self.hold(client);
             return 0;
         }
+
         let Some(bytes) = client.held_messages.committed_bytes(self.committed_turn) else {
             return usize::MAX;
         };
@@ -116,21 +124,25 @@ impl Durability {
         ready_count: usize,
         is_ready: impl Fn(usize) -> bool,
     ) {
-        let mut left = RELEASED_PER_TURN_MIN.max(self.held.len() / 8).max(ready_count);
+        // Release at least an eighth of the held clients, so that a long list drains quickly.
+        let mut quota = RELEASED_PER_TURN_MIN.max(self.held.len() / 8).max(ready_count);
         self.may_release = false;
+
         self.held.retain(|&token| {
             let client = clients.get_mut(token).filter(|client| client.is(ClientFlags::HELD));
             let Some(client) = client else { return false };
             if client.waits_for_turn > self.committed_turn {
                 return true;
             }
+
             // The replies must be sent before the next request of the client runs. Otherwise, a
             // write by that request would hold these committed replies again.
-            if left == 0 && !is_ready(token) {
+            if quota == 0 && !is_ready(token) {
                 self.may_release = true;
                 return true;
             }
-            left = left.saturating_sub(1);
+
+            quota = quota.saturating_sub(1);
             client.flags -= ClientFlags::HELD;
             self.released.push_back(token);
             false
@@ -142,9 +154,11 @@ impl Durability {
         self.released.pop_front()
     }
 
-    /// Returns the held clients that have probably given up. Otherwise, a program that retries with
-    /// new connections would use up `maxclients`. A peer that has closed its side may still read.
-    /// So call this only if the disk fails or connections run out.
+    /// Removes and returns the held clients that have probably given up. Otherwise, an application
+    /// that retries on new connections would exhaust `maxclients`.
+    ///
+    /// A peer that has closed its side may still be reading, so call this only when the disk is
+    /// failing or connections are running out.
     pub fn take_gone_clients(
         &mut self,
         clients: &Clients,
@@ -158,20 +172,22 @@ impl Durability {
         };
         let is_gone =
             |&token: &usize| is_peer_closed(token) && clients.get(token).is_some_and(waits_long);
+
         let gone: BTreeSet<usize> = self.waiting().filter(is_gone).collect();
         self.held.retain(|token| !gone.contains(token));
         self.receivers.retain(|token| !gone.contains(token));
         gone
     }
 
-    /// Call this every second. After `min-replicas-max-lag` seconds with too few replicas, the held
-    /// clients are refused. Their changes may be lost. Returns the refused clients.
+    /// Refuses the held clients after `min-replicas-max-lag` seconds with too few replicas, and
+    /// returns them. Their changes may be lost. Call this every second.
     pub fn check_quorum(&mut self, quorum: &Quorum<'_>, clients: &mut Clients) -> Vec<ClientId> {
         let timeout_ms = u64::from(quorum.config.min_replicas_max_lag) * 1000;
         if self.stalled_ms(quorum.now_ms) >= timeout_ms && timeout_ms > 0 && quorum.is_required() {
-            // Replicas that answer may still confirm nothing, for example with a full disk.
+            // Even responsive replicas may confirm nothing, for example if their disks are full.
             return self.refuse_waiting(clients);
         }
+
         if !quorum.is_required() || quorum.is_reached() {
             if self.cut_off_since_ms.take().is_some() && quorum.is_required() && !quorum.is_replica
             {
@@ -179,6 +195,7 @@ impl Durability {
             }
             return Vec::new();
         }
+
         let since_ms = *self.cut_off_since_ms.get_or_insert_with(|| {
             if quorum.is_replica {
                 return quorum.now_ms;
@@ -192,21 +209,24 @@ impl Durability {
             // Otherwise the timeout starts now, so that a replica has time to reconnect.
             quorum.heard_ms().unwrap_or(quorum.now_ms)
         });
+
         if quorum.now_ms.saturating_sub(since_ms) < timeout_ms {
             return Vec::new();
         }
         self.refuse_waiting(clients)
     }
 
-    /// For how long clients have waited without any commit. Call this every second.
+    /// Returns how long clients have been waiting without any commit. Call this every second.
     fn stalled_ms(&mut self, now_ms: u64) -> u64 {
-        let (turn, is_waiting) = (self.committed_turn, self.awaited_offset().is_some());
-        self.stall.take_if(|(stalled_turn, _)| *stalled_turn != turn || !is_waiting);
-        if is_waiting {
-            now_ms.saturating_sub(self.stall.get_or_insert((turn, now_ms)).1)
-        } else {
-            0
+        let turn = self.committed_turn;
+        if self.awaited_offset().is_none() {
+            self.stall = None;
+            return 0;
         }
+
+        self.stall.take_if(|(stalled_turn, _)| *stalled_turn != turn);
+        let (_, since_ms) = *self.stall.get_or_insert((turn, now_ms));
+        now_ms.saturating_sub(since_ms)
     }
 
     /// Refuses and returns all clients whose replies or messages wait.
@@ -215,46 +235,56 @@ impl Durability {
     }
 
     /// Call this when a primary becomes a replica. Refuses and returns the clients that wait for
-    /// changes which too few replicas have, because the new primary may lack these changes. Other
-    /// clients continue to wait for the append-only file.
+    /// changes which too few replicas have, because the new primary may lack those. Other clients
+    /// keep waiting for the AOF.
     pub fn on_demotion(&self, quorum: &Quorum<'_>, clients: &mut Clients) -> Vec<ClientId> {
         if !quorum.config.min_replicas_to_ack.is_on() && quorum.shard().is_none() {
             return Vec::new();
         }
-        let replicated_turn = quorum.offset().and_then(|it| self.last_turn_within(it)).unwrap_or(0);
-        let refused = clients.in_order(None).filter(|it| it.last_revealed_turn() > replicated_turn);
+
+        let replicated_turn =
+            quorum.offset().and_then(|offset| self.last_turn_within(offset)).unwrap_or(0);
+        let refused =
+            clients.in_order(None).filter(|client| client.last_revealed_turn() > replicated_turn);
         let tokens: Vec<usize> = refused.map(|client| client.token).collect();
         tokens.into_iter().filter_map(|token| self.refuse(clients.get_mut(token)?)).collect()
     }
 
-    /// Call this when the keys are replaced, and the offsets of the log with them. Refuses and
-    /// returns the clients that wait. Reads wait until the new keys are known to be committed.
+    /// Call this when the data set is replaced, which invalidates the log offsets. Refuses and
+    /// returns the waiting clients. Reads then wait until the new data is known to be committed.
     pub fn forget_changes(&mut self, clients: &mut Clients) -> Vec<ClientId> {
         let tokens: Vec<usize> = clients.in_order(None).map(|client| client.token).collect();
         let refused = tokens.into_iter().filter_map(|token| self.refuse(clients.get_mut(token)?));
         let refused = refused.collect();
+
         self.uncommitted.clear();
         self.note_own_change();
         refused
     }
 
-    /// Call this when the log has begun anew, and replies wait only for the append-only file. The
-    /// new log may never reach the offset of an old turn, and all later turns would wait behind it.
+    /// Call this when the log has restarted and replies wait only for the AOF. The new log might
+    /// never reach the end offset of an old turn, which would block all later turns.
     pub fn limit_to_log(&mut self, log: &Log) {
-        self.uncommitted.iter_mut().for_each(|(_, end)| *end = log.end().min(*end));
+        for (_, end) in &mut self.uncommitted {
+            *end = log.end().min(*end);
+        }
     }
 
-    /// Drops the output of a client if a part of it waits. The caller replies with [`UNCOMMITTED`],
-    /// and then the connection closes.
+    /// Discards a client's output if any of it is held. The caller then replies with
+    /// [`UNCOMMITTED`], after which the connection closes.
     fn refuse(&self, client: &mut Client) -> Option<ClientId> {
-        self.holds_any_output(client).then(|| {
-            client.reply.output.reset();
-            (client.waits_for_turn, client.held_messages) = Default::default();
-            client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
-            // An entry would take the error for the rest of a reply, or for another client's reply.
-            client.reply.muted |= client.is(ClientFlags::FORWARDED);
-            client.id
-        })
+        if !self.holds_any_output(client) {
+            return None;
+        }
+
+        client.reply.output.reset();
+        client.waits_for_turn = 0;
+        client.held_messages = Default::default();
+        client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
+        // A proxy node would mistake the error for the rest of a reply, or for another client's
+        // reply.
+        client.reply.muted |= client.is(ClientFlags::FORWARDED);
+        Some(client.id)
     }
 
     /// The tokens of all clients whose replies or messages wait. A token may appear twice, or
@@ -264,6 +294,7 @@ impl Durability {
     }
 }
 
+/// Adds a client to `list`, unless `flag` shows that it is already there.
 fn enlist(list: &mut Vec<usize>, client: &mut Client, flag: ClientFlags) {
     if !client.is(flag) {
         client.flags |= flag;

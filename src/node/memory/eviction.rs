@@ -1,22 +1,29 @@
-//! Frees memory by force. Keys are evicted for any `maxmemory`. Clients are evicted here only for a
-//! percentage, because their unread replies can grow despite evicted keys and refused writes.
+//! Frees memory by evicting keys and clients.
+//!
+//! Keys are evicted under any `maxmemory`. This file evicts clients only if `maxmemory` is a
+//! percentage, because their unread replies can keep growing even while keys are evicted and writes
+//! are refused.
+//!
+//! A client's *backlog* is its unsent output and unprocessed input, and has nothing to do with the
+//! replication backlog. A client is *stalled* if it does not read its replies. `running` is the
+//! client whose command is being executed, if any.
 
 use base::alloc;
 use base::io::clock;
 use storage::keyspace::Keyspace;
-use storage::keyspace::eviction::{Evicted, EvictionConfig, EvictionPolicy, EvictionScope};
+use storage::keyspace::eviction::{EvictionConfig, EvictionOutcome, EvictionPolicy, EvictionScope};
 
-use super::{Memory, Pressure};
-use crate::clients::limits::{Size, Victims};
-use crate::clients::{Client, Clients, Env};
+use super::{Memory, MemoryPressure};
+use crate::clients::limits::{ClientSizeFn, Victims};
+use crate::clients::{Client, Clients, ClientsEnv};
 use crate::config::{Config, MaxmemoryPolicy};
 
 /// A client with at least this many bytes may always be evicted.
 const LARGE_CLIENT_BYTES: usize = 64 << 10;
-/// Smaller clients are evicted only while the backlog of all clients exceeds
-/// `maxmemory / BACKLOG_PART` bytes.
-const BACKLOG_PART: u64 = 32;
-/// So many clients that do not read are a flood, and not some slow readers of large values.
+/// Smaller clients are evicted only while the backlog of all clients exceeds `maxmemory /
+/// BACKLOG_DIVISOR` bytes.
+const BACKLOG_DIVISOR: u64 = 32;
+/// More stalled clients than this are a flood, rather than a few slow readers of large values.
 const STALLED_CLIENTS_MAX: usize = 64;
 
 impl Memory {
@@ -32,56 +39,64 @@ impl Memory {
         self.is_evicting = false;
     }
 
-    /// Evicts keys for a limited time, until `used_memory` is within the limit. No key is evicted
-    /// because of `uncounted_bytes`.
+    /// Evicts keys for a limited time, until `used_memory` minus `uncounted_bytes` is within the
+    /// limit.
     #[inline]
     pub fn evict_keys(
         &mut self,
         config: &Config,
         keyspace: &mut Keyspace,
         uncounted_bytes: usize,
-    ) -> Evicted {
+    ) -> EvictionOutcome {
         let settings = EvictionConfig {
             maxmemory: self.limits.evict_bytes,
-            // The source of an import expects all keys that it has written.
-            policy: match config.import_mode && config.replicaof.is_none() {
-                true => EvictionPolicy::NoEviction,
-                false => eviction_policy(config.maxmemory_policy),
+            // With `import-mode`, a sync tool is copying data to this node, and expects every key
+            // that it has written to stay.
+            policy: if config.import_mode && config.replicaof.is_none() {
+                EvictionPolicy::NoEviction
+            } else {
+                eviction_policy(config.maxmemory_policy)
             },
             samples: config.maxmemory_samples as usize,
             tenacity: config.maxmemory_eviction_tenacity,
         };
+
         let used = counted_bytes(keyspace, uncounted_bytes);
         let outcome = keyspace.eviction().run(&settings, used, clock::monotonic_us);
-        self.is_evicting = outcome == Evicted::StillRunning;
-        if self.limits.pressure == Pressure::Full { Evicted::Failed } else { outcome }
+        self.is_evicting = outcome == EvictionOutcome::StillRunning;
+        if self.limits.pressure == MemoryPressure::Full { EvictionOutcome::Failed } else { outcome }
     }
 
-    /// While keys are being evicted, limits all clients to half of the memory. Otherwise unread
-    /// replies could evict all keys. This function visits all clients, so it does not run for each
-    /// command. Returns the memory of the evicted clients.
+    /// While keys are being evicted, limits all clients together to half of the memory, so that
+    /// unread replies cannot push out every key. Returns the memory of the evicted clients.
+    ///
+    /// This visits all clients, so it is too expensive to call for every command.
     pub fn limit_clients_share(
         &self,
         clients: &mut Clients,
-        env: &Env<'_>,
+        env: &ClientsEnv<'_>,
         mut running: Option<&mut Client>,
     ) -> usize {
         if !self.limits.is_share() || alloc::used_memory() <= self.limits.evict_bytes {
             return 0;
         }
-        let stalled = clients.in_order(running.as_deref()).filter(|it| stalled_bytes(it) > 0);
+
+        let stalled =
+            clients.in_order(running.as_deref()).filter(|client| stalled_bytes(client) > 0);
         let mut freed = 0;
         if stalled.count() > STALLED_CLIENTS_MAX {
             let excess = self.excess_backlog(clients, stalled_bytes, running.as_deref());
             freed =
                 clients.evict(env, excess, Victims::Newest(stalled_bytes), running.as_deref_mut());
         }
+
         let total: usize = clients.in_order(running.as_deref()).map(total_bytes).sum();
         let excess = total.saturating_sub(self.limits.evict_bytes / 2);
         freed + clients.evict(env, excess, Victims::Largest(large_bytes), running)
     }
 
-    /// Returns how much memory clients must free before the kernel ends the process.
+    /// Returns how much memory must be freed from clients to keep the process from being
+    /// OOM-killed.
     #[inline]
     pub fn critical_excess(&self) -> usize {
         match self.limits.critical_bytes {
@@ -96,26 +111,33 @@ impl Memory {
     pub fn shed_clients(
         &self,
         clients: &mut Clients,
-        env: &Env<'_>,
+        env: &ClientsEnv<'_>,
         excess: usize,
         mut running: Option<&mut Client>,
     ) -> bool {
         let freed =
             clients.evict(env, excess, Victims::Largest(large_bytes), running.as_deref_mut());
         let Some(excess) = excess.checked_sub(freed) else { return false };
+
         let excess = excess.min(self.excess_backlog(clients, backlog_bytes, running.as_deref()));
         clients.evict(env, excess, Victims::Newest(backlog_bytes), running);
         true
     }
 
-    fn excess_backlog(&self, clients: &Clients, size: Size, running: Option<&Client>) -> usize {
+    /// By how many bytes the sum of `size` over all clients exceeds `maxmemory / BACKLOG_DIVISOR`.
+    fn excess_backlog(
+        &self,
+        clients: &Clients,
+        size: ClientSizeFn,
+        running: Option<&Client>,
+    ) -> usize {
         let backlog: usize = clients.in_order(running).map(size).sum();
-        backlog.saturating_sub((self.limits.maxmemory_bytes / BACKLOG_PART) as usize)
+        backlog.saturating_sub((self.limits.maxmemory_bytes / BACKLOG_DIVISOR) as usize)
     }
 }
 
-/// The memory that `maxmemory` limits. All simulated nodes share one thread, so the allocator
-/// cannot tell them apart. Such a node counts only its keys.
+/// The memory that counts toward `maxmemory`. Simulated nodes count only their keys, because they
+/// share one thread and the allocator cannot tell them apart.
 #[inline]
 #[cfg_attr(not(any(test, feature = "testing")), allow(unused_variables))]
 pub fn counted_bytes(keyspace: &Keyspace, uncounted_bytes: usize) -> usize {
@@ -135,8 +157,10 @@ fn total_bytes(client: &Client) -> usize {
     }
 }
 
+/// The `total_bytes` of a large client, or 0 for a small one.
 fn large_bytes(client: &Client) -> usize {
-    Some(total_bytes(client)).filter(|&bytes| bytes >= LARGE_CLIENT_BYTES).unwrap_or(0)
+    let bytes = total_bytes(client);
+    if bytes >= LARGE_CLIENT_BYTES { bytes } else { 0 }
 }
 
 /// The `total_bytes` of a client that does not read its replies.
@@ -150,6 +174,7 @@ fn backlog_bytes(client: &Client) -> usize {
     if client.evictable_bytes() == 0 { 0 } else { waiting + client.socket_bytes }
 }
 
+/// Translates `maxmemory-policy` into the keyspace's eviction policy.
 pub fn eviction_policy(configured: MaxmemoryPolicy) -> EvictionPolicy {
     match configured {
         MaxmemoryPolicy::Noeviction => EvictionPolicy::NoEviction,

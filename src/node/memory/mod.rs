@@ -1,25 +1,24 @@
-//! The memory of the node. [`Memory`] owns the limits, the state of eviction and defragmentation,
-//! and the kernel's memory for sockets.
+//! Memory management. [`Memory`] owns the limits, the state of eviction and defragmentation, and
+//! the accounting of the kernel's socket buffers.
 //!
-//! The [`Budget`] is the memory of the container or the machine. `maxmemory` is a number of bytes,
-//! or a percentage of the budget. A number limits `used_memory`, which is what the node's threads
-//! have allocated. A percentage limits all memory of the process: also clients, the log, copies for
-//! a snapshot, sockets, and gaps between allocations (fragmentation). As the process grows, a node
-//! with a percentage does more and more:
+//! The [`MemoryBudget`] is the memory of the container or the machine, and `maxmemory` is either a
+//! number of bytes or a percentage of that budget. A number limits `used_memory`, which is what the
+//! node's threads have allocated. A percentage limits the whole process, including clients, the
+//! log, copies made for a snapshot, sockets and fragmentation. With a percentage, the node
+//! escalates as the process grows:
 //!
 //! | the process is above | the node |
 //! |---|---|
-//! | `maxmemory` | evicts keys, limits the share of clients, and defragments ([`Pressure::Gaps`]) |
-//! | half the way to the budget | refuses writes ([`Pressure::Full`]), and closes clients |
+//! | `maxmemory` | evicts keys, limits clients, and defragments ([`MemoryPressure::Fragmented`]) |
+//! | halfway to the budget | refuses writes ([`MemoryPressure::Full`]), and closes clients |
 //!
-//! All limits are computed in one place from the last sample ([`Limits`]). The cron takes the
-//! samples. Fast writes can fill a container between two samples. So the node also reads the
-//! allocator's statistics after it has allocated a quarter of the remaining memory.
+//! All limits are computed in one place ([`MemoryLimits`]), from the latest sample that the cron
+//! has taken. Because fast writes can fill a container between two samples, the node also rereads
+//! the allocator's statistics whenever it has allocated a quarter of the remaining memory.
 //!
-//! `eviction` frees keys and clients, `defrag` closes gaps, `sockets` limits the kernel's memory,
-//! and `usage` has the figures of INFO and MEMORY STATS.
-//!
-//! `base/alloc.rs` counts the allocations.
+//! `eviction` evicts keys and clients, `defrag` schedules defragmentation, `sockets` limits kernel
+//! memory, and `usage` provides the statistics for INFO and MEMORY STATS. Allocations are counted
+//! in `base/alloc.rs`.
 
 pub mod defrag;
 mod eviction;
@@ -35,19 +34,20 @@ use base::resp::ReplyLimits;
 
 use self::defrag::Defrag;
 pub use self::eviction::{counted_bytes, eviction_policy};
-use self::limits::RESERVE_PART;
-pub use self::limits::{Budget, Limits, Pressure};
+use self::limits::RESERVE_DIVISOR;
+pub use self::limits::{MemoryBudget, MemoryLimits, MemoryPressure};
 use self::sockets::Sockets;
 pub use self::usage::{DbOverhead, MemoryUsage};
 use crate::config::Config;
 
-/// The node allocates at least `budget / CHECK_PART` bytes before an extra check.
-const CHECK_PART: u64 = 256;
+/// The node allocates at least `budget / CHECK_DIVISOR` bytes before an extra check.
+const CHECK_DIVISOR: u64 = 256;
 
+/// The memory limits of a node, and the state of the mechanisms that enforce them.
 #[derive(Debug, Default)]
 pub struct Memory {
-    budget: Budget,
-    limits: Limits,
+    budget: MemoryBudget,
+    limits: MemoryLimits,
     /// The limits that long replies and scripts check while they grow.
     reply_limits: Arc<ReplyLimits>,
     script_limits: Arc<ReplyLimits>,
@@ -55,9 +55,9 @@ pub struct Memory {
     other_bytes: u64,
     /// The limits are computed again when `alloc::thread_demand` passes this value.
     check_at: Option<i64>,
-    /// The same for a running script, whatever `maxmemory` is.
+    /// Like `check_at`, for a running script. This applies to any kind of `maxmemory`.
     script_check_at: i64,
-    /// A reduced limit for eviction. Applies only during `Pressure::Full`.
+    /// A reduced limit for eviction. Applies only during `MemoryPressure::Full`.
     shed_to_bytes: Option<usize>,
     /// Whether the last eviction reached its time limit.
     is_evicting: bool,
@@ -78,12 +78,12 @@ impl Memory {
         Memory { reply_limits, script_limits, ..Memory::default() }
     }
 
-    pub fn budget(&self) -> Budget {
+    pub fn budget(&self) -> MemoryBudget {
         self.budget
     }
 
     #[inline]
-    pub fn limits(&self) -> &Limits {
+    pub fn limits(&self) -> &MemoryLimits {
         &self.limits
     }
 
@@ -94,17 +94,24 @@ impl Memory {
     }
 
     /// Computes the limits from a sample of the system. Without `budget`, the last one applies.
-    pub fn on_sample(&mut self, config: &Config, pages: &AllocatorStats, budget: Option<Budget>) {
+    pub fn on_sample(
+        &mut self,
+        config: &Config,
+        pages: &AllocatorStats,
+        budget: Option<MemoryBudget>,
+    ) {
         self.sockets.on_sample();
         if let Some(budget) = budget {
             let known = pages.resident as u64 + self.sockets.queued_bytes();
-            (self.budget, self.other_bytes) = (budget, budget.used_bytes.saturating_sub(known));
+            self.budget = budget;
+            self.other_bytes = budget.used_bytes.saturating_sub(known);
         }
         self.compute_limits(config, pages);
     }
 
     /// Whether the node has allocated so much that [`Memory::refresh`] must run. The process can
-    /// grow while `used_memory` stays the same, because new values may be too large for the gaps.
+    /// grow while `used_memory` stays constant, because new values may not fit into the freed
+    /// space.
     #[inline]
     pub fn is_check_due(&self) -> bool {
         self.check_at.is_some_and(|at| alloc::thread_demand() > at)
@@ -117,52 +124,63 @@ impl Memory {
         self.compute_limits(config, pages);
     }
 
-    /// Keeps the limits up to date while a script runs. The cron does not run meanwhile, but the
-    /// script can leave gaps and free pages.
+    /// Keeps the limits up to date during a script, which blocks the cron but can still cause
+    /// fragmentation and free pages.
     pub fn poll_in_script(&mut self, config: &Config, pages: &mut AllocatorStats) {
-        let (demand, budget) = (alloc::thread_demand(), self.budget.limit_bytes);
+        let demand = alloc::thread_demand();
+        let budget = self.budget.limit_bytes;
         if budget == 0 || demand < self.script_check_at {
             return;
         }
-        self.script_check_at = demand.saturating_add_unsigned(budget / CHECK_PART);
-        // The turn, which unmaps freed blocks, does not end during the script.
+        self.script_check_at = demand.saturating_add_unsigned(budget / CHECK_DIVISOR);
+
+        // Freed blocks are normally unmapped at the end of a turn, which the script delays.
         let _ = alloc::take_freed();
         self.refresh(config, pages);
-        if self.foreign_bytes() + pages.resident as u64 > budget - budget / RESERVE_PART {
+        if self.non_allocator_bytes() + pages.resident as u64 > budget - budget / RESERVE_DIVISOR {
             alloc::purge();
         }
     }
 
     /// The memory of the process outside the allocator.
-    fn foreign_bytes(&self) -> u64 {
+    fn non_allocator_bytes(&self) -> u64 {
         self.other_bytes + self.sockets.queued_bytes()
     }
 
+    /// Recomputes the limits from the allocator's statistics, publishes them to replies and
+    /// scripts, and starts defragmentation if the pressure calls for it.
     fn compute_limits(&mut self, config: &Config, pages: &AllocatorStats) {
+        // Fragmentation: the unused space in pages that hold at least one allocation.
         let gaps = pages.active.saturating_sub(pages.allocated) as u64;
         // Free pages do not count, because `plan_check` returns them to the system.
-        let used_bytes = self.foreign_bytes() + (pages.active + pages.metadata) as u64;
-        let budget = Budget { used_bytes, ..self.budget };
-        let mut limits = Limits::new(config.maxmemory, budget, alloc::used_memory() as u64, gaps);
-        self.shed_to_bytes.take_if(|_| limits.pressure != Pressure::Full);
+        let used_bytes = self.non_allocator_bytes() + (pages.active + pages.metadata) as u64;
+        let budget = MemoryBudget { used_bytes, ..self.budget };
+        let mut limits =
+            MemoryLimits::new(config.maxmemory, budget, alloc::used_memory() as u64, gaps);
+        if limits.pressure != MemoryPressure::Full {
+            self.shed_to_bytes = None;
+        }
         limits.evict_bytes = limits.evict_bytes.min(self.shed_to_bytes.unwrap_or(usize::MAX));
+
         let before = std::mem::replace(&mut self.limits, limits);
         self.reply_limits.set_used_memory_max(limits.critical_bytes);
         self.script_limits.set_used_memory_max(limits.script_bytes);
-        self.check_at = limits.is_share().then(|| self.plan_check(pages, used_bytes));
+        self.check_at =
+            if limits.is_share() { Some(self.plan_check(pages, used_bytes)) } else { None };
         self.defrag_under_pressure(config, pages, before.pressure);
     }
 
     /// Returns the next value of `check_at`. Also releases free pages if they would take the
-    /// process to `Pressure::Full`. `used_bytes` is the memory of the process without free pages.
+    /// process to `MemoryPressure::Full`. `used_bytes` is the memory of the process without free
+    /// pages.
     fn plan_check(&self, pages: &AllocatorStats, used_bytes: u64) -> i64 {
         let full = self.budget.full_bytes(self.limits.maxmemory_bytes);
-        let with_free_pages = self.foreign_bytes() + pages.resident as u64;
+        let with_free_pages = self.non_allocator_bytes() + pages.resident as u64;
         let room = full.checked_sub(with_free_pages).unwrap_or_else(|| {
             alloc::purge();
             full.saturating_sub(used_bytes)
         });
-        let step = (room / 4).max(self.budget.limit_bytes / CHECK_PART);
+        let step = (room / 4).max(self.budget.limit_bytes / CHECK_DIVISOR);
         alloc::thread_demand().saturating_add_unsigned(step)
     }
 }
@@ -170,7 +188,7 @@ impl Memory {
 #[cfg(test)]
 mod tests {
     use storage::keyspace::Keyspace;
-    use storage::keyspace::eviction::Evicted;
+    use storage::keyspace::eviction::EvictionOutcome;
 
     use super::*;
     use crate::config::MaxMemory;
@@ -180,11 +198,11 @@ mod tests {
         let (mut memory, mut keyspace) = (Memory::default(), Keyspace::new(1, false));
         let config = Config { maxmemory: MaxMemory::Share(80), ..Config::default() };
         let mut pages = AllocatorStats { active: 95 << 30, ..AllocatorStats::default() };
-        let budget = Budget { limit_bytes: 100 << 30, ..Budget::default() };
+        let budget = MemoryBudget { limit_bytes: 100 << 30, ..MemoryBudget::default() };
         memory.on_sample(&config, &pages, Some(budget));
-        assert_eq!(memory.evict_keys(&config, &mut keyspace, 0), Evicted::Failed);
+        assert_eq!(memory.evict_keys(&config, &mut keyspace, 0), EvictionOutcome::Failed);
         assert_eq!(memory.defrag().percent() > 0, alloc::FINDS_SPARSE_SLABS);
         memory.refresh(&config, &mut pages);
-        assert_eq!(memory.evict_keys(&config, &mut keyspace, 0), Evicted::Enough);
+        assert_eq!(memory.evict_keys(&config, &mut keyspace, 0), EvictionOutcome::Enough);
     }
 }

@@ -1,24 +1,28 @@
-//! The memory that the kernel holds for the sockets of clients. A container pays for this memory,
-//! and one socket takes megabytes of replies that its peer does not read. So the node measures
-//! sockets, and throttles them while they exceed their budget. Unread
-//! replies then stay in the node, where the limits for clients apply.
+//! Accounts for the kernel memory of client sockets.
+//!
+//! This memory is charged to the container, and a single socket can hold megabytes of replies that
+//! its peer does not read. The node therefore measures sockets, and throttles them while they
+//! exceed their budget. Unread replies then stay in the node, where the client limits apply.
+//!
+//! The limit applies only if `maxmemory` is a percentage (a *share*) of the container's memory.
 
 use base::io::net::{Draining, Socket};
 
 use super::Memory;
 
-/// Sockets are throttled while their queues hold more than `maxmemory / SOCKETS_PART` bytes.
-const SOCKETS_PART: u64 = 32;
+/// Sockets are throttled while their queues hold more than `maxmemory / SOCKETS_DIVISOR` bytes.
+const SOCKETS_DIVISOR: u64 = 32;
 /// The kernel's memory for a connected socket with empty queues.
 const SOCKET_STATE_BYTES: usize = 4096;
-/// Accepted or throttled sockets can fill a container between two runs of the cron. So this number
-/// of them causes an extra sample.
+/// Accepted or throttled sockets can fill a container between two runs of the cron, so an extra
+/// sample is taken after this many of them.
 const SOCKETS_PER_SAMPLE: u32 = 32;
 
 #[derive(Debug, Default)]
 pub(super) struct Sockets {
     /// The kernel's memory for the queues of all measured sockets, including `draining`.
     queued_bytes: u64,
+    /// The sockets of closed clients that still have unsent data in the kernel.
     draining: Vec<Draining>,
     /// The number of sockets that have grown since the last sample of the system.
     unsampled: u32,
@@ -41,10 +45,10 @@ impl Memory {
     }
 
     /// Returns how many bytes one write may add to the queues of the kernel. `None` means no limit.
-    /// One socket gets a quarter of the remaining budget, so that others find room, too.
+    /// One socket gets a quarter of the remaining budget, which leaves room for the others.
     #[inline]
     pub fn socket_room(&self) -> Option<usize> {
-        let budget = self.limits.maxmemory_bytes / SOCKETS_PART;
+        let budget = self.limits.maxmemory_bytes / SOCKETS_DIVISOR;
         let room = budget.saturating_sub(self.sockets.queued_bytes) / 4;
         self.limits.is_share().then_some(room as usize)
     }
@@ -64,8 +68,8 @@ impl Memory {
         self.sockets.unsampled >= SOCKETS_PER_SAMPLE
     }
 
-    /// Closes a socket whose last measurement was `bytes`. With `discards`, the peer has no claim
-    /// to its unread output.
+    /// Closes a socket whose last measurement was `bytes`. With `discards`, output that the peer
+    /// has not read may be dropped.
     pub fn close_socket(&mut self, socket: Socket, bytes: usize, discards: bool) {
         // After an error, the socket is closed in the normal way.
         let draining = Draining::close(socket, discards).unwrap_or(None);

@@ -1,4 +1,4 @@
-//! The figures of INFO, MEMORY STATS and MEMORY DOCTOR.
+//! The statistics for INFO, MEMORY STATS and MEMORY DOCTOR.
 
 use base::alloc;
 use storage::keyspace::Keyspace;
@@ -8,8 +8,8 @@ use super::Memory;
 /// Size in bytes of a bucket in the key table of a database, and its number of entries.
 const BUCKET_BYTES: usize = 64;
 const SLOTS_PER_BUCKET: usize = 7;
-/// A count of the tables stays valid until `1 / RECOUNT_PART` of their entries have come or gone.
-const RECOUNT_PART: usize = 64;
+/// A cached table size stays valid until the number of entries changes by `1 / RECOUNT_DIVISOR`.
+const RECOUNT_DIVISOR: usize = 64;
 
 /// Memory of one database without its keys and values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +21,7 @@ pub struct DbOverhead {
     entries: usize,
 }
 
+/// A breakdown of `used_memory`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemoryUsage {
     pub used_bytes: usize,
@@ -78,26 +79,28 @@ impl MemoryUsage {
 }
 
 impl Memory {
-    /// The first call must come before the first client connects, because it also notes the memory
-    /// at the start.
+    /// Updates the peak memory. The first call also records the startup memory, so it must happen
+    /// before the first client connects.
     pub fn update_peak(&mut self, now_s: u64) {
         let used = alloc::used_memory();
         if self.startup_bytes == 0 {
             self.startup_bytes = used;
         }
         if used > self.peak_bytes {
-            (self.peak_bytes, self.peak_s) = (used, now_s);
+            self.peak_bytes = used;
+            self.peak_s = now_s;
         }
     }
 
-    /// When `update_peak` has seen the peak, in seconds since the epoch.
+    /// When `update_peak` saw the peak, as Unix time in seconds.
     pub fn peak_s(&self) -> u64 {
         self.peak_s
     }
 
-    /// Returns the figures that do not belong to another subject.
+    /// Returns the statistics that this module knows. The caller fills in the others.
     pub fn usage(&self) -> MemoryUsage {
-        let (used_bytes, startup_bytes) = (alloc::used_memory(), self.startup_bytes);
+        let used_bytes = alloc::used_memory();
+        let startup_bytes = self.startup_bytes;
         let peak_bytes = self.peak_bytes.max(used_bytes);
         MemoryUsage { used_bytes, peak_bytes, startup_bytes, ..MemoryUsage::default() }
     }
@@ -106,35 +109,40 @@ impl Memory {
         self.bus_input_bytes
     }
 
-    /// Notes that the buffer for an incomplete packet has changed its size.
+    /// Notes that the buffer for an incomplete cluster bus packet has changed from `before` to
+    /// `now` bytes.
     pub fn on_bus_input(&mut self, before: usize, now: usize) {
         self.bus_input_bytes = self.bus_input_bytes + now - before;
     }
 
-    /// Returns the databases with keys. In a cluster, a count visits all slots with keys. So the
-    /// last count applies while a database has about the same size.
+    /// Returns the overhead of each non-empty database. In a cluster, measuring it visits every
+    /// slot with keys, so the last result is reused while a database keeps about the same size.
     pub fn dbs(&self, keyspace: &Keyspace) -> Vec<DbOverhead> {
         let last = self.dbs.take();
         let filled = (0..keyspace.databases()).filter(|&db| keyspace.dbsize(db) > 0);
         let dbs = filled.map(|db| {
             let entries = keyspace.dbsize(db) + keyspace.expires_len(db);
             if keyspace.has_many_tables()
-                && let Ok(at) = last.binary_search_by_key(&db, |it| it.db)
-                && last[at].entries.abs_diff(entries) < entries / RECOUNT_PART
+                && let Ok(at) = last.binary_search_by_key(&db, |overhead| overhead.db)
+                && last[at].entries.abs_diff(entries) < entries / RECOUNT_DIVISOR
             {
                 return last[at];
             }
+
             let [keys_table_bytes, expires_table_bytes] = keyspace.table_bytes(db);
             DbOverhead { db, keys_table_bytes, expires_table_bytes, entries }
         });
+
         let dbs: Vec<_> = dbs.collect();
         self.dbs.replace(dbs.clone());
         dbs
     }
 
+    /// Logs the size of each non-empty database at debug level, in Redis's format.
     pub fn log_dbs(&self, keyspace: &Keyspace) {
         for DbOverhead { db, keys_table_bytes, .. } in self.dbs(keyspace) {
-            let (keys, expires) = (keyspace.dbsize(db), keyspace.expires_len(db));
+            let keys = keyspace.dbsize(db);
+            let expires = keyspace.expires_len(db);
             // Counting the real buckets would block the event loop, so this is an estimate.
             let slots = keys_table_bytes / BUCKET_BYTES * SLOTS_PER_BUCKET;
             log::debug!("DB {db}: {keys} keys ({expires} volatile) in {slots} slots HT.");

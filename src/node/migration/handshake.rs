@@ -1,6 +1,6 @@
-//! The first requests on a connection to the client port of another node: the check of its
-//! identity, the login, and one request of the caller. The address, TLS and the login are those
-//! that a replica would use.
+//! The handshake on a connection to another node's client port: it verifies the node's identity,
+//! authenticates, and sends one request supplied by the caller. The address, TLS settings and
+//! credentials are those that a replica would use.
 
 use std::collections::VecDeque;
 use std::io;
@@ -8,25 +8,29 @@ use std::io;
 use base::io::net::{Destination, Established};
 use base::io::tls::Tls;
 use base::resp::{Outgoing, write_command};
-use cluster::{Address, IdentityCheck};
+use cluster::{IdentityCheck, NodeAddress};
 
 use crate::config::Config;
 
+/// A handshake in progress. Each request is sent after the reply to the previous one.
 pub struct Handshake {
     connection: Outgoing,
-    /// The first step waits for its reply. The others are not sent yet.
+    /// The remaining steps with their requests. Only the first has been sent.
     steps: VecDeque<(Step, Vec<u8>)>,
 }
 
 enum Step {
+    /// Checks that the peer is the expected node. Its reply may have several lines.
     Identity(IdentityCheck),
+    /// AUTH.
     Login,
+    /// The caller's request.
     Last,
 }
 
-/// Why a handshake has ended. A text describes the reply of the other end.
+/// Why a handshake has failed. The strings describe the peer's reply.
 #[derive(Debug)]
-pub enum Failure {
+pub enum HandshakeFailure {
     Connect(io::Error),
     Lost(io::Error),
     Identity(String),
@@ -34,7 +38,8 @@ pub enum Failure {
     Last(String),
 }
 
-pub fn destination(address: &Address, config: &Config, tls: Option<&Tls>) -> Destination {
+/// Where to connect in order to reach the client port of the node at `address`.
+pub fn destination(address: &NodeAddress, config: &Config, tls: Option<&Tls>) -> Destination {
     Destination {
         host: address.ip.as_bytes().to_vec(),
         port: if config.tls_replication { address.tls_port } else { address.port },
@@ -57,7 +62,8 @@ fn encode(args: &[&[u8]]) -> Vec<u8> {
 }
 
 impl Handshake {
-    /// `last` is an encoded request, which must get a simple string as its reply.
+    /// Sends the first request. `last` is an encoded request that must be answered with a simple
+    /// string.
     pub fn begin(
         mut connection: Outgoing,
         check: IdentityCheck,
@@ -65,19 +71,24 @@ impl Handshake {
         last: Vec<u8>,
     ) -> Handshake {
         let mut steps = VecDeque::from_iter(login(config).map(|request| (Step::Login, request)));
-        let (at, request) =
-            (if check.precedes_login() { 0 } else { steps.len() }, encode(&check.request()));
-        steps.insert(at, (Step::Identity(check), request));
+        let position = if check.precedes_auth() { 0 } else { steps.len() };
+        let request = encode(&check.request());
+        steps.insert(position, (Step::Identity(check), request));
         steps.push_back((Step::Last, last));
+
         connection.output().append(&mut steps[0].1);
         Handshake { connection, steps }
     }
 
-    /// Returns the line of the last reply as soon as it is there. Call this after each event of the
-    /// connection, and in each turn while [`Handshake::is_resolving`].
-    pub fn poll(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+    /// Returns the reply to the last request once it has arrived. Call this after each event on the
+    /// connection, and in every turn while [`Handshake::is_resolving`].
+    pub fn poll(&mut self) -> Result<Option<Vec<u8>>, HandshakeFailure> {
         while !self.steps.is_empty() {
-            let failure = if self.is_connecting() { Failure::Connect } else { Failure::Lost };
+            let failure = if self.is_connecting() {
+                HandshakeFailure::Connect
+            } else {
+                HandshakeFailure::Lost
+            };
             let traffic = self.connection.poll().map_err(failure)?;
             match self.connection.next_line().map_err(failure)?.map(<[u8]>::to_vec) {
                 Some(line) if self.on_line(&line)? => return Ok(Some(line)),
@@ -96,16 +107,17 @@ impl Handshake {
         self.connection.is_resolving()
     }
 
-    /// Takes a line of a reply, and sends the next request. Returns whether none is left.
-    fn on_line(&mut self, line: &[u8]) -> Result<bool, Failure> {
+    /// Handles a reply line and sends the next request. Returns whether the handshake is complete.
+    fn on_line(&mut self, line: &[u8]) -> Result<bool, HandshakeFailure> {
         let text = || String::from_utf8_lossy(line).into_owned();
         match &self.steps[0].0 {
-            Step::Identity(check) if check.on_line(line).map_err(Failure::Identity)? => {}
+            Step::Identity(check) if check.on_line(line).map_err(HandshakeFailure::Identity)? => {}
             Step::Identity(_) => return Ok(false),
             _ if line.starts_with(b"+") => {}
-            Step::Login => return Err(Failure::Login(text())),
-            Step::Last => return Err(Failure::Last(text())),
+            Step::Login => return Err(HandshakeFailure::Login(text())),
+            Step::Last => return Err(HandshakeFailure::Last(text())),
         }
+
         self.steps.pop_front();
         if let Some((_, request)) = self.steps.front_mut() {
             self.connection.output().append(request);

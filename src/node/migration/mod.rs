@@ -1,14 +1,15 @@
-//! Moves keys to other nodes. `slots` moves whole slots in the background. `libraries.rs` gives a
-//! new shard the function libraries. `handshake.rs` logs in to another node.
+//! Moves keys to other nodes.
 //!
-//! This file sends keys for MIGRATE, and keeps the connections for later calls. The event
-//! loop is blocked until the target has replied.
+//! This file implements the sending side of MIGRATE, and caches its connections for later calls. As
+//! in Redis, the event loop is blocked until the target has replied.
 //!
-//! - Only the replies decide which keys the target has accepted. MIGRATE removes no other key.
-//! - A kept connection has no unsent or unanswered request. So a reply never counts for a request
-//!   of a later call.
+//! - Only the target's replies decide which keys it has accepted. MIGRATE deletes no other key.
+//! - A cached connection has no unsent or unanswered request, so that a reply can never be mistaken
+//!   for the answer to a later call.
 //!
-//! `transfer.rs` sends the requests of one call and reads their replies.
+//! `transfer.rs` sends the requests of one call and reads their replies. `slots/` is atomic slot
+//! migration, which runs in the background. `libraries.rs` copies function libraries to a new
+//! shard, and `handshake.rs` authenticates to another node.
 
 pub mod handshake;
 pub mod libraries;
@@ -27,10 +28,10 @@ use self::transfer::Transfer;
 
 /// The parameters of a transfer.
 #[derive(Debug)]
-pub struct Order<'a> {
+pub struct MigrateRequest<'a> {
     /// The node that gets the keys.
     pub target: Destination,
-    /// The check that precedes the keys, if the target must be a certain node.
+    /// The identity check to run before sending keys, if the target must be a specific node.
     pub identity: Option<IdentityCheck>,
     /// The longest time without progress.
     pub timeout: Duration,
@@ -38,33 +39,33 @@ pub struct Order<'a> {
     pub login: Option<&'a [&'a [u8]]>,
     /// The database to select on the target.
     pub db: i64,
-    /// Whether the keys are sent only after AUTH and SELECT have succeeded. A target with fewer
-    /// databases refuses SELECT, and would replace the keys of another database.
+    /// Whether to send the keys only after AUTH and SELECT have succeeded. Otherwise, a target with
+    /// fewer databases would refuse SELECT and then overwrite keys in the wrong database.
     pub awaits_preface: bool,
     /// Number of keys.
     pub keys: usize,
-    /// Whether a key may be sent twice. The first request may reach the target after the second.
+    /// Whether a key may be sent twice. If it is, the first request may arrive after the second.
     pub may_repeat: bool,
 }
 
 /// The result of a transfer.
 #[derive(Debug, Default)]
-pub struct Outcome {
+pub struct MigrateOutcome {
     /// The indexes of the keys that the target has accepted. Only these keys may be deleted.
     pub taken: Vec<usize>,
     /// The first error reply of the target, without the `-`.
     pub refusal: Option<Vec<u8>>,
-    /// Whether the target has given up waiting for a commit. It may have the key nevertheless.
+    /// Whether the target gave up waiting for a commit. It may have the key nevertheless.
     pub is_uncommitted: bool,
-    /// Whether the connection has never been open, so that the target has got nothing.
+    /// Whether the connection was never established, so that the target has received nothing.
     pub is_unreached: bool,
     /// The stage at which an error ended the transfer.
-    pub failure: Option<Stage>,
+    pub failure: Option<MigrateStage>,
 }
 
 /// A stage of a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub enum MigrateStage {
     /// Opening the connection.
     Connecting,
     /// Sending requests.
@@ -73,54 +74,61 @@ pub enum Stage {
     Reading,
 }
 
+/// The node's state for MIGRATE and for atomic slot migration.
 #[derive(Default)]
 pub struct Migration {
     pub slots: SlotMigrations,
     pub libraries: libraries::CopiedLibraries,
-    /// The `SlotStates::version` for which the keyspace hides slots.
+    /// The `SlotStates::version` that was last used to tell the keyspace which slots to hide from
+    /// clients, such as those that are still being imported.
     pub slots_version: u64,
-    /// The connections of MIGRATE between its calls. At most one per target. The connection that
-    /// was used last is at the end.
-    kept: Vec<Kept>,
+    /// MIGRATE's cached connections, at most one per target, with the most recently used last.
+    kept: Vec<CachedConnection>,
 }
 
-struct Kept {
+/// An idle connection to a MIGRATE target (Redis: migrateCachedSocket).
+struct CachedConnection {
     host: Vec<u8>,
     port: u16,
     connection: Outgoing,
     /// The selected database, if known.
     db: Option<i64>,
-    /// The node that the last call has checked.
+    /// The node whose identity the last call verified.
     node: Option<NodeId>,
+    /// When the connection was last used.
     since_s: u64,
 }
 
 impl Migration {
-    /// Sends keys to the target. `request` appends the request for the key with this index. If the
-    /// key no longer exists, `request` appends nothing and returns false. If the connection breaks
-    /// before the first reply for a key, `deliver` tries once more, because the target may have
-    /// closed a kept connection.
+    /// Sends keys to the target.
+    ///
+    /// `request` appends the request for the key with the given index, or returns false if that key
+    /// no longer exists. If the connection breaks before the first reply for a key, this tries once
+    /// more, because the target may have closed a cached connection.
     pub fn deliver(
         &mut self,
         connector: &Connector,
-        order: &Order<'_>,
+        params: &MigrateRequest<'_>,
         now_s: u64,
         mut request: impl FnMut(usize, &mut Vec<u8>) -> bool,
-    ) -> Outcome {
-        let (mut is_first_try, node) =
-            (order.may_repeat, order.identity.as_ref().map(|it| it.node()));
+    ) -> MigrateOutcome {
+        let mut has_retry_left = params.may_repeat;
+        let node = params.identity.as_ref().map(IdentityCheck::node);
         loop {
-            let (mut connection, db) = self.take(&order.target, node).unwrap_or_else(|| {
-                (Outgoing::new(connector.connect(order.target.clone(), None)), None)
+            let (mut connection, db) = self.take(&params.target, node).unwrap_or_else(|| {
+                (Outgoing::new(connector.connect(params.target.clone(), None)), None)
             });
-            let (outcome, may_repeat) = Transfer::run(&mut connection, order, db, &mut request);
+            let (outcome, may_repeat) = Transfer::run(&mut connection, params, db, &mut request);
+
             if outcome.failure.is_none() {
                 // After an error reply, the selected database is unknown.
-                let db = outcome.refusal.is_none().then_some(order.db);
-                let (host, port) = (order.target.host.clone(), order.target.port);
-                self.keep(Kept { host, port, connection, db, node, since_s: now_s });
+                let db = outcome.refusal.is_none().then_some(params.db);
+                let host = params.target.host.clone();
+                let port = params.target.port;
+                self.keep(CachedConnection { host, port, connection, db, node, since_s: now_s });
             }
-            if !(may_repeat && std::mem::take(&mut is_first_try)) {
+
+            if !(may_repeat && std::mem::take(&mut has_retry_left)) {
                 return outcome;
             }
         }
@@ -131,27 +139,30 @@ impl Migration {
         self.kept.retain(|kept| now_s.saturating_sub(kept.since_s) <= MIGRATE_SOCKET_IDLE_S);
     }
 
-    /// Number of kept connections.
+    /// The number of cached connections.
     pub fn kept(&self) -> usize {
         self.kept.len()
     }
 
-    /// Removes the connection to `target`, and returns it with its database if it still works. The
-    /// database counts as unknown if the connection is not checked for `node`.
+    /// Takes the connection to `target` out of the cache, and returns it with its selected database
+    /// if it still works. The database is `None` unless the connection was verified for `node`.
     fn take(
         &mut self,
         target: &Destination,
         node: Option<NodeId>,
     ) -> Option<(Outgoing, Option<i64>)> {
-        let is_wanted = |kept: &Kept| kept.host == target.host && kept.port == target.port;
-        let Kept { mut connection, db, node: checked, .. } =
+        let is_wanted =
+            |kept: &CachedConnection| kept.host == target.host && kept.port == target.port;
+        let CachedConnection { mut connection, db, node: checked, .. } =
             self.kept.remove(self.kept.iter().position(is_wanted)?);
         let db = if node.is_none() || node == checked { db } else { None };
-        // No reply is expected. So input, like the end of the input, makes the connection useless.
+
+        // No reply is outstanding, so any input, including EOF, makes the connection unusable.
         connection.poll().ok()?.is_none().then_some((connection, db))
     }
 
-    fn keep(&mut self, kept: Kept) {
+    /// Adds a connection to the cache, evicting the least recently used one if the cache is full.
+    fn keep(&mut self, kept: CachedConnection) {
         assert_eq!(kept.connection.unsent(), 0, "a later call would send the rest of a request");
         if self.kept.len() >= MIGRATE_SOCKETS_MAX {
             self.kept.remove(0);
@@ -187,7 +198,14 @@ mod tests {
             act(&mut other);
             connection.wait(Duration::from_secs(if db.is_some() { 0 } else { 60 })).unwrap();
             let mut migration = Migration::default();
-            migration.keep(Kept { host, port, connection, db: Some(7), node: None, since_s: 0 });
+            migration.keep(CachedConnection {
+                host,
+                port,
+                connection,
+                db: Some(7),
+                node: None,
+                since_s: 0,
+            });
             assert_eq!(migration.take(&loopback(port), None).and_then(|(_, db)| db), db);
             assert_eq!(migration.kept(), 0);
         }
@@ -199,7 +217,7 @@ mod tests {
         for port in 0..MIGRATE_SOCKETS_MAX as u16 + 6 {
             let connection = Outgoing::new(Connector::default().connect(loopback(port), None));
             let since_s = if port < 10 { 1 } else { 2 };
-            migration.keep(Kept {
+            migration.keep(CachedConnection {
                 host: Vec::new(),
                 port,
                 connection,

@@ -1,23 +1,27 @@
 //! Derived indexes: the state of a module that is computed from the keys.
 //!
-//! Only the *definitions* of an index are primary data. On a single node they travel through the
-//! log as commands, and in a cluster they are shared items. Each node builds the contents by
-//! itself, from a backfill of the existing keys and from the journal of changes.
+//! Only the *definitions* of an index are primary data. On a standalone node they are replicated as
+//! commands, and in a cluster they are *cluster-wide items*, which all nodes share
+//! (`cluster::shared`). Each node builds the index contents itself, from a *backfill* (a background
+//! scan of the existing keys) and from the *journal*, the keyspace's list of changed keys.
+//!
+//! A module implements [`DerivedIndex`] for its state and supplies [`IndexHooks`]. The node keeps
+//! that state in [`DerivedIndexes`].
 
 use std::any::Any;
 use std::time::Duration;
 
 use base::resp::{Error, OwnedArgs};
-use cluster::shared::{Text, Value};
+use cluster::shared::{ItemText, ItemValue};
 use storage::keyspace::Keyspace;
-use storage::keyspace::journal::Changes;
-use storage::rdb::writer::Extras;
+use storage::keyspace::journal::KeyChanges;
+use storage::rdb::writer::FileExtras;
 
 use crate::clients::{Client, ClientId};
 use crate::core::Core;
 use crate::dispatch::execute::Request;
 use crate::dispatch::{Context, Table, sharing};
-use crate::observe::sheet::Sheet;
+use crate::observe::prometheus::MetricsText;
 
 /// All indexes of one module on one node, together with the queries that run on them.
 pub trait DerivedIndex: Any + Send {
@@ -25,7 +29,7 @@ pub trait DerivedIndex: Any + Send {
 
     /// Applies the changes of a command. It runs before the next command, so that a query sees
     /// every acknowledged write. The node may skip this call while no index is defined.
-    fn follow(&mut self, changes: &Changes, keyspace: &Keyspace);
+    fn follow(&mut self, changes: &KeyChanges, keyspace: &Keyspace);
 
     /// Starts a new backfill, because keys are about to arrive that the journal does not list.
     fn restart_backfill(&mut self);
@@ -37,7 +41,7 @@ pub trait DerivedIndex: Any + Send {
     /// answer may change only in [`DerivedIndex::follow`] and in [`IndexHooks::poll`].
     fn is_behind(&self) -> bool;
 
-    /// Whether [`IndexHooks::poll`] has nothing to do. The event loop asks in every turn.
+    /// Whether [`IndexHooks::poll`] has nothing to do. Called in every event-loop iteration.
     fn is_idle(&self) -> bool;
 
     // ---- definitions
@@ -54,7 +58,7 @@ pub trait DerivedIndex: Any + Send {
     // ---- snapshots
 
     /// Adds the definitions, and any contents that are worth saving, to a snapshot that begins now.
-    fn save(&self, extras: &mut Extras);
+    fn save(&self, extras: &mut FileExtras);
 
     /// Takes an AUX field of a snapshot, and ignores fields that are not its own. Returns the
     /// highest database that has a definition now.
@@ -81,7 +85,7 @@ pub trait DerivedIndex: Any + Send {
 
     // ---- accounting
 
-    /// The memory of paused queries, in bytes. It is freed soon, so no key is evicted for it.
+    /// The memory of paused queries, in bytes. It will be freed soon, so it triggers no eviction.
     fn query_bytes(&self) -> usize;
 
     /// Estimates the index memory of one key, in bytes, for balancing slots.
@@ -91,21 +95,21 @@ pub trait DerivedIndex: Any + Send {
     fn cost_of_write(&self, db: usize, key: &[u8]) -> u64;
 
     /// Writes Prometheus metrics. They may contain the names of indexes only with `shows_names`.
-    fn write_metrics(&self, keyspace: &Keyspace, shows_names: bool, sheet: &mut Sheet);
+    fn write_metrics(&self, keyspace: &Keyspace, shows_names: bool, sheet: &mut MetricsText);
 }
 
 /// The functions of a derived index that need the whole node, or no node at all.
 pub struct IndexHooks {
     /// Creates the state for a new node.
     pub create: fn() -> Box<dyn DerivedIndex>,
-    /// Does the work of one turn: paused queries and backfills. Returns whether postponed writers
-    /// may go on.
+    /// Does one event-loop iteration's share of the paused queries and backfills. Returns true if
+    /// postponed writes may resume.
     pub poll: fn(&mut Core, &'static Table) -> bool,
     /// How long the event loop may sleep before it must call `poll` again.
     pub sleep_limit: fn(&Core) -> Duration,
     /// Whether a request must be postponed until the background work has caught up.
     pub write_must_wait: fn(&Core, &Client, &Request<'_>) -> bool,
-    /// In a cluster, makes the definitions equal to the shared items.
+    /// In a cluster, brings the definitions in line with the cluster-wide items.
     pub follow_shared_items: fn(&mut Core),
     /// Reads a definition from an AUX field, for the restore of a backup. Returns `None` for other
     /// fields.
@@ -120,8 +124,8 @@ type ReadDefinition = fn(field: &[u8], value: &[u8]) -> Option<Result<SavedDefin
 /// Identifies a definition.
 pub struct Definition {
     pub db: usize,
-    /// The name of its shared item in a cluster.
-    pub item: Text,
+    /// The name of the cluster-wide item that stores it in a cluster.
+    pub item: ItemText,
 }
 
 /// A definition from a snapshot.
@@ -194,7 +198,7 @@ impl DerivedIndexes {
         self.is_behind = is_behind;
     }
 
-    pub(crate) fn follow(&mut self, changes: &Changes, keyspace: &Keyspace) {
+    pub(crate) fn follow(&mut self, changes: &KeyChanges, keyspace: &Keyspace) {
         for index in self.iter_mut() {
             index.follow(changes, keyspace);
         }
@@ -214,8 +218,8 @@ impl DerivedIndexes {
     }
 }
 
-/// Runs the commands whose shards have replied, and gives each index its share of the turn. Returns
-/// whether postponed writers may go on.
+/// Resumes the commands whose fan-out has finished, and gives each index its share of the
+/// event-loop iteration. Returns true if postponed writes may resume.
 #[inline]
 pub fn poll(core: &mut Core, table: &'static Table) -> bool {
     let was_behind = core.indexes.is_behind;
@@ -231,7 +235,7 @@ pub fn poll(core: &mut Core, table: &'static Table) -> bool {
     }
     core.indexes.update_is_behind();
 
-    has_caught_up || was_behind && !core.indexes.is_behind
+    has_caught_up || (was_behind && !core.indexes.is_behind)
 }
 
 /// Returns how long the event loop may sleep before it must call [`poll`] again.
@@ -250,13 +254,14 @@ pub fn sleep_limit(core: &Core) -> Duration {
     limit
 }
 
-/// The gate that postpones writes while the background work of an index is far behind.
+/// Returns true if a write must be postponed, because the background work of an index is far
+/// behind.
 #[cold]
 pub fn write_must_wait(core: &Core, client: &Client, request: &Request<'_>) -> bool {
     index_hooks().any(|hooks| (hooks.write_must_wait)(core, client, request))
 }
 
-/// In a cluster, makes the definitions of all modules equal to the shared items.
+/// In a cluster, brings the definitions of all modules in line with the cluster-wide items.
 #[inline]
 pub fn follow_shared_items(core: &mut Core) {
     if core.cluster.is_some() {
@@ -268,8 +273,9 @@ pub fn follow_shared_items(core: &mut Core) {
 
 /// Runs FLUSHDB, or FLUSHALL if `db` is `None`, and drops the definitions of the emptied databases.
 ///
-/// In a cluster, only the primary that changes the definitions of a database drops them. That
-/// needs other nodes, so they stay without a quorum, and in a transaction or a script.
+/// In a cluster, they are dropped only by the primary that is responsible for the database's
+/// definitions. This involves other nodes, so the definitions are kept if there is no quorum, or if
+/// the flush is part of a transaction or script.
 pub fn flush_with_definitions(
     ctx: &mut Context<'_>,
     db: Option<usize>,
@@ -295,7 +301,7 @@ pub fn flush_with_definitions(
         return sharing::run_for_slot(ctx, slot, |ctx, out| {
             flush(ctx);
             out.ok();
-            Ok(dropped.into_iter().map(|(_, dropped)| (dropped.item, Value::Deleted)).collect())
+            Ok(dropped.into_iter().map(|(_, dropped)| (dropped.item, ItemValue::Deleted)).collect())
         });
     }
 

@@ -19,7 +19,7 @@ pub mod values;
 
 use std::sync::OnceLock;
 
-use storage::value::extension::{self, Kind};
+use storage::value::extension::{self, ModuleType};
 
 pub use self::index::{
     Definition, DerivedIndex, DerivedIndexes, IndexHooks, SavedDefinition, flush_with_definitions,
@@ -36,7 +36,7 @@ pub struct Module {
     pub version: u32,
     /// The names that its commands use in `Group::Extension`. Each is also an ACL category.
     pub groups: &'static [&'static str],
-    pub types: &'static [&'static Kind],
+    pub types: &'static [&'static ModuleType],
     pub commands: &'static [Command],
     /// Directives that were made with [`Directive::of_module`].
     pub directives: &'static [&'static Directive],
@@ -56,7 +56,7 @@ pub struct OmittedModule {
     pub type_name: Option<&'static str>,
     /// The AUX fields of a snapshot that contain its index definitions.
     pub definition_fields: &'static [&'static str],
-    /// The prefix of the shared items that contain these definitions in a cluster.
+    /// The prefix of the cluster-wide items that store these definitions in a cluster.
     pub item_prefix: Option<&'static str>,
 }
 
@@ -64,9 +64,12 @@ impl OmittedModule {
     /// Whether `name`, in any case, is a command of the module.
     pub fn has_command(&self, name: &[u8]) -> bool {
         let name = name.to_ascii_uppercase();
-        self.commands.iter().any(|known| match known.ends_with('.') {
-            true => name.starts_with(known.as_bytes()),
-            false => name == known.as_bytes(),
+        self.commands.iter().any(|known| {
+            if known.ends_with('.') {
+                name.starts_with(known.as_bytes())
+            } else {
+                name == known.as_bytes()
+            }
         })
     }
 }

@@ -1,12 +1,12 @@
-//! Runs a command on all shards, so that the replies cover each slot exactly once, even while slots
-//! move. The node with the client's connection is called the entry.
+//! Fans a command out to all shards such that the replies cover each slot exactly once, even while
+//! slots are migrating. The node that holds the client's connection is the *coordinator*.
 //!
-//! 1. On the entry ([`Context::is_entry`]), the handler calls [`Context::ask_shards`]. The proxy
-//!    sends the request to every primary, together with the slots that it expects there. A primary
-//!    that serves other slots refuses, and the proxy tries again.
-//! 2. On each primary ([`Context::is_shard`]), the same handler computes its part. It replies with
-//!    [`Context::begin_part`] and one bulk string.
-//! 3. The handler runs again on the entry, and merges the parts that [`parts_of`] extracts.
+//! 1. On the coordinator ([`Context::is_coordinator`]), the handler calls [`Context::fan_out`]. The
+//!    proxy sends the request to every primary, along with the slots that it expects the primary to
+//!    serve. A primary that serves different slots refuses, and the proxy retries.
+//! 2. On each primary ([`Context::is_shard`]), the same handler computes a partial result. It
+//!    replies with [`Context::begin_part`] followed by one bulk string.
+//! 3. The handler runs again on the coordinator, and merges the results that [`parts_of`] extracts.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,14 +15,16 @@ use bytes::Bytes;
 
 use crate::clients::ClientId;
 use crate::core::Core;
-use crate::dispatch::{Context, Table, blocked, one_server};
+use crate::dispatch::{Context, Table, blocked, proxy};
 
 /// The encoded replies of all shards, for commands that have not run again yet.
 #[derive(Default)]
 pub struct Gathered {
+    /// The replies, keyed by client ID.
     by_client: BTreeMap<u64, Vec<Vec<u8>>>,
     /// The clients whose commands must run again, because all shards have replied. Oldest first.
     to_wake: VecDeque<ClientId>,
+    /// The total size of the replies.
     bytes: usize,
 }
 
@@ -52,11 +54,12 @@ impl Gathered {
     }
 }
 
-/// How long one turn may run commands whose replies have arrived, in microseconds.
+/// How long one event-loop iteration may spend resuming commands, in microseconds.
 const WAKE_SLICE_US: u64 = 2000;
 
+/// Runs the commands whose shards have all replied, for at most one time slice.
 pub(super) fn wake_clients(core: &mut Core, table: &'static Table) {
-    let slice = base::io::budget::Slice::begin(WAKE_SLICE_US);
+    let slice = base::io::budget::TimeSlice::begin(WAKE_SLICE_US);
     while let Some(client) = core.gathered.to_wake.pop_front() {
         core.laps.pause();
         blocked::wake(core, table, client);
@@ -66,61 +69,77 @@ pub(super) fn wake_clients(core: &mut Core, table: &'static Table) {
     }
 }
 
-/// The error for a part that the entry cannot decode.
-pub fn damaged_part() -> Error {
+/// The error for a partial result that the coordinator cannot decode.
+pub fn corrupt_shard_reply() -> Error {
     Error::err("A shard has sent results that this node cannot read")
 }
 
 impl Context<'_> {
-    /// Whether an entry has sent the request to all shards.
+    /// Returns true if this request is part of a coordinator's fan-out.
     pub fn is_shard(&self) -> bool {
         self.client.link.as_ref().is_some_and(|link| link.slots.is_some())
     }
 
-    /// Whether this node must send the request to all shards.
-    pub fn is_entry(&self) -> bool {
+    /// Returns true if this node must coordinate a fan-out of the request to all shards.
+    pub fn is_coordinator(&self) -> bool {
         self.core.keyspace.slot_of_db(self.client.db).is_none() && !self.is_shard()
     }
 
-    /// Lets the command run again when all shards have replied. The handler then
-    /// finds the replies with [`Gathered::take`]. Fails in a transaction or a script, which cannot
-    /// wait.
-    pub fn ask_shards(&mut self) -> Result<(), Error> {
+    /// Sends the request to all shards and blocks the command until they have replied. The handler
+    /// then runs again and gets the replies from [`Gathered::take`]. Fails in a transaction or a
+    /// script, which cannot block.
+    pub fn fan_out(&mut self) -> Result<(), Error> {
         if !self.may_block() {
-            return Err(one_server::sees_one_shard(self.command));
+            return Err(proxy::single_shard_error(self.command));
         }
-        one_server::gather(self);
+        proxy::gather(self);
         Ok(())
     }
 
-    /// Begins the reply of a shard. Its part must follow.
+    /// Starts a shard's reply, which must be followed by its partial result. `fingerprint`
+    /// identifies the index definition that the shard used.
     pub fn begin_part(&mut self, fingerprint: i64) {
         self.client.reply.array(2);
         self.client.reply.int(fingerprint);
     }
 }
 
-/// Takes the parts out of the replies of all shards. Each shard must have the definition with this
-/// fingerprint, which is `None` if this node has none. `missing` is the error for a missing index.
+/// Extracts the partial results from the replies of all shards.
+///
+/// # Errors
+///
+/// Fails with `missing` if no shard has the index, and with TRYAGAIN unless all shards used the
+/// definition with this `fingerprint`, which is `None` if this node has no such index. Any other
+/// error from a shard is passed on.
 pub fn parts_of(
     replies: Vec<Vec<u8>>,
     fingerprint: Option<i64>,
     missing: Error,
 ) -> Result<VecDeque<Bytes>, Error> {
     let differs = || Error::Custom("TRYAGAIN The shards do not agree on the index yet".into());
-    let errors: Vec<_> =
-        replies.iter().filter_map(|it| Encoded(it).error()).map(String::from_utf8_lossy).collect();
+
+    let errors: Vec<_> = replies
+        .iter()
+        .filter_map(|reply| Encoded(reply).error())
+        .map(String::from_utf8_lossy)
+        .collect();
     match errors.iter().find(|&error| *error != missing.to_string()) {
         Some(error) => return Err(Error::Custom(error.to_string().into())),
         None if errors.len() == replies.len() => return Err(missing),
         None if !errors.is_empty() => return Err(differs()),
         None => {}
     }
+
     let part = |reply: Bytes| {
         let mut elements = Encoded(&reply).elements();
-        let theirs = elements.next().and_then(Encoded::integer).ok_or_else(damaged_part)?;
-        let part = elements.next().and_then(Encoded::string).ok_or_else(damaged_part)?;
-        if Some(theirs) == fingerprint { Ok(reply.slice_ref(part)) } else { Err(differs()) }
+        let shard_fingerprint =
+            elements.next().and_then(Encoded::integer).ok_or_else(corrupt_shard_reply)?;
+        let part = elements.next().and_then(Encoded::string).ok_or_else(corrupt_shard_reply)?;
+        if Some(shard_fingerprint) == fingerprint {
+            Ok(reply.slice_ref(part))
+        } else {
+            Err(differs())
+        }
     };
     replies.into_iter().map(Bytes::from).map(part).collect()
 }

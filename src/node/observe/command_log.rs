@@ -1,6 +1,6 @@
-//! The command logs: the last commands that were slow, had a large request, or had a large reply.
-//! `dispatch::measure` adds entries, and SLOWLOG and COMMANDLOG show them. Long arguments are cut,
-//! so that the size of an entry is limited.
+//! The command logs: the most recent commands that were slow, had a large request, or had a large
+//! reply. `dispatch::measure` adds entries, and SLOWLOG and COMMANDLOG show them. Long arguments
+//! are truncated to bound the size of an entry.
 
 use std::collections::VecDeque;
 
@@ -20,7 +20,8 @@ pub enum LogKind {
 }
 
 impl LogKind {
-    /// Returns the least figure of a logged command. `u64::MAX` if the log is off.
+    /// Returns the smallest duration (in microseconds) or size (in bytes) that is logged, or
+    /// `u64::MAX` if the log is disabled.
     pub fn threshold(self, config: &Config) -> u64 {
         let directive = match self {
             LogKind::Slow => config.slowlog_log_slower_than,
@@ -46,8 +47,8 @@ pub struct LogEntry {
     /// When the command ran, in seconds since the epoch.
     pub unix_seconds: u64,
     /// The duration in microseconds, or the size of the request or the reply in bytes.
-    pub figure: u64,
-    /// The arguments. Long ones are cut.
+    pub value: u64,
+    /// The arguments, truncated by [`shorten`].
     pub args: Vec<Box<[u8]>>,
     /// The client's address.
     pub peer: Box<str>,
@@ -102,6 +103,8 @@ pub fn shorten(
     let kept = args.len().min(config.slowlog_entry_max_argc);
     let bytes_max = config.slowlog_entry_max_string_len;
     let left_out = args.len() - kept;
+
+    // If arguments are left out, the last position is needed for the note that says so.
     let whole = if left_out > 0 { kept - 1 } else { kept };
     let shown = args.iter_from(0).take(whole).enumerate().map(|(index, arg)| {
         if is_secret(index) { REDACTED.into() } else { shorten_arg(arg, bytes_max) }
@@ -158,7 +161,7 @@ mod tests {
         let entry = LogEntry {
             id: 0,
             unix_seconds: 1,
-            figure: 2,
+            value: 2,
             args: Vec::new(),
             peer: "".into(),
             name: Box::default(),

@@ -1,6 +1,9 @@
 //! The histogram of a command's durations. If `latency-tracking` is on, the node adds the duration
 //! of every call. INFO latencystats and LATENCY HISTOGRAM show the histogram. The buckets have the
 //! same sizes as in Redis (HdrHistogram with two significant digits), so the percentiles are equal.
+//!
+//! A *bucket* counts the durations in a small range, whose width doubles at each power of two. A
+//! *group* sums the buckets between two powers of two.
 
 use std::ops::Range;
 
@@ -32,6 +35,8 @@ impl Default for Durations {
 /// Returns how many low bits of a duration its bucket ignores.
 #[inline]
 const fn ignored_bits(nanos: u64) -> u32 {
+    // A bucket keeps the eight most significant bits. The OR makes the result 0 for short
+    // durations.
     EXACT_BELOW.leading_zeros() + 1 - (nanos | (EXACT_BELOW - 1)).leading_zeros()
 }
 
@@ -113,7 +118,7 @@ impl Durations {
 
     /// Returns the bucket that contains a percentile.
     fn bucket_of(&self, percentage: f64) -> Option<usize> {
-        // The processor adds the counts of a chunk faster than it compares each count.
+        // Summing a chunk of counts is faster than comparing after each one.
         const CHUNK: usize = 16;
         let (Range { start, end }, rank) = self.group_of(percentage)?;
         let sums = self.buckets[start..end].chunks(CHUNK).map(|chunk| chunk.iter().sum());
@@ -127,10 +132,10 @@ impl Durations {
     pub fn levels(&self) -> impl Iterator<Item = (u64, u64)> {
         // The last bound is the end of the histogram.
         let range_max = NANOS_MAX.next_power_of_two() - 1;
-        let (below, rest) = self.groups.split_at(FIRST_LEVEL);
-        let mut counted = below.iter().sum();
+        let (below_first_level, level_groups) = self.groups.split_at(FIRST_LEVEL);
+        let mut counted = below_first_level.iter().sum();
         let mut shown = 0;
-        rest.iter().enumerate().filter_map(move |(level, count)| {
+        level_groups.iter().enumerate().filter_map(move |(level, count)| {
             counted += count;
             let micros = longest_like(1024 << level).min(range_max) / 1000;
             let is_new = std::mem::replace(&mut shown, counted) < counted;

@@ -8,61 +8,62 @@ use base::numbers::bytes_to_human;
 
 /// The value of a field. `Display` writes it as INFO does.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Value {
+pub enum FieldValue {
     /// A count, a size or a time. A `bool` becomes 0 or 1.
     Integer(i128),
     /// A number, and how many decimals are shown.
     Decimal(f64, usize),
-    /// Whether something works, and INFO's word for this. The metric is 1 or 0.
+    /// Whether something is healthy, and the word that INFO shows. The metric is 1 or 0.
     Status(bool, &'static str),
     /// Text without line breaks.
     Text(String),
-    /// The fields of one of several things, and the key of this thing. In INFO, the key follows
-    /// the field's name: `db0:keys=1,expires=0`.
+    /// The fields of one of several items, with the item's key. In INFO, the key follows the
+    /// field's name: `db0:keys=1,expires=0`.
     Group(String, Fields),
 }
 
-impl Value {
+impl FieldValue {
     /// The status `ok` or `err`.
-    pub fn ok_or_err(is_ok: bool) -> Value {
-        Value::Status(is_ok, if is_ok { "ok" } else { "err" })
+    pub fn ok_or_err(is_ok: bool) -> FieldValue {
+        FieldValue::Status(is_ok, if is_ok { "ok" } else { "err" })
     }
 }
 
 macro_rules! from_integers {
     ($($integer:ty),*) => {$(
-        impl From<$integer> for Value {
-            fn from(number: $integer) -> Value {
-                Value::Integer(number as i128)
+        impl From<$integer> for FieldValue {
+            fn from(number: $integer) -> FieldValue {
+                FieldValue::Integer(number as i128)
             }
         }
     )*};
 }
 from_integers!(bool, u8, u16, u32, u64, usize, i32, i64);
 
-impl From<&str> for Value {
-    fn from(text: &str) -> Value {
-        Value::Text(text.to_owned())
+impl From<&str> for FieldValue {
+    fn from(text: &str) -> FieldValue {
+        FieldValue::Text(text.to_owned())
     }
 }
 
-impl From<String> for Value {
-    fn from(text: String) -> Value {
-        Value::Text(text)
+impl From<String> for FieldValue {
+    fn from(text: String) -> FieldValue {
+        FieldValue::Text(text)
     }
 }
 
-impl Display for Value {
+impl Display for FieldValue {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
-            Value::Integer(number) => number.fmt(f),
-            Value::Decimal(number, decimals) => write!(f, "{number:.decimals$}"),
-            Value::Status(_, word) => f.write_str(word),
-            Value::Text(text) => f.write_str(text),
-            Value::Group(_, parts) => {
-                parts.iter().enumerate().try_for_each(|(index, (name, value))| {
-                    write!(f, "{}{name}={value}", if index == 0 { "" } else { "," })
-                })
+            FieldValue::Integer(number) => number.fmt(f),
+            FieldValue::Decimal(number, decimals) => write!(f, "{number:.decimals$}"),
+            FieldValue::Status(_, word) => f.write_str(word),
+            FieldValue::Text(text) => f.write_str(text),
+            FieldValue::Group(_, parts) => {
+                for (index, (name, value)) in parts.iter().enumerate() {
+                    write!(f, "{}{name}={value}", if index == 0 { "" } else { "," })?;
+                }
+                Ok(())
             }
         }
     }
@@ -70,22 +71,22 @@ impl Display for Value {
 
 /// Fields in the order in which they were added. `Display` writes a line `name:value` for each.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Fields(Vec<(Cow<'static, str>, Value)>);
+pub struct Fields(Vec<(Cow<'static, str>, FieldValue)>);
 
 impl Fields {
     /// Appends a field. Hundreds of places call this function, so it is not inlined.
     #[inline(never)]
-    pub fn add(&mut self, name: impl Into<Cow<'static, str>>, value: impl Into<Value>) {
+    pub fn add(&mut self, name: impl Into<Cow<'static, str>>, value: impl Into<FieldValue>) {
         self.0.push((name.into(), value.into()));
     }
 
-    /// Appends a size in bytes, and the field `name_human` with the same size for people.
+    /// Appends a size in bytes, and a `<name>_human` field with the same size in readable units.
     pub fn add_size(&mut self, name: &'static str, bytes: u64) {
         self.add(name, bytes);
         self.add([name, "_human"].concat(), bytes_to_human(bytes));
     }
 
-    /// Appends a [`Value::Group`] with the fields that `fill` adds.
+    /// Appends a [`FieldValue::Group`] with the fields that `fill` adds.
     pub fn add_group(
         &mut self,
         name: &'static str,
@@ -94,7 +95,7 @@ impl Fields {
     ) {
         let mut parts = Fields::default();
         fill(&mut parts);
-        self.add(name, Value::Group(key.to_string(), parts));
+        self.add(name, FieldValue::Group(key.to_string(), parts));
     }
 
     /// Appends the lines of `Display` to a text, and removes all fields.
@@ -104,35 +105,38 @@ impl Fields {
     }
 
     fn write(&self, out: &mut impl Write) -> fmt::Result {
-        self.iter().try_for_each(|(name, value)| {
+        for (name, value) in self.iter() {
             out.write_str(name)?;
-            if let Value::Group(key, _) = value {
+            if let FieldValue::Group(key, _) = value {
                 out.write_str(key)?;
             }
             out.write_char(':')?;
             match value {
                 // Most values are integers, for which `write!` takes several times as long.
-                Value::Integer(number) => out.write_str(itoa::Buffer::new().format(*number))?,
+                FieldValue::Integer(number) => {
+                    out.write_str(itoa::Buffer::new().format(*number))?
+                }
                 _ => write!(out, "{value}")?,
             }
-            out.write_str("\r\n")
-        })
+            out.write_str("\r\n")?;
+        }
+        Ok(())
     }
 
     /// The names and values.
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &Value)> + Clone {
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &FieldValue)> + Clone {
         self.0.iter().map(|(name, value)| (&**name, value))
     }
 
     /// The first value with this name.
-    pub fn get(&self, name: &str) -> Option<&Value> {
+    pub fn get(&self, name: &str) -> Option<&FieldValue> {
         self.iter().find_map(|(known, value)| (known == name).then_some(value))
     }
 
     /// The key and the fields of each group with this name.
     pub fn groups(&self, name: &'static str) -> impl Iterator<Item = (&str, &Fields)> + Clone {
         self.iter().filter_map(move |field| match field {
-            (known, Value::Group(key, parts)) if known == name => Some((key.as_str(), parts)),
+            (known, FieldValue::Group(key, parts)) if known == name => Some((key.as_str(), parts)),
             _ => None,
         })
     }
@@ -153,15 +157,15 @@ mod tests {
         let mut fields = Fields::default();
         fields.add("loading", true);
         fields.add_size("used", 2048);
-        fields.add("status", Value::ok_or_err(false));
+        fields.add("status", FieldValue::ok_or_err(false));
         fields.add_group("db", 3, |db| {
             db.add("keys", -1);
-            db.add("share", Value::Decimal(0.5, 2));
+            db.add("share", FieldValue::Decimal(0.5, 2));
         });
         let text = "loading:1\r\nused:2048\r\nused_human:2.00K\r\nstatus:err\r\n\
                     db3:keys=-1,share=0.50\r\n";
         assert_eq!(fields.to_string(), text);
         let keys: Vec<_> = fields.groups("db").map(|(key, db)| (key, db.get("keys"))).collect();
-        assert_eq!(keys, [("3", Some(&Value::Integer(-1)))]);
+        assert_eq!(keys, [("3", Some(&FieldValue::Integer(-1)))]);
     }
 }

@@ -1,5 +1,5 @@
-//! HOTKEYS: finds the keys that cause the most processor time or traffic. The memory is limited,
-//! however many keys there are.
+//! HOTKEYS: finds the keys that cause the most CPU time or network traffic, using bounded memory
+//! regardless of the number of keys.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,15 +9,15 @@ use base::slots::Slot;
 
 use super::system::CpuTime;
 
-/// The most keys that a ranking knows. A key with more than 2 / `KEYS_MAX` of the whole weight is
-/// always among them.
+/// The maximum number of keys in a ranking. Any key with more than `2 / KEYS_MAX` of the total
+/// weight is guaranteed to be among them.
 const KEYS_MAX: usize = 2048;
-/// Longer keys are cut to this number of bytes.
+/// Longer keys are truncated to this number of bytes.
 const KEY_BYTES_MAX: usize = 1024;
 
 /// The options of HOTKEYS START.
 #[derive(Debug)]
-pub struct Options {
+pub struct HotKeysOptions {
     pub by_cpu: bool,
     pub by_net: bool,
     /// The number of keys that HOTKEYS GET shows for each metric.
@@ -31,22 +31,22 @@ pub struct Options {
 
 /// What commands have cost.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Cost {
+pub struct CommandCost {
     pub nanos: u64,
     /// The size of the requests and of their replies.
     pub bytes: u64,
 }
 
-impl Cost {
-    fn add(&mut self, other: Cost) {
+impl CommandCost {
+    fn add(&mut self, other: CommandCost) {
         self.nanos += other.nanos;
         self.bytes += other.bytes;
     }
 }
 
-/// A time, and the processor time that the process has used until then.
+/// A point in time, and the CPU time that the process had used by then.
 #[derive(Clone, Copy, Debug)]
-pub struct Moment {
+pub struct TimeSample {
     pub at_ms: u64,
     pub cpu: CpuTime,
 }
@@ -54,29 +54,29 @@ pub struct Moment {
 /// One recording, from HOTKEYS START until HOTKEYS RESET or the next start.
 #[derive(Debug)]
 pub struct HotKeys {
-    pub options: Options,
-    pub started: Moment,
+    pub options: HotKeysOptions,
+    pub started: TimeSample,
     /// `None` while the recording runs.
-    pub stopped: Option<Moment>,
+    pub stopped: Option<TimeSample>,
     /// The cost of all commands with keys.
-    pub all: Cost,
+    pub all: CommandCost,
     /// The part of `all` that belongs to the selected slots.
-    pub selected: Cost,
+    pub selected: CommandCost,
     /// The part of `selected` that has reached the rankings.
-    pub sampled: Cost,
+    pub sampled: CommandCost,
     pub by_nanos: Ranking,
     pub by_bytes: Ranking,
 }
 
 impl HotKeys {
-    pub fn start(options: Options, now: Moment) -> Self {
+    pub fn start(options: HotKeysOptions, now: TimeSample) -> Self {
         HotKeys {
             options,
             started: now,
             stopped: None,
-            all: Cost::default(),
-            selected: Cost::default(),
-            sampled: Cost::default(),
+            all: CommandCost::default(),
+            selected: CommandCost::default(),
+            sampled: CommandCost::default(),
             by_nanos: Ranking::default(),
             by_bytes: Ranking::default(),
         }
@@ -87,7 +87,7 @@ impl HotKeys {
     }
 
     /// Stops the recording if its duration has passed.
-    pub fn poll(&mut self, now: Moment) {
+    pub fn poll(&mut self, now: TimeSample) {
         let end_ms = self.options.duration_ms.map(|ms| self.started.at_ms + ms);
         if self.is_running() && end_ms.is_some_and(|end_ms| end_ms <= now.at_ms) {
             self.stopped = Some(now);
@@ -95,32 +95,34 @@ impl HotKeys {
     }
 
     /// Counts a command with at least one key. Each of its keys gets an equal part of the cost.
-    pub fn add(&mut self, slot: Slot, keys: &[&[u8]], cost: Cost, rng: &mut Rng) {
+    pub fn add(&mut self, slot: Slot, keys: &[&[u8]], cost: CommandCost, rng: &mut Rng) {
         self.all.add(cost);
         let slots = self.options.slots.as_ref();
         if slots.is_some_and(|slots| !slots.contains(&slot.0)) {
             return;
         }
+
         self.selected.add(cost);
         if rng.below(self.options.sample_ratio) != 0 {
             return;
         }
+
         self.sampled.add(cost);
-        let parts = keys.len() as u64;
+        let key_count = keys.len() as u64;
         for key in keys {
             if self.options.by_cpu {
-                self.by_nanos.add(key, cost.nanos / parts);
+                self.by_nanos.add(key, cost.nanos / key_count);
             }
             if self.options.by_net {
-                self.by_bytes.add(key, cost.bytes / parts);
+                self.by_bytes.add(key, cost.bytes / key_count);
             }
         }
     }
 }
 
-/// The heaviest keys, by the algorithm of Misra and Gries. When the table is full, all keys lose
-/// the same credit, and keys without credit are dropped. So keys that were hot long ago cannot keep
-/// new keys out.
+/// The heaviest keys, found with the Misra-Gries algorithm. When the table is full, every key loses
+/// the same amount of credit and those without credit are dropped, so keys that were hot long ago
+/// cannot keep new ones out.
 #[derive(Debug, Default)]
 pub struct Ranking {
     keys: BTreeMap<Box<[u8]>, Weight>,
@@ -130,6 +132,7 @@ pub struct Ranking {
 struct Weight {
     /// The sum since the key has entered the table. The true sum is never smaller.
     total: u64,
+    /// Like `total`, but reduced whenever the table is full. The key is dropped when it reaches 0.
     credit: u64,
 }
 
@@ -147,6 +150,7 @@ impl Ranking {
         self.keys.insert(key.into(), Weight { total: weight, credit: weight });
     }
 
+    /// Subtracts the median credit from all keys, which drops at least half of them.
     fn drop_lighter_half(&mut self) {
         let mut credits: Vec<u64> = self.keys.values().map(|weight| weight.credit).collect();
         let (_, &mut median, _) = credits.select_nth_unstable(KEYS_MAX / 2);
@@ -158,7 +162,8 @@ impl Ranking {
 
     /// Returns at most `count` keys with their weights, the heaviest first.
     pub fn top(&self, count: usize) -> Vec<(&[u8], u64)> {
-        let mut keys: Vec<_> = self.keys.iter().map(|(key, it)| (&**key, it.total)).collect();
+        let mut keys: Vec<_> =
+            self.keys.iter().map(|(key, weight)| (&**key, weight.total)).collect();
         keys.sort_by_key(|&(_, total)| Reverse(total));
         keys.truncate(count);
         keys

@@ -9,7 +9,7 @@ const SAMPLES: usize = 160;
 
 /// The longest duration of an event within one second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sample {
+pub struct LatencySample {
     /// The second since the epoch, or 0 if there is no sample.
     pub unix_seconds: u64,
     pub ms: u64,
@@ -21,7 +21,8 @@ pub struct Series {
     pub event: &'static str,
     /// The longest duration since the last reset, in milliseconds.
     pub max_ms: u64,
-    samples: Box<[Sample; SAMPLES]>,
+    /// A ring buffer with at most one sample per second.
+    samples: Box<[LatencySample; SAMPLES]>,
     /// Index of the next sample.
     next: usize,
 }
@@ -39,10 +40,10 @@ pub struct Analysis {
 
 impl Series {
     fn new(event: &'static str) -> Self {
-        Series { event, max_ms: 0, samples: Box::new([Sample::default(); SAMPLES]), next: 0 }
+        Series { event, max_ms: 0, samples: Box::new([LatencySample::default(); SAMPLES]), next: 0 }
     }
 
-    fn add(&mut self, sample: Sample) {
+    fn add(&mut self, sample: LatencySample) {
         self.max_ms = self.max_ms.max(sample.ms);
         let last = &mut self.samples[(self.next + SAMPLES - 1) % SAMPLES];
         if last.unix_seconds == sample.unix_seconds {
@@ -54,13 +55,13 @@ impl Series {
     }
 
     /// Iterates over the samples, oldest first.
-    pub fn samples(&self) -> impl Iterator<Item = Sample> + Clone {
+    pub fn samples(&self) -> impl Iterator<Item = LatencySample> + Clone {
         let (newer, older) = self.samples.split_at(self.next);
         older.iter().chain(newer).copied().filter(|sample| sample.unix_seconds != 0)
     }
 
     /// Returns the newest sample. A series has at least one sample.
-    pub fn latest(&self) -> Sample {
+    pub fn latest(&self) -> LatencySample {
         self.samples[(self.next + SAMPLES - 1) % SAMPLES]
     }
 
@@ -69,9 +70,10 @@ impl Series {
         if samples == 0 {
             return Analysis::default();
         }
-        let mean_ms = self.samples().map(|s| s.ms).sum::<u64>() / samples;
-        let deviations = self.samples().map(|s| s.ms.abs_diff(mean_ms));
-        let oldest = self.samples().map(|s| s.unix_seconds).min().unwrap_or(now_seconds);
+
+        let mean_ms = self.samples().map(|sample| sample.ms).sum::<u64>() / samples;
+        let deviations = self.samples().map(|sample| sample.ms.abs_diff(mean_ms));
+        let oldest = self.samples().map(|sample| sample.unix_seconds).min().unwrap_or(now_seconds);
         Analysis {
             samples,
             mean_ms,
@@ -94,12 +96,12 @@ impl LatencyMonitor {
     pub fn record(&mut self, config: &Config, started_ms: u64, event: &'static str, ms: u64) {
         let threshold_ms = config.latency_monitor_threshold;
         if threshold_ms > 0 && ms >= threshold_ms {
-            self.add(event, Sample { unix_seconds: (started_ms + ms) / 1000, ms });
+            self.add(event, LatencySample { unix_seconds: (started_ms + ms) / 1000, ms });
         }
     }
 
     /// Adds a sample to the series of an event, whatever the threshold is.
-    pub fn add(&mut self, event: &'static str, sample: Sample) {
+    pub fn add(&mut self, event: &'static str, sample: LatencySample) {
         let known = self.series.iter().position(|series| series.event == event);
         let at = known.unwrap_or_else(|| {
             self.series.push(Series::new(event));
@@ -137,7 +139,7 @@ mod tests {
     fn monitor(samples: &[(u64, u64)]) -> LatencyMonitor {
         let mut monitor = LatencyMonitor::default();
         for &(unix_seconds, ms) in samples {
-            monitor.add("command", Sample { unix_seconds, ms });
+            monitor.add("command", LatencySample { unix_seconds, ms });
         }
         monitor
     }
@@ -148,7 +150,7 @@ mod tests {
         let series = monitor.get(b"command").unwrap();
         let seen: Vec<_> = series.samples().map(|s| (s.unix_seconds, s.ms)).collect();
         assert_eq!(seen, [(100, 9), (101, 3)]);
-        assert_eq!(series.latest(), Sample { unix_seconds: 101, ms: 3 });
+        assert_eq!(series.latest(), LatencySample { unix_seconds: 101, ms: 3 });
         assert_eq!(series.max_ms, 9);
     }
 
@@ -173,7 +175,7 @@ mod tests {
     #[test]
     fn reset_ignores_case_and_get_does_not() {
         let mut monitor = monitor(&[(1, 1)]);
-        monitor.add("fast-command", Sample { unix_seconds: 1, ms: 1 });
+        monitor.add("fast-command", LatencySample { unix_seconds: 1, ms: 1 });
         assert!(monitor.get(b"Command").is_none());
         assert!(monitor.reset(b"COMMAND"));
         assert!(!monitor.reset(b"command"));

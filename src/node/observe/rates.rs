@@ -7,6 +7,7 @@ const SAMPLES: usize = 16;
 /// How fast one counter has grown recently.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Rate {
+    /// A ring buffer, in which `next` is the index of the next sample.
     samples: [u64; SAMPLES],
     next: usize,
     /// Base and value of the last sample. A base of 0 means that there is no sample.
@@ -56,6 +57,7 @@ pub struct BufferPeak {
 }
 
 impl BufferPeak {
+    /// Raises each size to that of `other`, if it is larger.
     fn rise(&mut self, other: BufferPeak) {
         self.input_bytes = self.input_bytes.max(other.input_bytes);
         self.output_bytes = self.output_bytes.max(other.output_bytes);
@@ -63,8 +65,10 @@ impl BufferPeak {
 }
 
 impl RecentPeaks {
+    /// Includes a client's buffer sizes in the peak of this second.
     pub(super) fn note(&mut self, seen: BufferPeak, second: u64) {
-        // Slots that were not updated for `PEAK_SECONDS` seconds are too old.
+        // Clear the slots of the seconds since the last update, which hold peaks from a full cycle
+        // ago.
         let passed = second.saturating_sub(self.second).min(PEAK_SECONDS as u64);
         for ago in 0..passed {
             self.by_second[((second - ago) % PEAK_SECONDS as u64) as usize] = BufferPeak::default();
@@ -76,7 +80,9 @@ impl RecentPeaks {
     /// Returns the largest buffers of the last seconds.
     pub fn largest(&self) -> BufferPeak {
         let mut largest = BufferPeak::default();
-        self.by_second.iter().for_each(|peak| largest.rise(*peak));
+        for peak in self.by_second {
+            largest.rise(peak);
+        }
         largest
     }
 }
@@ -90,7 +96,7 @@ pub struct Rates {
     pub net_repl_input: Rate,
     pub net_repl_output: Rate,
     pub turns: Rate,
-    /// Duration of a turn without the time spent waiting, in microseconds.
+    /// The duration of an event-loop iteration in microseconds, excluding time spent waiting.
     pub turn_us: Rate,
 }
 

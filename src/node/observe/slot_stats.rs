@@ -1,4 +1,4 @@
-//! The processor time and the traffic of each slot, for CLUSTER SLOT-STATS.
+//! The CPU time and network traffic of each slot, for CLUSTER SLOT-STATS.
 
 use base::limits::SLOTS;
 use base::slots::Slot;
@@ -10,7 +10,8 @@ pub struct SlotCost {
     pub output_bytes: u64,
 }
 
-/// The commands inside the running transaction or script.
+/// Sums up the commands inside the running transaction or script, which is charged to its slot as a
+/// whole when it ends.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Nested {
     first_slot: Option<Slot>,
@@ -32,6 +33,7 @@ impl Nested {
     }
 }
 
+/// The accumulated cost of every slot.
 #[derive(Debug, Default)]
 pub struct SlotStats {
     /// The index is the slot. The list is empty until a slot has a cost.
@@ -52,7 +54,7 @@ impl SlotStats {
         sum.output_bytes += cost.output_bytes;
     }
 
-    /// Resets the figures of the slots that `is_kept` rejects.
+    /// Resets the statistics of the slots that `is_kept` rejects.
     pub fn retain(&mut self, is_kept: impl Fn(Slot) -> bool) {
         for (number, cost) in self.costs.iter_mut().enumerate() {
             if !is_kept(Slot(number as u16)) {

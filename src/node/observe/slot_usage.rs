@@ -1,11 +1,12 @@
-//! Measures the bytes and the load of each slot for a balance. A measurement runs only when it is
-//! asked for. It walks the keys in slices, and samples some commands of each cron run. Of many
-//! keys, it visits only the same fraction of each slot. The order of the hashes makes that a random
-//! sample.
+//! Measures the size and load of each slot, for rebalancing.
+//!
+//! A measurement runs only on request. It walks the keys in time slices, and samples some commands
+//! in each cron run. If there are many keys, it visits the same fraction of each slot. Keys are
+//! visited in hash order, so this is a random sample.
 
 use std::collections::BTreeMap;
 
-use base::io::budget::Slice;
+use base::io::budget::TimeSlice;
 use base::limits::SLOTS;
 use base::slots::{Slot, all_slots};
 use cluster::planner::SlotUse;
@@ -13,23 +14,26 @@ use storage::keyspace::Keyspace;
 
 use crate::module::DerivedIndexes;
 
-/// The length of a slice in microseconds, if nobody waits and if somebody does.
-const SLICE_US: (u64, u64) = (1000, 5000);
+/// The length of a time slice in microseconds.
+const SLICE_US: u64 = 1000;
+/// The same for an urgent measurement, whose result somebody is waiting for.
+const URGENT_SLICE_US: u64 = 5000;
 /// The number of keys between two reads of the clock.
 const KEYS_PER_CHECK: usize = 256;
 /// Commands are sampled for this long.
 const SAMPLING_MS: u64 = 1000;
-/// The first commands of each step are the sample.
+/// The sample consists of the first this many commands after each step.
 const SAMPLES_PER_STEP: usize = 200;
-/// Longer names of keys are cut.
+/// Longer key names are truncated.
 const NAME_BYTES_MAX: usize = 100;
-/// The walk visits about this many keys, which takes two or three seconds if somebody waits.
+/// The walk visits about this many keys, which takes two or three seconds if it is urgent.
 const VISITS_MAX: u64 = 500_000;
-/// A slot with so few keys is visited completely.
+/// A slot with at most this many keys is visited completely.
 const SLOT_VISITS_MIN: u64 = 8;
 
 type Name = Box<[u8]>;
 
+/// What the measurement has found in one slot.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sum {
     keys: u64,
@@ -39,14 +43,17 @@ struct Sum {
 }
 
 impl Sum {
-    /// The size of a key that the walk has not visited. The other keys of a slot with one huge key
-    /// are not huge.
+    /// Estimates the size of an unvisited key. The biggest key is excluded from the mean, because
+    /// one huge key says little about the others in its slot.
     fn usual_bytes(&self) -> Option<u64> {
-        (self.keys >= SLOT_VISITS_MIN).then(|| (self.bytes - self.biggest_bytes) / (self.keys - 1))
+        if self.keys < SLOT_VISITS_MIN {
+            return None;
+        }
+        Some((self.bytes - self.biggest_bytes) / (self.keys - 1))
     }
 }
 
-/// Where the walk goes on.
+/// Where the walk resumes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Position {
     db: usize,
@@ -56,7 +63,7 @@ struct Position {
     visits: u64,
 }
 
-/// One measurement. All times are on the clock for timeouts.
+/// One measurement. All times are monotonic.
 #[derive(Debug)]
 pub struct SlotUsage {
     pub began_ms: u64,
@@ -65,17 +72,20 @@ pub struct SlotUsage {
     sums: Vec<Sum>,
     /// `None` at the end of the walk.
     position: Option<Position>,
+    /// [`VISITS_MAX`], except in tests.
     visits_max: u64,
     /// The bytes of the visited keys with an expiry.
     expiring_bytes: u64,
+    /// The name and the size in bytes of the biggest visited key.
     biggest: Option<(Name, u64)>,
-    /// The first key of each command in the sample of this step, if the command has one, and the
-    /// work of the indexes for this command, in commands.
+    /// For each command sampled in this step: the slot and name of its first key, and its indexing
+    /// cost in units of ordinary commands. `None` for a command without keys.
     samples: Vec<Option<(Slot, Name, u64)>>,
     /// The number of all commands at the last step.
     commands: u64,
     /// The length of the sampling, as soon as it has ended.
     sampled_ms: Option<u64>,
+    /// The estimated number of commands for each sampled key.
     commands_by_key: BTreeMap<Name, u64>,
 }
 
@@ -121,19 +131,25 @@ impl SlotUsage {
         commands: u64,
         now_ms: u64,
     ) {
-        let all = commands.saturating_sub(std::mem::replace(&mut self.commands, commands));
-        let weight = (all / self.samples.len().max(1) as u64).max(1);
+        // Each sample stands for an equal share of the commands since the last step.
+        let commands_in_step =
+            commands.saturating_sub(std::mem::replace(&mut self.commands, commands));
+        let weight = (commands_in_step / self.samples.len().max(1) as u64).max(1);
         for (slot, key, indexing) in self.samples.drain(..).flatten() {
             self.sums[usize::from(slot.0)].commands += weight * (1 + indexing);
             *self.commands_by_key.entry(key).or_default() += weight;
         }
+
         let elapsed_ms = now_ms - self.began_ms;
-        self.sampled_ms = self.sampled_ms.or((elapsed_ms >= SAMPLING_MS).then_some(elapsed_ms));
+        if self.sampled_ms.is_none() && elapsed_ms >= SAMPLING_MS {
+            self.sampled_ms = Some(elapsed_ms);
+        }
+
         // A failover group has no slots to measure, and needs only the hot keys.
         if !keyspace.is_cluster() {
             self.position = None;
         }
-        let slice = Slice::begin(if self.is_urgent { SLICE_US.1 } else { SLICE_US.0 });
+        let slice = TimeSlice::begin(if self.is_urgent { URGENT_SLICE_US } else { SLICE_US });
         while let Some(position) = self.position
             && !slice.is_over()
         {
@@ -141,36 +157,46 @@ impl SlotUsage {
         }
     }
 
-    /// Visits some keys of one slot.
+    /// Visits some keys of one slot. Returns where to resume, or `None` if the walk is finished.
     fn walk(
         &mut self,
         keyspace: &Keyspace,
         indexes: &DerivedIndexes,
         mut at: Position,
     ) -> Option<Position> {
-        let (db, slot) = (at.db, Slot(at.slot));
-        let all = keyspace.total_keys().max(1);
-        let share = keyspace.count_in_slot(db, slot) as u64 * self.visits_max / all;
+        let db = at.db;
+        let slot = Slot(at.slot);
+        // Each slot gets a number of visits that is proportional to its number of keys.
+        let total_keys = keyspace.total_keys().max(1);
+        let share = keyspace.count_in_slot(db, slot) as u64 * self.visits_max / total_keys;
         let wanted = share.max(SLOT_VISITS_MIN);
         let count = KEYS_PER_CHECK.min(wanted.saturating_sub(at.visits) as usize);
+
         let sum = &mut self.sums[usize::from(at.slot)];
         let next = keyspace.scan_slots(db, (slot, at.cursor), slot, count, |record| {
             let indexed = indexes.iter().map(|index| index.bytes_of_key(db, record.key()));
             let bytes = (record.total_bytes() + indexed.sum::<usize>()) as u64;
-            (sum.keys, sum.bytes, at.visits) = (sum.keys + 1, sum.bytes + bytes, at.visits + 1);
+            at.visits += 1;
+            sum.keys += 1;
+            sum.bytes += bytes;
             sum.biggest_bytes = sum.biggest_bytes.max(bytes);
             self.expiring_bytes += if record.has_expire() { bytes } else { 0 };
-            if self.biggest.as_ref().is_none_or(|(_, most)| bytes > *most) {
+            if self.biggest.as_ref().is_none_or(|(_, biggest_bytes)| bytes > *biggest_bytes) {
                 self.biggest = Some((name(record.key()), bytes));
             }
         });
+
         if let Some((_, cursor)) = next
             && at.visits < wanted
         {
             return Some(Position { cursor, ..at });
         }
-        let is_used =
-            |&it: &u16| keyspace.count_in_slot(db, Slot(it)) > 0 && !keyspace.is_hidden(Slot(it));
+
+        // Move on to the next slot with keys. Hidden slots, which belong to another shard, are
+        // skipped.
+        let is_used = |&number: &u16| {
+            keyspace.count_in_slot(db, Slot(number)) > 0 && !keyspace.is_hidden(Slot(number))
+        };
         let (db, slot) = match (at.slot + 1..SLOTS as u16).find(is_used) {
             Some(slot) => (db, slot),
             None => ((db + 1..keyspace.databases()).find(|&db| keyspace.dbsize(db) > 0)?, 0),
@@ -178,37 +204,46 @@ impl SlotUsage {
         Some(Position { db, slot, ..Position::default() })
     }
 
-    fn total(&self, figure: fn(&Sum) -> u64) -> u64 {
-        self.sums.iter().map(figure).sum()
+    fn total(&self, field: fn(&Sum) -> u64) -> u64 {
+        self.sums.iter().map(field).sum()
     }
 
-    /// The slots with keys or commands. `keys_in` returns the present number of keys in a slot.
-    /// `keyspace_bytes` is the memory of all keys, as far as the allocator shows it.
+    /// Returns the estimated usage of the slots that have keys or commands. `keys_in` returns the
+    /// current number of keys in a slot. `keyspace_bytes` is the memory of all keys according to
+    /// the allocator.
     pub fn slots(&self, keys_in: impl Fn(Slot) -> u64, keyspace_bytes: u64) -> Vec<SlotUse> {
         let mean_bytes = self.total(|sum| sum.bytes) / self.total(|sum| sum.keys).max(1);
-        let (mut parts, mut all_keys) = (Vec::new(), 0);
+
+        // For each slot, the measured part and a guess for the keys that were not visited.
+        let mut estimates = Vec::new();
+        let mut all_keys = 0;
         for (slot, sum) in all_slots().zip(&self.sums) {
             let keys = keys_in(slot);
             let (bytes, guess) = match keys.checked_sub(sum.keys) {
-                Some(others) => (sum.bytes, others * sum.usual_bytes().unwrap_or(mean_bytes)),
+                Some(unvisited) => (sum.bytes, unvisited * sum.usual_bytes().unwrap_or(mean_bytes)),
+                // Keys were deleted since the walk, so scale the measured size down.
                 None => (sum.bytes / sum.keys * keys, 0),
             };
             all_keys += keys;
             if keys > 0 || sum.commands > 0 {
-                parts.push((SlotUse { slot, bytes, load: self.per_second(sum.commands) }, guess));
+                estimates
+                    .push((SlotUse { slot, bytes, load: self.per_second(sum.commands) }, guess));
             }
         }
-        // A sample misses rare big keys, so the allocator corrects the guesses. Its weight grows
-        // steadily with the keys, or a shard's size would jump where the sampling begins.
+
+        // A sample misses rare big keys, so scale the guesses to match the allocator's total. The
+        // correction is phased in as the number of keys grows, because a shard's size would
+        // otherwise jump at the point where sampling starts.
         let weight = all_keys.saturating_sub(self.visits_max) as f64 / all_keys.max(1) as f64;
-        let rest = keyspace_bytes.saturating_sub(parts.iter().map(|(it, _)| it.bytes).sum());
-        let guessed: u64 = parts.iter().map(|(_, guess)| guess).sum();
-        let factor = 1.0 - weight + weight * rest as f64 / guessed.max(1) as f64;
-        let complete = |(it, guess): (SlotUse, u64)| SlotUse {
-            bytes: it.bytes + (guess as f64 * factor) as u64,
-            ..it
+        let unmeasured_bytes = keyspace_bytes
+            .saturating_sub(estimates.iter().map(|(measured, _)| measured.bytes).sum());
+        let guessed: u64 = estimates.iter().map(|(_, guess)| guess).sum();
+        let factor = 1.0 - weight + weight * unmeasured_bytes as f64 / guessed.max(1) as f64;
+        let complete = |(measured, guess): (SlotUse, u64)| SlotUse {
+            bytes: measured.bytes + (guess as f64 * factor) as u64,
+            ..measured
         };
-        parts.into_iter().map(complete).collect()
+        estimates.into_iter().map(complete).collect()
     }
 
     /// The fraction of the bytes that belongs to keys with an expiry.
@@ -220,12 +255,12 @@ impl SlotUsage {
         commands * 1000 / self.sampled_ms.unwrap_or(SAMPLING_MS)
     }
 
-    /// The beginning of its name, and its bytes.
+    /// Returns the biggest key's truncated name and its size in bytes.
     pub fn biggest_key(&self) -> Option<(&[u8], u64)> {
         self.biggest.as_ref().map(|(name, bytes)| (&**name, *bytes))
     }
 
-    /// The beginning of each name, and its commands per second. The hottest key is first.
+    /// Returns the truncated name and the commands per second of each key, hottest first.
     pub fn hottest_keys(&self) -> impl Iterator<Item = (&[u8], u64)> {
         let mut keys: Vec<_> = self.commands_by_key.iter().collect();
         keys.sort_by_key(|(_, commands)| **commands);

@@ -1,4 +1,7 @@
 //! [`Stats`] and its counters.
+//!
+//! Besides plain counters, `Stats` owns the command logs, the latency monitor and the measurements
+//! of slots and keys. A *turn* is one event-loop iteration.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +15,7 @@ use storage::keyspace::Keyspace;
 
 use super::command_log::{CommandLog, LogKind};
 use super::durations::Durations;
-use super::hot_keys::{HotKeys, Moment};
+use super::hot_keys::{HotKeys, TimeSample};
 use super::latency::LatencyMonitor;
 use super::rates::{BufferPeak, Rates, RecentPeaks};
 use super::slot_stats::SlotStats;
@@ -24,8 +27,8 @@ use crate::module::DerivedIndexes;
 
 /// The latency monitor counts in milliseconds, so it ignores shorter commands.
 pub const LATENCY_NANOS_MIN: u64 = 1_000_000;
-/// A request that a script builds has no headers, so its memory is smaller than its size in the
-/// protocol. The trigger for sizes leaves this many bytes and half of the threshold for them.
+/// A request built by a script has no RESP headers, so it takes less memory than its encoded size.
+/// To allow for that, the size trigger is half the threshold minus this many bytes.
 const HEADERS_BYTES: u64 = 4096;
 
 #[derive(Clone, Debug, Default)]
@@ -33,7 +36,7 @@ pub struct CommandStats {
     pub calls: u64,
     /// Duration of all runs in nanoseconds.
     pub nanos: u64,
-    /// Number of times that a gate refused the command.
+    /// Number of times that the command was refused before it ran.
     pub rejected: u64,
     /// Number of runs with an error reply.
     pub failed: u64,
@@ -41,9 +44,9 @@ pub struct CommandStats {
     pub durations: Option<Box<Durations>>,
 }
 
-/// The limits from which a command needs more than its counters: an entry in a log, a line for
-/// MONITOR, or a share of a slot or a hot key. So each command compares two numbers, and a feature
-/// that is off costs nothing. Every command reaches the default limits.
+/// The thresholds above which a command needs more than its counters: a log entry, a MONITOR line,
+/// or slot and hot-key accounting. Each command thus costs two comparisons, and disabled features
+/// cost nothing. The default thresholds are 0, which every command reaches.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Triggers {
     pub nanos: u64,
@@ -59,7 +62,7 @@ pub struct SlowCommands {
     pub longest_us: u64,
 }
 
-/// All figures of a node. The plain counters are public, because they depend on nothing else.
+/// All statistics of a node. The plain counters are public, because they have no invariants.
 #[derive(Debug, Default)]
 pub struct Stats {
     pub triggers: Triggers,
@@ -67,9 +70,9 @@ pub struct Stats {
     command_logs: [CommandLog; 3],
     pub slow_commands: SlowCommands,
     pub slots: SlotStats,
-    /// The running or the last measurement for a balance.
+    /// The current or most recent measurement for rebalancing.
     pub slot_usage: Option<SlotUsage>,
-    /// `Some` while somebody looks at the top keys of the cluster.
+    /// `Some` while somebody is viewing the cluster's top keys.
     pub key_watch: Option<Box<KeyWatch>>,
     /// The running or the last recording of HOTKEYS.
     pub hot_keys: Option<Box<HotKeys>>,
@@ -80,6 +83,7 @@ pub struct Stats {
     peaks: RecentPeaks,
     /// The index is the `CommandId`.
     pub commands: Vec<CommandStats>,
+    /// The number of error replies for each error code.
     errors: BTreeMap<Box<[u8]>, u64>,
     pub errors_total: u64,
     pub commands_processed: u64,
@@ -89,7 +93,7 @@ pub struct Stats {
     pub net_input_bytes: u64,
     /// Number of failed commands from the primary.
     pub unexpected_errors: u64,
-    /// The requests of the standalone port that have gone over links.
+    /// Number of requests that the proxy has forwarded.
     pub forwarded_requests: u64,
     pub net_repl_input_bytes: u64,
     pub net_output_bytes: u64,
@@ -102,7 +106,7 @@ pub struct Stats {
     pub dump_payload_sanitizations: u64,
     pub full_syncs: u64,
     pub partial_syncs: u64,
-    /// Number of replicas that asked to continue, but needed a snapshot.
+    /// Number of partial sync requests that needed a full sync instead.
     pub partial_syncs_refused: u64,
     pub net_repl_output_bytes: u64,
     pub acl_denied_auth: u64,
@@ -114,7 +118,7 @@ pub struct Stats {
     pub reply_buffer_shrinks: u64,
     pub reply_buffer_expands: u64,
     pub loop_turns: u64,
-    /// Duration of all turns without the time spent waiting, in nanoseconds.
+    /// Total duration of all event-loop iterations in nanoseconds, excluding time spent waiting.
     pub loop_nanos: u64,
     pub turns: TurnCounts,
     pub query_limit_disconnections: u64,
@@ -123,7 +127,7 @@ pub struct Stats {
     pub turn_commands_max: u64,
     pub cron_nanos: u64,
     pub command_nanos: u64,
-    /// The value of `commands_processed` at the start of the turn.
+    /// The value of `commands_processed` at the start of the event-loop iteration.
     turn_commands_before: u64,
 }
 
@@ -131,7 +135,7 @@ pub struct Stats {
 /// microseconds to 4.3 seconds.
 const TURN_LEVELS: std::ops::Range<u32> = 16..33;
 
-/// Numbers of turns of the event loop, by duration.
+/// A histogram of the durations of event-loop iterations.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TurnCounts {
     counts: [u64; (TURN_LEVELS.end - TURN_LEVELS.start) as usize + 1],
@@ -144,8 +148,8 @@ impl TurnCounts {
         self.counts[(level as usize).min(self.counts.len() - 1)] += 1;
     }
 
-    /// Returns pairs of a duration in nanoseconds and the number of turns that were shorter. Turns
-    /// that were longer than the last duration are left out.
+    /// Returns pairs of a duration in nanoseconds and the number of iterations that were shorter.
+    /// Iterations longer than the last duration are left out.
     pub fn cumulative(&self) -> impl Iterator<Item = (u64, u64)> {
         let mut counted = 0;
         TURN_LEVELS.zip(&self.counts).map(move |(level, count)| {
@@ -167,10 +171,12 @@ impl Stats {
 
     /// Resets the counters and the rates that follow from them.
     pub fn reset(&mut self) {
-        let counted = std::mem::replace(self, Stats::new(self.commands.len()));
-        (self.command_logs, self.latency) = (counted.command_logs, counted.latency);
-        (self.system, self.peaks, self.hot_keys) =
-            (counted.system, counted.peaks, counted.hot_keys);
+        let old = std::mem::replace(self, Stats::new(self.commands.len()));
+        self.command_logs = old.command_logs;
+        self.latency = old.latency;
+        self.system = old.system;
+        self.peaks = old.peaks;
+        self.hot_keys = old.hot_keys;
     }
 
     /// Call this when more commands may have to be recorded. The next command that ends computes
@@ -184,7 +190,8 @@ impl Stats {
         let finds_hot_keys = self.hot_keys.as_deref().is_some_and(HotKeys::is_running);
         let samples = self.slot_usage.as_ref().is_some_and(SlotUsage::wants_samples);
         if finds_hot_keys || samples || config.counts_slots() || has_monitors {
-            return self.renew_triggers();
+            self.renew_triggers();
+            return;
         }
 
         let threshold = |kind: LogKind| kind.threshold(config);
@@ -200,9 +207,9 @@ impl Stats {
         self.latency.record(config, now.unix_ms(), event, ms);
     }
 
-    /// The CPU time is that of the cron's last sample.
-    pub fn moment(&self, now: Now) -> Moment {
-        Moment { at_ms: now.ms(), cpu: self.system.cpu }
+    /// Returns the current time, together with the CPU time of the cron's last sample.
+    pub fn moment(&self, now: Now) -> TimeSample {
+        TimeSample { at_ms: now.ms(), cpu: self.system.cpu }
     }
 
     /// Ends a recording of hot keys whose duration has passed.
@@ -229,7 +236,7 @@ impl Stats {
     /// Begins to measure the usage of the slots, unless a measurement has begun within the last
     /// `age_ms`.
     pub fn request_slot_usage(&mut self, age_ms: u64, is_urgent: bool, now_ms: u64) {
-        /// Two questions about the same moment differ by their delay on the way.
+        /// Two requests that refer to the same moment can differ by their network latency.
         const SLACK_MS: u64 = 200;
 
         let age_ms_max = age_ms.saturating_add(age_ms / 8).saturating_add(SLACK_MS);
@@ -301,7 +308,8 @@ impl Stats {
 
     /// Counts an error reply by its code, which is the first word of the line.
     pub fn count_error(&mut self, error: &Error) {
-        // The node has few codes of its own. They keep their room when scripts invent many codes.
+        // The server's own codes are few. A higher limit leaves room for them even if scripts
+        // invent many codes.
         self.count_code(error.to_string().as_bytes(), 2 * ERROR_CODES_MAX);
     }
 
@@ -315,10 +323,11 @@ impl Stats {
     fn count_code(&mut self, line: &[u8], codes_max: usize) {
         // A line that does not start with a code counts as ERR. The client gets a line break
         // as a space, so a line break ends the code, too.
-        let end = line.iter().take(CODE_BYTES_MAX).position(|b| b" \r\n".contains(b));
-        let code = end.map_or(&b"ERR"[..], |end| &line[..end]);
+        let code_len = line.iter().take(CODE_BYTES_MAX).position(|b| b" \r\n".contains(b));
+        let code = code_len.map_or(&b"ERR"[..], |code_len| &line[..code_len]);
         let has_room = self.errors.len() < codes_max || self.errors.contains_key(code);
         let code = if has_room { code } else { OVERFLOW_CODE };
+
         self.errors_total += 1;
         match self.errors.get_mut(code) {
             Some(count) => *count += 1,
@@ -333,7 +342,7 @@ impl Stats {
         self.count_error(&Error::Custom("ERR Protocol error".into()));
     }
 
-    /// Counts a turn of the event loop. `nanos` is its duration without the time spent waiting.
+    /// Counts an event-loop iteration that took `nanos`, excluding time spent waiting.
     #[inline]
     pub fn note_turn(&mut self, nanos: u64) {
         let commands = self.commands_processed - self.turn_commands_before;

@@ -5,7 +5,7 @@ use base::alloc::AllocatorStats;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct System {
-    pub facts: Facts,
+    pub facts: SystemFacts,
     /// Physical memory of this process in bytes.
     pub rss_bytes: usize,
     /// The value of `used_memory` at the same time, so that ratios are correct.
@@ -21,7 +21,7 @@ pub struct System {
 
 /// Properties that do not change while the process runs.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Facts {
+pub struct SystemFacts {
     pub process_id: u32,
     /// Name and release of the system, and the machine type, separated by spaces.
     pub os: &'static str,
@@ -39,7 +39,7 @@ pub struct Facts {
 pub struct CpuTime {
     /// Time in the kernel.
     pub system_us: u64,
-    /// Time in the program.
+    /// Time in user space.
     pub user_us: u64,
 }
 
@@ -76,7 +76,7 @@ impl System {
         Excess::of(self.rss_bytes, self.allocator.resident)
     }
 
-    /// Compares the physical memory of the process to the memory that the program uses.
+    /// Compares the physical memory of the process to `used_memory`.
     pub fn fragmentation(&self) -> Excess {
         Excess::of(self.rss_bytes, self.used_bytes)
     }

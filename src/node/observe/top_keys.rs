@@ -1,6 +1,10 @@
-//! Finds the biggest and the hottest keys for people. Nothing here runs unless somebody looks.
+//! Finds the biggest and hottest keys for display to operators. Nothing here runs unless somebody
+//! is viewing them.
+//!
+//! A [`BigKeySearch`] scans the keyspace in time slices. A [`KeyWatch`] repeats that search, and
+//! takes the hottest keys from the command samples of a [`SlotUsage`] measurement.
 
-use base::io::budget::Slice;
+use base::io::budget::TimeSlice;
 use cluster::autopilot::{TOP_KEYS, TopKey, TopKeys};
 use storage::keyspace::Keyspace;
 use storage::value::Record;
@@ -11,13 +15,13 @@ use super::slot_usage::SlotUsage;
 const BIGGEST_MAX: usize = 20;
 /// Number of keys between two checks of the clock.
 const KEYS_PER_CHECK: usize = 64;
-/// Longer names of keys are cut.
+/// Longer key names are truncated.
 const NAME_BYTES_MAX: usize = 200;
 /// A watch searches this long in each cron run.
 const SLICE_US: u64 = 1000;
-/// A watch renews its results when they have this age.
+/// A watch refreshes results that are this old.
 const RENEW_MS: u64 = 10_000;
-/// A watch ends this long after the last question.
+/// A watch ends this long after the last request for its results.
 const WATCH_MS: u64 = 60_000;
 
 /// A large key.
@@ -30,7 +34,7 @@ pub struct BigKey {
 
 /// A search for the biggest keys.
 #[derive(Debug, Default)]
-pub struct Search {
+pub struct BigKeySearch {
     pub db: usize,
     /// The cursor of SCAN in `db`.
     pub cursor: u64,
@@ -40,10 +44,10 @@ pub struct Search {
     pub found: Vec<BigKey>,
 }
 
-impl Search {
-    /// Goes on for about `us` microseconds, or until the cursor is 0 again.
+impl BigKeySearch {
+    /// Continues the search for about `us` microseconds, or until the cursor returns to 0.
     pub fn step(&mut self, keyspace: &Keyspace, us: u64) {
-        let slice = Slice::begin(us);
+        let slice = TimeSlice::begin(us);
         while self.db < keyspace.databases() {
             self.cursor = keyspace.scan(self.db, self.cursor, KEYS_PER_CHECK, |record| {
                 self.seen += 1;
@@ -64,6 +68,7 @@ fn keep_biggest(found: &mut Vec<BigKey>, record: &Record) {
     if found.len() == BIGGEST_MAX && found.last().is_some_and(|least| least.bytes >= bytes) {
         return;
     }
+
     let key = record.key();
     let name = key[..key.len().min(NAME_BYTES_MAX)].to_vec();
     let place = found.partition_point(|other| other.bytes >= bytes);
@@ -71,38 +76,42 @@ fn keep_biggest(found: &mut Vec<BigKey>, record: &Record) {
     found.truncate(BIGGEST_MAX);
 }
 
-/// Keeps the top keys of a primary up to date while surveys ask for them.
+/// Keeps the top keys of a primary up to date while other nodes keep requesting them.
 #[derive(Debug, Default)]
 pub struct KeyWatch {
+    /// When the results were last requested.
     asked_ms: u64,
-    search: Option<Search>,
+    search: Option<BigKeySearch>,
     /// When the last search has ended.
     searched_ms: Option<u64>,
-    /// When a question last found the measurement incomplete.
+    /// When a request last found the measurement incomplete.
     measuring_ms: u64,
     keys: TopKeys,
 }
 
-fn top_key((name, figure): (&[u8], u64)) -> TopKey {
-    TopKey { name: String::from_utf8_lossy(name).into(), figure }
+fn top_key((name, amount): (&[u8], u64)) -> TopKey {
+    TopKey { name: String::from_utf8_lossy(name).into(), amount }
 }
 
 impl KeyWatch {
-    /// Returns the last results, and begins to renew old ones. The hot keys come from the
-    /// measurement for a balance, `usage`. The node has run `commands` commands.
+    /// Returns the latest results, and starts refreshing those that are old. The hot keys come from
+    /// the slot measurement `usage`. `commands` is the number of commands that the node has run.
     pub fn ask(&mut self, usage: &mut Option<SlotUsage>, commands: u64, now_ms: u64) -> TopKeys {
         self.asked_ms = now_ms;
         if self.searched_ms.is_none_or(|at_ms| now_ms - at_ms >= RENEW_MS) {
             self.search.get_or_insert_default();
         }
-        if let Some(last) = usage.as_ref().filter(|it| it.is_complete())
+
+        if let Some(last) = usage.as_ref().filter(|usage| usage.is_complete())
             && now_ms - last.began_ms < WATCH_MS
         {
             self.keys.hottest = last.hottest_keys().take(TOP_KEYS).map(top_key).collect();
         }
-        // The planner needs complete measurements of all primaries at the same time.
-        usage.take_if(|it| {
-            it.is_complete() && now_ms - it.began_ms.max(self.measuring_ms) >= RENEW_MS
+
+        // Keep a finished measurement for a while, because the planner, which balances the slots,
+        // needs complete measurements from all primaries at the same time.
+        usage.take_if(|usage| {
+            usage.is_complete() && now_ms - usage.began_ms.max(self.measuring_ms) >= RENEW_MS
         });
         if !usage.get_or_insert_with(|| SlotUsage::begin(commands, now_ms)).is_complete() {
             self.measuring_ms = now_ms;
@@ -110,6 +119,7 @@ impl KeyWatch {
         self.keys.clone()
     }
 
+    /// Returns true if nobody has asked for so long that the watch should be dropped.
     pub fn is_over(&self, now_ms: u64) -> bool {
         now_ms - self.asked_ms >= WATCH_MS
     }
@@ -118,10 +128,12 @@ impl KeyWatch {
     pub fn step(&mut self, keyspace: &Keyspace, now_ms: u64) {
         let Some(search) = &mut self.search else { return };
         search.step(keyspace, SLICE_US);
+
         let count = keyspace.databases();
         if search.cursor == 0 {
             search.db = (search.db + 1..count).find(|&db| keyspace.dbsize(db) > 0).unwrap_or(count);
         }
+
         let has_ended = search.db == count;
         // A search may take minutes, so the first one shows what it has found so far.
         if has_ended || self.searched_ms.is_none() {
@@ -129,7 +141,8 @@ impl KeyWatch {
             self.keys.biggest = keys.take(TOP_KEYS).map(top_key).collect();
         }
         if has_ended {
-            (self.search, self.searched_ms) = (None, Some(now_ms));
+            self.search = None;
+            self.searched_ms = Some(now_ms);
         }
     }
 }

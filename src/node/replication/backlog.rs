@@ -1,8 +1,10 @@
-//! How much of the log is kept for replicas, and how far a replica may fall behind.
+//! How much of the log (the replication stream) is kept for replicas, and how far a replica may
+//! fall behind.
 //!
-//! The backlog is the newest part of the log, which is kept for replicas that connect again. Older
-//! bytes stay while a connected replica needs them. Clients never wait for a slow replica. A
-//! temporary file keeps its part of the log, until a new snapshot would be shorter.
+//! The backlog is the newest part of the log, kept for replicas that reconnect. Older bytes are
+//! retained as long as a connected replica needs them. Clients never wait for a slow replica.
+//! Instead, its part of the log is spooled to a temporary file, until sending a new snapshot would
+//! be cheaper.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -10,12 +12,13 @@ use base::alloc;
 use base::limits::{LOG_BEHIND_BYTES_MAX, SPOOL_BYTES_MIN};
 use storage::log::Log;
 
-use super::session::Session;
+use super::session::ReplicaSession;
 use super::spool::Spool;
-use super::{Env, Replication};
+use super::{Replication, ReplicationEnv};
 use crate::clients::ClientId;
 use crate::config::{Config, MaxMemory, OutputClass, OutputLimit};
 
+/// The backlog's idle timer and its temporary file. The bytes in memory belong to the `Log`.
 #[derive(Default)]
 pub(super) struct Backlog {
     /// When the last replica left, or when this node became a primary.
@@ -62,7 +65,7 @@ pub fn replica_output_limit(config: &Config) -> OutputLimit {
 
 impl Replication {
     /// Starts to keep the log for replicas, unless it is already kept.
-    pub(super) fn open_backlog(&mut self, env: &mut Env<'_>) {
+    pub(super) fn open_backlog(&mut self, env: &mut ReplicationEnv<'_>) {
         if !env.log.has_backlog() {
             // The log lacks earlier changes, so a new history begins.
             self.history.restart();
@@ -77,12 +80,12 @@ impl Replication {
     }
 
     /// Frees the backlog of a primary that has had no replicas for `repl-backlog-ttl` seconds.
-    pub(super) fn close_unused_backlog(&mut self, env: &mut Env<'_>) {
+    pub(super) fn close_unused_backlog(&mut self, env: &mut ReplicationEnv<'_>) {
         let ttl_s = env.config.repl_backlog_ttl;
         let idle_s = env.now.ms().saturating_sub(self.backlog.used_ms) / 1000;
         // The members of a shard compare their data by the offsets of the log.
-        let is_needed =
-            self.is_replica() || env.cluster.as_ref().is_some_and(|it| it.role().has_members());
+        let is_needed = self.is_replica()
+            || env.cluster.as_ref().is_some_and(|cluster| cluster.role().has_members());
         if !is_needed && env.log.has_backlog() && ttl_s > 0 && idle_s > ttl_s {
             // Later changes are missing in the log, so a new history begins.
             self.history.restart();
@@ -95,20 +98,27 @@ impl Replication {
 
     /// The oldest offset that must stay in memory while there is a backlog.
     pub fn oldest_needed(&self, log: &Log, config: &Config) -> u64 {
-        let needed = self.sessions.iter().filter_map(|it| Some(self.backlog.needed_from(it.next?)));
+        let needed = self
+            .sessions
+            .iter()
+            .filter_map(|session| Some(self.backlog.needed_from(session.next?)));
         needed.fold(log.end().saturating_sub(config.repl_backlog_size), u64::min)
     }
 
     /// The offsets from which a replica can continue. The oldest bytes may be in a file.
     pub fn kept_log(&self, log: &Log) -> RangeInclusive<u64> {
         let spooled = &self.backlog.spooled;
+        // The file only extends the range if there is no gap between it and the bytes in memory.
         let is_joined = (spooled.start..=spooled.end).contains(&log.start());
         let start = if is_joined { spooled.start } else { log.start() };
         start..=log.end()
     }
 
-    /// Returns `None` if the client is no replica. With a percentage as `maxmemory`, the log would
-    /// evict keys or get the process killed, so a replica may keep only `memory_max` bytes of it.
+    /// Works out which output buffer limit applies to a replica, and whether it has fallen too far
+    /// behind. Returns `None` if the client is not a replica.
+    ///
+    /// `memory_max` limits how many bytes of the log a replica may pin in memory. It is set when
+    /// `maxmemory` is a percentage, where a growing log would evict keys or get the process killed.
     pub fn output_budget(
         &self,
         client: ClientId,
@@ -118,13 +128,16 @@ impl Replication {
         now_ms: u64,
     ) -> Option<OutputBudget> {
         let session = self.sessions.iter().find(|session| session.client == client)?;
-        let (configured, unsent_bytes) = (replica_output_limit(config), session.unsent_bytes(log));
+        let configured = replica_output_limit(config);
+        let unsent_bytes = session.unsent_bytes(log);
+
         // A replica that makes progress gets more room, because closing it forces a new snapshot.
         let limit = match (session.makes_progress(now_ms), session.has_caught_up) {
             (false, _) => configured,
             (true, false) => OutputLimit { hard_bytes: 0, soft_bytes: 0, ..configured },
             (true, true) => OutputLimit { hard_bytes: 0, ..configured },
         };
+
         let in_memory = session.next.map_or(0, |next| log.end() - self.backlog.needed_from(next));
         let hard_bytes = configured.hard_bytes;
         let is_too_far_behind = if memory_max.is_some_and(|max| in_memory > max) {
@@ -134,20 +147,24 @@ impl Replication {
         } else if self.spools.have_failed(now_ms) {
             in_memory >= hard_bytes
         } else {
-            // The changes during the snapshot do not count, unless they are still in memory.
+            // Tolerate a lag of up to the size of a new snapshot. Changes made during the replica's
+            // own snapshot do not count, unless they are still in memory.
             let behind = session.first_gap_bytes.map_or(0, |gap| unsent_bytes.saturating_sub(gap));
-            let only_logged = log.memory() - log.shared_memory();
-            let snapshot_bytes = (alloc::used_memory() as u64).saturating_sub(only_logged);
+            let log_only_bytes = log.memory() - log.shared_memory();
+            let snapshot_bytes = (alloc::used_memory() as u64).saturating_sub(log_only_bytes);
             behind.max(in_memory) >= hard_bytes + snapshot_bytes + LOG_BEHIND_BYTES_MAX
         };
+
         Some(OutputBudget { unsent_bytes, limit, is_too_far_behind })
     }
 
-    /// Gives new blocks of the log to the temporary file. Creates the file when a replica falls far
-    /// behind, and closes it when no replica needs it any more.
-    pub(super) fn spool_log(&mut self, env: &mut Env<'_>) {
+    /// Appends new log blocks to the temporary file. The file is created when a replica falls far
+    /// behind, and closed when no replica needs it any more.
+    pub(super) fn spool_log(&mut self, env: &mut ReplicationEnv<'_>) {
         let log = &*env.log;
-        let oldest = self.sessions.iter().filter_map(|it| it.next).min().unwrap_or(log.end());
+        let oldest =
+            self.sessions.iter().filter_map(|session| session.next).min().unwrap_or(log.end());
+
         match &mut self.backlog.spool {
             Some(spool) if spool.has_failed() => {
                 self.spools.note_failure(env.now.ms());
@@ -165,21 +182,24 @@ impl Replication {
         }
     }
 
-    /// Closes the file of the log, and the replicas that still need it. They synchronize again.
-    fn close_log_spool(&mut self, env: &mut Env<'_>) {
-        (self.backlog.spool, self.backlog.spooled) = (None, 0..0);
+    /// Closes the temporary file, and disconnects the replicas that still need it.
+    fn close_log_spool(&mut self, env: &mut ReplicationEnv<'_>) {
+        self.backlog.spool = None;
+        self.backlog.spooled = 0..0;
+
         let start = env.log.start();
         self.close_sessions(env, |session| session.next.is_some_and(|next| next < start));
     }
 }
 
-/// A replica that has caught up once may use memory up to its hard limit, as in Redis. But with a
-/// percentage as `maxmemory`, that memory would evict keys.
-fn needs_spool(session: &Session, env: &Env<'_>) -> bool {
-    let least = SPOOL_BYTES_MIN + env.config.repl_backlog_size;
+/// Whether a replica is far enough behind to need the temporary file. As in Redis, a replica that
+/// has caught up once may use memory up to its hard limit, unless `maxmemory` is a percentage and
+/// that memory would evict keys.
+fn needs_spool(session: &ReplicaSession, env: &ReplicationEnv<'_>) -> bool {
+    let threshold = SPOOL_BYTES_MIN + env.config.repl_backlog_size;
     let memory_max = match env.config.maxmemory {
         MaxMemory::Bytes(_) if session.has_caught_up => replica_output_limit(env.config).hard_bytes,
         MaxMemory::Bytes(_) | MaxMemory::Share(_) => 0,
     };
-    session.unsent_bytes(env.log) > least.max(memory_max)
+    session.unsent_bytes(env.log) > threshold.max(memory_max)
 }

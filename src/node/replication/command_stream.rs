@@ -1,14 +1,21 @@
-//! The commands that a primary sends after the synchronization. The server runs them
-//! (`event_loop/primary_link.rs`), and their bytes then go to the log. A command that fails ends
-//! the link before its bytes reach the log. So the replica never acknowledges that command.
+//! The stream of commands that a primary sends after a sync.
+//!
+//! The server executes the commands (`event_loop/primary_link.rs`), and only then are their bytes
+//! appended to the log. A failed command closes the link before its bytes are logged, so the
+//! replica never acknowledges it.
+//!
+//! The *log* is the replica's own copy of the replication stream. An offset is *processed* once its
+//! command has run, and *confirmed* once it is also stored as durably as this node's settings
+//! demand. Only confirmed offsets count for `min-replicas-to-ack`.
 
-use base::resp::request::{Batch, Limits, Parser, Progress, Sender};
+use base::resp::request::{ParseProgress, Parser, RequestBatch, RequestLimits, RequestSender};
 use base::resp::{ProtocolError, write_command};
 use storage::log::Log;
 
-use super::primary_link::{PrimaryLink, State};
-use super::{Action, Env, Replication};
+use super::primary_link::{LinkState, PrimaryLink};
+use super::{Replication, ReplicationAction, ReplicationEnv};
 
+/// The state of parsing and acknowledging on one connection to the primary.
 #[derive(Default)]
 pub(super) struct CommandStream {
     parser: Parser,
@@ -29,24 +36,25 @@ pub enum AckReason {
     Asked,
     /// The primary must see that this replica is alive.
     Heartbeat,
-    /// The replica [owes a confirmation](Replication::owes_confirmation), and may have more of the
-    /// log safe by now. If not, nothing is sent.
+    /// The replica [owes a confirmation](Replication::owes_confirmation), and more of the log may
+    /// have become durable. Nothing is sent if that is not the case.
     Progress,
 }
 
-/// A command from the primary or from the append-only file that has failed.
+/// A failed command from the primary or from the AOF.
 #[derive(Debug)]
 pub struct FailedCommand {
     /// The command's name and its error, without keys and values.
     pub words: String,
-    /// Whether the command is valid, so that the data has caused the error.
+    /// Whether the command itself is valid, which means that the data caused the error.
     pub is_understood: bool,
 }
 
 impl Replication {
+    /// Returns the stream and the database that it has selected. The link must be up.
     fn command_stream(&mut self) -> (&mut CommandStream, &mut usize) {
         match self.link_mut() {
-            Some(PrimaryLink { state: State::Up { stream, .. }, db, .. }) => (stream, db),
+            Some(PrimaryLink { state: LinkState::Up { stream, .. }, db, .. }) => (stream, db),
             _ => unreachable!("commands of the primary run only while the link is up"),
         }
     }
@@ -55,19 +63,23 @@ impl Replication {
     pub fn parse_commands(
         &mut self,
         input: &[u8],
-        batch: &mut Batch,
+        batch: &mut RequestBatch,
         count_max: usize,
-    ) -> Result<Progress, ProtocolError> {
-        let limits =
-            Limits { bulk_bytes_max: i64::MAX, authenticated: true, sender: Sender::Primary };
+    ) -> Result<ParseProgress, ProtocolError> {
+        let limits = RequestLimits {
+            bulk_bytes_max: i64::MAX,
+            authenticated: true,
+            sender: RequestSender::Primary,
+        };
         self.command_stream().0.parser.parse(input, &limits, batch, count_max)
     }
 
-    /// The commands in `applied` have taken effect, and have left the database `db` selected. The
-    /// bytes `open` follow, and belong to a transaction without its EXEC. The link must be up.
+    /// Records that the commands in `applied` have taken effect and left the database `db`
+    /// selected. `open` holds the bytes after them, which belong to a transaction whose EXEC is
+    /// still missing. The link must be up.
     ///
-    /// The log must have every command that has run. Otherwise the command would run again after a
-    /// lost link, or after the base of a rewrite.
+    /// Every executed command must reach the log. Otherwise, it would run a second time after a
+    /// reconnect, or after the base file of an AOF rewrite.
     pub fn on_commands(&mut self, applied: &[u8], open: &[u8], db: usize, log: &mut Log) {
         let (stream, selected_db) = self.command_stream();
         if !applied.is_empty() {
@@ -84,7 +96,8 @@ impl Replication {
         stream.unapplied_bytes = (stream.open.len() + bytes) as u64;
     }
 
-    /// In a transaction, the first of the worst failures counts.
+    /// Records a failed command. Within a transaction, the first failure is kept, except that an
+    /// invalid command takes precedence over an error caused by the data.
     pub fn note_failed_command(&mut self, failed: FailedCommand) {
         let known = self.failed_command.as_ref();
         if known.is_none_or(|known| known.is_understood && !failed.is_understood) {
@@ -92,14 +105,14 @@ impl Replication {
         }
     }
 
-    /// Call this after each request from the append-only file.
+    /// Call this after each command from the AOF.
     #[inline]
     pub fn take_failed_command(&mut self) -> Option<FailedCommand> {
         self.failed_command.take()
     }
 
-    /// Returns why the last command of the primary has left this replica with other data. On a
-    /// writable replica, errors about the data are expected, because clients change the data.
+    /// If the primary's last command has made this replica diverge, returns the reason. A writable
+    /// replica tolerates errors caused by the data, since its own clients change that data.
     #[inline]
     pub fn take_divergence(&mut self, is_read_only: bool) -> Option<String> {
         let failed = self.failed_command.take()?;
@@ -110,18 +123,21 @@ impl Replication {
     #[inline]
     pub fn owes_confirmation(&self) -> bool {
         let state = self.link().map(|link| &link.state);
-        matches!(state, Some(State::Up { stream, .. }) if stream.confirmed < stream.asked)
+        matches!(state, Some(LinkState::Up { stream, .. }) if stream.confirmed < stream.asked)
     }
 
-    /// Sends the offsets of this replica to the primary: `REPLCONF ACK processed [FACK synced]
-    /// [SAFE confirmed]`. SAFE is left out if the replica confirms all that it has processed. Redis
-    /// and Valkey look for FACK only in the second place, and ignore all other pairs.
-    pub fn acknowledge(&mut self, reason: AckReason, env: &mut Env<'_>) {
+    /// Sends this replica's offsets to the primary: `REPLCONF ACK processed [FACK synced] [SAFE
+    /// confirmed]`.
+    ///
+    /// SAFE is omitted if the replica confirms everything that it has processed. Redis and Valkey
+    /// only recognize FACK as the second pair, and ignore all other pairs.
+    pub fn acknowledge(&mut self, reason: AckReason, env: &mut ReplicationEnv<'_>) {
         let processed = env.log.end();
         let may_confirm =
             env.cluster.as_ref().is_none_or(|cluster| cluster.members().may_confirm());
         let confirmed = if may_confirm { env.aof_kept.min(processed) } else { 0 };
-        let Some(PrimaryLink { state: State::Up { stream, .. }, .. }) = self.link_mut() else {
+
+        let Some(PrimaryLink { state: LinkState::Up { stream, .. }, .. }) = self.link_mut() else {
             return;
         };
         match reason {
@@ -130,6 +146,7 @@ impl Replication {
             AckReason::Progress | AckReason::Heartbeat => {}
         }
         stream.confirmed = stream.confirmed.max(confirmed);
+
         let safe = (confirmed < processed).then_some(confirmed);
         let pairs = [("ACK", Some(processed)), ("FACK", env.aof_synced), ("SAFE", safe)]
             .map(|(name, offset)| Some((name, offset?.to_string())));
@@ -137,8 +154,9 @@ impl Replication {
         for (name, offset) in pairs.iter().flatten() {
             args.extend([name.as_bytes(), offset.as_bytes()]);
         }
+
         let mut bytes = Vec::new();
         write_command(&mut bytes, args.into_iter());
-        env.actions.push(Action::SendToPrimary(bytes));
+        env.actions.push(ReplicationAction::SendToPrimary(bytes));
     }
 }

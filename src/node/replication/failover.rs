@@ -1,7 +1,7 @@
 //! FAILOVER: a primary pauses writes, waits until a replica has all changes, and asks this replica
 //! to become the primary. Then it continues as a replica of the new primary.
 
-use super::{Action, Env, Replication, Session};
+use super::{ReplicaSession, Replication, ReplicationAction, ReplicationEnv};
 use crate::config::ReplicaOf;
 
 /// The arguments of FAILOVER.
@@ -16,10 +16,11 @@ pub struct FailoverRequest {
     pub is_forced: bool,
 }
 
+/// The stage of a running FAILOVER.
 pub(super) enum Failover {
-    WaitsForReplica(FailoverRequest),
+    WaitingForReplica(FailoverRequest),
     /// This node is a replica of the target already, and waits for the answer to PSYNC FAILOVER.
-    HandsOver(ReplicaOf),
+    HandingOver(ReplicaOf),
 }
 
 impl Replication {
@@ -27,74 +28,92 @@ impl Replication {
         self.failover.is_some()
     }
 
-    /// The caller pauses writes. The error is the reply to FAILOVER.
+    /// Starts a failover, after which the caller must pause writes. An error is the reply to
+    /// FAILOVER.
     pub fn begin_failover(&mut self, request: FailoverRequest) -> Result<(), &'static str> {
+        if self.is_failing_over() {
+            return Err("FAILOVER already in progress.");
+        }
+        if self.is_replica() {
+            return Err("FAILOVER is not valid when server is a replica.");
+        }
+        if self.sessions.is_empty() {
+            return Err("FAILOVER requires connected replicas.");
+        }
+
         let target = request.target.as_ref();
-        let find = |target: &ReplicaOf| self.sessions.iter().find(|it| it.listens_at() == *target);
-        Err(match target.map(find) {
-            _ if self.is_failing_over() => "FAILOVER already in progress.",
-            _ if self.is_replica() => "FAILOVER is not valid when server is a replica.",
-            _ if self.sessions.is_empty() => "FAILOVER requires connected replicas.",
-            _ if request.is_forced && (request.until_ms.is_none() || target.is_none()) => {
-                "FAILOVER with force option requires both a timeout and target HOST and IP."
+        if request.is_forced && (request.until_ms.is_none() || target.is_none()) {
+            return Err(
+                "FAILOVER with force option requires both a timeout and target HOST and IP.",
+            );
+        }
+        if let Some(target) = target {
+            let session = self.sessions.iter().find(|session| session.listens_at() == *target);
+            let session = session.ok_or("FAILOVER target HOST and PORT is not a replica.")?;
+            if !session.is_online() {
+                return Err("FAILOVER target replica is not online.");
             }
-            Some(None) => "FAILOVER target HOST and PORT is not a replica.",
-            Some(Some(session)) if !session.is_online() => "FAILOVER target replica is not online.",
-            Some(Some(_)) | None => {
-                log::info!("FAILOVER requested to {}.", shown(target));
-                self.failover = Some(Failover::WaitsForReplica(request));
-                return Ok(());
-            }
-        })
+        }
+
+        log::info!("FAILOVER requested to {}.", describe_target(target));
+        self.failover = Some(Failover::WaitingForReplica(request));
+        Ok(())
     }
 
+    /// Whether the next PSYNC must ask the target to become the primary.
     pub(super) fn hands_over(&self) -> bool {
-        matches!(self.failover, Some(Failover::HandsOver(_)))
+        matches!(self.failover, Some(Failover::HandingOver(_)))
     }
 
-    /// Hands the role over as soon as a replica has all changes. Runs in each cron.
-    pub fn failover_cron(&mut self, env: &mut Env<'_>) {
-        let Some(Failover::WaitsForReplica(request)) = &self.failover else { return };
+    /// Hands over the primary role as soon as a replica has caught up. Runs on every cron tick.
+    pub fn failover_cron(&mut self, env: &mut ReplicationEnv<'_>) {
+        let Some(Failover::WaitingForReplica(request)) = &self.failover else { return };
         let wanted = request.target.as_ref();
         let target = if request.until_ms.is_some_and(|until_ms| until_ms <= env.now.ms()) {
             let target = match wanted {
                 Some(target) if request.is_forced => target,
                 _ => return self.abort_failover("Replica never caught up before timeout", env),
             };
-            log::info!("FAILOVER to {} time out exceeded, failing over.", shown(wanted));
+            log::info!("FAILOVER to {} time out exceeded, failing over.", describe_target(wanted));
             target.clone()
         } else {
-            let synced = self.online_sessions().filter(|it| it.acked() == env.log.end());
-            let found = synced.map(Session::listens_at).find(|at| wanted.is_none_or(|it| it == at));
+            let synced = self.online_sessions().filter(|session| session.acked() == env.log.end());
+            let found = synced
+                .map(ReplicaSession::listens_at)
+                .find(|address| wanted.is_none_or(|wanted| wanted == address));
             let Some(target) = found else { return };
-            log::info!("Failover target {} is synced, failing over.", shown(Some(&target)));
+            log::info!(
+                "Failover target {} is synced, failing over.",
+                describe_target(Some(&target))
+            );
             target
         };
-        self.failover = Some(Failover::HandsOver(target.clone()));
-        env.actions.push(Action::Follow(Some(target)));
+
+        self.failover = Some(Failover::HandingOver(target.clone()));
+        env.actions.push(ReplicationAction::Follow(Some(target)));
     }
 
-    /// This node stays the primary, or becomes the primary again.
-    pub fn abort_failover(&mut self, reason: &str, env: &mut Env<'_>) {
+    /// Aborts a running failover, so that this node stays the primary or becomes it again.
+    pub fn abort_failover(&mut self, reason: &str, env: &mut ReplicationEnv<'_>) {
         let target = match &self.failover {
             None => return,
-            Some(Failover::WaitsForReplica(request)) => request.target.as_ref(),
-            Some(Failover::HandsOver(target)) => {
-                env.actions.push(Action::Follow(None));
+            Some(Failover::WaitingForReplica(request)) => request.target.as_ref(),
+            Some(Failover::HandingOver(target)) => {
+                env.actions.push(ReplicationAction::Follow(None));
                 Some(target)
             }
         };
-        log::info!("FAILOVER to {} aborted: {reason}", shown(target));
+        log::info!("FAILOVER to {} aborted: {reason}", describe_target(target));
         self.end_failover(env);
     }
 
-    pub(super) fn end_failover(&mut self, env: &mut Env<'_>) {
+    pub(super) fn end_failover(&mut self, env: &mut ReplicationEnv<'_>) {
         self.failover = None;
-        env.actions.push(Action::ResumeWrites);
+        env.actions.push(ReplicationAction::ResumeWrites);
     }
 }
 
-fn shown(target: Option<&ReplicaOf>) -> String {
+fn describe_target(target: Option<&ReplicaOf>) -> String {
     target.map_or("any replica".into(), |ReplicaOf { host, port }| {
         format!("{}:{port}", String::from_utf8_lossy(host))
     })

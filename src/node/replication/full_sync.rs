@@ -1,6 +1,13 @@
-//! The replica's side of a full sync: receives a snapshot, checks its beginning, and loads it in
-//! slices. A snapshot that has arrived is loaded even if the connection ends. The files of the node
+//! The replica's side of a full sync: it receives a snapshot, validates it, and loads it in time
+//! slices.
+//!
+//! A snapshot that has fully arrived is loaded even if the connection drops. The node's own files
 //! change only after the load.
+//!
+//! A sync passes through the stages of [`SyncStage`]. A snapshot that goes to disk is written
+//! completely, its header is checked, and, if there is old data to protect, the whole file is
+//! validated before the load. With `repl-diskless-load`, the load starts after the header check,
+//! while the rest is still arriving.
 
 use std::io;
 
@@ -8,23 +15,28 @@ use base::limits::SYNC_FILE_BYTES_MAX;
 use base::text::strerror;
 use bytes::Bytes;
 use scripting::Scripts;
-use storage::keyspace::{Databases, Free};
-use storage::log::{History, Position};
+use storage::keyspace::{DetachedDatabases, FreeMode};
+use storage::log::{LogPosition, ReplicationHistory};
 use storage::rdb::reader::HEADER_BYTES;
 
-use super::primary_link::{PrimaryLink, State};
-use super::receive_snapshot::{Buffer, FileWriter, Frame, Framing, Received};
+use super::primary_link::{LinkState, PrimaryLink};
+use super::receive_snapshot::{
+    FileWriter, ReceiveBuffer, ReceivedSnapshot, SnapshotFrame, SnapshotFraming,
+};
 use super::send_snapshot::keeps_sync_files;
-use super::{Action, DataState, Env, Replication};
+use super::{DataState, Replication, ReplicationAction, ReplicationEnv};
 use crate::config::ReplDisklessLoad;
 use crate::module::DerivedIndexes;
-use crate::snapshot::{LoadError, LoadOptions, Loaded, Loader, Survey, announced_keys};
+use crate::snapshot::{
+    LoadError, LoadOptions, LoadOutcome, SnapshotLoader, SnapshotValidator, announced_keys,
+};
 
+/// A full sync in progress, from the reply `+FULLRESYNC` to the end of the load.
 pub(super) struct FullSync {
     /// Where the commands continue after the snapshot.
-    position: Position,
-    framing: Framing,
-    step: Step,
+    position: LogPosition,
+    framing: SnapshotFraming,
+    step: SyncStage,
     /// Whether the step needs more bytes than have arrived.
     is_starved: bool,
     /// The length that the primary has announced, or 0.
@@ -33,92 +45,113 @@ pub(super) struct FullSync {
 }
 
 #[derive(Default)]
-enum Step {
+enum SyncStage {
     #[default]
-    WaitsForSnapshot,
-    WritesFile(FileWriter),
-    /// The old data stays until the beginning of the snapshot is known to be usable.
-    Checks(Received),
-    /// The old data also stays until the rest of a file is known to be usable.
-    Surveys(Box<Survey<Received>>),
+    WaitingForSnapshot,
+    WritingFile(FileWriter),
+    /// Checks that the start of the snapshot is usable. The old data is still in place.
+    CheckingHeader(ReceivedSnapshot),
+    /// Validates the rest of a snapshot file. The old data is still in place.
+    Validating(Box<SnapshotValidator<ReceivedSnapshot>>),
     /// With `repl-diskless-load swapdb`, the loader fills `new_data`, and the old data stays.
-    Loads {
-        loader: Box<Loader<Received>>,
+    Loading {
+        loader: Box<SnapshotLoader<ReceivedSnapshot>>,
         new_data: Option<Box<DataSet>>,
     },
 }
 
-/// The keys, functions and indexes that are not in the node.
+/// Keys, functions and indexes that are loaded alongside the node's current ones.
 struct DataSet {
-    databases: Databases,
+    databases: DetachedDatabases,
     scripts: Scripts,
     indexes: DerivedIndexes,
 }
 
 impl DataSet {
-    fn exchange(&mut self, env: &mut Env<'_>) {
+    /// Swaps this data set with the one that the node is using. A second call undoes the swap.
+    fn exchange(&mut self, env: &mut ReplicationEnv<'_>) {
         env.keyspace.exchange(&mut self.databases);
         std::mem::swap(env.scripts, &mut self.scripts);
         env.indexes.exchange(&mut self.indexes);
     }
 }
 
-/// The full sync must be cancelled. The reason is in the server log.
-struct Failed;
+/// The full sync must be cancelled. The reason has already been logged.
+struct Aborted;
 
-fn failed(words: impl std::fmt::Display) -> Failed {
-    log::warn!("{words}");
-    Failed
+type SyncResult<T> = Result<T, Aborted>;
+
+/// Logs why the sync is aborted.
+fn failed(message: impl std::fmt::Display) -> Aborted {
+    log::warn!("{message}");
+    Aborted
 }
 
-fn rewind(source: &Received) -> Result<(), Failed> {
+fn rewind(source: &ReceivedSnapshot) -> SyncResult<()> {
     source.rewind().map_err(|error| failed(strerror(&error)))
 }
 
 impl FullSync {
-    pub(super) fn new(position: Position) -> FullSync {
-        let (framing, step) = (Framing::Header, Step::WaitsForSnapshot);
-        FullSync { position, framing, step, is_starved: false, total_bytes: 0, received_bytes: 0 }
+    pub(super) fn new(position: LogPosition) -> FullSync {
+        FullSync {
+            position,
+            framing: SnapshotFraming::Header,
+            step: SyncStage::WaitingForSnapshot,
+            is_starved: false,
+            total_bytes: 0,
+            received_bytes: 0,
+        }
     }
 
     pub(super) fn has_arrived(&self) -> bool {
-        matches!(self.framing, Framing::Complete)
+        matches!(self.framing, SnapshotFraming::Complete)
     }
 
     /// Whether the load has begun, and can end without the connection.
     pub(super) fn loads_whole_snapshot(&self) -> bool {
-        self.has_arrived() && matches!(self.step, Step::Loads { .. })
+        self.has_arrived() && matches!(self.step, SyncStage::Loading { .. })
     }
 
-    /// Whether the next poll has work. The worker of a file wakes the loop itself.
+    /// Whether the next poll has work to do. The file's worker wakes the event loop by itself.
     pub(super) fn can_load(&self) -> bool {
         !self.is_starved
-            && matches!(self.step, Step::Checks(_) | Step::Surveys(_) | Step::Loads { .. })
+            && matches!(
+                self.step,
+                SyncStage::CheckingHeader(_) | SyncStage::Validating(_) | SyncStage::Loading { .. }
+            )
     }
 
-    fn buffer(&mut self) -> Option<&mut Buffer> {
+    /// The received bytes, if the snapshot is loaded directly from memory.
+    fn buffer(&mut self) -> Option<&mut ReceiveBuffer> {
         let source = match &mut self.step {
-            Step::Checks(source) => source,
-            Step::Loads { loader, .. } => loader.source(),
-            Step::WaitsForSnapshot | Step::WritesFile(_) | Step::Surveys(_) => return None,
+            SyncStage::CheckingHeader(source) => source,
+            SyncStage::Loading { loader, .. } => loader.source(),
+            SyncStage::WaitingForSnapshot
+            | SyncStage::WritingFile(_)
+            | SyncStage::Validating(_) => {
+                return None;
+            }
         };
-        if let Received::Memory(buffer) = source { Some(buffer) } else { None }
+        if let ReceivedSnapshot::Memory(buffer) = source { Some(buffer) } else { None }
     }
 
+    /// Whether to read from the socket. Reading pauses while too many bytes wait for the disk or
+    /// the loader.
     fn wants_input(&mut self) -> bool {
         let waiting_bytes = match &self.step {
-            Step::WritesFile(file) => file.unwritten_bytes(),
+            SyncStage::WritingFile(file) => file.unwritten_bytes(),
             _ => self.buffer().map_or(0, |buffer| buffer.bytes as u64),
         };
-        // A loader that needs the rest of a long value gets it, even if many bytes already wait.
+        // A starved loader needs the rest of a large value, however many bytes are already
+        // buffered.
         !self.has_arrived() && (self.is_starved || waiting_bytes < SYNC_FILE_BYTES_MAX)
     }
 
     /// Takes the bytes of the snapshot from the start of `input`.
-    fn receive(&mut self, input: &mut &[u8], env: &mut Env<'_>) -> Result<(), Failed> {
+    fn receive(&mut self, input: &mut &[u8], env: &mut ReplicationEnv<'_>) -> SyncResult<()> {
         while let Some(frame) = self.framing.next(input).map_err(failed)? {
             let piece = match frame {
-                Frame::Begin(length) => {
+                SnapshotFrame::Begin(length) => {
                     self.total_bytes = length.unwrap_or(0);
                     self.step = choose_target(length, env).map_err(|error| {
                         failed(format_args!(
@@ -129,13 +162,14 @@ impl FullSync {
                     })?;
                     continue;
                 }
-                Frame::Data(data) => Bytes::copy_from_slice(data),
-                Frame::End => Bytes::new(),
+                SnapshotFrame::Data(data) => Bytes::copy_from_slice(data),
+                SnapshotFrame::End => Bytes::new(),
             };
+
             self.received_bytes += piece.len() as u64;
             self.is_starved = false;
             match &mut self.step {
-                Step::WritesFile(file) => file.push(piece),
+                SyncStage::WritingFile(file) => file.push(piece),
                 _ => self.buffer().expect("a file is complete only after the end").push(piece),
             }
         }
@@ -143,10 +177,10 @@ impl FullSync {
     }
 
     /// Takes the complete file from its worker, if the worker has ended.
-    fn poll_file(&mut self) -> Result<(), Failed> {
+    fn poll_file(&mut self) -> SyncResult<()> {
         self.step = match std::mem::take(&mut self.step) {
-            Step::WritesFile(file) if file.worker.is_done() => {
-                Step::Checks(file.worker.join().map_err(|error| {
+            SyncStage::WritingFile(file) if file.worker.is_done() => {
+                SyncStage::CheckingHeader(file.worker.join().map_err(|error| {
                     failed(format_args!(
                         "Write error or short write writing to the DB dump file needed for MASTER \
                          <-> REPLICA synchronization: {}",
@@ -161,7 +195,7 @@ impl FullSync {
 }
 
 /// Decides whether a snapshot goes through a file, or directly into memory.
-fn choose_target(length: Option<u64>, env: &mut Env<'_>) -> io::Result<Step> {
+fn choose_target(length: Option<u64>, env: &mut ReplicationEnv<'_>) -> io::Result<SyncStage> {
     let into_memory = match env.config.repl_diskless_load {
         ReplDisklessLoad::Swapdb
         | ReplDisklessLoad::Flushdb
@@ -170,22 +204,24 @@ fn choose_target(length: Option<u64>, env: &mut Env<'_>) -> io::Result<Step> {
         // An embedded node may have no files.
         ReplDisklessLoad::Disabled => !env.config.startup.keeps_snapshots,
     };
+
     let target = if into_memory { "parser" } else { "disk" };
     let what = length.map_or("streamed RDB from master with EOF".into(), |bytes| {
         format!("{bytes} bytes from master")
     });
     log::info!("MASTER <-> REPLICA sync: receiving {what} to {target}");
+
     if into_memory {
-        return Ok(Step::Checks(Received::Memory(Buffer::default())));
+        return Ok(SyncStage::CheckingHeader(ReceivedSnapshot::Memory(ReceiveBuffer::default())));
     }
     let paths = env.snapshots.next_rdb_paths(env.config);
-    FileWriter::start(paths, keeps_sync_files(env.config), env.waker).map(Step::WritesFile)
+    FileWriter::start(paths, keeps_sync_files(env.config), env.waker).map(SyncStage::WritingFile)
 }
 
 impl Replication {
     fn arriving_sync(&mut self) -> Option<&mut FullSync> {
         match self.link_mut()? {
-            PrimaryLink { state: State::FullSync { sync, .. }, .. } => Some(sync),
+            PrimaryLink { state: LinkState::FullSync { sync, .. }, .. } => Some(sync),
             _ => None,
         }
     }
@@ -195,169 +231,212 @@ impl Replication {
         self.arriving_sync().is_some_and(FullSync::wants_input)
     }
 
-    /// Returns the number of bytes at the start of `input` that are used.
-    pub fn on_snapshot_bytes(&mut self, input: &[u8], env: &mut Env<'_>) -> usize {
-        let (sync, mut rest) = (self.arriving_sync().expect("the bytes were wanted"), input);
+    /// Consumes snapshot bytes from the start of `input`, and returns how many.
+    pub fn on_snapshot_bytes(&mut self, input: &[u8], env: &mut ReplicationEnv<'_>) -> usize {
+        let sync = self.arriving_sync().expect("the bytes were wanted");
+        let mut rest = input;
         if sync.receive(&mut rest, env).is_err() {
             self.reconnect(env);
         }
         input.len() - rest.len()
     }
 
-    /// Runs `work` on the full sync, if there is one. `work` returns whether the load has ended.
+    /// Runs `work` on the full sync, if there is one, and then moves the link to its next state.
+    /// `work` returns whether the load has ended.
     fn with_full_sync(
         &mut self,
-        env: &mut Env<'_>,
-        work: impl FnOnce(&mut Self, &mut FullSync, &mut Env<'_>) -> Result<bool, Failed>,
+        env: &mut ReplicationEnv<'_>,
+        work: impl FnOnce(&mut Self, &mut FullSync, &mut ReplicationEnv<'_>) -> SyncResult<bool>,
     ) {
-        let is_syncing = |it: &&mut PrimaryLink| {
-            matches!(it.state, State::FullSync { .. } | State::Loading { .. })
+        let is_syncing = |link: &&mut PrimaryLink| {
+            matches!(link.state, LinkState::FullSync { .. } | LinkState::Loading { .. })
         };
         let Some(link) = self.link_mut().filter(is_syncing) else { return };
+
+        // Take the state out of the link, so that `work` can borrow both it and `self`.
         let mut state = std::mem::take(&mut link.state);
-        let (State::FullSync { sync, .. } | State::Loading { sync, .. }) = &mut state else {
+        let (LinkState::FullSync { sync, .. } | LinkState::Loading { sync, .. }) = &mut state
+        else {
             unreachable!()
         };
+
         let has_ended = work(self, sync, env);
         let link = self.link_mut().expect("a full sync does not change the role");
         match (has_ended, state) {
             (Ok(false), state) => link.state = state,
-            (Ok(true), State::FullSync { client, .. }) => self.begin_commands(client, env),
+            (Ok(true), LinkState::FullSync { client, .. }) => self.begin_commands(client, env),
             (Ok(true), state) => {
-                if matches!(state, State::Loading { is_from_former_primary: false, .. }) {
+                if matches!(state, LinkState::Loading { is_from_former_primary: false, .. }) {
                     link.note_synced();
                     link.down_since_ms = Some(link.heard_ms);
                 }
-                // The replica asks for the commands after the snapshot.
+                // Reconnect to request the commands that follow the snapshot.
                 self.reconnect(env);
             }
-            (Err(Failed), state) => {
+            (Err(Aborted), state) => {
                 link.state = state;
                 self.reconnect(env);
             }
         }
     }
 
-    /// Does one step of the full sync, if one runs. `options` are those for a file.
-    pub fn poll_full_sync(&mut self, options: LoadOptions, env: &mut Env<'_>) {
+    /// Advances the full sync by one step, if one is running. `options` are those for loading a
+    /// file.
+    pub fn poll_full_sync(&mut self, options: LoadOptions, env: &mut ReplicationEnv<'_>) {
         self.with_full_sync(env, |replication, sync, env| {
             sync.poll_file()?;
+            if !sync.can_load() {
+                return Ok(false);
+            }
             match sync.step {
-                _ if !sync.can_load() => Ok(false),
-                Step::Checks(_) => replication.check_beginning(sync, options, env).map(|()| false),
-                Step::Surveys(_) => replication.survey_slice(sync, env).map(|()| false),
+                SyncStage::CheckingHeader(_) => {
+                    replication.check_beginning(sync, options, env).map(|()| false)
+                }
+                SyncStage::Validating(_) => replication.validate_slice(sync, env).map(|()| false),
                 _ => replication.load_slice(sync, env),
             }
         });
         if self.wants_snapshot_bytes() {
-            env.actions.push(Action::ServePrimary);
+            env.actions.push(ReplicationAction::ServePrimary);
         }
     }
 
-    /// Begins the survey, or asks the server to begin the load, unless the snapshot is unreadable
-    /// or refused.
+    /// Checks the start of the snapshot. Unless it is unreadable or refused, this starts validating
+    /// the rest, or asks the server to begin the load.
     fn check_beginning(
         &mut self,
         sync: &mut FullSync,
         options: LoadOptions,
-        env: &mut Env<'_>,
-    ) -> Result<(), Failed> {
-        let Step::Checks(source) = &mut sync.step else { unreachable!("the caller has checked") };
+        env: &mut ReplicationEnv<'_>,
+    ) -> SyncResult<()> {
+        let SyncStage::CheckingHeader(source) = &mut sync.step else {
+            unreachable!("the caller has checked")
+        };
         rewind(source)?;
+        // The number of keys that the header announces, or `None` if more bytes are needed. A
+        // complete file without that number counts as huge, so that it is not refused.
         let keys = match source {
-            Received::Memory(buffer) if buffer.lacks(HEADER_BYTES) => Ok(None),
-            Received::Memory(buffer) => announced_keys(&mut buffer.clone(), options),
+            ReceivedSnapshot::Memory(buffer) if buffer.lacks(HEADER_BYTES) => Ok(None),
+            ReceivedSnapshot::Memory(buffer) => announced_keys(&mut buffer.clone(), options),
             _ => announced_keys(source, options).map(|keys| keys.or(Some(u64::MAX))),
         };
         rewind(source)?;
+
         let has_data = env.with_snapshots(|_, data| data.has_data());
-        let needs_survey = has_data && source.file().is_some();
+        let needs_validation = has_data && source.file().is_some();
         match keys.map_err(|error| self.unloadable(&error, env))? {
             None => sync.is_starved = true,
-            Some(keys) if self.refuses_keys(&sync.position, keys, env) => return Err(Failed),
-            Some(_) if needs_survey => {
-                let survey = Survey::open(source.detach(), options);
-                sync.step =
-                    Step::Surveys(Box::new(survey.map_err(|it| self.unloadable(&it, env))?));
+            Some(keys) if self.refuses_keys(&sync.position, keys, env) => return Err(Aborted),
+            Some(_) if needs_validation => {
+                let validator = SnapshotValidator::open(source.detach(), options);
+                let validator = validator.map_err(|error| self.unloadable(&error, env))?;
+                sync.step = SyncStage::Validating(Box::new(validator));
             }
-            Some(_) => env.actions.push(Action::StopAofAndLoad),
+            Some(_) => env.actions.push(ReplicationAction::StopAofAndLoad),
         }
         Ok(())
     }
 
-    /// Asks the server to begin the load when the survey has ended.
-    fn survey_slice(&mut self, sync: &mut FullSync, env: &mut Env<'_>) -> Result<(), Failed> {
-        let Step::Surveys(survey) = &mut sync.step else { unreachable!("the caller has checked") };
-        let has_ended = survey.step(env.config, env.keyspace);
+    /// Validates the next slice of the file. At its end, asks the server to begin the load.
+    fn validate_slice(
+        &mut self,
+        sync: &mut FullSync,
+        env: &mut ReplicationEnv<'_>,
+    ) -> SyncResult<()> {
+        let SyncStage::Validating(validator) = &mut sync.step else {
+            unreachable!("the caller has checked")
+        };
+        let has_ended = validator.step(env.config, env.keyspace);
         if has_ended.map_err(|error| self.unloadable(&error, env))? {
-            let source = survey.source().detach();
+            let source = validator.source().detach();
             rewind(&source)?;
-            sync.step = Step::Checks(source);
-            env.actions.push(Action::StopAofAndLoad);
+            sync.step = SyncStage::CheckingHeader(source);
+            env.actions.push(ReplicationAction::StopAofAndLoad);
         }
         Ok(())
     }
 
-    /// The second half of [`Action::StopAofAndLoad`]. Removes the old data, unless
+    /// The second half of [`ReplicationAction::StopAofAndLoad`]. Removes the old data, unless
     /// `repl-diskless-load` is `swapdb`.
-    pub fn begin_load(&mut self, options: LoadOptions, env: &mut Env<'_>) {
+    pub fn begin_load(&mut self, options: LoadOptions, env: &mut ReplicationEnv<'_>) {
         self.with_full_sync(env, |replication, sync, env| {
-            let Step::Checks(source) = std::mem::take(&mut sync.step) else {
+            let SyncStage::CheckingHeader(source) = std::mem::take(&mut sync.step) else {
                 unreachable!("the action directly follows the check")
             };
-            let bytes = source.file().map_or(sync.total_bytes, |it| it.bytes_now().unwrap_or(0));
+            let bytes =
+                source.file().map_or(sync.total_bytes, |file| file.bytes_now().unwrap_or(0));
             let arrives = source.file().is_none();
             let keeps_old = arrives && env.config.repl_diskless_load == ReplDisklessLoad::Swapdb;
             // Clients may read the old data during the load if it belongs to the same history.
             let serves_old = keeps_old && replication.history.id == sync.position.id;
+
             if keeps_old {
-                // No snapshot can follow its keys through the swap. None begins during the load.
+                // A running snapshot cannot survive the swap, and no new one starts during the
+                // load.
                 env.snapshots.cancel(env.keyspace);
             } else {
                 env.snapshots.cancel_save(env.keyspace);
                 log::info!("MASTER <-> REPLICA sync: Flushing old data");
                 replication.remove_data(env);
             }
+
             log::info!("MASTER <-> REPLICA sync: Loading DB in memory");
-            let loader = Loader::open(source, LoadOptions { arrives, ..options });
+            let loader = SnapshotLoader::open(source, LoadOptions { arrives, ..options });
             let loader = Box::new(loader.map_err(|error| replication.unloadable(&error, env))?);
-            env.with_snapshots(|it, mut env| it.begin_load(bytes, serves_old, &mut env));
-            env.actions.push(Action::UpdateExpiry);
-            let new_data = keeps_old.then(|| {
-                Box::new(DataSet {
+            env.with_snapshots(|snapshots, mut env| {
+                snapshots.begin_load(bytes, serves_old, &mut env)
+            });
+            env.actions.push(ReplicationAction::UpdateExpiry);
+
+            let new_data = if keeps_old {
+                Some(Box::new(DataSet {
                     databases: env.keyspace.new_databases(),
                     scripts: Scripts::new(env.scripts.version()),
                     indexes: DerivedIndexes::default(),
-                })
-            });
-            sync.step = Step::Loads { loader, new_data };
+                }))
+            } else {
+                None
+            };
+            sync.step = SyncStage::Loading { loader, new_data };
             replication.load_slice(sync, env)
         });
     }
 
-    /// Returns whether the load has ended.
-    fn load_slice(&mut self, sync: &mut FullSync, env: &mut Env<'_>) -> Result<bool, Failed> {
-        let Step::Loads { loader, new_data } = &mut sync.step else {
+    /// Loads for one time slice, and returns whether the load has finished.
+    fn load_slice(
+        &mut self,
+        sync: &mut FullSync,
+        env: &mut ReplicationEnv<'_>,
+    ) -> SyncResult<bool> {
+        let SyncStage::Loading { loader, new_data } = &mut sync.step else {
             unreachable!("the load has begun")
         };
         let kept_bytes = loader.kept_bytes();
-        sync.is_starved = matches!(loader.source(), Received::Memory(it) if it.lacks(kept_bytes));
+        sync.is_starved =
+            matches!(loader.source(), ReceivedSnapshot::Memory(buffer) if buffer.lacks(kept_bytes));
         if sync.is_starved {
             return Ok(false);
         }
-        new_data.iter_mut().for_each(|data| data.exchange(env));
-        let loaded = env.with_snapshots(|it, mut env| it.load(loader, &mut env));
-        new_data.iter_mut().for_each(|data| data.exchange(env));
+
+        // With `swapdb`, the new data set is swapped in only while the loader runs.
+        if let Some(data) = new_data {
+            data.exchange(env);
+        }
+        let loaded = env.with_snapshots(|snapshots, mut env| snapshots.load(loader, &mut env));
+        if let Some(data) = new_data {
+            data.exchange(env);
+        }
+
         match loaded {
-            Ok(Loaded::Part) => {}
-            Ok(Loaded::Starved) => sync.is_starved = true,
-            Ok(Loaded::All) => {
+            Ok(LoadOutcome::Part) => {}
+            Ok(LoadOutcome::Starved) => sync.is_starved = true,
+            Ok(LoadOutcome::All) => {
                 self.finish_load(sync, env);
                 return Ok(true);
             }
             Err(error) => {
-                if let Some(words) = loader.describe(&error) {
-                    log::warn!("{words}");
+                if let Some(message) = loader.describe(&error) {
+                    log::warn!("{message}");
                 }
                 return Err(self.unloadable(&error, env));
             }
@@ -365,22 +444,24 @@ impl Replication {
         Ok(false)
     }
 
-    /// Loads the rest of a snapshot that has arrived, because this node becomes a primary. The loop
-    /// does no other work meanwhile.
-    pub(super) fn load_rest_now(&mut self, mut sync: FullSync, env: &mut Env<'_>) {
+    /// Loads the rest of a fully received snapshot when this node is promoted. Blocks the event
+    /// loop.
+    pub(super) fn load_rest_now(&mut self, mut sync: FullSync, env: &mut ReplicationEnv<'_>) {
         loop {
             match self.load_slice(&mut sync, env) {
                 Ok(false) => {}
                 Ok(true) => return,
-                Err(Failed) => return self.cancel_full_sync(sync, env),
+                Err(Aborted) => return self.cancel_full_sync(sync, env),
             }
         }
     }
 
-    fn finish_load(&mut self, sync: &mut FullSync, env: &mut Env<'_>) {
-        let Step::Loads { mut loader, new_data } = std::mem::take(&mut sync.step) else {
+    /// Installs the loaded data and its file, and adopts the primary's replication ID and offset.
+    fn finish_load(&mut self, sync: &mut FullSync, env: &mut ReplicationEnv<'_>) {
+        let SyncStage::Loading { mut loader, new_data } = std::mem::take(&mut sync.step) else {
             unreachable!("the load has begun")
         };
+
         match loader.source().detach().install() {
             Ok(replaced) => env.reclaimer.drop_later(replaced),
             Err(error) => log::warn!(
@@ -388,6 +469,7 @@ impl Replication {
                 strerror(&error)
             ),
         }
+
         if let Some(DataSet { databases, scripts, indexes }) = new_data.map(|data| *data) {
             log::info!("MASTER <-> REPLICA sync: Swapping active DB with loaded DB");
             env.keyspace.replace_all(databases);
@@ -395,54 +477,62 @@ impl Replication {
             env.indexes.replace(indexes);
             log::info!("MASTER <-> REPLICA sync: Discarding old DB in background");
         }
+
         env.end_load();
         self.close_sessions(env, |_| true);
-        self.history = History { id: sync.position.id.clone(), previous: None };
+        self.history = ReplicationHistory { id: sync.position.id.clone(), previous: None };
         env.log.reset(sync.position.offset);
         if let Some(cluster) = &mut env.cluster {
             cluster.replace_entries(&loader.take_shard_entries(), env.now.ms());
         }
-        env.actions.push(Action::ForgetChanges);
-        self.link_mut().into_iter().for_each(|link| link.db = loader.selected_db());
+        env.actions.push(ReplicationAction::ForgetChanges);
+        if let Some(link) = self.link_mut() {
+            link.db = loader.selected_db();
+        }
+
         log::info!("MASTER <-> REPLICA sync: Finished with success");
         self.has_own_changes = false;
         self.note_exact_copy(env);
     }
 
     /// Removes what the full sync has loaded.
-    pub(super) fn cancel_full_sync(&mut self, sync: FullSync, env: &mut Env<'_>) {
+    pub(super) fn cancel_full_sync(&mut self, sync: FullSync, env: &mut ReplicationEnv<'_>) {
         let has_arrived = sync.has_arrived();
-        let Step::Loads { loader, new_data } = sync.step else { return };
+        let SyncStage::Loading { loader, new_data } = sync.step else { return };
         if !has_arrived {
             let offset = loader.bytes_read();
             log::warn!("Internal error in RDB reading offset {offset} -> the link was lost");
         }
+
         env.end_load();
         match new_data {
             Some(data) => {
-                env.keyspace.discard_databases(data.databases, Free::Lazily);
+                env.keyspace.discard_databases(data.databases, FreeMode::Lazily);
                 log::info!("MASTER <-> REPLICA sync: Discarding temporary DB in background");
             }
             None => self.remove_data(env),
         }
     }
 
-    fn unloadable(&mut self, error: &LoadError, env: &Env<'_>) -> Failed {
-        let words = format!("The snapshot of the primary cannot be loaded: {error}");
+    /// Records and logs that the snapshot cannot be loaded, which delays the next attempt.
+    fn unloadable(&mut self, error: &LoadError, env: &ReplicationEnv<'_>) -> Aborted {
+        let message = format!("The snapshot of the primary cannot be loaded: {error}");
         let is_unsupported = matches!(error, LoadError::Unsupported(_));
-        self.note_failure(&words, is_unsupported, env.now.ms());
+        self.note_failure(&message, is_unsupported, env.now.ms());
         failed(format_args!(
             "Failed trying to load the MASTER synchronization DB, check server logs: {error}"
         ))
     }
 
     /// Deletes all keys and functions of a replica. After this, only a full sync is possible.
-    pub fn remove_data(&mut self, env: &mut Env<'_>) {
+    pub fn remove_data(&mut self, env: &mut ReplicationEnv<'_>) {
         self.close_sessions(env, |_| true);
-        let free = Free::lazily_if(env.config.replica_lazy_flush);
+        let free = FreeMode::lazily_if(env.config.replica_lazy_flush);
         env.with_snapshots(|_, data| data.clear(free));
-        env.cluster.iter_mut().for_each(|cluster| cluster.clear_entries());
-        env.actions.push(Action::ForgetChanges);
+        if let Some(cluster) = &mut env.cluster {
+            cluster.clear_entries();
+        }
+        env.actions.push(ReplicationAction::ForgetChanges);
         self.data = DataState::Removed;
         self.history.restart();
     }

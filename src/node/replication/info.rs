@@ -4,38 +4,43 @@ use storage::log::Log;
 
 use super::failover::Failover;
 use super::full_sync::FullSync;
-use super::primary_link::State;
+use super::primary_link::LinkState;
 use super::{DataState, Replication};
 use crate::config::Config;
+use crate::observe::fields::FieldValue::{Decimal, Status};
 use crate::observe::fields::Fields;
-use crate::observe::fields::Value::{Decimal, Status};
 
 impl Replication {
-    /// The offset that INFO shows. Sentinel promotes the replica with the greatest one.
+    /// The offset that INFO shows. Sentinel promotes the replica with the greatest one, so a
+    /// replica whose data was flushed for a full sync reports 0.
     fn shown_offset(&self, log: &Log) -> u64 {
         if self.lacks_data() { 0 } else { log.end() }
     }
 
-    /// The fields about the role, and about the link to the primary.
+    /// Adds the INFO fields for the role and for the link to the primary.
     pub fn describe_role(&self, log: &Log, config: &Config, now_ms: u64, fields: &mut Fields) {
         fields.add("role", if self.is_replica() { "slave" } else { "master" });
         let Some(link) = self.link() else { return };
+
         let seconds_since = |ms: u64| now_ms.saturating_sub(ms) / 1000;
         let primary = config.replicaof.as_ref();
         let host = primary.map_or(&[][..], |primary| &primary.host);
-        let (is_up, offset) = (link.is_up(), self.shown_offset(log));
+        let is_up = link.is_up();
+        let offset = self.shown_offset(log);
         fields.add("master_host", &*String::from_utf8_lossy(host));
         fields.add("master_port", primary.map_or(0, |primary| primary.port));
         fields.add("master_link_status", Status(is_up, if is_up { "up" } else { "down" }));
         let heard = if is_up { seconds_since(link.heard_ms) as i64 } else { -1 };
         fields.add("master_last_io_seconds_ago", heard);
         fields.add("master_sync_in_progress", self.is_in_full_sync());
+
         let unapplied_bytes = match &link.state {
-            State::Up { stream, .. } => stream.unapplied_bytes,
+            LinkState::Up { stream, .. } => stream.unapplied_bytes,
             _ => 0,
         };
         fields.add("slave_read_repl_offset", offset + unapplied_bytes);
         fields.add("slave_repl_offset", offset);
+
         if let Some(sync) = link.full_sync() {
             describe_full_sync(sync, seconds_since(link.heard_ms), fields);
         }
@@ -45,40 +50,44 @@ impl Replication {
         }
         if let Some(failure) = &link.failure {
             fields.add("replica_diverged", self.data == DataState::Diverged);
-            fields.add("replica_last_error", failure.words.as_str());
+            fields.add("replica_last_error", failure.reason.as_str());
             fields.add("replica_last_error_seconds_ago", seconds_since(failure.at_ms));
         }
+
         fields.add("slave_priority", config.replica_priority);
         fields.add("slave_read_only", config.replica_read_only);
         fields.add("replica_announced", config.replica_announced);
     }
 
-    /// The fields about each replica, the failover, the log and its replication IDs.
+    /// Adds the INFO fields for each replica, FAILOVER, the backlog and the replication IDs.
     pub fn describe_log(&self, log: &Log, config: &Config, now_ms: u64, fields: &mut Fields) {
         for (index, session) in self.sessions.iter().enumerate() {
-            fields.add_group("slave", index, |parts| {
-                parts.add("ip", session.address().to_string());
-                parts.add("port", session.options.port);
-                parts.add("state", session.state_name());
-                parts.add("offset", session.acked());
-                parts.add("lag", session.lag_s(now_ms));
+            fields.add_group("slave", index, |replica_fields| {
+                replica_fields.add("ip", session.address().to_string());
+                replica_fields.add("port", session.options.port);
+                replica_fields.add("state", session.state_name());
+                replica_fields.add("offset", session.acked());
+                replica_fields.add("lag", session.lag_s(now_ms));
             });
         }
+
         let failover = match &self.failover {
             None => "no-failover",
-            Some(Failover::WaitsForReplica(_)) => "waiting-for-sync",
-            Some(Failover::HandsOver(_)) => "failover-in-progress",
+            Some(Failover::WaitingForReplica(_)) => "waiting-for-sync",
+            Some(Failover::HandingOver(_)) => "failover-in-progress",
         };
         fields.add("master_failover_state", failover);
+
         let history = &self.history;
-        let second = history.previous.as_ref().map_or(-1, |(_, end)| *end as i64 + 1);
+        let second_offset = history.previous.as_ref().map_or(-1, |(_, end)| *end as i64 + 1);
         let has_backlog = log.has_backlog();
         fields.add("master_replid", history.id.to_string());
         fields.add("master_replid2", history.previous_id().to_string());
         fields.add("master_repl_offset", self.shown_offset(log));
-        fields.add("second_repl_offset", second);
+        fields.add("second_repl_offset", second_offset);
         fields.add("repl_backlog_active", has_backlog);
         fields.add("repl_backlog_size", config.repl_backlog_size);
+
         let kept = self.kept_log(log);
         let (first, length) =
             if has_backlog { (kept.start() + 1, kept.end() - kept.start()) } else { (0, 0) };
@@ -89,20 +98,21 @@ impl Replication {
     /// The state of the link as ROLE shows it. `None` on a primary.
     pub fn link_state_name(&self) -> Option<&'static str> {
         Some(match &self.link()?.state {
-            State::Down | State::Loading { is_from_former_primary: true, .. } => "connect",
-            State::Handshake(handshake) if handshake.is_connecting() => "connecting",
-            State::Handshake(_) => "handshake",
-            State::FullSync { .. } | State::Loading { .. } => "sync",
-            State::Up { .. } => "connected",
+            LinkState::Down | LinkState::Loading { is_from_former_primary: true, .. } => "connect",
+            LinkState::Handshake(handshake) if handshake.is_connecting() => "connecting",
+            LinkState::Handshake(_) => "handshake",
+            LinkState::FullSync { .. } | LinkState::Loading { .. } => "sync",
+            LinkState::Up { .. } => "connected",
         })
     }
 
-    /// Whether a replica has the data of its primary, in words. `None` on a primary.
+    /// The health check of a replica: `Ok` if it is in sync with its primary, with a description in
+    /// either case. Returns `None` on a primary.
     pub fn health(&self) -> Option<Result<String, String>> {
         let link = self.link()?;
         Some(match (&link.failure, link.full_sync()) {
-            (Some(failure), _) if !failure.is_mended => {
-                Err(format!("this replica needs a full synchronization: {}", failure.words))
+            (Some(failure), _) if !failure.is_resolved => {
+                Err(format!("this replica needs a full synchronization: {}", failure.reason))
             }
             _ if link.is_up() => Ok("the primary sends its changes".into()),
             (_, Some(sync)) => {
@@ -113,9 +123,13 @@ impl Replication {
     }
 }
 
+/// Adds the `master_sync_*` fields. `heard_s` is the number of seconds since the primary last sent
+/// anything.
 fn describe_full_sync(sync: &FullSync, heard_s: u64, fields: &mut Fields) {
-    let (received, total) = (sync.received_bytes, sync.total_bytes);
+    let received = sync.received_bytes;
+    let total = sync.total_bytes;
     let percent = if total == 0 { 0.0 } else { 100.0 * received as f64 / total as f64 };
+
     fields.add("master_sync_total_bytes", total);
     fields.add("master_sync_read_bytes", received);
     fields.add("master_sync_left_bytes", total as i64 - received as i64);

@@ -1,41 +1,47 @@
 //! Replication: the role of this node, its replicas, and its link to a primary.
 //!
-//! A new replica gets a snapshot, and then the log. It runs the commands, and adds their bytes to
-//! its own log. So a byte has the same offset in the logs of a primary and of its replicas, and a
-//! replica can have replicas itself. PING, PUBLISH, SPUBLISH and REPLCONF GETACK are in the log,
-//! but not in the append-only file of the primary.
+//! A new replica receives a snapshot, followed by the log (the replication stream). It executes the
+//! commands and appends their bytes to its own log. Each byte therefore has the same offset on a
+//! primary and on its replicas, and a replica can have replicas of its own. PING, PUBLISH, SPUBLISH
+//! and REPLCONF GETACK are in the log, but not in the primary's AOF.
 //!
-//! The connections of replicas and of the primary are clients of the server. [`Replication`] says
-//! what to send, takes what has arrived, and asks for everything else with an [`Action`].
+//! The server treats the connections of replicas and of the primary as clients. [`Replication`]
+//! provides the bytes to send, consumes the bytes that arrive, and requests everything else through
+//! a [`ReplicationAction`].
 //!
-//! Invariants ([`Replication::check`] asserts what one node can see of them):
-//! - The log of a replica has exactly the commands of its primary that have taken effect.
-//! - PSYNC, the files and the cluster use a replica's ID and offset only in [`DataState::Exact`].
-//! - The log has each byte that a session still needs, in memory or in a temporary file. All
-//!   sessions end before the log begins at another offset.
-//! - A session waits only for a snapshot that is being made.
-//! - A replica confirms no more than its log has.
-//! - A snapshot of the primary gets the name of the RDB file only after its load.
+//! Invariants ([`Replication::check`] asserts those that a single node can verify):
+//! - A replica's log contains exactly those commands of its primary that have taken effect.
+//! - PSYNC, the data files and the cluster use a replica's ID and offset only in
+//!   [`DataState::Exact`].
+//! - Every byte that a session still needs is available, in memory or in a temporary file. All
+//!   sessions end before the log restarts at another offset.
+//! - A session only waits for a snapshot that is actually being written.
+//! - A replica never confirms an offset beyond the end of its log.
+//! - A snapshot from the primary replaces the RDB file only after it has been loaded.
 //!
-//! | file | job |
+//! | file | purpose |
 //! |---|---|
 //! | `role.rs` | changes of the role, and of the replication ID |
 //! | `failover.rs` | FAILOVER without a cluster |
 //! | `info.rs` | INFO, ROLE and the health check |
 //! | **on a primary** | |
-//! | `partial_or_full_sync.rs` | decides whether a replica needs a full synchronization |
+//! | `partial_or_full_sync.rs` | decides whether a replica needs a full sync |
 //! | `session.rs` | the state of one replica, what it gets next, acknowledgements, timeouts |
 //! | `send_snapshot.rs` | when a snapshot begins, and which replicas share it |
 //! | `backlog.rs` | how much of the log is kept, and when a slow replica is closed |
 //! | `spool.rs` | temporary files for slow replicas |
 //! | **on a replica** | |
-//! | `primary_link.rs` | the state of the link, timeouts, connecting again |
-//! | `redial.rs` | in a cluster: notices a dead connection, and connects again soon |
+//! | `primary_link.rs` | the state of the link, timeouts, reconnecting |
+//! | `redial.rs` | in a cluster: detects a dead connection and reconnects quickly |
 //! | `handshake.rs` | the requests from PING to PSYNC |
 //! | `receive_snapshot.rs` | the bytes of a snapshot, in a file or in memory |
 //! | `full_sync.rs` | replaces the data with the snapshot |
-//! | `keep_data.rs` | without members: refuses the snapshot of a primary that lost its data |
-//! | `command_stream.rs` | the commands of the primary, and their way into the log |
+//! | `keep_data.rs` | outside quorum mode: refuses the snapshot of a primary that lost its data |
+//! | `command_stream.rs` | parses the primary's commands and appends them to the log |
+//!
+//! Two terms recur. A *turn* is one iteration of the event loop. *Quorum mode* is the mode of a
+//! cluster shard with `min-replicas-to-ack`, whose *members* commit writes and elect their primary
+//! by consensus.
 
 mod backlog;
 mod command_stream;
@@ -60,10 +66,10 @@ use base::io::clock::Now;
 use base::io::net::{Connector, Waker};
 use base::io::reclaimer::Reclaimer;
 use base::io::tls::Tls;
-use cluster::{Cluster, Copied};
+use cluster::{Cluster, ReplicationProgress};
 use scripting::Scripts;
 use storage::keyspace::Keyspace;
-use storage::log::{Follower, History, Log, Position};
+use storage::log::{Log, LogConsumer, LogPosition, ReplicationHistory};
 
 use self::backlog::Backlog;
 pub use self::backlog::{log_block_bytes, replica_output_limit};
@@ -72,12 +78,12 @@ use self::failover::Failover;
 pub use self::failover::FailoverRequest;
 pub use self::handshake::{OWN_CAPABILITY, VALKEY_VERSION};
 pub use self::partial_or_full_sync::PsyncRequest;
-pub use self::primary_link::Connected;
+pub use self::primary_link::PrimaryConnection;
 use self::primary_link::PrimaryLink;
-pub use self::receive_snapshot::{Frame, Framing};
+pub use self::receive_snapshot::{SnapshotFrame, SnapshotFraming};
 pub use self::role::NewRole;
 use self::send_snapshot::SharedSnapshot;
-pub use self::session::{Ack, Options, Round, Session, Unsent};
+pub use self::session::{ReplconfOptions, ReplicaAck, ReplicaSession, SendPhase, UnsentBytes};
 pub use self::spool::Spool;
 use self::spool::Spools;
 use crate::clients::ClientId;
@@ -85,10 +91,10 @@ use crate::clients::pause::Pause;
 use crate::config::{Config, ReplicaOf};
 use crate::module::DerivedIndexes;
 use crate::observe::stats::Stats;
-use crate::snapshot::{self, Origin, Snapshots};
+use crate::snapshot::{self, SnapshotOrigin, Snapshots};
 
 /// The parts of the node that replication uses.
-pub struct Env<'a> {
+pub struct ReplicationEnv<'a> {
     pub config: &'a Config,
     pub now: Now,
     pub log: &'a mut Log,
@@ -99,69 +105,76 @@ pub struct Env<'a> {
     pub cluster: Option<&'a mut Cluster>,
     pub stats: &'a mut Stats,
     pub pause: &'a Pause,
-    /// The offset up to which the append-only file is on the disk, if the file is in use.
+    /// The offset up to which the AOF is fsynced, if the AOF is in use.
     pub aof_synced: Option<u64>,
-    /// The offset up to which this node has the log as safely as its settings promise.
+    /// The offset up to which this node has stored the log as durably as its settings guarantee.
     pub aof_kept: u64,
     /// The ports that this node listens on, or 0.
     pub port: u16,
     pub tls_port: u16,
     pub connector: &'a Connector,
-    /// The TLS of the link to the primary.
+    /// The TLS configuration for the link to the primary.
     pub tls: Option<&'a Tls>,
     pub reclaimer: &'a Reclaimer,
     pub waker: &'a Waker,
     /// The server performs the actions in order, directly after the call.
-    pub actions: Vec<Action>,
+    pub actions: Vec<ReplicationAction>,
 }
 
-impl Env<'_> {
+impl ReplicationEnv<'_> {
+    /// Starts or stops keeping the log for replicas.
     fn keep_backlog(&mut self, keeps: bool) {
-        self.log.set_follower(Follower::Replicas, keeps);
-        self.keyspace.note_deletions(self.log.is_wanted());
+        self.log.set_consumer(LogConsumer::Replicas, keeps);
+        self.keyspace.set_collect_deletions(self.log.is_wanted());
     }
 
+    /// Calls `call` with the snapshot state and the parts of the node that snapshots use.
     fn with_snapshots<R>(
         &mut self,
-        call: impl FnOnce(&mut Snapshots, snapshot::Env<'_>) -> R,
+        call: impl FnOnce(&mut Snapshots, snapshot::SnapshotEnv<'_>) -> R,
     ) -> R {
-        let Env { snapshots, config, keyspace, scripts, indexes, cluster, log, now, .. } = self;
+        let ReplicationEnv {
+            snapshots, config, keyspace, scripts, indexes, cluster, log, now, ..
+        } = self;
         let cluster = cluster.as_deref().map(|cluster| (cluster, log.end()));
-        call(snapshots, snapshot::Env { config, keyspace, scripts, indexes, cluster, now: *now })
+        call(
+            snapshots,
+            snapshot::SnapshotEnv { config, keyspace, scripts, indexes, cluster, now: *now },
+        )
     }
 
     fn end_load(&mut self) {
         self.snapshots.end_load();
-        self.actions.push(Action::UpdateExpiry);
+        self.actions.push(ReplicationAction::UpdateExpiry);
     }
 }
 
 /// What replication asks of the server.
-pub enum Action {
+pub enum ReplicationAction {
     Close(ClientId),
-    /// Tells a client that it gets no snapshot, and closes it.
+    /// Tells a client that its SYNC has failed, and closes it.
     RefuseSync(ClientId),
-    /// Lets the kernel combine small packets to a replica.
+    /// Disables `TCP_NODELAY`, so that the kernel combines small packets to a replica.
     DelaySmallPackets(ClientId),
     /// See [`base::io::net::Transport::set_delivery_timeout`].
     SetDeliveryTimeout(ClientId, Duration),
     SendToPrimary(Vec<u8>),
     /// Serves the connection of the primary, even without an event.
     ServePrimary,
-    /// Like REPLICAOF.
+    /// Changes the primary, like REPLICAOF.
     Follow(Option<ReplicaOf>),
     /// Ends the pause of a failover.
     ResumeWrites,
     /// A load has begun or ended, which changes whether keys expire.
     UpdateExpiry,
-    /// Ends the append-only file while the old data and its position still exist. Then calls
+    /// Stops the AOF while the old data and its position still exist, and then calls
     /// [`Replication::begin_load`].
     StopAofAndLoad,
-    /// The keys are removed or replaced. Replies that wait may show changes that are gone.
+    /// The data set was removed or replaced, so held replies may reveal changes that are gone.
     ForgetChanges,
-    /// Switches the append-only file on again, if a full sync has ended it.
+    /// Enables the AOF again if a full sync has stopped it.
     ResumeAof,
-    /// Schedules a rewrite, if the append-only file is in use.
+    /// Schedules an AOF rewrite if the AOF is in use.
     RewriteAof,
 }
 
@@ -178,68 +191,73 @@ enum DataState {
     /// The node has started with this data, and has not synchronized yet.
     #[default]
     Unrelated,
-    /// The ID and the offset identify the data. Only this state allows a partial synchronization.
+    /// The ID and the offset identify the data. Only this state allows a partial sync.
     Exact,
-    /// The node cannot continue its log. For example, a command of the primary has failed, or the
-    /// node has forgotten the states of its slots in a change of its shard.
+    /// The node cannot continue its log, for example because a command from the primary has failed,
+    /// or because it discarded its slot states when it changed shards.
     Diverged,
-    /// A full synchronization or an aborted script has removed the data, and the new data is not
-    /// loaded. The files of the node still have the old data.
+    /// A full sync or an aborted script has removed the data, and no new data is loaded yet. The
+    /// node's files still contain the old data.
     Removed,
 }
 
+/// The replication state of a node, both as a primary and as a replica.
 #[derive(Default)]
 pub struct Replication {
     role: Role,
     /// The link from before a change of the role, until the server has handled the change.
-    former_link: Option<primary_link::State>,
-    history: History,
+    former_link: Option<primary_link::LinkState>,
+    /// The current and the previous replication ID.
+    history: ReplicationHistory,
     data: DataState,
     failover: Option<Failover>,
-    /// The failure of the last request from the primary or from the append-only file.
+    /// Set if the last command from the primary or from the AOF has failed.
     failed_command: Option<FailedCommand>,
-    /// Whether the gates must check the rules of replication.
+    /// Whether requests must be checked against the rules of replication (`dispatch/gates.rs`).
     restricts: bool,
 
-    sessions: Vec<Session>,
+    /// One session for each replica of this node.
+    sessions: Vec<ReplicaSession>,
     /// The REPLCONF options of clients that have no session yet.
-    announced: BTreeMap<ClientId, Options>,
+    announced: BTreeMap<ClientId, ReplconfOptions>,
     /// Whether this node has had a replica since it became a primary.
     has_had_replica: bool,
     snapshot: Option<SharedSnapshot>,
     backlog: Backlog,
     spools: Spools,
+    /// Counts the runs of the once-per-second cron, for `repl-ping-replica-period`.
     cron_runs: u64,
     /// Whether to ask the replicas for acknowledgements at the end of this turn.
     wants_acks: bool,
-    /// The time of day that this request tells the replicas (`durability/due_keys.rs`).
+    /// The wall-clock time to include in that request (`durability/due_keys.rs`).
     told_time_ms: Option<u64>,
-    /// Whether this replica has changed its data by itself since its last full synchronization.
+    /// Whether this replica's data has changed locally since its last full sync.
     has_own_changes: bool,
-    /// Whether a replica can take more bytes now.
+    /// Whether a replica can accept more bytes now, so that the event loop must not sleep.
     wants_turn: bool,
     /// Clients that wait in WAIT or WAITAOF.
     ack_waiters: Vec<ClientId>,
 }
 
 impl Replication {
-    /// Whether the gates must check the rules of replication.
+    /// Whether requests must be checked against the rules of replication.
     #[inline]
     pub fn restricts(&self) -> bool {
         self.restricts
     }
 
-    /// Call this after the role or the configuration has changed.
-    /// `is_governed` is whether the shard protocol decides what this node may show.
-    pub fn update_gates(&mut self, config: &Config, is_governed: bool) {
+    /// Recomputes [`Replication::restricts`]. Call this after the role or the configuration has
+    /// changed. In quorum mode, the shard protocol decides what this node may serve.
+    pub fn update_gates(&mut self, config: &Config, is_quorum_mode: bool) {
         let needs_replicas = config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0;
         self.restricts = self.is_replica()
             || needs_replicas
             || config.min_replicas_to_ack.is_on()
-            || is_governed;
-        // The offset of a member must say which data the member has.
-        if is_governed && std::mem::take(&mut self.has_own_changes) && self.is_replica() {
-            log::warn!("This replica has changes of its own, so it needs a full copy as a member.");
+            || is_quorum_mode;
+
+        // A member's offset must identify its data, which local changes would break.
+        if is_quorum_mode && std::mem::take(&mut self.has_own_changes) && self.is_replica() {
+            log::warn!("This replica has local changes, so it needs a full sync as a member.");
             self.require_full_sync();
         }
     }
@@ -249,25 +267,25 @@ impl Replication {
         self.has_own_changes |= self.is_replica();
     }
 
-    /// The replicas that can take part in a handover, the one with the greatest offset first. Only
-    /// replicas that run this program send their node ID.
+    /// Returns the replicas that can take part in a handover, greatest offset first. Redis and
+    /// Valkey replicas are left out, because they send no node ID.
     pub fn nodes_by_offset(&self) -> Vec<cluster::NodeId> {
         let mut sessions: Vec<_> = self.online_sessions().collect();
         sessions.sort_by_key(|session| std::cmp::Reverse(session.acked()));
         sessions.iter().filter_map(|session| session.options().node).collect()
     }
 
-    /// Whether the loop must not sleep.
+    /// Whether there is pending work, so that the event loop must not sleep.
     #[inline]
     pub fn has_work(&self) -> bool {
         self.wants_turn || self.link_has_work()
     }
 
-    pub fn history(&self) -> &History {
+    pub fn history(&self) -> &ReplicationHistory {
         &self.history
     }
 
-    /// Takes a new replication ID, because the log no longer describes the data.
+    /// Generates a new replication ID. Call this when the log no longer describes the data.
     pub fn restart_history(&mut self) {
         self.history.restart();
     }
@@ -279,12 +297,13 @@ impl Replication {
     }
 
     /// The position of the data in its history, if the data has a history.
-    pub fn position(&self, log: &Log) -> Option<Position> {
-        self.has_history(log).then(|| Position { id: self.history.id.clone(), offset: log.end() })
+    pub fn position(&self, log: &Log) -> Option<LogPosition> {
+        self.has_history(log)
+            .then(|| LogPosition { id: self.history.id.clone(), offset: log.end() })
     }
 
-    /// What a snapshot that begins now records about its place in the history.
-    pub fn snapshot_origin(&self, log: &Log) -> Option<Origin> {
+    /// The position and the selected database to record in a snapshot that starts now.
+    pub fn snapshot_origin(&self, log: &Log) -> Option<SnapshotOrigin> {
         Some((self.position(log)?, self.stream_db().or(log.selected_db()).unwrap_or(0)))
     }
 
@@ -293,38 +312,50 @@ impl Replication {
         self.data == DataState::Removed
     }
 
-    /// Continues the history of a file that a starting node loads. `db` is the database that the
+    /// Continues the history of a file that is loaded at startup. `db` is the database that the
     /// stream had selected. A primary gets a new replication ID, because it may have lost changes.
-    pub fn continue_history(&mut self, Position { id, offset }: Position, db: usize, now_ms: u64) {
+    pub fn continue_history(
+        &mut self,
+        LogPosition { id, offset }: LogPosition,
+        db: usize,
+        now_ms: u64,
+    ) {
         match self.link_mut() {
             Some(link) => {
-                (link.db, link.has_synced) = (db, true);
-                (self.history, self.data) = (History { id, previous: None }, DataState::Exact);
+                link.db = db;
+                link.has_synced = true;
+                self.history = ReplicationHistory { id, previous: None };
+                self.data = DataState::Exact;
             }
             None => {
-                self.history = History { previous: Some((id, offset)), ..History::default() };
+                self.history = ReplicationHistory {
+                    previous: Some((id, offset)),
+                    ..ReplicationHistory::default()
+                };
                 self.backlog.used_ms = now_ms;
             }
         }
     }
 
     /// The state of this node's copy of the data, for the cluster.
-    pub fn copy_state(&self, log: &Log, is_loading: bool, now_ms: u64) -> Copied {
-        let is_damaged = matches!(self.data, DataState::Diverged | DataState::Removed);
-        let log_end = (!is_loading).then_some(if is_damaged { 0 } else { log.end() });
+    pub fn copy_state(&self, log: &Log, is_loading: bool, now_ms: u64) -> ReplicationProgress {
+        let is_unusable = matches!(self.data, DataState::Diverged | DataState::Removed);
+        let log_end = (!is_loading).then_some(if is_unusable { 0 } else { log.end() });
+
         let Some(link) = self.link() else {
-            return Copied {
+            return ReplicationProgress {
                 offset: log.end(),
                 age_ms: None,
                 is_loading,
                 log_end,
-                is_copy: log.is_copy(),
+                is_copy: log.is_mirroring(),
                 former_shard: None,
             };
         };
+
         if self.is_in_full_sync() || self.data != DataState::Exact || link.former_shard.is_some() {
             // CLUSTER SLOTS does not list a replica with the offset 0.
-            return Copied {
+            return ReplicationProgress {
                 offset: 0,
                 age_ms: None,
                 is_loading: is_loading || self.is_in_full_sync(),
@@ -333,12 +364,20 @@ impl Replication {
                 former_shard: link.former_shard,
             };
         }
+
         let heard_ms = if link.is_up() { Some(link.heard_ms) } else { link.down_since_ms };
         let age_ms = heard_ms.map(|heard_ms| now_ms.saturating_sub(heard_ms));
-        Copied { offset: log.end(), age_ms, is_loading, log_end, is_copy: true, former_shard: None }
+        ReplicationProgress {
+            offset: log.end(),
+            age_ms,
+            is_loading,
+            log_end,
+            is_copy: true,
+            former_shard: None,
+        }
     }
 
-    /// Lists a client that waits for replicas.
+    /// Registers a client that is blocked in WAIT or WAITAOF.
     pub fn add_ack_waiter(&mut self, client: ClientId) {
         self.ack_waiters.push(client);
     }
@@ -359,18 +398,20 @@ impl Replication {
             assert!(!self.lacks_data(), "a node without its data has no replicas");
             session.check(&self.kept_log(log), self.snapshot.as_ref());
         }
+
         if self.former_link.is_some() {
-            // The second half of a change of the role follows in the next turn.
+            // A role change is half done. It completes in the next turn.
             return;
         }
-        assert_eq!(log.is_copy(), self.is_replica(), "only a primary adds to its log");
+
+        assert_eq!(log.is_mirroring(), self.is_replica(), "only a primary adds to its log");
         assert!(self.restricts || !self.is_replica(), "the gates guard a replica");
         match self.link().map(|link| &link.state) {
             None => {
                 let is_whole = matches!(self.data, DataState::Unrelated | DataState::Exact);
                 assert!(is_whole, "the ID of a primary names its data");
             }
-            Some(primary_link::State::Up { stream, .. }) => {
+            Some(primary_link::LinkState::Up { stream, .. }) => {
                 let is_copy = matches!(self.data, DataState::Exact | DataState::Diverged);
                 assert!(is_copy && log.has_backlog(), "commands follow a synchronization");
                 assert!(stream.confirmed <= log.end(), "the log has all that is confirmed");

@@ -1,12 +1,12 @@
-//! The answer of a primary to SYNC and PSYNC: whether a replica continues with the log (a partial
-//! synchronization), or needs a snapshot (a full synchronization).
+//! A primary's answer to SYNC and PSYNC: whether the replica can continue from the log (a partial
+//! sync) or needs a snapshot (a full sync).
 
 use std::ops::RangeInclusive;
 
-use storage::log::{History, ReplicationId};
+use storage::log::{ReplicationHistory, ReplicationId};
 
-use super::session::Session;
-use super::{Action, Env, Replication};
+use super::session::ReplicaSession;
+use super::{Replication, ReplicationAction, ReplicationEnv};
 use crate::clients::ClientId;
 
 /// The arguments of PSYNC: where a replica wants to continue.
@@ -19,7 +19,7 @@ pub struct PsyncRequest {
     pub next: i64,
 }
 
-/// The reason for a full synchronization.
+/// The reason why a partial sync is not possible.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Refusal {
     Requested,
@@ -37,13 +37,14 @@ enum Refusal {
 /// Returns the offset of the log from which a replica can continue. `kept` is the range of offsets
 /// from the oldest byte in the log to the end of the log.
 fn resume(
-    history: &History,
+    history: &ReplicationHistory,
     kept: &RangeInclusive<u64>,
     request: &PsyncRequest,
 ) -> Result<u64, Refusal> {
     if request.id.starts_with(b"?") {
         return Err(Refusal::Requested);
     }
+
     let id = ReplicationId::parse(&request.id.to_ascii_lowercase());
     let id = id.ok_or(Refusal::OtherHistory)?;
     let offset = u64::try_from(request.next).ok().and_then(|next| next.checked_sub(1));
@@ -53,6 +54,7 @@ fn resume(
             _ => Refusal::OtherHistory,
         });
     }
+
     offset.filter(|offset| kept.contains(offset)).ok_or(Refusal::NotInLog)
 }
 
@@ -63,33 +65,40 @@ impl Replication {
         client: ClientId,
         peer: &str,
         request: Option<&PsyncRequest>,
-        env: &mut Env<'_>,
+        env: &mut ReplicationEnv<'_>,
     ) {
         let options = self.announced.remove(&client).unwrap_or_default();
-        let mut session = Session::new(client, peer, options, env.now.ms());
+        let mut session = ReplicaSession::new(client, peer, options, env.now.ms());
         session.uses_sync = request.is_none();
         log::info!("Replica {} asks for synchronization", session.name());
-        if let Some(next) = request.and_then(|it| self.try_partial_sync(&session.name(), it, env)) {
-            let reply = match session.options.takes_new_id {
-                true => format!("+CONTINUE {}\r\n", self.history.id),
-                false => "+CONTINUE\r\n".into(),
+
+        if let Some(next) =
+            request.and_then(|request| self.try_partial_sync(&session.name(), request, env))
+        {
+            let reply = if session.options.takes_new_id {
+                format!("+CONTINUE {}\r\n", self.history.id)
+            } else {
+                "+CONTINUE\r\n".into()
             };
             session.output.append(reply.as_bytes());
             session.resume(next, env.log);
         } else {
             env.stats.full_syncs += 1;
             if env.config.repl_disable_tcp_nodelay {
-                env.actions.push(Action::DelaySmallPackets(client));
+                env.actions.push(ReplicationAction::DelaySmallPackets(client));
             }
             self.open_backlog(env);
             self.join_running_snapshot(&mut session, env);
         }
+
         self.has_had_replica = true;
         // A node has one link to its primary, so an older connection of this node is dead.
         if let Some(node) = session.options.node {
             self.close_sessions(env, |older| older.options.node == Some(node));
         }
-        // The log may have uncommitted changes from a time without replicas, such as a term's mark.
+
+        // The log may contain uncommitted entries from a time without replicas, such as a term's
+        // no-op entry.
         self.wants_acks |= env.config.min_replicas_to_ack.is_on() || session.options.term.is_some();
         self.sessions.push(session);
         self.start_wanted_snapshot(env);
@@ -100,12 +109,17 @@ impl Replication {
         &self,
         name: &str,
         request: &PsyncRequest,
-        env: &mut Env<'_>,
+        env: &mut ReplicationEnv<'_>,
     ) -> Option<u64> {
-        let (history, kept) = (&self.history, self.kept_log(env.log));
-        let resumed = resume(history, &kept, request)
-            .and_then(|next| env.log.has_backlog().then_some(next).ok_or(Refusal::NotInLog));
-        let (asked, next) = (String::from_utf8_lossy(&request.id), request.next);
+        let history = &self.history;
+        let kept = self.kept_log(env.log);
+        let resumed = match resume(history, &kept, request) {
+            Ok(_) if !env.log.has_backlog() => Err(Refusal::NotInLog),
+            resumed => resumed,
+        };
+
+        let asked = String::from_utf8_lossy(&request.id);
+        let next = request.next;
         match &resumed {
             Ok(offset) => log::info!(
                 "Partial resynchronization request from {name} accepted. Sending {} bytes of \
@@ -128,6 +142,7 @@ impl Replication {
                  request was: {next})."
             ),
         }
+
         match resumed {
             Ok(_) => env.stats.partial_syncs += 1,
             Err(Refusal::Requested) => {}
@@ -143,7 +158,7 @@ mod tests {
 
     #[test]
     fn a_replica_continues_if_the_log_has_its_next_byte() {
-        let mut history = History::default();
+        let mut history = ReplicationHistory::default();
         let first = history.id.to_string();
         history.fork(150);
         let second = history.id.to_string();

@@ -1,6 +1,8 @@
-//! The bytes of a snapshot that arrives from the primary: where they begin and end, and where they
-//! wait for the loader. A worker writes them to a file, so that the loop never waits for the disk.
-//! Or they stay in memory (`repl-diskless-load`).
+//! Receives a snapshot from the primary: finds its start and end in the input, and stores its bytes
+//! until the loader reads them.
+//!
+//! Normally, a worker writes the bytes to a file, so that the event loop never waits for the disk.
+//! With `repl-diskless-load`, they stay in memory.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, SeekFrom, Write};
@@ -19,12 +21,13 @@ use bytes::{Buf, Bytes};
 use memchr::{memchr, memmem};
 
 use super::spool::PieceSender;
-use crate::snapshot::Paths;
+use crate::snapshot::SnapshotPaths;
 
+/// The length of the EOF mark that terminates a streamed snapshot.
 const MARK_BYTES: usize = 40;
 
 /// Finds the beginning and the end of the snapshot in the input.
-pub enum Framing {
+pub enum SnapshotFraming {
     Header,
     /// The number of missing bytes of a snapshot with a known length.
     Counted(u64),
@@ -34,62 +37,69 @@ pub enum Framing {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Frame<'i> {
+pub enum SnapshotFrame<'i> {
     /// The snapshot begins. It has this length in bytes, if the primary knows the length.
     Begin(Option<u64>),
     Data(&'i [u8]),
     End,
 }
 
-impl Framing {
-    /// Takes the next frame from the start of `input`. Returns `None` if more bytes must arrive,
-    /// and after the end. The error is for the server log.
-    pub fn next<'i>(&mut self, input: &mut &'i [u8]) -> Result<Option<Frame<'i>>, String> {
+impl SnapshotFraming {
+    /// Takes the next frame from the start of `input`. Returns `None` if more bytes are needed, and
+    /// after the end of the snapshot. An error is a log message.
+    pub fn next<'i>(&mut self, input: &mut &'i [u8]) -> Result<Option<SnapshotFrame<'i>>, String> {
+        // How many bytes at the start of `input` belong to the snapshot, or `None` at its end.
         let data_bytes = match self {
-            Framing::Header => return self.take_header(input),
-            Framing::Complete => return Ok(None),
-            Framing::Counted(0) => None,
-            Framing::Counted(left) => {
+            SnapshotFraming::Header => return self.take_header(input),
+            SnapshotFraming::Complete => return Ok(None),
+            SnapshotFraming::Counted(0) => None,
+            SnapshotFraming::Counted(left) => {
                 let bytes = input.len().min(usize::try_from(*left).unwrap_or(usize::MAX));
                 *left -= bytes as u64;
                 Some(bytes)
             }
-            Framing::Marked(mark) => match memmem::find(input, mark) {
+            SnapshotFraming::Marked(mark) => match memmem::find(input, mark) {
                 Some(0) => {
                     *input = &input[MARK_BYTES..];
                     None
                 }
-                // The last bytes may be the beginning of the mark, so they are read again later.
-                at => at.or(Some(input.len().saturating_sub(MARK_BYTES - 1))),
+                Some(position) => Some(position),
+                // The last bytes may be the start of the mark, so leave them for the next call.
+                None => Some(input.len().saturating_sub(MARK_BYTES - 1)),
             },
         };
+
         let Some(bytes) = data_bytes else {
-            *self = Framing::Complete;
-            return Ok(Some(Frame::End));
+            *self = SnapshotFraming::Complete;
+            return Ok(Some(SnapshotFrame::End));
         };
-        Ok(input.split_off(..bytes).filter(|data| !data.is_empty()).map(Frame::Data))
+        Ok(input.split_off(..bytes).filter(|data| !data.is_empty()).map(SnapshotFrame::Data))
     }
 
-    fn take_header(&mut self, input: &mut &[u8]) -> Result<Option<Frame<'static>>, String> {
+    /// Parses the line before the snapshot, which is `$<length>` or `$EOF:<mark>`.
+    fn take_header(&mut self, input: &mut &[u8]) -> Result<Option<SnapshotFrame<'static>>, String> {
         // Empty lines show that the primary is alive while it writes the snapshot.
         while let Some(rest) = input.strip_prefix(b"\n").or(input.strip_prefix(b"\r\n")) {
             *input = rest;
         }
+
         let Some(end) = memchr(b'\n', input) else {
             let is_long = input.len() > REPLY_LINE_BYTES_MAX;
             return if is_long { Err("A line from MASTER is too long".into()) } else { Ok(None) };
         };
         let line = input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]);
         *input = &input[end + 1..];
+
         if let Some(mark) = line.strip_prefix(b"$EOF:").filter(|mark| mark.len() == MARK_BYTES) {
-            *self = Framing::Marked(mark.into());
-            return Ok(Some(Frame::Begin(None)));
+            *self = SnapshotFraming::Marked(mark.into());
+            return Ok(Some(SnapshotFrame::Begin(None)));
         }
         let length = line.strip_prefix(b"$").and_then(parse_i64);
         if let Some(bytes) = length.and_then(|bytes| u64::try_from(bytes).ok()) {
-            *self = Framing::Counted(bytes);
-            return Ok(Some(Frame::Begin(Some(bytes))));
+            *self = SnapshotFraming::Counted(bytes);
+            return Ok(Some(SnapshotFrame::Begin(Some(bytes))));
         }
+
         let line = String::from_utf8_lossy(line);
         Err(match line.strip_prefix('-') {
             Some(reason) => format!("MASTER aborted replication with an error: {reason}"),
@@ -101,8 +111,8 @@ impl Framing {
     }
 }
 
-/// The source of the loader.
-pub(super) enum Received {
+/// The bytes that the loader reads.
+pub(super) enum ReceivedSnapshot {
     /// A complete file, which replaces the RDB file `target` after the load.
     File {
         synced: Synced,
@@ -110,21 +120,21 @@ pub(super) enum Received {
     },
     /// A complete file that is not kept (`rdb-del-sync-files`).
     UnnamedFile(File),
-    Memory(Buffer),
+    Memory(ReceiveBuffer),
 }
 
-impl Received {
+impl ReceivedSnapshot {
     pub(super) fn file(&self) -> Option<&File> {
         match self {
-            Received::File { synced, .. } => Some(synced.file()),
-            Received::UnnamedFile(file) => Some(file),
-            Received::Memory(_) => None,
+            ReceivedSnapshot::File { synced, .. } => Some(synced.file()),
+            ReceivedSnapshot::UnnamedFile(file) => Some(file),
+            ReceivedSnapshot::Memory(_) => None,
         }
     }
 
     /// Takes the source out of its reader, and leaves an empty one.
-    pub(super) fn detach(&mut self) -> Received {
-        std::mem::replace(self, Received::Memory(Buffer::default()))
+    pub(super) fn detach(&mut self) -> ReceivedSnapshot {
+        std::mem::replace(self, ReceivedSnapshot::Memory(ReceiveBuffer::default()))
     }
 
     /// Lets the next read begin at the start of a file.
@@ -132,44 +142,48 @@ impl Received {
         self.file().map_or(Ok(()), |file| file.set_position(SeekFrom::Start(0)).map(drop))
     }
 
-    /// Makes a file that is kept the node's RDB file. Returns the file that has no name now.
-    /// Closing it may take long, because that frees its space.
+    /// Renames a kept file to the node's RDB file. Returns the file that is left without a name,
+    /// because closing it frees its space and can be slow.
     pub(super) fn install(self) -> io::Result<Option<File>> {
         match self {
-            Received::File { synced, target } => {
+            ReceivedSnapshot::File { synced, target } => {
                 let replaced = File::open(&target).ok();
                 synced.commit(&target)?;
                 Ok(replaced)
             }
-            Received::UnnamedFile(file) => Ok(Some(file)),
-            Received::Memory(_) => Ok(None),
+            ReceivedSnapshot::UnnamedFile(file) => Ok(Some(file)),
+            ReceivedSnapshot::Memory(_) => Ok(None),
         }
     }
 }
 
-impl Read for Received {
+impl Read for ReceivedSnapshot {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         match self {
-            Received::File { synced, .. } => synced.file().read_once(into),
-            Received::UnnamedFile(file) => file.read_once(into),
-            Received::Memory(buffer) => buffer.read(into),
+            ReceivedSnapshot::File { synced, .. } => synced.file().read_once(into),
+            ReceivedSnapshot::UnnamedFile(file) => file.read_once(into),
+            ReceivedSnapshot::Memory(buffer) => buffer.read(into),
         }
     }
 }
 
 /// Received bytes. A reader that needs more gets `WouldBlock`, until the snapshot is complete.
 #[derive(Clone, Default)]
-pub(super) struct Buffer {
+pub(super) struct ReceiveBuffer {
     pieces: VecDeque<Bytes>,
     pub(super) bytes: usize,
     is_complete: bool,
 }
 
-impl Buffer {
+impl ReceiveBuffer {
     /// An empty piece completes the snapshot.
     pub(super) fn push(&mut self, piece: Bytes) {
         self.bytes += piece.len();
-        if piece.is_empty() { self.is_complete = true } else { self.pieces.push_back(piece) }
+        if piece.is_empty() {
+            self.is_complete = true;
+        } else {
+            self.pieces.push_back(piece);
+        }
     }
 
     /// Whether a reader of this number of bytes would have to wait.
@@ -178,11 +192,12 @@ impl Buffer {
     }
 }
 
-impl Read for Buffer {
+impl Read for ReceiveBuffer {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let Some(piece) = self.pieces.front_mut() else {
             return if self.is_complete { Ok(0) } else { Err(ErrorKind::WouldBlock.into()) };
         };
+
         let count = piece.len().min(into.len());
         piece.copy_to_slice(&mut into[..count]);
         if piece.is_empty() {
@@ -197,13 +212,18 @@ impl Read for Buffer {
 pub(super) struct FileWriter {
     pieces: PieceSender,
     unwritten_bytes: Arc<AtomicU64>,
-    pub(super) worker: Handle<io::Result<Received>>,
+    pub(super) worker: Handle<io::Result<ReceivedSnapshot>>,
 }
 
 impl FileWriter {
-    /// The worker wakes the loop when few bytes are left to write, and at its end.
-    pub(super) fn start(paths: Paths, is_kept: bool, waker: &Waker) -> io::Result<FileWriter> {
-        let ((sender, inbox), unwritten_bytes) = (channel(), Arc::default());
+    /// Starts the worker. It wakes the event loop when its queue runs low, and when it finishes.
+    pub(super) fn start(
+        paths: SnapshotPaths,
+        is_kept: bool,
+        waker: &Waker,
+    ) -> io::Result<FileWriter> {
+        let (sender, inbox) = channel();
+        let unwritten_bytes = Arc::default();
         let worker = Thread::named("sync-file").waking(waker.clone()).start(FileWorker {
             paths,
             is_kept,
@@ -230,13 +250,16 @@ impl FileWriter {
     }
 }
 
+/// The file that is being received: one that will replace the RDB file, or an unnamed one
+/// (`rdb-del-sync-files`).
 enum GrowingFile {
     Kept(Replacement, Writeback),
     Unnamed(File),
 }
 
+/// The worker behind a [`FileWriter`]. Each step writes one piece.
 struct FileWorker {
-    paths: Paths,
+    paths: SnapshotPaths,
     is_kept: bool,
     /// `None` before the first piece.
     file: Option<GrowingFile>,
@@ -247,8 +270,8 @@ struct FileWorker {
 
 impl FileWorker {
     /// Returns the complete file after an empty piece.
-    fn write(&mut self, piece: &[u8]) -> io::Result<Option<Received>> {
-        let Paths { temporary, target } = &self.paths;
+    fn write(&mut self, piece: &[u8]) -> io::Result<Option<ReceivedSnapshot>> {
+        let SnapshotPaths { temporary, target } = &self.paths;
         let mut file = match self.file.take() {
             Some(file) => file,
             None if self.is_kept => {
@@ -256,14 +279,16 @@ impl FileWorker {
             }
             None => GrowingFile::Unnamed(disk().create_unnamed(parent(temporary))?),
         };
+
         if piece.is_empty() {
             return Ok(Some(match file {
                 GrowingFile::Kept(new, _) => {
-                    Received::File { synced: new.sync()?, target: target.clone() }
+                    ReceivedSnapshot::File { synced: new.sync()?, target: target.clone() }
                 }
-                GrowingFile::Unnamed(file) => Received::UnnamedFile(file),
+                GrowingFile::Unnamed(file) => ReceivedSnapshot::UnnamedFile(file),
             }));
         }
+
         match &mut file {
             GrowingFile::Kept(new, writeback) => {
                 new.file().write_all(piece)?;
@@ -272,10 +297,11 @@ impl FileWorker {
             GrowingFile::Unnamed(file) => (&*file).write_all(piece)?,
         }
         self.file = Some(file);
-        let (written, low) = (piece.len() as u64, SYNC_FILE_BYTES_MAX / 2);
-        if (low..low + written)
-            .contains(&self.unwritten_bytes.fetch_sub(written, Ordering::Relaxed))
-        {
+        // Wake the event loop when the queue falls below the low-water mark, so that it reads more.
+        let written = piece.len() as u64;
+        let low_water = SYNC_FILE_BYTES_MAX / 2;
+        let queued_before = self.unwritten_bytes.fetch_sub(written, Ordering::Relaxed);
+        if (low_water..low_water + written).contains(&queued_before) {
             self.waker.wake();
         }
         Ok(None)
@@ -283,7 +309,7 @@ impl FileWorker {
 }
 
 impl Worker for FileWorker {
-    type Output = io::Result<Received>;
+    type Output = io::Result<ReceivedSnapshot>;
 
     fn step(&mut self) -> Step<Self::Output> {
         match self.inbox.try_recv() {
@@ -306,13 +332,15 @@ mod tests {
 
     /// Passes an input in pieces. Returns a text of the frames, and the bytes that are left.
     fn frames<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Result<(String, Vec<u8>), String> {
-        let (mut framing, mut text, mut buffer) = (Framing::Header, String::new(), Vec::new());
+        let mut framing = SnapshotFraming::Header;
+        let mut text = String::new();
+        let mut buffer = Vec::new();
         for piece in pieces {
             buffer.extend_from_slice(piece);
             let mut input = &buffer[..];
             while let Some(frame) = framing.next(&mut input)? {
                 text += &match frame {
-                    Frame::Data(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+                    SnapshotFrame::Data(bytes) => String::from_utf8_lossy(bytes).into_owned(),
                     other => format!("<{other:?}>"),
                 };
             }
@@ -369,7 +397,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let config = Config::default().dir(dir.path()).unwrap();
         let (_poll, _, waker) = Poll::open(Token(0)).unwrap();
-        let paths = Paths::of_rdb_file(&config, 1);
+        let paths = SnapshotPaths::of_rdb_file(&config, 1);
         let mut writer = FileWriter::start(paths.clone(), true, &waker).unwrap();
         writer.push(Bytes::from_static(b"content"));
         block_until(|| writer.unwritten_bytes() == 0);
@@ -383,7 +411,7 @@ mod tests {
 
     #[test]
     fn a_buffer_blocks_until_it_is_complete() {
-        let (mut buffer, mut read) = (Buffer::default(), Vec::new());
+        let (mut buffer, mut read) = (ReceiveBuffer::default(), Vec::new());
         buffer.push(Bytes::from_static(b"abc"));
         buffer.push(Bytes::from_static(b"de"));
         assert_eq!(buffer.read_to_end(&mut read).unwrap_err().kind(), ErrorKind::WouldBlock);

@@ -1,46 +1,49 @@
-//! In a cluster, the node timeout bounds how long a replica stays without its primary after the
-//! network works again. `repl-timeout` is too long for that, because writes may wait for the
-//! replica.
+//! Fast reconnection to the primary in a cluster.
 //!
-//! Silence alone proves nothing: the primary may be idle, paused, loading or busy. But its kernel
-//! acknowledges TCP segments in all these states. So the replica lets its own kernel end a
-//! connection whose segments stay unacknowledged. These segments are the replica's REPLCONF ACK,
-//! or else keepalive probes. A cut in either direction ends the link in this way, and the primary
-//! may run Redis. The replica sends no probes of its own before a snapshot, because Redis delays
-//! the snapshot until its replica is quiet.
+//! Once the network has recovered, a replica should be back within the node timeout. `repl-timeout`
+//! is too long for that, because writes may be waiting for the replica.
+//!
+//! Silence alone proves nothing, since the primary may be idle, paused, loading or busy. Its
+//! kernel, however, acknowledges TCP segments in all of these states. The replica therefore has its
+//! own kernel drop the connection when segments (its REPLCONF ACKs, or else keepalive probes) stay
+//! unacknowledged. This detects a partition in either direction, and also works with a Redis
+//! primary. The replica sends no probes of its own before a snapshot, because Redis delays the
+//! snapshot until its replica is quiet.
 
 use std::time::Duration;
 
 use cluster::Cluster;
 
-use super::primary_link::{PrimaryLink, State};
-use super::{AckReason, Action, Env, Replication};
+use super::primary_link::{LinkState, PrimaryLink};
+use super::{AckReason, Replication, ReplicationAction, ReplicationEnv};
 
-/// TCP needs this time to send a lost segment again and to get the acknowledgement.
+/// The time that TCP needs to retransmit a lost segment and receive its acknowledgement.
 const DELIVERY_MS_MIN: u64 = 400;
 /// The timeout of an attempt doubles after each interruption, at most this many times.
 const DOUBLINGS_MAX: u32 = 8;
-/// The interval of the cron that sends heartbeats and connects again, as in Redis.
+/// The interval of the regular cron that sends heartbeats and reconnects, as in Redis.
 const LINK_CRON_MS: u64 = 1000;
 
-/// What a link remembers about its attempts.
+/// The history of a link's connection attempts.
 #[derive(Default)]
 pub(super) struct Redial {
     /// Whether the last handshake has failed for a reason that often ends within milliseconds.
     pub(super) is_urgent: bool,
-    /// The start of the last attempt that the server log shows.
+    /// When the last attempt that was logged at the normal level began.
     logged_ms: u64,
     /// The number of attempts that have lost their connection after PSYNC, since the last success.
     pub(super) interruptions: u32,
-    /// The delivery timeout that the connection has.
+    /// The connection's current *delivery timeout*: how long a TCP segment may stay unacknowledged
+    /// before the kernel drops the connection.
     timeout: Option<Duration>,
+    /// When [`Replication::redial_cron`] last sent an extra heartbeat.
     heartbeat_ms: u64,
 }
 
 impl Redial {
     /// Notes a new attempt, and returns the delivery timeout for its connection. The timeout grows
-    /// with the interruptions, so that a long full sync ends even if the network often stalls.
-    pub(super) fn begin(&mut self, is_quiet: bool, env: &Env<'_>) -> Option<Duration> {
+    /// with each interruption, so that a long full sync finishes even if the network often stalls.
+    pub(super) fn begin(&mut self, is_quiet: bool, env: &ReplicationEnv<'_>) -> Option<Duration> {
         let factor = 1 << self.interruptions.min(DOUBLINGS_MAX);
         self.timeout = env.cluster.as_deref().map(|cluster| delivery_timeout(cluster) * factor);
         self.is_urgent = false;
@@ -61,35 +64,42 @@ fn delivery_timeout(cluster: &Cluster) -> Duration {
     Duration::from_millis((cluster.settings().node_timeout_ms / 2).max(DELIVERY_MS_MIN))
 }
 
-/// Whether the bus has had a packet of this node's primary within the node timeout.
+/// Whether the cluster bus has received a packet from this node's primary within the node timeout.
 fn hears_primary(cluster: &Cluster, now_ms: u64) -> bool {
     let heard_ms = cluster.me().replica_of.map_or(0, |node| cluster.nodes()[node].data_received_ms);
     now_ms.saturating_sub(heard_ms) <= cluster.settings().node_timeout_ms
 }
 
 impl Replication {
-    /// Does what cannot wait for [`Replication::link_cron`] in a cluster. Runs in each cron.
-    pub fn redial_cron(&mut self, env: &mut Env<'_>) {
+    /// Performs the checks that, in a cluster, cannot wait for [`Replication::link_cron`]. Runs on
+    /// every cron tick.
+    pub fn redial_cron(&mut self, env: &mut ReplicationEnv<'_>) {
         let (Some(cluster), Some(link)) = (env.cluster.as_deref(), self.link_mut()) else { return };
-        let (now_ms, timeout) = (env.now.ms(), delivery_timeout(cluster));
+        let now_ms = env.now.ms();
+        let timeout = delivery_timeout(cluster);
         let PrimaryLink { state, redial, heard_ms, .. } = link;
         let since = |time_ms: u64| Duration::from_millis(now_ms.saturating_sub(time_ms));
         let is_quiet = now_ms.saturating_sub(redial.logged_ms) < LINK_CRON_MS;
+
         match state {
-            State::Down if redial.is_urgent && hears_primary(cluster, now_ms) => {
+            LinkState::Down if redial.is_urgent && hears_primary(cluster, now_ms) => {
                 self.dial(is_quiet, env);
             }
-            // The kernel repeats a lost SYN only after a second, and then ever more slowly.
-            State::Handshake(handshake) if handshake.is_dialing() && since(*heard_ms) > timeout => {
+            // Start over, because the kernel retransmits a lost SYN only after a second, with
+            // backoff.
+            LinkState::Handshake(handshake)
+                if handshake.is_dialing() && since(*heard_ms) > timeout =>
+            {
                 log::log!(handshake.level(log::Level::Warn), "Timeout connecting to the MASTER...");
                 self.disconnect(env);
                 self.dial(is_quiet, env);
             }
-            State::Up { client, .. } => {
+            LinkState::Up { client, .. } => {
                 if redial.timeout.replace(timeout) != Some(timeout) {
-                    env.actions.push(Action::SetDeliveryTimeout(*client, timeout));
+                    env.actions.push(ReplicationAction::SetDeliveryTimeout(*client, timeout));
                 }
-                // With a short node timeout, one heartbeat per second finds a cut too late.
+
+                // With a short node timeout, one heartbeat per second detects a partition too late.
                 let interval = timeout / 2;
                 if interval < Duration::from_millis(LINK_CRON_MS)
                     && since(redial.heartbeat_ms) >= interval
@@ -98,7 +108,10 @@ impl Replication {
                     self.acknowledge(AckReason::Heartbeat, env);
                 }
             }
-            State::Down | State::Handshake(_) | State::FullSync { .. } | State::Loading { .. } => {}
+            LinkState::Down
+            | LinkState::Handshake(_)
+            | LinkState::FullSync { .. }
+            | LinkState::Loading { .. } => {}
         }
     }
 }

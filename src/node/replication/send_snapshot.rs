@@ -1,8 +1,9 @@
 //! The primary's side of a full sync: when a snapshot begins, and which replicas share it.
 //!
-//! A snapshot goes to a file first, or is streamed (`repl-diskless-sync`). For a stream, each
-//! replica has a buffer in memory, and the snapshot pauses while a buffer is full. If this pause
-//! delays other replicas or clients, the next pieces for the slow replica go to a temporary file.
+//! A snapshot is either written to a file first, or streamed (`repl-diskless-sync`). When it is
+//! streamed, each replica has a buffer in memory, and the snapshot pauses while any buffer is full.
+//! If that pause delays other replicas or clients, the slow replica's remaining pieces are spooled
+//! to a temporary file.
 
 use std::io;
 use std::path::Path;
@@ -14,22 +15,22 @@ use base::rng;
 use base::text::strerror;
 use bytes::Bytes;
 use storage::log::ReplicationId;
-use storage::rdb::{Dialect, VERSION_OLDER};
+use storage::rdb::{RdbDialect, VERSION_OLDER};
 
-use super::session::{Options, Session, State};
+use super::session::{ReplconfOptions, ReplicaSession, SessionState};
 use super::spool::Spool;
-use super::{Action, Env, Replication};
+use super::{Replication, ReplicationAction, ReplicationEnv};
 use crate::config::Config;
-use crate::snapshot::{Contents, Purpose, file_dialect};
+use crate::snapshot::{SnapshotContents, SnapshotPurpose, file_dialect};
 
 /// How long other replicas wait for a slow replica before the node uses a temporary file.
-const PATIENCE_MS: u64 = 1000;
+const SPOOL_DELAY_MS: u64 = 1000;
 
-/// The snapshot that is being made for replicas.
+/// The snapshot that is currently being written for replicas.
 pub(super) enum SharedSnapshot {
     /// The snapshot has begun at this offset of the log.
-    File { offset: u64, dialect: Dialect },
-    /// The mark ends the stream.
+    File { offset: u64, dialect: RdbDialect },
+    /// A streamed snapshot, terminated by this EOF mark.
     Stream { mark: String },
 }
 
@@ -60,43 +61,45 @@ impl Pace {
     }
 }
 
-impl Session {
+impl ReplicaSession {
     /// What the snapshot for this replica must contain, and its format.
-    fn wants(&self, config: &Config) -> (Contents, Dialect) {
-        let Options { has_version, is_ours, snapshot_only, filter, .. } = self.options;
-        let dialect = if has_version && !is_ours {
-            Dialect::Valkey
+    fn wants(&self, config: &Config) -> (SnapshotContents, RdbDialect) {
+        let ReplconfOptions { has_version, is_redis_rust, snapshot_only, filter, .. } =
+            self.options;
+        let dialect = if has_version && !is_redis_rust {
+            RdbDialect::Valkey
         } else if config.repl_rdb_version == u32::from(VERSION_OLDER) {
-            Dialect::OlderRedis
+            RdbDialect::OlderRedis
         } else if snapshot_only || self.uses_sync {
             // The client makes a backup, such as `redis-cli --rdb`.
             file_dialect(config)
         } else {
-            Dialect::Redis
+            RdbDialect::Redis
         };
-        (filter.unwrap_or(Contents::ALL), dialect)
+        (filter.unwrap_or(SnapshotContents::ALL), dialect)
     }
 
     fn waits_for_snapshot(&self) -> bool {
-        matches!(self.state, State::WaitsForSnapshot)
+        matches!(self.state, SessionState::WaitingForSnapshot)
     }
 
     fn waits_for_file(&self) -> bool {
-        matches!(self.state, State::WaitsForFile)
+        matches!(self.state, SessionState::WaitingForFile)
     }
 
     /// Whether the replica gets the stream that is being made.
     fn reads_stream(&self) -> bool {
-        matches!(self.state, State::SendsStream { is_complete: false, .. })
+        matches!(self.state, SessionState::SendingStream { is_complete: false, .. })
     }
 
     fn stream_spool(&self) -> Option<&Spool> {
         match &self.state {
-            State::SendsStream { pace: Pace::Behind { spool, .. }, .. } => Some(spool),
+            SessionState::SendingStream { pace: Pace::Behind { spool, .. }, .. } => Some(spool),
             _ => None,
         }
     }
 
+    /// Whether the replica's buffer in memory can take another piece of the stream.
     fn has_room(&self) -> bool {
         let buffered = self.stream_spool().map_or(self.output.pending(), Spool::unwritten_bytes);
         buffered < SYNC_STREAM_BYTES_MAX
@@ -104,7 +107,9 @@ impl Session {
 
     fn push_piece(&mut self, piece: Bytes) {
         match &mut self.state {
-            State::SendsStream { pace: Pace::Behind { spool, .. }, .. } => spool.push(piece),
+            SessionState::SendingStream { pace: Pace::Behind { spool, .. }, .. } => {
+                spool.push(piece)
+            }
             _ => self.output.push_shared(piece),
         }
     }
@@ -116,29 +121,34 @@ impl Session {
             self.output.append(format!("+FULLRESYNC {id} {offset}\r\n").as_bytes());
         }
         self.state = match snapshot {
-            SharedSnapshot::File { .. } => State::WaitsForFile,
+            SharedSnapshot::File { .. } => SessionState::WaitingForFile,
             SharedSnapshot::Stream { mark } => {
                 self.output.append(format!("$EOF:{mark}\r\n").as_bytes());
-                State::SendsStream { pace: Pace::KeepsUp, is_complete: false }
+                SessionState::SendingStream { pace: Pace::KeepsUp, is_complete: false }
             }
         };
     }
 
+    /// Opens the finished RDB file, and queues its length header for the replica.
     fn send_file(&mut self, path: &Path) -> io::Result<()> {
         let file = File::open(path)?;
         let left = file.bytes_now()?;
         self.output.append(format!("${left}\r\n").as_bytes());
-        self.state = State::SendsFile { file, left };
+        self.state = SessionState::SendingFile { file, left };
         Ok(())
     }
 }
 
 impl Replication {
     /// Lets a new replica share the file that is being written for other replicas, if possible.
-    pub(super) fn join_running_snapshot(&self, session: &mut Session, env: &Env<'_>) {
+    pub(super) fn join_running_snapshot(
+        &self,
+        session: &mut ReplicaSession,
+        env: &ReplicationEnv<'_>,
+    ) {
         // The log must still have all changes since the start of the file. That is certain if
         // another replica waits for this file and for the changes.
-        let has_changes = |other: &Session| {
+        let has_changes = |other: &ReplicaSession| {
             other.waits_for_file() && (session.options.snapshot_only || other.next.is_some())
         };
         let may_share = self.sessions.iter().any(has_changes);
@@ -148,7 +158,7 @@ impl Replication {
                 log::info!("Current BGSAVE has socket target. Waiting for next BGSAVE for SYNC");
             }
             Some(file @ SharedSnapshot::File { offset, dialect })
-                if may_share && wanted == (Contents::ALL, *dialect) =>
+                if may_share && wanted == (SnapshotContents::ALL, *dialect) =>
             {
                 log::info!("Waiting for end of BGSAVE for SYNC");
                 session.join(file, &self.history.id, *offset);
@@ -162,76 +172,94 @@ impl Replication {
 
     /// Returns the snapshot that must begin now, and whether it is streamed. All replicas that want
     /// the same snapshot share it (Redis: shouldStartChildReplication).
-    fn wanted_snapshot(&self, env: &Env<'_>) -> Option<((Contents, Dialect), bool)> {
-        let (config, now_ms) = (env.config, env.now.ms());
+    fn wanted_snapshot(
+        &self,
+        env: &ReplicationEnv<'_>,
+    ) -> Option<((SnapshotContents, RdbDialect), bool)> {
+        let config = env.config;
+        let now_ms = env.now.ms();
         let waiting = || self.sessions.iter().filter(|session| session.waits_for_snapshot());
         let wanted = waiting().next()?.wants(config);
         let group = || waiting().filter(|session| session.wants(config) == wanted);
+
         let takes_streams = group().all(|session| session.options.takes_streams);
-        // A snapshot that goes through the disk replaces the node's own file.
-        let fits_file = wanted == (Contents::ALL, file_dialect(config));
+        // A snapshot that goes through the disk replaces the node's own RDB file, so one with other
+        // contents or another format is streamed if possible.
+        let fits_file = wanted == (SnapshotContents::ALL, file_dialect(config));
         let is_streamed = (config.repl_diskless_sync || !fits_file) && takes_streams;
-        let enough = config.repl_diskless_sync_max_replicas as usize;
+
+        let max_replicas = config.repl_diskless_sync_max_replicas as usize;
         let delay_s = u64::from(config.repl_diskless_sync_delay);
+        // Only a diskless sync waits for more replicas (`repl-diskless-sync-delay`).
         let is_due = !(config.repl_diskless_sync && takes_streams)
-            || enough > 0 && group().count() >= enough
+            || (max_replicas > 0 && group().count() >= max_replicas)
             || group().any(|session| session.silent_s(now_ms) >= delay_s)
             || group().any(|session| session.options.snapshot_only)
             || self.awaits_no_replica(env);
         is_due.then_some((wanted, is_streamed))
     }
 
-    /// A node with `cluster-seeds` knows its replicas. So it need not wait for further ones to
-    /// share a snapshot with. A snapshot without keys is not worth any wait.
-    fn awaits_no_replica(&self, env: &Env<'_>) -> bool {
-        env.cluster.as_deref().filter(|cluster| cluster.settings().has_seeds()).is_some_and(
-            |cluster| {
-                let replicas = cluster.nodes().replicas_of(cluster.myself());
-                let working = replicas.filter(|&replica| !cluster.nodes()[replica].has_failed());
-                env.keyspace.total_keys() == 0 || self.sessions.len() >= working.count()
-            },
-        )
+    /// Whether `repl-diskless-sync-delay` can be skipped. A node with `cluster-seeds` knows its
+    /// replicas, so it need not wait for more once they are all here. Nor is an empty snapshot
+    /// worth waiting for.
+    fn awaits_no_replica(&self, env: &ReplicationEnv<'_>) -> bool {
+        let Some(cluster) = env.cluster.as_deref() else { return false };
+        if !cluster.settings().has_seeds() {
+            return false;
+        }
+
+        let replicas = cluster.nodes().replicas_of(cluster.myself());
+        let working = replicas.filter(|&replica| !cluster.nodes()[replica].has_failed());
+        env.keyspace.total_keys() == 0 || self.sessions.len() >= working.count()
     }
 
     /// Whether a replica waits for the beginning of its snapshot.
     pub fn awaits_snapshot(&self) -> bool {
-        self.sessions.iter().any(Session::waits_for_snapshot)
+        self.sessions.iter().any(ReplicaSession::waits_for_snapshot)
     }
 
     /// Begins the next snapshot that replicas wait for, if it is due and nothing prevents it.
-    pub fn start_wanted_snapshot(&mut self, env: &mut Env<'_>) {
+    pub fn start_wanted_snapshot(&mut self, env: &mut ReplicationEnv<'_>) {
         let Some(((contents, dialect), is_streamed)) = self.wanted_snapshot(env) else { return };
         if !env.snapshots.is_idle() {
             return;
         }
-        let (purpose, target) = match is_streamed {
-            true => (Purpose::ReplicaStream(contents, dialect), "replicas sockets"),
-            false => (Purpose::ReplicaFile(dialect), "disk"),
+
+        let (purpose, target) = if is_streamed {
+            (SnapshotPurpose::ReplicaStream(contents, dialect), "replicas sockets")
+        } else {
+            (SnapshotPurpose::ReplicaFile(dialect), "disk")
         };
         log::info!("Starting BGSAVE for SYNC with target: {target}");
+
         let config = env.config;
-        let wants =
-            |it: &Session| it.waits_for_snapshot() && it.wants(config) == (contents, dialect);
+        let wants = |session: &ReplicaSession| {
+            session.waits_for_snapshot() && session.wants(config) == (contents, dialect)
+        };
         let origin = self.snapshot_origin(env.log);
         if env.with_snapshots(|snapshots, env| snapshots.start(purpose, origin, env)).is_err() {
             log::warn!("BGSAVE for replication failed");
             let refused = self.end_sessions(env.now.ms(), wants);
-            return env.actions.extend(refused.into_iter().map(Action::RefuseSync));
+            env.actions.extend(refused.into_iter().map(ReplicationAction::RefuseSync));
+            return;
         }
-        // The replicas do not know which database is selected.
-        env.log.select_again();
+
+        // The new replicas do not know which database is selected, so log another SELECT.
+        env.log.force_select();
         let offset = env.log.end();
-        let snapshot = self.snapshot.insert(match is_streamed {
-            true => SharedSnapshot::Stream { mark: rng::hex_id() },
-            false => SharedSnapshot::File { offset, dialect },
+        let snapshot = self.snapshot.insert(if is_streamed {
+            SharedSnapshot::Stream { mark: rng::hex_id() }
+        } else {
+            SharedSnapshot::File { offset, dialect }
         });
+
         for session in self.sessions.iter_mut().filter(|session| wants(session)) {
             session.join(snapshot, &self.history.id, offset);
         }
     }
 
     /// Call this when a background save has ended. `saved` is the path of the complete file.
-    pub fn on_file_end(&mut self, saved: Option<&Path>, env: &mut Env<'_>) {
+    pub fn on_file_end(&mut self, saved: Option<&Path>, env: &mut ReplicationEnv<'_>) {
         self.snapshot = None;
         let mut is_sent = false;
         for session in self.sessions.iter_mut().filter(|session| session.waits_for_file()) {
@@ -247,7 +275,8 @@ impl Replication {
                 None => log::warn!("SYNC failed. BGSAVE child returned an error"),
             }
         }
-        self.close_sessions(env, Session::waits_for_file);
+        self.close_sessions(env, ReplicaSession::waits_for_file);
+
         if let Some(path) = saved
             && is_sent
             && !keeps_sync_files(env.config)
@@ -262,9 +291,9 @@ impl Replication {
     }
 
     /// Cancels a save that was started only for replicas, if none of these replicas is left.
-    pub(super) fn cancel_unused_file(&mut self, env: &mut Env<'_>) {
+    pub(super) fn cancel_unused_file(&mut self, env: &mut ReplicationEnv<'_>) {
         if matches!(self.snapshot, Some(SharedSnapshot::File { .. }))
-            && !self.sessions.iter().any(Session::waits_for_file)
+            && !self.sessions.iter().any(ReplicaSession::waits_for_file)
         {
             self.snapshot = None;
             if env.config.save.is_empty() {
@@ -274,22 +303,24 @@ impl Replication {
         }
     }
 
-    fn stream_readers(&self) -> impl Iterator<Item = &Session> {
+    fn stream_readers(&self) -> impl Iterator<Item = &ReplicaSession> {
         self.sessions.iter().filter(|session| session.reads_stream())
     }
 
     /// Whether all readers of the stream can take another piece.
     pub(super) fn stream_has_room(&self) -> bool {
-        self.stream_readers().all(Session::has_room)
+        self.stream_readers().all(ReplicaSession::has_room)
     }
 
+    /// Queues a piece for every reader of the stream. The readers share its memory.
     fn share_piece(&mut self, piece: &Bytes) {
-        let readers = self.sessions.iter_mut().filter(|session| session.reads_stream());
-        readers.for_each(|session| session.push_piece(piece.clone()));
+        for session in self.sessions.iter_mut().filter(|session| session.reads_stream()) {
+            session.push_piece(piece.clone());
+        }
     }
 
     /// Passes pieces of a streamed snapshot to its readers, while all of them have room.
-    pub(super) fn pump_stream(&mut self, env: &mut Env<'_>) {
+    pub(super) fn pump_stream(&mut self, env: &mut ReplicationEnv<'_>) {
         if !matches!(self.snapshot, Some(SharedSnapshot::Stream { .. })) {
             return;
         }
@@ -299,6 +330,7 @@ impl Replication {
             }
             return;
         }
+
         self.spool_slow_readers(env);
         while self.stream_has_room()
             && let Some(piece) = env.snapshots.next_piece()
@@ -308,57 +340,67 @@ impl Replication {
     }
 
     /// Call this after the last piece of the stream, or when the stream has failed.
-    pub fn on_stream_end(&mut self, is_ok: bool, env: &mut Env<'_>) {
+    pub fn on_stream_end(&mut self, is_ok: bool, env: &mut ReplicationEnv<'_>) {
         let Some(SharedSnapshot::Stream { mark }) = self.snapshot.take() else {
             unreachable!("only replicas get a stream")
         };
+
         if !is_ok {
             for _ in self.stream_readers() {
                 log::warn!("SYNC failed. BGSAVE child returned an error");
             }
-            return self.close_sessions(env, Session::reads_stream);
+            return self.close_sessions(env, ReplicaSession::reads_stream);
         }
+
         log::info!(
             "Diskless rdb transfer, done reading from pipe, {} replicas still up, {} bytes \
              waiting.",
             self.stream_readers().count(),
             self.stream_readers().map(|session| session.output.pending()).sum::<usize>()
         );
+
         self.share_piece(&mark.into());
         for session in &mut self.sessions {
-            if let State::SendsStream { is_complete, .. } = &mut session.state {
+            if let SessionState::SendingStream { is_complete, .. } = &mut session.state {
                 *is_complete = true;
             }
         }
     }
 
-    /// Gives each reader with a full buffer a temporary file: at once if clients wait for the
-    /// snapshot, and after [`PATIENCE_MS`] if other readers or snapshots wait. If creating the file
-    /// fails, the snapshot stays as slow as this reader. But clients do not wait for one that reads
-    /// nothing.
-    fn spool_slow_readers(&mut self, env: &mut Env<'_>) {
+    /// Gives each reader with a full buffer a temporary file. This happens immediately if clients
+    /// are waiting for the snapshot, and after [`SPOOL_DELAY_MS`] if other readers or snapshots
+    /// are.
+    ///
+    /// If the file cannot be created, the snapshot proceeds at this reader's pace. A reader that
+    /// reads nothing at all while clients are waiting is disconnected.
+    fn spool_slow_readers(&mut self, env: &mut ReplicationEnv<'_>) {
         let clients_wait = env.snapshots.delays_clients();
         let others_wait = self.stream_readers().any(|session| session.output.pending() == 0)
             || env.snapshots.is_awaited();
         if !clients_wait && !others_wait {
             return;
         }
-        let (now_ms, mut stuck) = (env.now.ms(), Vec::new());
+
+        let now_ms = env.now.ms();
+        let mut stuck = Vec::new();
         for session in self.sessions.iter_mut().filter(|session| !session.has_room()) {
-            let State::SendsStream { pace, is_complete: false } = &mut session.state else {
+            let SessionState::SendingStream { pace, is_complete: false } = &mut session.state
+            else {
                 continue;
             };
+
             if matches!(pace, Pace::KeepsUp) {
                 *pace = Pace::Delays { since_ms: now_ms };
             }
             let Pace::Delays { since_ms } = *pace else { continue };
-            if !clients_wait && now_ms.abs_diff(since_ms) < PATIENCE_MS {
+            if !clients_wait && now_ms.abs_diff(since_ms) < SPOOL_DELAY_MS {
                 continue;
             }
+
             if let Some(spool) = self.spools.create(0, env) {
                 log::info!("A replica reads slowly. A temporary file keeps its snapshot.");
                 *pace = Pace::Behind { spool, next: 0 };
-            } else if clients_wait && now_ms.abs_diff(session.sent_ms) >= PATIENCE_MS {
+            } else if clients_wait && now_ms.abs_diff(session.sent_ms) >= SPOOL_DELAY_MS {
                 log::warn!("Disconnecting replica {}: clients wait for it.", session.name());
                 stuck.push(session.client);
             }
@@ -367,8 +409,9 @@ impl Replication {
     }
 
     /// Closes the readers whose temporary file could not be written, because they have lost bytes.
-    pub(super) fn close_failed_streams(&mut self, env: &mut Env<'_>) {
-        let has_failed = |session: &Session| session.stream_spool().is_some_and(Spool::has_failed);
+    pub(super) fn close_failed_streams(&mut self, env: &mut ReplicationEnv<'_>) {
+        let has_failed =
+            |session: &ReplicaSession| session.stream_spool().is_some_and(Spool::has_failed);
         if self.sessions.iter().any(has_failed) {
             self.spools.note_failure(env.now.ms());
             self.close_sessions(env, has_failed);

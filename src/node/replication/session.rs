@@ -1,6 +1,8 @@
-//! The session of one replica: what the replica gets next, what it has acknowledged, and when it is
-//! closed. A replica gets a snapshot, as a file or as a stream, and then the log. All replicas read
-//! the same log, each at its own speed.
+//! The primary's state for one replica: what to send it next, what it has acknowledged, and when to
+//! disconnect it.
+//!
+//! A replica receives a snapshot, from a file or streamed, followed by the log (the replication
+//! stream). All replicas read the same log, each at its own pace.
 
 use std::io::{self, Read};
 use std::ops::RangeInclusive;
@@ -17,87 +19,95 @@ use storage::log::Log;
 
 use super::send_snapshot::{Pace, SharedSnapshot};
 use super::spool::Spool;
-use super::{Action, Env, Replication};
+use super::{Replication, ReplicationAction, ReplicationEnv};
 use crate::clients::ClientId;
 use crate::config::ReplicaOf;
-use crate::snapshot::{Contents, Snapshots};
+use crate::snapshot::{SnapshotContents, Snapshots};
+
+/// How long a replica may be inactive and still count as making progress. The second limit applies
+/// until it has caught up, because a replica reports less regularly while it loads its snapshot.
+const INACTIVE_MS_MAX: u64 = 3000;
+const INACTIVE_WHILE_SYNCING_MS_MAX: u64 = 8000;
 
 /// The options that a client sets with REPLCONF.
 #[derive(Clone, Debug, Default)]
-pub struct Options {
+pub struct ReplconfOptions {
     /// The port that the replica listens on, or 0.
     pub port: i64,
     /// The address that the replica announces, if it differs from its real address.
     pub address: Option<Box<str>>,
     /// Only in cluster mode. Replicas that run Redis do not send their node ID.
     pub node: Option<NodeId>,
-    /// The term whose log the replica wants, if its shard has members.
+    /// In a shard with `min-replicas-to-ack`, the election term whose log the replica wants.
     pub term: Option<Term<NodeId>>,
-    /// Whether the replica reads a snapshot of unknown length that ends with a mark (`capa eof`).
+    /// Whether the replica accepts a snapshot of unknown length with an EOF mark (`capa eof`).
     pub takes_streams: bool,
     /// Whether the reply to PSYNC may contain a new replication ID (`capa psync2`).
     pub takes_new_id: bool,
-    /// Whether the replica has named its version. Valkey 8 and later do that, and Redis does not.
+    /// Whether the replica has sent its version. Valkey 8 and later do so, but Redis does not.
     pub has_version: bool,
-    /// Whether the replica runs this program (`capa redis-rust`), which names a version of Valkey.
-    pub is_ours: bool,
+    /// Whether the replica runs redis-rust (`capa redis-rust`), which sends a Valkey version too.
+    pub is_redis_rust: bool,
     /// Whether the client wants no changes after the snapshot.
     pub snapshot_only: bool,
     /// `None` for the whole data set.
-    pub filter: Option<Contents>,
+    pub filter: Option<SnapshotContents>,
 }
 
 /// The offsets of one REPLCONF ACK.
 #[derive(Clone, Copy, Debug)]
-pub struct Ack {
-    /// See [`Session::acked`].
+pub struct ReplicaAck {
+    /// See [`ReplicaSession::acked`].
     pub processed: u64,
-    /// The replica has the log on its disk up to this offset.
+    /// The offset up to which the replica has fsynced its AOF.
     pub synced: u64,
-    /// See [`Session::confirmed`].
+    /// See [`ReplicaSession::confirmed`].
     pub confirmed: u64,
 }
 
 /// The source of the bytes that a replica gets after its `output`.
-pub(super) enum State {
+pub(super) enum SessionState {
     /// The snapshot has not begun (Redis: WAIT_BGSAVE_START).
-    WaitsForSnapshot,
+    WaitingForSnapshot,
     /// The snapshot is being written to a file (Redis: WAIT_BGSAVE_END).
-    WaitsForFile,
+    WaitingForFile,
     /// `left` bytes of the file are not read yet.
-    SendsFile {
+    SendingFile {
         file: File,
         left: u64,
     },
-    /// The snapshot is sent while it is made. A slow replica still reads a complete stream when the
-    /// next snapshot begins.
-    SendsStream {
+    /// The snapshot is streamed while it is written. A slow replica may still be reading a
+    /// completed stream when the next snapshot starts.
+    SendingStream {
         pace: Pace,
         is_complete: bool,
     },
     /// The log follows as soon as the replica has loaded the streamed snapshot.
-    WaitsForAck,
-    SendsLog,
+    WaitingForAck,
+    SendingLog,
 }
 
 /// One replica. All offsets are offsets in the log.
-pub struct Session {
+pub struct ReplicaSession {
     pub(super) client: ClientId,
-    pub(super) options: Options,
+    pub(super) options: ReplconfOptions,
     ip: Box<str>,
-    pub(super) state: State,
+    pub(super) state: SessionState,
     /// Protocol lines and pieces of the snapshot that wait to be sent.
     pub(super) output: Output,
-    /// Whether the replica has used SYNC instead of PSYNC. Then it sends no acknowledgements.
+    /// Whether the replica used SYNC instead of PSYNC, in which case it sends no acknowledgements.
     pub(super) uses_sync: bool,
     /// The offset of the next byte to send. `None` before the snapshot begins, and for clients that
     /// want only a snapshot.
     pub(super) next: Option<u64>,
+    /// The greatest offsets that the replica has reported; see [`ReplicaAck`]. The same goes for
+    /// `synced` and `confirmed`.
     acked: u64,
     synced: u64,
     confirmed: u64,
     heard_ms: u64,
-    /// Whether the replica has loaded its snapshot, or needs none. An acknowledgement shows that.
+    /// Whether the replica needs no snapshot, or has shown by an acknowledgement that it has loaded
+    /// it.
     has_loaded: bool,
     /// Whether the replica was sent the whole log at least once.
     pub(super) has_caught_up: bool,
@@ -108,25 +118,31 @@ pub struct Session {
     pub(super) sent_ms: u64,
 }
 
-/// The connection of a replica must be closed. The reason is in the server log.
-pub struct Ended;
+/// The replica's connection must be closed. The reason has already been logged.
+pub struct SessionEnded;
 
-fn unreadable(what: &str) -> impl FnOnce(io::Error) -> Ended {
+/// Returns an error handler that logs a failed read, prefixed with `what`.
+fn log_read_error(what: &str) -> impl FnOnce(io::Error) -> SessionEnded {
     move |error| {
         log::warn!("{what}: {}", strerror(&error));
-        Ended
+        SessionEnded
     }
 }
 
-impl Session {
+impl ReplicaSession {
     /// `peer` is the address of the connection, with its port.
-    pub(super) fn new(client: ClientId, peer: &str, options: Options, now_ms: u64) -> Session {
+    pub(super) fn new(
+        client: ClientId,
+        peer: &str,
+        options: ReplconfOptions,
+        now_ms: u64,
+    ) -> ReplicaSession {
         let ip = peer.rsplit_once(':').map_or("", |(ip, _)| ip);
-        Session {
+        ReplicaSession {
             client,
             options,
             ip: ip.trim_matches(['[', ']']).into(),
-            state: State::WaitsForSnapshot,
+            state: SessionState::WaitingForSnapshot,
             output: Output::default(),
             uses_sync: false,
             next: None,
@@ -144,11 +160,13 @@ impl Session {
     /// Sends the log from the offset `next` on, without a snapshot.
     pub(super) fn resume(&mut self, next: u64, log: &Log) {
         assert!(next <= log.end(), "a replica that is ahead needs a snapshot");
-        (self.state, self.next) = (State::SendsLog, Some(next));
-        (self.has_loaded, self.has_caught_up) = (true, next >= log.start());
+        self.state = SessionState::SendingLog;
+        self.next = Some(next);
+        self.has_loaded = true;
+        self.has_caught_up = next >= log.start();
     }
 
-    pub fn options(&self) -> &Options {
+    pub fn options(&self) -> &ReplconfOptions {
         &self.options
     }
 
@@ -172,17 +190,17 @@ impl Session {
 
     /// Whether the whole snapshot is sent, so that the replica gets the log.
     pub fn is_online(&self) -> bool {
-        matches!(self.state, State::WaitsForAck | State::SendsLog)
+        matches!(self.state, SessionState::WaitingForAck | SessionState::SendingLog)
     }
 
     /// The state as INFO shows it.
     pub fn state_name(&self) -> &'static str {
         match self.state {
-            State::WaitsForSnapshot
-            | State::WaitsForFile
-            | State::SendsStream { is_complete: false, .. } => "wait_bgsave",
-            State::SendsFile { .. } | State::SendsStream { .. } => "send_bulk",
-            State::WaitsForAck | State::SendsLog => "online",
+            SessionState::WaitingForSnapshot
+            | SessionState::WaitingForFile
+            | SessionState::SendingStream { is_complete: false, .. } => "wait_bgsave",
+            SessionState::SendingFile { .. } | SessionState::SendingStream { .. } => "send_bulk",
+            SessionState::WaitingForAck | SessionState::SendingLog => "online",
         }
     }
 
@@ -191,9 +209,9 @@ impl Session {
         self.acked
     }
 
-    /// The offset up to which the replica has the log as safely as its own settings promise: in its
-    /// append-only file, or in memory if it has no such file. A replica that runs Redis confirms
-    /// all that it has processed.
+    /// The offset up to which the replica has stored the log as durably as its own settings
+    /// guarantee: in its AOF, or in memory if it has none. A Redis replica confirms everything that
+    /// it has processed.
     pub fn confirmed(&self) -> u64 {
         self.confirmed
     }
@@ -214,8 +232,8 @@ impl Session {
 
     /// Whether the replica has recently accepted bytes, or has reported that it loads its snapshot.
     pub(super) fn makes_progress(&self, now_ms: u64) -> bool {
-        // A replica that loads its snapshot reports less regularly.
-        let silence_ms_max = if self.has_caught_up { 3000 } else { 8000 };
+        let silence_ms_max =
+            if self.has_caught_up { INACTIVE_MS_MAX } else { INACTIVE_WHILE_SYNCING_MS_MAX };
         let last_ms = if self.has_loaded { self.sent_ms } else { self.sent_ms.max(self.heard_ms) };
         now_ms.abs_diff(last_ms) < silence_ms_max
     }
@@ -224,110 +242,136 @@ impl Session {
         self.next.map_or(0, |next| log.end() - next)
     }
 
-    /// Returns whether there are bytes to send. Goes to the next state whenever a source is used
-    /// up. `log_spool` has the part of the log that is no longer in memory.
-    fn poll(&mut self, log: &Log, log_spool: Option<&Spool>, now_ms: u64) -> Result<bool, Ended> {
-        let failed = || unreadable("Read error sending DB to replica");
+    /// Returns whether there are bytes to send, moving on to the next state whenever a source is
+    /// exhausted. `log_spool` holds the part of the log that is no longer in memory.
+    fn poll(
+        &mut self,
+        log: &Log,
+        log_spool: Option<&Spool>,
+        now_ms: u64,
+    ) -> Result<bool, SessionEnded> {
+        let failed = || log_read_error("Read error sending DB to replica");
         while self.output.pending() == 0 {
             match &mut self.state {
-                State::SendsFile { left: 0, .. } => {
+                SessionState::SendingFile { left: 0, .. } => {
                     log::info!("Synchronization with replica {} succeeded", self.name());
-                    (self.state, self.heard_ms) = (State::SendsLog, now_ms);
+                    self.state = SessionState::SendingLog;
+                    self.heard_ms = now_ms;
                 }
-                State::SendsFile { file, left } => {
+                SessionState::SendingFile { file, left } => {
                     let piece = read_piece(file, *left).map_err(failed())?;
                     *left -= piece.len() as u64;
                     self.output.push_shared(piece);
                 }
-                State::SendsStream { pace: pace @ Pace::Behind { .. }, .. } => {
+                SessionState::SendingStream { pace: pace @ Pace::Behind { .. }, .. } => {
                     pace.catch_up(&mut self.output).map_err(failed())?;
                     if matches!(pace, Pace::Behind { .. }) && self.output.pending() == 0 {
                         return Ok(false);
                     }
                 }
-                State::SendsStream { is_complete: true, .. } => {
+                SessionState::SendingStream { is_complete: true, .. } => {
                     log::info!(
                         "Streamed RDB transfer with replica {} succeeded (socket). Waiting for \
                          REPLCONF ACK from replica to enable streaming",
                         self.name()
                     );
-                    (self.state, self.heard_ms) = (State::WaitsForAck, now_ms);
+                    self.state = SessionState::WaitingForAck;
+                    self.heard_ms = now_ms;
                     self.has_loaded = false;
                 }
-                State::WaitsForAck | State::SendsLog if self.next.is_none() => {
+                SessionState::WaitingForAck | SessionState::SendingLog if self.next.is_none() => {
                     log::info!(
                         "RDB transfer completed, rdb only replica ({}) should be disconnected asap",
                         self.name()
                     );
-                    return Err(Ended);
+                    return Err(SessionEnded);
                 }
-                State::WaitsForAck if self.has_loaded => self.state = State::SendsLog,
-                State::SendsLog => return self.poll_log(log, log_spool, now_ms),
-                State::WaitsForSnapshot
-                | State::WaitsForFile
-                | State::SendsStream { .. }
-                | State::WaitsForAck => return Ok(false),
+                SessionState::WaitingForAck if self.has_loaded => {
+                    self.state = SessionState::SendingLog
+                }
+                SessionState::SendingLog => return self.poll_log(log, log_spool, now_ms),
+                SessionState::WaitingForSnapshot
+                | SessionState::WaitingForFile
+                | SessionState::SendingStream { .. }
+                | SessionState::WaitingForAck => return Ok(false),
             }
         }
         Ok(true)
     }
 
+    /// Returns whether the log has bytes for the replica. Bytes that are no longer in memory are
+    /// read from `log_spool` into `output`.
     fn poll_log(
         &mut self,
         log: &Log,
         log_spool: Option<&Spool>,
         now_ms: u64,
-    ) -> Result<bool, Ended> {
+    ) -> Result<bool, SessionEnded> {
         let next = self.next.expect("a replica that gets the log has an offset");
         // A replica reads the log only after it has loaded its snapshot.
         if self.has_loaded || self.uses_sync {
             self.first_gap_bytes.get_or_insert(log.end() - next);
         }
+
         if next == log.end() {
             if self.first_gap_bytes.is_some() {
-                (self.first_gap_bytes, self.has_caught_up) = (Some(0), true);
+                self.first_gap_bytes = Some(0);
+                self.has_caught_up = true;
             }
             self.sent_ms = now_ms;
             return Ok(false);
         }
+
         if next < log.start() {
-            let piece = log_spool.ok_or(Ended)?.read(next);
-            let piece = piece.map_err(unreadable("Can't read the log for a replica"))?;
+            let piece = log_spool.ok_or(SessionEnded)?.read(next);
+            let piece = piece.map_err(log_read_error("Can't read the log for a replica"))?;
             self.next = Some(next + piece.len() as u64);
             self.output.push_shared(piece);
         }
         Ok(true)
     }
 
-    /// Asserts that the next bytes for the replica exist, or are being made. `kept` has the offsets
-    /// that the log can still send.
+    /// Asserts that the replica's next bytes exist or are being produced. `kept` is the range of
+    /// log offsets that can still be sent.
     pub(super) fn check(&self, kept: &RangeInclusive<u64>, snapshot: Option<&SharedSnapshot>) {
         assert!(self.next.is_none_or(|next| kept.contains(&next)), "the log has the next byte");
         match (&self.state, snapshot) {
-            (State::WaitsForSnapshot, _) => assert_eq!(self.next, None, "no snapshot has begun"),
-            (State::WaitsForFile, Some(&SharedSnapshot::File { offset, .. })) => {
+            (SessionState::WaitingForSnapshot, _) => {
+                assert_eq!(self.next, None, "no snapshot has begun")
+            }
+            (SessionState::WaitingForFile, Some(&SharedSnapshot::File { offset, .. })) => {
                 assert!(self.next.is_none_or(|next| next == offset), "the log follows the file");
             }
-            (State::SendsStream { .. }, Some(SharedSnapshot::Stream { .. })) => {}
-            (State::WaitsForFile | State::SendsStream { is_complete: false, .. }, _) => {
+            (SessionState::SendingStream { .. }, Some(SharedSnapshot::Stream { .. })) => {}
+            (
+                SessionState::WaitingForFile
+                | SessionState::SendingStream { is_complete: false, .. },
+                _,
+            ) => {
                 panic!("a replica waits for a snapshot that nobody makes");
             }
             _ => {}
         }
     }
 
-    /// The kind of synchronization, if the replica has exceeded `repl-timeout`.
+    /// If the replica has exceeded `repl-timeout`, returns the kind of sync for the log message.
     fn timed_out_in(&self, timeout_s: u64, now_ms: u64) -> Option<&'static str> {
         if self.is_online() && !self.uses_sync && self.silent_s(now_ms) > timeout_s {
             return Some("streaming");
         }
-        // The log grows while a replica does not read its snapshot, or stops catching up.
+
+        // A replica that stops reading its snapshot or stops catching up makes the log grow.
         let must_read = match self.state {
-            State::SendsLog => !self.has_caught_up && (self.has_loaded || self.uses_sync),
-            State::SendsFile { .. } | State::SendsStream { .. } => self.output.pending() > 0,
-            State::WaitsForSnapshot | State::WaitsForFile | State::WaitsForAck => false,
+            SessionState::SendingLog => !self.has_caught_up && (self.has_loaded || self.uses_sync),
+            SessionState::SendingFile { .. } | SessionState::SendingStream { .. } => {
+                self.output.pending() > 0
+            }
+            SessionState::WaitingForSnapshot
+            | SessionState::WaitingForFile
+            | SessionState::WaitingForAck => false,
         };
-        (must_read && now_ms.saturating_sub(self.sent_ms) / 1000 > timeout_s).then_some("full")
+        let is_stalled = must_read && now_ms.saturating_sub(self.sent_ms) / 1000 > timeout_s;
+        is_stalled.then_some("full")
     }
 }
 
@@ -342,7 +386,7 @@ fn read_piece(file: &mut File, left: u64) -> io::Result<Bytes> {
 }
 
 /// Bytes that wait for the socket of a replica.
-pub enum Unsent<'a> {
+pub enum UnsentBytes<'a> {
     Output(&'a mut Output),
     /// The log in memory, from the offset `next` on.
     Log {
@@ -351,32 +395,32 @@ pub enum Unsent<'a> {
     },
 }
 
-impl SendQueue for Unsent<'_> {
+impl SendQueue for UnsentBytes<'_> {
     fn is_sent(&self) -> bool {
         match self {
-            Unsent::Output(output) => output.is_sent(),
-            Unsent::Log { log, next } => **next == log.end(),
+            UnsentBytes::Output(output) => output.is_sent(),
+            UnsentBytes::Log { log, next } => **next == log.end(),
         }
     }
 
     fn slices<'a>(&'a self, out: &mut [&'a [u8]]) -> usize {
         match self {
-            Unsent::Output(output) => output.slices(out),
-            Unsent::Log { log, next } => log.slices(**next, out),
+            UnsentBytes::Output(output) => output.slices(out),
+            UnsentBytes::Log { log, next } => log.slices(**next, out),
         }
     }
 
     fn advance(&mut self, count: usize) {
         match self {
-            Unsent::Output(output) => output.advance(count),
-            Unsent::Log { next, .. } => **next += count as u64,
+            UnsentBytes::Output(output) => output.advance(count),
+            UnsentBytes::Log { next, .. } => **next += count as u64,
         }
     }
 }
 
-/// The point in a turn at which a replica gets bytes.
+/// The point in an event-loop iteration at which bytes are sent to a replica.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Round {
+pub enum SendPhase {
     /// For new changes, so that they go to replicas before clients get the replies.
     BeforeReplies,
     /// For snapshots, and for changes that come from a file.
@@ -386,33 +430,34 @@ pub enum Round {
 impl Replication {
     /// All replicas, in the order in which they have asked to synchronize.
     #[inline]
-    pub fn sessions(&self) -> &[Session] {
+    pub fn sessions(&self) -> &[ReplicaSession] {
         &self.sessions
     }
 
-    pub fn online_sessions(&self) -> impl Iterator<Item = &Session> {
+    pub fn online_sessions(&self) -> impl Iterator<Item = &ReplicaSession> {
         self.sessions.iter().filter(|session| session.is_online())
     }
 
-    pub(super) fn session_mut(&mut self, client: ClientId) -> Option<&mut Session> {
+    pub(super) fn session_mut(&mut self, client: ClientId) -> Option<&mut ReplicaSession> {
         self.sessions.iter_mut().find(|session| session.client == client)
     }
 
     /// The REPLCONF options of a client, which need not be a replica yet.
-    pub fn options_mut(&mut self, client: ClientId) -> &mut Options {
+    pub fn options_mut(&mut self, client: ClientId) -> &mut ReplconfOptions {
         match self.sessions.iter_mut().find(|session| session.client == client) {
             Some(session) => &mut session.options,
             None => self.announced.entry(client).or_default(),
         }
     }
 
-    /// REPLCONF ACK
-    pub fn on_ack(&mut self, client: ClientId, ack: Ack, now_ms: u64) {
+    /// Handles REPLCONF ACK.
+    pub fn on_ack(&mut self, client: ClientId, ack: ReplicaAck, now_ms: u64) {
         if let Some(session) = self.session_mut(client) {
             session.acked = session.acked.max(ack.processed);
             session.synced = session.synced.max(ack.synced);
             session.confirmed = session.confirmed.max(ack.confirmed);
-            (session.heard_ms, session.has_loaded) = (now_ms, true);
+            session.heard_ms = now_ms;
+            session.has_loaded = true;
         }
     }
 
@@ -425,7 +470,10 @@ impl Replication {
 
     /// The number of replicas that have the log up to `offset`, in memory or `on_disk`.
     pub fn copies_of(&self, offset: u64, on_disk: bool) -> usize {
-        let has_copy = |it: &&Session| offset <= if on_disk { it.synced } else { it.acked };
+        let has_copy = |session: &&ReplicaSession| {
+            let reached = if on_disk { session.synced } else { session.acked };
+            offset <= reached
+        };
         self.online_sessions().filter(has_copy).count()
     }
 
@@ -434,9 +482,10 @@ impl Replication {
         self.sessions.iter().all(|session| session.acked >= offset)
     }
 
-    /// Logs the replicas that lack changes before `offset`, at a shutdown.
+    /// At shutdown, logs the replicas that have not acknowledged the log up to `offset`.
     pub fn log_lagging(&self, offset: u64, now_ms: u64) {
-        let (count, mut in_sync) = (self.sessions.len(), self.sessions.len());
+        let count = self.sessions.len();
+        let mut in_sync = count;
         for session in self.sessions.iter().filter(|session| session.acked < offset) {
             in_sync -= 1;
             log::info!(
@@ -447,6 +496,7 @@ impl Replication {
                 session.state_name(),
             );
         }
+
         if count > 0 {
             log::info!("{in_sync} of {count} replicas are in sync when shutting down.");
         }
@@ -458,41 +508,49 @@ impl Replication {
         self.wants_acks = true;
     }
 
-    /// Like [`Replication::request_acks`], but the request names this primary's time of day.
+    /// Like [`Replication::request_acks`], but includes this primary's wall-clock time.
     pub fn tell_time(&mut self, unix_ms: u64) {
-        (self.wants_acks, self.told_time_ms) = (true, Some(unix_ms));
+        self.wants_acks = true;
+        self.told_time_ms = Some(unix_ms);
     }
 
-    /// Begins a round, and returns the replicas that belong to it.
-    pub fn begin_round(&mut self, round: Round, env: &mut Env<'_>) -> Vec<ClientId> {
-        match round {
-            Round::BeforeReplies => {
+    /// Begins a send phase, and returns the replicas to write to in it.
+    pub fn begin_send_phase(
+        &mut self,
+        phase: SendPhase,
+        env: &mut ReplicationEnv<'_>,
+    ) -> Vec<ClientId> {
+        match phase {
+            SendPhase::BeforeReplies => {
                 self.wants_turn = false;
                 self.cancel_unused_file(env);
+
                 let wants_acks = std::mem::take(&mut self.wants_acks);
                 let time_ms = self.told_time_ms.take();
                 if wants_acks && !self.sessions.is_empty() && self.extends_log(env) {
                     let mut digits = itoa::Buffer::new();
                     let time = time_ms.map_or("*", |ms| digits.format(ms));
-                    env.log.tell_replicas(&[b"REPLCONF", b"GETACK", time.as_bytes()]);
+                    env.log.send_to_replicas(&[b"REPLCONF", b"GETACK", time.as_bytes()]);
                 }
             }
-            Round::AfterReplies => {
+            SendPhase::AfterReplies => {
                 self.pump_stream(env);
                 self.spool_log(env);
                 self.close_failed_streams(env);
             }
         }
+
         let log_start = Some(env.log.start());
-        let is_due = |it: &&Session| {
-            (it.is_online() && it.next >= log_start) == (round == Round::BeforeReplies)
+        let is_due = |session: &&ReplicaSession| {
+            let reads_from_memory = session.is_online() && session.next >= log_start;
+            reads_from_memory == (phase == SendPhase::BeforeReplies)
         };
         self.sessions.iter().filter(is_due).map(|session| session.client).collect()
     }
 
-    /// Whether [`Replication::begin_round`] has anything to do.
+    /// Whether [`Replication::begin_send_phase`] has anything to do.
     #[inline]
-    pub fn has_rounds(&self) -> bool {
+    pub fn has_send_work(&self) -> bool {
         !self.sessions.is_empty()
             || self.wants_acks
             || self.wants_turn
@@ -500,13 +558,14 @@ impl Replication {
             || self.backlog.spool().is_some()
     }
 
-    /// Call this after the last round of a turn. The worker of a streamed snapshot does not wake
-    /// the loop for pieces that are already queued.
-    pub fn end_rounds(&mut self, snapshots: &Snapshots) {
+    /// Call this after the last send phase of a turn. It requests another turn if snapshot pieces
+    /// are still queued, because the snapshot's worker does not wake the event loop again for
+    /// those.
+    pub fn end_send_phases(&mut self, snapshots: &Snapshots) {
         self.wants_turn |= snapshots.has_pieces() && self.stream_has_room();
     }
 
-    /// Lets the loop run the next turn at once, because a replica can take more bytes.
+    /// Requests another event-loop iteration right away, because a replica can accept more bytes.
     pub fn request_turn(&mut self) {
         self.wants_turn = true;
     }
@@ -517,14 +576,19 @@ impl Replication {
         client: ClientId,
         log: &'a Log,
         now_ms: u64,
-    ) -> Result<Option<Unsent<'a>>, Ended> {
-        let session = self.sessions.iter_mut().find(|it| it.client == client).ok_or(Ended)?;
+    ) -> Result<Option<UnsentBytes<'a>>, SessionEnded> {
+        let session = self
+            .sessions
+            .iter_mut()
+            .find(|session| session.client == client)
+            .ok_or(SessionEnded)?;
         if !session.poll(log, self.backlog.spool(), now_ms)? {
             return Ok(None);
         }
+
         Ok(Some(match &mut session.next {
-            Some(next) if session.output.pending() == 0 => Unsent::Log { log, next },
-            _ => Unsent::Output(&mut session.output),
+            Some(next) if session.output.pending() == 0 => UnsentBytes::Log { log, next },
+            _ => UnsentBytes::Output(&mut session.output),
         }))
     }
 
@@ -535,42 +599,56 @@ impl Replication {
     }
 
     /// Ends the sessions that `ends` selects, and has their connections closed.
-    pub(super) fn close_sessions(&mut self, env: &mut Env<'_>, ends: impl FnMut(&Session) -> bool) {
+    pub(super) fn close_sessions(
+        &mut self,
+        env: &mut ReplicationEnv<'_>,
+        ends: impl FnMut(&ReplicaSession) -> bool,
+    ) {
         let ended = self.end_sessions(env.now.ms(), ends);
-        env.actions.extend(ended.into_iter().map(Action::Close));
+        env.actions.extend(ended.into_iter().map(ReplicationAction::Close));
     }
 
+    /// Removes the sessions that `ends` selects, and returns their clients, which are still
+    /// connected.
     pub(super) fn end_sessions(
         &mut self,
         now_ms: u64,
-        mut ends: impl FnMut(&Session) -> bool,
+        mut ends: impl FnMut(&ReplicaSession) -> bool,
     ) -> Vec<ClientId> {
-        let ended = self.sessions.extract_if(.., |session| ends(session)).map(|session| {
+        let mut ended = Vec::new();
+        for session in self.sessions.extract_if(.., |session| ends(session)) {
             log::info!("Connection with replica {} lost.", session.name());
             self.backlog.used_ms = now_ms;
-            session.client
-        });
-        ended.collect()
+            ended.push(session.client);
+        }
+        ended
     }
 
     /// Sends pings, closes silent replicas, and frees an unused backlog. Runs once per second
     /// (Redis: replicationCron).
-    pub fn sessions_cron(&mut self, env: &mut Env<'_>) {
+    pub fn sessions_cron(&mut self, env: &mut ReplicationEnv<'_>) {
         self.cron_runs += 1;
         if self.sessions.is_empty() {
             return self.close_unused_backlog(env);
         }
+
         let period_s = u64::from(env.config.repl_ping_replica_period);
         if self.cron_runs.is_multiple_of(period_s) && self.extends_log(env) {
-            env.log.tell_replicas(&[b"PING"]);
+            env.log.send_to_replicas(&[b"PING"]);
         }
+
         for session in &mut self.sessions {
-            if matches!(session.state, State::WaitsForSnapshot | State::WaitsForFile) {
+            if matches!(
+                session.state,
+                SessionState::WaitingForSnapshot | SessionState::WaitingForFile
+            ) {
                 // An empty line shows a waiting replica that this node is alive.
                 session.output.append(b"\n");
             }
         }
-        let (timeout_s, now_ms) = (u64::from(env.config.repl_timeout), env.now.ms());
+
+        let timeout_s = u64::from(env.config.repl_timeout);
+        let now_ms = env.now.ms();
         self.close_sessions(env, |session| {
             let Some(kind) = session.timed_out_in(timeout_s, now_ms) else { return false };
             log::warn!("Disconnecting timedout replica ({kind} sync): {}", session.name());
@@ -578,13 +656,16 @@ impl Replication {
         });
     }
 
-    /// Whether this node may add commands to the log. In a failover, the log must stay as it is
-    /// until the new primary has all of it.
-    fn extends_log(&self, env: &Env<'_>) -> bool {
-        let is_committing =
-            env.cluster.as_ref().is_some_and(|it| it.role().is_committing_before_failover());
+    /// Whether this node may append PING or GETACK to the log. During a failover, the log must not
+    /// grow until the new primary has all of it.
+    fn extends_log(&self, env: &ReplicationEnv<'_>) -> bool {
+        let is_committing = env
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.role().is_committing_before_failover());
         let is_paused = env.pause.is_for_failover() && !is_committing;
-        let leads = !self.is_replica() && env.cluster.as_ref().is_none_or(|it| it.role().leads());
+        let leads =
+            !self.is_replica() && env.cluster.as_ref().is_none_or(|cluster| cluster.role().leads());
         leads && self.failover.is_none() && !is_paused
     }
 }

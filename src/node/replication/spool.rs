@@ -1,8 +1,8 @@
-//! Temporary files that keep bytes for replicas and migrations, so that these bytes need no memory.
+//! Spools: temporary files that buffer data for replicas and migrations, to save memory.
 //!
-//! A replica needs the log from the beginning of its snapshot, but reads the log only after it has
-//! loaded the snapshot. A replica behind a slow link falls behind, too. The log for these replicas
-//! goes to such a file.
+//! A replica needs the log from the start of its snapshot, but only begins to read it after loading
+//! that snapshot. A replica behind a slow link falls behind as well. In both cases, the log is
+//! spooled to disk.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 
 use base::alloc;
 use base::io::disk::aligned::Aligned;
-use base::io::disk::space::Space;
+use base::io::disk::space::SpaceGuard;
 use base::io::disk::{Advice, File, disk};
 use base::io::net::Waker;
 use base::io::worker::{Step, Thread, Unparker, Worker};
@@ -19,13 +19,13 @@ use base::limits::{SPOOL_BYTES_MIN, SYNC_CHUNK_BYTES};
 use base::text::strerror;
 use bytes::Bytes;
 
-use super::Env;
+use super::ReplicationEnv;
 use crate::config::Config;
 
-/// After a failure of a file, no new file is created for this time.
+/// How long to do without spools after one has failed.
 const RETRY_MS: u64 = 600_000;
 
-/// Creates the files, and remembers their failures.
+/// Creates spools, and backs off after a failure.
 #[derive(Default)]
 pub(super) struct Spools {
     retry_at_ms: u64,
@@ -34,18 +34,21 @@ pub(super) struct Spools {
 impl Spools {
     /// Creates a file whose first byte has the offset `start`. Returns `None` if that fails, or if
     /// another file has failed recently.
-    pub(super) fn create(&mut self, start: u64, env: &Env<'_>) -> Option<Spool> {
+    pub(super) fn create(&mut self, start: u64, env: &ReplicationEnv<'_>) -> Option<Spool> {
         if self.have_failed(env.now.ms()) {
             return None;
         }
-        let created = Spool::create(start, env.config, env.waker).inspect_err(|error| {
-            log::warn!("Can't create a temporary file for replicas: {}", strerror(error));
-            self.note_failure(env.now.ms());
-        });
-        created.ok()
+        match Spool::create(start, env.config, env.waker) {
+            Ok(spool) => Some(spool),
+            Err(error) => {
+                log::warn!("Can't create a temporary file for replicas: {}", strerror(&error));
+                self.note_failure(env.now.ms());
+                None
+            }
+        }
     }
 
-    /// Prevents new files for some minutes. So the next synchronization works without the disk.
+    /// Disables spools for a few minutes, so that the next sync does not depend on the disk.
     pub(super) fn note_failure(&mut self, now_ms: u64) {
         self.retry_at_ms = now_ms + RETRY_MS;
     }
@@ -66,9 +69,11 @@ impl PieceSender {
         PieceSender { sender: Some(sender), worker: worker.clone() }
     }
 
-    /// A worker that has failed reports that itself, so this cannot fail.
+    /// Send errors are ignored, because a worker reports its own failure.
     pub(super) fn send(&self, piece: Bytes) {
-        let _ = self.sender.as_ref().map(|sender| sender.send(piece));
+        if let Some(sender) = &self.sender {
+            let _ = sender.send(piece);
+        }
         self.worker.unpark();
     }
 }
@@ -80,17 +85,19 @@ impl Drop for PieceSender {
     }
 }
 
-/// A file without a name. A worker appends to it, and the loop reads from it. The file is gone when
-/// it is closed, even if the process is killed.
+/// An unnamed temporary file that a worker appends to and the event loop reads from. It disappears
+/// when it is closed, even if the process is killed.
 pub struct Spool {
     shared: Arc<Shared>,
     /// The offset of the first byte.
     start: u64,
+    /// The offset after the last appended byte, which may not be written yet.
     end: u64,
     /// Dropped after `shared`, so that the worker closes the file. Closing a large file is slow.
     pieces: PieceSender,
 }
 
+/// The state that the event loop shares with the spool's worker.
 struct Shared {
     file: File,
     /// The offset up to which the file has the bytes.
@@ -104,14 +111,19 @@ impl Spool {
     /// Creates a file whose first byte has the offset `start`.
     pub fn create(start: u64, config: &Config, waker: &Waker) -> io::Result<Spool> {
         let file = disk().create_unnamed(&config.path(b"."))?;
-        let (written, released_bytes, has_failed) = (start.into(), 0.into(), false.into());
-        let shared = Arc::new(Shared { file, written, released_bytes, has_failed });
+        let shared = Arc::new(Shared {
+            file,
+            written: start.into(),
+            released_bytes: 0.into(),
+            has_failed: false.into(),
+        });
+
         let (sender, inbox) = channel();
-        let worker = Thread::named("spool").low_priority().start(Appender {
+        let worker = Thread::named("spool").low_priority().start(SpoolWriter {
             shared: Arc::clone(&shared),
             inbox,
             waker: waker.clone(),
-            space: Space::default(),
+            space: SpaceGuard::default(),
             end: Aligned::new(FileEnd(Arc::clone(&shared))),
             hole_bytes: 0,
         })?;
@@ -124,11 +136,12 @@ impl Spool {
         self.pieces.send(piece);
     }
 
-    /// Gives up the bytes before `offset`. Otherwise the file would grow for ever while a replica
+    /// Releases the bytes before `offset`, so that the file does not grow forever while a replica
     /// stays behind. Returns the offset of the first byte that can still be read.
     pub(super) fn release(&self, offset: u64) -> u64 {
         let bytes = offset.min(self.written()).saturating_sub(self.start);
-        self.start + self.shared.released_bytes.fetch_max(bytes, Ordering::Relaxed).max(bytes)
+        let released_before = self.shared.released_bytes.fetch_max(bytes, Ordering::Relaxed);
+        self.start + released_before.max(bytes)
     }
 
     /// The offset after the last appended byte.
@@ -157,22 +170,26 @@ impl Spool {
         if length == 0 || offset < self.start {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         let mut piece = vec![0; length as usize];
         self.shared.file.read_exact_at(&mut piece, offset - self.start)?;
         Ok(piece.into())
     }
 }
 
-/// Writes one piece in each step, and wakes the loop after it.
-struct Appender {
+/// The spool's worker. Each step writes one piece and then wakes the event loop.
+struct SpoolWriter {
     shared: Arc<Shared>,
     inbox: Receiver<Bytes>,
     waker: Waker,
-    space: Space,
+    /// Stops the file from filling up the disk.
+    space: SpaceGuard,
     end: Aligned<FileEnd>,
+    /// The number of bytes at the start of the file that have been deallocated.
     hole_bytes: u64,
 }
 
+/// Appends to the shared file. It exists because `Aligned` needs a writer that it can own.
 struct FileEnd(Arc<Shared>);
 
 impl Write for FileEnd {
@@ -185,15 +202,17 @@ impl Write for FileEnd {
     }
 }
 
-impl Appender {
+impl SpoolWriter {
+    /// Appends a piece, after freeing the disk space of the released bytes if there are enough.
     fn append(&mut self, piece: &[u8]) -> io::Result<()> {
         let Shared { file, written, released_bytes, .. } = &*self.shared;
         let released_bytes = released_bytes.load(Ordering::Relaxed);
         if released_bytes - self.hole_bytes >= SPOOL_BYTES_MIN {
-            // On a file system without holes, the file grows until `space` stops it.
+            // If the file system cannot punch holes, the file grows until `space` stops it.
             let _ = file.advise(Advice::PunchHole, 0..released_bytes);
             self.hole_bytes = released_bytes;
         }
+
         self.space.claim(file, piece.len())?;
         self.end.write_all(piece)?;
         written.fetch_add(piece.len() as u64, Ordering::Release);
@@ -201,7 +220,7 @@ impl Appender {
     }
 }
 
-impl Worker for Appender {
+impl Worker for SpoolWriter {
     type Output = ();
 
     fn step(&mut self) -> Step<()> {
@@ -210,13 +229,15 @@ impl Worker for Appender {
             Err(TryRecvError::Empty) => return Step::Park,
             Err(TryRecvError::Disconnected) => return Step::Done(()),
         };
+
         if !self.shared.has_failed.load(Ordering::Relaxed)
             && let Err(error) = self.append(&piece)
         {
             log::warn!("Can't write a temporary file: {}", strerror(&error));
             self.shared.has_failed.store(true, Ordering::Release);
         }
-        // The loop must see that the memory of the piece is free.
+
+        // Publish the freed memory before the event loop wakes up and checks its limits.
         drop(piece);
         alloc::publish_thread();
         self.waker.wake();

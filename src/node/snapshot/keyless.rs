@@ -1,14 +1,14 @@
-//! Data that has no key, and is saved, loaded and replaced together with the keys.
+//! Data that has no key, but is saved, loaded and replaced together with the keys.
 
 use scripting::Scripts;
-use storage::keyspace::Free;
-use storage::rdb::reader::Item;
-use storage::rdb::writer::Extras;
+use storage::keyspace::FreeMode;
+use storage::rdb::reader::RdbItem;
+use storage::rdb::writer::FileExtras;
 
-use super::{Contents, Env, LoadError};
+use super::{LoadError, SnapshotContents, SnapshotEnv};
 use crate::module::DerivedIndexes;
 
-/// What the node that loads a snapshot can take.
+/// What the loading node can accept.
 #[derive(Clone, Copy)]
 pub(super) struct LoadTarget {
     /// Whether an item may replace an existing one with the same name.
@@ -17,19 +17,20 @@ pub(super) struct LoadTarget {
     pub databases: usize,
 }
 
+/// One kind of such data: the function libraries, or the definitions of search indexes.
 pub(super) trait Keyless {
     fn is_empty(&self) -> bool;
 
     /// Adds the data to a snapshot that begins now.
-    fn save(&self, contents: Contents, extras: &mut Extras);
+    fn save(&self, contents: SnapshotContents, extras: &mut FileExtras);
 
-    /// Takes an item of a snapshot, or ignores an item of other data.
-    fn load(&mut self, item: &Item<'_>, target: LoadTarget) -> Result<(), LoadError>;
+    /// Loads an item of a snapshot, or ignores it if it belongs to other data.
+    fn load(&mut self, item: &RdbItem<'_>, target: LoadTarget) -> Result<(), LoadError>;
 
     fn clear(&mut self);
 }
 
-impl Env<'_> {
+impl SnapshotEnv<'_> {
     pub(super) fn keyless(&mut self) -> [&mut dyn Keyless; 2] {
         [self.scripts, self.indexes]
     }
@@ -39,27 +40,29 @@ impl Env<'_> {
         self.keyspace.total_keys() > 0 || self.keyless().iter().any(|data| !data.is_empty())
     }
 
-    /// Deletes all that a snapshot would contain. Adds nothing to the log.
-    pub fn clear(mut self, free: Free) {
+    /// Deletes everything that a snapshot would contain, without logging the deletion.
+    pub fn clear(mut self, free: FreeMode) {
         self.keyspace.flush(None, free);
-        self.keyless().into_iter().for_each(Keyless::clear);
+        for data in self.keyless() {
+            data.clear();
+        }
     }
 }
 
 /// The function libraries.
 impl Keyless for Scripts {
     fn is_empty(&self) -> bool {
-        self.figures().libraries == 0
+        self.stats().libraries == 0
     }
 
-    fn save(&self, contents: Contents, extras: &mut Extras) {
+    fn save(&self, contents: SnapshotContents, extras: &mut FileExtras) {
         if contents.functions {
             extras.functions = self.library_texts();
         }
     }
 
-    fn load(&mut self, item: &Item<'_>, target: LoadTarget) -> Result<(), LoadError> {
-        let Item::Function(text) = item else { return Ok(()) };
+    fn load(&mut self, item: &RdbItem<'_>, target: LoadTarget) -> Result<(), LoadError> {
+        let RdbItem::Function(text) = item else { return Ok(()) };
         self.load_library(text, target.replaces).map_err(LoadError::Function)
     }
 
@@ -74,7 +77,7 @@ impl Keyless for DerivedIndexes {
         DerivedIndexes::is_empty(self)
     }
 
-    fn save(&self, contents: Contents, extras: &mut Extras) {
+    fn save(&self, contents: SnapshotContents, extras: &mut FileExtras) {
         if contents.keys {
             for index in self.iter() {
                 index.save(extras);
@@ -82,8 +85,8 @@ impl Keyless for DerivedIndexes {
         }
     }
 
-    fn load(&mut self, item: &Item<'_>, target: LoadTarget) -> Result<(), LoadError> {
-        let Item::Aux { name, value } = item else { return Ok(()) };
+    fn load(&mut self, item: &RdbItem<'_>, target: LoadTarget) -> Result<(), LoadError> {
+        let RdbItem::Aux { name, value } = item else { return Ok(()) };
 
         for index in self.iter_mut() {
             let loaded = index.load(name, value);

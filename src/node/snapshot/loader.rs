@@ -1,38 +1,46 @@
-//! Puts the items of a snapshot into the keyspace. A load runs in slices, so that clients get
-//! replies in the meantime (mostly the error LOADING).
+//! Loads the items of a snapshot into the keyspace. The load runs in time slices, so that clients
+//! get replies in the meantime (mostly the error LOADING).
+//!
+//! [`SnapshotLoader`] reads one RDB item at a time and applies it. [`Snapshots`] holds the state
+//! that the rest of the node sees: whether a load is running, and its progress. During a diskless
+//! full sync the input may end in the middle of an item. The loader then rewinds to the start of
+//! that item and reports [`LoadOutcome::Starved`].
 
 use std::fmt;
 use std::io::{ErrorKind, Read};
 use std::time::Duration;
 
-use base::io::budget::Slice;
+use base::io::budget::TimeSlice;
 use base::io::clock;
 use base::limits::LOAD_SLICE_US;
 use base::numbers::parse_i64;
 use base::redact;
 use base::text::repr;
-use storage::keyspace::{ExpireMode, Free};
+use storage::keyspace::{ExpireMode, FreeMode};
 use storage::keyspace::{Keyspace, Sharding};
-use storage::log::{Position, ReplicationId};
-use storage::rdb::reader::{Checksum, Damage, Entry, Item, Reader};
+use storage::log::{LogPosition, ReplicationId};
+use storage::rdb::reader::{FileChecksum, RdbEntry, RdbError, RdbItem, RdbReader};
 use storage::rdb::reason::{packed_encodings, reason};
 use storage::rdb::writer::sharding_in;
-use storage::rdb::{ReadLimits, Unsupported, module_name};
+use storage::rdb::{ReadLimits, UnsupportedData, module_name};
 
-use super::{Env, Figures, Load, Origin, Snapshots};
+use super::{LoadState, SnapshotEnv, SnapshotOrigin, SnapshotStats, Snapshots};
 use crate::config::SanitizeDumpPayload;
 
-/// The number of keys that are loaded between two readings of the clock.
+/// The number of keys to load between two checks of the clock.
 const KEYS_PER_CHECK: u64 = 64;
-/// A table reserves space for at most one key per `EXPECTED_BYTES_PER_KEY` bytes of the file. So a
-/// file with a wrong number of keys cannot reserve much memory.
+/// A table reserves space for at most one key per this many bytes of the file, so that a wrong key
+/// count in the file cannot cause a huge allocation.
 const EXPECTED_BYTES_PER_KEY: u64 = 12;
+/// The name and the value of an auxiliary field are cut to this length in the log.
+const AUX_LOGGED_BYTES_MAX: usize = 256;
 /// At most this many empty keys are logged. All empty keys are counted.
 const EMPTY_KEYS_LOGGED: u64 = 10;
 
+/// The progress of a load, for INFO.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LoadProgress {
-    /// On the clock for timers.
+    /// The start time on the monotonic clock.
     pub started_s: u64,
     /// 0 if the size is unknown.
     pub total_bytes: u64,
@@ -48,8 +56,8 @@ pub struct LoadProgress {
 pub struct LoadOptions {
     pub limits: ReadLimits,
     pub verifies_checksum: bool,
-    /// Whether expired keys are loaded, too. A replica waits until its primary deletes them. In an
-    /// append-only file, later commands may change them.
+    /// Whether to load expired keys too. A replica waits for its primary to delete them, and in an
+    /// AOF, later commands may change them.
     pub keeps_expired: bool,
     /// Whether existing keys and libraries are replaced. Otherwise they are an error.
     pub replaces: bool,
@@ -59,8 +67,8 @@ pub struct LoadOptions {
 
 #[derive(Debug)]
 pub enum LoadError {
-    /// The snapshot is damaged or cannot be read.
-    Damage(Damage),
+    /// The snapshot is corrupt or cannot be read.
+    Rdb(RdbError),
     /// The snapshot has keys beyond the `databases` of this node.
     Database {
         databases: usize,
@@ -69,10 +77,10 @@ pub enum LoadError {
     Unsharded(usize),
     /// A function library cannot be loaded, for this reason.
     Function(String),
-    /// The same for the definition of an index.
+    /// The definition of an index cannot be loaded, for this reason.
     Index(String),
     /// The snapshot has data that must not be skipped (`skip-unsupported-keys`).
-    Unsupported(Unsupported),
+    Unsupported(UnsupportedData),
     Duplicate {
         key: Vec<u8>,
         db: usize,
@@ -82,7 +90,7 @@ pub enum LoadError {
 impl fmt::Display for LoadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            LoadError::Damage(damage) => write!(f, "{damage}"),
+            LoadError::Rdb(error) => write!(f, "{error}"),
             LoadError::Database { databases } => write!(
                 f,
                 "Data file was created with a Redis server configured to handle more than \
@@ -93,8 +101,8 @@ impl fmt::Display for LoadError {
                 "Database {db} is unsharded in the data file, so cluster-databases must not be \
                  above {db}"
             ),
-            LoadError::Function(words) => write!(f, "Failed creating the library: {words}"),
-            LoadError::Index(words) => write!(f, "Failed creating an index: {words}"),
+            LoadError::Function(message) => write!(f, "Failed creating the library: {message}"),
+            LoadError::Index(message) => write!(f, "Failed creating an index: {message}"),
             LoadError::Unsupported(found) => f.write_str(&found.refusal()),
             LoadError::Duplicate { key, db } => {
                 let key = repr(redact::for_log(&key[..key.len().min(128)]));
@@ -107,12 +115,14 @@ impl fmt::Display for LoadError {
 
 impl std::error::Error for LoadError {}
 
-/// The result of a slice.
+/// The result of loading for one time slice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Loaded {
+pub enum LoadOutcome {
+    /// More of the snapshot remains to be loaded.
     Part,
     /// The next bytes have not arrived yet.
     Starved,
+    /// The whole snapshot is loaded.
     All,
 }
 
@@ -120,7 +130,7 @@ impl Snapshots {
     /// Whether most commands get the error LOADING.
     #[inline]
     pub fn is_loading(&self) -> bool {
-        matches!(self.load, Load::Blocking | Load::RdbFile(_))
+        matches!(self.load, LoadState::Blocking | LoadState::RdbFile(_))
     }
 
     /// Whether data is being loaded, even if clients can still use the old data.
@@ -130,46 +140,46 @@ impl Snapshots {
 
     /// Whether a load runs while clients read the old data (INFO: `async_loading`).
     pub fn is_loading_async(&self) -> bool {
-        matches!(self.load, Load::Async)
+        matches!(self.load, LoadState::Async)
     }
 
     /// The progress of a running load of either kind.
     pub fn load_progress(&self) -> Option<&LoadProgress> {
-        (!matches!(self.load, Load::Idle)).then_some(&self.figures.load)
+        (!matches!(self.load, LoadState::Idle)).then_some(&self.stats.load)
     }
 
-    /// Begins a load, which may consist of several snapshots and commands. No key expires from now
-    /// on, until the caller sets another mode.
-    pub fn begin_load(&mut self, total_bytes: u64, is_async: bool, env: &mut Env<'_>) {
+    /// Begins a load, which may consist of several snapshots and commands. Keys stop expiring until
+    /// the caller sets another expire mode.
+    pub fn begin_load(&mut self, total_bytes: u64, is_async: bool, env: &mut SnapshotEnv<'_>) {
         env.keyspace.set_expire_mode(ExpireMode::Ignore);
-        self.load = if is_async { Load::Async } else { Load::Blocking };
+        self.load = if is_async { LoadState::Async } else { LoadState::Blocking };
         let started_s = env.now.seconds();
-        self.figures.load = LoadProgress { started_s, total_bytes, ..LoadProgress::default() };
+        self.stats.load = LoadProgress { started_s, total_bytes, ..LoadProgress::default() };
     }
 
     /// Loads one slice, which is limited in time and in bytes.
     pub fn load(
         &mut self,
-        loader: &mut Loader<impl Read>,
-        env: &mut Env<'_>,
-    ) -> Result<Loaded, LoadError> {
-        loader.step(&mut self.figures, env)
+        loader: &mut SnapshotLoader<impl Read>,
+        env: &mut SnapshotEnv<'_>,
+    ) -> Result<LoadOutcome, LoadError> {
+        loader.step(&mut self.stats, env)
     }
 
     /// Corrects the progress of a load that has more than one snapshot.
     pub fn set_loaded_bytes(&mut self, bytes: u64) {
-        self.figures.load.loaded_bytes = bytes;
+        self.stats.load.loaded_bytes = bytes;
     }
 
     /// Ends a load, whether it is complete or not.
     pub fn end_load(&mut self) {
-        self.load = Load::Idle;
+        self.load = LoadState::Idle;
     }
 }
 
 /// A snapshot that [`Snapshots::load`] reads.
-pub struct Loader<R> {
-    reader: Reader<R>,
+pub struct SnapshotLoader<R> {
+    reader: RdbReader<R>,
     options: LoadOptions,
     db: usize,
     /// The number of keys so far, including expired keys.
@@ -178,14 +188,19 @@ pub struct Loader<R> {
     empty_keys: u64,
     /// The databases and names of skipped keys that the caller has not taken yet.
     expired: Vec<(usize, Box<[u8]>)>,
+    /// The auxiliary field `repl-id`. With `repl-offset` and `repl-stream-db` in the next two
+    /// fields, it gives the snapshot's position in the replication stream.
     origin_id: Option<ReplicationId>,
     origin_offset: Option<u64>,
     origin_db: usize,
+    /// How the node that wrote the snapshot mapped keys to slots.
     sharding: Sharding,
+    /// The `shard-entry` auxiliary fields, which hold cluster state, until the caller takes them.
     shard_entries: Vec<Box<[u8]>>,
 }
 
-/// Refuses a database that this node lacks, or whose keys would get other slots than in the file.
+/// Refuses a database that this node lacks, or whose keys would map to different slots than in the
+/// file.
 pub(super) fn check_db(db: u64, file: Sharding, keyspace: &Keyspace) -> Result<usize, LoadError> {
     match usize::try_from(db).unwrap_or(usize::MAX) {
         db if keyspace.can_hold(db, file) => Ok(db),
@@ -194,12 +209,12 @@ pub(super) fn check_db(db: u64, file: Sharding, keyspace: &Keyspace) -> Result<u
     }
 }
 
-impl<R: Read> Loader<R> {
+impl<R: Read> SnapshotLoader<R> {
     /// Reads the header, which must have arrived.
     pub fn open(source: R, options: LoadOptions) -> Result<Self, LoadError> {
-        let reader = Reader::new(source, options.verifies_checksum, options.limits);
-        Ok(Loader {
-            reader: reader.map_err(LoadError::Damage)?,
+        let reader = RdbReader::new(source, options.verifies_checksum, options.limits);
+        Ok(SnapshotLoader {
+            reader: reader.map_err(LoadError::Rdb)?,
             options,
             db: 0,
             keys: 0,
@@ -216,19 +231,20 @@ impl<R: Read> Loader<R> {
     /// Returns Redis's log message for a corrupt file, which contains the position of the error.
     /// Returns `None` for other errors.
     pub fn describe(&self, error: &LoadError) -> Option<String> {
-        let LoadError::Damage(Damage::Corrupt(corrupt)) = error else { return None };
+        let LoadError::Rdb(RdbError::Corrupt(corrupt)) = error else { return None };
         let position = self.reader.position();
-        let words = reason(*corrupt, position.type_byte);
-        Some(format!("Internal error in RDB reading offset {} -> {words}", position.offset))
+        let message = reason(*corrupt, position.type_byte);
+        Some(format!("Internal error in RDB reading offset {} -> {message}", position.offset))
     }
 
     pub fn source(&mut self) -> &mut R {
         self.reader.source()
     }
 
-    /// The number of bytes that were read from the source, but not loaded. After
-    /// [`Loaded::Starved`], wait until the unloaded input has doubled or is complete. Then load
-    /// again. Otherwise, a long value would be parsed again for each small piece.
+    /// The number of bytes that have been read from the source but not loaded yet.
+    ///
+    /// After [`LoadOutcome::Starved`], wait until the unloaded input has doubled or is complete
+    /// before loading again. Otherwise, a large value would be parsed anew for every small piece.
     pub fn kept_bytes(&self) -> usize {
         self.reader.kept_bytes()
     }
@@ -243,8 +259,9 @@ impl<R: Read> Loader<R> {
     }
 
     /// Returns the position of the snapshot once, as soon as it is known.
-    pub(super) fn take_origin(&mut self) -> Option<Origin> {
-        let position = Position { id: self.origin_id.clone()?, offset: self.origin_offset.take()? };
+    pub(super) fn take_origin(&mut self) -> Option<SnapshotOrigin> {
+        let position =
+            LogPosition { id: self.origin_id.clone()?, offset: self.origin_offset.take()? };
         Some((position, self.origin_db))
     }
 
@@ -257,103 +274,126 @@ impl<R: Read> Loader<R> {
         std::mem::take(&mut self.expired)
     }
 
+    /// Loads items until the time slice or `loading-process-events-interval-bytes` is used up.
     pub(super) fn step(
         &mut self,
-        figures: &mut Figures,
-        env: &mut Env<'_>,
-    ) -> Result<Loaded, LoadError> {
-        let slice = Slice::begin(LOAD_SLICE_US);
-        let end = self.bytes_read() + env.config.loading_process_events_interval_bytes;
+        stats: &mut SnapshotStats,
+        env: &mut SnapshotEnv<'_>,
+    ) -> Result<LoadOutcome, LoadError> {
+        let slice = TimeSlice::begin(LOAD_SLICE_US);
+        let stop_at = self.bytes_read() + env.config.loading_process_events_interval_bytes;
         loop {
-            let loaded = self.load_item(figures, env)?;
-            let checks = self.keys.is_multiple_of(KEYS_PER_CHECK) || env.config.key_load_delay != 0;
-            if loaded != Loaded::Part || self.bytes_read() >= end || checks && slice.is_over() {
-                figures.load.loaded_bytes = self.bytes_read();
+            let loaded = self.load_item(stats, env)?;
+            let checks_clock =
+                self.keys.is_multiple_of(KEYS_PER_CHECK) || env.config.key_load_delay != 0;
+            if loaded != LoadOutcome::Part
+                || self.bytes_read() >= stop_at
+                || (checks_clock && slice.is_over())
+            {
+                stats.load.loaded_bytes = self.bytes_read();
                 return Ok(loaded);
             }
         }
     }
 
-    fn load_item(&mut self, figures: &mut Figures, env: &mut Env<'_>) -> Result<Loaded, LoadError> {
+    /// Reads and applies the next item.
+    fn load_item(
+        &mut self,
+        stats: &mut SnapshotStats,
+        env: &mut SnapshotEnv<'_>,
+    ) -> Result<LoadOutcome, LoadError> {
         let LoadOptions { keeps_expired, replaces, arrives, .. } = self.options;
         if arrives {
             self.reader.begin_item();
         }
+
         let item = self.reader.next_item();
-        if let Ok(item @ (Item::Aux { .. } | Item::Function(_))) = &item {
+        if let Ok(item @ (RdbItem::Aux { .. } | RdbItem::Function(_))) = &item {
             load_keyless(item, replaces, env)?;
         }
+
         match item {
-            Ok(Item::Key(entry)) => {
+            Ok(RdbItem::Key(entry)) => {
                 self.keys += 1;
                 if !keeps_expired && entry.expire_at.is_some_and(|at| at < env.now.unix_ms() as i64)
                 {
-                    figures.load.keys_expired += 1;
+                    stats.load.keys_expired += 1;
                     self.expired.push((self.db, entry.key.into()));
                 } else {
-                    load_key(self.db, entry, replaces, figures, env)?;
+                    load_key(self.db, entry, replaces, stats, env)?;
                 }
                 delay(env.config.key_load_delay, self.keys);
             }
-            Ok(Item::Database(db)) => self.db = check_db(db, self.sharding, env.keyspace)?,
-            Ok(Item::Aux { name, value }) => {
+            Ok(RdbItem::Database(db)) => self.db = check_db(db, self.sharding, env.keyspace)?,
+            Ok(RdbItem::Aux { name, value }) => {
                 self.sharding = sharding_in(name, value).unwrap_or(self.sharding);
                 if let Some(omitted) = crate::module::omitted_owner_of_field(name) {
-                    skip(Unsupported::ModuleData(omitted.feature.into()), figures, env)?;
+                    skip(UnsupportedData::ModuleData(omitted.feature.into()), stats, env)?;
                 }
+
                 let number = || parse_i64(value).and_then(|number| u64::try_from(number).ok());
                 match name {
                     b"repl-id" => self.origin_id = ReplicationId::parse(value),
                     b"shard-entry" => self.shard_entries.push(value.into()),
                     b"repl-offset" => self.origin_offset = number(),
                     b"repl-stream-db" => self.origin_db = number().unwrap_or(0) as usize,
-                    _ => note_fact(name, value, &mut figures.load, env.now.unix_s()),
+                    _ => note_aux_field(name, value, &mut stats.load, env.now.unix_s()),
                 }
             }
-            Ok(Item::Function(_)) => {}
-            Ok(Item::EmptyKey(key)) => {
+            Ok(RdbItem::Function(_)) => {}
+            Ok(RdbItem::EmptyKey(key)) => {
                 self.empty_keys += 1;
                 if self.empty_keys <= EMPTY_KEYS_LOGGED {
                     let key = redact::text_for_log(key);
                     log::info!("rdbLoadObject skipping empty key: {key}");
                 }
             }
-            Ok(Item::Hint { keys, expires }) => {
-                let keys = keys.min(figures.load.total_bytes / EXPECTED_BYTES_PER_KEY);
-                env.keyspace.expect_keys(self.db, keys as usize, expires.min(keys) as usize);
+            Ok(RdbItem::Hint { keys, expires }) => {
+                let keys = keys.min(stats.load.total_bytes / EXPECTED_BYTES_PER_KEY);
+                env.keyspace.reserve_keys(self.db, keys as usize, expires.min(keys) as usize);
             }
-            Ok(Item::ForeignIndexes(names)) => log_lost_indexes(&names),
-            Ok(Item::ModuleAux { id, .. }) => {
-                skip(Unsupported::ModuleData(module_name(id)), figures, env)?;
+            Ok(RdbItem::ForeignIndexes(names)) => log_lost_indexes(&names),
+            Ok(RdbItem::ModuleAux { id, .. }) => {
+                skip(UnsupportedData::ModuleData(module_name(id)), stats, env)?;
             }
-            Ok(Item::UnsupportedKey { key, type_name, .. }) => {
+            Ok(RdbItem::UnsupportedKey { key, type_name, .. }) => {
                 self.keys += 1;
-                skip(Unsupported::key(self.db as u64, key, type_name), figures, env)?;
+                skip(UnsupportedData::key(self.db as u64, key, type_name), stats, env)?;
             }
-            Ok(Item::End(checksum)) => {
-                log_end(checksum, &figures.load, self.empty_keys);
-                return Ok(Loaded::All);
+            Ok(RdbItem::End(checksum)) => {
+                log_end(checksum, &stats.load, self.empty_keys);
+                return Ok(LoadOutcome::All);
             }
-            Err(damage) => {
-                let damage = self.reader.cause(damage);
-                if !(arrives && lacks_bytes(&damage)) {
-                    return Err(LoadError::Damage(damage));
+            Err(error) => {
+                let error = self.reader.cause(error);
+                if !(arrives && lacks_bytes(&error)) {
+                    return Err(LoadError::Rdb(error));
                 }
                 self.reader.rewind();
-                return Ok(Loaded::Starved);
+                return Ok(LoadOutcome::Starved);
             }
         }
-        Ok(Loaded::Part)
+        Ok(LoadOutcome::Part)
     }
 }
 
-fn load_keyless(item: &Item<'_>, replaces: bool, env: &mut Env<'_>) -> Result<(), LoadError> {
+/// Offers an item to the data that has no keys: function libraries and index definitions.
+fn load_keyless(
+    item: &RdbItem<'_>,
+    replaces: bool,
+    env: &mut SnapshotEnv<'_>,
+) -> Result<(), LoadError> {
     let target = super::keyless::LoadTarget { replaces, databases: env.keyspace.databases() };
     env.keyless().into_iter().try_for_each(|data| data.load(item, target))
 }
 
-fn skip(found: Unsupported, figures: &mut Figures, env: &Env<'_>) -> Result<(), LoadError> {
-    figures.skipped.skip(found, env.config).map_err(LoadError::Unsupported)
+/// Skips unsupported data, or fails if `skip-unsupported-keys` does not allow that.
+fn skip(
+    found: UnsupportedData,
+    stats: &mut SnapshotStats,
+    env: &SnapshotEnv<'_>,
+) -> Result<(), LoadError> {
+    stats.skipped.skip(found, env.config).map_err(LoadError::Unsupported)
 }
 
 fn log_lost_indexes(names: &[String]) {
@@ -362,8 +402,8 @@ fn log_lost_indexes(names: &[String]) {
     }
 }
 
-fn lacks_bytes(damage: &Damage) -> bool {
-    matches!(damage, Damage::Io(error) if error.kind() == ErrorKind::WouldBlock)
+fn lacks_bytes(error: &RdbError) -> bool {
+    matches!(error, RdbError::Io(error) if error.kind() == ErrorKind::WouldBlock)
 }
 
 /// Returns the number of keys that a snapshot announces for its first database. Returns `None` if
@@ -373,49 +413,52 @@ pub fn announced_keys(
     source: &mut dyn Read,
     options: LoadOptions,
 ) -> Result<Option<u64>, LoadError> {
-    let failed =
-        |damage| if lacks_bytes(&damage) { Ok(None) } else { Err(LoadError::Damage(damage)) };
+    let failed = |error| if lacks_bytes(&error) { Ok(None) } else { Err(LoadError::Rdb(error)) };
+
     let limits = ReadLimits { repeats: true, ..options.limits };
-    let mut reader = match Reader::new(source, false, limits) {
+    let mut reader = match RdbReader::new(source, false, limits) {
         Ok(reader) => reader,
-        Err(damage) => return failed(damage),
+        Err(error) => return failed(error),
     };
+
     loop {
         match reader.next_item() {
             Ok(
-                Item::Aux { .. }
-                | Item::ModuleAux { .. }
-                | Item::ForeignIndexes(_)
-                | Item::Function(_)
-                | Item::Database(_),
+                RdbItem::Aux { .. }
+                | RdbItem::ModuleAux { .. }
+                | RdbItem::ForeignIndexes(_)
+                | RdbItem::Function(_)
+                | RdbItem::Database(_),
             ) => {}
-            Ok(Item::Hint { keys, .. }) => return Ok(Some(keys)),
-            Ok(Item::End(_)) => return Ok(Some(0)),
+            Ok(RdbItem::Hint { keys, .. }) => return Ok(Some(keys)),
+            Ok(RdbItem::End(_)) => return Ok(Some(0)),
             Ok(_) => return Ok(Some(u64::MAX)),
-            Err(damage) => return failed(reader.cause(damage)),
+            Err(error) => return failed(reader.cause(error)),
         }
     }
 }
 
 fn load_key(
     db: usize,
-    entry: Entry<'_>,
+    entry: RdbEntry<'_>,
     replaces: bool,
-    figures: &mut Figures,
-    Env { config, keyspace, .. }: &mut Env<'_>,
+    stats: &mut SnapshotStats,
+    SnapshotEnv { config, keyspace, .. }: &mut SnapshotEnv<'_>,
 ) -> Result<(), LoadError> {
     if config.sanitize_dump_payload == SanitizeDumpPayload::Yes {
-        figures.sanitizations += packed_encodings(&entry.value, entry.type_byte);
+        stats.sanitizations += packed_encodings(&entry.value, entry.type_byte);
     }
+
     let key = keyspace.key(entry.key);
     if replaces {
-        keyspace.remove(db, &key, Free::Now);
+        keyspace.remove(db, &key, FreeMode::Now);
     }
     let lru = keyspace.lru_of(entry.idle_seconds, entry.frequency);
     if !keyspace.load(db, &key, entry.value, entry.expire_at, lru) {
         return Err(LoadError::Duplicate { key: entry.key.to_vec(), db });
     }
-    figures.load.keys_loaded += 1;
+
+    stats.load.keys_loaded += 1;
     Ok(())
 }
 
@@ -429,13 +472,18 @@ fn delay(us: i32, keys: u64) {
     }
 }
 
-fn note_fact(name: &[u8], value: &[u8], progress: &mut LoadProgress, now_s: u64) {
-    let text = String::from_utf8_lossy(&value[..value.len().min(256)]);
+/// Logs the auxiliary fields that Redis logs, and records `used-mem` in `progress`.
+fn note_aux_field(name: &[u8], value: &[u8], progress: &mut LoadProgress, now_s: u64) {
+    let text = String::from_utf8_lossy(&value[..value.len().min(AUX_LOGGED_BYTES_MAX)]);
     let number = || text.parse::<i64>().unwrap_or(0);
     if name.starts_with(b"%") {
-        log::info!("RDB '{}': {text}", String::from_utf8_lossy(&name[..name.len().min(256)]));
+        log::info!(
+            "RDB '{}': {text}",
+            String::from_utf8_lossy(&name[..name.len().min(AUX_LOGGED_BYTES_MAX)])
+        );
         return;
     }
+
     match name.to_ascii_lowercase().as_slice() {
         b"redis-ver" => log::info!("Loading RDB produced by version {text}"),
         b"valkey-ver" => log::info!("Loading RDB produced by Valkey version {text}"),
@@ -454,8 +502,8 @@ fn note_fact(name: &[u8], value: &[u8], progress: &mut LoadProgress, now_s: u64)
     }
 }
 
-fn log_end(checksum: Checksum, progress: &LoadProgress, empty: u64) {
-    if checksum == Checksum::Disabled {
+fn log_end(checksum: FileChecksum, progress: &LoadProgress, empty: u64) {
+    if checksum == FileChecksum::Disabled {
         log::info!("RDB file was saved with checksum disabled: no check performed.");
     }
     let LoadProgress { keys_loaded, keys_expired, .. } = progress;
@@ -479,20 +527,24 @@ mod tests {
 
     const NOW_MS: u64 = 1_700_000_000_000;
 
-    fn open<'a>(bench: &mut Bench, file: &'a [u8], replaces: bool) -> Loader<&'a [u8]> {
-        let (limits, verifies_checksum) = (ReadLimits::DEFAULT, true);
-        let (keeps_expired, arrives) = (false, false);
-        let options = LoadOptions { limits, verifies_checksum, keeps_expired, replaces, arrives };
+    fn open<'a>(bench: &mut Bench, file: &'a [u8], replaces: bool) -> SnapshotLoader<&'a [u8]> {
+        let options = LoadOptions {
+            limits: ReadLimits::DEFAULT,
+            verifies_checksum: true,
+            keeps_expired: false,
+            replaces,
+            arrives: false,
+        };
         let (snapshots, mut env) = bench.split();
         snapshots.begin_load(file.len() as u64, false, &mut env);
-        Loader::open(file, options).unwrap()
+        SnapshotLoader::open(file, options).unwrap()
     }
 
     /// Returns the number of slices.
-    fn finish(bench: &mut Bench, loader: &mut Loader<&[u8]>) -> Result<usize, LoadError> {
+    fn finish(bench: &mut Bench, loader: &mut SnapshotLoader<&[u8]>) -> Result<usize, LoadError> {
         let (snapshots, mut env) = bench.split();
         let mut slices = 1;
-        while snapshots.load(loader, &mut env)? == Loaded::Part {
+        while snapshots.load(loader, &mut env)? == LoadOutcome::Part {
             slices += 1;
             let progress = snapshots.load_progress().unwrap();
             assert!(snapshots.is_loading() && progress.loaded_bytes == loader.bytes_read());
@@ -513,8 +565,8 @@ mod tests {
         assert_eq!((bench.keyspace.dbsize(0), bench.keyspace.dbsize(7)), (12, 1));
         assert_eq!(bench.keyspace.expires_len(0), 1);
         assert_eq!(bench.keyspace.dirty, 0);
-        assert_eq!(bench.snapshots.figures().load.keys_loaded, 13);
-        assert_eq!(bench.scripts.figures().libraries, 1);
+        assert_eq!(bench.snapshots.stats().load.keys_loaded, 13);
+        assert_eq!(bench.scripts.stats().libraries, 1);
         let key = bench.keyspace.key(b"expiring");
         let found = bench.keyspace.peek(0, &key).and_then(|record| record.expire_at());
         assert_eq!(found, Some(4_102_444_800_000));
@@ -526,7 +578,7 @@ mod tests {
         let mut loader = open(&mut bench, PLAIN, false);
         finish(&mut bench, &mut loader).unwrap();
         assert_eq!(bench.keyspace.dbsize(0), 11);
-        let progress = bench.snapshots.figures().load;
+        let progress = bench.snapshots.stats().load;
         assert_eq!((progress.keys_loaded, progress.keys_expired), (12, 1));
         assert_eq!(loader.take_expired(), [(0, b"expiring"[..].into())]);
     }
@@ -565,17 +617,17 @@ mod tests {
 
     #[test]
     fn invalid_files_are_refused() {
-        let words = |config: &str, file: &[u8]| {
+        let message = |config: &str, file: &[u8]| {
             let config = Config::default().set("databases", config).unwrap();
             let mut bench = Bench::new(config, NOW_MS);
             load(&mut bench, file).expect_err("refused").to_string()
         };
         let many = "Data file was created with a Redis server configured to handle more than 7 \
                     databases. Check databases and cluster-databases";
-        assert_eq!(words("7", PLAIN), many);
+        assert_eq!(message("7", PLAIN), many);
         let twice = b"REDIS0004\0\x01k\x01v\0\x01k\x01w\xff";
-        assert_eq!(words("16", twice), "RDB has duplicated key \"k\" in DB 0");
-        assert_eq!(words("16", b"REDIS0004\0\x01k\x01"), "Unexpected EOF reading RDB file");
+        assert_eq!(message("16", twice), "RDB has duplicated key \"k\" in DB 0");
+        assert_eq!(message("16", b"REDIS0004\0\x01k\x01"), "Unexpected EOF reading RDB file");
         // The same key name in two databases is not a duplicate.
         let mut bench = Bench::new(Config::default(), NOW_MS);
         load(&mut bench, b"REDIS0004\0\x01k\x01v\xfe\x01\0\x01k\x01w\xff").unwrap();

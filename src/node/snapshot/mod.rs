@@ -1,31 +1,32 @@
-//! Writes and loads snapshots: all keys and functions of one moment.
+//! Writes and loads snapshots, which contain all keys and functions at one point in time.
 //!
-//! [`Snapshots`] owns the snapshot that is written in the background, the progress of a load, the
-//! save points, and the figures for INFO. One kind of job writes every [`Purpose`]. A caller uses
-//! [`Snapshots::start`], and gets the result from [`Snapshots::poll`]. One [`Loader`] loads every
-//! snapshot: the RDB file, the base of an append-only file, and the snapshot of a primary.
+//! [`Snapshots`] owns the background snapshot, the progress of a load, the save points, and the
+//! statistics for INFO. The same kind of job serves every [`SnapshotPurpose`]: a caller uses
+//! [`Snapshots::start`], and gets the result from [`Snapshots::poll`]. Likewise, [`SnapshotLoader`]
+//! loads every kind of snapshot: the RDB file, the base of an AOF, and a full sync from a primary.
 //!
-//! The node does not fork. In each turn, the loop copies some keys (`keyspace/snapshot/`) and
-//! sends them to a worker, which compresses and writes them. SAVE uses the same job, but the loop
-//! does no other work until the file is complete. The disk may be slow, so the memory for unwritten
-//! copies is limited in three stages (`SNAPSHOT_BYTES_SCARCE` and the limits after it).
+//! Unlike Redis, the node does not fork. In each event-loop iteration, it copies some keys
+//! (`keyspace/snapshot/`) and sends them to a worker thread, which compresses and writes them. SAVE
+//! uses the same job, but blocks the event loop until the file is complete. Because the disk may be
+//! slow, the memory for unwritten copies is limited in three stages (`SNAPSHOT_BYTES_SCARCE` and
+//! the limits after it).
 //!
 //! Invariants:
-//! - At most one snapshot is written in the background. It stays there until `poll` has returned
-//!   its result, also after a cancel.
-//! - A file gets its name only after it is on the disk. A cancelled file never replaces a later
-//!   one.
-//! - A load at the start changes no file until the whole snapshot is understood.
+//! - At most one snapshot is written in the background. It keeps that place until `poll` has
+//!   returned its result, even if it was cancelled.
+//! - A file is renamed to its final name only after it is fsynced. A cancelled file never replaces
+//!   a later one.
+//! - A load at startup modifies no file until the whole snapshot has been understood.
 //!
-//! | file | job |
+//! | file | purpose |
 //! |---|---|
 //! | `mod.rs` | when a snapshot starts, and what its end means |
 //! | `writer.rs` | the job and its worker |
 //! | `loader.rs` | puts the items of a snapshot into the keyspace, in slices |
 //! | `keyless.rs` | the data without keys: function libraries, and the definitions of indexes |
-//! | `rdb_file.rs` | loads the node's RDB file, at the start and for DEBUG RELOAD |
-//! | `survey.rs` | reads a snapshot without loading it, before a replica removes its data |
-//! | `skipped.rs` | refuses or skips the keys of types that this server does not have |
+//! | `rdb_file.rs` | loads the node's RDB file, at startup and for DEBUG RELOAD |
+//! | `validator.rs` | reads a snapshot without loading it, before a replica removes its data |
+//! | `skipped.rs` | refuses or skips keys whose types this server does not support |
 //! | `paths.rs` | the names of temporary files, and their removal after a crash |
 //!
 //! `rdb/version.rs` has the versions and dialects of Redis and Valkey.
@@ -35,14 +36,14 @@ mod loader;
 mod paths;
 mod rdb_file;
 mod skipped;
-mod survey;
+mod validator;
 mod writer;
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 
-use base::io::budget::{Share, Slice};
+use base::io::budget::{TimeShare, TimeSlice};
 use base::io::clock::{self, Now};
 use base::io::net::Waker;
 use base::io::worker::block_until;
@@ -53,28 +54,31 @@ use bytes::Bytes;
 use cluster::Cluster;
 use scripting::Scripts;
 use storage::keyspace::Keyspace;
-use storage::keyspace::snapshot::Step;
-use storage::log::Position;
-use storage::rdb::Dialect;
+use storage::keyspace::snapshot::WalkProgress;
+use storage::log::LogPosition;
+use storage::rdb::RdbDialect;
 
-pub use self::loader::{LoadError, LoadOptions, LoadProgress, Loaded, Loader, announced_keys};
-pub use self::paths::{Paths, remove_leftovers};
+pub use self::loader::{
+    LoadError, LoadOptions, LoadOutcome, LoadProgress, SnapshotLoader, announced_keys,
+};
+pub use self::paths::{SnapshotPaths, remove_leftovers};
 use self::rdb_file::FileLoad;
 pub use self::rdb_file::FileSlice;
 pub use self::skipped::Skipped;
-pub use self::survey::Survey;
-use self::writer::{Extent, Job};
+pub use self::validator::SnapshotValidator;
+use self::writer::{Extent, SnapshotJob};
 use crate::config::{Config, RdbFamily, SavePoint};
 use crate::module::DerivedIndexes;
 
 /// The delay between a failed snapshot and the next automatic one (Redis:
 /// CONFIG_BGSAVE_RETRY_DELAY).
 const RETRY_SECONDS: u64 = 5;
-/// The shortest slice for copying keys. A request that arrives at an idle node waits that long.
+/// The shortest time slice for copying keys, and so the latency that a snapshot adds on an idle
+/// node.
 const SLICE_US_MIN: u64 = 10;
 
 /// The parts of the node that a snapshot is taken from, or loaded into.
-pub struct Env<'a> {
+pub struct SnapshotEnv<'a> {
     pub config: &'a Config,
     pub keyspace: &'a mut Keyspace,
     pub scripts: &'a mut Scripts,
@@ -85,93 +89,94 @@ pub struct Env<'a> {
 }
 
 /// The position of a snapshot in the log, and the database that the log has selected there.
-pub type Origin = (Position, usize);
+pub type SnapshotOrigin = (LogPosition, usize);
 
 /// What a snapshot contains. A replica may ask for less than everything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Contents {
+pub struct SnapshotContents {
     pub keys: bool,
     pub functions: bool,
 }
 
-impl Contents {
-    pub const ALL: Contents = Contents { keys: true, functions: true };
+impl SnapshotContents {
+    pub const ALL: SnapshotContents = SnapshotContents { keys: true, functions: true };
 }
 
-/// The dialect of files and payloads whose reader is not known (`rdb-family`).
-pub fn file_dialect(config: &Config) -> Dialect {
+/// The dialect for files and payloads whose reader is unknown (`rdb-family`).
+pub fn file_dialect(config: &Config) -> RdbDialect {
     match config.rdb_family {
-        RdbFamily::Redis => Dialect::Redis,
-        RdbFamily::Valkey => Dialect::Valkey,
+        RdbFamily::Redis => RdbDialect::Redis,
+        RdbFamily::Valkey => RdbDialect::Valkey,
     }
 }
 
 /// Why a snapshot is written. The purpose decides its format and where it goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum SnapshotPurpose {
     /// The RDB file.
     Save,
     /// The RDB file, which stays in the page cache because replicas get it next.
-    ReplicaFile(Dialect),
+    ReplicaFile(RdbDialect),
     /// Bytes for replicas, from [`Snapshots::next_piece`].
-    ReplicaStream(Contents, Dialect),
-    /// A base of the append-only file, under a name that the manifest does not have.
+    ReplicaStream(SnapshotContents, RdbDialect),
+    /// An AOF base file, under a name that is not in the manifest yet.
     Base,
     /// The keys of some slots as commands, from [`Snapshots::next_piece`].
     Slots,
 }
 
-impl Purpose {
+impl SnapshotPurpose {
     fn is_save(self) -> bool {
-        !matches!(self, Purpose::Base | Purpose::Slots)
+        !matches!(self, SnapshotPurpose::Base | SnapshotPurpose::Slots)
     }
 
     fn replaces_rdb_file(self) -> bool {
-        matches!(self, Purpose::Save | Purpose::ReplicaFile(_))
+        matches!(self, SnapshotPurpose::Save | SnapshotPurpose::ReplicaFile(_))
     }
 }
 
+/// How a snapshot has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// A file is on the disk under its name, or all pieces of a stream are taken.
+pub enum SnapshotOutcome {
+    /// The file is on disk under its final name, or all pieces of the stream have been taken.
     Complete {
         /// The CRC-32C of all bytes of a file.
         crc32c: u32,
     },
     Cancelled,
-    /// The server log has the details.
+    /// The details have been logged.
     Failed(io::ErrorKind),
 }
 
 /// A snapshot whose worker has ended.
 #[derive(Debug)]
-pub struct Ended {
-    pub purpose: Purpose,
-    pub outcome: Outcome,
-    /// The name of the complete file, and empty for a stream. A base may have this name even if it
-    /// was cancelled or has failed. The caller removes such a base.
+pub struct EndedSnapshot {
+    pub purpose: SnapshotPurpose,
+    pub outcome: SnapshotOutcome,
+    /// The path of the complete file, or empty for a stream. An AOF base may exist under this path
+    /// even if it was cancelled or has failed, in which case the caller removes it.
     pub path: PathBuf,
-    pub progress: Progress,
+    pub progress: SnapshotProgress,
 }
 
 /// The progress of a snapshot that is being written.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Progress {
-    /// On the clock for timers.
+pub struct SnapshotProgress {
+    /// The start time on the monotonic clock.
     pub started_s: u64,
     pub keys_total: u64,
     pub keys_written: u64,
-    /// The bytes of a stream so far, including those that the loop has not taken. 0 for a file.
+    /// The bytes streamed so far, including those that the event loop has not taken. 0 for a file.
     pub streamed_bytes: u64,
     /// The memory of copies that are not written yet.
     pub copies_bytes: u64,
     pub copies_peak_bytes: u64,
 }
 
-/// What earlier snapshots and loads have done.
+/// Statistics of earlier snapshots and loads.
 #[derive(Debug, Default)]
-pub struct Figures {
-    /// The end of the last successful save. At first, the start of the node.
+pub struct SnapshotStats {
+    /// When the last successful save ended. Initially the node's start time.
     pub last_save: Now,
     /// The start of the last background save.
     last_try_s: u64,
@@ -181,7 +186,7 @@ pub struct Figures {
     pub consecutive_failures: u64,
     /// The duration of the last background save.
     pub last_seconds: Option<u64>,
-    /// [`Progress::copies_peak_bytes`] of the last successful background save.
+    /// [`SnapshotProgress::copies_peak_bytes`] of the last successful background save.
     pub last_copies_bytes: u64,
     /// The number of RDB files that were begun.
     pub saves: u64,
@@ -194,14 +199,15 @@ pub struct Figures {
     pub skipped: Skipped,
 }
 
-/// A load is independent of the background snapshot, whose worker may still end after a cancel.
-enum Load {
+/// The state of loading. It is independent of the background snapshot, whose cancelled worker may
+/// still be running.
+enum LoadState {
     Idle,
-    /// Clients read the old data while the caller's [`Loader`] fills a second data set.
+    /// Clients read the old data while the caller's [`SnapshotLoader`] fills a second data set.
     Async,
     /// Clients get the error LOADING while the caller loads.
     Blocking,
-    /// Clients get the error LOADING while the RDB file is loaded at the start.
+    /// Clients get the error LOADING while the RDB file is loaded at startup.
     RdbFile(Box<FileLoad>),
 }
 
@@ -217,72 +223,77 @@ enum Copying {
 
 /// The snapshots of one node.
 pub struct Snapshots {
-    background: Option<Box<Job>>,
-    load: Load,
+    /// The snapshot that is being written in the background.
+    background: Option<Box<SnapshotJob>>,
+    load: LoadState,
     copying: Copying,
-    share: Share,
+    /// Sizes the slices so that copying gets a fixed share of the event loop's time.
+    share: TimeShare,
     /// Whether a client waits for the snapshot before it may change a key.
     delays_clients: bool,
-    /// BGSAVE SCHEDULE
+    /// Whether BGSAVE SCHEDULE has requested a save.
     is_scheduled: bool,
-    /// Whether a replica, a backup or the append-only file waits for the next snapshot.
+    /// Whether a replica, a backup or the AOF is waiting for the next snapshot.
     is_awaited: bool,
     /// See [`Snapshots::reserve`].
     reserved_until_s: u64,
     /// The number in the name of the last temporary file.
     file_number: u64,
     waker: Option<Waker>,
-    figures: Figures,
+    stats: SnapshotStats,
 }
 
 impl Snapshots {
     pub fn new(now: Now) -> Self {
         Snapshots {
             background: None,
-            load: Load::Idle,
+            load: LoadState::Idle,
             copying: Copying::Idle,
-            share: Share::default(),
+            share: TimeShare::default(),
             delays_clients: false,
             is_scheduled: false,
             is_awaited: false,
             reserved_until_s: 0,
             file_number: 0,
             waker: None,
-            figures: Figures { last_save: now, ..Figures::default() },
+            stats: SnapshotStats { last_save: now, ..SnapshotStats::default() },
         }
     }
 
-    /// A worker wakes the loop when it needs more keys, has a piece of a stream, or has ended.
+    /// Sets how a worker wakes the event loop when it needs more keys, has produced a piece of a
+    /// stream, or has ended.
     pub fn set_waker(&mut self, waker: Waker) {
         self.waker = Some(waker);
     }
 
-    /// For workers that take the pieces of a stream.
+    /// The waker, for other workers that consume the pieces of a stream.
     pub fn waker(&self) -> &Waker {
         self.waker.as_ref().expect("a stream needs an event loop")
     }
 
-    pub fn figures(&self) -> &Figures {
-        &self.figures
+    pub fn stats(&self) -> &SnapshotStats {
+        &self.stats
     }
 
     pub fn skipped(&mut self) -> &mut Skipped {
-        &mut self.figures.skipped
+        &mut self.stats.skipped
     }
 
-    /// CONFIG RESETSTAT
+    /// Resets the counters, for CONFIG RESETSTAT.
     pub fn reset_stats(&mut self) {
-        (self.figures.saves, self.figures.forks, self.figures.sanitizations) = (0, 0, 0);
-        self.figures.consecutive_failures = 0;
+        self.stats.saves = 0;
+        self.stats.forks = 0;
+        self.stats.sanitizations = 0;
+        self.stats.consecutive_failures = 0;
     }
 
     /// The purpose of the background snapshot.
     #[inline]
-    pub fn purpose(&self) -> Option<Purpose> {
+    pub fn purpose(&self) -> Option<SnapshotPurpose> {
         self.background.as_ref().map(|job| job.purpose())
     }
 
-    /// Whether a background snapshot may begin: no other one runs, and no load of any kind.
+    /// Whether a background snapshot may start, because neither another one nor a load is running.
     pub fn is_idle(&self) -> bool {
         self.background.is_none() && self.load_progress().is_none()
     }
@@ -290,51 +301,53 @@ impl Snapshots {
     /// Whether a background snapshot runs for the RDB file or for replicas (INFO:
     /// `rdb_bgsave_in_progress`).
     pub fn is_saving(&self) -> bool {
-        self.purpose().is_some_and(Purpose::is_save)
+        self.purpose().is_some_and(SnapshotPurpose::is_save)
     }
 
     #[inline]
-    pub fn progress(&self) -> Option<Progress> {
+    pub fn progress(&self) -> Option<SnapshotProgress> {
         self.background.as_ref().map(|job| job.progress())
     }
 
     /// Whether writes are refused because saves fail (Redis: writeCommandsDeniedByDiskError).
     #[inline]
     pub fn refuses_writes(&self, config: &Config) -> bool {
-        self.figures.has_failed && config.stop_writes_on_bgsave_error && !config.save.is_empty()
+        self.stats.has_failed && config.stop_writes_on_bgsave_error && !config.save.is_empty()
     }
 
     /// Returns a new temporary name for the RDB file.
-    pub fn next_rdb_paths(&mut self, config: &Config) -> Paths {
+    pub fn next_rdb_paths(&mut self, config: &Config) -> SnapshotPaths {
         self.file_number += 1;
-        Paths::of_rdb_file(config, self.file_number)
+        SnapshotPaths::of_rdb_file(config, self.file_number)
     }
 
-    fn next_paths(&mut self, purpose: Purpose, config: &Config) -> Paths {
+    fn next_paths(&mut self, purpose: SnapshotPurpose, config: &Config) -> SnapshotPaths {
         match purpose {
-            Purpose::Save | Purpose::ReplicaFile(_) => self.next_rdb_paths(config),
-            Purpose::ReplicaStream(..) | Purpose::Slots => Paths::default(),
-            Purpose::Base => {
+            SnapshotPurpose::Save | SnapshotPurpose::ReplicaFile(_) => self.next_rdb_paths(config),
+            SnapshotPurpose::ReplicaStream(..) | SnapshotPurpose::Slots => SnapshotPaths::default(),
+            SnapshotPurpose::Base => {
                 self.file_number += 1;
-                Paths::of_base(config, self.file_number)
+                SnapshotPaths::of_base(config, self.file_number)
             }
         }
     }
 
     // ---- when a save is due
 
-    /// Notes whether a replica, a backup or the append-only file waits for the next snapshot.
+    /// Notes whether a replica, a backup or the AOF is waiting for the next snapshot.
     pub fn set_awaited(&mut self, is_awaited: bool) {
         self.is_awaited = is_awaited;
     }
 
-    /// Whether another snapshot must begin. Then a stream must not wait for a slow reader.
+    /// Whether another snapshot has to start, in which case a stream must not wait for a slow
+    /// reader.
     pub fn is_awaited(&self) -> bool {
         self.is_awaited || self.is_scheduled
     }
 
-    /// Until this second, save points, automatic rewrites and migrations begin no snapshot. A
-    /// backup needs a moment at which no primary writes one, and a busy cluster may never have it.
+    /// Keeps save points, automatic rewrites and migrations from starting a snapshot until
+    /// `until_s`. A backup needs a moment at which no primary is writing one, which a busy cluster
+    /// might otherwise never reach.
     pub fn reserve(&mut self, until_s: u64) {
         self.reserved_until_s = until_s;
     }
@@ -344,27 +357,27 @@ impl Snapshots {
         now_s < self.reserved_until_s
     }
 
-    /// BGSAVE SCHEDULE
+    /// Schedules a save, for BGSAVE SCHEDULE.
     pub fn schedule(&mut self) {
         self.is_scheduled = true;
     }
 
-    /// Takes BGSAVE SCHEDULE back. Returns whether a save was scheduled.
+    /// Cancels BGSAVE SCHEDULE. Returns whether a save was scheduled.
     pub fn unschedule(&mut self) -> bool {
         std::mem::take(&mut self.is_scheduled)
     }
 
     /// Starts the save of BGSAVE SCHEDULE, if it is due.
-    pub fn start_scheduled(&mut self, origin: Option<Origin>, env: Env<'_>) {
+    pub fn start_scheduled(&mut self, origin: Option<SnapshotOrigin>, env: SnapshotEnv<'_>) {
         if self.is_scheduled && self.may_try(env.now.seconds()) {
-            self.is_scheduled = self.start(Purpose::Save, origin, env).is_err();
+            self.is_scheduled = self.start(SnapshotPurpose::Save, origin, env).is_err();
         }
     }
 
     /// Returns a save point that `dirty` changes have reached, if a save may start now. While
-    /// writes are refused, no more changes can come, so only the time counts.
+    /// writes are refused, no further changes can arrive, so only the elapsed time counts.
     pub fn due_save_point(&self, config: &Config, dirty: u64, now_s: u64) -> Option<SavePoint> {
-        let since_s = now_s.saturating_sub(self.figures.last_save.seconds());
+        let since_s = now_s.saturating_sub(self.stats.last_save.seconds());
         let is_reached = |point: &&SavePoint| {
             (dirty >= u64::try_from(point.changes).unwrap_or(0) || self.refuses_writes(config))
                 && since_s > u64::try_from(point.seconds).unwrap_or(0)
@@ -373,88 +386,104 @@ impl Snapshots {
         (self.may_try(now_s) && !self.is_reserved(now_s)).then_some(*point)
     }
 
+    /// Whether an automatic save may start: nothing else runs, and the last failure is not too
+    /// recent.
     fn may_try(&self, now_s: u64) -> bool {
-        let Figures { has_failed, last_try_s, .. } = self.figures;
+        let SnapshotStats { has_failed, last_try_s, .. } = self.stats;
         self.is_idle() && (!has_failed || now_s.saturating_sub(last_try_s) > RETRY_SECONDS)
     }
 
     // ---- writing in the background
 
-    /// Starts a background snapshot of the current data. A base ignores `origin`. Fails if no
-    /// thread can be started. The server log gets the start or the error.
+    /// Starts a background snapshot of the current data, and logs the start or the error. `origin`
+    /// is ignored for an AOF base. Fails if the worker thread cannot be started.
     ///
     /// # Panics
     ///
     /// Panics if a background snapshot exists, or a script is running.
     pub fn start(
         &mut self,
-        purpose: Purpose,
-        origin: Option<Origin>,
-        env: Env<'_>,
+        purpose: SnapshotPurpose,
+        origin: Option<SnapshotOrigin>,
+        env: SnapshotEnv<'_>,
     ) -> io::Result<()> {
         self.start_job(purpose, Extent::All(origin), env)
     }
 
-    /// Works like [`Snapshots::start`] with [`Purpose::Slots`].
-    pub fn start_slots(&mut self, slots: SlotSet, env: Env<'_>) -> io::Result<()> {
-        self.start_job(Purpose::Slots, Extent::Slots(slots), env)
+    /// Works like [`Snapshots::start`] with [`SnapshotPurpose::Slots`].
+    pub fn start_slots(&mut self, slots: SlotSet, env: SnapshotEnv<'_>) -> io::Result<()> {
+        self.start_job(SnapshotPurpose::Slots, Extent::Slots(slots), env)
     }
 
-    fn start_job(&mut self, purpose: Purpose, extent: Extent, env: Env<'_>) -> io::Result<()> {
+    fn start_job(
+        &mut self,
+        purpose: SnapshotPurpose,
+        extent: Extent,
+        env: SnapshotEnv<'_>,
+    ) -> io::Result<()> {
         assert!(self.background.is_none(), "one snapshot is written in the background at a time");
         if purpose.replaces_rdb_file() {
-            self.figures.saves += 1;
-            self.figures.last_try_s = env.now.seconds();
+            self.stats.saves += 1;
+            self.stats.last_try_s = env.now.seconds();
         }
+
         let paths = self.next_paths(purpose, env.config);
         let (action, verb) = match purpose {
-            Purpose::Save | Purpose::ReplicaFile(_) => ("saving", "save"),
-            Purpose::ReplicaStream(..) => ("RDB transfer", "save"),
-            Purpose::Base => ("append only file rewriting", "rewrite append only file"),
-            Purpose::Slots => ("snapshot of slots", "send slots"),
+            SnapshotPurpose::Save | SnapshotPurpose::ReplicaFile(_) => ("saving", "save"),
+            SnapshotPurpose::ReplicaStream(..) => ("RDB transfer", "save"),
+            SnapshotPurpose::Base => ("append only file rewriting", "rewrite append only file"),
+            SnapshotPurpose::Slots => ("snapshot of slots", "send slots"),
         };
-        let job = Job::start(purpose, paths, extent, self.waker.clone(), env);
-        let job = job.inspect_err(|error| {
-            self.figures.has_failed |= purpose.replaces_rdb_file();
-            self.figures.consecutive_failures += u64::from(purpose.replaces_rdb_file());
-            log::warn!("Can't {verb} in background: {}", strerror(error));
-        })?;
+        let job = match SnapshotJob::start(purpose, paths, extent, self.waker.clone(), env) {
+            Ok(job) => job,
+            Err(error) => {
+                if purpose.replaces_rdb_file() {
+                    self.stats.has_failed = true;
+                    self.stats.consecutive_failures += 1;
+                }
+                log::warn!("Can't {verb} in background: {}", strerror(&error));
+                return Err(error);
+            }
+        };
+
         log::info!("Background {action} started by pid {}", std::process::id());
         self.background = Some(Box::new(job));
-        (self.copying, self.share) = (Copying::Runs, Share::default());
-        self.figures.forks += 1;
+        self.copying = Copying::Runs;
+        self.share = TimeShare::default();
+        self.stats.forks += 1;
         Ok(())
     }
 
     /// Copies keys for one slice. Call this once per turn.
     #[inline]
     pub fn step(&mut self, keyspace: &mut Keyspace) {
-        self.copying = match keyspace.is_in_snapshot() {
-            true => self.copy_keys(keyspace),
-            false => Copying::Idle,
-        };
+        self.copying =
+            if keyspace.is_in_snapshot() { self.copy_keys(keyspace) } else { Copying::Idle };
     }
 
+    /// Advances the walk over the keyspace for one time slice.
     fn copy_keys(&mut self, keyspace: &mut Keyspace) -> Copying {
-        let slice = Slice::begin(self.share.next_slice_us(clock::monotonic_us()).max(SLICE_US_MIN));
+        let slice =
+            TimeSlice::begin(self.share.next_slice_us(clock::monotonic_us()).max(SLICE_US_MIN));
         let bytes = self.background.as_ref().map_or(SNAPSHOT_STEP_BYTES, |job| job.step_bytes());
         let mut step = keyspace.snapshotter().step(bytes);
-        while step == Step::More && !slice.is_over() {
+        while step == WalkProgress::More && !slice.is_over() {
             step = keyspace.snapshotter().step(bytes);
         }
+
         self.share.wait_from(clock::monotonic_us());
         match step {
-            Step::More => Copying::Runs,
-            Step::Waits => Copying::Stuck,
-            Step::Done => Copying::Idle,
+            WalkProgress::More => Copying::Runs,
+            WalkProgress::Waits => Copying::Stuck,
+            WalkProgress::Done => Copying::Idle,
         }
     }
 
-    /// Whether the next turn has work that no event announces.
+    /// Whether there is work for the next turn that no I/O event will announce.
     #[inline]
     pub fn has_work(&self) -> bool {
         self.copying == Copying::Runs
-            || self.delays_clients && self.copying != Copying::Stuck
+            || (self.delays_clients && self.copying != Copying::Stuck)
             || self.is_loading_rdb_file()
             || self.background.as_ref().is_some_and(|job| job.has_ended())
     }
@@ -474,7 +503,8 @@ impl Snapshots {
         self.copying != Copying::Stuck && std::mem::take(&mut self.delays_clients)
     }
 
-    /// Whether [`Snapshots::next_piece`] has bytes. The worker wakes the loop only for a new piece.
+    /// Whether [`Snapshots::next_piece`] has bytes. The worker only wakes the event loop for new
+    /// pieces.
     pub fn has_pieces(&self) -> bool {
         self.background.as_ref().is_some_and(|job| job.has_pieces())
     }
@@ -484,9 +514,10 @@ impl Snapshots {
         self.background.as_ref()?.next_piece()
     }
 
-    /// Cancels the background snapshot. Returns false if there is none, or it is cancelled already.
-    /// If the worker has begun to rename an RDB file, the call waits for the worker. The outcome is
-    /// [`Outcome::Cancelled`] even then, because a later save may replace the file before a replica
+    /// Cancels the background snapshot. Returns false if there is none or it is already cancelled.
+    ///
+    /// If the worker has begun to rename an RDB file, this waits for it. The outcome is still
+    /// [`SnapshotOutcome::Cancelled`], because a later save may replace the file before a replica
     /// gets it.
     pub fn cancel(&mut self, keyspace: &mut Keyspace) -> bool {
         let Some(job) = &mut self.background else { return false };
@@ -499,121 +530,142 @@ impl Snapshots {
         self.is_saving() && self.cancel(keyspace)
     }
 
-    /// DEBUG STOP-SAVING: makes the background snapshot fail.
+    /// Makes the background snapshot fail, for DEBUG STOP-SAVING.
     pub fn fail(&mut self) {
-        self.background.iter_mut().for_each(|job| job.fail());
+        if let Some(job) = &mut self.background {
+            job.fail();
+        }
     }
 
     /// Returns the result of the background snapshot, once. Call this once per turn.
     #[inline]
-    pub fn poll(&mut self, keyspace: &mut Keyspace) -> Option<Ended> {
+    pub fn poll(&mut self, keyspace: &mut Keyspace) -> Option<EndedSnapshot> {
         self.background.as_mut()?.note_peak();
         let job = self.background.take_if(|job| job.has_ended())?;
         Some(self.end(*job, keyspace))
     }
 
-    /// Blocks the loop until the background snapshot has ended. A stream must be cancelled first.
-    pub fn wait(&mut self, keyspace: &mut Keyspace) -> Option<Ended> {
+    /// Blocks the event loop until the background snapshot has ended. A stream must be cancelled
+    /// first.
+    pub fn wait(&mut self, keyspace: &mut Keyspace) -> Option<EndedSnapshot> {
         let mut job = self.background.take()?;
         job.wait(keyspace, None);
         Some(self.end(*job, keyspace))
     }
 
-    fn end(&mut self, job: Job, keyspace: &mut Keyspace) -> Ended {
+    /// Collects the result of a finished job, logs it, and updates the statistics.
+    fn end(&mut self, job: SnapshotJob, keyspace: &mut Keyspace) -> EndedSnapshot {
         let dirty_before = job.dirty_before();
         let ended = job.finish(keyspace);
-        let (figures, now_s) = (&mut self.figures, clock::now_ms() / 1000);
+        let stats = &mut self.stats;
+        let now_s = clock::now_ms() / 1000;
         if ended.purpose.is_save() {
-            figures.last_seconds = Some(now_s.saturating_sub(ended.progress.started_s));
+            stats.last_seconds = Some(now_s.saturating_sub(ended.progress.started_s));
         }
+
         match (ended.purpose, ended.outcome) {
-            (Purpose::Base | Purpose::Slots, _)
-            | (Purpose::ReplicaStream(..), Outcome::Complete { .. }) => {}
-            (Purpose::ReplicaStream(..), _) => log::warn!("Background transfer error"),
-            (_, Outcome::Complete { .. }) => {
-                figures.last_copies_bytes = ended.progress.copies_peak_bytes;
+            (SnapshotPurpose::Base | SnapshotPurpose::Slots, _)
+            | (SnapshotPurpose::ReplicaStream(..), SnapshotOutcome::Complete { .. }) => {}
+            (SnapshotPurpose::ReplicaStream(..), _) => log::warn!("Background transfer error"),
+            (_, SnapshotOutcome::Complete { .. }) => {
+                stats.last_copies_bytes = ended.progress.copies_peak_bytes;
                 self.on_saved(keyspace, dirty_before);
                 log::info!("Background saving terminated with success");
             }
-            (_, Outcome::Cancelled) => log::warn!("Background saving was cancelled"),
-            (_, Outcome::Failed(_)) => {
-                figures.has_failed = true;
-                figures.consecutive_failures += 1;
+            (_, SnapshotOutcome::Cancelled) => log::warn!("Background saving was cancelled"),
+            (_, SnapshotOutcome::Failed(_)) => {
+                stats.has_failed = true;
+                stats.consecutive_failures += 1;
                 log::warn!("Background saving error");
             }
         }
         ended
     }
 
-    /// Notes that the RDB file has this number of changes.
+    /// Records a successful save that contains `changes` of the dirty changes.
     fn on_saved(&mut self, keyspace: &mut Keyspace, changes: u64) {
         log::info!("DB saved on disk");
         // FLUSHALL may have saved and reset the counter in between.
         keyspace.dirty = keyspace.dirty.saturating_sub(changes);
-        (self.figures.last_save, self.figures.has_failed) = (Now::read(), false);
-        self.figures.consecutive_failures = 0;
+        self.stats.last_save = Now::read();
+        self.stats.has_failed = false;
+        self.stats.consecutive_failures = 0;
     }
 
-    // ---- writing while the loop waits
+    // ---- writing while the event loop is blocked
 
-    /// Writes the RDB file, and returns whether that succeeded. The last save of a process has a
-    /// `stop`, which cancels the save when it is set.
+    /// Writes the RDB file, and returns whether that succeeded. The final save at shutdown passes a
+    /// `stop` flag, which cancels the save when it is set.
     pub fn save(
         &mut self,
-        origin: Option<Origin>,
+        origin: Option<SnapshotOrigin>,
         stop: Option<&AtomicBool>,
-        env: Env<'_>,
+        env: SnapshotEnv<'_>,
     ) -> bool {
-        self.figures.saves += 1;
+        self.stats.saves += 1;
         let paths = match stop {
-            Some(_) => Paths::of_last_rdb_file(env.config),
+            Some(_) => SnapshotPaths::of_last_rdb_file(env.config),
             None => self.next_rdb_paths(env.config),
         };
-        let Env { config, keyspace, scripts, indexes, cluster, now } = env;
-        let env = Env { config, keyspace, scripts, indexes, cluster, now };
-        let written = self.write_now(Purpose::Save, paths, origin, stop, env);
-        let written = written.inspect_err(|error| log::warn!("Can't save: {}", strerror(error)));
-        let is_saved = matches!(written, Ok(Ended { outcome: Outcome::Complete { .. }, .. }));
+
+        let SnapshotEnv { config, keyspace, scripts, indexes, cluster, now } = env;
+        let env = SnapshotEnv { config, keyspace, scripts, indexes, cluster, now };
+        let written = self.write_now(SnapshotPurpose::Save, paths, origin, stop, env);
+        if let Err(error) = &written {
+            log::warn!("Can't save: {}", strerror(error));
+        }
+
+        let is_saved =
+            matches!(written, Ok(EndedSnapshot { outcome: SnapshotOutcome::Complete { .. }, .. }));
         if is_saved {
             self.on_saved(keyspace, u64::MAX);
         }
         is_saved
     }
 
-    /// Writes a base of the append-only file. Returns its path and its CRC-32C.
-    pub fn write_base(&mut self, env: Env<'_>) -> io::Result<(PathBuf, u32)> {
-        let paths = self.next_paths(Purpose::Base, env.config);
-        match self.write_now(Purpose::Base, paths, None, None, env)? {
-            Ended { outcome: Outcome::Complete { crc32c }, path, .. } => Ok((path, crc32c)),
-            Ended { outcome: Outcome::Failed(kind), .. } => {
+    /// Writes an AOF base file, and returns its path and its CRC-32C.
+    pub fn write_base(&mut self, env: SnapshotEnv<'_>) -> io::Result<(PathBuf, u32)> {
+        let paths = self.next_paths(SnapshotPurpose::Base, env.config);
+        match self.write_now(SnapshotPurpose::Base, paths, None, None, env)? {
+            EndedSnapshot { outcome: SnapshotOutcome::Complete { crc32c }, path, .. } => {
+                Ok((path, crc32c))
+            }
+            EndedSnapshot { outcome: SnapshotOutcome::Failed(kind), .. } => {
                 Err(io::Error::new(kind, "Can't write the AOF base file"))
             }
-            Ended { outcome: Outcome::Cancelled, .. } => unreachable!("the job has no stop"),
+            EndedSnapshot { outcome: SnapshotOutcome::Cancelled, .. } => {
+                unreachable!("the job has no stop")
+            }
         }
     }
 
+    /// Writes a snapshot while blocking the event loop. A background AOF base gets to copy its
+    /// remaining keys first, and a background save is cancelled.
     fn write_now(
         &mut self,
-        purpose: Purpose,
-        paths: Paths,
-        origin: Option<Origin>,
+        purpose: SnapshotPurpose,
+        paths: SnapshotPaths,
+        origin: Option<SnapshotOrigin>,
         stop: Option<&AtomicBool>,
-        Env { config, keyspace, scripts, indexes, cluster, now }: Env<'_>,
-    ) -> io::Result<Ended> {
-        // The keyspace has one walk at a time, and a new walk would cancel the running one.
+        SnapshotEnv { config, keyspace, scripts, indexes, cluster, now }: SnapshotEnv<'_>,
+    ) -> io::Result<EndedSnapshot> {
+        // The keyspace supports one walk at a time, so a new walk would cancel the running one.
         match self.purpose() {
-            Some(Purpose::Base) => {
+            Some(SnapshotPurpose::Base) => {
                 block_until(|| {
-                    while keyspace.snapshotter().step(SNAPSHOT_STEP_BYTES) == Step::More {}
+                    while keyspace.snapshotter().step(SNAPSHOT_STEP_BYTES) == WalkProgress::More {}
                     !keyspace.is_in_snapshot()
                 });
             }
             // The older file must not replace the new one.
-            Some(Purpose::Save | Purpose::ReplicaFile(_)) => _ = self.cancel(keyspace),
-            Some(Purpose::ReplicaStream(..) | Purpose::Slots) | None => {}
+            Some(SnapshotPurpose::Save | SnapshotPurpose::ReplicaFile(_)) => {
+                _ = self.cancel(keyspace)
+            }
+            Some(SnapshotPurpose::ReplicaStream(..) | SnapshotPurpose::Slots) | None => {}
         }
-        let env = Env { config, keyspace, scripts, indexes, cluster, now };
-        let mut job = Job::start(purpose, paths, Extent::All(origin), None, env)?;
+
+        let env = SnapshotEnv { config, keyspace, scripts, indexes, cluster, now };
+        let mut job = SnapshotJob::start(purpose, paths, Extent::All(origin), None, env)?;
         job.wait(keyspace, stop);
         Ok(job.finish(keyspace))
     }
@@ -630,7 +682,7 @@ impl Drop for Snapshots {
 
 #[cfg(test)]
 mod tests {
-    use scripting::Version;
+    use scripting::RedisVersion;
 
     use super::*;
 
@@ -655,18 +707,21 @@ mod tests {
                 config: config.dir(dir.path()).unwrap(),
                 keyspace,
                 indexes: DerivedIndexes::default(),
-                scripts: Scripts::new(Version([7, 2, 6])),
+                scripts: Scripts::new(RedisVersion([7, 2, 6])),
                 now: Now::at(now_ms * 1000),
                 dir,
             }
         }
 
-        pub fn split(&mut self) -> (&mut Snapshots, Env<'_>) {
+        pub fn split(&mut self) -> (&mut Snapshots, SnapshotEnv<'_>) {
             let Bench { snapshots, config, keyspace, scripts, indexes, now, .. } = self;
-            (snapshots, Env { config, keyspace, scripts, indexes, cluster: None, now: *now })
+            (
+                snapshots,
+                SnapshotEnv { config, keyspace, scripts, indexes, cluster: None, now: *now },
+            )
         }
 
-        fn start(&mut self, purpose: Purpose) {
+        fn start(&mut self, purpose: SnapshotPurpose) {
             let (snapshots, env) = self.split();
             snapshots.start(purpose, None, env).unwrap();
         }
@@ -676,7 +731,7 @@ mod tests {
             snapshots.save(None, None, env)
         }
 
-        fn wait(&mut self) -> Outcome {
+        fn wait(&mut self) -> SnapshotOutcome {
             self.snapshots.wait(&mut self.keyspace).unwrap().outcome
         }
 
@@ -711,10 +766,10 @@ mod tests {
     fn after_a_failure_writes_stop_and_the_next_try_waits() {
         let mut bench = bench(1000);
         bench.now = Now::at(2 * bench.now.unix_us);
-        bench.start(Purpose::Save);
+        bench.start(SnapshotPurpose::Save);
         assert_eq!(bench.due(10_000, 2000), None, "a snapshot is being written");
         bench.snapshots.fail();
-        assert!(matches!(bench.wait(), Outcome::Failed(_)));
+        assert!(matches!(bench.wait(), SnapshotOutcome::Failed(_)));
         assert!(bench.snapshots.refuses_writes(&bench.config));
         assert_eq!(bench.due(10_000, 2005), None);
         assert_eq!(bench.due(10_000, 2006), Some((300, 100)));
@@ -729,14 +784,14 @@ mod tests {
     fn changes_during_a_snapshot_still_count_afterwards() {
         let mut bench = bench(1000);
         bench.keyspace.dirty = 5;
-        bench.start(Purpose::Save);
+        bench.start(SnapshotPurpose::Save);
         bench.keyspace.dirty += 3;
-        assert!(matches!(bench.wait(), Outcome::Complete { .. }));
-        let figures = bench.snapshots.figures();
+        assert!(matches!(bench.wait(), SnapshotOutcome::Complete { .. }));
+        let stats = bench.snapshots.stats();
         assert_eq!(bench.keyspace.dirty, 3);
         assert_eq!(
-            figures.last_seconds.map(|it| it / 1000),
-            Some(figures.last_save.seconds() / 1000 - 1)
+            stats.last_seconds.map(|seconds| seconds / 1000),
+            Some(stats.last_save.seconds() / 1000 - 1)
         );
         assert_eq!(bench.files(), ["dump.rdb"]);
     }
@@ -744,20 +799,18 @@ mod tests {
     #[test]
     fn a_cancelled_save_leaves_no_file_and_is_no_failure() {
         let mut bench = bench(1000);
-        bench.start(Purpose::Save);
+        bench.start(SnapshotPurpose::Save);
         assert!(bench.snapshots.cancel(&mut bench.keyspace));
         assert!(!bench.snapshots.cancel(&mut bench.keyspace));
-        assert_eq!(bench.wait(), Outcome::Cancelled);
-        let figures = bench.snapshots.figures();
-        assert!(
-            !figures.has_failed && figures.last_save.seconds() == 1000 && bench.files().is_empty()
-        );
+        assert_eq!(bench.wait(), SnapshotOutcome::Cancelled);
+        let stats = bench.snapshots.stats();
+        assert!(!stats.has_failed && stats.last_save.seconds() == 1000 && bench.files().is_empty());
     }
 
     #[test]
     fn a_stream_ends_after_its_last_piece_is_taken() {
         let mut bench = bench(1000);
-        bench.start(Purpose::ReplicaStream(Contents::ALL, Dialect::Redis));
+        bench.start(SnapshotPurpose::ReplicaStream(SnapshotContents::ALL, RdbDialect::Redis));
         let Bench { snapshots, keyspace, .. } = &mut bench;
         block_until(|| {
             snapshots.step(keyspace);
@@ -766,15 +819,15 @@ mod tests {
         clock::sleep(std::time::Duration::from_millis(20));
         assert!(snapshots.poll(keyspace).is_none());
         assert!(snapshots.next_piece().unwrap().starts_with(b"REDIS"));
-        assert!(matches!(bench.wait(), Outcome::Complete { .. }));
+        assert!(matches!(bench.wait(), SnapshotOutcome::Complete { .. }));
     }
 
     #[test]
     fn a_save_lets_a_base_finish() {
         let mut bench = bench(1000);
-        bench.start(Purpose::Base);
+        bench.start(SnapshotPurpose::Base);
         assert!(bench.save());
-        assert!(matches!(bench.wait(), Outcome::Complete { .. }));
+        assert!(matches!(bench.wait(), SnapshotOutcome::Complete { .. }));
         assert_eq!(bench.files().len(), 2);
     }
 }

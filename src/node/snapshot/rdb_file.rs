@@ -1,5 +1,7 @@
-//! Loads the node's RDB file: in slices at the start, or at once for DEBUG RELOAD. A damaged file
-//! ends a node that starts. Bytes that were not loaded are copied before a save can replace them.
+//! Loads the node's RDB file, either in time slices at startup or all at once for DEBUG RELOAD.
+//!
+//! A corrupt file is fatal at startup. Any bytes that were not loaded are copied elsewhere before a
+//! save can overwrite them.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -9,102 +11,129 @@ use base::io::disk::{File, disk, lost};
 use base::text::strerror;
 use storage::rdb::check;
 
-use super::{Env, Load, LoadError, LoadOptions, Loaded, Loader, Origin, Snapshots};
+use super::{
+    LoadError, LoadOptions, LoadOutcome, LoadState, SnapshotEnv, SnapshotLoader, SnapshotOrigin,
+    Snapshots,
+};
 
-/// The load at the start.
+/// The load at startup.
 pub(super) struct FileLoad {
-    loader: Loader<File>,
+    loader: SnapshotLoader<File>,
     path: PathBuf,
     watch: Stopwatch,
 }
 
 /// What a slice of the RDB file has found. The caller handles the fields in this order.
 pub struct FileSlice {
-    /// The position at which the node can continue its history.
-    pub origin: Option<Origin>,
+    /// The replication ID and offset stored in the file, from which the node can continue.
+    pub origin: Option<SnapshotOrigin>,
+    /// The cluster state that is stored in the file's `shard-entry` fields.
     pub shard_entries: Vec<Box<[u8]>>,
-    /// The databases and names of keys that were skipped. Replicas may still have them.
+    /// The databases and names of keys that were skipped because they had expired. Replicas may
+    /// still have them.
     pub expired: Vec<(usize, Box<[u8]>)>,
     pub is_last: bool,
 }
 
 impl Snapshots {
-    /// Begins to load the RDB file at the start. Returns false if there is none. An error is fatal.
-    pub fn open_rdb_file(&mut self, options: LoadOptions, mut env: Env<'_>) -> io::Result<bool> {
+    /// Begins to load the RDB file at startup. Returns false if there is none. An error is fatal.
+    pub fn open_rdb_file(
+        &mut self,
+        options: LoadOptions,
+        mut env: SnapshotEnv<'_>,
+    ) -> io::Result<bool> {
         if !env.config.startup.keeps_snapshots {
             return Ok(false);
         }
+
         let path = env.config.path(&env.config.dbfilename);
         let file = match File::open(&path) {
             Ok(file) => file,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
             Err(error) => {
-                let (shown, words) = (path.display(), strerror(&error));
-                log::warn!("Fatal error: can't open the RDB file {shown} for reading: {words}");
-                return Err(fatal(&path, error.kind(), &words));
+                let shown = path.display();
+                let reason = strerror(&error);
+                log::warn!("Fatal error: can't open the RDB file {shown} for reading: {reason}");
+                return Err(fatal(&path, error.kind(), &reason));
             }
         };
+
         let bytes = file.bytes_now().unwrap_or(0);
-        let loader = Loader::open(file, options).map_err(|error| refused(&path, 0, &error))?;
+        let loader =
+            SnapshotLoader::open(file, options).map_err(|error| refused(&path, 0, &error))?;
         self.begin_load(bytes, false, &mut env);
-        self.load = Load::RdbFile(Box::new(FileLoad { loader, path, watch: Stopwatch::start() }));
+        self.load =
+            LoadState::RdbFile(Box::new(FileLoad { loader, path, watch: Stopwatch::start() }));
         Ok(true)
     }
 
     /// Whether the load of [`Snapshots::open_rdb_file`] runs.
     #[inline]
     pub fn is_loading_rdb_file(&self) -> bool {
-        matches!(self.load, Load::RdbFile(_))
+        matches!(self.load, LoadState::RdbFile(_))
     }
 
     /// Loads the next slice of the RDB file. An error is fatal.
-    pub fn load_rdb_file(&mut self, mut env: Env<'_>) -> io::Result<FileSlice> {
-        let Load::RdbFile(load) = &mut self.load else { unreachable!("the RDB file is open") };
+    pub fn load_rdb_file(&mut self, mut env: SnapshotEnv<'_>) -> io::Result<FileSlice> {
+        let LoadState::RdbFile(load) = &mut self.load else { unreachable!("the RDB file is open") };
         let FileLoad { loader, path, watch } = &mut **load;
-        let loaded = loader.step(&mut self.figures, &mut env).map_err(|error| {
-            if let Some(words) = loader.describe(&error) {
-                log::warn!("{words}");
+        let loaded = loader.step(&mut self.stats, &mut env).map_err(|error| {
+            if let Some(reason) = loader.describe(&error) {
+                log::warn!("{reason}");
                 log_check(path, env.now.unix_ms());
             }
             refused(path, loader.bytes_read(), &error)
         })?;
-        let is_last = loaded == Loaded::All;
+
+        let is_last = loaded == LoadOutcome::All;
         if is_last {
             keep_unread_end(path, loader.bytes_read())?;
             log::info!("DB loaded from disk: {:.3} seconds", watch.elapsed_us() as f64 / 1e6);
         }
-        let (origin, shard_entries) = (loader.take_origin(), loader.take_shard_entries());
-        Ok(FileSlice { origin, shard_entries, expired: loader.take_expired(), is_last })
+        Ok(FileSlice {
+            origin: loader.take_origin(),
+            shard_entries: loader.take_shard_entries(),
+            expired: loader.take_expired(),
+            is_last,
+        })
     }
 
-    /// DEBUG RELOAD: loads the whole RDB file. The caller ends the load, also after an error.
-    pub fn reload(&mut self, options: LoadOptions, mut env: Env<'_>) -> io::Result<FileSlice> {
+    /// Loads the whole RDB file, for DEBUG RELOAD. The caller must end the load, even after an
+    /// error.
+    pub fn reload(
+        &mut self,
+        options: LoadOptions,
+        mut env: SnapshotEnv<'_>,
+    ) -> io::Result<FileSlice> {
         let path = env.config.path(&env.config.dbfilename);
         let file = File::open(&path)?;
         let bytes = file.bytes_now().unwrap_or(0);
         self.begin_load(bytes, false, &mut env);
-        let expired = Loader::open(file, options).and_then(|mut loader| {
-            while self.load(&mut loader, &mut env)? != Loaded::All {}
+
+        let expired = SnapshotLoader::open(file, options).and_then(|mut loader| {
+            while self.load(&mut loader, &mut env)? != LoadOutcome::All {}
             Ok(loader.take_expired())
         });
         let expired = expired.or_else(|error| {
-            // The node continues with a part of the keys. Its next save replaces the file.
+            // The node keeps running with only some of the keys, and its next save replaces the
+            // file.
             let copy = lost::copy_end(&path, 0)?;
             log::warn!("The file is copied to {}", copy.display());
             Err(refused(&path, bytes, &error))
         })?;
+
         log::info!("DB reloaded by DEBUG RELOAD");
         Ok(FileSlice { origin: None, shard_entries: Vec::new(), expired, is_last: true })
     }
 }
 
-/// Copies the bytes after the end of a snapshot, because the next save replaces the file. An
-/// append-only file under the name of a snapshot has such bytes.
+/// Copies any bytes after the end of the snapshot, because the next save replaces the file. Such
+/// bytes exist if an AOF was given the RDB file's name.
 fn keep_unread_end(path: &Path, end: u64) -> io::Result<()> {
     if disk().metadata(path).is_ok_and(|metadata| metadata.bytes > end) {
         let copy = lost::copy_end(path, end).map_err(|error| {
-            let words = strerror(&error);
-            fatal(path, error.kind(), &format!("Can't copy the bytes after byte {end}: {words}"))
+            let reason = strerror(&error);
+            fatal(path, error.kind(), &format!("Can't copy the bytes after byte {end}: {reason}"))
         })?;
         log::warn!("The bytes after the end of the snapshot are copied to {}", copy.display());
     }
@@ -123,7 +152,7 @@ fn log_check(path: &Path, now_ms: u64) {
     log::warn!("Terminating server after rdb file reading failure.");
 }
 
-/// The fatal error for a damaged file.
+/// The fatal error for a corrupt file.
 fn refused(path: &Path, at: u64, error: &LoadError) -> io::Error {
     log::warn!("{error}");
     fatal(path, ErrorKind::InvalidData, &format!("{error} (at byte {at})"))

@@ -1,6 +1,14 @@
-//! The job that writes one snapshot, to a file or to a stream for other nodes. The loop has the
-//! [`Job`]. The keyspace has the [`Outbox`], and sends the parts of the snapshot through it. The
-//! [`Writer`] is the worker that compresses, writes and syncs them.
+//! The job that writes one snapshot, either to a file or to a stream for other nodes.
+//!
+//! The event loop holds the [`SnapshotJob`]. The keyspace holds the [`Outbox`], through which it
+//! sends the parts of the snapshot to the [`Writer`], a worker thread that compresses, writes and
+//! fsyncs them.
+//!
+//! The *walk* is the keyspace's incremental pass over all keys (`keyspace/snapshot/`). It produces
+//! *parts*, which hold copied keys or a *lent* value, one that is shared with the worker instead of
+//! copied. For a stream, the worker sends the encoded bytes back to the event loop as *pieces*.
+//! Both queues are bounded: the walk slows down when too many parts are unwritten, and the worker
+//! pauses when too many pieces are unsent.
 
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::ops::Range;
@@ -13,9 +21,9 @@ use std::time::Duration;
 use base::alloc;
 use base::io::clock;
 use base::io::disk::aligned::{Aligned, WRITE_BYTES_MAX};
-use base::io::disk::space::Space;
+use base::io::disk::space::SpaceGuard;
 use base::io::disk::writeback::Writeback;
-use base::io::disk::{Advice, File, ReplaceError, Replacement, Stage, Synced, disk, parent};
+use base::io::disk::{Advice, File, ReplaceError, ReplaceStage, Replacement, Synced, disk, parent};
 use base::io::net::Waker;
 use base::io::worker::{self, Handle, Step, Thread, Unparker, Worker, block_until};
 use base::limits::{
@@ -27,21 +35,26 @@ use base::text::strerror;
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
 use storage::keyspace::Keyspace;
-use storage::keyspace::snapshot::{self as walk, Accesses, Recorder, Room};
-use storage::rdb::writer::{Collector, Extras, FileOptions, FileWriter, Form, Part, Parts};
-use storage::value::frozen::Meter;
+use storage::keyspace::snapshot::{self as walk, AccessTracking, RecorderRoom, SnapshotRecorder};
+use storage::rdb::writer::{
+    FileExtras, FileFormat, FileOptions, FilePart, FileWriter, PartCollector, PartSink,
+};
+use storage::value::frozen::MemoryMeter;
 
-use super::{Contents, Ended, Env, Origin, Outcome, Paths, Progress, Purpose, file_dialect};
+use super::{
+    EndedSnapshot, SnapshotContents, SnapshotEnv, SnapshotOrigin, SnapshotOutcome, SnapshotPaths,
+    SnapshotProgress, SnapshotPurpose, file_dialect,
+};
 use crate::config::MaxmemoryPolicy;
 use crate::config::version::{REDIS_VERSION, VERSION};
 
-/// The worker of a stream begins no part while this many pieces wait. So only a large value makes
-/// the worker wait inside a step.
+/// A stream's worker starts no new part while this many pieces are queued, so that only a large
+/// value can make it block in the middle of a step.
 const PIECES_AHEAD: usize = SYNC_PIECES_MAX - 4;
-/// The walk pauses while this many lent values are unwritten. Writes to a lent value cost copies,
-/// so the walk lends none long before its turn.
+/// The walk pauses while this many lent values (shared with the worker instead of copied) are
+/// unwritten. A write to a lent value costs a copy, so no value is lent long before it is needed.
 const LENT_AHEAD: usize = 4;
-/// How often such a worker checks `Shared::loop_waits`, which the loop sets without an unpark.
+/// How often a paused worker checks `Shared::loop_waits`, which is set without unparking it.
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// The values of `Shared::decision`.
@@ -49,31 +62,32 @@ const OPEN: u8 = 0;
 const CANCELLED: u8 = 1;
 const COMMITTED: u8 = 2;
 
-/// The state that the loop and the worker share.
+/// The state shared by the event loop and the worker.
 #[derive(Default)]
 struct Shared {
-    /// Changes once: the loop cancels, or the worker commits before the rename. So a cancel and a
-    /// rename never race.
+    /// Changes only once: either the event loop cancels, or the worker commits just before the
+    /// rename. This keeps a cancellation from racing with the rename.
     decision: AtomicU8,
-    /// The weight of the parts that are not written yet.
+    /// The total size (`FilePart::weight`) of the parts that are not written yet.
     unwritten_bytes: AtomicUsize,
+    /// The number of lent values among those parts.
     unwritten_lent: AtomicUsize,
     /// The memory that frozen tables and lent values keep, and the parts that wait for a table.
-    kept: Meter,
+    kept: MemoryMeter,
     /// Divides the limits of unwritten bytes (snapshot-limits-divisor).
     divisor: usize,
     keys_written: AtomicU64,
     streamed_bytes: AtomicU64,
     /// Whether the worker takes no more parts.
     is_closed: AtomicBool,
-    /// The number of pieces of a stream that the loop has not taken yet.
+    /// The number of pieces of a stream that the event loop has not taken yet.
     pieces: AtomicUsize,
-    /// Whether the loop waits for a worker. Then the worker must not wait for the loop.
+    /// Whether the event loop is blocked on a worker, which must then not wait for the event loop.
     loop_waits: AtomicBool,
 }
 
 impl Shared {
-    /// Returns whether this decision holds.
+    /// Makes the decision unless one was made earlier, and returns whether this one is in effect.
     fn decide(&self, decision: u8) -> bool {
         match self.decision.compare_exchange(OPEN, decision, AcqRel, Acquire) {
             Ok(_) => true,
@@ -89,22 +103,23 @@ impl Shared {
         if self.is_closed.load(Acquire) { 0 } else { self.unwritten_bytes.load(Relaxed) }
     }
 
-    fn room(&self, unwritten_bytes: usize) -> Room {
+    /// Classifies the amount of unwritten data, which tells the walk whether to slow down.
+    fn room(&self, unwritten_bytes: usize) -> RecorderRoom {
         match unwritten_bytes.saturating_mul(self.divisor) {
-            0..SNAPSHOT_BYTES_SCARCE => Room::Free,
-            SNAPSHOT_BYTES_SCARCE..SNAPSHOT_BYTES_NONE => Room::Scarce,
-            _ => Room::None,
+            0..SNAPSHOT_BYTES_SCARCE => RecorderRoom::Free,
+            SNAPSHOT_BYTES_SCARCE..SNAPSHOT_BYTES_NONE => RecorderRoom::Scarce,
+            _ => RecorderRoom::None,
         }
     }
 
-    /// Whether a stream must wait until the loop has taken some pieces.
+    /// Whether a stream must wait until the event loop has taken some pieces.
     fn is_ahead(&self, pieces_max: usize) -> bool {
         self.pieces.load(Relaxed) >= pieces_max
             && !self.loop_waits.load(Relaxed)
             && !self.is(CANCELLED)
     }
 
-    /// Like [`block_until`], but a stream continues although the loop takes no pieces.
+    /// Like [`block_until`], but lets a stream continue even though nobody takes its pieces.
     fn block_loop_until(&self, is_ready: impl FnMut() -> bool) {
         let waited = self.loop_waits.swap(true, Relaxed);
         block_until(is_ready);
@@ -112,9 +127,9 @@ impl Shared {
     }
 }
 
-// ---- the loop's side
+// ---- the event loop's side
 
-/// Why the loop has stopped a job.
+/// Why the event loop has stopped a job.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stop {
     Cancel,
@@ -123,50 +138,60 @@ enum Stop {
 
 /// The keys of a snapshot.
 pub(super) enum Extent {
-    All(Option<Origin>),
+    All(Option<SnapshotOrigin>),
     Slots(SlotSet),
 }
 
-/// A snapshot that a worker writes. It must end with [`Job::finish`] or [`Job::abort`].
-pub(super) struct Job {
-    purpose: Purpose,
-    paths: Paths,
+/// A snapshot that a worker writes. It must end with [`SnapshotJob::finish`] or
+/// [`SnapshotJob::abort`].
+pub(super) struct SnapshotJob {
+    purpose: SnapshotPurpose,
+    paths: SnapshotPaths,
     shared: Arc<Shared>,
     worker: Handle<Result<u32, ReplaceError>>,
     pieces: Receiver<Bytes>,
     stop: Option<Stop>,
     /// `Keyspace::dirty` at the start (Redis: dirty_before_bgsave).
     dirty_before: u64,
-    /// The figures that the worker does not count.
-    progress: Progress,
+    /// The part of the progress that the worker does not track.
+    progress: SnapshotProgress,
 }
 
-impl Job {
+impl SnapshotJob {
     /// Starts the worker, and the walk over the keys.
     pub(super) fn start(
-        purpose: Purpose,
-        paths: Paths,
+        purpose: SnapshotPurpose,
+        paths: SnapshotPaths,
         extent: Extent,
         waker: Option<Waker>,
-        mut env: Env<'_>,
-    ) -> io::Result<Job> {
+        mut env: SnapshotEnv<'_>,
+    ) -> io::Result<SnapshotJob> {
         assert!(env.scripts.running.is_none(), "a snapshot must not begin inside a script");
         let origin = if let Extent::All(origin) = &extent { origin.clone() } else { None };
         let options = file_options(purpose, origin, &env);
         let extras = extras(purpose, &mut env);
-        let Env { config, keyspace, now, .. } = env;
+        let SnapshotEnv { config, keyspace, now, .. } = env;
+
         let (cpulist, is_incremental) = match purpose {
-            Purpose::Base => (&config.aof_rewrite_cpulist, config.aof_rewrite_incremental_fsync),
+            SnapshotPurpose::Base => {
+                (&config.aof_rewrite_cpulist, config.aof_rewrite_incremental_fsync)
+            }
             _ => (&config.bgsave_cpulist, config.rdb_save_incremental_fsync),
         };
+
         let shared = Arc::new(Shared { divisor: options.divisor, ..Shared::default() });
-        let ((parts, inbox), (pipe, pieces)) = (channel(), channel());
+        let (parts, inbox) = channel();
+        let (pipe, pieces) = channel();
         let mut thread = Thread::named("snapshot").pinned(cpulist.clone()).low_priority();
         if let Some(waker) = &waker {
             thread = thread.waking(waker.clone());
         }
         let worker = thread.start(Writer {
-            state: Some(State::Open { options: Box::new(options.clone()), pipe, is_incremental }),
+            state: Some(WriterState::Open {
+                options: Box::new(options.clone()),
+                pipe,
+                is_incremental,
+            }),
             purpose,
             paths: paths.clone(),
             key_delay: config.rdb_key_save_delay,
@@ -176,9 +201,10 @@ impl Job {
             shared: Arc::clone(&shared),
             waker,
         })?;
+
         let unparker = worker.unparker().clone();
         let outbox = Outbox { parts, shared: Arc::clone(&shared), unparker, is_complete: false };
-        let mut collector = Collector::begin(keyspace, &options, extras, outbox);
+        let mut collector = PartCollector::begin(keyspace, &options, extras, outbox);
         match extent {
             Extent::Slots(slots) => keyspace.snapshotter().begin_slots(Box::new(collector), slots),
             Extent::All(_) if options.has_keys => {
@@ -188,13 +214,26 @@ impl Job {
             }
             Extent::All(_) => collector.end(),
         }
-        let (started_s, keys_total) = (now.seconds(), keyspace.total_keys());
-        let progress = Progress { started_s, keys_total, ..Progress::default() };
+
+        let progress = SnapshotProgress {
+            started_s: now.seconds(),
+            keys_total: keyspace.total_keys(),
+            ..SnapshotProgress::default()
+        };
         let dirty_before = keyspace.dirty;
-        Ok(Job { purpose, paths, shared, worker, pieces, stop: None, dirty_before, progress })
+        Ok(SnapshotJob {
+            purpose,
+            paths,
+            shared,
+            worker,
+            pieces,
+            stop: None,
+            dirty_before,
+            progress,
+        })
     }
 
-    pub(super) fn purpose(&self) -> Purpose {
+    pub(super) fn purpose(&self) -> SnapshotPurpose {
         self.purpose
     }
 
@@ -206,9 +245,9 @@ impl Job {
         self.dirty_before
     }
 
-    pub(super) fn progress(&self) -> Progress {
+    pub(super) fn progress(&self) -> SnapshotProgress {
         let copies_bytes = (self.shared.unwritten_bytes() + self.shared.kept.bytes()) as u64;
-        Progress {
+        SnapshotProgress {
             keys_written: self.shared.keys_written.load(Relaxed),
             streamed_bytes: self.shared.streamed_bytes.load(Relaxed),
             copies_bytes,
@@ -226,14 +265,18 @@ impl Job {
     }
 
     pub(super) fn next_piece(&self) -> Option<Bytes> {
-        let piece = self.has_pieces().then(|| self.pieces.try_recv().ok())??;
+        if !self.has_pieces() {
+            return None;
+        }
+
+        let piece = self.pieces.try_recv().ok()?;
         if self.shared.pieces.fetch_sub(1, Relaxed) == PIECES_AHEAD {
             self.worker.unparker().unpark();
         }
         Some(piece)
     }
 
-    /// Whether [`Job::finish`] returns at once. A complete stream ends with its last piece.
+    /// Whether [`SnapshotJob::finish`] returns at once. A complete stream ends with its last piece.
     pub(super) fn has_ended(&self) -> bool {
         self.worker.is_done() && !(self.shared.is(COMMITTED) && self.has_pieces())
     }
@@ -249,8 +292,8 @@ impl Job {
         self.stop.get_or_insert(Stop::Fail);
     }
 
-    /// If the rename of an RDB file has begun, waits for it. So this file cannot replace a later
-    /// one.
+    /// Stops the worker. If it has already begun to rename an RDB file, waits for it, so that this
+    /// file cannot replace a later one.
     fn stop_worker(&self) {
         if self.shared.decide(CANCELLED) {
             self.worker.unparker().unpark();
@@ -267,7 +310,7 @@ impl Job {
                     self.cancel();
                 }
                 if self.stop.is_some()
-                    || keyspace.snapshotter().step(SNAPSHOT_STEP_BYTES) != walk::Step::More
+                    || keyspace.snapshotter().step(SNAPSHOT_STEP_BYTES) != walk::WalkProgress::More
                 {
                     return false;
                 }
@@ -277,25 +320,27 @@ impl Job {
     }
 
     /// Returns the result, and logs an error. Blocks until the worker is done.
-    pub(super) fn finish(self, keyspace: &mut Keyspace) -> Ended {
+    pub(super) fn finish(self, keyspace: &mut Keyspace) -> EndedSnapshot {
         let progress = self.progress();
-        let Job { purpose, paths, shared, worker, stop, .. } = self;
+        let SnapshotJob { purpose, paths, shared, worker, stop, .. } = self;
         let result = match (worker.join(), stop) {
-            (_, Some(Stop::Cancel)) => Ok(Outcome::Cancelled),
+            (_, Some(Stop::Cancel)) => Ok(SnapshotOutcome::Cancelled),
             (_, Some(Stop::Fail)) if shared.is(CANCELLED) => {
-                Err(Stage::Write.failed()(io::Error::from_raw_os_error(libc::EINTR)))
+                Err(ReplaceStage::Write.failed()(io::Error::from_raw_os_error(libc::EINTR)))
             }
-            _ if shared.is(CANCELLED) => Ok(Outcome::Cancelled),
-            (written, _) => written.map(|crc32c| Outcome::Complete { crc32c }),
+            _ if shared.is(CANCELLED) => Ok(SnapshotOutcome::Cancelled),
+            (written, _) => written.map(|crc32c| SnapshotOutcome::Complete { crc32c }),
         };
+
         let outcome = result.unwrap_or_else(|failure| {
             log_failure(&failure, &paths);
-            Outcome::Failed(failure.error.kind())
+            SnapshotOutcome::Failed(failure.error.kind())
         });
-        if !matches!(outcome, Outcome::Complete { .. }) {
+
+        if !matches!(outcome, SnapshotOutcome::Complete { .. }) {
             keyspace.snapshotter().cancel();
         }
-        Ended { purpose, outcome, path: paths.target, progress }
+        EndedSnapshot { purpose, outcome, path: paths.target, progress }
     }
 
     /// Cancels the job, and waits until its worker is done.
@@ -308,45 +353,59 @@ impl Job {
     }
 }
 
-fn contents(purpose: Purpose) -> Contents {
-    if let Purpose::ReplicaStream(contents, _) = purpose { contents } else { Contents::ALL }
+fn contents(purpose: SnapshotPurpose) -> SnapshotContents {
+    if let SnapshotPurpose::ReplicaStream(contents, _) = purpose {
+        contents
+    } else {
+        SnapshotContents::ALL
+    }
 }
 
-fn extras(purpose: Purpose, env: &mut Env<'_>) -> Extras {
-    let mut extras = Extras::default();
-    if purpose != Purpose::Slots {
-        env.keyless().iter().for_each(|data| data.save(contents(purpose), &mut extras));
+/// Collects the data that has no keys: function libraries and index definitions.
+fn extras(purpose: SnapshotPurpose, env: &mut SnapshotEnv<'_>) -> FileExtras {
+    let mut extras = FileExtras::default();
+    if purpose != SnapshotPurpose::Slots {
+        for data in env.keyless() {
+            data.save(contents(purpose), &mut extras);
+        }
     }
     extras
 }
 
-fn file_options(purpose: Purpose, origin: Option<Origin>, env: &Env<'_>) -> FileOptions {
-    let (config, now_s) = (env.config, env.now.unix_s());
+fn file_options(
+    purpose: SnapshotPurpose,
+    origin: Option<SnapshotOrigin>,
+    env: &SnapshotEnv<'_>,
+) -> FileOptions {
+    let config = env.config;
+    let now_s = env.now.unix_s();
     let form = match purpose {
-        Purpose::Base if !config.aof_use_rdb_preamble => {
-            Form::Commands { stamp_s: config.aof_timestamp_enabled.then_some(now_s) }
+        SnapshotPurpose::Base if !config.aof_use_rdb_preamble => {
+            FileFormat::Commands { stamp_s: config.aof_timestamp_enabled.then_some(now_s) }
         }
-        Purpose::Slots => Form::Commands { stamp_s: None },
-        Purpose::ReplicaFile(dialect) | Purpose::ReplicaStream(_, dialect) => {
-            Form::Rdb { is_base: false, dialect }
+        SnapshotPurpose::Slots => FileFormat::Commands { stamp_s: None },
+        SnapshotPurpose::ReplicaFile(dialect) | SnapshotPurpose::ReplicaStream(_, dialect) => {
+            FileFormat::Rdb { is_base: false, dialect }
         }
-        Purpose::Save | Purpose::Base => {
-            Form::Rdb { is_base: purpose == Purpose::Base, dialect: file_dialect(config) }
-        }
+        SnapshotPurpose::Save | SnapshotPurpose::Base => FileFormat::Rdb {
+            is_base: purpose == SnapshotPurpose::Base,
+            dialect: file_dialect(config),
+        },
     };
+
     let contents = contents(purpose);
     FileOptions {
         form,
         compress: config.rdbcompression,
-        checksum: config.rdbchecksum && matches!(form, Form::Rdb { .. }),
+        checksum: config.rdbchecksum && matches!(form, FileFormat::Rdb { .. }),
         redis_version: REDIS_VERSION,
         own_version: VERSION,
         created_s: now_s,
         used_memory: alloc::used_memory(),
-        position: if purpose == Purpose::Base { None } else { origin },
+        position: if purpose == SnapshotPurpose::Base { None } else { origin },
         has_keys: contents.keys,
         shard_entries: match env.cluster {
-            Some((cluster, end)) if contents.keys && purpose != Purpose::Slots => {
+            Some((cluster, end)) if contents.keys && purpose != SnapshotPurpose::Slots => {
                 cluster.snapshot_entries(end)
             }
             _ => Vec::new(),
@@ -355,68 +414,74 @@ fn file_options(purpose: Purpose, origin: Option<Origin>, env: &Env<'_>) -> File
     }
 }
 
-fn accesses(policy: MaxmemoryPolicy) -> Accesses {
+/// Whether the snapshot stores each key's idle time or access frequency, as the eviction policy
+/// needs.
+fn accesses(policy: MaxmemoryPolicy) -> AccessTracking {
     match policy {
         MaxmemoryPolicy::AllkeysLru
         | MaxmemoryPolicy::VolatileLru
         | MaxmemoryPolicy::AllkeysLrm
-        | MaxmemoryPolicy::VolatileLrm => Accesses::Idle,
-        MaxmemoryPolicy::AllkeysLfu | MaxmemoryPolicy::VolatileLfu => Accesses::Frequency,
+        | MaxmemoryPolicy::VolatileLrm => AccessTracking::Idle,
+        MaxmemoryPolicy::AllkeysLfu | MaxmemoryPolicy::VolatileLfu => AccessTracking::Frequency,
         MaxmemoryPolicy::AllkeysRandom
         | MaxmemoryPolicy::VolatileRandom
         | MaxmemoryPolicy::VolatileTtl
-        | MaxmemoryPolicy::Noeviction => Accesses::None,
+        | MaxmemoryPolicy::Noeviction => AccessTracking::None,
     }
 }
 
-fn log_failure(ReplaceError { stage, error }: &ReplaceError, paths: &Paths) {
-    let (words, temporary, target) =
-        (strerror(error), paths.temporary.display(), paths.target.display());
+fn log_failure(ReplaceError { stage, error }: &ReplaceError, paths: &SnapshotPaths) {
+    let reason = strerror(error);
+    let temporary = paths.temporary.display();
+    let target = paths.target.display();
     match stage {
-        Stage::Open => {
-            log::warn!("Failed opening the temp RDB file {temporary} for saving: {words}")
+        ReplaceStage::Open => {
+            log::warn!("Failed opening the temp RDB file {temporary} for saving: {reason}")
         }
-        Stage::Write | Stage::Sync => {
-            log::warn!("Write error while saving DB to the disk({stage:?}): {words}");
+        ReplaceStage::Write | ReplaceStage::Sync => {
+            log::warn!("Write error while saving DB to the disk({stage:?}): {reason}");
         }
-        Stage::Rename => log::warn!(
-            "Error moving temp DB file {temporary} on the final destination {target}: {words}"
+        ReplaceStage::Rename => log::warn!(
+            "Error moving temp DB file {temporary} on the final destination {target}: {reason}"
         ),
-        Stage::SyncDirectory => log::warn!("Failed to fsync directory while saving DB: {words}"),
+        ReplaceStage::SyncDirectory => {
+            log::warn!("Failed to fsync directory while saving DB: {reason}")
+        }
     }
 }
 
 /// Sends the parts of a snapshot to the worker. Dropping it before the last part cancels the job.
 struct Outbox {
-    parts: Sender<Part>,
+    parts: Sender<FilePart>,
     shared: Arc<Shared>,
     unparker: Unparker,
     is_complete: bool,
 }
 
-impl Parts for Outbox {
-    fn send(&mut self, part: Part) {
+impl PartSink for Outbox {
+    fn send(&mut self, part: FilePart) {
         let has_room = || self.shared.unwritten_bytes() <= SNAPSHOT_BYTES_MAX;
         if !has_room() {
             self.shared.block_loop_until(has_room);
         }
-        self.is_complete = matches!(part, Part::End);
+
+        self.is_complete = matches!(part, FilePart::End);
         self.shared.unwritten_bytes.fetch_add(part.weight(), Relaxed);
-        self.shared.unwritten_lent.fetch_add(matches!(part, Part::Lent(..)).into(), Relaxed);
+        self.shared.unwritten_lent.fetch_add(matches!(part, FilePart::Lent(..)).into(), Relaxed);
         // A worker that is done needs no more parts.
         let _ = self.parts.send(part);
         self.unparker.unpark();
     }
 
-    fn room(&self, held_bytes: usize) -> Room {
+    fn room(&self, held_bytes: usize) -> RecorderRoom {
         let shared = &self.shared;
         let lends =
             shared.unwritten_lent.load(Relaxed) < LENT_AHEAD || shared.is_closed.load(Acquire);
-        let least = if lends { Room::Free } else { Room::Scarce };
-        shared.room(shared.unwritten_bytes() + held_bytes).max(least)
+        let floor = if lends { RecorderRoom::Free } else { RecorderRoom::Scarce };
+        shared.room(shared.unwritten_bytes() + held_bytes).max(floor)
     }
 
-    fn meter(&self) -> Meter {
+    fn meter(&self) -> MemoryMeter {
         self.shared.kept.clone()
     }
 }
@@ -436,7 +501,7 @@ impl Drop for Outbox {
 type Encoder = FileWriter<Aligned<BufWriter<Sink>>>;
 
 /// The next step of the worker. Dropping a state before the rename removes the temporary file.
-enum State {
+enum WriterState {
     Open { options: Box<FileOptions>, pipe: Sender<Bytes>, is_incremental: bool },
     Write(Box<Encoder>),
     Sync(Replacement),
@@ -456,15 +521,15 @@ struct LastPart {
     until_us: u64,
 }
 
-/// The result is the CRC-32C of a file. After a cancel, the result has no meaning.
+/// The worker. Its result is the CRC-32C of the file, which is meaningless after a cancellation.
 struct Writer {
     /// `None` after the last step.
-    state: Option<State>,
-    purpose: Purpose,
-    paths: Paths,
+    state: Option<WriterState>,
+    purpose: SnapshotPurpose,
+    paths: SnapshotPaths,
     /// `rdb-key-save-delay`: microseconds per key, or if negative, keys per microsecond.
     key_delay: i32,
-    inbox: Receiver<Part>,
+    inbox: Receiver<FilePart>,
     last: LastPart,
     crc32c: u32,
     shared: Arc<Shared>,
@@ -476,7 +541,7 @@ impl Worker for Writer {
 
     fn step(&mut self) -> Step<Self::Output> {
         let mut part = None;
-        if matches!(self.state, Some(State::Write(_))) && !self.shared.is(CANCELLED) {
+        if matches!(self.state, Some(WriterState::Write(_))) && !self.shared.is(CANCELLED) {
             if let Some(delay) = self.release_last_part() {
                 return Step::ParkFor(delay);
             }
@@ -486,6 +551,7 @@ impl Worker for Writer {
             let Ok(next) = self.inbox.try_recv() else { return Step::Park };
             part = Some(next);
         }
+
         let state = self.state.take().expect("no step follows the last");
         match self.advance(state, part) {
             Ok(Some(state)) => {
@@ -501,32 +567,37 @@ impl Worker for Writer {
 }
 
 impl Writer {
-    /// Does one operation on the disk. Returns `None` at the end, and after a cancel.
-    fn advance(&mut self, state: State, part: Option<Part>) -> Result<Option<State>, ReplaceError> {
+    /// Performs one disk operation, and returns the next state. Returns `None` when done or
+    /// cancelled.
+    fn advance(
+        &mut self,
+        state: WriterState,
+        part: Option<FilePart>,
+    ) -> Result<Option<WriterState>, ReplaceError> {
         Ok(match (state, part) {
             _ if self.shared.is(CANCELLED) => None,
-            (State::Open { options, pipe, is_incremental }, _) => {
+            (WriterState::Open { options, pipe, is_incremental }, _) => {
                 let sink =
                     BufWriter::with_capacity(WRITE_BYTES_MAX, self.open(pipe, is_incremental)?);
-                Some(State::Write(Box::new(FileWriter::new(Aligned::new(sink), &options))))
+                Some(WriterState::Write(Box::new(FileWriter::new(Aligned::new(sink), &options))))
             }
-            (State::Write(encoder), part) => {
+            (WriterState::Write(encoder), part) => {
                 self.write(encoder, part.expect("only a cancel ends the wait for a part"))?
             }
-            (State::Sync(new), _) => {
+            (WriterState::Sync(new), _) => {
                 let synced = new.sync()?;
                 uncache(self.purpose, synced.file(), 0..synced.file().bytes_now().unwrap_or(0));
-                Some(State::Rename(synced))
+                Some(WriterState::Rename(synced))
             }
-            (State::Rename(synced), _) if self.shared.decide(COMMITTED) => {
+            (WriterState::Rename(synced), _) if self.shared.decide(COMMITTED) => {
                 // Closing the file frees a descriptor for syncing the directory.
                 drop(synced.rename(&self.paths.target)?);
-                Some(State::SyncDirectory)
+                Some(WriterState::SyncDirectory)
             }
-            (State::Rename(_), _) => None,
-            (State::SyncDirectory, _) => {
+            (WriterState::Rename(_), _) => None,
+            (WriterState::SyncDirectory, _) => {
                 let synced = disk().sync_directory(parent(&self.paths.target));
-                synced.map_err(Stage::SyncDirectory.failed())?;
+                synced.map_err(ReplaceStage::SyncDirectory.failed())?;
                 None
             }
         })
@@ -534,11 +605,13 @@ impl Writer {
 
     fn open(&self, pipe: Sender<Bytes>, is_incremental: bool) -> Result<Sink, ReplaceError> {
         let target = match self.purpose {
-            Purpose::ReplicaStream(..) | Purpose::Slots => Target::Stream(pipe, self.waker.clone()),
+            SnapshotPurpose::ReplicaStream(..) | SnapshotPurpose::Slots => {
+                Target::Stream(pipe, self.waker.clone())
+            }
             purpose => Target::File(Box::new(GrowingFile {
                 new: Replacement::create(self.paths.temporary.clone())?,
                 purpose,
-                space: Space::default(),
+                space: SpaceGuard::default(),
                 writeback: is_incremental.then(Writeback::default),
                 digest: Digest::new(CrcAlgorithm::Crc32Iscsi),
             })),
@@ -549,20 +622,22 @@ impl Writer {
     fn write(
         &mut self,
         mut encoder: Box<Encoder>,
-        part: Part,
-    ) -> Result<Option<State>, ReplaceError> {
-        let (weight, was_lent) = (part.weight(), matches!(part, Part::Lent(..)));
-        let is_end = matches!(part, Part::End);
-        let keys = encoder.write(part).map_err(Stage::Write.failed())?;
+        part: FilePart,
+    ) -> Result<Option<WriterState>, ReplaceError> {
+        let weight = part.weight();
+        let was_lent = matches!(part, FilePart::Lent(..));
+        let is_end = matches!(part, FilePart::End);
+        let keys = encoder.write(part).map_err(ReplaceStage::Write.failed())?;
         self.last = LastPart { weight, was_lent, keys, ..LastPart::default() };
+
         if !is_end {
-            return Ok(Some(State::Write(encoder)));
+            return Ok(Some(WriterState::Write(encoder)));
         }
         // The last part has flushed the buffer.
         Ok(match encoder.into_inner().into_inner().into_parts().0.target {
             Target::File(file) => {
                 self.crc32c = file.digest.finalize() as u32;
-                Some(State::Sync(file.new))
+                Some(WriterState::Sync(file.new))
             }
             Target::Stream(..) => {
                 self.shared.decide(COMMITTED);
@@ -573,32 +648,40 @@ impl Writer {
 
     /// Counts the last part as written, or returns the rest of its delay.
     fn release_last_part(&mut self) -> Option<Duration> {
-        let (last, delay) = (&mut self.last, u64::from(self.key_delay.unsigned_abs()));
+        let last = &mut self.last;
+        let delay = u64::from(self.key_delay.unsigned_abs());
         while last.keys + last.delayed_keys > 0 {
             let now_us = clock::monotonic_us();
             if now_us < last.until_us {
                 return Some(Duration::from_micros(last.until_us - now_us));
             }
+
             self.shared.keys_written.fetch_add(last.delayed_keys, Relaxed);
-            let (keys, delay_us) = match self.key_delay > 0 {
-                true => (last.keys.min(1), delay),
-                false => (last.keys, last.keys.checked_div(delay).unwrap_or(0)),
+            let (keys, delay_us) = if self.key_delay > 0 {
+                (last.keys.min(1), delay)
+            } else {
+                (last.keys, last.keys.checked_div(delay).unwrap_or(0))
             };
-            (last.keys, last.delayed_keys, last.until_us) =
-                (last.keys - keys, keys, now_us + delay_us);
+            last.keys -= keys;
+            last.delayed_keys = keys;
+            last.until_us = now_us + delay_us;
         }
+
         let LastPart { weight, was_lent, .. } = std::mem::take(last);
         let before = self.shared.unwritten_bytes.fetch_sub(weight, Relaxed);
         let lent_before = self.shared.unwritten_lent.fetch_sub(was_lent.into(), Relaxed);
-        let is_free = |bytes| self.shared.room(bytes) == Room::Free;
-        if was_lent && lent_before == LENT_AHEAD || !is_free(before) && is_free(before - weight) {
-            self.waker.iter().for_each(Waker::wake);
+        let is_free = |bytes| self.shared.room(bytes) == RecorderRoom::Free;
+        let walk_can_resume = (was_lent && lent_before == LENT_AHEAD)
+            || (!is_free(before) && is_free(before - weight));
+        if walk_can_resume && let Some(waker) = &self.waker {
+            waker.wake();
         }
         None
     }
 }
 
-/// Takes the encoded bytes. After a cancel, every write fails, so a large value ends early.
+/// Receives the encoded bytes. After a cancellation every write fails, which cuts a large value
+/// short.
 struct Sink {
     target: Target,
     shared: Arc<Shared>,
@@ -622,7 +705,9 @@ impl Write for Sink {
                 self.shared.streamed_bytes.fetch_add(bytes.len() as u64, Relaxed);
                 pipe.send(Bytes::copy_from_slice(bytes)).map_err(|_| ErrorKind::BrokenPipe)?;
                 self.shared.pieces.fetch_add(1, Release);
-                waker.iter().for_each(Waker::wake);
+                if let Some(waker) = waker {
+                    waker.wake();
+                }
                 Ok(bytes.len())
             }
         }
@@ -633,11 +718,11 @@ impl Write for Sink {
     }
 }
 
-/// A file that goes to the disk while it grows, and then leaves the page cache.
+/// A file whose data is written back to disk as it grows, and then dropped from the page cache.
 struct GrowingFile {
     new: Replacement,
-    purpose: Purpose,
-    space: Space,
+    purpose: SnapshotPurpose,
+    space: SpaceGuard,
     /// `None` without `rdb-save-incremental-fsync` or `aof-rewrite-incremental-fsync`.
     writeback: Option<Writeback>,
     digest: Digest,
@@ -657,8 +742,8 @@ impl GrowingFile {
 }
 
 /// Removes a range from the page cache, unless replicas get the file soon.
-fn uncache(purpose: Purpose, file: &File, range: Range<u64>) {
-    if !matches!(purpose, Purpose::ReplicaFile(_)) {
+fn uncache(purpose: SnapshotPurpose, file: &File, range: Range<u64>) {
+    if !matches!(purpose, SnapshotPurpose::ReplicaFile(_)) {
         // Some file systems do not support `fadvise`.
         let _ = file.advise(Advice::Uncache, range);
     }

@@ -21,6 +21,7 @@ pub(super) fn decode(
     {
         return Err(Raised::library("JSON parser does not support UTF-16 or UTF-32"));
     }
+
     // A string with escapes is copied before Lua gets it.
     results.walk().admit(text.len())?;
     let mut decoder = Decoder { results, settings, text, at: 0, token_at: 0, depth: 0 };
@@ -44,6 +45,7 @@ enum Token<'a> {
     Colon,
     Comma,
     End,
+    /// Invalid input, with the text for the error message.
     Bad(&'static str),
 }
 
@@ -67,13 +69,16 @@ impl Token<'_> {
     }
 }
 
+/// A recursive descent parser that builds the values directly on the Lua stack.
 struct Decoder<'a, 'r, 's> {
     results: &'r mut Results<'s>,
     settings: &'a Settings,
     text: &'a [u8],
+    /// The position of the next unread byte in `text`.
     at: usize,
     /// The position of the last token, or of the error in the token.
     token_at: usize,
+    /// The number of open objects and arrays.
     depth: usize,
 }
 
@@ -83,6 +88,7 @@ impl<'a> Decoder<'a, '_, '_> {
         self.text.get(self.at + ahead).copied().unwrap_or(0)
     }
 
+    /// Skips whitespace and reads the next token.
     fn next(&mut self) -> Token<'a> {
         while matches!(self.byte(0), b' ' | b'\t' | b'\n' | b'\r') {
             self.at += 1;
@@ -98,7 +104,7 @@ impl<'a> Decoder<'a, '_, '_> {
             0 => return Token::End,
             b'"' => return self.string(),
             b'-' | b'0'..=b'9' => {
-                if !self.settings.decodes_odd_numbers && self.is_odd_number() {
+                if !self.settings.decodes_invalid_numbers && self.is_non_json_number() {
                     return Token::Bad("invalid number");
                 }
                 return self.number();
@@ -110,6 +116,7 @@ impl<'a> Decoder<'a, '_, '_> {
         single
     }
 
+    /// Reads `true`, `false` or `null`, or a number such as `inf` if the settings allow it.
     fn word(&mut self) -> Token<'a> {
         let rest = &self.text[self.at..];
         let words = [
@@ -123,7 +130,7 @@ impl<'a> Decoder<'a, '_, '_> {
                 return token;
             }
         }
-        if self.settings.decodes_odd_numbers && self.is_odd_number() {
+        if self.settings.decodes_invalid_numbers && self.is_non_json_number() {
             return self.number();
         }
         Token::Bad("invalid token")
@@ -131,12 +138,13 @@ impl<'a> Decoder<'a, '_, '_> {
 
     /// Whether a number is valid in C but not in JSON: hexadecimal, infinite, NaN, or with a plus
     /// sign or leading zeros.
-    fn is_odd_number(&self) -> bool {
+    fn is_non_json_number(&self) -> bool {
         if self.byte(0) == b'+' {
             return true;
         }
         let sign = usize::from(self.byte(0) == b'-');
-        let (first, second) = (self.byte(sign), self.byte(sign + 1));
+        let first = self.byte(sign);
+        let second = self.byte(sign + 1);
         if first == b'0' {
             return second.eq_ignore_ascii_case(&b'x') || second.is_ascii_digit();
         }
@@ -157,6 +165,7 @@ impl<'a> Decoder<'a, '_, '_> {
         }
     }
 
+    /// Returns an error token for the current position.
     fn bad(&mut self, message: &'static str) -> Token<'a> {
         self.token_at = self.at;
         Token::Bad(message)
@@ -165,12 +174,14 @@ impl<'a> Decoder<'a, '_, '_> {
     fn string(&mut self) -> Token<'a> {
         self.at += 1;
         let rest = &self.text[self.at..];
+        // Fast path: a string without escapes is borrowed from the input.
         let plain = memchr::memchr3(b'"', b'\\', 0, rest).unwrap_or(rest.len());
         self.at += plain;
         if self.byte(0) == b'"' {
             self.at += 1;
             return Token::String(Cow::Borrowed(&rest[..plain]));
         }
+
         let mut string = rest[..plain].to_vec();
         loop {
             match self.byte(0) {
@@ -206,13 +217,16 @@ impl<'a> Decoder<'a, '_, '_> {
         Token::String(Cow::Owned(string))
     }
 
-    /// Decodes an escaped character. It may consist of two surrogates.
+    /// Decodes a `\uXXXX` escape, or two of them if they form a UTF-16 surrogate pair.
     fn code_point(&mut self) -> Option<u32> {
         let high = self.hex4(2)?;
+        // Anything outside the surrogates, 0xd800 to 0xdfff, is a complete character.
         if high & 0xf800 != 0xd800 {
             self.at += 6;
             return Some(high);
         }
+
+        // A high surrogate must come first and be followed by a low surrogate.
         if high & 0x400 != 0 || self.byte(6) != b'\\' || self.byte(7) != b'u' {
             return None;
         }
@@ -224,23 +238,27 @@ impl<'a> Decoder<'a, '_, '_> {
         Some(((high & 0x3ff) << 10 | low & 0x3ff) + 0x1_0000)
     }
 
+    /// Parses four hexadecimal digits, `ahead` bytes after the current position.
     fn hex4(&self, ahead: usize) -> Option<u32> {
         (0..4)
             .try_fold(0, |sum, at| Some(sum << 4 | char::from(self.byte(ahead + at)).to_digit(16)?))
     }
 
     fn unexpected(&self, wanted: &str, found: &Token<'_>) -> Raised {
-        let (found, at) = (found.name(), self.token_at + 1);
+        let found = found.name();
+        let at = self.token_at + 1;
         Raised::library(format!("Expected {wanted} but found {found} at character {at}"))
     }
 
+    /// Enters an object or an array. Fails if it is nested too deeply.
     fn descend(&mut self) -> Result<(), Raised> {
         self.depth += 1;
         let max = self.settings.decode_depth_max.min(CJSON_DEPTH_MAX as i64);
         if self.depth as i64 <= max {
             return Ok(());
         }
-        let (depth, at) = (self.depth, self.at);
+        let depth = self.depth;
+        let at = self.at;
         let message = format!("Found too many nested data structures ({depth}) at character {at}");
         Err(Raised::library(message))
     }
@@ -280,6 +298,7 @@ impl<'a> Decoder<'a, '_, '_> {
                 Token::Comma => token = self.next(),
                 token => return Err(self.unexpected("comma or object end", &token)),
             }
+            // A trailing comma is not allowed.
             if matches!(token, Token::ObjectEnd) {
                 return Err(self.unexpected("object key string", &token));
             }
@@ -292,7 +311,7 @@ impl<'a> Decoder<'a, '_, '_> {
         self.descend()?;
         self.results.table(0, 0);
         if self.settings.marks_arrays {
-            self.results.put_mark(super::ARRAY_MARK);
+            self.results.put_meta_flag(super::ARRAY_MARK);
         }
         let mut token = self.next();
         if !matches!(token, Token::ListEnd) {
@@ -324,6 +343,7 @@ fn number_length(text: &[u8]) -> usize {
             return sign + word.len();
         }
     }
+
     let hex = rest.get(..2).is_some_and(|r| r.eq_ignore_ascii_case(b"0x"))
         && rest.get(2).is_some_and(u8::is_ascii_hexdigit);
     let is_digit = |b: &u8| if hex { b.is_ascii_hexdigit() } else { b.is_ascii_digit() };
@@ -341,8 +361,9 @@ fn number_length(text: &[u8]) -> usize {
     if whole + fraction == 0 {
         return 0;
     }
-    let marks = if hex { b"pP" } else { b"eE" };
-    if rest.get(at).is_some_and(|b| marks.contains(b)) {
+
+    let exponent_letters = if hex { b"pP" } else { b"eE" };
+    if rest.get(at).is_some_and(|b| exponent_letters.contains(b)) {
         let signed = usize::from(matches!(rest.get(at + 1), Some(b'+' | b'-')));
         let exponent = rest[(at + 1 + signed).min(rest.len())..].iter();
         let exponent = exponent.take_while(|b| b.is_ascii_digit()).count();

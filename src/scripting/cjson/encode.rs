@@ -1,4 +1,7 @@
 //! Converts Lua values to JSON. A table whose keys are all positive integers becomes an array.
+//!
+//! Encoding goes through a `Walk`, which gives access to tables and enforces the script's limits on
+//! time (`spend`) and memory (`reserve`).
 
 use base::limits::CJSON_DEPTH_MAX;
 use base::numbers::write_general_to;
@@ -6,14 +9,14 @@ use base::text::json_string_into;
 
 use super::{ARRAY_MARK, NonFinite, Settings};
 use crate::raise::Raised;
-use crate::stack::{Item, TableView, Walk};
+use crate::stack::{StackValue, TableView, Walk};
 
-/// The room for a number or a word, with the signs around it.
+/// Enough space for a number or a keyword, including the punctuation around it.
 const SHORT_BYTES: usize = 64;
 
 pub(super) fn encode(
     walk: &mut Walk<'_>,
-    item: Item<'_>,
+    item: StackValue<'_>,
     settings: &Settings,
 ) -> Result<Vec<u8>, Raised> {
     let mut encoder = Encoder { settings, depth: 0, out: Vec::with_capacity(8 * SHORT_BYTES) };
@@ -21,27 +24,32 @@ pub(super) fn encode(
     Ok(encoder.out)
 }
 
+/// Appends the JSON text of a value to `out`.
 struct Encoder<'a> {
     settings: &'a Settings,
     depth: usize,
     out: Vec<u8>,
 }
 
-fn refuse(item: Item<'_>, why: &str) -> Raised {
+fn refuse(item: StackValue<'_>, why: &str) -> Raised {
     Raised::library(format!("Cannot serialise {}: {why}", item.type_name()))
 }
 
 impl Encoder<'_> {
-    fn value(&mut self, walk: &mut Walk<'_>, item: Item<'_>) -> Result<(), Raised> {
+    fn value(&mut self, walk: &mut Walk<'_>, item: StackValue<'_>) -> Result<(), Raised> {
         walk.reserve(&mut self.out, SHORT_BYTES)?;
         match item {
-            Item::Text(text) => self.string(walk, text)?,
-            Item::Number(n) => self.number(n)?,
-            Item::Boolean(true) => self.out.extend_from_slice(b"true"),
-            Item::Boolean(false) => self.out.extend_from_slice(b"false"),
-            Item::Table(table) => self.table(walk, table)?,
-            Item::Nil | Item::Absent | Item::Null => self.out.extend_from_slice(b"null"),
-            Item::Function(_) | Item::Other(_) => return Err(refuse(item, "type not supported")),
+            StackValue::Text(text) => self.string(walk, text)?,
+            StackValue::Number(n) => self.number(n)?,
+            StackValue::Boolean(true) => self.out.extend_from_slice(b"true"),
+            StackValue::Boolean(false) => self.out.extend_from_slice(b"false"),
+            StackValue::Table(table) => self.table(walk, table)?,
+            StackValue::Nil | StackValue::Absent | StackValue::Null => {
+                self.out.extend_from_slice(b"null")
+            }
+            StackValue::Function(_) | StackValue::Other(_) => {
+                return Err(refuse(item, "type not supported"));
+            }
         }
         Ok(())
     }
@@ -50,6 +58,7 @@ impl Encoder<'_> {
         /// An escaped byte has at most this many more bytes.
         const ESCAPE_BYTES: usize = 5;
         let is_escaped = |byte: &&u8| matches!(byte, 0..0x20 | 0x7f | b'"' | b'\\' | b'/');
+        // For a short string, assuming the worst case is cheaper than counting.
         let escaped = match text.len() {
             ..SHORT_BYTES => text.len(),
             _ => text.iter().filter(is_escaped).count(),
@@ -62,9 +71,9 @@ impl Encoder<'_> {
 
     fn number(&mut self, n: f64) -> Result<(), Raised> {
         if !n.is_finite() {
-            match self.settings.encode_odd_numbers {
+            match self.settings.encode_invalid_numbers {
                 NonFinite::Refused => {
-                    return Err(refuse(Item::Number(n), "must not be NaN or Inf"));
+                    return Err(refuse(StackValue::Number(n), "must not be NaN or Inf"));
                 }
                 NonFinite::Null => {
                     self.out.extend_from_slice(b"null");
@@ -77,6 +86,7 @@ impl Encoder<'_> {
         Ok(())
     }
 
+    /// Enters a table. Fails if it is nested too deeply, which also stops at cyclic tables.
     fn descend(&mut self) -> Result<(), Raised> {
         self.depth += 1;
         let max = self.settings.encode_depth_max.min(CJSON_DEPTH_MAX as i64);
@@ -89,9 +99,11 @@ impl Encoder<'_> {
 
     fn table(&mut self, walk: &mut Walk<'_>, table: TableView<'_>) -> Result<(), Raised> {
         self.descend()?;
-        let length = match table.has_mark(ARRAY_MARK)? {
-            true => Some(i32::try_from(table.length()).unwrap_or(i32::MAX)),
-            false => self.list_length(walk, table)?.filter(|&length| length > 0),
+        // An empty table becomes an object, unless its metatable marks it as an array.
+        let length = if table.has_meta_flag(ARRAY_MARK)? {
+            Some(i32::try_from(table.length()).unwrap_or(i32::MAX))
+        } else {
+            self.list_length(walk, table)?.filter(|&length| length > 0)
         };
         match length {
             Some(length) => self.list(walk, table, length)?,
@@ -107,11 +119,12 @@ impl Encoder<'_> {
         walk: &mut Walk<'_>,
         table: TableView<'_>,
     ) -> Result<Option<i32>, Raised> {
-        let (mut last, mut items) = (0f64, 0i64);
+        let mut max_index = 0f64;
+        let mut items = 0i64;
         let is_list = table.all_keys(walk, |key| {
             items += 1;
             match key {
-                Item::Number(n) if n >= 1.0 && n.floor() == n => last = last.max(n),
+                StackValue::Number(n) if n >= 1.0 && n.floor() == n => max_index = max_index.max(n),
                 _ => return false,
             }
             true
@@ -119,17 +132,18 @@ impl Encoder<'_> {
         if !is_list {
             return Ok(None);
         }
+
         let settings = self.settings;
         let sparse = settings.sparse_ratio > 0
-            && last > items.saturating_mul(settings.sparse_ratio) as f64
-            && last > settings.sparse_safe as f64;
-        if !sparse && last <= f64::from(i32::MAX) {
-            return Ok(Some(last as i32));
+            && max_index > items.saturating_mul(settings.sparse_ratio) as f64
+            && max_index > settings.sparse_safe as f64;
+        if !sparse && max_index <= f64::from(i32::MAX) {
+            return Ok(Some(max_index as i32));
         }
         if settings.sparse_convert {
             return Ok(None);
         }
-        Err(refuse(Item::Table(table), "excessively sparse array"))
+        Err(refuse(StackValue::Table(table), "excessively sparse array"))
     }
 
     fn list(
@@ -157,8 +171,8 @@ impl Encoder<'_> {
                 self.out.push(b',');
             }
             match key {
-                Item::Text(name) => self.string(walk, name)?,
-                Item::Number(n) => {
+                StackValue::Text(name) => self.string(walk, name)?,
+                StackValue::Number(n) => {
                     self.out.push(b'"');
                     self.number(n)?;
                     self.out.push(b'"');

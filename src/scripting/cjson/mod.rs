@@ -11,9 +11,9 @@ use base::limits::CJSON_DEPTH_MAX;
 use mlua::{Lua, Table};
 
 use super::raise::Raised;
-use super::stack::{self, Args, Item, Method, Results};
+use super::stack::{self, Args, Method, Results, StackValue};
 
-/// How infinite numbers and NaN are encoded. JSON does not have them.
+/// How to encode infinities and NaN, which JSON cannot represent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NonFinite {
     Refused,
@@ -33,8 +33,8 @@ pub(super) struct Settings {
     sparse_safe: i64,
     encode_depth_max: i64,
     decode_depth_max: i64,
-    encode_odd_numbers: NonFinite,
-    decodes_odd_numbers: bool,
+    encode_invalid_numbers: NonFinite,
+    decodes_invalid_numbers: bool,
     /// The number of significant digits.
     precision: i64,
     /// This setting has no effect, because buffers are always freed.
@@ -54,8 +54,8 @@ impl Default for Settings {
             sparse_safe: 10,
             encode_depth_max: CJSON_DEPTH_MAX as i64,
             decode_depth_max: CJSON_DEPTH_MAX as i64,
-            encode_odd_numbers: NonFinite::Refused,
-            decodes_odd_numbers: true,
+            encode_invalid_numbers: NonFinite::Refused,
+            decodes_invalid_numbers: true,
             precision: 14,
             keeps_buffer: true,
             marks_arrays: false,
@@ -65,6 +65,7 @@ impl Default for Settings {
 
 type Outcome = Result<(), Raised>;
 
+/// The functions of an instance. Those that change a setting return its new value.
 const METHODS: &[(&str, Method<Settings>)] = &[
     ("encode", |args, results, settings| {
         let item = only_argument(args)?;
@@ -82,9 +83,9 @@ const METHODS: &[(&str, Method<Settings>)] = &[
     }),
     ("encode_sparse_array", |args, results, settings| {
         let settings = configure(args, 3, settings, |settings| {
-            switch(args, &mut settings.sparse_convert)?;
-            integer(args, 2, (0, i32::MAX), &mut settings.sparse_ratio)?;
-            integer(args, 3, (0, i32::MAX), &mut settings.sparse_safe)
+            read_bool(args, &mut settings.sparse_convert)?;
+            read_integer(args, 2, (0, i32::MAX), &mut settings.sparse_ratio)?;
+            read_integer(args, 3, (0, i32::MAX), &mut settings.sparse_safe)
         })?;
         results.boolean(settings.sparse_convert);
         results.number(settings.sparse_ratio as f64);
@@ -93,33 +94,33 @@ const METHODS: &[(&str, Method<Settings>)] = &[
     }),
     ("encode_max_depth", |args, results, settings| {
         let change =
-            |new: &mut Settings| integer(args, 1, (1, i32::MAX), &mut new.encode_depth_max);
+            |new: &mut Settings| read_integer(args, 1, (1, i32::MAX), &mut new.encode_depth_max);
         results.number(configure(args, 1, settings, change)?.encode_depth_max as f64);
         Ok(())
     }),
     ("decode_max_depth", |args, results, settings| {
         let change =
-            |new: &mut Settings| integer(args, 1, (1, i32::MAX), &mut new.decode_depth_max);
+            |new: &mut Settings| read_integer(args, 1, (1, i32::MAX), &mut new.decode_depth_max);
         results.number(configure(args, 1, settings, change)?.decode_depth_max as f64);
         Ok(())
     }),
     ("encode_number_precision", |args, results, settings| {
-        let change = |new: &mut Settings| integer(args, 1, (1, 14), &mut new.precision);
+        let change = |new: &mut Settings| read_integer(args, 1, (1, 14), &mut new.precision);
         results.number(configure(args, 1, settings, change)?.precision as f64);
         Ok(())
     }),
     ("encode_keep_buffer", |args, results, settings| {
-        let change = |new: &mut Settings| switch(args, &mut new.keeps_buffer);
+        let change = |new: &mut Settings| read_bool(args, &mut new.keeps_buffer);
         results.boolean(configure(args, 1, settings, change)?.keeps_buffer);
         Ok(())
     }),
     ("encode_invalid_numbers", |args, results, settings| {
         let settings = configure(args, 1, settings, |settings| {
-            settings.encode_odd_numbers = match args.get(1) {
-                Item::Absent | Item::Nil => settings.encode_odd_numbers,
-                Item::Boolean(true) => NonFinite::Kept,
-                Item::Boolean(false) => NonFinite::Refused,
-                item => choice(
+            settings.encode_invalid_numbers = match args.get(1) {
+                StackValue::Absent | StackValue::Nil => settings.encode_invalid_numbers,
+                StackValue::Boolean(true) => NonFinite::Kept,
+                StackValue::Boolean(false) => NonFinite::Refused,
+                item => read_option(
                     item,
                     &[
                         ("off", NonFinite::Refused),
@@ -130,7 +131,7 @@ const METHODS: &[(&str, Method<Settings>)] = &[
             };
             Ok(())
         })?;
-        match settings.encode_odd_numbers {
+        match settings.encode_invalid_numbers {
             NonFinite::Refused => results.boolean(false),
             NonFinite::Kept => results.boolean(true),
             NonFinite::Null => results.text(b"null"),
@@ -138,13 +139,13 @@ const METHODS: &[(&str, Method<Settings>)] = &[
         Ok(())
     }),
     ("decode_array_with_array_mt", |args, results, settings| {
-        let change = |new: &mut Settings| switch(args, &mut new.marks_arrays);
+        let change = |new: &mut Settings| read_bool(args, &mut new.marks_arrays);
         results.boolean(configure(args, 1, settings, change)?.marks_arrays);
         Ok(())
     }),
     ("decode_invalid_numbers", |args, results, settings| {
-        let change = |new: &mut Settings| switch(args, &mut new.decodes_odd_numbers);
-        results.boolean(configure(args, 1, settings, change)?.decodes_odd_numbers);
+        let change = |new: &mut Settings| read_bool(args, &mut new.decodes_invalid_numbers);
+        results.boolean(configure(args, 1, settings, change)?.decodes_invalid_numbers);
         Ok(())
     }),
 ];
@@ -158,7 +159,9 @@ pub(super) fn library(lua: &Lua, settings: &Rc<Cell<Settings>>) -> mlua::Result<
         table.raw_set(name, function?)?;
     }
     table.raw_set("null", mlua::Value::NULL)?;
-    TEXTS.iter().try_for_each(|&(name, text)| table.raw_set(name, text))?;
+    for (name, text) in TEXTS {
+        table.raw_set(name, text)?;
+    }
     Ok(table)
 }
 
@@ -175,15 +178,15 @@ fn push_instance(results: &mut Results<'_>) {
     }
 }
 
-/// Changes the settings for a function with at most `most` arguments. Returns the new settings.
+/// Changes the settings for a function with at most `args_max` arguments. Returns the new settings.
 fn configure(
     args: Args<'_>,
-    most: usize,
+    args_max: usize,
     settings: &Cell<Settings>,
     change: impl FnOnce(&mut Settings) -> Outcome,
 ) -> Result<Settings, Raised> {
-    if args.len() > most {
-        return Err(Raised::argument(most + 1, "found too many arguments"));
+    if args.len() > args_max {
+        return Err(Raised::argument(args_max + 1, "found too many arguments"));
     }
     let mut changed = settings.get();
     change(&mut changed)?;
@@ -191,23 +194,26 @@ fn configure(
     Ok(changed)
 }
 
-fn only_argument(args: Args<'_>) -> Result<Item<'_>, Raised> {
+fn only_argument(args: Args<'_>) -> Result<StackValue<'_>, Raised> {
     match args.len() {
         1 => Ok(args.get(1)),
         _ => Err(Raised::argument(1, "expected 1 argument")),
     }
 }
 
-fn switch(args: Args<'_>, setting: &mut bool) -> Result<(), Raised> {
+/// Updates a setting from the first argument, which is a boolean, "on" or "off". A missing argument
+/// keeps the setting.
+fn read_bool(args: Args<'_>, setting: &mut bool) -> Result<(), Raised> {
     *setting = match args.get(1) {
-        Item::Absent | Item::Nil => *setting,
-        Item::Boolean(on) => on,
-        item => choice(item, &[("off", false), ("on", true)])?,
+        StackValue::Absent | StackValue::Nil => *setting,
+        StackValue::Boolean(on) => on,
+        item => read_option(item, &[("off", false), ("on", true)])?,
     };
     Ok(())
 }
 
-fn choice<T: Copy>(item: Item<'_>, words: &[(&str, T)]) -> Result<T, Raised> {
+/// Returns the meaning of an argument that must be one of `words`.
+fn read_option<T: Copy>(item: StackValue<'_>, words: &[(&str, T)]) -> Result<T, Raised> {
     let Some(word) = item.to_bytes() else {
         let found = item.type_name();
         return Err(Raised::argument(1, format!("string expected, got {found}")));
@@ -219,7 +225,8 @@ fn choice<T: Copy>(item: Item<'_>, words: &[(&str, T)]) -> Result<T, Raised> {
     })
 }
 
-fn integer(
+/// Updates a setting from the argument at `index`. A missing argument keeps the setting.
+fn read_integer(
     args: Args<'_>,
     index: usize,
     (min, max): (i32, i32),

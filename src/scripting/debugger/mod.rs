@@ -1,6 +1,6 @@
-//! The debugger of scripts, as `redis-cli --ldb` expects it. After SCRIPT DEBUG, a client's EVAL
-//! stops before its first line. The client then sends commands of the debugger. Each answer is an
-//! array of status lines: the log since the last answer.
+//! The Lua debugger, compatible with `redis-cli --ldb`. After SCRIPT DEBUG, the client's next EVAL
+//! stops before its first line and waits for debugger commands. Each reply is an array of status
+//! lines that holds everything logged since the previous reply.
 //!
 //! This file has the state of a session. `commands` runs while the script is stopped, and `show`
 //! turns values into text. The connection and the keys belong to the host (`dispatch::debugging`).
@@ -30,14 +30,14 @@ pub trait Console {
 #[derive(Debug)]
 pub enum Input {
     Command(OwnedArgs),
-    /// The client has left, and the script runs to its end.
+    /// The client has disconnected, so the script runs to completion.
     Left,
     /// The script ends with this error.
     Kill(&'static str),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Pace {
+enum RunMode {
     /// The script stops before its next line. Its commands are logged.
     Stepping,
     /// The script stops at the next breakpoint.
@@ -55,15 +55,17 @@ pub struct Debugger {
     source: Box<[u8]>,
     /// The line that runs, or that is about to run. The first line is 1.
     line: usize,
-    pace: Pace,
+    mode: RunMode,
     breakpoints: BTreeSet<usize>,
-    /// The reason for a stop before the next line, whatever the pace is.
+    /// If set, the script stops before its next line for this reason, regardless of `mode`.
     interruption: Option<&'static str>,
+    /// The lines for the next reply to the client.
     log: Vec<Vec<u8>>,
+    /// The memory of `log`, which is limited to about `DEBUGGER_LOG_BYTES_MAX`.
     log_bytes: usize,
     /// Longer values and replies are cut off. 0 means no limit.
     shown_bytes_max: usize,
-    /// Whether the client knows how to change `shown_bytes_max`.
+    /// Whether the client has used `maxlen` or has already been shown the hint about it.
     knows_limit: bool,
 }
 
@@ -73,7 +75,7 @@ impl Debugger {
         Debugger {
             source: script[..end.map_or(0, |last| last + 1)].into(),
             line: 0,
-            pace: Pace::Stepping,
+            mode: RunMode::Stepping,
             breakpoints: BTreeSet::new(),
             interruption: None,
             log: Vec::new(),
@@ -86,7 +88,9 @@ impl Debugger {
     /// Moves the log into a reply.
     pub fn write_log(&mut self, reply: &mut Reply) {
         reply.array(self.log.len());
-        self.log.drain(..).for_each(|line| reply.simple_bytes(&line));
+        for line in self.log.drain(..) {
+            reply.simple_bytes(&line);
+        }
         self.log_bytes = 0;
     }
 
@@ -99,12 +103,12 @@ impl Debugger {
     /// Call this when the script has run for a long time since the client's last command. Returns
     /// the error that ends the script if no stop is possible.
     pub fn on_timeout(&mut self) -> Option<&'static str> {
-        match self.pace {
-            Pace::Stopped => return Some("timeout in code that the Lua debugger evaluates"),
-            Pace::Unattended => {
+        match self.mode {
+            RunMode::Stopped => return Some("timeout in code that the Lua debugger evaluates"),
+            RunMode::Unattended => {
                 return Some("timeout during Lua debugging with client closing connection");
             }
-            Pace::Stepping | Pace::Running => {}
+            RunMode::Stepping | RunMode::Running => {}
         }
         self.interruption.get_or_insert("timeout reached, infinite loop?");
         None
@@ -112,7 +116,7 @@ impl Debugger {
 
     /// Call this after each command of the script. `outcome` is the reply, or the refusal.
     pub fn on_command(&mut self, args: Args<'_>, outcome: Result<&Output, &str>) {
-        if self.pace == Pace::Stepping {
+        if self.mode == RunMode::Stepping {
             self.log_command(args, outcome);
         }
     }
@@ -127,15 +131,16 @@ impl Debugger {
 
     /// Notes that a line is about to run. Returns the reason to stop before it, if any.
     fn reach(&mut self, line: usize) -> Option<&'static str> {
-        if matches!(self.pace, Pace::Stopped | Pace::Unattended) {
+        if matches!(self.mode, RunMode::Stopped | RunMode::Unattended) {
             return None;
         }
         self.line = line;
         let breakpoint = self.breakpoints.contains(&line).then_some("break point");
-        let step = (self.pace == Pace::Stepping).then_some("step over");
+        let step = (self.mode == RunMode::Stepping).then_some("step over");
         self.interruption.take().or(breakpoint).or(step)
     }
 
+    /// The number of bytes that still fit into the log.
     fn log_room(&self) -> usize {
         DEBUGGER_LOG_BYTES_MAX.saturating_sub(self.log_bytes)
     }
@@ -148,6 +153,7 @@ impl Debugger {
         }
     }
 
+    /// Adds a line to the log. It is cut off or dropped if the log is full.
     fn log(&mut self, line: impl Into<Vec<u8>>) {
         let room @ 1.. = self.log_room() else { return };
         let mut line = line.into();
@@ -159,14 +165,18 @@ impl Debugger {
         }
     }
 
+    /// Logs the text of a value or a reply, cut off at the length that `maxlen` has set.
     fn log_value(&mut self, mut line: Vec<u8>) {
         if self.shown_bytes_max == 0 || line.len() <= self.shown_bytes_max {
-            return self.log(line);
+            self.log(line);
+            return;
         }
+
         line.truncate(self.shown_bytes_max);
         line.extend_from_slice(b" ...");
         self.log(line);
-        if !std::mem::replace(&mut self.knows_limit, true) {
+        if !self.knows_limit {
+            self.knows_limit = true;
             self.log("<hint> The above reply was trimmed. Use 'maxlen 0' to disable trimming.");
         }
     }
@@ -178,7 +188,8 @@ impl Debugger {
     /// Logs a line of the script, with `context` lines before and after it.
     fn log_source(&mut self, middle: usize, context: usize) {
         let source = std::mem::take(&mut self.source);
-        let numbered = (1..=middle.saturating_add(context)).zip(source.split(|&it| it == b'\n'));
+        let numbered =
+            (1..=middle.saturating_add(context)).zip(source.split(|&byte| byte == b'\n'));
         for (number, text) in numbered.skip(middle.saturating_sub(context).saturating_sub(1)) {
             if self.log_room() == 0 {
                 break;
@@ -199,14 +210,17 @@ fn with_debugger<R>(work: impl FnOnce(&mut Debugger) -> R) -> Option<R> {
 
 /// `redis.breakpoint`: stops before the next line. Returns whether a debugger is there.
 pub(super) fn breakpoint(_: stack::Args<'_>, results: &mut Results<'_>) -> Result<(), Raised> {
-    let stop = |it: &mut Debugger| it.interruption = Some("redis.breakpoint() called");
+    let stop = |debugger: &mut Debugger| debugger.interruption = Some("redis.breakpoint() called");
     results.boolean(with_debugger(stop).is_some());
     Ok(())
 }
 
 /// `redis.debug`: logs its arguments if a debugger is there.
 pub(super) fn debug(args: stack::Args<'_>, results: &mut Results<'_>) -> Result<(), Raised> {
-    let Some((number, room)) = with_debugger(|it| (it.line, it.log_room())) else { return Ok(()) };
+    let Some((number, room)) = with_debugger(|debugger| (debugger.line, debugger.log_room()))
+    else {
+        return Ok(());
+    };
     let mut line = format!("<debug> line {number}: ").into_bytes();
     for (index, item) in args.iter().enumerate() {
         if index > 0 {
@@ -214,6 +228,6 @@ pub(super) fn debug(args: stack::Args<'_>, results: &mut Results<'_>) -> Result<
         }
         show::value(&mut line, room, &mut results.walk(), item);
     }
-    with_debugger(|it| it.log(line));
+    with_debugger(|debugger| debugger.log(line));
     Ok(())
 }

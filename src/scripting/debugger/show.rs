@@ -1,21 +1,21 @@
-//! The texts of Lua values, commands and replies in the debugger's log. Each function gets the
-//! `room` that the log has, and stops soon after the text is longer.
+//! Formats Lua values, commands and replies for the debugger's log. Each function takes the `room`
+//! left in the log, in bytes, and stops soon after its output exceeds that.
 
 use base::numbers::{parse_i64, write_general_to};
 use base::resp::{Args, Output};
 use base::text::repr_into;
 
 use crate::raise::Raised;
-use crate::stack::{Item, TableView, Walk};
+use crate::stack::{StackValue, TableView, Walk};
 
-/// The most levels of nested tables. A table may contain itself.
+/// The maximum nesting depth to show. A limit is needed because a table may contain itself.
 const DEPTH_MAX: usize = 10;
-/// The most arguments that are shown of a command.
+/// The maximum number of command arguments to show.
 const ARGS_MAX: usize = 10;
 
 /// Appends the text of a Lua value.
-pub(super) fn value(out: &mut Vec<u8>, room: usize, walk: &mut Walk<'_>, item: Item<'_>) {
-    // After an error the text is long enough, or the script is killed.
+pub(super) fn value(out: &mut Vec<u8>, room: usize, walk: &mut Walk<'_>, item: StackValue<'_>) {
+    // An error only means that the output is long enough or that the script was killed.
     let _ = ValueText { out, room }.value(walk, item, 0);
 }
 
@@ -25,14 +25,19 @@ struct ValueText<'o> {
 }
 
 impl ValueText<'_> {
-    fn value(&mut self, walk: &mut Walk<'_>, item: Item<'_>, depth: usize) -> Result<(), Raised> {
+    fn value(
+        &mut self,
+        walk: &mut Walk<'_>,
+        item: StackValue<'_>,
+        depth: usize,
+    ) -> Result<(), Raised> {
         let room = self.room.checked_sub(self.out.len()).ok_or_else(|| Raised::text("no room"))?;
         match item {
             _ if depth == DEPTH_MAX => self.push(b"<max recursion level reached! Nested table?>"),
-            Item::Text(text) => repr_into(self.out, &text[..text.len().min(room)]),
-            Item::Number(number) => write_general_to(self.out, number, 6),
-            Item::Nil | Item::Boolean(_) => self.push(&item.describe()),
-            Item::Table(table) => self.table(walk, table, depth + 1)?,
+            StackValue::Text(text) => repr_into(self.out, &text[..text.len().min(room)]),
+            StackValue::Number(number) => write_general_to(self.out, number, 6),
+            StackValue::Nil | StackValue::Boolean(_) => self.push(&item.describe()),
+            StackValue::Table(table) => self.table(walk, table, depth + 1)?,
             other => repr_into(self.out, other.type_name().as_bytes()),
         }
         Ok(())
@@ -48,8 +53,9 @@ impl ValueText<'_> {
         let mut count = 0.0;
         let is_list = table.all_keys(walk, |key| {
             count += 1.0;
-            matches!(key, Item::Number(index) if index == count)
+            matches!(key, StackValue::Number(index) if index == count)
         })?;
+
         self.push(b"{");
         let mut separator: &[u8] = b"";
         table.each(walk, |walk, key, value| {
@@ -70,6 +76,7 @@ impl ValueText<'_> {
     }
 }
 
+/// Returns the log line for a command that the script runs.
 pub(super) fn command(args: Args<'_>, room: usize) -> Vec<u8> {
     let mut out = b"<redis>".to_vec();
     for arg in args.iter_from(0).take(ARGS_MAX) {
@@ -82,6 +89,7 @@ pub(super) fn command(args: Args<'_>, room: usize) -> Vec<u8> {
     out
 }
 
+/// Returns the log line for a reply.
 pub(super) fn reply(reply: &Output, room: usize) -> Vec<u8> {
     // The encoding of a reply is at most four times as long as its text.
     let start: Vec<u8> = reply.iter().flatten().take(4 * room + 64).copied().collect();
@@ -90,7 +98,7 @@ pub(super) fn reply(reply: &Output, room: usize) -> Vec<u8> {
     text.out
 }
 
-/// Reads a reply that may be cut off.
+/// Converts the RESP bytes in `rest`, which may be cut off, to readable text in `out`.
 struct ReplyText<'r> {
     out: Vec<u8>,
     rest: &'r [u8],

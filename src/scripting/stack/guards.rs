@@ -1,8 +1,10 @@
-//! Replacements for some of Lua's functions, to protect shared tables. Scripts never get a shared
-//! table itself. They get an empty proxy table instead. The table `behind` of `sandbox.lua` maps
-//! each proxy to its shared table. The functions here look up their argument in `behind`. Then they
-//! run Lua's own function in the same stack frame, so that its errors contain the line of the
-//! script. Other replacements keep a script from changing the state, or from escaping the hook.
+//! Replacements for some of Lua's built-in functions, mainly to keep shared tables read-only.
+//!
+//! Scripts never get a shared table itself, only an empty proxy. The table `behind` in
+//! `sandbox.lua` maps each proxy to its shared table. The functions here look up their argument in
+//! `behind` and then run Lua's own function in the same stack frame, so that its errors report the
+//! script's line. The remaining replacements stop a script from altering the Lua state or evading
+//! the hook.
 //!
 //! Lua may raise errors in this file, because these functions have no Rust values with destructors.
 
@@ -11,7 +13,7 @@ use std::ffi::{CStr, c_int, c_void};
 use mlua::ffi;
 use mlua::{Lua, Table, lua_CFunction, lua_State};
 
-use super::hook::{self, CALL_WORK, Watch};
+use super::hook::{self, CALL_WORK, Watchdog};
 use super::{interpreter, strings, tables};
 
 const READONLY: &CStr = c"Attempt to modify a readonly table";
@@ -20,15 +22,16 @@ const READONLY: &CStr = c"Attempt to modify a readonly table";
 const ORIGINAL: c_int = 1;
 /// The upvalue with the table `behind`.
 const BEHIND: c_int = 2;
-/// The upvalue for other values.
+/// The upvalue for any additional value that a replacement needs.
 const EXTRA: c_int = 3;
 
 /// Creates a table with a constructor for each replacement. `sandbox.lua` calls the constructors
 /// with up to three upvalues.
 pub fn table(lua: &Lua) -> mlua::Result<Table> {
+    // The names are those that `sandbox.lua` uses.
     let makers: [(&str, lua_CFunction); 21] = [
-        ("changes", change),
-        ("looks", look),
+        ("changes", guard_write),
+        ("looks", guard_read),
         ("pairs", pairs),
         ("getmetatable", getmetatable),
         ("loadstring", loadstring),
@@ -47,8 +50,9 @@ pub fn table(lua: &Lua) -> mlua::Result<Table> {
         ("remove", tables::remove),
         ("sort", tables::sort),
         ("calls_back", tables::with_callback),
-        ("works", work),
+        ("works", metered),
     ];
+
     let table = lua.create_table()?;
     for (name, guard) in makers {
         // SAFETY: The upvalue of `make` is one of the functions above, as `make` requires.
@@ -119,7 +123,7 @@ unsafe fn push_behind(state: *mut lua_State) -> bool {
 /// # Safety
 ///
 /// `state` must run a function without Rust values that need to be dropped.
-unsafe fn refuse(state: *mut lua_State) -> c_int {
+unsafe fn raise_readonly(state: *mut lua_State) -> c_int {
     // SAFETY: The caller fulfils the condition above.
     unsafe {
         ffi::lua_pushstring_(state, READONLY.as_ptr());
@@ -131,19 +135,19 @@ unsafe fn refuse(state: *mut lua_State) -> c_int {
 ///
 /// # Safety
 ///
-/// See `push_behind` and `refuse`.
+/// See `push_behind` and `raise_readonly`.
 pub(super) unsafe fn refuse_shared(state: *mut lua_State) {
     // SAFETY: The caller fulfils the conditions of both functions.
     unsafe {
         if push_behind(state) {
-            refuse(state);
+            raise_readonly(state);
         }
     }
 }
 
 /// Replaces functions that change their first argument, for example `rawset`. Raises an error for
 /// shared tables.
-unsafe extern "C-unwind" fn change(state: *mut lua_State) -> c_int {
+unsafe extern "C-unwind" fn guard_write(state: *mut lua_State) -> c_int {
     // SAFETY: `sandbox.lua` creates this function with the upvalues that `run_original` and
     // `push_behind` require.
     unsafe {
@@ -154,8 +158,8 @@ unsafe extern "C-unwind" fn change(state: *mut lua_State) -> c_int {
 
 /// Replaces functions that read their first argument, for example `rawget`. They read the shared
 /// table instead of its proxy.
-unsafe extern "C-unwind" fn look(state: *mut lua_State) -> c_int {
-    // SAFETY: See `change`.
+unsafe extern "C-unwind" fn guard_read(state: *mut lua_State) -> c_int {
+    // SAFETY: See `guard_write`.
     unsafe {
         if push_behind(state) {
             ffi::lua_replace(state, 1);
@@ -167,7 +171,7 @@ unsafe extern "C-unwind" fn look(state: *mut lua_State) -> c_int {
 /// Replaces `pairs`. The first upvalue is Lua's `next`. The third upvalue is the `next` that reads
 /// shared tables.
 unsafe extern "C-unwind" fn pairs(state: *mut lua_State) -> c_int {
-    // SAFETY: See `change`.
+    // SAFETY: See `guard_write`.
     unsafe {
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
         let next = if push_behind(state) { EXTRA } else { ORIGINAL };
@@ -181,7 +185,7 @@ unsafe extern "C-unwind" fn pairs(state: *mut lua_State) -> c_int {
 /// Replaces `getmetatable`. A proxy hides its metatable with the value false. Scripts get nil
 /// instead, because the shared table has no metatable in Redis.
 unsafe extern "C-unwind" fn getmetatable(state: *mut lua_State) -> c_int {
-    // SAFETY: See `change`. Lua's function pushes one result.
+    // SAFETY: See `guard_write`. Lua's function pushes one result.
     unsafe {
         let is_proxy = push_behind(state);
         run_original(state);
@@ -196,7 +200,7 @@ unsafe extern "C-unwind" fn getmetatable(state: *mut lua_State) -> c_int {
 unsafe extern "C-unwind" fn collectgarbage(state: *mut lua_State) -> c_int {
     /// Lua's pause and step multiplier, in percent.
     const SETTING: f64 = 200.0;
-    // SAFETY: See `change`.
+    // SAFETY: See `guard_write`.
     unsafe {
         let is_named = ffi::lua_type(state, 1) == ffi::LUA_TSTRING;
         let option =
@@ -205,8 +209,8 @@ unsafe extern "C-unwind" fn collectgarbage(state: *mut lua_State) -> c_int {
             b"stop" | b"restart" => 0.0,
             b"setpause" | b"setstepmul" => SETTING,
             _ => {
-                Watch::of(state).interrupt_soon();
-                return work(state);
+                Watchdog::of(state).interrupt_soon();
+                return metered(state);
             }
         };
         ffi::luaL_optinteger(state, 2, 0);
@@ -217,8 +221,8 @@ unsafe extern "C-unwind" fn collectgarbage(state: *mut lua_State) -> c_int {
 
 /// Replaces functions that can take a long time without a large allocation, for example
 /// `table.concat` with many empty strings.
-unsafe extern "C-unwind" fn work(state: *mut lua_State) -> c_int {
-    // SAFETY: See `change`.
+unsafe extern "C-unwind" fn metered(state: *mut lua_State) -> c_int {
+    // SAFETY: See `guard_write`.
     unsafe {
         hook::spend(state, CALL_WORK);
         run_original(state)
@@ -226,12 +230,12 @@ unsafe extern "C-unwind" fn work(state: *mut lua_State) -> c_int {
 }
 
 /// Replaces `coroutine.create` and `coroutine.wrap`. Each coroutine counts its own instructions. So
-/// without `work`, many short coroutines would never call the hook.
+/// without `metered`, many short coroutines would never call the hook.
 unsafe extern "C-unwind" fn start_coroutine(state: *mut lua_State) -> c_int {
-    // SAFETY: See `change`.
+    // SAFETY: See `guard_write`.
     unsafe {
         hook::shorten_interval(state);
-        work(state)
+        metered(state)
     }
 }
 
@@ -255,7 +259,7 @@ unsafe extern "C-unwind" fn loadstring(state: *mut lua_State) -> c_int {
 /// Replaces `load`. The first upvalue is a function of `sandbox.lua` that reads the parts of the
 /// code.
 unsafe extern "C-unwind" fn load(state: *mut lua_State) -> c_int {
-    // SAFETY: See `change`.
+    // SAFETY: See `guard_write`.
     unsafe {
         ffi::luaL_checktype(state, 1, ffi::LUA_TFUNCTION);
         ffi::lua_settop(state, 2);
@@ -317,12 +321,13 @@ unsafe extern "C-unwind" fn xpcall(state: *mut lua_State) -> c_int {
     }
 }
 
-/// Calls the error handler of `xpcall`, unless the script is killed. The hook raises the error of a
-/// kill, and Lua calls no hook while a hook runs. So nothing could interrupt the handler.
+/// Calls the error handler of `xpcall`, unless the script has been killed. The kill error is raised
+/// from the hook, and Lua disables hooks while one is running, so nothing could interrupt the
+/// handler.
 unsafe extern "C-unwind" fn call_handler(state: *mut lua_State) -> c_int {
     // SAFETY: `xpcall` has stored the handler in the upvalue. Lua passes the error as the argument.
     unsafe {
-        if Watch::of(state).killed.get().is_none() {
+        if Watchdog::of(state).killed.get().is_none() {
             ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));
             ffi::lua_insert(state, 1);
             ffi::lua_call(state, 1, 1);

@@ -1,6 +1,6 @@
-//! The allocator of a Lua state, and the memory limit of scripts. The limit applies to the
-//! `used_memory` of the whole node. So Lua's heap, the buffers of libraries, replies and the keys
-//! that a script writes all share it.
+//! The allocator of a Lua state, which enforces the memory limit of scripts. The limit applies to
+//! the `used_memory` of the whole node, so it is shared by the Lua heap, the buffers of libraries,
+//! replies, and the keys that a script writes.
 
 use std::alloc::{self, Layout};
 use std::cell::{Cell, RefCell};
@@ -11,34 +11,36 @@ use std::sync::Arc;
 use base::limits::{SCRIPT_BLOCK_BYTES_MAX, SCRIPT_UNCHECKED_BYTES};
 use base::resp::ReplyLimits;
 
-use super::hook::Watch;
+use super::hook::Watchdog;
 
 /// Lua's values need no greater alignment than a pointer or a double.
 const ALIGNMENT: usize = 8;
 
-/// A block of this size is large. One instruction can take a long time with a large block.
+/// Blocks of at least this size are tracked separately, because a single instruction can take a
+/// long time on them.
 pub(super) const LARGE_BYTES: usize = 64 << 10;
 
 /// The memory of a Lua state.
 #[derive(Debug, Default)]
 pub(super) struct Heap {
+    /// The total size of the blocks that Lua has allocated.
     bytes: Cell<usize>,
     /// The part of `bytes` that is in large blocks.
     large_bytes: Cell<usize>,
-    /// `bytes` at the last check that has found room.
+    /// `bytes` at the last successful check against the limit.
     checked_bytes: Cell<usize>,
     /// The sum of all requests since that check.
     unchecked_bytes: Cell<usize>,
     /// `bytes` after the last full collection.
     live_bytes: Cell<usize>,
     limits: RefCell<Option<Arc<ReplyLimits>>>,
-    /// Whether an allocation may fail. Lua then raises an error with `longjmp`. So this is false
-    /// while Rust values with destructors exist, and outside of protected calls.
+    /// Whether an allocation may fail. Lua reacts to a failure with `longjmp`, so this is false
+    /// while Rust values with destructors are alive, and outside of protected calls.
     pub may_refuse: Cell<bool>,
     /// Set when an allocation has exceeded the limit because it could not be refused.
     pub is_exhausted: Cell<bool>,
-    /// Set when garbage may fill the remaining room. Lua 5.1 does not collect garbage when an
-    /// allocation fails, so the hook collects it before.
+    /// Set when garbage may be using up the remaining memory. Lua 5.1 does not collect garbage when
+    /// an allocation fails, so the hook has to collect it in advance.
     pub needs_collection: Cell<bool>,
 }
 
@@ -58,16 +60,18 @@ impl Heap {
         }
     }
 
-    /// Call this before each script. A small script runs without a check, even on a full node. But
-    /// memory that earlier scripts have kept counts. Otherwise many small calls of a function could
-    /// fill the node. Returns false if the kept memory alone exceeds the limit.
+    /// Must be called before each script. A small script runs unchecked, even if the node is out of
+    /// memory. Memory retained by earlier scripts does count, however, because otherwise many small
+    /// calls of a function could fill the node. Returns false if that memory alone exceeds the
+    /// limit.
     #[inline]
     pub fn begin(&self) -> bool {
         self.unchecked_bytes.set(self.bytes().saturating_sub(self.checked_bytes.get()));
         self.admits(0)
     }
 
-    /// Whether the script may allocate `bytes` more bytes, in Lua or in Rust.
+    /// Whether the script may allocate `bytes` more bytes, in Lua or in Rust. The node's limit is
+    /// only checked when the requests since the last check exceed `SCRIPT_UNCHECKED_BYTES`.
     #[inline]
     pub fn admits(&self, bytes: usize) -> bool {
         let unchecked = self.unchecked_bytes.get().saturating_add(bytes);
@@ -75,15 +79,19 @@ impl Heap {
         unchecked <= SCRIPT_UNCHECKED_BYTES || self.check(bytes)
     }
 
+    /// Compares a request with the node's limit, and returns whether it fits. Asks for a garbage
+    /// collection if it does not, or if the heap has grown since the last collection by more than
+    /// the room that is left.
     #[cold]
     fn check(&self, bytes: usize) -> bool {
-        // Freed blocks wait for reuse. They do not count as used, but hold memory.
+        // Freed blocks that await reuse do not count as used, but they still occupy memory.
         let _ = base::alloc::take_freed();
         let room = match &*self.limits.borrow() {
             _ if bytes > SCRIPT_BLOCK_BYTES_MAX => None,
             Some(limits) => limits.spare_memory(0, bytes),
             None => Some(usize::MAX),
         };
+
         let grown = self.bytes().saturating_sub(self.live_bytes.get());
         if room.is_none_or(|room| grown > room) {
             self.needs_collection.set(true);
@@ -116,7 +124,7 @@ impl Heap {
 ///
 /// # Safety
 ///
-/// `watch` must point to a `Watch`. `block` must be null with `old` 0, or a block of `old` bytes
+/// `watch` must point to a `Watchdog`. `block` must be null with `old` 0, or a block of `old` bytes
 /// from this function.
 pub(super) unsafe extern "C" fn allocate(
     watch: *mut c_void,
@@ -124,8 +132,8 @@ pub(super) unsafe extern "C" fn allocate(
     old: usize,
     new: usize,
 ) -> *mut c_void {
-    // SAFETY: The caller guarantees that `watch` points to a `Watch`.
-    let watch = unsafe { &*watch.cast::<Watch>() };
+    // SAFETY: The caller guarantees that `watch` points to a `Watchdog`.
+    let watch = unsafe { &*watch.cast::<Watchdog>() };
     let heap = &watch.heap;
     if new > old {
         // The allocator may copy the block, so the old and the new block can exist together.
@@ -140,6 +148,7 @@ pub(super) unsafe extern "C" fn allocate(
             heap.is_exhausted.set(true);
         }
     }
+
     // SAFETY: The caller guarantees that `block` has `old` bytes. `new` is a valid size, because it
     // is admitted, or smaller than `old`, or the size of data that exists.
     let resized = unsafe {

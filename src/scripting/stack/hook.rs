@@ -1,7 +1,9 @@
-//! Interrupts scripts that run for a long time. Each Lua state has a [`Watch`], which asks the host
-//! once per millisecond whether the script may continue. Two kinds of code make the watch look at
-//! the clock. Lua calls a hook after a number of instructions. Library functions report their work
-//! with [`Watch::spend`], because Lua counts a whole function as one instruction.
+//! Interrupts long-running scripts. Each Lua state has a [`Watchdog`], which asks the host once per
+//! millisecond whether the script may continue.
+//!
+//! The watchdog checks the clock on two occasions: when Lua calls the count hook after a number of
+//! instructions, and when a library function has reported enough work through [`Watchdog::spend`].
+//! The latter is needed because Lua counts a whole C function as one instruction.
 
 use std::cell::{Cell, RefCell};
 use std::ffi::c_int;
@@ -15,46 +17,48 @@ use super::heap::Heap;
 use super::{Results, stopped};
 use crate::host::{Tick, with_host};
 use crate::raise::error_line;
-use crate::run::Failure;
+use crate::run::ScriptFailure;
 
-/// The fewest and the most instructions between two calls of the hook.
+/// The minimum and maximum number of instructions between two calls of the hook.
 const INTERVAL_MIN: usize = 16;
 const INTERVAL_MAX: usize = 10_000;
 
-/// One instruction can read a whole string or table. So the interval is this number divided by the
-/// size of all large blocks.
+/// A single instruction can read a whole string or table, so the hook must run more often when
+/// large ones exist. The interval is this number divided by the total size of all large blocks.
 const INTERVAL_BYTES: usize = 1 << 32;
 
-/// The work between two looks at the clock. A unit is a step of a loop, or a few bytes.
+/// The units of work between two checks of the clock. A unit is one loop step or a few bytes.
 const WORK_PER_POLL: usize = 4096;
 
-/// The work that a call of unknown cost counts for.
+/// The work charged for a call of unknown cost.
 pub(super) const CALL_WORK: usize = WORK_PER_POLL / 16;
 
 /// The host has ended the script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Killed;
 
-/// The time and the memory of a Lua state. All threads of the state find the watch through their
-/// allocator.
+/// Enforces the time and memory limits of a Lua state. Every Lua thread of the state can find it,
+/// because it is the user data of their allocator.
 #[derive(Debug)]
-pub struct Watch {
+pub struct Watchdog {
     pub(super) heap: Heap,
     /// The main thread. Null while the state is created or closed.
     pub(super) main: Cell<*mut lua_State>,
     /// The error of a script that the host has ended.
     pub(super) killed: Cell<Option<&'static str>>,
     /// The last error that no function of the script has caught.
-    pub(super) failure: RefCell<Option<Failure>>,
+    pub(super) failure: RefCell<Option<ScriptFailure>>,
     /// The events for which Lua calls the hook. The debugger adds the start of each line.
     pub(super) events: Cell<c_int>,
+    /// The units of work that may still be spent before the clock is checked.
     work_left: Cell<usize>,
+    /// When the host was last asked whether the script may continue.
     last_tick: Cell<CycleClock>,
 }
 
-impl Watch {
-    pub(super) fn new() -> Watch {
-        Watch {
+impl Watchdog {
+    pub(super) fn new() -> Watchdog {
+        Watchdog {
             heap: Heap::default(),
             main: Cell::new(null_mut()),
             killed: Cell::new(None),
@@ -65,18 +69,18 @@ impl Watch {
         }
     }
 
-    /// The watch of a thread.
+    /// Returns the watchdog of a Lua thread.
     ///
     /// # Safety
     ///
     /// `state` must be a thread of an `Interpreter` that lives during `'w`.
     #[inline]
-    pub(super) unsafe fn of<'w>(state: *mut lua_State) -> &'w Watch {
+    pub(super) unsafe fn of<'w>(state: *mut lua_State) -> &'w Watchdog {
         let mut watch = null_mut();
-        // SAFETY: `Interpreter::new` passes its watch to the allocator.
+        // SAFETY: `Interpreter::new` passes its watchdog to the allocator.
         unsafe {
             ffi::lua_getallocf(state, &mut watch);
-            &*watch.cast::<Watch>()
+            &*watch.cast::<Watchdog>()
         }
     }
 
@@ -92,7 +96,7 @@ impl Watch {
         }
     }
 
-    /// Asks the host whether the script may continue, if the question is due.
+    /// Asks the host whether the script may continue, at most once per `SCRIPT_TICK_NS`.
     #[cold]
     pub(super) fn poll(&self) -> Result<(), Killed> {
         if self.killed.get().is_none() && self.last_tick.get().elapsed_ns() >= SCRIPT_TICK_NS {
@@ -101,6 +105,7 @@ impl Watch {
             }
             self.last_tick.set(CycleClock::now());
         }
+
         if self.killed.get().is_some() {
             self.interrupt_soon();
             return Err(Killed);
@@ -109,7 +114,7 @@ impl Watch {
         Ok(())
     }
 
-    /// Makes the next instruction of the main thread call the hook, and the next work poll.
+    /// Forces a check at the next instruction of the main thread, and at the next reported work.
     pub(super) fn interrupt_soon(&self) {
         self.work_left.set(0);
         if !self.main.get().is_null() {
@@ -122,7 +127,7 @@ impl Watch {
     ///
     /// # Safety
     ///
-    /// `state` must be the running thread of this watch.
+    /// `state` must be the running thread of this watchdog's Lua state.
     pub(super) unsafe fn collect(&self, state: *mut lua_State) {
         let may_refuse = self.heap.may_refuse.replace(false);
         // SAFETY: No error is raised, because no allocation fails and no garbage has a finalizer.
@@ -140,12 +145,12 @@ impl Watch {
 unsafe fn set_interval(state: *mut lua_State, instructions: usize) {
     // SAFETY: The caller guarantees that `state` is valid.
     unsafe {
-        ffi::lua_sethook(state, Some(hook), Watch::of(state).events.get(), instructions as c_int)
+        ffi::lua_sethook(state, Some(hook), Watchdog::of(state).events.get(), instructions as c_int)
     };
 }
 
 /// Call this before a thread creates a coroutine, which inherits the interval. Coroutines keep the
-/// shortest interval, because `Watch::interrupt_soon` cannot find them.
+/// shortest interval, because `Watchdog::interrupt_soon` cannot find them.
 ///
 /// # Safety
 ///
@@ -155,19 +160,23 @@ pub(super) unsafe fn shorten_interval(state: *mut lua_State) {
     unsafe { set_interval(state, INTERVAL_MIN) };
 }
 
+/// The hook that Lua calls. It serves the debugger, ends a killed script, collects garbage if the
+/// allocator has asked for it, and adapts its own interval.
 unsafe extern "C-unwind" fn hook(state: *mut lua_State, cause: *mut ffi::lua_Debug) {
     // SAFETY: Lua passes the running thread and an event. No Rust value here has a destructor.
     unsafe {
-        let watch = Watch::of(state);
+        let watch = Watchdog::of(state);
         if (*cause).event == ffi::LUA_HOOKLINE {
             stopped::before_line(state, watch);
         }
+
         if watch.poll().is_err() {
             raise_kill(state);
         }
         if watch.heap.needs_collection.get() {
             watch.collect(state);
         }
+
         if state == watch.main.get() {
             let interval = INTERVAL_BYTES / watch.heap.large_bytes().max(1);
             set_interval(state, interval.clamp(INTERVAL_MIN, INTERVAL_MAX));
@@ -185,7 +194,7 @@ unsafe extern "C-unwind" fn hook(state: *mut lua_State, cause: *mut ffi::lua_Deb
 pub(super) unsafe fn raise_kill(state: *mut lua_State) -> ! {
     // SAFETY: The caller fulfils the conditions above. `line` is dropped before the error.
     unsafe {
-        let watch = Watch::of(state);
+        let watch = Watchdog::of(state);
         let may_refuse = watch.heap.may_refuse.replace(false);
         let line = error_line(watch.killed.get().unwrap_or_default().as_bytes());
         Results::for_error(state, watch).error_table(&line, false);
@@ -205,7 +214,7 @@ pub(super) unsafe fn raise_kill(state: *mut lua_State) -> ! {
 pub(super) unsafe fn spend(state: *mut lua_State, work: usize) {
     // SAFETY: The caller fulfils the conditions of `raise_kill`.
     unsafe {
-        if Watch::of(state).spend(work).is_err() {
+        if Watchdog::of(state).spend(work).is_err() {
             raise_kill(state);
         }
     }

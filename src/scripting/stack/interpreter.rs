@@ -1,6 +1,6 @@
-//! Owns a Lua state, compiles code and calls it. Code of scripts runs only in
-//! [`Interpreter::call`], with the limits of the state's `Watch`. mlua only helps to set the state
-//! up, because its functions do not expect that an allocation fails.
+//! Owns a Lua state, and compiles and calls code in it. Script code runs only inside
+//! [`Interpreter::call`], under the limits of the state's `Watchdog`. mlua is used only to set up
+//! the state, because its functions do not expect allocations to fail.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr::{null, null_mut};
@@ -12,19 +12,21 @@ use base::resp::ReplyLimits;
 use mlua::{Lua, Table, ffi, lua_State};
 
 use super::heap::allocate;
-use super::hook::Watch;
-use super::{FREE_SLOTS, Item, Results, Walk};
+use super::hook::Watchdog;
+use super::{FREE_SLOTS, Results, StackValue, Walk};
 use crate::bytecode;
 use crate::raise::{NO_MEMORY, Raised, error_line};
-use crate::run::{Failure, ScriptArgs};
+use crate::run::{ScriptArgs, ScriptFailure};
 
-// These values stay at the bottom of the main thread's stack, where scripts cannot see them.
+// The stack indexes of the *pinned* values, which stay at the bottom of the main thread's stack,
+// where scripts cannot see them: the error handler, the four `PINNED_TEXTS`, and three tables.
 const HANDLER: c_int = 1;
 const KEYS_NAME: c_int = 2;
 const ARGV_NAME: c_int = 3;
 const SCRIPTS: c_int = 6;
 const CALLBACKS: c_int = 7;
 const GLOBALS: c_int = 8;
+/// The number of pinned values.
 const PINNED: c_int = GLOBALS;
 
 /// The strings at the bottom of the stack. Lua creates the last two outside of a protected call. If
@@ -32,10 +34,11 @@ const PINNED: c_int = GLOBALS;
 const PINNED_TEXTS: [&CStr; 4] =
     [c"KEYS", c"ARGV", c"error in error handling", c"C stack overflow"];
 
-/// The parser gets its text in parts of this size. The script can be killed between two parts.
-const PART_BYTES: usize = 1024;
+/// The parser reads the source in chunks of this size, and the script can be killed between chunks.
+const READ_CHUNK_BYTES: usize = 1024;
 
-/// Longer scripts keep the proxy of the globals, because the search needs a copy of their code.
+/// Longer scripts are not checked for assignments to globals, because the check needs a copy of
+/// their bytecode. They always access globals through the proxy.
 const SEARCHED_TEXT_BYTES_MAX: usize = 64 << 10;
 
 /// The code to run.
@@ -52,21 +55,23 @@ pub(crate) enum Callee<'a> {
 /// A Lua state.
 #[derive(Debug)]
 pub(crate) struct Interpreter {
+    /// The main thread of the state.
     main: *mut lua_State,
-    /// The allocator has a pointer to the watch, so the watch must not move.
-    watch: Rc<Watch>,
+    /// The allocator has a pointer to the watchdog, so the watchdog must not move.
+    watch: Rc<Watchdog>,
 }
 
 impl Interpreter {
     /// Creates a state with Lua's libraries for tables, strings, numbers and coroutines.
     pub fn new() -> mlua::Result<Interpreter> {
-        let watch = Rc::new(Watch::new());
+        let watch = Rc::new(Watchdog::new());
         // SAFETY: `watch` lives until `drop` has closed the state. `allocate` never returns null
         // here, because `may_refuse` is false.
         let main = unsafe { ffi::lua_newstate(allocate, Rc::as_ptr(&watch).cast_mut().cast()) };
         watch.main.set(main);
         watch.interrupt_soon();
         let interpreter = Interpreter { main, watch };
+
         for open in [ffi::luaopen_base, ffi::luaopen_table, ffi::luaopen_string, ffi::luaopen_math]
         {
             // SAFETY: These are Lua's own functions, and they need no arguments.
@@ -77,15 +82,17 @@ impl Interpreter {
         Ok(interpreter)
     }
 
-    /// Completes the state. The tables contain the compiled scripts, the registered functions, and
-    /// the globals of scripts.
+    /// Completes the setup by pinning values at the bottom of the stack. `tables` hold the compiled
+    /// scripts, the registered functions and the globals of scripts, in this order.
     pub fn pin(&self, tables: [&Table; 3]) -> mlua::Result<()> {
         let state = self.main;
         // SAFETY: No function runs, so the stack is empty. It has room for 20 values.
         unsafe {
             assert_eq!(ffi::lua_gettop(state), 0);
             ffi::lua_pushcclosure(state, handle_error, 0);
-            PINNED_TEXTS.iter().for_each(|text| ffi::lua_pushstring_(state, text.as_ptr()));
+            for text in PINNED_TEXTS {
+                ffi::lua_pushstring_(state, text.as_ptr());
+            }
             for table in tables {
                 let key = self.lua().create_registry_value(table)?;
                 ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, key.id());
@@ -120,7 +127,8 @@ impl Interpreter {
 
     /// Compiles a text, and stores the function at an index of the table of scripts.
     pub fn compile(&self, text: &[u8], name: &CStr, index: usize) -> Result<(), String> {
-        let (state, heap) = (self.main, &self.watch.heap);
+        let state = self.main;
+        let heap = &self.watch.heap;
         // SAFETY: `load` raises no error, and `name` is pushed while no allocation can fail.
         self.scoped(|| unsafe {
             ffi::lua_pushstring_(state, name.as_ptr());
@@ -128,11 +136,13 @@ impl Interpreter {
             let is_loaded = load(state, text);
             heap.may_refuse.set(false);
             if !is_loaded {
-                let message = Item::read(state, ffi::lua_gettop(state)).describe();
+                let message = StackValue::read(state, ffi::lua_gettop(state)).describe();
                 return Err(String::from_utf8_lossy(&message).into_owned());
             }
-            // Each lookup through the proxy costs a second lookup (load: `evalsha 20 gets`). The
-            // globals of a library change after its load, so it always needs the proxy.
+
+            // Bypass the read-only proxy for the globals if the script never assigns to one,
+            // because it doubles the cost of reading a global (benchmark `evalsha 20 gets`). A
+            // library always needs the proxy, since its globals change once it is loaded.
             if name == SCRIPT_NAME
                 && text.len() <= SEARCHED_TEXT_BYTES_MAX
                 && bytecode::only_reads_globals(&dump(state))
@@ -149,9 +159,10 @@ impl Interpreter {
     pub fn call<R>(
         &self,
         callee: Callee<'_>,
-        read: impl FnOnce(&mut Walk<'_>, Item<'_>) -> Result<R, Raised>,
-    ) -> Result<R, Failure> {
-        let (state, watch) = (self.main, &*self.watch);
+        read: impl FnOnce(&mut Walk<'_>, StackValue<'_>) -> Result<R, Raised>,
+    ) -> Result<R, ScriptFailure> {
+        let state = self.main;
+        let watch = &*self.watch;
         // SAFETY: `push_call` pushes the function, and then its arguments. Allocations can
         // fail only inside the protected call. The result stays in its slot while `read` runs.
         self.scoped(|| unsafe {
@@ -159,7 +170,8 @@ impl Interpreter {
             watch.heap.may_refuse.set(true);
             let status = ffi::lua_pcall(state, args, 1, HANDLER);
             watch.heap.may_refuse.set(false);
-            let result = Item::read(state, PINNED + 1);
+
+            let result = StackValue::read(state, PINNED + 1);
             let outcome = match (status, watch.failure.take()) {
                 (ffi::LUA_ERRRUN, Some(failure)) => return Err(failure),
                 (0, _) if watch.killed.get().is_none() => read(&mut Walk::new(watch), result),
@@ -172,17 +184,19 @@ impl Interpreter {
     /// Pushes the function, followed by its arguments. Returns the number of arguments.
     fn push_call(&self, callee: Callee<'_>) -> Result<c_int, Raised> {
         let state = self.main;
-        let (table, index, given) = match callee {
-            Callee::Script(index, given) => (SCRIPTS, index as c_int, Some(given)),
-            Callee::Function(number, given) => (CALLBACKS, number as c_int, Some(given)),
+        let (table, index, script_args) = match callee {
+            Callee::Script(index, script_args) => (SCRIPTS, index as c_int, Some(script_args)),
+            Callee::Function(number, script_args) => {
+                (CALLBACKS, number as c_int, Some(script_args))
+            }
             Callee::Library(index) => (SCRIPTS, index as c_int, None),
         };
         // SAFETY: `pin` has pushed the tables and has reserved slots. `results` pushes two tables.
         unsafe {
             ffi::lua_rawgeti_(state, table, index);
-            let Some(given) = given else { return Ok(0) };
+            let Some(script_args) = script_args else { return Ok(0) };
             let mut results = Results::new(state, &self.watch);
-            given.push_tables(&mut results);
+            script_args.push_tables(&mut results);
             results.outcome()?;
             if table == CALLBACKS {
                 return Ok(2);
@@ -207,12 +221,14 @@ impl Interpreter {
         }
     }
 
-    fn failure_of(&self, raised: Raised) -> Failure {
-        Failure::from(self.watch.killed.get().map_or(raised, Raised::text))
+    /// Converts an error to a failure. If the script was killed, the host's message replaces it.
+    fn failure_of(&self, raised: Raised) -> ScriptFailure {
+        ScriptFailure::from(self.watch.killed.get().map_or(raised, Raised::text))
     }
 
-    /// Calls `work`. Afterwards, removes what `work` has left: values on the stack, a kill, and
-    /// large amounts of garbage. Garbage counts as `used_memory`, so it would cause evictions.
+    /// Calls `work` and then cleans up after it: pops its values, clears a pending kill, and
+    /// collects garbage if there is a lot. Garbage counts as `used_memory` and would otherwise
+    /// cause evictions.
     fn scoped<R>(&self, work: impl FnOnce() -> R) -> R {
         let heap = &self.watch.heap;
         // SAFETY: `main` is valid.
@@ -221,17 +237,20 @@ impl Interpreter {
             self.collect();
             heap.begin();
         }
-        let garbage_bytes = 2 * heap.bytes() + SCRIPT_UNCHECKED_BYTES;
+
+        let collect_above_bytes = 2 * heap.bytes() + SCRIPT_UNCHECKED_BYTES;
         let outcome = work();
+
         // SAFETY: `main` is valid. `work` has ended, so nothing refers to its values.
         unsafe { ffi::lua_settop(self.main, PINNED) };
         self.watch.killed.set(None);
-        if heap.needs_collection.get() || heap.bytes() > garbage_bytes {
+        if heap.needs_collection.get() || heap.bytes() > collect_above_bytes {
             self.collect();
         }
         outcome
     }
 
+    /// Collects all garbage between scripts, including the last script's KEYS and ARGV.
     #[cold]
     pub fn collect(&self) {
         // SAFETY: No script runs, and `pin` has reserved slots.
@@ -240,7 +259,9 @@ impl Interpreter {
                 ffi::lua_pushnil(self.main);
                 self.set_global(name);
             }
-            // Each collection only halves Lua's buffer for concatenations and its table of strings.
+
+            // Each collection only halves Lua's buffer for concatenations and its table of strings,
+            // so repeat it until little more is freed.
             let mut before = usize::MAX;
             while self.heap_bytes() + SCRIPT_UNCHECKED_BYTES / 4 < before {
                 before = self.heap_bytes();
@@ -262,9 +283,10 @@ impl Drop for Interpreter {
 unsafe extern "C-unwind" fn handle_error(state: *mut lua_State) -> c_int {
     // SAFETY: Lua passes the error as the first argument. No allocation fails meanwhile.
     unsafe {
-        let watch = Watch::of(state);
+        let watch = Watchdog::of(state);
         let may_refuse = watch.heap.may_refuse.replace(false);
-        let mut failure = Failure::of_value(&mut Walk::new(watch), Item::read(state, 1));
+        let mut failure =
+            ScriptFailure::of_value(&mut Walk::new(watch), StackValue::read(state, 1));
         failure.place = script_place(state);
         watch.failure.replace(Some(failure));
         watch.heap.may_refuse.set(may_refuse);
@@ -277,8 +299,8 @@ pub(crate) const SANDBOX_NAME: &str = "=redis";
 /// The chunk name of a script of EVAL.
 pub(crate) const SCRIPT_NAME: &CStr = c"@user_script";
 
-/// The most levels of the stack that are examined. Each tail call is a level, so a script can have
-/// billions of levels.
+/// The maximum number of call stack levels to examine. Each tail call counts as a level, so a
+/// script can have billions of them.
 pub(super) const LEVELS_MAX: c_int = 1000;
 
 /// The chunk and the line number of the innermost function of the running script.
@@ -319,12 +341,12 @@ pub(super) unsafe fn load(state: *mut lua_State, text: &[u8]) -> bool {
     const BINARY_SIGNATURE: u8 = 27;
     // SAFETY: The caller fulfils the conditions above. `rest` lives while Lua reads from it.
     unsafe {
-        let watch = Watch::of(state);
+        let watch = Watchdog::of(state);
         let refusal = if text.first() == Some(&BINARY_SIGNATURE) {
             // Lua does not verify compiled code (CVE-2015-4335).
             "?:1: unexpected symbol near 'char(27)'"
         } else if text.len() > SCRIPT_TEXT_BYTES_MAX {
-            // The lexer counts the signs of long brackets with an `int` (CVE-2025-46819).
+            // The lexer counts the `=` signs of long brackets in an `int` (CVE-2025-46819).
             NO_MEMORY
         } else {
             let mut rest = text;
@@ -376,12 +398,12 @@ unsafe extern "C-unwind" fn read_part(
 ) -> *const c_char {
     // SAFETY: `load` passes a pointer to a slice, and Lua passes a place for the size.
     unsafe {
-        if Watch::of(state).poll().is_err() {
+        if Watchdog::of(state).poll().is_err() {
             return null();
         }
         let rest = &mut *rest.cast::<&[u8]>();
         let part;
-        (part, *rest) = rest.split_at(rest.len().min(PART_BYTES));
+        (part, *rest) = rest.split_at(rest.len().min(READ_CHUNK_BYTES));
         *size = part.len();
         part.as_ptr().cast()
     }
@@ -392,7 +414,7 @@ mod tests {
     use std::collections::{BTreeSet, HashMap, HashSet};
 
     use super::*;
-    use crate::{Engine, Kind, Version};
+    use crate::{Engine, EngineKind, RedisVersion};
 
     /// The C functions that exist in a state, by address, with the keys that lead to each.
     #[derive(Default)]
@@ -440,7 +462,7 @@ mod tests {
                     }
                     ffi::lua_pushnil(state);
                     while kind == ffi::LUA_TTABLE && ffi::lua_next(state, place) != 0 {
-                        let key = Item::read(state, place + 1).describe().into_owned();
+                        let key = StackValue::read(state, place + 1).describe().into_owned();
                         self.visit(state, &String::from_utf8_lossy(&key));
                         ffi::lua_pushvalue(state, -1);
                         self.visit(state, "");
@@ -454,8 +476,8 @@ mod tests {
     #[test]
     fn dangerous_functions_of_lua_do_not_exist_in_a_state() {
         let whole = Census::of(&Interpreter::new().expect("a state"));
-        for kind in [Kind::Scripts, Kind::Functions] {
-            let engine = Engine::new(kind, Version([0; 3])).expect("a state");
+        for kind in [EngineKind::Scripts, EngineKind::Functions] {
+            let engine = Engine::new(kind, RedisVersion([0; 3])).expect("a state");
             let kept = Census::of(&engine.interpreter);
             let gone = whole.iter().filter(|(address, _)| !kept.contains_key(address));
             let gone: BTreeSet<&str> = gone.flat_map(|(_, names)| names).map(|n| &**n).collect();

@@ -1,12 +1,15 @@
-//! Rust functions that scripts call. They work directly on Lua's stack: they read arguments there,
-//! push results, and raise normal Lua errors. All libraries for scripts consist of such functions.
-//! `interpreter` owns the state. `guards`, `strings` and `tables` replace functions of Lua. `hook`
-//! limits the time of scripts, and `heap` their memory. `stopped` serves the debugger.
+//! The bridge between Rust and Lua's C API, on which all script libraries are built. Their
+//! functions work directly on the Lua stack: they read [`Args`], push [`Results`], and raise
+//! ordinary Lua errors.
 //!
-//! Lua raises errors with `longjmp`, which skips the destructors of Rust values. So while such
-//! values exist, this code calls only Lua functions that cannot raise an error. Lua functions that
-//! allocate are allowed, because the allocator refuses nothing meanwhile. Instead, `Results` stops
-//! pushing values when the memory limit is reached.
+//! `interpreter` owns the Lua state. `guards`, `strings` and `tables` replace some of Lua's
+//! built-in functions. `hook` limits the running time of scripts and `heap` their memory. `stopped`
+//! lets the debugger inspect a paused script.
+//!
+//! Lua raises errors with `longjmp`, which skips Rust destructors. While values with destructors
+//! are alive, this code therefore calls only Lua functions that cannot raise an error. Functions
+//! that allocate are allowed, because the allocator does not refuse requests during that time; the
+//! memory limit is enforced by `Results` instead, which stops pushing values once it is reached.
 
 #![allow(unsafe_code)]
 
@@ -25,11 +28,11 @@ use std::marker::PhantomData;
 
 use base::limits::SCRIPT_BLOCK_BYTES_MAX;
 use heap::LARGE_BYTES;
-use hook::{CALL_WORK, Watch};
+use hook::{CALL_WORK, Watchdog};
 use mlua::ffi;
 use mlua::{Function, Lua, lua_State};
 
-use super::raise::{COUNTED, Kind, NO_MEMORY, Raised, lua_number};
+use super::raise::{COUNTED, NO_MEMORY, Raised, RaisedKind, lua_number};
 
 /// The body of a function. It reads arguments and pushes results.
 type Native = Box<dyn Fn(Args<'_>, &mut Results<'_>) -> Result<(), Raised>>;
@@ -55,12 +58,13 @@ pub(super) fn function(
 ) -> mlua::Result<Function> {
     let native: Native = Box::new(native);
     // SAFETY: The userdata has the size and the alignment of `Native`. It is initialised before the
-    // metatable with the finalizer `forget` is set, so `forget` never sees uninitialised memory.
+    // metatable with the finalizer `drop_closure` is set, so `drop_closure` never sees
+    // uninitialised memory.
     unsafe {
         lua.exec_raw((), move |state| {
             ffi::lua_newuserdata(state, size_of::<Native>()).cast::<Native>().write(native);
             if ffi::luaL_newmetatable(state, NATIVE.as_ptr()) != 0 {
-                ffi::lua_pushcclosure(state, forget, 0);
+                ffi::lua_pushcclosure(state, drop_closure, 0);
                 ffi::lua_setfield(state, -2, c"__gc".as_ptr());
             }
             ffi::lua_setmetatable(state, -2);
@@ -70,17 +74,17 @@ pub(super) fn function(
 }
 
 /// The finalizer of closures.
-unsafe extern "C-unwind" fn forget(state: *mut lua_State) -> c_int {
+unsafe extern "C-unwind" fn drop_closure(state: *mut lua_State) -> c_int {
     // SAFETY: Lua's garbage collector calls this once for each userdata that `function` has
     // created. Nothing else can call it, because scripts cannot reach the metatable.
     unsafe { ffi::lua_touserdata(state, 1).cast::<Native>().drop_in_place() };
     0
 }
 
-/// Results of `serve` that make `enter` raise the topmost value. Other negative results mean a
-/// wrong argument: -2 means the first argument.
+/// Return values of `call_body` that make `run` raise the topmost value as an error. Other negative
+/// values report an invalid argument as `-1 - index`, so -2 is the first argument.
 const RAISE: c_int = c_int::MIN;
-const RAISE_WITH_PLACE: c_int = c_int::MIN + 1;
+const RAISE_WITH_POSITION: c_int = c_int::MIN + 1;
 
 /// The C function that Lua calls for every closure.
 unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
@@ -112,26 +116,30 @@ type Body<'b> = &'b dyn Fn(Args<'_>, &mut Results<'_>) -> Result<(), Raised>;
 /// `state` must run a C function without Rust values that need to be dropped.
 #[inline(always)]
 unsafe fn run(state: *mut lua_State, body: Body<'_>) -> c_int {
-    // SAFETY: `serve` drops all Rust values before it returns, so raising an error here skips no
-    // destructors. For an error, `serve` leaves a value on top of the stack.
+    // SAFETY: `call_body` drops all Rust values before it returns, so raising an error here skips
+    // no destructors. For an error, `call_body` leaves a value on top of the stack.
     unsafe {
-        let watch = Watch::of(state);
+        let watch = Watchdog::of(state);
         if watch.spend(CALL_WORK).is_err() {
             hook::raise_kill(state);
         }
+
         let may_refuse = watch.heap.may_refuse.replace(false);
-        let served = serve(state, watch, &body);
+        let status = call_body(state, watch, &body);
         watch.heap.may_refuse.set(may_refuse);
-        match served {
+
+        match status {
             ..0 if watch.killed.get().is_some() => hook::raise_kill(state),
             RAISE => ffi::lua_error(state),
-            RAISE_WITH_PLACE => {
+            RAISE_WITH_POSITION => {
                 ffi::luaL_where(state, 1);
                 ffi::lua_insert(state, -2);
                 ffi::lua_concat(state, 2);
                 ffi::lua_error(state)
             }
-            wrong @ ..0 => ffi::luaL_argerror(state, -1 - wrong, ffi::lua_tostring(state, -1)),
+            argument @ ..0 => {
+                ffi::luaL_argerror(state, -1 - argument, ffi::lua_tostring(state, -1))
+            }
             results => results,
         }
     }
@@ -139,12 +147,13 @@ unsafe fn run(state: *mut lua_State, body: Body<'_>) -> c_int {
 
 /// Runs the body. A panic cannot leave an `extern "C"` function. It aborts the process instead of
 /// unwinding through Lua.
-unsafe extern "C" fn serve(state: *mut lua_State, watch: &Watch, body: &Body<'_>) -> c_int {
+unsafe extern "C" fn call_body(state: *mut lua_State, watch: &Watchdog, body: &Body<'_>) -> c_int {
     // SAFETY: `state` is valid during the call.
     let count = unsafe { ffi::lua_gettop(state) };
-    let args = Args { state, count, missing_name: "no value", life: PhantomData };
+    let args = Args { state, count, missing_name: "no value", lifetime: PhantomData };
     let mut results = Results::new(state, watch);
     let outcome = body(args, &mut results);
+
     match results.outcome().and(outcome) {
         Ok(()) => results.pushed,
         Err(raised) => {
@@ -152,19 +161,19 @@ unsafe extern "C" fn serve(state: *mut lua_State, watch: &Watch, body: &Body<'_>
             unsafe { ffi::lua_settop(state, count) };
             let mut results = Results::for_error(state, watch);
             match *raised.0 {
-                Kind::Table { line, counted } => {
+                RaisedKind::Table { line, counted } => {
                     results.error_table(&line, counted);
                     RAISE
                 }
-                Kind::WithPlace(message) => {
+                RaisedKind::WithPosition(message) => {
                     results.text(message.as_bytes());
-                    RAISE_WITH_PLACE
+                    RAISE_WITH_POSITION
                 }
-                Kind::Text(message) => {
+                RaisedKind::Text(message) => {
                     results.text(message.as_bytes());
                     RAISE
                 }
-                Kind::Argument { index, message } => {
+                RaisedKind::Argument { index, message } => {
                     results.text(message.as_bytes());
                     -1 - index as c_int
                 }
@@ -175,7 +184,7 @@ unsafe extern "C" fn serve(state: *mut lua_State, watch: &Watch, body: &Body<'_>
 
 /// A Lua value on the stack.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Item<'s> {
+pub(super) enum StackValue<'s> {
     /// The argument does not exist.
     Absent,
     Nil,
@@ -190,31 +199,33 @@ pub(super) enum Item<'s> {
     Other(&'static str),
 }
 
-impl<'s> Item<'s> {
+impl<'s> StackValue<'s> {
     /// Reads the value in a stack slot.
     ///
     /// # Safety
     ///
-    /// `state` must be valid, and `place` a positive stack index of the running function. The value
+    /// `state` must be valid, and `slot` a positive stack index of the running function. The value
     /// must stay in its slot during `'s`.
-    unsafe fn read(state: *mut lua_State, place: c_int) -> Item<'s> {
-        // SAFETY: The caller guarantees that `state` and `place` are valid.
+    unsafe fn read(state: *mut lua_State, slot: c_int) -> StackValue<'s> {
+        // SAFETY: The caller guarantees that `state` and `slot` are valid.
         unsafe {
-            match ffi::lua_type(state, place) {
-                ffi::LUA_TNONE => Item::Absent,
-                ffi::LUA_TNIL => Item::Nil,
-                ffi::LUA_TBOOLEAN => Item::Boolean(ffi::lua_toboolean(state, place) != 0),
-                ffi::LUA_TNUMBER => Item::Number(ffi::lua_tonumber(state, place)),
-                ffi::LUA_TSTRING => Item::Text(text_at(state, place)),
-                ffi::LUA_TTABLE => Item::Table(TableView { state, place, life: PhantomData }),
-                ffi::LUA_TLIGHTUSERDATA if ffi::lua_touserdata(state, place).is_null() => {
-                    Item::Null
+            match ffi::lua_type(state, slot) {
+                ffi::LUA_TNONE => StackValue::Absent,
+                ffi::LUA_TNIL => StackValue::Nil,
+                ffi::LUA_TBOOLEAN => StackValue::Boolean(ffi::lua_toboolean(state, slot) != 0),
+                ffi::LUA_TNUMBER => StackValue::Number(ffi::lua_tonumber(state, slot)),
+                ffi::LUA_TSTRING => StackValue::Text(text_at(state, slot)),
+                ffi::LUA_TTABLE => {
+                    StackValue::Table(TableView { state, slot, lifetime: PhantomData })
+                }
+                ffi::LUA_TLIGHTUSERDATA if ffi::lua_touserdata(state, slot).is_null() => {
+                    StackValue::Null
                 }
                 ffi::LUA_TFUNCTION => {
-                    Item::Function(FunctionView { state, place, life: PhantomData })
+                    StackValue::Function(FunctionView { state, slot, lifetime: PhantomData })
                 }
-                ffi::LUA_TTHREAD => Item::Other("thread"),
-                _ => Item::Other("userdata"),
+                ffi::LUA_TTHREAD => StackValue::Other("thread"),
+                _ => StackValue::Other("userdata"),
             }
         }
     }
@@ -222,26 +233,26 @@ impl<'s> Item<'s> {
     /// The name of the type in Lua's errors.
     pub fn type_name(self) -> &'static str {
         match self {
-            Item::Absent => "no value",
-            Item::Nil => "nil",
-            Item::Boolean(_) => "boolean",
-            Item::Number(_) => "number",
-            Item::Text(_) => "string",
-            Item::Table(_) => "table",
-            Item::Function(_) => "function",
-            Item::Null => "userdata",
-            Item::Other(name) => name,
+            StackValue::Absent => "no value",
+            StackValue::Nil => "nil",
+            StackValue::Boolean(_) => "boolean",
+            StackValue::Number(_) => "number",
+            StackValue::Text(_) => "string",
+            StackValue::Table(_) => "table",
+            StackValue::Function(_) => "function",
+            StackValue::Null => "userdata",
+            StackValue::Other(name) => name,
         }
     }
 
     pub fn is_true(self) -> bool {
-        matches!(self, Item::Boolean(true))
+        matches!(self, StackValue::Boolean(true))
     }
 
     /// The error text for this value if a script raises it.
     pub fn describe(self) -> Cow<'s, [u8]> {
         match self {
-            Item::Boolean(value) => Cow::Owned(value.to_string().into_bytes()),
+            StackValue::Boolean(value) => Cow::Owned(value.to_string().into_bytes()),
             item => item.to_bytes().unwrap_or(Cow::Borrowed(item.type_name().as_bytes())),
         }
     }
@@ -249,8 +260,8 @@ impl<'s> Item<'s> {
     /// The text of a string or a number. None for other types.
     pub fn to_bytes(self) -> Option<Cow<'s, [u8]>> {
         match self {
-            Item::Text(text) => Some(Cow::Borrowed(text)),
-            Item::Number(n) => Some(Cow::Owned(lua_number(n))),
+            StackValue::Text(text) => Some(Cow::Borrowed(text)),
+            StackValue::Number(n) => Some(Cow::Owned(lua_number(n))),
             _ => None,
         }
     }
@@ -260,13 +271,13 @@ impl<'s> Item<'s> {
 ///
 /// # Safety
 ///
-/// See [`Item::read`]. The value must be a string.
+/// See [`StackValue::read`]. The value must be a string.
 #[inline(always)]
-unsafe fn text_at<'s>(state: *mut lua_State, place: c_int) -> &'s [u8] {
+unsafe fn text_at<'s>(state: *mut lua_State, slot: c_int) -> &'s [u8] {
     let mut len = 0;
     // SAFETY: `lua_tolstring` converts nothing, because the value is a string. Lua never moves
     // strings.
-    unsafe { std::slice::from_raw_parts(ffi::lua_tolstring(state, place, &mut len).cast(), len) }
+    unsafe { std::slice::from_raw_parts(ffi::lua_tolstring(state, slot, &mut len).cast(), len) }
 }
 
 /// The arguments of a function. Indexes start at 1.
@@ -276,7 +287,7 @@ pub(super) struct Args<'s> {
     count: c_int,
     /// The name that errors use for a missing argument.
     missing_name: &'static str,
-    life: PhantomData<&'s ()>,
+    lifetime: PhantomData<&'s ()>,
 }
 
 impl<'s> Args<'s> {
@@ -284,19 +295,20 @@ impl<'s> Args<'s> {
         self.count as usize
     }
 
-    pub fn get(self, index: usize) -> Item<'s> {
+    pub fn get(self, index: usize) -> StackValue<'s> {
         if index == 0 || index > self.len() {
-            return Item::Absent;
+            return StackValue::Absent;
         }
         // SAFETY: `index` is the slot of an argument. Arguments stay in their slots until the
         // function returns, because `Results` removes only results.
-        unsafe { Item::read(self.state, index as c_int) }
+        unsafe { StackValue::read(self.state, index as c_int) }
     }
 
-    /// An argument if it is a string. This is faster than `get` (load: `evalsha 20 calls`).
+    /// Returns an argument if it is a string. This is faster than `get`, as measured with the
+    /// benchmark `evalsha 20 calls`.
     #[inline(always)]
     pub fn text(self, index: usize) -> Option<&'s [u8]> {
-        // SAFETY: See `get` and `Item::read`.
+        // SAFETY: See `get` and `StackValue::read`.
         unsafe {
             let is_text = (1..=self.len()).contains(&index)
                 && ffi::lua_type(self.state, index as c_int) == ffi::LUA_TSTRING;
@@ -304,7 +316,7 @@ impl<'s> Args<'s> {
         }
     }
 
-    pub fn iter(self) -> impl ExactSizeIterator<Item = Item<'s>> {
+    pub fn iter(self) -> impl ExactSizeIterator<Item = StackValue<'s>> {
         (0..self.len()).map(move |index| self.get(index + 1))
     }
 
@@ -321,10 +333,10 @@ impl<'s> Args<'s> {
         }
         // SAFETY: `index` is the slot of an argument. Both functions leave it unchanged.
         unsafe {
-            let place = index as c_int;
+            let slot = index as c_int;
             // Lua converts invalid numbers to 0.
-            let number = ffi::lua_tonumber(self.state, place);
-            (number != 0.0 || ffi::lua_isnumber(self.state, place) != 0).then_some(number)
+            let number = ffi::lua_tonumber(self.state, slot);
+            (number != 0.0 || ffi::lua_isnumber(self.state, slot) != 0).then_some(number)
         }
     }
 
@@ -346,7 +358,7 @@ impl<'s> Args<'s> {
     /// An argument as an integer. Returns `absent` if the argument is missing or nil.
     pub fn integer_or(self, index: usize, absent: i64) -> Result<i64, Raised> {
         match self.get(index) {
-            Item::Absent | Item::Nil => Ok(absent),
+            StackValue::Absent | StackValue::Nil => Ok(absent),
             _ => self.number(index).map(|n| n as i64),
         }
     }
@@ -354,25 +366,27 @@ impl<'s> Args<'s> {
     #[cold]
     fn unexpected(self, index: usize, wanted: &str) -> Raised {
         let found = match self.get(index) {
-            Item::Absent => self.missing_name,
+            StackValue::Absent => self.missing_name,
             item => item.type_name(),
         };
         Raised::argument(index, format!("{wanted} expected, got {found}"))
     }
 }
 
-/// The permission to read tables. While it exists, `Results` cannot change the stack or a table.
+/// A token that allows reading tables, and through which functions account for their work and
+/// memory. It borrows `Results` mutably, so neither the stack nor a table can change while it
+/// exists.
 #[derive(Debug)]
 pub(super) struct Walk<'w> {
-    watch: &'w Watch,
+    watch: &'w Watchdog,
 }
 
 impl<'w> Walk<'w> {
-    fn new(watch: &'w Watch) -> Self {
+    fn new(watch: &'w Watchdog) -> Self {
         Walk { watch }
     }
 
-    /// Counts work. Returns an error if the script is killed.
+    /// Accounts for `work` units of CPU time. Returns an error if the script has been killed.
     #[inline]
     pub fn spend(&self, work: usize) -> Result<(), Raised> {
         self.watch.spend(work).map_err(|_| Raised::text(KILLED))
@@ -403,8 +417,8 @@ impl<'w> Walk<'w> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TableView<'s> {
     state: *mut lua_State,
-    place: c_int,
-    life: PhantomData<&'s ()>,
+    slot: c_int,
+    lifetime: PhantomData<&'s ()>,
 }
 
 impl TableView<'_> {
@@ -412,7 +426,7 @@ impl TableView<'_> {
     pub fn each(
         self,
         walk: &mut Walk<'_>,
-        mut visit: impl FnMut(&mut Walk<'_>, Item<'_>, Item<'_>) -> Result<(), Raised>,
+        mut visit: impl FnMut(&mut Walk<'_>, StackValue<'_>, StackValue<'_>) -> Result<(), Raised>,
     ) -> Result<(), Raised> {
         let state = self.state;
         // SAFETY: The table stays in its slot during `'s`. The key and the value stay in their
@@ -423,8 +437,9 @@ impl TableView<'_> {
             self.reserve()?;
             let key = ffi::lua_gettop(state) + 1;
             ffi::lua_pushnil(state);
-            while ffi::lua_next(state, self.place) != 0 {
-                let (name, value) = (Item::read(state, key), Item::read(state, key + 1));
+            while ffi::lua_next(state, self.slot) != 0 {
+                let name = StackValue::read(state, key);
+                let value = StackValue::read(state, key + 1);
                 let visited = walk.spend(1).and_then(|()| visit(walk, name, value));
                 if visited.is_err() {
                     ffi::lua_settop(state, key - 1);
@@ -436,20 +451,22 @@ impl TableView<'_> {
         Ok(())
     }
 
-    /// Whether `fits` returns true for all keys. Stops at the first key for which it returns false.
+    /// Whether `predicate` returns true for all keys. Stops at the first key for which it returns
+    /// false.
     pub fn all_keys(
         self,
         walk: &mut Walk<'_>,
-        mut fits: impl FnMut(Item<'_>) -> bool,
+        mut predicate: impl FnMut(StackValue<'_>) -> bool,
     ) -> Result<bool, Raised> {
-        let (state, mut count) = (self.state, 0);
+        let state = self.state;
+        let mut count = 0;
         self.reserve()?;
         // SAFETY: See `each`.
         unsafe {
             let key = ffi::lua_gettop(state) + 1;
             ffi::lua_pushnil(state);
-            while ffi::lua_next(state, self.place) != 0 {
-                if !fits(Item::read(state, key)) {
+            while ffi::lua_next(state, self.slot) != 0 {
+                if !predicate(StackValue::read(state, key)) {
                     ffi::lua_settop(state, key - 1);
                     return walk.spend(count).map(|()| false);
                 }
@@ -460,48 +477,48 @@ impl TableView<'_> {
         walk.spend(count).map(|()| true)
     }
 
-    /// Calls `look` with the value at an index.
+    /// Calls `visit` with the value at an index.
     pub fn item<R>(
         self,
         walk: &mut Walk<'_>,
         index: i32,
-        look: impl FnOnce(&mut Walk<'_>, Item<'_>) -> R,
+        visit: impl FnOnce(&mut Walk<'_>, StackValue<'_>) -> R,
     ) -> Result<R, Raised> {
         walk.spend(1)?;
         self.reserve()?;
         // SAFETY: `reserve` has made room for the value. The table stays in its slot during `'s`.
-        unsafe { ffi::lua_rawgeti_(self.state, self.place, index) };
-        Ok(self.look_at_top(walk, look))
+        unsafe { ffi::lua_rawgeti_(self.state, self.slot, index) };
+        Ok(self.visit_top(walk, visit))
     }
 
-    /// Calls `look` with the value of a field.
+    /// Calls `visit` with the value of a field.
     pub fn field<R>(
         self,
         walk: &mut Walk<'_>,
         name: &str,
-        look: impl FnOnce(&mut Walk<'_>, Item<'_>) -> R,
+        visit: impl FnOnce(&mut Walk<'_>, StackValue<'_>) -> R,
     ) -> Result<R, Raised> {
         self.reserve()?;
         // SAFETY: See `item`. Lua copies the name.
         unsafe {
             ffi::lua_pushlstring_(self.state, name.as_ptr().cast(), name.len());
-            ffi::lua_rawget_(self.state, self.place);
+            ffi::lua_rawget_(self.state, self.slot);
         }
-        Ok(self.look_at_top(walk, look))
+        Ok(self.visit_top(walk, visit))
     }
 
     /// The result of Lua's operator `#`.
     pub fn length(self) -> usize {
         // SAFETY: The table stays in its slot during `'s`.
-        unsafe { ffi::lua_objlen(self.state, self.place) }
+        unsafe { ffi::lua_objlen(self.state, self.slot) }
     }
 
     /// Whether the table has a metatable in which a field is neither nil nor false.
-    pub fn has_mark(self, name: &str) -> Result<bool, Raised> {
+    pub fn has_meta_flag(self, name: &str) -> Result<bool, Raised> {
         self.reserve()?;
         // SAFETY: See `field`. Both pushed values are removed.
         unsafe {
-            if ffi::lua_getmetatable(self.state, self.place) == 0 {
+            if ffi::lua_getmetatable(self.state, self.slot) == 0 {
                 return Ok(false);
             }
             ffi::lua_pushlstring_(self.state, name.as_ptr().cast(), name.len());
@@ -512,19 +529,19 @@ impl TableView<'_> {
         }
     }
 
-    /// Calls `look` with the topmost value, and removes the value.
+    /// Calls `visit` with the topmost value, and removes the value.
     #[inline]
-    fn look_at_top<R>(
+    fn visit_top<R>(
         self,
         walk: &mut Walk<'_>,
-        look: impl FnOnce(&mut Walk<'_>, Item<'_>) -> R,
+        visit: impl FnOnce(&mut Walk<'_>, StackValue<'_>) -> R,
     ) -> R {
-        // SAFETY: `item` or `field` has pushed the value. It stays in its slot while `look` runs.
+        // SAFETY: `item` or `field` has pushed the value. It stays in its slot while `visit` runs.
         unsafe {
-            let place = ffi::lua_gettop(self.state);
-            let seen = look(walk, Item::read(self.state, place));
-            ffi::lua_settop(self.state, place - 1);
-            seen
+            let slot = ffi::lua_gettop(self.state);
+            let result = visit(walk, StackValue::read(self.state, slot));
+            ffi::lua_settop(self.state, slot - 1);
+            result
         }
     }
 
@@ -539,26 +556,26 @@ impl TableView<'_> {
 }
 
 /// The name of the table of callbacks in Lua's registry.
-pub(super) const KEPT: &str = "redis.callbacks";
+pub(super) const CALLBACKS_KEY: &str = "redis.callbacks";
 
 /// A Lua function on the stack.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FunctionView<'s> {
     state: *mut lua_State,
-    place: c_int,
-    life: PhantomData<&'s ()>,
+    slot: c_int,
+    lifetime: PhantomData<&'s ()>,
 }
 
 impl FunctionView<'_> {
-    /// Stores the function in the table [`KEPT`], at the index `number`.
+    /// Stores the function in the table [`CALLBACKS_KEY`], at the index `number`.
     pub fn keep(self, number: u32) {
         // SAFETY: The function stays in its slot during `'s`. There are free slots for two
         // temporary values. No `Walk` reads this table, because scripts cannot reach it.
         unsafe {
-            ffi::lua_pushlstring_(self.state, KEPT.as_ptr().cast(), KEPT.len());
+            ffi::lua_pushlstring_(self.state, CALLBACKS_KEY.as_ptr().cast(), CALLBACKS_KEY.len());
             ffi::lua_rawget_(self.state, ffi::LUA_REGISTRYINDEX);
             if ffi::lua_istable(self.state, -1) != 0 {
-                ffi::lua_pushvalue(self.state, self.place);
+                ffi::lua_pushvalue(self.state, self.slot);
                 ffi::lua_rawseti_(self.state, -2, number as c_int);
             }
             ffi::lua_settop(self.state, -2);
@@ -568,7 +585,8 @@ impl FunctionView<'_> {
 
 const STACK_OVERFLOW: &str = "stack overflow";
 
-/// Stops the function of a killed script. The script gets the host's error instead.
+/// An internal error that unwinds the function of a killed script. The script never sees it,
+/// because it is replaced by the host's error.
 const KILLED: &str = "killed";
 
 /// The memory that a table can need for each entry when it doubles (Lua: two times `Node`).
@@ -587,23 +605,33 @@ pub(super) struct Results<'s> {
     entries: u32,
     /// The number of entries that the tables had room for when they were created.
     planned: usize,
-    /// The error of the function. It replaces the result of the closure. After an error nothing
-    /// more is pushed.
+    /// The error that has stopped the function, if any. It overrides the result of the closure, and
+    /// no more values are pushed once it is set.
     failure: Option<&'static str>,
-    watch: &'s Watch,
-    /// Whether the limits of time and memory apply. An error must be pushed despite them.
+    watch: &'s Watchdog,
+    /// Whether the time and memory limits apply. They do not while an error is being pushed.
     is_limited: bool,
 }
 
 impl<'s> Results<'s> {
-    fn new(state: *mut lua_State, watch: &'s Watch) -> Self {
+    fn new(state: *mut lua_State, watch: &'s Watchdog) -> Self {
         watch.heap.is_exhausted.set(false);
         Results { is_limited: true, ..Results::for_error(state, watch) }
     }
 
-    fn for_error(state: *mut lua_State, watch: &'s Watch) -> Self {
-        let (room, failure, is_limited) = (FREE_SLOTS, None, false);
-        Results { state, pushed: 0, room, entries: 0, planned: 0, failure, watch, is_limited }
+    /// Creates results without limits, so that an error can be pushed even for a script that was
+    /// killed or is out of memory.
+    fn for_error(state: *mut lua_State, watch: &'s Watchdog) -> Self {
+        Results {
+            state,
+            pushed: 0,
+            room: FREE_SLOTS,
+            entries: 0,
+            planned: 0,
+            failure: None,
+            watch,
+            is_limited: false,
+        }
     }
 
     /// The error that has stopped the pushing of values.
@@ -621,14 +649,15 @@ impl<'s> Results<'s> {
         self.failure.is_some()
     }
 
-    /// Call this before Lua allocates about `bytes` bytes. Small sizes are checked afterwards.
+    /// Checks the limits before Lua allocates about `bytes` bytes. Small allocations are only
+    /// checked after the fact, through `is_exhausted`.
     #[inline]
     fn prepare(&mut self, bytes: usize) {
         if !self.is_limited || self.failure.is_some() {
             return;
         }
         let heap = &self.watch.heap;
-        if heap.is_exhausted.get() || bytes >= LARGE_BYTES && !heap.admits(bytes) {
+        if heap.is_exhausted.get() || (bytes >= LARGE_BYTES && !heap.admits(bytes)) {
             self.failure = Some(NO_MEMORY);
         } else if self.watch.spend(1 + bytes / 16).is_err() {
             self.failure = Some(KILLED);
@@ -675,6 +704,7 @@ impl<'s> Results<'s> {
         });
     }
 
+    /// Pushes the null pointer, which scripts know as `cjson.null`.
     pub fn null(&mut self) {
         // SAFETY: See `nil`.
         self.push(|state| unsafe { ffi::lua_pushlightuserdata(state, std::ptr::null_mut()) });
@@ -704,6 +734,7 @@ impl<'s> Results<'s> {
         if self.failure.is_some() {
             return false;
         }
+
         assert!(self.pushed > values, "a table is pushed before its entries");
         // SAFETY: `pushed` is greater than `values`, so the slot exists.
         assert!(unsafe { ffi::lua_istable(self.state, -1 - values) } != 0);
@@ -760,7 +791,7 @@ impl<'s> Results<'s> {
     }
 
     /// Gives the topmost table a new metatable in which a field is true.
-    pub fn put_mark(&mut self, name: &str) {
+    pub fn put_meta_flag(&mut self, name: &str) {
         self.table(0, 1);
         self.boolean(true);
         self.put_field(name);
@@ -795,7 +826,8 @@ impl<'s> Results<'s> {
         }
         // SAFETY: There is at least one result.
         unsafe {
-            let Item::Number(n) = Item::read(self.state, ffi::lua_gettop(self.state)) else {
+            let StackValue::Number(n) = StackValue::read(self.state, ffi::lua_gettop(self.state))
+            else {
                 return None;
             };
             ffi::lua_settop(self.state, -2);
@@ -839,7 +871,7 @@ impl<'s> Results<'s> {
         }
     }
 
-    /// The permission to read tables.
+    /// Returns the token that allows reading tables.
     pub fn walk(&mut self) -> Walk<'_> {
         Walk::new(self.watch)
     }

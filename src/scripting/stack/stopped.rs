@@ -1,14 +1,14 @@
-//! What the debugger sees of a script that is stopped in Lua's hook: its functions, their local
-//! variables, and the results of further code. Scripts get none of this.
+//! Lets the debugger inspect a script that is paused in Lua's hook: its call stack, its local
+//! variables, and the results of evaluating more code. None of this is available to scripts.
 
 use std::ffi::{CStr, c_int};
 use std::ops::ControlFlow;
 
 use mlua::{ffi, lua_State};
 
-use super::hook::{self, Watch};
+use super::hook::{self, Watchdog};
 use super::interpreter::{self, LEVELS_MAX, SCRIPT_NAME};
-use super::{Item, Walk};
+use super::{StackValue, Walk};
 use crate::debugger;
 use crate::host::Tick;
 
@@ -17,10 +17,11 @@ unsafe extern "C" {
     fn lua_setlevel(from: *mut lua_State, to: *mut lua_State);
 }
 
-/// A thread of Lua inside its hook. Meanwhile no allocation fails, so Lua raises no error.
+/// A Lua thread that is paused inside its hook. Allocations cannot fail during that time, so Lua
+/// raises no errors.
 pub(crate) struct Stopped<'s> {
     state: *mut lua_State,
-    watch: &'s Watch,
+    watch: &'s Watchdog,
 }
 
 /// A running function of the script.
@@ -30,7 +31,7 @@ pub struct Frame {
     pub is_innermost: bool,
 }
 
-/// What the value is that [`Stopped::evaluate`] shows.
+/// The kind of value that [`Stopped::evaluate`] produced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Evaluated {
     Value,
@@ -44,7 +45,7 @@ pub(crate) enum Evaluated {
 ///
 /// `state` must be the running thread of `watch`, inside the hook.
 #[cold]
-pub(super) unsafe fn before_line(state: *mut lua_State, watch: &Watch) {
+pub(super) unsafe fn before_line(state: *mut lua_State, watch: &Watchdog) {
     let may_refuse = watch.heap.may_refuse.replace(false);
     if let Tick::Kill(error) = debugger::before_line(&Stopped { state, watch }) {
         watch.killed.set(Some(error));
@@ -98,7 +99,7 @@ impl Stopped<'_> {
     pub fn visit_locals(
         &self,
         levels: usize,
-        mut visit: impl FnMut(&mut Walk<'_>, &[u8], Item<'_>) -> ControlFlow<()>,
+        mut visit: impl FnMut(&mut Walk<'_>, &[u8], StackValue<'_>) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         let state = self.state;
         for mut frame in self.levels().take(levels) {
@@ -113,7 +114,7 @@ impl Stopped<'_> {
                     if name.is_null() {
                         break;
                     }
-                    let item = Item::read(state, ffi::lua_gettop(state));
+                    let item = StackValue::read(state, ffi::lua_gettop(state));
                     let flow = match CStr::from_ptr(name).to_bytes() {
                         b"(*temporary)" => ControlFlow::Continue(()),
                         name => visit(&mut Walk::new(self.watch), name, item),
@@ -126,12 +127,13 @@ impl Stopped<'_> {
         ControlFlow::Continue(())
     }
 
-    /// Runs code with the globals and the limits of the script, and shows its first result or its
-    /// error to `look`. The code gets its own thread, because a thread inside its hook has no hook.
+    /// Runs code with the globals and limits of the script, and passes its first result or its
+    /// error to `visit`. The code runs in a new Lua thread, because the paused thread has its hook
+    /// disabled and could not be interrupted.
     pub fn evaluate<R>(
         &self,
         code: &[u8],
-        look: impl FnOnce(&mut Walk<'_>, Evaluated, Item<'_>) -> R,
+        visit: impl FnOnce(&mut Walk<'_>, Evaluated, StackValue<'_>) -> R,
     ) -> R {
         let heap = &self.watch.heap;
         // SAFETY: A hook has a free slot for the thread, which keeps the thread alive. Allocations
@@ -141,19 +143,24 @@ impl Stopped<'_> {
             lua_setlevel(self.state, thread);
             hook::shorten_interval(thread);
             ffi::lua_pushstring_(thread, c"@ldb_eval".as_ptr());
+
             heap.may_refuse.set(true);
-            let outcome = match interpreter::load(thread, code) {
-                false => Evaluated::SyntaxError,
-                true if ffi::lua_pcall(thread, 0, 1, 0) == 0 => Evaluated::Value,
-                true => Evaluated::Error,
+            let outcome = if !interpreter::load(thread, code) {
+                Evaluated::SyntaxError
+            } else if ffi::lua_pcall(thread, 0, 1, 0) == 0 {
+                Evaluated::Value
+            } else {
+                Evaluated::Error
             };
             heap.may_refuse.set(false);
-            let item = Item::read(thread, ffi::lua_gettop(thread));
-            let seen = look(&mut Walk::new(self.watch), outcome, item);
+
+            let item = StackValue::read(thread, ffi::lua_gettop(thread));
+            let result = visit(&mut Walk::new(self.watch), outcome, item);
+
             // The code may have kept the thread. Without values, it is a dead coroutine.
             ffi::lua_settop(thread, 0);
             ffi::lua_settop(self.state, -2);
-            seen
+            result
         }
     }
 }

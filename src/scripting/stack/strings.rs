@@ -12,8 +12,8 @@ use std::ops::Range;
 use base::limits::SCRIPT_BLOCK_BYTES_MAX;
 use mlua::{ffi, lua_State};
 
-use super::hook::{CALL_WORK, Watch, raise_kill, spend};
-use crate::pattern::{CAPTURES_MAX, Captured, Matcher, Stop, is_plain};
+use super::hook::{CALL_WORK, Watchdog, raise_kill, spend};
+use crate::pattern::{CAPTURES_MAX, Captured, MatchError, Matcher, is_plain};
 
 /// The bytes of an argument, which must be a string or a number. They are valid while the argument
 /// stays in its slot.
@@ -32,13 +32,13 @@ unsafe fn push_text(state: *mut lua_State, text: &[u8]) {
 }
 
 /// Returns the value, or raises the error.
-unsafe fn or_raise<T>(state: *mut lua_State, outcome: Result<T, Stop>) -> T {
+unsafe fn or_raise<T>(state: *mut lua_State, outcome: Result<T, MatchError>) -> T {
     // SAFETY: See the top of the file. `luaL_error` does not return.
     unsafe {
         match outcome {
             Ok(value) => value,
-            Err(Stop::Killed) => raise_kill(state),
-            Err(Stop::Invalid(message)) => {
+            Err(MatchError::Killed) => raise_kill(state),
+            Err(MatchError::Invalid(message)) => {
                 ffi::luaL_error(state, c"%s".as_ptr(), message.as_ptr());
                 unreachable!("Lua has raised the error")
             }
@@ -46,7 +46,7 @@ unsafe fn or_raise<T>(state: *mut lua_State, outcome: Result<T, Stop>) -> T {
     }
 }
 
-unsafe fn push_capture(state: *mut lua_State, capture: Result<Captured<'_>, Stop>) {
+unsafe fn push_capture(state: *mut lua_State, capture: Result<Captured<'_>, MatchError>) {
     // SAFETY: See the top of the file.
     unsafe {
         match or_raise(state, capture) {
@@ -64,7 +64,9 @@ unsafe fn push_captures(state: *mut lua_State, matcher: &Matcher, whole: &Range<
         if count > 8 {
             ffi::luaL_checkstack_(state, CAPTURES_MAX as c_int + 4, c"too many captures".as_ptr());
         }
-        (0..count).for_each(|index| push_capture(state, matcher.capture(index, whole)));
+        for index in 0..count {
+            push_capture(state, matcher.capture(index, whole));
+        }
     }
     count as c_int
 }
@@ -79,6 +81,7 @@ unsafe fn search_arguments<'s>(state: *mut lua_State) -> (&'s [u8], &'s [u8], us
     (subject, pattern, from.clamp(0, len) as usize)
 }
 
+/// `string.find`
 pub(super) unsafe extern "C-unwind" fn find(state: *mut lua_State) -> c_int {
     // SAFETY: See the top of the file.
     unsafe {
@@ -92,11 +95,13 @@ pub(super) unsafe extern "C-unwind" fn find(state: *mut lua_State) -> c_int {
             ffi::lua_pushnumber(state, found.end as f64);
             2
         };
+
         if ffi::lua_toboolean(state, 4) != 0 || is_plain(pattern) {
             let start = memchr::memmem::find(&subject[from..], pattern).map(|at| from + at);
             return push_range(start.map(|start| start..start + pattern.len()).as_ref());
         }
-        let mut matcher = Matcher::new(subject, pattern, Watch::of(state));
+
+        let mut matcher = Matcher::new(subject, pattern, Watchdog::of(state));
         let found = or_raise(state, matcher.find(from));
         let pushed = push_range(found.as_ref());
         match found {
@@ -111,7 +116,7 @@ pub(super) unsafe extern "C-unwind" fn first_match(state: *mut lua_State) -> c_i
     // SAFETY: See the top of the file.
     unsafe {
         let (subject, pattern, from) = search_arguments(state);
-        let mut matcher = Matcher::new(subject, pattern, Watch::of(state));
+        let mut matcher = Matcher::new(subject, pattern, Watchdog::of(state));
         let Some(found) = or_raise(state, matcher.find(from)) else {
             ffi::lua_pushnil(state);
             return 1;
@@ -120,6 +125,7 @@ pub(super) unsafe extern "C-unwind" fn first_match(state: *mut lua_State) -> c_i
     }
 }
 
+/// `string.gmatch`
 pub(super) unsafe extern "C-unwind" fn gmatch(state: *mut lua_State) -> c_int {
     // SAFETY: See the top of the file. `text` converts numbers to strings in their slots.
     unsafe {
@@ -137,8 +143,9 @@ unsafe extern "C-unwind" fn next_match(state: *mut lua_State) -> c_int {
     // SAFETY: `gmatch` has stored two strings and a number in the upvalues.
     unsafe {
         let [subject, pattern, position] = [1, 2, 3].map(ffi::lua_upvalueindex);
-        let (subject, pattern) = (text(state, subject), text(state, pattern));
-        let mut matcher = Matcher::unanchored(subject, pattern, Watch::of(state));
+        let subject = text(state, subject);
+        let pattern = text(state, pattern);
+        let mut matcher = Matcher::unanchored(subject, pattern, Watchdog::of(state));
         let from = ffi::lua_tonumber(state, position) as usize;
         let Some(found) = or_raise(state, matcher.find(from)) else { return 0 };
         ffi::lua_pushnumber(state, found.end.max(found.start + 1) as f64);
@@ -150,11 +157,13 @@ unsafe extern "C-unwind" fn next_match(state: *mut lua_State) -> c_int {
 /// The slot of the replacement in `gsub`.
 const REPLACEMENT: c_int = 3;
 
+/// `string.gsub`
 pub(super) unsafe extern "C-unwind" fn gsub(state: *mut lua_State) -> c_int {
     // SAFETY: See the top of the file. The arguments stay in their slots.
     unsafe {
-        let (subject, pattern) = (text(state, 1), text(state, 2));
-        let most = ffi::luaL_optinteger(state, 4, c_int::MAX.into()) as c_int;
+        let subject = text(state, 1);
+        let pattern = text(state, 2);
+        let max_replacements = ffi::luaL_optinteger(state, 4, c_int::MAX.into()) as c_int;
         let template = match ffi::lua_type(state, REPLACEMENT) {
             ffi::LUA_TSTRING | ffi::LUA_TNUMBER => Some(text(state, REPLACEMENT)),
             ffi::LUA_TFUNCTION | ffi::LUA_TTABLE => None,
@@ -164,10 +173,13 @@ pub(super) unsafe extern "C-unwind" fn gsub(state: *mut lua_State) -> c_int {
             }
         };
         ffi::lua_settop(state, REPLACEMENT);
+
         let mut out = Buffer::new(state);
-        let mut matcher = Matcher::new(subject, pattern, Watch::of(state));
-        let (mut count, mut from, mut copied) = (0, 0, 0);
-        while count < most
+        let mut matcher = Matcher::new(subject, pattern, Watchdog::of(state));
+        let mut count = 0;
+        let mut from = 0;
+        let mut copied = 0;
+        while count < max_replacements
             && let Some(found) = or_raise(state, matcher.find(from))
         {
             out.add(&subject[copied..found.start]);
@@ -176,11 +188,16 @@ pub(super) unsafe extern "C-unwind" fn gsub(state: *mut lua_State) -> c_int {
                 Some(template) => expand(&mut out, template, &matcher, &found, whole),
                 None => look_up(&mut out, &matcher, &found, whole),
             }
-            (count, from, copied) = (count + 1, found.end.max(found.start + 1), found.end);
+
+            count += 1;
+            // An empty match must still advance the search.
+            from = found.end.max(found.start + 1);
+            copied = found.end;
             if matcher.is_anchored() {
                 break;
             }
         }
+
         if count == 0 {
             ffi::lua_pushvalue(state, 1);
         } else {
@@ -248,6 +265,7 @@ unsafe fn look_up(out: &mut Buffer, matcher: &Matcher, found: &Range<usize>, who
     }
 }
 
+/// `string.rep`. The output doubles in each round, by copying what has been written so far.
 pub(super) unsafe extern "C-unwind" fn rep(state: *mut lua_State) -> c_int {
     // SAFETY: See the top of the file. `reserve` makes room for `total` bytes. Each round copies
     // written bytes to the free room after them.
@@ -261,7 +279,8 @@ pub(super) unsafe extern "C-unwind" fn rep(state: *mut lua_State) -> c_int {
             out.add(part);
         }
         while out.len < total {
-            let (start, bytes) = (out.start(), out.len.min(total - out.len));
+            let start = out.start();
+            let bytes = out.len.min(total - out.len);
             start.copy_to_nonoverlapping(start.add(out.len), bytes);
             out.len += bytes;
         }
@@ -270,12 +289,14 @@ pub(super) unsafe extern "C-unwind" fn rep(state: *mut lua_State) -> c_int {
     1
 }
 
-/// Builds a string. Lua's own buffer takes 8 KB of the thread's stack, and `gsub` can be nested 200
-/// times. This buffer keeps a long text in a userdata, which Lua frees even after an error.
+/// A string builder that replaces Lua's own, which takes 8 KB of native stack per level while
+/// `gsub` can be nested 200 times. Long strings are kept in a userdata, so that Lua frees them even
+/// after an error.
 struct Buffer {
     state: *mut lua_State,
     /// The stack slot for the userdata.
     slot: c_int,
+    /// The storage for the text while it fits.
     short: [MaybeUninit<u8>; Buffer::SHORT_BYTES],
     /// The memory of the userdata, or null while the text is short.
     long: *mut u8,
@@ -301,6 +322,7 @@ impl Buffer {
         if self.long.is_null() { self.short.as_mut_ptr().cast() } else { self.long }
     }
 
+    /// Makes room for `bytes` more bytes, by moving the text to a larger userdata if necessary.
     unsafe fn reserve(&mut self, bytes: usize) {
         if bytes <= self.capacity - self.len {
             return;
@@ -311,7 +333,8 @@ impl Buffer {
             let long = ffi::lua_newuserdata(self.state, capacity).cast::<u8>();
             long.copy_from_nonoverlapping(self.start(), self.len);
             ffi::lua_replace(self.state, self.slot);
-            (self.long, self.capacity) = (long, capacity);
+            self.long = long;
+            self.capacity = capacity;
         }
     }
 

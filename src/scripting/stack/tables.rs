@@ -1,5 +1,6 @@
-//! Replacements for Lua's functions on lists. The length of a list says nothing about its memory: a
-//! table with thirty entries can have a length of 2^29. So all loops report their work.
+//! Replacements for Lua's list functions. Every loop here reports its work, because the memory
+//! limit does not bound the length of a list: a table with thirty entries can have a length of
+//! 2^29.
 //!
 //! Lua may raise errors in this file, because these functions have no Rust values with destructors.
 //! The upvalues are the same as in `guards`.
@@ -49,11 +50,15 @@ pub(super) unsafe extern "C-unwind" fn unpack(state: *mut lua_State) -> c_int {
         if ffi::lua_checkstack(state, count) == 0 {
             return ffi::luaL_error(state, c"too many results to unpack".as_ptr());
         }
-        (0..count).for_each(|offset| ffi::lua_rawgeti_(state, 1, first + offset));
+
+        for offset in 0..count {
+            ffi::lua_rawgeti_(state, 1, first + offset);
+        }
         count
     }
 }
 
+/// `table.insert`
 pub(super) unsafe extern "C-unwind" fn insert(state: *mut lua_State) -> c_int {
     // SAFETY: The first argument is a table, and the new item is the topmost value.
     unsafe {
@@ -64,12 +69,16 @@ pub(super) unsafe extern "C-unwind" fn insert(state: *mut lua_State) -> c_int {
             3 => ffi::luaL_checkinteger(state, 2) as c_int,
             _ => return ffi::luaL_error(state, c"wrong number of arguments to 'insert'".as_ptr()),
         };
-        (index..end).rev().for_each(|from| copy_item(state, from, from + 1));
+
+        for from in (index..end).rev() {
+            copy_item(state, from, from + 1);
+        }
         ffi::lua_rawseti_(state, 1, index);
     }
     0
 }
 
+/// `table.remove`
 pub(super) unsafe extern "C-unwind" fn remove(state: *mut lua_State) -> c_int {
     // SAFETY: The first argument is a table.
     unsafe {
@@ -80,15 +89,17 @@ pub(super) unsafe extern "C-unwind" fn remove(state: *mut lua_State) -> c_int {
             return 0;
         }
         ffi::lua_rawgeti_(state, 1, index);
-        (index..last).for_each(|to| copy_item(state, to + 1, to));
+        for to in index..last {
+            copy_item(state, to + 1, to);
+        }
         ffi::lua_pushnil(state);
         ffi::lua_rawseti_(state, 1, last);
     }
     1
 }
 
-/// `table.sort`. Lua's quicksort can need a quadratic number of comparisons. So it gets a
-/// comparison that reports its work, unless even the worst case is short.
+/// `table.sort`. Lua's quicksort can need a quadratic number of comparisons, so it is given a
+/// comparator that reports its work, unless even the worst case would be quick.
 pub(super) unsafe extern "C-unwind" fn sort(state: *mut lua_State) -> c_int {
     const SHORT_LIST: usize = 1000;
     const SHORT_BYTES: usize = 1 << 26;
@@ -98,6 +109,7 @@ pub(super) unsafe extern "C-unwind" fn sort(state: *mut lua_State) -> c_int {
         let len = length(state) as usize;
         let longest = (len <= SHORT_LIST).then(|| longest_string(state, len as c_int));
         spend(state, len + len * longest.unwrap_or(0) / 8);
+
         let is_short = longest.is_some_and(|bytes| len * len * bytes <= SHORT_BYTES);
         if !is_short && ffi::lua_isnoneornil(state, 2) != 0 {
             ffi::lua_settop(state, 1);
@@ -125,6 +137,7 @@ unsafe fn longest_string(state: *mut lua_State, len: c_int) -> usize {
     (1..=len).map(bytes_of).max().unwrap_or(0)
 }
 
+/// The default comparator of `table.sort`, which reports its work.
 unsafe extern "C-unwind" fn is_less(state: *mut lua_State) -> c_int {
     // SAFETY: Lua's `sort` passes two arguments.
     unsafe {
@@ -135,8 +148,8 @@ unsafe extern "C-unwind" fn is_less(state: *mut lua_State) -> c_int {
     1
 }
 
-/// Replaces functions that call their second argument in a loop, for example `table.foreach`. Lua
-/// calls no hook if this argument is a C function. So such a function gets a wrapper.
+/// Replaces functions that call their second argument in a loop, such as `table.foreach`. Lua runs
+/// no hook for a C function, so such an argument is wrapped in one that reports its work.
 pub(super) unsafe extern "C-unwind" fn with_callback(state: *mut lua_State) -> c_int {
     // SAFETY: See `sort`.
     unsafe {
@@ -148,6 +161,7 @@ pub(super) unsafe extern "C-unwind" fn with_callback(state: *mut lua_State) -> c
     }
 }
 
+/// The wrapper that [`with_callback`] creates. It reports work and calls the wrapped function.
 unsafe extern "C-unwind" fn call_back(state: *mut lua_State) -> c_int {
     // SAFETY: `with_callback` has stored a function in the upvalue.
     unsafe {

@@ -1,92 +1,115 @@
-//! A link of the cluster bus: its socket, incomplete input, and packets to send. `bus` calls it to
-//! read and write. It uses only the length of packets, not their contents.
+//! One link of the cluster bus: its socket, its buffered input and its send queue. This module
+//! knows only the length of packets, not their contents.
+//!
+//! A link connects (or is accepted), completes its TLS handshake if it has one, and is then *open*.
+//! It uses one of the transports (`LinkSecurity`, called *ways* here) that the configuration
+//! allows: plaintext, or TLS with the cluster secret or a certificate. An outgoing link tries them
+//! in order, and an incoming link recognizes the transport by the peer's first bytes.
 
 use std::collections::VecDeque;
 use std::io;
 
-use base::io::net::socket::Cost;
+use base::io::net::socket::ConnectionCost;
 use base::io::net::{
-    Address, Arrival, Connecting, Established, Event, ReadOutcome, Registry, SendQueue, Token,
-    WriteOutcome,
+    AcceptedConnection, Address, Connecting, Established, Event, ReadOutcome, Registry, SendQueue,
+    Token, WriteOutcome,
 };
-use base::io::tls::Way;
+use base::io::tls::LinkSecurity;
 use base::limits::BUS_WRITE_BYTES_PER_TURN;
 use bytes::Bytes;
 use cluster::wire::frame_len;
 use node::clients::preauth::Rank;
 use rustix::io::Errno;
 
+/// One TCP connection between this node and a peer, in either direction.
 #[derive(Debug)]
-pub struct Link {
-    state: State,
-    /// The place in the budget for strangers, while the peer is one.
+pub struct BusLink {
+    state: LinkState,
+    /// The link's entry in the budget for unauthenticated connections, while the peer is unknown.
     pub preauth: Option<Rank>,
+    /// Whether the link is in the bus's list of links that can make progress without an event.
     pub is_in_ready: bool,
+    /// Whether the link is in the bus's list of links with packets to send.
     pub is_in_unsent: bool,
-    /// Time of the last complete packet. Before the first packet: time when the link was opened.
+    /// When the last complete packet arrived, or when the link was opened if none has.
     pub heard_ms: u64,
-    /// Unprocessed input: an incomplete packet, or packets for the next turn.
+    /// Unprocessed input: an incomplete packet, or packets left for the next iteration.
     pub input: Vec<u8>,
     pub queue: PacketQueue,
 }
 
+/// How far the connection setup has come.
 #[derive(Debug)]
-enum State {
-    /// The first attempt runs. If it fails, the next one begins.
-    Connecting(VecDeque<(Way, Connecting)>),
-    /// The first bytes of an accepted link decide between several ways.
-    Choosing(Arrival, Vec<Way>),
-    /// An accepted link with TLS needs a handshake first.
-    Connected { connection: Established, way: Way, needs_handshake: bool },
+enum LinkState {
+    /// The first attempt is in progress. If it fails, the next one starts.
+    Connecting(VecDeque<(LinkSecurity, Connecting)>),
+    /// An accepted link whose first bytes will show which transport the peer uses.
+    Choosing(AcceptedConnection, Vec<LinkSecurity>),
+    /// The socket is connected. The link is open unless `needs_handshake` is set, which is the case
+    /// for an accepted TLS link until its handshake completes.
+    Connected { connection: Established, way: LinkSecurity, needs_handshake: bool },
     /// The link could not be opened, and must be dropped.
     Failed,
 }
 
-impl State {
-    fn accepted(new: Arrival, way: Way, registry: &Registry, token: Token) -> io::Result<State> {
+impl LinkState {
+    fn accepted(
+        new: AcceptedConnection,
+        way: LinkSecurity,
+        registry: &Registry,
+        token: Token,
+    ) -> io::Result<LinkState> {
         let mut connection = new.establish(way.tls())?;
         connection.socket.register(registry, token)?;
-        Ok(State::Connected { connection, needs_handshake: !way.is_plain(), way })
+        Ok(LinkState::Connected { connection, needs_handshake: !way.is_plain(), way })
     }
 }
 
-impl Link {
-    /// A link that tries each of at least one attempts in turn.
-    pub fn outgoing(attempts: VecDeque<(Way, Connecting)>, now_ms: u64) -> Box<Link> {
+impl BusLink {
+    /// Creates an outgoing link that tries each attempt in order. `attempts` must not be empty.
+    pub fn outgoing(attempts: VecDeque<(LinkSecurity, Connecting)>, now_ms: u64) -> Box<BusLink> {
         assert!(!attempts.is_empty());
-        Link::new(State::Connecting(attempts), now_ms)
+        BusLink::new(LinkState::Connecting(attempts), now_ms)
     }
 
-    /// A link whose peer may use any of at least one `ways`.
+    /// Creates an incoming link whose peer may use any of the given transports (at least one).
     pub fn accepted(
-        new: Arrival,
-        ways: Vec<Way>,
+        new: AcceptedConnection,
+        ways: Vec<LinkSecurity>,
         registry: &Registry,
         token: Token,
         now_ms: u64,
-    ) -> io::Result<Box<Link>> {
-        let state = match <[Way; 1]>::try_from(ways) {
-            Ok([way]) => State::accepted(new, way, registry, token)?,
+    ) -> io::Result<Box<BusLink>> {
+        let state = match <[LinkSecurity; 1]>::try_from(ways) {
+            Ok([way]) => LinkState::accepted(new, way, registry, token)?,
             Err(ways) => {
                 new.stream.register(registry, token)?;
-                State::Choosing(new, ways)
+                LinkState::Choosing(new, ways)
             }
         };
-        Ok(Link::new(state, now_ms))
+        Ok(BusLink::new(state, now_ms))
     }
 
-    fn new(state: State, heard_ms: u64) -> Box<Link> {
-        let (preauth, is_in_ready, is_in_unsent, input, queue) = Default::default();
-        Box::new(Link { state, preauth, is_in_ready, is_in_unsent, heard_ms, input, queue })
+    fn new(state: LinkState, heard_ms: u64) -> Box<BusLink> {
+        Box::new(BusLink {
+            state,
+            preauth: None,
+            is_in_ready: false,
+            is_in_unsent: false,
+            heard_ms,
+            input: Vec::new(),
+            queue: PacketQueue::default(),
+        })
     }
 
+    /// Returns the connection if the link is open.
     fn open(&self) -> Option<&Established> {
         match &self.state {
-            State::Connected { connection, needs_handshake: false, .. } => Some(connection),
-            State::Connected { .. }
-            | State::Connecting(_)
-            | State::Choosing(..)
-            | State::Failed => None,
+            LinkState::Connected { connection, needs_handshake: false, .. } => Some(connection),
+            LinkState::Connected { .. }
+            | LinkState::Connecting(_)
+            | LinkState::Choosing(..)
+            | LinkState::Failed => None,
         }
     }
 
@@ -95,68 +118,72 @@ impl Link {
         self.open().is_some()
     }
 
-    /// Whether the peer has shown a secret or a certificate.
+    /// Whether the peer has authenticated with the cluster secret or a certificate.
     pub fn has_proof(&self) -> bool {
         self.open().is_some_and(|open| open.socket.tls().is_some())
     }
 
-    /// Whether a node with these ways would also have this link.
-    pub fn is_allowed_by(&self, allowed: &[Way]) -> bool {
-        let is_allowed = |way: &Way| allowed.iter().any(|allowed| allowed.covers(way));
+    /// Whether the link would still be permitted if only the `allowed` transports were.
+    pub fn is_allowed_by(&self, allowed: &[LinkSecurity]) -> bool {
+        let is_allowed = |way: &LinkSecurity| allowed.iter().any(|allowed| allowed.covers(way));
         match &self.state {
-            State::Connecting(attempts) => attempts.iter().all(|(way, _)| is_allowed(way)),
-            State::Choosing(_, ways) => ways.iter().all(is_allowed),
-            State::Connected { way, .. } => is_allowed(way),
-            State::Failed => false,
+            LinkState::Connecting(attempts) => attempts.iter().all(|(way, _)| is_allowed(way)),
+            LinkState::Choosing(_, ways) => ways.iter().all(is_allowed),
+            LinkState::Connected { way, .. } => is_allowed(way),
+            LinkState::Failed => false,
         }
     }
 
-    /// The memory that the peer makes this node hold.
-    pub fn cost(&self) -> Cost {
+    /// Returns the memory that this node holds on behalf of the peer.
+    pub fn cost(&self) -> ConnectionCost {
         let mut cost = match &self.state {
-            State::Connected { connection, .. } => connection.socket.cost(),
-            State::Connecting(_) | State::Choosing(..) | State::Failed => Cost::default(),
+            LinkState::Connected { connection, .. } => connection.socket.cost(),
+            LinkState::Connecting(_) | LinkState::Choosing(..) | LinkState::Failed => {
+                ConnectionCost::default()
+            }
         };
         // The tables of the bus and of the cluster have an entry, too.
-        cost.fixed += 2 * size_of::<Link>();
-        cost.buffered += self.input.capacity() + self.allocated_bytes() - size_of::<Link>();
+        cost.fixed += 2 * size_of::<BusLink>();
+        cost.buffered += self.input.capacity() + self.allocated_bytes() - size_of::<BusLink>();
         cost
     }
 
+    /// Whether the link is waiting for the DNS lookup of its peer.
     pub fn is_resolving(&self) -> bool {
-        matches!(&self.state, State::Connecting(attempts) if attempts[0].1.is_resolving())
+        matches!(&self.state, LinkState::Connecting(attempts) if attempts[0].1.is_resolving())
     }
 
     pub fn is_readable(&self) -> bool {
         self.open().is_some_and(|open| open.socket.is_readable())
     }
 
+    /// Whether the link has queued packets and its socket can take some now.
     pub fn can_send(&self) -> bool {
         !self.queue.is_sent() && self.open().is_some_and(|open| open.socket.is_writable())
     }
 
-    /// The other end, for the server log. Empty while the link has no address.
+    /// The peer's address, for the server log. Empty while the link has no address.
     pub fn peer(&self) -> String {
         match &self.state {
-            State::Connecting(it) => {
-                it[0].1.peer().map(|peer| peer.to_string()).unwrap_or_default()
+            LinkState::Connecting(attempts) => {
+                attempts[0].1.peer().map(|peer| peer.to_string()).unwrap_or_default()
             }
-            State::Choosing(Arrival { peer, .. }, _)
-            | State::Connected { connection: Established { peer, .. }, .. } => peer.to_string(),
-            State::Failed => String::new(),
+            LinkState::Choosing(AcceptedConnection { peer, .. }, _)
+            | LinkState::Connected { connection: Established { peer, .. }, .. } => peer.to_string(),
+            LinkState::Failed => String::new(),
         }
     }
 
-    /// Returns whether the link can now go on opening, or has input.
+    /// Handles a socket event. Returns true if the link is still opening or has input.
     pub fn on_event(&mut self, event: &Event) -> bool {
-        if let State::Connected { connection, .. } = &mut self.state {
+        if let LinkState::Connected { connection, .. } = &mut self.state {
             connection.socket.on_event(event);
         }
         !self.is_open() || self.is_readable()
     }
 
-    /// Continues to connect. When the link is open, returns the IP addresses of the peer and of
-    /// this node on it.
+    /// Advances the connection setup. Once the link is open, returns the peer's IP address and the
+    /// local one.
     pub fn poll_open(
         &mut self,
         registry: &Registry,
@@ -164,50 +191,59 @@ impl Link {
         keepalive_s: u64,
     ) -> io::Result<Option<(String, String)>> {
         match &mut self.state {
-            State::Connecting(attempts) => {
+            LinkState::Connecting(attempts) => {
                 if let Some(mut connection) = poll_attempts(attempts)? {
                     // Without keepalive the link works, but detects a dead peer later.
                     let _ = connection.socket.stream().set_keepalive(keepalive_s);
                     // The socket has seen no event so far. The peer may have closed it already.
                     connection.socket.register(registry, token)?;
                     let way = attempts[0].0.clone();
-                    self.state = State::Connected { connection, way, needs_handshake: false };
+                    self.state = LinkState::Connected { connection, way, needs_handshake: false };
                 }
             }
-            State::Choosing(new, ways) => {
+            LinkState::Choosing(new, ways) => {
                 if let Some(way) = chosen_way(new, ways)? {
-                    self.go_way(way, registry, token)?;
+                    self.finish_choosing(way, registry, token)?;
                 }
             }
-            State::Connected { connection, needs_handshake, .. } => {
+            LinkState::Connected { connection, needs_handshake, .. } => {
                 *needs_handshake = !connection.socket.poll_handshake()?;
             }
-            State::Failed => unreachable!("a link that has failed is dropped"),
+            LinkState::Failed => unreachable!("a link that has failed is dropped"),
         }
         Ok(self.open().map(|open| (ip(&open.peer), ip(&open.local))))
     }
 
-    /// Ends [`State::Choosing`]. An event for the first bytes follows.
-    fn go_way(&mut self, way: Way, registry: &Registry, token: Token) -> io::Result<()> {
-        let State::Choosing(new, _) = std::mem::replace(&mut self.state, State::Failed) else {
+    /// Leaves [`LinkState::Choosing`]. Registering the socket again triggers an event for the first
+    /// bytes.
+    fn finish_choosing(
+        &mut self,
+        way: LinkSecurity,
+        registry: &Registry,
+        token: Token,
+    ) -> io::Result<()> {
+        let LinkState::Choosing(new, _) = std::mem::replace(&mut self.state, LinkState::Failed)
+        else {
             unreachable!("the link is choosing")
         };
         new.stream.deregister(registry)?;
-        self.state = State::accepted(new, way, registry, token)?;
+        self.state = LinkState::accepted(new, way, registry, token)?;
         Ok(())
     }
 
     /// Reads once from an open link, as much as fits into `room`.
     pub fn read(&mut self, room: &mut Vec<u8>) -> ReadOutcome {
-        let State::Connected { connection, needs_handshake: false, .. } = &mut self.state else {
+        let LinkState::Connected { connection, needs_handshake: false, .. } = &mut self.state
+        else {
             unreachable!("only open links are read")
         };
         connection.socket.read(room, room.capacity() - room.len())
     }
 
-    /// Sends the packets of an open link, up to the limit for one turn.
+    /// Sends the queued packets of an open link, up to the limit for one iteration.
     pub fn flush(&mut self) -> WriteOutcome {
-        let State::Connected { connection, needs_handshake: false, .. } = &mut self.state else {
+        let LinkState::Connected { connection, needs_handshake: false, .. } = &mut self.state
+        else {
             unreachable!("only open links are listed for sending")
         };
         connection.socket.flush(&mut self.queue, BUS_WRITE_BYTES_PER_TURN).0
@@ -215,12 +251,14 @@ impl Link {
 
     /// Memory used for sending: the packets and the link itself.
     pub fn allocated_bytes(&self) -> usize {
-        size_of::<Link>() + self.queue.packets.capacity() * size_of::<Bytes>() + self.queue.bytes
+        size_of::<BusLink>() + self.queue.packets.capacity() * size_of::<Bytes>() + self.queue.bytes
     }
 }
 
-/// Continues the first attempt, and goes on with the next one if it fails.
-fn poll_attempts(attempts: &mut VecDeque<(Way, Connecting)>) -> io::Result<Option<Established>> {
+/// Polls the first attempt, and falls back to the next one if it fails.
+fn poll_attempts(
+    attempts: &mut VecDeque<(LinkSecurity, Connecting)>,
+) -> io::Result<Option<Established>> {
     loop {
         match attempts[0].1.poll() {
             Err(_) if attempts.len() > 1 => drop(attempts.pop_front()),
@@ -229,12 +267,12 @@ fn poll_attempts(attempts: &mut VecDeque<(Way, Connecting)>) -> io::Result<Optio
     }
 }
 
-/// Returns `None` until the peer has sent enough.
-fn chosen_way(new: &Arrival, ways: &[Way]) -> io::Result<Option<Way>> {
-    let mut first_bytes = [0; Way::FIRST_BYTES_MAX];
+/// Detects the transport from the peer's first bytes. Returns `None` until enough have arrived.
+fn chosen_way(new: &AcceptedConnection, ways: &[LinkSecurity]) -> io::Result<Option<LinkSecurity>> {
+    let mut first_bytes = [0; LinkSecurity::FIRST_BYTES_MAX];
     match new.stream.peek(&mut first_bytes) {
         Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
-        Ok(count) => Ok(Way::choose(ways, &first_bytes[..count]).cloned()),
+        Ok(count) => Ok(LinkSecurity::choose(ways, &first_bytes[..count]).cloned()),
         Err(Errno::AGAIN | Errno::INTR) => Ok(None),
         Err(error) => Err(error.into()),
     }
@@ -245,7 +283,7 @@ pub fn ip(address: &Address) -> String {
     address.ip().map(|ip| ip.to_string()).unwrap_or_default()
 }
 
-/// The packets that wait to be sent.
+/// The send queue of a link, in which control packets overtake Pub/Sub messages.
 #[derive(Debug, Default)]
 pub struct PacketQueue {
     packets: VecDeque<Bytes>,
@@ -263,9 +301,11 @@ impl PacketQueue {
     pub fn push(&mut self, packet: Bytes, waits: bool) {
         self.bytes += packet.len();
         if waits {
-            return self.packets.push_back(packet);
+            self.packets.push_back(packet);
+            return;
         }
-        // The first packet stays first. It may be partly sent, or partly encrypted though unsent.
+
+        // The first packet must stay first, because it may be partially sent or encrypted.
         let at = self.ahead.max(self.packets.len().min(1));
         self.packets.insert(at, packet);
         self.ahead = at + 1;
@@ -282,6 +322,7 @@ impl SendQueue for PacketQueue {
     }
 
     fn slices<'a>(&'a self, out: &mut [&'a [u8]]) -> usize {
+        // Only the first packet can be partially sent, so `take` resets `skip` to 0 after it.
         let mut skip = self.sent;
         for (slice, packet) in out.iter_mut().zip(&self.packets) {
             *slice = &packet[std::mem::take(&mut skip)..];
@@ -306,17 +347,17 @@ impl SendQueue for PacketQueue {
     }
 }
 
-/// Appends bytes to the input. The buffer grows with the number of received bytes, but not beyond
-/// the end of the expected packet.
+/// Appends bytes to the input. The buffer grows in proportion to the bytes actually received, and
+/// never beyond the end of the expected packet.
 pub fn keep(input: &mut Vec<u8>, arrived: &[u8]) {
     let needed = input.len() + arrived.len();
     if needed > input.capacity() {
-        let whole = match frame_len(input) {
+        let packet_bytes = match frame_len(input) {
             Ok(Some(length)) => length,
             Ok(None) | Err(_) => needed,
         };
-        let wanted = whole.min(2 * input.len()).max(needed);
-        input.reserve_exact(wanted - input.len());
+        let new_capacity = packet_bytes.min(2 * input.len()).max(needed);
+        input.reserve_exact(new_capacity - input.len());
     }
     input.extend_from_slice(arrived);
 }
@@ -339,12 +380,13 @@ mod tests {
 
     use super::*;
 
-    fn pair() -> (Box<Link>, std::net::TcpStream) {
+    fn pair() -> (Box<BusLink>, std::net::TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let connection =
             connect(b"127.0.0.1", listener.local_addr().unwrap().port(), None).unwrap();
-        let state = State::Connected { connection, way: Way::Plain, needs_handshake: false };
-        (Link::new(state, 0), listener.accept().unwrap().0)
+        let state =
+            LinkState::Connected { connection, way: LinkSecurity::Plain, needs_handshake: false };
+        (BusLink::new(state, 0), listener.accept().unwrap().0)
     }
 
     #[test]
@@ -352,7 +394,9 @@ mod tests {
         let (mut link, mut other) = pair();
         let empty = link.allocated_bytes();
         let packets: Vec<Bytes> = (0..100u8).map(|n| Bytes::from(vec![n; 1000])).collect();
-        packets.iter().for_each(|packet| link.queue.push(packet.clone(), false));
+        for packet in &packets {
+            link.queue.push(packet.clone(), false);
+        }
         assert_eq!(link.queue.unsent_bytes(), 100_000);
         assert!(link.allocated_bytes() >= empty + 100_000);
         let reader = std::thread::spawn(move || {
@@ -369,10 +413,14 @@ mod tests {
     fn heartbeats_are_sent_before_messages() {
         let (mut link, mut other) = pair();
         let packet = |n: u8| Bytes::from(vec![n; 8]);
-        (10..20).for_each(|n| link.queue.push(packet(n), true));
+        for n in 10..20 {
+            link.queue.push(packet(n), true);
+        }
         // The first message is partly sent.
         link.queue.sent = 3;
-        (0..2).for_each(|n| link.queue.push(packet(n), false));
+        for n in 0..2 {
+            link.queue.push(packet(n), false);
+        }
         link.queue.push(packet(20), true);
         assert_eq!(link.flush(), WriteOutcome::Drained);
         link.queue.push(packet(2), false);
@@ -388,7 +436,9 @@ mod tests {
     #[test]
     fn a_peer_that_does_not_read_does_not_block_the_sender() {
         let (mut link, _other) = pair();
-        (0..1000).for_each(|_| link.queue.push(Bytes::from(vec![0; 100_000]), true));
+        for _ in 0..1000 {
+            link.queue.push(Bytes::from(vec![0; 100_000]), true);
+        }
         let mut outcome = link.flush();
         while outcome == WriteOutcome::Budget {
             outcome = link.flush();
@@ -402,7 +452,9 @@ mod tests {
         let (mut link, other) = pair();
         let system = link.open().unwrap().socket.stream().system().unwrap();
         system.set_send_buffer_size(8 << 20).unwrap();
-        (0..1000).for_each(|_| link.queue.push(Bytes::from(vec![0; 100_000]), true));
+        for _ in 0..1000 {
+            link.queue.push(Bytes::from(vec![0; 100_000]), true);
+        }
         let before = link.queue.unsent_bytes();
         link.flush();
         assert!(before - link.queue.unsent_bytes() <= BUS_WRITE_BYTES_PER_TURN);

@@ -1,17 +1,24 @@
-//! The sockets of the cluster bus: accepts and opens links, splits the input into packets for the
-//! cluster, and performs the cluster's actions. All decisions about the cluster are in `cluster`.
+//! The I/O layer of the cluster bus. It accepts and opens links, splits their input into packets,
+//! and performs the actions that the cluster requests. All decisions are made in the `cluster`
+//! crate.
 //!
-//! - Packets are sent once per turn, after nodes.conf is saved. So other nodes receive only saved
-//!   changes.
-//! - A link has the ID that the cluster has given it, and the ID is its token. IDs are never
-//!   reused, so the lists of links may keep the IDs of closed links.
-//! - A peer is a *stranger* until it has shown a secret or a certificate, or is a known node. Its
-//!   memory counts toward the budget of `clients/preauth.rs`.
+//! - Packets are sent once per event-loop iteration, after nodes.conf has been saved, so that other
+//!   nodes only learn of changes that are on disk.
+//! - The cluster assigns each link an ID, which also serves as its poll token. IDs are never
+//!   reused, so it is harmless if a list still contains the ID of a closed link.
+//! - A peer is *unknown* until it has authenticated with a secret or a certificate, or has been
+//!   identified as a known node. Until then its memory counts toward the budget in
+//!   `clients/preauth.rs`.
 //!
-//! `link.rs` has the states and buffers of one link. `nodes_file.rs` locks and replaces nodes.conf.
-//! `start.rs` creates the cluster from that file. `shared_file.rs` has the shared items.
+//! `link.rs` holds the state and buffers of one link. `nodes_file.rs` locks and replaces
+//! nodes.conf, and `start.rs` creates the cluster from it. `shared_file.rs` persists the
+//! cluster-wide *items* (users, directives and function libraries).
 //!
-//! `config/access.rs` says when the bus may be open, and `io/tls/ways.rs` what a peer must prove.
+//! `config/access.rs` defines when the bus may run without authentication, and `io/tls` defines how
+//! peers authenticate.
+//!
+//! The bus also drives the *autopilot*, which forms and rebalances the cluster without an operator.
+//! Like the cluster, it does no I/O itself and returns actions.
 
 mod link;
 mod nodes_file;
@@ -22,10 +29,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
 use base::io::net::{
-    Arrival, Destination, Event, Listener, Listeners, NameLookup, ReadOutcome, Registry, Source,
-    Token, WriteOutcome,
+    AcceptedConnection, Destination, Event, Listener, Listeners, NameLookup, PollSource,
+    ReadOutcome, Registry, Token, WriteOutcome,
 };
-use base::io::tls::Way;
+use base::io::tls::LinkSecurity;
 use base::limits::{
     ACCEPTS_PER_TURN, BUS_PACKETS_PER_TURN, BUS_READ_BYTES_PER_TURN, BUS_UNKNOWN_LINK_MS,
     BUS_UNKNOWN_PACKET_BYTES_MAX,
@@ -33,8 +40,8 @@ use base::limits::{
 use base::text::strerror;
 use bytes::Bytes;
 use cluster::autopilot::{self, Autopilot};
-use cluster::wire::{Malformed, MessageKind, frame_len};
-use cluster::{Action, Cluster, LinkId, MigrationId, Urgency};
+use cluster::wire::{DecodeError, MessageKind, frame_len};
+use cluster::{Cluster, ClusterAction, LinkId, MigrationId, SaveUrgency};
 use node::clients::pause::{PauseBy, PauseMode};
 use node::clients::preauth::PreAuth;
 use node::config::{ClusterSaveBehavior, ReplicaOf};
@@ -42,32 +49,32 @@ use node::core::{Core, Lifecycle, Task, report};
 use node::replication::NewRole;
 pub use start::SavedState;
 
-use self::link::Link;
+use self::link::BusLink;
 use self::nodes_file::NodesFile;
 
 /// Position of the message type in a packet.
 const KIND_BYTES: std::ops::Range<usize> = 12..14;
 
-/// The pause between two warnings about peers that protected mode refuses.
+/// The minimum interval between warnings about peers that protected mode refuses.
 const WARNING_MS: u64 = 10_000;
 
 /// The sockets of the bus, and nodes.conf.
 pub struct Bus {
     listeners: Listeners,
     registry: Registry,
-    links: BTreeMap<LinkId, Box<Link>>,
-    /// Links that can go on without a further event.
+    links: BTreeMap<LinkId, Box<BusLink>>,
+    /// Links that can make progress without another event.
     ready: VecDeque<LinkId>,
     /// Links that wait for the lookup of a host name.
     resolving: Vec<LinkId>,
-    /// The names of seeds that the autopilot waits for. `None` until the lookup can begin.
+    /// DNS lookups of seed names for the autopilot. The lookup is `None` until it can be started.
     lookups: Vec<(Box<str>, Option<NameLookup>)>,
     /// Links with packets to send.
     unsent: Vec<LinkId>,
     /// Buffer for reading. Only incomplete packets are copied to their link.
     scratch: Vec<u8>,
     file: NodesFile,
-    /// When the server log has last said that protected mode refuses a peer.
+    /// When the last warning about a peer refused by protected mode was logged.
     warned_ms: u64,
 }
 
@@ -76,26 +83,29 @@ pub struct Bus {
 enum Stop {
     /// There is no further complete packet.
     Starved,
-    /// The link has used its limit for this turn.
+    /// The link has reached its limit for this iteration.
     Budget,
     /// The link is closed.
     Gone,
 }
 
+/// Returns the poll token of a link.
 fn token(id: LinkId) -> Token {
-    Source::Link(id.0 as usize).token()
+    PollSource::Link(id.0 as usize).token()
 }
 
-/// The time after which TCP keepalive probes a silent link (Redis: clusterAcceptHandler).
+/// The time after which TCP keepalive probes a silent link: twice the node timeout (Redis:
+/// clusterAcceptHandler). Linux accepts at most 32,767 seconds.
 fn keepalive_s(core: &Core) -> u64 {
-    let node_timeout_ms = core.cluster.as_ref().map_or(0, |it| it.settings().node_timeout_ms);
+    let node_timeout_ms =
+        core.cluster.as_ref().map_or(0, |cluster| cluster.settings().node_timeout_ms);
     (node_timeout_ms / 1000 * 2).clamp(1, 32_767)
 }
 
 impl Bus {
     fn new(registry: &Registry, bound: Vec<Listener>, file: NodesFile) -> io::Result<Self> {
         Ok(Bus {
-            listeners: Listeners::new(bound, registry, Source::BusListener)?,
+            listeners: Listeners::new(bound, registry, PollSource::BusListener)?,
             registry: registry.clone(),
             links: BTreeMap::new(),
             ready: VecDeque::new(),
@@ -122,9 +132,9 @@ impl Bus {
 
     /// Call this with each event of a listener or a link of the bus.
     pub fn on_event(&mut self, event: &Event) {
-        match Source::of(event.token) {
-            Source::BusListener(index) => self.listeners.on_event(index),
-            Source::Link(number) => {
+        match PollSource::of(event.token) {
+            PollSource::BusListener(index) => self.listeners.on_event(index),
+            PollSource::Link(number) => {
                 let id = LinkId(number as u64);
                 if self.links.get_mut(&id).is_some_and(|link| link.on_event(event)) {
                     self.list_ready(id);
@@ -135,8 +145,8 @@ impl Bus {
         }
     }
 
-    /// Closes the links that the bus would no longer accept. Whoever knows only a former secret
-    /// must not keep a link. The cluster then opens new ones.
+    /// Closes the links that the new TLS settings no longer allow, so that a peer that knows only
+    /// the old secret is cut off. The cluster then opens new links.
     pub fn on_tls_change(&mut self, core: &mut Core) {
         let ways = core.certificates.for_bus();
         let refused = self.links.iter().filter(|(_, link)| !link.is_allowed_by(ways));
@@ -145,12 +155,14 @@ impl Bus {
         }
     }
 
-    /// Continues to connect, processes the input of links, then accepts connections. Strangers wait
-    /// while their budget is exceeded, so the caller must enforce the budget afterwards.
+    /// Advances pending connections, processes the input of links, and accepts new connections.
+    /// Unknown peers are not read while their budget is exceeded, so the caller must enforce the
+    /// budget afterwards.
     pub fn serve(&mut self, core: &mut Core) {
         while let Some(id) = self.resolving.pop() {
             self.list_ready(id);
         }
+
         for _ in 0..self.ready.len() {
             let Some(id) = self.ready.pop_front() else { break };
             let Some(link) = self.links.get_mut(&id) else { continue };
@@ -160,6 +172,7 @@ impl Bus {
                 self.list_ready(id);
                 continue;
             }
+
             if link.is_open() {
                 self.read(id, core)
             } else {
@@ -167,19 +180,22 @@ impl Bus {
             }
             self.charge(id, core);
         }
+
         if self.listeners.has_work() {
             self.accept(core);
         }
         if !self.lookups.is_empty() {
             self.poll_lookups(core);
         }
-        self.carry_out(core);
+        self.perform_actions(core);
     }
 
+    /// Starts the pending DNS lookups, and passes the results of the finished ones to the
+    /// autopilot. A failed lookup is reported as an empty list of addresses.
     fn poll_lookups(&mut self, core: &mut Core) {
         for (name, lookup) in std::mem::take(&mut self.lookups) {
-            let lookup =
-                lookup.map_or_else(|| core.connector.look_up_name(&name), |it| Ok(Some(it)));
+            let lookup = lookup
+                .map_or_else(|| core.connector.look_up_name(&name), |lookup| Ok(Some(lookup)));
             let addresses = match lookup {
                 Ok(Some(lookup)) if lookup.is_done() => lookup.join(),
                 Ok(lookup) => {
@@ -188,31 +204,37 @@ impl Bus {
                 }
                 Err(error) => Err(error),
             };
+
             let addresses = addresses.unwrap_or_default();
-            core.with_autopilot(|it, cluster, env| it.on_lookup(&name, addresses, cluster, env));
+            core.with_autopilot(|autopilot, cluster, env| {
+                autopilot.on_lookup(&name, addresses, cluster, env)
+            });
         }
     }
 
     /// Runs the periodic work. Called every 100 milliseconds.
     pub fn cron(&mut self, core: &mut Core) {
         self.listeners.retry();
-        self.close_strangers(core);
+        self.close_unknown_peers(core);
         if let Some((cluster, env)) = core.cluster_and_env() {
             cluster.cron(env);
         }
-        let has_functions = core.scripts.libraries().is_some_and(|all| all.counts().0 > 0);
-        core.with_autopilot(|it, cluster, env| it.cron(has_functions, cluster, env));
+
+        let has_functions =
+            core.scripts.libraries().is_some_and(|libraries| libraries.counts().0 > 0);
+        core.with_autopilot(|autopilot, cluster, env| autopilot.cron(has_functions, cluster, env));
         core.stats.step_measurements(&core.keyspace, &core.indexes);
-        self.carry_out(core);
+        self.perform_actions(core);
     }
 
-    /// Performs the actions that this turn's events and commands caused. After this call nodes.conf
-    /// is saved. Only then may replies and packets be sent.
+    /// Performs the actions caused by this iteration's events and commands, including saving
+    /// nodes.conf. Replies and packets may only be sent after this call.
     pub fn before_sleep(&mut self, core: &mut Core) {
         core.commit();
         if core.has_autopilot_work() {
             core.with_autopilot(Autopilot::poll);
         }
+
         let is_waiting = core.durability.has_uncommitted_changes() && core.quorum().is_required();
         if let Some((cluster, env)) = core.cluster_and_env() {
             cluster.note_uncommitted_writes(is_waiting);
@@ -221,20 +243,22 @@ impl Bus {
             }
             cluster.before_sleep(env);
         }
-        self.carry_out(core);
+        self.perform_actions(core);
     }
 
-    /// Sends the packets that this turn has queued.
+    /// Sends the packets queued during this iteration.
     pub fn flush(&mut self, core: &mut Core) {
         if core.cluster.as_ref().is_some_and(|cluster| cluster.role().has_members())
-            && core.has_whole_data()
+            && core.has_consistent_data()
         {
+            // The members of the shard learn the commit point from the packets of this flush.
             let awaited = core.durability.awaited_offset();
-            core.cluster_and_env()
-                .into_iter()
-                .for_each(|(it, env)| it.exchange_commit_point(awaited, env));
-            self.carry_out(core);
+            if let Some((cluster, env)) = core.cluster_and_env() {
+                cluster.exchange_commit_point(awaited, env);
+            }
+            self.perform_actions(core);
         }
+
         for id in std::mem::take(&mut self.unsent) {
             let Some(link) = self.links.get_mut(&id) else { continue };
             link.is_in_unsent = false;
@@ -259,18 +283,23 @@ impl Bus {
         }
     }
 
-    fn admit(&mut self, new: Arrival, core: &mut Core) {
+    /// Creates a link for an accepted connection. If protected mode applies to the peer, only
+    /// transports that authenticate it are allowed.
+    fn admit(&mut self, new: AcceptedConnection, core: &mut Core) {
         let mut ways = core.certificates.for_bus().to_vec();
         if core.acl.is_protected_from(&core.config, &new.peer) {
             ways.retain(|way| !way.is_plain());
         }
+
         let Some((cluster, env)) = core.cluster_and_env() else { return };
         if ways.is_empty() {
-            return self.warn_of_protected_mode(&new, env.now_ms);
+            self.warn_of_protected_mode(&new, env.now_ms);
+            return;
         }
+
         log::debug!("Accepting cluster node connection from {}", new.peer);
         let id = cluster.link_accepted(&link::ip(&new.peer), &link::ip(&new.local), env.now_ms);
-        match Link::accepted(new, ways, &self.registry, token(id), env.now_ms) {
+        match BusLink::accepted(new, ways, &self.registry, token(id), env.now_ms) {
             Ok(link) => {
                 self.links.insert(id, link);
                 self.on_queue_change(id, core);
@@ -282,7 +311,7 @@ impl Bus {
         }
     }
 
-    fn warn_of_protected_mode(&mut self, refused: &Arrival, now_ms: u64) {
+    fn warn_of_protected_mode(&mut self, refused: &AcceptedConnection, now_ms: u64) {
         if now_ms.abs_diff(self.warned_ms) >= WARNING_MS {
             self.warned_ms = now_ms;
             log::warn!(
@@ -293,19 +322,21 @@ impl Bus {
         }
     }
 
+    /// Opens an outgoing link, with one attempt for each allowed transport.
     fn connect(&mut self, id: LinkId, host: &str, port: u16, core: &mut Core) {
-        let attempt = |way: &Way| {
-            let (source, tls) = (core.config.bind_source_addr.clone(), way.tls().cloned());
+        let attempt = |way: &LinkSecurity| {
+            let source = core.config.bind_source_addr.clone();
+            let tls = way.tls().cloned();
             let destination = Destination { host: host.into(), port, source, tls };
             (way.clone(), core.connector.connect(destination, Some(token(id))))
         };
         let attempts = core.certificates.for_bus().iter().map(attempt).collect();
-        self.links.insert(id, Link::outgoing(attempts, core.now.ms()));
+        self.links.insert(id, BusLink::outgoing(attempts, core.now.ms()));
         self.on_queue_change(id, core);
         self.list_ready(id);
     }
 
-    /// Continues a link that is not open yet.
+    /// Advances the connection setup of a link that is not open yet.
     fn poll_open(&mut self, id: LinkId, core: &mut Core) {
         let keepalive_s = keepalive_s(core);
         let (Some(link), Some((cluster, env))) = (self.links.get_mut(&id), core.cluster_and_env())
@@ -319,17 +350,22 @@ impl Bus {
                 self.list_ready(id);
                 self.list_unsent(id);
             }
-            Ok(None) => self.resolving.extend(link.is_resolving().then_some(id)),
+            Ok(None) => {
+                if link.is_resolving() {
+                    self.resolving.push(id);
+                }
+            }
             Err(error) => {
-                let (known, peer, words) =
-                    (cluster.peers().links().get(id), link.peer(), strerror(&error));
+                let known = cluster.peers().links().get(id);
+                let peer = link.peer();
+                let reason = strerror(&error);
                 if peer.is_empty() {
                     let host = known.map_or("", |known| &known.peer_ip);
-                    log::debug!("Unable to connect to Cluster Node {host} -> {words}");
+                    log::debug!("Unable to connect to Cluster Node {host} -> {reason}");
                 } else {
                     let node = known.and_then(|known| known.node);
                     let name = node.map_or("", |node| cluster.nodes()[node].id.as_str());
-                    log::debug!("Connection with Node {name} at {peer} failed: {words}");
+                    log::debug!("Connection with Node {name} at {peer} failed: {reason}");
                 }
                 cluster.link_failed(id, error.kind() == io::ErrorKind::ConnectionRefused);
                 self.lose(id, core);
@@ -340,9 +376,12 @@ impl Bus {
     /// Closes a link and reports this to the cluster.
     pub fn lose(&mut self, id: LinkId, core: &mut Core) {
         self.remove(id, core);
-        core.cluster.iter_mut().for_each(|cluster| cluster.link_closed(id));
+        if let Some(cluster) = &mut core.cluster {
+            cluster.link_closed(id);
+        }
     }
 
+    /// Closes a link without telling the cluster, and stops accounting for its memory.
     fn remove(&mut self, id: LinkId, core: &mut Core) {
         if let Some(mut link) = self.links.remove(&id) {
             core.memory.on_bus_input(link.input.capacity(), 0);
@@ -350,25 +389,27 @@ impl Bus {
         }
     }
 
-    /// Updates the memory of a link in the budget for strangers.
+    /// Updates a link's share of the memory budget for unauthenticated connections.
     fn charge(&mut self, id: LinkId, core: &mut Core) {
         let (Some(link), Some(cluster)) = (self.links.get_mut(&id), &core.cluster) else { return };
-        // A link that this node still opens holds nothing of its peer.
+        // A link that this node is still dialing holds no data from its peer.
         let is_dialing = cluster.peers().links().get(id).is_some_and(|known| !known.connected);
         if is_dialing || link.has_proof() || cluster.peers().knows_peer(id) {
-            return core.clients.preauth_mut().release(&mut link.preauth);
+            core.clients.preauth_mut().release(&mut link.preauth);
+            return;
         }
+
         let mut cost = link.cost();
         cost.fixed += core.memory.socket_state_bytes();
         core.clients.preauth_mut().charge(&mut link.preauth, PreAuth::Link(id), cost);
     }
 
     /// Closes links that have no known node and were silent for a long time.
-    fn close_strangers(&mut self, core: &mut Core) {
+    fn close_unknown_peers(&mut self, core: &mut Core) {
         let Some((cluster, env)) = core.cluster_and_env() else { return };
-        let patience_ms = BUS_UNKNOWN_LINK_MS.max(cluster.settings().node_timeout_ms * 2);
+        let timeout_ms = BUS_UNKNOWN_LINK_MS.max(cluster.settings().node_timeout_ms * 2);
         let silent = self.links.iter().filter(|(id, link)| {
-            env.now_ms.saturating_sub(link.heard_ms) > patience_ms
+            env.now_ms.saturating_sub(link.heard_ms) > timeout_ms
                 && cluster.peers().links().get(**id).is_none_or(|known| known.node.is_none())
         });
         for id in silent.map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -379,24 +420,29 @@ impl Bus {
 
     // ---- input
 
+    /// Reads once from an open link, and passes its complete packets to the cluster.
     fn read(&mut self, id: LinkId, core: &mut Core) {
         let Some(link) = self.links.get_mut(&id) else { return };
         let mut kept = std::mem::take(&mut link.input);
         core.memory.on_bus_input(kept.capacity(), 0);
         self.scratch.clear();
-        // Packets from the last turn are processed before new input is read.
+
+        // Packets left from the last iteration are processed before any new input is read.
         let stop = if !link::has_packet(&kept)
             && let ReadOutcome::Closed(kind) = link.read(&mut self.scratch)
         {
-            let words = kind.map_or("connection closed".into(), |kind| kind.to_string());
-            log::trace!("I/O error reading from node link: {words}");
+            let reason = kind.map_or("connection closed".into(), |kind| kind.to_string());
+            log::trace!("I/O error reading from node link: {reason}");
             Stop::Gone
         } else {
             take_input(&mut kept, &self.scratch, |bytes| take_packets(id, link, bytes, core))
         };
+
         if stop == Stop::Gone {
-            return self.lose(id, core);
+            self.lose(id, core);
+            return;
         }
+
         core.memory.on_bus_input(0, kept.capacity());
         link.input = kept;
         if stop == Stop::Budget || link.is_readable() {
@@ -406,97 +452,116 @@ impl Bus {
 
     // ---- actions of the cluster
 
-    /// Performs the actions of the cluster and of the autopilot, each in order.
-    fn carry_out(&mut self, core: &mut Core) {
+    /// Performs the pending actions of the cluster and of the autopilot until none are left.
+    fn perform_actions(&mut self, core: &mut Core) {
         loop {
             core.notify_autopilot();
-            // The entries come before the changes of keys that the actions make.
+            // Shard entries are the cluster metadata in the replication log. They must be logged
+            // before any key changes that the actions make.
             core.log_shard_entries();
-            let actions = core.cluster.as_mut().map(|it| it.take_actions()).unwrap_or_default();
-            let requests = core.autopilot.as_mut().map(|it| it.take_actions()).unwrap_or_default();
+            let actions =
+                core.cluster.as_mut().map(|cluster| cluster.take_actions()).unwrap_or_default();
+            let requests = core
+                .autopilot
+                .as_mut()
+                .map(|autopilot| autopilot.take_actions())
+                .unwrap_or_default();
             if actions.is_empty() && requests.is_empty() {
                 return;
             }
-            actions.into_iter().for_each(|action| self.act(action, core));
-            requests.into_iter().for_each(|request| self.act_for_autopilot(request, core));
+
+            for action in actions {
+                self.act(action, core);
+            }
+            for request in requests {
+                self.act_for_autopilot(request, core);
+            }
         }
     }
 
-    fn act_for_autopilot(&mut self, action: autopilot::Action, core: &mut Core) {
+    /// Performs one action of the autopilot.
+    fn act_for_autopilot(&mut self, action: autopilot::AutopilotAction, core: &mut Core) {
         match action {
-            autopilot::Action::LookUp(name) => {
+            autopilot::AutopilotAction::LookUp(name) => {
                 self.lookups.push((name, None));
                 self.poll_lookups(core);
             }
-            autopilot::Action::Report { to, question } => {
+            autopilot::AutopilotAction::Report { to, question } => {
                 let facts = report::facts(core, question);
-                core.with_autopilot(|it, cluster, env| {
-                    it.report(to, question, facts, cluster, env)
+                core.with_autopilot(|autopilot, cluster, env| {
+                    autopilot.report(to, question, facts, cluster, env)
                 });
             }
-            autopilot::Action::MoveSlots { target, slots } => {
+            autopilot::AutopilotAction::MoveSlots { target, slots } => {
                 let id = MigrationId::random(&mut core.rng);
-                core.with_migrations(|it, env| it.begin_planned(id, target, slots, env));
+                core.with_migrations(|migrations, env| {
+                    migrations.begin_planned(id, target, slots, env)
+                });
             }
-            autopilot::Action::SendKeys { slot, target } => {
-                core.with_migrations(|it, env| it.send_keys(slot, target, env))
+            autopilot::AutopilotAction::SendKeys { slot, target } => {
+                core.with_migrations(|migrations, env| migrations.send_keys(slot, target, env))
             }
-            autopilot::Action::CancelMoves => core.with_migrations(|it, env| {
-                it.cancel(|job| job.facts.is_planned, env);
-                it.stop_sending_keys();
+            autopilot::AutopilotAction::CancelMoves => core.with_migrations(|migrations, env| {
+                migrations.cancel(|job| job.summary.is_planned, env);
+                migrations.stop_sending_keys();
             }),
         }
     }
 
-    fn act(&mut self, action: Action, core: &mut Core) {
+    /// Performs one action of the cluster.
+    fn act(&mut self, action: ClusterAction, core: &mut Core) {
         match action {
-            Action::Connect { link, host, port } => self.connect(link, &host, port, core),
-            Action::Send { link, kind, packet } => {
+            ClusterAction::Connect { link, host, port } => self.connect(link, &host, port, core),
+            ClusterAction::Send { link, kind, packet } => {
                 self.send(link, packet, kind.carries_messages(), core)
             }
-            Action::Close(link) => self.remove(link, core),
-            Action::Save { fsync } => self.save(fsync, core),
-            Action::Follow(primary) => {
+            ClusterAction::Close(link) => self.remove(link, core),
+            ClusterAction::Save { fsync } => self.save(fsync, core),
+            ClusterAction::Follow(primary) => {
                 let primary = primary
                     .map(|(host, port)| ReplicaOf { host: host.into_string().into_bytes(), port });
                 core.follow(primary);
             }
-            Action::FollowAgain(host, port) => {
+            ClusterAction::FollowAgain(host, port) => {
                 let primary = ReplicaOf { host: host.into_string().into_bytes(), port };
                 core.set_role(NewRole::ReplicaAgain, Some(primary));
             }
-            Action::Leave => core.set_role(core.waiting_role(), None),
-            Action::DisownData(shard) => core.replication.disown_data(shard),
-            Action::BeginTerm => core.tasks.push(Task::BeginTerm),
-            Action::RequestAcks => core.replication.request_acks(),
-            Action::UpdateGates => {
+            ClusterAction::Leave => core.set_role(core.waiting_role(), None),
+            ClusterAction::DisownData(shard) => core.replication.disown_data(shard),
+            ClusterAction::BeginTerm => core.tasks.push(Task::BeginTerm),
+            ClusterAction::RequestAcks => core.replication.request_acks(),
+            ClusterAction::UpdateGates => {
                 core.update_gates();
                 core.update_expire_mode();
             }
-            Action::DropKeys(keys) => core.drop_keys(keys),
-            Action::PauseWrites(Some(until_ms)) => {
+            ClusterAction::DropKeys(keys) => core.drop_keys(keys),
+            ClusterAction::PauseWrites(Some(until_ms)) => {
                 core.clients.pause_mut().start(PauseBy::Failover, PauseMode::Write, until_ms);
                 core.update_expire_mode();
             }
-            Action::PauseWrites(None) => {
+            ClusterAction::PauseWrites(None) => {
                 if core.clients.pause_mut().end(PauseBy::Failover) {
                     core.tasks.push(Task::Unpaused);
                 }
             }
-            Action::Export { id, target, slots } => {
-                core.with_migrations(|it, env| it.on_export_request(id, target, slots, env));
+            ClusterAction::Export { id, target, slots } => {
+                core.with_migrations(|migrations, env| {
+                    migrations.on_export_request(id, target, slots, env)
+                });
             }
-            Action::NoExport { id, reason } => {
-                core.with_migrations(|it, env| it.on_export_refusal(id, &reason, env));
+            ClusterAction::NoExport { id, reason } => {
+                core.with_migrations(|migrations, env| {
+                    migrations.on_export_refusal(id, &reason, env)
+                });
             }
-            Action::SendLibraries(to) => core.send_libraries(to),
-            Action::CopyLibraries(texts) => core.copy_libraries(&texts),
-            Action::DropData => core.drop_data(),
-            Action::DropSlotKeys(slot) => core.drop_slot_keys(slot),
-            Action::DropSlotChannels(slot) => {
+            ClusterAction::SendLibraries(to) => core.send_libraries(to),
+            ClusterAction::CopyLibraries(texts) => core.copy_libraries(&texts),
+            ClusterAction::DropData => core.drop_data(),
+            ClusterAction::DropSlotKeys(slot) => core.drop_slot_keys(slot),
+            ClusterAction::DropSlotChannels(slot) => {
                 core.with_clients(|clients, env| clients.drop_slot_channels(env, slot))
             }
-            Action::Deliver { sharded, channel, message } => {
+            ClusterAction::Deliver { sharded, channel, message } => {
                 core.with_clients(|clients, env| {
                     clients.publish(env, None, sharded, &channel, &message)
                 });
@@ -504,6 +569,7 @@ impl Bus {
         }
     }
 
+    /// Queues a packet. `waits` marks a Pub/Sub message, which control packets may overtake.
     fn send(&mut self, id: LinkId, packet: Bytes, waits: bool, core: &mut Core) {
         if let Some(link) = self.links.get_mut(&id) {
             link.queue.push(packet, waits);
@@ -511,14 +577,18 @@ impl Bus {
         }
     }
 
+    /// Saves nodes.conf and reports the result to the cluster. A failure ends the node if
+    /// `cluster-config-save-behavior` is `sync`.
     fn save(&mut self, fsync: bool, core: &mut Core) {
         let loads_own_files = core.is_loading() && !core.replication.is_in_full_sync();
         let Some((cluster, env)) = core.cluster_and_env() else { return };
         if loads_own_files && !fsync {
-            // The load may still refuse the start. So changes that may be lost wait for its end.
+            // The load may still fail and abort the start, so defer changes that are safe to lose.
             cluster.note_saved(true, env.now_ms);
-            return cluster.request_save(Urgency::Write);
+            cluster.request_save(SaveUrgency::Write);
+            return;
         }
+
         let saved = self.file.save(&cluster.to_nodes_conf(), fsync).is_ok();
         cluster.note_saved(saved, env.now_ms);
         if saved && fsync {
@@ -530,7 +600,7 @@ impl Bus {
         }
     }
 
-    /// Writes nodes.conf at once (CLUSTER SAVECONFIG).
+    /// Writes nodes.conf immediately (CLUSTER SAVECONFIG).
     pub fn save_now(&mut self, core: &mut Core) -> io::Result<()> {
         core.cluster
             .as_ref()
@@ -539,6 +609,7 @@ impl Bus {
 
     // ---- lists
 
+    /// Adds a link to `ready`, unless it is there already.
     fn list_ready(&mut self, id: LinkId) {
         if let Some(link) = self.links.get_mut(&id)
             && !std::mem::replace(&mut link.is_in_ready, true)
@@ -547,6 +618,7 @@ impl Bus {
         }
     }
 
+    /// Adds a link to `unsent` if it can send, unless it is there already.
     fn list_unsent(&mut self, id: LinkId) {
         if let Some(link) = self.links.get_mut(&id)
             && link.can_send()
@@ -556,7 +628,7 @@ impl Bus {
         }
     }
 
-    /// Lists a link for sending if need be, and reports the size of its queue to the cluster.
+    /// Schedules a link for sending if necessary, and reports its queue size to the cluster.
     fn on_queue_change(&mut self, id: LinkId, core: &mut Core) {
         self.list_unsent(id);
         if let (Some(link), Some(cluster)) = (self.links.get(&id), &mut core.cluster) {
@@ -566,8 +638,9 @@ impl Bus {
     }
 }
 
-/// Lets `take` process the packets in `kept` and `arrived`, and keeps the rest. Most packets arrive
-/// complete, so usually nothing is copied.
+/// Calls `take` to process the packets in `kept` (the link's buffered input) followed by `arrived`.
+/// `take` returns the number of bytes that it has consumed, and the remainder is stored in `kept`.
+/// Most packets arrive whole, so usually nothing is copied.
 fn take_input(
     kept: &mut Vec<u8>,
     arrived: &[u8],
@@ -578,6 +651,7 @@ fn take_input(
         link::keep(kept, &arrived[consumed..]);
         return stop;
     }
+
     link::keep(kept, arrived);
     let (consumed, stop) = take(kept);
     kept.drain(..consumed);
@@ -589,11 +663,13 @@ fn take_input(
     stop
 }
 
-/// Passes complete packets to the cluster, up to the limit for one turn. Returns the number of
-/// processed bytes.
-fn take_packets(id: LinkId, link: &mut Link, bytes: &[u8], core: &mut Core) -> (usize, Stop) {
-    let (debug, is_busy) = (core.debug, core.scripts.running.is_some());
+/// Passes complete packets to the cluster, up to the limit for one iteration. Returns the number of
+/// bytes consumed.
+fn take_packets(id: LinkId, link: &mut BusLink, bytes: &[u8], core: &mut Core) -> (usize, Stop) {
+    let debug = core.debug;
+    let is_busy = core.scripts.running.is_some();
     let Some((autopilot, cluster, env)) = core.autopilot_and_env() else { return (0, Stop::Gone) };
+
     let mut consumed = 0;
     for _ in 0..BUS_PACKETS_PER_TURN {
         let Some(known) = cluster.peers().links().get(id) else { return (consumed, Stop::Gone) };
@@ -607,9 +683,10 @@ fn take_packets(id: LinkId, link: &mut Link, bytes: &[u8], core: &mut Core) -> (
             }
         };
         if known.node.is_none() && length > BUS_UNKNOWN_PACKET_BYTES_MAX {
-            refuse(cluster, link, Malformed::Length);
+            refuse(cluster, link, DecodeError::Length);
             return (consumed, Stop::Gone);
         }
+
         let Some(packet) = rest.get(..length) else { return (consumed, Stop::Starved) };
         consumed += length;
         link.heard_ms = env.now_ms;
@@ -623,9 +700,11 @@ fn take_packets(id: LinkId, link: &mut Link, bytes: &[u8], core: &mut Core) -> (
             }
             continue;
         }
-        match is_busy {
-            true => cluster.receive_while_busy(id, packet, env),
-            false => cluster.receive(id, packet, env),
+
+        if is_busy {
+            cluster.receive_while_busy(id, packet, env);
+        } else {
+            cluster.receive(id, packet, env);
         }
         autopilot.take_notices(cluster, env);
         cluster.dial_back(id, env.now_ms);
@@ -636,14 +715,15 @@ fn take_packets(id: LinkId, link: &mut Link, bytes: &[u8], core: &mut Core) -> (
     }
 }
 
+/// Returns the message type from the header of a packet.
 fn kind_of(packet: &[u8]) -> Option<u16> {
     let kind = packet.get(KIND_BYTES)?;
     Some(u16::from_be_bytes([kind[0], kind[1]]))
 }
 
-/// Counts and logs an invalid packet. The link must be closed then, because the start of the next
+/// Counts and logs an invalid packet. The caller must close the link, because the start of the next
 /// packet is unknown.
-fn refuse(cluster: &mut Cluster, link: &Link, reason: Malformed) {
+fn refuse(cluster: &mut Cluster, link: &BusLink, reason: DecodeError) {
     cluster.count_malformed_packet();
     log::warn!(
         "Bad message length or signature received on the Cluster bus from {} ({reason})",

@@ -1,11 +1,13 @@
-//! The file nodes.conf. It is locked while the node runs, and each save replaces the whole file.
-//! This module does not interpret the text.
+//! Locking and saving of nodes.conf. The file is locked while the node runs, and each save replaces
+//! it atomically. This module does not interpret its contents.
 
 use std::ffi::OsString;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use base::io::disk::{self, File, Mode, ReplaceError, Replacement, Stage, TryLockError, disk};
+use base::io::disk::{
+    self, File, OpenMode, ReplaceError, ReplaceStage, Replacement, TryLockError, disk,
+};
 use base::limits::NODES_CONF_BYTES_MAX;
 use base::text::strerror;
 
@@ -21,6 +23,7 @@ const LOCK_ATTEMPTS: usize = 100;
 #[derive(Debug)]
 pub struct NodesFile {
     path: PathBuf,
+    /// The open file at `path`, which holds the lock.
     locked: File,
     /// Whether [`NodesFile::open`] has created the file.
     is_new: bool,
@@ -43,20 +46,22 @@ impl NodesFile {
         let mut text = Vec::new();
         let failed = |error: io::Error| {
             let path = path.display();
-            let words = strerror(&error);
+            let message = strerror(&error);
             io::Error::new(
                 error.kind(),
-                format!("Loading the cluster node config from {path}: {words}"),
+                format!("Loading the cluster node config from {path}: {message}"),
             )
         };
+
         let limit = NODES_CONF_BYTES_MAX as u64;
         (&locked).take(limit + 1).read_to_end(&mut text).map_err(failed)?;
         if text.len() as u64 > limit {
-            let words = format!("it is longer than {limit} bytes");
-            return Err(failed(io::Error::new(io::ErrorKind::FileTooLarge, words)));
+            let message = format!("it is longer than {limit} bytes");
+            return Err(failed(io::Error::new(io::ErrorKind::FileTooLarge, message)));
         }
-        // A killed process may have renamed the file without syncing the directory. This node will
-        // act on the text, so a power loss must not bring back an older one.
+
+        // A killed process may have renamed the file without an fsync of the directory. This node
+        // will act on the contents, so a power loss must not bring back an older version.
         if !text.is_empty() {
             disk().sync_directory(disk::parent(&path)).map_err(failed)?;
         }
@@ -66,7 +71,7 @@ impl NodesFile {
     /// Removes the file if this process has created it.
     pub fn remove_if_new(&self) {
         if self.is_new {
-            // A file that stays only gives the next start the same node ID.
+            // If this fails, the only effect is that the next start reuses the node ID.
             let _ = disk().remove(&self.path);
         }
     }
@@ -76,36 +81,39 @@ impl NodesFile {
         &self.path
     }
 
-    /// Replaces the text of the file. After an error the old file is unchanged, unless only syncing
-    /// the directory failed.
+    /// Replaces the contents of the file. On error the old file is unchanged, unless only the fsync
+    /// of the directory failed.
     ///
-    /// The new text is synced to disk before it replaces the old file. So the file is complete even
-    /// after a crash. With `durable`, a crash after this call cannot bring back the old text.
+    /// The new file is fsynced before it replaces the old one, so it is complete even after a
+    /// crash. If `durable` is set, a crash after this call also cannot bring back the old contents.
     pub fn save(&mut self, text: &str, durable: bool) -> io::Result<()> {
         self.replace(text, durable).map_err(|ReplaceError { stage, error }| {
-            let words = match stage {
-                Stage::Open => "Could not open temp cluster config file",
-                Stage::Write => "Failed writing to tmp cluster config file",
-                Stage::Sync => "Could not sync tmp cluster config file",
-                Stage::Rename => "Could not rename tmp cluster config file",
-                Stage::SyncDirectory => "Could not sync cluster config file dir",
+            let message = match stage {
+                ReplaceStage::Open => "Could not open temp cluster config file",
+                ReplaceStage::Write => "Failed writing to tmp cluster config file",
+                ReplaceStage::Sync => "Could not sync tmp cluster config file",
+                ReplaceStage::Rename => "Could not rename tmp cluster config file",
+                ReplaceStage::SyncDirectory => "Could not sync cluster config file dir",
             };
-            log::warn!("{words}: {}", strerror(&error));
+            log::warn!("{message}: {}", strerror(&error));
             error
         })
     }
 
     fn replace(&mut self, text: &str, durable: bool) -> Result<(), ReplaceError> {
         let new = Replacement::with(self.temporary_path(), text.as_bytes())?;
-        // A replacement goes on without its lock. This file must have it.
-        new.file().try_lock().map_err(io::Error::from).map_err(Stage::Open.failed())?;
+        // `Replacement` tolerates a failure to lock, but nodes.conf must always be locked.
+        new.file().try_lock().map_err(io::Error::from).map_err(ReplaceStage::Open.failed())?;
+
         let old = std::mem::replace(&mut self.locked, new.sync()?.rename(&self.path)?);
         // As in `drop`: a child process may share the lock.
         let _ = old.unlock();
         if !durable {
             return Ok(());
         }
-        disk().sync_directory(disk::parent(&self.path)).map_err(Stage::SyncDirectory.failed())
+        disk()
+            .sync_directory(disk::parent(&self.path))
+            .map_err(ReplaceStage::SyncDirectory.failed())
     }
 
     /// The path of the new file while it is written. Only the node that holds the lock writes to
@@ -116,8 +124,8 @@ impl NodesFile {
         name.into()
     }
 
-    /// Uses a file at another path from now on. That file must be new, or belong to this node.
-    /// `mine` is the id of this node.
+    /// Switches to a file at another path, which must be new or belong to this node. `mine` is this
+    /// node's ID.
     pub fn relocate(&mut self, path: PathBuf, mine: &str) -> io::Result<()> {
         if is_at(&self.locked, &path) {
             self.path = path;
@@ -125,34 +133,35 @@ impl NodesFile {
         }
         let (new, text) = NodesFile::open(path)?;
         if !text.is_empty() && !is_file_of(&text, mine) {
-            let words = format!("{} belongs to another cluster node", new.path.display());
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, words));
+            let message = format!("{} belongs to another cluster node", new.path.display());
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
         }
         *self = new;
         Ok(())
     }
 }
 
-/// Whether the node with this ID has written `text`.
+/// Whether `text` is the nodes.conf of the node with this ID.
 pub(super) fn is_file_of(text: &[u8], id: &str) -> bool {
     text.split(|&byte| byte == b'\n').any(|line| {
         line.starts_with(id.as_bytes()) && memchr::memmem::find(line, b" myself,").is_some()
     })
 }
 
-fn explain(words: &str, error: io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{words}: {}", strerror(&error)))
+/// Prefixes an error with `message`, keeping its kind.
+fn explain(message: &str, error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{message}: {}", strerror(&error)))
 }
 
 /// Opens the file and locks it (Redis: clusterLockConfig).
 fn lock(path: &Path) -> io::Result<File> {
     let shown = path.display();
     for _ in 0..LOCK_ATTEMPTS {
-        let file = disk().open(path, Mode::EditOrCreate).map_err(|e| {
-            let words = strerror(&e);
+        let file = disk().open(path, OpenMode::EditOrCreate).map_err(|error| {
+            let message = strerror(&error);
             io::Error::new(
-                e.kind(),
-                format!("Can't open {shown} in order to acquire a lock: {words}"),
+                error.kind(),
+                format!("Can't open {shown} in order to acquire a lock: {message}"),
             )
         })?;
         match file.try_lock() {
@@ -160,8 +169,8 @@ fn lock(path: &Path) -> io::Result<File> {
             // The file was replaced after it was opened, so the lock is on a deleted file.
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => break,
-            Err(TryLockError::Error(e)) => {
-                return Err(explain(&format!("Impossible to lock {shown}"), e));
+            Err(TryLockError::Error(error)) => {
+                return Err(explain(&format!("Impossible to lock {shown}"), error));
             }
         }
     }
@@ -175,6 +184,7 @@ fn lock(path: &Path) -> io::Result<File> {
     ))
 }
 
+/// Whether `path` currently names the open `file`.
 fn is_at(file: &File, path: &Path) -> bool {
     match (file.metadata(), disk().metadata(path)) {
         (Ok(opened), Ok(there)) => opened.id == there.id,

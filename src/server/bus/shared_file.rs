@@ -1,5 +1,6 @@
-//! The file of the shared items (`cluster/protocol/shared/`). It lies beside nodes.conf, whose lock
-//! covers it. Only its owner can read it, because it has the hashes of passwords.
+//! The file that persists the cluster-wide *items*, such as users, directives and function
+//! libraries (`cluster/protocol/shared/`). It is stored next to nodes.conf and covered by that
+//! file's lock. Only its owner can read it, because it contains password hashes.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -15,8 +16,8 @@ fn path_beside(nodes_conf: &Path) -> PathBuf {
     nodes_conf.with_added_extension("shared")
 }
 
-/// Reads the items of the node that the nodes.conf with `nodes_text` describes. A damaged file is
-/// an error, because a start without it could bring a deleted user back.
+/// Reads the items of the node whose nodes.conf contains `nodes_text`. A corrupt file is an error,
+/// because starting without it could bring back a deleted user.
 pub(super) fn load(nodes_conf: &Path, nodes_text: &[u8]) -> io::Result<Items> {
     let path = path_beside(nodes_conf);
     let read = match disk().read(&path) {
@@ -28,12 +29,14 @@ pub(super) fn load(nodes_conf: &Path, nodes_text: &[u8]) -> io::Result<Items> {
     match read {
         Ok((node, items)) if is_file_of(nodes_text, node.as_str()) => Ok(items),
         Ok((node, _)) => {
-            log::warn!("Ignoring the shared items in \"{path}\": they belong to node {node}.");
+            log::warn!(
+                "Ignoring the cluster-wide settings in \"{path}\": they belong to node {node}."
+            );
             Ok(Items::default())
         }
         Err(reason) => Err(io::Error::other(format!(
-            "Cannot read the shared items in \"{path}\": {reason}. Without this file, the node \
-             gets them from the other nodes."
+            "Cannot read the cluster-wide settings in \"{path}\": {reason}. Without this file, the \
+             node gets them from the other nodes."
         ))),
     }
 }
@@ -41,8 +44,11 @@ pub(super) fn load(nodes_conf: &Path, nodes_text: &[u8]) -> io::Result<Items> {
 /// Replaces the file, and tells the cluster the result.
 #[cold]
 pub(super) fn save(nodes_conf: &Path, cluster: &mut Cluster, now_ms: u64) {
-    let (path, text) = (path_beside(nodes_conf), cluster.shared().to_file(cluster.me().id));
+    let path = path_beside(nodes_conf);
+    let text = cluster.shared().to_file(cluster.me().id);
     let new = Replacement::private(path.with_added_extension("tmp"), &text);
     let saved = new.and_then(|new| new.commit(&path));
-    cluster.shared_mut().note_saved(saved.map(drop).map_err(|it| strerror(&it.error)), now_ms);
+    cluster
+        .shared_mut()
+        .note_saved(saved.map(drop).map_err(|failure| strerror(&failure.error)), now_ms);
 }

@@ -1,6 +1,5 @@
-//! The start of a cluster node: locks and reads nodes.conf, and creates
-//! the cluster. After an error the node does not start. The nodes.conf of an existing node is
-//! unchanged.
+//! Starts a cluster node: locks and reads nodes.conf, and creates the cluster state from it. An
+//! error aborts the startup and leaves an existing nodes.conf unchanged.
 
 use std::io;
 
@@ -10,26 +9,27 @@ use base::rng::Rng;
 use base::text::strerror;
 use cluster::Cluster;
 use cluster::autopilot::Autopilot;
-use cluster::shared::{Items, Shared};
+use cluster::shared::{Items, SharedItems};
 use node::config::Config;
 use node::core::Core;
 use node::core::cluster_settings::{Ports, autopilot_settings, cluster_settings};
-use node::durability::Voucher;
+use node::durability::DurabilityMarker;
 
 use super::nodes_file::NodesFile;
 use super::{Bus, shared_file};
 
-/// The state from the node's last run.
+/// The cluster state that the node's previous run has left on disk.
 pub struct SavedState {
     file: NodesFile,
     /// The text of nodes.conf. Empty for a new node.
     text: Vec<u8>,
-    /// The caller applies their users and directives before [`SavedState::join`].
+    /// The cluster-wide items (users, directives and function libraries). The caller applies the
+    /// users and directives before [`SavedState::join`].
     pub items: Items,
 }
 
 impl SavedState {
-    /// Locks and reads nodes.conf, and reads the shared items.
+    /// Locks and reads nodes.conf, and reads the cluster-wide items.
     pub fn load(config: &Config) -> io::Result<SavedState> {
         let (file, text) = NodesFile::open(config.path(&config.cluster_config_file))?;
         let items = shared_file::load(file.path(), &text)?;
@@ -47,45 +47,50 @@ impl SavedState {
         let bus = bound.first().and_then(Listener::address).map_or(0, |address| address.port());
         let ports = Ports { bus, ..core.ports };
         let mut cluster = self.cluster(core, ports)?;
-        *cluster.shared_mut() = Shared::restored(std::mem::take(&mut self.items));
+        *cluster.shared_mut() = SharedItems::restored(std::mem::take(&mut self.items));
+
         let settings = autopilot_settings(&core.config);
         let autopilot = Autopilot::start(&mut cluster, settings, Rng::seeded(core.rng.next_u64()));
         let autopilot = autopilot.map_err(|error| self.corrupted(error))?;
-        core.voucher = Voucher::open(&core.config)?;
+
+        core.durability_marker = DurabilityMarker::open(&core.config)?;
         core.join_cluster(cluster, autopilot, ports);
         Ok(Box::new(Bus::new(registry, bound, self.file)?))
     }
 
     fn corrupted(&self, error: impl std::fmt::Display) -> io::Error {
         let path = self.file.path().display();
-        let words =
+        let message =
             format!("Unrecoverable error: corrupted cluster config file \"{path}\": {error}");
-        io::Error::new(io::ErrorKind::InvalidData, words)
+        io::Error::new(io::ErrorKind::InvalidData, message)
     }
 
+    /// Parses nodes.conf. If the file is empty, creates a new node identity and saves it.
     fn cluster(&mut self, core: &Core, ports: Ports) -> io::Result<Cluster> {
         let settings = cluster_settings(&core.config, ports);
-        let (rng, now_ms) = (Rng::from_entropy(), core.now.ms());
+        let rng = Rng::from_entropy();
+        let now_ms = core.now.ms();
         if !self.text.is_empty() {
             let path = self.file.path().display();
             let cluster = Cluster::from_nodes_conf(&self.text, settings, rng, now_ms);
             let cluster = cluster.map_err(|error| self.corrupted(error))?;
             if cluster.is_group_from_cluster_file() {
-                let words =
+                let message =
                     format!("failover-group: \"{path}\" describes a cluster of several shards");
-                return Err(io::Error::new(io::ErrorKind::InvalidData, words));
+                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
             log::info!("Node configuration loaded, I'm {}", cluster.me().id);
             return Ok(cluster);
         }
+
         let cluster = Cluster::new(settings, rng, now_ms);
         log::info!("No cluster configuration found, I'm {}", cluster.me().id);
         match self.file.save(&cluster.to_nodes_conf(), true) {
-            // On a full volume, the node tries again like a running node.
+            // A full disk is not fatal. The node retries later, as a running node would.
             Err(error) if !is_full(&error) => {
-                let words =
+                let message =
                     format!("Fatal: can't update cluster config file: {}", strerror(&error));
-                Err(io::Error::new(error.kind(), words))
+                Err(io::Error::new(error.kind(), message))
             }
             _ => Ok(cluster),
         }

@@ -1,4 +1,4 @@
-//! The connection of the client to one node. All calls block.
+//! The CLI's connection to one node. All calls block.
 
 use std::io::{self, BufRead, ErrorKind, Read};
 use std::time::Duration;
@@ -10,35 +10,37 @@ use base::resp::Outgoing;
 use base::text::strerror;
 
 use super::Command;
-use super::options::Options;
-use super::value::Value;
+use super::options::CliOptions;
+use super::value::ReplyValue;
 
-pub(super) struct Link {
+pub(super) struct ServerLink {
     pub(super) outgoing: Outgoing,
-    /// A call fails if no byte moves for this time.
-    patience: Duration,
+    /// A call fails if no bytes are sent or received for this long.
+    idle_timeout: Duration,
 }
 
-impl Link {
-    /// Connects, and sends nothing.
-    pub(super) fn connect(options: &Options) -> Result<Link, String> {
+impl ServerLink {
+    /// Connects without sending anything.
+    pub(super) fn connect(options: &CliOptions) -> Result<ServerLink, String> {
         let tls = options.uses_tls.then(|| Tls::for_client(&options.tls)).transpose();
         let tls = tls.map_err(|why| format!("Could not negotiate a TLS connection: {why}"))?;
-        let link = |outgoing| Link { outgoing, patience: Duration::MAX };
+        let link = |outgoing| ServerLink { outgoing, idle_timeout: Duration::MAX };
         connect(options, tls).map(link).map_err(|error| {
-            let (server, address, words) = (options.server, options.address(), strerror(&error));
-            let words = words.trim_start_matches("failed to lookup address information: ");
-            format!("Could not connect to {server} at {address}: {words}")
+            let server = options.server;
+            let address = options.address();
+            let reason = strerror(&error);
+            let reason = reason.trim_start_matches("failed to lookup address information: ");
+            format!("Could not connect to {server} at {address}: {reason}")
         })
     }
 
-    /// Connects, logs in, and chooses the database and the protocol.
-    pub(super) fn open(options: &Options, patience: Duration) -> Result<Link, String> {
-        let mut link = Link { patience, ..Link::connect(options)? };
+    /// Connects, authenticates, and selects the database and the protocol version.
+    pub(super) fn open(options: &CliOptions, idle_timeout: Duration) -> Result<ServerLink, String> {
+        let mut link = ServerLink { idle_timeout, ..ServerLink::connect(options)? };
         if let Some(password) = &options.password {
-            let login = [Some(&b"AUTH"[..]), options.user.as_deref(), Some(password)];
-            // The command is sent anyway, because the node may need no password.
-            if let Some(refusal) = link.refusal(&Vec::from_iter(login.into_iter().flatten()))? {
+            let auth = [Some(&b"AUTH"[..]), options.user.as_deref(), Some(password)];
+            // A failure is only a warning, because the node may not need a password.
+            if let Some(refusal) = link.refusal(&Vec::from_iter(auth.into_iter().flatten()))? {
                 eprintln!("AUTH failed: {refusal}");
             }
         }
@@ -61,18 +63,18 @@ impl Link {
     fn refusal(&mut self, command: &[&[u8]]) -> Result<Option<String>, String> {
         self.outgoing.request(command);
         Ok(match self.receive().map_err(lost)? {
-            Value::Error(text) => Some(String::from_utf8_lossy(&text).into_owned()),
+            ReplyValue::Error(text) => Some(String::from_utf8_lossy(&text).into_owned()),
             _ => None,
         })
     }
 
-    /// Queues a command. [`Link::receive`] sends it.
+    /// Queues a command. [`ServerLink::receive`] sends it.
     pub(super) fn send(&mut self, command: &Command) {
         self.outgoing.request(&Vec::from_iter(command.iter().map(Vec::as_slice)));
     }
 
-    pub(super) fn receive(&mut self) -> io::Result<Value> {
-        Value::read(self)
+    pub(super) fn receive(&mut self) -> io::Result<ReplyValue> {
+        ReplyValue::read(self)
     }
 
     /// Sends queued bytes until the input has grown.
@@ -86,20 +88,22 @@ impl Link {
         self.poll_until(|outgoing| outgoing.unsent() == 0)
     }
 
+    /// Sends and receives until `is_done` returns true. Fails after `idle_timeout` without
+    /// progress.
     fn poll_until(&mut self, is_done: impl Fn(&Outgoing) -> bool) -> io::Result<()> {
-        let mut moved = clock::instant();
+        let mut last_progress = clock::instant();
         while !is_done(&self.outgoing) {
             if self.outgoing.poll()?.is_none() {
-                let left = self.patience.checked_sub(clock::instant() - moved);
+                let left = self.idle_timeout.checked_sub(clock::instant() - last_progress);
                 self.outgoing.wait(left.ok_or(io::Error::from_raw_os_error(libc::ETIMEDOUT))?)?;
             } else {
-                moved = clock::instant();
+                last_progress = clock::instant();
             }
         }
         Ok(())
     }
 
-    /// Sends a request of HTTP. Returns whether the status is 200, and the body.
+    /// Sends an HTTP GET request. Returns whether the status is 200, and the body.
     pub(super) fn get(mut self, path: &str) -> io::Result<(bool, String)> {
         self.outgoing.output().extend(format!("GET {path} HTTP/1.0\r\n\r\n").bytes());
         let mut status = String::new();
@@ -107,6 +111,7 @@ impl Link {
         if !status.starts_with("HTTP/") {
             return Err(io::Error::other("This port is not the http-port"));
         }
+
         // The body ends with the connection.
         let lines = self.lines().map_while(Result::ok);
         let body = Vec::from_iter(lines.skip_while(|line| !line.is_empty()).skip(1));
@@ -114,13 +119,14 @@ impl Link {
     }
 }
 
-fn connect(options: &Options, tls: Option<Tls>) -> io::Result<Outgoing> {
+fn connect(options: &CliOptions, tls: Option<Tls>) -> io::Result<Outgoing> {
     if let Some(path) = &options.socket {
         return connect_unix(path).map(Outgoing::over);
     }
     let host = options.host.clone().into_bytes();
     let destination = Destination { host, port: options.port, source: None, tls };
     let mut connecting = Connector::default().connect(destination, None);
+
     let started = clock::instant();
     loop {
         if let Some(established) = connecting.poll()? {
@@ -142,7 +148,7 @@ pub(super) fn lost(error: io::Error) -> String {
     }
 }
 
-impl BufRead for Link {
+impl BufRead for ServerLink {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         if self.outgoing.input().is_empty() {
             self.read_more()?;
@@ -155,7 +161,7 @@ impl BufRead for Link {
     }
 }
 
-impl Read for Link {
+impl Read for ServerLink {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let count = self.fill_buf()?.read(into)?;
         self.consume(count);

@@ -1,8 +1,9 @@
-//! The program under the names `redis-cli` and `valkey-cli`, for health checks and for a look into
-//! a container. It sends commands and prints their replies, with the output and the exit codes of
-//! redis-cli 7.2. Its only special modes make and restore a `backup`.
+//! A minimal `redis-cli`, which runs when the binary is invoked as `redis-cli` or `valkey-cli`. It
+//! is meant for health checks and for inspecting a container. It sends commands and prints their
+//! replies, with the same output and exit codes as redis-cli 7.2. Its only special modes are backup
+//! and restore (`backup`).
 //!
-//! `options` reads the command line, `link` talks to one node, `value` parses a reply, and `show`
+//! `options` parses the command line, `link` talks to one node, `value` parses a reply, and `show`
 //! formats it. This file follows redirections and decides what is printed.
 
 pub mod backup;
@@ -18,18 +19,18 @@ use std::time::Duration;
 use base::io::clock;
 use base::text::{split_args, strerror};
 
-use self::link::Link;
-use self::options::{Options, Request};
-use self::show::Style;
-use self::value::Value;
+use self::link::ServerLink;
+use self::options::{CliOptions, CliRequest};
+use self::show::OutputStyle;
+use self::value::ReplyValue;
 
-/// A command that is redirected more often fails. Nodes that disagree would redirect it for ever.
+/// A command fails after this many redirections, because nodes that disagree would loop forever.
 const REDIRECTIONS_MAX: usize = 16;
 
-/// The words of a command. There is at least one.
+/// A command name and its arguments. It is never empty.
 type Command = [Vec<u8>];
 
-/// Why the program fails.
+/// Why the CLI exits with an error.
 enum Failure {
     /// The message for standard error.
     Message(String),
@@ -43,16 +44,16 @@ impl From<String> for Failure {
     }
 }
 
-/// Runs the client. `name` is the name of the program, and `args` are the arguments after it.
+/// Runs the CLI. `name` is the name under which the binary was invoked, and `args` follow it.
 pub fn run(name: &str, args: &[Vec<u8>]) -> ExitCode {
-    let ended = match Request::parse(name, args) {
-        Ok(Request::Print(text)) => print(text.as_bytes()),
-        Ok(Request::Send(options, command)) if command.is_empty() => {
+    let ended = match CliRequest::parse(name, args) {
+        Ok(CliRequest::Print(text)) => print(text.as_bytes()),
+        Ok(CliRequest::Send(options, command)) if command.is_empty() => {
             Session::new(*options).run_lines()
         }
-        Ok(Request::Send(options, command)) => Session::new(*options).run_arguments(command),
-        Ok(Request::Probe(options)) => probe(&options),
-        Ok(Request::Backup(options, job)) => match job.run(&options) {
+        Ok(CliRequest::Send(options, command)) => Session::new(*options).run_arguments(command),
+        Ok(CliRequest::Probe(options)) => probe(&options),
+        Ok(CliRequest::Backup(options, job)) => match job.run(&options) {
             Ok(report) => print(format!("{report}\n").as_bytes()),
             Err(message) => Err(message.into()),
         },
@@ -66,8 +67,9 @@ pub fn run(name: &str, args: &[Vec<u8>]) -> ExitCode {
     ExitCode::FAILURE
 }
 
-fn probe(options: &Options) -> Result<(), Failure> {
-    let (is_ready, reasons) = Link::connect(options)?.get("/readyz").map_err(link::lost)?;
+/// `--readyz`: prints the node's readiness report, and fails unless the node is ready.
+fn probe(options: &CliOptions) -> Result<(), Failure> {
+    let (is_ready, reasons) = ServerLink::connect(options)?.get("/readyz").map_err(link::lost)?;
     if is_ready { print(format!("{reasons}\n").as_bytes()) } else { Err(reasons.into()) }
 }
 
@@ -80,21 +82,23 @@ fn unreadable_input(error: io::Error) -> String {
     format!("Reading from standard input: {}", strerror(&error))
 }
 
+/// Whether the command's name is one of `names`, ignoring case.
 fn is_named(command: &Command, names: &[&str]) -> bool {
     names.iter().any(|name| command[0].eq_ignore_ascii_case(name.as_bytes()))
 }
 
+/// The state that lasts from one command to the next.
 struct Session {
     /// The address and the database follow redirections and SELECT.
-    options: Options,
+    options: CliOptions,
     /// `None` before the first command, after a redirection and after a failure.
-    link: Option<Link>,
+    link: Option<ServerLink>,
     /// Whether the commands come from standard input.
     reads_lines: bool,
 }
 
 impl Session {
-    fn new(options: Options) -> Session {
+    fn new(options: CliOptions) -> Session {
         Session { options, link: None, reads_lines: false }
     }
 
@@ -105,6 +109,7 @@ impl Session {
             io::stdin().read_to_end(&mut last).map_err(unreadable_input)?;
             command.push(last);
         }
+
         let mut sent = 0;
         // A negative count is never reached.
         while sent != self.options.repeat {
@@ -146,15 +151,16 @@ impl Session {
     /// Sends a command, and prints all its replies.
     fn execute(&mut self, command: &Command) -> Result<(), Failure> {
         let Some(reply) = self.first_reply(command)? else { return Ok(()) };
-        if let Value::Error(text) = &reply
+        if let ReplyValue::Error(text) = &reply
             && self.options.fails_on_error
             && !self.reads_lines
         {
             return Err(String::from_utf8_lossy(text).into_owned().into());
         }
-        let style = if show::is_report(command) { Style::Report } else { self.options.style };
+
+        let style = if show::is_report(command) { OutputStyle::Report } else { self.options.style };
         print(&style.show(&reply))?;
-        if matches!(reply, Value::Error(_)) {
+        if matches!(reply, ReplyValue::Error(_)) {
             return Ok(());
         }
         if let [_, db] = command
@@ -162,6 +168,7 @@ impl Session {
         {
             self.options.db = String::from_utf8_lossy(db).into_owned();
         }
+
         for _ in 0..further_replies(command) {
             let reply = self.link()?.receive().map_err(link::lost)?;
             print(&style.show(&reply))?;
@@ -170,7 +177,7 @@ impl Session {
     }
 
     /// The reply of the node that is responsible for a command. `None` if SHUTDOWN has succeeded.
-    fn first_reply(&mut self, command: &Command) -> Result<Option<Value>, Failure> {
+    fn first_reply(&mut self, command: &Command) -> Result<Option<ReplyValue>, Failure> {
         for _ in 0..=REDIRECTIONS_MAX {
             let Some(reply) = self.exchange(command)? else { return Ok(None) };
             match Redirection::of(&reply) {
@@ -183,17 +190,19 @@ impl Session {
         Err("Error: Too many redirections".to_owned().into())
     }
 
-    fn exchange(&mut self, command: &Command) -> Result<Option<Value>, Failure> {
+    /// Sends a command to the current node and returns its reply, skipping unrelated push messages.
+    /// Returns `None` if the connection ends after SHUTDOWN.
+    fn exchange(&mut self, command: &Command) -> Result<Option<ReplyValue>, Failure> {
         let style = self.options.style;
         let link = self.link()?;
         link.send(command);
         loop {
             match link.receive() {
                 // RESP3 confirms a subscription with a push. Other pushes are not replies.
-                Ok(push @ Value::Push(_))
+                Ok(push @ ReplyValue::Push(_))
                     if further_replies(command) == 0 && !unsubscribes(command) =>
                 {
-                    if style == Style::Terminal {
+                    if style == OutputStyle::Terminal {
                         print(&style.show(&push))?;
                     }
                 }
@@ -207,14 +216,18 @@ impl Session {
         }
     }
 
+    /// Switches to the node that a redirection names.
     fn follow(&mut self, to: Redirection) -> Result<(), Failure> {
         // A node that does not know its own address leaves the host out.
         if !to.host.is_empty() {
             self.options.host = to.host;
         }
-        (self.options.port, self.link) = (to.port, None);
+        self.options.port = to.port;
+        self.link = None;
+
         if self.reads_lines {
-            let (slot, address) = (to.slot, self.options.address());
+            let slot = to.slot;
+            let address = self.options.address();
             print(format!("-> Redirected to slot [{slot}] located at {address}\n").as_bytes())?;
         }
         if to.asks {
@@ -223,8 +236,10 @@ impl Session {
         Ok(())
     }
 
-    fn link(&mut self) -> Result<&mut Link, String> {
-        let link = self.link.take().map_or_else(|| Link::open(&self.options, Duration::MAX), Ok)?;
+    /// Returns the connection, and opens it first if necessary.
+    fn link(&mut self) -> Result<&mut ServerLink, String> {
+        let link =
+            self.link.take().map_or_else(|| ServerLink::open(&self.options, Duration::MAX), Ok)?;
         Ok(self.link.insert(link))
     }
 }
@@ -233,7 +248,8 @@ fn unsubscribes(command: &Command) -> bool {
     is_named(command, &["unsubscribe", "punsubscribe", "sunsubscribe"])
 }
 
-/// The number of replies after the first one.
+/// The number of replies after the first one. Subscriptions and MONITOR never end, and an
+/// unsubscribe command has one reply per channel.
 fn further_replies(command: &Command) -> usize {
     if is_named(command, &["subscribe", "psubscribe", "ssubscribe", "monitor"]) {
         return usize::MAX;
@@ -243,6 +259,7 @@ fn further_replies(command: &Command) -> usize {
 
 /// An error `MOVED slot host:port` or `ASK slot host:port`.
 struct Redirection {
+    /// True for ASK, false for MOVED.
     asks: bool,
     slot: u16,
     host: String,
@@ -250,12 +267,13 @@ struct Redirection {
 }
 
 impl Redirection {
-    fn of(reply: &Value) -> Option<Redirection> {
-        let Value::Error(text) = reply else { return None };
+    fn of(reply: &ReplyValue) -> Option<Redirection> {
+        let ReplyValue::Error(text) = reply else { return None };
         let words: Vec<&str> = str::from_utf8(text).ok()?.split(' ').collect();
         let [kind @ ("MOVED" | "ASK"), slot, address] = words[..] else { return None };
         let (host, port) = address.rsplit_once(':')?;
-        let (slot, port) = (slot.parse().ok()?, port.parse().ok()?);
+        let slot = slot.parse().ok()?;
+        let port = port.parse().ok()?;
         Some(Redirection { asks: kind == "ASK", slot, host: host.to_owned(), port })
     }
 }

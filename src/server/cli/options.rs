@@ -1,4 +1,4 @@
-//! The command line of the client. The first argument that is not an option begins the command.
+//! Parses the CLI's command line. The first argument that is not an option starts the command.
 
 use std::env;
 use std::ffi::OsStr;
@@ -11,8 +11,8 @@ use std::time::Duration;
 use base::io::tls::ClientSettings;
 use node::config::version::{REDIS_VERSION, VERSION};
 
-use super::backup::{Job, Settings};
-use super::show::Style;
+use super::backup::{BackupJob, BackupSettings};
+use super::show::OutputStyle;
 
 const USAGE: &str = "\
 [OPTIONS] [COMMAND [ARGUMENT ...]]
@@ -24,14 +24,14 @@ standard input, one on each line.
   -s PATH              the server's Unix socket
   -u URI               redis://[[USER:]PASSWORD@]HOST[:PORT][/DB], rediss:// for TLS
   -a, --pass PASSWORD  the variable REDISCLI_AUTH is safer
-  --user NAME          log in as this user
+  --user NAME          authenticate as this user
   --no-auth-warning    do not warn about a password on the command line
   -n DB                the number of the database
   -t SECONDS           the time limit for connecting
   -c                   follow the redirections of a cluster
   -e                   exit with code 1 if the reply is an error
   -x                   read the last argument from standard input
-  -r COUNT             send the command COUNT times, or for ever with -1
+  -r COUNT             send the command COUNT times, or forever with -1
   -i SECONDS           the pause between these commands
   -2, -3               the version of the protocol
   --raw, --no-raw      print as for a pipe, or as for a terminal
@@ -42,14 +42,14 @@ standard input, one on each line.
     --insecure                       accept any certificate
   --readyz             ask /readyz on the http-port that -p names, and exit with
                        code 1 unless the node is ready
-  --cluster backup HOST:PORT FOLDER
-                       save one moment of a cluster, a group or one server:
-    --cluster-keep COUNT     add a backup to FOLDER, and keep only the newest ones
-    --cluster-wait SECONDS   how long to try again (default: 600)
-  --cluster restore HOST:PORT FOLDER | FILE ...
-                       write a backup, or snapshots, to an empty standalone-port
+  --cluster backup HOST:PORT DIR
+                       take a point-in-time backup of a cluster, group or server:
+    --cluster-keep COUNT     add a backup to DIR, and keep only the newest ones
+    --cluster-wait SECONDS   how long to keep retrying (default: 600)
+  --cluster restore HOST:PORT DIR | FILE ...
+                       restore a backup, or RDB files, to an empty standalone-port
                        or server:
-    --cluster-users, --cluster-directives   also restore these shared items
+    --cluster-users, --cluster-directives   also restore these cluster-wide settings
 
 This is the client in redis-rust. For the rest of --cluster, for --scan, --pipe
 and the other modes, use the client of Redis or Valkey.
@@ -59,19 +59,20 @@ const PASSWORD_WARNING: &str = "Warning: Using a password with '-a' or '-u' opti
                                 line interface may not be safe.";
 
 /// What the command line asks for.
-pub(super) enum Request {
+pub(super) enum CliRequest {
     /// The help or the version.
     Print(String),
     /// The words of a command. Without words, the commands come from standard input.
-    Send(Box<Options>, Vec<Vec<u8>>),
-    /// The answer of `/readyz`. Docker cannot probe with HTTP, and the image has no other client.
-    Probe(Box<Options>),
-    Backup(Box<Options>, Job),
+    Send(Box<CliOptions>, Vec<Vec<u8>>),
+    /// Query `/readyz`. Docker cannot probe over HTTP, and the image has no other HTTP client.
+    Probe(Box<CliOptions>),
+    Backup(Box<CliOptions>, BackupJob),
 }
 
+/// The parsed options. `USAGE` describes them.
 #[derive(Clone)]
-pub(super) struct Options {
-    /// What messages call the server.
+pub(super) struct CliOptions {
+    /// The name of the server in messages: "Redis" or "Valkey".
     pub(super) server: &'static str,
     pub(super) host: String,
     pub(super) port: u16,
@@ -82,32 +83,37 @@ pub(super) struct Options {
     pub(super) user: Option<Vec<u8>>,
     pub(super) password: Option<Vec<u8>>,
     warns_about_password: bool,
+    /// `--readyz`
     probes: bool,
     pub(super) db: String,
     pub(super) uses_resp3: bool,
-    pub(super) style: Style,
+    pub(super) style: OutputStyle,
     pub(super) follows_redirections: bool,
+    /// `-e`
     pub(super) fails_on_error: bool,
+    /// `-x`
     pub(super) reads_last_argument: bool,
-    /// How often the command is sent. A negative number means for ever.
+    /// How many times the command is sent. A negative number means forever.
     pub(super) repeat: i64,
     pub(super) interval: Duration,
-    pub(super) backup: Settings,
+    pub(super) backup: BackupSettings,
 }
 
-impl Request {
+impl CliRequest {
     /// The error is a message for the user.
-    pub(super) fn parse(name: &str, mut args: &[Vec<u8>]) -> Result<Request, String> {
-        let mut options = Options::new(if name.contains("valkey") { "Valkey" } else { "Redis" });
+    pub(super) fn parse(name: &str, mut args: &[Vec<u8>]) -> Result<CliRequest, String> {
+        let mut options = CliOptions::new(if name.contains("valkey") { "Valkey" } else { "Redis" });
         let mut job = None;
-        while let Some((option, rest)) = args.split_first().filter(|it| it.0.starts_with(b"-")) {
+        while let Some((option, rest)) = args.split_first()
+            && option.starts_with(b"-")
+        {
             args = match (&*String::from_utf8_lossy(option), rest) {
                 ("--help", _) | ("-h", []) => {
-                    return Ok(Request::Print(format!("Usage: {name} {USAGE}")));
+                    return Ok(CliRequest::Print(format!("Usage: {name} {USAGE}")));
                 }
                 ("-v" | "--version", _) => {
                     let line = format!("{name} {REDIS_VERSION} (redis-rust {VERSION})\n");
-                    return Ok(Request::Print(line));
+                    return Ok(CliRequest::Print(line));
                 }
                 ("--cluster", _) => {
                     let count = rest.iter().take_while(|word| !word.starts_with(b"-")).count();
@@ -119,9 +125,10 @@ impl Request {
                 (option, []) => return Err(unrecognized(option)),
             };
         }
+
         if options.probes {
             return match args {
-                [] => Ok(Request::Probe(Box::new(options))),
+                [] => Ok(CliRequest::Probe(Box::new(options))),
                 _ => Err("Option --readyz takes no command.".to_owned()),
             };
         }
@@ -131,19 +138,20 @@ impl Request {
         if options.password.is_some() && options.warns_about_password {
             eprintln!("{PASSWORD_WARNING}");
         }
+
         let inherited = || ["VALKEYCLI_AUTH", "REDISCLI_AUTH"].into_iter().find_map(env::var_os);
         options.password = options.password.or_else(|| inherited().map(OsStringExt::into_vec));
         match (job, args) {
-            (None, _) => Ok(Request::Send(Box::new(options), args.to_vec())),
-            (Some(job), []) => Ok(Request::Backup(Box::new(options), job)),
+            (None, _) => Ok(CliRequest::Send(Box::new(options), args.to_vec())),
+            (Some(job), []) => Ok(CliRequest::Backup(Box::new(options), job)),
             (Some(_), _) => Err("Option --cluster takes no command.".to_owned()),
         }
     }
 }
 
-impl Options {
-    fn new(server: &'static str) -> Options {
-        Options {
+impl CliOptions {
+    fn new(server: &'static str) -> CliOptions {
+        CliOptions {
             server,
             host: "127.0.0.1".to_owned(),
             port: 6379,
@@ -157,41 +165,52 @@ impl Options {
             probes: false,
             db: "0".to_owned(),
             uses_resp3: false,
-            style: if io::stdout().is_terminal() { Style::Terminal } else { Style::Raw },
+            style: if io::stdout().is_terminal() {
+                OutputStyle::Terminal
+            } else {
+                OutputStyle::Raw
+            },
             follows_redirections: false,
             fails_on_error: false,
             reads_last_argument: false,
             repeat: 1,
             interval: Duration::ZERO,
-            backup: Settings::default(),
+            backup: BackupSettings::default(),
         }
     }
 
     /// Reads the words after `--cluster`, and applies their address.
-    fn parse_job(&mut self, words: &[Vec<u8>]) -> Result<Job, String> {
+    fn parse_job(&mut self, words: &[Vec<u8>]) -> Result<BackupJob, String> {
         let path = |word: &Vec<u8>| PathBuf::from(OsStr::from_bytes(word));
         let job = match words {
-            [mode, _, folder] if mode == b"backup" => Job::Save(path(folder)),
+            [mode, _, directory] if mode == b"backup" => BackupJob::Save(path(directory)),
             [mode, _, _, ..] if mode == b"restore" => {
-                Job::Restore(words[2..].iter().map(path).collect())
+                BackupJob::Restore(words[2..].iter().map(path).collect())
             }
             _ => {
-                return Err(
-                    "This client has only --cluster backup HOST:PORT FOLDER and --cluster \
-                            restore HOST:PORT FOLDER."
-                        .to_owned(),
-                );
+                let message = "This client supports only --cluster backup HOST:PORT DIR and \
+                               --cluster restore HOST:PORT DIR.";
+                return Err(message.to_owned());
             }
         };
         self.set_uri(&format!("redis://{}", String::from_utf8_lossy(&words[1])))?;
         Ok(job)
     }
 
-    /// The options for a connection of the client's own to this address.
-    pub(super) fn for_node(&self, host: &str, port: u16, connect_timeout: Duration) -> Options {
-        let (host, db) = (host.to_owned(), "0".to_owned());
+    /// Returns the options for an internal connection to another node, such as for a backup.
+    pub(super) fn for_node(&self, host: &str, port: u16, connect_timeout: Duration) -> CliOptions {
+        let host = host.to_owned();
+        let db = "0".to_owned();
         let connect_timeout = self.connect_timeout.min(connect_timeout);
-        Options { host, port, socket: None, connect_timeout, db, uses_resp3: false, ..self.clone() }
+        CliOptions {
+            host,
+            port,
+            socket: None,
+            connect_timeout,
+            db,
+            uses_resp3: false,
+            ..self.clone()
+        }
     }
 
     /// Applies an option without a value. Returns false for any other option.
@@ -202,8 +221,8 @@ impl Options {
             "-x" => self.reads_last_argument = true,
             "-2" => self.uses_resp3 = false,
             "-3" => self.uses_resp3 = true,
-            "--raw" => self.style = Style::Raw,
-            "--no-raw" => self.style = Style::Terminal,
+            "--raw" => self.style = OutputStyle::Raw,
+            "--no-raw" => self.style = OutputStyle::Terminal,
             "--no-auth-warning" => self.warns_about_password = false,
             "--readyz" => self.probes = true,
             "--tls" => self.uses_tls = true,
@@ -215,6 +234,7 @@ impl Options {
         true
     }
 
+    /// Applies an option that takes a value.
     fn set(&mut self, option: &str, value: &[u8]) -> Result<(), String> {
         let text = &*String::from_utf8_lossy(value);
         let path = || Some(PathBuf::from(OsStr::from_bytes(value)));
@@ -252,20 +272,27 @@ impl Options {
             "rediss" | "valkeys" => self.uses_tls = true,
             _ => return Err("Invalid URI scheme".to_owned()),
         }
-        if let Some((login, after)) = rest.rsplit_once('@') {
-            let (user, password) = login.split_once(':').unwrap_or(("", login));
+
+        if let Some((userinfo, after)) = rest.rsplit_once('@') {
+            let (user, password) = userinfo.split_once(':').unwrap_or(("", userinfo));
             if !user.is_empty() {
                 self.user = Some(percent_decoded(user)?);
             }
-            (self.password, rest) = (Some(percent_decoded(password)?), after);
+            self.password = Some(percent_decoded(password)?);
+            rest = after;
         }
+
         let (address, db) = rest.split_once('/').unwrap_or((rest, ""));
         // An IPv6 address is in brackets, because it contains colons.
         let with_port = if address.ends_with(']') { None } else { address.rsplit_once(':') };
         let (host, port) = with_port.unwrap_or((address, ""));
         let parts = [("-h", host.trim_matches(['[', ']'])), ("-p", port), ("-n", db)];
-        let mut given = parts.into_iter().filter(|(_, value)| !value.is_empty());
-        given.try_for_each(|(option, value)| self.set(option, value.as_bytes()))
+        for (option, value) in parts {
+            if !value.is_empty() {
+                self.set(option, value.as_bytes())?;
+            }
+        }
+        Ok(())
     }
 
     /// The server's address, for messages.

@@ -3,9 +3,9 @@
 use base::text::repr_into;
 
 use super::Command;
-use super::value::Value;
+use super::value::ReplyValue;
 
-/// Commands whose reply is a text for people.
+/// Commands whose reply is human-readable text, which is printed verbatim.
 const REPORTS: [&[&str]; 13] = [
     &["info"],
     &["lolwut"],
@@ -29,41 +29,44 @@ pub(super) fn is_report(command: &Command) -> bool {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Style {
+pub(super) enum OutputStyle {
     /// With types, quotes and numbered elements.
     Terminal,
     /// The bare values, one on each line.
     Raw,
-    /// The text as it is, without a further line end.
+    /// The text verbatim, without adding a newline.
     Report,
 }
 
-impl Style {
-    pub(super) fn show(self, value: &Value) -> Vec<u8> {
+impl OutputStyle {
+    pub(super) fn show(self, value: &ReplyValue) -> Vec<u8> {
         let mut out = Vec::new();
         match self {
-            Style::Terminal => typed(value, 0, &mut out),
-            Style::Raw | Style::Report => bare(value, &mut out),
+            OutputStyle::Terminal => typed(value, 0, &mut out),
+            OutputStyle::Raw | OutputStyle::Report => bare(value, &mut out),
         }
-        if self != Style::Report {
+        if self != OutputStyle::Report {
             out.push(b'\n');
         }
         out
     }
 }
 
-fn bare(value: &Value, out: &mut Vec<u8>) {
+/// Writes a value without type labels, quotes or numbering, as `--raw` does.
+fn bare(value: &ReplyValue, out: &mut Vec<u8>) {
     match value {
-        Value::Nil => {}
-        Value::Boolean(_) => typed(value, 0, out),
-        Value::Error(text) => out.extend([text, &b"\n"[..]].concat()),
-        Value::Text(text)
-        | Value::Bulk(text)
-        | Value::Integer(text)
-        | Value::Double(text)
-        | Value::BigNumber(text) => out.extend_from_slice(text),
-        Value::Array(items) | Value::Set(items) | Value::Push(items) => lines(items, out, bare),
-        Value::Map(pairs) => lines(pairs, out, |(key, value), out| {
+        ReplyValue::Nil => {}
+        ReplyValue::Boolean(_) => typed(value, 0, out),
+        ReplyValue::Error(text) => out.extend([text, &b"\n"[..]].concat()),
+        ReplyValue::Text(text)
+        | ReplyValue::Bulk(text)
+        | ReplyValue::Integer(text)
+        | ReplyValue::Double(text)
+        | ReplyValue::BigNumber(text) => out.extend_from_slice(text),
+        ReplyValue::Array(items) | ReplyValue::Set(items) | ReplyValue::Push(items) => {
+            lines(items, out, bare)
+        }
+        ReplyValue::Map(pairs) => lines(pairs, out, |(key, value), out| {
             bare(key, out);
             out.push(b' ');
             bare(value, out);
@@ -71,6 +74,7 @@ fn bare(value: &Value, out: &mut Vec<u8>) {
     }
 }
 
+/// Writes the items, separated by newlines.
 fn lines<T>(items: &[T], out: &mut Vec<u8>, write: impl Fn(&T, &mut Vec<u8>)) {
     for (index, item) in items.iter().enumerate() {
         if index > 0 {
@@ -80,31 +84,33 @@ fn lines<T>(items: &[T], out: &mut Vec<u8>, write: impl Fn(&T, &mut Vec<u8>)) {
     }
 }
 
-/// Writes a value without a line end. The value begins in the column `indent`.
-fn typed(value: &Value, indent: usize, out: &mut Vec<u8>) {
+/// Writes a value without a trailing newline. `indent` is the column in which it starts.
+fn typed(value: &ReplyValue, indent: usize, out: &mut Vec<u8>) {
     let (label, text): (&str, &[u8]) = match value {
-        Value::Nil => ("(nil)", b""),
-        Value::Boolean(true) => ("(true)", b""),
-        Value::Boolean(false) => ("(false)", b""),
-        Value::Text(text) => ("", text),
-        Value::Error(text) => ("(error) ", text),
-        Value::Integer(digits) => ("(integer) ", digits),
-        Value::Double(digits) => ("(double) ", digits),
-        Value::BigNumber(digits) => ("(big number) ", digits),
-        Value::Array(items) if items.is_empty() => ("(empty array)", b""),
-        Value::Set(items) if items.is_empty() => ("(empty set)", b""),
-        Value::Push(items) if items.is_empty() => ("(empty push)", b""),
-        Value::Map(pairs) if pairs.is_empty() => ("(empty hash)", b""),
-        Value::Bulk(bytes) => return repr_into(out, bytes),
-        Value::Array(items) | Value::Push(items) => return list(items, ')', indent, out, typed),
-        Value::Set(items) => return list(items, '~', indent, out, typed),
-        Value::Map(pairs) => return list(pairs, '#', indent, out, typed_pair),
+        ReplyValue::Nil => ("(nil)", b""),
+        ReplyValue::Boolean(true) => ("(true)", b""),
+        ReplyValue::Boolean(false) => ("(false)", b""),
+        ReplyValue::Text(text) => ("", text),
+        ReplyValue::Error(text) => ("(error) ", text),
+        ReplyValue::Integer(digits) => ("(integer) ", digits),
+        ReplyValue::Double(digits) => ("(double) ", digits),
+        ReplyValue::BigNumber(digits) => ("(big number) ", digits),
+        ReplyValue::Array(items) if items.is_empty() => ("(empty array)", b""),
+        ReplyValue::Set(items) if items.is_empty() => ("(empty set)", b""),
+        ReplyValue::Push(items) if items.is_empty() => ("(empty push)", b""),
+        ReplyValue::Map(pairs) if pairs.is_empty() => ("(empty hash)", b""),
+        ReplyValue::Bulk(bytes) => return repr_into(out, bytes),
+        ReplyValue::Array(items) | ReplyValue::Push(items) => {
+            return list(items, ')', indent, out, typed);
+        }
+        ReplyValue::Set(items) => return list(items, '~', indent, out, typed),
+        ReplyValue::Map(pairs) => return list(pairs, '#', indent, out, typed_pair),
     };
     out.extend_from_slice(label.as_bytes());
     out.extend_from_slice(text);
 }
 
-/// Writes each item behind its number and `mark`.
+/// Writes each item, prefixed with its number and `mark`.
 fn list<T>(
     items: &[T],
     mark: char,
@@ -118,11 +124,13 @@ fn list<T>(
             new_line(indent, out);
         }
         out.extend_from_slice(format!("{:width$}{mark} ", index + 1).as_bytes());
+
+        // The item starts after its number, the mark and a space.
         write(item, indent + width + 2, out);
     }
 }
 
-fn typed_pair((key, value): &(Value, Value), indent: usize, out: &mut Vec<u8>) {
+fn typed_pair((key, value): &(ReplyValue, ReplyValue), indent: usize, out: &mut Vec<u8>) {
     typed(key, indent, out);
     out.extend_from_slice(b" => ");
     if has_several_lines(value) {
@@ -136,12 +144,14 @@ fn new_line(indent: usize, out: &mut Vec<u8>) {
     out.resize(out.len() + indent, b' ');
 }
 
-fn has_several_lines(value: &Value) -> bool {
+fn has_several_lines(value: &ReplyValue) -> bool {
     match value {
-        Value::Array(items) | Value::Set(items) | Value::Push(items) => {
+        ReplyValue::Array(items) | ReplyValue::Set(items) | ReplyValue::Push(items) => {
             items.len() > 1 || items.iter().any(has_several_lines)
         }
-        Value::Map(pairs) => pairs.len() > 1 || pairs.iter().any(|it| has_several_lines(&it.1)),
+        ReplyValue::Map(pairs) => {
+            pairs.len() > 1 || pairs.iter().any(|(_, value)| has_several_lines(value))
+        }
         _ => false,
     }
 }

@@ -1,12 +1,12 @@
-//! A reply of RESP2 or RESP3, and its parser.
+//! RESP2 and RESP3 replies, and their parser.
 
 use std::io::{self, BufRead, ErrorKind, Read};
 
-/// Deeper replies are refused, because parsing and printing need stack for each level.
+/// Deeper replies are refused, because parsing and printing are recursive.
 const DEPTH_MAX: usize = 1024;
 
-/// Numbers keep the digits that the server has sent.
-pub(super) enum Value {
+/// A parsed reply. Numbers are kept as the text that the server sent.
+pub(super) enum ReplyValue {
     Nil,
     Boolean(bool),
     /// A simple string, or a verbatim string without its format.
@@ -16,38 +16,40 @@ pub(super) enum Value {
     Integer(Vec<u8>),
     Double(Vec<u8>),
     BigNumber(Vec<u8>),
-    Array(Vec<Value>),
-    Set(Vec<Value>),
-    Push(Vec<Value>),
-    Map(Vec<(Value, Value)>),
+    Array(Vec<ReplyValue>),
+    Set(Vec<ReplyValue>),
+    Push(Vec<ReplyValue>),
+    Map(Vec<(ReplyValue, ReplyValue)>),
 }
 
-impl Value {
-    /// Reads one reply. Memory grows only with the bytes that arrive, whatever length they claim.
-    pub(super) fn read(input: &mut impl BufRead) -> io::Result<Value> {
+impl ReplyValue {
+    /// Reads one reply. Memory grows with the bytes actually received, not with claimed lengths.
+    pub(super) fn read(input: &mut impl BufRead) -> io::Result<ReplyValue> {
         read_value(input, 0)
     }
 
     /// The bytes of a string, or the digits of an integer.
     pub(super) fn bytes(&self) -> Option<&[u8]> {
         match self {
-            Value::Text(bytes) | Value::Bulk(bytes) | Value::Integer(bytes) => Some(bytes),
+            ReplyValue::Text(bytes) | ReplyValue::Bulk(bytes) | ReplyValue::Integer(bytes) => {
+                Some(bytes)
+            }
             _ => None,
         }
     }
 
-    /// Like [`Value::bytes`], but empty for other replies.
+    /// Like [`ReplyValue::bytes`], but empty for other replies.
     pub(super) fn text(&self) -> String {
         String::from_utf8_lossy(self.bytes().unwrap_or_default()).into_owned()
     }
 
     /// The elements of an array. Other replies have none.
-    pub(super) fn items(&self) -> &[Value] {
-        if let Value::Array(items) = self { items } else { &[] }
+    pub(super) fn items(&self) -> &[ReplyValue] {
+        if let ReplyValue::Array(items) = self { items } else { &[] }
     }
 }
 
-fn read_value(input: &mut impl BufRead, depth: usize) -> io::Result<Value> {
+fn read_value(input: &mut impl BufRead, depth: usize) -> io::Result<ReplyValue> {
     if depth > DEPTH_MAX {
         return Err(invalid("the reply is nested too deeply"));
     }
@@ -57,27 +59,29 @@ fn read_value(input: &mut impl BufRead, depth: usize) -> io::Result<Value> {
         return Err(invalid("a line of the reply is incomplete"));
     };
     Ok(match kind {
-        b'_' => Value::Nil,
-        b'$' | b'*' if rest == b"-1" => Value::Nil,
-        b'#' => Value::Boolean(rest == b"t"),
-        b'+' => Value::Text(rest.to_vec()),
-        b'-' => Value::Error(rest.to_vec()),
-        b':' => Value::Integer(rest.to_vec()),
-        b',' => Value::Double(rest.to_vec()),
-        b'(' => Value::BigNumber(rest.to_vec()),
-        b'$' => Value::Bulk(read_string(input, rest)?),
-        b'!' => Value::Error(read_string(input, rest)?),
-        b'=' => Value::Text(read_string(input, rest)?.get(4..).unwrap_or_default().to_vec()),
-        b'*' => Value::Array(read_items(input, rest, depth + 1)?),
-        b'~' => Value::Set(read_items(input, rest, depth + 1)?),
-        b'>' => Value::Push(read_items(input, rest, depth + 1)?),
-        b'%' => Value::Map(read_pairs(input, rest, depth + 1)?),
+        b'_' => ReplyValue::Nil,
+        b'$' | b'*' if rest == b"-1" => ReplyValue::Nil,
+        b'#' => ReplyValue::Boolean(rest == b"t"),
+        b'+' => ReplyValue::Text(rest.to_vec()),
+        b'-' => ReplyValue::Error(rest.to_vec()),
+        b':' => ReplyValue::Integer(rest.to_vec()),
+        b',' => ReplyValue::Double(rest.to_vec()),
+        b'(' => ReplyValue::BigNumber(rest.to_vec()),
+        b'$' => ReplyValue::Bulk(read_string(input, rest)?),
+        b'!' => ReplyValue::Error(read_string(input, rest)?),
+        // A verbatim string starts with its format, such as `txt:`.
+        b'=' => ReplyValue::Text(read_string(input, rest)?.get(4..).unwrap_or_default().to_vec()),
+        b'*' => ReplyValue::Array(read_items(input, rest, depth + 1)?),
+        b'~' => ReplyValue::Set(read_items(input, rest, depth + 1)?),
+        b'>' => ReplyValue::Push(read_items(input, rest, depth + 1)?),
+        b'%' => ReplyValue::Map(read_pairs(input, rest, depth + 1)?),
         // Attributes only describe the reply that follows them.
         b'|' => read_pairs(input, rest, depth + 1).and_then(|_| read_value(input, depth + 1))?,
         _ => return Err(invalid(&format!("got \"{}\" as reply type byte", kind.escape_ascii()))),
     })
 }
 
+/// Reads a string whose length is given by `digits`, and skips the CRLF after it.
 fn read_string(input: &mut impl BufRead, digits: &[u8]) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     input.by_ref().take(length(digits)?).read_to_end(&mut bytes)?;
@@ -85,7 +89,11 @@ fn read_string(input: &mut impl BufRead, digits: &[u8]) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn read_items(input: &mut impl BufRead, digits: &[u8], depth: usize) -> io::Result<Vec<Value>> {
+fn read_items(
+    input: &mut impl BufRead,
+    digits: &[u8],
+    depth: usize,
+) -> io::Result<Vec<ReplyValue>> {
     let mut items = Vec::new();
     for _ in 0..length(digits)? {
         items.push(read_value(input, depth)?);
@@ -97,7 +105,7 @@ fn read_pairs(
     input: &mut impl BufRead,
     digits: &[u8],
     depth: usize,
-) -> io::Result<Vec<(Value, Value)>> {
+) -> io::Result<Vec<(ReplyValue, ReplyValue)>> {
     let mut pairs = Vec::new();
     for _ in 0..length(digits)? {
         pairs.push((read_value(input, depth)?, read_value(input, depth)?));

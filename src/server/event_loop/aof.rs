@@ -1,11 +1,14 @@
-//! Gives the append-only file the parts of the node that it needs, and connects it with clients and
-//! held replies. `load.rs` loads it.
+//! Connects the AOF subsystem to the rest of the node, including clients and held replies. Loading
+//! the AOF is done in `load.rs`.
+//!
+//! A *held* reply is not sent until the writes that it reveals are committed, which with AOF
+//! enabled means that they have reached the file.
 
 use std::time::Duration;
 
 use base::io::net::Waker;
 use base::resp::Error;
-use node::aof::{Aof, Env};
+use node::aof::{Aof, AofEnv};
 use node::clients::ClientId;
 use node::core::Core;
 
@@ -13,15 +16,15 @@ use super::connections::Connections;
 use super::cron::Cron;
 use super::tasks::reply;
 
-/// Calls a method of [`Aof`] that needs an [`Env`]. Such a method may change whether replies
-/// wait.
+/// Calls a method of [`Aof`] that needs an [`AofEnv`]. Afterwards it updates the durability
+/// settings, because such a method may change whether replies wait for the AOF.
 pub(super) fn with_aof<R>(
     core: &mut Core,
     waker: &Waker,
-    call: impl FnOnce(&mut Aof, &mut Env<'_>) -> R,
+    call: impl FnOnce(&mut Aof, &mut AofEnv<'_>) -> R,
 ) -> R {
     let replication = &core.replication;
-    let mut env = Env {
+    let mut env = AofEnv {
         history: replication.has_history(&core.log).then_some(&replication.history().id),
         stream_db: replication.stream_db(),
         config: &core.config,
@@ -42,13 +45,15 @@ pub(super) fn with_aof<R>(
     result
 }
 
-/// Runs at the end of a turn, before replies are sent.
+/// Hands new writes to the AOF. Runs at the end of each iteration, before replies are sent.
 #[inline]
 pub(super) fn feed(core: &mut Core, waker: &Waker, connections: &Connections) {
     if !core.aof.is_writing() {
         return;
     }
 
+    // While more requests are pending, the AOF may batch these changes with those of the next
+    // iteration, which saves write calls.
     let has_requests = !connections.ready().is_empty() || core.durability.has_releasable_clients();
     if !(has_requests && core.aof.collects(&core.log)) {
         let writers = core.durability.take_writers();
@@ -56,13 +61,14 @@ pub(super) fn feed(core: &mut Core, waker: &Waker, connections: &Connections) {
     }
 }
 
-/// Reports the durations of the last writes and syncs to the latency monitor.
+/// Reports the durations of recent writes and fsyncs to the latency monitor.
 pub(super) fn report_latencies(core: &mut Core) {
     for (event, ms) in core.aof.take_latencies(core.snapshots.purpose().is_some()) {
         core.stats.latency_event(&core.config, core.now, event, ms);
     }
 }
 
+/// Runs the AOF's periodic work, and starts a rewrite if one is due.
 pub(super) fn cron(core: &mut Core, waker: &Waker, cron: &Cron) {
     if cron.every(Duration::from_secs(1)) {
         core.aof.tick(&core.config, core.is_replica());
@@ -72,18 +78,18 @@ pub(super) fn cron(core: &mut Core, waker: &Waker, cron: &Cron) {
 
 /// BGREWRITEAOF
 pub(super) fn bgrewriteaof_command(core: &mut Core, waker: &Waker, client: ClientId) {
-    let outcome = match with_aof(core, waker, Aof::begin_rewrite) {
-        true => Ok("Background append only file rewriting started"),
-        false => Err(Error::err(
+    let outcome = if with_aof(core, waker, Aof::begin_rewrite) {
+        Ok("Background append only file rewriting started")
+    } else {
+        Err(Error::err(
             "Can't execute an AOF background rewriting. Please check the server logs for more \
              information.",
-        )),
+        ))
     };
     reply(core, Some(client), outcome);
 }
 
-/// After CONFIG SET. The reply to `aof-disable-auto-gc no` waits until the old parts are
-/// removed.
+/// Holds the reply to `CONFIG SET aof-disable-auto-gc no` until the obsolete AOF files are removed.
 pub(super) fn hold_reply_for_history(core: &mut Core, client: Option<ClientId>) {
     if core.aof.removes_history()
         && let Some(client) = client.and_then(|id| core.clients.by_id_mut(id))

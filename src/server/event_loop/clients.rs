@@ -1,20 +1,24 @@
-//! Accepts clients, counts the memory of their connections, and closes the connections.
+//! Accepts and closes client connections, and accounts for their memory.
+//!
+//! Connections that have not authenticated yet (*preauth*) share one memory budget, and are closed
+//! when they exceed it or when `maxclients` is reached. A *held* client is one whose replies wait
+//! until its writes are committed to the AOF or to replicas.
 
 use std::io::{self, ErrorKind};
 
-use base::io::budget::Slice;
+use base::io::budget::TimeSlice;
 use base::io::net::{Address, Established, Token};
 use base::limits::TLS_HANDSHAKE_SLICE_US;
 use node::clients::client::{Blocked, ClientFlags};
 use node::clients::preauth::PreAuth;
 use node::clients::{Client, ClientId};
 use node::core::Core;
-use node::core::group::asker;
+use node::core::group::sentinel_caller;
 
 use super::EventLoop;
 use super::connection::Connection;
 
-/// The memory of a client without its buffers: its state, its addresses and its entries in maps.
+/// The memory of a client excluding its buffers: its state, its addresses and its map entries.
 const CLIENT_BYTES: usize = size_of::<Client>() + 384;
 
 const MAX_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -34,8 +38,8 @@ const PROTECTED: &[u8] = b"-DENIED Redis is running in protected mode because pr
     outside.\r\n";
 
 impl EventLoop {
-    /// Accepts new connections. Runs after `serve_clients`, which may have closed other
-    /// connections.
+    /// Accepts new connections. This runs after `serve_clients`, which may have made room by
+    /// closing others.
     #[inline]
     pub(super) fn accept_waiting(&mut self, core: &mut Core) {
         if self.listeners.has_work() {
@@ -43,16 +47,21 @@ impl EventLoop {
         }
     }
 
-    /// Accepts connections until those with TLS or those without TLS have reached their limit.
+    /// Accepts connections until either the TLS or the plaintext limit per iteration is reached.
     fn accept_clients(&mut self, core: &mut Core) {
         let mut plain_left = core.config.max_new_connections_per_cycle;
         let mut tls_left = core.config.max_new_tls_connections_per_cycle;
         while plain_left > 0 && tls_left > 0 {
-            let (keepalive_s, tls) =
-                (core.config.tcp_keepalive as u64, core.certificates.for_clients());
+            let keepalive_s = core.config.tcp_keepalive as u64;
+            let tls = core.certificates.for_clients();
             let Some(accepted) = self.listeners.accept(keepalive_s) else { return };
             let is_tls = accepted.as_ref().is_ok_and(|new| new.is_on_tls_port);
-            *(if is_tls { &mut tls_left } else { &mut plain_left }) -= 1;
+            if is_tls {
+                tls_left -= 1;
+            } else {
+                plain_left -= 1;
+            }
+
             match accepted.and_then(|new| new.establish(is_tls.then_some(tls))) {
                 Ok(new) if is_tls => match self.handshakes.begin(core, &self.registry, new) {
                     Ok(()) => self.limit_preauth(core),
@@ -66,13 +75,13 @@ impl EventLoop {
         }
     }
 
-    /// Continues TLS handshakes for a limited time, because their signatures take long.
+    /// Advances TLS handshakes for a limited time, because computing their signatures is slow.
     pub(super) fn serve_handshakes(&mut self, core: &mut Core) {
         if !self.handshakes.has_work() {
             return;
         }
 
-        let slice = Slice::begin(TLS_HANDSHAKE_SLICE_US);
+        let slice = TimeSlice::begin(TLS_HANDSHAKE_SLICE_US);
         while let Some(slot) = self.handshakes.pop_ready() {
             match self.handshakes.advance(core, slot) {
                 Ok(Some(new)) => self.admit_peer(core, new),
@@ -85,20 +94,23 @@ impl EventLoop {
         }
     }
 
-    /// Closes held clients that are gone, or else a connection without a login. This keeps peers
-    /// without a password from using up `maxclients`. Returns false if there is nothing to close.
+    /// Closes held clients that have disconnected or, failing that, one unauthenticated connection.
+    /// This keeps peers without a password from exhausting `maxclients`. Returns false if there was
+    /// nothing to close.
     fn make_room(&mut self, core: &mut Core) -> bool {
         if self.close_gone_clients(core) {
             return true;
         }
-        let first = core.clients.preauth_mut().pop_client();
-        first.map(|connection| self.close_preauth(core, connection)).is_some()
+        let Some(connection) = core.clients.preauth_mut().pop_client() else { return false };
+        self.close_preauth(core, connection);
+        true
     }
 
     /// Closes held clients that have probably given up. Returns whether there were any.
     pub(super) fn close_gone_clients(&mut self, core: &mut Core) -> bool {
-        let is_closed =
-            |token| self.connections.get(token).is_some_and(|it| it.socket.is_peer_closed());
+        let is_closed = |token| {
+            self.connections.get(token).is_some_and(|connection| connection.socket.is_peer_closed())
+        };
         let gone =
             core.durability.take_gone_clients(&core.clients, &core.aof, core.now.ms(), is_closed);
 
@@ -108,7 +120,7 @@ impl EventLoop {
         !gone.is_empty()
     }
 
-    /// Closes connections without a login until they are within their budget.
+    /// Closes unauthenticated connections until they fit within their memory budget.
     pub(super) fn limit_preauth(&mut self, core: &mut Core) {
         let maxmemory_bytes = core.memory.limits().maxmemory_bytes;
         while let Some(preauth) = core.clients.preauth_mut().pop_excess(maxmemory_bytes) {
@@ -119,28 +131,38 @@ impl EventLoop {
         core.clients.preauth_mut().set_table_bytes(slots_bytes);
     }
 
+    /// Closes an unauthenticated client, TLS handshake or cluster bus link.
     fn close_preauth(&mut self, core: &mut Core, preauth: PreAuth) {
-        log::debug!("Closing a connection that has not logged in, to make room for others");
+        log::debug!("Closing an unauthenticated connection to make room for others");
         match preauth {
             PreAuth::Client(token) => self.close(core, token),
             PreAuth::Handshake(slot) => drop(self.handshakes.end(core, slot)),
-            PreAuth::Link(id) => self.bus.iter_mut().for_each(|bus| bus.lose(id, core)),
+            PreAuth::Link(id) => {
+                if let Some(bus) = &mut self.bus {
+                    bus.lose(id, core);
+                }
+            }
         }
     }
 
-    /// Updates the memory of a client in the budget before the login. May close any connection
-    /// that has not logged in.
+    /// Updates a client's share of the memory budget for unauthenticated connections. This may
+    /// close any unauthenticated connection.
     #[cold]
     pub(super) fn charge_preauth(&mut self, core: &mut Core, token: usize) {
         let state_bytes = core.memory.socket_state_bytes();
         let clients = &mut core.clients;
         let Some(connection) = self.connections.get_mut(token) else { return };
         let Some(client) = clients.get(token) else { return };
+
         if client.is(ClientFlags::AUTHENTICATED) {
-            // If this fails, the socket only needs more writes for its output.
-            let _ = connection.preauth.map(|_| connection.throttle.loosen(&connection.socket));
-            return clients.preauth_mut().release(&mut connection.preauth);
+            if connection.preauth.is_some() {
+                // A failure only means that the socket needs more writes for its output.
+                let _ = connection.throttle.loosen(&connection.socket);
+            }
+            clients.preauth_mut().release(&mut connection.preauth);
+            return;
         }
+
         // The allocator rounds sizes up, and chunks of output have unused capacity.
         let heap_bytes = (client.memory() - size_of::<Client>()) * 3 / 2;
         let mut cost = connection.socket.cost();
@@ -150,7 +172,7 @@ impl EventLoop {
         self.limit_preauth(core);
     }
 
-    /// After a peak of clients, frees the tables behind the highest token in use.
+    /// Shrinks the client tables to the highest token in use, after a spike in connections.
     pub(super) fn shrink_tables(&mut self, core: &mut Core) {
         if self.connections.shrink_table() {
             core.clients.shrink_table();
@@ -158,8 +180,9 @@ impl EventLoop {
         }
     }
 
-    /// Counts a write to a socket whose memory is limited. If the socket has no `room` and its
-    /// output is unread, further writes wait until the peer has taken the output.
+    /// Accounts for a write of `sent` bytes to a socket whose kernel memory is limited. `room` is
+    /// how many bytes the write was allowed to add to the kernel's queues. If it is 0 and earlier
+    /// output is still unread, further writes wait until the peer has read it.
     pub(super) fn throttle_socket(
         &mut self,
         core: &mut Core,
@@ -173,12 +196,14 @@ impl EventLoop {
         if room > 0 {
             throttle.loosen(socket)?;
         }
+
         let throttles = throttle.note_write(socket, sent)
             && self.connections.measure_socket(core, token) > 0
             && room == 0;
         if let Some(client) = core.clients.get_mut(token) {
             client.is_throttled = throttles;
         }
+
         if throttles {
             let connection = &mut self.connections[token];
             connection.throttle.tighten(&connection.socket)?;
@@ -190,29 +215,32 @@ impl EventLoop {
 
     /// Accepts a connection, or replies with the reason for refusing it.
     fn admit_peer(&mut self, core: &mut Core, new: Established) {
-        let others =
+        let non_clients =
             self.handshakes.len() + core.memory.draining_sockets() + core.cluster_connections();
-        let connections = core.clients.len() + core.forwarding.links() + others;
+        let connections = core.clients.len() + core.proxy.links() + non_clients;
         if connections >= core.config.maxclients as usize && !self.make_room(core) {
             core.stats.connections_rejected += 1;
             let in_cluster = core.config.cluster_enabled;
-            return refuse(new, if in_cluster { MAX_CONNECTIONS } else { MAX_CLIENTS });
+            refuse(new, if in_cluster { MAX_CONNECTIONS } else { MAX_CLIENTS });
+            return;
         }
         if core.acl.is_protected_from(&core.config, &new.peer) {
             core.stats.connections_rejected += 1;
-            return refuse(new, PROTECTED);
+            refuse(new, PROTECTED);
+            return;
         }
+
         core.stats.connections_received += 1;
-        let port = match new.local {
+        let port_flag = match new.local {
             Address::Tcp(at) if core.ports.is_sentinel(at) => ClientFlags::SENTINEL,
             Address::Tcp(at) if core.ports.is_standalone(at) => ClientFlags::STANDALONE,
             _ => ClientFlags::empty(),
         };
         if let Some(token) = self.connections.add(core, &self.registry, new) {
             if let Some(client) = core.clients.get_mut(token) {
-                client.flags |= port;
-                if port == ClientFlags::STANDALONE {
-                    core.forwarding.note_own_ip(asker(client).local_ip);
+                client.flags |= port_flag;
+                if port_flag == ClientFlags::STANDALONE {
+                    core.proxy.note_own_ip(sentinel_caller(client).local_ip);
                 }
             }
             self.charge_preauth(core, token);
@@ -220,28 +248,33 @@ impl EventLoop {
         }
     }
 
-    /// Closes a connection at once. Its unsent replies are lost. The client of a running script is
-    /// only marked. During a busy script, so is the primary: the end of its link may change data.
+    /// Closes a connection immediately, discarding unsent replies. The client of a running script
+    /// is only marked for closing. So is the primary during a busy script, because losing its link
+    /// may change data.
     pub(super) fn close(&mut self, core: &mut Core, token: usize) {
-        let is_busy = !core.has_whole_data();
+        let is_busy = !core.has_consistent_data();
         if let Some(client) = core.clients.get_mut(token)
             && (matches!(client.blocked, Some(Blocked::Script))
-                || is_busy && matches!(client.blocked, Some(Blocked::PrimaryLink)))
+                || (is_busy && matches!(client.blocked, Some(Blocked::PrimaryLink))))
         {
             client.flags |= ClientFlags::CLOSE_ASAP;
             return;
         }
+
         let connection = self.connections.remove(token);
         let client = core.clients.remove(token, &mut core.keyspace);
         if let Some(connection) = connection {
             close_socket(core, connection, client.as_deref());
         }
+
         if let Some(client) = client {
-            core.forwarding.forget(&client);
+            core.proxy.forget(&client);
             core.forget_query(client.id);
             core.replication.forget_client(client.id, core.now.ms());
             if client.is(ClientFlags::PRIMARY) {
-                self.replicate(core, |it, env| it.on_primary_closed(client.id, env));
+                self.replicate(core, |replication, env| {
+                    replication.on_primary_closed(client.id, env)
+                });
             }
         }
     }
@@ -253,6 +286,8 @@ impl EventLoop {
     }
 }
 
+/// Closes a client's socket. If the kernel still holds data for it, the socket is handed to the
+/// memory accounting, along with whether its unsent output may be discarded.
 fn close_socket(core: &mut Core, mut connection: Connection, client: Option<&Client>) {
     core.clients.preauth_mut().release(&mut connection.preauth);
     let Some(client) = client.filter(|client| client.socket_bytes > 0) else { return };
@@ -260,7 +295,7 @@ fn close_socket(core: &mut Core, mut connection: Connection, client: Option<&Cli
     core.memory.close_socket(connection.socket, client.socket_bytes, discards);
 }
 
-/// Logs at level verbose why a connection ends.
+/// Logs why a connection ended, at the `verbose` level.
 pub(super) fn log_peer_closed(core: &Core, token: usize, error: Option<ErrorKind>) {
     let Some(client) = core.clients.get(token) else { return };
     match error {
@@ -269,7 +304,7 @@ pub(super) fn log_peer_closed(core: &Core, token: usize, error: Option<ErrorKind
     }
 }
 
-/// Replies with one write and closes the connection, whether the write succeeds or not.
+/// Makes a single attempt to send `line`, and closes the connection.
 fn refuse(mut new: Established, line: &[u8]) {
     new.socket.flush(&mut [line], usize::MAX);
 }

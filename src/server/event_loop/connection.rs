@@ -1,5 +1,5 @@
-//! The connection of a client or of the primary: its socket and its unprocessed input. This module
-//! runs no requests.
+//! One connection to a client or to the primary: its socket and its unprocessed input. Requests are
+//! executed elsewhere.
 
 use std::time::Duration;
 
@@ -22,16 +22,16 @@ pub fn consume(input: &mut Vec<u8>, count: usize) {
 #[derive(Debug)]
 pub struct Connection {
     pub socket: Socket,
-    /// The input that is not consumed yet. Capacity that was never used takes no physical memory.
+    /// The unconsumed input. Capacity that has never been written takes no physical memory.
     pub query: Vec<u8>,
     pub parser: Parser,
     /// Whether the input contains no complete request.
     pub starved: bool,
     /// Whether the connection is in the loop's list of ready connections.
     pub queued: bool,
-    /// The place in the budget of connections without a login.
+    /// The connection's entry in the memory budget for unauthenticated connections, if it has one.
     pub preauth: Option<Rank>,
-    /// Limits the output that waits in the kernel.
+    /// Limits how much output may be queued in the kernel.
     pub throttle: Throttle,
 }
 
@@ -54,8 +54,8 @@ impl Connection {
         self.socket.is_readable() && (self.starved || self.query.is_empty())
     }
 
-    /// Reads once and appends to the input. The bytes of a long argument go to the argument's own
-    /// buffer. The bytes after it go to the input with a second read.
+    /// Reads once and appends to the input. A large argument is read directly into its own buffer,
+    /// and a second read then fetches the bytes that follow it.
     #[inline]
     pub fn receive(&mut self) -> ReadOutcome {
         self.parser.detach(&mut self.query);
@@ -69,6 +69,8 @@ impl Connection {
         self.receive_input()
     }
 
+    /// Reads the input that follows a large argument. `argument` is the number of bytes just read
+    /// into that argument, and is added to the result.
     fn receive_behind(&mut self, argument: usize) -> ReadOutcome {
         match self.receive_input() {
             ReadOutcome::Bytes(n) => ReadOutcome::Bytes(argument + n),
@@ -77,10 +79,11 @@ impl Connection {
         }
     }
 
+    /// Reads once into the query buffer, growing it first if it is nearly full.
     #[inline]
     fn receive_input(&mut self) -> ReadOutcome {
         let bytes = &mut self.query;
-        // Small buffers let thousands of clients log in at once within the budget before the login.
+        // Small buffers let thousands of clients authenticate at once within their shared budget.
         let chunk = self.preauth.map_or(READ_CHUNK_BYTES, |_| UNAUTHENTICATED_READ_BYTES);
         if bytes.capacity() - bytes.len() < chunk / 4 {
             // A large buffer grows by a quarter, so that it is not copied at each read.
@@ -90,7 +93,7 @@ impl Connection {
         self.socket.read(bytes, room)
     }
 
-    /// Uses the socket with other buffers, for the debugger of scripts: see
+    /// Reads or writes with caller-supplied buffers, for the Lua debugger. See
     /// [`node::dispatch::EventLoop::exchange`].
     pub fn exchange(
         &mut self,
@@ -112,22 +115,23 @@ impl Connection {
                 ReadOutcome::Nothing => 0,
             }
         };
+
         if moved == 0 && !wait.is_zero() {
-            // The next call finds out how the wait has ended.
+            // The next call detects any error or readiness.
             let _ = self.socket.stream().wait(is_writing, wait);
         }
         Some(moved)
     }
 
-    /// The number of bytes in requests that did not run yet, and the memory that is allocated for
-    /// them.
+    /// Returns the size of the requests that have not run yet, and the memory allocated for them.
     #[inline]
     pub fn waiting(&self) -> (usize, usize) {
-        let ((detached, room), ahead) = (self.parser.detached(), self.socket.ahead_bytes());
+        let (detached, room) = self.parser.detached();
+        let ahead = self.socket.ahead_bytes();
         (self.query.len() + detached + ahead, self.query.capacity() + room + ahead)
     }
 
-    /// Gives the client the figures of its input, for CLIENT LIST and the limits of memory.
+    /// Updates the client's query buffer statistics, for CLIENT LIST and the memory limits.
     #[inline]
     pub fn report_input(&self, client: &mut Client) {
         let (used, capacity) = self.waiting();

@@ -1,5 +1,5 @@
 //! The table of all client connections, and the queue of those that are ready to be served. Closing
-//! a connection concerns other subjects too, so `clients.rs` does that.
+//! a connection involves other subsystems too, so that is done in `clients.rs`.
 
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
@@ -10,18 +10,19 @@ use base::io::tuning::{SocketBytes, socket_bytes};
 use base::limits::QUERY_SHRINK_BYTES;
 use node::clients::Client;
 use node::clients::client::ClientFlags;
-use node::clients::limits::Fit;
+use node::clients::limits::BufferFit;
 use node::core::Core;
 use slab::Slab;
 
 use super::connection::Connection;
 
-/// The memory of one token in the tables of connections and clients, and in the lists of tokens.
+/// The memory per token in the connection table, the client table and the token lists.
 const SLOT_BYTES: usize = size_of::<Connection>() + 64;
 
 /// The connections of clients, indexed by the client's token.
 #[derive(Default)]
 pub struct Connections {
+    /// A connection's *token* is its index here, in the client table, and in poll events.
     open: Slab<Connection>,
     /// The tokens of the clients that the loop serves next.
     ready: VecDeque<usize>,
@@ -64,7 +65,7 @@ impl Connections {
             return None;
         }
 
-        // Both tables get the same operations, so a client and its connection have the same token.
+        // Both tables see the same inserts and removals, so they assign the same token.
         assert_eq!(core.clients.add(core.now.ms()), token);
         if let Some(mut client) = core.clients.take(token) {
             client.fd = socket.stream().descriptor();
@@ -75,7 +76,7 @@ impl Connections {
             client.flags.set(ClientFlags::LOOPBACK, peer.is_loopback());
             client.reset_user(&core.acl);
             if let (Some(tls), Some(field)) = (socket.tls(), core.config.tls_name_field()) {
-                core.log_in_certified(&mut client, &field.read(tls.session()));
+                core.authenticate_by_certificate(&mut client, &field.read(tls.session()));
             }
             log::debug!("Accepted {}", client.peer);
             core.clients.put_back(client);
@@ -125,8 +126,8 @@ impl Connections {
         self.open.capacity() * SLOT_BYTES
     }
 
-    /// After a peak of clients, frees the table behind the highest token in use. Returns false if
-    /// the table is too full for that.
+    /// Shrinks the table to the highest token in use, after a spike in connections. Returns false
+    /// if the table is too full for that.
     pub fn shrink_table(&mut self) -> bool {
         let capacity = self.open.capacity();
         let is_sparse = fitted_capacity(self.open.len(), capacity) < capacity;
@@ -136,7 +137,7 @@ impl Connections {
         is_sparse
     }
 
-    /// Measures the kernel's memory for the socket of a client. Returns its unread output in bytes.
+    /// Measures the kernel memory of a client's socket. Returns the bytes of unread output.
     pub fn measure_socket(&mut self, core: &mut Core, token: usize) -> usize {
         let Some(connection) = self.open.get(token) else { return 0 };
         let Some(client) = core.clients.get_mut(token) else { return 0 };
@@ -175,9 +176,9 @@ impl Connections {
         }
         let stats = &mut core.stats;
         match client.fit_reply_buffer(now_ms, debug.reply_peak_reset_ms) {
-            Fit::Shrunk => stats.reply_buffer_shrinks += 1,
-            Fit::Grown => stats.reply_buffer_expands += 1,
-            Fit::Kept => {}
+            BufferFit::Shrunk => stats.reply_buffer_shrinks += 1,
+            BufferFit::Grown => stats.reply_buffer_expands += 1,
+            BufferFit::Kept => {}
         }
     }
 }
@@ -186,7 +187,8 @@ impl Connections {
 /// clientsCronResizeQueryBuffer).
 fn fit_query_buffer(client: &mut Client, connection: &mut Connection, now_ms: u64) {
     let buffer = &mut connection.query;
-    let (used, capacity) = (buffer.len(), buffer.capacity());
+    let used = buffer.len();
+    let capacity = buffer.capacity();
     let wanted = client.query.peak.max(used);
     if client.is_idle(now_ms) {
         buffer.shrink_to(used);

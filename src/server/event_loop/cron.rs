@@ -1,5 +1,9 @@
-//! The cron. It runs `hz` times per second, even if the loop is busy. It expires keys, checks some
-//! clients in each run, and updates figures for INFO.
+//! Periodic jobs (Redis: serverCron). The cron runs `hz` times per second, even under load. It
+//! expires keys, checks a subset of the clients in each run, and updates the statistics for INFO.
+//!
+//! A *busy script* is one that has run for so long that the loop runs from inside it. The dataset
+//! may then be half modified, so the jobs are split into `sockets_cron`, which always runs, and
+//! `data_cron`, which waits until the script has ended.
 
 use std::time::{Duration, Instant};
 
@@ -20,14 +24,17 @@ use super::{EventLoop, aof, durability, primary_link};
 /// The schedule of the cron.
 #[derive(Debug)]
 pub struct Cron {
+    /// The time between two runs.
     period: Duration,
+    /// When the next run is due.
     next: Instant,
-    /// The current time. It is read once per turn, and after each run.
+    /// The cached current time. It is refreshed once per iteration, and after each run.
     now: Instant,
     /// The time of the cluster's next run, which does not depend on `hz`.
     next_cluster: Instant,
-    /// Whether the last run was inside a busy script, and has skipped the jobs that need the data.
+    /// Whether the last run was inside a busy script, and so skipped the jobs that need the data.
     has_skipped: bool,
+    /// The number of runs so far (Redis: cronloops).
     pub(super) runs: u64,
 }
 
@@ -37,8 +44,8 @@ const CLUSTER_PERIOD: Duration = Duration::from_millis(100);
 const CLUSTER_SLACK: Duration = Duration::from_millis(5);
 
 impl Cron {
-    /// Creates the schedule. The first run is due at once, so that INFO has figures for the first
-    /// client.
+    /// Creates the schedule. The first run is due immediately, so that INFO has statistics for the
+    /// very first client.
     pub fn new(core: &Core) -> Self {
         let mut cron = Cron {
             period: Duration::from_millis(100),
@@ -63,7 +70,7 @@ impl Cron {
         next.saturating_duration_since(self.now)
     }
 
-    /// Whether the cluster's cron is due. If so, sets its next time.
+    /// Returns whether the cluster cron is due, and if so schedules its next run.
     fn take_cluster_due(&mut self) -> bool {
         let due = self.now + CLUSTER_SLACK >= self.next_cluster;
         if due {
@@ -72,13 +79,13 @@ impl Cron {
         due
     }
 
-    /// Whether a run is due. If so, sets the next time. Skipped jobs are due directly after a busy
-    /// script, because the next script may follow at once.
-    fn take_due(&mut self, has_whole_data: bool) -> bool {
+    /// Returns whether a run is due, and if so schedules the next. Skipped jobs are due as soon as
+    /// a busy script ends, because another script may follow immediately.
+    fn take_due(&mut self, has_consistent_data: bool) -> bool {
         self.now = clock::instant();
-        let due = self.now >= self.next || self.has_skipped && has_whole_data;
+        let due = self.now >= self.next || (self.has_skipped && has_consistent_data);
         if due {
-            self.has_skipped = !has_whole_data;
+            self.has_skipped = !has_consistent_data;
             self.next = self.now + self.period;
             self.runs += 1;
         }
@@ -94,7 +101,7 @@ impl Cron {
 
 impl EventLoop {
     pub(super) fn run_cron_if_due(&mut self, core: &mut Core) {
-        if self.cron.take_due(core.has_whole_data()) && !core.debug.cron_paused {
+        if self.cron.take_due(core.has_consistent_data()) && !core.debug.cron_paused {
             self.run_cron(core);
             self.cron.now = clock::instant();
         }
@@ -108,24 +115,27 @@ impl EventLoop {
         core.stats.cron_nanos += started.elapsed_ns();
     }
 
-    /// The jobs for sockets and figures.
+    /// Runs the jobs for sockets and statistics, which are safe during a busy script.
     fn sockets_cron(&mut self, core: &mut Core) {
         self.cron.set_hz(core);
         self.process.apply(Apply::Watchdog, &core.config);
         self.listeners.retry();
         core.memory.update_peak(core.now.unix_s());
+
         if self.cron.every(Duration::from_millis(100)) {
             self.process.sample_system_if_used(core, &self.cron);
             core.stats.poll_hot_keys(core.now);
-            report::watch_troubles(core);
+            report::report_health_issues(core);
             core.stats.sample_rates(clock::monotonic_us(), core.now.seconds());
             self.process.keep_spare_descriptor();
         }
+
         if self.cron.every(Duration::from_millis(FREE_PAGES_KEPT_MS as u64))
             && let Some(blocks) = alloc::take_freed()
         {
             core.reclaimer.drop_later(blocks);
         }
+
         if self.cron.every(Duration::from_secs(1)) {
             self.handshakes.time_out(core);
             core.clients.preauth_mut().age_peaks();
@@ -137,12 +147,13 @@ impl EventLoop {
         }
     }
 
-    /// The jobs that use the data, run commands, or change the role.
+    /// Runs the jobs that use the dataset, execute commands, or change the node's role.
     fn data_cron(&mut self, core: &mut Core) {
         self.replicate(core, Replication::failover_cron);
         if core.clients.pause_mut().end_if_over(core.now.ms()) {
             self.on_pause_end(core);
         }
+
         self.clients_cron(core);
         core.expire_cycle();
         core.expire_idempotent_ids();
@@ -151,7 +162,8 @@ impl EventLoop {
         }
         core.limit_tracking(None);
         core.clients.free_retired_tracking();
-        core.scripts.note_figures();
+        core.scripts.cache_stats();
+
         self.snapshot_cron(core);
         if self.cron.every(Duration::from_secs(1)) {
             self.shrink_tables(core);
@@ -161,6 +173,7 @@ impl EventLoop {
             durability::cron(core);
             self.replicate(core, Replication::sessions_cron);
         }
+
         aof::cron(core, &self.waker, &self.cron);
         primary_link::resume(core, &mut self.connections);
         if self.cron.every(Duration::from_secs(1)) {
@@ -186,22 +199,24 @@ impl EventLoop {
         }
     }
 
-    /// Visits some clients, so that each client is visited about once a second.
+    /// Checks a subset of the clients, so that each is checked about once per second.
     fn clients_cron(&mut self, core: &mut Core) {
-        // A request of this turn may have changed the slots. The error for a blocked client depends
-        // on the state of the cluster that follows from this change.
+        // A request in this iteration may have changed slot ownership. Apply that first, because
+        // the error that a blocked client gets depends on the resulting cluster state.
         self.apply_cluster_changes(core);
+
         let visited = core.clients.begin_visits(core.hz());
         for &(id, token) in &visited {
             let client = core.clients.get(token);
-            if client.is_some_and(|it| {
-                it.is_timed_out(&core.config, core.now.ms())
-                    || has_given_up(it, &self.connections[token], core.now.ms())
+            if client.is_some_and(|client| {
+                client.is_timed_out(&core.config, core.now.ms())
+                    || has_given_up(client, &self.connections[token], core.now.ms())
             }) {
                 log::debug!("Closing idle client");
                 self.close(core, token);
                 continue;
             }
+
             blocked::redirect_if_moved(core, self.table, id);
             note_buffers(core, token);
             self.connections.fit_buffers(core, token);
@@ -212,18 +227,21 @@ impl EventLoop {
             }
             self.charge_preauth(core, token);
         }
+
         core.clients.end_visits(&visited);
         self.run_tasks(core);
     }
 }
 
-/// Whether a peer has closed its side long ago, while its requests wait for a node or a search.
+/// Whether the peer half-closed its connection long ago, while its requests are still waiting for
+/// another node or for a search query.
 fn has_given_up(client: &Client, connection: &Connection, now_ms: u64) -> bool {
     (matches!(client.blocked, Some(Blocked::Forwarded)) || client.is_in_query())
         && connection.socket.is_peer_closed()
         && client.is_idle(now_ms)
 }
 
+/// Records a client's buffer sizes for the recent peaks that INFO reports.
 fn note_buffers(core: &mut Core, token: usize) {
     let Some(Client { query, reply, .. }) = core.clients.get(token) else { return };
     let input_bytes = query.used + query.free + query.args;

@@ -1,4 +1,7 @@
-//! Refuses the clients whose replies wait for a commit that will not come.
+//! Sends an error to clients whose replies are waiting for a commit that will never happen.
+//!
+//! A reply is held back until its writes are *committed*, meaning that the AOF and the replicas
+//! required by `min-replicas-to-ack` have them (see `node::durability`).
 
 use base::resp::Error;
 use node::aof::WriteError;
@@ -8,25 +11,28 @@ use node::durability::{NOT_IN_FILE, UNCOMMITTED};
 
 use super::tasks::answer;
 
-/// Runs every second. Ends waits that could last for hours.
+/// Runs once per second, and ends waits that could otherwise last for hours.
 pub(super) fn cron(core: &mut Core) {
+    // The first base file of the AOF could not be written, so the waiting writes are in no file.
     if core.aof.error() == Some(WriteError::NoBase) {
         for id in core.durability.refuse_waiting(&mut core.clients) {
             answer(core, Some(id), Err(Error::Custom(NOT_IN_FILE.into())));
         }
     }
 
-    let refused = core.with_quorum(|it, quorum, clients| it.check_quorum(quorum, clients));
+    let refused =
+        core.with_quorum(|durability, quorum, clients| durability.check_quorum(quorum, clients));
     reply_uncommitted(core, refused);
 }
 
-/// Call this when a primary becomes a replica, or loses the majority of its failover group.
+/// Call this when a primary becomes a replica, or loses the quorum of its failover group.
 pub(super) fn refuse_unconfirmed(core: &mut Core) {
-    let refused = core.with_quorum(|it, quorum, clients| it.on_demotion(quorum, clients));
+    let refused =
+        core.with_quorum(|durability, quorum, clients| durability.on_demotion(quorum, clients));
     reply_uncommitted(core, refused);
 }
 
-/// Call this when a full synchronization has removed or replaced the keys.
+/// Call this when a full sync has removed or replaced the dataset.
 pub(super) fn forget_changes(core: &mut Core) {
     if core.quorum().is_required() {
         let refused = core.durability.forget_changes(&mut core.clients);

@@ -1,16 +1,16 @@
-//! TLS handshakes with clients. A connection becomes a client only after its handshake. The number
-//! of handshakes and the time of each handshake are limited.
+//! TLS handshakes with clients. A connection becomes a client only after its handshake completes.
+//! Both the number of concurrent handshakes and their duration are limited.
 
 use std::collections::VecDeque;
 use std::io;
 
-use base::io::net::{Established, Registry, Source};
+use base::io::net::{Established, PollSource, Registry};
 use base::limits::{TLS_HANDSHAKE_MS, TLS_HANDSHAKES_MAX};
 use node::clients::preauth::{PreAuth, Rank};
 use node::core::Core;
 use slab::Slab;
 
-/// The handshakes that are not complete. Their memory counts toward the budget of unauthenticated
+/// The handshakes in progress. Their memory counts toward the budget of unauthenticated
 /// connections, which the caller enforces after `begin` and `advance`.
 #[derive(Default)]
 pub struct Handshakes {
@@ -19,14 +19,17 @@ pub struct Handshakes {
     ready: VecDeque<usize>,
 }
 
+/// A connection in its handshake. Its index in `Handshakes::open` is called its *slot*.
 struct Handshake {
     new: Established,
+    /// When the handshake began.
     since_ms: u64,
+    /// The entry in the memory budget for unauthenticated connections.
     preauth: Option<Rank>,
 }
 
 impl Handshakes {
-    /// Whether a handshake can go on without a new event.
+    /// Whether a handshake can make progress without a new event.
     pub fn has_work(&self) -> bool {
         !self.ready.is_empty()
     }
@@ -51,7 +54,7 @@ impl Handshakes {
         self.ready.pop_front()
     }
 
-    /// Starts a handshake. If there are too many handshakes, the oldest one ends.
+    /// Starts a handshake. If there are too many, the oldest one is aborted.
     pub fn begin(
         &mut self,
         core: &mut Core,
@@ -65,7 +68,7 @@ impl Handshakes {
         }
 
         let slot = self.open.vacant_key();
-        new.socket.register(registry, Source::Handshake(slot).token())?;
+        new.socket.register(registry, PollSource::Handshake(slot).token())?;
         self.open.insert(Handshake { new, since_ms: core.now.ms(), preauth: None });
         self.charge(core, slot);
         Ok(())
@@ -103,7 +106,7 @@ impl Handshakes {
         Some(new)
     }
 
-    /// Ends handshakes that take too long.
+    /// Aborts handshakes that have taken too long.
     pub fn time_out(&mut self, core: &mut Core) {
         let limit_ms = core.now.ms().saturating_sub(TLS_HANDSHAKE_MS);
         let late = self.open.iter().filter(|(_, open)| open.since_ms < limit_ms);

@@ -1,17 +1,19 @@
-//! The sockets of http-port. A connection sends one request after another, and `crate::http`
-//! answers. HTTP gets a limited part of the time: after a slice of work, no connection is served
-//! for a while (`HTTP_TIME_PERCENT`). The number of connections is limited, and slow
-//! connections are closed.
+//! The sockets of `http-port`. Each connection sends requests one at a time, which `crate::http`
+//! answers.
+//!
+//! HTTP may use only a fraction of the loop's time (`HTTP_TIME_PERCENT`), so each slice of work is
+//! followed by a pause. The number of connections is limited, and slow connections are closed.
 
 use std::collections::VecDeque;
 use std::io;
 use std::net::{Shutdown, SocketAddr};
 use std::time::{Duration, Instant};
 
-use base::io::budget::Slice;
+use base::io::budget::TimeSlice;
 use base::io::clock;
 use base::io::net::{
-    Established, Event, Listener, Listeners, ReadOutcome, Registry, Socket, Source, WriteOutcome,
+    Established, Event, Listener, Listeners, PollSource, ReadOutcome, Registry, Socket,
+    WriteOutcome,
 };
 use base::limits::{
     HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_IDLE_MS, HTTP_TIME_PERCENT, HTTP_TRANSFER_MS,
@@ -20,13 +22,15 @@ use node::core::Core;
 use node::dispatch::Table;
 use slab::Slab;
 
-use crate::http::{self, Answer, Peer, Response};
+use crate::http::{self, HttpAnswer, HttpPeer, HttpResponse};
 
-/// The time for serving connections between two pauses. In an idle loop, a pause lasts at least a
-/// millisecond. So pausing after each connection would slow down a burst of requests.
+/// The time spent serving connections between two pauses. In an idle loop a pause lasts at least a
+/// millisecond, so pausing after every connection would slow down a burst of requests.
 const SLICE_US: u64 = 100;
-/// Most connections that are accepted before a slice.
+/// The maximum number of connections accepted before a slice.
 const ACCEPTS_PER_SLICE: usize = 16;
+/// The maximum size of one read.
+const READ_BYTES: usize = 4096;
 
 /// How far a connection was served. If room is needed, connections are closed in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,17 +39,18 @@ enum Served {
     Answered,
     /// The first request is incomplete, or a response is being sent.
     Partly,
-    /// The connection waits for its first turn. It is never closed to make room.
+    /// The connection has not been served yet. It is never closed to make room.
     NotYet,
 }
 
-struct Connection {
+/// One connection. It alternates between reading a request and sending the response.
+struct HttpConnection {
     socket: Socket,
-    peer: Peer,
+    peer: HttpPeer,
     served: Served,
     input: Vec<u8>,
     /// The response that is being sent, and how many bytes are sent.
-    output: Option<(Response, usize)>,
+    output: Option<(HttpResponse, usize)>,
     /// When the connection was opened or last made progress. Progress is the start of a request, or
     /// the start or end of a response.
     since: Instant,
@@ -59,43 +64,49 @@ struct Connection {
     lingers: bool,
 }
 
-/// The state of a connection after its turn.
+/// What happens to a connection after it has been served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Next {
     /// The connection waits for the other side.
     Wait,
-    /// The connection has more work in the next turn.
+    /// The connection has more work for the next iteration.
     More,
     /// The connection must be closed.
     Close,
 }
 
 /// All connections of http-port.
-pub struct Http {
+pub struct HttpServer {
     listeners: Listeners,
-    connections: Slab<Connection>,
+    connections: Slab<HttpConnection>,
     /// Connections with something to do.
     ready: VecDeque<usize>,
     /// No connection is served before this time.
     rests_until_us: u64,
 }
 
-impl Http {
+impl HttpServer {
     /// Registers the bound listeners with the event loop.
-    pub fn listen(bound: Vec<Listener>, registry: &Registry) -> io::Result<Http> {
-        let listeners = Listeners::new(bound, registry, Source::HttpListener)?;
-        Ok(Http { listeners, connections: Slab::new(), ready: VecDeque::new(), rests_until_us: 0 })
+    pub fn listen(bound: Vec<Listener>, registry: &Registry) -> io::Result<HttpServer> {
+        let listeners = Listeners::new(bound, registry, PollSource::HttpListener)?;
+        Ok(HttpServer {
+            listeners,
+            connections: Slab::new(),
+            ready: VecDeque::new(),
+            rests_until_us: 0,
+        })
     }
 
     pub fn listeners(&mut self) -> &mut Listeners {
         &mut self.listeners
     }
 
-    /// The first address.
+    /// The address of the first listener.
     pub fn address(&self) -> Option<SocketAddr> {
         self.listeners.all().iter().find_map(Listener::address)
     }
 
+    /// Closes the listeners and all connections.
     pub fn stop(&mut self) {
         self.listeners.take();
         self.connections.clear();
@@ -113,9 +124,9 @@ impl Http {
 
     /// Lists the listener or the connection of an event as ready.
     pub fn on_event(&mut self, event: &Event) {
-        match Source::of(event.token) {
-            Source::HttpListener(index) => self.listeners.on_event(index),
-            Source::Http(index) => self.mark_ready(index),
+        match PollSource::of(event.token) {
+            PollSource::HttpListener(index) => self.listeners.on_event(index),
+            PollSource::Http(index) => self.mark_ready(index),
             _ => {}
         }
     }
@@ -140,7 +151,7 @@ impl Http {
     fn serve_slice(&mut self, core: &mut Core, table: &Table, registry: &Registry) {
         self.accept(core, registry);
 
-        let slice = Slice::begin(SLICE_US);
+        let slice = TimeSlice::begin(SLICE_US);
         while let Some(index) = self.ready.pop_front() {
             let Some(connection) = self.connections.get_mut(index) else { continue };
             connection.ready = false;
@@ -161,15 +172,18 @@ impl Http {
     pub fn cron(&mut self) {
         self.listeners.retry();
         let now = clock::instant();
-        let is_over = |connection: &Connection| {
-            let Connection { input, output, lingers, .. } = connection;
+        let is_timed_out = |connection: &HttpConnection| {
+            let HttpConnection { input, output, lingers, .. } = connection;
             let is_idle = input.is_empty() && output.is_none() && !lingers;
-            let max = Duration::from_millis(if is_idle { HTTP_IDLE_MS } else { HTTP_TRANSFER_MS });
-            now.saturating_duration_since(connection.since) > max
+            let timeout =
+                Duration::from_millis(if is_idle { HTTP_IDLE_MS } else { HTTP_TRANSFER_MS });
+            now.saturating_duration_since(connection.since) > timeout
         };
-        let over = self.connections.iter().filter(|(_, connection)| is_over(connection));
-        let over: Vec<usize> = over.map(|(index, _)| index).collect();
-        over.into_iter().for_each(|index| self.close(index));
+        let timed_out = self.connections.iter().filter(|(_, connection)| is_timed_out(connection));
+        let timed_out: Vec<usize> = timed_out.map(|(index, _)| index).collect();
+        for index in timed_out {
+            self.close(index);
+        }
     }
 
     fn close(&mut self, index: usize) {
@@ -177,16 +191,21 @@ impl Http {
         self.ready.retain(|&ready| ready != index);
     }
 
-    /// Returns the connection that may be closed to make room for a new one.
+    /// Returns the connection that may be closed to make room for a new one: the first in the order
+    /// of [`Served`], and among those the one with the oldest progress.
     fn least_needed(&self) -> Option<usize> {
-        let ranks = self.connections.iter().map(|(index, each)| (each.served, each.since, index));
-        ranks.min().and_then(|(served, _, index)| (served != Served::NotYet).then_some(index))
+        let ranks = self
+            .connections
+            .iter()
+            .map(|(index, connection)| (connection.served, connection.since, index));
+        let (served, _, index) = ranks.min()?;
+        if served == Served::NotYet { None } else { Some(index) }
     }
 
     fn accept(&mut self, core: &Core, registry: &Registry) {
         for _ in 0..ACCEPTS_PER_SLICE {
             if self.connections.len() >= HTTP_CONNECTIONS_MAX && self.least_needed().is_none() {
-                // Further connections wait in the queue of the kernel.
+                // Further connections wait in the kernel's accept backlog.
                 return;
             }
             let accepted = self.listeners.accept(core.config.tcp_keepalive as u64);
@@ -198,6 +217,8 @@ impl Http {
         }
     }
 
+    /// Adds a connection, closing another one if the table is full. In protected mode, a remote
+    /// peer only gets an error response.
     fn admit(&mut self, new: Established, core: &Core, registry: &Registry) {
         let Established { mut socket, peer, .. } = new;
         let is_protected = core.config.protected_mode && core.acl.lacks_password();
@@ -206,20 +227,22 @@ impl Http {
             socket.flush(&mut refusal.rest(0), usize::MAX);
             return;
         }
+
         if self.connections.len() >= HTTP_CONNECTIONS_MAX
             && let Some(index) = self.least_needed()
         {
             self.close(index);
         }
+
         let entry = self.connections.vacant_entry();
-        let token = Source::Http(entry.key()).token();
+        let token = PollSource::Http(entry.key()).token();
         if let Err(error) = socket.register(registry, token) {
             log::warn!("Error registering an HTTP connection: {error}");
             return;
         }
-        entry.insert(Connection {
+        entry.insert(HttpConnection {
             socket,
-            peer: Peer { address: peer.to_string() },
+            peer: HttpPeer { address: peer.to_string() },
             served: Served::NotYet,
             input: Vec::new(),
             output: None,
@@ -231,26 +254,25 @@ impl Http {
     }
 }
 
-impl Connection {
+impl HttpConnection {
     /// Reads, answers one request, and writes, as far as possible without waiting.
     fn turn(&mut self, core: &mut Core, table: &Table) -> io::Result<Next> {
         self.served = self.served.min(Served::Partly);
         if self.output.is_none() {
             let more = self.read()?;
-            if self.lingers {
+            let answer = if self.lingers {
                 self.input.clear();
-            }
-            let answer = match self.lingers {
-                true => Answer::Incomplete,
-                false => http::answer(core, table, &self.peer, &self.input),
+                HttpAnswer::Incomplete
+            } else {
+                http::answer(core, table, &self.peer, &self.input)
             };
-            let Answer::Ready { consumed, response } = answer else {
-                return Ok(match more {
-                    _ if self.ended => Next::Close,
-                    true => Next::More,
-                    false => Next::Wait,
-                });
+            let HttpAnswer::Ready { consumed, response } = answer else {
+                if self.ended {
+                    return Ok(Next::Close);
+                }
+                return Ok(if more { Next::More } else { Next::Wait });
             };
+
             self.input.drain(..consumed);
             self.output = Some((response, 0));
             self.served = Served::Partly;
@@ -261,10 +283,11 @@ impl Connection {
 
     /// Reads once. Returns whether there may be more to read.
     fn read(&mut self) -> io::Result<bool> {
-        let room = 4096.min(HTTP_HEAD_BYTES_MAX - self.input.len());
+        let room = READ_BYTES.min(HTTP_HEAD_BYTES_MAX - self.input.len());
         if room == 0 || self.ended {
             return Ok(false);
         }
+
         let was_idle = self.input.is_empty() && !self.lingers;
         self.input.reserve(room);
         match self.socket.read(&mut self.input, room) {
@@ -279,6 +302,7 @@ impl Connection {
         Ok(true)
     }
 
+    /// Sends as much of the response as the socket accepts.
     fn write(&mut self) -> io::Result<Next> {
         let Some((response, sent)) = &mut self.output else { return Ok(Next::Wait) };
         let (outcome, bytes) = self.socket.flush(&mut response.rest(*sent), usize::MAX);
@@ -288,6 +312,7 @@ impl Connection {
             WriteOutcome::Blocked | WriteOutcome::Budget => return Ok(Next::Wait),
             WriteOutcome::Closed(kind) => return Err(kind.into()),
         }
+
         if response.closes() {
             self.lingers = true;
             self.socket.stream().shutdown(Shutdown::Write)?;

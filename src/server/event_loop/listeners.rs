@@ -1,6 +1,10 @@
 //! Binds the listening sockets. The node listens on each address of `bind`, with one socket for
 //! each of these ports: `port`, `tls-port`, `cluster-port`, `http-port`, `sentinel-port`,
 //! `standalone-port`, and the TLS ports of the last two. `unixsocket` adds one more socket.
+//!
+//! The Sentinel ports and the standalone (proxy mode) ports are called *special* here, as opposed
+//! to the *ordinary* client ports. The `any_*_port` startup options let the kernel choose a free
+//! port.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -12,10 +16,14 @@ use node::config::Config;
 use node::core::cluster_settings::{Ports, bus_port};
 use node::core::{Core, Listening};
 
-use super::http::Http;
+use super::http::HttpServer;
 
 /// Replaces all listeners, because port, bind or unixsocket has changed.
-pub fn rebind_all(listeners: &mut Listeners, http: &mut Http, core: &mut Core) -> io::Result<()> {
+pub fn rebind_all(
+    listeners: &mut Listeners,
+    http: &mut HttpServer,
+    core: &mut Core,
+) -> io::Result<()> {
     drop(listeners.take());
     let mut bound = bind_all(&core.config)?;
     bound.append(&mut bind_special(core)?);
@@ -23,7 +31,11 @@ pub fn rebind_all(listeners: &mut Listeners, http: &mut Http, core: &mut Core) -
 }
 
 /// Replaces the listeners for TLS, because tls-port has changed.
-pub fn rebind_tls(listeners: &mut Listeners, http: &mut Http, core: &mut Core) -> io::Result<()> {
+pub fn rebind_tls(
+    listeners: &mut Listeners,
+    http: &mut HttpServer,
+    core: &mut Core,
+) -> io::Result<()> {
     let mut kept = listeners.take();
     kept.retain(|listener| !listener.is_tls() || is_special(listener, core));
     let bound = bind_tls(&core.config).map(|bound| kept.extend(bound));
@@ -31,14 +43,15 @@ pub fn rebind_tls(listeners: &mut Listeners, http: &mut Http, core: &mut Core) -
 }
 
 /// Replaces the listeners for HTTP, because http-port or the addresses have changed.
-pub fn rebind_http(http: &mut Http, config: &Config) -> io::Result<()> {
+pub fn rebind_http(http: &mut HttpServer, config: &Config) -> io::Result<()> {
     drop(http.listeners().take());
     http.listeners().add(bind_http(config)?)
 }
 
+/// Starts accepting clients on `bound`, and binds the HTTP port anew.
 fn install(
     listeners: &mut Listeners,
-    http: &mut Http,
+    http: &mut HttpServer,
     core: &mut Core,
     bound: Vec<Listener>,
 ) -> io::Result<()> {
@@ -47,8 +60,8 @@ fn install(
     rebind_http(http, &core.config)
 }
 
-/// Binds all TCP addresses and the Unix socket of the configuration. An address that starts with
-/// `-` is optional.
+/// Binds all configured TCP addresses and the Unix socket. An address that starts with `-` is
+/// optional.
 pub fn bind_all(config: &Config) -> io::Result<Vec<Listener>> {
     let mut listeners = Vec::new();
     if config.port != 0 || config.startup.any_port {
@@ -71,24 +84,28 @@ fn bind_tls(config: &Config) -> io::Result<Vec<Listener>> {
     Ok(bound.into_iter().map(Listener::Tls).collect())
 }
 
-/// Binds the ports of Sentinel and the standalone ports, and notes them in `core`.
+/// Binds the Sentinel ports and the proxy mode (`standalone-port`) ports, and records them in
+/// `core`.
 pub fn bind_special(core: &mut Core) -> io::Result<Vec<Listener>> {
-    let (config, ports) = (&core.config, &mut core.ports);
+    let config = &core.config;
+    let ports = &mut core.ports;
+
     let wanted = [config.sentinel_port, config.sentinel_tls_port];
     let any = config.startup.any_sentinel_port;
     let mut listeners = bind_pair(config, "sentinel", wanted, any, &mut ports.sentinel)?;
+
     let wanted = [config.standalone_port, config.standalone_tls_port];
     let any = config.startup.any_standalone_port;
     if (wanted != [0; 2] || any) && !config.has_bus() {
-        let words = "standalone-port needs cluster-enabled yes, or failover-group";
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, words));
+        let message = "standalone-port needs cluster-enabled yes, or failover-group";
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
     }
     listeners.append(&mut bind_pair(config, "standalone", wanted, any, &mut ports.standalone)?);
     Ok(listeners)
 }
 
-/// Binds a port without TLS and a port with TLS, and notes them in `ports`. With `any`, the first
-/// port is chosen freely, unless `ports` has an earlier choice.
+/// Binds a plaintext port and a TLS port, and records them in `ports`. If `any` is set, the kernel
+/// chooses the plaintext port, unless `ports` already holds an earlier choice.
 fn bind_pair(
     config: &Config,
     kind: &str,
@@ -100,7 +117,7 @@ fn bind_pair(
     if plain != 0 || any {
         let bound = bind_addresses(config, plain.max(ports[0]), kind)?;
         listeners.extend(bound.into_iter().map(Listener::Tcp));
-        ports[0] = listeners.iter().find_map(Listener::address).map_or(0, |it| it.port());
+        ports[0] = listeners.iter().find_map(Listener::address).map_or(0, |address| address.port());
     }
     if tls != 0 {
         listeners.extend(bind_addresses(config, tls, kind)?.into_iter().map(Listener::Tls));
@@ -122,8 +139,8 @@ pub fn bind_http(config: &Config) -> io::Result<Vec<Listener>> {
     Ok(bound.into_iter().map(Listener::Tcp).collect())
 }
 
-/// Binds every address of `bind` to the same port. Port 0 chooses a free port for all of them.
-/// Error messages contain `kind`.
+/// Binds every address of `bind` to the same port. For port 0, one free port is chosen for all of
+/// them. `kind` names the listener in error messages.
 fn bind_addresses(
     config: &Config,
     mut port: u16,
@@ -145,22 +162,25 @@ fn bind_addresses(
             Err(error) => return Err(failed_listening(port, kind, error.kind())),
         }
     }
+
     if listeners.is_empty() && !config.bind.0.is_empty() {
         return Err(failed_listening(port, kind, io::ErrorKind::AddrNotAvailable));
     }
     Ok(listeners)
 }
 
-/// Binds the cluster bus to cluster-port, or by default to the client port + 10000. If the client
-/// port was chosen freely and the bus port is not available, the bus uses any free port.
+/// Binds the cluster bus to `cluster-port`, which defaults to the client port + 10000. If the
+/// client port was chosen by the kernel and that bus port is unavailable, any free port is used.
 pub fn bind_bus(config: &Config, ports: Ports) -> io::Result<Vec<Listener>> {
     let client_port = if config.tls_cluster && ports.tls != 0 { ports.tls } else { ports.client };
-    let refused = |words: &str| io::Error::new(io::ErrorKind::InvalidInput, words);
+    let refused = |message: &str| io::Error::new(io::ErrorKind::InvalidInput, message);
+
     if config.bind.0.is_empty() {
         return Err(refused(
             "No bind address is configured, but it is required for the Cluster bus.",
         ));
     }
+
     let any = config.startup.any_port && config.cluster_port == 0;
     let bound = match bus_port(config, client_port) {
         Some(port) => match bind_addresses(config, port, "cluster") {
@@ -183,10 +203,11 @@ fn failed_listening(port: u16, kind: &str, error: io::ErrorKind) -> io::Error {
 /// Logs that an address could not be bound. Returns true if the address is optional and this
 /// machine does not have it.
 fn is_tolerated(host: &str, port: u16, optional: bool, error: &io::Error) -> bool {
-    let words = strerror(error);
+    let message = strerror(error);
     log::warn!(
-        "Warning: Could not create server TCP listening socket {host}:{port}: bind: {words}"
+        "Warning: Could not create server TCP listening socket {host}:{port}: bind: {message}"
     );
+
     let missing = matches!(
         error.raw_os_error(),
         Some(
@@ -227,10 +248,12 @@ fn bind_unix(path: PathBuf, config: &Config) -> io::Result<Listener> {
     }
 }
 
-/// Notes the listeners for clients in `core`, for INFO and for the cluster.
+/// Records the client listeners in `core`, for INFO and for the cluster.
 pub fn publish(listeners: &[Listener], core: &mut Core) {
     let tcp = |name, tls| {
-        let wanted = listeners.iter().filter(|it| it.is_tls() == tls && !is_special(it, core));
+        let wanted = listeners
+            .iter()
+            .filter(|listener| listener.is_tls() == tls && !is_special(listener, core));
         let addresses: Vec<SocketAddr> = wanted.filter_map(Listener::address).collect();
         let port = addresses.first()?.port();
         let binds = addresses.iter().map(|address| wildcard(address.ip())).collect();
@@ -243,13 +266,15 @@ pub fn publish(listeners: &[Listener], core: &mut Core) {
         }
         Listener::Tcp(_) | Listener::Tls(_) => None,
     });
-    let (plain, tls) = (tcp("tcp", false), tcp("tls", true));
-    core.ports.client = plain.as_ref().map_or(0, |it| it.port);
-    core.ports.tls = tls.as_ref().map_or(0, |it| it.port);
+
+    let plain = tcp("tcp", false);
+    let tls = tcp("tls", true);
+    core.ports.client = plain.as_ref().map_or(0, |listening| listening.port);
+    core.ports.tls = tls.as_ref().map_or(0, |listening| listening.port);
     core.identity.listeners = [plain, unix, tls].into_iter().flatten().collect();
 }
 
-/// The address as `bind` writes it, with `*` for all addresses.
+/// Formats an address in the syntax of `bind`, where `*` means all addresses.
 fn wildcard(ip: IpAddr) -> String {
     match ip {
         IpAddr::V4(v4) if v4.is_unspecified() => "*".into(),

@@ -1,24 +1,24 @@
-//! Loads the data at the start, from the AOF or the RDB file, and again for DEBUG RELOAD and DEBUG
-//! LOADAOF. A load runs in slices, so that the loop can answer LOADING in between. The commands of
-//! an AOF run like those of a client.
+//! Loads the dataset from the AOF or the RDB file, at startup and for DEBUG RELOAD and DEBUG
+//! LOADAOF. Loading runs in time slices, so that the loop can reply with LOADING in between. The
+//! commands in an AOF are executed like those of a client.
 
 use std::io;
 
 use arrayvec::ArrayVec;
-use base::io::budget::Slice;
+use base::io::budget::TimeSlice;
 use base::limits::{LOAD_SLICE_US, PIPELINE_BATCH};
 use base::resp::Error;
-use node::aof::commands::Commands;
-use node::aof::{Aof, Load, Next, Reload, Replayed};
+use node::aof::commands::AofCommands;
+use node::aof::{Aof, AofLoad, AofLoadStep, AofReload, ReplayOutcome};
 use node::clients::{Client, ClientId};
 use node::core::value_limits::load_options;
 use node::core::{Core, Lifecycle, tasks};
 use node::dispatch::execute::{self, Request};
 use node::dispatch::foreign;
-use node::durability::Loaded;
+use node::durability::LoadedFrom;
 use node::replication::Replication;
 use node::snapshot::{FileSlice, LoadOptions, remove_leftovers};
-use storage::keyspace::Free;
+use storage::keyspace::FreeMode;
 
 use super::EventLoop;
 use super::aof::with_aof;
@@ -26,16 +26,18 @@ use super::snapshot::{save, save_error};
 use super::tasks::answer;
 
 impl EventLoop {
-    /// Begins the load at the start, and loads the first slice. An append-only file is newer than
-    /// the RDB file, so it comes first.
+    /// Starts the initial load and runs its first slice. The AOF takes precedence, because it is
+    /// more recent than the RDB file.
     pub(super) fn begin_load(&mut self, core: &mut Core) -> io::Result<()> {
         if core.config.appendonly && self.begin_aof_load(core, None)? {
             return Ok(());
         }
+
         let options = load_options(core);
-        match core.with_snapshots(|snapshots, env| snapshots.open_rdb_file(options, env))? {
-            true => self.poll_load(core),
-            false => self.on_rdb_file_loaded(core),
+        if core.with_snapshots(|snapshots, env| snapshots.open_rdb_file(options, env))? {
+            self.poll_load(core)
+        } else {
+            self.on_rdb_file_loaded(core)
         }
     }
 
@@ -48,7 +50,8 @@ impl EventLoop {
         if on_file_slice(core, slice) { self.on_rdb_file_loaded(core) } else { Ok(()) }
     }
 
-    /// If the append-only file is switched on, makes the loaded keys its first base.
+    /// Finishes loading from RDB. If AOF is enabled, the loaded dataset becomes its first base
+    /// file.
     fn on_rdb_file_loaded(&mut self, core: &mut Core) -> io::Result<()> {
         if core.config.appendonly || core.config.startup.keeps_snapshots {
             remove_leftovers(&core.config);
@@ -56,59 +59,64 @@ impl EventLoop {
         if core.config.appendonly {
             with_aof(core, &self.waker, Aof::create)?;
         }
-        self.on_loaded(core, Loaded::Snapshot);
+        self.on_loaded(core, LoadedFrom::Snapshot);
         Ok(())
     }
 
-    /// Runs after the load: tells the cluster which slots have keys, connects to the primary, and
-    /// begins to serve clients.
-    fn on_loaded(&mut self, core: &mut Core, loaded: Loaded) {
+    /// Runs after loading: tells the cluster which slots have keys, connects to the primary, and
+    /// starts serving clients.
+    fn on_loaded(&mut self, core: &mut Core, loaded: LoadedFrom) {
         if let Some((cluster, env)) = core.cluster_and_env() {
             cluster.on_loaded(env);
         }
-        core.redeem_voucher(loaded);
+        core.restore_durability_marker(loaded);
         core.update_gates();
-        core.distrust_data();
+        core.mark_loaded_data_uncommitted();
         self.replicate(core, Replication::connect);
         self.process.announce_ready(core);
     }
 
-    /// DEBUG RELOAD: saves all keys and loads them again. No client is served meanwhile.
+    /// DEBUG RELOAD: saves the dataset and loads it again. No client is served in the meantime.
     pub(super) fn reload(&mut self, core: &mut Core, client: Option<ClientId>, how: tasks::Reload) {
-        let outcome = match how.nosave || save(core, None) {
-            true => load_again(core, how).map_err(|error| {
+        let outcome = if how.nosave || save(core, None) {
+            load_again(core, how).map_err(|error| {
                 log::warn!("{error}");
                 core.end_load();
                 Error::err("Error trying to load the RDB dump, check server logs.")
-            }),
-            false => Err(save_error()),
+            })
+        } else {
+            Err(save_error())
         };
+
         if how.nosave {
             let reason = "DEBUG RELOAD NOSAVE has loaded other data";
-            self.replicate(core, |it, env| it.leave_history(reason, env));
+            self.replicate(core, |replication, env| replication.leave_history(reason, env));
         }
         answer(core, client, outcome);
     }
 
-    /// DEBUG LOADAOF: replaces all keys and functions with the content of the append-only file.
+    /// DEBUG LOADAOF: replaces all keys and functions with the contents of the AOF.
     pub(super) fn reload_aof(&mut self, core: &mut Core, client: ClientId) {
         let failure = || Err(Error::err("Error trying to load the AOF files, check server logs."));
         if !Aof::can_load(&core.config) {
-            return answer(core, Some(client), failure());
+            answer(core, Some(client), failure());
+            return;
         }
+
         let old_position = core.replication.position(&core.log);
         self.finish_aof(core);
-        core.with_snapshots(|_, data| data.clear(Free::Now));
-        let begun = self.begin_aof_load(core, Some(Reload { client, old_position }));
+        core.with_snapshots(|_, data| data.clear(FreeMode::Now));
+
+        let begun = self.begin_aof_load(core, Some(AofReload { client, old_position }));
         if !begun.inspect_err(|error| log::warn!("{error}")).unwrap_or(false) {
-            // The node has only a part of its data, which must not replace the files.
+            // The node now has only part of its data, which must not overwrite the files.
             answer(core, Some(client), failure());
             core.lifecycle = Lifecycle::Exiting(1);
         }
     }
 
     /// Begins a load, and loads the first slice. Returns false if there are no files.
-    fn begin_aof_load(&mut self, core: &mut Core, reload: Option<Reload>) -> io::Result<bool> {
+    fn begin_aof_load(&mut self, core: &mut Core, reload: Option<AofReload>) -> io::Result<bool> {
         let options = load_options(core);
         let has_begun =
             with_aof(core, &self.waker, |aof, env| aof.begin_load(options, reload, env))?;
@@ -122,16 +130,16 @@ impl EventLoop {
     }
 
     #[cold]
-    fn continue_aof_load(&mut self, core: &mut Core, mut load: Box<Load>) -> io::Result<()> {
-        let slice = Slice::begin(LOAD_SLICE_US / 2);
+    fn continue_aof_load(&mut self, core: &mut Core, mut load: Box<AofLoad>) -> io::Result<()> {
+        let slice = TimeSlice::begin(LOAD_SLICE_US / 2);
         let bytes_max = core.config.loading_process_events_interval_bytes;
         loop {
             match with_aof(core, &self.waker, |_, env| load.step(env))? {
-                Next::Step => {}
-                Next::Replay => {
-                    load.replay(bytes_max, |client, it| self.replay_all(core, client, it))?
-                }
-                Next::Finish => return self.on_aof_loaded(core, *load),
+                AofLoadStep::Step => {}
+                AofLoadStep::Replay => load.replay(bytes_max, |client, commands| {
+                    self.replay_all(core, client, commands)
+                })?,
+                AofLoadStep::Finish => return self.on_aof_loaded(core, *load),
             }
             if slice.is_over() {
                 core.aof.put_back(load, &mut core.snapshots);
@@ -140,63 +148,75 @@ impl EventLoop {
         }
     }
 
+    /// Executes a batch of commands from the AOF as `client`. Stops at the first command that makes
+    /// the file unusable.
     fn replay_all(
         &mut self,
         core: &mut Core,
         client: &mut Client,
-        commands: Commands<'_>,
-    ) -> Replayed {
+        commands: AofCommands<'_>,
+    ) -> ReplayOutcome {
         let mut requests: ArrayVec<Request<'_>, PIPELINE_BATCH> =
             commands.iter().map(Request::unresolved).collect();
         self.resolve_requests(core, client, &mut requests);
-        let mut replayed = Replayed::All;
+
+        let mut replayed = ReplayOutcome::All;
         for (index, request) in requests.iter().enumerate() {
             let Request { entry, args, .. } = request;
+
+            // An unknown command may belong to a feature of another server, and may be skippable.
             if entry.is_none() {
                 match foreign::skips(core, client.db, *args) {
                     Ok(true) => continue,
                     Ok(false) => {}
-                    Err(found) => return Replayed::Unsupported(found),
+                    Err(found) => return ReplayOutcome::Unsupported(found),
                 }
             }
             if !entry.is_some_and(|entry| entry.command.arity_fits(args.len())) {
                 let fault = entry.map_or("Unknown", |_| "Wrong number of arguments for");
                 let name = String::from_utf8_lossy(args.at(0));
-                return Replayed::Rejected(index, format!("{fault} command '{name}'"));
+                return ReplayOutcome::Rejected(index, format!("{fault} command '{name}'"));
             }
-            // At DEBUG LOADAOF, the replicas have these changes already.
+
+            // During DEBUG LOADAOF, the replicas already have these changes.
             core.log.set_applying(true);
             execute::replay(core, client, self.table, self, request);
             core.log.set_applying(false);
             match core.replication.take_failed_command() {
                 None => {}
-                Some(failed) if failed.is_understood => replayed = Replayed::WithFailures,
-                Some(failed) => return Replayed::Rejected(index, failed.words),
+                Some(failed) if failed.is_understood => replayed = ReplayOutcome::WithFailures,
+                Some(failed) => return ReplayOutcome::Rejected(index, failed.words),
             }
         }
         replayed
     }
 
-    fn on_aof_loaded(&mut self, core: &mut Core, load: Load) -> io::Result<()> {
+    /// Finishes an AOF load. At startup, the node then begins to serve. After DEBUG LOADAOF, the
+    /// client gets its reply.
+    fn on_aof_loaded(&mut self, core: &mut Core, load: AofLoad) -> io::Result<()> {
         let mut loaded = load.finish(&core.config);
         core.end_load();
-        let Some(Reload { client, old_position }) = loaded.reload.take() else {
-            core.cluster.iter_mut().for_each(|cluster| cluster.note_loaded_offset(loaded.offset));
+        let Some(AofReload { client, old_position }) = loaded.reload.take() else {
+            if let Some(cluster) = &mut core.cluster {
+                cluster.note_loaded_offset(loaded.offset);
+            }
             if let Some(position) = loaded.position.take() {
                 core.continue_history(position, loaded.selected_db);
             }
             with_aof(core, &self.waker, |aof, env| aof.end_load(loaded, env))?;
-            self.on_loaded(core, Loaded::Aof);
+            self.on_loaded(core, LoadedFrom::Aof);
             return Ok(());
         };
+
         if old_position.is_some() && old_position != loaded.position {
-            self.replicate(core, |it, env| {
-                it.leave_history("DEBUG LOADAOF has loaded other data", env)
+            self.replicate(core, |replication, env| {
+                replication.leave_history("DEBUG LOADAOF has loaded other data", env)
             });
         }
         with_aof(core, &self.waker, |aof, env| aof.end_load(loaded, env))?;
-        // After a start, the loaded commands count as changes, because the RDB file may lack them.
-        // Only DEBUG LOADAOF resets the count, as in Redis.
+
+        // At startup, the loaded commands count as unsaved changes, because the RDB file may lack
+        // them. As in Redis, only DEBUG LOADAOF resets the counter.
         core.keyspace.dirty = 0;
         log::info!("Append Only File loaded by DEBUG LOADAOF");
         answer(core, Some(client), Ok(()));
@@ -204,24 +224,29 @@ impl EventLoop {
     }
 }
 
-/// Returns whether the load has ended.
+/// Applies the side effects of one slice of an RDB load. Returns whether the load is complete.
 fn on_file_slice(core: &mut Core, slice: FileSlice) -> bool {
     if let Some((position, db)) = slice.origin {
         core.continue_history(position, db);
     }
-    core.cluster.iter_mut().for_each(|cluster| cluster.load_entries(&slice.shard_entries));
-    slice.expired.iter().for_each(|(db, key)| core.log_expired(*db, key));
+    if let Some(cluster) = &mut core.cluster {
+        cluster.load_entries(&slice.shard_entries);
+    }
+    for (db, key) in &slice.expired {
+        core.log_expired(*db, key);
+    }
     if slice.is_last {
         core.end_load();
     }
     slice.is_last
 }
 
+/// Loads the whole RDB file synchronously, for DEBUG RELOAD.
 fn load_again(core: &mut Core, how: tasks::Reload) -> io::Result<()> {
     if !how.noflush {
-        core.with_snapshots(|_, data| data.clear(Free::Now));
+        core.with_snapshots(|_, data| data.clear(FreeMode::Now));
     }
-    // The journal does not list the keys of a file.
+    // Keys loaded from a file do not appear in the change journal, so indexes must backfill them.
     for index in core.indexes.iter_mut() {
         index.restart_backfill();
     }

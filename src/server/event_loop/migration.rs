@@ -1,9 +1,9 @@
-//! Connects atomic slot migrations with the connection of a source to its target. After the
-//! handshake, this connection is a client with the flag `EXPORTER`. It runs no commands.
+//! Connects atomic slot migration to the socket from the source to the target. After the handshake,
+//! that connection is a client with the `EXPORTER` flag, which runs no commands.
 
 use base::io::net::{ReadOutcome, Registry};
 use base::resp::Args;
-use base::resp::request::{Batch, Limits, Sender};
+use base::resp::request::{RequestBatch, RequestLimits, RequestSender};
 use node::clients::ClientId;
 use node::clients::client::{Blocked, ClientFlags};
 use node::core::Core;
@@ -12,15 +12,16 @@ use node::dispatch::Table;
 use super::connection::{Connection, consume};
 use super::connections::Connections;
 
-/// A target sends only short messages, like a client without a login.
-const LIMITS: Limits =
-    Limits { bulk_bytes_max: 1024, authenticated: false, sender: Sender::Client };
+/// A target sends only short messages, so it gets the limits of an unauthenticated client.
+const LIMITS: RequestLimits =
+    RequestLimits { bulk_bytes_max: 1024, authenticated: false, sender: RequestSender::Client };
 
+/// A target's connection is closed if an incomplete message exceeds this size.
 const INPUT_BYTES_MAX: usize = 64 * 1024;
 
 /// Continues the running migrations, and adds a client for each new connection to a target.
 pub fn advance(core: &mut Core, table: &Table, connections: &mut Connections, registry: &Registry) {
-    core.with_migrations(|it, env| it.poll(&|args| first_key(table, args), env));
+    core.with_migrations(|migrations, env| migrations.poll(&|args| first_key(table, args), env));
 
     while let Some((id, connection, input)) = core.migration.slots.take_connection() {
         let client = connections.add(core, registry, connection).map(|token| {
@@ -30,9 +31,9 @@ pub fn advance(core: &mut Core, table: &Table, connections: &mut Connections, re
             client.blocked = Some(Blocked::Migration);
             client.id
         });
-        core.with_migrations(|it, env| {
-            it.on_connected(id, client, env);
-            it.poll(&|args| first_key(table, args), env);
+        core.with_migrations(|migrations, env| {
+            migrations.on_connected(id, client, env);
+            migrations.poll(&|args| first_key(table, args), env);
         });
     }
 }
@@ -42,7 +43,7 @@ pub fn read_target(
     core: &mut Core,
     id: ClientId,
     connection: &mut Connection,
-    batch: &mut Batch,
+    batch: &mut RequestBatch,
 ) -> bool {
     if matches!(connection.receive(), ReadOutcome::Closed(_)) {
         return false;
@@ -54,7 +55,7 @@ pub fn read_target(
         };
         if !batch.is_empty() {
             let args = batch.args(0, &connection.query);
-            core.with_migrations(|it, env| it.on_target_message(id, args, env));
+            core.with_migrations(|migrations, env| migrations.on_target_message(id, args, env));
         }
         consume(&mut connection.query, progress.consumed);
         if progress.starved {

@@ -1,30 +1,38 @@
-//! A `Node` is a [`Core`] and an `EventLoop`. The core has the subjects and the data. The event
-//! loop has the sockets, and connects the subjects with them and with each other. Its methods take
-//! the core as an argument. So a request can have the core, and give the loop to a busy script.
+//! The event loop of a node.
 //!
-//! Code that may run a request or close a client needs the whole loop, and is a method of
-//! `EventLoop`. The other code belongs to a part that owns its state (`Connections`, `Handshakes`,
-//! `Http`, `Cron`, `HostProcess`), or gets only the fields that it uses.
+//! A [`Node`] consists of a [`Core`], which holds the data and the state of all subsystems, and an
+//! `EventLoop`, which owns the sockets and connects the subsystems to them and to each other. The
+//! loop's methods take the core as an argument. This lets a running request hold the core while it
+//! lends the loop to a busy script.
 //!
-//! A request goes through these files:
+//! Code that may run a request or close a client needs the whole loop, so it is a method of
+//! `EventLoop`. All other code either belongs to a component with its own state (`Connections`,
+//! `Handshakes`, `HttpServer`, `Cron`, `HostProcess`) or receives only the fields that it uses.
 //!
-//! - `turn`: the steps of one turn of the loop, in their order. Begin here.
-//! - `listeners`, `handshakes` (TLS) and `clients` bind, accept and close. `connections` has the
-//!   table of connections, and `connection` reads from one.
-//! - `requests` parses requests, gives them to `dispatch`, and writes the replies, including those
-//!   that have waited for the append-only file or for replicas.
-//! - `tasks` does what a command has left to the loop. `reconfigure` is the task of CONFIG SET.
+//! A request passes through these files:
 //!
-//! A write then is in the log, and goes on from there:
+//! - `turn`: the steps of one event-loop iteration (a *turn* in identifiers). Start reading here.
+//! - `listeners`, `handshakes` (TLS) and `clients` bind ports, and accept and close connections.
+//!   `connections` holds the connection table, and `connection` reads from one socket.
+//! - `requests` parses requests, passes them to `dispatch`, and writes the replies, including those
+//!   that were held back for the AOF or for replicas.
+//! - `tasks` performs the work that a command defers to the loop. `reconfigure` does so for
+//!   CONFIG SET.
 //!
-//! - `aof` gives the log to the append-only file.
-//! - `replicas` sends the log, and `primary_link` runs it on the replica. `replication` performs
-//!   the actions of that subject.
-//! - `durability` refuses the held replies whose writes cannot be committed.
+//! A write command appends to the write log, which is consumed here:
 //!
-//! The other files are `start` (creates a node), `users` (the users at the start), `load`,
-//! `snapshot` (saves), `migration`, `cron`, `http`, `process` (samples, the supervisor) and
-//! `shutdown` (also signals and restarts).
+//! - `aof` feeds the log to the AOF.
+//! - `replicas` sends the log to replicas, and `primary_link` applies it on a replica.
+//!   `replication` performs the actions that the replication subsystem requests.
+//! - `durability` fails the held replies whose writes cannot be committed.
+//!
+//! The remaining files are `start` (creates a node), `users` (loads ACL users at startup), `load`,
+//! `snapshot` (RDB saves), `migration`, `cron`, `http`, `process` (system metrics and supervisor
+//! notifications) and `shutdown` (including signals and restarts).
+//!
+//! Two terms recur in these files. A *busy script* is a script that has run for so long that the
+//! loop runs from inside it (see `turn`). A reply is *held* until the writes that it reveals are
+//! committed to the AOF and to enough replicas (see `node::durability`).
 
 mod aof;
 mod clients;
@@ -59,51 +67,54 @@ use std::time::Duration;
 use base::alloc::Account;
 use base::io::clock::CycleClock;
 use base::io::net::{Event, Listeners, Poll, Registry, Waker};
-use base::resp::request::Batch;
+use base::resp::request::RequestBatch;
 use node::core::{Core, Lifecycle};
 use node::dispatch::Table;
-pub use start::{Addresses, StopSignal};
+pub use start::{ListenAddresses, StopSignal};
 
 use self::connections::Connections;
 use self::cron::Cron;
 use self::handshakes::Handshakes;
-use self::http::Http;
+use self::http::HttpServer;
 use self::process::HostProcess;
 use crate::bus::Bus;
 
 /// A node with its event loop.
 pub struct Node {
-    /// Boxed, because it is large. It must not move while the loop runs: the crash report has its
-    /// address.
+    /// Boxed because it is large. It must not move while the loop runs, because the crash reporter
+    /// holds its address.
     pub core: Box<Core>,
     event_loop: EventLoop,
 }
 
+/// The sockets and timers of a node. Its methods are spread over the files of this module.
 struct EventLoop {
+    /// The command table.
     table: &'static Table,
     poll: Poll,
     registry: Registry,
+    /// The events that the last poll has returned.
     events: Vec<Event>,
-    /// The time at which this turn's poll returned.
+    /// The time at which the poll of the current iteration returned.
     turn_started: CycleClock,
     connections: Connections,
     listeners: Listeners,
     handshakes: Handshakes,
-    /// The parsed requests of one client. Taken out while they run.
-    batch: Option<Box<Batch>>,
-    /// Number of turns for which push messages have been delayed.
+    /// Reusable storage for one client's parsed requests. It is taken out while they run.
+    batch: Option<Box<RequestBatch>>,
+    /// The number of iterations for which push messages have been delayed.
     pushes_waited: u32,
-    /// The cluster bus. `None` without cluster mode.
+    /// The cluster bus, or `None` if cluster mode is disabled.
     bus: Option<Box<Bus>>,
-    /// The connections of http-port.
-    http: Http,
+    /// The listeners and connections of `http-port`.
+    http: HttpServer,
     cron: Cron,
-    /// Counts the memory of the node's threads.
+    /// Attributes the allocations of the node's threads to this node.
     memory: Account,
     process: HostProcess,
     /// Other threads use it to wake the loop.
     waker: Waker,
-    /// Whether the handle has asked the node to stop. The handle also wakes the loop.
+    /// Set when the embedding application's handle asks the node to stop. It also wakes the loop.
     stop: Arc<AtomicBool>,
 }
 
@@ -113,10 +124,10 @@ impl Node {
         (&mut self.core, self.event_loop.bus.as_mut().expect("a cluster node"))
     }
 
-    /// Runs the event loop until the node ends, and returns the exit code.
+    /// Runs the event loop until the node shuts down, and returns the exit code.
     pub fn run(&mut self) -> io::Result<i32> {
         let _counted = self.event_loop.memory.register_thread();
-        let _entered = self.event_loop.process.get().map(|it| it.enter_loop(&self.core));
+        let _entered = self.event_loop.process.get().map(|process| process.enter_loop(&self.core));
         self.run_turns().inspect_err(|_| self.remove_unused_nodes_file())
     }
 
@@ -130,12 +141,12 @@ impl Node {
         }
     }
 
-    /// Begins to load the data. Turns follow.
+    /// Starts loading the dataset. Loading continues in the following iterations.
     pub fn start(&mut self) -> io::Result<()> {
         self.event_loop.start(&mut self.core)
     }
 
-    /// Call this between two turns. Returns how long the next turn may wait, or the exit code.
+    /// Call this between iterations. Returns how long the next one may sleep, or the exit code.
     pub fn next_wait(&mut self) -> ControlFlow<i32, Duration> {
         if let Lifecycle::Exited(code) = self.core.lifecycle {
             return ControlFlow::Break(code);
@@ -144,13 +155,13 @@ impl Node {
         ControlFlow::Continue(self.event_loop.timeout(&self.core))
     }
 
-    /// Waits for events for at most `timeout`, and runs one turn.
+    /// Waits up to `timeout` for events, and runs one iteration.
     pub fn turn(&mut self, timeout: Duration) -> io::Result<()> {
         self.event_loop.turn(&mut self.core, timeout)
     }
 
-    /// Removes a new nodes.conf of a node that has neither peers nor slots. So a start that fails
-    /// to load the data leaves no file.
+    /// Removes a newly created nodes.conf if the node has neither peers nor slots, so that a start
+    /// that fails to load the dataset leaves no file behind.
     fn remove_unused_nodes_file(&mut self) {
         if let (Some(bus), Some(cluster)) = (&mut self.event_loop.bus, &self.core.cluster)
             && cluster.nodes().len() == 1

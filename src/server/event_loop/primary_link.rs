@@ -1,5 +1,9 @@
-//! Connects a replica's link with the socket of the primary, and runs the commands of the primary.
-//! After the handshake, the connection is a client with the flag `PRIMARY`.
+//! The replica's side of replication: reads from the primary's socket and applies its commands.
+//! After the handshake, the connection is a client with the `PRIMARY` flag.
+//!
+//! `serve_primary` passes the input either to the snapshot loader, during a full sync, or to
+//! `run_commands`. Applied commands are appended verbatim to this node's write log, from which its
+//! own AOF and replicas are fed.
 
 use arrayvec::ArrayVec;
 use base::io::clock;
@@ -7,32 +11,34 @@ use base::io::net::ReadOutcome;
 use base::limits::{PIPELINE_BATCH, READ_BYTES_PER_TURN, REQUESTS_PER_TURN};
 use base::numbers::parse_i64;
 use base::resp::Args;
-use base::resp::request::Batch;
+use base::resp::request::RequestBatch;
 use node::clients::client::{Blocked, ClientFlags};
 use node::core::Core;
 use node::core::value_limits::load_options;
 use node::dispatch::execute;
-use node::replication::{AckReason, Connected, Replication};
+use node::replication::{AckReason, PrimaryConnection, Replication};
 use storage::keyspace::ExpireMode;
 
 use super::EventLoop;
 use super::connection::consume;
 use super::connections::Connections;
 
-/// Why the commands of the primary do not continue in this turn.
+/// Why no more commands from the primary are applied in this iteration.
 enum Stop {
+    /// The input holds no complete command.
     Starved,
+    /// The limit for this iteration was reached.
     Yield,
     ProtocolError,
-    /// A command has failed for this reason.
+    /// A command failed for this reason, so the dataset has diverged from the primary's.
     Diverged(String),
     /// The connection is closed, or must be closed.
     Closing,
 }
 
 impl EventLoop {
-    /// Continues the handshake or a full sync, or confirms the changes that have become safe. The
-    /// workers of the append-only file wake the loop after each write and each sync.
+    /// Advances the handshake or a full sync, or acknowledges the changes that have become durable.
+    /// The AOF threads wake the loop after each write and each fsync.
     #[inline]
     pub(super) fn poll_primary_link(&mut self, core: &mut Core) {
         if core.replication.is_synchronizing() {
@@ -40,47 +46,56 @@ impl EventLoop {
                 self.add_primary(core, connected);
             }
             let options = load_options(core);
-            self.replicate(core, |it, env| it.poll_full_sync(options, env));
+            self.replicate(core, |replication, env| replication.poll_full_sync(options, env));
         } else if core.replication.owes_confirmation() {
-            self.replicate(core, |it, env| it.acknowledge(AckReason::Progress, env));
+            self.replicate(core, |replication, env| {
+                replication.acknowledge(AckReason::Progress, env)
+            });
         }
     }
 
-    fn add_primary(&mut self, core: &mut Core, Connected { connection, input, answer }: Connected) {
+    /// Turns the connection into a client once the handshake is complete.
+    fn add_primary(&mut self, core: &mut Core, primary: PrimaryConnection) {
+        let PrimaryConnection { connection, input, answer } = primary;
         let Some(token) = self.connections.add(core, &self.registry, connection) else { return };
-        // This input must be used before the next read, which may find the end of the connection.
+
+        // This input must be processed before the next read, which might hit EOF.
         let connection = &mut self.connections[token];
-        (connection.query, connection.starved) = (input, false);
+        connection.query = input;
+        connection.starved = false;
+
         let client = core.clients.get_mut(token).expect("the connection has a client");
         client.flags |= ClientFlags::PRIMARY
             | ClientFlags::AUTHENTICATED
-            | ClientFlags::ALL_RIGHTS
+            | ClientFlags::UNRESTRICTED
             | ClientFlags::REPLY_OFF;
         client.update_mute();
         client.blocked = Some(Blocked::PrimaryLink);
         let id = client.id;
-        self.replicate(core, |it, env| it.on_primary_connected(id, answer, env));
+        self.replicate(core, |replication, env| replication.on_primary_connected(id, answer, env));
     }
 
     pub(super) fn primary_link_cron(&mut self, core: &mut Core) {
         let is_reading = !primary_waits_for_disk(core);
-        self.replicate(core, |it, env| it.link_cron(is_reading, env));
+        self.replicate(core, |replication, env| replication.link_cron(is_reading, env));
     }
 
-    /// Serves the client of a primary.
+    /// Serves the connection to the primary.
     pub(super) fn serve_primary(&mut self, core: &mut Core, token: usize) {
         let replication = &mut core.replication;
         let is_current = core.clients.get(token).is_some_and(|client| {
             replication.primary_client() == Some(client.id) && !client.is(ClientFlags::CLOSE_ASAP)
         });
+
         if !is_current {
             self.close(core, token);
         } else if replication.wants_snapshot_bytes() {
             self.receive_snapshot(core, token);
         } else if !replication.lacks_primary() {
-            match primary_must_wait(core) {
-                true => self.read_ahead(core, token),
-                false => self.run_commands(core, token),
+            if primary_must_wait(core) {
+                self.read_ahead(core, token);
+            } else {
+                self.run_commands(core, token);
             }
         }
     }
@@ -91,6 +106,7 @@ impl EventLoop {
         if !connection.socket.is_readable() {
             return true;
         }
+
         if connection.query.capacity() < READ_BYTES_PER_TURN {
             connection.query.reserve_exact(READ_BYTES_PER_TURN - connection.query.len());
         }
@@ -106,20 +122,23 @@ impl EventLoop {
             }
             ReadOutcome::Nothing => {}
             ReadOutcome::Closed(error) => {
-                self.replicate(core, |it, env| it.on_read_error(error, env));
+                self.replicate(core, |replication, env| replication.on_read_error(error, env));
                 return false;
             }
         }
         true
     }
 
+    /// Passes the input to the full sync. Reads first, unless input from the handshake is waiting.
     fn receive_snapshot(&mut self, core: &mut Core, token: usize) {
         let is_starved = std::mem::replace(&mut self.connections[token].starved, true);
         if is_starved && !self.read_primary(core, token) {
             return;
         }
+
         let mut input = std::mem::take(&mut self.connections[token].query);
-        let count = self.replicate(core, |it, env| it.on_snapshot_bytes(&input, env));
+        let count =
+            self.replicate(core, |replication, env| replication.on_snapshot_bytes(&input, env));
         consume(&mut input, count);
         let Some(connection) = self.connections.get_mut(token) else { return };
         connection.query = input;
@@ -140,14 +159,17 @@ impl EventLoop {
         }
     }
 
-    /// Runs commands of the primary, up to the limit of one turn.
+    /// Applies commands from the primary, up to the limit of one iteration.
     fn run_commands(&mut self, core: &mut Core, token: usize) {
         if self.connections[token].starved && !self.read_primary(core, token) {
             return;
         }
+
         let mut input = std::mem::take(&mut self.connections[token].query);
         let mut batch = self.batch.take().unwrap_or_default();
-        let (mut rest, mut count, mut wants_ack) = (&input[..], 0, false);
+        let mut rest = &input[..];
+        let mut count = 0;
+        let mut wants_ack = false;
         let stop = loop {
             if let Err(stop) =
                 self.run_primary_batch(core, token, &mut rest, &mut batch, &mut wants_ack)
@@ -160,8 +182,9 @@ impl EventLoop {
             }
         };
         self.batch = Some(batch);
+
         if wants_ack {
-            self.replicate(core, |it, env| it.acknowledge(AckReason::Asked, env));
+            self.replicate(core, |replication, env| replication.acknowledge(AckReason::Asked, env));
         }
         match stop {
             Stop::Starved | Stop::Yield => {
@@ -169,14 +192,15 @@ impl EventLoop {
                 let count = input.len() - rest.len();
                 consume(&mut input, count);
                 let connection = &mut self.connections[token];
-                (connection.query, connection.starved) = (input, matches!(stop, Stop::Starved));
+                connection.query = input;
+                connection.starved = matches!(stop, Stop::Starved);
                 if !connection.starved || connection.socket.is_readable() {
                     self.connections.enqueue(token);
                 }
             }
             Stop::ProtocolError => self.replicate(core, Replication::reconnect),
             Stop::Diverged(reason) => {
-                self.replicate(core, |it, env| it.leave_history(&reason, env))
+                self.replicate(core, |replication, env| replication.leave_history(&reason, env))
             }
             Stop::Closing => {
                 self.run_tasks(core);
@@ -185,13 +209,14 @@ impl EventLoop {
         }
     }
 
-    /// Runs one batch from the start of `input`, and gives its bytes to the log.
+    /// Applies one batch from the start of `input`, and appends its bytes to the write log. Sets
+    /// `wants_ack` if the batch contains REPLCONF GETACK. `Ok` means that another batch may follow.
     fn run_primary_batch(
         &mut self,
         core: &mut Core,
         token: usize,
         input: &mut &[u8],
-        batch: &mut Batch,
+        batch: &mut RequestBatch,
         wants_ack: &mut bool,
     ) -> Result<(), Stop> {
         let parsed = core.replication.parse_commands(input, batch, PIPELINE_BATCH);
@@ -199,26 +224,35 @@ impl EventLoop {
             log::warn!("Protocol error ({}) from the primary", error.log_reason());
             Stop::ProtocolError
         })?;
-        let bytes;
-        (bytes, *input) = input.split_at(progress.consumed);
+        let (bytes, rest) = input.split_at(progress.consumed);
+        *input = rest;
+
         let mut client = core.clients.take(token).ok_or(Stop::Closing)?;
         client.db = core.replication.stream_db().unwrap_or(0);
         let mut requests = ArrayVec::new();
         self.resolve_batch(core, &client, bytes, batch, &mut requests);
-        let (mut applied, mut changed, mut stop) = (0, None, None);
+
+        // Both are positions in `bytes`. `applied` excludes a transaction that is still open, and
+        // `changed` is the end of the last command that may have changed data.
+        let mut applied = 0;
+        let mut changed = None;
+        let mut stop = None;
         for (index, request) in requests.iter().enumerate() {
             if asks_for_ack(request.args) {
                 *wants_ack = true;
                 note_primary_time(core, request.args);
             } else {
-                // Expired keys exist for this command, because the primary decides when they go.
+                // This command still sees expired keys, because only the primary may delete them.
                 core.log.set_applying(true);
                 core.keyspace.set_expire_mode(ExpireMode::Ignore);
                 execute::apply(core, &mut client, self.table, self, request);
                 core.update_expire_mode();
                 core.log.set_applying(false);
-                changed = if is_heartbeat(request.args) { changed } else { Some(batch.end(index)) };
-                // Blocked clients read the change before the end of the batch.
+                if !is_heartbeat(request.args) {
+                    changed = Some(batch.end(index));
+                }
+
+                // Unblocked clients will read this change before the batch ends.
                 if core.keyspace.has_ready_keys() && core.quorum().is_required() {
                     core.durability.note_own_change();
                 }
@@ -228,25 +262,29 @@ impl EventLoop {
                     break;
                 }
             }
+
             if !client.is(ClientFlags::MULTI) {
                 applied = batch.end(index);
             }
-            // The link may end during a busy script. The log must still get what has run.
+            // The link may drop during a busy script, but what has run must still reach the log.
             if client.is(ClientFlags::CLOSE_ASAP) {
                 stop = Some(Stop::Closing);
                 break;
             }
             client = self.after_request(core, client).ok_or(Stop::Closing)?;
         }
+
         if stop.is_none() && !client.is(ClientFlags::MULTI) {
             applied = bytes.len();
         }
-        let (db, id) = (client.db, client.id);
+        let db = client.db;
+        let id = client.id;
         core.clients.put_back(client);
-        // A transaction that has failed may also have changed the primary.
+        // Even a failed transaction may have changed which node is the primary.
         if core.replication.primary_client() == Some(id) {
             core.replication.on_commands(&bytes[..applied], &bytes[applied..], db, &mut core.log);
         }
+
         if let Some(changed) = changed
             && applied > 0
             && core.quorum().is_required()
@@ -254,11 +292,16 @@ impl EventLoop {
             let unchanged_bytes = applied.saturating_sub(changed) as u64;
             core.durability.note_copied_change(core.log.end().saturating_sub(unchanged_bytes));
         }
-        stop.or(progress.starved.then_some(Stop::Starved)).map_or(Ok(()), Err)
+
+        match stop {
+            Some(stop) => Err(stop),
+            None if progress.starved => Err(Stop::Starved),
+            None => Ok(()),
+        }
     }
 }
 
-/// Lets the link continue without an event, for example after a pause or a busy script.
+/// Resumes the link without waiting for a socket event, for example after a pause or a busy script.
 pub(super) fn resume(core: &Core, connections: &mut Connections) {
     if let Some(token) = primary_token(core) {
         connections.enqueue(token);
@@ -278,7 +321,7 @@ pub(super) fn send_to_primary(core: &mut Core, bytes: &[u8]) {
     core.clients.list_for_writing(token);
 }
 
-/// Whether the commands of the primary wait. The cron continues them.
+/// Whether commands from the primary must wait. The cron resumes them.
 fn primary_must_wait(core: &Core) -> bool {
     core.clients.pause().mode().is_some()
         || core.is_loading()
@@ -286,7 +329,7 @@ fn primary_must_wait(core: &Core) -> bool {
         || primary_waits_for_disk(core)
 }
 
-/// Whether the commands of the primary wait because the append-only file cannot be written.
+/// Whether commands from the primary must wait because the AOF cannot be written.
 fn primary_waits_for_disk(core: &Core) -> bool {
     core.aof.error().is_some()
         && (!core.config.replica_ignore_disk_write_errors || core.aof.is_behind())
@@ -299,14 +342,16 @@ fn asks_for_ack(args: Args<'_>) -> bool {
         && args.at(1).eq_ignore_ascii_case(b"GETACK")
 }
 
-/// REPLCONF GETACK names the primary's time if it answers a question about a due key.
+/// Records the primary's clock. A replica that finds a key expired by its own clock asks the
+/// primary about it (REPLCONF EXPIRE), which answers with its time in REPLCONF GETACK.
 fn note_primary_time(core: &mut Core, args: Args<'_>) {
     if let Some(primary_ms) = args.get(2).and_then(parse_i64) {
         core.durability.due_keys.on_answer(primary_ms, clock::now_ms());
     }
 }
 
-/// Whether a command is the periodic PING. With an argument, PING carries an entry of the shard.
+/// Whether a command is the periodic PING. A PING with an argument is not, because it carries
+/// replicated cluster metadata (a shard log entry).
 fn is_heartbeat(args: Args<'_>) -> bool {
     args.len() == 1 && args.at(0).eq_ignore_ascii_case(b"PING")
 }

@@ -1,5 +1,8 @@
-//! Connects the node to its [`Process`]: samples of the system, signals, and messages to the
-//! supervisor. A simulated node has no process, so most of these calls do nothing there.
+//! Connects the node to its [`Process`]: system metrics, signals, and supervisor notifications. A
+//! simulated node has no process, so most of these calls do nothing there.
+//!
+//! The memory *budget* is the memory of the container or machine, from which a percentage in
+//! `maxmemory` is computed.
 
 use std::time::Duration;
 
@@ -7,7 +10,7 @@ use base::resp::OwnedArgs;
 use node::clients::ClientId;
 use node::config::{Apply, Config, MaxMemory};
 use node::core::{Actor, Core, Unit};
-use node::memory::Pressure;
+use node::memory::MemoryPressure;
 
 use super::cron::Cron;
 use crate::process::{Process, Signals};
@@ -16,7 +19,7 @@ use crate::process::{Process, Signals};
 pub(super) struct HostProcess {
     /// `None` for a simulated node.
     process: Option<Process>,
-    /// `commands_processed` at the cron's last sample of the system.
+    /// The value of `commands_processed` when the cron last sampled the system.
     sampled_at: u64,
 }
 
@@ -77,15 +80,15 @@ impl HostProcess {
         }
     }
 
-    /// Samples figures of the operating system, and computes the memory limits from them. If memory
-    /// is short and clients use much of it, closes the largest clients.
+    /// Samples operating system metrics and derives the memory limits from them. If memory is short
+    /// and clients use a large part of it, closes the largest clients.
     pub(super) fn sample_system(&self, core: &mut Core, cron: &Cron) {
         let mut budget = None;
         if let Some(process) = &self.process {
             core.stats.system = process.sample();
             // If `maxmemory` is not a percentage, only scripts and the HTTP metrics need the
-            // budget. One sample per second is enough for them. The first sample prepares for a
-            // later percentage.
+            // budget, and one sample per second is enough for them. The first sample is always
+            // taken, in case a percentage is configured later.
             if matches!(core.config.maxmemory, MaxMemory::Share(_))
                 || cron.runs == 0
                 || cron.every(Duration::from_secs(1))
@@ -96,27 +99,28 @@ impl HostProcess {
         core.on_memory_sample(budget);
     }
 
-    /// Samples figures of the operating system: every second, and more often while commands run. An
-    /// idle node takes fewer samples, because they are most of the work of its cron.
+    /// Samples operating system metrics once per second, and more often while commands are running.
+    /// An idle node samples less often, because sampling is most of the work of its cron.
     pub(super) fn sample_system_if_used(&mut self, core: &mut Core, cron: &Cron) {
         let commands = core.stats.commands_processed;
         // While memory is full, every run takes a sample, so that writes resume as soon as
         // possible. Refused writes do not increase `commands_processed`.
-        let is_full = core.memory.limits().pressure == Pressure::Full;
+        let is_full = core.memory.limits().pressure == MemoryPressure::Full;
         if is_full || commands != self.sampled_at || cron.every(Duration::from_secs(1)) {
             self.sampled_at = commands;
             self.sample_system(core, cron);
         }
     }
 
-    /// Call this when a socket was accepted or throttled.
+    /// Call this when a socket was accepted or throttled. Its kernel memory counts toward the
+    /// container's limit, so enough such growth triggers an early sample.
     pub(super) fn note_kernel_growth(&self, core: &mut Core, cron: &Cron) {
         if core.memory.on_socket_growth() {
             self.check_container(core, cron);
         }
     }
 
-    /// Samples the container between two runs of the cron. Closes clients if memory is short.
+    /// Samples the container's memory between cron runs, and closes clients if memory is short.
     #[cold]
     pub(super) fn check_container(&self, core: &mut Core, cron: &Cron) {
         self.sample_system(core, cron);
@@ -134,7 +138,9 @@ impl HostProcess {
         if let Some(client) = core.clients.by_id(client) {
             core.running.begin(client, &args, &unit);
         }
-        self.process.iter().for_each(Process::segfault);
+        if let Some(process) = &self.process {
+            process.segfault();
+        }
         core.running.end();
     }
 }

@@ -1,21 +1,24 @@
 //! Applies the directives that CONFIG SET has changed.
+//!
+//! The new values are already in `core.config` when this code runs. Each changed directive has a
+//! *reaction*, which names the kind of follow-up work ([`Apply`]), such as rebinding a port.
 
 use std::borrow::Cow;
 use std::io;
 
 use base::io::net::{Listeners, Waker};
 use base::resp::Error;
-use cluster::Urgency;
+use cluster::SaveUrgency;
 use node::aof::Aof;
 use node::clients::ClientId;
-use node::config::{Apply, Change, SetError};
+use node::config::{Apply, ConfigChange, SetError};
 use node::core::Core;
 use node::replication;
 
 use super::EventLoop;
 use super::aof::{hold_reply_for_history, with_aof};
 use super::cron::Cron;
-use super::http::Http;
+use super::http::HttpServer;
 use super::listeners::{rebind_all, rebind_http, rebind_tls};
 use super::process::HostProcess;
 use super::tasks::answer;
@@ -25,7 +28,7 @@ use crate::bus::Bus;
 pub(super) struct Reconfiguration<'a> {
     process: &'a HostProcess,
     listeners: &'a mut Listeners,
-    http: &'a mut Http,
+    http: &'a mut HttpServer,
     bus: Option<&'a mut Bus>,
     cron: &'a mut Cron,
     waker: &'a Waker,
@@ -42,31 +45,35 @@ impl<'a> Reconfiguration<'a> {
         &mut self,
         core: &mut Core,
         client: Option<ClientId>,
-        change: Change,
+        change: ConfigChange,
         sets_password: bool,
     ) {
         let starts_aof = core.config.appendonly && !core.aof.is_writing();
-        let is_for_aof = change.reactions.iter().any(|it| it.apply == Apply::AppendOnly);
+        let is_for_aof =
+            change.reactions.iter().any(|reaction| reaction.apply == Apply::AppendOnly);
         if client.is_none() && is_for_aof && starts_aof {
             log::info!(
                 "AOF was enabled during a transaction. An AOF background was scheduled to start \
                  when possible."
             );
         }
-        let failed = change.reactions.iter().find(|r| !self.apply(core, r.apply)).copied();
+
+        let failed =
+            change.reactions.iter().find(|reaction| !self.apply(core, reaction.apply)).copied();
         let outcome = match failed {
             None => Ok(()),
             Some(reaction) => {
-                let words = self.failure(core, reaction.apply);
+                let reason = self.failure(core, reaction.apply);
                 let reactions = change.reactions.clone();
                 change.undo(&mut core.config);
-                // Applies the old values again. Failures are only logged.
+                // Reapply the old values. Failures are only logged.
                 for reaction in reactions {
                     self.apply(core, reaction.apply);
                 }
-                Err(Error::err(SetError::refused(reaction.name, words)))
+                Err(Error::err(SetError::refused(reaction.name, reason)))
             }
         };
+
         if sets_password && outcome.is_ok() {
             core.apply_requirepass(None);
         }
@@ -76,7 +83,7 @@ impl<'a> Reconfiguration<'a> {
         hold_reply_for_history(core, client);
     }
 
-    /// The reason why a directive could not be applied. The configuration still has the new value.
+    /// Explains why a directive could not be applied. Call it before the change is undone.
     fn failure(&self, core: &Core, change: Apply) -> Cow<'static, str> {
         if change == Apply::MaxClients
             && let Some(process) = self.process.get()
@@ -154,21 +161,21 @@ impl<'a> Reconfiguration<'a> {
         applied.inspect_err(|error| log::warn!("Failed to configure TLS: {error}")).is_ok()
     }
 
-    /// Uses a nodes.conf in the new `dir` from now on. The old file stays. Returns whether that
-    /// succeeded.
+    /// Switches to a nodes.conf in the new `dir`, leaving the old file in place. Returns whether
+    /// that succeeded.
     fn move_cluster_file(&mut self, core: &mut Core) -> bool {
         let path = core.config.path(&core.config.cluster_config_file);
         let (Some(bus), Some(cluster)) = (&mut self.bus, &mut core.cluster) else {
             return true;
         };
-        cluster.request_save(Urgency::Sync);
+        cluster.request_save(SaveUrgency::Sync);
         cluster.shared_mut().request_save();
         let mine = cluster.me().id;
         succeeds(bus.file().relocate(path, mine.as_str()))
     }
 }
 
-/// Logs an error. Returns whether there is none.
+/// Logs the error, if any, and returns whether `result` is `Ok`.
 fn succeeds(result: io::Result<()>) -> bool {
     result.inspect_err(|error| log::warn!("{error}")).is_ok()
 }

@@ -1,4 +1,4 @@
-//! Writes the snapshot and the log to the socket of a replica.
+//! Writes the snapshot and the replication stream to a replica's socket.
 
 use base::io::net::{Socket, WriteOutcome};
 use base::limits::WRITE_BYTES_PER_TURN;
@@ -7,13 +7,13 @@ use base::resp::Error;
 use node::clients::ClientId;
 use node::clients::client::ClientFlags;
 use node::core::Core;
-use node::replication::Unsent;
+use node::replication::UnsentBytes;
 
 use super::tasks::answer;
 
-/// Sends a replica as much as its socket accepts, up to `bytes_max`. A higher limit applies to
-/// the log in memory, so that changes go to replicas before clients get the replies.
-/// Returns false if the replica must be closed.
+/// Sends a replica as much as its socket accepts, up to `bytes_max`. A higher limit applies to the
+/// in-memory write log, so that changes reach replicas before clients get their replies. Returns
+/// false if the replica must be disconnected.
 pub(super) fn feed(
     core: &mut Core,
     id: ClientId,
@@ -33,7 +33,7 @@ pub(super) fn feed(
             Ok(None) => return true,
             Err(_) => return false,
         };
-        let is_log = matches!(unsent, Unsent::Log { .. });
+        let is_log = matches!(unsent, UnsentBytes::Log { .. });
         let limit = if is_log { WRITE_BYTES_PER_TURN } else { bytes_max };
         let (outcome, sent) = socket.flush(&mut unsent, limit - total);
         if let WriteOutcome::Closed(kind) = outcome {
@@ -56,8 +56,8 @@ pub(super) fn feed(
     true
 }
 
-/// Logs why a replica is closed that has sent a command to which this node replies. Replies are not
-/// allowed, because the connection carries only the snapshot and the log.
+/// Logs that a replica is being disconnected for sending a command that produced a reply. The
+/// connection may carry only the snapshot and the replication stream.
 #[cold]
 pub(super) fn log_rogue_replica(core: &Core, token: usize) {
     let Some(client) = core.clients.get(token) else { return };
@@ -77,6 +77,7 @@ pub(super) fn log_rogue_replica(core: &Core, token: usize) {
     );
 }
 
+/// Fails a replica's SYNC or PSYNC because its snapshot has failed, and closes it after the reply.
 pub(super) fn refuse_replica(core: &mut Core, id: ClientId) {
     if let Some(client) = core.clients.by_id_mut(id) {
         client.flags -= ClientFlags::REPLICA;

@@ -1,5 +1,6 @@
-//! Gives replication the parts of the node that it needs, performs its actions, and tells the other
-//! subjects about a new role. The sockets are in `replicas.rs` and `primary_link.rs`.
+//! Connects the replication subsystem to the rest of the node: performs the actions that it
+//! requests, and tells other subsystems about role changes. The socket I/O is in `replicas.rs` and
+//! `primary_link.rs`.
 
 use base::limits::{SYNC_CHUNK_BYTES, WRITE_BYTES_PER_TURN};
 use base::resp::Error;
@@ -9,8 +10,8 @@ use node::clients::client::{Awaited, Blocked, Client, ClientFlags};
 use node::clients::pause::PauseBy;
 use node::core::Core;
 use node::core::value_limits::load_options;
-use node::dispatch::blocked::{self, End};
-use node::replication::{Action, Env, PsyncRequest, Replication, Round};
+use node::dispatch::blocked::{self, WaitEnd};
+use node::replication::{PsyncRequest, Replication, ReplicationAction, ReplicationEnv, SendPhase};
 
 use super::EventLoop;
 use super::aof::with_aof;
@@ -19,13 +20,13 @@ use super::primary_link::{self, send_to_primary};
 use super::replicas::{self, refuse_replica};
 
 impl EventLoop {
-    /// Calls replication, and performs the actions that it asks for.
+    /// Calls a method of [`Replication`], then performs the actions that it has requested.
     pub(super) fn replicate<R>(
         &mut self,
         core: &mut Core,
-        call: impl FnOnce(&mut Replication, &mut Env<'_>) -> R,
+        call: impl FnOnce(&mut Replication, &mut ReplicationEnv<'_>) -> R,
     ) -> R {
-        let mut env = Env {
+        let mut env = ReplicationEnv {
             aof_kept: core.confirmable_offset(),
             config: &core.config,
             now: core.now,
@@ -46,48 +47,51 @@ impl EventLoop {
             waker: &self.waker,
             actions: Vec::new(),
         };
+
         let result = call(&mut core.replication, &mut env);
-        env.actions.into_iter().for_each(|action| self.perform(core, action));
+        for action in env.actions {
+            self.perform(core, action);
+        }
         result
     }
 
-    fn perform(&mut self, core: &mut Core, action: Action) {
+    fn perform(&mut self, core: &mut Core, action: ReplicationAction) {
         match action {
-            Action::Close(id) => self.close_by_id(core, id),
-            Action::RefuseSync(id) => refuse_replica(core, id),
-            Action::DelaySmallPackets(id) => {
+            ReplicationAction::Close(id) => self.close_by_id(core, id),
+            ReplicationAction::RefuseSync(id) => refuse_replica(core, id),
+            ReplicationAction::DelaySmallPackets(id) => {
                 if let Some(token) = core.clients.token_of(id) {
                     // An error is ignored, because this option only saves bandwidth.
                     let _ = self.connections[token].socket.set_nodelay(false);
                 }
             }
-            Action::SetDeliveryTimeout(id, timeout) => {
+            ReplicationAction::SetDeliveryTimeout(id, timeout) => {
                 if let Some(token) = core.clients.token_of(id) {
                     // After an error, `repl-timeout` still ends a dead link.
                     let _ = self.connections[token].socket.stream().set_delivery_timeout(timeout);
                 }
             }
-            Action::SendToPrimary(bytes) => send_to_primary(core, &bytes),
-            Action::ServePrimary => primary_link::resume(core, &mut self.connections),
-            Action::Follow(primary) => {
+            ReplicationAction::SendToPrimary(bytes) => send_to_primary(core, &bytes),
+            ReplicationAction::ServePrimary => primary_link::resume(core, &mut self.connections),
+            ReplicationAction::Follow(primary) => {
                 core.follow(primary);
                 self.run_tasks(core);
             }
-            Action::ResumeWrites => self.end_pause(core, PauseBy::Failover),
-            Action::UpdateExpiry => core.update_expire_mode(),
-            Action::StopAofAndLoad => {
+            ReplicationAction::ResumeWrites => self.end_pause(core, PauseBy::Failover),
+            ReplicationAction::UpdateExpiry => core.update_expire_mode(),
+            ReplicationAction::StopAofAndLoad => {
                 with_aof(core, &self.waker, Aof::switch_off);
                 let options = load_options(core);
-                self.replicate(core, |it, env| it.begin_load(options, env));
+                self.replicate(core, |replication, env| replication.begin_load(options, env));
             }
-            Action::ForgetChanges => forget_changes(core),
-            Action::ResumeAof => {
+            ReplicationAction::ForgetChanges => forget_changes(core),
+            ReplicationAction::ResumeAof => {
                 if core.config.appendonly && !with_aof(core, &self.waker, Aof::resume) {
                     log::warn!("Failed enabling the AOF after successful master synchronization!");
                 }
             }
-            Action::RewriteAof if core.aof.is_writing() => core.aof.schedule_rewrite(),
-            Action::RewriteAof => {}
+            ReplicationAction::RewriteAof if core.aof.is_writing() => core.aof.schedule_rewrite(),
+            ReplicationAction::RewriteAof => {}
         }
     }
 
@@ -101,14 +105,16 @@ impl EventLoop {
         let Some(client) = core.clients.by_id_mut(id) else { return };
         client.flags |= ClientFlags::REPLICA;
         let peer = client.peer.clone();
-        self.replicate(core, |it, env| it.open_session(id, &peer, request.as_ref(), env));
+        self.replicate(core, |replication, env| {
+            replication.open_session(id, &peer, request.as_ref(), env)
+        });
     }
 
     /// Sends new changes to the replicas that read the log from memory.
     #[inline]
     pub(super) fn feed_replicas(&mut self, core: &mut Core) {
-        if core.replication.has_rounds() {
-            self.feed_round(core, Round::BeforeReplies);
+        if core.replication.has_send_work() {
+            self.feed_phase(core, SendPhase::BeforeReplies);
             self.run_tasks(core);
         }
     }
@@ -116,21 +122,23 @@ impl EventLoop {
     /// Sends snapshots and older changes to the other replicas.
     #[inline]
     pub(super) fn feed_syncing_replicas(&mut self, core: &mut Core) {
-        if core.replication.has_rounds() {
-            self.feed_round(core, Round::AfterReplies);
-            core.replication.end_rounds(&core.snapshots);
+        if core.replication.has_send_work() {
+            self.feed_phase(core, SendPhase::AfterReplies);
+            core.replication.end_send_phases(&core.snapshots);
         }
     }
 
-    #[inline(never)] // keeps the turns of a node without replicas short
-    fn feed_round(&mut self, core: &mut Core, round: Round) {
-        // The limit is low after a short turn, so that the next requests do not wait long. A long
-        // turn can add many bytes to the log, so the limit grows with the duration of the turn.
+    /// Writes to the sockets of the replicas that belong to `phase`, and closes those that fail.
+    #[inline(never)] // keeps the iterations of a node without replicas short
+    fn feed_phase(&mut self, core: &mut Core, phase: SendPhase) {
+        // After a short iteration the limit is low, so that the next requests do not wait long. A
+        // long iteration can add a lot to the log, so the limit grows with its duration.
         const BYTES_PER_NS: usize = 2;
         let turn_ns = self.turn_started.elapsed_ns() as usize;
         let bytes_max = (turn_ns * BYTES_PER_NS).clamp(SYNC_CHUNK_BYTES, WRITE_BYTES_PER_TURN);
 
-        for id in self.replicate(core, |it, env| it.begin_round(round, env)) {
+        for id in self.replicate(core, |replication, env| replication.begin_send_phase(phase, env))
+        {
             let Some(token) = core.clients.token_of(id) else { continue };
             if !replicas::feed(core, id, token, &mut self.connections[token].socket, bytes_max) {
                 self.close(core, token);
@@ -148,21 +156,24 @@ impl EventLoop {
         if is_replica {
             self.unblock_all(core);
         }
+
         core.apply_role();
-        core.forwarding.on_role_change();
-        core.durability.renew_patience();
+        core.proxy.on_role_change();
+        core.durability.reset_unready_timer();
         self.process.on_role_change(&core.config, is_replica);
-        self.replicate(core, |it, env| it.begin_role(was_replica, env));
+        self.replicate(core, |replication, env| replication.begin_role(was_replica, env));
     }
 
-    /// Runs right after an aborted script, before any other command can see the keys.
+    /// Steps down after a busy script was aborted because another node has become the primary. Runs
+    /// before any other command can see the keys. `drops_data` says that the script has changed
+    /// keys, so the dataset must be discarded.
     pub(super) fn follow_successor(&mut self, core: &mut Core, drops_data: bool) {
         if drops_data {
-            log::warn!("The aborted script has changed keys, so this node needs a full copy.");
+            log::warn!("The aborted script has changed keys, so this node needs a full sync.");
             let was_replica = core.is_replica();
             core.replication.set_role(core.waiting_role(), core.now.ms());
             self.on_role_change(core, was_replica);
-            // The files keep the data from before the script until the copy has arrived.
+            // The files keep the data from before the script until the full sync has completed.
             with_aof(core, &self.waker, Aof::switch_off);
             core.snapshots.cancel_save(&mut core.keyspace);
             self.replicate(core, Replication::remove_data);
@@ -170,42 +181,50 @@ impl EventLoop {
         self.apply_cluster_changes(core);
     }
 
-    /// The mark is the first change of a term.
+    /// Starts a term as primary, after this node has won its shard's election. As in Raft, the
+    /// first log entry of the term is a no-op.
     pub(super) fn begin_term(&mut self, core: &mut Core) {
         if core.is_replica() {
             return;
         }
         self.replicate(core, Replication::begin_term);
         core.update_gates();
-        core.cluster.iter_mut().for_each(|cluster| cluster.begin_term());
+        if let Some(cluster) = &mut core.cluster {
+            cluster.begin_term();
+        }
         core.log_shard_entries();
         core.commit();
         core.update_expire_mode();
-        core.durability.renew_patience();
+        core.durability.reset_unready_timer();
     }
 
+    /// Unblocks the waiting clients after a demotion. Each is redirected if possible, and otherwise
+    /// gets an error and is disconnected.
     fn unblock_all(&mut self, core: &mut Core) {
-        let waiting =
-            core.clients.in_order(None).filter(|it| !(it.awaits_view() || it.is_in_query()));
+        let waiting = core
+            .clients
+            .in_order(None)
+            .filter(|client| !(client.awaits_view() || client.is_in_query()));
         let waiting = waiting.filter(|client| matches!(client.blocked, Some(Blocked::Waits(_))));
         let error = Error::Custom(
             "UNBLOCKED force unblock from blocking operation, instance state changed (master -> \
              replica?)"
                 .into(),
         );
+
         for id in waiting.map(|client| client.id).collect::<Vec<_>>() {
-            let redirect = |client: &Client| match client.kept_command()? {
-                kept if client.sees_one_server() => {
-                    kept.has_changed_nothing().then_some(Error::SlotNotServed)
+            let redirect = |client: &Client| match client.blocked_command()? {
+                command if client.is_proxy_client() => {
+                    command.has_changed_nothing().then_some(Error::SlotNotServed)
                 }
-                kept if kept.awaited == Awaited::Keys => core.redirect_to_primary(client),
+                command if command.awaited == Awaited::Keys => core.redirect_to_primary(client),
                 _ => None,
             };
             if let Some(redirect) = core.clients.by_id(id).and_then(redirect) {
-                blocked::unblock(core, self.table, id, End::Failed(&redirect));
+                blocked::unblock(core, self.table, id, WaitEnd::Failed(&redirect));
                 continue;
             }
-            blocked::unblock(core, self.table, id, End::Failed(&error));
+            blocked::unblock(core, self.table, id, WaitEnd::Failed(&error));
             if let Some(client) = core.clients.by_id_mut(id) {
                 client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
             }

@@ -1,7 +1,16 @@
-//! Reads requests from clients, runs them and sends the replies. In each turn, the node reads a
-//! limited number of bytes from a client. The client's requests then run in small batches. A whole
-//! batch is parsed before its first command runs, so that the keys can be prefetched. At the end of
-//! the turn, the replies of each client are sent together.
+//! Reads requests from clients, runs them and sends the replies.
+//!
+//! Each event-loop iteration reads a limited number of bytes per client and runs the requests in
+//! small batches. A whole batch is parsed before its first command runs, so that its keys can be
+//! prefetched. Each client's replies are sent together at the end of the iteration.
+//!
+//! A client passes through `receive` (read from the socket), `serve` (parse and run) and `flush`
+//! (write). Its replies may be *held* before the last step, until the writes that they reveal are
+//! committed to the AOF and to enough replicas.
+//!
+//! In proxy mode (`standalone-port`), the *proxy node* that a client connects to forwards its
+//! requests over a *link* to the node that owns the keys. There, the link is a client with the
+//! `FORWARDED` flag.
 
 use arrayvec::ArrayVec;
 use base::io::net::{ReadOutcome, WriteOutcome};
@@ -12,64 +21,76 @@ use base::limits::{
 };
 use base::redact;
 use base::resp::ProtocolError;
-use base::resp::request::{Batch, Limits, Sender};
+use base::resp::request::{RequestBatch, RequestLimits, RequestSender};
 use base::text::repr;
 use node::clients::client::{Blocked, ClientFlags};
 use node::clients::{Client, Clients, WriteList};
 use node::core::Core;
 use node::dispatch::execute::{self, Outcome, Request};
-use node::dispatch::{Table, one_server};
-use node::forward::{self, Forwarding};
-use storage::value::Place;
+use node::dispatch::{Table, proxy};
+use node::proxy::{Proxy, ProxyEnv};
+use storage::value::ElementPrefetch;
 
 use super::clients::log_peer_closed;
 use super::connection::{Connection, consume};
 use super::{EventLoop, migration, replicas};
 
-/// The reason why `run_requests` has returned.
+/// How many bytes of a client's input are logged when it exceeds the query buffer limit.
+const QUERY_LIMIT_LOG_BYTES: usize = 64;
+/// How many bytes of a client's input are logged after a protocol error.
+const PROTOCOL_ERROR_LOG_BYTES: usize = 128;
+
+/// The reason why `run_requests` returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stop {
     /// The input holds no complete request.
     Starved,
-    /// The limit for this turn is reached, or the client waits or closes. Input may be left.
+    /// The limit for this iteration was reached, or the client is blocked or closing. There may be
+    /// input left.
     Yield,
     /// The connection is closed.
     Gone,
 }
 
 impl EventLoop {
-    /// Reads from a client, if it may run requests and its input has no complete request.
+    /// Reads from a client if it may run requests and has no complete request buffered.
     pub(super) fn receive(&mut self, core: &mut Core, token: usize) {
         let Some(connection) = self.connections.get_mut(token) else { return };
-        // An entry closes a link to withdraw its requests. That must precede the requests of other
-        // links, or a BLPOP could take an element for a client that has gone.
+
+        // A proxy node cancels its forwarded requests by closing the link. Handle that before the
+        // requests of other links, or a BLPOP could pop an element for a client that is gone.
         let is_link = |client: &Client| client.is(ClientFlags::FORWARDED);
         if connection.socket.is_peer_closed() && core.clients.get(token).is_some_and(is_link) {
-            return self.close(core, token);
+            self.close(core, token);
+            return;
         }
+
         let durability = &core.durability;
         let accepts =
             |client: &Client| client.accepts_requests() && !durability.holds_requests(client);
         let accepts = core.clients.get(token).is_some_and(accepts);
         let reads = accepts && connection.wants_input();
         let outcome = if reads { connection.receive() } else { ReadOutcome::Nothing };
-        let (has_more, is_preauth) =
-            (connection.socket.is_readable(), connection.preauth.is_some());
+        let has_more = connection.socket.is_readable();
+        let is_preauth = connection.preauth.is_some();
         match outcome {
             ReadOutcome::Bytes(n) => self.on_input(core, token, n),
             ReadOutcome::Nothing => {}
             ReadOutcome::Closed(error) => {
                 log_peer_closed(core, token, error);
-                return self.close_after_held_replies(core, token);
+                self.close_after_held_replies(core, token);
+                return;
             }
         }
+
         if is_preauth {
             self.charge_preauth(core, token);
         } else if core.memory.limits().is_share() {
             if has_more {
                 self.connections.measure_socket(core, token);
             }
-            // A turn reads from all clients before the first command checks the memory.
+            // An iteration reads from all clients before the first command checks memory usage, so
+            // check it here too.
             if core.memory.is_check_due() {
                 self.process.check_container(core, &self.cron);
                 self.run_tasks(core);
@@ -77,8 +98,8 @@ impl EventLoop {
         }
     }
 
-    /// Closes a client whose input has ended. Held replies (`durability/mod.rs`) are sent first,
-    /// because the peer may still read.
+    /// Closes a client after EOF. Held replies (see `durability/mod.rs`) are sent first, because
+    /// the peer may have closed only its sending side.
     #[cold]
     fn close_after_held_replies(&mut self, core: &mut Core, token: usize) {
         match core.clients.get_mut(token).filter(|client| core.durability.holds_any_output(client))
@@ -96,43 +117,51 @@ impl EventLoop {
         let Some(connection) = self.connections.get_mut(token) else { return };
         connection.queued = false;
         let Some(client) = core.clients.get_mut(token) else { return };
+
         if !client.accepts_requests() {
             if matches!(client.blocked, Some(Blocked::PrimaryLink)) {
-                // The cron continues the link after a busy script.
-                self.unless_busy(core, |it, core| it.serve_primary(core, token));
+                // If this is skipped, the cron resumes the link after the busy script.
+                self.unless_busy(core, |event_loop, core| event_loop.serve_primary(core, token));
                 return;
             }
             if client.is(ClientFlags::EXPORTER) {
-                return self.serve_target(core, token);
+                self.serve_target(core, token);
+                return;
             }
             if matches!(client.blocked, Some(Blocked::Draining)) {
-                return self.keep_input(core, token);
+                self.keep_input(core, token);
+                return;
             }
-            // If the peer has closed the connection, the blocked command is no longer needed. But
-            // a peer that has only closed its side expects the replies to ordinary requests.
+
+            // If the peer has disconnected, a blocked command can be dropped. However, a peer that
+            // has only half-closed the connection still expects replies to ordinary requests.
             match client.blocked {
                 _ if !connection.socket.is_peer_closed() => {}
-                None | Some(Blocked::Forwarded) => core.forwarding.on_peer_closed(client),
+                None | Some(Blocked::Forwarded) => core.proxy.on_peer_closed(client),
                 Some(_) if client.is_in_query() => {}
                 Some(_) => self.close(core, token),
             }
             return;
         }
+
         if core.durability.holds_requests(client) {
-            return core.durability.hold(client);
+            core.durability.hold(client);
+            return;
         }
+
         client.reply.output.ensure_tail();
-        // The buffer is taken out of the connection, because the requests refer to it while their
-        // commands and tasks change the connections.
+        // Take the buffer out of the connection, because the requests borrow from it while their
+        // commands and tasks modify the connection table.
         let mut buffer = std::mem::take(&mut connection.query);
-        let stop = match buffer.is_empty() {
-            true => Stop::Starved,
-            false => self.run_requests(core, token, &mut buffer),
+        let stop = if buffer.is_empty() {
+            Stop::Starved
+        } else {
+            self.run_requests(core, token, &mut buffer)
         };
         self.end_serving(core, token, buffer, stop);
     }
 
-    /// Serves the connection of a slot migration to its target.
+    /// Serves the outgoing connection to the target of a slot migration.
     #[cold]
     fn serve_target(&mut self, core: &mut Core, token: usize) {
         let Some(id) = core.clients.get(token).map(|client| client.id) else { return };
@@ -145,8 +174,9 @@ impl EventLoop {
         }
     }
 
-    /// Many libraries write a whole pipeline before they read. So the input of a client that must
-    /// read first goes on, up to `client-query-buffer-limit`.
+    /// Keeps reading from a client that is paused until it consumes its replies, up to
+    /// `client-query-buffer-limit`. Many libraries write a whole pipeline before they read, so they
+    /// would deadlock otherwise.
     #[cold]
     fn keep_input(&mut self, core: &mut Core, token: usize) {
         if self.connections[token].socket.read_ahead(READ_BYTES_PER_TURN) {
@@ -156,22 +186,26 @@ impl EventLoop {
         }
     }
 
+    /// Accounts for `n` newly read bytes, and closes the client if its input exceeds the limit.
     fn on_input(&mut self, core: &mut Core, token: usize, n: usize) {
         let now_ms = core.now.ms();
         let query_limit = core.config.client_query_buffer_limit;
         core.stats.reads_processed += 1;
         core.stats.net_input_bytes += n as u64;
+
         let Some(connection) = self.connections.get(token) else { return };
         let Some(client) = core.clients.get_mut(token) else { return };
         let (used, capacity) = connection.waiting();
         client.active_ms = now_ms;
         client.traffic.input_bytes += n as u64;
         client.query.note(used, capacity);
+
         // Queued commands of MULTI count as if they were still in the buffer.
         let queued = client.transaction.as_ref().map_or(0, |open| open.queue.heap_bytes());
-        let limit = match client.is(ClientFlags::AUTHENTICATED) {
-            true => query_limit,
-            false => query_limit.min(UNAUTHENTICATED_QUERY_BYTES_MAX),
+        let limit = if client.is(ClientFlags::AUTHENTICATED) {
+            query_limit
+        } else {
+            query_limit.min(UNAUTHENTICATED_QUERY_BYTES_MAX)
         };
         if used + queued > limit && !client.is(ClientFlags::IMPORTER) {
             self.close_over_query_limit(core, token);
@@ -182,7 +216,7 @@ impl EventLoop {
         let Some(connection) = self.connections.get(token) else { return };
         let Some(client) = core.clients.get(token) else { return };
         let input = &connection.query;
-        let shown = repr(redact::for_log(&input[..input.len().min(64)]));
+        let shown = repr(redact::for_log(&input[..input.len().min(QUERY_LIMIT_LOG_BYTES)]));
         log::warn!(
             "Closing client that reached max query buffer length: {} (qbuf initial bytes: {})",
             core.client_for_log(client),
@@ -192,13 +226,15 @@ impl EventLoop {
         self.close(core, token);
     }
 
-    /// Runs the requests of the input, up to the limits of one turn.
+    /// Runs the requests in `buffer`, up to the limits of one iteration.
     fn run_requests(&mut self, core: &mut Core, token: usize, buffer: &mut Vec<u8>) -> Stop {
         let mut batch = self.batch.take().unwrap_or_default();
         let mut consumed = 0;
-        let mut ran = 0;
-        let waiting = core.clients.get(token).map_or(0, |c| c.reply.output.pending());
-        let output_max = waiting + REPLY_BYTES_PER_TURN;
+        let mut request_count = 0;
+        let unsent_bytes =
+            core.clients.get(token).map_or(0, |client| client.reply.output.pending());
+        let output_max = unsent_bytes + REPLY_BYTES_PER_TURN;
+
         let stop = loop {
             let input = &buffer[consumed..];
             let (bytes, stop) = self.run_batch(core, token, input, &mut batch, output_max);
@@ -206,13 +242,14 @@ impl EventLoop {
                 self.end_blobs(token, &mut batch, bytes);
             }
             consumed += bytes;
-            ran += batch.len();
+            request_count += batch.len();
             match stop {
                 Some(stop) => break stop,
-                None if ran >= REQUESTS_PER_TURN => break Stop::Yield,
+                None if request_count >= REQUESTS_PER_TURN => break Stop::Yield,
                 None => {}
             }
         };
+
         consume(buffer, consumed);
         self.batch = Some(batch);
         stop
@@ -225,41 +262,51 @@ impl EventLoop {
         core: &mut Core,
         token: usize,
         input: &[u8],
-        batch: &mut Batch,
+        batch: &mut RequestBatch,
         output_max: usize,
     ) -> (usize, Option<Stop>) {
         let Some(connection) = self.connections.get_mut(token) else {
             return (0, Some(Stop::Gone));
         };
         let Some(mut client) = core.clients.take(token) else { return (0, Some(Stop::Gone)) };
-        let limits = Limits {
+
+        let limits = RequestLimits {
             bulk_bytes_max: core.config.proto_max_bulk_len as i64,
             authenticated: client.is(ClientFlags::AUTHENTICATED),
-            sender: if client.is(ClientFlags::IMPORTER) { Sender::Primary } else { Sender::Client },
+            sender: if client.is(ClientFlags::IMPORTER) {
+                RequestSender::Primary
+            } else {
+                RequestSender::Client
+            },
         };
         let progress = match connection.parser.parse(input, &limits, batch, PIPELINE_BATCH) {
             Ok(progress) => progress,
             Err(error) => {
-                // The replies of the round come first. Then the error is found again.
-                match core.forwarding.has_round(&client) {
-                    true => connection.parser.reset(),
-                    false => refuse_protocol(core, &mut client, input, &error),
+                // The replies to forwarded requests must come first. The error will be found again
+                // when the input is parsed after that.
+                if core.proxy.has_open_batch(&client) {
+                    connection.parser.reset();
+                } else {
+                    refuse_protocol(core, &mut client, input, &error);
                 }
                 core.clients.put_back(client);
                 return (0, Some(Stop::Yield));
             }
         };
+
         if progress.empty_line {
             core.replication.on_empty_line(client.id, core.now.ms());
         }
         let mut requests = ArrayVec::new();
         self.resolve_batch(core, &client, input, batch, &mut requests);
+
         core.laps.pause();
         let table = self.table_of(&client);
         for (index, request) in requests.iter().enumerate() {
-            let outcome = match client.sees_one_server() {
-                false => execute::process(core, &mut client, table, Some(self), request),
-                true => one_server::process(core, &mut client, table, self, request),
+            let outcome = if client.is_proxy_client() {
+                proxy::process(core, &mut client, table, self, request)
+            } else {
+                execute::process(core, &mut client, table, Some(self), request)
             };
             client.reply.output.seal_if_full();
             core.limit_clients(Some(&mut client));
@@ -272,18 +319,19 @@ impl EventLoop {
                 return self.end_batch_early(token, batch, index, outcome);
             }
         }
+
         core.clients.put_back(client);
         (progress.consumed, progress.starved.then_some(Stop::Starved))
     }
 
-    /// The commands that a client can call.
+    /// Returns the command table that applies to `client`.
     #[inline]
     fn table_of(&self, client: &Client) -> &'static Table {
         if client.is(ClientFlags::SENTINEL) { commands::sentinel_table() } else { self.table }
     }
 
-    /// Performs the tasks of a request. Then serves the blocked clients whose keys are ready.
-    /// Returns `None` if the client is closed.
+    /// Runs the tasks that a request has queued, then serves blocked clients whose keys are ready.
+    /// Returns `None` if the client was closed.
     #[inline(always)] // most requests leave no work
     pub(super) fn after_request(
         &mut self,
@@ -297,8 +345,8 @@ impl EventLoop {
         self.run_tasks_of_request(core, client)
     }
 
-    /// Puts the client of the last request back into the list of clients, where tasks can find it.
-    /// Then runs all tasks. Returns `None` if the client is closed.
+    /// Returns the client to the client table, where tasks can find it, and runs all tasks. Returns
+    /// `None` if the client was closed.
     #[inline(never)]
     fn run_tasks_of_request(
         &mut self,
@@ -315,12 +363,12 @@ impl EventLoop {
         core.clients.take(token)
     }
 
-    /// Ends a batch early, because the client waits, closes, or has much output. The rest of the
-    /// batch is parsed again later.
+    /// Ends a batch early because the client is blocked, is closing, or has too much output. The
+    /// rest of the batch will be parsed again later.
     fn end_batch_early(
         &mut self,
         token: usize,
-        batch: &Batch,
+        batch: &RequestBatch,
         index: usize,
         outcome: Outcome,
     ) -> (usize, Option<Stop>) {
@@ -335,10 +383,10 @@ impl EventLoop {
         (done, Some(Stop::Yield))
     }
 
-    /// Releases the long arguments of a batch. If the first request of the batch was postponed, the
-    /// long arguments go back to the parser instead.
+    /// Releases the separately allocated large arguments of a batch. If its first request was
+    /// postponed, they are returned to the parser instead.
     #[cold]
-    fn end_blobs(&mut self, token: usize, batch: &mut Batch, consumed: usize) {
+    fn end_blobs(&mut self, token: usize, batch: &mut RequestBatch, consumed: usize) {
         if consumed == 0
             && let Some(connection) = self.connections.get_mut(token)
         {
@@ -347,16 +395,15 @@ impl EventLoop {
         batch.release();
     }
 
-    /// Adds the requests of a batch to `requests`, resolves their commands, and starts fetching
-    /// keys from memory. The caller passes the array, because a returned array would be copied
-    /// whole.
+    /// Appends the requests of a batch to `requests`, looks up their commands, and prefetches their
+    /// keys. The array is an out parameter because returning it would copy all of it.
     #[inline]
     pub(super) fn resolve_batch<'a>(
         &self,
         core: &Core,
         client: &Client,
         input: &'a [u8],
-        batch: &'a Batch,
+        batch: &'a RequestBatch,
         requests: &mut ArrayVec<Request<'a>, PIPELINE_BATCH>,
     ) {
         for index in 0..batch.len() {
@@ -370,7 +417,7 @@ impl EventLoop {
         self.resolve_requests(core, client, requests);
     }
 
-    /// Resolves the commands of requests, and starts fetching keys from memory.
+    /// Looks up the commands of `requests` and prefetches their keys.
     #[inline]
     pub(super) fn resolve_requests(
         &self,
@@ -378,8 +425,15 @@ impl EventLoop {
         client: &Client,
         requests: &mut [Request<'_>],
     ) {
-        let (keyspace, db, table) = (&core.keyspace, client.db, self.table_of(client));
-        let (many, by_table) = (requests.len() > 1, keyspace.has_many_tables());
+        let keyspace = &core.keyspace;
+        let db = client.db;
+        let table = self.table_of(client);
+        let is_pipeline = requests.len() > 1;
+
+        // With many hash tables, the table itself is probably not in the CPU cache, so it needs a
+        // prefetch pass of its own before its bucket can be located.
+        let by_table = keyspace.has_many_tables();
+
         for index in 0..requests.len() {
             let (done, rest) = requests.split_at_mut(index);
             rest[0].resolve(done.last(), core, table);
@@ -391,49 +445,59 @@ impl EventLoop {
                 }
             }
         }
-        if many {
+
+        // Each pass follows one more pointer, whose target the previous pass has prefetched.
+        if is_pipeline {
             let keys = || requests.iter().filter_map(Request::new_key);
             if by_table {
-                keys().for_each(|key| keyspace.prefetch_bucket(db, key));
+                for key in keys() {
+                    keyspace.prefetch_bucket(db, key);
+                }
             }
-            keys().for_each(|key| keyspace.prefetch_record(db, key));
+            for key in keys() {
+                keyspace.prefetch_record(db, key);
+            }
             prefetch_elements(core, db, requests);
         }
     }
 
-    /// Gives the buffer back to the connection. Adds the client to the list for writing. If there
-    /// may be more requests, also adds the client to the list for `serve_clients`.
+    /// Returns the buffer to the connection and schedules the client's output. If it may have more
+    /// requests, also queues it for `serve_clients`.
     fn end_serving(&mut self, core: &mut Core, token: usize, buffer: Vec<u8>, stop: Stop) {
         let Some(connection) = self.connections.get_mut(token) else { return };
         connection.query = buffer;
         connection.starved = stop == Stop::Starved;
-        let more = stop == Stop::Yield || connection.socket.is_readable();
+        let may_have_requests = stop == Stop::Yield || connection.socket.is_readable();
+
         let Some(client) = core.clients.get_mut(token) else { return };
         connection.report_input(client);
         if connection.socket.is_peer_closed() {
-            core.forwarding.on_peer_closed(client);
+            core.proxy.on_peer_closed(client);
         }
-        // A blocked client runs no requests. But if it has disconnected, `serve` must see the
-        // client to close it.
-        let listed = more && (client.accepts_requests() || connection.socket.is_peer_closed());
+
+        // A blocked client runs no requests, but if it has disconnected, `serve` must see it in
+        // order to close it.
+        let needs_serving =
+            may_have_requests && (client.accepts_requests() || connection.socket.is_peer_closed());
         let is_preauth = !client.is(ClientFlags::AUTHENTICATED);
-        let (was_preauth, has_more) =
-            (connection.preauth.is_some(), connection.socket.is_readable());
+        let was_preauth = connection.preauth.is_some();
+        let is_readable = connection.socket.is_readable();
+
         core.after_serving(token);
-        if listed {
+        if needs_serving {
             self.connections.enqueue(token);
         }
         if is_preauth || was_preauth {
-            // Input behind a successful login does not count, so it is measured only now.
-            if is_preauth && has_more {
+            // Input pipelined after a successful AUTH must not count, so measure it only now.
+            if is_preauth && is_readable {
                 self.connections.measure_socket(core, token);
             }
             self.charge_preauth(core, token);
         }
     }
 
-    /// Sends the pending output of all clients. Push messages may wait for some turns, so that one
-    /// write sends more messages.
+    /// Sends the pending output of all clients. Push messages may be delayed for a few iterations,
+    /// so that each write carries more of them.
     pub(super) fn flush_pending(&mut self, core: &mut Core) {
         self.flush_listed(core, WriteList::Replies);
         if self.pushes_may_wait(core) {
@@ -444,9 +508,9 @@ impl EventLoop {
         }
     }
 
-    /// Whether push messages may wait for another turn. The wait ends when a receiver has much
-    /// unsent output, or after a limited number of turns. If the loop is idle, the wait ends after
-    /// one turn.
+    /// Whether push messages may wait for another iteration. The wait ends when a receiver has a
+    /// lot of unsent output, after a limited number of iterations, or after one if the loop is
+    /// idle.
     fn pushes_may_wait(&self, core: &Core) -> bool {
         core.clients.has_few_pushes()
             && core.lifecycle.is_serving()
@@ -454,6 +518,7 @@ impl EventLoop {
             && (self.pushes_waited == 0 || !self.events.is_empty())
     }
 
+    /// Sends the output of the clients in one of the lists of clients with pending output.
     #[inline]
     fn flush_listed(&mut self, core: &mut Core, list: WriteList) {
         let mut tokens = core.clients.take_write_list(list);
@@ -478,23 +543,32 @@ impl EventLoop {
     fn write_output(&mut self, core: &mut Core, token: usize, bytes_max: usize) {
         let Some(connection) = self.connections.get_mut(token) else { return };
         let is_preauth = connection.preauth.is_some();
+
+        // `room` limits how much this write may add to the kernel's socket buffers. `None` means no
+        // limit. A small write is always allowed, so that the client makes progress.
         let room = if is_preauth { Some(0) } else { core.memory.socket_room() };
         let bytes_max = room.map_or(bytes_max, |room| bytes_max.min(room + THROTTLED_WRITE_BYTES));
         let Some(client) = core.clients.get_mut(token) else { return };
+
         if client.is(ClientFlags::REPLICA) && client.reply.output.pending() > 0 {
             replicas::log_rogue_replica(core, token);
-            return self.close(core, token);
+            self.close(core, token);
+            return;
         }
-        // The kernel would keep the output of a client that is being closed to free memory.
+        // Do not write to a client that is being evicted, because the kernel would keep its output
+        // in memory after the close.
         let is_evicted = room.is_some() && client.is(ClientFlags::CLOSE_ASAP);
         if !connection.socket.is_writable() || client.reply.output.pending() == 0 || is_evicted {
-            return self.after_write(core, token);
+            self.after_write(core, token);
+            return;
         }
+
         let (mut outcome, sent) = connection.socket.flush(&mut client.reply.output, bytes_max);
         if matches!(outcome, WriteOutcome::Closed(_)) && outlives_peer(client, connection) {
             client.reply.output.clear();
             outcome = WriteOutcome::Drained;
         }
+
         if sent > 0 {
             client.traffic.output_bytes += sent as u64;
             client.held_messages.note_sent(sent);
@@ -502,12 +576,15 @@ impl EventLoop {
         }
         core.stats.writes_processed += 1;
         core.stats.net_output_bytes += sent as u64;
+
         if let Some(room) = room
             && let Err(error) = self.throttle_socket(core, token, sent, room)
         {
             log::debug!("Error limiting the socket of a client: {error}");
-            return self.close(core, token);
+            self.close(core, token);
+            return;
         }
+
         match outcome {
             WriteOutcome::Drained => self.after_write(core, token),
             WriteOutcome::Blocked => {}
@@ -522,6 +599,8 @@ impl EventLoop {
         }
     }
 
+    /// If all output is sent, closes a client that was waiting for that, or resumes one that was
+    /// paused because of its unread replies.
     fn after_write(&mut self, core: &mut Core, token: usize) {
         let is_drained = |client: &&Client| client.reply.output.pending() == 0;
         let Some(client) = core.clients.get(token).filter(is_drained) else { return };
@@ -529,14 +608,15 @@ impl EventLoop {
             self.close(core, token);
         } else if matches!(client.blocked, Some(Blocked::Draining)) {
             if client.is(ClientFlags::STANDALONE) {
-                return core.forwarding.on_drained(token);
+                core.proxy.on_drained(token);
+                return;
             }
             core.clients.set_blocked_at(token, None);
             self.connections.enqueue(token);
         }
     }
 
-    /// Sends the replies that are committed now. Their clients may then run further requests.
+    /// Sends the held replies whose writes are now committed, which lets their clients continue.
     #[inline]
     pub(super) fn release_held(&mut self, core: &mut Core) {
         core.commit();
@@ -551,8 +631,8 @@ impl EventLoop {
         core.durability.release(&mut core.clients, count, |token| self.connections[token].queued);
         while let Some(token) = core.durability.pop_released() {
             let connection = self.connections.get(token);
-            let may_have_requests =
-                connection.is_some_and(|it| it.socket.is_readable() || !it.starved);
+            let may_have_requests = connection
+                .is_some_and(|connection| connection.socket.is_readable() || !connection.starved);
             self.flush(core, token);
             if may_have_requests {
                 self.connections.enqueue(token);
@@ -560,23 +640,24 @@ impl EventLoop {
         }
     }
 
-    /// Runs a step of forwarding. Then sends the replies that it has brought, and goes on with the
-    /// clients that it has unblocked.
+    /// Runs one step of proxy mode, then schedules the replies that it produced and resumes the
+    /// clients that it unblocked.
     #[inline]
     pub(super) fn forward(
         &mut self,
         core: &mut Core,
-        step: fn(&mut Forwarding, &mut Clients, &forward::Env<'_>),
+        step: fn(&mut Proxy, &mut Clients, &ProxyEnv<'_>),
     ) {
-        if !core.forwarding.is_used() {
+        if !core.proxy.is_used() {
             return;
         }
+
         core.forward(step);
-        while let Some(token) = core.forwarding.pop_served() {
+        while let Some(token) = core.proxy.pop_served() {
             core.after_serving(token);
             let Some(connection) = self.connections.get(token) else { continue };
             let may_have_requests = connection.socket.is_readable() || !connection.starved;
-            // The next read would close the connection.
+            // Flush now, because the next read would close the connection.
             if connection.socket.is_peer_closed() {
                 self.flush(core, token);
             }
@@ -587,8 +668,8 @@ impl EventLoop {
     }
 }
 
-/// Whether the requests of a peer that has sent them and gone must still run. One server would have
-/// run them before its first reply, but an entry replies after each round.
+/// Whether the remaining requests of a disconnected peer must still run. A standalone server would
+/// have run them all before its first reply, but a proxy node replies after each batch.
 #[cold]
 fn outlives_peer(client: &Client, connection: &Connection) -> bool {
     client.is(ClientFlags::STANDALONE)
@@ -599,21 +680,30 @@ fn outlives_peer(client: &Client, connection: &Connection) -> bool {
 /// Prefetches the elements that commands look up inside values.
 #[inline]
 fn prefetch_elements(core: &Core, db: usize, batch: &[Request<'_>]) {
-    let mut places = ArrayVec::<Place<'_>, PIPELINE_BATCH>::new();
+    let mut prefetches = ArrayVec::<ElementPrefetch<'_>, PIPELINE_BATCH>::new();
     for request in batch {
-        if let Some(place) = place_of_element(core, db, request) {
-            places.push(place);
+        if let Some(prefetch) = start_element_prefetch(core, db, request) {
+            prefetches.push(prefetch);
         }
     }
-    places.iter().for_each(Place::prefetch_entry);
+    for prefetch in &prefetches {
+        prefetch.prefetch_entry();
+    }
 }
 
+/// Starts prefetching the element that a request names, such as the field of HGET. Returns `None`
+/// if there is nothing to prefetch.
 #[inline(always)] // most requests name no element
-fn place_of_element<'a>(core: &'a Core, db: usize, request: &Request<'_>) -> Option<Place<'a>> {
+fn start_element_prefetch<'a>(
+    core: &'a Core,
+    db: usize,
+    request: &Request<'_>,
+) -> Option<ElementPrefetch<'a>> {
+    // `element` is the position of that argument, or 0 if the command has none.
     let at @ 1.. = request.entry?.command.element else { return None };
     let element = request.args.get(at)?;
     let record = core.keyspace.peek_stored(db, &request.key.as_ref()?.1)?;
-    Place::prefetch_bucket(record.value(), element)
+    ElementPrefetch::prefetch_bucket(record.value(), element)
 }
 
 /// Replies with a protocol error and closes the connection.
@@ -622,7 +712,9 @@ fn refuse_protocol(core: &mut Core, client: &mut Client, input: &[u8], error: &P
         "Protocol error ({}) from client: {}. Query buffer during protocol error: {}",
         error.log_reason(),
         core.client_for_log(client),
-        String::from_utf8_lossy(&repr(redact::for_log(&input[..input.len().min(128)])))
+        String::from_utf8_lossy(&repr(redact::for_log(
+            &input[..input.len().min(PROTOCOL_ERROR_LOG_BYTES)]
+        )))
     );
     core.stats.count_protocol_error();
     client.reply.protocol_error(error);

@@ -1,8 +1,14 @@
-//! The end of a node: SHUTDOWN and signals. A primary first waits until its replicas have all
-//! changes, or until one of them has taken over its slots (`protocol/role/handover.rs`). Then the
-//! last snapshot is saved. A shutdown never saves half of a busy script: it waits for the script if
-//! it must save the keys. Otherwise the node ends without the script's changes. [`Lifecycle`] has
-//! the states. DEBUG RESTART also ends the process here.
+//! Shutdown, triggered by SHUTDOWN or by a signal, and DEBUG RESTART.
+//!
+//! A primary first waits until its replicas have caught up, or until one of them has taken over its
+//! slots (`protocol/role/handover.rs`). It then saves the final snapshot. [`Lifecycle`] tracks the
+//! progress.
+//!
+//! A shutdown never saves a partially executed script. If the dataset must be saved, it waits for
+//! the script to finish. Otherwise the node exits without the script's changes.
+//!
+//! A *handover* is a planned failover to a replica. A *busy script* is a script that has run for so
+//! long that the loop runs from inside it, which is how a shutdown can begin in its middle.
 
 use std::convert::Infallible;
 use std::io;
@@ -13,12 +19,12 @@ use std::time::Duration;
 use base::io::clock;
 use base::resp::Error;
 use cluster::Handover;
-use node::aof::{Aof, Status};
+use node::aof::{Aof, AofStatus};
 use node::clients::client::Blocked;
 use node::clients::pause::{PauseBy, PauseMode};
 use node::clients::{Client, ClientId};
 use node::core::{Core, Lifecycle, ShutdownOptions};
-use node::dispatch::one_server::say_goodbye;
+use node::dispatch::proxy::say_goodbye;
 
 use super::aof::with_aof;
 use super::snapshot::save;
@@ -26,65 +32,78 @@ use super::tasks::answer;
 use super::{EventLoop, listeners};
 use crate::process::Signals;
 
-/// A handover has short time limits, so the loop does not sleep until the next cron run.
+/// The poll interval during a handover, whose timeouts are too short to wait for the next cron run.
 const HANDOVER_POLL: Duration = Duration::from_millis(10);
 
 impl EventLoop {
-    /// SHUTDOWN. The client waits, and gets a reply only if the node continues.
+    /// Handles SHUTDOWN. The client is blocked, and gets a reply only if the shutdown fails.
     pub(super) fn shutdown_command(&mut self, core: &mut Core, id: ClientId, how: ShutdownOptions) {
         core.clients.set_blocked_by_id(id, Some(Blocked::Shutdown));
         self.shutdown(core, how);
     }
 
-    /// Ends the node if its [`Handle`](super::Handle) has asked for that. The owner of the handle
-    /// waits, so the node waits for no replica, and ends even if saving fails.
+    /// Shuts down if the embedding application has sent a [`StopSignal`](super::StopSignal). The
+    /// sender is waiting, so the node does not wait for replicas, and exits even if saving fails.
     pub(super) fn poll_stop(&mut self, core: &mut Core) {
         if !self.stop.load(Ordering::Acquire) {
             return;
         }
+
         let mut asked = ShutdownOptions::default();
         if let Lifecycle::WaitingForReplicas { options, .. } = core.lifecycle {
-            (asked, core.lifecycle) = (options, Lifecycle::Running);
+            asked = options;
+            core.lifecycle = Lifecycle::Running;
         }
         self.shutdown(core, ShutdownOptions { force: true, now: true, failover: false, ..asked });
     }
 
+    /// Schedules a shutdown if SIGTERM or SIGINT has arrived.
     pub(super) fn on_signal(&mut self, core: &mut Core) {
         let received = self.process.signals().and_then(|signals| signals.receive(&core.config));
         // The simulator sends only this signal.
         #[cfg(any(test, feature = "testing"))]
-        let received = match base::io::simulated::is_active() {
-            true => Some(Signals::shutdown_for("SIGTERM", core.config.shutdown_on_sigterm)),
-            false => received,
+        let received = if base::io::simulated::is_active() {
+            Some(Signals::shutdown_for("SIGTERM", core.config.shutdown_on_sigterm))
+        } else {
+            received
         };
         let Some(options) = received else { return };
+
         core.lifecycle.schedule_shutdown(options);
         self.poll_shutdown(core);
-        if matches!(core.lifecycle, Lifecycle::ShutdownScheduled(_)) && !core.has_whole_data() {
+        if matches!(core.lifecycle, Lifecycle::ShutdownScheduled(_)) && !core.has_consistent_data()
+        {
             log::warn!("The shutdown waits for a busy script. SHUTDOWN NOSAVE does not wait.");
         }
     }
 
-    /// Ends the node after this turn, or when its replicas have all changes. If that fails, the
-    /// node continues.
+    /// Shuts down after this iteration, or once the replicas have caught up. If the shutdown fails,
+    /// the node keeps running.
     fn shutdown(&mut self, core: &mut Core, options: ShutdownOptions) {
         if core.lifecycle.is_shutting_down() {
             return;
         }
         if waits_for_script(core, options) {
-            return core.lifecycle.schedule_shutdown(options);
+            core.lifecycle.schedule_shutdown(options);
+            return;
         }
+
         log::info!("User requested shutdown...");
         self.process.notify_supervisor(core, "STOPPING=1\n");
         let timeout_ms = u64::from(core.config.shutdown_timeout) * 1000;
         let offset = core.log.end();
-        core.cluster.iter_mut().for_each(|cluster| cluster.begin_shutdown());
-        let hands_over = begin_handover(core, options);
-        // Waiting for replicas pauses writes, and a busy script cannot be paused.
-        let is_urgent = options.now || !core.has_whole_data();
-        if !hands_over && (is_urgent || timeout_ms == 0 || core.replication.all_have(offset)) {
-            return self.finish_shutdown(core, options, offset);
+        if let Some(cluster) = &mut core.cluster {
+            cluster.begin_shutdown();
         }
+        let hands_over = begin_handover(core, options);
+
+        // Waiting for replicas pauses writes, and a busy script cannot be paused.
+        let is_urgent = options.now || !core.has_consistent_data();
+        if !hands_over && (is_urgent || timeout_ms == 0 || core.replication.all_have(offset)) {
+            self.finish_shutdown(core, options, offset);
+            return;
+        }
+
         let until_ms = core.now.ms() + timeout_ms;
         core.lifecycle = Lifecycle::WaitingForReplicas { options, offset, until_ms };
         core.replication.request_acks();
@@ -111,6 +130,8 @@ impl EventLoop {
         }
     }
 
+    /// Saves and marks the node as exiting, or cancels the shutdown if saving fails. Replicas that
+    /// have not reached `offset` are logged.
     fn finish_shutdown(&mut self, core: &mut Core, options: ShutdownOptions, offset: u64) {
         core.replication.log_lagging(offset, core.now.ms());
         if self.save_before_exit(core, options) {
@@ -121,16 +142,19 @@ impl EventLoop {
         self.cancel_shutdown(core);
     }
 
-    /// Cancels the shutdown. Clients of SHUTDOWN get an error.
+    /// Cancels the shutdown. Clients blocked in SHUTDOWN get an error.
     pub(super) fn cancel_shutdown(&mut self, core: &mut Core) {
         if let Some(signals) = self.process.signals() {
             signals.reset();
         }
-        core.cluster.iter_mut().for_each(|cluster| cluster.cancel_shutdown());
+        if let Some(cluster) = &mut core.cluster {
+            cluster.cancel_shutdown();
+        }
         if let Lifecycle::WaitingForReplicas { .. } = core.lifecycle {
             core.lifecycle = Lifecycle::Running;
             self.end_pause(core, PauseBy::Shutdown);
         }
+
         let waits = |client: &&Client| matches!(client.blocked, Some(Blocked::Shutdown));
         let clients = core.clients.in_order(None).filter(waits);
         let clients: Vec<_> = clients.map(|client| (client.id, client.token)).collect();
@@ -142,58 +166,60 @@ impl EventLoop {
         }
     }
 
-    /// Saves and cleans up before the node ends (Redis: finishShutdown). Returns false if that
-    /// fails and `options` does not force the end.
+    /// Persists the dataset and cleans up before exiting (Redis: finishShutdown). Returns false if
+    /// that fails and `options` does not force the exit.
     fn save_before_exit(&mut self, core: &mut Core, options: ShutdownOptions) -> bool {
         let problem = "This is a voting primary. Shutting down may cause the cluster to go down";
         if options.safe
             && core.cluster.as_ref().is_some_and(|cluster| cluster.has_slots())
-            && !self.ends_despite(core, problem, options.force)
+            && !self.exits_despite(core, problem, options.force)
         {
             return false;
         }
-        if core.aof.status() == Status::WaitsForBase {
+        if core.aof.status() == AofStatus::WaitingForBase {
             // The rewrite cannot finish during a busy script, and SHUTDOWN NOSAVE is the only way
             // to end a script that has written.
-            let ends_script = options.nosave && !core.has_whole_data();
-            if !self.ends_despite(core, "Writing initial AOF", options.force || ends_script) {
+            let ends_script = options.nosave && !core.has_consistent_data();
+            if !self.exits_despite(core, "Writing initial AOF", options.force || ends_script) {
                 return false;
             }
         }
+
         self.cancel_save(core);
-        let has_whole_data = core.has_whole_data();
+        let has_consistent_data = core.has_consistent_data();
         let is_hurried = options.force && options.nosave;
         let may_lose_aof = options.force || options.nosave;
         if !is_hurried
-            && !with_aof(core, &self.waker, |aof, env| aof.repair(has_whole_data, env))
-            && !self.ends_despite(core, "Error trying to rewrite the lost AOF", may_lose_aof)
+            && !with_aof(core, &self.waker, |aof, env| aof.repair(has_consistent_data, env))
+            && !self.exits_despite(core, "Error trying to rewrite the lost AOF", may_lose_aof)
         {
             return false;
         }
+
         with_aof(core, &self.waker, Aof::cancel_rewrite);
         self.save_final_snapshot(core, options)
-            || self.ends_despite(core, "Error trying to save the DB", options.force)
+            || self.exits_despite(core, "Error trying to save the DB", options.force)
     }
 
-    /// Writes and syncs the append-only file, sends the last replies, and closes the listeners.
+    /// Writes and fsyncs the AOF, sends the last replies, and closes the listeners.
     pub(super) fn finish(&mut self, core: &mut Core) {
         self.finish_aof(core);
         say_goodbye(core);
         self.flush_pending(core);
-        core.finish_voucher();
+        core.finish_durability_marker();
         self.listeners.take();
         self.http.stop();
         log::warn!("Redis is now ready to exit, bye bye...");
     }
 
-    /// Writes and syncs everything while the loop waits, and sends the replies that are safe then.
+    /// Writes and fsyncs the AOF synchronously, then sends the held replies that this commits.
     pub(super) fn finish_aof(&mut self, core: &mut Core) {
         with_aof(core, &self.waker, Aof::finish);
         self.release_held(core);
     }
 
-    /// Reports a problem during a shutdown. Returns whether the node ends anyway.
-    fn ends_despite(&self, core: &Core, problem: &str, is_forced: bool) -> bool {
+    /// Logs a problem during shutdown. Returns whether the node exits anyway.
+    fn exits_despite(&self, core: &Core, problem: &str, is_forced: bool) -> bool {
         if is_forced {
             log::warn!("{problem}. Exit anyway.");
         } else {
@@ -203,7 +229,7 @@ impl EventLoop {
         is_forced
     }
 
-    /// Saves the final snapshot, if one is demanded. Returns false if that fails.
+    /// Saves the final snapshot, if one is required. Returns false if that fails.
     fn save_final_snapshot(&mut self, core: &mut Core, options: ShutdownOptions) -> bool {
         if !saves_snapshot(core, options) {
             return true;
@@ -212,7 +238,7 @@ impl EventLoop {
         let stop = self.process.signals().map(Signals::begin_last_save);
         let saved = save(core, stop.as_deref());
         if saved {
-            core.vouch_for_snapshot();
+            core.write_snapshot_durability_marker();
         } else if stop.is_some_and(|stop| stop.load(Ordering::Relaxed)) {
             log::warn!("You insist... exiting now.");
             std::process::exit(1);
@@ -220,7 +246,7 @@ impl EventLoop {
         saved
     }
 
-    /// Replaces this process with a new run of the program. Returns only if that fails.
+    /// Re-executes the server binary in this process. Returns only if that fails.
     pub(super) fn restart(
         &mut self,
         core: &mut Core,
@@ -241,12 +267,13 @@ impl EventLoop {
         delay_ms: u64,
     ) -> io::Result<Infallible> {
         if graceful {
-            // This turn does not reach its end, so nodes.conf is saved here.
+            // This iteration will never finish, so save nodes.conf now.
             self.apply_cluster_changes(core);
             if !self.save_before_exit(core, ShutdownOptions::default()) {
                 return Err(io::Error::other("the keys cannot be saved"));
             }
         }
+
         let config = &core.config;
         let Some(mut program) = self.process.get().and_then(|process| process.command(config))
         else {
@@ -258,9 +285,10 @@ impl EventLoop {
                 config.rewrite_file(file, &core.acl.config_lines())?;
             }
         }
+
         clock::sleep(Duration::from_millis(delay_ms));
-        // Clients must not connect to this process when they expect the new one. All other
-        // descriptors except the standard ones close automatically.
+        // Close the listeners, so that clients expecting the new process cannot reach the old one.
+        // All other descriptors except the standard streams are close-on-exec.
         self.listeners.take();
         self.process.stop_watchdog();
         let error = program.exec();
@@ -269,14 +297,18 @@ impl EventLoop {
     }
 }
 
-/// Begins to hand the slots to a replica, if this is wanted and possible. Returns whether it is.
+/// Starts handing the slots over to a replica, if that is wanted and possible. Returns whether a
+/// handover is in progress.
 fn begin_handover(core: &mut Core, options: ShutdownOptions) -> bool {
+    // Nodes with quorum replication or with `cluster-seeds` hand over without being asked to.
     let is_default = core.quorum().replicas_to_ack() > 0 || !core.config.cluster_seeds.is_empty();
-    let is_wanted = options.failover || is_default && !options.now;
-    let is_busy = !core.has_whole_data();
-    let Some(cluster) = core.cluster.as_mut().filter(|it| is_wanted && it.has_slots()) else {
+    let is_wanted = options.failover || (is_default && !options.now);
+    let is_busy = !core.has_consistent_data();
+    let Some(cluster) = core.cluster.as_mut().filter(|cluster| is_wanted && cluster.has_slots())
+    else {
         return false;
     };
+
     if is_busy {
         warn_of_no_handover("a script is busy");
     } else if core.config.shutdown_timeout == 0 {
@@ -287,14 +319,16 @@ fn begin_handover(core: &mut Core, options: ShutdownOptions) -> bool {
     cluster.role().is_handing_over()
 }
 
-/// Whether the wait for the replicas is over. Continues a handover.
+/// Advances the handover, if any, and returns whether the wait for the replicas is over.
 #[cold]
 fn has_waited(core: &mut Core, options: ShutdownOptions, offset: u64, until_ms: u64) -> bool {
-    let (replicas, now_ms) = (core.replication.nodes_by_offset(), core.now.ms());
+    let replicas = core.replication.nodes_by_offset();
+    let now_ms = core.now.ms();
     let is_late = now_ms >= until_ms;
     let Some(cluster) = &mut core.cluster else {
         return is_late || core.replication.all_have(offset);
     };
+
     match cluster.poll_handover(&replicas, now_ms) {
         Some(Handover::Running) if !is_late => return false,
         Some(Handover::Running) if cluster.has_slots() => {
@@ -312,18 +346,18 @@ fn warn_of_no_handover(reason: &str) {
     log::warn!("Shutting down without handing the slots over: {reason}.");
 }
 
-/// How long the loop may sleep before a shutdown needs the next turn.
+/// Returns how long the loop may sleep before a shutdown needs the next iteration.
 #[inline]
 pub(super) fn wait(core: &Core) -> Duration {
     let hands_over = core.cluster.as_ref().is_some_and(|cluster| cluster.role().is_handing_over());
     if hands_over { HANDOVER_POLL } else { Duration::MAX }
 }
 
-/// Whether a shutdown must wait for the end of a busy script. If so, a script that has changed
-/// nothing is killed.
+/// Returns whether the shutdown must wait for a busy script to finish. If so, the script is killed
+/// provided that it has not written anything.
 fn waits_for_script(core: &mut Core, options: ShutdownOptions) -> bool {
-    let lacks_aof = core.aof.is_lost() || core.aof.status() == Status::WaitsForBase;
-    let needs_keys = saves_snapshot(core, options) || lacks_aof && !options.nosave;
+    let lacks_aof = core.aof.is_lost() || core.aof.status() == AofStatus::WaitingForBase;
+    let needs_keys = saves_snapshot(core, options) || (lacks_aof && !options.nosave);
     if needs_keys && let Some(script) = &mut core.scripts.running {
         script.kill_if_harmless();
         return true;
@@ -331,8 +365,8 @@ fn waits_for_script(core: &mut Core, options: ShutdownOptions) -> bool {
     false
 }
 
-/// Whether `options` or the save points demand a final snapshot.
+/// Whether `options` or the configured save points require a final snapshot.
 fn saves_snapshot(core: &Core, options: ShutdownOptions) -> bool {
-    // A partly loaded keyspace must not replace the file from which it is loaded.
-    (options.save || !core.config.save.is_empty() && !options.nosave) && !core.lacks_data()
+    // A partially loaded dataset must not overwrite the file that it is being loaded from.
+    (options.save || (!core.config.save.is_empty() && !options.nosave)) && !core.lacks_data()
 }

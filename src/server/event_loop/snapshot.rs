@@ -1,4 +1,4 @@
-//! Starts saves, and reports the end of a snapshot to the subject that has asked for it.
+//! Starts RDB saves, and reports the end of each snapshot to the subsystem that requested it.
 
 use std::io;
 use std::sync::atomic::AtomicBool;
@@ -7,7 +7,7 @@ use base::resp::Error;
 use node::clients::ClientId;
 use node::core::Core;
 use node::replication::Replication;
-use node::snapshot::{Ended, Outcome, Purpose};
+use node::snapshot::{EndedSnapshot, SnapshotOutcome, SnapshotPurpose};
 
 use super::EventLoop;
 use super::aof::with_aof;
@@ -19,22 +19,23 @@ pub(super) fn save_error() -> Error {
 }
 
 impl EventLoop {
-    /// Cancels the background save or the snapshot of a migration at a shutdown, and waits for its
-    /// worker.
+    /// Cancels a background save or a migration's snapshot at shutdown, and waits for its thread.
     pub(super) fn cancel_save(&mut self, core: &mut Core) {
         let is_saving = core.snapshots.is_saving();
         if is_saving {
             log::warn!("A background save is running. It is cancelled for the final save.");
         }
-        // A lost append-only file needs a last rewrite, which cannot run beside a migration.
-        if is_saving || core.snapshots.purpose() == Some(Purpose::Slots) {
+        // A lost AOF needs a final rewrite, which cannot run at the same time as a migration.
+        if is_saving || core.snapshots.purpose() == Some(SnapshotPurpose::Slots) {
             core.snapshots.cancel(&mut core.keyspace);
-            let ended = core.snapshots.wait(&mut core.keyspace);
-            ended.into_iter().for_each(|ended| self.on_snapshot_end(core, ended));
+            if let Some(ended) = core.snapshots.wait(&mut core.keyspace) {
+                self.on_snapshot_end(core, ended);
+            }
         }
     }
 
-    /// Runs once per turn.
+    /// Runs once per iteration. Resumes the clients that a snapshot has postponed, and handles the
+    /// end of a snapshot.
     pub(super) fn poll_snapshot(&mut self, core: &mut Core) {
         if core.snapshots.release_clients() {
             self.resume_postponed(core);
@@ -45,25 +46,28 @@ impl EventLoop {
         }
     }
 
-    fn on_snapshot_end(&mut self, core: &mut Core, ended: Ended) {
-        let is_complete = matches!(ended.outcome, Outcome::Complete { .. });
+    /// Reports the outcome to the subsystem that the snapshot was for.
+    fn on_snapshot_end(&mut self, core: &mut Core, ended: EndedSnapshot) {
+        let is_complete = matches!(ended.outcome, SnapshotOutcome::Complete { .. });
         match ended.purpose {
-            Purpose::Base => {
+            SnapshotPurpose::Base => {
                 let is_serving = core.lifecycle.is_serving();
                 with_aof(core, &self.waker, |aof, env| aof.on_base_ended(ended, is_serving, env));
             }
-            Purpose::ReplicaStream(..) => {
-                self.replicate(core, |it, env| it.on_stream_end(is_complete, env))
+            SnapshotPurpose::ReplicaStream(..) => {
+                self.replicate(core, |replication, env| replication.on_stream_end(is_complete, env))
             }
-            Purpose::Slots => core.with_migrations(|it, env| it.on_snapshot_end(is_complete, env)),
-            Purpose::Save | Purpose::ReplicaFile(_) => {
+            SnapshotPurpose::Slots => {
+                core.with_migrations(|migrations, env| migrations.on_snapshot_end(is_complete, env))
+            }
+            SnapshotPurpose::Save | SnapshotPurpose::ReplicaFile(_) => {
                 let saved = is_complete.then_some(&*ended.path);
-                self.replicate(core, |it, env| it.on_file_end(saved, env));
+                self.replicate(core, |replication, env| replication.on_file_end(saved, env));
             }
         }
     }
 
-    /// Begins a save that clients wait for: first for SYNC, then for BGSAVE SCHEDULE.
+    /// Starts a pending save. A replica's SYNC takes precedence over BGSAVE SCHEDULE.
     fn start_wanted_save(&mut self, core: &mut Core) {
         if !core.snapshots.is_idle() || core.replication.lacks_data() {
             return;
@@ -73,6 +77,8 @@ impl EventLoop {
         core.with_snapshots(|snapshots, env| snapshots.start_scheduled(origin, env));
     }
 
+    /// Starts a save if a save point is due or one was requested, and records whether another
+    /// subsystem is waiting to take a snapshot.
     pub(super) fn snapshot_cron(&mut self, core: &mut Core) {
         let due =
             core.snapshots.due_save_point(&core.config, core.keyspace.dirty, core.now.seconds());
@@ -80,9 +86,10 @@ impl EventLoop {
             && !core.lacks_data()
         {
             log::info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
-            // A later cron tries again.
+            // On failure, a later cron run tries again.
             let _ = start_save(core);
         }
+
         self.start_wanted_save(core);
         let is_awaited = core.replication.awaits_snapshot()
             || core.aof.awaits_snapshot()
@@ -91,7 +98,7 @@ impl EventLoop {
     }
 }
 
-/// Writes the RDB file while the loop waits. See [`node::snapshot::Snapshots::save`].
+/// Writes the RDB file, blocking the loop. See [`node::snapshot::Snapshots::save`].
 pub(super) fn save(core: &mut Core, stop: Option<&AtomicBool>) -> bool {
     let origin = core.replication.snapshot_origin(&core.log);
     core.with_snapshots(|snapshots, env| snapshots.save(origin, stop, env))
@@ -100,12 +107,12 @@ pub(super) fn save(core: &mut Core, stop: Option<&AtomicBool>) -> bool {
 /// Starts a background save. See [`node::snapshot::Snapshots::start`].
 fn start_save(core: &mut Core) -> io::Result<()> {
     let origin = core.replication.snapshot_origin(&core.log);
-    core.with_snapshots(|snapshots, env| snapshots.start(Purpose::Save, origin, env))
+    core.with_snapshots(|snapshots, env| snapshots.start(SnapshotPurpose::Save, origin, env))
 }
 
 /// SAVE
 pub(super) fn save_command(core: &mut Core, client: ClientId) {
-    let outcome = save(core, None).then_some(()).ok_or_else(save_error);
+    let outcome = if save(core, None) { Ok(()) } else { Err(save_error()) };
     answer(core, Some(client), outcome);
 }
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use base::alloc::Account;
 use base::hash;
 use base::io::clock;
-use base::io::net::{Connector, Listener, Listeners, Poll, Source, Waker};
+use base::io::net::{Connector, Listener, Listeners, Poll, PollSource, Waker};
 use base::io::reclaimer::Reclaimer;
 use node::config::Config;
 use node::core::{Core, Now};
@@ -17,7 +17,7 @@ use node::dispatch::sharing::apply;
 use super::connections::Connections;
 use super::cron::Cron;
 use super::handshakes::Handshakes;
-use super::http::Http;
+use super::http::HttpServer;
 use super::process::HostProcess;
 use super::{EventLoop, Node, listeners, users};
 use crate::bus::SavedState;
@@ -25,7 +25,7 @@ use crate::process::Process;
 
 /// The TCP addresses that a node has bound.
 #[derive(Clone, Debug)]
-pub struct Addresses {
+pub struct ListenAddresses {
     /// The addresses for ordinary clients, without those of `sentinel-port` and `standalone-port`.
     pub clients: Vec<SocketAddr>,
     /// The first address of `sentinel-port`, or else of `sentinel-tls-port`.
@@ -65,7 +65,7 @@ fn with_defaults(mut config: Config) -> Config {
 }
 
 /// Makes the node a replica if its configuration names a primary, or if it was a replica in its
-/// cluster. So clients see the right role while the data is loading.
+/// cluster, so that clients see the right role while the data is loading.
 fn begin_role(core: &mut Core) {
     let follows = match &core.cluster {
         Some(cluster) => cluster.me().is_replica() || cluster.role().is_recovering(),
@@ -89,46 +89,55 @@ impl Node {
         })
     }
 
-    /// Like [`Node::bind`]. `open_process` gets the checked configuration, and returns `None` for
-    /// a simulated node.
+    /// Like [`Node::bind`]. `open_process` receives the validated configuration, and returns `None`
+    /// for a simulated node.
     pub fn create(
         mut config: Config,
         open_process: fn(&mut Config) -> io::Result<Option<Process>>,
     ) -> io::Result<Self> {
         let memory = Account::open();
         let _counted = memory.register_thread();
-        config.validate().map_err(|e| io::Error::new(io::ErrorKind::InvalidInput, e))?;
+
+        config.validate().map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let process = open_process(&mut config)?;
-        let (poll, registry, waker) = Poll::open(Source::Waker.token())?;
+        let (poll, registry, waker) = Poll::open(PollSource::Waker.token())?;
         let table = commands::table(&config)?;
         let now = Now::read();
+
         let mut config = with_defaults(config);
-        let saved = config.has_bus().then(|| SavedState::load(&config)).transpose()?;
+        let saved = if config.has_bus() { Some(SavedState::load(&config)?) } else { None };
         let items = saved.as_ref().map(|saved| &saved.items);
-        items.iter().for_each(|items| apply::directives_at_start(items, &mut config));
+        if let Some(items) = items {
+            apply::directives_at_start(items, &mut config);
+        }
+
         let mut bound = listeners::bind_all(&config)?;
         if bound.is_empty() {
             return Err(io::Error::other("Configured to not listen anywhere, exiting."));
         }
-        let http = Http::listen(listeners::bind_http(&config)?, &registry)?;
+        let http = HttpServer::listen(listeners::bind_http(&config)?, &registry)?;
+
         let mut core = Core::new(config, table.full_names(), now);
         users::create(&mut core, table, items)?;
         core.identity.executable = process.as_ref().map(Process::executable).unwrap_or_default();
         core.connector = Connector::new(registry.clone(), waker.clone());
+
         bound.append(&mut listeners::bind_special(&mut core)?);
         listeners::publish(&bound, &mut core);
-        let listeners = Listeners::new(bound, &registry, Source::Listener)?;
+        let listeners = Listeners::new(bound, &registry, PollSource::Listener)?;
         let join = |saved: SavedState| {
             let bound = listeners::bind_bus(&core.config, core.ports)?;
             saved.join(&mut core, bound, &registry)
         };
         let bus = saved.map(join).transpose()?;
+
         core.certificates.configure(&core.config.tls_settings()).map_err(|error| {
             io::Error::new(io::ErrorKind::InvalidInput, format!("Failed to configure TLS: {error}"))
         })?;
         begin_role(&mut core);
         core.snapshots.set_waker(waker.clone());
         core.reclaimer = Reclaimer::start(core.config.bio_cpulist.clone())?;
+
         let event_loop = EventLoop {
             cron: Cron::new(&core),
             table,
@@ -156,17 +165,21 @@ impl Node {
     pub fn handle_signals(&mut self) -> io::Result<()> {
         let Node { core, event_loop } = self;
         if let Some(process) = event_loop.process.get_mut() {
-            process.handle_signals(&event_loop.registry, Source::Signals.token(), &core.config)?;
+            process.handle_signals(
+                &event_loop.registry,
+                PollSource::Signals.token(),
+                &core.config,
+            )?;
         }
         Ok(())
     }
 
     /// Returns the addresses that are bound now.
-    pub fn addresses(&self) -> Addresses {
+    pub fn addresses(&self) -> ListenAddresses {
         let ports = self.core.ports;
         let bound = || self.event_loop.listeners.all().iter().filter_map(Listener::address);
 
-        Addresses {
+        ListenAddresses {
             clients: bound().filter(|&address| ports.is_ordinary(address)).collect(),
             sentinel: bound().find(|&address| ports.is_sentinel(address)),
             standalone: bound().find(|&address| ports.is_standalone(address)),

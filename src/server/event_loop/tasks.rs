@@ -1,4 +1,7 @@
-//! Performs the tasks that handlers have given to the node, right after the request.
+//! Performs the tasks that command handlers defer to the event loop, right after the request.
+//!
+//! A handler has access only to the `Core`. For work that needs sockets or the whole loop, such as
+//! closing a client or rebinding a port, it pushes a [`Task`] onto `core.tasks`.
 
 use base::resp::Error;
 use base::text::strerror;
@@ -32,9 +35,9 @@ impl EventLoop {
                     self.run_task(core, task);
                 }
             }
-            // Other clients must not use keys that a busy script has changed, until the script
-            // ends.
-            if !core.keyspace.has_ready_keys() || !core.has_whole_data() {
+
+            // Other clients must not see the changes of a busy script before it ends.
+            if !core.keyspace.has_ready_keys() || !core.has_consistent_data() {
                 return;
             }
             blocked::serve_ready_keys(core, self.table);
@@ -71,7 +74,9 @@ impl EventLoop {
             Task::Reload { client, how } => self.reload(core, client, how),
             Task::ChangeRole { was_replica } => self.on_role_change(core, was_replica),
             Task::AbortFailover => {
-                self.replicate(core, |it, env| it.abort_failover("Failover manually aborted", env));
+                self.replicate(core, |replication, env| {
+                    replication.abort_failover("Failover manually aborted", env)
+                });
             }
             Task::FollowSuccessor { drops_data } => self.follow_successor(core, drops_data),
             Task::BeginTerm => self.begin_term(core),
@@ -83,12 +88,13 @@ impl EventLoop {
     fn save_cluster_config(&mut self, core: &mut Core, client: Option<ClientId>) {
         let saved = self.bus.as_mut().map_or(Ok(()), |bus| bus.save_now(core));
         let outcome = saved.map_err(|error| {
-            let words = strerror(&error);
-            Error::err(format_args!("error saving the cluster node config: {words}"))
+            let reason = strerror(&error);
+            Error::err(format_args!("error saving the cluster node config: {reason}"))
         });
         answer(core, client, outcome);
     }
 
+    /// Ends the client pause that `by` has started, if there is one.
     pub(super) fn end_pause(&mut self, core: &mut Core, by: PauseBy) {
         if core.clients.pause_mut().end(by) {
             self.on_pause_end(core);
@@ -100,11 +106,11 @@ impl EventLoop {
         self.resume_postponed(core);
     }
 
-    /// Tries all delayed requests again (CLIENT PAUSE, snapshots, append-only file). The oldest
-    /// connection comes first.
+    /// Retries all requests that were postponed by CLIENT PAUSE, a snapshot or the AOF, starting
+    /// with the oldest connection.
     pub(super) fn resume_postponed(&mut self, core: &mut Core) {
         let blocked = core.clients.in_order(None).filter(|client| client.is_blocked());
-        let postponed = blocked.take(core.clients.blocked()).filter(|it| it.is_postponed());
+        let postponed = blocked.take(core.clients.blocked()).filter(|client| client.is_postponed());
         let postponed: Vec<_> = postponed.map(|client| (client.id, client.token)).collect();
         for (id, token) in postponed {
             blocked::resume_woken(core, self.table, id);
@@ -128,8 +134,12 @@ pub(super) fn answer(core: &mut Core, client: Option<ClientId>, outcome: Result<
 /// already replied OK. In that case, an error is only logged.
 pub(super) fn reply(core: &mut Core, client: Option<ClientId>, outcome: Result<&str, Error>) {
     let Some(mut client) = client.and_then(|id| core.clients.take_by_id(id)) else {
-        return outcome.map_or_else(|error| log::warn!("{error}"), drop);
+        if let Err(error) = outcome {
+            log::warn!("{error}");
+        }
+        return;
     };
+
     match outcome {
         Ok(status) => client.reply.simple(status),
         Err(error) => execute::reply_error(core, &mut client, &error),

@@ -1,32 +1,32 @@
-//! A turn of the event loop, in order: wait for events, serve the clients that are ready, run the
-//! cron if it is due, and end the turn. At the end, the append-only file and the replicas get the
-//! changes, and clients get their replies.
+//! One iteration of the event loop: wait for events, serve the ready clients, run the cron if it is
+//! due, and finish by writing changes to the AOF and the replicas, and replies to the clients.
 //!
-//! A busy script pauses regularly, and the node runs the same turn inside the script. The keys may
-//! then contain half of the script's changes, and the log contains none. So each step of a turn
-//! states whether it runs [`EventLoop::always`] or only [`EventLoop::unless_busy`]. A step may run
-//! always if it neither uses the keys or the functions, nor changes the node's role or slots.
+//! A long-running (*busy*) script yields regularly, and the node then runs the same iteration from
+//! inside the script. At that point the keyspace may contain some of the script's changes while the
+//! write log contains none. Each step therefore declares whether it runs [`EventLoop::always`] or
+//! only [`EventLoop::unless_busy`]. A step may always run if it uses neither keys nor functions,
+//! and changes neither the node's role nor its slots.
 
 use std::io;
 use std::time::Duration;
 
 use base::alloc;
 use base::io::clock::{self, CycleClock};
-use base::io::net::{Event, Source};
+use base::io::net::{Event, PollSource};
 use base::resp::Output;
 use node::clients::Client;
 use node::core::{Core, Lifecycle, Now};
 use node::dispatch::{self, blocked, sharing};
-use node::forward::Forwarding;
 use node::module;
-use scripting::Kill;
+use node::proxy::Proxy;
+use scripting::KillReason;
 
 use super::aof::{self, with_aof};
 use super::durability::refuse_unconfirmed;
 use super::{EventLoop, migration, shutdown};
 
 impl EventLoop {
-    /// Begins to load the data. Turns follow.
+    /// Starts loading the dataset. Loading continues in the following iterations.
     pub(super) fn start(&mut self, core: &mut Core) -> io::Result<()> {
         self.process.sample_system(core, &self.cron);
         core.memory.update_peak(core.now.unix_s());
@@ -37,42 +37,49 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Waits for events for at most `timeout`, and runs one turn.
+    /// Waits up to `timeout` for events, and runs one iteration.
     pub(super) fn turn(&mut self, core: &mut Core, timeout: Duration) -> io::Result<()> {
         self.poll.wait(&mut self.events, timeout)?;
         self.turn_started = CycleClock::now();
         core.set_now(Now::read());
+
         self.unless_busy(core, |_, core| wake_cluster(core));
         self.always(core, Self::take_events);
         self.unless_busy(core, Self::poll_load).transpose()?;
         self.unless_busy(core, Self::poll_aof_load).transpose()?;
         self.unless_busy(core, Self::poll_aof);
-        self.unless_busy(core, |it, core| core.poll_voucher(&it.waker));
+        self.unless_busy(core, |event_loop, core| core.poll_durability_marker(&event_loop.waker));
         self.always(core, Self::release_held);
         self.unless_busy(core, Self::poll_primary_link);
-        self.always(core, |it, core| it.forward(core, Forwarding::receive));
-        // During a busy script, the gates refuse all commands that use keys or functions.
+        self.always(core, |event_loop, core| event_loop.forward(core, Proxy::receive));
+
+        // During a busy script, dispatch refuses all commands that use keys or functions.
         self.always(core, Self::serve_clients);
         self.always(core, Self::accept_waiting);
         self.always(core, Self::serve_handshakes);
         // During a busy script, the cluster answers pings and postpones the rest.
         self.always(core, Self::serve_bus);
-        self.always(core, |it, core| it.http.serve(core, it.table, &it.registry));
+        self.always(core, |event_loop, core| {
+            event_loop.http.serve(core, event_loop.table, &event_loop.registry)
+        });
+
         self.unless_busy(core, |_, core| core.poll_defrag());
         self.always(core, Self::poll_shutdown);
         self.always(core, Self::run_cron_if_due);
         self.unless_busy(core, Self::run_cluster_cron_if_due);
+
         self.end_turn(core);
         Ok(())
     }
 
-    /// Ends a turn. The order of the steps matters: nodes.conf and the append-only file get the
-    /// changes before clients get the replies.
+    /// Finishes an iteration (Redis: beforeSleep). The order matters: changes must reach nodes.conf
+    /// and the AOF before clients get their replies.
     fn end_turn(&mut self, core: &mut Core) {
         self.unless_busy(core, Self::poll_migrations);
         self.unless_busy(core, Self::apply_cluster_changes);
         self.unless_busy(core, |_, core| core.trim_slots());
-        // These steps may change keys, wake commands and write replies.
+
+        // These steps may change keys, unblock commands and write replies.
         self.unless_busy(core, Self::answer_blocked);
         self.unless_busy(core, Self::poll_modules);
         self.unless_busy(core, Self::poll_readiness);
@@ -81,21 +88,28 @@ impl EventLoop {
         self.unless_busy(core, |_, core| core.evict_in_background());
         self.unless_busy(core, |_, core| core.sample_removals());
         self.always(core, Self::run_tasks);
-        // A command that has waited may have changed the cluster again.
+        // An unblocked command may have changed the cluster configuration again.
         if core.cluster.as_ref().is_some_and(|cluster| cluster.wants_save()) {
             self.unless_busy(core, Self::apply_cluster_changes);
         }
-        // All changes of the turn are known now, so clients get the invalidation messages. These
-        // messages may take a client over its memory limit.
+
+        // All changes of this iteration are known now, so invalidation messages can be sent. They
+        // may push a client over its memory limit.
         self.unless_busy(core, |_, core| core.send_messages_of_turn());
-        self.always(core, |it, core| it.forward(core, Forwarding::send));
+        self.always(core, |event_loop, core| event_loop.forward(core, Proxy::send));
         self.always(core, Self::close_large_clients);
-        self.always(core, |it, core| aof::feed(core, &it.waker, &it.connections));
-        // The replies of a turn wait for all changes of the turn, and so for the busy script.
+
+        self.always(core, |event_loop, core| {
+            aof::feed(core, &event_loop.waker, &event_loop.connections)
+        });
+        // The replies of an iteration wait for all of its changes, including those of a busy
+        // script.
         self.unless_busy(core, |_, core| core.end_durability_turn());
+
         self.always(core, Self::feed_replicas);
         self.always(core, Self::flush_pending);
         self.always(core, Self::flush_bus);
+
         // No reply depends on the remaining steps, so they come last.
         self.unless_busy(core, |_, core| core.snapshots.step(&mut core.keyspace));
         self.unless_busy(core, Self::feed_syncing_replicas);
@@ -103,6 +117,7 @@ impl EventLoop {
         if cfg!(debug_assertions) {
             self.unless_busy(core, |_, core| check_invariants(core));
         }
+
         if let Lifecycle::Exiting(code) = core.lifecycle {
             self.finish(core);
             core.lifecycle = Lifecycle::Exited(code);
@@ -117,17 +132,17 @@ impl EventLoop {
         }
     }
 
-    /// Runs a step that needs whole data. Returns `None` if the step is skipped.
+    /// Runs a step that needs a consistent dataset. Returns `None` if the step is skipped.
     #[inline(always)]
     pub(super) fn unless_busy<R>(
         &mut self,
         core: &mut Core,
         step: impl FnOnce(&mut Self, &mut Core) -> R,
     ) -> Option<R> {
-        core.has_whole_data().then(|| step(self, core))
+        core.has_consistent_data().then(|| step(self, core))
     }
 
-    /// How long the next turn may wait for events.
+    /// Returns how long the next iteration may sleep while waiting for events.
     pub(super) fn timeout(&self, core: &Core) -> Duration {
         let idle = self.connections.ready().is_empty()
             && core.tasks.is_empty()
@@ -140,47 +155,54 @@ impl EventLoop {
             && !core.snapshots.has_work()
             && !core.replication.has_work()
             && !core.migration.slots.has_work(&core.clients, &core.snapshots)
-            && !core.forwarding.has_work()
+            && !core.proxy.has_work()
             && !self.listeners.has_work()
             && !self.handshakes.has_work()
             && !self.bus.as_ref().is_some_and(|bus| bus.has_work())
             && !core.has_autopilot_work()
             && !core.cluster.as_ref().is_some_and(|cluster| cluster.has_work());
-        // Timeouts of blocked clients do not wake the loop. An idle node replies to these clients
-        // in the next cron run, as in Redis. Libraries such as BullMQ rely on that.
+
+        // The timeouts of blocked clients do not wake the loop. As in Redis, an idle node replies
+        // to them in the next cron run. Libraries such as BullMQ rely on that.
         let timeout = if idle { self.cron.until_next(self.bus.is_some()) } else { Duration::ZERO };
         let timeout = timeout.min(module::sleep_limit(core));
         timeout.min(self.http.wait()).min(core.memory.defrag().wait()).min(shutdown::wait(core))
     }
 
+    /// Passes each event of the last poll to the owner of its socket.
     fn take_events(&mut self, core: &mut Core) {
         // The list is moved out of `self`, because handling an event needs `&mut self`.
         let events = std::mem::take(&mut self.events);
         for event in &events {
-            match Source::of(event.token) {
-                Source::Client(token) => self.on_client_event(core, token, event),
-                Source::Waker => self.poll_stop(core),
-                Source::Signals => self.on_signal(core),
-                Source::Listener(index) => self.listeners.on_event(index),
-                // The link is polled in each turn while it connects.
-                Source::PrimaryLink => core.replication.on_handshake_event(),
-                // Each turn polls these connections.
-                Source::Export => {}
-                Source::Forward(link) => core.forwarding.on_event(link, event),
-                Source::BusListener(_) | Source::Link(_) => {
-                    self.bus.iter_mut().for_each(|bus| bus.on_event(event))
+            match PollSource::of(event.token) {
+                PollSource::Client(token) => self.on_client_event(core, token, event),
+                PollSource::Waker => self.poll_stop(core),
+                PollSource::Signals => self.on_signal(core),
+                PollSource::Listener(index) => self.listeners.on_event(index),
+                // While the link is connecting, every iteration polls it.
+                PollSource::PrimaryLink => core.replication.on_handshake_event(),
+                // Every iteration polls these connections anyway.
+                PollSource::Export => {}
+                PollSource::Forward(link) => core.proxy.on_event(link, event),
+                PollSource::BusListener(_) | PollSource::Link(_) => {
+                    if let Some(bus) = &mut self.bus {
+                        bus.on_event(event);
+                    }
                 }
-                Source::Handshake(slot) => self.handshakes.on_event(slot),
-                Source::HttpListener(_) | Source::Http(_) => self.http.on_event(event),
+                PollSource::Handshake(slot) => self.handshakes.on_event(slot),
+                PollSource::HttpListener(_) | PollSource::Http(_) => self.http.on_event(event),
             }
         }
         self.events = events;
     }
 
+    /// Sends pending output if the socket has become writable, and queues the client if it has
+    /// input.
     fn on_client_event(&mut self, core: &mut Core, token: usize, event: &Event) {
         let Some(connection) = self.connections.get_mut(token) else { return };
         connection.socket.on_event(event);
         let has_input = event.is_readable || connection.socket.is_peer_closed();
+
         let has_output = |client: &Client| client.reply.output.pending() > 0;
         if event.is_writable && core.clients.get(token).is_some_and(has_output) {
             self.flush(core, token);
@@ -190,15 +212,17 @@ impl EventLoop {
         }
     }
 
+    /// Applies changed cluster-wide settings, and performs the cluster's pending actions, such as
+    /// saving nodes.conf or changing the role.
     pub(super) fn apply_cluster_changes(&mut self, core: &mut Core) {
         if let Some(bus) = &mut self.bus {
             sharing::apply::poll(core, self.table);
             bus.before_sleep(core);
             if core.follow_group() {
-                // A client whose reply waits for replicas must go, too.
+                // Clients whose replies are waiting for replicas must be disconnected too.
                 refuse_unconfirmed(core);
             }
-            // After a change of the role, the log must follow before the node removes a key.
+            // After a role change, the write log must be switched over before any key is removed.
             self.run_tasks(core);
         }
     }
@@ -216,13 +240,14 @@ impl EventLoop {
         }
     }
 
-    /// Serves the connections that are ready now. All connections are read before the first
-    /// request runs. This order uses the processor's caches better.
+    /// Serves the connections that are ready. All sockets are read before the first request runs,
+    /// which makes better use of the CPU caches.
     fn serve_clients(&mut self, core: &mut Core) {
         let count = self.connections.ready().len();
         for index in 0..count {
             self.receive(core, self.connections.ready()[index]);
         }
+
         for _ in 0..count {
             if !core.lifecycle.is_serving() {
                 return;
@@ -232,7 +257,8 @@ impl EventLoop {
         }
     }
 
-    /// Replies to blocked commands whose time is over, and to WAIT if its replicas have answered.
+    /// Replies to blocked commands that have timed out, and to WAIT once enough replicas have
+    /// acknowledged.
     fn answer_blocked(&mut self, core: &mut Core) {
         if core.clients.deadline_count() > 0 {
             blocked::time_out(core, self.table, clock::now_ms());
@@ -252,7 +278,7 @@ impl EventLoop {
     #[inline]
     fn poll_readiness(&mut self, core: &mut Core) {
         if core.durability.is_unready()
-            && core.with_quorum(|it, quorum, _| it.poll_readiness(quorum))
+            && core.with_quorum(|durability, quorum, _| durability.poll_readiness(quorum))
         {
             self.resume_postponed(core);
         }
@@ -266,6 +292,8 @@ impl EventLoop {
         }
     }
 
+    /// Collects the results of the AOF threads, and resumes the requests that were waiting for
+    /// them.
     #[inline]
     fn poll_aof(&mut self, core: &mut Core) {
         if !core.aof.needs_poll() {
@@ -300,7 +328,8 @@ fn check_invariants(core: &Core) {
     }
 }
 
-/// Frees the part of the log that nobody needs, and gives removed values to the helper thread.
+/// Frees the part of the write log that is no longer needed, and hands deleted values to the
+/// lazy-free thread.
 fn release_memory(core: &mut Core) {
     core.release_log(core.aof.needed_offset());
     let garbage = core.keyspace.take_garbage();
@@ -320,12 +349,13 @@ impl dispatch::EventLoop for EventLoop {
         {
             log::debug!("Can't poll for events while a script runs: {error}");
         }
+
         let is_replaced = core.is_replaced_while_busy();
         let Some(script) = &mut core.scripts.running else { return };
         if core.lifecycle.has_ended() {
-            script.killed = Some(Kill::Exit);
+            script.killed = Some(KillReason::Exit);
         } else if is_replaced {
-            script.killed = Some(Kill::Replaced);
+            script.killed = Some(KillReason::Replaced);
         }
     }
 

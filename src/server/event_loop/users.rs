@@ -1,5 +1,5 @@
-//! Creates the users at the start: from `user` lines of the configuration, or from the ACL file.
-//! Shared items override both.
+//! Creates the ACL users at startup, from the `user` lines of the configuration or from the ACL
+//! file. Cluster-wide users override both.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -8,20 +8,21 @@ use cluster::shared::Items;
 use node::acl::{RulesError, has_blanks};
 use node::config::{LoadError, OPEN_BUS, UserLine};
 use node::core::Core;
-use node::dispatch::{Table, rights, sharing};
+use node::dispatch::{Table, permissions, sharing};
 
-/// Creates the users. An error ends the start.
+/// Creates the users. An error aborts the startup.
 pub(super) fn create(core: &mut Core, table: &Table, shared: Option<&Items>) -> io::Result<()> {
-    let context = rights::rule_context(core, table);
+    let context = permissions::rule_context(core, table);
     let mut lines = std::mem::take(&mut core.config.startup.users);
-    // CONFIG REWRITE writes all users to the main file, also those of other origins.
+    // CONFIG REWRITE writes all users to the main file, including those defined elsewhere. A name
+    // is therefore a duplicate only within one origin, and the origins are applied in order.
     lines.sort_by_key(|line| line.origin);
     let mut seen = BTreeSet::new();
     for line in &lines {
         let Some((name, rules)) = line.words.split_first() else { continue };
         if !seen.insert((line.origin, name)) {
-            let words = "Duplicate user found. A user can only be defined once in config files";
-            return Err(refuse(line, words));
+            let reason = "Duplicate user found. A user can only be defined once in config files";
+            return Err(refuse(line, reason));
         }
         if has_blanks(name) {
             return Err(refuse(line, "Spaces not allowed in ACL usernames"));
@@ -33,11 +34,13 @@ pub(super) fn create(core: &mut Core, table: &Table, shared: Option<&Items>) -> 
             RulesError::OpenBus => refuse(line, OPEN_BUS),
         })?;
     }
+
     if !core.config.aclfile.is_empty() {
         core.acl.load(&core.config, context).map_err(|errors| {
             io::Error::other(format!("Aborting Redis startup because of ACL errors: {}", errors.0))
         })?;
     }
+
     if core.config.forbids_password() && !core.acl.is_open() {
         return Err(io::Error::new(ErrorKind::InvalidInput, format!("Cannot start: {OPEN_BUS}.")));
     }
@@ -45,6 +48,7 @@ pub(super) fn create(core: &mut Core, table: &Table, shared: Option<&Items>) -> 
     if let Some(items) = shared {
         sharing::apply::users_at_start(items, core, table).map_err(io::Error::other)?;
     }
+
     let config = &core.config;
     if !core.acl.is_open() && config.masterauth.is_none() && !config.cluster_seeds.is_empty() {
         log::warn!(
@@ -55,9 +59,9 @@ pub(super) fn create(core: &mut Core, table: &Table, shared: Option<&Items>) -> 
     Ok(())
 }
 
-/// The error names the line and the user. Rules may contain passwords and are not shown.
-fn refuse(line: &UserLine, words: &str) -> io::Error {
+/// Builds an error that names the line and the user, but not the rules, which may hold passwords.
+fn refuse(line: &UserLine, reason: &str) -> io::Error {
     let name = String::from_utf8_lossy(line.words.first().map_or(&[], Vec::as_slice));
-    let words = format!("Error in user declaration '{name}': {words}");
-    io::Error::new(ErrorKind::InvalidInput, LoadError::at(&line.line, words))
+    let message = format!("Error in user declaration '{name}': {reason}");
+    io::Error::new(ErrorKind::InvalidInput, LoadError::at(&line.line, message))
 }

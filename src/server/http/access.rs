@@ -1,7 +1,9 @@
-//! Access rights. The rule: http-port shows a visitor only what the visitor could get from the
-//! client port. So a visitor logs in as a Redis user (Basic authentication), and each piece of data
-//! names the request that returns the same data. The command table and the gates judge that
-//! request.
+//! Authentication and authorization for `http-port`.
+//!
+//! The HTTP port reveals only what the same user could get from the client port. A visitor
+//! therefore authenticates as an ACL user (HTTP Basic authentication), and each piece of data is
+//! tied to the command that returns the same information. That command is then checked against the
+//! command table, the user's permissions and the node's state, as if a client had sent it.
 
 use std::net::IpAddr;
 
@@ -9,37 +11,39 @@ use base::glob;
 use base::resp::OwnedArgs;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use node::acl::{DEFAULT_USER, Reason, User, UserId};
+use node::acl::{DEFAULT_USER, DenialReason, User, UserId};
 use node::clients::{Client, ClientId};
 use node::config::TlsAuthClients;
 use node::core::{Actor, Core};
-use node::dispatch::{Registered, Table, gates, rights};
+use node::dispatch::{Registered, Table, gates, permissions};
 
-use super::request::{Peer, Request};
-use super::response::Response;
+use super::request::{HttpPeer, HttpRequest};
+use super::response::HttpResponse;
 
-/// The sender of a request, after the login.
+/// The authenticated sender of an HTTP request.
 pub struct Visitor<'a> {
     pub core: &'a Core,
     table: &'a Table,
     user: &'a User,
+    /// The selected database, on which ACL permissions may depend.
     db: usize,
 }
 
 impl<'a> Visitor<'a> {
-    /// Logs the sender of a request in. The error is the response.
-    pub fn log_in(
+    /// Authenticates the sender of a request. The error is the response to send.
+    pub fn authenticate(
         core: &'a mut Core,
         table: &'a Table,
-        peer: &Peer,
-        request: &Request<'_>,
-    ) -> Result<Self, Response> {
+        peer: &HttpPeer,
+        request: &HttpRequest<'_>,
+    ) -> Result<Self, HttpResponse> {
         check_client_port(core)?;
         let user = match request.authorization {
-            Some(header) => authenticate(core, table, peer, header),
+            Some(header) => check_authorization(core, table, peer, header),
             None => core.acl.is_open().then_some(UserId::DEFAULT),
         };
         let user = user.and_then(|user| core.acl.get(user)).ok_or_else(unauthorized)?;
+
         if user.lacks_password() {
             check_host(core, request.host)?;
         }
@@ -47,7 +51,7 @@ impl<'a> Visitor<'a> {
     }
 
     /// Returns the same visitor in another database, as after SELECT.
-    pub fn select(&self, db: usize) -> Result<Self, Response> {
+    pub fn select(&self, db: usize) -> Result<Self, HttpResponse> {
         if db != self.db {
             self.require(&format!("select {db}"))?;
         }
@@ -60,72 +64,79 @@ impl<'a> Visitor<'a> {
     }
 
     /// Returns an error response unless the visitor may send this request.
-    pub fn require(&self, request: &str) -> Result<&'a Registered, Response> {
+    pub fn require(&self, request: &str) -> Result<&'a Registered, HttpResponse> {
         self.allowed_command(request).ok_or_else(|| {
             let user = String::from_utf8_lossy(&self.user.name);
-            Response::text(403, &format!("The user {user} may not run {request}.\n"))
+            HttpResponse::text(403, &format!("The user {user} may not run {request}.\n"))
         })
     }
 
     /// Like `require`, for a request that reads keys. The node must also serve its keys right now.
-    pub fn require_keys(&self, request: &str) -> Result<(), Response> {
+    pub fn require_keys(&self, request: &str) -> Result<(), HttpResponse> {
         let entry = self.require(request)?;
         gates::check_readable(self.core, entry)
-            .map_err(|error| Response::text(503, &format!("{error}\n")))
+            .map_err(|error| HttpResponse::text(503, &format!("{error}\n")))
     }
 
-    /// Returns the command of a request if the visitor may send it. A key in the request stands for
-    /// all keys.
+    /// Returns the command of a request if the visitor may send it. A key argument stands for all
+    /// keys.
     fn allowed_command(&self, request: &str) -> Option<&'a Registered> {
         let args = OwnedArgs::from_parts(request.split(' ').map(str::as_bytes));
         let entry = find_command(self.table, &args)?;
-        let dbs = rights::Dbs { selected: self.db, count: self.core.keyspace.databases() };
-        let is_allowed = match entry.command.may_have_keys() {
-            true => rights::allows_any_key(self.user, dbs, entry, args.args()),
-            false => rights::denied(self.user, dbs, entry, args.args()).is_ok(),
+        let dbs = permissions::Dbs { selected: self.db, count: self.core.keyspace.databases() };
+        let is_allowed = if entry.command.may_have_keys() {
+            permissions::allows_any_key(self.user, dbs, entry, args.args())
+        } else {
+            permissions::denied(self.user, dbs, entry, args.args()).is_ok()
         };
         is_allowed.then_some(entry)
     }
 }
 
-/// Finds the command of a request, unless rename-command has removed or renamed it. A new name is a
-/// secret, and a visitor has not shown to know it.
+/// Looks up the command of a request, unless `rename-command` has removed or renamed it. The new
+/// name is a secret that the visitor has not proven to know.
 fn find_command<'a>(table: &'a Table, args: &OwnedArgs) -> Option<&'a Registered> {
     let entry = table.lookup(args.args())?;
     let declared = entry.full_name.split('|').next()?;
     declared.as_bytes().eq_ignore_ascii_case(args.args().at(0)).then_some(entry)
 }
 
-/// Refuses everybody if clients need more than a TCP connection and a password: a certificate, or
-/// access to the Unix socket. A visitor can show neither.
-fn check_client_port(core: &Core) -> Result<(), Response> {
+/// Refuses everyone if clients need more than a TCP connection and a password, namely a client
+/// certificate or access to the Unix socket. An HTTP visitor can prove neither.
+fn check_client_port(core: &Core) -> Result<(), HttpResponse> {
     let ports = core.ports;
     let needs_certificate = core.config.tls_auth_clients == TlsAuthClients::Yes;
-    if ports.client != 0 || ports.tls != 0 && !needs_certificate {
+    if ports.client != 0 || (ports.tls != 0 && !needs_certificate) {
         return Ok(());
     }
-    let words = "Clients of this node need a certificate or its Unix socket. So this port answers \
-                 only /livez and /readyz.\n";
-    Err(Response::text(403, words))
+    let message = "Clients of this node need a certificate or its Unix socket. So this port \
+                   answers only /livez and /readyz.\n";
+    Err(HttpResponse::text(403, message))
 }
 
-/// Checks the header `Authorization`, as AUTH or HELLO would.
-fn authenticate(core: &mut Core, table: &Table, peer: &Peer, header: &[u8]) -> Option<UserId> {
+/// Verifies the `Authorization` header, as AUTH or HELLO would.
+fn check_authorization(
+    core: &mut Core,
+    table: &Table,
+    peer: &HttpPeer,
+    header: &[u8],
+) -> Option<UserId> {
     let (name, password) = credentials(header)?;
     let exists = |name: &[u8]| find_command(table, &OwnedArgs::from_parts([name].into_iter()));
     exists(b"auth").or_else(|| exists(b"hello"))?;
+
     let user = core.acl.authenticate(&name, &password);
     if user.is_none() {
         // An entry of ACL LOG needs a client, so this creates a client without a connection.
         let mut client = Client::new(ClientId(0), Client::UNCONNECTED, core.now.ms());
         client.peer = peer.address.clone().into();
-        core.log_denied(&client, Actor::Client, Reason::Auth, b"HTTP", Some(&name));
+        core.log_denied(&client, Actor::Client, DenialReason::Auth, b"HTTP", Some(&name));
     }
     user
 }
 
-/// The name and the password in the header `Authorization: Basic …`. As for AUTH, a login without a
-/// name is for the default user.
+/// Extracts the user name and password from an `Authorization: Basic …` header. As with AUTH, an
+/// empty name means the default user.
 fn credentials(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let (scheme, encoded) = header.split_at_checked(6)?;
     if !scheme.eq_ignore_ascii_case(b"Basic ") {
@@ -137,24 +148,25 @@ fn credentials(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     Some((name.to_vec(), pair[colon + 1..].to_vec()))
 }
 
-fn unauthorized() -> Response {
-    Response::text(401, "Log in with the name and the password of a Redis user.\n")
+fn unauthorized() -> HttpResponse {
+    HttpResponse::text(401, "Authenticate with the name and password of a Redis user.\n")
         .with("WWW-Authenticate", "Basic realm=\"Redis\", charset=\"UTF-8\"")
 }
 
-/// Refuses an unknown name in the header `Host`. A hostile website could point its domain to this
-/// machine, and then read from this node through a browser (DNS rebinding). The website knows no
-/// password, so only users without a password need this check.
-fn check_host(core: &Core, host: &[u8]) -> Result<(), Response> {
+/// Refuses unknown names in the `Host` header, to prevent DNS rebinding: a hostile website could
+/// point its domain at this machine and then read from the node through a browser. Such a site
+/// knows no password, so only users without a password need this check.
+fn check_host(core: &Core, host: &[u8]) -> Result<(), HttpResponse> {
     if is_safe_host(host, core.config.http_allowed_hosts.as_deref().unwrap_or_default()) {
         return Ok(());
     }
-    let words = "Without a password, use the IP address of this node, or add the host name to \
-                 http-allowed-hosts.\n";
-    Err(Response::text(403, words))
+    let message = "Without a password, use the IP address of this node, or add the host name to \
+                   http-allowed-hosts.\n";
+    Err(HttpResponse::text(403, message))
 }
 
-/// Whether no stranger can own a host name. `allowed` is the value of `http-allowed-hosts`.
+/// Whether a host name cannot belong to an attacker. `allowed` is the value of
+/// `http-allowed-hosts`.
 fn is_safe_host(host: &[u8], allowed: &[u8]) -> bool {
     let host = String::from_utf8_lossy(host);
     let without_port = match host.strip_prefix('[') {

@@ -1,115 +1,138 @@
-//! `/readyz`: whether the node can serve its clients and does its part for its shard, with a reason
-//! for each "no". When all nodes are ready, any one may stop. A node stays ready while another one
-//! is away, because that node's own probe fails, and clients need the remaining nodes.
+//! The health checks `/readyz` and `/primary`.
 //!
-//! `/primary`: whether a load balancer should send writes to the node.
+//! `/readyz` reports whether the node can serve its clients and is fulfilling its role in its
+//! shard, with a reason for each failed check. When all nodes are ready, any one of them can safely
+//! be stopped. A node stays ready while another one is down, because that node's own probe fails
+//! and clients need the remaining nodes.
+//!
+//! `/primary` reports whether a load balancer should send writes to the node.
+//!
+//! Some checks concern quorum replication (`min-replicas-to-ack`). There, the *members* of a shard
+//! are the nodes that acknowledge its writes and vote in its elections, and the primary serves only
+//! while it holds a *lease* from them. A *spare* is a node that belongs to no shard yet.
 
 use std::fmt::Write as _;
 
 use base::io::clock;
-use cluster::autopilot::Activity;
-use cluster::{Cluster, Node, Standing, State};
+use cluster::autopilot::AutopilotActivity;
+use cluster::{Cluster, ClusterNode, ClusterState, PrimaryStatus};
 use node::core::Core;
 
-use super::response::Response;
+use super::response::HttpResponse;
 
-/// The response to `/readyz`: a line for each check.
-pub fn readiness(core: &Core) -> Response {
+/// Builds the response to `/readyz`, with one line per check.
+pub fn readiness(core: &Core) -> HttpResponse {
     let is_backfilling = core.indexes.iter().any(|index| index.is_backfilling());
     let checks = [
         Some(("data", data(core))),
         core.replication.health().map(|result| ("replication", result)),
         cluster(core).map(|result| ("cluster", result)),
         shard(core).map(|result| ("shard", result)),
-        missing_part(core).map(|words| ("copies", Err(words.into()))),
-        is_backfilling.then(|| ("indexes", Err("searches wait for a scan".into()))),
-        lacks_items(core).then(|| ("shared", Err("other nodes may have newer items".into()))),
+        missing_redundancy(core).map(|reason| ("redundancy", Err(reason.into()))),
+        is_backfilling.then(|| ("indexes", Err("searches wait for an index backfill".into()))),
+        lacks_items(core)
+            .then(|| ("config", Err("other nodes may have newer cluster-wide settings".into()))),
         core.scripts.busy().map(|_| ("script", Err("a busy script blocks all commands".into()))),
-        disk_trouble(core).map(|words| ("disk", Err(words.into()))),
+        disk_issue(core).map(|reason| ("disk", Err(reason.into()))),
         core.lifecycle
             .is_shutting_down()
-            .then(|| ("shutdown", Err("the node is about to end".into()))),
+            .then(|| ("shutdown", Err("the node is shutting down".into()))),
     ];
+
     let mut text = String::new();
     let mut ready = true;
     for (name, result) in checks.into_iter().flatten() {
         ready &= result.is_ok();
         // Writing into a String cannot fail.
         let _ = match result {
-            Ok(words) => writeln!(text, "ok: {name}: {words}"),
-            Err(words) => writeln!(text, "no: {name}: {words}"),
+            Ok(detail) => writeln!(text, "ok: {name}: {detail}"),
+            Err(detail) => writeln!(text, "no: {name}: {detail}"),
         };
     }
-    Response::text(if ready { 200 } else { 503 }, &text)
+    HttpResponse::text(if ready { 200 } else { 503 }, &text)
 }
 
-/// The response to `/primary`. In a failover group, it is a success on one node at most.
-pub fn primary(core: &Core) -> Response {
+/// Builds the response to `/primary`. In a failover group, it succeeds on at most one node.
+pub fn primary(core: &Core) -> HttpResponse {
     let serves = core.cluster.as_deref().is_none_or(|cluster| {
         let standing = cluster.group().standing(cluster.myself(), clock::now_ms());
-        cluster.has_slots() && standing == Standing::Current
+        cluster.has_slots() && standing == PrimaryStatus::Current
     });
-    match serves && !core.is_replica() && !core.is_loading() {
-        true => Response::text(200, "ok\n"),
-        false => Response::text(503, "no: this node is not the serving primary\n"),
+    if serves && !core.is_replica() && !core.is_loading() {
+        HttpResponse::text(200, "ok\n")
+    } else {
+        HttpResponse::text(503, "no: this node is not the serving primary\n")
     }
 }
 
-/// Whether the keys are loaded.
+/// Checks that the dataset is loaded.
 fn data(core: &Core) -> Result<String, String> {
     match core.snapshots.load_progress() {
         Some(load) if core.is_loading() => {
             let percent = 100 * load.loaded_bytes / load.total_bytes.max(1);
-            Err(format!("the node loads its keys from disk, {percent}% done"))
+            Err(format!("the node is loading its data from disk, {percent}% done"))
         }
         _ => Ok("loaded".into()),
     }
 }
 
+/// Whether other nodes may have newer cluster-wide settings (users, directives, libraries).
 fn lacks_items(core: &Core) -> bool {
-    core.cluster.as_ref().is_some_and(|it| it.shared().is_behind(it.nodes()))
+    core.cluster.as_ref().is_some_and(|cluster| cluster.shared().is_behind(cluster.nodes()))
 }
 
-/// Why writes and PING get the error MISCONF, if they do.
-fn disk_trouble(core: &Core) -> Option<&'static str> {
+/// Returns why writes and PING fail with MISCONF, if they do.
+fn disk_issue(core: &Core) -> Option<&'static str> {
     if core.aof.error().is_some() {
-        return Some("writes are refused, because the append-only file cannot be written");
+        return Some("writes are refused, because the AOF cannot be written");
     }
-    core.snapshots
-        .refuses_writes(&core.config)
-        .then_some("writes are refused, because the last snapshot failed")
+    if core.snapshots.refuses_writes(&core.config) {
+        return Some("writes are refused, because the last snapshot failed");
+    }
+    None
 }
 
-/// Whether the cluster accepts commands. None if the node is standalone.
+/// Checks that the cluster accepts commands. Returns `None` for a standalone node.
 fn cluster(core: &Core) -> Option<Result<String, String>> {
     let cluster = core.cluster.as_deref()?;
     Some(match cluster.routing().state() {
         _ if cluster.peers().has_left_cluster() => Err("this node has left its cluster".into()),
-        State::Ok => Ok("accepts commands".into()),
-        State::Fail => Err(trouble(core, cluster)),
+        ClusterState::Ok => Ok("accepts commands".into()),
+        ClusterState::Fail => Err(cluster_down_reason(core, cluster)),
     })
 }
 
-/// Whether this node does its part for `min-replicas-to-ack`. `None` if it has no such part.
+/// Checks that this node fulfils its role in quorum replication (`min-replicas-to-ack`). Returns
+/// `None` if it has no such role.
 fn shard(core: &Core) -> Option<Result<String, String>> {
     let cluster = core.cluster.as_deref()?;
-    match cluster.me().is_replica() {
-        true if !cluster.members().is_governed() => None,
-        true if core.confirmable_offset() == 0 => {
-            Some(Err("this member confirms no writes until its files are complete".into()))
+
+    if cluster.me().is_replica() {
+        if !cluster.members().is_quorum_mode() {
+            return None;
         }
-        true => Some(membership(cluster)),
-        false if !cluster.has_slots() => None,
-        false if cluster.role().has_members() => Some(lease(cluster)),
-        false => {
-            cluster.members().lacks_members().then(|| Err("the shard has no members yet".into()))
+        if core.confirmable_offset() == 0 {
+            let reason = "this member acknowledges no writes until its files are complete";
+            return Some(Err(reason.into()));
         }
+        return Some(membership(cluster));
+    }
+
+    if !cluster.has_slots() {
+        None
+    } else if cluster.role().has_members() {
+        Some(lease(cluster))
+    } else if cluster.members().lacks_members() {
+        Some(Err("the shard has no members yet".into()))
+    } else {
+        None
     }
 }
 
-/// Why a shard could not yet rely on this node if another node stopped.
-fn missing_part(core: &Core) -> Option<&'static str> {
-    let cluster = core.cluster.as_deref().filter(|it| it.routing().state() == State::Ok)?;
+/// Returns why a shard could not yet rely on this node if another node stopped.
+fn missing_redundancy(core: &Core) -> Option<&'static str> {
+    let cluster =
+        core.cluster.as_deref().filter(|cluster| cluster.routing().state() == ClusterState::Ok)?;
     let Some(primary) = cluster.nodes().my_primary() else {
         let is_needed = core.autopilot.as_ref()?.is_needed_as_replica(cluster, clock::now_ms());
         return is_needed.then_some("a shard lacks a node, and this spare has no copy yet");
@@ -120,18 +143,20 @@ fn missing_part(core: &Core) -> Option<&'static str> {
     counts_unmet_node(cluster).then_some("elections still count a node that this one has never met")
 }
 
-/// A node that has lost its volume counts twice until its former self is removed. The node knows
-/// its former self at most from gossip, which names no shard.
+/// Whether elections count a node that this one has never heard from. A node that has lost its
+/// volume counts twice until its old identity is removed, and it knows that identity at most from
+/// gossip, which does not name the shard.
 fn counts_unmet_node(cluster: &Cluster) -> bool {
-    let is_met = |node: &Node| node.is_heard() || node.shard == cluster.me().shard;
+    let is_met = |node: &ClusterNode| node.is_heard() || node.shard == cluster.me().shard;
     if cluster.settings().is_group() && !cluster.role().has_members() {
         return !cluster.nodes().values().all(|node| node.in_handshake() || is_met(node));
     }
-    let mut members = cluster.role().shard().members().electing().flat_map(|it| &it.members);
+    let mut members =
+        cluster.role().shard().members().electing().flat_map(|config| &config.members);
     !members.all(|id| cluster.nodes().with_id(id).is_some_and(is_met))
 }
 
-/// Whether this replica could take over, so that a rolling update may stop the next node.
+/// Checks that this replica could take over, so that a rolling update may stop the next node.
 fn membership(cluster: &Cluster) -> Result<String, String> {
     let is_member = cluster.role().shard().members().current.members.contains(&cluster.me().id);
     match (is_member, cluster.role().shard().is_complete()) {
@@ -141,40 +166,47 @@ fn membership(cluster: &Cluster) -> Result<String, String> {
     }
 }
 
+/// Checks that this primary holds a lease.
 fn lease(cluster: &Cluster) -> Result<String, String> {
-    match cluster.role().has_lease(clock::now_ms()) {
-        true => Ok("a primary with a lease".into()),
-        false => Err("this primary has no lease from its replicas".into()),
+    if cluster.role().has_lease(clock::now_ms()) {
+        Ok("a primary with a lease".into())
+    } else {
+        Err("this primary has no lease from its replicas".into())
     }
 }
 
-fn trouble(core: &Core, cluster: &Cluster) -> String {
+/// Explains why the cluster state is `fail`.
+fn cluster_down_reason(core: &Core, cluster: &Cluster) -> String {
     let status = core.autopilot_status();
     match status.activity {
-        Activity::Forming => return format!("this node waits, because {}", status.reason),
+        AutopilotActivity::Forming => return format!("this node waits, because {}", status.reason),
         _ if status.lost_slots > 0 => {
             return format!("the keys of {} slots are lost", status.lost_slots);
         }
         _ => {}
     }
+
     if cluster.role().is_recovering() {
         return "this primary has restarted, and waits for an election in its shard".into();
     }
     if cluster.settings().is_group()
         && let Some(primary) = cluster.group().primary()
     {
-        return match cluster.nodes()[primary].has_failed() {
-            true => "the primary of the group has failed".into(),
-            false => "this node waits for the majority of its group".into(),
+        return if cluster.nodes()[primary].has_failed() {
+            "the primary of the group has failed".into()
+        } else {
+            "this node waits for a quorum of its group".into()
         };
     }
-    let free = base::limits::SLOTS - cluster.slots().assigned();
-    let (failed, silent) = (cluster.routing().slots_fail(), cluster.routing().slots_pfail());
+
+    let unassigned = base::limits::SLOTS - cluster.slots().assigned();
+    let failed = cluster.routing().slots_fail();
+    let silent = cluster.routing().slots_pfail();
     if cluster.slots().assigned() == 0 {
         return "no slots are assigned: create the cluster first".into();
     }
-    if cluster.settings().require_full_coverage && free > 0 {
-        return format!("{free} slots have no owner");
+    if cluster.settings().require_full_coverage && unassigned > 0 {
+        return format!("{unassigned} slots have no owner");
     }
     if cluster.settings().require_full_coverage && failed > 0 {
         return format!("the owners of {failed} slots have failed");

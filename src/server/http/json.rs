@@ -1,19 +1,19 @@
-//! Writes JSON for the page.
+//! A minimal JSON writer for the dashboard's data.
 
 use base::text::json_string_into;
 
 /// A JSON text under construction.
 #[derive(Debug, Default)]
-pub struct Json {
+pub struct JsonWriter {
     out: Vec<u8>,
 }
 
-impl Json {
+impl JsonWriter {
     pub fn into_bytes(self) -> Vec<u8> {
         self.out
     }
 
-    /// Writes a comma, unless a bracket or a name is before it.
+    /// Writes a comma, unless the output ends with an opening bracket or a field name.
     fn separate(&mut self) {
         if self.out.last().is_some_and(|last| !b"[{:".contains(last)) {
             self.out.push(b',');
@@ -21,7 +21,7 @@ impl Json {
     }
 
     /// Writes `[`, the items and `]`.
-    pub fn list(&mut self, items: impl FnOnce(&mut Json)) -> &mut Self {
+    pub fn list(&mut self, items: impl FnOnce(&mut JsonWriter)) -> &mut Self {
         self.separate();
         self.out.push(b'[');
         items(self);
@@ -30,7 +30,7 @@ impl Json {
     }
 
     /// Writes `{`, the fields and `}`.
-    pub fn object(&mut self, fields: impl FnOnce(&mut Json)) -> &mut Self {
+    pub fn object(&mut self, fields: impl FnOnce(&mut JsonWriter)) -> &mut Self {
         self.separate();
         self.out.push(b'{');
         fields(self);
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn commas_are_between_items() {
-        let mut json = Json::default();
+        let mut json = JsonWriter::default();
         json.object(|json| {
             json.name("a").list(|json| {
                 json.number(1).text(b"x\"\n").list(|_| {}).object(|_| {}).number(-2);

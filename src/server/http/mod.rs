@@ -1,10 +1,10 @@
-//! HTTP for monitoring and for people: health checks, metrics, and a page that shows the node in a
-//! browser. Bytes of requests come in, and bytes of responses go out. `server/http.rs` has the
-//! sockets. This folder has no state, and changes no data.
+//! The HTTP interface: health checks, Prometheus metrics and the dashboard. This module turns
+//! request bytes into response bytes. It has no state and changes no data. The sockets are in
+//! `event_loop/http.rs`.
 //!
-//! A visitor sees only what the client port would show to the same user (`access`). `health` writes
-//! `/readyz` and `/primary`, `metrics` writes `/metrics`, and `views` writes the other data of
-//! `page.html`.
+//! `access` ensures that a visitor sees only what the client port would show to the same user.
+//! `health` serves `/readyz` and `/primary`, `metrics` serves `/metrics`, and `views` serves the
+//! remaining data of the dashboard (`page.html`).
 
 mod access;
 pub mod health;
@@ -17,39 +17,39 @@ mod views;
 use access::Visitor;
 use node::core::Core;
 use node::dispatch::Table;
-pub use request::Peer;
-use request::{Parsed, Request};
-pub use response::Response;
+pub use request::HttpPeer;
+use request::{HttpRequest, ParsedRequest};
+pub use response::HttpResponse;
 
-/// The page for browsers, with its style and its script.
+/// The dashboard: a single HTML page with inline styles and scripts.
 const PAGE: &str = include_str!("page.html");
 
-/// The request that returns the figures of the node.
+/// The command that a visitor must be allowed to run in order to see the node's metrics.
 const INFO: &str = "info everything";
 
-/// The state of the input after [`answer`].
+/// The result of [`answer`].
 #[derive(Debug)]
-pub enum Answer {
+pub enum HttpAnswer {
     /// The input does not hold a complete request yet.
     Incomplete,
     /// The response to the first request. The request has `consumed` bytes.
-    Ready { consumed: usize, response: Response },
+    Ready { consumed: usize, response: HttpResponse },
 }
 
 /// Answers the first request of the input.
-pub fn answer(core: &mut Core, table: &Table, peer: &Peer, input: &[u8]) -> Answer {
+pub fn answer(core: &mut Core, table: &Table, peer: &HttpPeer, input: &[u8]) -> HttpAnswer {
     match request::parse(input) {
-        Parsed::Incomplete => Answer::Incomplete,
-        Parsed::Refused(response) => {
+        ParsedRequest::Incomplete => HttpAnswer::Incomplete,
+        ParsedRequest::Refused(response) => {
             let response = response.closing().sealed(core.now, false);
-            Answer::Ready { consumed: input.len(), response }
+            HttpAnswer::Ready { consumed: input.len(), response }
         }
-        Parsed::Complete(request, consumed) => {
+        ParsedRequest::Complete(request, consumed) => {
             let response = match respond(core, table, peer, &request) {
                 Ok(response) | Err(response) => response,
             };
             let response = if request.keeps_alive { response } else { response.closing() };
-            Answer::Ready { consumed, response: response.sealed(core.now, request.is_head) }
+            HttpAnswer::Ready { consumed, response: response.sealed(core.now, request.is_head) }
         }
     }
 }
@@ -58,32 +58,32 @@ pub fn answer(core: &mut Core, table: &Table, peer: &Peer, input: &[u8]) -> Answ
 fn respond(
     core: &mut Core,
     table: &Table,
-    peer: &Peer,
-    request: &Request<'_>,
-) -> Result<Response, Response> {
+    peer: &HttpPeer,
+    request: &HttpRequest<'_>,
+) -> Result<HttpResponse, HttpResponse> {
     match request.path {
-        "/livez" => Ok(Response::text(200, "ok\n")),
+        "/livez" => Ok(HttpResponse::text(200, "ok\n")),
         "/readyz" => {
             let report = health::readiness(core);
-            // Everybody gets the status, because probes have no password.
-            let visitor = Visitor::log_in(core, table, peer, request);
+            // Everyone gets the status code, because probes have no password.
+            let visitor = Visitor::authenticate(core, table, peer, request);
             Ok(match report.status() {
                 _ if visitor.is_ok_and(|visitor| visitor.may_run(INFO)) => report,
-                200 => Response::text(200, "ok\n"),
-                status => Response::text(status, "no: log in to see the reason\n"),
+                200 => HttpResponse::text(200, "ok\n"),
+                status => HttpResponse::text(status, "no: authenticate to see the reason\n"),
             })
         }
         "/primary" => Ok(health::primary(core)),
         "/metrics" => {
-            let visitor = Visitor::log_in(core, table, peer, request)?;
+            let visitor = Visitor::authenticate(core, table, peer, request)?;
             visitor.require(INFO)?;
             Ok(metrics::response(&visitor, request.accepts_openmetrics))
         }
-        "/" => {
-            Visitor::log_in(core, table, peer, request)?.require(INFO).map(|_| Response::page(PAGE))
-        }
+        "/" => Visitor::authenticate(core, table, peer, request)?
+            .require(INFO)
+            .map(|_| HttpResponse::page(PAGE)),
         "/nodes" => {
-            let visitor = Visitor::log_in(core, table, peer, request)?;
+            let visitor = Visitor::authenticate(core, table, peer, request)?;
             visitor.require("cluster nodes")?;
             // These commands return the offsets of the nodes and the state of the cluster.
             visitor.require("cluster shards")?;
@@ -97,20 +97,24 @@ fn respond(
             Ok(response)
         }
         "/slow" => {
-            let visitor = Visitor::log_in(core, table, peer, request)?;
+            let visitor = Visitor::authenticate(core, table, peer, request)?;
             visitor.require("slowlog get")?;
             Ok(views::slow_commands(visitor.core))
         }
-        "/keys" => views::biggest_keys(&Visitor::log_in(core, table, peer, request)?, request),
-        _ => {
-            Err(Response::text(404, "Not found. See /, /metrics, /livez, /readyz and /primary.\n"))
+        "/keys" => {
+            views::biggest_keys(&Visitor::authenticate(core, table, peer, request)?, request)
         }
+        _ => Err(HttpResponse::text(
+            404,
+            "Not found. See /, /metrics, /livez, /readyz and /primary.\n",
+        )),
     }
 }
 
 /// The response to a connection that protected mode refuses.
-pub fn protected(core: &Core) -> Response {
-    let words = "Redis is in protected mode: without a password for the default user, only clients \
-                 of the same machine may connect. Set a password, or set protected-mode to no.\n";
-    Response::text(403, words).closing().sealed(core.now, false)
+pub fn protected(core: &Core) -> HttpResponse {
+    let message = "Redis is in protected mode: without a password for the default user, only \
+                   clients of the same machine may connect. Set a password, or set \
+                   protected-mode to no.\n";
+    HttpResponse::text(403, message).closing().sealed(core.now, false)
 }

@@ -1,21 +1,21 @@
-//! Reads the head of a request. Requests with a body are refused.
+//! Parses HTTP request heads. Requests with a body are refused.
 
 use base::limits::HTTP_HEAD_BYTES_MAX;
 
-use super::response::Response;
+use super::response::HttpResponse;
 
 /// Maximum number of header lines in a request.
 const HEADERS_MAX: usize = 64;
 
 /// The other end of a connection.
 #[derive(Clone, Debug)]
-pub struct Peer {
+pub struct HttpPeer {
     /// The address with the port.
     pub address: String,
 }
 
 #[derive(Debug)]
-pub struct Request<'a> {
+pub struct HttpRequest<'a> {
     /// The path, without the query.
     pub path: &'a str,
     /// The text after `?`.
@@ -24,7 +24,7 @@ pub struct Request<'a> {
     pub is_head: bool,
     /// Whether the connection stays open after the response.
     pub keeps_alive: bool,
-    /// The host in the address that the client uses, with the port.
+    /// The `Host` header, including the port.
     pub host: &'a [u8],
     pub authorization: Option<&'a [u8]>,
     /// Whether the client understands the OpenMetrics format.
@@ -32,58 +32,71 @@ pub struct Request<'a> {
 }
 
 #[derive(Debug)]
-pub enum Parsed<'a> {
+pub enum ParsedRequest<'a> {
     Incomplete,
     /// The first request, and its length in bytes.
-    Complete(Request<'a>, usize),
+    Complete(HttpRequest<'a>, usize),
     /// The error response. The rest of the input cannot be read.
-    Refused(Response),
+    Refused(HttpResponse),
 }
 
 /// Parses the first request of the input.
-pub fn parse(input: &[u8]) -> Parsed<'_> {
+pub fn parse(input: &[u8]) -> ParsedRequest<'_> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Request::new(&mut headers);
     let length = match head.parse(input) {
         Ok(httparse::Status::Complete(length)) => length,
         Ok(httparse::Status::Partial) if input.len() < HTTP_HEAD_BYTES_MAX => {
-            return Parsed::Incomplete;
+            return ParsedRequest::Incomplete;
         }
         Ok(httparse::Status::Partial) | Err(httparse::Error::TooManyHeaders) => {
-            return Parsed::Refused(Response::text(431, "The request is too long.\n"));
+            return ParsedRequest::Refused(HttpResponse::text(431, "The request is too long.\n"));
         }
         Err(error) => {
-            return Parsed::Refused(Response::text(400, &format!("Bad request: {error}.\n")));
+            return ParsedRequest::Refused(HttpResponse::text(
+                400,
+                &format!("Bad request: {error}.\n"),
+            ));
         }
     };
-    let all = |name: &'static str| {
+
+    let header_values = |name: &'static str| {
         let found = head.headers.iter().filter(move |line| line.name.eq_ignore_ascii_case(name));
         found.map(|line| line.value)
     };
-    let header = |name| all(name).next();
+    let header = |name| header_values(name).next();
     // All Content-Length headers are checked, because a proxy may use any of them. A body must
     // never be parsed as a request.
-    let has_body =
-        all("content-length").any(|length| length != b"0") || header("transfer-encoding").is_some();
+    let has_body = header_values("content-length").any(|length| length != b"0")
+        || header("transfer-encoding").is_some();
     if has_body {
-        return Parsed::Refused(Response::text(413, "Requests cannot have a body here.\n"));
+        return ParsedRequest::Refused(HttpResponse::text(
+            413,
+            "Requests cannot have a body here.\n",
+        ));
     }
+
     let is_head = match head.method {
         Some("GET") => false,
         Some("HEAD") => true,
         _ => {
-            let words = "Only GET and HEAD are supported: this port changes nothing.\n";
-            return Parsed::Refused(Response::text(405, words).with("Allow", "GET, HEAD"));
+            let message = "Only GET and HEAD are supported: this port changes nothing.\n";
+            return ParsedRequest::Refused(
+                HttpResponse::text(405, message).with("Allow", "GET, HEAD"),
+            );
         }
     };
+
     let connection = header("connection").unwrap_or_default();
+
+    // HTTP/1.1 keeps the connection open by default, whereas HTTP/1.0 closes it.
     let keeps_alive = match head.version {
         Some(1) => !has_token(connection, "close"),
         _ => has_token(connection, "keep-alive"),
     };
     let (path, query) = split_target(head.path.unwrap_or_default());
     let accept = header("accept").unwrap_or_default();
-    let request = Request {
+    let request = HttpRequest {
         path,
         query,
         is_head,
@@ -92,7 +105,7 @@ pub fn parse(input: &[u8]) -> Parsed<'_> {
         authorization: header("authorization"),
         accepts_openmetrics: contains(accept, b"application/openmetrics-text"),
     };
-    Parsed::Complete(request, length)
+    ParsedRequest::Complete(request, length)
 }
 
 /// Splits the target of a request into path and query. Clients may also send an absolute URL.
@@ -104,6 +117,7 @@ fn split_target(target: &str) -> (&str, &str) {
     path.split_once('?').unwrap_or((path, ""))
 }
 
+/// Whether a comma-separated header value contains `token`, ignoring case.
 fn has_token(list: &[u8], token: &str) -> bool {
     list.split(|&b| b == b',').any(|word| word.trim_ascii().eq_ignore_ascii_case(token.as_bytes()))
 }
@@ -112,7 +126,7 @@ fn contains(text: &[u8], wanted: &[u8]) -> bool {
     memchr::memmem::find(text, wanted).is_some()
 }
 
-impl Request<'_> {
+impl HttpRequest<'_> {
     /// The number after `name=` in the query.
     pub fn number(&self, name: &str) -> Option<u64> {
         let mut pairs = self.query.split('&').filter_map(|pair| pair.split_once('='));
@@ -126,9 +140,9 @@ mod tests {
 
     fn status(input: &[u8]) -> u16 {
         match parse(input) {
-            Parsed::Incomplete => 0,
-            Parsed::Complete(..) => 200,
-            Parsed::Refused(response) => response.status(),
+            ParsedRequest::Incomplete => 0,
+            ParsedRequest::Complete(..) => 200,
+            ParsedRequest::Refused(response) => response.status(),
         }
     }
 
@@ -140,7 +154,7 @@ mod tests {
             ("http://10.0.0.1:9121", "/", ""),
         ] {
             let text = format!("GET {target} HTTP/1.1\r\nHost: a\r\n\r\nGET /next");
-            let Parsed::Complete(request, length) = parse(text.as_bytes()) else {
+            let ParsedRequest::Complete(request, length) = parse(text.as_bytes()) else {
                 panic!("{text}")
             };
             assert_eq!((request.path, request.query), (path, query));
@@ -151,7 +165,7 @@ mod tests {
     #[test]
     fn a_connection_stays_open_by_default_since_http_1_1() {
         let keeps = |text: &str| match parse(text.as_bytes()) {
-            Parsed::Complete(request, _) => request.keeps_alive,
+            ParsedRequest::Complete(request, _) => request.keeps_alive,
             other => panic!("{other:?}"),
         };
         assert!(keeps("GET / HTTP/1.1\r\n\r\n"));
@@ -177,7 +191,8 @@ mod tests {
 
     #[test]
     fn numbers_are_read_from_the_query() {
-        let Parsed::Complete(request, _) = parse(b"GET /?db=1&after=x&a=9 HTTP/1.1\r\n\r\n") else {
+        let ParsedRequest::Complete(request, _) = parse(b"GET /?db=1&after=x&a=9 HTTP/1.1\r\n\r\n")
+        else {
             panic!("a request")
         };
         assert_eq!(request.number("db"), Some(1));

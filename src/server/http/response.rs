@@ -7,41 +7,44 @@ use std::time::{Duration, UNIX_EPOCH};
 use httpdate::HttpDate;
 use node::core::Now;
 
-/// The browser runs only the script and the style that are in the page, and loads nothing from
-/// elsewhere.
+/// The Content Security Policy of the dashboard: it allows only inline scripts and styles, and
+/// loads nothing from other origins.
 const PAGE_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src \
                            'unsafe-inline'; connect-src 'self'; img-src data:; base-uri 'none'; \
                            form-action 'none'; frame-ancestors 'none'";
 
+/// A response. It can be sent once [`HttpResponse::sealed`] has generated its head.
 #[derive(Debug)]
-pub struct Response {
+pub struct HttpResponse {
     status: u16,
+    /// The media type of the body.
     kind: &'static str,
-    /// More header lines.
+    /// Additional header lines.
     headers: String,
     closes: bool,
+    /// The status line and all headers. Empty until the response is sealed.
     head: Vec<u8>,
     body: Cow<'static, [u8]>,
 }
 
-impl Response {
+impl HttpResponse {
     /// A response with a body of this media type.
     pub fn new(status: u16, kind: &'static str, body: Vec<u8>) -> Self {
         let body = Cow::Owned(body);
-        Response { status, kind, headers: String::new(), closes: false, head: Vec::new(), body }
+        HttpResponse { status, kind, headers: String::new(), closes: false, head: Vec::new(), body }
     }
 
     pub fn text(status: u16, text: &str) -> Self {
-        Response::new(status, "text/plain; charset=utf-8", text.as_bytes().to_vec())
+        HttpResponse::new(status, "text/plain; charset=utf-8", text.as_bytes().to_vec())
     }
 
     pub fn json(body: Vec<u8>) -> Self {
-        Response::new(200, "application/json", body)
+        HttpResponse::new(200, "application/json", body)
     }
 
-    /// A page for browsers.
+    /// An HTML page with a strict Content Security Policy.
     pub fn page(text: &'static str) -> Self {
-        let mut page = Response::new(200, "text/html; charset=utf-8", Vec::new());
+        let mut page = HttpResponse::new(200, "text/html; charset=utf-8", Vec::new());
         page.body = Cow::Borrowed(text.as_bytes());
         page.with("Content-Security-Policy", PAGE_POLICY)
     }
@@ -59,7 +62,8 @@ impl Response {
         self
     }
 
-    /// Writes the head. `is_head` leaves the body out, but not its length.
+    /// Finalizes the response by generating its head. For a HEAD request (`is_head`), the body is
+    /// dropped but its length is still reported.
     pub fn sealed(mut self, now: Now, is_head: bool) -> Self {
         /// The last second of the year 9999. HTTP has no later date.
         const SECONDS_MAX: u64 = 253_402_300_799;
@@ -120,25 +124,25 @@ fn reason(status: u16) -> &'static str {
 mod tests {
     use super::*;
 
-    fn whole(response: &Response) -> String {
+    fn whole(response: &HttpResponse) -> String {
         response.rest(0).map(|part| String::from_utf8_lossy(part).into_owned()).concat()
     }
 
     #[test]
     fn the_head_tells_the_length_of_the_body() {
         let now = Now::at(1_700_000_000_000_000);
-        let response = Response::text(503, "no\n").closing().sealed(now, false);
+        let response = HttpResponse::text(503, "no\n").closing().sealed(now, false);
         let text = whole(&response);
         assert!(text.starts_with("HTTP/1.1 503 Service Unavailable\r\n"), "{text}");
         assert!(text.contains("Date: Tue, 14 Nov 2023 22:13:20 GMT\r\n"), "{text}");
         assert!(text.contains("Content-Length: 3\r\n") && text.ends_with("\r\n\r\nno\n"), "{text}");
-        let head = whole(&Response::text(200, "no\n").sealed(now, true));
+        let head = whole(&HttpResponse::text(200, "no\n").sealed(now, true));
         assert!(head.contains("Content-Length: 3\r\n") && head.ends_with("\r\n\r\n"), "{head}");
     }
 
     #[test]
     fn sending_continues_anywhere() {
-        let response = Response::text(200, "body").sealed(Now::default(), false);
+        let response = HttpResponse::text(200, "body").sealed(Now::default(), false);
         let all = whole(&response);
         for sent in 0..=all.len() {
             assert_eq!(response.rest(sent).concat(), all.as_bytes()[sent..]);

@@ -1,85 +1,97 @@
-//! The data of the page: the nodes of a cluster, slow commands, and the biggest keys. Long lists
-//! are sent in parts, and the page asks for one part after another. So each request takes little
-//! time of the event loop.
+//! The JSON endpoints of the dashboard: cluster nodes, slow commands and the biggest keys. Long
+//! lists are paginated, so that no request occupies the event loop for long.
+//!
+//! Some of the data comes from the *autopilot*, which manages the cluster and collects an
+//! `Overview` of the metrics of all nodes. The `Visitor` is the authenticated sender of the
+//! request.
 
 use std::cmp::Reverse;
 
 use base::slots::SlotSet;
-use cluster::autopilot::{Overview, TOP_KEYS, TopKey, TopKeys, TroubleKind, Troubles};
-use cluster::{Cluster, Node, NodeFlags, NodeIndex, State, Viewer};
+use cluster::autopilot::{HealthIssueKind, HealthIssues, Overview, TOP_KEYS, TopKey, TopKeys};
+use cluster::{ClientTransport, Cluster, ClusterNode, ClusterState, NodeFlags, NodeIndex};
 use node::core::Core;
-use node::migration::slots::Job;
+use node::migration::slots::MigrationJob;
 use node::observe::command_log::LogKind;
-use node::observe::top_keys::Search;
+use node::observe::top_keys::BigKeySearch;
 
 use super::access::Visitor;
-use super::json::Json;
-use super::request::Request;
-use super::response::Response;
+use super::json::JsonWriter;
+use super::request::HttpRequest;
+use super::response::HttpResponse;
 
-/// Maximum number of nodes in one part.
-const NODES_PER_PART: usize = 200;
+/// Maximum number of nodes in one response.
+const NODES_PER_PAGE: usize = 200;
 /// Maximum number of slow commands.
 const SLOW_COMMANDS: usize = 128;
-/// Maximum number of troubles of one kind.
-const TROUBLES_PER_KIND: usize = 20;
-/// A part of the search for big keys takes about this time.
+/// Maximum number of health issues of one kind.
+const ISSUES_PER_KIND: usize = 20;
+/// The approximate time that one request spends searching for big keys.
 const SEARCH_US: u64 = 300;
-/// The request that returns the troubles, the timeline, and the figures and keys of all nodes.
+/// The command that returns the health issues, the events, and the metrics and top keys of all
+/// nodes.
 pub const AUTOPILOT: &str = "cluster autopilot";
-/// The lists of keys are only for a visitor who may read all keys.
+/// Key names are shown only to a visitor who may read all keys.
 const ANY_KEY: &str = "memory usage *";
 
-/// `/nodes?from=N`: the nodes of the cluster, from an index on. The first part has all other data.
-pub fn nodes(visitor: &Visitor<'_>, request: &Request<'_>) -> Response {
-    let (core, mut json) = (visitor.core, Json::default());
-    json.object(|json| match core.cluster.as_deref() {
-        None => {
+/// `/nodes?from=N`: the nodes of the cluster, starting at index `N`. The first page also carries
+/// all other cluster data.
+pub fn nodes(visitor: &Visitor<'_>, request: &HttpRequest<'_>) -> HttpResponse {
+    let core = visitor.core;
+    let mut json = JsonWriter::default();
+    json.object(|json| {
+        let Some(cluster) = core.cluster.as_deref() else {
             json.name("nodes").list(|_| {});
+            return;
+        };
+
+        let from = request.number("from").unwrap_or(0);
+        let may_see_all = visitor.may_run(AUTOPILOT);
+        let overview = match &core.autopilot {
+            Some(autopilot) if may_see_all => Some(autopilot.overview()),
+            _ => None,
+        };
+        cluster_fields(cluster, from, overview, json);
+        if from > 0 {
+            return;
         }
-        Some(cluster) => {
-            let (from, may_see_all) =
-                (request.number("from").unwrap_or(0), visitor.may_run(AUTOPILOT));
-            let overview =
-                if may_see_all { core.autopilot.as_ref().map(|it| it.overview()) } else { None };
-            cluster_fields(cluster, from, overview, json);
-            if from > 0 {
-                return;
-            }
-            if let Some(overview) = overview
-                && visitor.may_run(ANY_KEY)
-            {
-                top_keys(overview, |it| &it.hottest, json.name("hottest"));
-                top_keys(overview, |it| &it.biggest, json.name("biggest"));
-            }
-            if let Some(name) = &cluster.settings().group {
-                let state = core.group_view().map_or("forming", |view| view.standing.word());
-                json.name("group").text(name.as_bytes());
-                json.name("group_state").text(state.as_bytes());
-            }
-            autopilot(core, may_see_all, json);
-            let may_see = visitor.may_run("cluster getslotmigrations");
-            json.name("migrations").list(|json| {
-                if may_see {
-                    let jobs = core.migration.slots.running();
-                    jobs.for_each(|job| migration(job, core.now.ms(), json));
+
+        if let Some(overview) = overview
+            && visitor.may_run(ANY_KEY)
+        {
+            top_keys(overview, |keys| &keys.hottest, json.name("hottest"));
+            top_keys(overview, |keys| &keys.biggest, json.name("biggest"));
+        }
+        if let Some(name) = &cluster.settings().group {
+            let state = core.group_view().map_or("forming", |view| view.standing.word());
+            json.name("group").text(name.as_bytes());
+            json.name("group_state").text(state.as_bytes());
+        }
+        autopilot(core, may_see_all, json);
+
+        let may_see = visitor.may_run("cluster getslotmigrations");
+        json.name("migrations").list(|json| {
+            if may_see {
+                for job in core.migration.slots.running() {
+                    migration(job, core.now.ms(), json);
                 }
-            });
-        }
+            }
+        });
     });
-    Response::json(json.into_bytes())
+    HttpResponse::json(json.into_bytes())
 }
 
-/// Troubles and events may name keys, so they need the right to run CLUSTER AUTOPILOT.
-fn autopilot(core: &Core, may_see_all: bool, json: &mut Json) {
-    /// The page shows this many of the last events.
+/// Writes the autopilot's state. Health issues and events may contain key names, so they require
+/// permission to run CLUSTER AUTOPILOT.
+fn autopilot(core: &Core, may_see_all: bool, json: &mut JsonWriter) {
+    /// The dashboard shows this many of the most recent events.
     const EVENTS_MAX: usize = 30;
     let status = core.autopilot_status();
     json.name("autopilot").object(|json| {
         json.name("state").text(status.activity.to_string().as_bytes());
         json.name("reason").text(status.reason.as_bytes());
         let (Some(autopilot), true) = (&core.autopilot, may_see_all) else { return };
-        json.name("troubles").object(|json| troubles(autopilot.troubles(), json));
+        json.name("health_issues").object(|json| health_issues(autopilot.health_issues(), json));
         json.name("events").list(|json| {
             for event in autopilot.events().rev().take(EVENTS_MAX) {
                 let at_ms = core.now.skew().to_unix_ms(event.at_ms);
@@ -89,13 +101,13 @@ fn autopilot(core: &Core, may_see_all: bool, json: &mut Json) {
     });
 }
 
-fn troubles(troubles: &Troubles, json: &mut Json) {
-    for (kind, word) in TroubleKind::WORDS {
+fn health_issues(issues: &HealthIssues, json: &mut JsonWriter) {
+    for (kind, word) in HealthIssueKind::WORDS {
         json.name(word).list(|json| {
-            for trouble in troubles.iter().filter(|it| it.kind == kind).take(TROUBLES_PER_KIND) {
+            for issue in issues.iter().filter(|issue| issue.kind == kind).take(ISSUES_PER_KIND) {
                 json.object(|json| {
-                    json.name("text").text(trouble.text.as_bytes());
-                    if let Some(node) = trouble.node {
+                    json.name("text").text(issue.text.as_bytes());
+                    if let Some(node) = issue.node {
                         json.name("node").text(node.as_bytes());
                     }
                 });
@@ -104,45 +116,56 @@ fn troubles(troubles: &Troubles, json: &mut Json) {
     }
 }
 
-/// The top keys of the cluster, from one list of each primary.
-fn top_keys(overview: &Overview, list: fn(&TopKeys) -> &[TopKey], json: &mut Json) {
+/// Writes the top keys of the whole cluster, merged from one list per primary.
+fn top_keys(overview: &Overview, list: fn(&TopKeys) -> &[TopKey], json: &mut JsonWriter) {
     let mut keys = Vec::new();
-    for (id, figures) in overview.nodes() {
-        keys.extend(list(&figures.top_keys).iter().map(|key| (id, key)));
+    for (id, metrics) in overview.nodes() {
+        keys.extend(list(&metrics.top_keys).iter().map(|key| (id, key)));
     }
-    keys.sort_by_key(|(_, key)| Reverse(key.figure));
+    keys.sort_by_key(|(_, key)| Reverse(key.amount));
     json.list(|json| {
         for (id, key) in keys.into_iter().take(TOP_KEYS) {
             json.object(|json| {
                 json.name("name").text(key.name.as_bytes());
                 json.name("node").text(id.as_bytes());
-                json.name("figure").number(key.figure);
+                json.name("figure").number(key.amount);
             });
         }
     });
 }
 
-fn cluster_fields(cluster: &Cluster, from: u64, overview: Option<&Overview>, json: &mut Json) {
+/// Writes the cluster state and one page of nodes, starting at the node index `from`. If more nodes
+/// follow, `next` is the index at which the next page starts.
+fn cluster_fields(
+    cluster: &Cluster,
+    from: u64,
+    overview: Option<&Overview>,
+    json: &mut JsonWriter,
+) {
     let rest = || cluster.nodes().iter().filter(|(index, _)| index.get() as u64 >= from);
-    json.name("state").text(if cluster.routing().state() == State::Ok { b"ok" } else { b"fail" });
+    json.name("state").text(if cluster.routing().state() == ClusterState::Ok {
+        b"ok"
+    } else {
+        b"fail"
+    });
     json.name("me").text(cluster.me().id.as_bytes());
     json.name("moving").list(|json| moving(cluster, json));
     json.name("nodes").list(|json| {
-        rest()
-            .take(NODES_PER_PART)
-            .for_each(|(index, node)| describe(cluster, index, node, overview, json));
+        for (index, node) in rest().take(NODES_PER_PAGE) {
+            describe(cluster, index, node, overview, json);
+        }
     });
-    if let Some((next, _)) = rest().nth(NODES_PER_PART) {
+    if let Some((next, _)) = rest().nth(NODES_PER_PAGE) {
         json.name("next").number(next.get());
     }
 }
 
 /// The slots that are migrating from this node or from its primary, and the slots that this node is
 /// importing.
-fn moving(cluster: &Cluster, json: &mut Json) {
-    let given = cluster.slots().migrating().map(|(slot, node)| (slot, "to", node));
-    let taken = cluster.slots().importing().map(|(slot, node)| (slot, "from", node));
-    for (slot, direction, node) in given.chain(taken) {
+fn moving(cluster: &Cluster, json: &mut JsonWriter) {
+    let migrating = cluster.slots().migrating().map(|(slot, node)| (slot, "to", node));
+    let importing = cluster.slots().importing().map(|(slot, node)| (slot, "from", node));
+    for (slot, direction, node) in migrating.chain(importing) {
         json.object(|json| {
             json.name("slot").number(slot.0);
             json.name(direction).text(cluster.nodes()[node].id.as_bytes());
@@ -150,33 +173,39 @@ fn moving(cluster: &Cluster, json: &mut Json) {
     }
 }
 
-fn migration(job @ Job { facts, .. }: &Job, now_ms: u64, json: &mut Json) {
+fn migration(
+    job @ MigrationJob { summary, .. }: &MigrationJob,
+    now_ms: u64,
+    json: &mut JsonWriter,
+) {
     json.object(|json| {
-        json.name("from").text(facts.source.as_bytes());
-        json.name("to").text(facts.target.as_bytes());
-        json.name("slots").list(|json| ranges(&facts.slots, json));
+        json.name("from").text(summary.source.as_bytes());
+        json.name("to").text(summary.target.as_bytes());
+        json.name("slots").list(|json| ranges(&summary.slots, json));
         json.name("state").text(job.state_name().as_bytes());
-        json.name("bytes").number(facts.bytes);
-        json.name("keys").number(facts.keys);
-        json.name("keys_total").number(facts.keys_total);
+        json.name("bytes").number(summary.bytes);
+        json.name("keys").number(summary.keys);
+        json.name("keys_total").number(summary.keys_total);
         if let Some(ms) = job.remaining_ms(now_ms) {
             json.name("remaining_ms").number(ms);
         }
     });
 }
 
-fn ranges(slots: &SlotSet, json: &mut Json) {
+/// Writes each range of slots as `[first, last]`.
+fn ranges(slots: &SlotSet, json: &mut JsonWriter) {
     for (first, last) in slots.ranges() {
         json.list(|json| _ = json.number(first.0).number(last.0));
     }
 }
 
+/// Writes the JSON object for one node.
 fn describe(
     cluster: &Cluster,
     index: NodeIndex,
-    node: &Node,
+    node: &ClusterNode,
     overview: Option<&Overview>,
-    json: &mut Json,
+    json: &mut JsonWriter,
 ) {
     let health: &[u8] = match node {
         node if node.has_failed() => b"failed",
@@ -189,7 +218,8 @@ fn describe(
         let leader = cluster.leaders().leader_of(index, cluster.nodes());
         json.name("leader").text(cluster.nodes()[leader].id.as_bytes());
         json.name("name").text(node.human_name.as_bytes());
-        json.name("host").text(cluster.router().endpoint(index, Viewer::default()).as_bytes());
+        json.name("host")
+            .text(cluster.router().endpoint(index, ClientTransport::default()).as_bytes());
         json.name("port").number(node.client_port(false));
         json.name("health").text(health);
         json.name("offset").number(node.replication_offset);
@@ -199,48 +229,57 @@ fn describe(
         {
             json.name("primary").text(cluster.nodes()[primary].id.as_bytes());
         }
-        if let Some(numbers) = overview.and_then(|it| it.numbers(node.id, cluster)) {
+        if let Some(numbers) = overview.and_then(|overview| overview.numbers(node.id, cluster)) {
             json.name("figures").object(|json| {
-                numbers.into_iter().for_each(|(name, number)| _ = json.name(name).number(number));
+                for (name, number) in numbers {
+                    json.name(name).number(number);
+                }
             });
         }
-        let slots = cluster.slots().owned_by(index);
-        json.name("slots").list(|json| slots.into_iter().for_each(|slots| ranges(slots, json)));
+        json.name("slots").list(|json| {
+            if let Some(slots) = cluster.slots().owned_by(index) {
+                ranges(slots, json);
+            }
+        });
     });
 }
 
 /// `/slow`: the slow log.
-pub fn slow_commands(core: &Core) -> Response {
-    let mut json = Json::default();
+pub fn slow_commands(core: &Core) -> HttpResponse {
+    let mut json = JsonWriter::default();
     json.list(|json| {
         for entry in core.stats.command_log(LogKind::Slow).iter().take(SLOW_COMMANDS) {
             json.object(|json| {
                 json.name("at").number(entry.unix_seconds);
-                json.name("us").number(entry.figure);
+                json.name("us").number(entry.value);
                 json.name("peer").text(entry.peer.as_bytes());
                 json.name("args").list(|json| {
-                    entry.args.iter().for_each(|arg| {
+                    for arg in &entry.args {
                         json.text(arg);
-                    });
+                    }
                 });
             });
         }
     });
-    Response::json(json.into_bytes())
+    HttpResponse::json(json.into_bytes())
 }
 
-/// `/keys?db=N&after=CURSOR`: the largest keys among those that follow a cursor of SCAN. The search
-/// ends when its time is over. `next` is the next cursor. It is a string, because JavaScript's
-/// numbers cannot hold 64 bits.
-pub fn biggest_keys(visitor: &Visitor<'_>, request: &Request<'_>) -> Result<Response, Response> {
+/// `/keys?db=N&after=CURSOR`: the biggest keys found by scanning from a SCAN cursor for a limited
+/// time. The next cursor is returned as a string, because JavaScript numbers cannot hold 64 bits.
+pub fn biggest_keys(
+    visitor: &Visitor<'_>,
+    request: &HttpRequest<'_>,
+) -> Result<HttpResponse, HttpResponse> {
     let db = request.number("db").and_then(|db| usize::try_from(db).ok()).unwrap_or(0);
     let cursor = request.number("after").unwrap_or(0);
     let visitor = visitor.select(db)?;
     visitor.require_keys(&format!("scan {cursor}"))?;
     visitor.require_keys(ANY_KEY)?;
-    let mut search = Search { db, cursor, ..Search::default() };
+
+    let mut search = BigKeySearch { db, cursor, ..BigKeySearch::default() };
     search.step(&visitor.core.keyspace, SEARCH_US);
-    let mut json = Json::default();
+
+    let mut json = JsonWriter::default();
     json.object(|json| {
         json.name("next").text(itoa::Buffer::new().format(search.cursor).as_bytes());
         json.name("seen").number(search.seen);
@@ -254,5 +293,5 @@ pub fn biggest_keys(visitor: &Visitor<'_>, request: &Request<'_>) -> Result<Resp
             }
         });
     });
-    Ok(Response::json(json.into_bytes()))
+    Ok(HttpResponse::json(json.into_bytes()))
 }

@@ -1,4 +1,4 @@
-//! The lines about the start of a node in the server log. Redis's own tests look for "PID: ".
+//! The startup banner in the server log. Redis's own tests look for "PID: " in it.
 
 use std::io::{IsTerminal, stdout};
 
@@ -6,7 +6,7 @@ use base::numbers::bytes_to_human;
 use node::config::version::{ARCH_BITS, REDIS_VERSION, VERSION};
 use node::config::{Config, LogFormat, MaxMemory};
 use node::core::Core;
-use node::memory::Budget;
+use node::memory::MemoryBudget;
 
 use super::logging;
 
@@ -19,21 +19,21 @@ pub(super) fn log_mode(config: &Config) {
 }
 
 /// Logs how much memory the node may use.
-pub(super) fn log_memory(core: &Core, budget: Budget) {
+pub(super) fn log_memory(core: &Core, budget: MemoryBudget) {
     let owner = if budget.is_container { "this container" } else { "this machine" };
-    let most = bytes_to_human(budget.limit_bytes);
+    let limit = bytes_to_human(budget.limit_bytes);
     match core.config.maxmemory {
         MaxMemory::Bytes(0) => log::info!(
-            "No maxmemory is set. If the node needs more than the {most} of {owner}, the \
+            "No maxmemory is set. If the node needs more than the {limit} of {owner}, the \
                  kernel ends it. 'maxmemory 80%' prevents that."
         ),
         MaxMemory::Bytes(bytes) if bytes > budget.limit_bytes => log::warn!(
-            "WARNING maxmemory is more than the {most} of {owner}. The kernel may end the node."
+            "WARNING maxmemory is more than the {limit} of {owner}. The kernel may end the node."
         ),
         MaxMemory::Bytes(_) => {}
         MaxMemory::Share(percent) => {
             let share = bytes_to_human(core.memory.limits().maxmemory_bytes);
-            log::info!("maxmemory is {share}, which is {percent}% of the {most} of {owner}.");
+            log::info!("maxmemory is {share}, which is {percent}% of the {limit} of {owner}.");
         }
     }
 }

@@ -1,17 +1,17 @@
-//! Reads how much memory the process may have: the lowest limit of its control group and the groups
-//! above it (cgroup versions 1 and 2), or the memory of the machine. A limit can change while the
-//! process runs, so the cron reads it again.
+//! Determines the memory limit of the process: the lowest limit of its cgroup and that cgroup's
+//! ancestors (v1 and v2), or else the machine's memory. The cron reads it periodically, because a
+//! limit can change at runtime.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use node::memory::Budget;
+use node::memory::MemoryBudget;
 
-/// The names of the files in one version of control groups.
+/// The file names used by one cgroup version.
 struct Version {
     limit: &'static str,
     usage: &'static str,
-    /// The lines of `memory.stat` with the file cache that the kernel can drop.
+    /// The fields of `memory.stat` that count page cache, which the kernel can reclaim.
     cache: [&'static str; 2],
 }
 
@@ -29,9 +29,12 @@ const V2: Version = Version {
 /// Reads the current limit and usage. `root` is the directory that contains `proc` and `sys`.
 /// `machine_bytes` is the memory of the machine, and `resident_bytes` the physical memory of this
 /// process.
-pub(super) fn read_below(root: &Path, machine_bytes: u64, resident_bytes: u64) -> Budget {
-    let machine =
-        Budget { limit_bytes: machine_bytes, is_container: false, used_bytes: resident_bytes };
+pub(super) fn read_below(root: &Path, machine_bytes: u64, resident_bytes: u64) -> MemoryBudget {
+    let machine = MemoryBudget {
+        limit_bytes: machine_bytes,
+        is_container: false,
+        used_bytes: resident_bytes,
+    };
     let limited = groups(root).filter_map(|(group, version)| {
         let bytes = number(&group.join(version.limit))?;
         // In version 1, a huge number means that there is no limit.
@@ -40,43 +43,51 @@ pub(super) fn read_below(root: &Path, machine_bytes: u64, resident_bytes: u64) -
     let Some((bytes, group, version)) = limited.min_by_key(|(bytes, ..)| *bytes) else {
         return machine;
     };
+
     let usage = || number(&group.join(version.usage)).unwrap_or(resident_bytes);
     // The file cache may grow or shrink between the reads. Using the smaller of the two usage
     // values keeps such a change from inflating `held_bytes`.
-    let (before, cache, after) = (usage(), file_cache(&group, version), usage());
+    let before = usage();
+    let cache = file_cache(&group, version);
+    let after = usage();
     let held_bytes = before.min(after).saturating_sub(cache);
-    Budget { limit_bytes: bytes, is_container: true, used_bytes: held_bytes }
+    MemoryBudget { limit_bytes: bytes, is_container: true, used_bytes: held_bytes }
 }
 
-/// The directories of the process's group and of all groups above it. A container often sees only
-/// its own group, at the top of the mounted directory.
+/// Yields the directories of the process's cgroup and all its ancestors. A container often sees
+/// only its own cgroup, at the root of the mount.
 fn groups(root: &Path) -> impl Iterator<Item = (PathBuf, &'static Version)> {
     let mounts = root.join("sys/fs/cgroup");
-    let own = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
+    let membership = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
     let path_of = |controller: &str| {
-        let mut paths = own.lines().filter_map(|line| {
+        let mut paths = membership.lines().filter_map(|line| {
             let (_, rest) = line.split_once(':')?;
             let (controllers, path) = rest.split_once(':')?;
             controllers.split(',').any(|name| name == controller).then_some(path)
         });
         paths.next_back().unwrap_or("/").trim_start_matches('/').to_owned()
     };
-    let places = [
+
+    // The usual mount points of v1, of v2, and of v2 on a system that has both. In
+    // /proc/self/cgroup, the line for v2 has an empty list of controllers.
+    let hierarchies = [
         (mounts.join("memory"), path_of("memory"), &V1),
         (mounts.clone(), path_of(""), &V2),
         (mounts.join("unified"), path_of(""), &V2),
     ];
-    places.into_iter().flat_map(|(mount, path, version)| {
-        let parts = PathBuf::from(path);
-        let above: Vec<_> = parts.ancestors().map(|part| mount.join(part)).collect();
-        above.into_iter().map(move |group| (group, version))
+    hierarchies.into_iter().flat_map(|(mount, path, version)| {
+        let relative = PathBuf::from(path);
+        let ancestors: Vec<_> = relative.ancestors().map(|part| mount.join(part)).collect();
+        ancestors.into_iter().map(move |group| (group, version))
     })
 }
 
+/// Reads a file with one number. Returns `None` otherwise, as for `max` (no limit) in version 2.
 fn number(file: &Path) -> Option<u64> {
     fs::read_to_string(file).ok()?.trim().parse().ok()
 }
 
+/// Returns the bytes of page cache that are charged to a cgroup.
 fn file_cache(group: &Path, version: &Version) -> u64 {
     let stat = fs::read_to_string(group.join("memory.stat")).unwrap_or_default();
     let fields = stat.lines().filter_map(|line| line.split_once(' '));
@@ -91,7 +102,7 @@ mod tests {
     const MACHINE: u64 = 8 << 30;
 
     /// Reads the budget from a directory with these files.
-    fn read_files(files: &[(&str, &str)]) -> Budget {
+    fn read_files(files: &[(&str, &str)]) -> MemoryBudget {
         let root = tempfile::tempdir().unwrap();
         for (path, text) in files {
             let path = root.path().join(path);
@@ -103,7 +114,7 @@ mod tests {
 
     #[test]
     fn without_a_limit_the_machine_is_the_limit() {
-        let machine = Budget { limit_bytes: MACHINE, is_container: false, used_bytes: 5 };
+        let machine = MemoryBudget { limit_bytes: MACHINE, is_container: false, used_bytes: 5 };
         assert_eq!(read_files(&[]), machine);
         let unlimited = [
             ("proc/self/cgroup", "0::/user/app\n"),
@@ -123,7 +134,7 @@ mod tests {
             ("sys/fs/cgroup/pod/memory.current", "1500"),
             ("sys/fs/cgroup/pod/memory.stat", "anon 3\ninactive_file 400\nactive_file 7\n"),
         ];
-        let expected = Budget { limit_bytes: 2000, is_container: true, used_bytes: 1093 };
+        let expected = MemoryBudget { limit_bytes: 2000, is_container: true, used_bytes: 1093 };
         assert_eq!(read_files(&files), expected);
     }
 
@@ -135,11 +146,11 @@ mod tests {
             ("sys/fs/cgroup/memory/memory.usage_in_bytes", "900"),
             ("sys/fs/cgroup/memory/memory.stat", "total_inactive_file 30\ntotal_active_file 70"),
         ];
-        let expected = Budget { limit_bytes: 1000, is_container: true, used_bytes: 800 };
+        let expected = MemoryBudget { limit_bytes: 1000, is_container: true, used_bytes: 800 };
         assert_eq!(read_files(&v1), expected);
         // Without /proc, version 2.
         let v2 = [("sys/fs/cgroup/memory.max", "700"), ("sys/fs/cgroup/memory.current", "60")];
-        let expected = Budget { limit_bytes: 700, is_container: true, used_bytes: 60 };
+        let expected = MemoryBudget { limit_bytes: 700, is_container: true, used_bytes: 60 };
         assert_eq!(read_files(&v2), expected);
     }
 }

@@ -1,5 +1,5 @@
-//! Checks for system settings that are bad for a node. The program logs them at its start.
-//! `--check-system` prints them.
+//! Checks for system settings that hurt the server's performance or reliability. The server logs
+//! the problems at startup, and `--check-system` prints all results.
 
 use std::fs;
 use std::path::Path;
@@ -19,8 +19,8 @@ const CLOCK_TEST_US: u64 = 50_000;
 /// A smaller `maxmemory` is probably a mistake.
 const MAXMEMORY_MIN: u64 = 1 << 20;
 
-/// The result of a check: no problem, or a text with the problem and its solution. None if the
-/// system does not provide the setting.
+/// The result of a check. An error describes the problem and its fix. `None` means that the system
+/// does not have the setting.
 type Outcome = Option<Result<(), String>>;
 type Check = fn() -> Outcome;
 
@@ -39,8 +39,8 @@ pub fn print() -> bool {
         match check() {
             None => println!("[{name}]...skipped"),
             Some(Ok(())) => println!("[{name}]...OK"),
-            Some(Err(words)) => {
-                println!("[{name}]...WARNING:\n{words}");
+            Some(Err(message)) => {
+                println!("[{name}]...WARNING:\n{message}");
                 fine = false;
             }
         }
@@ -48,12 +48,12 @@ pub fn print() -> bool {
     fine
 }
 
-/// Logs warnings at the start. `huge_pages_off`: huge pages are disabled for this process.
+/// Logs warnings at startup. `huge_pages_off` says that THP is already disabled for this process.
 pub fn warn(config: &Config, huge_pages_off: bool) {
     let pages = if huge_pages_off { None } else { huge_pages() };
     let outcomes = [overcommit(), pages, xen_clock(), backlog(config), small_maxmemory(config)];
-    for words in outcomes.into_iter().flatten().filter_map(Result::err) {
-        log::warn!("WARNING {words}");
+    for message in outcomes.into_iter().flatten().filter_map(Result::err) {
+        log::warn!("WARNING {message}");
     }
 }
 
@@ -61,22 +61,26 @@ fn read(path: impl AsRef<Path>) -> Option<String> {
     Some(fs::read_to_string(path).ok()?.trim().to_owned())
 }
 
-fn fault_if(fault: bool, words: impl FnOnce() -> String) -> Outcome {
-    Some(if fault { Err(words()) } else { Ok(()) })
+/// Returns the outcome of a check that has found a problem if `fault` is true.
+fn fault_if(fault: bool, message: impl FnOnce() -> String) -> Outcome {
+    Some(if fault { Err(message()) } else { Ok(()) })
 }
 
-/// Checks whether reading the clock needs a system call. This would slow down each turn of the
-/// event loop.
+/// Checks whether reading the clock needs a system call, which would slow down every event-loop
+/// iteration.
 fn slow_clock() -> Outcome {
     let times = || {
         let usage = getrusage(UsageWho::RUSAGE_THREAD).ok()?;
         Some((usage.system_time().num_microseconds(), usage.user_time().num_microseconds()))
     };
-    let (system, user) = times()?;
+    let (system_before, user_before) = times()?;
     let end = clock::unix_us() + CLOCK_TEST_US;
     while clock::unix_us() < end {}
     let (system_after, user_after) = times()?;
-    let (system, user) = (system_after - system, user_after - user);
+
+    // The clock is slow if more than a tenth of the CPU time was spent in the kernel.
+    let system = system_after - system_before;
+    let user = user_after - user_before;
     fault_if(system * 10 > system + user, || {
         let source = |name| read(Path::new(CLOCK_SOURCES).join(name)).unwrap_or_default();
         format!(
@@ -92,13 +96,13 @@ fn slow_clock() -> Outcome {
 fn xen_clock() -> Outcome {
     let source = read(Path::new(CLOCK_SOURCES).join("current_clocksource"))?;
     fault_if(source == "xen", || {
-        "The clock source 'xen' may be slow. Run this program with --check-system to find out."
+        "The clock source 'xen' may be slow. Run redis-rust with --check-system to find out."
             .to_owned()
     })
 }
 
 /// With the value 2, the kernel refuses memory that it cannot guarantee, even if the memory is
-/// never used. The value 0 is no problem, because snapshots need no fork.
+/// never used. Unlike in Redis, the value 0 is fine, because snapshots do not fork.
 fn overcommit() -> Outcome {
     fault_if(read(OVERCOMMIT)? == "2", || {
         "Memory overcommit is off: allocations may fail although memory is free. Add \
@@ -117,11 +121,11 @@ fn huge_pages() -> Outcome {
 }
 
 fn backlog(config: &Config) -> Outcome {
-    let most = read(SOMAXCONN)?.parse::<u32>().ok()?;
-    fault_if(most < config.tcp_backlog, || {
+    let somaxconn = read(SOMAXCONN)?.parse::<u32>().ok()?;
+    fault_if(somaxconn < config.tcp_backlog, || {
         format!(
             "The TCP backlog setting of {} cannot be enforced because {SOMAXCONN} is set to the \
-             lower value of {most}.",
+             lower value of {somaxconn}.",
             config.tcp_backlog
         )
     })

@@ -1,13 +1,11 @@
-//! The crash report. When the process gets a fatal signal or panics, the report is written to the
-//! server log. Then the process ends as it would without a report. Only a process that uses
-//! `Server::handle_signals` writes reports. A program that embeds nodes keeps its own signal
-//! handlers.
+//! Crash reports. When the process receives a fatal signal or panics, a report is written to the
+//! server log, and the process then dies as it would have without one. Reports are only enabled by
+//! `Server::handle_signals`, so an application that embeds nodes keeps its own signal handlers.
 //!
-//! The report begins with the safest part: the signal. The stack is next. The last part is the
-//! state of the node, which may be inconsistent. The interrupted code never continues. So this
-//! handler may allocate memory and read data that the code was changing. If the handler itself
-//! crashes, the process ends at once. If the handler hangs, the process ends after
-//! `REPORT_SECONDS`.
+//! The report is written from the safest part to the riskiest: the signal, then the stack, then the
+//! node's state, which may be inconsistent. Because the interrupted code never resumes, the handler
+//! may allocate memory and read data that was being modified. If the handler itself crashes, the
+//! process dies immediately. If it hangs, the process is killed after `REPORT_SECONDS`.
 
 #![allow(unsafe_code)]
 
@@ -41,7 +39,7 @@ const FATAL: [Signal; 5] =
     [Signal::SIGSEGV, Signal::SIGBUS, Signal::SIGFPE, Signal::SIGILL, Signal::SIGABRT];
 /// The time limit for a report, in seconds.
 const REPORT_SECONDS: u32 = 20;
-/// The maximum number of bytes that are shown of an argument.
+/// Command arguments are truncated to this many bytes.
 const ARG_BYTES: usize = 128;
 
 const START: &str = "\n\n=== REDIS BUG REPORT START: Cut & paste starting from here ===\n";
@@ -92,16 +90,16 @@ fn set_handlers(handler: SigHandler) {
 
 /// Makes reports show the state of `core` until the returned guard is dropped. `core` must not move
 /// before that.
-pub fn watch(core: &Core) -> Watched {
+pub fn watch(core: &Core) -> WatchGuard {
     CORE_THREAD.store(thread_id(), SeqCst);
     CORE.store(ptr::from_ref(core).cast_mut(), SeqCst);
-    Watched(())
+    WatchGuard(())
 }
 
-/// The guard of [`watch`].
-pub struct Watched(());
+/// The guard returned by [`watch`].
+pub struct WatchGuard(());
 
-impl Drop for Watched {
+impl Drop for WatchGuard {
     fn drop(&mut self) {
         CORE.store(ptr::null_mut(), SeqCst);
     }
@@ -158,6 +156,7 @@ impl Report {
             libc::signal(libc::SIGALRM, libc::SIG_DFL);
             libc::alarm(REPORT_SECONDS);
         }
+
         let file = LOGFILE.get().filter(|file| !file.as_os_str().is_empty());
         let opened =
             file.and_then(|file| OpenOptions::new().append(true).create(true).open(file).ok());
@@ -188,11 +187,13 @@ impl Report {
         self.raw(format_args!("{:#}", Backtrace::force_capture()));
     }
 
+    /// Writes the node's state: INFO, the clients, the running request and the configuration.
     fn node(&mut self, core: &Core) {
         let (client, args, unit) = core.running.addresses();
         // SAFETY: `client`, `args` and `unit` are valid from the beginning of the request to its
         // end. At the end, `client` is set to null.
         let running = unsafe { client.as_ref().map(|client| (client, &*args, &*unit)) };
+
         self.title("INFO OUTPUT");
         self.raw(info::text(core, Sections::ALL, running.map(|(client, ..)| client)));
         self.title("CLIENT LIST OUTPUT");
@@ -206,21 +207,26 @@ impl Report {
         self.raw(String::from_utf8_lossy(&debug_lines(&core.config)));
     }
 
+    /// Writes the running request with its secrets redacted, and describes the key that its first
+    /// argument names. `unit`, the execution context of the request, says which arguments are
+    /// secret.
     fn request(&mut self, core: &Core, client: &Client, args: Args<'_>, unit: &Unit) {
         self.title("CURRENT CLIENT INFO");
         self.raw(format_args!("{}\n", core.client_for_log(client)));
         self.raw(format_args!("argc: '{}'\n", args.len()));
         for (index, arg) in args.iter_from(0).enumerate() {
-            let cut = &arg[..arg.len().min(ARG_BYTES)];
-            let shown = repr(if index == 0 { cut } else { redact::for_log(cut) });
-            let hidden = unit.redacted.contains(index);
-            let shown = if hidden { "(redacted)".into() } else { String::from_utf8_lossy(&shown) };
+            let truncated = &arg[..arg.len().min(ARG_BYTES)];
+            let shown = repr(if index == 0 { truncated } else { redact::for_log(truncated) });
+            let is_secret = unit.redacted.contains(index);
+            let shown =
+                if is_secret { "(redacted)".into() } else { String::from_utf8_lossy(&shown) };
             self.raw(format_args!("argv[{index}]: '{shown}'\n"));
             // The next arguments are secret.
             if arg.eq_ignore_ascii_case(b"auth") || arg.eq_ignore_ascii_case(b"auth2") {
                 break;
             }
         }
+
         let Some(name) = args.get(1) else { return };
         let key = core.keyspace.key(name);
         if let Some(record) = core.keyspace.peek_stored(client.db, &key) {
@@ -255,6 +261,7 @@ extern "C" fn on_signal(number: c_int, info: *mut libc::siginfo_t, context: *mut
             let (pid, uid) = unsafe { (info.si_pid(), info.si_uid()) };
             report.line(format_args!("Killed by PID: {pid}, UID: {uid}"));
         }
+
         if let Some(address) = instruction(context) {
             report.line(format_args!("Crashed running the instruction at: {address:#x}"));
         }
@@ -295,7 +302,7 @@ fn instruction(context: *mut c_void) -> Option<u64> {
 /// every build profile.
 fn on_panic(panic: &PanicHookInfo<'_>) {
     if let Some(mut report) = Report::begin() {
-        let place = panic.location().map_or_else(String::new, ToString::to_string);
+        let location = panic.location().map_or_else(String::new, ToString::to_string);
         let payload = panic.payload();
         // Only a message that was formatted can contain user data.
         let owned = payload.downcast_ref::<String>();
@@ -304,12 +311,13 @@ fn on_panic(panic: &PanicHookInfo<'_>) {
         let message = owned.or(payload.downcast_ref::<&str>().copied()).unwrap_or("panic");
         if message.starts_with("assertion") {
             report.line("=== ASSERTION FAILED ===");
-            report.line(format_args!("==> {place} '{message}' is not true"));
+            report.line(format_args!("==> {location} '{message}' is not true"));
         } else {
             report.line("------------------------------------------------");
             report.line("!!! Software Failure. Press left mouse button to continue");
-            report.line(format_args!("Guru Meditation: {message} #{place}"));
+            report.line(format_args!("Guru Meditation: {message} #{location}"));
         }
+
         if ENABLED.load(SeqCst) {
             report.stack();
             if let Some(core) = watched() {

@@ -1,5 +1,5 @@
-//! The program as a service: running in the background, its init system, its title and its pid
-//! file. The program calls these functions at its start, in the order of Redis.
+//! Running as a service: daemonization, systemd and upstart, the process title and the pid file.
+//! The server calls these functions at startup, in the same order as Redis.
 
 use std::io;
 use std::os::unix::net::UnixDatagram;
@@ -11,11 +11,11 @@ use node::config::{Config, Supervised, process_title};
 
 use super::title;
 
-/// The default pid file of a process in the background.
+/// The default pid file of a daemonized process.
 const DEFAULT_PID_FILE: &[u8] = b"/var/run/redis.pid";
 
-/// Continues in a child process without a terminal. The calling process ends here. Call this before
-/// any thread starts.
+/// Forks into the background and detaches from the terminal. The parent process exits here. Call
+/// this before any thread is started.
 pub fn daemonize() -> io::Result<()> {
     nix::unistd::daemon(true, false)?;
     Ok(())
@@ -38,13 +38,15 @@ pub fn supervised(config: &mut Config) -> bool {
         }
         mode => mode,
     };
+
     let found = match mode {
         Supervised::Upstart => supervised_by_upstart(upstart()),
         Supervised::Systemd => supervised_by_systemd(),
         Supervised::Auto | Supervised::No => false,
     };
     if found {
-        (config.supervised, config.startup.supervisor) = (mode, Some(mode));
+        config.supervised = mode;
+        config.startup.supervisor = Some(mode);
     }
     found
 }

@@ -1,6 +1,6 @@
-//! The server log in the formats of Redis and Valkey, written with the crates `log` and env_logger.
-//! The node opens the log file for every line, so logrotate can rename the file at any time. A Rust
-//! program that embeds a node can use its own logger instead.
+//! The server log, in the formats of Redis and Valkey, built on the `log` and `env_logger` crates.
+//! The log file is reopened for every line, so logrotate can rename it at any time. An application
+//! that embeds a node can install its own logger instead.
 //!
 //! Levels: `warn!` and `error!` are Redis's warning, `info!` is notice, `debug!` is verbose,
 //! `trace!` is debug.
@@ -28,7 +28,7 @@ pub const RAW: &str = "redis_rust::raw";
 const MESSAGE_BYTES_MAX: usize = 1023;
 
 /// The state of the server log.
-struct State {
+struct LogState {
     /// The log file. None means standard output.
     file: RwLock<Option<PathBuf>>,
     formats: RwLock<(LogFormat, LogTimestampFormat)>,
@@ -40,11 +40,11 @@ struct State {
     syslog: AtomicBool,
 }
 
-static STATE: OnceLock<State> = OnceLock::new();
+static STATE: OnceLock<LogState> = OnceLock::new();
 
-impl State {
+impl LogState {
     fn new() -> Self {
-        State {
+        LogState {
             file: RwLock::new(None),
             formats: RwLock::new((LogFormat::Legacy, LogTimestampFormat::Legacy)),
             zone: local_zone(),
@@ -66,7 +66,7 @@ impl State {
     }
 }
 
-/// The time zone that the variable TZ names, or the zone of the system. UTC if it cannot be read.
+/// Returns the time zone from `TZ`, or else the system's. Falls back to UTC if it cannot be read.
 fn local_zone() -> TimeZone {
     let named = std::env::var("TZ").map(|name| TimeZone::from_posix_tz(&name));
     named.unwrap_or_else(|_| TimeZone::local()).unwrap_or_else(|_| TimeZone::utc())
@@ -75,21 +75,26 @@ fn local_zone() -> TimeZone {
 fn show_time(format: LogTimestampFormat, zone: &TimeZone, unix_us: u64) -> String {
     const MONTHS: [&str; 12] =
         ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let (seconds, ms) = ((unix_us / 1_000_000) as i64, unix_us / 1000 % 1000);
-    // The file of a zone may have no rule for this time.
+    let seconds = (unix_us / 1_000_000) as i64;
+    let ms = unix_us / 1000 % 1000;
+    // The zone file may have no rule for this time.
     let in_zone = |zone| DateTime::from_timespec(seconds, 0, zone);
     let Ok(time) = in_zone(zone.as_ref()).or_else(|_| in_zone(TimeZoneRef::utc())) else {
         return format!("{seconds}.{ms:03}");
     };
-    let (day, month, year) = (time.month_day(), time.month(), time.year());
+
+    let day = time.month_day();
+    let month = time.month();
+    let year = time.year();
     let clock = format!("{:02}:{:02}:{:02}.{ms:03}", time.hour(), time.minute(), time.second());
     match format {
         LogTimestampFormat::Legacy => {
             format!("{day:02} {} {year} {clock}", MONTHS[usize::from(month) - 1])
         }
         LogTimestampFormat::Iso8601 => {
-            let ahead = time.local_time_type().ut_offset() / 60;
-            let (sign, minutes) = (if ahead < 0 { '-' } else { '+' }, ahead.abs());
+            let offset_minutes = time.local_time_type().ut_offset() / 60;
+            let sign = if offset_minutes < 0 { '-' } else { '+' };
+            let minutes = offset_minutes.abs();
             format!(
                 "{year}-{month:02}-{day:02}T{clock}{sign}{:02}:{:02}",
                 minutes / 60,
@@ -108,7 +113,7 @@ pub fn init(config: &Config) {
         .format(write_line)
         .build();
     if log::set_boxed_logger(Box::new(RedisLog { lines })).is_ok() {
-        let _ = STATE.set(State::new());
+        let _ = STATE.set(LogState::new());
         if config.syslog_enabled {
             open_syslog(config);
         }
@@ -125,8 +130,7 @@ pub fn configure(config: &Config) {
     set_style(config);
 }
 
-/// Sets the formats, and the lowest level that is logged. Does nothing if the program uses its own
-/// logger.
+/// Sets the log formats and the log level. Does nothing if the application uses its own logger.
 pub fn set_style(config: &Config) {
     let Some(state) = STATE.get() else { return };
     *state.formats.write().unwrap_or_else(PoisonError::into_inner) =
@@ -156,7 +160,7 @@ pub fn set_main_process() {
 }
 
 /// Logs a message from the configuration parser.
-pub fn note(note: &node::config::Note) {
+pub fn note(note: &node::config::StartupLogLine) {
     let level = match note.level {
         LogLevel::Debug => Level::Trace,
         LogLevel::Verbose => Level::Debug,
@@ -166,6 +170,7 @@ pub fn note(note: &node::config::Note) {
     log::log!(level, "{}", note.text);
 }
 
+/// The global logger. It writes each record to the log file, and also to syslog if that is enabled.
 struct RedisLog {
     lines: env_logger::Logger,
 }
@@ -191,17 +196,21 @@ impl Log for RedisLog {
     }
 }
 
+/// Formats one record as `log-format` specifies.
 fn write_line(out: &mut Formatter, record: &Record<'_>) -> io::Result<()> {
     let message = record.args().to_string();
     if record.target() == RAW {
         return out.write_all(message.as_bytes());
     }
+
     let message = &message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)];
     let pid = std::process::id();
     let Some(state) = STATE.get() else { return Ok(()) };
     let (format, time_format) = *state.formats.read().unwrap_or_else(PoisonError::into_inner);
     let time = show_time(time_format, &state.zone, clock::unix_us());
-    let ((letter, role), (mark, level)) = (state.role(pid), level_names(record.level()));
+    let (letter, role) = state.role(pid);
+    let (mark, level) = level_names(record.level());
+
     match format {
         LogFormat::Legacy => writeln!(out, "{pid}:{letter} {time} {mark} {message}"),
         LogFormat::Logfmt => {
@@ -221,7 +230,7 @@ fn write_line(out: &mut Formatter, record: &Record<'_>) -> io::Result<()> {
     }
 }
 
-/// A level as a sign and as a word. Valkey's word for `verbose` is `info`.
+/// Returns a level's marker character and its name. Valkey's name for `verbose` is `info`.
 fn level_names(level: Level) -> (char, &'static str) {
     match level {
         Level::Error | Level::Warn => ('#', "warning"),
@@ -252,6 +261,7 @@ fn open_syslog(config: &Config) {
         SyslogFacility::Local6 => Facility::LOG_LOCAL6,
         SyslogFacility::Local7 => Facility::LOG_LOCAL7,
     };
+
     let flags = LogFlags::LOG_PID | LogFlags::LOG_NDELAY;
     // The C library keeps this pointer until the process ends.
     let ident = CString::new(config.syslog_ident.clone()).unwrap_or_default();
@@ -262,6 +272,8 @@ fn open_syslog(config: &Config) {
     }
 }
 
+/// Appends a line to the log file. Opening it may use up the descriptor that is reserved for when
+/// clients have taken all others, so that one is reserved again afterwards.
 fn append(path: &Path, line: &[u8]) -> io::Result<()> {
     let mut file = descriptors::open(path, OpenOptions::new().append(true).create(true))?;
     file.write_all(line)?;
@@ -284,7 +296,7 @@ impl Write for Sink {
             }
             Some(path) => append(path, line),
         };
-        // An error of the server log cannot be logged.
+        // There is nowhere to report a failure to write the log.
         let _ = written;
         Ok(line.len())
     }

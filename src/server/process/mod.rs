@@ -1,11 +1,13 @@
-//! The real process and its machine. A node reads and changes both only through [`Process`]. A
-//! simulated node has no `Process`: its system figures stay 0, and nothing limits its memory.
+//! The interface to the operating system process. A node accesses the process and the machine only
+//! through [`Process`]. A simulated node has none, so its system metrics stay 0 and its memory is
+//! unlimited.
 //!
-//! Several embedded nodes may share a process. Only a node with [`Process::handle_signals`] owns
-//! the process: it reacts to signals (`signals`) and writes crash reports (`crash`).
+//! Several embedded nodes may share a process. Only a node that has called
+//! [`Process::handle_signals`] owns it, which means that it reacts to signals (`signals`) and
+//! writes crash reports (`crash`).
 //!
-//! `system` and `cgroup` read figures. Before a node exists, the program calls `title`, `logging`,
-//! `checks` and `daemon` itself. `entrypoint` starts the program in a container.
+//! `system` and `cgroup` read metrics. The binary calls `title`, `logging`, `checks` and `daemon`
+//! directly, before a node exists. `entrypoint` starts the server in a container.
 
 mod banner;
 mod cgroup;
@@ -33,7 +35,7 @@ use base::limits::FREE_PAGES_KEPT_MS;
 use base::{alloc, redact};
 use node::config::{Apply, Config, Supervised};
 use node::core::Core;
-use node::memory::Budget;
+use node::memory::MemoryBudget;
 use node::observe::system::System;
 pub use signals::Signals;
 
@@ -43,17 +45,18 @@ pub struct Process {
 }
 
 impl Process {
-    /// Raises the limit of file descriptors for `maxclients`, or else lowers `maxclients`.
+    /// Raises the file descriptor limit to fit `maxclients`, or lowers `maxclients` if it cannot.
     pub fn open(config: &mut Config) -> io::Result<Process> {
         descriptors::fit_maxclients(&mut config.maxclients)?;
-        // An embedded node must not show what another node of the process hides.
+        // Redaction is process-wide, so one embedded node must not turn it off for another.
         if config.hide_user_data_from_log {
             redact::set(true);
         }
         Ok(Process { signals: None })
     }
 
-    /// Takes over the signals and panics of the whole process. A signal is an event with `token`.
+    /// Takes over signal and panic handling for the whole process. Signals arrive as events for
+    /// `token`.
     pub fn handle_signals(
         &mut self,
         registry: &Registry,
@@ -76,11 +79,14 @@ impl Process {
         tuning::pin_thread(core.config.server_cpulist.as_deref());
         self.apply(Apply::OomScoreAdj, &core.config);
         self.keep_spare_descriptor();
+
         let unmapping = alloc::defer_unmapping();
         alloc::keep_free_pages_for(FREE_PAGES_KEPT_MS);
         self.apply(Apply::JemallocBgThread, &core.config);
+
         let stack = CrashStack::of_this_thread();
-        (self.signals.is_some().then(|| crash::watch(core)), stack, unmapping)
+        let watch = if self.signals.is_some() { Some(crash::watch(core)) } else { None };
+        (watch, stack, unmapping)
     }
 
     /// Applies the part of a changed directive that concerns the process. Returns whether that
@@ -107,7 +113,7 @@ impl Process {
         descriptors::raise_for(config.maxclients)
     }
 
-    /// The score for the out-of-memory killer and the server log both depend on the role.
+    /// Updates the OOM score and the log prefix, which both depend on the role.
     pub fn on_role_change(&self, config: &Config, is_replica: bool) {
         self.apply(Apply::OomScoreAdj, config);
         logging::set_replica(is_replica);
@@ -118,25 +124,25 @@ impl Process {
         descriptors::keep_spare();
     }
 
-    /// Reads the figures of the process. This is too slow for a command.
+    /// Reads the process metrics. This is too slow to call from a command.
     pub fn sample(&self) -> System {
         system::sample()
     }
 
     /// Reads how much memory the process may have. `system` is a recent sample.
-    pub fn budget(&self, system: &System) -> Budget {
+    pub fn budget(&self, system: &System) -> MemoryBudget {
         cgroup::read_below(Path::new("/"), system.facts.total_memory_bytes, system.rss_bytes as u64)
     }
 
-    /// The path of the running program, or an empty text if it is unknown.
+    /// Returns the path of the running binary, or an empty string if it is unknown.
     pub fn executable(&self) -> String {
         std::env::current_exe().map_or(String::new(), |path| path.display().to_string())
     }
 
-    /// Logs the mode, the port and the limit of memory.
+    /// Logs the mode, the port and the memory limit.
     pub fn announce(&self, core: &Core) {
         banner::log_mode(&core.config);
-        // An embedded node shares the memory with its program, so its limit says little.
+        // An embedded node shares memory with its application, so the limit means little there.
         if self.signals.is_some() {
             banner::log_memory(core, self.budget(&core.stats.system));
         }
@@ -150,7 +156,7 @@ impl Process {
         }
     }
 
-    /// The command that has started this process. `None` for an embedded node.
+    /// Returns the command line that started this process, or `None` for an embedded node.
     pub fn command(&self, config: &Config) -> Option<Command> {
         let (_, args) = config.startup.argv.split_first()?;
         let mut program = Command::new(&config.startup.executable);

@@ -1,4 +1,4 @@
-//! The score of the process for the kernel's out-of-memory killer (`oom-score-adj`).
+//! The process's score for the kernel's OOM killer (`oom-score-adj`).
 
 use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
@@ -22,7 +22,10 @@ pub fn adjust(config: &Config) -> bool {
         .is_ok()
 }
 
+/// `before` holds the original score while it is overridden. That score is the base for `relative`,
+/// and is restored for `no`.
 fn write_oom_score(config: &Config, before: &mut Option<i32>) -> io::Result<()> {
+    // Redis uses the third value for forked children, which this server does not have.
     let [primary, replica, _] = config.oom_score_adj_values.0;
     let wanted = if config.replicaof.is_some() { replica } else { primary };
     let score = match (config.oom_score_adj, *before) {

@@ -26,9 +26,9 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Keeps SIGTERM pending until [`Signals::unblock`], also through an exec. The kernel drops a
-    /// signal for process 1 that has no handler yet. So a container that is stopped while it starts
-    /// would serve until SIGKILL, and end without a handover.
+    /// Keeps SIGTERM pending until [`Signals::unblock`], even across an exec. The kernel discards
+    /// signals for PID 1 while it has no handler, so a container that is stopped during startup
+    /// would otherwise keep serving until SIGKILL, and exit without a handover.
     pub fn block_in_container() {
         if std::process::id() == 1 {
             // The call fails only with invalid arguments.
@@ -36,7 +36,7 @@ impl Signals {
         }
     }
 
-    /// Call this when SIGTERM has its handler.
+    /// Call this once the SIGTERM handler is installed.
     pub fn unblock() -> io::Result<()> {
         Ok(SigSet::from(Signal::SIGTERM).thread_unblock()?)
     }
@@ -52,6 +52,7 @@ impl Signals {
             interrupt: Arc::default(),
             lethal: Arc::default(),
         };
+
         // Handlers run in this order. The first SIGINT finds `lethal` unset and sets it. The second
         // SIGINT finds `lethal` set and exits.
         flag::register_conditional_shutdown(SIGINT, 1, signals.lethal.clone())?;
@@ -62,6 +63,7 @@ impl Signals {
         for ignored in [SIGHUP, SIGXFSZ] {
             flag::register(ignored, Arc::default())?;
         }
+
         let write: std::os::fd::OwnedFd = write.into();
         pipe::register(SIGINT, write.try_clone()?)?;
         pipe::register(SIGTERM, write)?;
@@ -77,7 +79,7 @@ impl Signals {
         self.interrupt.clone()
     }
 
-    /// Empties the pipe. Returns the shutdown that a signal demands, if one has arrived.
+    /// Drains the pipe. If a signal has arrived, returns the shutdown options configured for it.
     pub fn receive(&self, config: &Config) -> Option<ShutdownOptions> {
         while matches!((&self.pipe).read(&mut [0; 64]), Ok(1..)) {}
         if self.interrupt.load(Ordering::Relaxed) {
@@ -89,7 +91,7 @@ impl Signals {
         }
     }
 
-    /// Logs a signal, and returns the shutdown that the signal's directive demands.
+    /// Logs a signal, and converts its `shutdown-on-*` flags to shutdown options.
     pub fn shutdown_for(name: &str, flags: ShutdownFlags) -> ShutdownOptions {
         log::warn!("Received {name} scheduling shutdown...");
         ShutdownOptions {

@@ -1,5 +1,4 @@
-//! Reads data about this process from the operating system, for example its resident memory and
-//! processor time.
+//! Reads metrics about this process from the operating system, such as its RSS and CPU time.
 
 use std::fs;
 use std::sync::OnceLock;
@@ -9,7 +8,7 @@ use nix::sys::resource::{Usage, UsageWho, getrusage};
 use nix::sys::time::{TimeVal, TimeValLike};
 use nix::sys::utsname::uname;
 use nix::unistd::{SysconfVar, sysconf};
-use node::observe::system::{CpuTime, Facts, System};
+use node::observe::system::{CpuTime, System, SystemFacts};
 
 /// Takes a new sample.
 pub fn sample() -> System {
@@ -40,10 +39,10 @@ const MAIN_THREAD: UsageWho = UsageWho::RUSAGE_SELF;
 const MULTIPLEXING_API: &str =
     if cfg!(any(target_os = "linux", target_os = "android")) { "epoll" } else { "kqueue" };
 
-fn facts() -> Facts {
+fn facts() -> SystemFacts {
     static OS: OnceLock<String> = OnceLock::new();
     static TOTAL_MEMORY: OnceLock<u64> = OnceLock::new();
-    Facts {
+    SystemFacts {
         process_id: std::process::id(),
         os: OS.get_or_init(os_name),
         total_memory_bytes: *TOTAL_MEMORY.get_or_init(total_memory_bytes),

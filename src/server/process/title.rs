@@ -1,8 +1,8 @@
-//! Replaces the command line that `ps` shows with a title. The arguments may contain a password
-//! (`--requirepass`), which every user of the machine could read.
+//! Replaces the command line that `ps` shows with a title (Redis: setproctitle). The arguments may
+//! contain a password (`--requirepass`), which every user of the machine could otherwise read.
 //!
-//! Linux shows the memory where the arguments were when the process started, and the environment
-//! after them. The program copies both to other memory, so that it can write titles there.
+//! Linux shows the memory that held the arguments when the process started, followed by the
+//! environment. We copy both elsewhere, so that the title can be written to that memory.
 
 #![allow(unsafe_code)]
 
@@ -29,8 +29,8 @@ unsafe impl Send for Area {}
 
 static AREA: Mutex<Option<Area>> = Mutex::new(None);
 
-/// Prepares the memory for titles. Call this first in the program: it does nothing if the process
-/// has several threads or a changed environment.
+/// Prepares the memory for titles. Call this first in `main`, because it does nothing once the
+/// process has several threads or a modified environment.
 pub fn make_room() {
     *AREA.lock().unwrap_or_else(PoisonError::into_inner) = take_area();
 }
@@ -56,7 +56,8 @@ pub fn show(title: &[u8]) {
     }
 }
 
-/// Data about this process from the kernel: the number of threads, and addresses.
+/// The number of threads, and the address ranges of the argument and environment strings, from
+/// /proc/self/stat. The field numbers below are those of proc(5).
 struct Layout {
     threads: usize,
     arguments: usize,
@@ -82,6 +83,8 @@ impl Layout {
     }
 }
 
+/// Moves the argument and environment strings to the heap, and returns the memory that they
+/// occupied. Returns `None` if the stack does not have the layout that the kernel creates.
 fn take_area() -> Option<Area> {
     unsafe extern "C" {
         static mut environ: *mut *mut c_char;

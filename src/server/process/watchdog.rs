@@ -1,8 +1,8 @@
-//! The watchdog (watchdog-period). The cron restarts a timer. If the timer expires, the event loop
-//! is stuck, and the handler of SIGALRM writes the loop's stack to the server log.
+//! The software watchdog (`watchdog-period`). The cron keeps restarting a timer. If the timer
+//! expires, the event loop is stuck, and the SIGALRM handler writes its stack to the server log.
 //!
-//! The interrupted code continues afterwards, and may be inside the allocator. So the handler
-//! allocates nothing. For this reason the stack has addresses instead of names.
+//! The interrupted code resumes afterwards and may be inside the allocator, so the handler must not
+//! allocate. That is why the stack shows addresses instead of symbol names.
 
 #![allow(unsafe_code)]
 
@@ -26,8 +26,10 @@ static IS_ON: AtomicBool = AtomicBool::new(false);
 /// Restarts the timer, or stops it if watchdog-period is 0. Call this on the thread of the loop.
 pub(super) fn restart(config: &Config) {
     if config.watchdog_period == 0 {
-        return stop();
+        stop();
+        return;
     }
+
     LOGFILE.get_or_init(|| {
         install();
         CString::new(&*config.logfile).unwrap_or_default()
@@ -35,7 +37,7 @@ pub(super) fn restart(config: &Config) {
     // SAFETY: the call only returns a number.
     LOOP_THREAD.store(unsafe { libc::pthread_self() } as usize, SeqCst);
     IS_ON.store(true, SeqCst);
-    // A shorter timer would expire between two runs of the cron.
+    // The timer lasts at least two cron periods, or it would expire between two normal runs.
     set_timer(u64::from(config.watchdog_period).max(2000 / (config.hz as u64).max(1)));
 }
 
@@ -80,6 +82,7 @@ extern "C" fn on_alarm(number: c_int) {
     Errno::set_raw(errno);
 }
 
+/// Writes the current stack to the server log. Runs in the signal handler.
 fn report() {
     let file = LOGFILE.get().filter(|file| !file.is_empty());
     let flags = libc::O_WRONLY | libc::O_APPEND | libc::O_CREAT | libc::O_CLOEXEC;
@@ -100,7 +103,8 @@ fn report() {
 /// Writes a line in the format of signal handlers. If that fails, the error cannot be reported.
 fn write_line(out: c_int, text: &str) {
     let mut line = ArrayString::<128>::new();
-    let (pid, now) = (std::process::id(), clock::unix_ms() / 1000);
+    let pid = std::process::id();
+    let now = clock::unix_ms() / 1000;
     let _ = writeln!(line, "{pid}:signal-handler ({now}) {text}");
     // SAFETY: the kernel only reads `line`.
     unsafe { libc::write(out, line.as_ptr().cast(), line.len()) };

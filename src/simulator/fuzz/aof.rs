@@ -1,5 +1,6 @@
-//! A whole node starts from a manifest, a base and an increment. If it refuses them, it changes no
-//! file. Otherwise, it has at most cut off a damaged end, and it starts again from what it leaves.
+//! Starts a complete node from an AOF manifest, a base file and an incremental file. If the node
+//! rejects them, it must leave all files unchanged. Otherwise it may at most truncate a corrupt
+//! tail, and it must be able to start again from the result.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,9 +17,9 @@ use super::bench::{CONFIG, table, with_bounded_memory};
 use super::requests::{is_any, is_for_data, takes_a_size};
 use super::{Seeds, file, parts, traffic};
 
-/// Stands between the files in the input.
+/// Separates the three files in the input.
 const SEPARATOR: &[u8] = b"====";
-/// At the end of the input, this becomes the right seal.
+/// A placeholder at the end of the input, which is replaced by the correct checksum.
 const SEAL: &[u8] = b"#SUM";
 const MANIFEST: &[u8] = b"file b seq 1 type b\nfile i seq 1 type i\n";
 
@@ -29,27 +30,35 @@ pub fn aof(input: &[u8]) -> bool {
     {
         assert_eq!(again, parsed);
     }
-    let whole = with_bounded_memory(input, || usable_length(increment, 1));
-    assert_eq!(usable_length(increment, 16), whole);
+
+    let valid_length = with_bounded_memory(input, || usable_length(increment, 1));
+    assert_eq!(usable_length(increment, 16), valid_length);
+
     if !is_harmless(input) {
         return false;
     }
+
     let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path().join("appendonlydir");
+    let aof_dir = dir.path().join("appendonlydir");
     let increment = sealed(base, increment);
     let files = [("appendonly.aof.manifest", manifest), ("b", base), ("i", &increment)];
-    fs::create_dir(&folder).unwrap();
-    files.iter().for_each(|(name, bytes)| fs::write(folder.join(name), bytes).unwrap());
-    let read = |name: &str| fs::read(folder.join(name)).unwrap();
-    let path = folder.join(files[0].0).into_os_string().into_encoded_bytes();
+    fs::create_dir(&aof_dir).unwrap();
+    for (name, bytes) in &files {
+        fs::write(aof_dir.join(name), bytes).unwrap();
+    }
+
+    let read = |name: &str| fs::read(aof_dir.join(name)).unwrap();
+    let path = aof_dir.join(files[0].0).into_os_string().into_encoded_bytes();
     let console = Console { answers: io::empty(), out: io::sink(), now_ms: 0 };
     let is_valid = check::run(&[Vec::new(), path], console);
+
     if let Err(error) = start(dir.path()) {
         assert!(files.iter().all(|(name, bytes)| read(name) == *bytes), "{error}");
         return false;
     }
+
     if manifest == MANIFEST {
-        let kept = if is_valid { &increment } else { &increment[..whole] };
+        let kept = if is_valid { &increment } else { &increment[..valid_length] };
         assert!(read("b") == base && read("i").starts_with(kept));
     }
     start(dir.path()).expect("a second start");
@@ -63,22 +72,25 @@ fn usable_length(file: &[u8], batch_max: usize) -> usize {
             Ok(commands) if commands.is_end() => return file.len(),
             Ok(_) => {}
             Err(ReadError::Io(error)) => panic!("{error}"),
-            Err(ReadError::Mistake { at, .. }) => {
-                assert!((reader.whole_up_to()..=file.len() as u64).contains(&at));
-                return reader.whole_up_to() as usize;
+            Err(ReadError::Format { at, .. }) => {
+                assert!((reader.valid_up_to()..=file.len() as u64).contains(&at));
+                return reader.valid_up_to() as usize;
             }
         }
     }
 }
 
-/// A node obeys its own file, even if that says REPLICAOF or DEBUG SEGFAULT.
+/// Whether the input is safe to load. A node executes any command in its own AOF, even REPLICAOF or
+/// DEBUG SEGFAULT.
 fn is_harmless(input: &[u8]) -> bool {
     let lines = Vec::from_iter(input.split(|&byte| byte == b'\n').map(<[u8]>::trim_ascii_end));
-    lines.windows(3).filter(|it| it[0].contains(&b'*')).map(|it| it[2]).all(|name| {
-        table().by_name(name).is_none()
-            || is_any(name, &["select", "multi", "exec", "ping", "function"])
-            || is_for_data(name) && !takes_a_size(name)
-    })
+    lines.windows(3).filter(|window| window[0].contains(&b'*')).map(|window| window[2]).all(
+        |name| {
+            table().by_name(name).is_none()
+                || is_any(name, &["select", "multi", "exec", "ping", "function"])
+                || is_for_data(name) && !takes_a_size(name)
+        },
+    )
 }
 
 fn sealed(base: &[u8], increment: &[u8]) -> Vec<u8> {
@@ -92,7 +104,9 @@ fn sealed(base: &[u8], increment: &[u8]) -> Vec<u8> {
 
 fn start(dir: &Path) -> io::Result<()> {
     let mut config = CONFIG.clone().port(0).dir(dir).unwrap();
-    (config.appendonly, config.rdbchecksum) = (true, false);
+    config.appendonly = true;
+    config.rdbchecksum = false;
+
     let mut node = Node::create(config, |_| Ok(None)).unwrap();
     node.start()?;
     while node.core.is_loading() {
@@ -112,7 +126,9 @@ pub fn seeds() -> Seeds {
         }
         bytes
     };
-    let (empty, log) = (b"REDIS0011\xff\0\0\0\0\0\0\0\0", encode("SELECT 1|MULTI|INCR a|EXEC"));
+    let empty = b"REDIS0011\xff\0\0\0\0\0\0\0\0";
+    let log = encode("SELECT 1|MULTI|INCR a|EXEC");
+
     let annotations = format!("#TS:1\r\n#REPL:{:040}:9223372036854775000\r\n", 1);
     let mut seeds = vec![
         [MANIFEST, empty, &[annotations.as_bytes(), &log, SEAL].concat()].join(SEPARATOR),
@@ -120,11 +136,14 @@ pub fn seeds() -> Seeds {
         [MANIFEST, &[&empty[..], &log].concat(), &[&log[..], &[0; 9]].concat()].join(SEPARATOR),
         [&b"#\nfile \"b\" seq 1 type h\nfile i seq 2 type i a b\n"[..], &log, &log].join(SEPARATOR),
     ];
+
     for server in ["redis-8.8", "valkey-9.1", "unsupported"] {
         let part = |name| file(&format!("moving/{server}/appendonlydir/appendonly.aof.2.{name}"));
         seeds.push([MANIFEST, &part("base.rdb"), &part("incr.aof")].join(SEPARATOR));
     }
-    let made = traffic::MAKERS.iter().map(|it| [MANIFEST, empty, &encode(it)].join(SEPARATOR));
+
+    let made =
+        traffic::MAKERS.iter().map(|commands| [MANIFEST, empty, &encode(commands)].join(SEPARATOR));
     seeds.extend(made.filter(|seed| is_harmless(seed)));
     seeds
 }

@@ -1,4 +1,4 @@
-//! The manifest of a backup. The target `rdb` has its snapshots.
+//! The manifest of a backup. The backup's snapshots are covered by the `rdb` target.
 
 use server::cli::backup::manifest::{Manifest, with_checksum};
 

@@ -1,4 +1,4 @@
-//! A node without sockets, and the checks of its values.
+//! A test bench that runs commands on a node without sockets, and checks the resulting values.
 
 use std::sync::LazyLock;
 
@@ -14,8 +14,8 @@ use node::dispatch::{Table, execute};
 
 use super::{parts, traffic};
 
-/// The maximum memory for a value, per byte of its payload. Three compressed bytes can expand to
-/// 264 bytes. Each of these bytes can become an entry of a table.
+/// The most memory that a value may use per byte of its payload. Three LZF-compressed bytes can
+/// expand to 264 bytes, and each of those can become a hash table entry.
 const COST_PER_BYTE: u64 = 4000;
 const COST_MIN: u64 = 512 << 10;
 
@@ -68,12 +68,16 @@ impl Bench {
         Bench { core, client }
     }
 
-    /// Lets short inputs reach the encodings of big values.
+    /// Lowers the size limits of the compact encodings, so that short inputs reach the encodings of
+    /// large values.
     pub fn lower_limits(&mut self) {
         let config = &mut self.core.config;
-        (config.list_max_listpack_size, config.list_compress_depth) = (2, 1);
-        (config.set_max_intset_entries, config.set_max_listpack_entries) = (2, 2);
-        (config.hash_max_listpack_entries, config.zset_max_listpack_entries) = (2, 2);
+        config.list_max_listpack_size = 2;
+        config.list_compress_depth = 1;
+        config.set_max_intset_entries = 2;
+        config.set_max_listpack_entries = 2;
+        config.hash_max_listpack_entries = 2;
+        config.zset_max_listpack_entries = 2;
         config.stream_node_max_entries = 2;
         self.core.configure_keyspace();
     }
@@ -108,6 +112,7 @@ impl Bench {
         // This removes the expired fields of a hash.
         self.run(&[b"HGETALL", key]);
         let Some(payload) = self.dump(key) else { return };
+
         let digest = self.run(&[b"DEBUG", b"DIGEST-VALUE", key]);
         assert!(digest.starts_with(b"*1"), "{}", digest.escape_ascii());
         assert!(self.restore(b"copy", &payload) == OK, "refused: {}", payload.escape_ascii());
@@ -120,7 +125,8 @@ impl Bench {
         }
     }
 
-    /// Reads, edits and empties the key `k`. Each byte of `edits` chooses a command, or none.
+    /// Reads, modifies and finally empties the key `k`. Each nonzero byte of `edits` selects a
+    /// command.
     pub fn use_value(&mut self, edits: &[u8]) {
         // This limits the next layer of a Bloom filter.
         self.core.config.proto_max_bulk_len = 1 << 20;
@@ -132,10 +138,12 @@ impl Bench {
         // All fields of a hash may have expired.
         assert!(self.line("TYPE k") == kind || kind == b"+hash\r\n");
         self.check_round_trip(b"k");
+
         for edit in edits.iter().filter_map(|choice| choice.checked_sub(1)) {
             self.line(traffic.edits[usize::from(edit) % traffic.edits.len()]);
         }
         self.check_round_trip(b"k");
+
         if let Some((list, remove)) = traffic.removal {
             for name in strings(&self.line(list)) {
                 let words = remove.split(' ').map(str::as_bytes).chain([&name[..]]);

@@ -1,46 +1,50 @@
-//! The cluster bus and nodes.conf. Whatever a node hears or reads, it keeps the invariants of
-//! `Cluster::check`, its own packets are valid, and it can start from each file that it writes.
+//! The cluster bus and nodes.conf. Whatever a node receives or reads, it must uphold the invariants
+//! of `Cluster::check`, send only valid packets, and be able to restart from every file it writes.
 
 use std::sync::LazyLock;
 
 use base::rng::Rng;
 use base::slots::SLOT_BYTES;
-use cluster::autopilot::{self, Autopilot, Facts, Measured};
+use cluster::autopilot::{self, Autopilot, NodeFacts, SlotMeasurement};
 use cluster::entries::EntrySource;
 use cluster::samples::{
-    ENTRIES, IP, MESSAGES, START_MS, after, alone, found, founded, founders, restart,
+    ENTRIES, IP, MESSAGES, START_MS, after, alone, bootstrap, bootstrap_roles, bootstrapped,
+    restart,
 };
-use cluster::wire::{Body, GOSSIP_BYTES, Header, Packet, decode, encode, encoded_len};
-use cluster::{Action, Cluster, Founder, LinkId, LogProgress, NodeFlags, Seed, Viewer};
+use cluster::wire::{GOSSIP_BYTES, Packet, PacketBody, PacketHeader, decode, encode, encoded_len};
+use cluster::{
+    BootstrapNode, ClientTransport, Cluster, ClusterAction, LinkId, LogProgress, NodeFlags, Seed,
+};
 use consensus::shard::Acks;
 
 use super::bench::with_bounded_memory;
 use super::forger::{AUTOPILOT, Forger, GREETINGS};
 use super::{Seeds, files, parts};
 
-/// The place of the sender's slots in a packet.
-const SLOTS_AT: usize = 80;
-/// The nodes before this one have founded a cluster.
-const STRANGER: usize = 3;
+/// The byte offset of the sender's slot bitmap in a packet.
+const SLOTS_OFFSET: usize = 80;
+/// The index of the node that is not part of the cluster. The nodes before it have bootstrapped
+/// one.
+const UNKNOWN_NODE: usize = 3;
 
 /// Four nodes, and the header that each one sends.
 struct World {
-    nodes: Vec<Founder>,
-    headers: Vec<Header>,
+    nodes: Vec<BootstrapNode>,
+    headers: Vec<PacketHeader>,
 }
 
 /// A cluster of two shards, and a failover group.
 static WORLDS: LazyLock<[World; 2]> = LazyLock::new(|| {
     [2, 1].map(|shards| {
-        let nodes = founded::<STRANGER>(shards).into_iter().chain([alone(STRANGER)]);
+        let nodes = bootstrapped::<UNKNOWN_NODE>(shards).into_iter().chain([alone(UNKNOWN_NODE)]);
         World {
-            nodes: founders(&Vec::from_iter((0..=STRANGER).map(alone)), shards),
+            nodes: bootstrap_roles(&Vec::from_iter((0..=UNKNOWN_NODE).map(alone)), shards),
             headers: nodes.map(|node| node.header()).collect(),
         }
     })
 });
 
-/// The state machines of one node. The methods stand for its event loop.
+/// The state machines of the node under test. The methods take the place of its event loop.
 struct Victim {
     cluster: Cluster,
     autopilot: Autopilot,
@@ -53,21 +57,25 @@ impl Victim {
     /// The bits of `setup` choose the node and its settings.
     fn new(setup: u8) -> (Victim, &'static World) {
         let [is_group, has_members, has_seeds] = [4, 8, 16].map(|bit| setup & bit != 0);
-        let (world, number) = (&WORLDS[usize::from(is_group)], usize::from(setup % 4));
+        let world = &WORLDS[usize::from(is_group)];
+        let number = usize::from(setup % 4);
         let mut settings = alone(number).settings().clone();
         settings.group = is_group.then(|| "group".into());
         settings.replicas_to_ack = Acks::fixed(has_members.into());
-        settings.seeds.extend(has_seeds.then(|| Seed { host: IP.into(), bus_port: 17_000 }));
+        if has_seeds {
+            settings.seeds.push(Seed { host: IP.into(), bus_port: 17_000 });
+        }
+
         let mut node = Cluster::new(settings, Rng::seeded(number as u64 + 1), START_MS);
         match number {
-            STRANGER => node.on_loaded(after(0)),
-            _ => node = found(node, &world.nodes[..STRANGER]),
+            UNKNOWN_NODE => node.on_loaded(after(0)),
+            _ => node = bootstrap(node, &world.nodes[..UNKNOWN_NODE]),
         }
         (Victim::start(node, 0).expect("a new node"), world)
     }
 
     fn start(mut cluster: Cluster, time_ms: u64) -> Option<Victim> {
-        let settings = autopilot::Settings {
+        let settings = autopilot::AutopilotSettings {
             bootstrap_nodes: 2,
             replicas_per_shard: 1,
             auto_balance: cluster.settings().has_seeds(),
@@ -93,6 +101,7 @@ impl Victim {
 
     fn cron(&mut self, wait_ms: u64) {
         self.time_ms += wait_ms;
+
         let env = after(self.time_ms);
         self.cluster.wake(env.now_ms);
         self.cluster.cron(env);
@@ -102,21 +111,27 @@ impl Victim {
     }
 
     fn end_turn(&mut self) {
-        let (cluster, autopilot, env) =
-            (&mut self.cluster, &mut self.autopilot, after(self.time_ms));
+        let cluster = &mut self.cluster;
+        let autopilot = &mut self.autopilot;
+        let env = after(self.time_ms);
         autopilot.take_notices(cluster, env);
+
         for action in autopilot.take_actions() {
             match action {
-                autopilot::Action::LookUp(host) => {
+                autopilot::AutopilotAction::LookUp(host) => {
                     autopilot.on_lookup(&host, vec![IP.parse().unwrap()], cluster, env);
                 }
-                autopilot::Action::Report { to, question } => {
-                    let facts = Facts { measured: Some(Measured::default()), ..Facts::default() };
+                autopilot::AutopilotAction::Report { to, question } => {
+                    let facts = NodeFacts {
+                        measured: Some(SlotMeasurement::default()),
+                        ..NodeFacts::default()
+                    };
                     autopilot.report(to, question, facts, cluster, env);
                 }
                 _ => {}
             }
         }
+
         autopilot.poll(cluster, env);
         cluster.before_sleep(env);
         if cluster.has_entries() {
@@ -124,27 +139,29 @@ impl Victim {
         }
         if cluster.slot_states().awaits_log() {
             let has_members = cluster.role().has_members();
-            let progress = LogProgress { end: 1, replicated: 1, stored: 1, has_members };
+            let progress =
+                LogProgress { end: 1, replicated: 1, stored: 1, is_quorum_mode: has_members };
             cluster.note_log_progress(progress, env.now_ms);
         }
+
         for action in cluster.take_actions() {
             self.perform(action);
         }
     }
 
-    fn perform(&mut self, action: Action) {
+    fn perform(&mut self, action: ClusterAction) {
         let env = after(self.time_ms);
         match action {
-            Action::Connect { link, .. } => self.cluster.link_connected(link, IP, IP, env),
-            Action::BeginTerm => self.cluster.begin_term(),
-            Action::Save { .. } => {
+            ClusterAction::Connect { link, .. } => self.cluster.link_connected(link, IP, IP, env),
+            ClusterAction::BeginTerm => self.cluster.begin_term(),
+            ClusterAction::Save { .. } => {
                 self.restarted();
                 self.cluster.note_saved(true, env.now_ms);
                 self.cluster.note_synced();
             }
-            Action::Send { packet, .. } => {
+            ClusterAction::Send { packet, .. } => {
                 let body = decode(&packet).expect("the node sends valid packets").body;
-                if let Body::Shard(text) | Body::Autopilot(text) = body {
+                if let PacketBody::Shard(text) | PacketBody::Autopilot(text) = body {
                     let [_, rest] = parts(text, br#""nonce":"#);
                     let [digits, _] = parts(rest, b",");
                     self.nonce = String::from_utf8_lossy(digits).parse().unwrap_or(self.nonce);
@@ -166,9 +183,9 @@ impl Victim {
         };
         let env = after(self.time_ms);
         let body = match kind {
-            0..5 => Body::Shard(&text),
-            5..7 => Body::Autopilot(&text),
-            7 => Body::Greeting(&text),
+            0..5 => PacketBody::Shard(&text),
+            5..7 => PacketBody::Autopilot(&text),
+            7 => PacketBody::Greeting(&text),
             8 => return self.cluster.apply_entry(&text, EntrySource::Primary, env.now_ms),
             9 => {
                 *self = self.restarted();
@@ -177,10 +194,13 @@ impl Victim {
             10..12 => forger.other_body(),
             _ => forger.heartbeat(),
         };
+
         let usual = forger.pick(&world.headers);
         let packet = encode(&forger.header(usual), &body);
         let mut links = vec![self.accept(); 3];
-        links.extend(self.cluster.peers().links().iter().filter(|it| !it.1.inbound).map(|it| it.0));
+        links.extend(
+            self.cluster.peers().links().iter().filter(|(_, link)| !link.inbound).map(|(id, _)| id),
+        );
         match (forger.pick(&links), forger.below(16)) {
             (link, 1) => self.cluster.receive_while_busy(link, &packet, env),
             (link, _) => self.receive(link, &packet),
@@ -188,7 +208,8 @@ impl Victim {
     }
 }
 
-/// Lets the input choose a node, and well-formed packets, entries, pauses and restarts for it.
+/// Creates the node that `setup` selects, and subjects it to the well-formed packets, log entries,
+/// pauses and restarts that `choices` selects.
 fn attacked(setup: u8, choices: &[u8]) -> Victim {
     const STEPS_MAX: usize = 24;
     let (mut victim, world) = Victim::new(setup);
@@ -217,23 +238,25 @@ pub fn cluster_seeds() -> Seeds {
     (0..32).map(seed).collect()
 }
 
-/// The input has the choice of a node, and one packet. The packet lacks the slots of its sender,
-/// which would draw most mutations.
+/// The input is a byte that selects the node, followed by one packet. The packet omits the sender's
+/// slot bitmap, which would otherwise absorb most mutations.
 pub fn packets(input: &[u8]) -> bool {
     let Some((&setup, short)) = input.split_first() else { return false };
     _ = decode(short);
-    let Some((front, back)) = short.split_at_checked(SLOTS_AT) else { return false };
+    let Some((front, back)) = short.split_at_checked(SLOTS_OFFSET) else { return false };
     let slots = [if setup < 128 { 0 } else { 0xff }; SLOT_BYTES];
     let mut bytes = [front, &slots, back].concat();
     let length = bytes.len() as u32;
     bytes[4..8].copy_from_slice(&length.to_be_bytes());
+
     let Ok(Packet { header, body }) = decode(&bytes) else { return false };
     assert!(encoded_len(&body) <= bytes.len());
     assert_eq!(decode(&encode(&header, &body)).expect("a valid packet").body, body);
-    if let Body::Heartbeat { gossip, extensions, .. } = &body {
+    if let PacketBody::Heartbeat { gossip, extensions, .. } = &body {
         assert!(gossip.capacity() * GOSSIP_BYTES <= bytes.len());
         assert!(extensions.capacity() <= 4.max(bytes.len() / 8));
     }
+
     let (mut victim, _) = Victim::new(setup);
     let link = victim.accept();
     with_bounded_memory(&bytes, || victim.cluster.receive(link, &bytes, after(0)));
@@ -242,35 +265,37 @@ pub fn packets(input: &[u8]) -> bool {
 }
 
 fn packet_seed(setup: u8, packet: &[u8]) -> Vec<u8> {
-    [&[setup], &packet[..SLOTS_AT], &packet[SLOTS_AT + SLOT_BYTES..]].concat()
+    [&[setup], &packet[..SLOTS_OFFSET], &packet[SLOTS_OFFSET + SLOT_BYTES..]].concat()
 }
 
 pub fn packet_seeds() -> Seeds {
     let World { nodes, headers } = &WORLDS[0];
-    let seed = |setup, body: &Body<'_>| packet_seed(setup, &encode(&headers[2], body));
+    let seed = |setup, body: &PacketBody<'_>| packet_seed(setup, &encode(&headers[2], body));
     let text = |json| Forger { choices: &[], nodes, nonce: 7 }.message(&[json]);
     // This choice takes each extension, with an address as its text.
     let mut seeds = vec![seed(0, &Forger { choices: &[50; 99], nodes, nonce: 7 }.heartbeat())];
     for real in files("bus") {
         seeds.extend([packet_seed(0, &real), seed(0, &decode(&real).unwrap().body)]);
     }
-    seeds.extend(MESSAGES.iter().map(|json| seed(8, &Body::Shard(&text(json)))));
-    seeds.extend(AUTOPILOT.iter().map(|json| seed(16, &Body::Autopilot(&text(json)))));
-    seeds.extend(GREETINGS.iter().map(|json| seed(19, &Body::Greeting(&text(json)))));
+    seeds.extend(MESSAGES.iter().map(|json| seed(8, &PacketBody::Shard(&text(json)))));
+    seeds.extend(AUTOPILOT.iter().map(|json| seed(16, &PacketBody::Autopilot(&text(json)))));
+    seeds.extend(GREETINGS.iter().map(|json| seed(19, &PacketBody::Greeting(&text(json)))));
     seeds
 }
 
 /// The input is the file.
 pub fn nodes_conf(input: &[u8]) -> bool {
-    static SETTINGS: LazyLock<cluster::Settings> = LazyLock::new(|| alone(0).settings().clone());
+    static SETTINGS: LazyLock<cluster::ClusterSettings> =
+        LazyLock::new(|| alone(0).settings().clone());
     let read = || Cluster::from_nodes_conf(input, SETTINGS.clone(), Rng::seeded(1), START_MS);
     let Ok(cluster) = with_bounded_memory(input, read) else { return false };
     let Some(mut victim) = Victim::start(cluster, 0) else { return false };
     assert_eq!(victim.restarted().cluster.me().id, victim.cluster.me().id);
+
     victim.cluster.on_loaded(after(0));
     victim.cron(100);
     victim.cron(2500);
-    victim.cluster.router().describe_nodes(NodeFlags::empty(), Viewer::default());
+    victim.cluster.router().describe_nodes(NodeFlags::empty(), ClientTransport::default());
     true
 }
 

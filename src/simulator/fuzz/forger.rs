@@ -1,13 +1,15 @@
-//! Makes packets whose fields are often valid, and often at the edge of what is valid. Each byte of
-//! the input is one choice, and 0 chooses what a correct node would send.
+//! Generates bus packets whose fields are often valid and often borderline. Each byte of the input
+//! makes one choice, and 0 always chooses what a correct node would send.
 
 use base::limits::SLOTS;
 use base::slots::Slot;
 use cluster::samples::{GREATEST, IP, expanded};
-use cluster::wire::{Body, Extension, Gossip, Header, Heartbeat, MessageFlags};
-use cluster::{Address, Epoch, Founder, NodeFlags, NodeId, Obstacle, ShardId, SlotSet};
+use cluster::wire::{Extension, Gossip, Heartbeat, MessageFlags, PacketBody, PacketHeader};
+use cluster::{
+    BootstrapNode, Epoch, NodeAddress, NodeFlags, NodeId, ShardId, SlotSet, StallReason,
+};
 
-/// The messages of autopilots, written like those of `protocol/samples.rs`. `$` is a nonce.
+/// Templates of autopilot messages, in the notation of `protocol/samples.rs`. `$` is a nonce.
 pub const AUTOPILOT: &[&str] = &[
     r#"{"report":{"nonce":$,"switches":{"pause":0,"balance":#},"report":{"is_leaving":false,
         "is_ready":true,"is_busy":false,"has_data":true,"position":[#,#],"auto_balance":true,
@@ -40,7 +42,8 @@ pub const GREETINGS: &[&str] = &[
     r#"{"group":"","stage":{"alone":{}}}"#,
 ];
 
-/// Wherever a message has the first text of a list, it may get another one.
+/// Wherever a template contains the first string of a list, it may be replaced by any of the
+/// others.
 const VARIANTS: &[&[&str]] = &[
     &["true", "false"],
     &["false", "true"],
@@ -85,7 +88,7 @@ const VARIANTS: &[&[&str]] = &[
 pub struct Forger<'a> {
     pub choices: &'a [u8],
     /// The nodes that packets name.
-    pub nodes: &'a [Founder],
+    pub nodes: &'a [BootstrapNode],
     /// The nonce of the victim's last question.
     pub nonce: u64,
 }
@@ -126,9 +129,9 @@ impl Forger<'_> {
         self.pick(&[&texts[..], &[sign.into(), format!("{sign}{sign}")]].concat()).into()
     }
 
-    fn address(&mut self) -> Address {
+    fn address(&mut self) -> NodeAddress {
         let ip = if self.pick(&[true, false]) { self.text() } else { IP.into() };
-        Address { ip, port: self.port(), tls_port: self.port(), bus_port: self.port() }
+        NodeAddress { ip, port: self.port(), tls_port: self.port(), bus_port: self.port() }
     }
 
     fn flags(&mut self) -> NodeFlags {
@@ -141,7 +144,7 @@ impl Forger<'_> {
     }
 
     /// Changes any number of fields.
-    pub fn header(&mut self, mut header: Header) -> Header {
+    pub fn header(&mut self, mut header: PacketHeader) -> PacketHeader {
         loop {
             match (self.below(18), &mut header.extra) {
                 (1, _) => header.address = self.address(),
@@ -156,7 +159,7 @@ impl Forger<'_> {
                 (10, extra) => *extra = None,
                 (11, Some(extra)) => extra.term_epoch = self.number(),
                 (12, Some(extra)) => extra.has_members = true,
-                (13, Some(extra)) => extra.stall = Some(self.pick(&Obstacle::ALL)),
+                (13, Some(extra)) => extra.stall = Some(self.pick(&StallReason::ALL)),
                 (14, Some(extra)) => extra.cluster = self.number().try_into().ok(),
                 (15, Some(extra)) => extra.run = self.port(),
                 _ => return header,
@@ -164,8 +167,10 @@ impl Forger<'_> {
         }
     }
 
-    pub fn heartbeat(&mut self) -> Body<'static> {
-        let (node, address, flags) = (self.id(), self.address(), self.flags());
+    pub fn heartbeat(&mut self) -> PacketBody<'static> {
+        let node = self.id();
+        let address = self.address();
+        let flags = self.flags();
         let gossip =
             vec![Gossip { node, ping_sent_s: 1, pong_received_s: u32::MAX, address, flags }];
         let mut extensions = vec![
@@ -182,26 +187,35 @@ impl Forger<'_> {
         ];
         extensions.retain(|_| self.pick(&[false, false, true]));
         let kind = self.pick(&[Heartbeat::Ping, Heartbeat::Pong, Heartbeat::Meet]);
-        Body::Heartbeat { kind, gossip, extensions }
+        PacketBody::Heartbeat { kind, gossip, extensions }
     }
 
-    /// A packet of Redis that is no heartbeat.
-    pub fn other_body(&mut self) -> Body<'static> {
-        let (node, config_epoch, slots) = (self.id(), Epoch(self.number()), self.slots());
-        let update = Body::Update { node, config_epoch, slots };
-        self.pick(&[update, Body::Fail(node), Body::AuthRequest, Body::AuthAck, Body::MfStart])
+    /// A Redis packet other than a heartbeat.
+    pub fn other_body(&mut self) -> PacketBody<'static> {
+        let node = self.id();
+        let config_epoch = Epoch(self.number());
+        let slots = self.slots();
+        let update = PacketBody::Update { node, config_epoch, slots };
+        self.pick(&[
+            update,
+            PacketBody::Fail(node),
+            PacketBody::AuthRequest,
+            PacketBody::AuthAck,
+            PacketBody::MfStart,
+        ])
     }
 
-    /// One of `messages`, with values in place of its signs.
+    /// Picks one of the `messages` templates and fills in its placeholders.
     pub fn message(&mut self, messages: &[&str]) -> Vec<u8> {
-        let (template, mut text) = (expanded(self.pick(messages)), String::new());
+        let template = expanded(self.pick(messages));
+        let mut text = String::new();
         self.fill(&template, &mut text);
         text.into()
     }
 
     fn fill(&mut self, mut template: &str, text: &mut String) {
         while let Some(sign) = template.chars().next() {
-            let fits = |it: &&&[&str]| template.starts_with(it[0]);
+            let fits = |variants: &&&[&str]| template.starts_with(variants[0]);
             if matches!(sign, '"' | '[' | '{' | ':' | 't' | 'f')
                 && let Some(variants) = VARIANTS.iter().find(fits)
                 && let choice @ 1.. = self.below(variants.len())

@@ -1,12 +1,14 @@
-//! The saved graph of a VECTOR field.
+//! The serialized HNSW graph of a VECTOR field.
 
 use std::sync::{LazyLock, Mutex};
 
 use base::io::worker::block_until;
 use base::resp::{Cursor, OwnedArgs};
 use search::DocId;
-use search::vectors::{Linker, Probe, Spec, VectorIndex, Walk, checksum_seed, fingerprint};
-use search::work::Allowance;
+use search::vectors::{
+    HnswBuilder, QueryVector, VectorIndex, VectorSearch, VectorSpec, checksum_seed, fingerprint,
+};
+use search::work::WorkBudget;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Seeds;
@@ -14,42 +16,53 @@ use super::bench::with_bounded_memory;
 
 const DOCS: DocId = 24;
 
-/// A thread that ends during the sanitizer's last search would look like a leak.
-static LINKER: LazyLock<Mutex<Linker>> = LazyLock::new(Mutex::default);
+/// Shared by all runs, because a thread that exits during the sanitizer's final scan would be
+/// reported as a leak.
+static BUILDER: LazyLock<Mutex<HnswBuilder>> = LazyLock::new(Mutex::default);
 
 fn blob(id: DocId) -> Vec<u8> {
     [id % 5 + 1, id / 5].map(|number| (number as f32).to_le_bytes()).concat()
 }
 
-/// The input is a chunk of a saved graph, without its checksum. Even with damaged links, the index
-/// must search, change vectors and save a valid graph.
+/// The input is a chunk of a serialized graph without its checksum. Even with corrupt links, the
+/// index must be able to search, update vectors and save a valid graph.
 pub fn graphs(input: &[u8]) -> bool {
     let words = "HNSW 10 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2 M 2 EF_CONSTRUCTION 4".split(' ');
     let args = OwnedArgs::from_parts(words.map(str::as_bytes));
-    let spec = Spec::parse(&mut Cursor::new(args.args(), 0)).unwrap();
+    let spec = VectorSpec::parse(&mut Cursor::new(args.args(), 0)).unwrap();
     let chunk = [input, &xxh3_64_with_seed(input, checksum_seed(&spec)).to_le_bytes()].concat();
-    let (mut index, mut linker) = (VectorIndex::new(&spec), LINKER.lock().unwrap());
+
+    let mut index = VectorIndex::new(&spec);
+    let mut builder = BUILDER.lock().unwrap();
     let is_accepted = with_bounded_memory(input, || index.load_chunk(&chunk)).is_ok();
-    (0..DOCS).for_each(|id| _ = index.set(id, &[&blob(id)]));
+    for id in 0..DOCS {
+        index.set(id, &[&blob(id)]);
+    }
     index.end_load();
     search(&index);
-    (0..DOCS).step_by(3).for_each(|id| _ = index.set(id, &[&blob(DOCS + id)]));
+
+    for id in (0..DOCS).step_by(3) {
+        index.set(id, &[&blob(DOCS + id)]);
+    }
     block_until(|| {
-        index.poll(&mut linker, &mut Allowance::new(20_000));
+        index.poll(&mut builder, &mut WorkBudget::new(20_000));
         index.backlog() == 0
     });
     search(&index);
-    if let Some(chunk) = index.image().and_then(|mut image| image.next_chunk()) {
+
+    if let Some(chunk) = index.snapshot().and_then(|mut snapshot| snapshot.next_chunk()) {
         VectorIndex::new(&spec).load_chunk(&chunk).unwrap();
     }
     is_accepted
 }
 
 fn search(index: &VectorIndex) {
-    let probe = Probe::new(index, &blob(7)).unwrap();
-    for mut walk in [Walk::nearest(index, 1, Some(1)), Walk::within(index, 1.0, None)] {
-        let mut steps = (0..1000).map(|_| Allowance::new(1000));
-        let found = steps.find_map(|mut step| walk.advance(index, &probe, None, &mut step));
+    let query_vector = QueryVector::new(index, &blob(7)).unwrap();
+    for mut walk in
+        [VectorSearch::nearest(index, 1, Some(1)), VectorSearch::within(index, 1.0, None)]
+    {
+        let mut steps = (0..1000).map(|_| WorkBudget::new(1000));
+        let found = steps.find_map(|mut step| walk.advance(index, &query_vector, None, &mut step));
         assert!(found.expect("the walk ends").is_subset(index.docs()));
     }
 }

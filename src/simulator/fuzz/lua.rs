@@ -1,9 +1,9 @@
-//! The libraries of scripts that read text from clients: `cjson`, `cmsgpack` and patterns.
+//! The Lua libraries that parse client-supplied text: `cjson`, `cmsgpack` and string patterns.
 
 use base::resp::{Args, Output, OwnedArgs, Protocol, Reply};
 use base::text::from_hex;
 use mlua::Lua;
-use scripting::{Engine, Host, Kind, Refusal, ScriptArgs, Tick, Version};
+use scripting::{Engine, EngineKind, Host, RedisVersion, Refusal, ScriptArgs, Tick};
 use serde_json::Value;
 use storage::log::Targets;
 
@@ -14,11 +14,11 @@ const CHECKS: &str = include_str!("checks.lua");
 
 thread_local! {
     static OURS: (Engine, usize) = {
-        let mut engine = Engine::new(Kind::Scripts, Version([7, 2, 6])).unwrap();
+        let mut engine = Engine::new(EngineKind::Scripts, RedisVersion([7, 2, 6])).unwrap();
         let place = engine.define(CHECKS.as_bytes()).unwrap();
         (engine, place)
     };
-    /// Lua with its own library `string`.
+    /// The reference: a Lua state with the stock `string` library.
     static REAL: (Lua, mlua::Function) = {
         let lua = Lua::new();
         let checks = lua.load(CHECKS).into_function().unwrap();
@@ -58,7 +58,8 @@ impl Host for Timer {
 fn check(args: &[&[u8]], ticks_left: usize) -> Option<Vec<u8>> {
     let args = OwnedArgs::from_parts(args.iter().copied());
     let given = ScriptArgs { args: args.args(), first: 0, keys: 0 };
-    let (mut timer, mut reply) = (Timer { ticks_left }, Reply::default());
+    let mut timer = Timer { ticks_left };
+    let mut reply = Reply::default();
     match OURS.with(|(engine, place)| engine.run(*place, given, &mut timer, &mut reply)) {
         Ok(_) => strings(&Vec::from_iter(reply.output.iter()).concat()).pop(),
         Err(_) if timer.ticks_left == 0 => None,
@@ -111,8 +112,8 @@ pub fn cmsgpack_seeds() -> Seeds {
     ["93 01 ff c0 82 a161 c3 90 c2", numbers, long, &("91".repeat(20) + "01")].map(from_hex).into()
 }
 
-/// The input has a pattern, a subject, a replacement and a position, each in one line. Our matcher
-/// must give the results and errors of Lua's own.
+/// The input is a pattern, a subject, a replacement and a position, one per line. Our matcher must
+/// produce the same results and errors as the stock one.
 pub fn patterns(input: &[u8]) -> bool {
     let [pattern, subject, replacement, position] = parts(input, b"\n");
     // Lua has no limit for the depth of a pattern.

@@ -1,6 +1,6 @@
-//! The fuzz targets. A target gives any bytes to a part of the node, and panics if the part breaks
-//! a promise. `.ci/fuzz` runs the targets under libFuzzer. `cargo test` runs each one on its seeds,
-//! which include the files of `tests/data/fuzz/TARGET`. A finding is kept there.
+//! The fuzz targets. Each target feeds arbitrary bytes to one part of the node and panics if an
+//! invariant is violated. `.ci/fuzz` runs the targets under libFuzzer. `cargo test` runs each
+//! target on its seed inputs, which include the past findings kept in `tests/data/fuzz/TARGET`.
 //!
 //! A target repairs lengths, checksums and signatures, so that the fuzzer gets past them.
 
@@ -27,7 +27,7 @@ use redis_rust::testing::register_modules;
 
 type Seeds = Vec<Vec<u8>>;
 
-/// A function for the fuzzer, with the inputs to start from.
+/// A fuzz target and its seed corpus.
 pub struct Target {
     /// The argument of `.ci/fuzz`.
     pub name: &'static str,
@@ -37,7 +37,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// Valid inputs, and former findings.
+    /// Returns the seed corpus: valid inputs and past findings.
     pub fn seeds(&self) -> Seeds {
         register_modules();
         let kept = format!("fuzz/{}", self.name);
@@ -91,12 +91,13 @@ targets! {
 #[cfg(test)]
 fn run_seeds(name: &str) {
     let target = TARGETS.iter().find(|target| target.name == name).expect("a target");
-    let (seeds, mut accepted) = (target.seeds(), 0);
+    let seeds = target.seeds();
+    let mut accepted = 0;
     for seed in &seeds {
         let outcome = std::panic::catch_unwind(|| (target.run)(seed));
         accepted += usize::from(outcome.unwrap_or_else(|_| panic!("{}", seed.escape_ascii())));
     }
-    // Refused seeds would keep the fuzzer at the surface.
+    // If most seeds were rejected, the fuzzer would never get past input validation.
     assert!(accepted * 3 > seeds.len() * 2, "{accepted} of {} seeds are accepted", seeds.len());
 }
 
@@ -113,13 +114,14 @@ fn text(path: &str) -> String {
     fs::read_to_string(data(path)).expect(path)
 }
 
-/// Reads all files in a folder of `tests/data`.
-fn files(folder: &str) -> Seeds {
-    let entries = fs::read_dir(data(folder)).expect(folder);
+/// Reads all files in a directory of `tests/data`.
+fn files(directory: &str) -> Seeds {
+    let entries = fs::read_dir(data(directory)).expect(directory);
     entries.map(|entry| fs::read(entry.unwrap().path()).unwrap()).collect()
 }
 
-/// Splits an input at the first separators. Missing parts are empty.
+/// Splits an input into `COUNT` parts at the first occurrences of `separator`. Missing parts are
+/// empty.
 fn parts<'a, const COUNT: usize>(mut input: &'a [u8], separator: &[u8]) -> [&'a [u8]; COUNT] {
     std::array::from_fn(|index| match memchr::memmem::find(input, separator) {
         Some(at) if index + 1 < COUNT => &input.split_off(..at + separator.len()).unwrap()[..at],

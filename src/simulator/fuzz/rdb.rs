@@ -1,18 +1,18 @@
-//! Payloads of RESTORE, and snapshot files. The node must refuse the bytes, or create values that
-//! can be read, edited, saved and loaded again. Memory must stay in proportion to the bytes.
+//! RESTORE payloads and RDB files. The node must either reject the bytes or create values that can
+//! be read, modified, saved and loaded again. Memory use must be proportional to the input size.
 
 use std::io;
 
 use base::crc64;
 use base::text::from_hex;
 use node::core::value_limits::load_options;
-use node::snapshot::{LoadError, LoadOptions, Loaded, Loader};
+use node::snapshot::{LoadError, LoadOptions, LoadOutcome, SnapshotLoader};
 use storage::rdb::{VERSION, check};
 
 use super::bench::{Bench, OK, with_bounded_memory};
 use super::{Seeds, file, files, text, traffic};
 
-/// Payloads of real servers, in the last column.
+/// Tables whose last column contains DUMP payloads from real servers.
 const VECTORS: [&str; 13] = [
     "dump-strings-7.2.tsv",
     "dump-lists-7.2.tsv",
@@ -38,41 +38,47 @@ fn without_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-/// The input has a choice of limits, five choices of edits, and a payload without its checksum.
+/// The input is one byte that selects the encoding limits, five bytes that select edits, and a
+/// payload without its checksum.
 pub fn restore(input: &[u8]) -> bool {
     let Some(([limits, edits @ ..], payload)) = input.split_first_chunk::<6>() else {
         return false;
     };
-    let (mut bench, payload) = (Bench::new(), with_checksum(payload));
+    let mut bench = Bench::new();
+    let payload = with_checksum(payload);
     if limits % 2 == 1 {
         bench.lower_limits();
     }
+
     let reply = with_bounded_memory(input, || bench.restore(b"k", &payload));
     if reply == OK {
         bench.use_value(edits);
     } else {
         let errors: [&[u8]; 2] = [b"-ERR Bad data format", b"-ERR DUMP payload version"];
-        assert!(errors.iter().any(|it| reply.starts_with(it)), "{}", reply.escape_ascii());
+        assert!(errors.iter().any(|error| reply.starts_with(error)), "{}", reply.escape_ascii());
     }
     reply == OK
 }
 
 /// The input is a file without its checksum.
 pub fn rdb(input: &[u8]) -> bool {
-    let (mut bench, file) = (Bench::new(), &with_checksum(input)[..]);
+    let mut bench = Bench::new();
+    let file = &with_checksum(input)[..];
     let options = LoadOptions { replaces: true, ..load_options(&bench.core) };
     let loaded = with_bounded_memory(input, || {
         bench.core.with_snapshots(|snapshots, mut env| {
             snapshots.begin_load(file.len() as u64, false, &mut env);
-            let mut loader = Loader::open(file, options)?;
-            while snapshots.load(&mut loader, &mut env)? != Loaded::All {}
+            let mut loader = SnapshotLoader::open(file, options)?;
+            while snapshots.load(&mut loader, &mut env)? != LoadOutcome::All {}
             Ok::<_, LoadError>(())
         })
     });
     bench.core.end_load();
-    // The keys before a damage must be intact too.
+
+    // The keys loaded before a corrupt section must be intact too.
     bench.line("DEBUG DIGEST");
     bench.check_all_keys();
+
     let is_valid = check::check("fuzz", Ok(file), 0, io::sink()).expect("a sink has no errors");
     if is_valid && let Err(error) = &loaded {
         // redis-check-rdb does not know the number of databases, and compiles no functions.
@@ -90,12 +96,16 @@ fn payloads() -> Seeds {
     for line in VECTORS.map(text).iter().flat_map(|lines| lines.lines()) {
         found.push(without_checksum(from_hex(line.rsplit('\t').next().unwrap())));
     }
+
     for lines in traffic::MAKERS {
         let mut bench = Bench::new();
         bench.core.config.rdbcompression = false;
-        lines.split('|').for_each(|line| _ = bench.line(line));
+        for line in lines.split('|') {
+            bench.line(line);
+        }
         found.push(without_checksum(bench.dump(b"k").expect(lines)));
     }
+
     let others = traffic::OLD_ENCODINGS.iter().chain(traffic::ODD_VALUES);
     found.extend(others.map(|value| [value, &VERSION.to_le_bytes()[..]].concat()));
     found.retain(|payload| payload.len() <= 3000);
@@ -109,8 +119,9 @@ pub fn restore_seeds() -> Seeds {
 
 pub fn file_seeds() -> Seeds {
     let servers = ["redis-8.6", "redis-8.8", "valkey-9.1", "unsupported"];
-    let real =
-        files("rdb").into_iter().chain(servers.map(|it| file(&format!("moving/{it}/dump.rdb"))));
+    let real = files("rdb")
+        .into_iter()
+        .chain(servers.map(|server| file(&format!("moving/{server}/dump.rdb"))));
     let made = payloads().into_iter().filter(|payload| payload.len() < 300).map(|payload| {
         let head = b"REDIS0014\xfe\x00\xfb\x01\x01\xfc\0\0\0\0\0\0\0\x7f";
         [head, &payload[..1], b"\x01k", &payload[1..payload.len() - 2], b"\xff"].concat()

@@ -1,18 +1,18 @@
-//! What an owner sends to an entry over a link.
+//! The replies that an upstream sends to a proxy node.
 
 use base::resp::{Encoded, Reply, Scanner};
 use base::rng::Rng;
-use node::forward::wire::{Receipt, Refusal};
-use node::forward::{Join, Merge};
+use node::proxy::wire::{HeaderAck, Refusal};
+use node::proxy::{Join, Merge};
 
 use super::Seeds;
 
-/// Whatever the replies to its parts are, a request gets exactly one reply.
+/// A request must get exactly one reply, whatever the replies to its sub-requests are.
 pub fn replies(mut input: &[u8]) -> bool {
     let mut replies = Vec::new();
     while let Ok(Some(length)) = Scanner::default().scan(input) {
         let reply = input.split_off(..length).expect("the end is in the input");
-        let _ = Receipt::parse_push(reply);
+        let _ = HeaderAck::parse_push(reply);
         if Refusal::parse(reply).is_none() {
             replies.push(Encoded(reply));
         }
@@ -20,6 +20,7 @@ pub fn replies(mut input: &[u8]) -> bool {
     if replies.is_empty() {
         return false;
     }
+
     let merges = [Merge::OneSucceeded, Merge::Sum, Merge::Concatenate, Merge::Union, Merge::Random];
     let others = [Join::Keys(vec![0, 0]), Join::Info(String::new())];
     for join in merges.map(Join::Merge).into_iter().chain(others) {

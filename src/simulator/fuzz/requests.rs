@@ -1,28 +1,32 @@
-//! What a client sends: the protocol, and the arguments of the commands for data.
+//! Client input: the RESP protocol and the arguments of data commands.
 
 use base::limits::{BIG_ARG_BYTES, INLINE_BYTES_MAX};
 use base::numbers::parse_i64;
-use base::resp::reference::{CLIENT, PRIMARY, STRANGER, reference, split, whole};
+use base::resp::reference::{CLIENT, PRIMARY, UNAUTHENTICATED, reference, split, whole};
 use base::text::split_args;
 use node::dispatch::command::Flags;
 
 use super::bench::{Bench, table};
 use super::{Seeds, text, traffic};
 
-/// However a stream is cut, the parser must agree with a simple one. The first bytes of the input
-/// choose the limits and the cuts.
+/// However a stream is split into reads, the parser must agree with a simple reference parser. The
+/// first bytes of the input select the limits and the split points.
 pub fn requests(input: &[u8]) -> bool {
     let Some((choices, stream)) = input.split_first_chunk() else { return false };
     let [sender, batch_max, first, second, padding] = choices.map(usize::from);
-    let (mut stream, mut cuts) = (stream.to_vec(), vec![first, second]);
-    // A short input reaches the limits of lines and arguments.
+    let mut stream = stream.to_vec();
+    let mut cuts = vec![first, second];
+
+    // Expand `~` to a long string, so that a short input can reach the line and argument size
+    // limits.
     if let Some(&length) = [BIG_ARG_BYTES, INLINE_BYTES_MAX].get(padding)
         && let Some(at) = memchr::memchr(b'~', &stream)
     {
         stream = [&stream[..at], &vec![b'1'; length], &stream[at + 1..]].concat();
         cuts.push(length / 2);
     }
-    let limits = &[CLIENT, STRANGER, PRIMARY][sender % 3];
+
+    let limits = &[CLIENT, UNAUTHENTICATED, PRIMARY][sender % 3];
     let expected = reference(&stream, limits);
     assert_eq!(whole(&stream, limits), expected);
     assert_eq!(split(&stream, limits, &cuts, 1 + batch_max % 20), expected);
@@ -39,7 +43,7 @@ pub fn request_seeds() -> Seeds {
     ]
 }
 
-/// Whether a command stays within the keys. Others may end the process, or open connections.
+/// Whether a command only affects the keyspace. Others could exit the process or open connections.
 pub fn is_for_data(name: &[u8]) -> bool {
     let flags = table().by_name(name).map_or(Flags::empty(), |entry| entry.command.flags);
     flags.intersects(Flags::READONLY | Flags::WRITE)
@@ -47,32 +51,34 @@ pub fn is_for_data(name: &[u8]) -> bool {
         && !is_any(name, &["migrate", "lolwut"])
 }
 
-/// Whether a number among the arguments rightly decides how much memory a command takes.
+/// Whether a numeric argument legitimately determines how much memory the command allocates.
 pub fn takes_a_size(name: &[u8]) -> bool {
     is_any(name, &["setrange", "setbit", "bitfield", "srandmember", "hrandfield", "zrandmember"])
         || is_any(name, &["bf.reserve", "bf.insert", "bf.loadchunk", "vadd", "vrandmember"])
 }
 
 pub fn is_any(name: &[u8], names: &[&str]) -> bool {
-    names.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes()))
+    names.iter().any(|other| name.eq_ignore_ascii_case(other.as_bytes()))
 }
 
 /// Each line is a command. Afterwards, each key must survive DUMP and RESTORE.
 pub fn commands(input: &[u8]) -> bool {
     let Some((limits, lines)) = input.split_first() else { return false };
-    let (mut bench, mut is_accepted) = (Bench::new(), false);
+    let mut bench = Bench::new();
+    let mut is_accepted = false;
     if limits % 2 == 1 {
         bench.lower_limits();
     }
+
     for words in lines.split(|&byte| byte == b'\n').take(20).filter_map(split_args) {
         let words = Vec::from_iter(words.iter().map(|word| expand(word)));
-        let is_great = |word: &&[u8]| {
+        let is_large = |word: &&[u8]| {
             parse_i64(word.strip_prefix(b"#").unwrap_or(word))
-                .is_some_and(|it| it.unsigned_abs() > 500)
+                .is_some_and(|number| number.unsigned_abs() > 500)
         };
         if let [name, args @ ..] = &words[..]
             && is_for_data(name)
-            && !(takes_a_size(name) && args.iter().any(is_great))
+            && !(takes_a_size(name) && args.iter().any(is_large))
         {
             // In a transaction, no command blocks.
             bench.line("MULTI");
@@ -82,11 +88,13 @@ pub fn commands(input: &[u8]) -> bool {
                 matches!(reply.strip_prefix(b"*1\r\n"), Some([kind, ..]) if *kind != b'-');
         }
     }
+
     bench.check_all_keys();
     is_accepted
 }
 
-/// A single byte above ASCII stands for a number that the fuzzer would hardly find.
+/// Expands a single non-ASCII byte to an edge-case number that the fuzzer is unlikely to find
+/// itself.
 fn expand(word: &[u8]) -> &[u8] {
     const EDGES: [&str; 8] = [
         "9223372036854775807",
@@ -110,9 +118,12 @@ pub fn command_seeds() -> Seeds {
         let lines = Vec::from_iter(table.lines().filter_map(|line| line.split('\t').next()));
         seeds.extend(lines.chunks(8).map(|lines| format!("0{}", lines.join("\n"))));
     }
+
     for maker in traffic::MAKERS {
         let mut bench = Bench::new();
-        maker.split('|').for_each(|line| _ = bench.line(line));
+        for line in maker.split('|') {
+            bench.line(line);
+        }
         let traffic = traffic::of(&bench.line("TYPE k")).expect(maker);
         for lines in traffic.reads.chunks(6).chain(traffic.edits.chunks(6)) {
             seeds.push(format!("1{}\n{}", maker.replace('|', "\n"), lines.join("\n")));

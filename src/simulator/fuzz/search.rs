@@ -17,12 +17,15 @@ const SETUP: [&str; 6] = [
 /// Other commands could take any time.
 const ALLOWED: [&[u8]; 4] = [b"FT.", b"HSET\t", b"JSON.SET\t", b"DEL\t"];
 
-/// Each line is a command, with tabs between its arguments. They run in a transaction, because the
-/// bench has no turns.
+/// Each line is a command with tab-separated arguments. Commands run inside a transaction so that
+/// they complete without an event loop, which the bench lacks.
 pub fn search(input: &[u8]) -> bool {
     let mut bench = Bench::new();
     bench.core.config.module_values.insert(search::directives::MAX_QUERY_MEMORY.name, 8 << 20);
-    SETUP.into_iter().for_each(|line| _ = bench.line(line));
+    for line in SETUP {
+        bench.line(line);
+    }
+
     let lines = input.split(|&byte| byte == b'\n').take(8);
     let mut is_accepted = true;
     for line in lines.filter(|line| ALLOWED.iter().any(|name| line.starts_with(name))) {

@@ -1,20 +1,23 @@
-//! The file of the shared items, and their values.
+//! The file that stores the cluster-wide items, and the values of those items.
 
-use cluster::shared::{Shared, read_file};
+use cluster::shared::{SharedItems, read_file};
 use node::config::{Flags, all_directives};
 use node::dispatch::sharing::apply;
 
 use super::Seeds;
 use super::bench::{Bench, CONFIG, table, with_bounded_memory};
 
-/// The input is the file. Libraries are not loaded, because their code need not end.
+/// The input is the file. Function libraries are not loaded, because their code might not
+/// terminate.
 pub fn shared_items(input: &[u8]) -> bool {
     let Ok((node, items)) = with_bounded_memory(input, || read_file(input)) else { return false };
-    let shared = Shared::restored(items);
+    let shared = SharedItems::restored(items);
     assert_eq!(&read_file(&shared.to_file(node)).expect("a valid file").1, shared.items());
+
     let mut core = Bench::new().core;
     apply::directives_at_start(shared.items(), &mut core.config);
-    for directive in all_directives().filter(|it| !it.flags.contains(Flags::SHARABLE)) {
+    for directive in all_directives().filter(|directive| !directive.flags.contains(Flags::SHARABLE))
+    {
         assert_eq!(directive.get(&core.config), directive.get(&CONFIG), "{}", directive.name);
     }
     apply::users_at_start(shared.items(), &mut core, table()).is_ok()
@@ -30,7 +33,8 @@ pub fn seeds() -> Seeds {
         ("directive/masterauth", r#"{"set":"secret"}"#),
     ];
     let file = |(name, value)| {
-        let (node, version) = ("a".repeat(40), r#"{"epoch":1,"number":2}"#);
+        let node = "a".repeat(40);
+        let version = r#"{"epoch":1,"number":2}"#;
         let item = format!(r#"{{"name":"{name}","version":{version},"value":{value}}}"#);
         format!(r#"1 {{"node":"{node}","items":[{item}]}}"#).into()
     };

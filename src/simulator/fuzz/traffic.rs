@@ -229,7 +229,7 @@ const BLOOM: Traffic = Traffic {
     removal: None,
 };
 
-/// Commands that create a value of each type and encoding. Bars separate the commands for one
+/// Commands that create a value of each type and encoding. `|` separates the commands for one
 /// value.
 pub(super) const MAKERS: &[&str] = &[
     "SET k 7",

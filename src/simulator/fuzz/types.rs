@@ -1,7 +1,7 @@
 //! JSON text, JSON paths, the chunks of Bloom filters, and the filters of vector sets. The targets
 //! of `rdb.rs` get the values of these types in files.
 
-use json::document::{Document, Path};
+use json::document::{Document, JsonPath};
 use serde_json::Value;
 use storage::value::Extension;
 
@@ -17,7 +17,8 @@ pub fn json_text(input: &[u8]) -> bool {
     let expected = serde_json::from_slice::<Value>(input);
     assert_eq!(parsed.is_ok(), expected.is_ok());
     let (Ok(document), Ok(expected)) = (parsed, expected) else { return false };
-    let (text, mut bench) = (document.root().to_text(), Bench::new());
+    let text = document.root().to_text();
+    let mut bench = Bench::new();
     assert_eq!(serde_json::from_slice::<Value>(&text).unwrap(), expected);
     document.rewrite(b"k", 64, &mut |args| assert!(!bench.run(args).starts_with(b"-")));
     assert_eq!(strings(&bench.line("JSON.GET k")), [text]);
@@ -29,12 +30,13 @@ pub fn text_seeds() -> Seeds {
     [SAMPLE, &long, r#"{"'\"":"ééé\ud83d\ude00ééé","a":1,"a":[[]]}"#].map(Vec::from).into()
 }
 
-/// The input has a document, a line end and a path. No edit at the path may damage the document.
+/// The input is a document and a path, separated by a newline. No edit at that path may corrupt the
+/// document.
 pub fn json_paths(input: &[u8]) -> bool {
     const CALLS: &str = "GET|RESP|NUMINCRBY 0.5|TOGGLE|STRAPPEND \"x\"|ARRINSERT -1 [] 2|ARRPOP 1|\
                          ARRTRIM 1 -2|MERGE {\"a\":{\"a\":1},\"b\":null}|SET [1]|CLEAR|DEL";
     let [text, path] = parts(input, b"\n");
-    if Path::parse(path).is_err() || Document::parse(text).is_err() {
+    if JsonPath::parse(path).is_err() || Document::parse(text).is_err() {
         return false;
     }
     let mut bench = Bench::new();
@@ -59,9 +61,10 @@ pub fn path_seeds() -> Seeds {
     paths.map(|path| format!("{SAMPLE}\n{path}").into()).into()
 }
 
-/// The input has a header of BF.SCANDUMP, a cursor and a chunk, with two bars between them.
+/// The input is a BF.SCANDUMP header, a cursor and a chunk, separated by `||`.
 pub fn bloom_chunks(input: &[u8]) -> bool {
-    let ([header, cursor, chunk], mut bench) = (parts(input, b"||"), Bench::new());
+    let [header, cursor, chunk] = parts(input, b"||");
+    let mut bench = Bench::new();
     bench.core.config.proto_max_bulk_len = 1 << 20;
     let is_accepted = bench.run(&[b"BF.LOADCHUNK", b"k", b"1", header]) == OK;
     if is_accepted {
@@ -78,9 +81,10 @@ pub fn chunk_seeds() -> Seeds {
     ["||5||bits", "||17||layer #2", ""].map(|chunk| [&header, chunk.as_bytes()].concat()).into()
 }
 
-/// The input has the attributes of an element, a line end, and a filter of VSIM.
+/// The input is the attributes of an element and a VSIM filter, separated by a newline.
 pub fn vector_filters(input: &[u8]) -> bool {
-    let ([attributes, filter], mut bench) = (parts(input, b"\n"), Bench::new());
+    let [attributes, filter] = parts(input, b"\n");
+    let mut bench = Bench::new();
     bench.line("VADD k VALUES 1 1 a");
     bench.run(&[b"VSETATTR", b"k", b"a", attributes]);
     let search = || bench.run(&[b"VSIM", b"k", b"ELE", b"a", b"FILTER", filter]);

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use base::io::simulated::HostId;
 use base::limits::SLOTS;
-use cluster::{Address, Cluster, Epoch, Node, NodeFlags, NodeId, NodeIndex, SlotSet, State};
+use cluster::{
+    Cluster, ClusterNode, ClusterState, Epoch, NodeAddress, NodeFlags, NodeId, NodeIndex, SlotSet,
+};
 
 use super::{Nodes, address};
 
@@ -16,9 +18,9 @@ const UNHEALTHY: NodeFlags =
 /// What a node says about itself.
 struct Member {
     host: HostId,
-    me: Node,
+    me: ClusterNode,
     /// The address that all other nodes must know.
-    address: Address,
+    address: NodeAddress,
     primary: Option<NodeId>,
     slots: SlotSet,
     current_epoch: Epoch,
@@ -39,7 +41,7 @@ fn slots_of(cluster: &Cluster, node: NodeIndex) -> SlotSet {
     cluster.slots().owned_by(node).cloned().unwrap_or_default()
 }
 
-fn primary_of(cluster: &Cluster, node: &Node) -> Option<NodeId> {
+fn primary_of(cluster: &Cluster, node: &ClusterNode) -> Option<NodeId> {
     node.replica_of.map(|primary| cluster.nodes()[primary].id)
 }
 
@@ -52,14 +54,16 @@ fn check_view(cluster: &Cluster, members: &[Member]) -> Result<(), String> {
             return Err(format!("disagrees with node {} on its {what}", member.host));
         }
     }
+
     let is_covered = cluster.slots().assigned() == SLOTS;
-    if (cluster.routing().state() == State::Ok) != is_covered {
+    if (cluster.routing().state() == ClusterState::Ok) != is_covered {
         return Err(format!(
             "is {:?} with {} slots",
             cluster.routing().state(),
             cluster.slots().assigned()
         ));
     }
+
     match (cluster.peers().stats.malformed, cluster.peers().stats.link_buffer_limit_exceeded) {
         (0, 0) => Ok(()),
         (packets, links) => Err(format!("had {packets} malformed packets and {links} full links")),
@@ -68,7 +72,8 @@ fn check_view(cluster: &Cluster, members: &[Member]) -> Result<(), String> {
 
 /// Each primary has its own epoch and its own slots.
 fn check_claims(members: &[Member]) -> Result<(), String> {
-    let (mut epochs, mut claimed) = (BTreeMap::new(), SlotSet::default());
+    let mut epochs = BTreeMap::new();
+    let mut claimed = SlotSet::default();
     for Member { host, me, slots, current_epoch, .. } in members {
         let epoch = me.config_epoch;
         if !me.is_primary() {
@@ -89,12 +94,13 @@ fn check_claims(members: &[Member]) -> Result<(), String> {
 
 impl Member {
     fn new(host: HostId, cluster: &Cluster) -> Member {
-        let (me, announced) = (cluster.me(), cluster.settings().announce_ip.clone());
+        let me = cluster.me();
+        let announced = cluster.settings().announce_ip.clone();
         let ip = announced.unwrap_or_else(|| address(host).ip().to_string().into());
         Member {
             host,
             me: me.clone(),
-            address: Address { ip, ..me.address },
+            address: NodeAddress { ip, ..me.address },
             primary: primary_of(cluster, me),
             slots: slots_of(cluster, cluster.myself()),
             current_epoch: cluster.leaders().current_epoch(),
@@ -104,8 +110,10 @@ impl Member {
     /// Names the first property of this member that `viewer` sees differently.
     fn difference(&self, viewer: &Cluster) -> Option<&'static str> {
         let Some(index) = viewer.nodes().find(&self.me.id) else { return Some("membership") };
-        let (seen, me) = (&viewer.nodes()[index], &self.me);
+        let seen = &viewer.nodes()[index];
+        let me = &self.me;
         let link = seen.link.and_then(|link| viewer.peers().links().get(link));
+
         let properties = [
             ("address", seen.address == self.address),
             ("health", !seen.is(UNHEALTHY)),

@@ -1,5 +1,6 @@
-//! Applications that find the primary of a group with the habits of well-known libraries. Each
-//! must reach a working primary by itself, whatever it was told during earlier faults.
+//! Applications that discover the primary of a failover group the way well-known Sentinel client
+//! libraries do. Each must find a working primary on its own, whatever it was told during earlier
+//! faults.
 //!
 //! All of them give up a connection after a timeout. Some real libraries need a setting for that.
 
@@ -25,7 +26,8 @@ enum Library {
     /// Starts anew for each request. Asks the next Sentinel only after IDONTKNOW or without a
     /// reply.
     Predis,
-    /// Believes the last news of any Sentinel, and does not ask when its connection closes.
+    /// Trusts the latest event from any Sentinel, and does not ask again when its connection
+    /// closes.
     Jedis,
     /// Asks until a Sentinel names an address, for each connection. Closes it after READONLY.
     GoRedis,
@@ -73,13 +75,17 @@ impl Applications {
                 }
             });
         }
-        LIBRARIES.into_iter().for_each(|library| spawn(Rc::clone(&all).run(library)));
+
+        for library in LIBRARIES {
+            spawn(Rc::clone(&all).run(library));
+        }
         all
     }
 
     /// Each application must have had a success within the last `time`.
     pub fn check(&self, time: Duration) -> Result<(), Finding> {
-        let is_lost = |it: &Library| self.served[*it as usize].get() + time < simulated::now();
+        let is_lost =
+            |library: &Library| self.served[*library as usize].get() + time < simulated::now();
         let lost = Vec::from_iter(LIBRARIES.into_iter().filter(is_lost));
         if lost.is_empty() {
             return Ok(());
@@ -125,7 +131,9 @@ impl Applications {
             let named = reply.as_ref().and_then(primary_in);
             match library {
                 Lettuce => return named.or(last),
-                Predis if reply.is_some_and(|it| !it.to_string().starts_with("-IDONTKNOW")) => {
+                Predis
+                    if reply.is_some_and(|reply| !reply.to_string().starts_with("-IDONTKNOW")) =>
+                {
                     return named;
                 }
                 _ if named.is_some() => return named,

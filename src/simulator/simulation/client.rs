@@ -13,7 +13,7 @@ use base::text::split_args;
 use super::{SENTINEL_PORT, address, ms, tasks};
 
 /// How long [`ask`] waits for the connection, and then for the reply.
-const PATIENCE: Duration = ms(3000);
+const MAX_WAIT: Duration = ms(3000);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
@@ -29,7 +29,8 @@ impl Reply {
     /// Takes the first reply from `input`. Returns `None` if it is incomplete.
     fn parse(input: &mut &[u8]) -> Option<Reply> {
         let end = memchr::memmem::find(input, b"\r\n")?;
-        let (kind, line) = (input[0], String::from_utf8_lossy(&input[1..end]).into_owned());
+        let kind = input[0];
+        let line = String::from_utf8_lossy(&input[1..end]).into_owned();
         *input = &input[end + 2..];
         Some(match (kind, line.parse::<i64>()) {
             (b'+', _) => Reply::Text(line),
@@ -78,7 +79,7 @@ impl fmt::Display for Reply {
     }
 }
 
-/// A connection of the task that has opened it. After an error it is of no further use.
+/// A connection, which only the task that opened it may use. It is unusable after an error.
 pub struct Connection {
     stream: Stream,
     input: Vec<u8>,
@@ -88,13 +89,15 @@ pub struct Connection {
 impl Connection {
     /// `timeout` applies to connecting, and to each later call.
     pub async fn open(to: SocketAddr, timeout: Duration) -> io::Result<Connection> {
-        let (stream, (_, registry, _)) = (net().connect(to, None)?, Poll::open(Token(0))?);
+        let stream = net().connect(to, None)?;
+        let (_, registry, _) = Poll::open(Token(0))?;
         stream.register(&registry, Token(1))?;
         within(timeout, || stream.is_connected().map(|is_done| is_done.then_some(()))).await?;
         Ok(Connection { stream, input: Vec::new(), timeout })
     }
 
-    /// Like [`Connection::open`], for a client whose password only the deployment of `own` accepts.
+    /// Like [`Connection::open`], but fails if `to` belongs to a different deployment than the host
+    /// `own`, as authentication would.
     pub async fn open_beside(own: HostId, to: SocketAddr, timeout: Duration) -> io::Result<Self> {
         let own = simulated::host(own, |host| host.namespace);
         if simulated::net::namespace_at(to.ip()).is_some_and(|namespace| namespace != own) {
@@ -184,9 +187,9 @@ pub async fn ask(node: HostId, request: &str) -> io::Result<Reply> {
 /// Like [`ask`], on `sentinel-port`.
 pub async fn ask_sentinel(node: HostId, request: &str) -> io::Result<Reply> {
     let to = SocketAddr::new(address(node).ip(), SENTINEL_PORT);
-    Connection::open(to, PATIENCE).await?.call(request).await
+    Connection::open(to, MAX_WAIT).await?.call(request).await
 }
 
 pub async fn ask_in(node: HostId, db: usize, request: &str) -> io::Result<Reply> {
-    Connection::open(address(node), PATIENCE).await?.select(db).await?.call(request).await
+    Connection::open(address(node), MAX_WAIT).await?.select(db).await?.call(request).await
 }

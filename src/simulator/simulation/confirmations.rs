@@ -1,5 +1,5 @@
-//! When a write is acknowledged while an append-only file is slow or has no base yet, or while a
-//! save fails.
+//! Tests when a write is acknowledged while the AOF is slow or has no base file yet, or while an
+//! RDB save is failing.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -21,7 +21,8 @@ impl Write {
         let slot = Rc::clone(&reply);
         spawn(async move {
             let mut client = Connection::open(address(node), ms(60_000)).await.unwrap();
-            *slot.borrow_mut() = client.call("SET key value").await.ok().map(|it| it.to_string());
+            *slot.borrow_mut() =
+                client.call("SET key value").await.ok().map(|reply| reply.to_string());
         });
         Write(reply)
     }
@@ -55,6 +56,7 @@ fn pair(seed: u64, disk: Suspended) -> Simulation {
     let policy = ["always", "everysec", "no"][seed as usize % 3];
     let directives = format!("appendonly yes\nappendfsync {policy}\nrepl-diskless-load swapdb");
     simulation.start_and_load(simulation.add(&directives));
+
     simulated::suspend(REPLICA, disk);
     simulation.call(REPLICA, &format!("REPLICAOF {} {PORT}", address(PRIMARY).ip()));
     let is_up = || simulation.call(REPLICA, "INFO replication").field("master_link_status") == "up";
@@ -72,18 +74,20 @@ fn assert_survives(simulation: &Simulation, node: HostId, how: Crash) {
 }
 
 #[test]
-fn a_replica_confirms_a_write_as_soon_as_its_file_has_the_write() {
+fn a_replica_acknowledges_a_write_as_soon_as_it_is_in_its_aof() {
     for_each_seed(0..6, |seed| {
         let has_base = seed % 2 == 0;
         let simulation = pair(seed, if has_base { Suspended::Nothing } else { Suspended::Workers });
         simulated::suspend(REPLICA, Suspended::Workers);
         let write = Write::held(&simulation, PRIMARY);
+
         // WAIT and INFO still count what the replica has processed.
         let info = simulation.call(PRIMARY, "INFO replication");
         let offset = format!("offset={},", info.field("master_repl_offset"));
         assert!(info.field("slave0").contains(&offset), "{info}");
+
         simulated::suspend(REPLICA, Suspended::Nothing);
-        // With `everysec`, a change of this age must also wait for the next sync.
+        // With `everysec`, a change of this age must also wait for the next fsync.
         let time_ms = if seed % 3 == 1 { 1100 } else { 100 };
         assert_eq!(write.reply_within(&simulation, time_ms), "OK");
         let how = if seed % 3 == 0 { Crash::PowerLoss } else { Crash::Kill };
@@ -92,11 +96,14 @@ fn a_replica_confirms_a_write_as_soon_as_its_file_has_the_write() {
 }
 
 #[test]
-fn a_replica_reports_its_file_only_if_the_primary_asks() {
+fn a_replica_reports_its_aof_offset_only_if_the_primary_asks() {
     let simulation = pair(0, Suspended::Nothing);
     simulation.call(PRIMARY, "CONFIG SET min-replicas-to-ack 0");
+
     net::start_tap();
-    (0..20).for_each(|_| _ = Write::begin(PRIMARY).reply_within(&simulation, 100));
+    for _ in 0..20 {
+        Write::begin(PRIMARY).reply_within(&simulation, 100);
+    }
     let sent = net::tapped(Link { from: REPLICA, to: PRIMARY, port: None });
     assert!(String::from_utf8_lossy(&sent).matches("REPLCONF").count() <= 1);
 }
@@ -106,6 +113,7 @@ fn a_promoted_replica_acknowledges_writes_only_with_its_first_base() {
     let simulation = pair(0, Suspended::Workers);
     simulation.call(REPLICA, "REPLICAOF NO ONE");
     let write = Write::held(&simulation, REPLICA);
+
     simulated::suspend(REPLICA, Suspended::Nothing);
     assert_eq!(write.reply_within(&simulation, 100), "OK");
     assert_survives(&simulation, REPLICA, Crash::PowerLoss);
@@ -122,7 +130,7 @@ fn waiting_for_base() -> (Simulation, Write) {
 }
 
 #[test]
-fn a_lower_promise_ends_the_wait_for_the_first_base() {
+fn weaker_durability_ends_the_wait_for_the_first_base() {
     for setting in ["appendonly no", "appendfsync everysec"] {
         let (simulation, write) = waiting_for_base();
         simulation.call(PRIMARY, &format!("CONFIG SET {setting}"));
@@ -138,6 +146,7 @@ fn writes_are_refused_while_the_first_base_fails() {
     simulated::suspend(PRIMARY, Suspended::Nothing);
     assert!(write.reply_within(&simulation, 1500).starts_with("-MISCONF"));
     assert!(Write::begin(PRIMARY).reply_within(&simulation, 100).starts_with("-MISCONF"));
+
     simulated::host(PRIMARY, |host| host.disk.repair());
     let is_accepted = || !simulation.call(PRIMARY, "SET key value").is_error();
     simulation.run_until("the rewrite succeeds", ms(10_000), is_accepted);
@@ -149,47 +158,55 @@ fn writes_are_refused_while_the_first_base_fails() {
 fn a_failed_save_that_stops_writes_is_repeated_without_changes() {
     let simulation = Simulation::new(0);
     simulation.start_and_load(simulation.add("save 1 1"));
+
     simulated::host(PRIMARY, |host| host.disk.is_failing = true);
     simulation.call(PRIMARY, "BGSAVE");
     let is_refused = || simulation.call(PRIMARY, "PING").is_error();
     simulation.run_until("the save fails", ms(1000), is_refused);
+
     simulated::host(PRIMARY, |host| host.disk.repair());
     simulation.run_until("a later save succeeds", ms(10_000), || !is_refused());
 }
 
 #[test]
-fn switching_the_file_on_stops_no_writes() {
+fn enabling_the_aof_does_not_block_writes() {
     let simulation = pair(1, Suspended::Nothing);
     simulation.call(REPLICA, "CONFIG SET appendonly no");
     simulation.run_for(ms(200));
+
     for node in [PRIMARY, REPLICA] {
         simulated::suspend(node, Suspended::Workers);
         simulation.call(node, "CONFIG SET appendonly yes");
         assert_eq!(Write::begin(PRIMARY).reply_within(&simulation, 100), "OK");
     }
+
     simulated::suspend(REPLICA, Suspended::Nothing);
     simulation.run_for(ms(500));
     assert_survives(&simulation, REPLICA, Crash::Kill);
 }
 
-/// With odd seeds, the start must create the file. With even ones, it must cut half a command off.
+/// With odd seeds, startup must create the AOF. With even seeds, it must truncate a partial
+/// command.
 #[test]
 fn a_node_starts_on_a_full_volume() {
     for_each_seed(0..2, |seed| {
         let simulation = single(seed, ["appendonly yes", "save 900 1"][seed as usize % 2]);
         simulation.call(PRIMARY, "SET kept 1");
         simulation.call(PRIMARY, "SAVE");
+
         simulated::host(PRIMARY, |host| host.disk.capacity = Some(host.disk.used_bytes() + 10));
         Write::begin(PRIMARY);
         simulation.run_for(ms(200));
         simulated::crash(PRIMARY, Crash::Kill);
         simulation.run_until("the end of the process", ms(1000), || simulation.has_ended(PRIMARY));
+
         simulation.configure(PRIMARY, "appendonly yes");
         simulation.start_and_load(PRIMARY);
         let write = Write::begin(PRIMARY);
         simulation.run_for(ms(2000));
         assert_ne!(write.0.borrow().as_deref(), Some("OK"));
         assert_eq!(simulation.call(PRIMARY, "GET kept").to_string(), "1");
+
         simulated::host(PRIMARY, |host| host.disk.repair());
         let is_accepted = || !simulation.call(PRIMARY, "SET key value").is_error();
         simulation.run_until("the file has room", ms(10_000), is_accepted);

@@ -9,7 +9,7 @@ use super::operator::node_at;
 use super::{Connection, GROUP, Simulation, address, ask_sentinel, for_each_seed, ms};
 
 const TIMEOUT_MS: u64 = 1000;
-const PATIENCE_MS: u64 = 30_000;
+const MAX_WAIT_MS: u64 = 30_000;
 
 /// Starts three nodes, with `min-replicas-to-ack` for odd seeds. Node 0 is the primary.
 fn start(seed: u64) -> Simulation {
@@ -18,11 +18,14 @@ fn start(seed: u64) -> Simulation {
         "cluster-node-timeout {TIMEOUT_MS}\nappendonly yes\nmin-replicas-to-ack {}",
         seed % 2
     );
-    (0..3).for_each(|_| _ = group.add(&directives));
+    for _ in 0..3 {
+        group.add(&directives);
+    }
     group.start_group();
-    group.run_until("a write", ms(PATIENCE_MS), || !group.call(0, "SET key 1").is_error());
+
+    group.run_until("a write", ms(MAX_WAIT_MS), || !group.call(0, "SET key 1").is_error());
     group.run_for(ms(3 * TIMEOUT_MS));
-    assert_eq!([0, 1, 2].map(|node| named(&group, node)), [Some(0); 3]);
+    assert_eq!([0, 1, 2].map(|node| reported_primary(&group, node)), [Some(0); 3]);
     group
 }
 
@@ -32,7 +35,7 @@ fn sentinel(group: &Simulation, node: HostId, subcommand: &str) -> super::Reply 
 }
 
 /// The primary that the Sentinel of a node names.
-fn named(group: &Simulation, node: HostId) -> Option<HostId> {
+fn reported_primary(group: &Simulation, node: HostId) -> Option<HostId> {
     node_at(
         group,
         &sentinel(group, node, "GET-MASTER-ADDR-BY-NAME").elements().first()?.to_string(),
@@ -47,21 +50,22 @@ fn isolate(node: HostId) {
 }
 
 fn wait_for_successor(group: &Simulation, asked: HostId) -> HostId {
-    let has_successor = || named(group, asked).is_some_and(|primary| primary != 0);
-    group.run_until("a new primary", ms(PATIENCE_MS), has_successor);
-    named(group, asked).expect("the primary stays")
+    let has_successor = || reported_primary(group, asked).is_some_and(|primary| primary != 0);
+    group.run_until("a new primary", ms(MAX_WAIT_MS), has_successor);
+    reported_primary(group, asked).expect("the primary stays")
 }
 
 #[test]
-fn a_primary_without_the_majority_sends_its_clients_away() {
+fn a_primary_without_quorum_disconnects_its_clients() {
     for_each_seed(0..2, |seed| {
         let group = start(seed);
         let blocked = group.block_on(async {
-            let mut client = Connection::open(address(0), ms(PATIENCE_MS)).await?;
+            let mut client = Connection::open(address(0), ms(MAX_WAIT_MS)).await?;
             isolate(0);
             client.call("BLPOP list 0").await
         });
         assert_eq!(blocked.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+
         for (request, code) in [
             ("SET key 2", "READONLY"),
             ("FLUSHALL", "READONLY"),
@@ -73,9 +77,10 @@ fn a_primary_without_the_majority_sends_its_clients_away() {
             let reply = group.call(0, request).to_string();
             assert!(reply.starts_with(&format!("-{code} ")), "{request}: {reply}");
         }
-        assert_eq!(named(&group, 0), None);
+        assert_eq!(reported_primary(&group, 0), None);
         assert!(sentinel(&group, 0, "MASTER").to_string().contains("flags s_down,master"));
         assert!(sentinel(&group, 0, "CKQUORUM").to_string().starts_with("-NOQUORUM 1 usable"));
+
         let successor = wait_for_successor(&group, 1);
         net::repair_all();
         assert_eq!(wait_for_successor(&group, 0), successor);
@@ -84,7 +89,7 @@ fn a_primary_without_the_majority_sends_its_clients_away() {
 }
 
 #[test]
-fn a_write_that_waits_for_replicas_ends_with_the_majority() {
+fn a_write_that_waits_for_replicas_fails_when_quorum_is_lost() {
     let group = start(1);
     let reply = group.block_on(async {
         let mut client = Connection::open(address(0), ms(3 * TIMEOUT_MS)).await?;
@@ -94,25 +99,26 @@ fn a_write_that_waits_for_replicas_ends_with_the_majority() {
     assert!(reply.expect("a reply").to_string().starts_with("-NOREPLICAS Too few replicas have"));
 }
 
-/// With members, the successor still waits for the end of the lease.
+/// In quorum mode, the successor still waits for the lease to expire.
 #[test]
 fn a_killed_primary_is_replaced_within_the_node_timeout() {
     for_each_seed(0..2, |seed| {
         let group = start(seed);
         simulated::crash(0, Crash::Kill);
-        let has_successor =
-            || [1, 2].iter().any(|&it| group.cluster(it, |it| it.group().is_in_office()));
+        let has_successor = || {
+            [1, 2].iter().any(|&node| group.cluster(node, |cluster| cluster.group().is_in_office()))
+        };
         group.run_until("a new primary", ms(TIMEOUT_MS), has_successor);
     });
 }
 
 #[test]
-fn a_replica_without_the_majority_names_no_primary() {
+fn a_replica_without_quorum_reports_no_primary() {
     for_each_seed(0..2, |seed| {
         let group = start(seed);
         isolate(2);
         group.run_for(ms(TIMEOUT_MS + 100));
-        assert_eq!([0, 1, 2].map(|node| named(&group, node)), [Some(0), Some(0), None]);
+        assert_eq!([0, 1, 2].map(|node| reported_primary(&group, node)), [Some(0), Some(0), None]);
     });
 }
 
@@ -120,23 +126,29 @@ fn a_replica_without_the_majority_names_no_primary() {
 #[test]
 fn a_node_that_was_away_does_not_name_the_replaced_primary() {
     for_each_seed(0..4, |seed| {
-        let (group, restarts) = (start(seed), seed % 4 < 2);
-        match restarts {
-            true => simulated::crash(2, Crash::Kill),
-            false => simulated::suspend(2, Suspended::All),
+        let group = start(seed);
+        let restarts = seed % 4 < 2;
+
+        if restarts {
+            simulated::crash(2, Crash::Kill);
+        } else {
+            simulated::suspend(2, Suspended::All);
         }
         isolate(2);
         assert_eq!(sentinel(&group, 1, "FAILOVER").to_string(), "OK");
         assert_eq!(wait_for_successor(&group, 1), 1);
         group.run_for(ms(TIMEOUT_MS));
-        match restarts {
-            true => group.start(2),
-            false => simulated::suspend(2, Suspended::Nothing),
+
+        if restarts {
+            group.start(2);
+        } else {
+            simulated::suspend(2, Suspended::Nothing);
         }
-        assert_eq!(named(&group, 2), None);
+        assert_eq!(reported_primary(&group, 2), None);
+
         net::repair_all();
-        group.run_until("the node hears of the failover", ms(PATIENCE_MS), || {
-            let Some(primary) = named(&group, 2) else { return false };
+        group.run_until("the node hears of the failover", ms(MAX_WAIT_MS), || {
+            let Some(primary) = reported_primary(&group, 2) else { return false };
             assert_eq!(primary, 1);
             true
         });
@@ -147,11 +159,17 @@ fn a_node_that_was_away_does_not_name_the_replaced_primary() {
 fn two_restarted_replicas_go_on_without_their_primary() {
     for_each_seed(0..2, |seed| {
         let group = start(seed);
-        (0..3).for_each(|node| simulated::crash(node, Crash::Kill));
-        group.run_until("the end", ms(PATIENCE_MS), || (0..3).all(|node| group.has_ended(node)));
-        (1..3).for_each(|node| group.start_and_load(node));
+
+        for node in 0..3 {
+            simulated::crash(node, Crash::Kill);
+        }
+        group.run_until("the end", ms(MAX_WAIT_MS), || (0..3).all(|node| group.has_ended(node)));
+        for node in 1..3 {
+            group.start_and_load(node);
+        }
+
         let serves = |node| {
-            group.block_on(super::ask(node, "INCR key")).is_ok_and(|it| it.to_string() == "2")
+            group.block_on(super::ask(node, "INCR key")).is_ok_and(|reply| reply.to_string() == "2")
         };
         group.run_until("a write", ms(3 * TIMEOUT_MS), || (1..3).any(serves));
     });
@@ -161,8 +179,10 @@ fn two_restarted_replicas_go_on_without_their_primary() {
 #[test]
 fn each_library_finds_the_primary_beside_a_node_that_is_cut_off() {
     for_each_seed(0..2, |seed| {
-        let (group, node) = (start(seed), [2, 0][seed as usize % 2]);
+        let group = start(seed);
+        let node = [2, 0][seed as usize % 2];
         let applications = Applications::start(vec![node, 1, 2 - node], ms(TIMEOUT_MS));
+
         isolate(node);
         group.run_for(ms(5 * TIMEOUT_MS));
         applications.check(ms(TIMEOUT_MS)).unwrap();
@@ -170,12 +190,13 @@ fn each_library_finds_the_primary_beside_a_node_that_is_cut_off() {
     });
 }
 
-/// A client that only reads gets no error that could close it.
+/// A client that only reads never gets an error that would make it reconnect.
 #[test]
 fn a_former_primary_closes_the_clients_that_came_before_it_knew_the_primary() {
     let group = start(1);
     assert_eq!(sentinel(&group, 1, "FAILOVER").to_string(), "OK");
     group.run_for(ms(TIMEOUT_MS));
+
     let (early, late) = group.block_on(async {
         let connect = async || Connection::open(address(0), ms(5 * TIMEOUT_MS)).await.unwrap();
         let mut early = connect().await;
@@ -187,6 +208,7 @@ fn a_former_primary_closes_the_clients_that_came_before_it_knew_the_primary() {
         let late = late.receive().await;
         (early.call("PING").await, late)
     });
+
     assert_eq!(late.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
     assert!(early.is_ok(), "a client that has chosen a replica stays");
 }
@@ -207,6 +229,7 @@ fn a_replica_closes_a_writer_after_its_last_reply() {
 #[test]
 fn a_node_in_a_busy_script_sends_clients_to_the_next_sentinel() {
     let group = start(0);
+
     group.call(2, "CONFIG SET busy-reply-threshold 1");
     let script = r#"EVAL "for _ = 1, 1e6 do redis.call('ping') end" 0"#;
     super::spawn(async move { _ = super::ask(2, script).await });
@@ -215,8 +238,9 @@ fn a_node_in_a_busy_script_sends_clients_to_the_next_sentinel() {
         let reply = ask_sentinel(2, &format!("SENTINEL GET-MASTER-ADDR-BY-NAME {GROUP}")).await;
         super::ask(2, "SCRIPT KILL").await.and(reply)
     });
+
     assert!(reply.unwrap().to_string().starts_with("-IDONTKNOW"));
-    group.run_until("an answer", ms(TIMEOUT_MS), || named(&group, 2) == Some(0));
+    group.run_until("an answer", ms(TIMEOUT_MS), || reported_primary(&group, 2) == Some(0));
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! The end of a random run. All faults have ended, so the nodes must serve again without help, and
-//! all copies of the data must become equal.
+//! The final checks of a random run. Once all faults have ended, the nodes must recover without
+//! help, and all copies of the data must converge.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,20 +7,20 @@ use std::time::Duration;
 use base::io::simulated::net::{self, Defect, Link};
 use base::io::simulated::{self, Crash, HostId};
 use base::limits::SLOTS;
-use cluster::autopilot::Activity;
-use cluster::{Cluster, NodeFlags, Service, SlotSet};
+use cluster::autopilot::AutopilotActivity;
+use cluster::{Cluster, NodeFlags, ServiceState, SlotSet};
 use server::Node;
 
-use super::faults::Faults;
+use super::faults::FaultInjector;
 use super::history::{self, Anomaly, Finding, Key, View};
 use super::operator::node_at;
 use super::plan::{Persistence, Plan};
 use super::workload::{Client, History};
 use super::{Nodes, Reply, ask, ms, sleep, tasks};
 
-/// The time that each step of the healing may take. After a minute, the nodes forget those without
-/// an address, and the planner has work again.
-const PATIENCE: Duration = ms(75_000);
+/// The timeout of each recovery step. It exceeds a minute because nodes without an address are
+/// forgotten only after a minute, which gives the planner more work.
+const MAX_WAIT: Duration = ms(75_000);
 
 fn not_healed(evidence: String) -> Finding {
     Finding { anomaly: Anomaly::NotHealed, evidence }
@@ -28,7 +28,7 @@ fn not_healed(evidence: String) -> Finding {
 
 /// Repeats `attempt` until it succeeds. Returns its last finding if the time is over.
 async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T, Finding>) -> Result<T, Finding> {
-    let deadline = simulated::now() + PATIENCE;
+    let deadline = simulated::now() + MAX_WAIT;
     loop {
         match attempt().await {
             Err(_) if simulated::now() < deadline => sleep(ms(250)).await,
@@ -38,11 +38,18 @@ async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T, Finding>) -> 
 }
 
 /// Waits until all faults have ended, and the nodes [`converge`].
-pub async fn heal(nodes: &Nodes, faults: &Faults, client: &mut Client) -> Result<(), Finding> {
+pub async fn heal(
+    nodes: &Nodes,
+    faults: &FaultInjector,
+    client: &mut Client,
+) -> Result<(), Finding> {
     let unfinished = || not_healed(format!("the operator cannot finish{}", node_tables(nodes)));
     eventually(async || faults.is_over().then_some(()).ok_or_else(unfinished)).await?;
-    (0..nodes.count()).for_each(|node| simulated::host(node, |host| host.crashes_after = None));
+    for node in 0..nodes.count() {
+        simulated::host(node, |host| host.crashes_after = None);
+    }
     simulated::trace("!! all faults have ended");
+
     let settled = settle(nodes, client).await;
     let has_given_up = settled.is_err() && give_up_kept_data(nodes).await;
     if lower_kept_acks(nodes).await || has_given_up { settle(nodes, client).await } else { settled }
@@ -58,12 +65,13 @@ async fn settle(nodes: &Nodes, client: &mut Client) -> Result<(), Finding> {
 /// Exactly one primary serves each slot, and each node sends its clients there. The autopilot also
 /// leaves no slot open.
 fn check_owners(nodes: &Nodes) -> Result<(), String> {
-    let (mut owners, mut served) = (Vec::new(), SlotSet::default());
+    let mut owners = Vec::new();
+    let mut served = SlotSet::default();
     for_each_cluster(nodes, |cluster| {
         if cluster.me().is_replica() {
             return Ok(());
         }
-        let slots = cluster.slot_states().select(|state| state.service == Service::Served);
+        let slots = cluster.slot_states().select(|state| state.service == ServiceState::Served);
         if served.intersects(&slots) {
             return Err("serves a slot of another primary");
         }
@@ -72,6 +80,7 @@ fn check_owners(nodes: &Nodes) -> Result<(), String> {
         let open = cluster.slots().migrating().len() + cluster.slots().importing().len();
         if open > 0 && cluster.settings().has_seeds() { Err("has an open slot") } else { Ok(()) }
     })?;
+
     owners.retain(|(_, slots)| !slots.is_empty());
     for_each_cluster(nodes, |cluster| {
         let shown = |id| cluster.slots().owned_by(cluster.nodes().find(id)?);
@@ -90,26 +99,29 @@ fn for_each_cluster(
     nodes: &Nodes,
     mut check: impl FnMut(&Cluster) -> Result<(), &'static str>,
 ) -> Result<(), String> {
-    nodes.deployed().into_iter().try_for_each(|node| {
-        let result = nodes.look(node, |it| it.core.cluster.as_deref().map_or(Ok(()), &mut check));
-        result.unwrap_or(Err("does not run")).map_err(|why| format!("node {node} {why}"))
-    })
+    for node in nodes.deployed() {
+        let result =
+            nodes.look(node, |server| server.core.cluster.as_deref().map_or(Ok(()), &mut check));
+        result.unwrap_or(Err("does not run")).map_err(|why| format!("node {node} {why}"))?;
+    }
+    Ok(())
 }
 
 /// Each node with seeds knows exactly the deployed nodes, and its autopilot has nothing to do.
 fn check_autopilot(nodes: &Nodes) -> Result<(), Finding> {
     let deployed = nodes.deployed();
-    let trouble = |node: &Node| {
+    let find_problem = |node: &Node| {
         let cluster =
             node.core.cluster.as_ref().filter(|cluster| cluster.settings().has_seeds())?;
         let status = node.core.autopilot_status();
         // A node whose address another node has taken is forgotten only after a minute.
-        let known = cluster.nodes().iter().filter(|(_, it)| !it.is(NodeFlags::NOADDR)).count();
-        let is_fine = known == deployed.len() && status.activity == Activity::Idle;
+        let known = cluster.nodes().iter().filter(|(_, peer)| !peer.is(NodeFlags::NOADDR)).count();
+        let is_fine = known == deployed.len() && status.activity == AutopilotActivity::Idle;
         (!is_fine).then(|| format!("has {status:?}\n{}", cluster.to_nodes_conf()))
     };
+
     for &node in &deployed {
-        if let Some(why) = nodes.look(node, trouble).unwrap_or(Some("does not run".into())) {
+        if let Some(why) = nodes.look(node, find_problem).unwrap_or(Some("does not run".into())) {
             return Err(not_healed(format!("node {node} {why}{}", last_lines(nodes))));
         }
     }
@@ -118,8 +130,11 @@ fn check_autopilot(nodes: &Nodes) -> Result<(), Finding> {
 
 /// Each primary with slots has these function libraries.
 pub async fn check_libraries(nodes: &Nodes, libraries: &[String]) -> Result<(), Finding> {
-    let has_slots = |node: &Node| node.core.cluster.as_ref().is_some_and(|it| it.has_slots());
-    for node in nodes.deployed().into_iter().filter(|&it| nodes.look(it, has_slots) == Some(true)) {
+    let has_slots =
+        |node: &Node| node.core.cluster.as_ref().is_some_and(|cluster| cluster.has_slots());
+    for node in
+        nodes.deployed().into_iter().filter(|&node| nodes.look(node, has_slots) == Some(true))
+    {
         for name in libraries {
             if reply(node, &format!("FUNCTION LIST LIBRARYNAME {name}"))
                 .await?
@@ -134,20 +149,21 @@ pub async fn check_libraries(nodes: &Nodes, libraries: &[String]) -> Result<(), 
     Ok(())
 }
 
-/// An election may bring back a greater N that the operator has asked for earlier, and then seen
-/// lowered. The server log says so. Returns whether the operator has lowered N again.
+/// An election can restore a higher `min-replicas-to-ack` that the operator had set and later
+/// lowered. This lowers it again on nodes that have logged so, and returns whether there were any.
 async fn lower_kept_acks(nodes: &Nodes) -> bool {
     let mut has_lowered = false;
     for node in nodes.deployed() {
-        if nodes.server_log(node).iter().any(|it| it.contains("keeps min-replicas-to-ack 2")) {
+        if nodes.server_log(node).iter().any(|line| line.contains("keeps min-replicas-to-ack 2")) {
             has_lowered |= reply(node, "CONFIG SET min-replicas-to-ack 1").await.is_ok();
         }
     }
     has_lowered
 }
 
-/// A replica that could not replace a restarted primary in time keeps its data. Both then have
-/// writes that the other lacks, so an operator must choose. Returns whether one has.
+/// A replica that could not replace a restarted primary in time keeps its data. Both nodes then
+/// have writes that the other lacks, so an operator must choose. This chooses the primary's data,
+/// and returns whether any replica was affected.
 async fn give_up_kept_data(nodes: &Nodes) -> bool {
     let mut has_chosen = false;
     for node in nodes.deployed() {
@@ -230,14 +246,18 @@ async fn compare_with_primary(nodes: &Nodes, node: HostId) -> Result<(), Finding
     if info.field("role") == "master" {
         return Ok(());
     }
+
     let primary = node_at(nodes, info.field("master_host"));
     let primary = primary.ok_or_else(|| not_healed(format!("replica {node} has no primary")))?;
     if info.field("master_link_status") != "up" {
         return Err(not_healed(format!("replica {node} has no link to node {primary}")));
     }
-    let digests = (reply(primary, "DEBUG DIGEST").await?, reply(node, "DEBUG DIGEST").await?);
-    if digests.0 != digests.1 {
-        let (ours, theirs) = (key_digests(node).await?, key_digests(primary).await?);
+
+    let primary_digest = reply(primary, "DEBUG DIGEST").await?;
+    let replica_digest = reply(node, "DEBUG DIGEST").await?;
+    if primary_digest != replica_digest {
+        let ours = key_digests(node).await?;
+        let theirs = key_digests(primary).await?;
         let keys = Vec::from_iter(ours.symmetric_difference(&theirs).map(|(key, _)| key));
         let evidence = format!("replica {node} differs from node {primary} in {keys:?}");
         return Err(Finding { anomaly: Anomaly::CopiesDiffer, evidence });
@@ -246,7 +266,7 @@ async fn compare_with_primary(nodes: &Nodes, node: HostId) -> Result<(), Finding
 }
 
 /// Reads the lists at the end of the run, and compares the history with them.
-pub async fn judge(client: &mut Client, history: &History) -> Vec<Finding> {
+pub async fn check_history(client: &mut Client, history: &History) -> Vec<Finding> {
     let keys =
         history.borrow().iter().flat_map(|op| &op.accesses).map(|a| a.key().clone()).collect();
     match read_all(client, keys).await {
@@ -265,7 +285,7 @@ async fn read_all(client: &mut Client, keys: BTreeSet<Key>) -> Result<View, Find
     Ok(view)
 }
 
-/// Restarts each node that has an append-only file, cut off from the others. Its data must stay.
+/// Isolates and restarts each node that has an AOF, and checks that its data is unchanged.
 pub async fn compare_with_files(nodes: &Nodes, plan: &Plan) -> Result<(), Finding> {
     // No key may expire between the two digests.
     sleep(ms(5000)).await;
@@ -273,22 +293,24 @@ pub async fn compare_with_files(nodes: &Nodes, plan: &Plan) -> Result<(), Findin
     for (from, to) in all.clone().flat_map(|from| all.clone().map(move |to| (from, to))) {
         net::impair(Link { from, to, port: None }, Defect::Cut);
     }
-    let has_log = |&node: &HostId| plan.nodes[node].persistence >= Persistence::Log;
-    for node in nodes.deployed().into_iter().filter(has_log) {
+
+    let has_aof = |&node: &HostId| plan.nodes[node].persistence >= Persistence::Aof;
+    for node in nodes.deployed().into_iter().filter(has_aof) {
         let before = written_digest(node).await?;
         simulated::trace(format_args!("!! node {node} restarts from its files"));
         simulated::crash(node, Crash::Kill);
         tasks::until(|| nodes.has_ended(node)).await;
         nodes.start(node);
         if written_digest(node).await? != before {
-            let evidence = format!("node {node} differs from its append-only file");
+            let evidence = format!("node {node} differs from its AOF");
             return Err(Finding { anomaly: Anomaly::CopiesDiffer, evidence });
         }
     }
     Ok(())
 }
 
-/// The primary of a group closes its clients when it notices that it is cut off. So this retries.
+/// Returns the digest of a node's data once its AOF is fully written. This retries because the
+/// primary of a group disconnects its clients when it notices that it is isolated.
 async fn written_digest(node: HostId) -> Result<Reply, Finding> {
     eventually(async || {
         has_written_all(node).await?;
@@ -303,5 +325,5 @@ async fn has_written_all(node: HostId) -> Result<(), Finding> {
         ["loading", "aof_rewrite_in_progress", "aof_rewrite_scheduled", "aof_buffer_length"];
     let is_idle = zeros.iter().all(|name| info.field(name) == "0");
     let is_done = is_idle && info.field("aof_last_write_status") == "ok";
-    is_done.then_some(()).ok_or_else(|| not_healed(format!("node {node} has\n{info}")))
+    if is_done { Ok(()) } else { Err(not_healed(format!("node {node} has\n{info}"))) }
 }

@@ -1,4 +1,5 @@
-//! The checker of what clients saw, and its tests. It also judges runs of real processes.
+//! Re-exports and tests the checker for client histories. The checker lives in the harness because
+//! tests with real processes use it too.
 
 pub use harness::history::*;
 
@@ -12,7 +13,9 @@ mod tests {
     /// Parses operations that run one after the other. `a+1=2` appends 1 to `a` and gets the length
     /// 2. `a=12` reads the values 1 and 2. A last word `?` means no reply, and `!` a refusal.
     fn operation((index, text): (usize, &str)) -> Operation {
-        let (mut accesses, mut seen, mut outcome) = (Vec::new(), Vec::new(), None);
+        let mut accesses = Vec::new();
+        let mut seen = Vec::new();
+        let mut outcome = None;
         for word in text.split(' ') {
             let Some((request, reply)) = word.split_once('=') else {
                 outcome = Some(if word == "?" { Outcome::Unknown } else { Outcome::Refused });

@@ -1,22 +1,27 @@
-//! The simulator. It runs real nodes in one thread, from the bytes of a request to the bytes of a
-//! file, on the sockets, disks, threads and clocks of `io/simulated`. No part of a node is a model.
+//! A deterministic simulator. It runs real nodes in a single thread, on the simulated sockets,
+//! disks, threads and clocks of `io/simulated`. Nothing inside a node is mocked, from parsing a
+//! request to writing a file.
 //!
-//! - `random` makes a whole run from a seed: a `plan` with the settings, clients (`workload`),
-//!   `faults`, and the `platform` with its addresses, names and neighbors. `watch` checks the nodes
-//!   after each turn, and `service` checks that they serve during a single fault. At the end,
-//!   `history` judges what the clients saw, and `healing` what the nodes hold.
-//! - `scenarios` puts clusters into chosen situations, and `agreement` compares the nodes' views.
-//! - `group` tests what the clients of a failover group see.
-//! - `bus` tests single rules of the cluster bus, with forged packets.
-//! - The other tests write their scenarios by hand, on a [`Simulation`].
+//! - `random` derives a whole run from a seed: the settings (`plan`), the clients (`workload`), the
+//!   `faults`, and the `platform` that assigns addresses and DNS names. `invariants` checks the
+//!   nodes after every event-loop iteration, and `service` checks availability during a single
+//!   fault. At the end, `history` checks what the clients observed and `healing` checks what the
+//!   nodes store.
+//! - `scenarios` puts clusters into specific situations, and `agreement` compares the nodes' views.
+//! - `group` tests what the clients of a failover group observe.
+//! - `bus` tests individual rules of the cluster bus with forged packets.
+//! - The remaining tests drive a [`Simulation`] by hand.
+//!
+//! In these modules, *simulated time* is the global time of the simulation (`simulated::now`). The
+//! clock of each host has its own offset and drift relative to it.
 //!
 //! ```text
 //! SEED=42 cargo test --lib simulation::random::cluster -- --nocapture      one run, with its trace
 //! SEEDS=1..5000 cargo test --lib simulation::random              many runs
 //! ```
 //!
-//! A seed repeats a run byte for byte, as long as the code is the same. Not simulated are TLS and
-//! the figures of the process: `used_memory` is 0, and `maxmemory` limits only the keys.
+//! A seed reproduces a run byte for byte as long as the code is unchanged. TLS and process metrics
+//! are not simulated: `used_memory` is 0, and `maxmemory` counts only the keys.
 
 mod agreement;
 mod applications;
@@ -27,7 +32,7 @@ mod faults;
 mod group;
 mod healing;
 mod history;
-mod one_moment;
+mod invariants;
 mod operator;
 mod plan;
 mod platform;
@@ -37,8 +42,8 @@ mod scenarios;
 mod searches;
 mod server_log;
 mod service;
+mod snapshots;
 mod tasks;
-mod watch;
 mod workload;
 
 use std::cell::{RefCell, RefMut};
@@ -51,24 +56,24 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use base::io::clock;
-use base::io::net::Source;
+use base::io::net::PollSource;
 use base::io::simulated::disk::Volume;
 use base::io::simulated::{self, Crash, HostId, TaskId, World, disk};
 use base::io::worker::Step;
 use base::limits::SLOTS;
-use cluster::Founder;
-use cluster::{Address, Cluster};
+use cluster::BootstrapNode;
+use cluster::{Cluster, NodeAddress};
 use node::config::Config;
 use server::Node;
 use storage::keyspace::audit;
 
 pub use self::client::{Connection, Reply, ask, ask_sentinel};
+use self::invariants::InvariantChecker;
 pub use self::tasks::{sleep, spawn};
-use self::watch::Watch;
 
-/// The port of every node for clients and replicas.
+/// The port on which every node accepts clients and replicas.
 pub const PORT: u16 = 6379;
-/// The port of every node for the cluster bus.
+/// The cluster bus port of every node.
 pub const BUS_PORT: u16 = PORT + 10_000;
 /// `sentinel-port` of every node in a failover group.
 pub const SENTINEL_PORT: u16 = 26_379;
@@ -76,14 +81,14 @@ pub const SENTINEL_PORT: u16 = 26_379;
 pub const STANDALONE_PORT: u16 = 6380;
 /// The name of every failover group.
 pub const GROUP: &str = "group";
-/// The host of the operator and of the clients. The nodes have the numbers from 0 on.
+/// The host on which the operator and the clients run. Nodes are numbered from 0.
 pub const OPERATOR: HostId = 9999;
-/// The hosts of a namespace have the numbers from a multiple of this number on.
+/// The host IDs of namespace `n` start at `n * NAMESPACE_HOSTS`.
 const NAMESPACE_HOSTS: usize = 100;
 /// The file in which a node keeps its view of the cluster.
 pub const NODES_CONF: &str = "/data/nodes.conf";
 
-/// The directives that every node has before its own.
+/// Default directives, which are prepended to the configuration of every node.
 const DIRECTIVES: &str = "bind *\nprotected-mode no\nenable-debug-command yes\nsave ''\n\
                           repl-diskless-sync-delay 0\n";
 
@@ -91,7 +96,8 @@ pub const fn ms(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds)
 }
 
-/// The seeds of `SEEDS=1..100` or `SEEDS=3,7` in the environment. `SEED=42` also prints the trace.
+/// Reads the seeds from the environment: `SEEDS=1..100`, `SEEDS=3,7` or `SEED=42`. The last form
+/// also prints the trace.
 fn chosen_seeds() -> Option<Vec<u64>> {
     let number = |text: &str| text.trim().parse::<u64>().expect("a seed is a number");
     let text = std::env::var("SEED").or_else(|_| std::env::var("SEEDS")).ok()?;
@@ -101,11 +107,13 @@ fn chosen_seeds() -> Option<Vec<u64>> {
     })
 }
 
-/// Runs a test with each of its `usual` seeds, or with those of the environment.
-pub fn for_each_seed(usual: Range<u64>, test: impl Fn(u64)) {
-    let seeds = chosen_seeds().unwrap_or_else(|| usual.collect());
+/// Runs a test once per seed and reports all seeds that fail. Seeds from the environment override
+/// `default_seeds`.
+pub fn for_each_seed(default_seeds: Range<u64>, test: impl Fn(u64)) {
+    let seeds = chosen_seeds().unwrap_or_else(|| default_seeds.collect());
     let fails = |&seed: &u64| catch_unwind(AssertUnwindSafe(|| test(seed))).is_err();
     let failed: Vec<u64> = seeds.into_iter().filter(fails).collect();
+
     let name = std::thread::current().name().unwrap_or_default().to_owned();
     if let Some(first) = failed.first() {
         panic!(
@@ -114,8 +122,8 @@ pub fn for_each_seed(usual: Range<u64>, test: impl Fn(u64)) {
     }
 }
 
-/// A world with nodes. The methods of this type run the world. Those of [`Nodes`] take no time, so
-/// a task may call them, too.
+/// A simulated world and its nodes. The methods of this type advance simulated time. Those of
+/// [`Nodes`] do not, so they can also be called from within a task.
 pub struct Simulation {
     nodes: Nodes,
     _world: World,
@@ -141,7 +149,8 @@ impl Simulation {
         simulated::run_until(simulated::now() + time, || false);
     }
 
-    /// Runs until `is_met` returns true. It is asked every 10 ms, and may run the world itself.
+    /// Runs until `is_met` returns true, and panics if that takes longer than `within`. The
+    /// condition is polled every 10 ms and may itself advance the simulation.
     #[track_caller]
     pub fn run_until(&self, what: &str, within: Duration, mut is_met: impl FnMut() -> bool) {
         let deadline = simulated::now() + within;
@@ -151,11 +160,12 @@ impl Simulation {
         }
     }
 
-    /// Runs until a task of the operator has its result.
+    /// Runs `work` as a task on the operator's host and returns its result.
     pub fn block_on<T: 'static>(&self, work: impl Future<Output = T> + 'static) -> T {
         let result = Rc::new(RefCell::new(None));
         let slot = Rc::clone(&result);
         spawn(async move { *slot.borrow_mut() = Some(work.await) });
+
         let deadline = simulated::now() + Duration::from_secs(3600);
         simulated::run_until(deadline, || result.borrow().is_some());
         result.take().expect("the task ends within an hour")
@@ -180,13 +190,13 @@ impl Simulation {
 /// The nodes of one deployment. Node `n` is the process of host `n`.
 #[derive(Clone, Default)]
 pub struct Nodes {
-    installed: Rc<RefCell<BTreeMap<HostId, Installed>>>,
+    installed: Rc<RefCell<BTreeMap<HostId, Installation>>>,
     /// The first deployment has the namespace 0.
     namespace: usize,
-    watch: Option<Rc<Watch>>,
+    checker: Option<Rc<InvariantChecker>>,
 }
 
-struct Installed {
+struct Installation {
     /// The text of redis.conf.
     directives: String,
     /// False for a node that is planned for later, or has been removed.
@@ -195,9 +205,9 @@ struct Installed {
 }
 
 impl Nodes {
-    /// A deployment without hosts, whose nodes `watch` checks after each turn.
-    fn watched(namespace: usize, watch: &Rc<Watch>) -> Nodes {
-        Nodes { namespace, watch: Some(Rc::clone(watch)), ..Nodes::default() }
+    /// Creates an empty deployment whose nodes are checked after every event-loop iteration.
+    fn checked(namespace: usize, checker: &Rc<InvariantChecker>) -> Nodes {
+        Nodes { namespace, checker: Some(Rc::clone(checker)), ..Nodes::default() }
     }
 
     /// Adds a host with an empty disk. `directives` is the text of its configuration file.
@@ -206,7 +216,7 @@ impl Nodes {
         simulated::add_host(node);
         simulated::host(node, |host| host.namespace = self.namespace);
         let installed =
-            Installed { directives: directives.into(), is_deployed: true, process: None };
+            Installation { directives: directives.into(), is_deployed: true, process: None };
         self.installed.borrow_mut().insert(node, installed);
         node
     }
@@ -215,14 +225,14 @@ impl Nodes {
         self.installed.borrow().len()
     }
 
-    fn installed(&self, node: HostId) -> RefMut<'_, Installed> {
+    fn installed(&self, node: HostId) -> RefMut<'_, Installation> {
         RefMut::map(self.installed.borrow_mut(), |all| all.get_mut(&node).expect("a node"))
     }
 
-    /// The nodes that ought to run.
+    /// The nodes that are supposed to be running, including those that are currently down.
     pub fn deployed(&self) -> Vec<HostId> {
         let installed = self.installed.borrow();
-        installed.iter().filter(|(_, it)| it.is_deployed).map(|(&node, _)| node).collect()
+        installed.iter().filter(|(_, node)| node.is_deployed).map(|(&host, _)| host).collect()
     }
 
     pub fn is_deployed(&self, node: HostId) -> bool {
@@ -243,11 +253,13 @@ impl Nodes {
         self.installed(node).directives += &format!("\n{directives}");
     }
 
-    /// Starts the process of a node. It binds its ports now, and loads its data in its first steps.
-    /// The last process must have ended.
+    /// Starts the process of a node, whose previous process must have exited. The node binds its
+    /// ports immediately and loads its data during its first steps.
     pub fn start(&self, node: HostId) {
         let server = Rc::new(RefCell::new(None));
-        let task = simulated::spawn(node, event_loop(node, Rc::clone(&server), self.watch.clone()));
+        let task =
+            simulated::spawn(node, event_loop(node, Rc::clone(&server), self.checker.clone()));
+
         let mut installed = self.installed(node);
         installed.process = Some((task, Rc::downgrade(&server)));
         simulated::inside(task, || match bind(&installed.directives) {
@@ -268,7 +280,8 @@ impl Nodes {
         simulated::host(node, |host| host.has_ended())
     }
 
-    /// Reads or changes the inside of a running node, between two of its turns. A turn follows.
+    /// Gives mutable access to a running node between two event-loop iterations, and wakes the node
+    /// afterwards.
     pub fn inside<R>(&self, node: HostId, work: impl FnOnce(&mut Node) -> R) -> R {
         let (task, server) = self.process(node);
         let mut server = server.borrow_mut();
@@ -276,20 +289,24 @@ impl Nodes {
         simulated::inside(task, || work(server.as_mut().expect("the node runs")))
     }
 
-    /// Reads the inside of a node without waking it. Returns `None` if the node does not run, or is
-    /// in the middle of a turn.
+    /// Inspects a node without waking it. Returns `None` if the node is not running or is in the
+    /// middle of an event-loop iteration.
     pub fn look<R>(&self, node: HostId, read: impl FnOnce(&Node) -> R) -> Option<R> {
-        let (task, server) = self.is_running(node).then(|| self.process(node))?;
+        if !self.is_running(node) {
+            return None;
+        }
+
+        let (task, server) = self.process(node);
         let server = server.try_borrow().ok()?;
         // Another node may be in the middle of a MIGRATE.
-        let _any_keys = audit::Scope::unlimited();
+        let _any_keys = audit::AuditScope::unlimited();
         simulated::inside(task, || server.as_ref().map(read))
     }
 
     /// Sends SIGTERM to a node, if it runs.
     pub fn terminate(&self, node: HostId) {
         if self.is_running(node) {
-            simulated::wake(self.process(node).0, Source::Signals.token());
+            simulated::wake(self.process(node).0, PollSource::Signals.token());
         }
     }
 
@@ -298,18 +315,21 @@ impl Nodes {
         self.inside(node, |node| read(node.core.cluster.as_ref().expect("a cluster node")))
     }
 
-    /// Gives an ended node the files of a backup. The node keeps its nodes.conf, because without
-    /// this file it would be a new node.
+    /// Replaces the files of a stopped node with a backup. The node keeps its current nodes.conf,
+    /// because without that file it would start as a new node.
     pub fn restore_data_files(&self, node: HostId, backup: Volume) {
         simulated::host(node, |host| {
             let old = std::mem::replace(&mut host.disk, backup.without_open_files());
             host.disk.repair();
             host.disk.generation = host.disk.generation.max(old.generation) + 1;
-            old.read(NODES_CONF).into_iter().for_each(|text| host.disk.write(NODES_CONF, text));
+            if let Some(text) = old.read(NODES_CONF) {
+                host.disk.write(NODES_CONF, text);
+            }
         });
     }
 
-    /// The event loop of a running node. Drop the server before the process ends.
+    /// Returns the task and the state of a running node. The caller must drop the returned `Rc`
+    /// before the process exits.
     fn process(&self, node: HostId) -> (TaskId, Rc<RefCell<Option<Node>>>) {
         let (task, server) = self.installed(node).process.clone().expect("the node was started");
         (task, server.upgrade().expect("the node runs"))
@@ -320,7 +340,7 @@ impl Nodes {
         server_log::lines(node)
     }
 
-    /// Starts all nodes, which then found a failover group. Node 0 becomes its primary.
+    /// Starts all nodes so that they bootstrap a failover group with node 0 as its primary.
     pub fn start_group(&self) {
         let seeds: String = (0..self.count()).map(|node| format!(" host-{node}")).collect();
         let directives = format!(
@@ -337,20 +357,22 @@ impl Nodes {
     /// Starts all nodes as one new cluster. The first `shards` nodes share the slots evenly.
     /// `primary_of` returns the primary of each further node, or `None` for an empty primary.
     pub fn start_cluster(&self, shards: usize, primary_of: impl Fn(HostId) -> Option<HostId>) {
-        let founder = |node: HostId| {
+        let start_node = |node: HostId| {
             self.configure(node, "cluster-enabled yes");
             self.start(node);
+
             let me = self.cluster(node, |cluster| cluster.me().clone());
-            let address = Address { ip: address(node).ip().to_string().into(), ..me.address };
+            let address = NodeAddress { ip: address(node).ip().to_string().into(), ..me.address };
             let slots = first_slot(node, shards)..first_slot(node + 1, shards);
             let replica_of = if node >= shards { primary_of(node) } else { None };
-            Founder { id: me.id, shard: me.shard, address, slots, replica_of }
+            BootstrapNode { id: me.id, shard: me.shard, address, slots, replica_of }
         };
-        let founders: Vec<Founder> = (0..self.count()).map(founder).collect();
+
+        let bootstrap_nodes: Vec<BootstrapNode> = (0..self.count()).map(start_node).collect();
         for node in 0..self.count() {
             self.inside(node, |node| {
                 let cluster = node.core.cluster.as_mut().expect("a cluster node");
-                cluster.found(&founders, clock::now_ms());
+                cluster.bootstrap(&bootstrap_nodes, clock::now_ms());
             });
         }
     }
@@ -366,7 +388,7 @@ pub fn address(node: HostId) -> SocketAddr {
     SocketAddr::new(simulated::host(node, |host| host.ip()), PORT)
 }
 
-/// The address at which a node's cluster looks like one server.
+/// The address of a node's proxy mode listener (`standalone-port`).
 pub fn standalone_address(node: HostId) -> SocketAddr {
     SocketAddr::new(address(node).ip(), STANDALONE_PORT)
 }
@@ -382,24 +404,32 @@ fn bind(directives: &str) -> io::Result<Node> {
     Node::create(config, |_| Ok(None))
 }
 
-/// The task of a node: each step is one turn of its loop.
+/// Creates the task of a node. Each step of the task runs one event-loop iteration.
 fn event_loop(
     host: HostId,
     server: Rc<RefCell<Option<Node>>>,
-    watch: Option<Rc<Watch>>,
+    checker: Option<Rc<InvariantChecker>>,
 ) -> impl FnMut() -> Step<()> {
     let mut has_started = false;
     move || {
-        // This turn may run inside a command of another node, which blocks.
-        let _own_keys = audit::Scope::unlimited();
+        // This iteration may be nested inside a blocking command of another node.
+        let _own_keys = audit::AuditScope::unlimited();
         let mut server = server.borrow_mut();
         let node = server.as_mut().expect("a node that is not bound has crashed");
-        watch.iter().for_each(|watch| watch.before_turn(host));
-        let turn = match std::mem::replace(&mut has_started, true) {
-            true => node.turn(Duration::ZERO),
-            false => node.start(),
+
+        if let Some(checker) = &checker {
+            checker.before_turn(host);
+        }
+        let turn = if has_started {
+            node.turn(Duration::ZERO)
+        } else {
+            has_started = true;
+            node.start()
         };
-        watch.iter().for_each(|watch| watch.after_turn(host, &node.core));
+        if let Some(checker) = &checker {
+            checker.after_turn(host, &node.core);
+        }
+
         let ended = match turn.map(|()| node.next_wait()) {
             Ok(ControlFlow::Continue(timeout)) => return Step::ParkFor(timeout),
             Ok(ControlFlow::Break(code)) => Ok(code),

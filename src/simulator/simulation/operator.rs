@@ -1,5 +1,5 @@
-//! What an operator does to a cluster. The operator knows only what the nodes answer, so the
-//! operator's view can be out of date.
+//! The actions of a cluster operator. The operator relies only on the nodes' replies, so its view
+//! can be stale.
 
 use std::io;
 
@@ -17,7 +17,7 @@ pub struct Primary {
     pub id: String,
 }
 
-/// Sends a request and writes it to the trace. An error reply is an error.
+/// Sends a request and records it in the trace. An error reply is returned as `Err`.
 pub async fn order(node: HostId, request: &str) -> io::Result<Reply> {
     order_in(node, 0, request).await
 }
@@ -27,6 +27,7 @@ pub async fn order_in(node: HostId, db: usize, request: &str) -> io::Result<Repl
         Ok(Reply::Error(error)) => Err(io::Error::other(error)),
         reply => reply,
     };
+
     if reply.is_ok() {
         // Nodes do not log each step of a reshard.
         server_log::note_change(node, ("operator", request.len() as u32));
@@ -88,6 +89,7 @@ async fn try_reshard(
 ) -> io::Result<()> {
     let source = owner(nodes, rng, shards[0]).await?;
     let target = owner(nodes, rng, shards[1]).await?;
+
     // An earlier attempt may have got further. Then these steps are refused, and are not needed.
     let open = async |node, request: String| match order(node, &request).await {
         Err(error) if !error.to_string().contains("owner of hash slot") => Err(error),
@@ -95,11 +97,13 @@ async fn try_reshard(
     };
     open(target.node, format!("CLUSTER SETSLOT {slot} IMPORTING {}", source.id)).await?;
     open(source.node, format!("CLUSTER SETSLOT {slot} MIGRATING {}", target.id)).await?;
+
     for db in 0..databases {
         while move_some_keys(rng, slot, [source.node, target.node], db).await? {
             sleep(ms(rng.below(100))).await;
         }
     }
+
     let finish = format!("CLUSTER SETSLOT {slot} NODE {}", target.id);
     order(target.node, &finish).await?;
     order(source.node, &finish).await.map(drop)
@@ -118,13 +122,15 @@ pub async fn move_some_keys(
         return Ok(false);
     }
     let keys: Vec<String> = keys.elements().iter().map(Reply::to_string).collect();
-    let (ip, keys) = (address(target).ip(), keys.join(" "));
+    let ip = address(target).ip();
+    let keys = keys.join(" ");
     order_in(source, db, &format!("MIGRATE {ip} {PORT} '' {db} 500 REPLACE KEYS {keys}")).await?;
     Ok(true)
 }
 
-/// Moves the slot of a tag in one piece to the shard of the slot `anchor`, with either grammar. The
-/// operator cancels some attempts, and begins again until the slot is there.
+/// Atomically migrates the slot of a tag to the shard that owns the slot `anchor`, using either the
+/// Redis or the Valkey command. Some attempts are cancelled; the operator retries until the slot
+/// has arrived.
 pub async fn migrate(nodes: &Nodes, rng: &mut Rng, tag: &str, anchor: u16) {
     while !try_migrate(nodes, rng, tag, anchor).await.unwrap_or(false) {
         sleep(ms(rng.below(1000))).await;
@@ -142,7 +148,8 @@ pub async fn scale(nodes: &Nodes, rng: &mut Rng, node: HostId, anchor: u16) -> i
             format!("CLUSTER MIGRATION IMPORT 0 {}", first_slot(1, 3) - 1)
         }
         [_, _, _, _, _, _, _, _, range] => {
-            let (range, target) = (range.replace('-', " "), owner(nodes, rng, anchor).await?.id);
+            let range = range.replace('-', " ");
+            let target = owner(nodes, rng, anchor).await?.id;
             format!("CLUSTER MIGRATESLOTS SLOTSRANGE {range} NODE {target}")
         }
         _ => return Err(io::ErrorKind::NotFound.into()),
@@ -152,7 +159,8 @@ pub async fn scale(nodes: &Nodes, rng: &mut Rng, node: HostId, anchor: u16) -> i
 
 /// Returns whether the slot had arrived before this attempt.
 async fn try_migrate(nodes: &Nodes, rng: &mut Rng, tag: &str, anchor: u16) -> io::Result<bool> {
-    let (slot, target) = (Slot::of_key(tag.as_bytes()).0, owner(nodes, rng, anchor).await?);
+    let slot = Slot::of_key(tag.as_bytes()).0;
+    let target = owner(nodes, rng, anchor).await?;
     if !ask(target.node, &format!("EXISTS {tag}")).await?.is_error() {
         return Ok(true);
     }
@@ -162,6 +170,7 @@ async fn try_migrate(nodes: &Nodes, rng: &mut Rng, tag: &str, anchor: u16) -> io
     let (node, request) =
         if rng.below(2) == 0 { (source.node, export) } else { (target.node, import) };
     order(node, &request).await?;
+
     if rng.below(4) == 0 {
         sleep(ms(rng.below(50))).await;
         order([source.node, target.node][rng.below(2) as usize], "CLUSTER MIGRATION CANCEL ALL")

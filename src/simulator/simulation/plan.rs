@@ -1,6 +1,7 @@
-//! What the seed decides before a random run: the nodes and their settings, the network, the
-//! platform, and a few kinds of faults. Buffers, backlogs and timeouts are tiny in most runs, so
-//! that rare paths are common. The plan also says what these settings promise.
+//! The plan of a random run: the nodes and their settings, the network, the platform and a few
+//! kinds of faults, all chosen from the seed. Buffers, backlogs and timeouts are tiny in most runs
+//! so that rare code paths are hit often. The plan also determines which guarantees the run must
+//! uphold.
 
 use std::time::Duration;
 
@@ -10,14 +11,14 @@ use base::rng::Rng;
 
 use super::faults::Fault;
 use super::history::Anomaly;
-use super::platform::{Neighbor, Surroundings};
+use super::platform::{Neighbor, PlatformPlan};
 use super::workload::{SPREAD_TAGS, TAGS};
 use super::{GROUP, Nodes, PORT, SENTINEL_PORT, STANDALONE_PORT, ms};
 
-/// The shards of a cluster that an operator has created.
+/// The number of shards in a cluster that is created without the autopilot.
 const SHARDS: usize = 3;
 
-/// Each node gets one value of each directive.
+/// For each directive, every node gets one of these values at random.
 const CHOICES: &[(&str, &[&str])] = &[
     ("repl-backlog-size", &["16kb", "16kb", "1mb"]),
     ("repl-diskless-sync", &["yes", "no"]),
@@ -74,31 +75,31 @@ impl Topology {
     }
 }
 
-/// The files of a node. Each variant survives more faults than the one before.
+/// How a node persists its data. Each variant survives more faults than the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Persistence {
     Nothing,
     Snapshots,
-    Log,
-    SyncedLog,
+    Aof,
+    SyncedAof,
 }
 
 #[derive(Debug)]
-pub struct Member {
+pub struct NodePlan {
     /// The shard in which the node begins, if an operator creates the cluster. The primary of shard
     /// `n` is node `n`.
     pub shard: usize,
     pub persistence: Persistence,
-    /// Whether the node also gets the faults that its files do not survive.
+    /// Whether the node is also exposed to faults that its persistence settings do not survive.
     pub may_lose_data: bool,
 }
 
 /// The settings of nodes that find each other through `cluster-seeds`, as in the files of
 /// `.docker/`.
 #[derive(Clone, Copy, Debug)]
-pub struct Autopilot {
-    /// The nodes that run from the beginning. [`Fault::Resize`] adds the others.
-    pub founders: usize,
+pub struct AutopilotPlan {
+    /// The number of nodes that run from the start. [`Fault::Resize`] adds the others.
+    pub bootstrap_nodes: usize,
     replicas: usize,
     zones: usize,
     balances: bool,
@@ -108,8 +109,8 @@ pub struct Autopilot {
 pub struct Plan {
     pub topology: Topology,
     /// `None` if an operator gives the nodes their roles.
-    pub autopilot: Option<Autopilot>,
-    pub nodes: Vec<Member>,
+    pub autopilot: Option<AutopilotPlan>,
+    pub nodes: Vec<NodePlan>,
     /// The only node that may lose its volume or its nodes.conf. With `min-replicas-to-ack 1`, it
     /// is also the only node that may lose data.
     pub weak: Option<HostId>,
@@ -120,7 +121,7 @@ pub struct Plan {
     pub fault_interval: Duration,
     /// The longest pause of a client between two operations.
     pub client_pause: Duration,
-    pub surroundings: Surroundings,
+    pub surroundings: PlatformPlan,
     network: Conditions,
     /// Whether a shard that has given its last slot away stays, and does not join the new owner.
     keeps_empty_shard: bool,
@@ -134,28 +135,32 @@ pub fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
     choices[rng.below(choices.len() as u64) as usize]
 }
 
-impl Autopilot {
+impl AutopilotPlan {
     /// Groups always have the autopilot, and most clusters have it.
-    fn choose(topology: Topology, wanted: &[Fault], rng: &mut Rng) -> Option<Autopilot> {
-        let (founders, replicas) = match topology {
+    fn choose(topology: Topology, wanted: &[Fault], rng: &mut Rng) -> Option<AutopilotPlan> {
+        let (bootstrap_nodes, replicas) = match topology {
             Topology::Single | Topology::Replicas => return None,
             Topology::Group | Topology::QuorumGroup => (pick(rng, &[3, 3, 5]), 1),
             _ if wanted.iter().any(|fault| fault.needs_fixed_shards()) => return None,
             _ if wanted.is_empty() && rng.below(3) == 0 => return None,
             _ => pick(rng, &[(3, 2), (3, 2), (6, 2), (6, 1), (6, 1), (9, 2)]),
         };
-        let (zones, balances) = (pick(rng, &[0, 0, 2, 3]), rng.below(2) == 0);
-        Some(Autopilot { founders, replicas, zones, balances })
+        let zones = pick(rng, &[0, 0, 2, 3]);
+        let balances = rng.below(2) == 0;
+        Some(AutopilotPlan { bootstrap_nodes, replicas, zones, balances })
     }
 
     fn directives(self, topology: Topology, node: HostId) -> String {
-        let Autopilot { founders, replicas, zones, balances } = self;
-        let mut lines = vec![format!("cluster-seeds service\ncluster-bootstrap-nodes {founders}")];
+        let AutopilotPlan { bootstrap_nodes, replicas, zones, balances } = self;
+        let mut lines =
+            vec![format!("cluster-seeds service\ncluster-bootstrap-nodes {bootstrap_nodes}")];
         if topology.is_group() {
             lines.push(format!("failover-group {GROUP}\nsentinel-port {SENTINEL_PORT}"));
         } else {
             lines.push(format!("cluster-enabled yes\ncluster-replicas-per-shard {replicas}"));
-            lines.extend(balances.then(|| "cluster-auto-balance yes".into()));
+            if balances {
+                lines.push("cluster-auto-balance yes".into());
+            }
         }
         lines.extend(node.checked_rem(zones).map(|zone| format!("availability-zone zone-{zone}")));
         lines.join("\n")
@@ -163,30 +168,33 @@ impl Autopilot {
 }
 
 impl Plan {
-    /// The run has the faults `wanted` besides those of the seed.
+    /// Chooses a plan that includes the `wanted` faults in addition to random ones.
     pub fn new(topology: Topology, wanted: &[Fault], rng: &mut Rng) -> Plan {
-        let autopilot = Autopilot::choose(topology, wanted, rng);
+        let autopilot = AutopilotPlan::choose(topology, wanted, rng);
         let mut faults = Fault::choose(topology, autopilot.is_some(), wanted, rng);
-        let surroundings = Surroundings::choose(topology, autopilot.is_some(), rng);
+        let surroundings = PlatformPlan::choose(topology, autopilot.is_some(), rng);
         if surroundings.changes_addresses {
             faults.push(pick(rng, &[Fault::Kill, Fault::Terminate]));
         }
+
         let shards = first_shards(topology, autopilot, &faults, rng);
         let weak = choose_weak(autopilot, &faults, shards.len(), rng);
-        let member = |(node, shard)| {
+        let plan_node = |(node, shard)| {
             let may_lose_data = match topology {
                 Topology::Single | Topology::Replicas => node > 0 || rng.below(4) == 0,
                 Topology::Cluster | Topology::Group => true,
                 Topology::Quorum | Topology::QuorumGroup => Some(node) == weak,
             };
             use Persistence::*;
-            let persistence = match may_lose_data {
-                true => pick(rng, &[Nothing, Snapshots, Log, SyncedLog]),
-                false => pick(rng, &[Snapshots, Log, Log, SyncedLog, SyncedLog, SyncedLog]),
+            let persistence = if may_lose_data {
+                pick(rng, &[Nothing, Snapshots, Aof, SyncedAof])
+            } else {
+                pick(rng, &[Snapshots, Aof, Aof, SyncedAof, SyncedAof, SyncedAof])
             };
-            Member { shard, persistence, may_lose_data }
+            NodePlan { shard, persistence, may_lose_data }
         };
-        let nodes = shards.into_iter().enumerate().map(member).collect();
+        let nodes = shards.into_iter().enumerate().map(plan_node).collect();
+
         let timeout = ms(if topology.is_cluster() { pick(rng, &[600, 1000]) } else { 500 });
         let network = Conditions {
             delay: Duration::from_micros(pick(rng, &[100, 2000, 20_000])),
@@ -197,6 +205,7 @@ impl Plan {
             ),
             retry_max: ms(pick(rng, &[200, 1600, 6400])),
         };
+
         Plan {
             topology,
             autopilot,
@@ -214,7 +223,7 @@ impl Plan {
         }
     }
 
-    /// Whether the settings promise that this anomaly does not occur.
+    /// Whether the settings guarantee that this anomaly cannot occur.
     pub fn forbids(&self, anomaly: Anomaly) -> bool {
         let keeps_writes = match self.topology {
             Topology::Single | Topology::Replicas => !self.nodes[0].may_lose_data,
@@ -229,7 +238,7 @@ impl Plan {
                     || !self
                         .faults
                         .iter()
-                        .any(|it| matches!(it, Fault::Reshard | Fault::HalfReshard))
+                        .any(|fault| matches!(fault, Fault::Reshard | Fault::HalfReshard))
             }
             Anomaly::TwoOwners
             | Anomaly::LostPromise
@@ -259,17 +268,18 @@ impl Plan {
             Persistence::Snapshots => {
                 pick(rng, &["save 1 1", "save 3600 1\nstop-writes-on-bgsave-error no"]).into()
             }
-            Persistence::Log => {
+            Persistence::Aof => {
                 format!("appendonly yes\nappendfsync {}", pick(rng, &["everysec", "no"]))
             }
-            Persistence::SyncedLog => "appendonly yes\nappendfsync always".into(),
+            Persistence::SyncedAof => "appendonly yes\nappendfsync always".into(),
         });
+
         if self.topology.is_cluster() {
             lines.push(self.cluster_directives());
         } else if node > 0 {
             lines.push(format!("replicaof host-0 {PORT}"));
         }
-        lines.extend(self.autopilot.map(|it| it.directives(self.topology, node)));
+        lines.extend(self.autopilot.map(|autopilot| autopilot.directives(self.topology, node)));
         if self.backup == Some(node) {
             lines.push("replica-priority 0".into());
         }
@@ -294,7 +304,8 @@ impl Plan {
     /// The configuration of each node of the neighbor. Another team uses the same files, so a
     /// neighboring group has the same `failover-group`. A copy has the configuration of its source.
     pub fn neighbor_directives(&self) -> Vec<String> {
-        let autopilot = Autopilot { founders: 3, replicas: 2, zones: 0, balances: false };
+        let autopilot =
+            AutopilotPlan { bootstrap_nodes: 3, replicas: 2, zones: 0, balances: false };
         let own = autopilot.directives(self.topology, 0);
         match self.surroundings.neighbor {
             None | Some(Neighbor::Copy) => Vec::new(),
@@ -320,54 +331,66 @@ impl Plan {
                 host.loop_lag = Duration::from_micros(pick(rng, &[50, 50, 3000]));
                 host.worker_lag = Duration::from_micros(pick(rng, &[100, 3000, 30_000]));
             });
-            nodes.set_deployed(node, self.autopilot.is_none_or(|it| node < it.founders));
+            nodes.set_deployed(
+                node,
+                self.autopilot.is_none_or(|autopilot| node < autopilot.bootstrap_nodes),
+            );
         }
     }
 
     /// Starts the nodes, and gives them their roles unless the autopilot does.
     pub fn start(&self, nodes: &Nodes) {
         if !self.topology.is_cluster() || self.autopilot.is_some() {
-            return nodes.deployed().into_iter().for_each(|node| nodes.start(node));
+            for node in nodes.deployed() {
+                nodes.start(node);
+            }
+            return;
         }
-        let spare = self.faults.iter().any(|it| it.needs_spare()).then(|| nodes.count() - 1);
+
+        let spare = self.faults.iter().any(|fault| fault.needs_spare()).then(|| nodes.count() - 1);
         nodes.start_cluster(SHARDS, |node| (Some(node) != spare).then_some(self.nodes[node].shard));
     }
 }
 
-/// [`Member::shard`] for each node of a run.
+/// Chooses [`NodePlan::shard`] for each node of a run.
 fn first_shards(
     topology: Topology,
-    autopilot: Option<Autopilot>,
+    autopilot: Option<AutopilotPlan>,
     faults: &[Fault],
     rng: &mut Rng,
 ) -> Vec<usize> {
-    if let Some(Autopilot { founders, replicas, .. }) = autopilot {
+    if let Some(AutopilotPlan { bootstrap_nodes, replicas, .. }) = autopilot {
         // The new nodes are a spare, or enough for a shard.
         let more = pick(rng, &[1, 1 + replicas, 1 + replicas, 1 + replicas]);
-        return vec![0; founders + if faults.contains(&Fault::Resize) { more } else { 0 }];
+        return vec![0; bootstrap_nodes + if faults.contains(&Fault::Resize) { more } else { 0 }];
     }
+
     let mut shards = match topology {
         Topology::Single => vec![0],
         Topology::Replicas => vec![0; 2 + rng.below(2) as usize],
         _ => [0, 1, 2, 0, 1, 2, 0][..pick(rng, &[6, 7, 7])].to_vec(),
     };
-    shards.extend(faults.iter().any(|fault| fault.needs_spare()).then_some(0));
+    if faults.iter().any(|fault| fault.needs_spare()) {
+        shards.push(0);
+    }
     shards
 }
 
-/// `min-replicas-to-ack 1` promises to survive the loss of one copy.
+/// Chooses [`Plan::weak`]. There is at most one such node, because `min-replicas-to-ack 1` only
+/// guarantees to survive the loss of one copy.
 fn choose_weak(
-    autopilot: Option<Autopilot>,
+    autopilot: Option<AutopilotPlan>,
     faults: &[Fault],
     count: usize,
     rng: &mut Rng,
 ) -> Option<HostId> {
-    let is_needed = faults.iter().any(|fault| fault.strikes_weak_node());
+    let is_needed = faults.iter().any(|fault| fault.targets_weak_node());
     if faults.contains(&Fault::MoveReplica) {
         // The last node loses its copy whenever it moves.
         return is_needed.then_some(count - 1);
     }
-    let replica = autopilot.map_or(SHARDS, |it| it.founders - 1);
+
+    let replica = autopilot.map_or(SHARDS, |autopilot| autopilot.bootstrap_nodes - 1);
     let weak = pick(rng, &[0, replica]);
     (is_needed || rng.below(3) > 0).then_some(weak)
 }

@@ -1,6 +1,6 @@
-//! What runs the nodes of a random run, as Kubernetes or Docker would. A node may get another
-//! address at each start, and the DNS may keep its old one for some time. The old address goes to
-//! another node, or to the *neighbor*: a second deployment in the same network.
+//! The orchestrator of a random run, in the role of Kubernetes or Docker. A node may get a new IP
+//! address whenever it starts, while DNS keeps returning the old one for a while. The old address
+//! is reused by another node or by the *neighbor*, a second deployment on the same network.
 
 use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
@@ -11,12 +11,13 @@ use base::io::simulated::{self, Crash, HostId, net};
 use base::rng::Rng;
 
 use super::faults::up_to;
+use super::invariants::{self, InvariantChecker};
 use super::plan::{Plan, Topology, pick};
-use super::watch::{self, Watch};
 use super::workload::{Client, History, TAGS};
 use super::{Nodes, address, ms, sleep, spawn, tasks};
 
-/// The size of the neighbor's values. A replica prefers the node with the longer log.
+/// The neighbor writes large values so that its replication offset is ahead, because a replica
+/// prefers the node with the longer log.
 const BUSY_VALUE_BYTES: usize = 2000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,9 +32,9 @@ pub enum Neighbor {
     Copy,
 }
 
-/// What the seed decides about the platform.
+/// The properties of the platform, which are chosen from the seed.
 #[derive(Debug, Default)]
-pub struct Surroundings {
+pub struct PlatformPlan {
     pub changes_addresses: bool,
     /// The DNS keeps an old answer for up to this many node timeouts.
     dns_timeouts: u32,
@@ -42,13 +43,15 @@ pub struct Surroundings {
     pub has_names: bool,
 }
 
-impl Surroundings {
-    /// Only nodes with the cluster bus can tell who answers at an address. Copies find each other
-    /// only through seeds, and are safe only under another name.
-    pub fn choose(topology: Topology, has_seeds: bool, rng: &mut Rng) -> Surroundings {
+impl PlatformPlan {
+    /// Picks a combination that the nodes are expected to survive. Addresses change only with the
+    /// cluster bus, because otherwise a node cannot tell who answers at an address. Copied volumes
+    /// need seeds to find each other, and are safe only under a different `cluster-name`.
+    pub fn choose(topology: Topology, has_seeds: bool, rng: &mut Rng) -> PlatformPlan {
         if !topology.is_cluster() {
-            return Surroundings::default();
+            return PlatformPlan::default();
         }
+
         let changes_addresses = rng.below(2) == 0;
         let neighbor = match rng.below(10) {
             0 if has_seeds => Some(Neighbor::Copy),
@@ -57,8 +60,9 @@ impl Surroundings {
             }
             _ => None,
         };
+
         let has_names = rng.below(3) > 0 || neighbor == Some(Neighbor::Copy);
-        Surroundings { changes_addresses, dns_timeouts: pick(rng, &[0, 2, 8]), neighbor, has_names }
+        PlatformPlan { changes_addresses, dns_timeouts: pick(rng, &[0, 2, 8]), neighbor, has_names }
     }
 }
 
@@ -66,21 +70,21 @@ pub struct Platform {
     plan: Rc<Plan>,
     nodes: Nodes,
     neighbor: Nodes,
-    /// The addresses that have belonged to a node, and are free now.
+    /// Addresses that a node has released and that can be reused.
     free: RefCell<Vec<IpAddr>>,
-    /// The number of addresses that were new when a node got them.
+    /// The number of fresh addresses allocated so far.
     issued: Cell<u16>,
     /// Whether a node of the neighbor is on its way to another address.
     is_moving: Cell<bool>,
 }
 
 impl Platform {
-    /// Gives the nodes their names. Call this before they start.
-    pub fn new(nodes: &Nodes, plan: &Rc<Plan>, watch: &Rc<Watch>) -> Rc<Platform> {
+    /// Configures the host names and the cluster name. Must be called before the nodes start.
+    pub fn new(nodes: &Nodes, plan: &Rc<Plan>, checker: &Rc<InvariantChecker>) -> Rc<Platform> {
         let platform = Platform {
             plan: Rc::clone(plan),
             nodes: nodes.clone(),
-            neighbor: Nodes::watched(1, watch),
+            neighbor: Nodes::checked(1, checker),
             free: RefCell::default(),
             issued: 0.into(),
             is_moving: false.into(),
@@ -110,10 +114,12 @@ impl Platform {
         if !self.plan.surroundings.changes_addresses || !may_move || rng.below(4) == 0 {
             return;
         }
+
         let old = address(node).ip();
         self.issued.update(|issued| issued + 1);
         let [high, low] = self.issued.get().to_be_bytes();
         net::set_ip(node, [10, 1, high, low].into());
+
         if self.neighbor.count() > 0 && rng.below(3) > 0 && !self.is_moving.replace(true) {
             spawn(Rc::clone(self).move_neighbor(old, Rng::seeded(rng.next_u64())));
         } else {
@@ -146,7 +152,7 @@ impl Platform {
         self.publish(&self.nodes, node, rng);
     }
 
-    /// Lets the DNS learn the state of a node when its cached answers have expired.
+    /// Updates the DNS records of a node after a random delay that models cached answers.
     fn publish(&self, nodes: &Nodes, node: HostId, rng: &mut Rng) {
         let delay = up_to(self.plan.timeout * self.plan.surroundings.dns_timeouts + ms(1), rng);
         let nodes = nodes.clone();
@@ -164,24 +170,31 @@ impl Platform {
 
     // ---- the neighbor
 
-    /// Deploys the neighbor. Until the true time `end`, the clients of both deployments write keys
-    /// by which the watch tells their data apart.
+    /// Deploys the neighbor. Until simulated time `end`, a client in each deployment writes marker
+    /// keys, which let the invariant checker detect data that crosses between deployments.
     pub async fn run_neighbor(self: Rc<Self>, mut rng: Rng, end: Duration) {
         let Some(kind) = self.plan.surroundings.neighbor else { return };
         if kind == Neighbor::Copy {
             sleep(up_to((end - simulated::now()) / 2, &mut rng)).await;
             self.copy_volumes();
         }
+
         for directives in self.plan.neighbor_directives() {
             self.name(&self.neighbor, self.neighbor.add(&directives));
         }
         if kind != Neighbor::New {
             self.start_neighbor(&mut rng);
         }
+
         let is_group = self.plan.topology.is_group();
-        spawn(write_marks(self.nodes.clone(), is_group, Rng::seeded(rng.next_u64()), end));
-        write_marks(self.neighbor.clone(), is_group && kind != Neighbor::Standalone, rng, end)
-            .await;
+        spawn(write_marker_keys(self.nodes.clone(), is_group, Rng::seeded(rng.next_u64()), end));
+        write_marker_keys(
+            self.neighbor.clone(),
+            is_group && kind != Neighbor::Standalone,
+            rng,
+            end,
+        )
+        .await;
     }
 
     fn copy_volumes(&self) {
@@ -198,7 +211,9 @@ impl Platform {
     }
 
     fn start_neighbor(&self, rng: &mut Rng) {
-        for node in self.neighbor.deployed().into_iter().filter(|&it| self.neighbor.has_ended(it)) {
+        for node in
+            self.neighbor.deployed().into_iter().filter(|&node| self.neighbor.has_ended(node))
+        {
             self.start_in(&self.neighbor, node, rng);
         }
     }
@@ -209,6 +224,7 @@ impl Platform {
         sleep(up_to(self.plan.timeout / 2, &mut rng)).await;
         simulated::crash(node, Crash::Kill);
         tasks::until(|| self.neighbor.has_ended(node)).await;
+
         self.free.borrow_mut().push(address(node).ip());
         net::set_ip(node, ip);
         self.start_neighbor(&mut rng);
@@ -216,11 +232,13 @@ impl Platform {
     }
 }
 
-async fn write_marks(nodes: Nodes, is_group: bool, rng: Rng, end: Duration) {
+async fn write_marker_keys(nodes: Nodes, is_group: bool, rng: Rng, end: Duration) {
     let mut client = Client::new(0, rng, nodes.deployed(), History::default()).in_group(is_group);
     let value = "v".repeat(if nodes.namespace == 0 { 1 } else { BUSY_VALUE_BYTES });
     for tag in TAGS.into_iter().cycle().take_while(|_| simulated::now() < end) {
-        client.request(tag, format!("SET {} {value}", watch::mark(tag, nodes.namespace))).await;
+        client
+            .request(tag, format!("SET {} {value}", invariants::marker_key(tag, nodes.namespace)))
+            .await;
         sleep(ms(100)).await;
     }
 }

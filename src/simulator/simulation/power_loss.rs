@@ -1,5 +1,5 @@
-//! Power losses at chosen moments of one node. After its restart, the node must have every write
-//! that its settings promise, and no write out of order.
+//! Power losses at specific moments on a single node. After the restart, the node must have every
+//! write that its settings guarantee, in the original order.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use base::rng::Rng;
 
 use super::{Connection, Simulation, address, ask, for_each_seed, ms, sleep};
 
-/// `appendfsync everysec` may lose the writes of this time.
+/// The window of writes that `appendfsync everysec` may lose.
 const EVERYSEC: Duration = ms(2000);
 
-/// Values have different lengths, so that they lie differently in the blocks of the disk.
+/// Values vary in length so that they fall differently across disk blocks.
 fn value(number: usize) -> String {
     format!("{number}:{}", "x".repeat(number * 37 % 300))
 }
@@ -36,7 +36,8 @@ fn lose_power_within(seed: u64, effects: u64) {
 /// Appends values until the node is gone, and sends `request` after every eighth value. Returns the
 /// times at which the values were acknowledged, and how many came before the last `+OK`.
 async fn write(pause: Duration, request: &str) -> (Vec<Duration>, usize) {
-    let (mut times, mut before_ok) = (Vec::new(), 0);
+    let mut times = Vec::new();
+    let mut before_ok = 0;
     let mut client = Connection::open(address(0), ms(1000)).await.expect("a connection");
     while client.call(&format!("RPUSH list {}", value(times.len()))).await.is_ok() {
         times.push(simulated::now());
@@ -57,11 +58,12 @@ fn restart(simulation: &Simulation, how: Crash) {
 }
 
 #[track_caller]
-fn assert_kept(simulation: &Simulation, promised: usize) {
+fn assert_kept(simulation: &Simulation, guaranteed: usize) {
     restart(simulation, Crash::PowerLoss);
+
     let list = simulation.call(0, "LRANGE list 0 -1");
     let found: Vec<String> = list.elements().iter().map(ToString::to_string).collect();
-    assert!(found.len() >= promised, "{} of {promised} writes are there", found.len());
+    assert!(found.len() >= guaranteed, "{} of {guaranteed} writes are there", found.len());
     assert_eq!(found, (0..found.len()).map(value).collect::<Vec<_>>());
 }
 
@@ -104,16 +106,18 @@ fn a_saved_snapshot_survives() {
 fn writes_during_the_first_rewrite_survive_once_it_has_ended() {
     for_each_seed(0..10, |seed| {
         let simulation = start(seed, "appendfsync always");
-        // The threads of the append-only file fall behind the client.
+        // The threads of the AOF fall behind the client.
         simulated::host(0, |host| host.worker_lag = ms(30));
         simulation.call(0, &format!("RPUSH list {}", value(0)));
         simulation.call(0, "CONFIG SET appendonly yes");
+
         let mut writes = 1;
         while simulation.call(0, "INFO persistence").field("aof_rewrite_in_progress") == "1" {
             simulation.call(0, &format!("RPUSH list {}", value(writes)));
             writes += 1;
         }
         assert!(writes > 1, "no write has met the rewrite");
+
         simulation.configure(0, "appendonly yes");
         assert_kept(&simulation, writes);
     });
@@ -131,17 +135,21 @@ fn loaded_writes_of_a_killed_process_survive() {
     });
 }
 
-/// A rewrite adds the next increment to the manifest before it syncs the previous one. Some of
-/// these kills come between the two steps.
+/// A rewrite adds the next incremental AOF file to the manifest before it fsyncs the previous one.
+/// Some of these kills happen between the two steps.
 #[test]
 fn loaded_writes_survive_a_kill_at_the_beginning_of_a_rewrite() {
     for effects in 0..20 {
         let simulation = start(effects, "appendonly yes\nappendfsync no");
-        (0..8).for_each(|it| _ = simulation.call(0, &format!("RPUSH list {}", value(it))));
+        for number in 0..8 {
+            simulation.call(0, &format!("RPUSH list {}", value(number)));
+        }
+
         simulated::host(0, |host| host.crashes_after = Some((effects, Crash::Kill)));
         _ = simulation.block_on(ask(0, "BGREWRITEAOF"));
         simulation.run_for(ms(50));
         simulated::host(0, |host| host.crashes_after = None);
+
         simulation.configure(0, "appendfsync always");
         restart(&simulation, Crash::Kill);
         simulation.call(0, &format!("RPUSH list {}", value(8)));
@@ -149,7 +157,8 @@ fn loaded_writes_survive_a_kill_at_the_beginning_of_a_rewrite() {
     }
 }
 
-/// Some of these kills come after the directory is created, and before its name is on the disk.
+/// Some of these kills happen after the AOF directory is created but before its directory entry is
+/// durable.
 #[test]
 fn a_file_of_redis_6_survives_a_kill_during_its_move() {
     for_each_seed(0..32, |seed| {
@@ -160,15 +169,17 @@ fn a_file_of_redis_6_survives_a_kill_during_its_move() {
             host.disk.write("/data/appendonly.aof", command.as_bytes());
             host.crashes_after = Some((seed % 4, Crash::Kill));
         });
+
         simulation.start(0);
         simulation.run_until("the kill", ms(1000), || simulation.has_ended(0));
         simulation.start_and_load(0);
+
         simulation.call(0, &format!("RPUSH list {}", value(1)));
         assert_kept(&simulation, 2);
     });
 }
 
-/// Returns how many bytes of a new base of 16 MB go to the disk before the final sync.
+/// Returns how many bytes of a new 16 MB base file are written back before the final fsync.
 fn written_back_by_rewrite(incremental: &str) -> u64 {
     let directives = "appendonly yes\nrdbcompression no\naof-rewrite-incremental-fsync";
     let simulation = start(0, &format!("{directives} {incremental}"));
@@ -190,6 +201,7 @@ fn a_node_starts_after_its_first_manifest_has_failed() {
     for capacity in (60..260).step_by(40) {
         for effects in 0..25 {
             let simulation = start(effects, "");
+
             simulated::host(0, |host| {
                 host.disk.capacity = Some(capacity);
                 host.crashes_after = Some((effects, Crash::Kill));
@@ -199,6 +211,7 @@ fn a_node_starts_after_its_first_manifest_has_failed() {
             simulated::host(0, |host| host.crashes_after = None);
             simulated::crash(0, Crash::Kill);
             simulation.run_until("the end of the process", ms(1000), || simulation.has_ended(0));
+
             simulated::host(0, |host| host.disk.repair());
             simulation.configure(0, "appendonly yes");
             simulation.start_and_load(0);
@@ -206,17 +219,20 @@ fn a_node_starts_after_its_first_manifest_has_failed() {
     }
 }
 
-/// Some of these kills come after the new nodes.conf has its name, and before that name is on the
-/// disk. The next process acts on what it has loaded: it may repeat a promise, for example.
+/// Some of these kills happen after the new nodes.conf is renamed into place but before the rename
+/// is durable. The next process acts on what it has loaded (it may repeat an election promise, for
+/// example), so that state must survive a power loss.
 #[test]
 fn a_loaded_nodes_conf_survives() {
     for_each_seed(0..48, |seed| {
         let simulation = start(seed, "cluster-enabled yes");
+
         simulated::host(0, |host| host.crashes_after = Some((seed % 8, Crash::Kill)));
         _ = simulation.block_on(ask(0, "CLUSTER SET-CONFIG-EPOCH 7"));
         let epoch = || simulation.cluster(0, |cluster| cluster.me().config_epoch);
         restart(&simulation, Crash::Kill);
         let loaded = epoch();
+
         restart(&simulation, Crash::PowerLoss);
         assert_eq!(epoch(), loaded);
     });

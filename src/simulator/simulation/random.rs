@@ -1,11 +1,11 @@
-//! Runs that come from a seed alone. The seed chooses the [`Plan`] and every later step. A run has
-//! these parts:
+//! Randomized runs. The seed determines the [`Plan`] and every later decision. A run has five
+//! phases:
 //!
 //! 1. The nodes form their cluster, in some runs under faults.
 //! 2. Clients and an operator work, while faults begin and end.
-//! 3. All faults end, and the nodes must heal.
-//! 4. A single fault strikes, and all slots must be served meanwhile (`service`).
-//! 5. The history of the clients and the files of the nodes are judged.
+//! 3. All faults end, and the nodes must recover without help.
+//! 4. A single fault is injected, during which all slots must stay available (`service`).
+//! 5. The client history and the nodes' files are checked.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,24 +14,24 @@ use base::io::simulated;
 use base::rng::Rng;
 
 use super::applications::Applications;
-use super::faults::{Fault, Faults};
+use super::faults::{Fault, FaultInjector};
 use super::history::{Anomaly, Finding, Outcome};
+use super::invariants::InvariantChecker;
 use super::plan::{Plan, Topology, pick};
 use super::platform::Platform;
 use super::searches::Searches;
-use super::watch::Watch;
 use super::workload::{Client, History};
 use super::{Nodes, Simulation, for_each_seed, healing, ms, service, sleep, spawn};
 
-/// The time in which clients work and faults begin, in node timeouts.
+/// How long clients run and faults are injected, in node timeouts.
 const RUN_TIMEOUTS: u32 = 20;
-/// The time in which faults meet the founding of a cluster, in node timeouts.
-const FOUNDING_TIMEOUTS: u32 = 3;
+/// How long faults are injected while the cluster bootstraps, in node timeouts.
+const BOOTSTRAP_TIMEOUTS: u32 = 3;
 const CLIENTS: u64 = 3;
 
 /// The result of a run.
 struct Report {
-    /// The findings that the settings forbid.
+    /// The violations of guarantees that the run's settings make.
     findings: Vec<Finding>,
     acknowledged: usize,
     digest: u64,
@@ -40,39 +40,46 @@ struct Report {
 struct Run {
     plan: Rc<Plan>,
     nodes: Nodes,
-    watch: Rc<Watch>,
+    checker: Rc<InvariantChecker>,
     history: History,
     /// The operations in database 1, which is unsharded in a cluster.
     second_history: History,
-    /// Only a group has them.
+    /// Sentinel clients, which exist only for a failover group.
     applications: Option<Rc<Applications>>,
     rng: Rng,
 }
 
 fn run(topology: Topology, wanted: &[Fault], seed: u64) -> Report {
-    let (_simulation, mut rng) = (Simulation::new(seed), Rng::seeded(!seed));
-    let (plan, history) = (Rc::new(Plan::new(topology, wanted, &mut rng)), History::default());
-    let watch = Rc::new(Watch::new(Rc::clone(&plan)));
-    let nodes = Nodes::watched(0, &watch);
+    let _simulation = Simulation::new(seed);
+    let mut rng = Rng::seeded(!seed);
+    let plan = Rc::new(Plan::new(topology, wanted, &mut rng));
+    let history = History::default();
+    let checker = Rc::new(InvariantChecker::new(Rc::clone(&plan)));
+    let nodes = Nodes::checked(0, &checker);
     let mut run = Run {
         plan: Rc::clone(&plan),
         nodes,
-        watch: Rc::clone(&watch),
+        checker: Rc::clone(&checker),
         history: history.clone(),
         second_history: History::default(),
         applications: None,
         rng,
     };
+
     let running = Rc::new(());
     let token = Rc::clone(&running);
     spawn(async move {
-        run.exercise().await.into_iter().for_each(|finding| run.watch.report(finding));
+        for finding in run.exercise().await {
+            run.checker.report(finding);
+        }
         drop(token);
     });
+
     // Two deployments that have mixed may hold elections without end, so the run ends early.
-    let is_over = || Rc::strong_count(&running) == 1 || watch.has_findings() || watch.is_void();
+    let is_over = || Rc::strong_count(&running) == 1 || checker.has_findings() || checker.is_void();
     assert!(simulated::run_until(Duration::from_secs(3600), is_over), "the run does not end");
-    let findings = watch.take_findings();
+
+    let findings = checker.take_findings();
     let history = history.borrow();
     let acknowledged = history.iter().filter(|op| matches!(op.outcome, Outcome::Done(_))).count();
     Report { findings, acknowledged, digest: simulated::digest() }
@@ -91,36 +98,42 @@ impl Run {
     }
 
     fn client_of_second_db(&mut self, number: u64) -> Client {
-        let (seeds, history) = ((0..self.nodes.count()).collect(), self.second_history.clone());
+        let seeds = (0..self.nodes.count()).collect();
+        let history = self.second_history.clone();
         Client::new(number, self.new_rng(), seeds, history).plain().in_db(1)
     }
 
-    /// Returns the findings that the watch does not have yet.
+    /// Runs all phases. Returns the findings that have not been reported to the checker yet.
     async fn exercise(&mut self) -> Vec<Finding> {
-        let (nodes, plan) = (self.nodes.clone(), Rc::clone(&self.plan));
+        let nodes = self.nodes.clone();
+        let plan = Rc::clone(&self.plan);
         plan.install(&nodes, &mut self.rng);
-        let platform = Platform::new(&nodes, &plan, &self.watch);
+        let platform = Platform::new(&nodes, &plan, &self.checker);
         plan.start(&nodes);
-        let faults = Faults::new(&nodes, &plan, &platform, &mut self.rng);
+        let faults = FaultInjector::new(&nodes, &plan, &platform, &mut self.rng);
+
         let mut reader = self.client(0);
         if plan.autopilot.is_some() && self.rng.below(4) == 0 {
-            let end = simulated::now() + plan.timeout * FOUNDING_TIMEOUTS;
-            faults.disturb_founding(self.new_rng(), end).await;
+            let end = simulated::now() + plan.timeout * BOOTSTRAP_TIMEOUTS;
+            faults.disturb_bootstrap(self.new_rng(), end).await;
         }
         if let Err(finding) = healing::heal(&nodes, &faults, &mut reader).await {
             return vec![finding];
         }
+
         let end = simulated::now() + plan.timeout * RUN_TIMEOUTS;
         self.start_clients(end);
         spawn(Rc::clone(&platform).run_neighbor(self.new_rng(), end));
         faults.run(self.new_rng(), end).await;
         // The last operations of the clients end.
         sleep(ms(3000)).await;
+
         let healed = self.heal(&faults, &mut reader).await;
         let mut findings = Vec::from_iter(healed.err());
-        findings.extend(healing::judge(&mut reader, &self.history).await);
+        findings.extend(healing::check_history(&mut reader, &self.history).await);
         let mut reader = self.client_of_second_db(0);
-        findings.extend(healing::judge(&mut reader, &self.second_history).await);
+        findings.extend(healing::check_history(&mut reader, &self.second_history).await);
+
         if findings.iter().all(|finding| finding.anomaly != Anomaly::NotHealed) {
             findings.extend(healing::check_libraries(&nodes, &faults.libraries()).await.err());
             faults.stop_restarts();
@@ -133,47 +146,59 @@ impl Run {
         let pause = self.plan.client_pause;
         let has_cluster = self.plan.topology.is_cluster();
         for number in 1..=CLIENTS {
-            let (client, is_plain) = (self.client(number), has_cluster && self.rng.below(2) == 0);
+            let client = self.client(number);
+            let is_plain = has_cluster && self.rng.below(2) == 0;
             spawn(if is_plain { client.plain() } else { client }.run(end, pause));
         }
         if has_cluster {
             spawn(self.client_of_second_db(1).run(end, 2 * pause));
         }
+
         if self.plan.topology.is_group() {
             let mut sentinels = Vec::from_iter(0..self.nodes.count());
             sentinels.rotate_left(self.rng.below(self.nodes.count() as u64) as usize);
             self.applications = Some(Applications::start(sentinels, self.plan.timeout));
         }
+
         if self.rng.below(3) > 0 {
             let db = usize::from(has_cluster && self.rng.below(3) == 0);
             let clients = [3, 4].map(|number| {
                 let client = self.client(CLIENTS + number).in_db(db);
                 if has_cluster { client.plain() } else { client }
             });
-            let (nodes, watch) = (self.nodes.clone(), Rc::clone(&self.watch));
-            spawn(Searches::new(nodes, watch, self.new_rng(), end, pause).run(clients));
+            let nodes = self.nodes.clone();
+            let checker = Rc::clone(&self.checker);
+            spawn(Searches::new(nodes, checker, self.new_rng(), end, pause).run(clients));
         }
+
         if !self.plan.topology.has_quorum() {
             return;
         }
         spawn(self.client(CLIENTS + 1).read_anywhere(end, pause));
         if self.plan.faults.iter().any(|fault| fault.removes_keys()) {
             let tag = pick(&mut self.rng, self.plan.tags());
-            let (client, watch) = (self.client(CLIENTS + 2), Rc::clone(&self.watch));
+            let client = self.client(CLIENTS + 2);
+            let checker = Rc::clone(&self.checker);
             spawn(async move {
                 if let Err(finding) = client.use_cache(tag, end).await {
-                    watch.report(finding);
+                    checker.report(finding);
                 }
             });
         }
     }
 
     /// Lets the nodes heal, checks their service during a single fault, and lets them heal again.
-    async fn heal(&mut self, faults: &Rc<Faults>, reader: &mut Client) -> Result<(), Finding> {
+    async fn heal(
+        &mut self,
+        faults: &Rc<FaultInjector>,
+        reader: &mut Client,
+    ) -> Result<(), Finding> {
         healing::heal(&self.nodes, faults, reader).await?;
         if self.plan.topology.is_cluster() {
             service::check(&self.nodes, &self.plan, faults, &mut self.rng).await?;
-            self.applications.iter().try_for_each(|it| it.check(2 * self.plan.timeout))?;
+            if let Some(applications) = &self.applications {
+                applications.check(2 * self.plan.timeout)?;
+            }
             healing::heal(&self.nodes, faults, reader).await?;
         }
         if let Some(applications) = &self.applications {
@@ -211,7 +236,7 @@ fn quorum() {
     for_each_seed(1..2, |seed| check(Topology::Quorum, &[], seed));
 }
 
-/// Each fourth group has no `min-replicas-to-ack`.
+/// Every fourth group has no `min-replicas-to-ack`.
 #[test]
 fn groups() {
     for_each_seed(1..3, |seed| {
@@ -219,7 +244,7 @@ fn groups() {
     });
 }
 
-/// Each fourth cluster has no `min-replicas-to-ack`.
+/// Every fourth cluster has no `min-replicas-to-ack`.
 #[test]
 fn migrations() {
     for_each_seed(1..3, |seed| {
@@ -228,7 +253,7 @@ fn migrations() {
     });
 }
 
-/// A shard gives its last slot away, and gets its first.
+/// A shard gives away its last slot and later receives slots again.
 #[test]
 fn scaling() {
     for_each_seed(0..2, |seed| {
@@ -237,7 +262,7 @@ fn scaling() {
     });
 }
 
-/// The autopilot adds a shard or a spare, and removes it again. In each third run, it also
+/// The autopilot adds a shard or a spare, and removes it again. In every third run, it also
 /// completes half-moved slots.
 #[test]
 fn resizing() {
@@ -249,7 +274,7 @@ fn resizing() {
 }
 
 #[test]
-fn a_seed_repeats_every_byte() {
+fn a_seed_reproduces_every_byte() {
     for_each_seed(1..2, |seed| {
         for topology in [Topology::Replicas, Topology::Quorum] {
             let first = run(topology, &[], seed);

@@ -1,7 +1,7 @@
-//! Searches in a random run. One client increases counters in hashes, and another one finds them
-//! with all kinds of queries. Each answer must have each key once, with a counter that is at least
-//! as high as any that a client has seen before. Other keys expire, are evicted, and change their
-//! names and types. For those, the indexes of each node are compared with a scan of its keys.
+//! The search workload of a random run. One client increments counters in hashes while another
+//! finds them with various queries. Each result must contain every key once, with a counter at
+//! least as high as any value observed earlier. Other keys expire, are evicted, are renamed and
+//! change type; for those, each node's indexes are compared with a scan of its keyspace.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -18,8 +18,8 @@ use search::index::Index;
 use storage::value::ValueRef;
 
 use super::history::{Anomaly, Finding};
+use super::invariants::InvariantChecker;
 use super::plan::pick;
-use super::watch::Watch;
 use super::workload::{Client, fill};
 use super::{Nodes, Reply, sleep, spawn};
 
@@ -64,7 +64,7 @@ struct Bounds {
 
 pub struct Searches {
     nodes: Nodes,
-    watch: Rc<Watch>,
+    checker: Rc<InvariantChecker>,
     rng: RefCell<Rng>,
     end: Duration,
     pause: Duration,
@@ -72,17 +72,17 @@ pub struct Searches {
 }
 
 impl Searches {
-    /// The clients work until the true time `end`, with pauses of up to `pause`.
+    /// The clients work until simulated time `end`, with pauses of up to `pause`.
     pub fn new(
         nodes: Nodes,
-        watch: Rc<Watch>,
+        checker: Rc<InvariantChecker>,
         rng: Rng,
         end: Duration,
         pause: Duration,
     ) -> Rc<Self> {
         Rc::new(Searches {
             nodes,
-            watch,
+            checker,
             rng: rng.into(),
             end,
             pause,
@@ -106,7 +106,9 @@ impl Searches {
                 None => {}
             }
             let node = pick(&mut self.rng.borrow_mut(), &self.nodes.deployed());
-            if let Some(Err(difference)) = self.nodes.look(node, |it| compare_indexes(&it.core)) {
+            if let Some(Err(difference)) =
+                self.nodes.look(node, |server| compare_indexes(&server.core))
+            {
                 self.find(Anomaly::CopiesDiffer, format!("node {node}: {difference}"));
             }
         }
@@ -157,7 +159,7 @@ impl Searches {
     fn check_answer(&self, answer: &Reply, before: BTreeMap<String, Bounds>) {
         simulated::trace(format_args!("a search finds {answer}"));
         let mut found = BTreeMap::new();
-        for row in answer.elements().iter().filter(|it| matches!(it, Reply::Array(_))) {
+        for row in answer.elements().iter().filter(|row| matches!(row, Reply::Array(_))) {
             let field = |name| row.elements().chunks(2).find(|pair| pair[0].to_string() == name);
             let [key, count] = ["key", "count"].map(|name| field(name).expect(name)[1].to_string());
             let count: u64 = count.parse().expect("a counter");
@@ -177,14 +179,14 @@ impl Searches {
     }
 
     fn find(&self, anomaly: Anomaly, what: String) {
-        self.watch
+        self.checker
             .report(Finding { anomaly, evidence: format!("{what} at {:?}", simulated::now()) });
     }
 }
 
 /// No query runs on these indexes, so they also have the keys that have expired but are stored.
 fn compare_indexes(core: &Core) -> Result<(), String> {
-    let is_compared = |it: &&Index| *it.name.bytes != *b"counters" && !it.is_scanning();
+    let is_compared = |index: &&Index| *index.name.bytes != *b"counters" && !index.is_backfilling();
     if core.keyspace.has_changes() {
         return Ok(());
     }
@@ -203,7 +205,8 @@ fn compare_indexes(core: &Core) -> Result<(), String> {
 
 /// The keys that belong into an index, each with its `n`.
 fn scan(core: &Core, index: &Index) -> BTreeMap<Vec<u8>, Option<f64>> {
-    let (mut found, mut cursor) = (BTreeMap::new(), 0);
+    let mut found = BTreeMap::new();
+    let mut cursor = 0;
     loop {
         cursor = core.keyspace.scan_stored(index.name.db, cursor, |record| {
             let number = match (&*index.name.bytes, record.value()) {

@@ -1,5 +1,5 @@
-//! Takes the server logs of simulated nodes. A node logs each change of its state. So the log also
-//! tells the faults when to strike, and no hook in the node is needed.
+//! Captures the server logs of simulated nodes. Because a node logs every state change, the log
+//! also tells the fault injector when to act, without any hooks in the node.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -22,13 +22,13 @@ struct Logs {
     counts: BTreeMap<(&'static str, u32), u64>,
     /// The task that waits in [`next_line`].
     watcher: Option<TaskId>,
-    /// The rarest line since the watcher has looked.
-    unseen: Option<Line>,
+    /// The rarest event since the watcher last checked.
+    unseen: Option<LogEvent>,
 }
 
 /// A line that a node has just written.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Line {
+pub struct LogEvent {
     /// How many lines of this kind all nodes have written, this one included.
     pub count: u64,
     pub node: HostId,
@@ -62,9 +62,11 @@ pub fn note_change(node: HostId, kind: (&'static str, u32)) {
     LOGS.with_borrow_mut(|logs| {
         let count = logs.counts.entry(kind).or_default();
         *count += 1;
-        let line = Line { count: *count, node };
+        let line = LogEvent { count: *count, node };
         logs.unseen = Some(logs.unseen.map_or(line, |other| other.min(line)));
-        logs.watcher.into_iter().for_each(simulated::unpark);
+        if let Some(watcher) = logs.watcher {
+            simulated::unpark(watcher);
+        }
     });
 }
 
@@ -82,8 +84,8 @@ pub fn lines(node: HostId) -> Vec<String> {
     LOGS.with_borrow(|logs| logs.lines.get(&node).cloned().unwrap_or_default())
 }
 
-/// Waits until the turn of a node has written a line. Returns `None` at the true time `deadline`.
-pub async fn next_line(deadline: Duration) -> Option<Line> {
+/// Waits until some node logs a line. Returns `None` once simulated time reaches `deadline`.
+pub async fn next_line(deadline: Duration) -> Option<LogEvent> {
     let task = simulated::current_task();
     LOGS.with_borrow_mut(|logs| (logs.watcher, logs.unseen) = (Some(task), None));
     let line = tasks::on_events(deadline, || LOGS.with_borrow_mut(|logs| logs.unseen.take())).await;

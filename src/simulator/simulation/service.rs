@@ -1,5 +1,5 @@
-//! Checks that a healthy cluster serves while one fault is active that its settings promise to
-//! survive: after a few node timeouts, each slot accepts writes again.
+//! The availability check. While a healthy cluster suffers a single fault that its settings are
+//! guaranteed to tolerate, every slot must accept writes again within a few node timeouts.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -7,14 +7,14 @@ use std::time::Duration;
 use base::io::simulated::{self, HostId};
 use base::rng::Rng;
 use base::slots::Slot;
-use cluster::{Cluster, Node, NodeFlags};
+use cluster::{Cluster, ClusterNode, NodeFlags};
 
-use super::faults::{Fault, Faults};
+use super::faults::{Fault, FaultInjector};
 use super::history::{Anomaly, Finding};
 use super::plan::{Plan, pick};
 use super::{Connection, Nodes, address, ask, healing, ms, sleep, spawn};
 
-/// The faults of one node during which service is promised.
+/// Single-node faults that every cluster must tolerate.
 const SURVIVED: &[Fault] = &[
     Fault::Kill,
     Fault::PowerLoss,
@@ -28,8 +28,8 @@ const SURVIVED: &[Fault] = &[
     Fault::ClockLeap,
 ];
 
-/// The faults that leave a node answering. With members or seeds, service is promised during these,
-/// too.
+/// Faults that leave a node responsive but unable to make progress. A cluster must tolerate these
+/// too if it uses quorum replication or the autopilot.
 const STALLS: &[Fault] = &[
     Fault::FullDisk,
     Fault::FailingDisk,
@@ -42,7 +42,7 @@ const STALLS: &[Fault] = &[
 /// More bytes than a full disk of the simulator has left.
 const FILLER_BYTES: usize = 2100;
 
-/// The time without service may be this many node timeouts, and [`ELECTION`].
+/// The allowed downtime is this many node timeouts plus [`ELECTION`].
 const TIMEOUTS: u32 = 3;
 /// The delays of an election do not depend on the node timeout. This is enough for a second try.
 const ELECTION: Duration = ms(4000);
@@ -60,27 +60,33 @@ struct Shard {
 
 fn shards(nodes: &Nodes) -> Vec<Shard> {
     let describe = |primary, cluster: &Cluster| {
-        let slots = cluster.slots().owned_by(cluster.myself()).filter(|it| !it.is_empty())?;
+        let slots = cluster.slots().owned_by(cluster.myself()).filter(|slots| !slots.is_empty())?;
         let mut keys = (0..).map(|number| format!("probe{number}"));
         let key = keys.find(|key| slots.contains(Slot::of_key(key.as_bytes())))?;
-        let is_replica =
-            |node: &Node| node.replica_of == Some(cluster.myself()) && !node.is(NodeFlags::NOADDR);
+        let is_replica = |node: &ClusterNode| {
+            node.replica_of == Some(cluster.myself()) && !node.is(NodeFlags::NOADDR)
+        };
         let size = 1 + cluster.nodes().iter().filter(|(_, node)| is_replica(node)).count();
         Some(Shard { primary, key, size })
     };
-    let shard = |node| nodes.look(node, |it| describe(node, it.core.cluster.as_ref()?))?;
+    let shard = |node| nodes.look(node, |server| describe(node, server.core.cluster.as_ref()?))?;
     nodes.deployed().into_iter().filter_map(shard).collect()
 }
 
-/// The nodes without which the cluster must go on (`guide/quorum-replication.md`, `guide/cluster.md`).
+/// The nodes whose loss the cluster must tolerate (see `guide/quorum-replication.md` and
+/// `guide/cluster.md`).
 fn dispensable(nodes: &Nodes, plan: &Plan, shards: &[Shard]) -> Vec<HostId> {
     if shards.len() < 3 && shards.iter().any(|shard| shard.size < 3) {
         return Vec::new();
     }
-    let shard_of = |node| nodes.look(node, |it| Some(it.core.cluster.as_ref()?.me().shard));
+
+    let shard_of = |node| nodes.look(node, |server| Some(server.core.cluster.as_ref()?.me().shard));
     let size_min = if plan.topology.has_quorum() { 3 } else { 2 };
-    let is_needed =
-        |node| shards.iter().any(|it| it.size < size_min && shard_of(it.primary) == shard_of(node));
+    let is_needed = |node| {
+        shards
+            .iter()
+            .any(|shard| shard.size < size_min && shard_of(shard.primary) == shard_of(node))
+    };
     nodes.deployed().into_iter().filter(|&node| !is_needed(node)).collect()
 }
 
@@ -88,25 +94,26 @@ fn dispensable(nodes: &Nodes, plan: &Plan, shards: &[Shard]) -> Vec<HostId> {
 /// doubled it.
 fn stall_wait(nodes: &Nodes) -> Duration {
     let wait_ms = |cluster: &Cluster| cluster.role().stall_wait_ms(cluster.settings());
-    let of_node = |node| nodes.look(node, |it| it.core.cluster.as_deref().map(wait_ms))?;
+    let of_node = |node| nodes.look(node, |server| server.core.cluster.as_deref().map(wait_ms))?;
     ms(nodes.deployed().into_iter().filter_map(of_node).max().unwrap_or(0))
 }
 
-/// Strikes a healed cluster with one fault. Does nothing if the cluster can spare no node.
+/// Injects one fault into a healthy cluster and checks that all shards accept writes. Does nothing
+/// if the cluster cannot tolerate the loss of any node.
 pub async fn check(
     nodes: &Nodes,
     plan: &Plan,
-    faults: &Rc<Faults>,
+    faults: &Rc<FaultInjector>,
     rng: &mut Rng,
 ) -> Result<(), Finding> {
-    // A replica that has just got its copy becomes a member.
+    // Give a replica that has just finished its full sync time to become a member.
     sleep(plan.timeout).await;
     let shards = shards(nodes);
     let stalls = if plan.topology.has_quorum() || plan.autopilot.is_some() { STALLS } else { &[] };
     let mut choices = Vec::new();
     for node in dispensable(nodes, plan, &shards) {
         let weight = if shards.iter().any(|shard| shard.primary == node) { 4 } else { 1 };
-        for &fault in SURVIVED.iter().chain(stalls).filter(|&&fault| faults.may_strike(fault, node))
+        for &fault in SURVIVED.iter().chain(stalls).filter(|&&fault| faults.may_inject(fault, node))
         {
             choices.extend(vec![(fault, node); weight]);
         }
@@ -114,20 +121,22 @@ pub async fn check(
     if choices.is_empty() {
         return Ok(());
     }
+
     let (fault, node) = pick(rng, &choices);
     let doubled = if STALLS.contains(&fault) { stall_wait(nodes) } else { Duration::ZERO };
     let limit = plan.timeout * TIMEOUTS + ELECTION + doubled.saturating_sub(plan.timeout);
     simulated::trace(format_args!("!! the only fault is {fault:?} of node {node}"));
-    faults.strike_alone(fault, node, limit + plan.timeout, rng);
+    faults.inject_alone(fault, node, limit + plan.timeout, rng);
     for &Shard { primary, ref key, .. } in &shards {
         // Only a write shows that the disk is full.
         let request = format!("SET {key} {}", "x".repeat(FILLER_BYTES));
         spawn(async move { _ = ask(primary, &request).await });
     }
     sleep(limit).await;
+
     let mut asked = nodes.deployed();
     // The node with the fault may not answer, so it comes last.
-    asked.sort_by_key(|&it| it == node);
+    asked.sort_by_key(|&other| other == node);
     for Shard { primary, key, .. } in shards {
         if !is_served(&asked, &key, plan.timeout / ROUNDS).await {
             let evidence = format!(

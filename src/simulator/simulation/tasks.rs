@@ -1,5 +1,5 @@
-//! Clients, operators and faults are `async` functions, so that each reads from top to bottom. Each
-//! runs as a task of the operator's host.
+//! A minimal async runtime. Clients, operators and faults are `async` functions so that they read
+//! sequentially. Each runs as a task on the operator's host.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
@@ -22,8 +22,8 @@ pub fn spawn(work: impl Future<Output = ()> + 'static) {
     });
 }
 
-/// Calls `attempt` after each event of the task, until it has a result. Returns `None` at the true
-/// time `deadline`.
+/// Calls `attempt` whenever the task is woken, until it returns `Some`. Returns `None` once
+/// simulated time reaches `deadline`.
 pub async fn on_events<T>(deadline: Duration, mut attempt: impl FnMut() -> Option<T>) -> Option<T> {
     poll_fn(|_| match attempt() {
         None if simulated::now() < deadline => {
@@ -39,7 +39,7 @@ pub async fn sleep(time: Duration) {
     on_events(simulated::now() + time, || None::<()>).await;
 }
 
-/// Waits for a condition that causes no event.
+/// Polls a condition whose change does not wake the task.
 pub async fn until(mut is_met: impl FnMut() -> bool) {
     while !is_met() {
         sleep(ms(20)).await;

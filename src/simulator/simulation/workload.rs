@@ -1,6 +1,6 @@
-//! The clients of a random run. They append to lists and read them, and record each operation for
-//! the checker (`history`). In between they change keys of all other types, which only the
-//! comparison of copies judges (`healing`).
+//! The clients of a random run. They append to lists and read them, recording each operation for
+//! the consistency checker (`history`). In between they modify keys of all other types, which are
+//! verified only by comparing replicas with their primaries (`healing`).
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -24,12 +24,12 @@ pub const TAGS: [&str; 3] = ["b", "f", "c"];
 pub const SPREAD_TAGS: [&str; 5] = ["b", "f", "c", "d", "a"];
 /// A client of the cache reads this many of its latest keys.
 const CACHED_KEYS: usize = 24;
-/// The clients turn to new lists after this time. So the lists stay short.
-const LIST_LIFE: Duration = ms(3000);
+/// How often the clients switch to new lists, which keeps the lists short.
+const LIST_LIFETIME: Duration = ms(3000);
 /// The most redirections that one operation follows.
 const REDIRECTIONS_MAX: usize = 3;
 
-/// Errors after which the node has changed nothing.
+/// Error codes that guarantee that the command had no effect.
 const REFUSALS: &str = "MOVED ASK TRYAGAIN CLUSTERDOWN LOADING READONLY NOREPLICAS MISCONF BUSY \
                         MASTERDOWN EXECABORT OOM";
 
@@ -48,7 +48,7 @@ const SCRIPT: &str = "\
     end \
     return replies";
 
-/// Writes, and then replies like a node that has done nothing.
+/// A script that writes and then returns a fake MOVED error, as if it had not run.
 const FALSE_REFUSAL: &str =
     "redis.call('RPUSH', KEYS[1], ARGV[1]) return redis.error_reply('MOVED 0 script')";
 
@@ -84,12 +84,12 @@ const OTHER_WRITES: &[&str] = &[
     "UNLINK @zset# @long#",
 ];
 
-/// The operations of all clients, in the order of their ends.
+/// The operations of all clients, in order of completion.
 pub type History = Rc<RefCell<Vec<Operation>>>;
 
 /// How the accesses of an operation are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
+enum RequestForm {
     Command,
     Transaction,
     Script {
@@ -112,7 +112,7 @@ pub struct Client {
     seeds: Vec<HostId>,
     /// Whether the nodes are a failover group, whose primary the client finds with Sentinel.
     is_in_group: bool,
-    /// Whether the client uses the standalone port of any node, and knows nothing of a cluster.
+    /// Whether the client is unaware of the cluster and connects to any node in proxy mode.
     is_plain: bool,
     timeout: Duration,
     /// How many of 20 scripts are busy.
@@ -166,7 +166,7 @@ impl Client {
         self.tags
     }
 
-    /// Runs random operations until the true time `end`, with pauses of up to `pause`.
+    /// Runs random operations until simulated time `end`, with pauses of up to `pause`.
     pub async fn run(mut self, end: Duration, pause: Duration) {
         while simulated::now() < end {
             let tag = pick(&mut self.rng, self.tags);
@@ -182,14 +182,14 @@ impl Client {
         }
     }
 
-    /// Reads from random nodes until the true time `end`: from replicas, and from primaries that
+    /// Reads from random nodes until simulated time `end`: from replicas, and from primaries that
     /// other clients have left.
     pub async fn read_anywhere(mut self, end: Duration, pause: Duration) {
         self.timeout = ms(300);
         while simulated::now() < end {
             let tag = pick(&mut self.rng, self.tags);
             let (_, accesses) = self.choose(tag);
-            let form = [Form::Command, Form::ReadOnly][self.rng.below(2) as usize];
+            let form = [RequestForm::Command, RequestForm::ReadOnly][self.rng.below(2) as usize];
             // READONLY lasts as long as the connection.
             (self.routes, self.connections) = Default::default();
             self.perform(tag, form, vec![Access::Read(accesses[0].key().clone())]).await;
@@ -197,8 +197,8 @@ impl Client {
         }
     }
 
-    /// Writes keys with a time to live until the true time `end`, each once, and reads them again
-    /// and again. They may expire or be evicted at any time, but must not return then.
+    /// Until simulated time `end`, writes keys with a TTL once each and reads them repeatedly. A
+    /// key may expire or be evicted at any time, but must never reappear afterwards.
     pub async fn use_cache(mut self, tag: &'static str, end: Duration) -> Result<(), Finding> {
         self.timeout = ms(200);
         // Each acknowledged key, and when a reply has first lacked it.
@@ -215,6 +215,7 @@ impl Client {
                 }
                 continue;
             }
+
             let names: Vec<&str> = keys.iter().map(|(key, _)| key.as_str()).collect();
             let request = format!("MGET {}", names.join(" "));
             let Some(values) = self.request(tag, request).await else { continue };
@@ -231,29 +232,29 @@ impl Client {
         Ok(())
     }
 
-    /// Sends a request that the history does not get. Returns its reply unless that is an error.
+    /// Sends a request without recording it in the history. Returns `None` on any error.
     pub async fn request(&mut self, tag: &'static str, request: String) -> Option<Reply> {
-        let node = self.find_node(tag, Form::Command).await?;
+        let node = self.find_node(tag, RequestForm::Command).await?;
         match self.send(node, &[request]).await.ok().and_then(|mut replies| replies.pop()) {
             Some(Reply::Error(error)) if error.starts_with("MOVED") => {
                 self.routes.insert(tag, error.rsplit(' ').next()?.parse().ok()?);
             }
-            Some(Reply::Error(_)) | None => self.doubt_route(tag),
+            Some(Reply::Error(_)) | None => self.maybe_forget_route(tag),
             reply => return reply,
         }
         None
     }
 
-    /// After an error, the client tries the same node again, or looks for another one.
-    fn doubt_route(&mut self, tag: &str) {
+    /// After an error, randomly decides whether to retry the same node or to look for another one.
+    fn maybe_forget_route(&mut self, tag: &str) {
         if self.rng.below(2) == 0 {
             self.routes.remove(tag);
             self.connections.retain(|_, _| !self.is_in_group);
         }
     }
 
-    /// An old address may belong to another deployment by now. A real client would fail to log in
-    /// there, or would refuse the certificate.
+    /// Connects to a node unless its address now belongs to another deployment, where a real client
+    /// would fail to authenticate or would reject the certificate.
     async fn connect(&self, node: SocketAddr) -> io::Result<Connection> {
         Connection::open_beside(self.seeds[0], node, self.timeout).await
     }
@@ -261,12 +262,13 @@ impl Client {
     /// Appends to a list. Returns whether the write was acknowledged.
     pub async fn write(&mut self, tag: &'static str) -> bool {
         let accesses = vec![self.append(format!("{{{tag}}}last"))];
-        self.perform(tag, Form::Command, accesses).await.is_some()
+        self.perform(tag, RequestForm::Command, accesses).await.is_some()
     }
 
     pub async fn read(&mut self, key: &Key) -> Option<Vec<Value>> {
         let tag = self.tags.iter().find(|tag| key[1..].starts_with(*tag)).expect("a tag");
-        match self.perform(tag, Form::Command, vec![Access::Read(key.clone())]).await?.pop() {
+        match self.perform(tag, RequestForm::Command, vec![Access::Read(key.clone())]).await?.pop()
+        {
             Some(Seen::List(values)) => Some(values),
             _ => unreachable!("a read returns a list"),
         }
@@ -277,22 +279,24 @@ impl Client {
         Access::Append(key, self.next_value)
     }
 
-    fn choose(&mut self, tag: &str) -> (Form, Vec<Access>) {
-        let newest = (simulated::now().as_millis() / LIST_LIFE.as_millis()) as u64 + 1;
-        let (first, second) = (newest - self.rng.below(2), newest + 1);
+    fn choose(&mut self, tag: &str) -> (RequestForm, Vec<Access>) {
+        let newest = (simulated::now().as_millis() / LIST_LIFETIME.as_millis()) as u64 + 1;
+        let first = newest - self.rng.below(2);
+        let second = newest + 1;
         let [first, second] = [first, second].map(|number| format!("{{{tag}}}list{number}"));
+
         let form = match self.rng.below(100) {
-            0..45 => return (Form::Command, vec![self.append(first)]),
-            45..70 => return (Form::Command, vec![Access::Read(first)]),
+            0..45 => return (RequestForm::Command, vec![self.append(first)]),
+            45..70 => return (RequestForm::Command, vec![Access::Read(first)]),
             70..80 => {
                 return (
-                    Form::CompareAndSet,
+                    RequestForm::CompareAndSet,
                     vec![Access::Read(first.clone()), self.append(first)],
                 );
             }
-            80..90 => Form::Transaction,
-            _ if self.rng.below(20) >= self.busy_scripts => Form::Script { count: 0 },
-            _ => Form::Script { count: self.rng.below(1_000_000) },
+            80..90 => RequestForm::Transaction,
+            _ if self.rng.below(20) >= self.busy_scripts => RequestForm::Script { count: 0 },
+            _ => RequestForm::Script { count: self.rng.below(1_000_000) },
         };
         match self.rng.below(3) {
             0 => (form, vec![Access::Read(first), Access::Read(second)]),
@@ -302,7 +306,8 @@ impl Client {
 
     /// Sends some accesses at once, most of them to one list. Each is an operation of its own.
     pub async fn send_pipeline(&mut self, tag: &'static str) {
-        let (mut accesses, mut requests) = (Vec::new(), Vec::new());
+        let mut accesses = Vec::new();
+        let mut requests = Vec::new();
         for _ in 0..2 + self.rng.below(6) {
             let tag = if self.rng.below(4) == 0 { pick(&mut self.rng, self.tags) } else { tag };
             let access = self.choose(tag).1.remove(0);
@@ -314,11 +319,14 @@ impl Client {
             });
             accesses.push(access);
         }
-        let (node, started) = (self.route(tag), simulated::now());
+
+        let node = self.route(tag);
+        let started = simulated::now();
         let replies = self.send(node, &requests).await.unwrap_or_default();
         if replies.is_empty() {
-            self.doubt_route(tag);
+            self.maybe_forget_route(tag);
         }
+
         for (index, access) in accesses.into_iter().enumerate() {
             let outcome = match replies.get(index) {
                 Some(Reply::Error(error)) if error.starts_with("MOVED 0 script") => {
@@ -328,7 +336,8 @@ impl Client {
                 Some(reply) => outcome(&Reply::Array(vec![reply.clone()])),
                 None => Outcome::Unknown,
             };
-            let (node, ended) = (node.ip().to_string(), simulated::now());
+            let node = node.ip().to_string();
+            let ended = simulated::now();
             let operation = Operation { node, started, ended, accesses: vec![access], outcome };
             simulated::trace(&operation);
             self.history.borrow_mut().push(operation);
@@ -341,20 +350,22 @@ impl Client {
         let first = rng.below(OTHER_WRITES.len() as u64) as usize;
         let request = |template: &&str| fill(template, tag, rng);
         let requests: Vec<String> = OTHER_WRITES[first..].iter().take(3).map(request).collect();
-        if let Some(node) = self.find_node(tag, Form::Command).await {
+        if let Some(node) = self.find_node(tag, RequestForm::Command).await {
             let _ = self.send(node, &requests).await;
         }
     }
 
-    /// Chooses the node for an operation. In a group, only a connection to a node that was the
-    /// primary at its beginning promises current data. The libraries of Sentinel check that, too.
-    async fn find_node(&mut self, tag: &'static str, form: Form) -> Option<SocketAddr> {
-        if !self.is_in_group || form == Form::ReadOnly {
+    /// Chooses the node for an operation. In a failover group, reads are guaranteed to be current
+    /// only if the node was the primary when the connection was opened, so this checks ROLE as
+    /// Sentinel client libraries do.
+    async fn find_node(&mut self, tag: &'static str, form: RequestForm) -> Option<SocketAddr> {
+        if !self.is_in_group || form == RequestForm::ReadOnly {
             return Some(self.route(tag));
         }
         if let Some(&node) = self.connections.keys().next() {
             return Some(node);
         }
+
         let seed = self.seeds[self.rng.below(self.seeds.len() as u64) as usize];
         let request = format!("SENTINEL GET-MASTER-ADDR-BY-NAME {GROUP}");
         let reply = ask_sentinel(seed, &request).await.ok()?;
@@ -362,7 +373,9 @@ impl Client {
         let node = format!("{host}:{port}").parse().ok()?;
         let mut connection = self.connect(node).await.ok()?;
         let role = connection.call("ROLE").await.ok()?;
-        (role.elements().first()?.to_string() == "master").then_some(())?;
+        if role.elements().first()?.to_string() != "master" {
+            return None;
+        }
         self.connections.insert(node, connection.select(self.db).await.ok()?);
         Some(node)
     }
@@ -379,11 +392,12 @@ impl Client {
     async fn perform(
         &mut self,
         tag: &'static str,
-        form: Form,
+        form: RequestForm,
         accesses: Vec<Access>,
     ) -> Option<Vec<Seen>> {
-        let (mut node, mut is_asking, mut redirections) =
-            (self.find_node(tag, form).await?, false, 0);
+        let mut node = self.find_node(tag, form).await?;
+        let mut is_asking = false;
+        let mut redirections = 0;
         let (started, reply) = loop {
             let started = simulated::now();
             let reply = self.attempt(node, is_asking, form, &accesses).await;
@@ -396,19 +410,23 @@ impl Client {
             };
             assert!(!self.is_plain, "the standalone port replies {error}");
             let Ok(target) = target.parse() else { break (started, reply) };
-            (node, is_asking, redirections) = (target, words[0] == "ASK", redirections + 1);
+            node = target;
+            is_asking = words[0] == "ASK";
+            redirections += 1;
             if !is_asking {
                 self.routes.insert(tag, node);
             }
         };
+
         let outcome = reply.as_ref().map_or(Outcome::Unknown, outcome);
         let seen = if let Outcome::Done(seen) = &outcome { Some(seen.clone()) } else { None };
         if seen.is_none() {
-            self.doubt_route(tag);
+            self.maybe_forget_route(tag);
         }
-        let (node, ended) = (node.ip().to_string(), simulated::now());
+        let node = node.ip().to_string();
+        let ended = simulated::now();
         // A replica may show the list as it was at any earlier time.
-        let started = if form == Form::ReadOnly { Duration::ZERO } else { started };
+        let started = if form == RequestForm::ReadOnly { Duration::ZERO } else { started };
         let operation = Operation { node, started, ended, accesses, outcome };
         match reply {
             Ok(Reply::Error(error)) => simulated::trace(format_args!("{operation}: {error}")),
@@ -424,12 +442,12 @@ impl Client {
         &mut self,
         node: SocketAddr,
         is_asking: bool,
-        form: Form,
+        form: RequestForm,
         accesses: &[Access],
     ) -> io::Result<Reply> {
         let mut commands: Vec<String> = accesses.iter().map(command).collect();
         let mut results = Vec::new();
-        if form == Form::CompareAndSet {
+        if form == RequestForm::CompareAndSet {
             let watch = format!("WATCH {}", accesses[0].key());
             let mut replies =
                 self.send(node, &["UNWATCH".into(), watch, commands.remove(0)]).await?;
@@ -438,23 +456,27 @@ impl Client {
             }
             results.extend(replies.pop());
         }
+
         let mut requests = match form {
-            Form::Command => commands,
-            Form::ReadOnly if self.is_in_group => commands,
-            Form::ReadOnly => [vec!["READONLY".into()], commands].concat(),
-            Form::Script { count } => vec![script(accesses, count)],
-            Form::Transaction | Form::CompareAndSet => {
+            RequestForm::Command => commands,
+            RequestForm::ReadOnly if self.is_in_group => commands,
+            RequestForm::ReadOnly => [vec!["READONLY".into()], commands].concat(),
+            RequestForm::Script { count } => vec![script(accesses, count)],
+            RequestForm::Transaction | RequestForm::CompareAndSet => {
                 [vec!["MULTI".into()], commands, vec!["EXEC".into()]].concat()
             }
         };
         if is_asking {
-            requests.insert(usize::from(form == Form::ReadOnly), "ASKING".into());
+            requests.insert(usize::from(form == RequestForm::ReadOnly), "ASKING".into());
         }
+
         let mut replies = self.send(node, &requests).await?;
         let last = replies.pop().expect("a reply");
         Ok(match last {
             Reply::Error(_) => replies.into_iter().find(Reply::is_error).unwrap_or(last),
-            _ if matches!(form, Form::Command | Form::ReadOnly) => Reply::Array(vec![last]),
+            _ if matches!(form, RequestForm::Command | RequestForm::ReadOnly) => {
+                Reply::Array(vec![last])
+            }
             Reply::Array(rest) => Reply::Array([results, rest].concat()),
             _ => last,
         })

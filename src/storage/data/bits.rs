@@ -1,6 +1,5 @@
-//! Operations on bit strings. Bit 0 is the highest bit of the first byte. Counts, finds and
-//! combines bits, and reads and writes the integers of any width that BITFIELD uses. The bitmap
-//! commands call these functions.
+//! The bit-string operations behind the bitmap commands: counting, finding and combining bits, and
+//! the arbitrary-width integers of BITFIELD. Bit 0 is the most significant bit of the first byte.
 
 use std::ops::Range;
 
@@ -13,6 +12,7 @@ const CHUNK_BYTES: usize = 8 * 1024;
 
 // ---- counting
 
+/// Returns the number of set bits.
 pub fn count(bytes: &[u8]) -> u64 {
     let (words, tail) = bytes.as_chunks::<WORD_BYTES>();
     let mut ones = tail.iter().map(|byte| u64::from(byte.count_ones())).sum();
@@ -32,7 +32,10 @@ pub fn count_range(bytes: &[u8], range: Range<u64>) -> u64 {
     if range.is_empty() {
         return 0;
     }
-    let (first, last) = ((range.start / 8) as usize, ((range.end - 1) / 8) as usize);
+    let first = (range.start / 8) as usize;
+    let last = ((range.end - 1) / 8) as usize;
+
+    // Count whole bytes, then subtract the bits of the two edge bytes that are out of range.
     let before = bytes[first] & !(0xFF >> (range.start % 8));
     let after = bytes[last] & (0x7F >> ((range.end - 1) % 8));
     let outside = before.count_ones() + after.count_ones();
@@ -47,22 +50,26 @@ pub fn find(bytes: &[u8], range: Range<u64>, set: bool) -> Option<u64> {
     if range.is_empty() {
         return None;
     }
-    let (first, last) = ((range.start / 8) as usize, ((range.end - 1) / 8) as usize);
+    let first = (range.start / 8) as usize;
+    let last = ((range.end - 1) / 8) as usize;
+
     // The wanted bits become 1, and the bits before the range become 0.
-    let others = if set { 0 } else { 0xFF };
-    let edge = (bytes[first] ^ others) & (0xFF >> (range.start % 8));
+    let unwanted_byte = if set { 0 } else { 0xFF };
+    let edge = (bytes[first] ^ unwanted_byte) & (0xFF >> (range.start % 8));
     let (at, byte) = if edge != 0 {
         (first, edge)
     } else {
-        let at = first + 1 + find_other(&bytes[first + 1..=last], others)?;
-        (at, bytes[at] ^ others)
+        let at = first + 1 + find_other(&bytes[first + 1..=last], unwanted_byte)?;
+        (at, bytes[at] ^ unwanted_byte)
     };
+
     let found = at as u64 * 8 + u64::from(byte.leading_zeros());
     (found < range.end).then_some(found)
 }
 
 /// Returns the index of the first byte that differs from `byte`.
 fn find_other(bytes: &[u8], byte: u8) -> Option<usize> {
+    // Skip whole blocks first, without a branch for each byte.
     const STEP_BYTES: usize = 8 * WORD_BYTES;
     let (steps, _) = bytes.as_chunks::<STEP_BYTES>();
     let same = |step: &&[u8; STEP_BYTES]| step.iter().fold(0, |all, b| all | (b ^ byte)) == 0;
@@ -75,7 +82,7 @@ fn find_other(bytes: &[u8], byte: u8) -> Option<usize> {
 
 /// An operation of BITOP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
+pub enum BitOperation {
     And,
     Or,
     Xor,
@@ -91,37 +98,58 @@ pub enum Operation {
     One,
 }
 
-impl Operation {
-    pub fn from_name(name: &[u8]) -> Option<Operation> {
-        let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
-        match () {
-            () if is("and") => Some(Operation::And),
-            () if is("or") => Some(Operation::Or),
-            () if is("xor") => Some(Operation::Xor),
-            () if is("not") => Some(Operation::Not),
-            () if is("diff") => Some(Operation::Diff),
-            () if is("diff1") => Some(Operation::Diff1),
-            () if is("andor") => Some(Operation::AndOr),
-            () if is("one") => Some(Operation::One),
-            () => None,
-        }
+impl BitOperation {
+    pub fn from_name(name: &[u8]) -> Option<BitOperation> {
+        const NAMES: [(&str, BitOperation); 8] = [
+            ("and", BitOperation::And),
+            ("or", BitOperation::Or),
+            ("xor", BitOperation::Xor),
+            ("not", BitOperation::Not),
+            ("diff", BitOperation::Diff),
+            ("diff1", BitOperation::Diff1),
+            ("andor", BitOperation::AndOr),
+            ("one", BitOperation::One),
+        ];
+        NAMES
+            .iter()
+            .find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()))
+            .map(|&(_, operation)| operation)
     }
 
     /// Combines `bytes`, which come from the first source, with the other sources. No source may be
     /// longer than `bytes`.
     fn apply<'s>(self, bytes: &mut [u8], others: impl Iterator<Item = &'s [u8]>) {
         match self {
-            Operation::And => others.for_each(|source| {
-                merge(bytes, source, |a, b| a & b);
-                bytes[source.len()..].fill(0);
-            }),
-            Operation::Or => others.for_each(|source| merge(bytes, source, |a, b| a | b)),
-            Operation::Xor => others.for_each(|source| merge(bytes, source, |a, b| a ^ b)),
-            Operation::Not => bytes.iter_mut().for_each(|byte| *byte = !*byte),
-            Operation::Diff => others.for_each(|source| merge(bytes, source, |a, b| a & !b)),
-            Operation::Diff1 => merge(bytes, &union(bytes.len(), others), |a, b| !a & b),
-            Operation::AndOr => merge(bytes, &union(bytes.len(), others), |a, b| a & b),
-            Operation::One => {
+            BitOperation::And => {
+                for source in others {
+                    merge(bytes, source, |a, b| a & b);
+                    bytes[source.len()..].fill(0);
+                }
+            }
+            BitOperation::Or => {
+                for source in others {
+                    merge(bytes, source, |a, b| a | b);
+                }
+            }
+            BitOperation::Xor => {
+                for source in others {
+                    merge(bytes, source, |a, b| a ^ b);
+                }
+            }
+            BitOperation::Not => {
+                for byte in bytes {
+                    *byte = !*byte;
+                }
+            }
+            BitOperation::Diff => {
+                for source in others {
+                    merge(bytes, source, |a, b| a & !b);
+                }
+            }
+            BitOperation::Diff1 => merge(bytes, &union(bytes.len(), others), |a, b| !a & b),
+            BitOperation::AndOr => merge(bytes, &union(bytes.len(), others), |a, b| a & b),
+            BitOperation::One => {
+                // `bytes` holds the bits seen exactly once so far, and `seen` those seen at all.
                 let mut seen = bytes.to_vec();
                 for source in others {
                     for ((once, seen), new) in bytes.iter_mut().zip(&mut seen).zip(source) {
@@ -137,18 +165,22 @@ impl Operation {
 /// Combines each byte of `source` with the byte at the same place in `bytes`.
 #[inline]
 fn merge(bytes: &mut [u8], source: &[u8], combine: impl Fn(u8, u8) -> u8) {
-    bytes.iter_mut().zip(source).for_each(|(byte, &source)| *byte = combine(*byte, source));
+    for (byte, &source) in bytes.iter_mut().zip(source) {
+        *byte = combine(*byte, source);
+    }
 }
 
 fn union<'s>(len: usize, sources: impl Iterator<Item = &'s [u8]>) -> Vec<u8> {
     let mut bytes = vec![0; len];
-    sources.for_each(|source| merge(&mut bytes, source, |a, b| a | b));
+    for source in sources {
+        merge(&mut bytes, source, |a, b| a | b);
+    }
     bytes
 }
 
 /// Returns the result of an operation on the sources. Shorter sources are padded with zeros. NOT
 /// needs exactly one source.
-pub fn combine(operation: Operation, sources: &[&[u8]]) -> Vec<u8> {
+pub fn combine(operation: BitOperation, sources: &[&[u8]]) -> Vec<u8> {
     let len = sources.iter().map(|source| source.len()).max().unwrap_or(0);
     let mut result = Vec::with_capacity(len);
     while result.len() < len {
@@ -258,7 +290,7 @@ impl FieldType {
         let mut window = Window::at(bytes, offset);
         let shift = self.shift(offset);
         let mask = (u128::MAX >> (u128::BITS - self.width)) << shift;
-        window.bits = window.bits & !mask | (value as u128) << shift & mask;
+        window.bits = (window.bits & !mask) | (((value as u128) << shift) & mask);
         window.put(bytes);
     }
 
@@ -271,7 +303,9 @@ impl FieldType {
 /// The bytes that contain a field, as one big-endian number.
 struct Window {
     bits: u128,
+    /// The index of the window's first byte in the string.
     first: usize,
+    /// How many bytes of the window lie within the string.
     len: usize,
 }
 
@@ -344,11 +378,11 @@ mod tests {
     #[test]
     fn shorter_sources_are_padded_with_zeros() {
         let sources: [&[u8]; 3] = [b"\xFF\x0F", b"\xF0", b"\x3C\xFF\x81"];
-        assert_eq!(combine(Operation::And, &sources), [0x30, 0, 0]);
-        assert_eq!(combine(Operation::Or, &sources), [0xFF, 0xFF, 0x81]);
-        assert_eq!(combine(Operation::Xor, &sources), [0x33, 0xF0, 0x81]);
-        assert_eq!(combine(Operation::Not, &sources[..1]), [0, 0xF0]);
-        assert!(combine(Operation::Or, &[b"", b""]).is_empty());
+        assert_eq!(combine(BitOperation::And, &sources), [0x30, 0, 0]);
+        assert_eq!(combine(BitOperation::Or, &sources), [0xFF, 0xFF, 0x81]);
+        assert_eq!(combine(BitOperation::Xor, &sources), [0x33, 0xF0, 0x81]);
+        assert_eq!(combine(BitOperation::Not, &sources[..1]), [0, 0xF0]);
+        assert!(combine(BitOperation::Or, &[b"", b""]).is_empty());
     }
 
     proptest! {
@@ -378,11 +412,11 @@ mod tests {
                 let row = |index| sources.iter().map(move |source| at(source, index));
                 (0..len).map(|index| row(index).reduce(fold).unwrap_or(0)).collect()
             };
-            prop_assert_eq!(combine(Operation::And, &slices), naive(|a, b| a & b));
-            prop_assert_eq!(combine(Operation::Or, &slices), naive(|a, b| a | b));
-            prop_assert_eq!(combine(Operation::Xor, &slices), naive(|a, b| a ^ b));
+            prop_assert_eq!(combine(BitOperation::And, &slices), naive(|a, b| a & b));
+            prop_assert_eq!(combine(BitOperation::Or, &slices), naive(|a, b| a | b));
+            prop_assert_eq!(combine(BitOperation::Xor, &slices), naive(|a, b| a ^ b));
             let inverted: Vec<u8> = sources[0].iter().map(|byte| !byte).collect();
-            prop_assert_eq!(combine(Operation::Not, &slices[..1]), inverted);
+            prop_assert_eq!(combine(BitOperation::Not, &slices[..1]), inverted);
         }
 
         #[test]

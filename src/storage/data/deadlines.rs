@@ -1,13 +1,15 @@
-//! The order in which the entries of a hash table expire. It has no copies of their names, and no
-//! pointers to them. A *hint*, such as a part of the hash value, tells the owner in which bucket to
-//! look. Two entries can have the same time and hint, so a deadline can occur several times.
+//! An index of the entries of a hash table, ordered by expiry time.
+//!
+//! To save memory, it stores neither their keys nor pointers to them. Instead, a *hint*, such as
+//! part of the hash, tells the owner which bucket to search. Two entries can have the same time and
+//! hint, so the index may contain duplicates.
 
 use base::alloc::usable_size;
 
 use super::sorted_index::{Cut, Item, SortedIndex};
 
-/// The most deadlines in an array. The nodes of a tree would waste much memory on so few.
-const FEW_MAX: usize = 64;
+/// Up to this many deadlines are kept in a sorted array, because tree nodes would waste memory.
+const ARRAY_LEN_MAX: usize = 64;
 
 /// The time at which an entry expires, and where to find the entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,8 +29,8 @@ impl<H: Copy + Ord> Item for Deadline<H> {
 pub struct Deadlines<H: Copy + Ord>(Repr<Deadline<H>>);
 
 enum Repr<T: Item> {
-    Few(Box<[T]>),
-    Many(Box<Tree<T>>),
+    Array(Box<[T]>),
+    Tree(Box<Tree<T>>),
 }
 
 struct Tree<T: Item> {
@@ -37,20 +39,23 @@ struct Tree<T: Item> {
 }
 
 impl<H: Copy + Ord> Deadlines<H> {
-    fn of_sorted(all: Vec<Deadline<H>>) -> Self {
-        if all.len() <= FEW_MAX {
-            return Deadlines(Repr::Few(all.into()));
+    fn from_sorted(sorted: Vec<Deadline<H>>) -> Self {
+        if sorted.len() <= ARRAY_LEN_MAX {
+            return Deadlines(Repr::Array(sorted.into()));
         }
-        let mut tree = Tree { index: SortedIndex::new(), len: all.len() };
-        all.into_iter().for_each(|deadline| tree.index.push_back(deadline));
-        Deadlines(Repr::Many(Box::new(tree)))
+
+        let mut tree = Tree { index: SortedIndex::new(), len: sorted.len() };
+        for deadline in sorted {
+            tree.index.push_back(deadline);
+        }
+        Deadlines(Repr::Tree(Box::new(tree)))
     }
 
     #[inline]
     pub fn len(&self) -> usize {
         match &self.0 {
-            Repr::Few(all) => all.len(),
-            Repr::Many(tree) => tree.len,
+            Repr::Array(array) => array.len(),
+            Repr::Tree(tree) => tree.len,
         }
     }
 
@@ -61,18 +66,18 @@ impl<H: Copy + Ord> Deadlines<H> {
 
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
-            Repr::Few(all) if all.is_empty() => 0,
-            Repr::Few(all) => usable_size(size_of_val(&**all)),
-            Repr::Many(tree) => size_of_val(&**tree) + tree.index.heap_bytes(),
+            Repr::Array(array) if array.is_empty() => 0,
+            Repr::Array(array) => usable_size(size_of_val(&**array)),
+            Repr::Tree(tree) => size_of_val(&**tree) + tree.index.heap_bytes(),
         }
     }
 
-    /// Returns the deadline that has `rank` others before it.
+    /// Returns the deadline at the zero-based `rank`.
     #[inline]
     pub fn get(&self, rank: usize) -> Option<Deadline<H>> {
         match &self.0 {
-            Repr::Few(all) => all.get(rank).copied(),
-            Repr::Many(tree) => tree.index.iter(rank..tree.len).next(),
+            Repr::Array(array) => array.get(rank).copied(),
+            Repr::Tree(tree) => tree.index.iter(rank..tree.len).next(),
         }
     }
 
@@ -86,14 +91,16 @@ impl<H: Copy + Ord> Deadlines<H> {
         self.count(deadline.at_ms, |other| other <= deadline)
     }
 
+    /// Counts the deadlines up to some position in the order, which lies at the time `at_ms`. `has`
+    /// returns whether a deadline is before that position.
     fn count(&self, at_ms: i64, has: impl Fn(Deadline<H>) -> bool) -> usize {
         match &self.0 {
-            Repr::Few(all) => all.partition_point(|&other| has(other)),
-            Repr::Many(tree) => tree.index.rank(Cut { score: at_ms as f64, has }),
+            Repr::Array(array) => array.partition_point(|&other| has(other)),
+            Repr::Tree(tree) => tree.index.rank(Cut { score: at_ms as f64, has }),
         }
     }
 
-    /// Changes the time of an entry. `None` stands for an entry that does not expire.
+    /// Changes the expiry time of an entry. `None` means that the entry does not expire.
     ///
     /// # Panics
     /// If the old deadline is missing.
@@ -112,11 +119,11 @@ impl<H: Copy + Ord> Deadlines<H> {
 
     fn insert(&mut self, new: Deadline<H>) {
         match &mut self.0 {
-            Repr::Few(all) => {
-                let (before, after) = all.split_at(all.partition_point(|&other| other <= new));
-                *self = Self::of_sorted([before, &[new], after].concat());
+            Repr::Array(array) => {
+                let (before, after) = array.split_at(array.partition_point(|&other| other <= new));
+                *self = Self::from_sorted([before, &[new], after].concat());
             }
-            Repr::Many(tree) => {
+            Repr::Tree(tree) => {
                 tree.index.insert(new, Cut { score: new.score(), has: |other| other <= new });
                 tree.len += 1;
             }
@@ -125,16 +132,19 @@ impl<H: Copy + Ord> Deadlines<H> {
 
     fn remove(&mut self, old: Deadline<H>) {
         match &mut self.0 {
-            Repr::Few(all) => {
-                let at = all.binary_search(&old).expect("the deadline was inserted");
-                *all = [&all[..at], &all[at + 1..]].concat().into();
+            Repr::Array(array) => {
+                let at = array.binary_search(&old).expect("the deadline was inserted");
+                *array = [&array[..at], &array[at + 1..]].concat().into();
             }
-            Repr::Many(tree) => {
-                let removed = tree.index.remove(Cut { score: old.score(), has: |it| it <= old });
+            Repr::Tree(tree) => {
+                let removed =
+                    tree.index.remove(Cut { score: old.score(), has: |other| other <= old });
                 assert!(removed == Some(old), "the deadline was inserted");
                 tree.len -= 1;
-                if tree.len <= FEW_MAX / 2 {
-                    *self = Self::of_sorted(self.to_vec());
+
+                // Convert back only at half the limit, so that the representation does not flap.
+                if tree.len <= ARRAY_LEN_MAX / 2 {
+                    *self = Self::from_sorted(self.to_vec());
                 }
             }
         }
@@ -142,21 +152,21 @@ impl<H: Copy + Ord> Deadlines<H> {
 
     fn to_vec(&self) -> Vec<Deadline<H>> {
         match &self.0 {
-            Repr::Few(all) => all.to_vec(),
-            Repr::Many(tree) => tree.index.iter(0..tree.len).collect(),
+            Repr::Array(array) => array.to_vec(),
+            Repr::Tree(tree) => tree.index.iter(0..tree.len).collect(),
         }
     }
 }
 
 impl<H: Copy + Ord> Default for Deadlines<H> {
     fn default() -> Self {
-        Self::of_sorted(Vec::new())
+        Self::from_sorted(Vec::new())
     }
 }
 
 impl<H: Copy + Ord> Clone for Deadlines<H> {
     fn clone(&self) -> Self {
-        Self::of_sorted(self.to_vec())
+        Self::from_sorted(self.to_vec())
     }
 }
 

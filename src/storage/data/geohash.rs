@@ -1,7 +1,7 @@
-//! Geohashes: places on the Earth as numbers. The world is halved several times in each direction.
-//! In the number of the resulting cell, bits of the latitude and of the longitude alternate. This
-//! module also computes distances, and the cells that cover the area of a search. All results equal
-//! those of Redis bit for bit.
+//! Geohashes, which encode a location on Earth as a number. Longitude and latitude are each halved
+//! a number of times, and the bits of the two resulting indexes are interleaved to give the number
+//! of a cell. This module also computes distances, and the cells that cover a search area. All
+//! results match Redis bit for bit.
 //!
 //! Used by the geo commands. Does not depend on sorted sets.
 
@@ -11,7 +11,7 @@ use std::f64::consts::PI;
 /// of a score (Redis: GEO_STEP_MAX).
 pub const STEPS_MAX: u32 = 26;
 const EARTH_RADIUS_M: f64 = 6372797.560856;
-/// Half of the width of the world in meters, on the flat map.
+/// Half the width of the Mercator projection in meters (Redis: MERCATOR_MAX).
 const WORLD_M: f64 = 20037726.37;
 
 /// The range of values in one direction.
@@ -68,7 +68,8 @@ pub struct Point {
 }
 
 impl Point {
-    /// Returns the nearest point that lies in a cell. The upper ends of the world do not.
+    /// Returns the nearest point that lies in a cell. The maximum longitude and latitude do not,
+    /// because cells exclude their upper bounds.
     pub fn in_cells(self) -> Point {
         const MARGIN: f64 = 1e-9;
         Point {
@@ -77,12 +78,12 @@ impl Point {
         }
     }
 
-    /// Whether a score can express the place.
+    /// Whether the point is within the range that a score can represent.
     pub fn is_valid(self) -> bool {
         LONGITUDES.contains(self.longitude) && LATITUDES.contains(self.latitude)
     }
 
-    /// Returns the score of the place, which must be valid.
+    /// Returns the sorted-set score of the point, which must be valid.
     pub fn to_score(self) -> f64 {
         Cell::containing(self, STEPS_MAX).first_score()
     }
@@ -96,21 +97,22 @@ impl Point {
         }
     }
 
-    /// Returns the geohash string of the place: 11 letters and digits. The last is always 0.
+    /// Returns the standard 11-character geohash of the point. The last character is always `0`.
     pub fn to_geohash(self) -> [u8; 11] {
         const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let latitude = ALL_LATITUDES.part(self.latitude, STEPS_MAX);
         let longitude = LONGITUDES.part(self.longitude, STEPS_MAX);
         let number = interleave(latitude, longitude);
+
         let mut text = [ALPHABET[0]; 11];
-        for (place, letter) in text[..10].iter_mut().enumerate() {
-            let index = number >> (2 * STEPS_MAX as usize - 5 * (place + 1)) & 0x1f;
+        for (position, letter) in text[..10].iter_mut().enumerate() {
+            let index = (number >> (2 * STEPS_MAX as usize - 5 * (position + 1))) & 0x1f;
             *letter = ALPHABET[index as usize];
         }
         text
     }
 
-    /// Returns the distance to another place in meters, along a great circle.
+    /// Returns the great-circle distance to another point in meters (haversine formula).
     pub fn distance_m(self, other: Point) -> f64 {
         let half_sine = |from: f64, to: f64| ((radians(to) - radians(from)) / 2.0).sin();
         let v = half_sine(self.longitude, other.longitude);
@@ -144,17 +146,18 @@ fn cell_number(score: f64) -> u64 {
     }
     let excess = score - HALF;
     let wrapped = if excess < HALF { excess as i64 } else { i64::MIN };
-    wrapped as u64 ^ 1 << 63
+    (wrapped as u64) ^ (1 << 63)
 }
 
 /// Interleaves the bits of two numbers. `even` gets the lowest bit.
 fn interleave(even: u32, odd: u32) -> u64 {
+    // Inserts a zero bit between all bits, by moving ever smaller groups of bits apart.
     let spread = |number: u32| {
         [16, 8, 4, 2, 1]
             .into_iter()
-            .fold(u64::from(number), |bits, width| (bits | bits << width) & lanes(width))
+            .fold(u64::from(number), |bits, width| (bits | (bits << width)) & lanes(width))
     };
-    spread(even) | spread(odd) << 1
+    spread(even) | (spread(odd) << 1)
 }
 
 /// Separates the two numbers that were interleaved.
@@ -162,7 +165,7 @@ fn deinterleave(number: u64) -> (u32, u32) {
     let gather = |number: u64| {
         [1, 2, 4, 8, 16]
             .into_iter()
-            .fold(number & lanes(1), |bits, width| (bits | bits >> width) & lanes(2 * width))
+            .fold(number & lanes(1), |bits, width| (bits | (bits >> width)) & lanes(2 * width))
             as u32
     };
     (gather(number), gather(number >> 1))
@@ -173,6 +176,7 @@ fn lanes(width: u32) -> u64 {
     if width >= u64::BITS { u64::MAX } else { u64::MAX / ((1 << width) + 1) }
 }
 
+/// A rectangle of longitudes and latitudes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Area {
     longitudes: Span,
@@ -244,7 +248,7 @@ impl Cell {
 /// The shape of a search. Lengths are in the unit of the search.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Outline<'v> {
-    /// All places within a distance: BYRADIUS.
+    /// All points within a distance: BYRADIUS.
     Circle { radius: f64 },
     /// A rectangle: BYBOX.
     Box { width: f64, height: f64 },
@@ -252,12 +256,13 @@ pub enum Outline<'v> {
     Polygon { vertices: &'v [Point] },
 }
 
-/// Whether a point is inside a polygon. Then a line from the point to the east crosses an odd
-/// number of edges.
+/// Whether a point is inside a polygon, by ray casting: a line from an inner point to the east
+/// crosses an odd number of edges.
 fn encloses(vertices: &[Point], point: Point) -> bool {
     let edges = vertices.iter().zip(vertices.last().into_iter().chain(vertices));
     let crossed = edges.filter(|(from, to)| {
-        let (width, height) = (to.longitude - from.longitude, to.latitude - from.latitude);
+        let width = to.longitude - from.longitude;
+        let height = to.latitude - from.latitude;
         (from.latitude > point.latitude) != (to.latitude > point.latitude)
             && point.longitude < width * (point.latitude - from.latitude) / height + from.longitude
     });
@@ -268,6 +273,7 @@ fn encloses(vertices: &[Point], point: Point) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Shape<'v> {
     pub center: Point,
+    /// The unit of the lengths in `outline`, in meters.
     pub unit_m: f64,
     pub outline: Outline<'v>,
 }
@@ -277,7 +283,8 @@ impl<'v> Shape<'v> {
     /// the Earth. Distances are in meters.
     pub fn polygon(vertices: &'v [Point]) -> Self {
         let [x, y, z] = vertices.iter().fold([0.0; 3], |[x, y, z]: [f64; 3], vertex| {
-            let (east, north) = (radians(vertex.longitude), radians(vertex.latitude));
+            let east = radians(vertex.longitude);
+            let north = radians(vertex.latitude);
             [x + north.cos() * east.cos(), y + north.cos() * east.sin(), z + north.sin()]
         });
         let latitude = degrees(z.atan2((x * x + y * y).sqrt()));
@@ -322,6 +329,7 @@ impl<'v> Shape<'v> {
                 };
             }
         };
+
         let Point { longitude, latitude } = self.center;
         let north = degrees(self.unit_m * height / EARTH_RADIUS_M);
         // Meridians are closest at the edge that is nearer to a pole.
@@ -339,8 +347,9 @@ impl<'v> Shape<'v> {
         let reach = match self.outline {
             Outline::Circle { radius } => radius,
             Outline::Box { width, height } => {
-                let (width, height) = (width / 2.0, height / 2.0);
-                (width * width + height * height).sqrt()
+                let half_width = width / 2.0;
+                let half_height = height / 2.0;
+                (half_width * half_width + half_height * half_height).sqrt()
             }
             Outline::Polygon { .. } => {
                 let corners = self.bounds().corners();
@@ -351,11 +360,13 @@ impl<'v> Shape<'v> {
         if reach_m == 0.0 {
             return STEPS_MAX;
         }
+
         let mut steps: i32 = -1;
         while reach_m < WORLD_M {
             reach_m *= 2.0;
             steps += 1;
         }
+
         // Near the poles, cells are narrower, so larger cells are needed.
         let latitude = self.center.latitude.abs();
         steps -= i32::from(latitude > 66.0) + i32::from(latitude > 80.0);
@@ -369,6 +380,8 @@ impl<'v> Shape<'v> {
         // The center of a polygon may be nearer to a pole than any cell.
         let middle = if is_polygon { self.center.in_cells() } else { self.center };
         let mut center = Cell::containing(middle, self.steps());
+
+        // The estimate can be one step too fine, so that the neighbours do not reach the bounds.
         let reaches = |east: i32, north: i32| center.neighbour(east, north).area();
         let too_small = reaches(0, 1).latitudes.max < bounds.latitudes.max
             || reaches(0, -1).latitudes.min > bounds.latitudes.min
@@ -381,14 +394,17 @@ impl<'v> Shape<'v> {
         while is_polygon && center.steps > 1 && !center.surroundings_cover(bounds) {
             center = Cell::containing(middle, center.steps - 1);
         }
+
         let area = center.area();
+        // A neighbour is not needed if the center cell already extends past the bounds on its side.
         let needed = |east: i32, north: i32| {
             center.steps < 2
-                || !(north < 0 && area.latitudes.min < bounds.latitudes.min
-                    || north > 0 && area.latitudes.max > bounds.latitudes.max
-                    || east < 0 && area.longitudes.min < bounds.longitudes.min
-                    || east > 0 && area.longitudes.max > bounds.longitudes.max)
+                || !((north < 0 && area.latitudes.min < bounds.latitudes.min)
+                    || (north > 0 && area.latitudes.max > bounds.latitudes.max)
+                    || (east < 0 && area.longitudes.min < bounds.longitudes.min)
+                    || (east > 0 && area.longitudes.max > bounds.longitudes.max))
         };
+
         let neighbours = [(0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
         let mut cells = vec![center];
         for (east, north) in neighbours {
@@ -447,12 +463,12 @@ mod tests {
         let mut pick = |span: Span, parts: u64| {
             span.min + (span.max - span.min) * rng.below(parts + 1) as f64 / parts as f64
         };
-        let mut place =
+        let mut position =
             |parts| Point { longitude: pick(LONGITUDES, parts), latitude: pick(LATITUDES, parts) };
         for count in (3..7).cycle().take(4000) {
-            let vertices: Vec<Point> = (0..count).map(|_| place(4)).collect();
+            let vertices: Vec<Point> = (0..count).map(|_| position(4)).collect();
             let cells = Shape::polygon(&vertices).cells();
-            for point in (0..20).map(|_| place(9973)).filter(|&it| encloses(&vertices, it)) {
+            for point in (0..20).map(|_| position(9973)).filter(|&it| encloses(&vertices, it)) {
                 let holds = |cell: &&Cell| Cell::containing(point, cell.steps) == **cell;
                 assert_eq!(cells.iter().filter(holds).count(), 1, "{point:?} in {vertices:?}");
             }

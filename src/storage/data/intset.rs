@@ -6,6 +6,8 @@
 //! An intset is the smallest encoding of a set. An insertion or removal shifts all greater
 //! integers, so the owner limits the length. Bytes from outside are validated by
 //! [`Intset::from_bytes`].
+//!
+//! The bytes live in a [`ThinBytes`], which puts a four-byte length *word* in front of them.
 
 use std::fmt;
 
@@ -20,10 +22,11 @@ pub const ENTRIES_MAX: usize = 1 << 26;
 
 const _: () = assert!(WORD + HEADER_BYTES + 8 * ENTRIES_MAX <= ThinBytes::<INTSET_MARK>::LEN_MAX);
 
+/// The bytes are not a valid intset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Invalid;
 
-/// Bytes of each integer.
+/// The size of each integer in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Width {
     Two = 2,
@@ -83,6 +86,7 @@ impl Intset {
         if len > ENTRIES_MAX {
             return Err(Invalid);
         }
+
         let intset = Intset { bytes: ThinBytes::new(bytes) };
         if intset.iter().is_sorted_by(|a, b| a < b) { Ok(intset) } else { Err(Invalid) }
     }
@@ -150,22 +154,25 @@ impl Intset {
     /// Removes `n`. Returns whether the set contained it. The width does not change, as in Redis.
     pub fn remove(&mut self, n: i64) -> bool {
         let Ok(index) = self.search(n) else { return false };
-        let (width, len) = (self.width(), self.len());
+        let width = self.width();
+        let len = self.len();
         self.bytes.resize_gap(WORD + offset(width, index), width as usize, 0);
         self.write_header(width, len - 1);
         true
     }
 
-    // ---- inside
+    // ---- private helpers
 
     /// Returns the index of `n`, or the index at which to insert it.
     fn search(&self, n: i64) -> Result<usize, usize> {
         let width = self.width();
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         // Fast path: integers often come in ascending order.
         if high > 0 && n > self.read(width, high - 1) {
             return Err(high);
         }
+
         while low < high {
             let middle = low.midpoint(high);
             match self.read(width, middle).cmp(&n) {
@@ -179,11 +186,14 @@ impl Intset {
 
     /// Widens all integers, if they have fewer than `width` bytes.
     fn widen(&mut self, width: Width) {
-        let (old, len) = (self.width(), self.len());
+        let old = self.width();
+        let len = self.len();
         if old == width {
             return;
         }
+
         self.bytes.resize_gap(WORD + offset(old, len), 0, len * (width as usize - old as usize));
+        // Go backwards, so that no integer is overwritten before it has been read.
         for index in (0..len).rev() {
             let n = self.read(old, index);
             self.write(width, index, n);
@@ -203,8 +213,8 @@ impl Intset {
 
     #[inline]
     fn read(&self, width: Width, index: usize) -> i64 {
-        let place = &self.as_bytes()[offset(width, index)..][..width as usize];
-        match *place {
+        let bytes = &self.as_bytes()[offset(width, index)..][..width as usize];
+        match *bytes {
             [a, b] => i16::from_le_bytes([a, b]).into(),
             [a, b, c, d] => i32::from_le_bytes([a, b, c, d]).into(),
             [a, b, c, d, e, f, g, h] => i64::from_le_bytes([a, b, c, d, e, f, g, h]),
@@ -237,6 +247,7 @@ impl Default for Intset {
     }
 }
 
+/// Returns the offset of an integer from the start of the header.
 fn offset(width: Width, index: usize) -> usize {
     HEADER_BYTES + index * width as usize
 }

@@ -1,5 +1,8 @@
-//! Data structures for values and for the keyspace. They do not depend on commands or on the
-//! keyspace, and import only from `base`.
+//! The data structures from which values and the keyspace are built. They know nothing about
+//! commands or the keyspace, and depend only on `base`.
+//!
+//! Most of them have a `relocate` method for active defragmentation (`activedefrag`), which moves
+//! their allocations out of sparsely used allocator pages so that those pages can be released.
 
 pub mod bits;
 pub mod deadlines;

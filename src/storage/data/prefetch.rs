@@ -1,4 +1,4 @@
-//! Loads memory into the processor's cache before it is read.
+//! Software prefetching, which loads memory into the CPU cache ahead of its use.
 
 #![allow(unsafe_code)]
 

@@ -1,10 +1,11 @@
-//! A part of a list or a stream that a snapshot can share. A shared part never changes: a write
-//! works on a copy of it. A part that was never shared has no reference count, so ordinary commands
-//! need no atomic operation.
+//! Copy-on-write storage for the parts of lists and streams that a snapshot can share. Unlike a
+//! plain `Arc`, a part has no reference count until it is first shared, so ordinary commands need
+//! no atomic operations.
 
 use std::ops::Deref;
 use std::sync::Arc;
 
+/// A value that is either owned exclusively or shared and immutable.
 #[derive(Clone, Debug)]
 pub enum Shareable<T> {
     Own(T),
@@ -13,7 +14,7 @@ pub enum Shareable<T> {
 }
 
 impl<T: Clone + Default> Shareable<T> {
-    /// Returns the part for a change. Copies it first if it has other owners.
+    /// Returns the part mutably, copying it first if it has other owners.
     #[inline]
     pub fn edit(&mut self) -> &mut T {
         if self.is_shared() {
@@ -33,7 +34,7 @@ impl<T: Clone + Default> Shareable<T> {
     /// Works like [`Shareable::edit`], but returns `None` instead of making a copy.
     pub fn edit_alone(&mut self) -> Option<&mut T> {
         let has_others = matches!(self, Shareable::Shared(part) if Arc::strong_count(part) > 1);
-        (!has_others).then(|| self.edit())
+        if has_others { None } else { Some(self.edit()) }
     }
 
     /// Shares the part with a new owner, without copying it.

@@ -1,6 +1,8 @@
-//! Types with the size of one pointer, for the content of values: bytes with their length
-//! ([`ThinBytes`]), a box ([`Big`]), and a choice between two such types ([`Slim`]). The first word
-//! of the allocation identifies the type. No other code may write this word.
+//! Pointer-sized containers for the contents of values: a length-prefixed byte buffer
+//! ([`ThinBytes`]), a box ([`ThinBox`]), and a union of two such types ([`ThinEither`]).
+//!
+//! The union needs no discriminant, because the first 32-bit word of each allocation carries a tag,
+//! called its mark, that identifies the type. No code outside this module may write that word.
 //!
 //! Used by listpacks and intsets, and by values that start as a listpack or an intset.
 
@@ -17,11 +19,11 @@ use base::alloc::{Mover, size_class, usable_size};
 use super::intset::Intset;
 use super::listpack::Listpack;
 
-/// Bytes of the first word.
+/// The size of the first word in bytes.
 pub const WORD: usize = size_of::<u32>();
 const ALIGN: usize = 8;
-/// Up to this length in bytes, the size class is computed. For longer allocations, the allocator is
-/// asked.
+/// Up to this length in bytes, the size class is computed directly. For longer allocations it is
+/// queried from the allocator.
 const SMALL_MAX: usize = 8192;
 
 /// The mark in the first word of a listpack. It is 0, because Redis's format requires the plain
@@ -29,8 +31,8 @@ const SMALL_MAX: usize = 8192;
 pub const LISTPACK_MARK: u32 = 0;
 /// The mark in the first word of an intset.
 pub const INTSET_MARK: u32 = 0b10 << 30;
-/// The mark in the first word of a [`Big`].
-const BIG_MARK: u32 = 0b11 << 30;
+/// The mark in the first word of a [`ThinBox`].
+const BOX_MARK: u32 = 0b11 << 30;
 
 /// Returns the bits of the first word that contain the mark. The other bits contain the length.
 const fn mark_mask(mark: u32) -> u32 {
@@ -42,7 +44,7 @@ const fn mark_mask(mark: u32) -> u32 {
 /// # Safety
 /// A value of the type must consist of one non-null pointer to an aligned and initialised `u32` in
 /// little-endian order. As long as the value exists, `marks` must return true for this number. If
-/// the type is the first type of a [`Slim`], `marks` must return false for the numbers of the
+/// the type is the first type of a [`ThinEither`], `marks` must return false for the numbers of the
 /// second type.
 pub unsafe trait Thin: Sized {
     /// Whether an allocation that starts with `word` belongs to this type.
@@ -72,7 +74,7 @@ fn layout(len: usize) -> Layout {
 }
 
 impl<const MARK: u32> ThinBytes<MARK> {
-    /// The greatest total length in bytes.
+    /// The maximum total length in bytes.
     pub const LEN_MAX: usize = !mark_mask(MARK) as usize;
 
     /// Allocates the first word, followed by the bytes of `tail`.
@@ -113,7 +115,7 @@ impl<const MARK: u32> ThinBytes<MARK> {
         &self.as_slice()[WORD..]
     }
 
-    /// Returns the bytes after the first word, so that the caller can change them.
+    /// Returns the bytes after the first word, mutably.
     #[inline]
     pub fn tail_mut(&mut self) -> &mut [u8] {
         let tail = self.size() - WORD;
@@ -133,10 +135,9 @@ impl<const MARK: u32> ThinBytes<MARK> {
         }
     }
 
-    /// Changes the length of the part at `at` from `old` to `new` bytes, and moves the bytes after
-    /// it. A part that becomes shorter loses its last bytes. A part that becomes longer gets zeros
-    /// at its end. `at` must be after the first word. Nothing is reallocated while the size class
-    /// stays the same.
+    /// Resizes the byte range at offset `at` from `old` to `new` bytes and shifts the bytes that
+    /// follow. The range is truncated or zero-filled at its end. `at` must lie after the first
+    /// word. The buffer is reallocated only if its size class changes.
     ///
     /// # Panics
     /// If the part is not within the bytes, or if the result is longer than [`ThinBytes::LEN_MAX`].
@@ -168,7 +169,8 @@ impl<const MARK: u32> ThinBytes<MARK> {
     /// The allocation must have the layout for `before` bytes. The caller uses only the first
     /// `min(before, after)` bytes until it has initialised the others.
     unsafe fn reallocate(&mut self, before: usize, after: usize) {
-        let (old, new) = (layout(before), layout(after));
+        let old = layout(before);
+        let new = layout(after);
         if old.size() != new.size() {
             // SAFETY: the allocation at `self.ptr` has the layout `old`. The size of `new` is not
             // 0.
@@ -214,7 +216,7 @@ impl<const MARK: u32> PartialEq for ThinBytes<MARK> {
 impl<const MARK: u32> Eq for ThinBytes<MARK> {}
 
 // SAFETY: a listpack consists of one [`ThinBytes`]. Its length has at most 31 bits, so the highest
-// bit of the first word is 0. Intsets and [`Big`] set this bit.
+// bit of the first word is 0. Intsets and [`ThinBox`] set this bit.
 unsafe impl Thin for Listpack {
     #[inline]
     fn marks(word: u32) -> bool {
@@ -223,7 +225,7 @@ unsafe impl Thin for Listpack {
 }
 
 // SAFETY: an intset consists of one [`ThinBytes`], whose first word always has this mark. Listpacks
-// and [`Big`] have other marks.
+// and [`ThinBox`] have other marks.
 unsafe impl Thin for Intset {
     #[inline]
     fn marks(word: u32) -> bool {
@@ -231,10 +233,10 @@ unsafe impl Thin for Intset {
     }
 }
 
-/// A box. Before its content, the allocation has a word that identifies the type. Two boxes in one
-/// [`Slim`] must differ in `KIND`.
+/// A box whose allocation starts with a mark, so that it can be stored in a [`ThinEither`]. Two
+/// boxes in the same [`ThinEither`] must differ in `KIND`.
 #[repr(transparent)]
-pub struct Big<T, const KIND: u8 = 0>(Box<Marked<T>>);
+pub struct ThinBox<T, const KIND: u8 = 0>(Box<Marked<T>>);
 
 #[repr(C, align(8))]
 struct Marked<T> {
@@ -242,34 +244,35 @@ struct Marked<T> {
     content: T,
 }
 
-// SAFETY: a [`Big`] is a pointer to a [`Marked`], which starts with the mark. The mark never
+// SAFETY: a [`ThinBox`] is a pointer to a [`Marked`], which starts with the mark. The mark never
 // changes. Listpacks, intsets and boxes of another `KIND` have other marks.
-unsafe impl<T, const KIND: u8> Thin for Big<T, KIND> {
+unsafe impl<T, const KIND: u8> Thin for ThinBox<T, KIND> {
     #[inline]
     fn marks(word: u32) -> bool {
-        word == BIG_MARK | u32::from(KIND)
+        word == BOX_MARK | u32::from(KIND)
     }
 }
 
-impl<T, const KIND: u8> Big<T, KIND> {
+impl<T, const KIND: u8> ThinBox<T, KIND> {
     /// Returns the size of the allocation in bytes, without memory that the content owns.
     pub fn heap_bytes() -> usize {
         usable_size(size_of::<Marked<T>>())
     }
 
-    /// Moves the box, if it lies in a sparse page. Memory that the content owns stays.
+    /// Reallocates the box if defragmentation asks for it. Memory owned by the content is not
+    /// moved.
     pub fn relocate(&mut self, mover: &mut Mover) {
         mover.boxed(&mut self.0);
     }
 }
 
-impl<T, const KIND: u8> From<T> for Big<T, KIND> {
+impl<T, const KIND: u8> From<T> for ThinBox<T, KIND> {
     fn from(content: T) -> Self {
-        Big(Box::new(Marked { mark: (BIG_MARK | u32::from(KIND)).to_le(), content }))
+        ThinBox(Box::new(Marked { mark: (BOX_MARK | u32::from(KIND)).to_le(), content }))
     }
 }
 
-impl<T, const KIND: u8> Deref for Big<T, KIND> {
+impl<T, const KIND: u8> Deref for ThinBox<T, KIND> {
     type Target = T;
 
     #[inline]
@@ -278,22 +281,22 @@ impl<T, const KIND: u8> Deref for Big<T, KIND> {
     }
 }
 
-impl<T, const KIND: u8> DerefMut for Big<T, KIND> {
+impl<T, const KIND: u8> DerefMut for ThinBox<T, KIND> {
     #[inline]
     fn deref_mut(&mut self) -> &mut T {
         &mut self.0.content
     }
 }
 
-impl<T: fmt::Debug, const KIND: u8> fmt::Debug for Big<T, KIND> {
+impl<T: fmt::Debug, const KIND: u8> fmt::Debug for ThinBox<T, KIND> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         T::fmt(self, f)
     }
 }
 
-impl<T: Clone, const KIND: u8> Clone for Big<T, KIND> {
+impl<T: Clone, const KIND: u8> Clone for ThinBox<T, KIND> {
     fn clone(&self) -> Self {
-        Big::from(T::clone(self))
+        ThinBox::from(T::clone(self))
     }
 }
 
@@ -302,32 +305,32 @@ impl<T: Clone, const KIND: u8> Clone for Big<T, KIND> {
 /// Invariant: `word` is the pointer of a value of type `A` or `B`, and the only owner of this
 /// value.
 #[repr(transparent)]
-pub struct Slim<A: Thin, B: Thin> {
+pub struct ThinEither<A: Thin, B: Thin> {
     word: NonNull<u32>,
     owned: PhantomData<(A, B)>,
 }
 
-/// The content of a [`Slim`].
+/// The content of a [`ThinEither`].
 #[derive(Clone, Copy, Debug)]
 pub enum Either<A, B> {
     A(A),
     B(B),
 }
 
-// SAFETY: a [`Slim`] owns only its content, an `A` or a `B`.
-unsafe impl<A: Thin + Send, B: Thin + Send> Send for Slim<A, B> {}
+// SAFETY: a [`ThinEither`] owns only its content, an `A` or a `B`.
+unsafe impl<A: Thin + Send, B: Thin + Send> Send for ThinEither<A, B> {}
 // SAFETY: as for `Send`.
-unsafe impl<A: Thin + Sync, B: Thin + Sync> Sync for Slim<A, B> {}
-// SAFETY: a [`Slim`] consists of the pointer of an `A` or a `B`. Both types are [`Thin`], so one of
-// them marks the first word.
-unsafe impl<A: Thin, B: Thin> Thin for Slim<A, B> {
+unsafe impl<A: Thin + Sync, B: Thin + Sync> Sync for ThinEither<A, B> {}
+// SAFETY: a [`ThinEither`] consists of the pointer of an `A` or a `B`. Both types are [`Thin`], so
+// one of them marks the first word.
+unsafe impl<A: Thin, B: Thin> Thin for ThinEither<A, B> {
     #[inline]
     fn marks(word: u32) -> bool {
         A::marks(word) || B::marks(word)
     }
 }
 
-impl<A: Thin, B: Thin> Slim<A, B> {
+impl<A: Thin, B: Thin> ThinEither<A, B> {
     const ONE_POINTER: () = assert!(size_of::<A>() == 8 && size_of::<B>() == 8);
 
     pub fn a(a: A) -> Self {
@@ -344,7 +347,7 @@ impl<A: Thin, B: Thin> Slim<A, B> {
         // SAFETY: `thin` consists of one non-null pointer, because `T` is [`Thin`]. `ManuallyDrop`
         // does not drop it, so the new value is the only owner.
         let word = unsafe { ptr::from_ref(&*thin).cast::<NonNull<u32>>().read() };
-        Slim { word, owned: PhantomData }
+        ThinEither { word, owned: PhantomData }
     }
 
     /// The address of the content, for prefetching.
@@ -372,8 +375,7 @@ impl<A: Thin, B: Thin> Slim<A, B> {
         }
     }
 
-    /// Returns the content for changes. The caller may replace it with another value of the same
-    /// type.
+    /// Returns the content mutably. The caller may replace it with another value of the same type.
     #[inline]
     pub fn get_mut(&mut self) -> Either<&mut A, &mut B> {
         // SAFETY: as in `get`, with an exclusive borrow. A value that replaces the content has the
@@ -388,7 +390,7 @@ impl<A: Thin, B: Thin> Slim<A, B> {
     }
 }
 
-impl<A: Thin, B: Thin> Drop for Slim<A, B> {
+impl<A: Thin, B: Thin> Drop for ThinEither<A, B> {
     fn drop(&mut self) {
         // SAFETY: `self` is the only owner of the content, and nothing uses the content after this
         // call.
@@ -401,16 +403,16 @@ impl<A: Thin, B: Thin> Drop for Slim<A, B> {
     }
 }
 
-impl<A: Thin + Clone, B: Thin + Clone> Clone for Slim<A, B> {
+impl<A: Thin + Clone, B: Thin + Clone> Clone for ThinEither<A, B> {
     fn clone(&self) -> Self {
         match self.get() {
-            Either::A(a) => Slim::a(a.clone()),
-            Either::B(b) => Slim::b(b.clone()),
+            Either::A(a) => ThinEither::a(a.clone()),
+            Either::B(b) => ThinEither::b(b.clone()),
         }
     }
 }
 
-impl<A: Thin + fmt::Debug, B: Thin + fmt::Debug> fmt::Debug for Slim<A, B> {
+impl<A: Thin + fmt::Debug, B: Thin + fmt::Debug> fmt::Debug for ThinEither<A, B> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.get() {
             Either::A(a) => a.fmt(f),
@@ -429,12 +431,12 @@ mod tests {
     fn memory_equals_the_size_class() {
         assert_eq!(ThinBytes::<LISTPACK_MARK>::new(&[0; 3]).heap_bytes(), 8);
         assert_eq!(ThinBytes::<INTSET_MARK>::new(&[0; 76]).heap_bytes(), 80);
-        assert_eq!(size_of::<Option<Slim<Listpack, Big<String>>>>(), 8);
+        assert_eq!(size_of::<Option<ThinEither<Listpack, ThinBox<String>>>>(), 8);
     }
 
     #[test]
     fn content_keeps_its_type() {
-        type Text = Slim<Slim<Intset, Listpack>, Big<String>>;
+        type Text = ThinEither<ThinEither<Intset, Listpack>, ThinBox<String>>;
         let what = |text: &Text| match text.get() {
             Either::A(small) => match small.get() {
                 Either::A(intset) => format!("{} integers", intset.len()),
@@ -447,9 +449,9 @@ mod tests {
         listpack.push_back(b"x");
         listpack.push_back(b"y");
         let mut texts = [
-            Text::a(Slim::a(intset)),
-            Text::a(Slim::b(listpack)),
-            Text::b(Big::from(String::from("abc"))),
+            Text::a(ThinEither::a(intset)),
+            Text::a(ThinEither::b(listpack)),
+            Text::b(ThinBox::from(String::from("abc"))),
         ];
         assert_eq!(texts.each_ref().map(what), ["1 integers", "2 elements", "3 bytes"]);
         for text in &mut texts {

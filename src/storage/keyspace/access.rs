@@ -1,6 +1,8 @@
-//! The access time (LRU), time of change (LRM) or access frequency (LFU) of keys. Each record has
-//! 24 bits for it. Lookups, OBJECT IDLETIME, OBJECT FREQ and eviction use this module. The caller
-//! passes the time.
+//! Per-key access tracking for eviction, OBJECT IDLETIME and OBJECT FREQ.
+//!
+//! Each record has 24 *access bits* (Redis: `robj.lru`). Depending on maxmemory-policy, they hold
+//! the time of the last access (LRU), the time of the last modification (LRM), or a 16-bit time in
+//! minutes followed by an 8-bit logarithmic access counter (LFU).
 
 use base::rng::Rng;
 
@@ -12,7 +14,10 @@ const LRU_TICK_MS: i64 = 1000;
 const LRU_CLOCK_MAX: u32 = (1 << 24) - 1;
 /// The initial LFU counter of a key. With a counter of 0, new keys would be evicted at once (Redis:
 /// LFU_INIT_VAL).
-const LFU_NEW: u32 = 5;
+const LFU_INITIAL: u32 = 5;
+/// The counter occupies the low bits of the access bits, below the time in minutes.
+const LFU_COUNTER_BITS: u32 = 8;
+const LFU_COUNTER_MAX: u32 = (1 << LFU_COUNTER_BITS) - 1;
 const MINUTES_MAX: u32 = u16::MAX as u32;
 
 /// What records store about accesses. It depends on maxmemory-policy.
@@ -32,12 +37,15 @@ pub enum AccessMode {
     },
 }
 
+/// The access mode and the current time, in the units that the access bits use.
 #[derive(Clone, Debug)]
 pub(super) struct Access {
     pub(super) mode: AccessMode,
     /// Whether lookups update the access time. False for CLIENT NO-TOUCH.
     pub(super) enabled: bool,
+    /// The LRU clock. It wraps around after `LRU_CLOCK_MAX`.
     ticks: u32,
+    /// The LFU clock. It wraps around after `MINUTES_MAX`.
     minutes: u32,
 }
 
@@ -57,7 +65,7 @@ impl Access {
     pub(super) fn fresh(&self) -> u32 {
         match self.mode {
             AccessMode::Lru | AccessMode::Lrm => self.ticks,
-            AccessMode::Lfu { .. } => (self.minutes << 8) | LFU_NEW,
+            AccessMode::Lfu { .. } => (self.minutes << LFU_COUNTER_BITS) | LFU_INITIAL,
         }
     }
 
@@ -76,23 +84,23 @@ impl Access {
     /// Returns the access bits for a record that is loaded with the LFU counter `counter`. Returns
     /// `None` if the eviction policy does not use LFU.
     pub(super) fn of_frequency(&self, counter: u8) -> Option<u32> {
-        let lfu = self.minutes << 8 | u32::from(counter);
+        let lfu = (self.minutes << LFU_COUNTER_BITS) | u32::from(counter);
         matches!(self.mode, AccessMode::Lfu { .. }).then_some(lfu)
     }
 
-    /// Notes an access to a record.
+    /// Records an access to a key.
     #[inline]
     pub(super) fn touch(&self, record: &mut RecordMut<'_>, rng: &mut Rng) {
         let before = record.lru();
         let after = if self.enabled { self.touched(before, rng) } else { before };
-        // Usually nothing has changed, because the clock has coarse ticks. Then skipping the write
-        // saves memory traffic.
+        // The clock is coarse, so the bits usually stay the same. Skipping the write avoids
+        // dirtying the cache line.
         if after != before {
             record.set_lru(after);
         }
     }
 
-    /// Notes an access that replaces the value of a record.
+    /// Records an access that replaces the value of a key.
     #[inline]
     pub(super) fn touch_changed(&self, record: &mut RecordMut<'_>, rng: &mut Rng) {
         match self.mode {
@@ -101,6 +109,7 @@ impl Access {
         }
     }
 
+    /// Returns the new access bits after an access to a record whose bits are `lru`.
     #[inline]
     fn touched(&self, lru: u32, rng: &mut Rng) -> u32 {
         match self.mode {
@@ -108,7 +117,8 @@ impl Access {
             AccessMode::Lrm => lru,
             AccessMode::Lfu { log_factor, decay_minutes } => {
                 let counter = self.decayed(lru, decay_minutes);
-                (self.minutes << 8) | (counter + u32::from(counts(counter, log_factor, rng)))
+                (self.minutes << LFU_COUNTER_BITS)
+                    | (counter + u32::from(should_increment(counter, log_factor, rng)))
             }
         }
     }
@@ -118,6 +128,7 @@ impl Access {
         let then = record.lru();
         let ticks = match self.ticks.checked_sub(then) {
             Some(ticks) => ticks,
+            // The clock has wrapped around since the access.
             None => self.ticks + (LRU_CLOCK_MAX - then),
         };
         u64::from(ticks) * LRU_TICK_MS as u64
@@ -132,24 +143,27 @@ impl Access {
         self.decayed(record.lru(), decay_minutes) as u8
     }
 
+    /// Returns the LFU counter, reduced by one for each elapsed decay period (Redis:
+    /// LFUDecrAndReturn).
     fn decayed(&self, lru: u32, decay_minutes: u32) -> u32 {
-        let then = lru >> 8;
+        let then = lru >> LFU_COUNTER_BITS;
         let elapsed = match self.minutes.checked_sub(then) {
             Some(minutes) => minutes,
             None => MINUTES_MAX - then + self.minutes,
         };
         let periods = elapsed.checked_div(decay_minutes).unwrap_or(0);
-        (lru & 255).saturating_sub(periods)
+        (lru & LFU_COUNTER_MAX).saturating_sub(periods)
     }
 }
 
-/// Whether an access raises the counter. The higher the counter, the lower the probability.
-fn counts(counter: u32, log_factor: u32, rng: &mut Rng) -> bool {
-    if counter >= 255 {
+/// Decides at random whether an access increments the counter. The higher the counter, the lower
+/// the probability (Redis: LFULogIncr).
+fn should_increment(counter: u32, log_factor: u32, rng: &mut Rng) -> bool {
+    if counter >= LFU_COUNTER_MAX {
         return false;
     }
-    let above = u64::from(counter.saturating_sub(LFU_NEW));
-    rng.below(above * u64::from(log_factor) + 1) == 0
+    let above_initial = u64::from(counter.saturating_sub(LFU_INITIAL));
+    rng.below(above_initial * u64::from(log_factor) + 1) == 0
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
-//! Active defragmentation: moves keys and values out of sparse pages, so that the allocator can
-//! return these pages to the system. The node calls [`Defragmenter::run_slice`] between
-//! commands while too much memory is wasted.
+//! Active defragmentation *relocates* keys and values: it moves them out of sparsely used memory
+//! pages, so that the allocator can return those pages to the operating system. While fragmentation
+//! is too high, the node calls [`Defragmenter::run_slice`] between commands.
 //!
-//! The walk uses the cursors of SCAN, so it survives all changes between its slices. Small values
-//! move together with their key. Large values are noted, and move in several slices.
+//! The walk uses SCAN cursors, so the keyspace may change freely between time slices. A `Mover`
+//! decides for each allocation whether it must move. Small values move together with their key.
+//! Large values are queued and moved over several slices.
 
 use base::alloc::Mover;
-use base::io::budget::Slice;
+use base::io::budget::TimeSlice;
 
 use super::snapshot::Snapshot;
 use super::tables::db::Db;
@@ -22,27 +23,29 @@ pub(super) struct Defrag {
     in_expires: bool,
     cursor: u64,
     /// The keys of the current bucket whose large values still have to move.
-    large: Vec<Large>,
+    large: Vec<LargeValue>,
     /// The cursor within the value of the last key in `large`.
     value_cursor: u64,
 }
 
 /// A key with a large value.
 #[derive(Debug)]
-struct Large {
+struct LargeValue {
     key: Box<[u8]>,
     /// Whether any allocation of the key or its value has moved.
     has_moved: bool,
 }
 
-/// What one or more slices have done.
+/// The work done by one or more time slices.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DefragStats {
     /// Allocations that have moved (INFO: `active_defrag_hits`).
     pub moved: u64,
-    /// Allocations that were checked and have stayed.
+    /// Allocations that were checked but left in place.
     pub kept: u64,
+    /// Keys of which at least one allocation has moved.
     pub keys_moved: u64,
+    /// Keys that were checked, but of which nothing has moved.
     pub keys_kept: u64,
 }
 
@@ -55,38 +58,45 @@ impl DefragStats {
     }
 
     fn count_key(&mut self, has_moved: bool) {
-        *if has_moved { &mut self.keys_moved } else { &mut self.keys_kept } += 1;
+        if has_moved {
+            self.keys_moved += 1;
+        } else {
+            self.keys_kept += 1;
+        }
     }
 }
 
-/// What the walk does with the values of a bucket.
-struct Values<'a> {
-    figures: &'a mut DefragStats,
-    large: &'a mut Vec<Large>,
+/// Relocates the values in a bucket, and defers those that are too large.
+struct ValueRelocator<'a> {
+    stats: &'a mut DefragStats,
+    large: &'a mut Vec<LargeValue>,
+    /// Values with more elements than this are queued in `large`.
     elements_max: usize,
-    slice: Slice,
+    slice: TimeSlice,
 }
 
-impl Values<'_> {
-    /// Moves the value of a record, or notes its key if the value is large. `has_moved` says
+impl ValueRelocator<'_> {
+    /// Moves the value of a record, or queues its key if the value is large. `has_moved` says
     /// whether the record itself has moved.
     fn visit(&mut self, mut record: Marked<'_>, has_moved: bool, mover: &mut Mover) {
         let moved_before = mover.moved;
         if record.is_boxed() {
             let elements = record.free_effort();
-            if elements > self.elements_max || elements > 1 && self.slice.is_over() {
-                return self.large.push(Large { key: record.key().into(), has_moved });
+            if elements > self.elements_max || (elements > 1 && self.slice.is_over()) {
+                self.large.push(LargeValue { key: record.key().into(), has_moved });
+                return;
             }
+
             let mut cursor = record.relocate_value(0, mover);
             while cursor != 0 {
                 cursor = record.relocate_value(cursor, mover);
             }
         }
-        self.figures.count_key(has_moved || mover.moved > moved_before);
+        self.stats.count_key(has_moved || mover.moved > moved_before);
     }
 }
 
-/// The walk, together with the tables whose memory it moves.
+/// Runs active defragmentation. Borrows the parts of the keyspace that the walk needs.
 pub struct Defragmenter<'a> {
     defrag: &'a mut Defrag,
     dbs: &'a mut [Db],
@@ -100,29 +110,33 @@ impl<'a> Defragmenter<'a> {
         Defragmenter { defrag, dbs, snapshot, cluster: *cluster }
     }
 
-    /// Moves memory until the slice is over. Values with more than `elements_max`
-    /// elements move in several steps. Also returns whether the walk has visited everything. If so,
-    /// the next call begins a new walk.
+    /// Relocates memory until the time slice is over. Values with more than `elements_max` elements
+    /// are moved in several steps.
+    ///
+    /// Returns the statistics of this slice, and whether the walk is complete. If it is, the next
+    /// call starts a new walk.
     pub fn run_slice(
         &mut self,
         mut mover: Mover,
-        slice: Slice,
+        slice: TimeSlice,
         elements_max: usize,
     ) -> (DefragStats, bool) {
-        let mut figures = DefragStats::default();
-        let mut goes_on = true;
-        while goes_on {
+        let mut stats = DefragStats::default();
+        let mut has_more = true;
+        while has_more {
             if self.defrag.large.is_empty() {
-                goes_on = self.visit_buckets(&mut mover, slice, &mut figures, elements_max);
+                has_more = self.visit_buckets(&mut mover, slice, &mut stats, elements_max);
             } else {
-                self.continue_large(&mut mover, slice, &mut figures);
+                self.continue_large(&mut mover, slice, &mut stats);
             }
             if slice.is_over() {
                 break;
             }
         }
-        (figures.moved, figures.kept) = (mover.moved, mover.kept);
-        (figures, !goes_on)
+
+        stats.moved = mover.moved;
+        stats.kept = mover.kept;
+        (stats, !has_more)
     }
 
     /// Ends the walk. The next one begins with the first key.
@@ -134,8 +148,8 @@ impl<'a> Defragmenter<'a> {
     fn visit_buckets(
         &mut self,
         mover: &mut Mover,
-        slice: Slice,
-        figures: &mut DefragStats,
+        slice: TimeSlice,
+        stats: &mut DefragStats,
         elements_max: usize,
     ) -> bool {
         let Defragmenter { dbs, defrag, .. } = self;
@@ -146,14 +160,19 @@ impl<'a> Defragmenter<'a> {
         if !defrag.in_expires {
             db.prefetch_visits(defrag.cursor);
         }
+
         for _ in 0..SCAN_BATCH {
-            let of = if defrag.in_expires { TableKind::Expires } else { TableKind::Keys };
-            let mut values = Values { figures, large: &mut defrag.large, elements_max, slice };
+            let table_kind = if defrag.in_expires { TableKind::Expires } else { TableKind::Keys };
+            let mut values =
+                ValueRelocator { stats, large: &mut defrag.large, elements_max, slice };
             defrag.cursor =
-                db.relocate_bucket(of, defrag.cursor, mover, |record, has_moved, mover| {
+                db.relocate_bucket(table_kind, defrag.cursor, mover, |record, has_moved, mover| {
                     values.visit(record, has_moved, mover);
                 });
+
             if defrag.cursor == 0 {
+                // This table is done. The expiry table follows the key table, and the next database
+                // follows the expiry table.
                 defrag.db += usize::from(defrag.in_expires);
                 defrag.in_expires = !defrag.in_expires;
                 break;
@@ -165,14 +184,15 @@ impl<'a> Defragmenter<'a> {
         true
     }
 
-    /// Continues with a large value.
-    fn continue_large(&mut self, mover: &mut Mover, slice: Slice, figures: &mut DefragStats) {
+    /// Continues to relocate the last value in the queue of large values.
+    fn continue_large(&mut self, mover: &mut Mover, slice: TimeSlice, stats: &mut DefragStats) {
         let Defragmenter { dbs, defrag, snapshot, cluster } = self;
-        let Some(Large { key, has_moved }) = defrag.large.last_mut() else { return };
+        let Some(LargeValue { key, has_moved }) = defrag.large.last_mut() else { return };
         let moved_before = mover.moved;
         // With the time `i64::MIN`, no key counts as expired.
         let key = Key::new(key, *cluster);
         let found = dbs.get_mut(defrag.db).map(|db| db.probe(&key, i64::MIN, snapshot));
+
         let mut cursor = 0;
         if let Some(Probe::Live(mut record)) = found {
             cursor = record.relocate_value(defrag.value_cursor, mover);
@@ -180,10 +200,11 @@ impl<'a> Defragmenter<'a> {
                 cursor = record.relocate_value(cursor, mover);
             }
         }
+
         *has_moved |= mover.moved > moved_before;
         defrag.value_cursor = cursor;
         if cursor == 0 {
-            figures.count_key(*has_moved);
+            stats.count_key(*has_moved);
             defrag.large.pop();
         }
     }

@@ -1,8 +1,10 @@
-//! Eviction: chooses keys to remove while memory is above maxmemory, and limits the time of each
-//! call. Runs before commands and at the end of turns. The caller passes the used memory. With
-//! `noeviction`, nothing is evicted.
+//! Evicts keys while used memory is above maxmemory (Redis: performEvictions).
+//!
+//! Eviction runs before commands and at the end of each event-loop iteration, with a time limit on
+//! each call. As in Redis, it approximates the policy by sampling keys into a small pool of
+//! candidates. With `noeviction`, nothing is evicted.
 
-use base::io::budget::Slice;
+use base::io::budget::TimeSlice;
 use base::rng::Rng;
 use base::slots::SlotSet;
 
@@ -15,9 +17,9 @@ use super::{Key, Keyspace};
 use crate::value::Record;
 
 /// The number of candidates that are kept between calls (Redis: EVPOOL_SIZE).
-const POOL: usize = 16;
+const POOL_SIZE: usize = 16;
 /// The number of evictions between two checks of the time.
-const KEYS_PER_LOOK: usize = 16;
+const KEYS_PER_TIME_CHECK: usize = 16;
 /// If this many sampling rounds find no candidate that still exists, a random key is evicted.
 const SAMPLING_ROUNDS: usize = 16;
 
@@ -58,10 +60,11 @@ impl EvictionPolicy {
 
     /// Whether the policy allows the eviction of any key of these databases.
     pub(super) fn has_victims(self, dbs: &[Db]) -> bool {
-        self.among().is_some_and(|of| dbs.iter().any(|db| db.counts(of).total() > 0))
+        self.victim_table().is_some_and(|of| dbs.iter().any(|db| db.counts(of).total() > 0))
     }
 
-    fn among(self) -> Option<TableKind> {
+    /// Returns the table from which victims are drawn.
+    fn victim_table(self) -> Option<TableKind> {
         self.scope().map(|scope| match scope {
             EvictionScope::AllKeys => TableKind::Keys,
             EvictionScope::Volatile => TableKind::Expires,
@@ -69,6 +72,7 @@ impl EvictionPolicy {
     }
 }
 
+/// The maxmemory settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EvictionConfig {
     /// The limit for used memory in bytes. 0 means no limit.
@@ -80,17 +84,19 @@ pub struct EvictionConfig {
     pub tenacity: u32,
 }
 
+/// The result of [`Eviction::run`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Evicted {
+pub enum EvictionOutcome {
     /// Memory is below the limit.
     Enough,
-    /// Memory is above the limit. More keys can be evicted, or the helper thread is freeing memory.
-    /// The caller must call again soon.
+    /// Memory is still above the limit, but more keys can be evicted or the background thread is
+    /// freeing memory. The caller must call again soon.
     StillRunning,
     /// Memory is above the limit and no key can be evicted.
     Failed,
 }
 
+/// A sampled key in the eviction pool.
 #[derive(Debug)]
 struct Candidate {
     /// The candidate with the highest score is evicted first.
@@ -99,16 +105,18 @@ struct Candidate {
     key: Box<[u8]>,
 }
 
-/// The state of eviction between two calls.
+/// The eviction state that persists between calls.
 #[derive(Debug, Default)]
 pub(super) struct Evictor {
-    /// At most `POOL` candidates in ascending order of their scores. Their keys may have been
+    /// At most `POOL_SIZE` candidates in ascending order of their scores. Their keys may have been
     /// removed since.
     pool: Vec<Candidate>,
+    /// The round-robin position of `Eviction::random_victim`.
     next_db: usize,
 }
 
-/// Returns the time limit of a call in microseconds. `None` means no limit.
+/// Returns the time limit of a call in microseconds, which grows linearly up to a tenacity of 10
+/// and by 15% per step after that (Redis: evictionTimeLimitUs). `None` means no limit.
 fn time_limit_us(tenacity: u32) -> Option<u64> {
     match tenacity {
         0..=10 => Some(50 * u64::from(tenacity)),
@@ -117,7 +125,7 @@ fn time_limit_us(tenacity: u32) -> Option<u64> {
     }
 }
 
-/// The evictor, together with the parts of the keyspace that it needs to choose and remove keys.
+/// Runs eviction. Borrows the parts of the keyspace needed to choose and remove keys.
 pub struct Eviction<'a> {
     evictor: &'a mut Evictor,
     dbs: &'a mut [Db],
@@ -125,6 +133,7 @@ pub struct Eviction<'a> {
     snapshot: &'a mut Snapshot,
     access: &'a Access,
     rng: &'a mut Rng,
+    /// The slots that are stored here but not served (`hidden.rs`). Their keys are never evicted.
     hidden: Option<&'a SlotSet>,
     cluster: bool,
 }
@@ -144,23 +153,23 @@ impl<'a> Eviction<'a> {
         }
     }
 
-    /// Evicts keys until `used_memory` is below the limit, or until the time limit of
-    /// `config.tenacity`. The caller subtracts memory that does not count, such as the output for
-    /// replicas. `clock_us` is the monotonic clock.
+    /// Evicts keys until `used_memory` (in bytes) is below the limit, or until the time limit given
+    /// by `config.tenacity` is reached. The caller must already have subtracted memory that does
+    /// not count, such as replica output buffers. `clock_us` reads the monotonic clock.
     #[inline]
     pub fn run(
         self,
         config: &EvictionConfig,
         used_memory: usize,
         clock_us: impl Fn() -> u64,
-    ) -> Evicted {
-        // Memory that the helper thread will free soon counts as free.
+    ) -> EvictionOutcome {
+        // Memory that the background thread is about to free already counts as free.
         let used = used_memory.saturating_sub(self.effects.bin.pending_bytes());
         let excess = if config.maxmemory == 0 { 0 } else { used.saturating_sub(config.maxmemory) };
 
         // With maxmemory, every command gets here, and most have nothing to do.
         if excess == 0 && self.effects.stats.eviction_exceeded_since_us.is_none() {
-            return Evicted::Enough;
+            return EvictionOutcome::Enough;
         }
         self.evict_and_record(config, excess, clock_us)
     }
@@ -172,16 +181,16 @@ impl<'a> Eviction<'a> {
         config: &EvictionConfig,
         excess: usize,
         clock_us: impl Fn() -> u64,
-    ) -> Evicted {
+    ) -> EvictionOutcome {
         let result = self.evict(config, excess, &clock_us);
 
         let stats = &mut self.effects.stats;
         match (result, stats.eviction_exceeded_since_us) {
-            (Evicted::Enough, Some(since)) => {
+            (EvictionOutcome::Enough, Some(since)) => {
                 stats.eviction_exceeded_us += clock_us().saturating_sub(since);
                 stats.eviction_exceeded_since_us = None;
             }
-            (Evicted::StillRunning | Evicted::Failed, None) => {
+            (EvictionOutcome::StillRunning | EvictionOutcome::Failed, None) => {
                 stats.eviction_exceeded_since_us = Some(clock_us());
             }
             _ => {}
@@ -189,30 +198,33 @@ impl<'a> Eviction<'a> {
         result
     }
 
+    /// Evicts keys until `excess` bytes are freed, the time is up, or no key can be evicted.
     fn evict(
         &mut self,
         config: &EvictionConfig,
         excess: usize,
         clock_us: &impl Fn() -> u64,
-    ) -> Evicted {
+    ) -> EvictionOutcome {
         if excess == 0 {
-            return Evicted::Enough;
+            return EvictionOutcome::Enough;
         }
 
-        let slice = Slice::with_clock(clock_us, time_limit_us(config.tenacity).unwrap_or(u64::MAX));
-        let (mut freed, mut keys) = (0, 0usize);
+        let slice =
+            TimeSlice::with_clock(clock_us, time_limit_us(config.tenacity).unwrap_or(u64::MAX));
+        let mut freed = 0;
+        let mut keys = 0usize;
         while freed < excess {
             match self.evict_one(config) {
                 Some(bytes) => freed += bytes,
-                None if self.effects.bin.is_pending() => return Evicted::StillRunning,
-                None => return Evicted::Failed,
+                None if self.effects.bin.is_pending() => return EvictionOutcome::StillRunning,
+                None => return EvictionOutcome::Failed,
             }
             keys += 1;
-            if keys.is_multiple_of(KEYS_PER_LOOK) && slice.is_over() {
-                return Evicted::StillRunning;
+            if keys.is_multiple_of(KEYS_PER_TIME_CHECK) && slice.is_over() {
+                return EvictionOutcome::StillRunning;
             }
         }
-        Evicted::Enough
+        EvictionOutcome::Enough
     }
 
     /// Evicts one key. Returns the bytes that are freed, now or later.
@@ -225,11 +237,13 @@ impl<'a> Eviction<'a> {
         Some(freed)
     }
 
+    /// Returns the database and the name of the next key to evict.
     fn choose_victim(&mut self, config: &EvictionConfig) -> Option<(usize, Box<[u8]>)> {
-        let of = config.policy.among()?;
+        let of = config.policy.victim_table()?;
         if !config.policy.has_victims(self.dbs) {
             return None;
         }
+
         if !matches!(config.policy, EvictionPolicy::Random(_)) {
             for _ in 0..SAMPLING_ROUNDS {
                 self.fill_pool(config, of);
@@ -241,6 +255,7 @@ impl<'a> Eviction<'a> {
         self.random_victim(of)
     }
 
+    /// Samples keys from every database that has any in the table `of`.
     fn fill_pool(&mut self, config: &EvictionConfig, of: TableKind) {
         let Eviction { dbs, evictor, access, rng, .. } = self;
         for (index, db) in dbs.iter().enumerate() {
@@ -265,11 +280,11 @@ impl<'a> Eviction<'a> {
         None
     }
 
-    /// Returns a random key. Takes the databases in turn and skips empty ones.
+    /// Returns a random key. Visits the databases round-robin, skipping empty ones.
     fn random_victim(&mut self, of: TableKind) -> Option<(usize, Box<[u8]>)> {
-        let all = self.dbs.len();
-        for _ in 0..all {
-            self.evictor.next_db = (self.evictor.next_db + 1) % all;
+        let db_count = self.dbs.len();
+        for _ in 0..db_count {
+            self.evictor.next_db = (self.evictor.next_db + 1) % db_count;
             let db = self.evictor.next_db;
             if let Some(record) = self.dbs[db].random(of, self.rng) {
                 return Some((db, record.key().into()));
@@ -280,6 +295,7 @@ impl<'a> Eviction<'a> {
 }
 
 impl Evictor {
+    /// Offers some random keys of `db` to the pool. `index` is the number of that database.
     fn sample(
         &mut self,
         config: &EvictionConfig,
@@ -288,7 +304,7 @@ impl Evictor {
         access: &Access,
         rng: &mut Rng,
     ) {
-        let Some(of) = config.policy.among() else { return };
+        let Some(of) = config.policy.victim_table() else { return };
         db.sample(of, rng, config.samples, |record| {
             self.offer(score(config.policy, record, access), index, record.key());
         });
@@ -297,12 +313,14 @@ impl Evictor {
     /// Adds a candidate if the pool has room or if its score is above the lowest one.
     fn offer(&mut self, score: u64, db: usize, key: &[u8]) {
         let at = self.pool.partition_point(|candidate| candidate.score < score);
-        let full = self.pool.len() == POOL;
+        let full = self.pool.len() == POOL_SIZE;
         if full && at == 0 {
             return;
         }
+
         let key = key.into();
         if full {
+            // Make room by dropping the candidate with the lowest score.
             self.pool[..at].rotate_left(1);
             self.pool[at - 1] = Candidate { score, db, key };
         } else {
@@ -311,10 +329,11 @@ impl Evictor {
     }
 }
 
+/// Rates a record. The higher the score, the sooner it is evicted.
 fn score(policy: EvictionPolicy, record: &Record, access: &Access) -> u64 {
     match policy {
         EvictionPolicy::Lru(_) => access.idle_ms(record),
-        EvictionPolicy::Lfu(_) => 255 - u64::from(access.frequency(record)),
+        EvictionPolicy::Lfu(_) => u64::from(u8::MAX) - u64::from(access.frequency(record)),
         EvictionPolicy::VolatileTtl => {
             // Maps the expiry to an unsigned number, preserving the order. The earliest expiry gets
             // the highest score.

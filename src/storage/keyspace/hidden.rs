@@ -1,27 +1,31 @@
-//! Hidden slots. They hold the keys that a slot migration has brought before this node owns them,
-//! or has left behind. Commands that name such a key find it, and snapshots contain it. Counts,
-//! scans, random choices, events, active expiry and eviction leave it out.
+//! Hidden slots hold keys that are stored here but not served: those that a slot migration has
+//! imported before this node owns the slot, and those that it has left behind.
+//!
+//! A lookup by name still finds a hidden key, and snapshots include it. Key counts, scans, random
+//! sampling, keyspace events, active expiry and eviction all skip it.
 
 use std::sync::Arc;
 
 use base::slots::SlotSet;
 
-use super::effects::journal::{Cause, Change};
+use super::effects::journal::{ChangeCause, KeyChange};
 use super::tables::slot_table::TableKind;
-use super::{Free, Key, Keyspace, Slot};
+use super::{FreeMode, Key, Keyspace, Slot};
 use crate::value::Record;
 
 /// One call of [`Keyspace::trim`] visits this many buckets.
 const TRIMMED_BUCKETS: usize = 16;
 
 impl Keyspace {
-    /// Hides exactly these slots. Only for cluster mode.
+    /// Replaces the set of hidden slots. Only valid in cluster mode.
     pub fn set_hidden(&mut self, slots: SlotSet) {
         let hidden = (!slots.is_empty()).then(|| Arc::new(slots));
         if hidden != self.hidden {
-            self.dbs.iter_mut().for_each(|db| db.set_hidden(hidden.clone()));
+            for db in &mut self.dbs {
+                db.set_hidden(hidden.clone());
+            }
             self.hidden = hidden;
-            self.effects.journal.note(Change::Hidden);
+            self.effects.journal.note(KeyChange::Hidden);
         }
     }
 
@@ -39,25 +43,28 @@ impl Keyspace {
         self.dbs[db].scan_stored_bucket(cursor, visit)
     }
 
-    /// Removes some keys of a slot, from `cursor` on. Returns their names, and the cursor for the
-    /// next call. The first cursor is 0. Reports each key as changed, but logs no deletion.
+    /// Removes a batch of keys from a slot, starting at `cursor` (0 for the first call). Returns
+    /// their names and the next cursor. Each key is reported as changed, but no deletion is logged.
     pub fn trim(&mut self, db: usize, slot: Slot, mut cursor: u64) -> (Vec<Box<[u8]>>, u64) {
         let mut names: Vec<Box<[u8]>> = Vec::new();
         for _ in 0..TRIMMED_BUCKETS {
-            cursor = self.dbs[db].scan_slot_bucket(slot, cursor, |it| names.push(it.key().into()));
+            cursor = self.dbs[db]
+                .scan_slot_bucket(slot, cursor, |record| names.push(record.key().into()));
             if cursor == 0 {
                 break;
             }
         }
+
         for name in &names {
+            // The slot is already known, so pass `false` to skip computing it from the name.
             let key = Key { slot, ..Key::new(name, false) };
             let Some(removable) = self.dbs[db].removable(&key, &mut self.snapshot) else {
                 continue;
             };
             let record = removable.remove();
-            self.effects.touch_by(Cause::Server, db, name, false);
+            self.effects.touch_by(ChangeCause::Server, db, name, false);
             self.effects.waiting.key_was(db, name, record.kind());
-            self.effects.bin.discard_record(record, Free::Lazily);
+            self.effects.bin.discard_record(record, FreeMode::Lazily);
             self.dirty += 1;
         }
         (names, cursor)

@@ -1,21 +1,25 @@
-//! All databases of a node. Every access to a key goes through this module. The module also does
-//! everything that follows from an access: expiry, statistics, access times, events, broken
-//! watches, freeing of memory. The caller sets the time with [`Keyspace::set_now`]. Clients appear
-//! here only as IDs that watch keys or wait for them.
+//! All databases of a node.
 //!
-//! A database is one hash table, or in cluster mode one table per slot. So the cost of work on a
-//! slot depends only on its keys. Keys with an expiry are also in a second table, and hashes with
-//! expiring fields are listed by their next expiry (`expiry/fields.rs`).
+//! Every access to a key goes through [`Keyspace`], which also takes care of the side effects: lazy
+//! expiry, statistics, access times, keyspace events, WATCH invalidation and freeing memory. It
+//! reads no clock (see [`Keyspace::set_now`]) and knows clients only as IDs that watch keys or
+//! block on them.
 //!
-//! The caller must check database indexes. An index out of range panics.
+//! A database is a single hash table, or one table per slot in cluster mode, so that the cost of an
+//! operation on a slot depends only on the keys in that slot. Keys with an expiry are also in a
+//! second table, and hashes with expiring fields are indexed by their next expiry
+//! (`expiry/fields.rs`).
 //!
-//! - `tables/` stores the records.
-//! - `effects/` collects what follows from an access, until the node takes it.
-//! - `expiry/` removes the expired keys and fields that no command looks up.
-//! - `snapshot/` keeps the old state of a key before a command changes the key: a copy, shared
-//!   nodes, pages, or single elements.
+//! Callers must validate database indexes, because an index out of range panics.
 //!
-//! Three kinds of background work have types of their own, which borrow only the fields that they
+//! - `tables/` stores the records. A *record* is a key together with its value.
+//! - `effects/` collects the side effects of accesses until the node drains them. To *report a key
+//!   as changed* is to invalidate its watches and tell client-side caches and search indexes.
+//! - `expiry/` actively removes expired keys and fields that no command looks up.
+//! - `snapshot/` preserves the old state of a key before a command changes it: as a full copy, or
+//!   as shared nodes, pages or single elements.
+//!
+//! Three kinds of background work have their own types, which borrow only the fields that they
 //! need: [`Snapshotter`], [`Eviction`] and [`Defragmenter`].
 
 mod access;
@@ -48,31 +52,31 @@ use defrag::Defrag;
 pub use defrag::{DefragStats, Defragmenter};
 use deletions::Deletion;
 use effects::Effects;
-pub use effects::garbage::{Free, Garbage};
+pub use effects::garbage::{FreeMode, Garbage};
 pub use effects::{KeyspaceStats, LazyFree, SlowestRemovals};
 pub use effects::{audit, deletions, events, journal, waiting, watched};
-use events::{Event, EventClass};
+use events::{EventClass, KeyspaceEvent};
 use eviction::{Eviction, EvictionPolicy};
-use journal::Cause;
+use journal::ChangeCause;
 pub use journal::Listeners;
 pub use sharding::Sharding;
 use snapshot::{Snapshot, Snapshotter};
 use tables::db::Db;
 pub use tables::slot_table::RecordMut;
 use tables::slot_table::{Probe, TableKind};
-use waiting::{ReadyKey, Serving, WaitFor, WaiterId};
+use waiting::{ReadyKey, WaitFor, WaiterCursor, WaiterId};
 use watched::WatcherId;
-pub use whole::Databases;
+pub use whole::DetachedDatabases;
 
-use crate::value::{NewValue, Record, Text, Type, Value};
+use crate::value::{NewValue, Record, Text, Value, ValueType};
 
-/// A key of a request with its hash and slot, which are computed once.
+/// A key name with its precomputed hash and slot.
 #[derive(Clone, Copy, Debug)]
 pub struct Key<'a> {
     bytes: &'a [u8],
     hash: u64,
-    /// The slot in a sharded database. A batch of requests hashes its keys before a SELECT in it
-    /// has run, so only [`Keyspace::slot_of`] knows the real slot.
+    /// The slot that the key would have in a sharded database. The keys of a pipeline are hashed
+    /// before any SELECT in it has run, so use [`Keyspace::slot_of`] to get the real slot.
     slot: Slot,
 }
 
@@ -109,7 +113,7 @@ bitflags! {
     }
 }
 
-/// What happens to expired keys.
+/// How lookups treat expired keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ExpireMode {
     /// Reads and writes remove them.
@@ -124,8 +128,8 @@ pub enum ExpireMode {
     Import,
     /// They count as normal keys. Used while loading, and for commands from the primary.
     Ignore,
-    /// They count as normal keys until the log has their deletion, which this node may not write
-    /// now. Replaces `Hide` under the promise of `min-replicas-to-ack`.
+    /// They count as normal keys until their deletion is in the log, which this node is not allowed
+    /// to write at the moment. Replaces `Hide` if writes need a quorum (`min-replicas-to-ack`).
     Await,
 }
 
@@ -164,12 +168,13 @@ pub struct Keyspace {
     expirer: expiry::Expirer,
     evictor: eviction::Evictor,
     rng: Rng,
-    /// `None` if no slot is hidden (`hidden.rs`).
+    /// The slots that are stored here but not served (`hidden.rs`). `None` if there are none.
     hidden: Option<Arc<SlotSet>>,
+    /// Counts flushes and swaps that affect all slots. See [`Keyspace::flushes`].
     flushes: u64,
-    /// The flushes of unsharded databases, which concern only one slot.
+    /// Counts flushes of unsharded databases (`sharding.rs`), each of which affects only one slot.
     slot_flushes: BTreeMap<Slot, u64>,
-    /// Changes since the last save (Redis: server.dirty). Only handlers of commands increase it.
+    /// Changes since the last save (Redis: server.dirty), mostly counted by command handlers.
     pub dirty: u64,
 }
 
@@ -181,7 +186,8 @@ impl Keyspace {
 
     /// `sharding` is `None` without cluster mode.
     pub fn with_sharding(databases: usize, sharding: Option<Sharding>) -> Self {
-        let (cluster, sharding) = (sharding.is_some(), sharding.unwrap_or_default());
+        let cluster = sharding.is_some();
+        let sharding = sharding.unwrap_or_default();
         let slots = if cluster { SLOTS } else { 1 };
         Keyspace {
             dbs: (0..databases).map(|db| Db::new(slots, sharding.slot_of_db(db))).collect(),
@@ -210,7 +216,7 @@ impl Keyspace {
     }
 
     /// Sets the time for all lookups, in milliseconds since the Unix epoch. The time must not
-    /// change during an execution unit, so that no key expires in the middle of the unit.
+    /// change during a command, transaction or script, so that no key expires in the middle of it.
     #[inline]
     pub fn set_now(&mut self, now_ms: u64) {
         self.now_ms = now_ms as i64;
@@ -234,12 +240,14 @@ impl Keyspace {
         self.sharding
     }
 
-    /// The number of databases that the ordinary port shows: all but the unsharded ones.
+    /// Returns the number of databases visible on the regular client port, which excludes the
+    /// unsharded ones.
     pub fn ordinary_databases(&self) -> usize {
         self.sharding.count_sharded(self.dbs.len())
     }
 
-    /// The slot of all keys of a database, if they have the same. That is 0 without cluster mode.
+    /// Returns the slot shared by all keys of a database, or `None` if the database is sharded.
+    /// Outside cluster mode, this is always slot 0.
     #[inline]
     pub fn slot_of_db(&self, db: usize) -> Option<Slot> {
         if self.cluster { self.sharding.slot_of_db(db) } else { Some(Slot(0)) }
@@ -251,7 +259,8 @@ impl Keyspace {
         self.sharding.slot_of_db(db).unwrap_or(key.slot)
     }
 
-    /// Whether this node can hold a database of a file or a node with the sharding `theirs`.
+    /// Whether this node can store database `db` from a file or another node whose sharding is
+    /// `theirs`.
     pub fn can_hold(&self, db: usize, theirs: Sharding) -> bool {
         let is_same = self.sharding.is_unsharded(db) == theirs.is_unsharded(db);
         db < self.dbs.len() && (is_same || !self.cluster)
@@ -263,7 +272,7 @@ impl Keyspace {
         Key::new(bytes, self.cluster)
     }
 
-    /// Does the same as [`Keyspace::key`] for one of many keys.
+    /// Like [`Keyspace::key`], for a series of keys that share a [`SlotFinder`].
     #[inline(always)]
     pub fn next_key<'a>(&self, bytes: &'a [u8], slots: &mut SlotFinder<'a>) -> Key<'a> {
         let slot = if self.cluster { slots.slot_of(bytes) } else { Slot(0) };
@@ -281,8 +290,9 @@ impl Keyspace {
         self.effects.local.is_recording = mode == ExpireMode::RemoveOnWrite;
     }
 
-    /// Whether a command must remove each expired key or field that it treats as missing. Merely
-    /// skipping one is faster, but a node with another clock would show it again.
+    /// Whether a command must remove (and thereby log) each expired key or field that it treats as
+    /// missing. Just skipping it is faster, but a node with a different clock could then make it
+    /// reappear.
     pub fn logs_shown_expiry(&self) -> bool {
         self.logs_shown_expiry
     }
@@ -303,8 +313,8 @@ impl Keyspace {
         self.access.enabled = touching;
     }
 
-    /// Sets the classes of events to publish. `classes` must also contain a kind of channel (such
-    /// as K in notify-keyspace-events). Otherwise no events are published.
+    /// Sets the event classes to publish. Nothing is published unless `classes` also contains a
+    /// channel type, such as `K` in notify-keyspace-events.
     pub fn set_events(&mut self, classes: EventClass) {
         let published = classes.intersects(EventClass::CHANNELS);
         self.effects.events.enabled = if published { classes } else { EventClass::empty() };
@@ -314,8 +324,8 @@ impl Keyspace {
         self.effects.lazy = lazy;
     }
 
-    /// Measures how long removals of expired and evicted keys take. `clock_us` reads the monotonic
-    /// clock. `None` ends the measuring.
+    /// Starts timing the removal of expired and evicted keys for the latency monitor. `clock_us`
+    /// reads the monotonic clock; `None` stops the timing.
     pub fn time_removals(&mut self, clock_us: Option<fn() -> u64>) {
         self.effects.removals.clock_us = clock_us;
     }
@@ -326,8 +336,8 @@ impl Keyspace {
     }
 
     /// Sets whether the removals of expired and evicted keys are collected for the log.
-    pub fn note_deletions(&mut self, noted: bool) {
-        self.effects.deletions.noted = noted;
+    pub fn set_collect_deletions(&mut self, enabled: bool) {
+        self.effects.deletions.enabled = enabled;
     }
 
     /// Whether collected deletions wait to be added to the log.
@@ -346,8 +356,8 @@ impl Keyspace {
     /// Returns the cutoff time: a key with an earlier expiry counts as expired.
     #[inline]
     fn expiry_clock(&self) -> i64 {
-        let counts = matches!(self.expire_mode, ExpireMode::Ignore | ExpireMode::Await);
-        if counts { i64::MIN } else { self.now_ms }
+        let ignores_expiry = matches!(self.expire_mode, ExpireMode::Ignore | ExpireMode::Await);
+        if ignores_expiry { i64::MIN } else { self.now_ms }
     }
 
     /// Looks up a key for reading. An expired key counts as missing, and [`ExpireMode`] decides
@@ -381,6 +391,7 @@ impl Keyspace {
             }
             Probe::Vacant => {}
         }
+
         if !flags.contains(Lookup::NONOTIFY) {
             effects.events.notify(EventClass::KEY_MISS, "keymiss", db, key.bytes);
         }
@@ -465,17 +476,19 @@ impl Keyspace {
 
     // ---- changes
 
-    /// Sets a key to a value. Returns the type of the old value. Updates the access time, and
-    /// reports the key as changed. If the key did not exist,
-    /// reports the event `new`. An expired key counts as missing. Clients that are blocked on this
-    /// key are served after the command, if the value has the type that they need.
+    /// Sets a key to a value and returns the type of the old value. An expired key counts as
+    /// missing.
+    ///
+    /// Updates the access time, reports the key as changed, and emits the `new` event if the key
+    /// did not exist. Clients blocked on this key are served after the command if the value has the
+    /// type that they wait for.
     pub fn set(
         &mut self,
         db: usize,
         key: &Key<'_>,
         value: NewValue<'_>,
         expiry: Expiry,
-    ) -> Option<Type> {
+    ) -> Option<ValueType> {
         let clock = self.expiry_clock();
         let Keyspace { dbs, effects, access, rng, snapshot, .. } = self;
         match dbs[db].probe(key, clock, snapshot) {
@@ -486,15 +499,17 @@ impl Keyspace {
                     Expiry::At(ms) => Some(ms),
                 };
                 access.touch_changed(&mut record, rng);
-                let was = record.kind();
+
+                let old_type = record.kind();
                 if !effects.waiting.is_empty() {
-                    effects.retyped(db, key, was, value.kind());
+                    effects.retyped(db, key, old_type, value.kind());
                 }
+
                 if let Some(value) = record.assign(value, expire_at) {
                     effects.bin.discard_value(value, effects.lazy.server_del);
                 }
                 effects.touch(db, key.bytes, true);
-                return Some(was);
+                return Some(old_type);
             }
             Probe::Expired(removable) => {
                 if self.expire_mode.removes_on_write() {
@@ -503,6 +518,7 @@ impl Keyspace {
             }
             Probe::Vacant => {}
         }
+
         let expire_at = match expiry {
             Expiry::At(ms) => Some(ms),
             Expiry::Keep | Expiry::None => None,
@@ -511,9 +527,8 @@ impl Keyspace {
         None
     }
 
-    /// Stores a key that a lookup has not found. Reports the event `new`, and reports the key as
-    /// changed. An expired key that was hidden from the lookup
-    /// is overwritten.
+    /// Stores a key that a previous lookup did not find, overwriting an expired key that was hidden
+    /// from that lookup. Emits the `new` event and reports the key as changed.
     pub fn insert(
         &mut self,
         db: usize,
@@ -532,7 +547,7 @@ impl Keyspace {
     pub fn insert_record(&mut self, db: usize, key: &Key<'_>, record: Record) {
         debug_assert_eq!(key.bytes, record.key());
         self.store(db, key, record);
-        self.stamp_change(db, key);
+        self.record_change_time(db, key);
     }
 
     fn store(&mut self, db: usize, key: &Key<'_>, record: Record) {
@@ -540,6 +555,7 @@ impl Keyspace {
         if let Some(displaced) = self.dbs[db].insert(key, record, &mut self.snapshot) {
             self.effects.displaced(db, key, displaced);
         }
+
         self.effects.waiting.key_is(db, key.bytes, kind);
         self.effects.events.notify(EventClass::NEW, "new", db, key.bytes);
         self.effects.touch(db, key.bytes, true);
@@ -566,7 +582,7 @@ impl Keyspace {
 
     /// Reserves space in an empty database before `keys` keys are loaded, `expires` of which
     /// expire. The caller must limit both numbers.
-    pub fn expect_keys(&mut self, db: usize, keys: usize, expires: usize) {
+    pub fn reserve_keys(&mut self, db: usize, keys: usize, expires: usize) {
         self.dbs[db].reserve(keys, expires);
     }
 
@@ -579,8 +595,8 @@ impl Keyspace {
     }
 
     /// Removes a key. Returns whether it existed and had not expired. Reports the key as changed.
-    pub fn remove(&mut self, db: usize, key: &Key<'_>, free: Free) -> bool {
-        let taken = self.extract(db, key, Cause::Command);
+    pub fn remove(&mut self, db: usize, key: &Key<'_>, free: FreeMode) -> bool {
+        let taken = self.extract(db, key, ChangeCause::Command);
         let existed = taken.is_some();
         if let Some(record) = taken {
             self.effects.bin.discard_record(record, free);
@@ -588,31 +604,43 @@ impl Keyspace {
         existed
     }
 
-    /// Frees a value that was taken out of a record. A large value is freed by the helper thread.
+    /// Frees a value that was taken out of a record, in the background if it is very large.
     pub fn discard(&mut self, value: Value) {
-        self.effects.bin.discard_value(value, Free::Now);
+        self.effects.bin.discard_value(value, FreeMode::Now);
     }
 
-    /// Gives a record another key or database (RENAME, MOVE). Discards an existing record there.
-    /// Reports both keys as changed. Returns the type of the
-    /// value, or `None` if the key is missing or has expired.
-    pub fn move_key(&mut self, from: (usize, &Key<'_>), to: (usize, &Key<'_>)) -> Option<Type> {
+    /// Moves a record to another key or database (RENAME, MOVE), discarding any record there.
+    /// `from` and `to` are pairs of database and key. Reports both keys as changed.
+    ///
+    /// Returns the type of the value, or `None` if the source key is missing or has expired.
+    pub fn move_key(
+        &mut self,
+        from: (usize, &Key<'_>),
+        to: (usize, &Key<'_>),
+    ) -> Option<ValueType> {
+        let (from_db, from_key) = from;
+        let (to_db, to_key) = to;
+
         if self.snapshot.is_active()
-            && let Some(mut record) = self.lookup_again(from.0, from.1)
+            && let Some(mut record) = self.lookup_again(from_db, from_key)
         {
             record.keep();
-            self.snapshot.frozen.begin_move(self.dbs[from.0].label(), from.1.bytes);
+            self.snapshot.frozen.begin_move(self.dbs[from_db].label(), from_key.bytes);
         }
-        let record = self.extract(from.0, from.1, Cause::Command)?;
+
+        let record = self.extract(from_db, from_key, ChangeCause::Command)?;
         let kind = record.kind();
-        let record = if record.key() == to.1.bytes { record } else { record.renamed(to.1.bytes) };
-        self.insert_record(to.0, to.1, record);
-        self.snapshot.frozen.end_move(self.dbs[to.0].label(), to.1.bytes);
+        let record =
+            if record.key() == to_key.bytes { record } else { record.renamed(to_key.bytes) };
+        self.insert_record(to_db, to_key, record);
+        self.snapshot.frozen.end_move(self.dbs[to_db].label(), to_key.bytes);
+
         Some(kind)
     }
 
-    /// Removes and returns a record: see [`tables::slot_table::Removable::remove`].
-    fn extract(&mut self, db: usize, key: &Key<'_>, cause: Cause) -> Option<Record> {
+    /// Removes and returns a record, unless it has expired. See
+    /// [`tables::slot_table::Removable::remove`].
+    fn extract(&mut self, db: usize, key: &Key<'_>, cause: ChangeCause) -> Option<Record> {
         let clock = self.expiry_clock();
         let removable = self.dbs[db].removable(key, &mut self.snapshot)?;
         if !removable.is_expired(clock) {
@@ -621,6 +649,7 @@ impl Keyspace {
             self.effects.waiting.key_was(db, key.bytes, record.kind());
             return Some(record);
         }
+
         if self.expire_mode.removes_on_write() {
             self.effects.expired(db, key, removable.remove());
         }
@@ -632,7 +661,7 @@ impl Keyspace {
     pub fn set_expire(&mut self, db: usize, key: &Key<'_>, expire_at: Option<i64>) -> bool {
         let Some(mut record) = self.lookup_again(db, key) else { return false };
         record.set_expire(expire_at);
-        self.stamp_change(db, key);
+        self.record_change_time(db, key);
         self.effects.touch(db, key.bytes, true);
         true
     }
@@ -641,7 +670,7 @@ impl Keyspace {
     /// encoding becomes `raw`. Returns `None` if the key has no string. Reports the key as changed.
     pub fn text_mut(&mut self, db: usize, key: &Key<'_>) -> Option<&mut Text> {
         self.effects.touch(db, key.bytes, true);
-        self.stamp_change(db, key);
+        self.record_change_time(db, key);
         self.lookup_again(db, key)?.text_mut()
     }
 
@@ -658,35 +687,42 @@ impl Keyspace {
         self.set(db, key, NewValue::Int(n), Expiry::Keep).is_some()
     }
 
-    /// Stores the time of a change in the record, if eviction needs this time.
+    /// Stores the modification time in the record if an LRM eviction policy needs it.
     #[inline]
-    fn stamp_change(&mut self, db: usize, key: &Key<'_>) {
+    fn record_change_time(&mut self, db: usize, key: &Key<'_>) {
         if self.access.mode == AccessMode::Lrm {
             self.set_lru(db, key, Some(self.access.fresh()));
         }
     }
 
-    /// Reports an event of a key. It is published if notify-keyspace-events names its class.
+    /// Emits a keyspace event, which is published if notify-keyspace-events includes its class.
     #[inline]
     pub fn notify(&mut self, class: EventClass, name: &'static str, db: usize, key: &Key<'_>) {
         self.effects.events.notify(class, name, db, key.bytes);
     }
 
-    /// Whether [`Keyspace::report_hash_edit`] uses the fields.
+    /// Whether events carry hash field names, so that [`Keyspace::report_hash_edit`] needs them.
     #[inline]
     pub fn reports_fields(&self) -> bool {
         self.effects.events.reports_fields()
     }
 
-    /// Reports the events for a value of the type `is` that has replaced a value of the type `was`.
+    /// Emits `overwritten` and, if applicable, `type_changed` after a value was replaced.
+    /// `old_type` is `None` if the key did not exist.
     #[inline]
-    pub fn notify_overwrite(&mut self, db: usize, key: &Key<'_>, was: Option<Type>, is: Type) {
+    pub fn notify_overwrite(
+        &mut self,
+        db: usize,
+        key: &Key<'_>,
+        old_type: Option<ValueType>,
+        new_type: ValueType,
+    ) {
         let classes = EventClass::OVERWRITTEN | EventClass::TYPE_CHANGED;
         if self.effects.events.enabled.intersects(classes)
-            && let Some(was) = was
+            && let Some(old_type) = old_type
         {
             self.notify(EventClass::OVERWRITTEN, "overwritten", db, key);
-            if was != is {
+            if old_type != new_type {
                 self.notify(EventClass::TYPE_CHANGED, "type_changed", db, key);
             }
         }
@@ -694,7 +730,8 @@ impl Keyspace {
 
     // ---- sizes
 
-    /// Returns the number of keys in all databases. Like the next two, it leaves out hidden keys.
+    /// Returns the number of keys in all databases. Hidden keys are excluded, as they are in
+    /// [`Keyspace::dbsize`] and [`Keyspace::expires_len`].
     pub fn total_keys(&self) -> u64 {
         (0..self.dbs.len()).map(|db| self.dbsize(db) as u64).sum()
     }
@@ -776,7 +813,7 @@ impl Keyspace {
     /// automatically, but editing its value does not. So XADD and XGROUP DESTROY must call this
     /// function.
     #[inline]
-    pub fn signal_ready(&mut self, db: usize, key: &Key<'_>, kind: Type) {
+    pub fn signal_ready(&mut self, db: usize, key: &Key<'_>, kind: ValueType) {
         self.effects.waiting.key_is(db, key.bytes, kind);
     }
 
@@ -788,15 +825,15 @@ impl Keyspace {
 
     /// Takes the key that became ready first. Pass the second part of the result to
     /// [`Keyspace::next_waiter`].
-    pub fn take_ready_key(&mut self) -> Option<(ReadyKey, Serving)> {
+    pub fn take_ready_key(&mut self) -> Option<(ReadyKey, WaiterCursor)> {
         self.effects.waiting.take_ready()
     }
 
     /// Returns the next client that waits for a ready key. Skips clients that need another type of
     /// value, except for XREADGROUP. Clients are served in the order in which they began to wait.
-    pub fn next_waiter(&self, ready: &ReadyKey, serving: &mut Serving) -> Option<WaiterId> {
+    pub fn next_waiter(&self, ready: &ReadyKey, cursor: &mut WaiterCursor) -> Option<WaiterId> {
         let kind = self.peek(ready.db, &self.key(&ready.key)).map(Record::kind);
-        self.effects.waiting.next(ready, serving, kind)
+        self.effects.waiting.next(ready, cursor, kind)
     }
 
     /// Returns the number of keys with waiting clients (INFO: total_blocking_keys). The second
@@ -830,7 +867,7 @@ impl Keyspace {
     }
 
     /// Returns the events to publish, oldest first.
-    pub fn take_events(&mut self) -> Vec<Event> {
+    pub fn take_events(&mut self) -> Vec<KeyspaceEvent> {
         let mut events = std::mem::take(&mut self.effects.events.queue);
         if self.hidden.is_some() {
             events.retain(|event| !self.is_hidden(self.sharding.slot_of(event.db, &event.key)));
@@ -838,19 +875,18 @@ impl Keyspace {
         events
     }
 
-    /// Returns the garbage for the helper thread.
+    /// Takes the garbage that the background thread should free.
     #[inline]
     pub fn take_garbage(&mut self) -> Vec<Garbage> {
         self.effects.bin.take()
     }
 
-    /// Returns the number of objects that the helper thread has not freed yet (INFO:
-    /// lazyfree_pending_objects).
+    /// Returns the number of objects waiting to be freed (INFO: lazyfree_pending_objects).
     pub fn lazyfree_pending_objects(&self) -> usize {
         self.effects.bin.pending_objects()
     }
 
-    /// Returns the number of objects that the helper thread has freed (INFO: lazyfreed_objects).
+    /// Returns the number of objects freed in the background (INFO: lazyfreed_objects).
     pub fn lazyfreed_objects(&self) -> usize {
         self.effects.bin.freed_objects()
     }
@@ -890,8 +926,8 @@ impl Keyspace {
         Snapshotter::new(self)
     }
 
-    /// Whether the walk over the records runs, so that the node must call
-    /// [`Snapshotter::step`]. The walk also continues after a cancel.
+    /// Whether a snapshot walk is in progress, in which case the node must keep calling
+    /// [`Snapshotter::step`]. The walk continues even after the snapshot is cancelled.
     #[inline]
     pub fn is_in_snapshot(&self) -> bool {
         self.snapshot.is_active()

@@ -1,8 +1,8 @@
-//! Which databases of a cluster spread their keys over the slots.
+//! Decides which databases of a cluster spread their keys over the slots.
 //!
-//! The first `cluster-databases` databases are *sharded*: the name of a key decides its slot. In
-//! each further database, all keys have one slot. So such a database lies whole on one shard, and
-//! its commands may mix any keys.
+//! The first `cluster-databases` databases are *sharded*: the name of a key determines its slot. In
+//! each *unsharded* database after them, all keys share one slot. Such a database lives entirely on
+//! one shard, so its commands may combine any keys.
 
 use base::limits::SLOTS;
 
@@ -32,8 +32,9 @@ impl Sharding {
         db >= self.sharded_dbs
     }
 
-    /// The slot of an unsharded database: its number with the 14 bits reversed. So the first
-    /// databases (8192, 4096, 12288) lie on different shards.
+    /// Returns the slot of an unsharded database, or `None` for a sharded one. The slot is the
+    /// database number with its 14 bits reversed, so that consecutive databases (slots 8192, 4096,
+    /// 12288, ...) land on different shards.
     #[inline]
     pub fn slot_of_db(self, db: usize) -> Option<Slot> {
         let unused_bits = u16::BITS - SLOTS.trailing_zeros();

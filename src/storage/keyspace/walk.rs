@@ -1,13 +1,14 @@
-//! Access to keys without their names: SCAN, KEYS, RANDOMKEY, slots, and figures of the tables.
-//! RANDOMKEY and the removal of a slot can remove keys. The other functions have no side effects.
+//! Operations that reach keys without naming them: SCAN, KEYS, RANDOMKEY, per-slot operations and
+//! table statistics. Only RANDOMKEY and flushing a slot can remove keys; the other functions have
+//! no side effects.
 
 use std::cmp::Ordering;
 
 use super::effects::events::EventClass;
-use super::effects::journal::Cause;
+use super::effects::journal::ChangeCause;
 use super::tables::slot_table::TableKind;
-use super::{ExpireMode, Free, Keyspace, Slot};
-use crate::data::hashtable::Stats;
+use super::{ExpireMode, FreeMode, Keyspace, Slot};
+use crate::data::hashtable::TableStats;
 use crate::value::Record;
 
 /// If RANDOMKEY cannot remove expired keys, it returns an expired key after this many tries (Redis:
@@ -43,8 +44,9 @@ impl Keyspace {
         cursor
     }
 
-    /// Returns the only slot in which a pattern such as `{tag}*` can match, in a sharded database.
-    /// Returns `None` for a hidden slot, which the walks over all slots leave out.
+    /// Returns the only slot in which a pattern such as `{tag}*` can match, if the database is
+    /// sharded. Returns `None` for a hidden slot (stored but not served, see `hidden.rs`), so that
+    /// the caller falls back to a full scan, which skips it.
     pub fn slot_of_pattern(&self, db: usize, pattern: &[u8]) -> Option<Slot> {
         if self.slot_of_db(db).is_some() {
             return None;
@@ -63,6 +65,8 @@ impl Keyspace {
         count: usize,
         visit: impl FnMut(&Record),
     ) -> u64 {
+        // The low bits of a cursor are a slot, and the others a cursor in that slot's table. A
+        // cursor before `slot` jumps to its start, and a cursor after it ends the scan.
         let bits = self.dbs[db].slot_bits();
         let position = match (cursor % (1 << bits)).cmp(&slot.0.into()) {
             Ordering::Less => 0,
@@ -70,7 +74,7 @@ impl Keyspace {
             Ordering::Greater => return 0,
         };
         let next = self.scan_slots(db, (slot, position), slot, count, visit);
-        next.map_or(0, |(_, position)| position << bits | u64::from(slot.0))
+        next.map_or(0, |(_, position)| (position << bits) | u64::from(slot.0))
     }
 
     /// Works like [`Keyspace::scan`] in cluster mode, but ends after the slot `last`. A position is
@@ -83,7 +87,8 @@ impl Keyspace {
         count: usize,
         mut visit: impl FnMut(&Record),
     ) -> Option<(Slot, u64)> {
-        let (db, mut visited) = (&self.dbs[db], 0);
+        let db = &self.dbs[db];
+        let mut visited = 0;
         for _ in 0..=count.saturating_mul(BUCKETS_PER_KEY) {
             let (slot, cursor) = position;
             let next = db.scan_slot_bucket(slot, cursor, |record| {
@@ -133,10 +138,10 @@ impl Keyspace {
         self.dbs[db].iter_slot(slot)
     }
 
-    /// Returns figures of a database's tables (DEBUG HTSTATS): first for all keys, then for keys
-    /// with an expiry.
-    pub fn table_stats(&self, db: usize) -> [Vec<Stats>; 2] {
-        [TableKind::Keys, TableKind::Expires].map(|of| self.dbs[db].shapes(of).collect())
+    /// Returns statistics of a database's hash tables (DEBUG HTSTATS): first for all keys, then for
+    /// keys with an expiry.
+    pub fn table_stats(&self, db: usize) -> [Vec<TableStats>; 2] {
+        [TableKind::Keys, TableKind::Expires].map(|of| self.dbs[db].table_stats(of).collect())
     }
 
     /// Returns the memory of a database's tables in bytes, without keys and values (MEMORY STATS):
@@ -157,37 +162,44 @@ impl Keyspace {
     }
 
     /// Runs [`Keyspace::flush_slot`] in all databases.
-    pub fn flush_slot_everywhere(&mut self, slot: Slot, free: Free) -> usize {
+    pub fn flush_slot_everywhere(&mut self, slot: Slot, free: FreeMode) -> usize {
         (0..self.dbs.len()).map(|db| self.flush_slot(db, slot, free)).sum()
     }
 
     /// Removes all keys of a slot at once. Returns their number. Reports every key as changed.
-    pub fn flush_slot(&mut self, db: usize, slot: Slot, free: Free) -> usize {
+    pub fn flush_slot(&mut self, db: usize, slot: Slot, free: FreeMode) -> usize {
         if self.count_in_slot(db, slot) == 0 {
             return 0;
         }
+
+        // Tell those who compare `Keyspace::flushes` that hidden keys have been removed in bulk.
         self.flushes += u64::from(self.is_hidden(slot));
+        // A snapshot of only some slots cannot continue without their tables. A full snapshot can,
+        // because it takes over the values and tables that it has not read yet.
         if self.snapshot.is_limited_to(slot) {
             self.snapshotter().cancel_slots();
         }
         self.snapshotter().adopt_frozen_tables(db, Some(slot));
+
         let Some(table) = self.dbs[db].take_slot(slot) else { return 0 };
         let keys = table.iter().len();
+
         let effects = &self.effects;
         if !effects.watched.is_empty()
             || !effects.waiting.is_empty()
             || effects.journal.has_listeners()
         {
             for record in table.iter() {
-                self.effects.touch_by(Cause::Server, db, record.key(), false);
+                self.effects.touch_by(ChangeCause::Server, db, record.key(), false);
                 self.effects.waiting.key_was(db, record.key(), record.kind());
             }
         }
-        if self.effects.deletions.noted {
+        if self.effects.deletions.enabled {
             for record in table.iter() {
                 self.effects.deletions.key(db, record.key(), free);
             }
         }
+
         self.discard_tables(self.dbs[db].label(), vec![table], keys, free);
         keys
     }

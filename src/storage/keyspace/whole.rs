@@ -1,34 +1,45 @@
-//! Changes of whole databases: FLUSHDB, FLUSHALL, SWAPDB, and the end of the process.
+//! Operations on whole databases: FLUSHDB, FLUSHALL, SWAPDB, replacing the data set after a full
+//! sync, and process exit.
+//!
+//! A running snapshot may still need the keys that a flush removes, so it takes them over. It
+//! identifies a database by its *label*, the number that the database had when the snapshot began
+//! (see `snapshot/mod.rs`).
 
 use base::slots::SlotSet;
 
-use super::effects::audit::{self, Use};
-use super::effects::journal::Change;
+use super::effects::audit::{self, KeyAccess};
+use super::effects::journal::KeyChange;
 use super::effects::watched::Replacement;
 use super::tables::db::{Db, Tables};
-use super::{Free, Key, Keyspace};
+use super::{FreeMode, Key, Keyspace};
 use crate::value::Record;
 
-/// Databases that are not in the keyspace.
-pub struct Databases(Vec<Db>);
+/// A set of databases outside the keyspace, to be swapped in or freed.
+pub struct DetachedDatabases(Vec<Db>);
 
 impl Keyspace {
     /// Empties one database, or all databases if `db` is `None`. Returns the number of removed
     /// keys. Reports every key as changed.
-    pub fn flush(&mut self, db: Option<usize>, free: Free) -> usize {
-        let range = db.map_or(0..self.dbs.len(), |db| db..db + 1);
-        let mut removed = 0;
+    pub fn flush(&mut self, db: Option<usize>, free: FreeMode) -> usize {
         let only_slot = db.and_then(|db| self.sharding.slot_of_db(db));
-        *only_slot.map_or(&mut self.flushes, |it| self.slot_flushes.entry(it).or_default()) += 1;
+        match only_slot {
+            Some(slot) => *self.slot_flushes.entry(slot).or_default() += 1,
+            None => self.flushes += 1,
+        }
         if only_slot.is_none_or(|slot| self.snapshot.is_limited_to(slot)) {
             self.snapshotter().cancel_slots();
         }
+
+        let range = db.map_or(0..self.dbs.len(), |db| db..db + 1);
+        let mut removed = 0;
         for index in range {
+            // Take the databases out for a moment, because `touch_replaced` borrows all of `self`.
             let dbs = std::mem::take(&mut self.dbs);
             self.touch_replaced(index, &dbs[index], None);
             self.dbs = dbs;
             self.effects.local.clear(index);
-            self.effects.journal.note(Change::Cleared { db: index });
+            self.effects.journal.note(KeyChange::Cleared { db: index });
+
             let keys = self.dbs[index].stored_keys();
             removed += keys;
             self.snapshotter().adopt_frozen_tables(index, None);
@@ -38,16 +49,22 @@ impl Keyspace {
         removed
     }
 
-    /// A number that changes when keys of these slots may be removed or exchanged without a
-    /// command for each key.
+    /// Returns a counter that changes whenever keys in these slots may have been removed or swapped
+    /// in bulk, that is, without a logged command for each key.
     pub fn flushes(&self, slots: &SlotSet) -> u64 {
-        let concerned = self.slot_flushes.iter().filter(|(slot, _)| slots.contains(**slot));
-        self.flushes + concerned.map(|(_, count)| count).sum::<u64>()
+        let in_slots = self.slot_flushes.iter().filter(|(slot, _)| slots.contains(**slot));
+        self.flushes + in_slots.map(|(_, count)| count).sum::<u64>()
     }
 
-    /// Frees tables that were taken out of a database. The snapshot gets the records that it still
-    /// needs.
-    pub(super) fn discard_tables(&mut self, label: usize, tables: Tables, keys: usize, free: Free) {
+    /// Frees tables that were taken out of a database. If a running snapshot may still need some of
+    /// their records, it takes them over instead.
+    pub(super) fn discard_tables(
+        &mut self,
+        label: usize,
+        tables: Tables,
+        keys: usize,
+        free: FreeMode,
+    ) {
         if self.snapshot.wants_tables(label) && !tables.is_empty() {
             self.snapshot.adopt(label, self.effects.bin.wrap_tables(tables, keys, free));
         } else {
@@ -55,7 +72,7 @@ impl Keyspace {
         }
     }
 
-    /// Removes all databases without freeing their memory, because the process ends.
+    /// Drops all databases without freeing their memory, because the process is about to exit.
     pub fn leak_all(&mut self) {
         std::mem::forget(std::mem::take(&mut self.dbs));
     }
@@ -63,12 +80,13 @@ impl Keyspace {
     /// Swaps the contents of two databases (SWAPDB). Clients that watch a key or wait for a key in
     /// these databases notice the change. As in Redis, client-side caches do not.
     pub fn swap(&mut self, a: usize, b: usize) {
-        audit::any_key(Use::Change);
+        audit::any_key(KeyAccess::Change);
         if a != b {
             self.flushes += 1;
             self.schedule_local_keys();
             self.effects.local.swap(a, b);
-            self.effects.journal.note(Change::Swapped(a, b));
+            self.effects.journal.note(KeyChange::Swapped(a, b));
+
             let mut dbs = std::mem::take(&mut self.dbs);
             self.touch_replaced(a, &dbs[a], Some(&dbs[b]));
             self.touch_replaced(b, &dbs[b], Some(&dbs[a]));
@@ -77,37 +95,42 @@ impl Keyspace {
         }
     }
 
-    pub fn new_databases(&self) -> Databases {
-        Databases(self.dbs.iter().map(Db::new_alike).collect())
+    /// Creates empty databases with the same layout as the current ones.
+    pub fn new_databases(&self) -> DetachedDatabases {
+        DetachedDatabases(self.dbs.iter().map(Db::new_alike).collect())
     }
 
     /// Exchanges all databases without reporting keys as changed.
     ///
     /// # Panics
     ///
-    /// If a snapshot is being recorded. The walk of a cancelled snapshot does no harm, because new
-    /// records get the mark that it sets.
-    pub fn exchange(&mut self, others: &mut Databases) {
+    /// If a snapshot is being recorded. A cancelled snapshot may still be walking the tables to
+    /// mark their records as visited. That does no harm, because new records get the same mark.
+    pub fn exchange(&mut self, others: &mut DetachedDatabases) {
         assert!(self.snapshot.recorder().is_none(), "a snapshot would mix two sets of keys");
         std::mem::swap(&mut self.dbs, &mut others.0);
     }
 
     /// Replaces all databases. Reports all old and new keys as changed. The old databases are freed
     /// in the background.
-    pub fn replace_all(&mut self, others: Databases) {
+    pub fn replace_all(&mut self, others: DetachedDatabases) {
         let old = std::mem::take(&mut self.dbs);
         for (index, (old, new)) in old.iter().zip(&others.0).enumerate() {
             self.touch_replaced(index, old, Some(new));
             self.effects.local.clear(index);
-            self.effects.journal.note(Change::Cleared { db: index });
+            self.effects.journal.note(KeyChange::Cleared { db: index });
         }
+
         self.dbs = others.0;
         self.flushes += 1;
-        self.dbs.iter_mut().for_each(|db| db.set_hidden(self.hidden.clone()));
-        self.discard_databases(Databases(old), Free::Lazily);
+        for db in &mut self.dbs {
+            db.set_hidden(self.hidden.clone());
+        }
+        self.discard_databases(DetachedDatabases(old), FreeMode::Lazily);
     }
 
-    pub fn discard_databases(&mut self, databases: Databases, free: Free) {
+    /// Frees databases that are not part of the keyspace.
+    pub fn discard_databases(&mut self, databases: DetachedDatabases, free: FreeMode) {
         for mut db in databases.0 {
             let keys = db.stored_keys();
             self.effects.bin.discard_tables(db.take_tables(), keys, free);
@@ -122,6 +145,7 @@ impl Keyspace {
             let kind = |db: &Db| db.get(&key).map(Record::kind);
             (kind(old), new.and_then(kind))
         });
+
         if self.effects.watched.is_empty() {
             return;
         }

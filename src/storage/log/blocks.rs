@@ -1,6 +1,8 @@
-//! The bytes of the log, in blocks. A full block never changes. The offset of a byte counts from
-//! the first byte ever written. Each reader keeps its own offset. The caller releases a block after
-//! all readers have read it. A block may end inside a command.
+//! In-memory storage for the log: a sequence of immutable, sealed blocks followed by one open
+//! block.
+//!
+//! Offsets count from the first byte ever written, and a block may end in the middle of a command.
+//! Each reader tracks its own offset; the caller releases blocks once all readers are past them.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -10,12 +12,11 @@ use base::alloc::usable_size;
 use base::resp::{Blob, blob_bytes};
 use bytes::Bytes;
 
-use super::{FileOnlyChange, FilePiece};
+use super::{AofOnlyChange, AofPiece};
 
-/// The size of a block. A block is larger if a single unit needs more.
+/// The size of a block. A block is larger if a single command, transaction or script needs more.
 const BLOCK_BYTES: usize = 64 * 1024;
-/// The smallest size of a block. A small backlog has small blocks, because memory is freed in whole
-/// blocks.
+/// The smallest block size. Memory is freed in whole blocks, so a small backlog needs small ones.
 const BLOCK_BYTES_MIN: usize = 16 * 1024;
 
 /// The minimum number of bytes to free from the start of a block. Freeing them moves the rest of
@@ -33,29 +34,31 @@ pub(super) struct Blocks {
     open: Vec<u8>,
     /// The offset of the first byte of `open`.
     open_start: u64,
-    /// Ranges that only replicas get, since the last call of [`Blocks::share`]. `None` if there is
-    /// no append-only file.
+    /// The ranges to exclude from the AOF, since the last call of [`Blocks::share`]. `None` if the
+    /// AOF is off.
     replicas_only: Option<Vec<Range<u64>>>,
-    /// Changes that only the append-only file gets, since the same call.
-    file_only: VecDeque<FileOnlyChange>,
+    /// The changes that only the AOF gets, since the last call of [`Blocks::drain_for_aof`].
+    aof_only: VecDeque<AofOnlyChange>,
     /// The length of a full block.
     block_bytes: usize,
 }
 
+/// A sealed block, which readers can share without copying.
 #[derive(Debug)]
 struct Block {
+    /// The log offset of the first byte.
     start: u64,
     bytes: Bytes,
     /// The allocated memory in bytes, including unused capacity.
     memory: usize,
-    /// The argument that is this block, if there is one.
+    /// Set if the block shares the memory of a huge command argument.
     blob: Option<Weak<Vec<u8>>>,
 }
 
-/// Lets [`Bytes`] own a blob.
-struct Owner(Blob);
+/// Lets [`Bytes`] own a blob, the reference-counted buffer of a huge argument.
+struct BlobOwner(Blob);
 
-impl AsRef<[u8]> for Owner {
+impl AsRef<[u8]> for BlobOwner {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
@@ -83,7 +86,7 @@ impl Blocks {
             open: Vec::new(),
             open_start: offset,
             replicas_only: None,
-            file_only: VecDeque::new(),
+            aof_only: VecDeque::new(),
             block_bytes: BLOCK_BYTES,
         }
     }
@@ -93,12 +96,13 @@ impl Blocks {
     }
 
     pub fn memory(&self) -> u64 {
-        let list = self.blocks.capacity() * size_of::<Block>();
-        (self.blocks_memory + list + self.open.capacity()) as u64
+        let deque_bytes = self.blocks.capacity() * size_of::<Block>();
+        (self.blocks_memory + deque_bytes + self.open.capacity()) as u64
     }
 
     pub fn shared_memory(&self) -> u64 {
-        let is_shared = |it: &&Block| it.blob.as_ref().is_some_and(|blob| blob.strong_count() > 1);
+        let is_shared =
+            |block: &&Block| block.blob.as_ref().is_some_and(|blob| blob.strong_count() > 1);
         self.blocks.iter().filter(is_shared).map(|block| block.memory as u64).sum()
     }
 
@@ -107,6 +111,8 @@ impl Blocks {
         self.open_start + self.open.len() as u64
     }
 
+    /// Appends `bytes` and leaves the vector empty. Long input becomes a block without being
+    /// copied.
     pub fn append(&mut self, bytes: &mut Vec<u8>) {
         if bytes.len() >= self.block_bytes {
             self.seal();
@@ -119,11 +125,14 @@ impl Blocks {
 
     /// Appends a blob that is not empty, without a copy.
     pub fn append_blob(&mut self, blob: Blob) {
-        // The open block ends early, and need not keep its free room.
+        // The open block is sealed early, so release its spare capacity.
         self.open.shrink_to_fit();
         self.seal();
-        let (start, memory, weak) = (self.open_start, blob_bytes(&blob), Blob::downgrade(&blob));
-        let bytes = Bytes::from_owner(Owner(blob));
+
+        let start = self.open_start;
+        let memory = blob_bytes(&blob);
+        let weak = Blob::downgrade(&blob);
+        let bytes = Bytes::from_owner(BlobOwner(blob));
         self.push_block(Block { start, bytes, memory, blob: Some(weak) });
     }
 
@@ -151,20 +160,18 @@ impl Blocks {
         self.block_bytes = bytes.clamp(BLOCK_BYTES_MIN as u64, BLOCK_BYTES as u64) as usize;
     }
 
-    /// Sets whether an append-only file reads the log. If so, the log notes the ranges that only
-    /// replicas get.
-    pub fn set_filed(&mut self, is_filed: bool) {
-        self.replicas_only = is_filed.then(Vec::new);
+    /// Sets whether the AOF reads the log. If so, the ranges that only replicas get are tracked.
+    pub fn set_aof_enabled(&mut self, is_aof_enabled: bool) {
+        self.replicas_only = if is_aof_enabled { Some(Vec::new()) } else { None };
     }
 
     #[inline]
-    pub fn is_filed(&self) -> bool {
+    pub fn is_aof_enabled(&self) -> bool {
         self.replicas_only.is_some()
     }
 
-    /// Notes a range that the append-only file leaves out. Call this with ranges in ascending
-    /// order.
-    pub fn leave_out(&mut self, range: Range<u64>) {
+    /// Marks a range that the AOF must skip. Ranges must be passed in ascending order.
+    pub fn exclude_from_aof(&mut self, range: Range<u64>) {
         let Some(replicas_only) = &mut self.replicas_only else { return };
         match replicas_only.last_mut() {
             Some(last) if last.end == range.start => last.end = range.end,
@@ -172,13 +179,13 @@ impl Blocks {
         }
     }
 
-    /// Adds a change that only the append-only file gets. Call this with ascending offsets.
-    pub fn add_file_only(&mut self, change: FileOnlyChange) {
-        self.file_only.push_back(change);
+    /// Adds a change that only the AOF gets. Offsets must be ascending.
+    pub fn add_aof_only(&mut self, change: AofOnlyChange) {
+        self.aof_only.push_back(change);
     }
 
-    pub fn has_file_only(&self) -> bool {
-        !self.file_only.is_empty()
+    pub fn has_aof_only(&self) -> bool {
+        !self.aof_only.is_empty()
     }
 
     /// Moves the open bytes to a full block.
@@ -204,6 +211,7 @@ impl Blocks {
         self.blocks.push_back(block);
     }
 
+    /// Returns the bytes from `offset` to the end of its block.
     pub fn read(&self, offset: u64) -> &[u8] {
         match self.block_at(offset) {
             Some(index) => {
@@ -214,6 +222,7 @@ impl Blocks {
         }
     }
 
+    /// Passes the sealed blocks from `offset` on to `take`, without copying them.
     pub fn share_blocks(&self, offset: u64, mut take: impl FnMut(Bytes)) {
         let mut offset = offset;
         if let Some(first) = self.block_at(offset) {
@@ -224,26 +233,29 @@ impl Blocks {
         }
     }
 
-    /// Like [`Blocks::share`], with the changes that only the file gets at their offsets.
-    pub fn drain_for_file(&mut self, offset: u64, mut take: impl FnMut(FilePiece)) {
-        let mut changes = std::mem::take(&mut self.file_only);
+    /// Like [`Blocks::share`], but interleaves the AOF-only changes at their offsets.
+    pub fn drain_for_aof(&mut self, offset: u64, mut take: impl FnMut(AofPiece)) {
+        let mut changes = std::mem::take(&mut self.aof_only);
         self.share(offset, |mut at, mut bytes| {
             while changes.front().is_some_and(|change| change.at < at + bytes.len() as u64)
                 && let Some(change) = changes.pop_front()
             {
                 let before = bytes.split_to(change.at.saturating_sub(at) as usize);
                 let length = before.len() as u64;
-                take(FilePiece::Logged { at, bytes: before });
-                take(FilePiece::FileOnly(change));
+                take(AofPiece::Logged { at, bytes: before });
+                take(AofPiece::AofOnly(change));
                 at += length;
             }
-            take(FilePiece::Logged { at, bytes });
+            take(AofPiece::Logged { at, bytes });
         });
-        changes.into_iter().map(FilePiece::FileOnly).for_each(take);
+
+        for change in changes {
+            take(AofPiece::AofOnly(change));
+        }
     }
 
-    /// Gives the bytes from `offset` on to `take`, with their offsets. Leaves out what only
-    /// replicas get. Full blocks are shared, open bytes are copied.
+    /// Passes the bytes from `offset` on to `take`, together with their offsets, and skips the
+    /// ranges that only replicas get. Sealed blocks are shared; bytes of the open block are copied.
     pub fn share(&mut self, offset: u64, mut take: impl FnMut(u64, Bytes)) {
         let replicas_only = self.replicas_only.as_mut().map(std::mem::take).unwrap_or_default();
         let mut from = offset;
@@ -254,6 +266,7 @@ impl Blocks {
         self.share_range(from..self.end(), &mut take);
     }
 
+    /// Passes one range of the log to `take`, block by block.
     fn share_range(&self, range: Range<u64>, take: &mut impl FnMut(u64, Bytes)) {
         let mut offset = range.start;
         while offset < range.end {
@@ -277,15 +290,20 @@ impl Blocks {
 
     /// The index of the full block that contains `offset`.
     fn block_at(&self, offset: u64) -> Option<usize> {
-        (offset < self.open_start)
-            .then(|| self.blocks.partition_point(|block| block.end() <= offset))
+        if offset < self.open_start {
+            Some(self.blocks.partition_point(|block| block.end() <= offset))
+        } else {
+            None
+        }
     }
 
+    /// Frees the bytes before `offset`, as far as that is cheap.
     pub fn release(&mut self, offset: u64) {
         while let Some(block) = self.blocks.front().filter(|block| block.end() <= offset) {
             self.blocks_memory -= block.memory;
             self.blocks.pop_front();
         }
+
         if self.blocks.is_empty() && offset >= self.end() {
             self.open_start = self.end();
             self.open.clear();
@@ -294,12 +312,15 @@ impl Blocks {
             drop(self.open.drain(..(offset - self.open_start) as usize));
             self.open_start = offset;
         }
+
         self.shorten_first_block(offset);
     }
 
-    /// Frees the bytes before `offset` in the first full block. This copies the rest of the block.
-    /// So the freed part must be large, and at least as long as the log after `offset`. A long
-    /// transaction is one block, which can be much larger than the backlog.
+    /// Frees the bytes before `offset` in the first sealed block. This matters because a long
+    /// transaction is a single block, which can be much larger than the backlog.
+    ///
+    /// The rest of the block has to be copied, so this is only done if the freed part is large and
+    /// at least as long as the log after `offset`.
     fn shorten_first_block(&mut self, offset: u64) {
         let needed = self.end().saturating_sub(offset);
         let Some(block) = self.blocks.front_mut() else { return };
@@ -329,7 +350,9 @@ mod tests {
     #[test]
     fn the_unused_capacity_of_blocks_counts_as_memory() {
         let mut log = Blocks::new(0);
-        (0..10).for_each(|_| log.append(&mut vec![0; BLOCK_BYTES / 2 + 1]));
+        for _ in 0..10 {
+            log.append(&mut vec![0; BLOCK_BYTES / 2 + 1]);
+        }
         assert!(log.memory() >= 10 * BLOCK_BYTES as u64);
         log.release(log.end());
         assert!(log.memory() < 2 * BLOCK_BYTES as u64);
@@ -363,11 +386,11 @@ mod tests {
     #[test]
     fn the_file_leaves_out_what_only_replicas_get() {
         let mut log = Blocks::new(5);
-        log.set_filed(true);
+        log.set_aof_enabled(true);
         log.append(&mut b"abcdefgh".to_vec());
-        log.leave_out(6..7);
-        log.leave_out(7..9);
-        log.leave_out(12..13);
+        log.exclude_from_aof(6..7);
+        log.exclude_from_aof(7..9);
+        log.exclude_from_aof(12..13);
         let mut filed = Vec::new();
         log.share(5, |_, bytes| filed.extend_from_slice(&bytes));
         assert_eq!(filed, b"aefg");

@@ -1,27 +1,29 @@
-//! Collects the commands that replicate the changes of one execution unit. When the unit ends, they
-//! go to the log together. Usually several commands are enclosed in MULTI and EXEC (Redis:
+//! Collects the commands that propagate the changes of one *execution unit*: a command, transaction
+//! or script, or a job of the server such as an expiry cycle. They are appended to the log together
+//! when the unit ends, usually wrapped in MULTI and EXEC if there are several (Redis:
 //! propagatePendingCommands).
 
 use std::ops::Range;
 
 use base::resp::{Blob, write_command, write_header};
 
-use super::FileOnlyChange;
+use super::AofOnlyChange;
 use super::blocks::Blocks;
 use crate::keyspace::Sharding;
 
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
-/// The log shares an argument of at least this size with the request, and so with the keyspace. A
-/// shorter one is copied in less time than a turn of the loop takes.
+/// An argument of at least this size is shared with the request (and thus with the keyspace)
+/// instead of being copied. Copying a shorter one takes less than an event-loop iteration.
 const SHARED_BYTES_MIN: usize = 1024 * 1024;
 
-/// Commands that go to the log when their unit ends.
+/// Commands that go to the log when their unit ends. They are already encoded as RESP: the parts of
+/// `shared` come first, followed by `bytes`.
 #[derive(Debug, Default)]
-pub struct Effects {
+pub struct UnitEffects {
     pub(super) sharding: Sharding,
-    /// Each shared argument, after the bytes that precede it.
+    /// Each shared argument, paired with the encoded bytes that precede it.
     shared: Vec<(Vec<u8>, Blob)>,
     /// The length of all parts of `shared`.
     shared_bytes: usize,
@@ -29,10 +31,10 @@ pub struct Effects {
     bytes: Vec<u8>,
     /// The number of commands, without SELECT.
     count: u32,
-    /// The commands that only replicas get, as ranges of `shared` and `bytes` together.
+    /// The commands that only replicas get, as ranges in the concatenation of `shared` and `bytes`.
     replicas_only: Vec<Range<usize>>,
-    /// The commands that only the append-only file gets. Their offsets count in the same way.
-    file_only: Vec<FileOnlyChange>,
+    /// The commands that only the AOF gets, with offsets in the same concatenation.
+    aof_only: Vec<AofOnlyChange>,
     /// The database that is selected after the last command. If it is `None`, the next command
     /// needs a SELECT.
     selected: Option<usize>,
@@ -40,7 +42,7 @@ pub struct Effects {
     selected_before: Option<usize>,
 }
 
-impl Effects {
+impl UnitEffects {
     /// The capacity that `bytes` keeps for the next unit.
     const KEPT_BYTES: usize = 16 * 1024;
 
@@ -54,7 +56,7 @@ impl Effects {
         self.shared_bytes + self.bytes.len()
     }
 
-    /// Adds a command that only replicas get. The append-only file leaves it out.
+    /// Adds a command that replicas get but the AOF does not.
     pub(super) fn push_replicas_only<'a>(
         &mut self,
         db: usize,
@@ -67,21 +69,23 @@ impl Effects {
         self.replicas_only.push(start..self.len());
     }
 
-    /// Adds a command that only the append-only file gets.
-    pub(super) fn push_file_only<'a>(
+    /// Adds a command that only the AOF gets.
+    pub(super) fn push_aof_only<'a>(
         &mut self,
         db: usize,
         args: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
     ) {
-        // The reply waits until the file reaches the end of the log. This wait covers the command
-        // only if the log grows. So force a SELECT, which is harmless on replicas.
+        // A reply that waits for the AOF waits for a log offset, but this command does not advance
+        // the offset. To make the wait cover it, force a SELECT into the log, which is harmless on
+        // replicas.
         if self.bytes.is_empty() {
             self.selected = None;
         }
         self.select(db);
+
         let mut bytes = Vec::new();
         write_command(&mut bytes, args);
-        self.file_only.push(FileOnlyChange { at: self.len() as u64, bytes, stream_db: db });
+        self.aof_only.push(AofOnlyChange { at: self.len() as u64, bytes, stream_db: db });
         self.count += 1;
     }
 
@@ -101,6 +105,8 @@ impl Effects {
         self.count += 1;
     }
 
+    /// Encodes a command, but moves each huge argument that is one of `blobs` to `shared` instead
+    /// of copying it.
     #[cold]
     fn write_sharing<'a>(&mut self, args: impl ExactSizeIterator<Item = &'a [u8]>, blobs: &[Blob]) {
         write_header(&mut self.bytes, b'*', args.len() as i64);
@@ -131,6 +137,7 @@ impl Effects {
     pub(super) fn command_bytes(&self) -> usize {
         let first = self.shared.first().map_or(&self.bytes, |(before, _)| before);
         let select = first.strip_prefix(b"*2\r\n$6\r\nSELECT\r\n");
+        // Skip the two lines of the database number: its length and its digits.
         let after_select = select.and_then(|index| index.splitn(3, |&byte| byte == b'\n').last());
         self.len() - after_select.map_or(0, |rest| first.len() - rest.len())
     }
@@ -140,6 +147,7 @@ impl Effects {
         self.selected
     }
 
+    /// Writes a SELECT unless `db` is selected already.
     #[inline]
     fn select(&mut self, db: usize) {
         if self.selected != Some(db) {
@@ -148,9 +156,9 @@ impl Effects {
         }
     }
 
-    /// Adds a SELECT before the next command, because a new reader of the log does not know the
-    /// selected database.
-    pub(super) fn select_again(&mut self) {
+    /// Forces a SELECT before the next command, because a new reader of the log does not know which
+    /// database is selected.
+    pub(super) fn force_select(&mut self) {
         self.selected = None;
         if self.count == 0 {
             self.selected_before = None;
@@ -158,18 +166,22 @@ impl Effects {
     }
 
     /// Takes out the effects of a running unit, so that other units can run in between.
-    pub(super) fn suspend(&mut self) -> Effects {
-        let (selected, sharding) = (self.selected_before, self.sharding);
-        let others =
-            Effects { sharding, selected, selected_before: selected, ..Effects::default() };
-        std::mem::replace(self, others)
+    pub(super) fn suspend(&mut self) -> UnitEffects {
+        let selected = self.selected_before;
+        let sharding = self.sharding;
+        let fresh =
+            UnitEffects { sharding, selected, selected_before: selected, ..UnitEffects::default() };
+        std::mem::replace(self, fresh)
     }
 
     /// Restores the effects of a unit. All units that ran in between must have ended.
-    pub(super) fn resume(&mut self, mut suspended: Effects) {
+    pub(super) fn resume(&mut self, mut suspended: UnitEffects) {
         if suspended.count == 0 {
             return;
         }
+
+        // The units in between may have selected another database. If so, prepend a SELECT and
+        // shift all offsets by its length.
         if let Some(db) = suspended.selected_before
             && self.selected != Some(db)
         {
@@ -178,7 +190,10 @@ impl Effects {
             for range in &mut suspended.replicas_only {
                 *range = range.start + bytes.len()..range.end + bytes.len();
             }
-            suspended.file_only.iter_mut().for_each(|own| own.at += bytes.len() as u64);
+            for change in &mut suspended.aof_only {
+                change.at += bytes.len() as u64;
+            }
+
             let mut first = &mut suspended.bytes;
             if let Some((before, _)) = suspended.shared.first_mut() {
                 suspended.shared_bytes += bytes.len();
@@ -189,29 +204,31 @@ impl Effects {
         *self = suspended;
     }
 
-    /// Moves the effects of an ended unit to the log. With `whole`, several commands are enclosed
-    /// in MULTI and EXEC.
+    /// Moves the effects of a finished unit to the log. If `atomic` is set, several commands are
+    /// wrapped in MULTI and EXEC.
     #[inline(always)]
-    pub(super) fn commit(&mut self, log: &mut Blocks, whole: bool) {
+    pub(super) fn commit(&mut self, log: &mut Blocks, atomic: bool) {
         // Most units have a single short command.
-        let is_for_all = self.replicas_only.is_empty() && self.file_only.is_empty();
+        let is_for_all = self.replicas_only.is_empty() && self.aof_only.is_empty();
         if self.count == 1 && is_for_all && self.len() < Self::KEPT_BYTES {
             log.append_short(&self.bytes);
             self.bytes.clear();
             self.count = 0;
             self.selected_before = self.selected;
         } else if self.count > 0 {
-            self.commit_several(log, whole);
+            self.commit_several(log, atomic);
         }
     }
 
+    /// The general case of `commit`: several commands, a long one, or one that not all readers get.
     #[inline(never)]
-    fn commit_several(&mut self, log: &mut Blocks, whole: bool) {
-        let is_transaction = whole && self.count > 1;
+    fn commit_several(&mut self, log: &mut Blocks, atomic: bool) {
+        let is_transaction = atomic && self.count > 1;
         let is_replicas_only = self.replicas_only.len() == self.count as usize;
         if is_transaction {
-            append_bound(log, MULTI, is_replicas_only);
+            append_multi_or_exec(log, MULTI, is_replicas_only);
         }
+
         let start = log.end();
         for (mut before, blob) in std::mem::take(&mut self.shared) {
             log.append(&mut before);
@@ -219,33 +236,37 @@ impl Effects {
         }
         self.shared_bytes = 0;
         log.append(&mut self.bytes);
+
         for range in self.replicas_only.drain(..) {
-            log.leave_out(start + range.start as u64..start + range.end as u64);
+            log.exclude_from_aof(start + range.start as u64..start + range.end as u64);
         }
-        for own in std::mem::take(&mut self.file_only) {
-            log.add_file_only(FileOnlyChange { at: start + own.at, ..own });
+        for change in std::mem::take(&mut self.aof_only) {
+            log.add_aof_only(AofOnlyChange { at: start + change.at, ..change });
         }
+
         if is_transaction {
-            append_bound(log, EXEC, is_replicas_only);
+            append_multi_or_exec(log, EXEC, is_replicas_only);
         }
+
         self.count = 0;
         self.selected_before = self.selected;
         self.bytes.shrink_to(Self::KEPT_BYTES);
     }
 }
 
-/// Appends MULTI or EXEC. If only replicas get the commands of the transaction
-/// (`is_replicas_only`), the append-only file also leaves out MULTI and EXEC.
-fn append_bound(log: &mut Blocks, command: &[u8], is_replicas_only: bool) {
+/// Appends MULTI or EXEC. If only replicas get the commands of the transaction, the AOF must skip
+/// these two as well.
+fn append_multi_or_exec(log: &mut Blocks, command: &[u8], is_replicas_only: bool) {
     let start = log.end();
     log.append_short(command);
     if is_replicas_only {
-        log.leave_out(start..log.end());
+        log.exclude_from_aof(start..log.end());
     }
 }
 
-/// How the log spells SELECT for an unsharded database. Each server accepts that. But a cluster
-/// node with another `cluster-databases` can see that it would put the keys into wrong slots.
+/// The spelling of SELECT that the log uses for an unsharded database, whose keys all share one
+/// slot. Command names are case-insensitive, so any server accepts it, but a cluster node with a
+/// different `cluster-databases` can detect that it would put the keys into the wrong slots.
 pub const SELECT_UNSHARDED: &[u8] = b"Select";
 
 /// Appends the command SELECT.
@@ -258,9 +279,9 @@ pub fn write_select(out: &mut Vec<u8>, db: usize, sharding: Sharding) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::FilePiece;
+    use crate::log::AofPiece;
 
-    fn push(effects: &mut Effects, db: usize, command: &str) {
+    fn push(effects: &mut UnitEffects, db: usize, command: &str) {
         let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         effects.push(db, args.into_iter(), &[]);
     }
@@ -277,7 +298,7 @@ mod tests {
 
     #[test]
     fn a_unit_stays_whole_while_others_end() {
-        let (mut log, mut effects) = (Blocks::new(0), Effects::default());
+        let (mut log, mut effects) = (Blocks::new(0), UnitEffects::default());
         push(&mut effects, 3, "DEL a");
         effects.commit(&mut log, true);
         push(&mut effects, 3, "DEL b");
@@ -303,29 +324,29 @@ mod tests {
     fn huge_arguments_give_the_same_bytes_without_a_copy() {
         let blobs = [Blob::new(vec![b'a'; SHARED_BYTES_MIN]), Blob::new(vec![b'b'; 50_000])];
         let run = |shared: &[Blob]| {
-            let (mut log, mut effects) = (Blocks::new(0), Effects::default());
-            log.set_filed(true);
+            let (mut log, mut effects) = (Blocks::new(0), UnitEffects::default());
+            log.set_aof_enabled(true);
             let args = [&b"MSET"[..], &blobs[0], &blobs[1], b"k", &blobs[0]];
             effects.push(3, args.into_iter(), shared);
             let size = effects.command_bytes();
             effects.commit(&mut log, true);
             effects.push(3, args.into_iter(), shared);
             effects.push_replicas_only(3, [&b"PUBLISH"[..], &blobs[0]].into_iter(), shared);
-            effects.push_file_only(3, [&b"DEL"[..], b"a"].into_iter());
+            effects.push_aof_only(3, [&b"DEL"[..], b"a"].into_iter());
             let suspended = effects.suspend();
             push(&mut effects, 0, "DEL other");
             effects.commit(&mut log, true);
             effects.resume(suspended);
             effects.commit(&mut log, true);
-            let (mut sent, mut filed) = (Vec::new(), Vec::new());
+            let (mut sent, mut to_aof) = (Vec::new(), Vec::new());
             while (sent.len() as u64) < log.end() {
                 sent.extend_from_slice(log.read(sent.len() as u64));
             }
-            log.drain_for_file(0, |piece| match piece {
-                FilePiece::Logged { bytes, .. } => filed.extend_from_slice(&bytes),
-                FilePiece::FileOnly(change) => filed.extend(change.bytes),
+            log.drain_for_aof(0, |piece| match piece {
+                AofPiece::Logged { bytes, .. } => to_aof.extend_from_slice(&bytes),
+                AofPiece::AofOnly(change) => to_aof.extend(change.bytes),
             });
-            ((size, sent, filed), log.shared_memory() as usize / SHARED_BYTES_MIN)
+            ((size, sent, to_aof), log.shared_memory() as usize / SHARED_BYTES_MIN)
         };
         let (copied, shared) = (run(&[]), run(&blobs));
         assert!(copied.0 == shared.0);
@@ -334,8 +355,8 @@ mod tests {
 
     #[test]
     fn the_file_gets_no_messages() {
-        let (mut log, mut effects) = (Blocks::new(0), Effects::default());
-        log.set_filed(true);
+        let (mut log, mut effects) = (Blocks::new(0), UnitEffects::default());
+        log.set_aof_enabled(true);
         let message: [&[u8]; 3] = [b"PUBLISH", b"a", b"b"];
         push(&mut effects, 0, "SET a 1");
         let suspended = effects.suspend();
@@ -352,15 +373,15 @@ mod tests {
             "| MULTI | SELECT 0 | SET a 1 | PUBLISH a b | EXEC \
              | MULTI | SELECT 1 | PUBLISH a b | PUBLISH a b | EXEC | SET b 1 "
         );
-        let (mut filed, mut file) = (Vec::new(), Blocks::new(0));
-        log.share(0, |_, bytes| filed.extend_from_slice(&bytes));
-        file.append(&mut filed);
+        let (mut to_aof, mut file) = (Vec::new(), Blocks::new(0));
+        log.share(0, |_, bytes| to_aof.extend_from_slice(&bytes));
+        file.append(&mut to_aof);
         assert_eq!(commands(&file), "| MULTI | SELECT 0 | SET a 1 | EXEC | SELECT 1 | SET b 1 ");
     }
 
     #[test]
     fn units_are_whole_and_select_their_databases() {
-        let (mut log, mut effects) = (Blocks::new(0), Effects::default());
+        let (mut log, mut effects) = (Blocks::new(0), UnitEffects::default());
         effects.commit(&mut log, true);
         assert_eq!(log.end(), 0);
         push(&mut effects, 9, "SET a 1");
@@ -368,7 +389,7 @@ mod tests {
         push(&mut effects, 9, "DEL b");
         push(&mut effects, 0, "DEL c");
         effects.commit(&mut log, true);
-        effects.select_again();
+        effects.force_select();
         push(&mut effects, 0, "DEL d");
         push(&mut effects, 0, "DEL e");
         effects.commit(&mut log, false);

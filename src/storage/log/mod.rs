@@ -1,14 +1,16 @@
-//! The log: the stream of all changes of the keyspace, as commands. Replicas and the append-only
-//! file read the log. This folder works with bytes and offsets, without sockets, files and keys.
+//! The log is the stream of all changes to the keyspace, encoded as commands. It serves as both the
+//! replication backlog and the AOF buffer. This module deals only in bytes and offsets; it knows
+//! nothing of sockets, files or keys.
 //!
-//! The commands of a running execution unit are its *effects* (`effects.rs`). They reach the bytes
-//! of the log (`blocks.rs`) in one step when the unit ends, exactly as Redis 7.2 writes them. So
-//! the end of a primary's log is never inside a unit. A [`Position`] names an offset for other
-//! nodes and for files (`position.rs`).
+//! An *execution unit* is a command, transaction or script, or a job of the server such as an
+//! expiry cycle. The commands that the running unit propagates are its *effects* (`effects.rs`).
+//! When the unit ends, they are appended to the log (`blocks.rs`) in one step, exactly as Redis 7.2
+//! would write them, so a primary's log never ends in the middle of a unit. A [`LogPosition`]
+//! identifies an offset to other nodes and in files (`position.rs`).
 //!
-//! An offset counts the bytes that replicas get. So a byte has the same offset in the logs of a
-//! primary and of its replicas. The append-only file differs in two ways. It leaves out commands
-//! such as PING and PUBLISH, and it gets [`FileOnlyChange`]s, which do not move the offset.
+//! Offsets count the bytes that replicas receive, so a byte has the same offset on a primary and on
+//! its replicas. The AOF differs from that stream in two ways: it omits commands such as PING and
+//! PUBLISH, and it also gets [`AofOnlyChange`]s, which do not advance the offset.
 
 mod blocks;
 mod effects;
@@ -18,18 +20,18 @@ use base::resp::Blob;
 use bytes::Bytes;
 
 use self::blocks::Blocks;
-pub use self::effects::{Effects, SELECT_UNSHARDED, write_select};
-pub use self::position::{History, Position, ReplicationId};
+pub use self::effects::{SELECT_UNSHARDED, UnitEffects, write_select};
+pub use self::position::{LogPosition, ReplicationHistory, ReplicationId};
 use crate::keyspace::Sharding;
 
 /// A reader of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Follower {
-    /// The append-only file.
-    File,
+pub enum LogConsumer {
+    /// The AOF.
+    Aof,
     /// Replicas, or the backlog that is kept for them.
     Replicas,
-    /// Slot migrations from this node. They get what replicas get.
+    /// Outgoing slot migrations, which get the same commands as replicas.
     Exports,
 }
 
@@ -37,17 +39,17 @@ bitflags::bitflags! {
     /// Where a command is propagated. The bits are the same as in `redis.set_repl`.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct Targets: u8 {
-        /// The append-only file (Redis: PROPAGATE_AOF).
-        const FILE = 1;
+        /// The AOF (Redis: PROPAGATE_AOF).
+        const AOF = 1;
         /// Replicas (Redis: PROPAGATE_REPL).
         const REPLICAS = 2;
     }
 }
 
-/// A change that only the append-only file gets: a change by a client of a replica, or by a script
-/// that has called `redis.set_repl(redis.REPL_AOF)`.
+/// A change that only the AOF gets: a write by a client of a replica, or by a script that has
+/// called `redis.set_repl(redis.REPL_AOF)`.
 #[derive(Debug)]
-pub struct FileOnlyChange {
+pub struct AofOnlyChange {
     /// The offset of the log at the time of the change.
     at: u64,
     /// The encoded commands.
@@ -56,38 +58,37 @@ pub struct FileOnlyChange {
     pub stream_db: usize,
 }
 
-/// What the append-only file gets from the log.
+/// A piece of data to append to the AOF.
 #[derive(Debug)]
-pub enum FilePiece {
-    /// Bytes of the log, perhaps none, from the offset `at` on.
+pub enum AofPiece {
+    /// The bytes of the log from offset `at` on. May be empty.
     Logged { at: u64, bytes: Bytes },
     /// Commands that are not in the log.
-    FileOnly(FileOnlyChange),
+    AofOnly(AofOnlyChange),
 }
 
 /// The log of a node, and the effects of the running unit.
 #[derive(Debug)]
 pub struct Log {
     blocks: Blocks,
-    effects: Effects,
+    effects: UnitEffects,
     /// The result of [`Log::is_wanted`]. Only [`Log::set_applying`] sets it.
     wanted: bool,
     has_backlog: bool,
     has_exports: bool,
-    /// Whether the log has the bytes of this node's primary, and nothing else.
-    is_copy: bool,
+    /// Whether the log is an exact copy of the replication stream from this node's primary.
+    is_mirroring: bool,
 }
 
 impl Default for Log {
     fn default() -> Log {
-        let (blocks, effects) = (Blocks::new(0), Effects::default());
         Log {
-            blocks,
-            effects,
+            blocks: Blocks::new(0),
+            effects: UnitEffects::default(),
             wanted: false,
             has_backlog: false,
             has_exports: false,
-            is_copy: false,
+            is_mirroring: false,
         }
     }
 }
@@ -104,7 +105,7 @@ impl Log {
     }
 }
 
-/// The readers' side. An `offset` must not lie before [`Log::start`].
+/// Reading the log. An `offset` must not be less than [`Log::start`].
 impl Log {
     /// The offset of the oldest byte in memory.
     pub fn start(&self) -> u64 {
@@ -122,8 +123,8 @@ impl Log {
         self.blocks.memory()
     }
 
-    /// The part of [`Log::memory`] in huge arguments that have another owner, usually a key. Takes
-    /// time proportional to the length of the log.
+    /// The part of [`Log::memory`] taken by huge arguments that also have another owner, usually a
+    /// key. Takes time proportional to the length of the log.
     pub fn shared_memory(&self) -> u64 {
         self.blocks.shared_memory()
     }
@@ -140,24 +141,25 @@ impl Log {
         out.len()
     }
 
-    /// Gives the full blocks from `offset` on to `take`, without a copy.
+    /// Passes the sealed blocks from `offset` on to `take`, without copying them.
     pub fn share_blocks(&self, offset: u64, take: impl FnMut(Bytes)) {
         self.blocks.share_blocks(offset, take);
     }
 
-    /// Whether [`Log::drain_for_file`] has changes although the log has not grown.
-    pub fn has_file_only_changes(&self) -> bool {
-        self.blocks.has_file_only()
+    /// Whether [`Log::drain_for_aof`] has something to deliver even if the log has not grown.
+    pub fn has_aof_only_changes(&self) -> bool {
+        self.blocks.has_aof_only()
     }
 
-    /// Gives `take` what the append-only file needs from `offset` on, in order. The next call must
-    /// begin at the current end of the log.
-    pub fn drain_for_file(&mut self, offset: u64, take: impl FnMut(FilePiece)) {
-        // A backlog keeps its blocks for a long time, so these blocks must be full.
+    /// Passes everything that the AOF needs from `offset` on to `take`, in order. The next call
+    /// must start at the current end of the log.
+    pub fn drain_for_aof(&mut self, offset: u64, take: impl FnMut(AofPiece)) {
+        // Sealing early avoids a copy but wastes the rest of the block, which is too costly for a
+        // backlog because it keeps its blocks for a long time.
         if !self.has_backlog {
             self.blocks.seal_early(offset);
         }
-        self.blocks.drain_for_file(offset, take);
+        self.blocks.drain_for_aof(offset, take);
     }
 
     /// Frees the blocks whose bytes are all before `offset`.
@@ -171,13 +173,13 @@ impl Log {
     }
 }
 
-/// The writers' side.
+/// Writing to the log.
 impl Log {
     /// Drops all bytes. The next byte has the offset `offset`.
     pub fn reset(&mut self, offset: u64) {
-        let is_filed = self.blocks.is_filed();
+        let is_aof_enabled = self.blocks.is_aof_enabled();
         self.blocks = Blocks::new(offset);
-        self.blocks.set_filed(is_filed);
+        self.blocks.set_aof_enabled(is_aof_enabled);
     }
 
     /// Appends bytes of the primary's stream, and empties the vector. Long input is not copied.
@@ -201,61 +203,64 @@ impl Log {
         self.has_exports
     }
 
-    /// Notes whether the log has this kind of reader. A new reader begins at the end of the log.
-    pub fn set_follower(&mut self, follower: Follower, follows: bool) {
-        match follower {
-            Follower::File => self.blocks.set_filed(follows),
-            Follower::Replicas => self.has_backlog = follows,
-            Follower::Exports => self.has_exports = follows,
+    /// Adds or removes a consumer. A new consumer starts at the end of the log.
+    pub fn set_consumer(&mut self, consumer: LogConsumer, enabled: bool) {
+        match consumer {
+            LogConsumer::Aof => self.blocks.set_aof_enabled(enabled),
+            LogConsumer::Replicas => self.has_backlog = enabled,
+            LogConsumer::Exports => self.has_exports = enabled,
         }
         self.on_readers_changed();
     }
 
-    /// Whether the log has the bytes of this node's primary.
+    /// Whether the log mirrors the replication stream from this node's primary.
     #[inline]
-    pub fn is_copy(&self) -> bool {
-        self.is_copy
+    pub fn is_mirroring(&self) -> bool {
+        self.is_mirroring
     }
 
-    /// Notes whether this node is a replica. A replica's log is an exact copy of its primary's log.
-    /// Writes by the replica's own clients are not in it.
-    pub fn copy_primary(&mut self, copies: bool) {
-        self.is_copy = copies;
+    /// Sets whether this node is a replica. A replica's log is an exact copy of its primary's log,
+    /// and does not include writes by the replica's own clients.
+    pub fn set_mirroring(&mut self, is_mirroring: bool) {
+        self.is_mirroring = is_mirroring;
         self.on_readers_changed();
     }
 
     fn on_readers_changed(&mut self) {
         self.set_applying(false);
-        self.select_again();
+        self.force_select();
     }
 
-    /// Notes whether a command of the primary or of the append-only file runs. Such a command is
-    /// not propagated: a replica copies the primary's stream directly into its log, and the file
-    /// has its commands from the log.
+    /// Sets whether the running command comes from the primary or from loading the AOF. Such a
+    /// command is not propagated: a replica copies the primary's stream directly into its log, from
+    /// where it also reaches the AOF.
     #[inline]
-    pub fn set_applying(&mut self, applies: bool) {
-        self.wanted = !applies && (self.blocks.is_filed() || self.is_sent());
+    pub fn set_applying(&mut self, is_applying: bool) {
+        self.wanted = !is_applying && (self.blocks.is_aof_enabled() || self.is_sent());
     }
 
-    /// Whether other nodes get the changes of this node's clients.
+    /// Whether changes made by this node's clients are sent to other nodes.
     #[inline]
     fn is_sent(&self) -> bool {
-        (self.has_backlog || self.has_exports) && !self.is_copy
+        (self.has_backlog || self.has_exports) && !self.is_mirroring
     }
 
-    /// Ends the unit of a client on a replica. Only the append-only file gets its effects.
+    /// Ends the unit of a client on a replica. Only the AOF gets its effects.
     #[cold]
-    pub fn commit_file_only(&mut self, stream_db: usize) {
+    pub fn commit_aof_only(&mut self, stream_db: usize) {
         if self.effects.is_empty() {
             return;
         }
-        let mut alone = Blocks::new(0);
-        self.effects.commit(&mut alone, true);
+
+        let mut scratch = Blocks::new(0);
+        self.effects.commit(&mut scratch, true);
         // The next change by a client of this replica needs its own SELECT.
-        self.select_again();
-        let (at, mut bytes) = (self.blocks.end(), Vec::new());
-        alone.share(0, |_, piece| bytes.extend_from_slice(&piece));
-        self.blocks.add_file_only(FileOnlyChange { at, bytes, stream_db });
+        self.force_select();
+
+        let at = self.blocks.end();
+        let mut bytes = Vec::new();
+        scratch.share(0, |_, piece| bytes.extend_from_slice(&piece));
+        self.blocks.add_aof_only(AofOnlyChange { at, bytes, stream_db });
     }
 
     /// Whether the running unit has effects.
@@ -275,12 +280,12 @@ impl Log {
         self.effects.push(db, args, &[]);
     }
 
-    /// Appends an encoded command directly to the log. The running execution unit must not
-    /// propagate another command afterwards. Returns false if the command needs
-    /// [`Log::push`] instead, for example because the unit has other effects.
+    /// A fast path that appends an already encoded command directly to the log. The running unit
+    /// must not propagate anything afterwards. Returns false if the caller must use [`Log::push`]
+    /// instead, for example because the unit has other effects.
     #[inline]
     pub fn append_alone(&mut self, db: usize, command: &[u8]) -> bool {
-        !self.is_copy && self.effects.is_ready_for(db) && self.blocks.append_if_room(command)
+        !self.is_mirroring && self.effects.is_ready_for(db) && self.blocks.append_if_room(command)
     }
 
     /// Works like [`Log::push`], but only `targets` get the command. A huge argument is not copied
@@ -296,43 +301,45 @@ impl Log {
         if !self.wanted {
             return;
         }
+
         let has_replicas = self.is_sent();
-        match (targets.contains(Targets::FILE), targets.contains(Targets::REPLICAS)) {
+        match (targets.contains(Targets::AOF), targets.contains(Targets::REPLICAS)) {
             (true, true) => self.effects.push(db, args, blobs),
+            // Without replicas, the AOF is the only reader, so the command can go into the log.
             (true, false) if !has_replicas => self.effects.push(db, args, blobs),
-            (true, false) if self.blocks.is_filed() => self.effects.push_file_only(db, args),
+            (true, false) if self.blocks.is_aof_enabled() => self.effects.push_aof_only(db, args),
             (false, true) if has_replicas => self.effects.push_replicas_only(db, args, blobs),
             (true, false) | (false, _) => {}
         }
     }
 
     /// Appends a command that only replicas get, such as PING. The command belongs to no unit.
-    pub fn tell_replicas(&mut self, args: &[&[u8]]) {
+    pub fn send_to_replicas(&mut self, args: &[&[u8]]) {
         let mut bytes = Vec::new();
         base::resp::write_command(&mut bytes, args.iter().copied());
         let start = self.blocks.end();
         self.blocks.append(&mut bytes);
-        self.blocks.leave_out(start..self.blocks.end());
+        self.blocks.exclude_from_aof(start..self.blocks.end());
     }
 
-    /// Ends the running unit and logs its effects. With `whole`, several commands are enclosed in
-    /// MULTI and EXEC. Returns whether the unit had effects.
+    /// Ends the running unit and logs its effects. If `atomic` is set, several commands are wrapped
+    /// in MULTI and EXEC. Returns whether the unit had effects.
     #[inline]
-    pub fn commit(&mut self, whole: bool) -> bool {
+    pub fn commit(&mut self, atomic: bool) -> bool {
         let has_effects = !self.effects.is_empty();
         if has_effects {
-            self.effects.commit(&mut self.blocks, whole);
+            self.effects.commit(&mut self.blocks, atomic);
         }
         has_effects
     }
 
     /// Takes out the effects of the running unit, so that other units can run in between.
-    pub fn suspend(&mut self) -> Effects {
+    pub fn suspend(&mut self) -> UnitEffects {
         self.effects.suspend()
     }
 
     /// Restores the effects that [`Log::suspend`] took out.
-    pub fn resume(&mut self, suspended: Effects) {
+    pub fn resume(&mut self, suspended: UnitEffects) {
         self.effects.resume(suspended);
     }
 
@@ -341,10 +348,10 @@ impl Log {
         self.effects.selected()
     }
 
-    /// Adds a SELECT before the next command, because a new reader of the log does not know the
-    /// selected database.
-    pub fn select_again(&mut self) {
-        self.effects.select_again();
+    /// Forces a SELECT before the next command, because a new reader of the log does not know which
+    /// database is selected.
+    pub fn force_select(&mut self) {
+        self.effects.force_select();
     }
 }
 
@@ -366,7 +373,7 @@ mod tests {
         assert!(!log.append_alone(3, INCR), "two effects need MULTI");
         assert_eq!(log.blocks.read(start), INCR);
         log.commit(true);
-        log.set_follower(Follower::Replicas, true);
+        log.set_consumer(LogConsumer::Replicas, true);
         assert!(!log.append_alone(3, INCR), "a new reader needs SELECT");
     }
 }

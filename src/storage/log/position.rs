@@ -1,23 +1,26 @@
 //! Positions in the log, and the replication IDs that make an offset meaningful on other nodes. Two
-//! nodes that share an ID can synchronize from an offset, without a copy of all keys (Redis:
+//! nodes that share an ID can do a partial resync from an offset instead of a full sync (Redis:
 //! replid, replid2).
 
 use std::fmt;
 
 use base::rng;
 
+/// The length of a replication ID (Redis: CONFIG_RUN_ID_SIZE).
+const ID_LEN: usize = 40;
 /// A position in the history of a data set. Two nodes at the same position have the same data.
-/// Whatever leaves the node or outlives it carries a position: PSYNC, snapshots and the annotations
-/// of the append-only file. A bare `u64` is an offset in the node's current log.
+///
+/// Anything that leaves the node or outlives it carries a full position: PSYNC, snapshots and AOF
+/// annotations. A bare `u64` is an offset in the node's current log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Position {
+pub struct LogPosition {
     /// The history to which the offset belongs.
     pub id: ReplicationId,
     /// The length of the history up to this position, in bytes.
     pub offset: u64,
 }
 
-/// A replication ID of forty characters. IDs of this program and of Redis are hex digits.
+/// A replication ID of 40 characters. redis-rust and Redis both generate hex digits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicationId(Box<str>);
 
@@ -29,7 +32,7 @@ impl ReplicationId {
 
     /// Reads an ID from a peer or a file. Returns `None` if the text does not have forty bytes.
     pub fn parse(text: &[u8]) -> Option<ReplicationId> {
-        let text = std::str::from_utf8(text).ok().filter(|text| text.len() == 40)?;
+        let text = std::str::from_utf8(text).ok().filter(|text| text.len() == ID_LEN)?;
         Some(ReplicationId(text.into()))
     }
 }
@@ -42,7 +45,7 @@ impl fmt::Display for ReplicationId {
 
 /// The replication IDs of this node's log.
 #[derive(Clone, Debug)]
-pub struct History {
+pub struct ReplicationHistory {
     /// The current ID. A replica uses the ID of its primary.
     pub id: ReplicationId,
     /// The previous ID, and the offset at which the ID changed. With the previous ID, the replicas
@@ -50,22 +53,22 @@ pub struct History {
     pub previous: Option<(ReplicationId, u64)>,
 }
 
-impl Default for History {
+impl Default for ReplicationHistory {
     fn default() -> Self {
-        History { id: ReplicationId::random(), previous: None }
+        ReplicationHistory { id: ReplicationId::random(), previous: None }
     }
 }
 
-impl History {
+impl ReplicationHistory {
     /// Returns the previous ID, or zeros if there is none.
     pub fn previous_id(&self) -> ReplicationId {
-        let none = || ReplicationId("0".repeat(40).into());
+        let none = || ReplicationId("0".repeat(ID_LEN).into());
         self.previous.as_ref().map_or_else(none, |(id, _)| id.clone())
     }
 
-    /// Takes a new ID and forgets the previous ID. So no other node can continue with the log.
+    /// Takes a new ID and forgets the previous one, so that no other node can do a partial resync.
     pub fn restart(&mut self) {
-        *self = History::default();
+        *self = ReplicationHistory::default();
     }
 
     /// Changes the ID. The log up to `offset` stays valid under the old ID (Redis:
@@ -75,9 +78,9 @@ impl History {
         self.previous = Some((old, offset));
     }
 
-    /// Restores the previous ID if the log has not grown since the ID changed. `end` is the end of
-    /// the log. A restarted primary needs the previous ID for a partial synchronization with its
-    /// successor, which does not know the new ID.
+    /// Restores the previous ID if the log has not grown since the ID changed; `end` is the end of
+    /// the log. A restarted primary needs that ID for a partial resync with the node that replaced
+    /// it, which has never seen the new one.
     pub fn rejoin(&mut self, end: u64) {
         if let Some((id, _)) = self.previous.take_if(|(_, offset)| *offset == end) {
             self.id = id;
@@ -97,7 +100,7 @@ mod tests {
 
     #[test]
     fn a_fork_shares_the_log_before_it() {
-        let mut history = History::default();
+        let mut history = ReplicationHistory::default();
         let first = history.id.clone();
         history.fork(100);
         assert!(history.shares(&first, 100) && !history.shares(&first, 101));

@@ -1,14 +1,16 @@
-//! The program `redis-check-rdb`. It reads an RDB file and reports its content, or the position and
-//! the reason of the first mistake. It also lists the keys of types that this server does not have.
-//! It never changes the file. The program's main function calls it.
+//! `redis-check-rdb`: reads an RDB file and reports either a summary of its content or the position
+//! and cause of the first error. It also lists keys whose types this server does not support. The
+//! file is never modified.
 
 use std::io::{self, Read, Write};
 
 use base::redact;
 
-use super::reader::{Checksum, Damage, HEADER_BYTES, Item, Position, Reader, Stage};
+use super::reader::{
+    FileChecksum, HEADER_BYTES, RdbError, RdbItem, RdbReader, ReadPosition, ReadStage,
+};
 use super::reason::reason;
-use super::{Corrupt, Family, ReadLimits, Unsupported, module_name};
+use super::{CorruptData, RdbFamily, ReadLimits, UnsupportedData, module_name};
 
 /// Redis's names of the types, by type byte.
 const TYPES: [&str; 29] = [
@@ -44,21 +46,24 @@ const TYPES: [&str; 29] = [
 ];
 
 /// The name of a type byte in the report.
-fn type_name(byte: u8, family: Family) -> &'static str {
+fn type_name(byte: u8, family: RdbFamily) -> &'static str {
     match (byte, family) {
-        (22, Family::Valkey) => "hash-volatile-items",
-        (23.., Family::Valkey) => "unknown",
+        (22, RdbFamily::Valkey) => "hash-volatile-items",
+        (23.., RdbFamily::Valkey) => "unknown",
         _ => TYPES.get(usize::from(byte)).unwrap_or(&"unknown"),
     }
 }
 
-struct Check<W> {
+/// Writes the report, and keeps the counts for its summary.
+struct Checker<W> {
     out: W,
     now_ms: i64,
-    family: Family,
+    family: RdbFamily,
     db: u64,
     keys: u64,
+    /// The number of keys with an expiry.
     expires: u64,
+    /// The number of keys whose expiry has already passed.
     expired: u64,
 }
 
@@ -83,52 +88,56 @@ pub fn check_snapshot(
     out: impl Write,
 ) -> io::Result<Option<u64>> {
     let mut check =
-        Check { out, now_ms, family: Family::Redis, db: 0, keys: 0, expires: 0, expired: 0 };
+        Checker { out, now_ms, family: RdbFamily::Redis, db: 0, keys: 0, expires: 0, expired: 0 };
     check.line(0, &format!("Checking RDB file {name}"))?;
     let Ok(mut file) = file else { return Ok(None) };
-    // The reader is large. With `dyn`, the program contains its code once for all kinds of files.
-    let mut reader = match Reader::new(&mut file as &mut dyn Read, true, ReadLimits::DEFAULT) {
+
+    // The reader is a lot of code. With `dyn`, the binary has one copy for all kinds of files.
+    let mut reader = match RdbReader::new(&mut file as &mut dyn Read, true, ReadLimits::DEFAULT) {
         Ok(reader) => reader,
-        Err(damage) => {
-            check.header_error(&damage)?;
+        Err(error) => {
+            check.header_error(&error)?;
             return Ok(None);
         }
     };
+
     check.family = reader.family();
-    let good = check.items(&mut reader)?;
+    let is_valid = check.items(&mut reader)?;
     check.out.flush()?;
-    Ok(good.then(|| reader.bytes_read()))
+    Ok(is_valid.then_some(reader.bytes_read()))
 }
 
-impl<W: Write> Check<W> {
-    fn items<R: Read>(&mut self, reader: &mut Reader<R>) -> io::Result<bool> {
+impl<W: Write> Checker<W> {
+    /// Reads and reports all items. Returns whether the file is valid.
+    fn items<R: Read>(&mut self, reader: &mut RdbReader<R>) -> io::Result<bool> {
         loop {
             let item = match reader.next_item() {
-                Ok(item) => Noted::of(item, &mut self.db),
-                Err(damage) => {
-                    let damage = reader.cause(damage);
-                    self.error(reader, &damage)?;
+                Ok(item) => ItemSummary::of(item, &mut self.db),
+                Err(error) => {
+                    let error = reader.cause(error);
+                    self.error(reader, &error)?;
                     return Ok(false);
                 }
             };
+
             let offset = reader.position().offset;
             match item {
-                Noted::Line(line) => self.line(offset, &line)?,
-                Noted::ModuleAux { id, offset } => {
+                ItemSummary::Line(line) => self.line(offset, &line)?,
+                ItemSummary::ModuleAux { id, offset } => {
                     self.line(offset, &format!("MODULE AUX for: {}", module_name(id)))?;
                 }
-                Noted::Key(expire_at) => self.key(expire_at),
-                Noted::UnsupportedKey(found, expire_at) => {
+                ItemSummary::Key(expire_at) => self.key(expire_at),
+                ItemSummary::UnsupportedKey(found, expire_at) => {
                     self.key(expire_at);
                     writeln!(self.out, "[unsupported] {}", found.for_log())?;
                 }
-                Noted::Nothing => {}
-                Noted::EmptyKey => {
+                ItemSummary::Nothing => {}
+                ItemSummary::EmptyKey => {
                     self.keys += 1;
-                    self.report(reader.position(), EARLY_END)?;
+                    self.report(reader.position(), UNEXPECTED_EOF)?;
                     return Ok(false);
                 }
-                Noted::End(checksum) => {
+                ItemSummary::End(checksum) => {
                     self.end(offset, checksum)?;
                     return Ok(true);
                 }
@@ -136,27 +145,28 @@ impl<W: Write> Check<W> {
         }
     }
 
+    /// Counts a key.
     fn key(&mut self, expire_at: Option<i64>) {
         self.keys += 1;
         self.expires += u64::from(expire_at.is_some());
         self.expired += u64::from(expire_at.is_some_and(|at| at < self.now_ms));
     }
 
-    fn end(&mut self, offset: u64, checksum: Checksum) -> io::Result<()> {
+    fn end(&mut self, offset: u64, checksum: FileChecksum) -> io::Result<()> {
         match checksum {
-            Checksum::Right => self.line(offset, "Checksum OK")?,
-            Checksum::Disabled => {
-                let words = "RDB file was saved with checksum disabled: no check performed.";
-                self.line(offset, words)?;
+            FileChecksum::Right => self.line(offset, "Checksum OK")?,
+            FileChecksum::Disabled => {
+                let message = "RDB file was saved with checksum disabled: no check performed.";
+                self.line(offset, message)?;
             }
-            Checksum::Unchecked => {}
+            FileChecksum::Unchecked => {}
         }
         self.line(offset, "\\o/ RDB looks OK! \\o/")?;
         self.counts()
     }
 
-    fn line(&mut self, offset: u64, words: &str) -> io::Result<()> {
-        writeln!(self.out, "[offset {offset}] {words}")
+    fn line(&mut self, offset: u64, message: &str) -> io::Result<()> {
+        writeln!(self.out, "[offset {offset}] {message}")
     }
 
     fn counts(&mut self) -> io::Result<()> {
@@ -165,46 +175,53 @@ impl<W: Write> Check<W> {
         writeln!(self.out, "[info] {} already expired", self.expired)
     }
 
-    fn header_error(&mut self, damage: &Damage) -> io::Result<()> {
-        let (offset, words) = match damage {
-            Damage::Version(digits) => {
+    fn header_error(&mut self, error: &RdbError) -> io::Result<()> {
+        let (offset, message) = match error {
+            RdbError::Version(digits) => {
                 let digits = String::from_utf8_lossy(digits);
                 // If the version is a number, leading zeros are removed.
                 let version = digits.parse::<u32>().map_or(digits.to_string(), |n| n.to_string());
                 (HEADER_BYTES as u64, format!("Can't handle RDB format version {version}"))
             }
-            Damage::Signature => (HEADER_BYTES as u64, damage.to_string()),
-            Damage::Corrupt(_) => (0, EARLY_END.to_string()),
+            RdbError::Signature => (HEADER_BYTES as u64, error.to_string()),
+            RdbError::Corrupt(_) => (0, UNEXPECTED_EOF.to_string()),
             other => (0, other.to_string()),
         };
-        self.report(Position { offset, stage: Stage::Start, key: None, type_byte: None }, &words)
+        self.report(
+            ReadPosition { offset, stage: ReadStage::Start, key: None, type_byte: None },
+            &message,
+        )
     }
 
-    fn error<R: Read>(&mut self, reader: &Reader<R>, damage: &Damage) -> io::Result<()> {
-        let (position, version) = (reader.position(), reader.version());
+    /// Reports an error after the header, in Redis's words.
+    fn error<R: Read>(&mut self, reader: &RdbReader<R>, error: &RdbError) -> io::Result<()> {
+        let position = reader.position();
+        let version = reader.version();
         self.keys += u64::from(position.key.is_some());
-        let inside = |words: &str| {
-            format!("Internal error in RDB reading offset {} -> {words}", position.offset)
+
+        let internal_error = |message: &str| {
+            format!("Internal error in RDB reading offset {} -> {message}", position.offset)
         };
-        let words = match damage {
-            Damage::Corrupt(Corrupt::Truncated) => EARLY_END.to_string(),
-            Damage::Corrupt(Corrupt::Type(byte)) if position.key.is_none() => {
+        let message = match error {
+            RdbError::Corrupt(CorruptData::Truncated) => UNEXPECTED_EOF.to_string(),
+            RdbError::Corrupt(CorruptData::Type(byte)) if position.key.is_none() => {
                 format!("Invalid object type: {byte}")
             }
-            Damage::Corrupt(corrupt) => inside(&reason(*corrupt, position.type_byte)),
-            Damage::PreReleaseModule => inside(&damage.to_string()),
-            Damage::PreReleaseFunction => {
+            RdbError::Corrupt(corrupt) => internal_error(&reason(*corrupt, position.type_byte)),
+            RdbError::PreReleaseModule => internal_error(&error.to_string()),
+            RdbError::PreReleaseFunction => {
                 format!("Pre-release function format not supported {version}")
             }
-            Damage::Checksum { .. } => "RDB CRC error".to_string(),
+            RdbError::Checksum { .. } => "RDB CRC error".to_string(),
             other => other.to_string(),
         };
-        self.report(position, &words)
+        self.report(position, &message)
     }
 
-    fn report(&mut self, position: Position<'_>, words: &str) -> io::Result<()> {
+    /// Prints an error, what was being read when it occurred, and the counts so far.
+    fn report(&mut self, position: ReadPosition<'_>, message: &str) -> io::Result<()> {
         writeln!(self.out, "--- RDB ERROR DETECTED ---")?;
-        self.line(position.offset, words)?;
+        self.line(position.offset, message)?;
         writeln!(self.out, "[additional info] While doing: {}", doing(position.stage))?;
         if let Some(key) = position.key.map(redact::for_log) {
             // Redis prints the key as a C string, which ends at the first zero byte.
@@ -224,60 +241,62 @@ impl<W: Write> Check<W> {
     }
 }
 
-const EARLY_END: &str = "Unexpected EOF reading RDB file";
+const UNEXPECTED_EOF: &str = "Unexpected EOF reading RDB file";
 
-/// The part of an item that is reported. It does not borrow from the reader, so the reader's
-/// position can be read, too.
-enum Noted {
+/// What the report needs of an item. Unlike [`RdbItem`], it does not borrow the reader, so the
+/// reader's position stays accessible.
+enum ItemSummary {
     Line(String),
     ModuleAux { id: u64, offset: u64 },
     Key(Option<i64>),
-    UnsupportedKey(Unsupported, Option<i64>),
+    UnsupportedKey(UnsupportedData, Option<i64>),
     EmptyKey,
     Nothing,
-    End(Checksum),
+    End(FileChecksum),
 }
 
-impl Noted {
-    /// `db` is the database of the keys so far.
-    fn of(item: Item<'_>, db: &mut u64) -> Noted {
+impl ItemSummary {
+    /// `db` tracks the currently selected database.
+    fn of(item: RdbItem<'_>, db: &mut u64) -> ItemSummary {
         match item {
-            Item::Aux { name, value } => {
-                let (name, value) = (String::from_utf8_lossy(name), String::from_utf8_lossy(value));
-                Noted::Line(format!("AUX FIELD {name} = '{value}'"))
+            RdbItem::Aux { name, value } => {
+                let name = String::from_utf8_lossy(name);
+                let value = String::from_utf8_lossy(value);
+                ItemSummary::Line(format!("AUX FIELD {name} = '{value}'"))
             }
-            Item::Function(_) | Item::Hint { .. } => Noted::Nothing,
-            Item::Database(number) => {
+            RdbItem::Function(_) | RdbItem::Hint { .. } => ItemSummary::Nothing,
+            RdbItem::Database(number) => {
                 *db = number;
-                Noted::Line(format!("Selecting DB ID {number}"))
+                ItemSummary::Line(format!("Selecting DB ID {number}"))
             }
-            Item::ForeignIndexes(names) if names.is_empty() => Noted::Nothing,
-            Item::ForeignIndexes(names) => {
-                Noted::Line(format!("Indexes that need a new FT.CREATE: {}", names.join(", ")))
+            RdbItem::ForeignIndexes(names) if names.is_empty() => ItemSummary::Nothing,
+            RdbItem::ForeignIndexes(names) => ItemSummary::Line(format!(
+                "Indexes that need a new FT.CREATE: {}",
+                names.join(", ")
+            )),
+            RdbItem::Key(entry) => ItemSummary::Key(entry.expire_at),
+            RdbItem::EmptyKey(_) => ItemSummary::EmptyKey,
+            RdbItem::ModuleAux { id, offset } => ItemSummary::ModuleAux { id, offset },
+            RdbItem::UnsupportedKey { key, type_name, expire_at } => {
+                ItemSummary::UnsupportedKey(UnsupportedData::key(*db, key, type_name), expire_at)
             }
-            Item::Key(entry) => Noted::Key(entry.expire_at),
-            Item::EmptyKey(_) => Noted::EmptyKey,
-            Item::ModuleAux { id, offset } => Noted::ModuleAux { id, offset },
-            Item::UnsupportedKey { key, type_name, expire_at } => {
-                Noted::UnsupportedKey(Unsupported::key(*db, key, type_name), expire_at)
-            }
-            Item::End(checksum) => Noted::End(checksum),
+            RdbItem::End(checksum) => ItemSummary::End(checksum),
         }
     }
 }
 
 /// Redis's name for the current step.
-fn doing(stage: Stage) -> &'static str {
+fn doing(stage: ReadStage) -> &'static str {
     match stage {
-        Stage::Start => "start",
-        Stage::Type => "read-type",
-        Stage::Expire => "read-expire",
-        Stage::Key => "read-key",
-        Stage::Value => "read-object-value",
-        Stage::Checksum => "check-sum",
-        Stage::Length => "read-len",
-        Stage::Aux => "read-aux",
-        Stage::ModuleAux => "read-module-aux",
-        Stage::Function => "read-functions",
+        ReadStage::Start => "start",
+        ReadStage::Type => "read-type",
+        ReadStage::Expire => "read-expire",
+        ReadStage::Key => "read-key",
+        ReadStage::Value => "read-object-value",
+        ReadStage::Checksum => "check-sum",
+        ReadStage::Length => "read-len",
+        ReadStage::Aux => "read-aux",
+        ReadStage::ModuleAux => "read-module-aux",
+        ReadStage::Function => "read-functions",
     }
 }

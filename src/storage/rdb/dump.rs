@@ -1,15 +1,16 @@
-//! DUMP payloads: a value, the RDB version that it needs, and a checksum of both. DUMP and MIGRATE
-//! create payloads, RESTORE reads them.
+//! DUMP payloads: an encoded value followed by a footer with the RDB version that it needs (2
+//! bytes) and a CRC64 of everything before (8 bytes), both little-endian. DUMP and MIGRATE create
+//! payloads, and RESTORE reads them.
 
 use base::crc64;
 
 use super::library;
-use super::{Dialect, ReadLimits, VERSION, WriteOptions, value};
+use super::{RdbDialect, ReadLimits, VERSION, WriteOptions, value};
 use crate::value::{Hash, ValueRef};
 
 const VERSION_BYTES: usize = 2;
 const CHECKSUM_BYTES: usize = 8;
-/// The version of Redis 5. Tests of Redis (unit/expire) fail with payloads of lower versions.
+/// The RDB version of Redis 5. Redis's own tests (unit/expire) fail with lower payload versions.
 const VERSION_MIN: u16 = 9;
 
 /// A payload is too short, its version is too new, or its checksum is wrong.
@@ -17,18 +18,18 @@ const VERSION_MIN: u16 = 9;
 pub struct BadFooter;
 
 /// Returns the lowest version that supports a value, so that older nodes accept the payload.
-pub fn version_of(value: ValueRef<'_>, dialect: Dialect) -> u16 {
+pub fn version_of(value: ValueRef<'_>, dialect: RdbDialect) -> u16 {
     value::version_min(value, dialect).max(VERSION_MIN)
 }
 
 /// Appends the payload of a value.
-pub fn write(out: &mut Vec<u8>, value: ValueRef<'_>, options: WriteOptions, dialect: Dialect) {
+pub fn write(out: &mut Vec<u8>, value: ValueRef<'_>, options: WriteOptions, dialect: RdbDialect) {
     let begin = out.len();
     value::write_in(out, value, options, dialect);
     write_footer(out, begin, version_of(value, dialect));
 }
 
-/// Appends the payload of a hash without the expiries of its fields. Both families can read it.
+/// Appends the payload of a hash without its field expiries, which both Redis and Valkey can read.
 pub fn write_fields(out: &mut Vec<u8>, hash: &Hash, options: WriteOptions) {
     let begin = out.len();
     value::write_fields(out, hash, options);
@@ -42,18 +43,20 @@ fn write_footer(out: &mut Vec<u8>, begin: usize, version: u16) {
     out.extend_from_slice(&checksum.to_le_bytes());
 }
 
-/// Creates the payload of a long string, but does not copy the string. Returns the bytes before the
-/// string and the bytes after the string. If the string is compressed, the first part is the whole
-/// payload, and the second part is empty.
+/// Creates the payload of a long string without copying the string. Returns the bytes that go
+/// before and after it. If the string gets compressed, the first part is the whole payload and the
+/// second is empty.
 pub fn around_string(text: &[u8], options: WriteOptions) -> (Vec<u8>, Vec<u8>) {
     let mut before = Vec::new();
     let is_whole = value::begin_string(&mut before, text, options);
+
     let mut after = VERSION_MIN.to_le_bytes().to_vec();
     let mut digest = crc64::Digest::new();
     digest.update(&before);
     digest.update(if is_whole { &[] } else { text });
     digest.update(&after);
     after.extend_from_slice(&digest.checksum().to_le_bytes());
+
     if is_whole {
         before.append(&mut after);
     }
@@ -67,27 +70,30 @@ pub fn write_libraries(
     options: WriteOptions,
 ) {
     let begin = out.len();
-    texts.for_each(|text| library::write(out, &text, options));
+    for text in texts {
+        library::write(out, &text, options);
+    }
     write_footer(out, begin, VERSION);
 }
 
 /// Checks the footer of a payload. Returns the encoded value, and the limits for its version.
 pub fn open(
     payload: &[u8],
-    checksum: Checksum,
+    checksum: PayloadChecksum,
     limits: ReadLimits,
 ) -> Result<(&[u8], ReadLimits), BadFooter> {
-    let (signed, sum) = payload.split_last_chunk::<CHECKSUM_BYTES>().ok_or(BadFooter)?;
-    let (body, version) = signed.split_last_chunk::<VERSION_BYTES>().ok_or(BadFooter)?;
+    let (checksummed, sum) = payload.split_last_chunk::<CHECKSUM_BYTES>().ok_or(BadFooter)?;
+    let (body, version) = checksummed.split_last_chunk::<VERSION_BYTES>().ok_or(BadFooter)?;
     let limits = limits.for_version(u16::from_le_bytes(*version)).ok_or(BadFooter)?;
-    let whole = match checksum {
-        Checksum::Verified => crc64::checksum(signed) == u64::from_le_bytes(*sum),
-        Checksum::Ignored => true,
+
+    let is_intact = match checksum {
+        PayloadChecksum::Verified => crc64::checksum(checksummed) == u64::from_le_bytes(*sum),
+        PayloadChecksum::Ignored => true,
     };
-    if whole { Ok((body, limits)) } else { Err(BadFooter) }
+    if is_intact { Ok((body, limits)) } else { Err(BadFooter) }
 }
 
-/// Whether the version of a payload belongs to one family, so that the other family refuses it.
+/// Whether a payload has a version specific to either Redis or Valkey, which the other rejects.
 pub fn is_of_one_family(payload: &[u8]) -> bool {
     let footer = payload.last_chunk::<{ VERSION_BYTES + CHECKSUM_BYTES }>();
     footer.is_some_and(|footer| u16::from_le_bytes([footer[0], footer[1]]) > VERSION)
@@ -95,7 +101,7 @@ pub fn is_of_one_family(payload: &[u8]) -> bool {
 
 /// Whether a payload's checksum is checked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Checksum {
+pub enum PayloadChecksum {
     #[default]
     Verified,
     /// The checksum is ignored (DEBUG SET-SKIP-CHECKSUM-VALIDATION).
@@ -109,7 +115,7 @@ mod tests {
 
     use super::*;
     use crate::rdb::version::VERSION_MAX;
-    use crate::rdb::{Corrupt, VERSION_VALKEY};
+    use crate::rdb::{CorruptData, VERSION_VALKEY};
     use crate::value::{NewValue, Record};
 
     /// Payloads of strings from Redis 7.2.6. The first column is the string in hex, or one byte and
@@ -119,7 +125,7 @@ mod tests {
     const OTHERS: &str = include_str!("../../../tests/data/dump-others-7.2.tsv");
     const LIMITS: ReadLimits = ReadLimits { string_bytes_max: 1 << 20, ..ReadLimits::DEFAULT };
 
-    fn open(payload: &[u8], checksum: Checksum) -> Result<&[u8], BadFooter> {
+    fn open(payload: &[u8], checksum: PayloadChecksum) -> Result<&[u8], BadFooter> {
         super::open(payload, checksum, LIMITS).map(|(body, _)| body)
     }
 
@@ -137,12 +143,12 @@ mod tests {
     fn payload(text: &[u8], compress: bool) -> Vec<u8> {
         let record = Record::new(b"key", NewValue::from_bytes(text), None);
         let mut out = Vec::new();
-        write(&mut out, record.value(), WriteOptions { compress }, Dialect::Redis);
+        write(&mut out, record.value(), WriteOptions { compress }, RdbDialect::Redis);
         out
     }
 
     /// The string in a payload.
-    fn restored(payload: &[u8], checksum: Checksum) -> Result<Vec<u8>, Option<Corrupt>> {
+    fn restored(payload: &[u8], checksum: PayloadChecksum) -> Result<Vec<u8>, Option<CorruptData>> {
         let mut body = open(payload, checksum).map_err(|BadFooter| None)?;
         let mut scratch = Vec::new();
         let value = value::read(&mut body, &mut scratch, LIMITS).map_err(Some)?;
@@ -163,7 +169,7 @@ mod tests {
     fn payloads_of_redis_can_be_read() {
         assert!(vectors().count() > 30);
         for (text, theirs) in vectors() {
-            assert_eq!(restored(&theirs, Checksum::Verified), Ok(text));
+            assert_eq!(restored(&theirs, PayloadChecksum::Verified), Ok(text));
         }
     }
 
@@ -200,7 +206,7 @@ mod tests {
         for line in OTHERS.lines() {
             let (name, payload) = line.split_once('\t').expect("two columns");
             let payload = from_hex(payload);
-            let mut body = open(&payload, Checksum::Verified).expect("whole");
+            let mut body = open(&payload, PayloadChecksum::Verified).expect("whole");
             let value = value::read(&mut body, &mut Vec::new(), LIMITS).map(|value| value.kind());
             assert!(value.is_ok() && body.is_empty(), "{name}: {value:?}");
         }
@@ -211,8 +217,8 @@ mod tests {
         for byte in [6, 100] {
             let mut changed = payload(b"value", true);
             changed[0] = byte;
-            let refused = restored(&signed(changed), Checksum::Verified);
-            assert_eq!(refused, Err(Some(Corrupt::Type(byte))));
+            let refused = restored(&signed(changed), PayloadChecksum::Verified);
+            assert_eq!(refused, Err(Some(CorruptData::Type(byte))));
         }
     }
 
@@ -227,25 +233,25 @@ mod tests {
         };
         for version in [0, 1, 6, VERSION_MAX, VERSION_VALKEY] {
             assert_eq!(
-                open(&signed(with_version(version)), Checksum::Verified),
+                open(&signed(with_version(version)), PayloadChecksum::Verified),
                 Ok(&b"\0\x05value"[..])
             );
         }
         for version in [VERSION_MAX + 1, VERSION_VALKEY + 1, 0x0100, u16::MAX] {
             let changed = signed(with_version(version));
-            assert_eq!(open(&changed, Checksum::Verified), Err(BadFooter));
-            assert_eq!(open(&changed, Checksum::Ignored), Err(BadFooter));
+            assert_eq!(open(&changed, PayloadChecksum::Verified), Err(BadFooter));
+            assert_eq!(open(&changed, PayloadChecksum::Ignored), Err(BadFooter));
         }
         let mut unsigned = good.clone();
         unsigned[2] ^= 1;
-        assert_eq!(open(&unsigned, Checksum::Verified), Err(BadFooter));
-        assert!(open(&unsigned, Checksum::Ignored).is_ok());
+        assert_eq!(open(&unsigned, PayloadChecksum::Verified), Err(BadFooter));
+        assert!(open(&unsigned, PayloadChecksum::Ignored).is_ok());
         // A checksum of 0 does not mean that there is no checksum.
         let at = unsigned.len() - CHECKSUM_BYTES;
         unsigned[at..].fill(0);
-        assert_eq!(open(&unsigned, Checksum::Verified), Err(BadFooter));
+        assert_eq!(open(&unsigned, PayloadChecksum::Verified), Err(BadFooter));
         for length in 0..10 {
-            assert_eq!(open(&good[..length], Checksum::Ignored), Err(BadFooter));
+            assert_eq!(open(&good[..length], PayloadChecksum::Ignored), Err(BadFooter));
         }
     }
 
@@ -253,7 +259,7 @@ mod tests {
         #[test]
         fn round_trip(text in prop::collection::vec(any::<u8>(), 0..1500), compress: bool) {
             let payload = payload(&text, compress);
-            prop_assert_eq!(restored(&payload, Checksum::Verified), Ok(text));
+            prop_assert_eq!(restored(&payload, PayloadChecksum::Verified), Ok(text));
         }
 
         #[test]
@@ -261,7 +267,7 @@ mod tests {
             piece in prop::collection::vec(any::<u8>(), 1..40), times in 1usize..3000
         ) {
             let text = piece.repeat(times);
-            prop_assert_eq!(restored(&payload(&text, true), Checksum::Verified), Ok(text));
+            prop_assert_eq!(restored(&payload(&text, true), PayloadChecksum::Verified), Ok(text));
         }
 
         /// Every change must be noticed.
@@ -280,7 +286,7 @@ mod tests {
             } else {
                 payload[at] ^= 1 << bit;
             }
-            prop_assert_eq!(restored(&payload, Checksum::Verified), Err(None));
+            prop_assert_eq!(restored(&payload, PayloadChecksum::Verified), Err(None));
         }
     }
 }

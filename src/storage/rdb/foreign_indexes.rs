@@ -1,79 +1,96 @@
-//! What the modules for JSON and search of Redis and Valkey save outside of keys. It is derived
-//! from the keys, except for the definitions of indexes. Their formats are not public, so this file
-//! only guesses the names of the indexes, for a warning.
+//! Skips the auxiliary data that the JSON and search modules of Redis and Valkey store outside of
+//! keys.
+//!
+//! Apart from the index definitions, this data can be derived from the keys. Its formats are not
+//! public, so this file only guesses the names of the indexes, in order to warn about them.
 
-use crate::value::extension::{Field, Fields};
+use crate::value::extension::{ModuleField, ModuleFields};
 
 const NAMES_MAX: usize = 1000;
 const NAME_BYTES_MAX: usize = 128;
 
-/// Returns the function that reads all data of a module. `None` for other modules.
-pub(super) fn reader(module: &str) -> Option<fn(&mut dyn Fields) -> Vec<String>> {
+/// Returns a function that consumes all auxiliary data of `module` and returns the index names in
+/// it, or `None` for an unknown module.
+pub(super) fn reader(module: &str) -> Option<fn(&mut dyn ModuleFields) -> Vec<String>> {
     match module {
-        "ft_index0" => Some(of_redis),
-        "Vk-Search" => Some(of_valkey),
+        "ft_index0" => Some(redis_index_names),
+        "Vk-Search" => Some(valkey_index_names),
         "ReJSON-RL" | "scdtype00" => Some(without_indexes),
         _ => None,
     }
 }
 
-fn without_indexes(fields: &mut dyn Fields) -> Vec<String> {
+/// Skips the data of a module that has no indexes.
+fn without_indexes(fields: &mut dyn ModuleFields) -> Vec<String> {
     while fields.field().is_some() {}
     Vec::new()
 }
 
-fn shown(name: &[u8]) -> String {
+fn quoted(name: &[u8]) -> String {
     format!("\"{}\"", name[..name.len().min(NAME_BYTES_MAX)].escape_ascii())
 }
 
-/// The number of indexes comes first. An index begins with its name, its flags, the number of its
-/// attributes, and a string. The type of its keys follows the attributes. Strings end with a zero.
-fn of_redis(fields: &mut dyn Fields) -> Vec<String> {
+/// Finds the index names in RediSearch data.
+///
+/// The number of indexes comes first. Each index begins with its name, its flags, the number of its
+/// attributes, and a string; the type of its keys follows the attributes. Strings end with a NUL.
+fn redis_index_names(fields: &mut dyn ModuleFields) -> Vec<String> {
     let count = fields.unsigned().unwrap_or(0).min(NAMES_MAX as u64) as usize;
-    let (mut names, mut is_in_attributes) = (Vec::new(), false);
+    let mut names = Vec::new();
+    let mut is_in_attributes = false;
     // The last string, and how many positive numbers have followed it.
     let mut candidate = None;
     while let Some(field) = fields.field() {
         candidate = match (field, candidate) {
-            (Field::String(_), Some((name, 2))) if !is_in_attributes && names.len() < count => {
+            // A string, two positive numbers and another string look like the start of an index.
+            (ModuleField::String(_), Some((name, 2)))
+                if !is_in_attributes && names.len() < count =>
+            {
                 names.push(name);
                 is_in_attributes = true;
                 None
             }
-            (Field::String(b"HASH\0" | b"JSON\0"), _) => {
+            (ModuleField::String(b"HASH\0" | b"JSON\0"), _) => {
                 is_in_attributes = false;
                 None
             }
-            (Field::String([name @ .., 0]), _) => Some((shown(name), 0)),
-            (Field::Unsigned(1..), Some((name, numbers @ ..2))) => Some((name, numbers + 1)),
+            (ModuleField::String([name @ .., 0]), _) => Some((quoted(name), 0)),
+            (ModuleField::Unsigned(1..), Some((name, numbers @ ..2))) => Some((name, numbers + 1)),
             _ => None,
         };
     }
+
     names.resize(count, "(unknown name)".into());
     names
 }
 
-fn of_valkey(fields: &mut dyn Fields) -> Vec<String> {
+/// Finds the index names in valkey-search data.
+fn valkey_index_names(fields: &mut dyn ModuleFields) -> Vec<String> {
     let mut names = Vec::new();
     while let Some(field) = fields.field() {
-        if let Field::String(section) = field
+        if let ModuleField::String(section) = field
             && names.len() < NAMES_MAX
         {
-            names.extend(name_in_section(section).map(shown));
+            names.extend(name_in_section(section).map(quoted));
         }
     }
     names
 }
 
-/// A section is a Protocol Buffer: its type, perhaps a count, and a schema that begins with a name.
+/// Extracts the index name from a valkey-search section, which is a Protocol Buffers message: the
+/// section type, an optional count, and a schema that begins with the name.
 fn name_in_section(section: &[u8]) -> Option<&[u8]> {
-    fn after_number(bytes: &[u8], tag: u8) -> Option<&[u8]> {
+    /// Skips `tag` and the varint after it, whose last byte has its high bit clear.
+    fn skip_varint(bytes: &[u8], tag: u8) -> Option<&[u8]> {
         let rest = bytes.strip_prefix(&[tag])?;
         Some(&rest[rest.iter().position(u8::is_ascii)? + 1..])
     }
+
+    // The bytes are protobuf tags: 0x08 for the section type (which must be 1), 0x10 for the count,
+    // 0x1a for the schema, and 0x0a for the name within it.
     let rest = section.strip_prefix(&[0x08, 1])?;
-    let schema = after_number(after_number(rest, 0x10).unwrap_or(rest), 0x1a)?;
-    after_number(schema, 0x0a)?.get(..usize::from(schema[1]).min(NAME_BYTES_MAX))
+    let schema = skip_varint(skip_varint(rest, 0x10).unwrap_or(rest), 0x1a)?;
+    skip_varint(schema, 0x0a)?.get(..usize::from(schema[1]).min(NAME_BYTES_MAX))
 }
 
 #[cfg(test)]

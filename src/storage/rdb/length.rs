@@ -1,7 +1,9 @@
-//! Lengths and counts. The two highest bits of the first byte determine how many bytes a length
-//! has: one, two, or more (five or nine). If both bits are set, a specially encoded string follows.
+//! The variable-length encoding of lengths and counts (Redis: rdbSaveLen).
+//!
+//! The two highest bits of the first byte select the size: one byte, two bytes, or more (five or
+//! nine). If both bits are set, a specially encoded string follows instead.
 
-use super::{Corrupt, Source};
+use super::{CorruptData, RdbSource};
 
 /// Values of the two highest bits (Redis: RDB_14BITLEN, RDB_ENCVAL).
 const BITS_14: u8 = 0b01 << 6;
@@ -12,7 +14,7 @@ const BITS_64: u8 = 0x81;
 /// The low bits of the first byte, which contain a short length.
 const LOW: u8 = (1 << 6) - 1;
 
-/// A length, or the mark of a special encoding.
+/// A length, or the marker of a special string encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Length {
     /// A length: this number of bytes or items follows.
@@ -36,37 +38,37 @@ pub(super) fn write(out: &mut Vec<u8>, length: u64) {
     }
 }
 
-/// Appends the mark of a special encoding.
+/// Appends the marker of a special string encoding.
 pub(super) fn write_encoded(out: &mut Vec<u8>, number: u8) {
     debug_assert!(number <= LOW);
     out.push(ENCODED | number);
 }
 
-/// Reads a length or the mark of a special encoding.
-pub(super) fn read(source: &mut impl Source) -> Result<Length, Corrupt> {
+/// Reads a length or the marker of a special string encoding.
+pub(super) fn read(source: &mut impl RdbSource) -> Result<Length, CorruptData> {
     let first = source.take_byte()?;
     let low = first & LOW;
     Ok(match first & !LOW {
         0 => Length::Plain(low.into()),
-        BITS_14 => Length::Plain(u64::from(low) << 8 | u64::from(source.take_byte()?)),
+        BITS_14 => Length::Plain((u64::from(low) << 8) | u64::from(source.take_byte()?)),
         ENCODED => Length::Encoded(low),
         _ if first == BITS_32 => Length::Plain(read_big_endian(source, 4)?),
         _ if first == BITS_64 => Length::Plain(read_big_endian(source, 8)?),
-        _ => return Err(Corrupt::Length(first)),
+        _ => return Err(CorruptData::Length(first)),
     })
 }
 
-/// Reads a length. The mark of a special encoding is an error.
-pub(super) fn read_plain(source: &mut impl Source) -> Result<u64, Corrupt> {
+/// Reads a length. The marker of a special string encoding is an error.
+pub(super) fn read_plain(source: &mut impl RdbSource) -> Result<u64, CorruptData> {
     match read(source)? {
         Length::Plain(length) => Ok(length),
-        Length::Encoded(number) => Err(Corrupt::Length(ENCODED | number)),
+        Length::Encoded(number) => Err(CorruptData::Length(ENCODED | number)),
     }
 }
 
-fn read_big_endian(source: &mut impl Source, bytes: u64) -> Result<u64, Corrupt> {
+fn read_big_endian(source: &mut impl RdbSource, bytes: u64) -> Result<u64, CorruptData> {
     let digits = source.take(bytes)?;
-    Ok(digits.iter().fold(0, |number, &byte| number << 8 | u64::from(byte)))
+    Ok(digits.iter().fold(0, |number, &byte| (number << 8) | u64::from(byte)))
 }
 
 #[cfg(test)]
@@ -91,7 +93,7 @@ mod tests {
             assert_eq!(out.len(), bytes, "{length}");
             assert_eq!(read(&mut &out[..]), Ok(Length::Plain(length)));
             for cut in 0..bytes {
-                assert_eq!(read(&mut &out[..cut]), Err(Corrupt::Truncated));
+                assert_eq!(read(&mut &out[..cut]), Err(CorruptData::Truncated));
             }
         }
     }
@@ -101,9 +103,9 @@ mod tests {
         let mut out = Vec::new();
         write_encoded(&mut out, 3);
         assert_eq!(read(&mut &out[..]), Ok(Length::Encoded(3)));
-        assert_eq!(read_plain(&mut &out[..]), Err(Corrupt::Length(0xc3)));
+        assert_eq!(read_plain(&mut &out[..]), Err(CorruptData::Length(0xc3)));
         for first in 0x82..0xc0 {
-            assert_eq!(read(&mut &[first; 9][..]), Err(Corrupt::Length(first)));
+            assert_eq!(read(&mut &[first; 9][..]), Err(CorruptData::Length(first)));
         }
     }
 }

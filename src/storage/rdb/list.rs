@@ -3,32 +3,34 @@
 //! and nodes that are listpacks or plain elements.
 
 use super::ziplist::Ziplist;
-use super::{Corrupt, Output, ReadLimits, Source, length, string};
+use super::{CorruptData, RdbOutput, RdbSource, ReadLimits, length, string};
 use crate::data::listpack::Listpack;
 use crate::data::quicklist::{NodeRef, Quicklist};
-use crate::value::list::{Changed, End, List, Repr};
+use crate::value::list::{End, List, ListChange, ListRepr};
 
 /// The kinds of nodes (Redis: QUICKLIST_NODE_CONTAINER_PLAIN and _PACKED).
 const PLAIN: u64 = 1;
 const PACKED: u64 = 2;
 
 /// Appends a list. A short list is written as a quicklist with one node.
-pub(super) fn write(out: &mut impl Output, list: &List) {
+pub(super) fn write(out: &mut impl RdbOutput, list: &List) {
     match list.repr() {
-        Repr::Listpack(listpack) => {
+        ListRepr::Listpack(listpack) => {
             length::write(out.bytes(), 1);
             length::write(out.bytes(), PACKED);
             string::write(out, listpack.as_bytes());
         }
-        Repr::Quicklist(quicklist) => {
+        ListRepr::Quicklist(quicklist) => {
             let nodes = quicklist.nodes();
             length::write(out.bytes(), nodes.len() as u64);
-            nodes.for_each(|node| write_node(out, node));
+            for node in nodes {
+                write_node(out, node);
+            }
         }
     }
 }
 
-fn write_node(out: &mut impl Output, node: NodeRef<'_>) {
+fn write_node(out: &mut impl RdbOutput, node: NodeRef<'_>) {
     length::write(out.bytes(), if node.is_plain { PLAIN } else { PACKED });
     match node.unpacked_bytes {
         // Nodes that are compressed in memory are written compressed, even if `rdbcompression` is
@@ -40,42 +42,51 @@ fn write_node(out: &mut impl Output, node: NodeRef<'_>) {
 }
 
 /// Reads a list with one string per element.
-pub(super) fn read_strings(source: &mut impl Source, limits: ReadLimits) -> Result<List, Corrupt> {
+pub(super) fn read_strings(
+    source: &mut impl RdbSource,
+    limits: ReadLimits,
+) -> Result<List, CorruptData> {
     let mut quicklist = Quicklist::new(&limits.list);
     for _ in 0..length::read_plain(source)? {
         let text = string::read(source, limits)?;
         let mut digits = itoa::Buffer::new();
         quicklist.push(End::Tail, text.bytes(&mut digits).into(), limits.list.large_bytes);
     }
-    built(quicklist, limits)
+    finish(quicklist, limits)
 }
 
 /// Reads one ziplist. The result is a quicklist even if it is short, as in Redis.
-pub(super) fn read_ziplist(source: &mut impl Source, limits: ReadLimits) -> Result<List, Corrupt> {
+pub(super) fn read_ziplist(
+    source: &mut impl RdbSource,
+    limits: ReadLimits,
+) -> Result<List, CorruptData> {
     let text = string::read(source, limits)?;
     let mut quicklist = Quicklist::new(&limits.list);
     for element in Ziplist::open(text.bytes(&mut itoa::Buffer::new()))? {
         let mut digits = itoa::Buffer::new();
         quicklist.push(End::Tail, element.bytes(&mut digits).into(), limits.list.large_bytes);
     }
-    if quicklist.is_empty() { Err(Corrupt::Empty) } else { Ok(List::from(quicklist)) }
+    if quicklist.is_empty() { Err(CorruptData::Empty) } else { Ok(List::from(quicklist)) }
 }
 
 /// Reads nodes that are ziplists.
-pub(super) fn read_ziplists(source: &mut impl Source, limits: ReadLimits) -> Result<List, Corrupt> {
+pub(super) fn read_ziplists(
+    source: &mut impl RdbSource,
+    limits: ReadLimits,
+) -> Result<List, CorruptData> {
     let mut quicklist = Quicklist::new(&limits.list);
     for _ in 0..length::read_plain(source)? {
         let text = string::read(source, limits)?;
         quicklist.push_listpack(to_listpack(text.bytes(&mut itoa::Buffer::new()))?);
     }
-    built(quicklist, limits)
+    finish(quicklist, limits)
 }
 
-fn to_listpack(ziplist: &[u8]) -> Result<Listpack, Corrupt> {
+fn to_listpack(ziplist: &[u8]) -> Result<Listpack, CorruptData> {
     let mut listpack = Listpack::new();
     for element in Ziplist::open(ziplist)? {
         if !listpack.would_fit(element.len()) {
-            return Err(Corrupt::TooLong);
+            return Err(CorruptData::TooLong);
         }
         listpack.push_back(element.bytes(&mut itoa::Buffer::new()));
     }
@@ -83,7 +94,10 @@ fn to_listpack(ziplist: &[u8]) -> Result<Listpack, Corrupt> {
 }
 
 /// Reads nodes that are listpacks or plain elements.
-pub(super) fn read_nodes(source: &mut impl Source, limits: ReadLimits) -> Result<List, Corrupt> {
+pub(super) fn read_nodes(
+    source: &mut impl RdbSource,
+    limits: ReadLimits,
+) -> Result<List, CorruptData> {
     let mut quicklist = Quicklist::new(&limits.list);
     for _ in 0..length::read_plain(source)? {
         let kind = length::read_plain(source)?;
@@ -91,24 +105,24 @@ pub(super) fn read_nodes(source: &mut impl Source, limits: ReadLimits) -> Result
             PLAIN => {
                 let element = string::read(source, limits)?.into_blob();
                 if element.is_empty() {
-                    return Err(Corrupt::Elements);
+                    return Err(CorruptData::Elements);
                 }
                 quicklist.push_plain(element);
             }
             PACKED => quicklist.push_listpack(string::read_listpack(source, limits)?),
-            _ => return Err(Corrupt::Elements),
+            _ => return Err(CorruptData::Elements),
         }
     }
-    built(quicklist, limits)
+    finish(quicklist, limits)
 }
 
-/// Creates the list and chooses its encoding.
-fn built(quicklist: Quicklist, limits: ReadLimits) -> Result<List, Corrupt> {
+/// Turns a loaded quicklist into a list, converting it to a listpack if it is small enough.
+fn finish(quicklist: Quicklist, limits: ReadLimits) -> Result<List, CorruptData> {
     if quicklist.is_empty() {
-        return Err(Corrupt::Empty);
+        return Err(CorruptData::Empty);
     }
     let mut list = List::from(quicklist);
-    list.try_pack(Changed::Built, &limits.list);
+    list.try_pack(ListChange::Built, &limits.list);
     Ok(list)
 }
 
@@ -146,11 +160,11 @@ mod tests {
         tests::vectors(VECTORS).map(parse).collect()
     }
 
-    fn read(mut bytes: &[u8], limits: ReadLimits) -> Result<List, Corrupt> {
+    fn read(mut bytes: &[u8], limits: ReadLimits) -> Result<List, CorruptData> {
         let mut scratch = Vec::new();
         match value::read(&mut bytes, &mut scratch, limits)? {
             NewValue::Owned(Value::List(list)) => Ok(list),
-            _ => Err(Corrupt::Type(0)),
+            _ => Err(CorruptData::Type(0)),
         }
     }
 
@@ -209,16 +223,16 @@ mod tests {
     #[test]
     fn nonsense_is_refused() {
         let limits = ReadLimits { string_bytes_max: 1 << 20, ..ReadLimits::DEFAULT };
-        let cases: [(&[u8], Corrupt); 9] = [
-            (b"\x01\0", Corrupt::Empty),
-            (b"\x0e\0", Corrupt::Empty),
-            (b"\x12\0", Corrupt::Empty),
-            (b"\x12\x01\x02\x07\x07\0\0\0\0\0\xff", Corrupt::Empty),
-            (b"\x12\x01\x03\x01a", Corrupt::Elements),
-            (b"\x12\x01\x01\0", Corrupt::Elements),
-            (b"\x12\x01\x02\x01a", Corrupt::Elements),
-            (b"\x01\x81\xff\xff\xff\xff\xff\xff\xff\xff\x01a", Corrupt::Truncated),
-            (b"\x12\xc3\x01\0", Corrupt::Length(0xc3)),
+        let cases: [(&[u8], CorruptData); 9] = [
+            (b"\x01\0", CorruptData::Empty),
+            (b"\x0e\0", CorruptData::Empty),
+            (b"\x12\0", CorruptData::Empty),
+            (b"\x12\x01\x02\x07\x07\0\0\0\0\0\xff", CorruptData::Empty),
+            (b"\x12\x01\x03\x01a", CorruptData::Elements),
+            (b"\x12\x01\x01\0", CorruptData::Elements),
+            (b"\x12\x01\x02\x01a", CorruptData::Elements),
+            (b"\x01\x81\xff\xff\xff\xff\xff\xff\xff\xff\x01a", CorruptData::Truncated),
+            (b"\x12\xc3\x01\0", CorruptData::Length(0xc3)),
         ];
         for (bytes, expected) in cases {
             assert_eq!(read(bytes, limits), Err(expected), "{bytes:02x?}");

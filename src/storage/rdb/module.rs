@@ -1,17 +1,17 @@
-//! Data of modules. Each number or string is preceded by a tag for its kind, so the data can be
-//! skipped without the module. The further types have this format.
+//! The RDB encoding of module values, which all module types use. Each number or string is preceded
+//! by a tag that gives its kind, so a value can be skipped without having its module.
 
 use super::opcode::{MODULE_VERSION_BITS, module_id};
 use super::string::Text;
-use super::{Corrupt, Output, ReadLimits, Source, length, string};
+use super::{CorruptData, RdbOutput, RdbSource, ReadLimits, length, string};
 use crate::value::Value;
-use crate::value::extension::{Extension, Field, Fields, kinds};
+use crate::value::extension::{Extension, ModuleField, ModuleFields, kinds};
 
-/// The type bytes of module values. The second one is an old format without kinds.
+/// The type bytes of module values. The second is an old format without tags.
 pub(super) const VALUE: u8 = 7;
 pub(super) const VALUE_PRE_RELEASE: u8 = 6;
 
-/// The kinds of data (Redis: RDB_MODULE_OPCODE_EOF and following).
+/// The tags (Redis: RDB_MODULE_OPCODE_EOF and following).
 const END: u64 = 0;
 const SIGNED: u64 = 1;
 pub(super) const UNSIGNED: u64 = 2;
@@ -19,65 +19,75 @@ const FLOAT: u64 = 3;
 const DOUBLE: u64 = 4;
 const STRING: u64 = 5;
 
-pub(super) fn write(out: &mut impl Output, value: &dyn Extension) {
+/// Appends a value without its type byte: the module ID, the tagged fields, and the end tag.
+pub(super) fn write(out: &mut impl RdbOutput, value: &dyn Extension) {
     length::write(out.bytes(), module_id(value.kind().name, value.kind().version));
     value.save(&mut |field| {
         let kind = match field {
-            Field::Unsigned(_) => UNSIGNED,
-            Field::Float(_) => FLOAT,
-            Field::Double(_) => DOUBLE,
-            Field::String(_) | Field::Pages(_) => STRING,
+            ModuleField::Unsigned(_) => UNSIGNED,
+            ModuleField::Float(_) => FLOAT,
+            ModuleField::Double(_) => DOUBLE,
+            ModuleField::String(_) | ModuleField::Pages(_) => STRING,
         };
         length::write(out.bytes(), kind);
+
         match field {
-            Field::Unsigned(number) => length::write(out.bytes(), number),
-            Field::Float(number) => out.bytes().extend(number.to_le_bytes()),
-            Field::Double(number) => out.bytes().extend(number.to_le_bytes()),
-            Field::String(bytes) => string::write(out, bytes),
-            Field::Pages(pages) => out.pages(pages),
+            ModuleField::Unsigned(number) => length::write(out.bytes(), number),
+            ModuleField::Float(number) => out.bytes().extend(number.to_le_bytes()),
+            ModuleField::Double(number) => out.bytes().extend(number.to_le_bytes()),
+            ModuleField::String(bytes) => string::write(out, bytes),
+            ModuleField::Pages(pages) => out.pages(pages),
         }
         out.end_element();
     });
     length::write(out.bytes(), END);
 }
 
-/// Reads a value after its type byte. After [`Corrupt::Module`], the caller may [`skip`] the rest.
-pub(super) fn read(source: &mut impl Source, limits: ReadLimits) -> Result<Value, Corrupt> {
+/// Reads a value after its type byte. After [`CorruptData::Module`], the caller may [`skip`] the
+/// rest of the value.
+pub(super) fn read(source: &mut impl RdbSource, limits: ReadLimits) -> Result<Value, CorruptData> {
     let id = length::read_plain(source)?;
     let version = (id % (1 << MODULE_VERSION_BITS)) as u16;
     let kind = kinds().find(|kind| version <= kind.version && module_id(kind.name, version) == id);
-    let load = kind.ok_or(Corrupt::Module(id))?.load;
+    let load = kind.ok_or(CorruptData::Module(id))?.load;
+
     let value = with_fields(source, limits, |fields| {
         let value = load(fields, version)?;
         fields.field().is_none().then_some(value)
     })?;
-    value.map(Value::Extension).ok_or(Corrupt::Elements)
+    value.map(Value::Extension).ok_or(CorruptData::Elements)
 }
 
-pub(super) fn skip(source: &mut impl Source, limits: ReadLimits) -> Result<(), Corrupt> {
+/// Skips the fields of a value, after its module ID.
+pub(super) fn skip(source: &mut impl RdbSource, limits: ReadLimits) -> Result<(), CorruptData> {
     with_fields(source, limits, |fields| while fields.field().is_some() {})
 }
 
-/// Lets `read` take fields. Fails if they have ended because of damage.
+/// Calls `read` with a reader for the fields of a value. Fails if the fields ended because the data
+/// is corrupt.
 pub(super) fn with_fields<T>(
-    source: &mut impl Source,
+    source: &mut impl RdbSource,
     limits: ReadLimits,
-    read: impl FnOnce(&mut dyn Fields) -> T,
-) -> Result<T, Corrupt> {
+    read: impl FnOnce(&mut dyn ModuleFields) -> T,
+) -> Result<T, CorruptData> {
     let mut reader = FieldReader { source, limits, buffer: Vec::new(), end: None };
     let result = read(&mut reader);
     reader.end.unwrap_or(Ok(())).map(|()| result)
 }
 
+/// Reads the tagged fields of one value for its module.
 struct FieldReader<'s, S> {
     source: &'s mut S,
     limits: ReadLimits,
+    /// Holds the current string if it cannot be borrowed from the source.
     buffer: Vec<u8>,
-    end: Option<Result<(), Corrupt>>,
+    /// Set once there are no more fields: `Ok` after the end tag, or the error that stopped
+    /// reading.
+    end: Option<Result<(), CorruptData>>,
 }
 
-impl<S: Source> Fields for FieldReader<'_, S> {
-    fn field(&mut self) -> Option<Field<'_>> {
+impl<S: RdbSource> ModuleFields for FieldReader<'_, S> {
+    fn field(&mut self) -> Option<ModuleField<'_>> {
         if self.end.is_none() {
             match read_field(self.source, &mut self.buffer, self.limits) {
                 Ok(Some(field)) => return Some(field),
@@ -88,23 +98,24 @@ impl<S: Source> Fields for FieldReader<'_, S> {
     }
 }
 
-/// An unknown kind counts as a kind without data, as in Redis.
+/// Reads the next field, or `None` at the end. As in Redis, an unknown tag is treated as having no
+/// data and is skipped.
 fn read_field<'a>(
-    source: &'a mut impl Source,
+    source: &'a mut impl RdbSource,
     buffer: &'a mut Vec<u8>,
     limits: ReadLimits,
-) -> Result<Option<Field<'a>>, Corrupt> {
+) -> Result<Option<ModuleField<'a>>, CorruptData> {
     loop {
         return Ok(Some(match length::read_plain(source)? {
             END => return Ok(None),
-            SIGNED | UNSIGNED => Field::Unsigned(length::read_plain(source)?),
-            FLOAT => Field::Float(f32::from_le_bytes(string::take_array(source)?)),
-            DOUBLE => Field::Double(f64::from_le_bytes(string::take_array(source)?)),
+            SIGNED | UNSIGNED => ModuleField::Unsigned(length::read_plain(source)?),
+            FLOAT => ModuleField::Float(f32::from_le_bytes(string::take_array(source)?)),
+            DOUBLE => ModuleField::Double(f64::from_le_bytes(string::take_array(source)?)),
             STRING => match string::read_content(length::read(source)?, source, limits)? {
-                Text::Borrowed(bytes) => Field::String(bytes),
+                Text::Borrowed(bytes) => ModuleField::String(bytes),
                 text => {
                     text.write_over(buffer);
-                    Field::String(buffer)
+                    ModuleField::String(buffer)
                 }
             },
             _ => continue,
@@ -118,7 +129,7 @@ mod tests {
 
     #[test]
     fn pages_are_read_like_one_string() {
-        use string::Long;
+        use string::LongString;
         let pages: &[&[u8]] = &[b"abc", b"def", b"g"];
         for bytes in 1..9 {
             let parts = pages.ranges(bytes).flat_map(|it| pages.part(it, &mut Vec::new()).to_vec());
@@ -134,7 +145,7 @@ mod tests {
         assert_eq!(rest, b"rest");
         for cut in 0..data.len() - 5 {
             let cut_off = skip(&mut &data[..cut], ReadLimits::DEFAULT);
-            assert_eq!(cut_off, Err(Corrupt::Truncated), "{cut}");
+            assert_eq!(cut_off, Err(CorruptData::Truncated), "{cut}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Opcodes of RDB files, and the names of modules.
+//! The opcodes of RDB files, and the encoding of module IDs.
 
 /// Files of this version and later versions end with a checksum.
 pub(super) const CHECKSUM_SINCE: u16 = 5;
@@ -29,20 +29,26 @@ pub(super) const EXPIRE_S: u8 = 253;
 pub(super) const SELECT_DB: u8 = 254;
 pub(super) const EOF: u8 = 255;
 
+/// The alphabet of module type names. A character is encoded as its index here.
 const CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 pub(super) const MODULE_VERSION_BITS: u32 = 10;
+const MODULE_NAME_LEN: u32 = 9;
+const CHARACTER_BITS: u32 = 6;
 
-/// The name of a module from its ID. The ID contains nine characters of six bits each, then a
-/// version.
+/// Decodes the type name from a module ID, which consists of nine 6-bit characters followed by a
+/// 10-bit version.
 pub fn module_name(id: u64) -> String {
-    (0..9)
+    (0..MODULE_NAME_LEN)
         .rev()
-        .map(|place| CHARACTERS[(id >> (MODULE_VERSION_BITS + 6 * place)) as usize % 64] as char)
+        .map(|place| {
+            CHARACTERS[(id >> (MODULE_VERSION_BITS + CHARACTER_BITS * place)) as usize % 64] as char
+        })
         .collect()
 }
 
+/// Encodes a type name and a version as a module ID. The inverse of [`module_name`].
 pub(super) fn module_id(name: &str, version: u16) -> u64 {
     let code = |byte| memchr::memchr(byte, CHARACTERS).expect("a valid name of a type") as u64;
-    name.bytes().fold(0, |id, byte| id << 6 | code(byte)) << MODULE_VERSION_BITS
-        | u64::from(version)
+    let name_bits = name.bytes().fold(0, |id, byte| (id << CHARACTER_BITS) | code(byte));
+    (name_bits << MODULE_VERSION_BITS) | u64::from(version)
 }

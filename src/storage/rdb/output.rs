@@ -1,17 +1,17 @@
-//! The target of encoded values. All encoders write to an [`Output`], which decides when long
-//! strings are compressed and when bytes are written to the file.
+//! The sink for encoded values. All encoders write to an [`RdbOutput`], which decides when long
+//! strings are compressed and when buffered bytes are written to the file.
 
 use super::{WriteOptions, string};
 
 /// Receives encoded values.
-pub trait Output {
-    /// The written bytes that are still in memory. Callers append to them.
+pub trait RdbOutput {
+    /// Returns the output buffer, for callers to append to.
     fn bytes(&mut self) -> &mut Vec<u8>;
 
     /// Appends the length of a string and the string itself. It may be compressed.
     fn text(&mut self, text: &[u8]);
 
-    /// Appends a string in pieces, of which all but the last have the same length.
+    /// Appends a string that is stored in pages. All pages but the last have the same length.
     fn pages(&mut self, pages: &[&[u8]])
     where
         Self: Sized,
@@ -19,18 +19,17 @@ pub trait Output {
         string::write(self, &pages.concat());
     }
 
-    /// Notes that an element of a value is complete. The output may now write the bytes so far to
-    /// the file.
+    /// Marks the end of an element of a value. The output may flush its buffer at this point.
     fn end_element(&mut self) {}
 }
 
 /// Keeps everything in memory and compresses strings at once.
-pub struct Memory<'a> {
+pub struct MemoryOutput<'a> {
     pub bytes: &'a mut Vec<u8>,
     pub options: WriteOptions,
 }
 
-impl Output for Memory<'_> {
+impl RdbOutput for MemoryOutput<'_> {
     #[inline]
     fn bytes(&mut self) -> &mut Vec<u8> {
         self.bytes
@@ -43,7 +42,7 @@ impl Output for Memory<'_> {
 }
 
 /// Keeps everything in memory and compresses nothing.
-impl Output for Vec<u8> {
+impl RdbOutput for Vec<u8> {
     fn bytes(&mut self) -> &mut Vec<u8> {
         self
     }

@@ -1,21 +1,21 @@
-//! The RDB encoding of sets: member by member, or one intset or listpack. The limits of this node
-//! decide the encoding of a set that was read. Called by `value`.
+//! The RDB encoding of sets: member by member, or as one intset or listpack. This node's limits
+//! decide the in-memory encoding of a loaded set.
 
-use super::{Corrupt, Output, ReadLimits, Source, length, string};
+use super::{CorruptData, RdbOutput, RdbSource, ReadLimits, length, string};
 use crate::data::intset::Intset;
 use crate::value::Set;
 use crate::value::member::Member;
-use crate::value::set::Duplicates;
+use crate::value::set::DuplicateMembers;
 
-pub(super) fn write(out: &mut impl Output, set: &Set) {
-    if let Some(bytes) = set.packed_bytes() {
-        return string::write(out, bytes);
+pub(super) fn write(out: &mut impl RdbOutput, set: &Set) {
+    match set.packed_bytes() {
+        Some(bytes) => string::write(out, bytes),
+        None => write_members(out, set),
     }
-    write_members(out, set);
 }
 
 /// Appends the number of members, then each member.
-pub(super) fn write_members(out: &mut impl Output, set: &Set) {
+pub(super) fn write_members(out: &mut impl RdbOutput, set: &Set) {
     length::write(out.bytes(), set.len() as u64);
     for member in set.iter() {
         string::write_element(out, member);
@@ -24,45 +24,58 @@ pub(super) fn write_members(out: &mut impl Output, set: &Set) {
 }
 
 /// Reads the number of members, then each member.
-pub(super) fn read_members(source: &mut impl Source, limits: ReadLimits) -> Result<Set, Corrupt> {
+pub(super) fn read_members(
+    source: &mut impl RdbSource,
+    limits: ReadLimits,
+) -> Result<Set, CorruptData> {
     let members = length::read_plain(source)?;
     if members == 0 {
-        return Err(Corrupt::Empty);
+        return Err(CorruptData::Empty);
     }
+
+    // As in Redis, a set of this size becomes a table, so build that directly.
     if members > limits.set.intset_entries as u64 {
         let member = |_| {
-            string::read(source, limits).map(|it| Member::new(it.bytes(&mut itoa::Buffer::new())))
+            string::read(source, limits)
+                .map(|text| Member::new(text.bytes(&mut itoa::Buffer::new())))
         };
         let members = (0..members).map(member).collect::<Result<_, _>>()?;
-        return Set::from_members(members).map_err(|Duplicates| Corrupt::Elements);
+        return Set::from_members(members).map_err(|DuplicateMembers| CorruptData::Elements);
     }
+
     let mut set = Set::new();
     for _ in 0..members {
         let member = string::read(source, limits)?;
         if !set.add(member.bytes(&mut itoa::Buffer::new()), limits.set) {
-            return Err(Corrupt::Elements);
+            return Err(CorruptData::Elements);
         }
     }
     Ok(set)
 }
 
-pub(super) fn read_intset(source: &mut impl Source, limits: ReadLimits) -> Result<Set, Corrupt> {
+pub(super) fn read_intset(
+    source: &mut impl RdbSource,
+    limits: ReadLimits,
+) -> Result<Set, CorruptData> {
     let text = string::read(source, limits)?;
     let intset = Intset::from_bytes(text.bytes(&mut itoa::Buffer::new()));
-    let intset = intset.map_err(|_| Corrupt::Elements)?;
+    let intset = intset.map_err(|_| CorruptData::Elements)?;
     Ok(Set::from_intset(intset, limits.set))
 }
 
 /// Reads a listpack of members.
-pub(super) fn read_listpack(source: &mut impl Source, limits: ReadLimits) -> Result<Set, Corrupt> {
+pub(super) fn read_listpack(
+    source: &mut impl RdbSource,
+    limits: ReadLimits,
+) -> Result<Set, CorruptData> {
     let listpack = string::read_listpack(source, limits)?;
     if listpack.is_empty() {
-        return Err(Corrupt::Empty);
+        return Err(CorruptData::Empty);
     }
     if limits.repeats {
         return Ok(Set::from_repeating(listpack, limits.set));
     }
-    Set::from_listpack(listpack, limits.set).map_err(|Duplicates| Corrupt::Repeated)
+    Set::from_listpack(listpack, limits.set).map_err(|DuplicateMembers| CorruptData::Repeated)
 }
 
 #[cfg(test)]
@@ -72,7 +85,7 @@ mod tests {
 
     use super::*;
     use crate::rdb::{WriteOptions, tests, value};
-    use crate::value::set::Limits;
+    use crate::value::set::SetLimits;
     use crate::value::{NewValue, Value, ValueRef};
 
     /// Payloads of sets from Redis 7.2.6: the encoding, the members in hex (`-` is the empty one),
@@ -84,17 +97,19 @@ mod tests {
     fn vectors() -> Vec<(&'static str, Set, Vec<u8>)> {
         let vector = |(columns, value): (Vec<&'static str>, Vec<u8>)| {
             let members: Vec<_> = columns[1].split(' ').map(from_hex).collect();
-            let mut set = Set::for_members(&members[0], members.len(), Limits::DEFAULT);
-            members.iter().for_each(|member| assert!(set.add(member, Limits::DEFAULT)));
+            let mut set = Set::for_members(&members[0], members.len(), SetLimits::DEFAULT);
+            for member in members.iter() {
+                assert!(set.add(member, SetLimits::DEFAULT));
+            }
             (columns[0], set, value)
         };
         tests::vectors(VECTORS).map(vector).collect()
     }
 
-    fn read(mut bytes: &[u8], limits: ReadLimits) -> Result<Set, Corrupt> {
+    fn read(mut bytes: &[u8], limits: ReadLimits) -> Result<Set, CorruptData> {
         match value::read(&mut bytes, &mut Vec::new(), limits)? {
             NewValue::Owned(Value::Set(set)) => Ok(set),
-            _ => Err(Corrupt::Type(0)),
+            _ => Err(CorruptData::Type(0)),
         }
     }
 
@@ -112,7 +127,7 @@ mod tests {
             assert_eq!(theirs, set);
             assert_eq!(theirs.encoding().name(), encoding);
             assert_eq!(set.encoding().name(), encoding);
-            let small = Limits { intset_entries: 1, listpack_entries: 1, listpack_value: 64 };
+            let small = SetLimits { intset_entries: 1, listpack_entries: 1, listpack_value: 64 };
             let table = read(&bytes, ReadLimits { set: small, ..LIMITS }).expect("the same set");
             assert_eq!((table.encoding().name(), &table), ("hashtable", &set));
         }
@@ -137,7 +152,7 @@ mod tests {
         for (encoding, set, _) in vectors() {
             let expected = if encoding == "listpack" { 11 } else { 6 };
             assert_eq!(
-                value::version_min(ValueRef::Set(&set), crate::rdb::Dialect::Redis),
+                value::version_min(ValueRef::Set(&set), crate::rdb::RdbDialect::Redis),
                 expected,
                 "{encoding}"
             );
@@ -153,23 +168,23 @@ mod tests {
         let mut set = read(REPEATING, limits).expect("a set of Redis");
         assert_eq!((set.len(), set.iter().count()), (2, 2));
         assert!(set.remove(b"a") && set.remove(b"a") && set.is_empty());
-        let small = Limits { listpack_entries: 1, ..Limits::DEFAULT };
+        let small = SetLimits { listpack_entries: 1, ..SetLimits::DEFAULT };
         let converted = read(REPEATING, ReadLimits { set: small, ..limits });
         assert_eq!(converted.map(|set| set.len()), Ok(1));
     }
 
     #[test]
     fn nonsense_is_refused() {
-        let cases: [(&[u8], Corrupt); 9] = [
-            (b"\x02\x00", Corrupt::Empty),
-            (b"\x02\x02\x01a\x01a", Corrupt::Elements),
-            (b"\x02\x02\xc0\x05\x015", Corrupt::Elements),
-            (b"\x02\x81\xff\xff\xff\xff\xff\xff\xff\xff\x01a", Corrupt::Truncated),
-            (b"\x0b\x08\x02\0\0\0\0\0\0\0", Corrupt::Elements),
-            (b"\x0b\x0c\x02\0\0\0\x02\0\0\0\x02\0\x01\0", Corrupt::Elements),
-            (b"\x14\x07\x07\0\0\0\0\0\xff", Corrupt::Empty),
-            (REPEATING, Corrupt::Repeated),
-            (b"\x14\x0d\x0d\0\0\0\x03\0\x81a\x02\x81b\x02\xff", Corrupt::Elements),
+        let cases: [(&[u8], CorruptData); 9] = [
+            (b"\x02\x00", CorruptData::Empty),
+            (b"\x02\x02\x01a\x01a", CorruptData::Elements),
+            (b"\x02\x02\xc0\x05\x015", CorruptData::Elements),
+            (b"\x02\x81\xff\xff\xff\xff\xff\xff\xff\xff\x01a", CorruptData::Truncated),
+            (b"\x0b\x08\x02\0\0\0\0\0\0\0", CorruptData::Elements),
+            (b"\x0b\x0c\x02\0\0\0\x02\0\0\0\x02\0\x01\0", CorruptData::Elements),
+            (b"\x14\x07\x07\0\0\0\0\0\xff", CorruptData::Empty),
+            (REPEATING, CorruptData::Repeated),
+            (b"\x14\x0d\x0d\0\0\0\x03\0\x81a\x02\x81b\x02\xff", CorruptData::Elements),
         ];
         for (bytes, expected) in cases {
             assert_eq!(read(bytes, LIMITS).err(), Some(expected), "{bytes:?}");
@@ -191,9 +206,9 @@ mod tests {
             compress: bool,
         ) {
             let limits =
-                Limits { intset_entries: limit, listpack_entries: limit, listpack_value: 64 };
+                SetLimits { intset_entries: limit, listpack_entries: limit, listpack_value: 64 };
             let mut set = Set::for_members(&members[0], 1, limits);
-            members.iter().for_each(|member| _ = set.add(member, limits));
+            for member in members.iter() { set.add(member, limits); }
             let copy = read(&written(&set, compress), ReadLimits { set: limits, ..LIMITS });
             prop_assert_eq!(copy.as_ref(), Ok(&set));
             prop_assert_eq!(copy.map(|copy| copy.encoding()), Ok(set.encoding()));

@@ -1,5 +1,5 @@
-//! The RDB encoding of strings: a length and the bytes, an integer of 8, 16 or 32 bits, or a
-//! compressed string. The choice is the same as Redis's.
+//! The RDB encoding of strings: length-prefixed bytes, an integer of 8, 16 or 32 bits, or an
+//! LZF-compressed string. The encoding is chosen exactly as in Redis.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -9,7 +9,7 @@ use base::resp::Blob;
 use base::{lzf, numbers};
 
 use super::length::{self, Length};
-use super::{Corrupt, Output, ReadLimits, Source, WriteOptions};
+use super::{CorruptData, RdbOutput, RdbSource, ReadLimits, WriteOptions};
 use crate::data::listpack::{Element, Listpack};
 use crate::value::loan::Borrower;
 
@@ -25,14 +25,14 @@ const INT32_TEXT_BYTES_MAX: usize = 11;
 const COMPRESSED_BYTES_MIN: usize = 21;
 /// Long strings are compressed in chunks of this size.
 const CHUNK_BYTES: usize = 1024 * 1024;
-/// Compression of a long string stops if the output so far exceeds its input by this many bytes.
-/// With random bytes, this happens after some megabytes.
+/// Compression of a long string is abandoned once the output exceeds the input by this many bytes.
+/// For random data, that happens after a few megabytes.
 const LOST_BYTES_MAX: usize = 256 * 1024;
 /// The number of bytes that compression must save.
 const SAVED_BYTES_MIN: usize = 4;
 
-/// A string that is written in parts.
-pub(super) trait Long {
+/// A string that is written in parts, because it may not be contiguous in memory.
+pub(super) trait LongString {
     fn size(&self) -> usize;
 
     /// Returns some bytes of the string. They may be a copy in `buffer`.
@@ -44,7 +44,7 @@ pub(super) trait Long {
     }
 }
 
-impl Long for [u8] {
+impl LongString for [u8] {
     fn size(&self) -> usize {
         self.len()
     }
@@ -54,8 +54,8 @@ impl Long for [u8] {
     }
 }
 
-/// Pieces of a string. All but the last have the same length.
-impl Long for [&[u8]] {
+/// The pages of a string. All but the last have the same length.
+impl LongString for [&[u8]] {
     fn size(&self) -> usize {
         self.last().map_or(0, |last| (self.len() - 1) * self[0].len() + last.len())
     }
@@ -72,7 +72,7 @@ impl Long for [&[u8]] {
     }
 }
 
-impl Long for Borrower {
+impl LongString for Borrower {
     fn size(&self) -> usize {
         Borrower::size(self)
     }
@@ -126,10 +126,13 @@ impl Text<'_> {
     }
 }
 
-pub(super) fn write(out: &mut impl Output, text: &[u8]) {
+/// Appends a string in the most compact encoding.
+pub(super) fn write(out: &mut impl RdbOutput, text: &[u8]) {
     if text.len() >= COMPRESSED_BYTES_MIN {
-        return out.text(text);
+        out.text(text);
+        return;
     }
+
     let number = if text.len() <= INT32_TEXT_BYTES_MAX { numbers::parse_i64(text) } else { None };
     if !number.is_some_and(|number| write_small_int(out.bytes(), number)) {
         write_plain(out.bytes(), text);
@@ -137,7 +140,7 @@ pub(super) fn write(out: &mut impl Output, text: &[u8]) {
 }
 
 /// Appends an element of a collection as a string.
-pub(super) fn write_element(out: &mut impl Output, element: Element<'_>) {
+pub(super) fn write_element(out: &mut impl RdbOutput, element: Element<'_>) {
     match element {
         Element::Int(number) => write_int(out.bytes(), number),
         Element::Bytes(text) => write(out, text),
@@ -202,6 +205,7 @@ fn write_compressed(out: &mut Vec<u8>, text: &[u8]) -> bool {
     // longest possible length is reserved.
     write_packed_header(out, text.len(), text.len());
     let reserved = out.len() - begin;
+
     let fits = if text.len() <= CHUNK_BYTES {
         lzf::compress(text, out, text.len() - SAVED_BYTES_MIN)
     } else {
@@ -211,6 +215,9 @@ fn write_compressed(out: &mut Vec<u8>, text: &[u8]) -> bool {
         out.truncate(begin);
         return false;
     }
+
+    // Build the real header at the end of the buffer, move it into the reserved space, and close
+    // the gap if it is shorter.
     let packed_end = out.len();
     write_packed_header(out, packed_end - begin - reserved, text.len());
     let header_bytes = out.len() - packed_end;
@@ -224,27 +231,31 @@ fn write_compressed(out: &mut Vec<u8>, text: &[u8]) -> bool {
 }
 
 /// Compresses a long string in chunks, so the whole result is never in memory. Passes each
-/// compressed chunk to `take`. Returns their total length, or `None` if compression does not save
-/// enough.
+/// compressed chunk to `take`. Returns their combined length, or `None` if compression does not
+/// save enough.
 pub(super) fn compress_in_chunks(
-    text: &(impl Long + ?Sized),
+    text: &(impl LongString + ?Sized),
     mut take: impl FnMut(&[u8]),
 ) -> Option<usize> {
-    let (mut packed, mut total, mut done) = (Vec::new(), 0, 0);
+    let mut packed = Vec::new();
+    let mut packed_bytes = 0;
+    let mut input_bytes = 0;
     let mut buffer = Vec::new();
     for range in text.ranges(CHUNK_BYTES) {
         let chunk = text.part(range, &mut buffer);
         packed.clear();
+
         // Without a maximum, compression always succeeds.
         lzf::compress(chunk, &mut packed, usize::MAX);
-        total += packed.len();
-        done += chunk.len();
-        if total > done + LOST_BYTES_MAX {
+        packed_bytes += packed.len();
+        input_bytes += chunk.len();
+
+        if packed_bytes > input_bytes + LOST_BYTES_MAX {
             return None;
         }
         take(&packed);
     }
-    (total + SAVED_BYTES_MIN <= text.size()).then_some(total)
+    (packed_bytes + SAVED_BYTES_MIN <= text.size()).then_some(packed_bytes)
 }
 
 /// Appends the header of a long string. Returns true if the caller must append the result of
@@ -252,7 +263,7 @@ pub(super) fn compress_in_chunks(
 /// the compressed length, so compression runs twice: here to measure, then in the caller to write.
 pub(super) fn write_long_header(
     out: &mut Vec<u8>,
-    text: &(impl Long + ?Sized),
+    text: &(impl LongString + ?Sized),
     options: WriteOptions,
 ) -> bool {
     let packed_bytes = if options.compress { compress_in_chunks(text, |_| ()) } else { None };
@@ -274,6 +285,7 @@ pub(super) fn write_packed(out: &mut Vec<u8>, packed: &[u8], unpacked_bytes: usi
     out.extend_from_slice(packed);
 }
 
+/// Appends the LZF marker, the compressed length and the original length.
 fn write_packed_header(out: &mut Vec<u8>, packed_bytes: usize, unpacked_bytes: usize) {
     length::write_encoded(out, LZF);
     length::write(out, packed_bytes as u64);
@@ -282,9 +294,9 @@ fn write_packed_header(out: &mut Vec<u8>, packed_bytes: usize, unpacked_bytes: u
 
 /// Reads a key or a part of a value. Like arguments of requests, they must be shorter than 4 GiB.
 pub(super) fn read<'a>(
-    source: &'a mut impl Source,
+    source: &'a mut impl RdbSource,
     limits: ReadLimits,
-) -> Result<Text<'a>, Corrupt> {
+) -> Result<Text<'a>, CorruptData> {
     let string_bytes_max = limits.string_bytes_max.min(u32::MAX as usize);
     let length = length::read(source)?;
     read_content(length, source, ReadLimits { string_bytes_max, ..limits })
@@ -293,26 +305,27 @@ pub(super) fn read<'a>(
 /// Reads a string that is a whole value. The string may have 4 GiB or more. If the string is long
 /// and not compressed, returns it as [`Text::Owned`], so that the value can take over its memory.
 pub(super) fn read_value<'a>(
-    source: &'a mut impl Source,
+    source: &'a mut impl RdbSource,
     limits: ReadLimits,
-) -> Result<Text<'a>, Corrupt> {
+) -> Result<Text<'a>, CorruptData> {
     match length::read(source)? {
         Length::Plain(length) if length >= SHARED_STRING_BYTES_MIN as u64 => {
-            check(length, limits)?;
+            check_length(length, limits)?;
             source.take_last(length).map(Text::Owned)
         }
         length => read_content(length, source, limits),
     }
 }
 
+/// Reads the rest of a string whose length, or encoding marker, has been read already.
 pub(super) fn read_content<'a>(
     length: Length,
-    source: &'a mut impl Source,
+    source: &'a mut impl RdbSource,
     limits: ReadLimits,
-) -> Result<Text<'a>, Corrupt> {
+) -> Result<Text<'a>, CorruptData> {
     match length {
         Length::Plain(length) => {
-            check(length, limits)?;
+            check_length(length, limits)?;
             source.take(length).map(Text::Borrowed)
         }
         Length::Encoded(INT8) => Ok(Text::Int(i8::from_le_bytes(take_array(source)?).into())),
@@ -321,42 +334,42 @@ pub(super) fn read_content<'a>(
         Length::Encoded(LZF) => {
             let packed = length::read_plain(source)?;
             let unpacked = length::read_plain(source)?;
-            check(unpacked, limits)?;
+            check_length(unpacked, limits)?;
             source.unpack(packed, unpacked).map(|bytes| match bytes {
                 Cow::Borrowed(bytes) => Text::Borrowed(bytes),
                 Cow::Owned(bytes) => Text::Owned(bytes),
             })
         }
-        Length::Encoded(number) => Err(Corrupt::Encoding(number)),
+        Length::Encoded(number) => Err(CorruptData::Encoding(number)),
     }
 }
 
 /// Reads a string that contains a listpack.
 pub(super) fn read_listpack(
-    source: &mut impl Source,
+    source: &mut impl RdbSource,
     limits: ReadLimits,
-) -> Result<Listpack, Corrupt> {
+) -> Result<Listpack, CorruptData> {
     let text = read(source, limits)?;
     let listpack = Listpack::from_bytes(text.bytes(&mut itoa::Buffer::new()));
-    listpack.map_err(|_| Corrupt::Elements)
+    listpack.map_err(|_| CorruptData::Elements)
 }
 
 pub(super) fn take_array<const BYTES: usize>(
-    source: &mut impl Source,
-) -> Result<[u8; BYTES], Corrupt> {
+    source: &mut impl RdbSource,
+) -> Result<[u8; BYTES], CorruptData> {
     let bytes = source.take(BYTES as u64)?;
-    bytes.first_chunk().copied().ok_or(Corrupt::Truncated)
+    bytes.first_chunk().copied().ok_or(CorruptData::Truncated)
 }
 
-fn check(length: u64, limits: ReadLimits) -> Result<(), Corrupt> {
-    if length <= limits.string_bytes_max as u64 { Ok(()) } else { Err(Corrupt::TooLong) }
+fn check_length(length: u64, limits: ReadLimits) -> Result<(), CorruptData> {
+    if length <= limits.string_bytes_max as u64 { Ok(()) } else { Err(CorruptData::TooLong) }
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::output::Memory;
+    use super::super::output::MemoryOutput;
     use super::*;
 
     const LIMITS: ReadLimits = ReadLimits { string_bytes_max: 1 << 20, ..ReadLimits::DEFAULT };
@@ -364,7 +377,7 @@ mod tests {
     fn written(text: &[u8], compress: bool) -> Vec<u8> {
         let mut bytes = Vec::new();
         let options = WriteOptions { compress };
-        write(&mut Memory { bytes: &mut bytes, options }, text);
+        write(&mut MemoryOutput { bytes: &mut bytes, options }, text);
         bytes
     }
 
@@ -432,14 +445,14 @@ mod tests {
 
     #[test]
     fn wrong_lengths_are_refused() {
-        let cases: [(&[u8], Corrupt); 7] = [
-            (b"\x80\xff\xff\xff\xff", Corrupt::TooLong),
-            (b"\x81\xff\xff\xff\xff\xff\xff\xff\xff", Corrupt::TooLong),
-            (b"\x80\x00\x0f\xff\xff", Corrupt::Truncated),
-            (b"\xc3\x05\x81\xff\xff\xff\xff\xff\xff\xff\xff", Corrupt::TooLong),
-            (b"\xc3\x05\x80\x00\x0f\xff\xff\x01\x01\x01\x01\x01", Corrupt::Compression),
-            (b"\xc3\xc3\x01", Corrupt::Length(0xc3)),
-            (b"\xc4", Corrupt::Encoding(4)),
+        let cases: [(&[u8], CorruptData); 7] = [
+            (b"\x80\xff\xff\xff\xff", CorruptData::TooLong),
+            (b"\x81\xff\xff\xff\xff\xff\xff\xff\xff", CorruptData::TooLong),
+            (b"\x80\x00\x0f\xff\xff", CorruptData::Truncated),
+            (b"\xc3\x05\x81\xff\xff\xff\xff\xff\xff\xff\xff", CorruptData::TooLong),
+            (b"\xc3\x05\x80\x00\x0f\xff\xff\x01\x01\x01\x01\x01", CorruptData::Compression),
+            (b"\xc3\xc3\x01", CorruptData::Length(0xc3)),
+            (b"\xc4", CorruptData::Encoding(4)),
         ];
         for (bytes, expected) in cases {
             assert_eq!(read(&mut &bytes[..], LIMITS), Err(expected), "{bytes:?}");
@@ -450,8 +463,10 @@ mod tests {
     fn only_whole_values_may_have_4_gib() {
         let long = b"\x81\0\0\0\x01\0\0\0\0";
         let packed = b"\xc3\x05\x81\0\0\0\x01\0\0\0\0\x01\x01\x01\x01\x01";
-        for (bytes, of_value) in [(&long[..], Corrupt::Truncated), (packed, Corrupt::Compression)] {
-            assert_eq!(read(&mut &bytes[..], ReadLimits::DEFAULT), Err(Corrupt::TooLong));
+        for (bytes, of_value) in
+            [(&long[..], CorruptData::Truncated), (packed, CorruptData::Compression)]
+        {
+            assert_eq!(read(&mut &bytes[..], ReadLimits::DEFAULT), Err(CorruptData::TooLong));
             assert_eq!(read_value(&mut &bytes[..], ReadLimits::DEFAULT), Err(of_value));
         }
     }

@@ -1,4 +1,4 @@
-//! Tests of whole files: reading files of Redis, reading our own files, older versions, and damage.
+//! Tests of whole files: reading files of Redis, reading our own files, older versions, corruption.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read};
@@ -8,13 +8,15 @@ use base::crc64;
 use base::text::from_hex;
 use proptest::prelude::*;
 
-use super::reader::{Checksum, Damage, Item, Reader};
+use super::reader::{FileChecksum, RdbError, RdbItem, RdbReader};
 use super::version::VERSION_MAX;
-use super::writer::{Collector, Extras, FileOptions, FileWriter, Form, Part, Parts};
-use super::{Corrupt, Dialect, ReadLimits, opcode};
-use crate::keyspace::snapshot::{Accesses, Room, Step};
+use super::writer::{
+    FileExtras, FileFormat, FileOptions, FilePart, FileWriter, PartCollector, PartSink,
+};
+use super::{CorruptData, RdbDialect, ReadLimits, opcode};
+use crate::keyspace::snapshot::{AccessTracking, RecorderRoom, WalkProgress};
 use crate::keyspace::{AccessMode, Keyspace};
-use crate::value::frozen::Meter;
+use crate::value::frozen::MemoryMeter;
 use crate::value::{Hash, NewValue, Record, Set, Value, Zset, hash, set, zset};
 
 /// The same keys in files of Redis 7.2.6 and 7.0. `PLAIN` has a function library. `LRU` was saved
@@ -51,7 +53,7 @@ struct Contents {
     empty: Vec<Vec<u8>>,
     idle: usize,
     frequencies: Vec<u8>,
-    checksum: Option<Checksum>,
+    checksum: Option<FileChecksum>,
 }
 
 fn bytes_of(value: NewValue<'_>) -> Vec<u8> {
@@ -60,25 +62,27 @@ fn bytes_of(value: NewValue<'_>) -> Vec<u8> {
     record.value().string(&mut digits).expect("a string").to_vec()
 }
 
-fn read(file: impl Read, checks: bool) -> Result<Contents, Damage> {
-    let mut reader = Reader::new(file, checks, ReadLimits::DEFAULT)?;
+fn read(file: impl Read, checks: bool) -> Result<Contents, RdbError> {
+    let mut reader = RdbReader::new(file, checks, ReadLimits::DEFAULT)?;
     let mut contents = Contents::default();
     let mut db = 0;
     loop {
         match reader.next_item()? {
-            Item::Aux { name, value } => contents.facts.push((name.to_vec(), value.to_vec())),
-            Item::Function(library) => contents.functions.push(library.to_vec()),
-            Item::Database(number) => db = number,
-            Item::Hint { keys, .. } => contents.hinted.push(keys),
-            Item::EmptyKey(key) => contents.empty.push(key.to_vec()),
-            Item::ForeignIndexes(_) | Item::ModuleAux { .. } | Item::UnsupportedKey { .. } => {}
-            Item::Key(entry) => {
+            RdbItem::Aux { name, value } => contents.facts.push((name.to_vec(), value.to_vec())),
+            RdbItem::Function(library) => contents.functions.push(library.to_vec()),
+            RdbItem::Database(number) => db = number,
+            RdbItem::Hint { keys, .. } => contents.hinted.push(keys),
+            RdbItem::EmptyKey(key) => contents.empty.push(key.to_vec()),
+            RdbItem::ForeignIndexes(_)
+            | RdbItem::ModuleAux { .. }
+            | RdbItem::UnsupportedKey { .. } => {}
+            RdbItem::Key(entry) => {
                 contents.idle += usize::from(entry.idle_seconds.is_some());
                 contents.frequencies.extend(entry.frequency);
                 let held = (bytes_of(entry.value), entry.expire_at);
                 contents.keys.insert((db, entry.key.to_vec()), held);
             }
-            Item::End(checksum) => {
+            RdbItem::End(checksum) => {
                 contents.checksum = Some(checksum);
                 return Ok(contents);
             }
@@ -117,12 +121,12 @@ fn files_of_redis_are_read() {
         assert_eq!(read(file, true).expect("a whole file").keys, expected());
     }
     let plain = read(PLAIN, true).unwrap();
-    assert_eq!(plain.checksum, Some(Checksum::Right));
+    assert_eq!(plain.checksum, Some(FileChecksum::Right));
     assert!(plain.functions[0].starts_with(b"#!lua name=lib\n"));
     assert_eq!(plain.facts[0], (b"redis-ver".to_vec(), b"7.2.6".to_vec()));
     assert_eq!(plain.facts[1], (b"redis-bits".to_vec(), b"64".to_vec()));
     let lru = read(LRU, true).unwrap();
-    assert_eq!((lru.checksum, lru.idle), (Some(Checksum::Disabled), 13));
+    assert_eq!((lru.checksum, lru.idle), (Some(FileChecksum::Disabled), 13));
     let lfu = read(LFU, true).unwrap();
     assert_eq!((lfu.frequencies.len(), lfu.idle), (13, 0));
     assert!(lfu.frequencies.iter().any(|&frequency| frequency > 5));
@@ -130,7 +134,7 @@ fn files_of_redis_are_read() {
 
 fn options() -> FileOptions {
     FileOptions {
-        form: Form::Rdb { is_base: false, dialect: Dialect::Redis },
+        form: FileFormat::Rdb { is_base: false, dialect: RdbDialect::Redis },
         own_version: "1.2.3",
         compress: true,
         checksum: true,
@@ -154,17 +158,17 @@ fn keyspace(keys: &Keys) -> Keyspace {
     keyspace
 }
 
-impl Parts for Sender<Part> {
-    fn send(&mut self, part: Part) {
+impl PartSink for Sender<FilePart> {
+    fn send(&mut self, part: FilePart) {
         Sender::send(self, part).expect("the receiver exists");
     }
 
-    fn room(&self, _: usize) -> Room {
-        Room::Free
+    fn room(&self, _: usize) -> RecorderRoom {
+        RecorderRoom::Free
     }
 
-    fn meter(&self) -> Meter {
-        Meter::default()
+    fn meter(&self) -> MemoryMeter {
+        MemoryMeter::default()
     }
 }
 
@@ -172,13 +176,13 @@ fn write_to<W: io::Write>(
     mut file: W,
     keyspace: &mut Keyspace,
     options: &FileOptions,
-    extras: Extras,
-    accesses: Accesses,
+    extras: FileExtras,
+    accesses: AccessTracking,
 ) -> io::Result<W> {
     let (sender, parts) = channel();
-    let collector = Collector::begin(keyspace, options, extras, sender);
+    let collector = PartCollector::begin(keyspace, options, extras, sender);
     keyspace.snapshotter().begin(Box::new(collector), accesses);
-    while keyspace.snapshotter().step(1000) == Step::More {}
+    while keyspace.snapshotter().step(1000) == WalkProgress::More {}
     let mut writer = FileWriter::new(&mut file, options);
     for part in parts {
         writer.write(part)?;
@@ -186,21 +190,22 @@ fn write_to<W: io::Write>(
     Ok(file)
 }
 
-fn written(keyspace: &mut Keyspace, options: &FileOptions, accesses: Accesses) -> Vec<u8> {
-    write_to(Vec::new(), keyspace, options, Extras::default(), accesses)
+fn written(keyspace: &mut Keyspace, options: &FileOptions, accesses: AccessTracking) -> Vec<u8> {
+    write_to(Vec::new(), keyspace, options, FileExtras::default(), accesses)
         .expect("memory takes everything")
 }
 
 #[test]
 fn our_files_are_like_those_of_redis() {
     let libraries = [b"#!lua name=x\nreturn 1".to_vec()];
-    let extras = Extras { functions: libraries.to_vec(), ..Extras::default() };
+    let extras = FileExtras { functions: libraries.to_vec(), ..FileExtras::default() };
     let mut keyspace = keyspace(&expected());
-    let file = write_to(Vec::new(), &mut keyspace, &options(), extras, Accesses::None).unwrap();
+    let file =
+        write_to(Vec::new(), &mut keyspace, &options(), extras, AccessTracking::None).unwrap();
     let contents = read(&file[..], true).unwrap();
     assert_eq!(contents.keys, expected());
     assert_eq!(contents.functions, libraries);
-    assert_eq!(contents.checksum, Some(Checksum::Right));
+    assert_eq!(contents.checksum, Some(FileChecksum::Right));
     let names = |contents: &Contents| -> Vec<Vec<u8>> {
         contents.facts.iter().map(|(name, _)| name.clone()).collect()
     };
@@ -220,11 +225,11 @@ fn one_key_byte_by_byte() {
     keyspace.set_expire_mode(crate::keyspace::ExpireMode::Ignore);
     keyspace.set_frequency(3, &key, 200);
     let no_checksum = FileOptions { checksum: false, ..options() };
-    let file = written(&mut keyspace, &no_checksum, Accesses::Frequency);
+    let file = written(&mut keyspace, &no_checksum, AccessTracking::Frequency);
     let tail =
         b"\xfe\x03\xfb\x01\x01\xfc\x02\x01\0\0\0\0\0\0\xf9\xc8\0\x01k\x01v\xff\0\0\0\0\0\0\0\0";
     assert!(file.ends_with(tail), "{:x?}", &file[file.len() - tail.len()..]);
-    let idle = written(&mut keyspace, &options(), Accesses::Idle);
+    let idle = written(&mut keyspace, &options(), AccessTracking::Idle);
     assert_eq!(read(&idle[..], true).unwrap().idle, 1);
 }
 
@@ -233,9 +238,9 @@ fn frozen_tables_have_the_encodings_of_copied_tables() {
     let (mut fields, mut members, mut scores) = (Hash::new(), Set::new(), Zset::new());
     for n in 0..600 {
         let name = format!("{n}{}", "x".repeat(n % 3 * 20));
-        fields.set(name.as_bytes(), &vec![b'v'; [3, 70_000][n / 599]], hash::Limits::DEFAULT);
-        members.add(name.as_bytes(), set::Limits::DEFAULT);
-        scores.set(name.as_bytes(), (n % 7) as f64 - 3.0, zset::Limits::DEFAULT);
+        fields.set(name.as_bytes(), &vec![b'v'; [3, 70_000][n / 599]], hash::HashLimits::DEFAULT);
+        members.add(name.as_bytes(), set::SetLimits::DEFAULT);
+        scores.set(name.as_bytes(), (n % 7) as f64 - 3.0, zset::ZsetLimits::DEFAULT);
     }
     let mut expiring = fields.clone();
     assert!(
@@ -243,21 +248,25 @@ fn frozen_tables_have_the_encodings_of_copied_tables() {
     );
     let values =
         [Value::Hash(fields), Value::Hash(expiring), Value::Set(members), Value::Zset(scores)];
-    let dialects = [Dialect::Redis, Dialect::Valkey, Dialect::OlderRedis];
+    let dialects = [RdbDialect::Redis, RdbDialect::Valkey, RdbDialect::OlderRedis];
     for (value, dialect) in values.iter().flat_map(|value| dialects.map(|it| (value, it))) {
         let mut keyspace = keyspace(&Keys::new());
         keyspace.insert(0, &keyspace.key(b"k"), NewValue::Owned(value.clone()), Some(7_000_000));
-        let form = Form::Rdb { is_base: false, dialect };
+        let form = FileFormat::Rdb { is_base: false, dialect };
         let [copied, frozen] = [1, 1000].map(|divisor| {
-            written(&mut keyspace, &FileOptions { form, divisor, ..options() }, Accesses::Idle)
+            written(
+                &mut keyspace,
+                &FileOptions { form, divisor, ..options() },
+                AccessTracking::Idle,
+            )
         });
         // Only a sorted set has a fixed order.
         assert!(
             copied.len() == frozen.len() && (copied == frozen) == matches!(value, Value::Zset(_))
         );
-        let mut reader = Reader::new(&frozen[..], true, ReadLimits::DEFAULT).unwrap();
+        let mut reader = RdbReader::new(&frozen[..], true, ReadLimits::DEFAULT).unwrap();
         loop {
-            if let Item::Key(entry) = reader.next_item().unwrap() {
+            if let RdbItem::Key(entry) = reader.next_item().unwrap() {
                 assert_eq!(entry.expire_at, Some(7_000_000));
                 break assert!(matches!(entry.value, NewValue::Owned(found) if found == *value));
             }
@@ -269,14 +278,16 @@ fn frozen_tables_have_the_encodings_of_copied_tables() {
 fn a_write_copies_no_value_of_medium_size() {
     let mut keyspace = keyspace(&Keys::new());
     let mut members = Set::new();
-    (0..200).for_each(|n| _ = members.add(format!("m{n}").as_bytes(), set::Limits::DEFAULT));
+    for n in 0..200 {
+        members.add(format!("m{n}").as_bytes(), set::SetLimits::DEFAULT);
+    }
     let [small, medium] = [1000, 20_000].map(|len| Value::String(vec![1; len].into()));
     for (value, is_copied) in [(small, true), (medium, false), (Value::Set(members), false)] {
         let (key, (sender, _parts)) = (keyspace.key(b"k"), channel());
         keyspace.snapshotter().cancel();
         keyspace.insert(0, &key, NewValue::Owned(value), None);
-        let collector = Collector::begin(&keyspace, &options(), Extras::default(), sender);
-        keyspace.snapshotter().begin(Box::new(collector), Accesses::None);
+        let collector = PartCollector::begin(&keyspace, &options(), FileExtras::default(), sender);
+        keyspace.snapshotter().begin(Box::new(collector), AccessTracking::None);
         assert_eq!(keyspace.write_needs_copy(0, &key), is_copied);
     }
 }
@@ -285,19 +296,24 @@ fn a_write_copies_no_value_of_medium_size() {
 fn writes_to_a_lent_string_do_not_reach_the_file() {
     for len in [600_000, base::limits::SNAPSHOT_PACKED_BYTES_MAX + 10] {
         let keys = Keys::from([((0, b"k".to_vec()), (b"0123456".repeat(len / 7), Some(1 << 40)))]);
-        for form in [options().form, Form::Commands { stamp_s: None }] {
+        for form in [options().form, FileFormat::Commands { stamp_s: None }] {
             let options = FileOptions { form, compress: false, ..options() };
             let (mut keyspace, (sender, parts)) = (keyspace(&keys), channel());
-            let expected = written(&mut keyspace, &options, Accesses::None);
-            let collector = Collector::begin(&keyspace, &options, Extras::default(), sender);
-            keyspace.snapshotter().begin(Box::new(collector), Accesses::None);
+            let expected = written(&mut keyspace, &options, AccessTracking::None);
+            let collector =
+                PartCollector::begin(&keyspace, &options, FileExtras::default(), sender);
+            keyspace.snapshotter().begin(Box::new(collector), AccessTracking::None);
             let text = keyspace.text_mut(0, &keyspace.key(b"k")).unwrap();
-            [0, len / 2, len - 20].into_iter().for_each(|at| text.part_mut(at..at + 5000).fill(1));
-            while keyspace.snapshotter().step(1000) == Step::More {}
+            for at in [0, len / 2, len - 20] {
+                text.part_mut(at..at + 5000).fill(1);
+            }
+            while keyspace.snapshotter().step(1000) == WalkProgress::More {}
             let mut writer = FileWriter::new(Vec::new(), &options);
-            parts.into_iter().for_each(|part| _ = writer.write(part).unwrap());
+            for part in parts {
+                writer.write(part).unwrap();
+            }
             assert!(writer.into_inner() == expected);
-            if matches!(form, Form::Rdb { .. }) {
+            if matches!(form, FileFormat::Rdb { .. }) {
                 assert!(read(&expected[..], true).unwrap().keys == keys);
             }
         }
@@ -306,9 +322,9 @@ fn writes_to_a_lent_string_do_not_reach_the_file() {
 
 #[test]
 fn an_empty_node_has_a_file_too() {
-    let file = written(&mut Keyspace::new(16, false), &options(), Accesses::None);
+    let file = written(&mut Keyspace::new(16, false), &options(), AccessTracking::None);
     let contents = read(&file[..], true).unwrap();
-    assert!(contents.keys.is_empty() && contents.checksum == Some(Checksum::Right));
+    assert!(contents.keys.is_empty() && contents.checksum == Some(FileChecksum::Right));
 }
 
 #[test]
@@ -322,8 +338,13 @@ fn a_full_disk_is_an_error() {
             Ok(())
         }
     }
-    let full =
-        write_to(Full, &mut keyspace(&expected()), &options(), Extras::default(), Accesses::None);
+    let full = write_to(
+        Full,
+        &mut keyspace(&expected()),
+        &options(),
+        FileExtras::default(),
+        AccessTracking::None,
+    );
     assert_eq!(full.err().map(|error| error.kind()), Some(ErrorKind::StorageFull));
 }
 
@@ -348,7 +369,7 @@ fn older_versions() {
     for version in 1..=VERSION_MAX {
         let contents = read(&file(version, body)[..], true).unwrap();
         assert_eq!(contents.keys, keys, "{version}");
-        let checked = if version < 5 { Checksum::Unchecked } else { Checksum::Right };
+        let checked = if version < 5 { FileChecksum::Unchecked } else { FileChecksum::Right };
         assert_eq!(contents.checksum, Some(checked));
     }
 }
@@ -356,7 +377,7 @@ fn older_versions() {
 #[test]
 fn headers() {
     let refusal = |header: &[u8]| {
-        Reader::new(header, true, ReadLimits::DEFAULT).err().expect("refused").to_string()
+        RdbReader::new(header, true, ReadLimits::DEFAULT).err().expect("refused").to_string()
     };
     assert_eq!(refusal(b"RODIS0011"), "Wrong signature trying to load DB from file");
     assert_eq!(refusal(b"REDIS0015"), "Can't handle RDB format version 0015");
@@ -402,11 +423,11 @@ fn modules_can_be_skipped() {
     let aux = [&b"\xf7"[..], id, b"\x02\x01", data].concat();
     let value = [&b"\x07\x01m"[..], id, data].concat();
     let whole = file(11, &[&aux[..], &value].concat());
-    let mut reader = Reader::new(&whole[..], true, ReadLimits::DEFAULT).unwrap();
-    assert!(matches!(reader.next_item(), Ok(Item::ModuleAux { .. })));
-    let Ok(Item::UnsupportedKey { key, type_name, .. }) = reader.next_item() else { panic!() };
+    let mut reader = RdbReader::new(&whole[..], true, ReadLimits::DEFAULT).unwrap();
+    assert!(matches!(reader.next_item(), Ok(RdbItem::ModuleAux { .. })));
+    let Ok(RdbItem::UnsupportedKey { key, type_name, .. }) = reader.next_item() else { panic!() };
     assert_eq!((key, &*type_name), (&b"m"[..], "test-auxx"));
-    assert!(matches!(reader.next_item(), Ok(Item::End(Checksum::Right))));
+    assert!(matches!(reader.next_item(), Ok(RdbItem::End(FileChecksum::Right))));
     assert_eq!(refused(b"\x06\x01m"), "Pre-release module format not supported");
     let no_time = [&b"\xf7"[..], id, b"\x05\x01"].concat();
     assert_eq!(refused(&no_time), "bad when_opcode");
@@ -462,8 +483,8 @@ fn checksums() {
         wrong.to_string(),
         format!("RDB CRC error: Wrong RDB checksum expected: ({right:x}) but got (7)")
     );
-    assert_eq!(read(&with_sum(7)[..], false).unwrap().checksum, Some(Checksum::Unchecked));
-    assert_eq!(read(&with_sum(0)[..], true).unwrap().checksum, Some(Checksum::Disabled));
+    assert_eq!(read(&with_sum(7)[..], false).unwrap().checksum, Some(FileChecksum::Unchecked));
+    assert_eq!(read(&with_sum(0)[..], true).unwrap().checksum, Some(FileChecksum::Disabled));
 }
 
 /// Returns its bytes in small pieces, with interruptions. Can fail at the end.
@@ -496,25 +517,25 @@ fn errors_of_the_system_are_reported() {
     assert_eq!(read(drip(PLAIN, None), true).unwrap().keys, expected());
     for cut in 0..PLAIN.len() - 1 {
         let short = read(drip(&PLAIN[..cut], None), true).unwrap_err();
-        assert!(matches!(short, Damage::Corrupt(Corrupt::Truncated)), "{cut}: {short}");
-        let mut reader = match Reader::new(
+        assert!(matches!(short, RdbError::Corrupt(CorruptData::Truncated)), "{cut}: {short}");
+        let mut reader = match RdbReader::new(
             drip(&PLAIN[..cut], Some(ErrorKind::TimedOut)),
             true,
             ReadLimits::DEFAULT,
         ) {
             Ok(reader) => reader,
-            Err(damage) => {
-                assert!(matches!(damage, Damage::Io(_)), "{damage}");
+            Err(error) => {
+                assert!(matches!(error, RdbError::Io(_)), "{error}");
                 continue;
             }
         };
-        let damage = loop {
-            if let Err(damage) = reader.next_item() {
-                break damage;
+        let error = loop {
+            if let Err(error) = reader.next_item() {
+                break error;
             }
         };
-        let damage = reader.cause(damage);
-        assert!(matches!(damage, Damage::Io(_)), "{cut}: {damage}");
+        let error = reader.cause(error);
+        assert!(matches!(error, RdbError::Io(_)), "{cut}: {error}");
     }
 }
 
@@ -538,7 +559,7 @@ proptest! {
 
     #[test]
     fn round_trip(keys in arbitrary_keys(), compress: bool, checksum: bool, idle: bool) {
-        let accesses = if idle { Accesses::Idle } else { Accesses::None };
+        let accesses = if idle { AccessTracking::Idle } else { AccessTracking::None };
         let options = FileOptions { compress, checksum, ..options() };
         let file = written(&mut keyspace(&keys), &options, accesses);
         let drip = Drip { bytes: &file, piece: 999, calls: 0, error: None };
@@ -576,6 +597,6 @@ fn a_big_value_with_a_repeated_element_is_refused() {
             }
             super::value::read(&mut &bytes[..], &mut Vec::new(), ReadLimits::DEFAULT).err()
         };
-        assert_eq!((read(ELEMENTS), read(7)), (None, Some(Corrupt::Elements)), "{type_byte}");
+        assert_eq!((read(ELEMENTS), read(7)), (None, Some(CorruptData::Elements)), "{type_byte}");
     }
 }

@@ -1,12 +1,12 @@
-//! Data of types that this server does not have: the arrays of Redis 8.8, and the types of most
-//! modules. Such data can be named and skipped, but not loaded.
+//! Data of types that this server does not support: the arrays of Redis 8.8 and the types of most
+//! modules. Such data can be identified and skipped, but not loaded.
 
 use std::fmt;
 
 use base::redact;
 use base::text::repr;
 
-use super::{Corrupt, Family, ReadLimits, Source, length, module, opcode, string};
+use super::{CorruptData, RdbFamily, RdbSource, ReadLimits, length, module, opcode, string};
 
 /// The type byte of an array.
 const ARRAY: u8 = 28;
@@ -21,7 +21,7 @@ const KEY_BYTES_MAX: usize = 128;
 
 /// Data that this server cannot hold.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Unsupported {
+pub enum UnsupportedData {
     Key {
         db: u64,
         /// The beginning of the key.
@@ -34,51 +34,51 @@ pub enum Unsupported {
     ModuleData(String),
 }
 
-impl Unsupported {
-    pub fn key(db: u64, key: &[u8], type_name: impl Into<String>) -> Unsupported {
+impl UnsupportedData {
+    pub fn key(db: u64, key: &[u8], type_name: impl Into<String>) -> UnsupportedData {
         let key = key[..key.len().min(KEY_BYTES_MAX)].to_vec();
-        Unsupported::Key { db, key, type_name: type_name.into() }
+        UnsupportedData::Key { db, key, type_name: type_name.into() }
     }
 
-    /// Returns why data with this item is refused, and what the user can do.
+    /// Returns the message for refusing to load this data, including the way to override that.
     pub fn refusal(&self) -> String {
         format!("{} is not supported (see skip-unsupported-keys)", self.for_log())
     }
 
-    /// The same item, without its key if `hide-user-data-from-log` is on.
-    pub fn for_log(&self) -> Unsupported {
+    /// Returns a copy whose key is redacted if `hide-user-data-from-log` is on.
+    pub fn for_log(&self) -> UnsupportedData {
         match self {
-            Unsupported::Key { db, key, type_name } => {
-                Unsupported::key(*db, redact::for_log(key), type_name.as_str())
+            UnsupportedData::Key { db, key, type_name } => {
+                UnsupportedData::key(*db, redact::for_log(key), type_name.as_str())
             }
-            Unsupported::ModuleData(_) => self.clone(),
+            UnsupportedData::ModuleData(_) => self.clone(),
         }
     }
 }
 
-impl fmt::Display for Unsupported {
+impl fmt::Display for UnsupportedData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Unsupported::Key { db, key, type_name } => {
+            UnsupportedData::Key { db, key, type_name } => {
                 let key = String::from_utf8_lossy(&repr(key)).into_owned();
                 write!(f, "the key {key} of the type {type_name} in database {db}")
             }
-            Unsupported::ModuleData(name) => write!(f, "the data of the module {name}"),
+            UnsupportedData::ModuleData(name) => write!(f, "the data of the module {name}"),
         }
     }
 }
 
 /// Whether [`skip`] knows values with this type byte.
-pub(super) fn is_type(byte: u8, family: Family) -> bool {
-    byte == module::VALUE || byte == ARRAY && family == Family::Redis
+pub(super) fn is_type(byte: u8, family: RdbFamily) -> bool {
+    byte == module::VALUE || (byte == ARRAY && family == RdbFamily::Redis)
 }
 
 /// Skips a value after its type byte. Returns the name of its type.
 pub(super) fn skip(
     byte: u8,
-    source: &mut impl Source,
+    source: &mut impl RdbSource,
     limits: ReadLimits,
-) -> Result<String, Corrupt> {
+) -> Result<String, CorruptData> {
     if byte == ARRAY {
         return skip_array(source, limits).map(|()| "array".into());
     }
@@ -89,30 +89,31 @@ pub(super) fn skip(
 /// The name of the type of an encoded value, if the value is complete and its type is unsupported.
 pub fn type_of(mut value: &[u8], limits: ReadLimits) -> Option<String> {
     let byte = value.take_byte().ok().filter(|&byte| is_type(byte, limits.family))?;
-    // A value of a known module is damaged, and must not be skipped.
+    // If the module is known, the value is corrupt rather than unsupported and must not be skipped.
     if byte == module::VALUE
-        && !matches!(module::read(&mut &*value, limits), Err(Corrupt::Module(_)))
+        && !matches!(module::read(&mut &*value, limits), Err(CorruptData::Module(_)))
     {
         return None;
     }
     skip(byte, &mut value, limits).ok()
 }
 
-/// An array has the number of its elements, and a flag that says whether the index of the last
-/// insertion follows. Each element then has its index, its kind and its value.
-fn skip_array(source: &mut impl Source, limits: ReadLimits) -> Result<(), Corrupt> {
+/// Skips an array. It begins with the number of elements and a flag that says whether the index of
+/// the last insertion follows. Each element then consists of its index, kind and value.
+fn skip_array(source: &mut impl RdbSource, limits: ReadLimits) -> Result<(), CorruptData> {
     let elements = length::read_plain(source)?;
     match length::read_plain(source)? {
         0 => {}
         1 => _ = length::read_plain(source)?,
-        _ => return Err(Corrupt::Elements),
+        _ => return Err(CorruptData::Elements),
     }
+
     for _ in 0..elements {
         let _index = length::read_plain(source)?;
         match length::read_plain(source)? {
             ELEMENT_STRING | ELEMENT_SHORT_STRING => _ = string::read(source, limits)?,
             ELEMENT_INTEGER | ELEMENT_DOUBLE => _ = source.take(8)?,
-            _ => return Err(Corrupt::Elements),
+            _ => return Err(CorruptData::Elements),
         }
     }
     Ok(())

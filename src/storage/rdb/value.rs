@@ -1,20 +1,20 @@
-//! The encoding of values with their type byte. Only this file lists the built-in types. All
-//! further types are values of modules.
+//! Maps values to RDB type bytes and dispatches to the encoder or decoder of each type. This is the
+//! only file that lists the built-in types; all other types are stored as module values.
 
 use base::limits::RECORD_INLINE_BYTES_MAX;
 
 use super::hash::Expiries;
-use super::output::{Memory, Output};
-use super::stream_value::{self, Form};
+use super::output::{MemoryOutput, RdbOutput};
+use super::stream_value::{self, StreamFormat};
 use super::string::{self, Text};
 use super::version::{VERSION_IDEMPOTENCY, VERSION_RELEASED};
 use super::{
-    Corrupt, Dialect, Family, ReadLimits, Source, VERSION, VERSION_FIELD_EXPIRY, VERSION_VALKEY,
-    WriteOptions, hash, length, list, module, set, zset,
+    CorruptData, RdbDialect, RdbFamily, RdbSource, ReadLimits, VERSION, VERSION_FIELD_EXPIRY,
+    VERSION_VALKEY, WriteOptions, hash, length, list, module, set, zset,
 };
 use crate::data::listpack::Element;
-use crate::value::frozen::{Batch, Item, Outline};
-use crate::value::{self, Hash, List, NewValue, Set, Stream, Type, Value, ValueRef, Zset};
+use crate::value::frozen::{FrozenBatch, TableElement, TableOutline};
+use crate::value::{self, Hash, List, NewValue, Set, Stream, Value, ValueRef, ValueType, Zset};
 
 /// The type byte of a value (Redis: RDB_TYPE_STRING and following).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ enum Encoding {
     Stream3 = 21,
     /// A stream with a state of idempotent XADD.
     Stream4 = 26,
-    /// A stream with this state and with released entries.
+    /// A stream with this state and with pending entries that have no consumer (XNACK).
     Stream5 = 27,
     /// A sorted set with scores as text.
     Zset = 3,
@@ -59,20 +59,22 @@ enum Encoding {
 }
 
 impl Encoding {
-    fn of(value: ValueRef<'_>, dialect: Dialect) -> Encoding {
+    /// Chooses the encoding of a value, downgrading it if the servers of `dialect` cannot read it.
+    fn of(value: ValueRef<'_>, dialect: RdbDialect) -> Encoding {
         match (Encoding::of_redis(value), dialect) {
-            (Encoding::SetListpack, Dialect::OlderRedis) => Encoding::Set,
-            (Encoding::Stream3 | Encoding::Stream4 | Encoding::Stream5, Dialect::OlderRedis) => {
+            (Encoding::SetListpack, RdbDialect::OlderRedis) => Encoding::Set,
+            (Encoding::Stream3 | Encoding::Stream4 | Encoding::Stream5, RdbDialect::OlderRedis) => {
                 Encoding::Stream2
             }
-            (Encoding::Stream4 | Encoding::Stream5, Dialect::Valkey) => Encoding::Stream3,
-            (Encoding::HashMetadata | Encoding::HashListpackEx, Dialect::Valkey) => {
+            (Encoding::Stream4 | Encoding::Stream5, RdbDialect::Valkey) => Encoding::Stream3,
+            (Encoding::HashMetadata | Encoding::HashListpackEx, RdbDialect::Valkey) => {
                 Encoding::HashValkey
             }
             (encoding, _) => encoding,
         }
     }
 
+    /// Chooses the encoding that loses nothing of a value.
     fn of_redis(value: ValueRef<'_>) -> Encoding {
         match value {
             ValueRef::Int(_) | ValueRef::String(_) => Encoding::String,
@@ -91,10 +93,12 @@ impl Encoding {
                     _ => Encoding::HashListpack,
                 }
             }
-            ValueRef::Stream(stream) => match Form::of(stream) {
-                Form::Released => Encoding::Stream5,
-                Form::Idempotency => Encoding::Stream4,
-                Form::Entries | Form::Counters | Form::ActiveTimes => Encoding::Stream3,
+            ValueRef::Stream(stream) => match StreamFormat::of(stream) {
+                StreamFormat::Released => Encoding::Stream5,
+                StreamFormat::Idempotency => Encoding::Stream4,
+                StreamFormat::Entries | StreamFormat::Counters | StreamFormat::ActiveTimes => {
+                    Encoding::Stream3
+                }
             },
             ValueRef::Zset(zset) if zset.listpack().is_some() => Encoding::ZsetListpack,
             ValueRef::Zset(_) => Encoding::Zset2,
@@ -102,10 +106,10 @@ impl Encoding {
         }
     }
 
-    fn from_byte(byte: u8, family: Family) -> Option<Encoding> {
+    fn from_byte(byte: u8, family: RdbFamily) -> Option<Encoding> {
         match byte {
-            22 if family == Family::Valkey => Some(Encoding::HashValkey),
-            23.. if family == Family::Valkey => None,
+            22 if family == RdbFamily::Valkey => Some(Encoding::HashValkey),
+            23.. if family == RdbFamily::Valkey => None,
             0 => Some(Encoding::String),
             1 => Some(Encoding::List),
             10 => Some(Encoding::ListZiplist),
@@ -164,34 +168,34 @@ impl Encoding {
 }
 
 /// Whether values with this type byte can be read.
-pub(super) fn is_type(byte: u8, family: Family) -> bool {
+pub(super) fn is_type(byte: u8, family: RdbFamily) -> bool {
     Encoding::from_byte(byte, family).is_some()
 }
 
 /// The lowest RDB version that supports a value.
-pub fn version_min(value: ValueRef<'_>, dialect: Dialect) -> u16 {
+pub fn version_min(value: ValueRef<'_>, dialect: RdbDialect) -> u16 {
     Encoding::of(value, dialect).version_min()
 }
 
-/// Appends the type byte and the value, in [`Dialect::Redis`].
+/// Appends the type byte and the value, in [`RdbDialect::Redis`].
 pub fn write(out: &mut Vec<u8>, value: ValueRef<'_>, options: WriteOptions) {
-    write_in(out, value, options, Dialect::Redis);
+    write_in(out, value, options, RdbDialect::Redis);
 }
 
 pub(super) fn write_in(
     out: &mut Vec<u8>,
     value: ValueRef<'_>,
     options: WriteOptions,
-    dialect: Dialect,
+    dialect: RdbDialect,
 ) {
     out.push(type_byte(value, dialect));
-    write_body(&mut Memory { bytes: out, options }, value, dialect);
+    write_body(&mut MemoryOutput { bytes: out, options }, value, dialect);
 }
 
 /// Appends the type byte and the fields of a hash, without their expiries.
 pub(super) fn write_fields(out: &mut Vec<u8>, fields: &Hash, options: WriteOptions) {
     out.push(Encoding::Hash as u8);
-    hash::write_fields(&mut Memory { bytes: out, options }, fields, Expiries::None);
+    hash::write_fields(&mut MemoryOutput { bytes: out, options }, fields, Expiries::None);
 }
 
 /// Appends the type byte and the beginning of a long string. If the string is compressed, this is
@@ -202,12 +206,12 @@ pub fn begin_string(out: &mut Vec<u8>, text: &[u8], options: WriteOptions) -> bo
     string::begin_text(out, text, options)
 }
 
-pub(super) fn type_byte(value: ValueRef<'_>, dialect: Dialect) -> u8 {
+pub(super) fn type_byte(value: ValueRef<'_>, dialect: RdbDialect) -> u8 {
     Encoding::of(value, dialect) as u8
 }
 
 /// Appends a value without its type byte.
-pub(super) fn write_body(out: &mut impl Output, value: ValueRef<'_>, dialect: Dialect) {
+pub(super) fn write_body(out: &mut impl RdbOutput, value: ValueRef<'_>, dialect: RdbDialect) {
     match (value, Encoding::of(value, dialect)) {
         (ValueRef::Int(number), _) => string::write_int(out.bytes(), number),
         (ValueRef::String(text), _) => string::write(out, text),
@@ -215,66 +219,77 @@ pub(super) fn write_body(out: &mut impl Output, value: ValueRef<'_>, dialect: Di
         (ValueRef::Set(members), Encoding::Set) => set::write_members(out, members),
         (ValueRef::Set(members), _) => set::write(out, members),
         (ValueRef::Hash(fields), Encoding::HashValkey) => {
-            hash::write_fields(out, fields, Expiries::OfValkey);
+            hash::write_fields(out, fields, Expiries::Valkey);
         }
         (ValueRef::Hash(fields), _) => hash::write(out, fields),
         (ValueRef::Stream(stream), Encoding::Stream2) => {
-            stream_value::write(out, stream, Form::Counters);
+            stream_value::write(out, stream, StreamFormat::Counters);
         }
         (ValueRef::Stream(stream), Encoding::Stream3) => {
-            stream_value::write(out, stream, Form::ActiveTimes);
+            stream_value::write(out, stream, StreamFormat::ActiveTimes);
         }
-        (ValueRef::Stream(stream), _) => stream_value::write(out, stream, Form::of(stream)),
+        (ValueRef::Stream(stream), _) => stream_value::write(out, stream, StreamFormat::of(stream)),
         (ValueRef::Zset(members), _) => zset::write(out, members),
         (ValueRef::Extension(value), _) => module::write(out, value),
     }
 }
 
-/// Returns the encoding of a frozen table.
-fn of_table(outline: &Outline, dialect: Dialect) -> (Encoding, Expiries) {
+/// Returns the encoding of a *frozen table*: a large hash, set or sorted set that a snapshot reads
+/// in batches (`value/frozen.rs`).
+fn table_encoding(outline: &TableOutline, dialect: RdbDialect) -> (Encoding, Expiries) {
     match (outline.kind, outline.next_expiry) {
-        (Type::Set, _) => (Encoding::Set, Expiries::None),
-        (Type::Zset, _) => (Encoding::Zset2, Expiries::None),
-        (Type::Hash, None) => (Encoding::Hash, Expiries::None),
-        (Type::Hash, _) if dialect == Dialect::Valkey => (Encoding::HashValkey, Expiries::OfValkey),
-        (Type::Hash, Some(first)) => (Encoding::HashMetadata, Expiries::From(first)),
-        (Type::String | Type::List | Type::Stream | Type::Extension(_), _) => {
-            unreachable!("it is no table")
+        (ValueType::Set, _) => (Encoding::Set, Expiries::None),
+        (ValueType::Zset, _) => (Encoding::Zset2, Expiries::None),
+        (ValueType::Hash, None) => (Encoding::Hash, Expiries::None),
+        (ValueType::Hash, _) if dialect == RdbDialect::Valkey => {
+            (Encoding::HashValkey, Expiries::Valkey)
+        }
+        (ValueType::Hash, Some(first)) => (Encoding::HashMetadata, Expiries::From(first)),
+        (ValueType::String | ValueType::List | ValueType::Stream | ValueType::Extension(_), _) => {
+            unreachable!("only hashes, sets and sorted sets are frozen")
         }
     }
 }
 
 /// Appends the type byte of a frozen table, its key, and what comes before its elements.
-pub(super) fn begin_table(out: &mut impl Output, key: &[u8], outline: &Outline, dialect: Dialect) {
-    let (encoding, expiries) = of_table(outline, dialect);
+pub(super) fn begin_table(
+    out: &mut impl RdbOutput,
+    key: &[u8],
+    outline: &TableOutline,
+    dialect: RdbDialect,
+) {
+    let (encoding, expiries) = table_encoding(outline, dialect);
     out.bytes().push(encoding as u8);
     string::write(out, key);
     match outline.kind {
-        Type::Hash => hash::begin_fields(out, outline.len, expiries),
-        Type::Set | Type::Zset => length::write(out.bytes(), outline.len as u64),
-        Type::String | Type::List | Type::Stream | Type::Extension(_) => {
-            unreachable!("it is no table")
+        ValueType::Hash => hash::begin_fields(out, outline.len, expiries),
+        ValueType::Set | ValueType::Zset => length::write(out.bytes(), outline.len as u64),
+        ValueType::String | ValueType::List | ValueType::Stream | ValueType::Extension(_) => {
+            unreachable!("only hashes, sets and sorted sets are frozen")
         }
     }
 }
 
+/// Appends the next elements of the table that [`begin_table`] has begun.
 pub(super) fn write_batch(
-    out: &mut impl Output,
-    batch: &Batch,
-    outline: &Outline,
-    dialect: Dialect,
+    out: &mut impl RdbOutput,
+    batch: &FrozenBatch,
+    outline: &TableOutline,
+    dialect: RdbDialect,
 ) {
-    let (_, expiries) = of_table(outline, dialect);
+    let (_, expiries) = table_encoding(outline, dialect);
     for item in batch.items() {
         match item {
-            Item::Field(name, value, expiry) => {
+            TableElement::Field(name, value, expiry) => {
                 hash::write_field(out, (Element::Bytes(name), value.into(), expiry), expiries);
             }
-            Item::Member(name) => {
+            TableElement::Member(name) => {
                 string::write(out, name);
                 out.end_element();
             }
-            Item::Scored(name, score) => zset::write_member(out, Element::Bytes(name), score),
+            TableElement::Scored(name, score) => {
+                zset::write_member(out, Element::Bytes(name), score)
+            }
         }
     }
 }
@@ -282,10 +297,10 @@ pub(super) fn write_batch(
 /// Reads a type byte and a value. `scratch` is a buffer for short strings that must be
 /// decompressed.
 pub fn read<'a>(
-    source: &'a mut impl Source,
+    source: &'a mut impl RdbSource,
     scratch: &'a mut Vec<u8>,
     limits: ReadLimits,
-) -> Result<NewValue<'a>, Corrupt> {
+) -> Result<NewValue<'a>, CorruptData> {
     let byte = source.take_byte()?;
     read_body(byte, source, scratch, limits)
 }
@@ -293,11 +308,11 @@ pub fn read<'a>(
 /// Reads a value after its type byte.
 pub(super) fn read_body<'a>(
     byte: u8,
-    source: &'a mut impl Source,
+    source: &'a mut impl RdbSource,
     scratch: &'a mut Vec<u8>,
     limits: ReadLimits,
-) -> Result<NewValue<'a>, Corrupt> {
-    match Encoding::from_byte(byte, limits.family).ok_or(Corrupt::Type(byte))? {
+) -> Result<NewValue<'a>, CorruptData> {
+    match Encoding::from_byte(byte, limits.family).ok_or(CorruptData::Type(byte))? {
         Encoding::String => Ok(match string::read_value(source, limits)? {
             Text::Int(number) => NewValue::Int(number),
             Text::Borrowed(text) => NewValue::from_bytes(text),
@@ -309,10 +324,10 @@ pub(super) fn read_body<'a>(
                 NewValue::from_bytes(scratch)
             }
         }),
-        Encoding::List => list::read_strings(source, limits).map(of_list),
-        Encoding::ListZiplist => list::read_ziplist(source, limits).map(of_list),
-        Encoding::ListQuicklist => list::read_ziplists(source, limits).map(of_list),
-        Encoding::ListQuicklist2 => list::read_nodes(source, limits).map(of_list),
+        Encoding::List => list::read_strings(source, limits).map(owned_list),
+        Encoding::ListZiplist => list::read_ziplist(source, limits).map(owned_list),
+        Encoding::ListQuicklist => list::read_ziplists(source, limits).map(owned_list),
+        Encoding::ListQuicklist2 => list::read_nodes(source, limits).map(owned_list),
         Encoding::Set => set::read_members(source, limits).map(owned_set),
         Encoding::SetIntset => set::read_intset(source, limits).map(owned_set),
         Encoding::SetListpack => set::read_listpack(source, limits).map(owned_set),
@@ -320,19 +335,25 @@ pub(super) fn read_body<'a>(
         Encoding::HashZipmap => hash::read_zipmap(source, limits).map(owned_hash),
         Encoding::HashZiplist => hash::read_ziplist(source, limits).map(owned_hash),
         Encoding::HashListpack => hash::read_listpack(source, limits).map(owned_hash),
-        Encoding::Stream => stream_value::read(source, limits, Form::Entries).map(owned_stream),
-        Encoding::Stream2 => stream_value::read(source, limits, Form::Counters).map(owned_stream),
+        Encoding::Stream => {
+            stream_value::read(source, limits, StreamFormat::Entries).map(owned_stream)
+        }
+        Encoding::Stream2 => {
+            stream_value::read(source, limits, StreamFormat::Counters).map(owned_stream)
+        }
         Encoding::Stream3 => {
-            stream_value::read(source, limits, Form::ActiveTimes).map(owned_stream)
+            stream_value::read(source, limits, StreamFormat::ActiveTimes).map(owned_stream)
         }
         Encoding::Stream4 => {
-            stream_value::read(source, limits, Form::Idempotency).map(owned_stream)
+            stream_value::read(source, limits, StreamFormat::Idempotency).map(owned_stream)
         }
-        Encoding::Stream5 => stream_value::read(source, limits, Form::Released).map(owned_stream),
-        Encoding::Zset => zset::read_texts(source, limits).map(of_zset),
-        Encoding::Zset2 => zset::read_doubles(source, limits).map(of_zset),
-        Encoding::ZsetZiplist => zset::read_ziplist(source, limits).map(of_zset),
-        Encoding::ZsetListpack => zset::read_listpack(source, limits).map(of_zset),
+        Encoding::Stream5 => {
+            stream_value::read(source, limits, StreamFormat::Released).map(owned_stream)
+        }
+        Encoding::Zset => zset::read_texts(source, limits).map(owned_zset),
+        Encoding::Zset2 => zset::read_doubles(source, limits).map(owned_zset),
+        Encoding::ZsetZiplist => zset::read_ziplist(source, limits).map(owned_zset),
+        Encoding::ZsetListpack => zset::read_listpack(source, limits).map(owned_zset),
         Encoding::HashMetadata => hash::read_expiring(source, limits).map(owned_hash),
         Encoding::HashListpackEx => hash::read_triplets(source, limits).map(owned_hash),
         Encoding::HashValkey => hash::read_of_valkey(source, limits).map(owned_hash),
@@ -352,10 +373,10 @@ fn owned_set(set: Set) -> NewValue<'static> {
     NewValue::Owned(Value::Set(set))
 }
 
-fn of_list(list: List) -> NewValue<'static> {
+fn owned_list(list: List) -> NewValue<'static> {
     NewValue::Owned(Value::List(list))
 }
 
-fn of_zset(zset: Zset) -> NewValue<'static> {
+fn owned_zset(zset: Zset) -> NewValue<'static> {
     NewValue::Owned(Value::Zset(zset))
 }

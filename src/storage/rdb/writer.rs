@@ -1,10 +1,16 @@
-//! Writes all keys to a file. An RDB file has the lowest version that its dialect and its data
-//! allow (`version.rs`). The file can also consist of commands, as a base of the append-only file.
+//! Writes a snapshot of all keys, either as an RDB file or as commands (for an AOF base file). An
+//! RDB file gets the lowest version that its dialect and data allow (see `version.rs`).
 //!
-//! Two threads share the work. On the keyspace's thread, a [`Collector`] receives records and sends
-//! [`Part`]s of the file. On another thread, a [`FileWriter`] writes them. It compresses strings,
-//! encodes flat records and large values, and computes the checksum. Neither reads a clock or
-//! writes to the server log.
+//! The work is split between two threads. On the event loop, a [`PartCollector`] receives records
+//! and turns them into [`FilePart`]s. On a worker thread, a [`FileWriter`] writes those parts and
+//! does the expensive work: compressing strings, encoding flat records and large values, and
+//! computing the checksum. Neither reads a clock or writes to the server log.
+//!
+//! A record reaches the worker in one of three ways (see `keyspace/snapshot/mod.rs`). A small one
+//! is copied into a *piece*, as raw bytes if it is *flat*, that is, a single allocation. A large
+//! string, list or stream is *lent*: the worker reads memory that it shares with the keyspace. A
+//! large hash, set or sorted set is a *frozen table*, which arrives as a head followed by batches
+//! of elements.
 
 use std::io::{self, Write};
 use std::ops::Range;
@@ -17,26 +23,28 @@ use base::limits::{
 };
 
 use super::commands;
-use super::output::Output;
-use super::string::Long;
+use super::output::RdbOutput;
+use super::string::LongString;
 use super::version::{VERSION_IDEMPOTENCY, VERSION_RELEASED};
 use super::{
-    Dialect, VERSION, VERSION_FIELD_EXPIRY, VERSION_OLDER, VERSION_VALKEY, WriteOptions, length,
+    RdbDialect, VERSION, VERSION_FIELD_EXPIRY, VERSION_OLDER, VERSION_VALKEY, WriteOptions, length,
     library, opcode, string, value,
 };
-use crate::keyspace::snapshot::{Head, Recorder, Remains, Room, Size, Used};
+use crate::keyspace::snapshot::{
+    AccessData, DetachedTables, RecorderRoom, SizeClass, SnapshotRecorder, TableHeader,
+};
 use crate::keyspace::{Keyspace, Sharding};
-use crate::log::{Position, write_select};
-use crate::value::frozen::{Batch, Charge, Meter};
-use crate::value::record::{Lent, View};
+use crate::log::{LogPosition, write_select};
+use crate::value::frozen::{FrozenBatch, MemoryCharge, MemoryMeter};
+use crate::value::record::{LentRecord, RecordView};
 use crate::value::{Record, ValueRef};
 
-/// The name of the information that only this program writes: its own version.
+/// The AUX field with the version of redis-rust. No other server writes it.
 pub const OWN_VERSION_FIELD: &str = "redis-rust-ver";
-/// The field with the number of sharded databases. Only the file of a cluster node has it.
+/// The AUX field with the number of sharded databases. Only cluster nodes write it.
 const SHARDING_FIELD: &str = "cluster-databases";
 
-/// Returns the sharding of a file, if this field of the file names it.
+/// Returns the sharding of a file, if this AUX field is the one that specifies it.
 pub fn sharding_in(name: &[u8], value: &[u8]) -> Option<Sharding> {
     if name != SHARDING_FIELD.as_bytes() {
         return None;
@@ -46,12 +54,13 @@ pub fn sharding_in(name: &[u8], value: &[u8]) -> Option<Sharding> {
 
 /// The format of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub enum FileFormat {
     Rdb {
+        /// Whether the file is an AOF base file.
         is_base: bool,
-        dialect: Dialect,
+        dialect: RdbDialect,
     },
-    /// Commands, as a base of the append-only file.
+    /// Commands, for an AOF base file.
     Commands {
         /// The current time in seconds, if timestamps are switched on.
         stamp_s: Option<u64>,
@@ -61,14 +70,14 @@ pub enum Form {
 /// The information in the file's header, and options for writing.
 #[derive(Clone, Debug)]
 pub struct FileOptions {
-    pub form: Form,
+    pub form: FileFormat,
     /// Whether long strings are compressed (rdbcompression).
     pub compress: bool,
     /// Whether the file gets a checksum (rdbchecksum). If not, it ends with 0.
     pub checksum: bool,
     /// The version of Redis that this node is compatible with.
     pub redis_version: &'static str,
-    /// The version of this program.
+    /// The version of redis-rust.
     pub own_version: &'static str,
     /// The current time, in seconds since the Unix epoch.
     pub created_s: u64,
@@ -76,9 +85,9 @@ pub struct FileOptions {
     pub used_memory: usize,
     /// The position of the file in the log, and the database that is selected there. `None` if no
     /// replica could use it.
-    pub position: Option<(Position, usize)>,
+    pub position: Option<(LogPosition, usize)>,
     pub has_keys: bool,
-    /// The state of the shard that belongs to the keys (`cluster::entries`).
+    /// The shard state that must be stored together with the keys (`cluster::entries`).
     pub shard_entries: Vec<Vec<u8>>,
     /// Divides the limits up to which values are copied (snapshot-limits-divisor).
     pub divisor: usize,
@@ -87,9 +96,9 @@ pub struct FileOptions {
 /// The names and values of AUX fields. The thread of the [`FileWriter`] computes them.
 pub type AuxFields = Box<dyn Iterator<Item = (&'static str, Vec<u8>)> + Send>;
 
-/// The data without keys.
+/// The contents of a file other than its keys.
 #[derive(Default)]
-pub struct Extras {
+pub struct FileExtras {
     /// The texts of function libraries.
     pub functions: Vec<Vec<u8>>,
     /// For a file of commands: encoded commands with their databases. They precede the keys.
@@ -98,108 +107,122 @@ pub struct Extras {
     pub fields: Vec<AuxFields>,
 }
 
-/// Some records. All bytes are encoded, except those in `raw`.
+/// A run of records. All bytes are in their final encoding, except for the ranges in `raw`.
 #[derive(Debug, Default)]
-pub struct Piece {
+pub struct EncodedRecords {
     bytes: Vec<u8>,
     raw: Vec<(Range<usize>, Raw)>,
-    uses: Vec<Used>,
+    /// The access data of the flat records in `raw`.
+    access_data: Vec<AccessData>,
     /// The number of keys that end in this piece.
     keys: u64,
 }
 
-/// Bytes of a piece that the [`FileWriter`] encodes.
+/// What a range of not yet encoded bytes contains. The [`FileWriter`] encodes it.
 #[derive(Clone, Copy, Debug)]
 enum Raw {
     /// A long string without its length. It may be compressed.
     Text,
-    /// Results of [`Record::flat`]. Each has an element in `Piece::uses`, unless that list is
-    /// empty.
+    /// A sequence of [`Record::flat`] records. Each has an element in
+    /// `EncodedRecords::access_data`, unless that list is empty.
     Records,
 }
 
-impl Piece {
+impl EncodedRecords {
     #[inline]
-    fn push_flat(&mut self, record: &[u8], used: Used) {
-        let place = self.bytes.len()..self.bytes.len() + record.len();
+    fn push_flat(&mut self, record: &[u8], used: AccessData) {
+        let range = self.bytes.len()..self.bytes.len() + record.len();
         match self.raw.last_mut() {
-            Some((last, Raw::Records)) if last.end == place.start => last.end = place.end,
-            _ => self.raw.push((place, Raw::Records)),
+            Some((last, Raw::Records)) if last.end == range.start => last.end = range.end,
+            _ => self.raw.push((range, Raw::Records)),
         }
         self.bytes.extend_from_slice(record);
         // In one snapshot, either all records have access data, or none.
-        if !matches!(used, Used::None) {
-            self.uses.push(used);
+        if !matches!(used, AccessData::None) {
+            self.access_data.push(used);
         }
     }
 }
 
 /// A part of a file. Parts are sent in the order of the file.
-pub enum Part {
+pub enum FilePart {
     /// Encoded records.
-    Piece(Piece),
+    Piece(EncodedRecords),
     /// A record that shares a large value with the keyspace.
-    Lent(Lent, Used),
+    Lent(LentRecord, AccessData),
     /// The beginning of a frozen table. No other part comes before the last batch of this table.
-    Head(Head),
-    Batch(Batch),
-    /// Tables that the keyspace has removed, with their records. The piece before them has selected
-    /// their database.
-    Tables(Remains),
+    Head(TableHeader),
+    Batch(FrozenBatch),
+    /// Tables that were removed from the keyspace, with their records. The preceding piece has
+    /// already selected their database.
+    Tables(DetachedTables),
     Fields(AuxFields),
     /// The end of a complete file.
     End,
 }
 
-impl Part {
+impl FilePart {
     /// The bytes that this part counts toward the memory limit for unwritten parts.
     pub fn weight(&self) -> usize {
         match self {
-            Part::Piece(piece) => {
+            FilePart::Piece(piece) => {
                 piece.bytes.capacity()
                     + piece.raw.capacity() * size_of::<(Range<usize>, Raw)>()
-                    + piece.uses.capacity() * size_of::<Used>()
+                    + piece.access_data.capacity() * size_of::<AccessData>()
             }
-            Part::Batch(batch) => batch.heap_bytes(),
-            Part::Lent(..) | Part::Head(_) | Part::Tables(_) | Part::Fields(_) | Part::End => 0,
+            FilePart::Batch(batch) => batch.heap_bytes(),
+            FilePart::Lent(..)
+            | FilePart::Head(_)
+            | FilePart::Tables(_)
+            | FilePart::Fields(_)
+            | FilePart::End => 0,
         }
     }
 }
 
-/// The target of a collector's parts.
-pub trait Parts: Send {
-    fn send(&mut self, part: Part);
+/// Receives the parts that a [`PartCollector`] produces.
+pub trait PartSink: Send {
+    fn send(&mut self, part: FilePart);
 
-    /// Whether the target has room for more parts, if `held_bytes` are still to come.
-    fn room(&self, held_bytes: usize) -> Room;
+    /// How much room the sink has for more parts, given that `held_bytes` are still to come.
+    fn room(&self, held_bytes: usize) -> RecorderRoom;
 
-    /// Counts the memory that the event loop keeps for the target.
-    fn meter(&self) -> Meter;
+    /// Counts the memory that the event loop retains on behalf of the sink.
+    fn meter(&self) -> MemoryMeter;
 }
 
 /// Encodes the records of a keyspace as parts of a file.
-pub struct Collector<P: Parts> {
+pub struct PartCollector<P: PartSink> {
+    /// Receives the finished parts.
     parts: P,
-    piece: Piece,
-    form: Form,
+    /// The records that have not been sent yet.
+    piece: EncodedRecords,
+    form: FileFormat,
     compress: bool,
     /// The database that was selected last.
     db: Option<usize>,
     sharding: Sharding,
-    /// The parts that wait for the end of a frozen table, and their weight. `None` between tables.
-    held: Option<(Vec<Part>, Charge)>,
+    /// The parts that are held back until the current frozen table is complete, and their weight.
+    /// `None` between tables.
+    held: Option<(Vec<FilePart>, MemoryCharge)>,
+    /// The AUX fields that follow the keys.
     last_fields: Vec<AuxFields>,
     divisor: usize,
 }
 
-impl<P: Parts> Collector<P> {
-    /// Begins a file with all that precedes the keys.
-    pub fn begin(keyspace: &Keyspace, options: &FileOptions, mut extras: Extras, parts: P) -> Self {
-        let mut collector = Collector {
+impl<P: PartSink> PartCollector<P> {
+    /// Begins a file by encoding everything that precedes the keys.
+    pub fn begin(
+        keyspace: &Keyspace,
+        options: &FileOptions,
+        mut extras: FileExtras,
+        parts: P,
+    ) -> Self {
+        let mut collector = PartCollector {
             parts,
-            piece: Piece::default(),
+            piece: EncodedRecords::default(),
             form: options.form,
-            compress: options.compress && matches!(options.form, Form::Rdb { .. }),
+            compress: options.compress && matches!(options.form, FileFormat::Rdb { .. }),
             db: None,
             sharding: keyspace.sharding(),
             held: None,
@@ -207,38 +230,40 @@ impl<P: Parts> Collector<P> {
             divisor: options.divisor,
         };
         match options.form {
-            Form::Commands { stamp_s } => collector.begin_commands(stamp_s, options, &extras),
-            Form::Rdb { .. } => collector.begin_rdb(keyspace, options, &extras),
+            FileFormat::Commands { stamp_s } => collector.begin_commands(stamp_s, options, &extras),
+            FileFormat::Rdb { .. } => collector.begin_rdb(keyspace, options, &extras),
         }
         collector
     }
 
-    fn begin_commands(&mut self, stamp_s: Option<u64>, options: &FileOptions, extras: &Extras) {
+    fn begin_commands(&mut self, stamp_s: Option<u64>, options: &FileOptions, extras: &FileExtras) {
         let out = &mut self.piece.bytes;
         commands::write_header(out, stamp_s, &extras.functions);
         for entry in &options.shard_entries {
             base::resp::write_command(out, [&b"PING"[..], entry].into_iter());
         }
         for (db, commands) in &extras.commands {
-            self.choose(*db);
+            self.ensure_selected(*db);
             self.piece.bytes.extend_from_slice(commands);
         }
     }
 
     /// Writes the header, the function libraries, and the number of keys in each database.
-    fn begin_rdb(&mut self, keyspace: &Keyspace, options: &FileOptions, extras: &Extras) {
+    fn begin_rdb(&mut self, keyspace: &Keyspace, options: &FileOptions, extras: &FileExtras) {
         let out = &mut self.piece.bytes;
-        write_facts(out, options, file_version(keyspace, options.form));
+        write_file_header(out, options, file_version(keyspace, options.form));
         if keyspace.is_cluster() {
             write_aux(out, SHARDING_FIELD, keyspace.ordinary_databases().to_string().as_bytes());
         }
+
         for text in &extras.functions {
             library::write(out, text, WriteOptions { compress: options.compress });
         }
+
         for db in
             (0..keyspace.databases()).filter(|&db| options.has_keys && keyspace.dbsize(db) > 0)
         {
-            self.choose(db);
+            self.ensure_selected(db);
             let out = &mut self.piece.bytes;
             out.push(opcode::RESIZE_DB);
             length::write(out, keyspace.dbsize(db) as u64);
@@ -247,7 +272,7 @@ impl<P: Parts> Collector<P> {
     }
 
     #[inline]
-    fn choose(&mut self, db: usize) {
+    fn ensure_selected(&mut self, db: usize) {
         if self.db != Some(db) {
             self.select(db);
         }
@@ -258,34 +283,40 @@ impl<P: Parts> Collector<P> {
         self.db = Some(db);
         let out = &mut self.piece.bytes;
         match self.form {
-            Form::Rdb { .. } => {
+            FileFormat::Rdb { .. } => {
                 out.push(opcode::SELECT_DB);
                 length::write(out, db as u64);
             }
-            Form::Commands { .. } => write_select(out, db, self.sharding),
+            FileFormat::Commands { .. } => write_select(out, db, self.sharding),
         }
     }
 
-    fn ship(&mut self) {
-        let Piece { bytes, raw, uses, .. } = &self.piece;
+    /// Sends the records collected so far as one part.
+    fn flush_piece(&mut self) {
+        let EncodedRecords { bytes, raw, access_data, .. } = &self.piece;
         if bytes.is_empty() {
             return;
         }
-        let next = Piece {
+
+        let next = EncodedRecords {
             bytes: Vec::with_capacity(bytes.capacity().min(2 * RDB_PIECE_BYTES)),
             raw: Vec::with_capacity(raw.len().next_power_of_two()),
-            uses: Vec::with_capacity(uses.len().next_power_of_two()),
+            access_data: Vec::with_capacity(access_data.len().next_power_of_two()),
             keys: 0,
         };
+
         let mut piece = std::mem::replace(&mut self.piece, next);
-        // The short pieces between lent values must not use up the room for unwritten bytes.
+        // Pieces between lent values can be short. Their spare capacity must not count toward the
+        // limit for unwritten bytes.
         if piece.bytes.len() < RDB_PIECE_BYTES / 2 {
             piece.bytes.shrink_to_fit();
         }
-        self.send(Part::Piece(piece));
+        self.send(FilePart::Piece(piece));
     }
 
-    fn send(&mut self, part: Part) {
+    /// Sends a part, or holds it back while a frozen table is incomplete, because the elements of a
+    /// value must be contiguous in the file.
+    fn send(&mut self, part: FilePart) {
         match &mut self.held {
             Some((parts, weight)) => {
                 weight.add(part.weight());
@@ -296,7 +327,7 @@ impl<P: Parts> Collector<P> {
     }
 }
 
-impl<P: Parts> Output for Collector<P> {
+impl<P: PartSink> RdbOutput for PartCollector<P> {
     #[inline]
     fn bytes(&mut self) -> &mut Vec<u8> {
         &mut self.piece.bytes
@@ -304,7 +335,7 @@ impl<P: Parts> Output for Collector<P> {
 
     #[inline]
     fn text(&mut self, text: &[u8]) {
-        let Piece { bytes, raw, .. } = &mut self.piece;
+        let EncodedRecords { bytes, raw, .. } = &mut self.piece;
         if self.compress {
             raw.push((bytes.len()..bytes.len() + text.len(), Raw::Text));
             bytes.extend_from_slice(text);
@@ -314,37 +345,40 @@ impl<P: Parts> Output for Collector<P> {
     }
 }
 
-impl<P: Parts> Recorder for Collector<P> {
-    fn copy(&mut self, db: usize, record: &Record, used: Used) {
-        self.choose(db);
+impl<P: PartSink> SnapshotRecorder for PartCollector<P> {
+    fn copy(&mut self, db: usize, record: &Record, used: AccessData) {
+        self.ensure_selected(db);
         match record.flat() {
             Some(flat) => self.piece.push_flat(flat, used),
             None => write_record(self, self.form, record.view(), used),
         }
+
         self.piece.keys += 1;
         if self.piece.bytes.len() >= RDB_PIECE_BYTES {
-            self.ship();
+            self.flush_piece();
         }
     }
 
-    fn borrow(&mut self, db: usize, lent: Lent, used: Used) {
-        self.choose(db);
-        self.ship();
-        self.send(Part::Lent(lent, used));
+    fn borrow(&mut self, db: usize, lent: LentRecord, used: AccessData) {
+        self.ensure_selected(db);
+        self.flush_piece();
+        self.send(FilePart::Lent(lent, used));
     }
 
-    fn begin_table(&mut self, db: usize, head: Head) {
-        self.choose(db);
-        self.ship();
-        self.parts.send(Part::Head(head));
+    fn begin_table(&mut self, db: usize, head: TableHeader) {
+        self.ensure_selected(db);
+        self.flush_piece();
+        self.parts.send(FilePart::Head(head));
         self.held = Some((Vec::new(), self.meter().charge(0)));
     }
 
-    fn continue_table(&mut self, batch: Batch) {
+    fn continue_table(&mut self, batch: FrozenBatch) {
         let is_last = batch.is_last;
-        self.parts.send(Part::Batch(batch));
-        if let Some((parts, _weight)) = self.held.take_if(|_| is_last) {
-            parts.into_iter().for_each(|part| self.parts.send(part));
+        self.parts.send(FilePart::Batch(batch));
+        if is_last && let Some((parts, _weight)) = self.held.take() {
+            for part in parts {
+                self.parts.send(part);
+            }
         }
     }
 
@@ -352,67 +386,72 @@ impl<P: Parts> Recorder for Collector<P> {
         Some(Box::new(self.held.take()?))
     }
 
-    fn adopt(&mut self, db: usize, remains: Remains) {
-        self.choose(db);
-        self.ship();
-        self.send(Part::Tables(remains));
+    fn adopt(&mut self, db: usize, tables: DetachedTables) {
+        self.ensure_selected(db);
+        self.flush_piece();
+        self.send(FilePart::Tables(tables));
     }
 
-    fn room(&self) -> Room {
+    fn room(&self) -> RecorderRoom {
         self.parts.room(self.held.as_ref().map_or(0, |(_, weight)| weight.bytes()))
     }
 
     fn has_room_for_batch(&self) -> bool {
-        self.parts.room(0) == Room::Free
+        self.parts.room(0) == RecorderRoom::Free
     }
 
-    fn meter(&self) -> Meter {
+    fn meter(&self) -> MemoryMeter {
         self.parts.meter()
     }
 
-    fn size(&self, record: &Record) -> Size {
-        let (bytes, effort) = (record.heap_bytes(), record.free_effort());
+    fn size(&self, record: &Record) -> SizeClass {
+        let bytes = record.heap_bytes();
+        let effort = record.free_effort();
         let exceeds = |divisor| {
             bytes.saturating_mul(divisor) > COPIED_BYTES_MAX
                 || effort.saturating_mul(divisor) > COPIED_EFFORT_MAX
         };
+
+        // A write copies a medium value after all if the snapshot already retains too much memory.
         if exceeds(self.divisor) {
-            Size::Large
+            SizeClass::Large
         } else if exceeds(self.divisor * COPIED_FOR_WRITE_DIVISOR)
             && self.meter().bytes() <= SNAPSHOT_KEPT_BYTES_MAX / self.divisor
         {
-            Size::Medium
+            SizeClass::Medium
         } else {
-            Size::Small
+            SizeClass::Small
         }
     }
 
     fn end(&mut self) {
-        if !matches!(self.form, Form::Commands { .. }) {
+        if !matches!(self.form, FileFormat::Commands { .. }) {
             for fields in std::mem::take(&mut self.last_fields) {
-                self.ship();
-                self.parts.send(Part::Fields(fields));
+                self.flush_piece();
+                self.parts.send(FilePart::Fields(fields));
             }
             self.piece.bytes.push(opcode::EOF);
         }
-        self.ship();
-        self.parts.send(Part::End);
+        self.flush_piece();
+        self.parts.send(FilePart::End);
     }
 }
 
-fn file_version(keyspace: &Keyspace, form: Form) -> u16 {
-    let Form::Rdb { dialect, .. } = form else { unreachable!("commands have no version") };
+/// Returns the lowest RDB version that can hold the data of the keyspace in the file's dialect.
+fn file_version(keyspace: &Keyspace, form: FileFormat) -> u16 {
+    let FileFormat::Rdb { dialect, .. } = form else { unreachable!("commands have no version") };
     match (dialect, keyspace.has_expiring_fields()) {
-        (Dialect::Redis, _) if keyspace.has_released_entries() => VERSION_RELEASED,
-        (Dialect::Redis, _) if keyspace.has_idempotent_streams() => VERSION_IDEMPOTENCY,
-        (Dialect::Valkey, true) => VERSION_VALKEY,
-        (Dialect::Redis | Dialect::OlderRedis, true) => VERSION_FIELD_EXPIRY,
-        (Dialect::Redis | Dialect::Valkey, false) => VERSION,
-        (Dialect::OlderRedis, false) => VERSION_OLDER,
+        (RdbDialect::Redis, _) if keyspace.has_released_entries() => VERSION_RELEASED,
+        (RdbDialect::Redis, _) if keyspace.has_idempotent_streams() => VERSION_IDEMPOTENCY,
+        (RdbDialect::Valkey, true) => VERSION_VALKEY,
+        (RdbDialect::Redis | RdbDialect::OlderRedis, true) => VERSION_FIELD_EXPIRY,
+        (RdbDialect::Redis | RdbDialect::Valkey, false) => VERSION,
+        (RdbDialect::OlderRedis, false) => VERSION_OLDER,
     }
 }
 
-fn write_facts(out: &mut Vec<u8>, options: &FileOptions, version: u16) {
+/// Appends the signature, the version and the leading AUX fields.
+fn write_file_header(out: &mut Vec<u8>, options: &FileOptions, version: u16) {
     super::version::write_header(out, version);
     let mut aux = |name: &str, value: &[u8]| write_aux(out, name, value);
     aux("redis-ver", options.redis_version.as_bytes());
@@ -420,13 +459,17 @@ fn write_facts(out: &mut Vec<u8>, options: &FileOptions, version: u16) {
     number("redis-bits", usize::BITS.into());
     number("ctime", options.created_s);
     number("used-mem", options.used_memory as u64);
+
     if let Some((position, db)) = &options.position {
         number("repl-stream-db", *db as u64);
         aux("repl-id", position.id.to_string().as_bytes());
         aux("repl-offset", position.offset.to_string().as_bytes());
     }
-    options.shard_entries.iter().for_each(|entry| aux("shard-entry", entry));
-    let is_base = matches!(options.form, Form::Rdb { is_base: true, .. });
+
+    for entry in &options.shard_entries {
+        aux("shard-entry", entry);
+    }
+    let is_base = matches!(options.form, FileFormat::Rdb { is_base: true, .. });
     aux("aof-base", if is_base { b"1" } else { b"0" });
     aux(OWN_VERSION_FIELD, options.own_version.as_bytes());
 }
@@ -438,49 +481,64 @@ fn write_aux(out: &mut Vec<u8>, name: &str, value: &[u8]) {
 }
 
 #[inline(never)]
-fn write_record(out: &mut impl Output, form: Form, record: View<'_>, used: Used) {
-    let Form::Rdb { dialect, .. } = form else { return commands::write_record(out, record) };
-    begin_record(out, dialect, record, used);
-    value::write_body(out, record.value, dialect);
+fn write_record(
+    out: &mut impl RdbOutput,
+    form: FileFormat,
+    record: RecordView<'_>,
+    used: AccessData,
+) {
+    match form {
+        FileFormat::Rdb { dialect, .. } => {
+            begin_record(out, dialect, record, used);
+            value::write_body(out, record.value, dialect);
+        }
+        FileFormat::Commands { .. } => commands::write_record(out, record),
+    }
 }
 
 /// Appends all that comes before the value.
 #[inline]
-fn begin_record(out: &mut impl Output, dialect: Dialect, record: View<'_>, used: Used) {
-    write_expiry_and_use(out.bytes(), record.expire_at, used);
+fn begin_record(
+    out: &mut impl RdbOutput,
+    dialect: RdbDialect,
+    record: RecordView<'_>,
+    used: AccessData,
+) {
+    write_key_metadata(out.bytes(), record.expire_at, used);
     out.bytes().push(value::type_byte(record.value, dialect));
     string::write(out, record.key);
 }
 
+/// Appends the expiry and the LRU or LFU data, which precede the type byte.
 #[inline]
-fn write_expiry_and_use(bytes: &mut Vec<u8>, expire_at: Option<i64>, used: Used) {
+fn write_key_metadata(bytes: &mut Vec<u8>, expire_at: Option<i64>, used: AccessData) {
     if let Some(at_ms) = expire_at {
         bytes.push(opcode::EXPIRE_MS);
         bytes.extend_from_slice(&at_ms.to_le_bytes());
     }
     match used {
-        Used::None => {}
-        Used::Idle(seconds) => {
+        AccessData::None => {}
+        AccessData::Idle(seconds) => {
             bytes.push(opcode::IDLE);
             length::write(bytes, seconds);
         }
-        Used::Frequency(counter) => bytes.extend_from_slice(&[opcode::FREQ, counter]),
+        AccessData::Frequency(counter) => bytes.extend_from_slice(&[opcode::FREQ, counter]),
     }
 }
 
-/// A [`FileWriter`] writes as soon as it has this many bytes.
+/// A [`FileWriter`] flushes its buffer once it holds this many bytes.
 const WRITE_BYTES: usize = 4096;
 
-/// Writes the parts of a file. `W` should have a buffer.
+/// Writes the parts of a file. `W` should be buffered.
 pub struct FileWriter<W> {
     file: W,
-    form: Form,
+    form: FileFormat,
     /// The bytes to write next.
     piece: Vec<u8>,
     digest: Option<Digest>,
     strings: WriteOptions,
-    /// The frozen table whose batches come now.
-    table: Option<Head>,
+    /// The frozen table whose batches are currently arriving.
+    table: Option<TableHeader>,
     /// The first write error of the current part. The rest of this part is then discarded.
     failure: Option<io::Error>,
 }
@@ -504,34 +562,34 @@ impl<W: Write> FileWriter<W> {
     }
 
     /// Writes a part. Returns the number of keys that end in it.
-    pub fn write(&mut self, part: Part) -> io::Result<u64> {
+    pub fn write(&mut self, part: FilePart) -> io::Result<u64> {
         let mut keys = 0;
         match part {
-            Part::Piece(piece) => {
+            FilePart::Piece(piece) => {
                 self.write_piece(&piece);
                 keys = piece.keys;
             }
-            Part::Lent(lent, used) => {
+            FilePart::Lent(lent, used) => {
                 self.write_lent(&lent, used);
                 keys = 1;
             }
-            Part::Head(head) => {
-                if let Form::Rdb { dialect, .. } = self.form {
-                    write_expiry_and_use(&mut self.piece, head.expire_at, head.used);
+            FilePart::Head(head) => {
+                if let FileFormat::Rdb { dialect, .. } = self.form {
+                    write_key_metadata(&mut self.piece, head.expire_at, head.used);
                     value::begin_table(self, &head.key, &head.outline, dialect);
                 }
                 self.table = Some(head);
             }
-            Part::Batch(batch) => {
+            FilePart::Batch(batch) => {
                 self.write_batch(&batch);
                 keys = batch.is_last.into();
             }
-            Part::Tables(remains) => remains.for_each(|record, used| {
+            FilePart::Tables(tables) => tables.for_each(|record, used| {
                 write_record(self, self.form, record.view(), used);
                 self.end_element();
                 keys += 1;
             }),
-            Part::Fields(mut fields) => {
+            FilePart::Fields(mut fields) => {
                 while self.failure.is_none()
                     && let Some((name, value)) = fields.next()
                 {
@@ -539,19 +597,21 @@ impl<W: Write> FileWriter<W> {
                     self.end_element();
                 }
             }
-            Part::End => self.end(),
+            FilePart::End => self.end(),
         }
         self.failure.take().map_or(Ok(keys), Err)
     }
 
-    fn write_lent(&mut self, lent: &Lent, used: Used) {
+    fn write_lent(&mut self, lent: &LentRecord, used: AccessData) {
         match (lent, self.form) {
-            (Lent::Nodes { record, .. }, form) => write_record(self, form, record.view(), used),
-            (Lent::String { key, expire_at, text }, Form::Commands { .. }) => {
+            (LentRecord::Nodes { record, .. }, form) => {
+                write_record(self, form, record.view(), used)
+            }
+            (LentRecord::String { key, expire_at, text }, FileFormat::Commands { .. }) => {
                 commands::write_string(self, key, text, *expire_at);
             }
-            (Lent::String { key, expire_at, text }, Form::Rdb { dialect, .. }) => {
-                let head = View { key, value: ValueRef::String(&[]), expire_at: *expire_at };
+            (LentRecord::String { key, expire_at, text }, FileFormat::Rdb { dialect, .. }) => {
+                let head = RecordView { key, value: ValueRef::String(&[]), expire_at: *expire_at };
                 begin_record(self, dialect, head, used);
                 if text.size() <= SNAPSHOT_PACKED_BYTES_MAX {
                     string::write(self, text.read(0..text.size(), &mut Vec::new()));
@@ -564,51 +624,66 @@ impl<W: Write> FileWriter<W> {
     }
 
     /// Writes a string directly to the file, so that it is never in memory twice.
-    fn write_long(&mut self, text: &(impl Long + ?Sized)) {
+    fn write_long(&mut self, text: &(impl LongString + ?Sized)) {
         let is_compressed = string::write_long_header(&mut self.piece, text, self.strings);
-        self.ship();
+        self.flush_piece();
         if is_compressed {
-            string::compress_in_chunks(text, |chunk| self.put_summed(chunk));
+            string::compress_in_chunks(text, |chunk| self.put_checksummed(chunk));
         } else {
             let mut buffer = Vec::new();
-            text.ranges(RDB_PIECE_BYTES).for_each(|it| self.put_summed(text.part(it, &mut buffer)));
+            for range in text.ranges(RDB_PIECE_BYTES) {
+                self.put_checksummed(text.part(range, &mut buffer));
+            }
         }
     }
 
-    fn write_batch(&mut self, batch: &Batch) {
+    fn write_batch(&mut self, batch: &FrozenBatch) {
         let head = self.table.take().expect("a table begins with its head");
         match self.form {
-            Form::Rdb { dialect, .. } => value::write_batch(self, batch, &head.outline, dialect),
-            Form::Commands { .. } => commands::write_batch(self, &head, batch),
+            FileFormat::Rdb { dialect, .. } => {
+                value::write_batch(self, batch, &head.outline, dialect)
+            }
+            FileFormat::Commands { .. } => commands::write_batch(self, &head, batch),
         }
-        self.table = (!batch.is_last).then_some(head);
+        if !batch.is_last {
+            self.table = Some(head);
+        }
     }
 
-    fn write_piece(&mut self, piece: &Piece) {
-        let (mut at, mut uses) = (0, piece.uses.iter().copied());
-        for (place, raw) in &piece.raw {
-            self.piece.extend_from_slice(&piece.bytes[at..place.start]);
-            at = place.end;
-            let mut bytes = &piece.bytes[place.clone()];
+    /// Writes a piece, encoding its raw ranges on the way.
+    fn write_piece(&mut self, piece: &EncodedRecords) {
+        let mut at = 0;
+        let mut access_data = piece.access_data.iter().copied();
+        for (range, raw) in &piece.raw {
+            self.piece.extend_from_slice(&piece.bytes[at..range.start]);
+            at = range.end;
+
+            let mut bytes = &piece.bytes[range.clone()];
             match raw {
                 Raw::Text => self.text(bytes),
                 Raw::Records => {
                     while !bytes.is_empty() {
-                        let record = View::take_flat(&mut bytes).expect("records are whole");
-                        write_record(self, self.form, record, uses.next().unwrap_or(Used::None));
+                        let record = RecordView::take_flat(&mut bytes).expect("records are whole");
+                        write_record(
+                            self,
+                            self.form,
+                            record,
+                            access_data.next().unwrap_or(AccessData::None),
+                        );
                         self.end_element();
                     }
                 }
             }
             self.end_element();
         }
+
         self.piece.extend_from_slice(&piece.bytes[at..]);
         self.end_element();
     }
 
     fn end(&mut self) {
-        self.ship();
-        if !matches!(self.form, Form::Commands { .. }) {
+        self.flush_piece();
+        if !matches!(self.form, FileFormat::Commands { .. }) {
             let checksum = self.digest.as_ref().map_or(0, Digest::checksum);
             self.put(&checksum.to_le_bytes());
         }
@@ -617,9 +692,9 @@ impl<W: Write> FileWriter<W> {
         }
     }
 
-    fn ship(&mut self) {
+    fn flush_piece(&mut self) {
         let mut piece = std::mem::take(&mut self.piece);
-        self.put_summed(&piece);
+        self.put_checksummed(&piece);
         piece.clear();
         // Frees the memory of a huge value.
         piece.shrink_to(16 * RDB_PIECE_BYTES);
@@ -627,7 +702,7 @@ impl<W: Write> FileWriter<W> {
     }
 
     /// Writes bytes and adds them to the checksum.
-    fn put_summed(&mut self, bytes: &[u8]) {
+    fn put_checksummed(&mut self, bytes: &[u8]) {
         if let Some(digest) = &mut self.digest {
             digest.update(bytes);
         }
@@ -641,28 +716,30 @@ impl<W: Write> FileWriter<W> {
     }
 }
 
-impl<W: Write> Output for FileWriter<W> {
+impl<W: Write> RdbOutput for FileWriter<W> {
     fn bytes(&mut self) -> &mut Vec<u8> {
         &mut self.piece
     }
 
     fn text(&mut self, text: &[u8]) {
         if text.len() <= SNAPSHOT_PACKED_BYTES_MAX {
-            return string::write_text(&mut self.piece, text, self.strings);
+            string::write_text(&mut self.piece, text, self.strings);
+        } else {
+            self.write_long(text);
         }
-        self.write_long(text);
     }
 
     fn pages(&mut self, pages: &[&[u8]]) {
-        match pages.size() <= SNAPSHOT_PACKED_BYTES_MAX {
-            true => string::write(self, &pages.concat()),
-            false => self.write_long(pages),
+        if pages.size() <= SNAPSHOT_PACKED_BYTES_MAX {
+            string::write(self, &pages.concat());
+        } else {
+            self.write_long(pages);
         }
     }
 
     fn end_element(&mut self) {
         if self.piece.len() >= WRITE_BYTES {
-            self.ship();
+            self.flush_piece();
         }
     }
 }

@@ -1,13 +1,14 @@
-//! Ziplists: the format of small lists, hashes and sorted sets before listpacks existed.
+//! A reader for ziplists, which stored small lists, hashes and sorted sets before listpacks. They
+//! are never written.
 //!
 //! ```text
-//! total bytes 4 | offset of the last entry 4 | entries 2, 65535 if not known | entries | 0xff
-//! entry: length of the previous entry 1, or 0xfe and 4 | encoding | data
+//!   ziplist: total bytes (4) | offset of the last entry (4) | count (2) | entries | 0xff
+//!   entry:   length of the previous entry (1, or 0xfe and 4) | encoding | data
 //! ```
 //!
-//! Ziplists are only read. Called by the modules of the types that used them.
+//! The numbers in parentheses are sizes in bytes. A count of 65535 means that it is unknown.
 
-use super::Corrupt;
+use super::CorruptData;
 use crate::data::listpack::Element;
 
 const HEADER_BYTES: usize = 10;
@@ -26,26 +27,34 @@ pub(super) struct Ziplist<'a> {
 
 impl<'a> Ziplist<'a> {
     /// Opens a ziplist. Checks every entry.
-    pub(super) fn open(bytes: &'a [u8]) -> Result<Self, Corrupt> {
-        let (header, rest) = bytes.split_at_checked(HEADER_BYTES).ok_or(Corrupt::Elements)?;
-        let (&end, entries) = rest.split_last().ok_or(Corrupt::Elements)?;
+    pub(super) fn open(bytes: &'a [u8]) -> Result<Self, CorruptData> {
+        let (header, rest) = bytes.split_at_checked(HEADER_BYTES).ok_or(CorruptData::Elements)?;
+        let (&end, entries) = rest.split_last().ok_or(CorruptData::Elements)?;
         let announced_bytes = number(&header[..4]) as usize;
-        let last = number(&header[4..8]) as usize;
-        let announced = number(&header[8..]) as u16;
-        let (mut left, mut before, mut count) = (entries, 0, 0usize);
+        let last_offset = number(&header[4..8]) as usize;
+        let announced_count = number(&header[8..]) as u16;
+
+        let mut left = entries;
+        let mut previous_len = 0;
+        let mut count = 0usize;
         while !left.is_empty() {
-            let entry = read_entry(left).ok_or(Corrupt::Elements)?;
-            if entry.before != before {
-                return Err(Corrupt::Elements);
+            let entry = read_entry(left).ok_or(CorruptData::Elements)?;
+            if entry.previous_len != previous_len {
+                return Err(CorruptData::Elements);
             }
-            before = entry.bytes;
+            previous_len = entry.bytes;
             left = &left[entry.bytes..];
             count += 1;
         }
-        let counted = announced == LEN_UNKNOWN || usize::from(announced) == count;
-        let ends = count == 0 || last == bytes.len() - 1 - before;
-        let whole = end == END && announced_bytes == bytes.len();
-        if counted && ends && whole { Ok(Ziplist { entries }) } else { Err(Corrupt::Elements) }
+
+        let count_matches = announced_count == LEN_UNKNOWN || usize::from(announced_count) == count;
+        let tail_matches = count == 0 || last_offset == bytes.len() - 1 - previous_len;
+        let is_complete = end == END && announced_bytes == bytes.len();
+        if count_matches && tail_matches && is_complete {
+            Ok(Ziplist { entries })
+        } else {
+            Err(CorruptData::Elements)
+        }
     }
 }
 
@@ -61,7 +70,7 @@ impl<'a> Iterator for Ziplist<'a> {
 
 struct Entry<'a> {
     /// The length of the previous entry, according to this one.
-    before: usize,
+    previous_len: usize,
     element: Element<'a>,
     /// The length of the whole entry.
     bytes: usize,
@@ -70,16 +79,16 @@ struct Entry<'a> {
 /// Reads the first entry of `bytes`.
 fn read_entry(bytes: &[u8]) -> Option<Entry<'_>> {
     let (&first, rest) = bytes.split_first()?;
-    let (before, rest) = match first {
+    let (previous_len, rest) = match first {
         END => return None,
         PREVIOUS_LONG => {
-            let (before, rest) = rest.split_first_chunk::<4>()?;
-            (u32::from_le_bytes(*before) as usize, rest)
+            let (previous_len, rest) = rest.split_first_chunk::<4>()?;
+            (u32::from_le_bytes(*previous_len) as usize, rest)
         }
         short => (usize::from(short), rest),
     };
     let (element, rest) = read_element(rest)?;
-    Some(Entry { before, element, bytes: bytes.len() - rest.len() })
+    Some(Entry { previous_len, element, bytes: bytes.len() - rest.len() })
 }
 
 /// Reads the first element of `bytes`. Also returns the bytes after it.
@@ -89,22 +98,26 @@ fn read_element(bytes: &[u8]) -> Option<(Element<'_>, &[u8])> {
         let (digits, rest) = rest.split_at_checked(len)?;
         Some((Element::Int(signed(digits)), rest))
     };
+
     let low = usize::from(encoding & 0x3f);
     let (len, rest) = match encoding {
+        // Strings with a length of 6, 14 or 32 bits.
         0x00..0x40 => (low, rest),
         0x40..0x80 => {
             let (&second, rest) = rest.split_first()?;
-            (low << 8 | usize::from(second), rest)
+            ((low << 8) | usize::from(second), rest)
         }
         0x80..0xc0 => {
             let (len, rest) = rest.split_first_chunk::<4>()?;
             (u32::from_be_bytes(*len) as usize, rest)
         }
+        // Integers with this many bytes.
         0xc0 => return integer(2),
         0xd0 => return integer(4),
         0xe0 => return integer(8),
         0xf0 => return integer(3),
         0xfe => return integer(1),
+        // The integers 0 to 12, stored in the encoding byte itself.
         0xf1..=0xfd => return Some((Element::Int(i64::from(encoding & 0x0f) - 1), rest)),
         _ => return None,
     };
@@ -114,9 +127,10 @@ fn read_element(bytes: &[u8]) -> Option<(Element<'_>, &[u8])> {
 
 /// Reads a little-endian number of at most eight bytes.
 fn number(bytes: &[u8]) -> u64 {
-    bytes.iter().rev().fold(0, |number, &byte| number << 8 | u64::from(byte))
+    bytes.iter().rev().fold(0, |number, &byte| (number << 8) | u64::from(byte))
 }
 
+/// Reads a little-endian number of at most eight bytes, and extends its sign.
 fn signed(bytes: &[u8]) -> i64 {
     let unused = u64::BITS - 8 * bytes.len() as u32;
     ((number(bytes) << unused) as i64) >> unused
@@ -128,18 +142,18 @@ mod tests {
 
     /// Creates a ziplist from encoded elements.
     fn ziplist(elements: &[&[u8]]) -> Vec<u8> {
-        let (mut entries, mut before) = (Vec::new(), 0);
+        let (mut entries, mut previous_len) = (Vec::new(), 0);
         let mut last = HEADER_BYTES;
         for element in elements {
             last = HEADER_BYTES + entries.len();
-            if before < 254 {
-                entries.push(before as u8);
+            if previous_len < 254 {
+                entries.push(previous_len as u8);
             } else {
                 entries.push(PREVIOUS_LONG);
-                entries.extend_from_slice(&(before as u32).to_le_bytes());
+                entries.extend_from_slice(&(previous_len as u32).to_le_bytes());
             }
             entries.extend_from_slice(element);
-            before = HEADER_BYTES + entries.len() - last;
+            previous_len = HEADER_BYTES + entries.len() - last;
         }
         let mut bytes = ((HEADER_BYTES + entries.len() + 1) as u32).to_le_bytes().to_vec();
         bytes.extend_from_slice(&(last as u32).to_le_bytes());

@@ -1,34 +1,38 @@
-//! Zipmaps: the format of small hashes before ziplists existed.
+//! A reader for zipmaps, which stored small hashes in the oldest RDB versions. They are never
+//! written.
 //!
 //! ```text
-//! fields 1, 254 if not known | pairs | 0xff
-//! pair: field length | field | value length | unused 1 | value | unused bytes
+//!   zipmap: count (1) | pairs | 0xff
+//!   pair:   field length | field | value length | padding length (1) | value | padding
 //! ```
 //!
-//! A length has one byte, or the byte 254 and four more bytes. Zipmaps are only read. Called by
-//! `hash`.
+//! The numbers in parentheses are sizes in bytes. A count of 254 means that it is unknown. A length
+//! is one byte, or the byte 254 followed by four more.
 
-use super::Corrupt;
+use super::CorruptData;
 
 const END: u8 = 0xff;
 /// Marks a length, or a number of fields, that does not fit into one byte.
 const LONG: u8 = 0xfe;
 
 /// Opens a zipmap. Checks all fields and values.
-pub(super) fn open(bytes: &[u8]) -> Result<Pairs<'_>, Corrupt> {
-    let (&announced, rest) = bytes.split_first().ok_or(Corrupt::Elements)?;
-    let (&end, rest) = rest.split_last().ok_or(Corrupt::Elements)?;
-    let (mut left, mut count) = (rest, 0usize);
+pub(super) fn open(bytes: &[u8]) -> Result<Pairs<'_>, CorruptData> {
+    let (&announced, rest) = bytes.split_first().ok_or(CorruptData::Elements)?;
+    let (&end, rest) = rest.split_last().ok_or(CorruptData::Elements)?;
+
+    let mut left = rest;
+    let mut count = 0usize;
     while !left.is_empty() {
-        left = read_pair(left).ok_or(Corrupt::Elements)?.1;
+        left = read_pair(left).ok_or(CorruptData::Elements)?.1;
         count += 1;
     }
-    let counted = announced == LONG || usize::from(announced) == count;
+
+    let count_matches = announced == LONG || usize::from(announced) == count;
     // Redis never wrote an empty zipmap.
-    if counted && end == END && count > 0 {
+    if count_matches && end == END && count > 0 {
         Ok(Pairs { left: rest })
     } else {
-        Err(Corrupt::Elements)
+        Err(CorruptData::Elements)
     }
 }
 
@@ -53,9 +57,9 @@ fn read_pair(bytes: &[u8]) -> Option<((&[u8], &[u8]), &[u8])> {
     let (len, rest) = read_length(bytes)?;
     let (field, rest) = rest.split_at_checked(len)?;
     let (len, rest) = read_length(rest)?;
-    let (&unused, rest) = rest.split_first()?;
+    let (&padding, rest) = rest.split_first()?;
     let (value, rest) = rest.split_at_checked(len)?;
-    let (_, rest) = rest.split_at_checked(usize::from(unused))?;
+    let (_, rest) = rest.split_at_checked(usize::from(padding))?;
     Some(((field, value), rest))
 }
 
@@ -94,6 +98,6 @@ mod tests {
             assert!(open(&good[..at]).is_err(), "{at}");
         }
         assert!(open(b"\xfe\x01a\x01\x00b\xff").is_ok());
-        assert_eq!(open(b"\x00\xff").err(), Some(Corrupt::Elements));
+        assert_eq!(open(b"\x00\xff").err(), Some(CorruptData::Elements));
     }
 }

@@ -1,101 +1,118 @@
 //! The RDB encoding of sorted sets: member by member, with scores as text or in binary, or as one
-//! listpack or ziplist. The limits of this node decide whether the result is a listpack or a table.
-//! Called by `value`.
+//! listpack or ziplist. This node's limits decide the in-memory encoding of a loaded sorted set.
 
 use base::numbers;
 
 use super::ziplist::Ziplist;
-use super::{Corrupt, Output, ReadLimits, Source, length, string};
+use super::{CorruptData, RdbOutput, RdbSource, ReadLimits, length, string};
 use crate::data::listpack::{Element, Listpack};
 use crate::value::Zset;
-use crate::value::scored::Distinct;
-use crate::value::zset::Invalid;
+use crate::value::scored::DistinctMembers;
+use crate::value::zset::InvalidZset;
 
 /// Special length bytes for scores without digits.
 const TEXT_NAN: u8 = 253;
 const TEXT_INFINITY: u8 = 254;
 const TEXT_NEG_INFINITY: u8 = 255;
 
-pub(super) fn write(out: &mut impl Output, zset: &Zset) {
+pub(super) fn write(out: &mut impl RdbOutput, zset: &Zset) {
     if let Some(pairs) = zset.listpack() {
         string::write(out, pairs.as_bytes());
         return;
     }
+
     length::write(out.bytes(), zset.len() as u64);
-    // The highest score comes first, as in Redis. So a reader can insert each member at the start.
-    zset.iter().rev().for_each(|(member, score)| write_member(out, member, score));
+    // As in Redis, the highest score comes first, so that a loader can insert each member at the
+    // head of its skiplist.
+    for (member, score) in zset.iter().rev() {
+        write_member(out, member, score);
+    }
 }
 
-pub(super) fn write_member(out: &mut impl Output, member: Element<'_>, score: f64) {
+pub(super) fn write_member(out: &mut impl RdbOutput, member: Element<'_>, score: f64) {
     string::write_element(out, member);
     out.bytes().extend_from_slice(&score.to_le_bytes());
     out.end_element();
 }
 
 /// Reads the number of members, then each member with its score as text.
-pub(super) fn read_texts(source: &mut impl Source, limits: ReadLimits) -> Result<Zset, Corrupt> {
+pub(super) fn read_texts(
+    source: &mut impl RdbSource,
+    limits: ReadLimits,
+) -> Result<Zset, CorruptData> {
     read_members(source, limits, |source| match source.take_byte()? {
-        TEXT_NAN => Err(Corrupt::Elements),
+        TEXT_NAN => Err(CorruptData::Elements),
         TEXT_INFINITY => Ok(f64::INFINITY),
         TEXT_NEG_INFINITY => Ok(f64::NEG_INFINITY),
-        length => numbers::strtod(source.take(length.into())?).ok_or(Corrupt::Elements),
+        length => numbers::strtod(source.take(length.into())?).ok_or(CorruptData::Elements),
     })
 }
 
 /// Reads the number of members, then each member with its binary score.
-pub(super) fn read_doubles(source: &mut impl Source, limits: ReadLimits) -> Result<Zset, Corrupt> {
+pub(super) fn read_doubles(
+    source: &mut impl RdbSource,
+    limits: ReadLimits,
+) -> Result<Zset, CorruptData> {
     read_members(source, limits, |source| {
         let bytes = source.take(size_of::<f64>() as u64)?;
-        bytes.first_chunk().copied().map(f64::from_le_bytes).ok_or(Corrupt::Truncated)
+        bytes.first_chunk().copied().map(f64::from_le_bytes).ok_or(CorruptData::Truncated)
     })
 }
 
-fn read_members<S: Source>(
+fn read_members<S: RdbSource>(
     source: &mut S,
     limits: ReadLimits,
-    read_score: impl Fn(&mut S) -> Result<f64, Corrupt>,
-) -> Result<Zset, Corrupt> {
+    read_score: impl Fn(&mut S) -> Result<f64, CorruptData>,
+) -> Result<Zset, CorruptData> {
     let count = length::read_plain(source)?;
     if count == 0 {
-        return Err(Corrupt::Empty);
+        return Err(CorruptData::Empty);
     }
-    let mut members = Distinct::default();
+
+    let mut members = DistinctMembers::default();
     let mut member = Vec::new();
     for _ in 0..count {
         string::read(source, limits)?.write_over(&mut member);
         let score = read_score(source)?;
         if score.is_nan() {
-            return Err(Corrupt::Elements);
+            return Err(CorruptData::Elements);
         }
         members.push(&member, score);
     }
-    Ok(Zset::from_members(members.into_builder().ok_or(Corrupt::Elements)?, limits.zset))
+
+    Ok(Zset::from_members(members.into_builder().ok_or(CorruptData::Elements)?, limits.zset))
 }
 
 /// Reads a listpack in which members and scores alternate.
-pub(super) fn read_listpack(source: &mut impl Source, limits: ReadLimits) -> Result<Zset, Corrupt> {
-    of_listpack(string::read_listpack(source, limits)?, limits)
+pub(super) fn read_listpack(
+    source: &mut impl RdbSource,
+    limits: ReadLimits,
+) -> Result<Zset, CorruptData> {
+    from_listpack(string::read_listpack(source, limits)?, limits)
 }
 
 /// Reads a ziplist in which members and scores alternate. Redis wrote it before RDB version 10.
-pub(super) fn read_ziplist(source: &mut impl Source, limits: ReadLimits) -> Result<Zset, Corrupt> {
+pub(super) fn read_ziplist(
+    source: &mut impl RdbSource,
+    limits: ReadLimits,
+) -> Result<Zset, CorruptData> {
     let text = string::read(source, limits)?;
     let mut pairs = Listpack::new();
     let mut digits = itoa::Buffer::new();
     for element in Ziplist::open(text.bytes(&mut itoa::Buffer::new()))? {
         if !pairs.would_fit(element.len()) {
-            return Err(Corrupt::TooLong);
+            return Err(CorruptData::TooLong);
         }
         pairs.push_back(element.bytes(&mut digits));
     }
-    of_listpack(pairs, limits)
+    from_listpack(pairs, limits)
 }
 
-fn of_listpack(pairs: Listpack, limits: ReadLimits) -> Result<Zset, Corrupt> {
+fn from_listpack(pairs: Listpack, limits: ReadLimits) -> Result<Zset, CorruptData> {
     if pairs.is_empty() {
-        return Err(Corrupt::Empty);
+        return Err(CorruptData::Empty);
     }
-    Zset::from_listpack(pairs, limits.zset).map_err(|Invalid| Corrupt::Elements)
+    Zset::from_listpack(pairs, limits.zset).map_err(|InvalidZset| CorruptData::Elements)
 }
 
 #[cfg(test)]
@@ -117,7 +134,7 @@ mod tests {
         tests::vectors(PAYLOADS).map(|(columns, value)| (columns[0], columns[1], value))
     }
 
-    fn read(mut bytes: &[u8]) -> Result<Zset, Corrupt> {
+    fn read(mut bytes: &[u8]) -> Result<Zset, CorruptData> {
         match value::read(&mut bytes, &mut Vec::new(), LIMITS)? {
             NewValue::Owned(Value::Zset(zset)) => Ok(zset),
             other => panic!("{other:?} is no sorted set"),
@@ -154,13 +171,13 @@ mod tests {
         assert_eq!(members(&texts), expected.map(|(name, score)| (name.into(), score)));
         let ziplist = b"\x0c\x18\x18\0\0\0\x12\0\0\0\x04\0\0\x01a\x03\xf2\x02\x01b\x03\x032.5\xff";
         assert_eq!(members(&read(ziplist).unwrap()), [(b"a".into(), 1.0), (b"b".into(), 2.5)]);
-        assert_eq!(value::version_min(ValueRef::Zset(&texts), crate::rdb::Dialect::Redis), 10);
+        assert_eq!(value::version_min(ValueRef::Zset(&texts), crate::rdb::RdbDialect::Redis), 10);
         let big = Zset::from_listpack(
             texts.listpack().unwrap().clone(),
-            crate::value::zset::Limits::NONE,
+            crate::value::zset::ZsetLimits::NONE,
         );
         assert_eq!(
-            value::version_min(ValueRef::Zset(&big.unwrap()), crate::rdb::Dialect::Redis),
+            value::version_min(ValueRef::Zset(&big.unwrap()), crate::rdb::RdbDialect::Redis),
             8
         );
     }
@@ -168,21 +185,27 @@ mod tests {
     #[test]
     fn invalid_sorted_sets_are_refused() {
         let nan = [&b"\x05\x01\x01a"[..], &f64::NAN.to_le_bytes()].concat();
-        let cases: [(&[u8], Corrupt); 13] = [
-            (&nan, Corrupt::Elements),
-            (b"\x05\x00", Corrupt::Empty),
-            (b"\x05\x01\x01a\0\0\0\0", Corrupt::Truncated),
-            (b"\x05\x02\x01a\0\0\0\0\0\0\0\0\x01a\0\0\0\0\0\0\0\0", Corrupt::Elements),
-            (b"\x05\x81\xff\xff\xff\xff\xff\xff\xff\xff\x01a\0\0\0\0\0\0\0\0", Corrupt::Truncated),
-            (b"\x03\x00", Corrupt::Empty),
-            (b"\x03\x01\x01a\xfd", Corrupt::Elements),
-            (b"\x03\x01\x01a\x01x", Corrupt::Elements),
-            (b"\x03\x01\x01a\x031", Corrupt::Truncated),
-            (b"\x11\x07\x07\0\0\0\0\0\xff", Corrupt::Empty),
-            (b"\x11\x09\x09\0\0\0\x01\0\x01\x01\xff", Corrupt::Elements),
+        let cases: [(&[u8], CorruptData); 13] = [
+            (&nan, CorruptData::Elements),
+            (b"\x05\x00", CorruptData::Empty),
+            (b"\x05\x01\x01a\0\0\0\0", CorruptData::Truncated),
+            (b"\x05\x02\x01a\0\0\0\0\0\0\0\0\x01a\0\0\0\0\0\0\0\0", CorruptData::Elements),
+            (
+                b"\x05\x81\xff\xff\xff\xff\xff\xff\xff\xff\x01a\0\0\0\0\0\0\0\0",
+                CorruptData::Truncated,
+            ),
+            (b"\x03\x00", CorruptData::Empty),
+            (b"\x03\x01\x01a\xfd", CorruptData::Elements),
+            (b"\x03\x01\x01a\x01x", CorruptData::Elements),
+            (b"\x03\x01\x01a\x031", CorruptData::Truncated),
+            (b"\x11\x07\x07\0\0\0\0\0\xff", CorruptData::Empty),
+            (b"\x11\x09\x09\0\0\0\x01\0\x01\x01\xff", CorruptData::Elements),
             // Two members in the wrong order.
-            (b"\x11\x11\x11\0\0\0\x04\0\x81b\x02\x01\x01\x81a\x02\x01\x01\xff", Corrupt::Elements),
-            (b"\x0c\x0b\x0b\0\0\0\x0a\0\0\0\0\0\xff", Corrupt::Empty),
+            (
+                b"\x11\x11\x11\0\0\0\x04\0\x81b\x02\x01\x01\x81a\x02\x01\x01\xff",
+                CorruptData::Elements,
+            ),
+            (b"\x0c\x0b\x0b\0\0\0\x0a\0\0\0\0\0\xff", CorruptData::Empty),
         ];
         for (bytes, expected) in cases {
             assert_eq!(read(bytes), Err(expected), "{}", bytes.escape_ascii());

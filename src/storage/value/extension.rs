@@ -1,7 +1,8 @@
-//! The value types that modules add to the six built-in types.
+//! Module types: the value types that modules add to the six built-in ones.
 //!
-//! A module implements [`Extension`] for its values and describes the type with a [`Kind`]. The
-//! keyspace, snapshots and slot migration then handle these values without knowing the module.
+//! A module implements [`Extension`] for its values and describes the type with a [`ModuleType`].
+//! The keyspace, snapshots and slot migration can then handle these values without knowing the
+//! module.
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -9,74 +10,78 @@ use std::sync::OnceLock;
 
 use base::alloc::Mover;
 
-static KINDS: OnceLock<Vec<&'static Kind>> = OnceLock::new();
+/// The registered module types. A [`ModuleTypeId`] is an index into this list.
+static KINDS: OnceLock<Vec<&'static ModuleType>> = OnceLock::new();
 
-/// Makes the types known to the process. Only the first call has an effect.
-pub fn register(kinds: impl Iterator<Item = &'static Kind>) {
+/// Registers the module types for the whole process. Only the first call has an effect.
+pub fn register(kinds: impl Iterator<Item = &'static ModuleType>) {
     KINDS.get_or_init(|| kinds.collect());
 }
 
 /// A value of a module type.
 pub trait Extension: Any + Debug + Send + Sync {
-    fn kind(&self) -> &'static Kind;
+    fn kind(&self) -> &'static ModuleType;
 
-    /// Includes the box of the value. Must not walk over a big value.
+    /// Returns the heap memory in bytes, including the value's own box. Must not traverse a large
+    /// value.
     fn heap_bytes(&self) -> usize;
 
-    /// Roughly the number of allocations.
+    /// Returns the cost of freeing the value, roughly the number of allocations.
     fn free_effort(&self) -> usize;
 
     /// Returns an equal value, for COPY.
     fn duplicate(&self) -> Box<dyn Extension>;
 
-    /// The same for a snapshot, which reads it in another thread. A big value must share its parts.
+    /// Returns an equal value for a snapshot to read on another thread. A large value must share
+    /// its parts instead of copying them.
     fn share(&mut self) -> Box<dyn Extension>;
 
-    /// Writes the value in the format [`Kind::version`].
-    fn save(&self, out: &mut dyn FnMut(Field<'_>));
+    /// Serializes the value in the format given by [`ModuleType::version`].
+    fn save(&self, out: &mut dyn FnMut(ModuleField<'_>));
 
-    /// Writes fields that are equal exactly for equal values. DEBUG DIGEST uses them.
-    fn contents(&self, out: &mut dyn FnMut(Field<'_>)) {
+    /// Emits a canonical form, which is equal exactly if the values are equal. Used by DEBUG
+    /// DIGEST.
+    fn contents(&self, out: &mut dyn FnMut(ModuleField<'_>)) {
         self.save(out);
     }
 
-    /// Writes commands that create the value. The data in each has about `bytes_max` at most.
+    /// Emits commands that recreate the value, each with at most about `bytes_max` bytes of data.
     fn rewrite(&self, key: &[u8], bytes_max: usize, out: &mut dyn FnMut(&[&[u8]]));
 
-    /// See [`super::ValueMut::relocate`].
+    /// Performs one step of defragmentation. See [`super::ValueMut::relocate`].
     fn relocate(&mut self, cursor: u64, mover: &mut Mover) -> u64;
 }
 
-/// What the node knows of a module type.
+/// The description of a module type.
 #[derive(Debug)]
-pub struct Kind {
-    /// The nine characters that TYPE and the files show.
+pub struct ModuleType {
+    /// The nine-character type name, as shown by TYPE and stored in RDB files.
     pub name: &'static str,
-    /// The newest format in files.
+    /// The newest version of the RDB encoding.
     pub version: u16,
-    /// Reads a value in the given format. Returns `None` for a damaged value.
-    pub load: fn(&mut dyn Fields, u16) -> Option<Box<dyn Extension>>,
+    /// Reads a value in the given encoding version. Returns `None` if it is corrupt.
+    pub load: fn(&mut dyn ModuleFields, u16) -> Option<Box<dyn Extension>>,
 }
 
 /// Returns the registered types.
-pub fn kinds() -> impl Iterator<Item = &'static Kind> + Clone {
+pub fn kinds() -> impl Iterator<Item = &'static ModuleType> + Clone {
     KINDS.get().into_iter().flatten().copied()
 }
 
-/// A [`Kind`] in one byte, so that [`super::Type`] stays small.
+/// A [`ModuleType`] in one byte, so that [`super::ValueType`] stays small.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KindId(u8);
+pub struct ModuleTypeId(u8);
 
-impl KindId {
-    /// The name may be in any case.
-    pub fn by_name(name: &[u8]) -> Option<KindId> {
+impl ModuleTypeId {
+    /// Looks up a type by its name, ignoring case.
+    pub fn by_name(name: &[u8]) -> Option<ModuleTypeId> {
         let index = kinds().position(|kind| name.eq_ignore_ascii_case(kind.name.as_bytes()))?;
-        Some(KindId(index as u8))
+        Some(ModuleTypeId(index as u8))
     }
 
     #[inline(never)]
-    pub fn of(value: &dyn Extension) -> KindId {
-        KindId::by_name(value.kind().name.as_bytes()).expect("each type is in the list")
+    pub fn of(value: &dyn Extension) -> ModuleTypeId {
+        ModuleTypeId::by_name(value.kind().name.as_bytes()).expect("each type is in the list")
     }
 
     pub fn name(self) -> &'static str {
@@ -84,45 +89,51 @@ impl KindId {
     }
 }
 
-/// A part of a module's value in a file.
+/// One field of a serialized module value.
 #[derive(Clone, Copy, Debug)]
-pub enum Field<'a> {
+pub enum ModuleField<'a> {
     /// Modules write a signed number as its 64 bits.
     Unsigned(u64),
     Float(f32),
     Double(f64),
     String(&'a [u8]),
-    /// One string in pieces. All but the last have the same length. It is read as a `String`.
+    /// One string, stored in pages that all have the same length except for the last. It is read
+    /// back as a `String`.
     Pages(&'a [&'a [u8]]),
 }
 
-impl Field<'_> {
+impl ModuleField<'_> {
+    /// Passes the bytes of the field to `visit`, in one or more pieces. Numbers are little-endian.
     pub fn visit_bytes(self, visit: &mut dyn FnMut(&[u8])) {
         match self {
-            Field::Unsigned(number) => visit(&number.to_le_bytes()),
-            Field::Float(number) => visit(&number.to_le_bytes()),
-            Field::Double(number) => visit(&number.to_le_bytes()),
-            Field::String(bytes) => visit(bytes),
-            Field::Pages(pages) => pages.iter().copied().for_each(visit),
+            ModuleField::Unsigned(number) => visit(&number.to_le_bytes()),
+            ModuleField::Float(number) => visit(&number.to_le_bytes()),
+            ModuleField::Double(number) => visit(&number.to_le_bytes()),
+            ModuleField::String(bytes) => visit(bytes),
+            ModuleField::Pages(pages) => {
+                for page in pages {
+                    visit(page);
+                }
+            }
         }
     }
 }
 
-/// Reads the fields of one value. Each method returns `None` at the end of the value, after
-/// damage, and for a field of another kind.
-pub trait Fields {
-    fn field(&mut self) -> Option<Field<'_>>;
+/// Reads the fields of one value. Each method returns `None` at the end of the value, after corrupt
+/// data, or if the next field is of another kind.
+pub trait ModuleFields {
+    fn field(&mut self) -> Option<ModuleField<'_>>;
 
     fn unsigned(&mut self) -> Option<u64> {
-        if let Field::Unsigned(number) = self.field()? { Some(number) } else { None }
+        if let ModuleField::Unsigned(number) = self.field()? { Some(number) } else { None }
     }
 
     fn double(&mut self) -> Option<f64> {
-        if let Field::Double(number) = self.field()? { Some(number) } else { None }
+        if let ModuleField::Double(number) = self.field()? { Some(number) } else { None }
     }
 
     fn string(&mut self) -> Option<&[u8]> {
-        if let Field::String(bytes) = self.field()? { Some(bytes) } else { None }
+        if let ModuleField::String(bytes) = self.field()? { Some(bytes) } else { None }
     }
 }
 

@@ -1,17 +1,17 @@
-//! A field of a large hash with its value. Both are in one allocation, and the hash stores only a
-//! pointer:
+//! A field of a large hash together with its value, in a single allocation that the hash table
+//! points to. Sizes are in bytes:
 //!
 //! ```text
-//! length of the field (1) | length of the value (1) | long length of the field (4, optional)
-//! | long length of the value (4, optional) | expiry (8, optional) | field | value
+//!   field length (1) | value length (1) | long field length (4, optional)
+//!   | long value length (4, optional) | expiry (8, optional) | field | value
 //! ```
 //!
-//! A value of 64 KB or more is a blob, which requests and replies can share. Then the allocation
-//! contains only a pointer to the blob, in place of the value.
+//! The highest bit of the first byte is set if the field has an expiry. A value of 64 KB or more is
+//! stored as a *blob*, a reference-counted buffer that requests and replies can share; the
+//! allocation then holds a pointer to the blob in place of the value.
 //!
-//! Sizes are rounded up to the allocator's size classes, so a new value of similar length can be
-//! written in place. The highest bit of the first byte is set if the field has an expiry. Used by
-//! `hash`, whose table finds fields by name.
+//! Allocations are rounded up to the allocator's size classes, so a new value of similar length can
+//! be written in place.
 
 #![allow(unsafe_code)]
 
@@ -37,7 +37,7 @@ const LONG_VALUE: u8 = 0xff;
 /// A special long length that marks the value as a blob.
 const BLOB: u32 = u32::MAX;
 
-const _: () = assert!(size_of::<Option<Field>>() == 8);
+const _: () = assert!(size_of::<Option<HashField>>() == 8);
 
 /// The sizes that determine the position of each part.
 #[derive(Clone, Copy, Debug)]
@@ -64,6 +64,8 @@ impl Shape {
         self.is_blob || self.value_len >= usize::from(LONG_VALUE)
     }
 
+    /// The offset of the expiry. Like the other `*_at` offsets, it counts from the start of the
+    /// allocation.
     fn expiry_at(self) -> usize {
         let long = usize::from(self.field_is_long()) + usize::from(self.value_is_long());
         HEADER_BYTES + long * LONG_BYTES
@@ -94,38 +96,40 @@ impl Shape {
 /// A field with its value. The name is shorter than 4 GiB.
 ///
 /// Invariant: `ptr` is an allocation of `shape().layout()`. All parts according to `shape()` are
-/// initialised. If the value is a blob, an aligned `Blob` is at `value_at`. No other `Field` owns
-/// the allocation.
+/// initialised. If the value is a blob, an aligned `Blob` is at `value_at`. No other `HashField`
+/// owns the allocation.
 #[repr(transparent)]
-pub struct Field {
+pub struct HashField {
     ptr: NonNull<u8>,
 }
 
 // SAFETY: a field is the only owner of its allocation. A blob in the allocation may have other
 // owners. Blobs are Send and Sync.
-unsafe impl Send for Field {}
+unsafe impl Send for HashField {}
 // SAFETY: methods that take `&self` only read the allocation.
-unsafe impl Sync for Field {}
+unsafe impl Sync for HashField {}
 
-impl Field {
+impl HashField {
     /// Creates a field without an expiry.
     ///
     /// # Panics
     /// If the name has 4 GiB or more. Requests and files never contain such long names.
     pub fn new(field: &[u8], value: Arg<'_>) -> Self {
-        Field::expiring(field, value, None)
+        HashField::expiring(field, value, None)
     }
 
     /// Creates a field with or without an expiry, in milliseconds since the Unix epoch. Panics like
-    /// [`Field::new`].
+    /// [`HashField::new`].
     pub fn expiring(field: &[u8], value: Arg<'_>, expire_at: Option<i64>) -> Self {
         assert!(u32::try_from(field.len()).is_ok(), "a field's name is shorter than 4 GiB");
         let bytes = value.bytes();
         let shape = Shape::new(field, bytes, expire_at.is_some());
         let layout = shape.layout();
+
         // SAFETY: the size of `layout` is at least 8.
         let ptr = NonNull::new(unsafe { alloc(layout) });
-        let mut new = Field { ptr: ptr.unwrap_or_else(|| handle_alloc_error(layout)) };
+        let mut new = HashField { ptr: ptr.unwrap_or_else(|| handle_alloc_error(layout)) };
+
         // SAFETY: the allocation is new, so `field` and `value` do not overlap it. It has room for
         // all parts of `shape`.
         unsafe {
@@ -184,7 +188,7 @@ impl Field {
                 self.at(shape.expiry_at()).cast::<i64>().write_unaligned(at_ms);
             },
             None if !shape.expires => {}
-            _ => *self = Field::expiring(self.field(), self.value(), expire_at),
+            _ => *self = HashField::expiring(self.field(), self.value(), expire_at),
         }
     }
 
@@ -196,9 +200,10 @@ impl Field {
         let old = self.shape();
         let new = Shape::new(self.field(), bytes, old.expires);
         if new.class() != old.class() || new.is_blob || old.is_blob {
-            *self = Field::expiring(self.field(), value, self.expire_at());
+            *self = HashField::expiring(self.field(), value, self.expire_at());
             return;
         }
+
         // SAFETY: the allocation has room for all parts of `new`. Expiry and name are moved before
         // the header is written, because a longer header may overwrite their old place. `copy`
         // allows the ranges to overlap. `value` is borrowed from elsewhere, so it is not in this
@@ -229,6 +234,7 @@ impl Field {
         }
     }
 
+    /// Reallocates the field if defragmentation asks for it.
     pub fn relocate(&mut self, mover: &mut Mover) {
         // SAFETY: the field owns an allocation of this size.
         if unsafe { mover.must_move(self.ptr.as_ptr(), self.shape().class()) } {
@@ -242,18 +248,22 @@ impl Field {
         self.ptr.as_ptr().addr()
     }
 
+    /// Returns a pointer to the byte at `offset` in the allocation.
     #[inline]
     fn at(&self, offset: usize) -> *mut u8 {
         self.ptr.as_ptr().wrapping_add(offset)
     }
 
+    /// Decodes the header and the long lengths.
     #[inline]
     fn shape(&self) -> Shape {
         // SAFETY: `ptr` points to the header, which is initialised.
         let [field, value] = unsafe { self.ptr.cast::<[u8; HEADER_BYTES]>().read() };
-        let (field, expires) = (field & !EXPIRES, field & EXPIRES != 0);
-        let (field_len, value_len) = (field.into(), value.into());
-        let mut shape = Shape { field_len, value_len, is_blob: false, expires };
+        let expires = field & EXPIRES != 0;
+        let field = field & !EXPIRES;
+        let mut shape =
+            Shape { field_len: field.into(), value_len: value.into(), is_blob: false, expires };
+
         if field == LONG_FIELD || value == LONG_VALUE {
             let mut at = HEADER_BYTES;
             for (len, is_long) in [
@@ -267,7 +277,8 @@ impl Field {
                 }
             }
             if shape.value_len == BLOB as usize {
-                (shape.value_len, shape.is_blob) = (size_of::<Blob>(), true);
+                shape.value_len = size_of::<Blob>();
+                shape.is_blob = true;
             }
         }
         shape
@@ -280,9 +291,10 @@ impl Field {
     unsafe fn write_header(&mut self, shape: Shape) {
         let field = if shape.field_is_long() { LONG_FIELD } else { shape.field_len as u8 };
         let value = if shape.value_is_long() { LONG_VALUE } else { shape.value_len as u8 };
-        let mark = if shape.expires { EXPIRES } else { 0 };
+        let expiry_flag = if shape.expires { EXPIRES } else { 0 };
         // SAFETY: the caller guarantees that the allocation has room for the header.
-        unsafe { self.ptr.cast::<[u8; HEADER_BYTES]>().write([field | mark, value]) };
+        unsafe { self.ptr.cast::<[u8; HEADER_BYTES]>().write([field | expiry_flag, value]) };
+
         let mut at = HEADER_BYTES;
         let value_len = if shape.is_blob { BLOB } else { shape.value_len as u32 };
         for (len, is_long) in
@@ -309,20 +321,20 @@ impl Field {
     }
 }
 
-impl Entry for Field {
+impl Entry for HashField {
     #[inline]
     fn key(&self) -> &[u8] {
         self.field()
     }
 }
 
-impl Clone for Field {
+impl Clone for HashField {
     fn clone(&self) -> Self {
-        Field::expiring(self.field(), self.value(), self.expire_at())
+        HashField::expiring(self.field(), self.value(), self.expire_at())
     }
 }
 
-impl Drop for Field {
+impl Drop for HashField {
     fn drop(&mut self) {
         let shape = self.shape();
         // SAFETY: `self` is the only owner of the allocation at `ptr`, which has this layout. If
@@ -337,7 +349,7 @@ impl Drop for Field {
     }
 }
 
-impl fmt::Debug for Field {
+impl fmt::Debug for HashField {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.field().escape_ascii(), self.value().bytes().escape_ascii())
     }
@@ -351,7 +363,7 @@ mod tests {
 
     #[test]
     fn memory_of_a_field() {
-        let bytes = |field: &[u8], value: &[u8]| Field::new(field, value.into()).heap_bytes();
+        let bytes = |field: &[u8], value: &[u8]| HashField::new(field, value.into()).heap_bytes();
         assert_eq!(bytes(&[1; 14], &[2; 16]), 32);
         assert_eq!(bytes(b"abc", b"def"), 8);
         assert_eq!(bytes(b"", b""), 8);
@@ -372,14 +384,14 @@ mod tests {
 
     #[test]
     fn values_of_similar_size_are_written_in_place() {
-        let mut field = Field::new(b"name", (&[1; 16]).into());
+        let mut field = HashField::new(b"name", (&[1; 16]).into());
         let address = field.address();
         field.set_value((&[2; 16]).into());
         field.set_value((&[3; 11]).into());
         assert_eq!((field.address(), field.value().bytes()), (address, &[3; 11][..]));
         assert_eq!(field.field(), b"name");
         // The header becomes longer and shorter within one size class.
-        let mut field = Field::new(b"name", (&[1; 254]).into());
+        let mut field = HashField::new(b"name", (&[1; 254]).into());
         let address = field.address();
         field.set_value((&[2; 255]).into());
         assert_eq!((field.field(), field.value().bytes()), (&b"name"[..], &[2; 255][..]));
@@ -392,7 +404,7 @@ mod tests {
     fn long_values_are_shared() {
         let blob = Blob::new(vec![7; SHARED_STRING_BYTES_MIN]);
         for name in [&b""[..], b"a", b"name", &[1; 200]] {
-            let mut field = Field::expiring(name, Arg::Blob(&blob), Some(5));
+            let mut field = HashField::expiring(name, Arg::Blob(&blob), Some(5));
             field.set_expire(None);
             let copy = field.clone();
             field.set_value(b"short".into());
@@ -422,7 +434,7 @@ mod tests {
             name in some_bytes(),
             values in prop::collection::vec((some_bytes(), any::<Option<i64>>()), 1..30),
         ) {
-            let mut field = Field::new(&name, (&values[0].0).into());
+            let mut field = HashField::new(&name, (&values[0].0).into());
             prop_assert_eq!((field.field(), field.value().bytes()), (&name[..], &values[0].0[..]));
             let mut expire_at = None;
             for (value, next) in &values {
@@ -434,7 +446,7 @@ mod tests {
                 field.set_expire(expire_at);
                 prop_assert_eq!((field.field(), field.value().bytes()), (&name[..], &value[..]));
                 prop_assert_eq!(field.expire_at(), expire_at);
-                let like = Field::expiring(&name, value.into(), expire_at);
+                let like = HashField::expiring(&name, value.into(), expire_at);
                 prop_assert_eq!(field.heap_bytes(), like.heap_bytes());
                 prop_assert_eq!(before.field(), &name[..]);
             }

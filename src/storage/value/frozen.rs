@@ -1,11 +1,13 @@
-//! Frozen tables. A *table* is a hash, a set or a sorted set in its large encoding. A snapshot
-//! freezes a large table, and then reads it in steps as it was at that moment. Commands change the
-//! table in between, and never wait.
+//! Incremental snapshots of large hashes, sets and sorted sets, which are all called *tables* here.
 //!
-//! Each element has a *place*, which does not depend on the other elements. The reading goes from
-//! the highest place to the lowest. Before an unread place changes for the first time, the table
-//! gives the old content of this place to its [`Frozen`]. So at each unread place, the frozen
-//! content is the one in `Frozen::old`, or else the one in the table.
+//! A snapshot *freezes* a table and then reads it in steps, as it was at that moment, while
+//! commands keep changing it without ever waiting.
+//!
+//! Each element has a *place* in a total order that does not depend on the other elements. The
+//! snapshot reads from the highest place to the lowest. Before an unread place changes for the
+//! first time, the table saves its old content in a [`Frozen`]. The frozen content of an unread
+//! place is therefore the entry in `Frozen::old` if there is one, and otherwise the element in the
+//! table.
 //!
 //! Lists and streams need none of this, because they share their nodes (`data/shareable.rs`).
 
@@ -15,68 +17,70 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use base::resp::{Arg, Blob};
 
-use super::field::Field;
+use super::field::HashField;
 use super::member::Member;
-use super::{Type, ValueMut};
+use super::{ValueMut, ValueType};
 
 /// The approximate memory of an entry of `Frozen::old` in bytes, without its allocations.
 const OLD_BYTES: usize = 56;
 
 /// An element of a table.
 #[derive(Clone, Copy, Debug)]
-pub enum Item<'a> {
+pub enum TableElement<'a> {
     /// A field of a hash, its value and its expiry.
     Field(&'a [u8], Arg<'a>, Option<i64>),
     Member(&'a [u8]),
     Scored(&'a [u8], f64),
 }
 
-impl<'a> Item<'a> {
+impl<'a> TableElement<'a> {
     pub fn name(self) -> &'a [u8] {
-        let (Item::Field(name, ..) | Item::Member(name) | Item::Scored(name, _)) = self;
+        let (TableElement::Field(name, ..)
+        | TableElement::Member(name)
+        | TableElement::Scored(name, _)) = self;
         name
     }
 }
 
-impl<'a> From<&'a Field> for Item<'a> {
-    fn from(field: &'a Field) -> Self {
-        Item::Field(field.field(), field.value(), field.expire_at())
+impl<'a> From<&'a HashField> for TableElement<'a> {
+    fn from(field: &'a HashField) -> Self {
+        TableElement::Field(field.field(), field.value(), field.expire_at())
     }
 }
 
-/// What a file needs to know about a table before its elements.
+/// What an RDB file needs to know about a table before its elements.
 #[derive(Clone, Copy, Debug)]
-pub struct Outline {
-    pub kind: Type,
+pub struct TableOutline {
+    pub kind: ValueType,
     pub len: usize,
     /// The earliest expiry of a field.
     pub next_expiry: Option<i64>,
 }
 
-/// Counts the memory that the event loop keeps for a snapshot.
+/// Counts the memory that the event loop retains on behalf of a snapshot.
 #[derive(Clone, Debug, Default)]
-pub struct Meter(Arc<AtomicUsize>);
+pub struct MemoryMeter(Arc<AtomicUsize>);
 
-impl Meter {
+impl MemoryMeter {
     pub fn bytes(&self) -> usize {
         self.0.load(Relaxed)
     }
 
-    pub fn charge(&self, bytes: usize) -> Charge {
-        let mut charge = Charge { meter: self.clone(), bytes: 0 };
+    pub fn charge(&self, bytes: usize) -> MemoryCharge {
+        let mut charge = MemoryCharge { meter: self.clone(), bytes: 0 };
         charge.add(bytes);
         charge
     }
 }
 
-/// Bytes that a [`Meter`] counts until the charge is dropped.
+/// Bytes that a [`MemoryMeter`] counts until the charge is dropped.
 #[derive(Debug)]
-pub struct Charge {
-    meter: Meter,
+pub struct MemoryCharge {
+    meter: MemoryMeter,
     bytes: usize,
 }
 
-impl Charge {
+impl MemoryCharge {
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -92,58 +96,61 @@ impl Charge {
     }
 }
 
-impl Drop for Charge {
+impl Drop for MemoryCharge {
     fn drop(&mut self) {
         self.remove(self.bytes);
     }
 }
 
-/// Places are ordered by a position, and then by the name of the element. The position comes from
-/// the hash of the name, or in a sorted set from the score.
+/// Places are ordered by a position and then by the name of the element. The position is derived
+/// from the hash of the name or, in a sorted set, from the score.
 type Place = (u64, Member);
 
 /// The frozen content of a place that has changed.
-enum Old {
+enum OldContent {
+    /// The element was inserted after the table was frozen.
     Nothing,
-    Field(Field),
+    Field(HashField),
     Member,
     Scored(f64),
 }
 
-impl Old {
-    fn of(item: Item<'_>) -> Old {
+impl OldContent {
+    fn of(item: TableElement<'_>) -> OldContent {
         match item {
-            Item::Field(name, value, expiry) => Old::Field(Field::expiring(name, value, expiry)),
-            Item::Member(_) => Old::Member,
-            Item::Scored(_, score) => Old::Scored(score),
+            TableElement::Field(name, value, expiry) => {
+                OldContent::Field(HashField::expiring(name, value, expiry))
+            }
+            TableElement::Member(_) => OldContent::Member,
+            TableElement::Scored(_, score) => OldContent::Scored(score),
         }
     }
 
-    fn item<'a>(&'a self, name: &'a [u8]) -> Option<Item<'a>> {
+    fn item<'a>(&'a self, name: &'a [u8]) -> Option<TableElement<'a>> {
         match self {
-            Old::Nothing => None,
-            Old::Field(field) => Some(field.into()),
-            Old::Member => Some(Item::Member(name)),
-            Old::Scored(score) => Some(Item::Scored(name, *score)),
+            OldContent::Nothing => None,
+            OldContent::Field(field) => Some(field.into()),
+            OldContent::Member => Some(TableElement::Member(name)),
+            OldContent::Scored(score) => Some(TableElement::Scored(name, *score)),
         }
     }
 
     fn heap_bytes(&self, name: &Member) -> usize {
-        let field = if let Old::Field(field) = self { field.heap_bytes() } else { 0 };
+        let field = if let OldContent::Field(field) = self { field.heap_bytes() } else { 0 };
         OLD_BYTES + name.heap_bytes() + field
     }
 }
 
-/// The difference between a table and its unread, frozen content.
+/// The undo information of a frozen table: how its unread part has changed since it was frozen.
 pub struct Frozen {
     /// The place that was read last. `None` before the first step.
     cursor: Option<Place>,
-    /// Has only unread places.
-    old: BTreeMap<Place, Old>,
+    /// The original content of each unread place that has changed.
+    old: BTreeMap<Place, OldContent>,
     /// The number of frozen elements that are unread.
     left: usize,
     /// The memory of `old`.
-    charge: Charge,
+    charge: MemoryCharge,
 }
 
 impl Frozen {
@@ -151,7 +158,7 @@ impl Frozen {
         self.charge.bytes()
     }
 
-    /// The place below which the reading continues.
+    /// The place below which reading continues.
     pub(super) fn cursor(&self) -> Option<(u64, &[u8])> {
         self.cursor.as_ref().map(|(position, name)| (*position, name.bytes()))
     }
@@ -160,31 +167,42 @@ impl Frozen {
         self.cursor().is_none_or(|cursor| (position, name) < cursor)
     }
 
+    /// Must be called when an element is inserted, so that the snapshot skips it.
     #[cold]
     pub(super) fn before_insertion(&mut self, position: u64, name: &[u8]) {
-        self.keep(position, name, || Old::Nothing);
+        self.keep(position, name, || OldContent::Nothing);
     }
 
+    /// Must be called before the value or the expiry of an element changes.
     #[cold]
-    pub(super) fn before_change(&mut self, position: u64, item: Item<'_>) {
-        self.keep(position, item.name(), || Old::of(item));
+    pub(super) fn before_change(&mut self, position: u64, item: TableElement<'_>) {
+        self.keep(position, item.name(), || OldContent::of(item));
     }
 
-    /// An element that has come and gone leaves no trace, so a queue needs little memory.
+    /// Must be called when an element is removed. An element that was both inserted and removed
+    /// after the freeze leaves no trace, so a table that is used as a queue needs little memory.
     #[cold]
-    pub(super) fn before_removal(&mut self, position: u64, item: Item<'_>) {
-        if let Some(Old::Nothing) = self.keep(position, item.name(), || Old::of(item)) {
+    pub(super) fn before_removal(&mut self, position: u64, item: TableElement<'_>) {
+        if let Some(OldContent::Nothing) = self.keep(position, item.name(), || OldContent::of(item))
+        {
             let place = (position, Member::new(item.name()));
             self.old.remove(&place);
-            self.charge.remove(Old::Nothing.heap_bytes(&place.1));
+            self.charge.remove(OldContent::Nothing.heap_bytes(&place.1));
         }
     }
 
-    /// Returns the frozen content of an unread place.
-    fn keep(&mut self, position: u64, name: &[u8], content: impl FnOnce() -> Old) -> Option<&Old> {
+    /// Saves the content of an unread place unless it is saved already, and returns what is saved.
+    /// Returns `None` if the place has been read.
+    fn keep(
+        &mut self,
+        position: u64,
+        name: &[u8],
+        content: impl FnOnce() -> OldContent,
+    ) -> Option<&OldContent> {
         if !self.is_unread(position, name) {
             return None;
         }
+
         Some(self.old.entry((position, Member::new(name))).or_insert_with_key(|(_, name)| {
             let old = content();
             self.charge.add(old.heap_bytes(name));
@@ -192,23 +210,31 @@ impl Frozen {
         }))
     }
 
-    /// Reads the next places, until they amount to `bytes`, but at least one. `current` has the
-    /// elements of the table with their positions, highest place first. It may begin above the
-    /// cursor.
+    /// Reads the next places, at least one, until they amount to `bytes`.
+    ///
+    /// `current` yields the table's current elements with their positions, highest place first, and
+    /// may start above the cursor. It is merged with `self.old`, which takes precedence.
     pub(super) fn read<'a>(
         &mut self,
-        current: impl Iterator<Item = (u64, Item<'a>)>,
+        current: impl Iterator<Item = (u64, TableElement<'a>)>,
         bytes: usize,
-    ) -> Batch {
+    ) -> FrozenBatch {
         let mut current = current.peekable();
-        while current.next_if(|(position, it)| !self.is_unread(*position, it.name())).is_some() {}
-        let (mut batch, mut work) = (Batch::with_room(bytes.min(self.left * ENTRY_BYTES)), 0);
+        // Skip the elements that earlier steps have read.
+        while current.next_if(|(position, item)| !self.is_unread(*position, item.name())).is_some()
+        {
+        }
+
+        let mut batch = FrozenBatch::with_capacity(bytes.min(self.left * ENTRY_BYTES));
+        let mut work = 0;
         while batch.entries.len() < self.left && work < bytes.max(1) {
             let next = current.peek().map(|(position, item)| (*position, item.name()));
             let changed = self.old.last_entry();
-            match changed.filter(|it| Some((it.key().0, it.key().1.bytes())) >= next) {
+            // Take the higher of the two next places. On a tie, the saved content wins.
+            match changed.filter(|entry| Some((entry.key().0, entry.key().1.bytes())) >= next) {
                 Some(changed) => {
                     let ((position, name), old) = changed.remove_entry();
+                    // Skip the current version of this element, if the table still has one.
                     current.next_if(|_| next == Some((position, name.bytes())));
                     self.charge.remove(old.heap_bytes(&name));
                     work += old.item(name.bytes()).map_or(OLD_BYTES, |item| batch.push(item));
@@ -217,26 +243,29 @@ impl Frozen {
                 None => {
                     let (position, item) = current.next().expect("a table notes each removal");
                     work += batch.push(item);
+                    // Only the last element of the batch needs to update the cursor.
                     if work >= bytes {
                         self.cursor = Some((position, Member::new(item.name())));
                     }
                 }
             }
         }
+
         self.left -= batch.entries.len();
         batch.is_last = self.left == 0;
         batch
     }
 }
 
-/// The three kinds of tables.
+/// Implemented by the table encodings of hashes, sets and sorted sets.
 pub(super) trait Freezable {
-    fn outline(&self) -> Outline;
+    fn outline(&self) -> TableOutline;
 
+    /// The table's undo information, which is `Some` while it is frozen.
     fn frozen(&mut self) -> &mut Option<Box<Frozen>>;
 
     /// Calls [`Frozen::read`]. Returns `None` if the table is not frozen.
-    fn read(&mut self, bytes: usize) -> Option<Batch>;
+    fn read(&mut self, bytes: usize) -> Option<FrozenBatch>;
 }
 
 impl<'a> ValueMut<'a> {
@@ -253,9 +282,10 @@ impl<'a> ValueMut<'a> {
     }
 
     /// Freezes a table. Returns `None` for other values.
-    pub fn freeze(self, meter: &Meter) -> Option<Outline> {
+    pub fn freeze(self, meter: &MemoryMeter) -> Option<TableOutline> {
         let table = self.into_table()?;
-        let (outline, charge) = (table.outline(), meter.charge(0));
+        let outline = table.outline();
+        let charge = meter.charge(0);
         let frozen = Frozen { cursor: None, old: BTreeMap::new(), left: outline.len, charge };
         let earlier = table.frozen().replace(Box::new(frozen));
         assert!(earlier.is_none(), "a snapshot thaws its tables before the next one begins");
@@ -267,27 +297,28 @@ impl<'a> ValueMut<'a> {
     }
 
     /// Reads about `bytes` more of a frozen table. Returns `None` for other values.
-    pub fn read_frozen(self, bytes: usize) -> Option<Batch> {
+    pub fn read_frozen(self, bytes: usize) -> Option<FrozenBatch> {
         self.into_table()?.read(bytes)
     }
 
-    /// Ends the reading. Returns what the table has kept for it.
+    /// Unfreezes a table and returns its undo information, for the caller to free.
     pub fn thaw(self) -> Option<Box<Frozen>> {
         self.into_table()?.frozen().take()
     }
 }
 
-/// Copies of some elements of a table, for another thread. Long values are shared.
-pub struct Batch {
+/// Copies of some elements of a table, to be sent to another thread. Long values are shared.
+pub struct FrozenBatch {
     /// The names and values, without gaps.
     bytes: Vec<u8>,
     /// The length of each name, and the rest of its element.
-    entries: Vec<(u32, Rest)>,
+    entries: Vec<(u32, Payload)>,
     /// Whether the table ends with these elements.
     pub is_last: bool,
 }
 
-enum Rest {
+/// What a [`FrozenBatch`] stores about an element besides its name.
+enum Payload {
     /// The length of the value, and the expiry.
     Field(u32, Option<i64>),
     BlobField(Blob, Option<i64>),
@@ -295,30 +326,34 @@ enum Rest {
     Scored(f64),
 }
 
-const ENTRY_BYTES: usize = size_of::<(u32, Rest)>();
+const ENTRY_BYTES: usize = size_of::<(u32, Payload)>();
 
-impl Batch {
-    fn with_room(bytes: usize) -> Batch {
-        let entries = Vec::with_capacity(bytes.min(1 << 16).div_ceil(ENTRY_BYTES));
-        Batch { bytes: Vec::new(), entries, is_last: false }
+/// A new batch reserves at most this many bytes for its entries.
+const RESERVED_BYTES_MAX: usize = 1 << 16;
+impl FrozenBatch {
+    fn with_capacity(bytes: usize) -> FrozenBatch {
+        let entries = Vec::with_capacity(bytes.min(RESERVED_BYTES_MAX).div_ceil(ENTRY_BYTES));
+        FrozenBatch { bytes: Vec::new(), entries, is_last: false }
     }
 
     /// Returns the bytes that the element takes in the batch. Names and values are shorter than 4
     /// GiB.
     #[inline]
-    fn push(&mut self, item: Item<'_>) -> usize {
+    fn push(&mut self, item: TableElement<'_>) -> usize {
         let before = self.bytes.len();
         self.bytes.extend_from_slice(item.name());
-        let rest = match item {
-            Item::Field(_, Arg::Bytes(value), expiry) => {
+        let payload = match item {
+            TableElement::Field(_, Arg::Bytes(value), expiry) => {
                 self.bytes.extend_from_slice(value);
-                Rest::Field(value.len() as u32, expiry)
+                Payload::Field(value.len() as u32, expiry)
             }
-            Item::Field(_, Arg::Blob(blob), expiry) => Rest::BlobField(Blob::clone(blob), expiry),
-            Item::Member(_) => Rest::Member,
-            Item::Scored(_, score) => Rest::Scored(score),
+            TableElement::Field(_, Arg::Blob(blob), expiry) => {
+                Payload::BlobField(Blob::clone(blob), expiry)
+            }
+            TableElement::Member(_) => Payload::Member,
+            TableElement::Scored(_, score) => Payload::Scored(score),
         };
-        self.entries.push((item.name().len() as u32, rest));
+        self.entries.push((item.name().len() as u32, payload));
         self.bytes.len() - before + ENTRY_BYTES
     }
 
@@ -327,16 +362,20 @@ impl Batch {
         self.bytes.capacity() + self.entries.capacity() * ENTRY_BYTES
     }
 
-    pub fn items(&self) -> impl Iterator<Item = Item<'_>> {
+    pub fn items(&self) -> impl Iterator<Item = TableElement<'_>> {
         let mut bytes = &self.bytes[..];
         let mut take = move |len: u32| bytes.split_off(..len as usize).expect("they were pushed");
-        self.entries.iter().map(move |(name_len, rest)| {
+        self.entries.iter().map(move |(name_len, payload)| {
             let name = take(*name_len);
-            match rest {
-                Rest::Field(len, expiry) => Item::Field(name, Arg::Bytes(take(*len)), *expiry),
-                Rest::BlobField(blob, expiry) => Item::Field(name, Arg::Blob(blob), *expiry),
-                Rest::Member => Item::Member(name),
-                Rest::Scored(score) => Item::Scored(name, *score),
+            match payload {
+                Payload::Field(len, expiry) => {
+                    TableElement::Field(name, Arg::Bytes(take(*len)), *expiry)
+                }
+                Payload::BlobField(blob, expiry) => {
+                    TableElement::Field(name, Arg::Blob(blob), *expiry)
+                }
+                Payload::Member => TableElement::Member(name),
+                Payload::Scored(score) => TableElement::Scored(name, *score),
             }
         })
     }

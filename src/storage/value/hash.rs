@@ -1,10 +1,11 @@
-//! Hashes. A small hash is a listpack of alternating fields and values. If a field has ever had an
-//! expiry, the listpack has three elements per field: field, value, expiry. A hash that exceeds the
-//! limits becomes a hash table of [`Field`]s. It never becomes a listpack again. The caller passes
-//! the limits.
+//! Hashes.
 //!
-//! Used by the commands and the persistence formats. A hash does not know the time. So expired
-//! fields stay until the caller removes them. [`Live`] hides them.
+//! A small hash is a listpack of alternating fields and values. Once any field has had an expiry,
+//! the listpack holds *triplets* instead: field, value, expiry. A hash that exceeds the limits
+//! passed by the caller becomes a hash table of [`HashField`]s and never converts back.
+//!
+//! A hash does not know the time, so expired fields remain until the caller removes them.
+//! [`LiveHash`] is a view that hides them.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -14,11 +15,11 @@ use base::resp::Arg;
 use base::rng::{Rng, Selection};
 
 use super::Encoding;
-use super::field::Field;
+use super::field::HashField;
 use super::frozen::Freezable;
-use crate::data::hashtable::{self, Stats};
+use crate::data::hashtable::{self, TableStats};
 use crate::data::listpack::{self, Cursor, Element, Listpack};
-use crate::data::thin::{Big, Either, Slim};
+use crate::data::thin::{Either, ThinBox, ThinEither};
 
 mod fields;
 mod live;
@@ -27,12 +28,12 @@ mod tests;
 mod triplets;
 
 use fields::Fields;
-pub use live::Live;
+pub use live::LiveHash;
 pub use triplets::NotTriplets;
 use triplets::Triplets;
 
-/// The times at which a field can expire, in milliseconds since the Unix epoch. Files use 0 for a
-/// field without an expiry. The end is the limit of Redis 7.4.
+/// The valid range of field expiries, in milliseconds since the Unix epoch. It excludes 0, which
+/// files use for "no expiry", and ends at the limit of Redis 7.4.
 pub const EXPIRIES_MS: std::ops::Range<i64> = 1..1 << 46;
 
 /// A scan visits at most this many buckets per requested field (Redis: maxiterations).
@@ -40,67 +41,77 @@ const SCAN_BUCKETS_PER_FIELD: usize = 10;
 
 /// The limits up to which a hash is a listpack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
-    /// The most fields (hash-max-listpack-entries).
+pub struct HashLimits {
+    /// The maximum number of fields (hash-max-listpack-entries).
     pub entries: usize,
-    /// The greatest length of a field or value in bytes (hash-max-listpack-value).
+    /// The maximum length of a field or value in bytes (hash-max-listpack-value).
     pub value_bytes: usize,
 }
 
-impl Limits {
-    pub const DEFAULT: Limits = Limits { entries: 512, value_bytes: 64 };
+impl HashLimits {
+    pub const DEFAULT: HashLimits = HashLimits { entries: 512, value_bytes: 64 };
 
+    /// Whether the field and the value are both short enough for a listpack.
     fn admit(self, field: &[u8], value: &[u8]) -> bool {
         field.len().max(value.len()) <= self.value_bytes
     }
 }
 
-/// A field occurs twice, or has no value.
+/// The error for input in which a field occurs twice, or has no value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NotPairs;
 
+/// A hash value in any of its encodings.
+///
+/// The nested [`ThinEither`]s are a three-way enum packed into one pointer. Most methods match on
+/// its unpacked form, `Repr`.
 #[derive(Clone)]
-pub struct Hash(Slim<Listpack, Slim<TableBox, TripletsBox>>);
+pub struct Hash(ThinEither<Listpack, ThinEither<TableBox, TripletsBox>>);
 
-type TableBox = Big<Listed<Fields>>;
-type TripletsBox = Big<Listed<Triplets>, 1>;
+type TableBox = ThinBox<Listed<Fields>>;
+// The `1` is a tag by which `ThinEither` tells this box from a `TableBox`.
+type TripletsBox = ThinBox<Listed<Triplets>, 1>;
 
-/// An encoding whose fields can expire.
+/// An encoding whose fields can expire, with the time under which the hash is *listed* in the
+/// keyspace's expiry index.
 #[derive(Clone)]
 struct Listed<T> {
     fields: T,
-    /// [`Hash::listed_at`], or [`UNLISTED`]. An `Option` would need a larger size class.
+    /// [`Hash::listed_at`], or [`UNLISTED`]. An `Option` would make the allocation larger.
     at_ms: i64,
 }
 
+/// Marks a hash that is not in the expiry index.
 const UNLISTED: i64 = i64::MAX;
 
+/// A borrowed view of a hash's encoding. Generic so that it can hold `&` or `&mut` references.
 enum Repr<L, E, T> {
     /// A listpack of alternating fields and values, without duplicate fields.
     Listpack(L),
     /// A small hash in which at least one field has had an expiry.
     Triplets(E),
+    /// A hash table, for a hash that has exceeded the [`HashLimits`].
     Table(T),
 }
 
 /// A field, its value, and the time when the field expires, in milliseconds since the Unix epoch.
-pub type Entry<'a> = (Element<'a>, Element<'a>, Option<i64>);
+pub type HashEntry<'a> = (Element<'a>, Element<'a>, Option<i64>);
 
 impl Hash {
     /// Creates an empty hash. The caller must add fields before clients can see the hash.
     pub fn new() -> Self {
-        Hash(Slim::a(Listpack::new()))
+        Hash(ThinEither::a(Listpack::new()))
     }
 
     fn of_triplets(fields: Triplets) -> Self {
-        Hash(Slim::b(Slim::b(Big::from(Listed { fields, at_ms: UNLISTED }))))
+        Hash(ThinEither::b(ThinEither::b(ThinBox::from(Listed { fields, at_ms: UNLISTED }))))
     }
 
     #[inline]
     fn repr(&self) -> Repr<&Listpack, &Triplets, &Fields> {
         match self.0.get() {
             Either::A(pairs) => Repr::Listpack(pairs),
-            Either::B(rich) => match rich.get() {
+            Either::B(boxed) => match boxed.get() {
                 Either::A(table) => Repr::Table(&table.fields),
                 Either::B(triplets) => Repr::Triplets(&triplets.fields),
             },
@@ -111,7 +122,7 @@ impl Hash {
     fn repr_mut(&mut self) -> Repr<&mut Listpack, &mut Triplets, &mut Fields> {
         match self.0.get_mut() {
             Either::A(pairs) => Repr::Listpack(pairs),
-            Either::B(rich) => match rich.get_mut() {
+            Either::B(boxed) => match boxed.get_mut() {
                 Either::A(table) => Repr::Table(&mut table.fields),
                 Either::B(triplets) => Repr::Triplets(&mut triplets.fields),
             },
@@ -119,11 +130,12 @@ impl Hash {
     }
 
     /// Creates a hash from a listpack of alternating fields and values.
-    pub fn from_listpack(pairs: Listpack, limits: Limits) -> Result<Self, NotPairs> {
+    pub fn from_listpack(pairs: Listpack, limits: HashLimits) -> Result<Self, NotPairs> {
+        // A stride of 2 compares only the fields.
         if !pairs.is_unique(2) {
             return Err(NotPairs);
         }
-        let mut hash = Hash(Slim::a(pairs));
+        let mut hash = Hash(ThinEither::a(pairs));
         if hash.len() > limits.entries {
             hash.make_table();
         }
@@ -131,7 +143,7 @@ impl Hash {
     }
 
     /// Creates a hash from a listpack of fields, values and expiries.
-    pub fn from_triplets(triplets: Listpack, limits: Limits) -> Result<Self, NotTriplets> {
+    pub fn from_triplets(triplets: Listpack, limits: HashLimits) -> Result<Self, NotTriplets> {
         let triplets = Triplets::from_listpack(triplets)?;
         let mut hash = Hash::of_triplets(triplets);
         if hash.len() > limits.entries {
@@ -191,19 +203,23 @@ impl Hash {
         }
     }
 
-    /// Moves some fields out of sparse pages: see
+    /// Performs one step of defragmentation, and returns the next cursor or 0 at the end. See
     /// [`ValueMut::relocate`](super::ValueMut::relocate).
     pub fn relocate(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
-        if let (0, Either::B(rich)) = (cursor, self.0.get_mut()) {
-            match rich.get_mut() {
+        // The first step also moves the box around the fields.
+        if let (0, Either::B(boxed)) = (cursor, self.0.get_mut()) {
+            match boxed.get_mut() {
                 Either::A(table) => table.relocate(mover),
                 Either::B(triplets) => triplets.relocate(mover),
             }
         }
+
         match self.repr_mut() {
             Repr::Listpack(pairs) => pairs.relocate(mover),
             Repr::Triplets(triplets) => triplets.relocate(mover),
-            Repr::Table(fields) => return fields.table.relocate(cursor, mover, Field::relocate),
+            Repr::Table(fields) => {
+                return fields.table.relocate(cursor, mover, HashField::relocate);
+            }
         }
         0
     }
@@ -226,6 +242,7 @@ impl Hash {
         }
     }
 
+    /// Prefetches the table bucket of a field into the CPU cache. `hash` is the field's hash code.
     #[inline]
     pub(super) fn prefetch_bucket(&self, hash: u64) {
         if let Repr::Table(fields) = self.repr() {
@@ -233,7 +250,7 @@ impl Hash {
         }
     }
 
-    /// Prefetches the fields that may have this hash value. Called some time after
+    /// Prefetches the fields that may have this hash code. Called some time after
     /// [`Hash::prefetch_bucket`].
     #[inline]
     pub(super) fn prefetch_entry(&self, hash: u64) {
@@ -244,7 +261,7 @@ impl Hash {
 
     /// Returns statistics of the hash table. Takes time proportional to its size. Returns `None`
     /// for a listpack.
-    pub fn table_stats(&self) -> Option<Stats> {
+    pub fn table_stats(&self) -> Option<TableStats> {
         match self.repr() {
             Repr::Listpack(_) | Repr::Triplets(_) => None,
             Repr::Table(fields) => Some(fields.table.stats()),
@@ -283,23 +300,23 @@ impl Hash {
         }
     }
 
-    /// The result of the last [`Hash::relist`]. The keyspace needs this time to find the hash in
-    /// its list of deadlines, after a command has changed the fields.
+    /// Returns the result of the last [`Hash::relist`]. After a command has changed the fields, the
+    /// keyspace needs this time to find the hash's old entry in its expiry index.
     #[inline]
     pub fn listed_at(&self) -> Option<i64> {
-        let Either::B(rich) = self.0.get() else { return None };
-        let at_ms = match rich.get() {
+        let Either::B(boxed) = self.0.get() else { return None };
+        let at_ms = match boxed.get() {
             Either::A(table) => table.at_ms,
             Either::B(triplets) => triplets.at_ms,
         };
         (at_ms != UNLISTED).then_some(at_ms)
     }
 
-    /// Remembers [`Hash::next_expiry`], and returns it.
+    /// Records [`Hash::next_expiry`] as the time under which the hash is indexed, and returns it.
     pub fn relist(&mut self) -> Option<i64> {
         let at_ms = self.next_expiry().unwrap_or(UNLISTED);
-        let Either::B(rich) = self.0.get_mut() else { return None };
-        match rich.get_mut() {
+        let Either::B(boxed) = self.0.get_mut() else { return None };
+        match boxed.get_mut() {
             Either::A(table) => table.at_ms = at_ms,
             Either::B(triplets) => triplets.at_ms = at_ms,
         }
@@ -323,9 +340,9 @@ impl Hash {
     /// Iterates over all fields with their values and expiries. A listpack keeps its order.
     pub fn entries(&self) -> Iter<'_> {
         Iter(match self.repr() {
-            Repr::Listpack(pairs) => Walk::Listpack(pairs.iter()),
-            Repr::Triplets(triplets) => Walk::Triplets(triplets.iter()),
-            Repr::Table(fields) => Walk::Table(fields.table.iter()),
+            Repr::Listpack(pairs) => IterRepr::Listpack(pairs.iter()),
+            Repr::Triplets(triplets) => IterRepr::Triplets(triplets.iter()),
+            Repr::Table(fields) => IterRepr::Table(fields.table.iter()),
         })
     }
 
@@ -343,15 +360,18 @@ impl Hash {
 
     fn scan_entries<'a>(
         &'a self,
-        cursor: u64,
+        mut cursor: u64,
         count: usize,
-        mut visit: impl FnMut(Entry<'a>),
+        mut visit: impl FnMut(HashEntry<'a>),
     ) -> u64 {
         let Repr::Table(Fields { table, .. }) = self.repr() else {
-            self.entries().for_each(visit);
+            for entry in self.entries() {
+                visit(entry);
+            }
             return 0;
         };
-        let (mut cursor, mut visited) = (cursor, 0);
+
+        let mut visited = 0;
         for _ in 0..count.saturating_mul(SCAN_BUCKETS_PER_FIELD) {
             cursor = table.scan(cursor, |entry| {
                 visited += 1;
@@ -381,9 +401,9 @@ impl Hash {
                 }
             }
             Repr::Listpack(_) | Repr::Triplets(_) => {
-                let all: Vec<_> = self.iter().collect();
+                let entries: Vec<_> = self.iter().collect();
                 for _ in 0..count {
-                    let (field, value) = all[rng.below(all.len() as u64) as usize];
+                    let (field, value) = entries[rng.below(entries.len() as u64) as usize];
                     visit(field, value);
                 }
             }
@@ -413,6 +433,7 @@ impl Hash {
 
     // ---- changing
 
+    /// Returns the table, so that a snapshot can freeze it. Returns `None` for a listpack.
     pub(super) fn table_mut(&mut self) -> Option<&mut dyn Freezable> {
         match self.repr_mut() {
             Repr::Listpack(_) | Repr::Triplets(_) => None,
@@ -420,12 +441,13 @@ impl Hash {
         }
     }
 
-    /// Converts a listpack to a table, if new fields and values would exceed the limits (Redis:
-    /// hashTypeTryConversion). It is cheaper to do this before the fields are added.
+    /// Converts a listpack to a table if adding `parts` (alternating fields and values) would
+    /// exceed the limits (Redis: hashTypeTryConversion). This is cheaper than converting
+    /// afterwards.
     pub fn convert_for<'a>(
         &mut self,
         parts: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
-        limits: Limits,
+        limits: HashLimits,
     ) {
         let fits = match self.repr() {
             Repr::Listpack(pairs) => pairs.would_fit(parts.clone().map(<[u8]>::len).sum()),
@@ -441,32 +463,38 @@ impl Hash {
 
     /// Sets a field and removes its expiry. Returns whether the field is new.
     #[inline]
-    pub fn set<'a>(&mut self, field: &[u8], value: impl Into<Arg<'a>>, limits: Limits) -> bool {
+    pub fn set<'a>(&mut self, field: &[u8], value: impl Into<Arg<'a>>, limits: HashLimits) -> bool {
         self.put(field, value.into(), false, limits)
     }
 
     /// Sets a field and keeps its expiry. Returns whether the field is new.
     #[inline]
-    pub fn set_keeping(&mut self, field: &[u8], value: &[u8], limits: Limits) -> bool {
+    pub fn set_keeping(&mut self, field: &[u8], value: &[u8], limits: HashLimits) -> bool {
         self.put(field, value.into(), true, limits)
     }
 
+    /// Sets a field, and converts the hash to a table if it outgrows the limits. Returns whether
+    /// the field is new.
     #[inline]
-    fn put(&mut self, field: &[u8], value: Arg<'_>, keeps: bool, limits: Limits) -> bool {
+    fn put(&mut self, field: &[u8], value: Arg<'_>, keep_expiry: bool, limits: HashLimits) -> bool {
         let bytes = value.bytes();
-        let more = field.len() + bytes.len();
+        let extra_bytes = field.len() + bytes.len();
+
         let added = match self.repr_mut() {
-            Repr::Table(fields) => return fields.set(field, value, keeps),
-            Repr::Listpack(pairs) if limits.admit(field, bytes) && pairs.would_fit(more) => {
+            Repr::Table(fields) => return fields.set(field, value, keep_expiry),
+            Repr::Listpack(pairs) if limits.admit(field, bytes) && pairs.would_fit(extra_bytes) => {
                 set_pair(pairs, field, bytes)
             }
-            Repr::Triplets(triplets) if limits.admit(field, bytes) && triplets.would_fit(more) => {
-                set_triplet(triplets, field, bytes, keeps)
+            Repr::Triplets(triplets)
+                if limits.admit(field, bytes) && triplets.would_fit(extra_bytes) =>
+            {
+                set_triplet(triplets, field, bytes, keep_expiry)
             }
             Repr::Listpack(_) | Repr::Triplets(_) => {
-                return self.make_table().set(field, value, keeps);
+                return self.make_table().set(field, value, keep_expiry);
             }
         };
+
         if added && self.len() > limits.entries {
             self.make_table();
         }
@@ -476,14 +504,17 @@ impl Hash {
     /// Sets, changes or removes the expiry of a field. `expire_at` must be greater than 0. Returns
     /// whether the field exists.
     pub fn set_expiry(&mut self, field: &[u8], expire_at: Option<i64>) -> bool {
+        // The first expiry converts pairs to triplets.
         if let (Repr::Listpack(pairs), Some(_)) = (self.repr(), expire_at) {
             *self = Hash::of_triplets(Triplets::of_pairs(pairs, &[]));
         }
+
         match self.repr_mut() {
             Repr::Listpack(pairs) => pairs.find(field, 1).is_some(),
             Repr::Triplets(triplets) => {
                 let Some(at) = triplets.find(field) else { return false };
                 let value = triplets.at(at).map_or_else(Vec::new, |(value, _)| value.to_vec());
+                // Triplets are sorted by expiry, so the field must be inserted anew.
                 triplets.remove(at);
                 triplets.add(field, &value, expire_at);
                 true
@@ -492,7 +523,7 @@ impl Hash {
         }
     }
 
-    /// Gives expiries to some fields of a hash that a [`Builder`] has made. The fields must have
+    /// Sets the expiries of some fields of a hash made by a [`HashBuilder`]. The fields must be in
     /// the order in which they were pushed.
     pub fn with_expiries(mut self, expiries: &[(Vec<u8>, i64)]) -> Hash {
         if let (Repr::Listpack(pairs), [_, ..]) = (self.repr(), expiries) {
@@ -519,6 +550,7 @@ impl Hash {
         expiry.is_some_and(|at_ms| at_ms < now_ms) && self.remove(field)
     }
 
+    /// Removes a field. Returns whether it existed.
     pub fn remove(&mut self, field: &[u8]) -> bool {
         match self.repr_mut() {
             Repr::Listpack(pairs) => match pairs.find(field, 1) {
@@ -543,16 +575,17 @@ impl Hash {
     fn make_table(&mut self) -> &mut Fields {
         if !matches!(self.repr(), Repr::Table(_)) {
             let mut fields = Fields::new();
-            let (mut name, mut text) = (itoa::Buffer::new(), itoa::Buffer::new());
+            let mut field_buf = itoa::Buffer::new();
+            let mut value_buf = itoa::Buffer::new();
             for (field, value, expiry) in self.entries() {
-                let field = field.bytes(&mut name);
-                fields.set(field, value.bytes(&mut text).into(), false);
+                let field = field.bytes(&mut field_buf);
+                fields.set(field, value.bytes(&mut value_buf).into(), false);
                 if expiry.is_some() {
                     fields.set_expiry(field, expiry);
                 }
             }
             let at_ms = self.listed_at().unwrap_or(UNLISTED);
-            self.0 = Slim::b(Slim::a(Big::from(Listed { fields, at_ms })));
+            self.0 = ThinEither::b(ThinEither::a(ThinBox::from(Listed { fields, at_ms })));
         }
         match self.repr_mut() {
             Repr::Table(fields) => fields,
@@ -564,9 +597,11 @@ impl Hash {
 /// Returns the cursor of a field's value.
 #[inline]
 fn find_value(pairs: &Listpack, field: &[u8]) -> Option<Cursor> {
+    // Skipping 1 element after each comparison ignores the values.
     pairs.find(field, 1)?.next(pairs)
 }
 
+/// Sets a field in a listpack of pairs. Returns whether the field is new.
 fn set_pair(pairs: &mut Listpack, field: &[u8], value: &[u8]) -> bool {
     match find_value(pairs, field) {
         Some(at) => {
@@ -581,12 +616,14 @@ fn set_pair(pairs: &mut Listpack, field: &[u8], value: &[u8]) -> bool {
     }
 }
 
-fn set_triplet(triplets: &mut Triplets, field: &[u8], value: &[u8], keeps: bool) -> bool {
+/// Sets a field in a listpack of triplets. Returns whether the field is new.
+fn set_triplet(triplets: &mut Triplets, field: &[u8], value: &[u8], keep_expiry: bool) -> bool {
     let found = triplets.find(field);
     match found {
-        Some(at) if keeps || triplets.at(at).is_some_and(|(_, expiry)| expiry.is_none()) => {
+        Some(at) if keep_expiry || triplets.at(at).is_some_and(|(_, expiry)| expiry.is_none()) => {
             triplets.replace_value(at, value);
         }
+        // Dropping the expiry changes the field's position, as triplets are sorted by expiry.
         Some(at) => {
             triplets.remove(at);
             triplets.add(field, value, None);
@@ -597,71 +634,79 @@ fn set_triplet(triplets: &mut Triplets, field: &[u8], value: &[u8], keeps: bool)
 }
 
 #[inline(always)]
-fn entry_of(entry: &Field) -> Entry<'_> {
+fn entry_of(entry: &HashField) -> HashEntry<'_> {
     (Element::Bytes(entry.field()), entry.value().into(), entry.expire_at())
 }
 
-pub struct Iter<'a>(Walk<'a>);
+/// An iterator over the entries of a hash. See [`Hash::entries`].
+pub struct Iter<'a>(IterRepr<'a>);
 
-enum Walk<'a> {
+enum IterRepr<'a> {
     Listpack(listpack::Iter<'a>),
     Triplets(triplets::Iter<'a>),
-    Table(hashtable::Iter<'a, Field>),
+    Table(hashtable::Iter<'a, HashField>),
 }
 
 impl<'a> Iterator for Iter<'a> {
-    type Item = Entry<'a>;
+    type Item = HashEntry<'a>;
 
     #[inline(always)]
-    fn next(&mut self) -> Option<Entry<'a>> {
+    fn next(&mut self) -> Option<HashEntry<'a>> {
         match &mut self.0 {
-            Walk::Listpack(elements) => Some((elements.next()?, elements.next()?, None)),
-            Walk::Triplets(triplets) => triplets.next(),
-            Walk::Table(entries) => entries.next().map(entry_of),
+            IterRepr::Listpack(elements) => Some((elements.next()?, elements.next()?, None)),
+            IterRepr::Triplets(triplets) => triplets.next(),
+            IterRepr::Table(entries) => entries.next().map(entry_of),
         }
     }
 }
 
 /// Builds a hash from fields that may contain duplicates, for example from a file. Detects
 /// duplicates in time proportional to the number of fields.
-pub struct Builder {
+pub struct HashBuilder {
     hash: Hash,
-    /// If the hash is known to become a table, its fields wait here instead of in `hash`.
-    for_table: Option<Vec<Field>>,
-    limits: Limits,
+    /// If the hash is known to become a table, its fields are collected here instead of in `hash`.
+    for_table: Option<Vec<HashField>>,
+    limits: HashLimits,
 }
 
-impl Builder {
+impl HashBuilder {
     /// Starts a hash. `fields` is the expected number of fields.
-    pub fn new(fields: u64, limits: Limits) -> Self {
-        let for_table = (fields > limits.entries as u64).then(Vec::new);
-        Builder { hash: Hash::new(), for_table, limits }
+    pub fn new(fields: u64, limits: HashLimits) -> Self {
+        let for_table = if fields > limits.entries as u64 { Some(Vec::new()) } else { None };
+        HashBuilder { hash: Hash::new(), for_table, limits }
     }
 
+    /// Adds a field. A duplicate may go unnoticed until [`HashBuilder::finish`].
     pub fn push(&mut self, field: &[u8], value: &[u8]) -> Result<(), NotPairs> {
         if let Some(fields) = &mut self.for_table {
-            fields.push(Field::new(field, value.into()));
+            fields.push(HashField::new(field, value.into()));
             return Ok(());
         }
+
         if let Repr::Listpack(pairs) = self.hash.repr_mut() {
             if self.limits.admit(field, value) && pairs.would_fit(field.len() + value.len()) {
                 pairs.push_back(field);
                 pairs.push_back(value);
                 return Ok(());
             }
+            // The conversion to a table would silently merge duplicates, so check for them now.
             if !pairs.is_unique(2) {
                 return Err(NotPairs);
             }
         }
+
         if self.hash.make_table().set(field, value.into(), false) { Ok(()) } else { Err(NotPairs) }
     }
 
+    /// Returns the hash, or an error if a field was pushed twice.
     pub fn finish(self) -> Result<Hash, NotPairs> {
-        match self.hash.repr() {
-            Repr::Listpack(pairs) if !pairs.is_unique(2) => return Err(NotPairs),
-            _ => {}
+        if let Repr::Listpack(pairs) = self.hash.repr()
+            && !pairs.is_unique(2)
+        {
+            return Err(NotPairs);
         }
-        let Builder { mut hash, for_table, limits } = self;
+
+        let HashBuilder { mut hash, for_table, limits } = self;
         if let Some(fields) = for_table {
             *hash.make_table() = Fields::of_distinct(fields).ok_or(NotPairs)?;
         } else if hash.len() > limits.entries {
@@ -681,11 +726,12 @@ impl Default for Hash {
 /// may differ.
 impl PartialEq for Hash {
     fn eq(&self, other: &Self) -> bool {
-        let (mut name, mut text) = (itoa::Buffer::new(), itoa::Buffer::new());
+        let mut field_buf = itoa::Buffer::new();
+        let mut value_buf = itoa::Buffer::new();
         self.len() == other.len()
             && self.entries().all(|(field, value, expiry)| {
-                other.entry(field.bytes(&mut name)).is_some_and(|(theirs, their_expiry)| {
-                    theirs.eq_bytes(value.bytes(&mut text)) && expiry == their_expiry
+                other.entry(field.bytes(&mut field_buf)).is_some_and(|(theirs, their_expiry)| {
+                    theirs.eq_bytes(value.bytes(&mut value_buf)) && expiry == their_expiry
                 })
             })
     }

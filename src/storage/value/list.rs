@@ -1,6 +1,6 @@
-//! Lists. A short list is a listpack, and a long list is a quicklist. Used by the list commands and
-//! the snapshot formats. Redis has no empty lists: the caller that removes the last element must
-//! also remove the key.
+//! Lists. A short list is a listpack, and a long list is a quicklist.
+//!
+//! Redis has no empty lists, so a caller that removes the last element must also remove the key.
 
 use base::alloc::Mover;
 use base::resp::Arg;
@@ -9,13 +9,15 @@ use super::Encoding;
 use crate::data::listpack::{Element, Listpack, Needle};
 use crate::data::quicklist::{self, NodeLimit, Quicklist};
 pub use crate::data::quicklist::{Direction, End, LARGE_BYTES, Limits, Side};
-use crate::data::thin::{Big, Either, Slim};
+use crate::data::thin::{Either, ThinBox, ThinEither};
 
+/// A list value in either of its encodings.
 #[derive(Clone, Debug)]
-pub struct List(Slim<Listpack, Big<Quicklist>>);
+pub struct List(ThinEither<Listpack, ThinBox<Quicklist>>);
 
+/// A reference to the encoding of a [`List`].
 #[derive(Debug, PartialEq)]
-pub enum Repr<L, Q> {
+pub enum ListRepr<L, Q> {
     Listpack(L),
     Quicklist(Q),
 }
@@ -28,13 +30,13 @@ impl PartialEq for List {
 
 impl From<Quicklist> for List {
     fn from(quicklist: Quicklist) -> Self {
-        List(Slim::b(Big::from(quicklist)))
+        List(ThinEither::b(ThinBox::from(quicklist)))
     }
 }
 
 /// How a list has changed. This selects the limits for converting a quicklist to a listpack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Changed {
+pub enum ListChange {
     /// The list was built at once. The full limits apply (Redis: LIST_CONV_AUTO).
     Built,
     /// Elements were removed. The limits are halved, so that the encoding does not change back and
@@ -50,45 +52,45 @@ impl Default for List {
 
 impl List {
     pub fn new() -> Self {
-        List(Slim::a(Listpack::new()))
+        List(ThinEither::a(Listpack::new()))
     }
 
     #[inline]
-    pub fn repr(&self) -> Repr<&Listpack, &Quicklist> {
+    pub fn repr(&self) -> ListRepr<&Listpack, &Quicklist> {
         match self.0.get() {
-            Either::A(listpack) => Repr::Listpack(listpack),
-            Either::B(quicklist) => Repr::Quicklist(quicklist),
+            Either::A(listpack) => ListRepr::Listpack(listpack),
+            Either::B(quicklist) => ListRepr::Quicklist(quicklist),
         }
     }
 
     #[inline]
-    fn repr_mut(&mut self) -> Repr<&mut Listpack, &mut Quicklist> {
+    fn repr_mut(&mut self) -> ListRepr<&mut Listpack, &mut Quicklist> {
         match self.0.get_mut() {
-            Either::A(listpack) => Repr::Listpack(listpack),
-            Either::B(quicklist) => Repr::Quicklist(quicklist),
+            Either::A(listpack) => ListRepr::Listpack(listpack),
+            Either::B(quicklist) => ListRepr::Quicklist(quicklist),
         }
     }
 
     #[inline]
     pub fn len(&self) -> usize {
         match self.repr() {
-            Repr::Listpack(listpack) => listpack.len(),
-            Repr::Quicklist(quicklist) => quicklist.len(),
+            ListRepr::Listpack(listpack) => listpack.len(),
+            ListRepr::Quicklist(quicklist) => quicklist.len(),
         }
     }
 
     #[inline]
     pub fn is_empty(&self) -> bool {
         match self.repr() {
-            Repr::Listpack(listpack) => listpack.is_empty(),
-            Repr::Quicklist(quicklist) => quicklist.is_empty(),
+            ListRepr::Listpack(listpack) => listpack.is_empty(),
+            ListRepr::Quicklist(quicklist) => quicklist.is_empty(),
         }
     }
 
     pub fn encoding(&self) -> Encoding {
         match self.repr() {
-            Repr::Listpack(_) => Encoding::Listpack,
-            Repr::Quicklist(_) => Encoding::Quicklist,
+            ListRepr::Listpack(_) => Encoding::Listpack,
+            ListRepr::Quicklist(_) => Encoding::Quicklist,
         }
     }
 
@@ -98,20 +100,22 @@ impl List {
 
     pub fn heap_bytes(&self) -> usize {
         match self.repr() {
-            Repr::Listpack(listpack) => listpack.heap_bytes(),
-            Repr::Quicklist(quicklist) => Big::<Quicklist>::heap_bytes() + quicklist.heap_bytes(),
+            ListRepr::Listpack(listpack) => listpack.heap_bytes(),
+            ListRepr::Quicklist(quicklist) => {
+                ThinBox::<Quicklist>::heap_bytes() + quicklist.heap_bytes()
+            }
         }
     }
 
     /// Returns the effort of freeing the list. This is roughly the number of allocations.
     pub fn free_effort(&self) -> usize {
         match self.repr() {
-            Repr::Listpack(_) => 1,
-            Repr::Quicklist(quicklist) => quicklist.nodes().len(),
+            ListRepr::Listpack(_) => 1,
+            ListRepr::Quicklist(quicklist) => quicklist.nodes().len(),
         }
     }
 
-    /// Moves some nodes out of sparse pages: see [`ValueMut::relocate`](super::ValueMut::relocate).
+    /// Performs one step of defragmentation. See [`ValueMut::relocate`](super::ValueMut::relocate).
     pub fn relocate(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
         match self.0.get_mut() {
             Either::A(listpack) => {
@@ -120,18 +124,18 @@ impl List {
             }
             Either::B(quicklist) => {
                 if cursor == 0 {
-                    Big::relocate(quicklist, mover);
+                    ThinBox::relocate(quicklist, mover);
                 }
                 Quicklist::relocate(quicklist, cursor, mover)
             }
         }
     }
 
-    /// Creates a second list: see [`Quicklist::share`]. A listpack is copied.
+    /// Creates a copy-on-write clone: see [`Quicklist::share`]. A listpack is copied.
     pub fn share(&mut self) -> List {
         match self.repr_mut() {
-            Repr::Listpack(_) => self.clone(),
-            Repr::Quicklist(quicklist) => quicklist.share().into(),
+            ListRepr::Listpack(_) => self.clone(),
+            ListRepr::Quicklist(quicklist) => quicklist.share().into(),
         }
     }
 
@@ -140,7 +144,7 @@ impl List {
     /// Converts a listpack to a quicklist, if it would be too large with the elements in `added`
     /// (Redis: listTypeTryConversionAppend).
     pub fn grow<'a>(&mut self, added: impl ExactSizeIterator<Item = &'a [u8]>, limits: &Limits) {
-        let Repr::Listpack(listpack) = self.repr_mut() else { return };
+        let ListRepr::Listpack(listpack) = self.repr_mut() else { return };
         let entries = listpack.len() + added.len();
         let bytes = listpack.bytes() + added.map(<[u8]>::len).sum::<usize>();
         if NodeLimit::new(limits.fill).is_exceeded(bytes, entries) {
@@ -153,47 +157,48 @@ impl List {
     /// Converts a quicklist to a listpack, if it is small enough (Redis:
     /// listTypeTryConvertQuicklist).
     #[inline]
-    pub fn try_pack(&mut self, changed: Changed, limits: &Limits) {
-        let Repr::Quicklist(quicklist) = self.repr_mut() else { return };
+    pub fn try_pack(&mut self, changed: ListChange, limits: &Limits) {
+        let ListRepr::Quicklist(quicklist) = self.repr_mut() else { return };
         let Some(bytes) = quicklist.only_listpack_bytes() else { return };
-        let divisor = if changed == Changed::Shrunk { 2 } else { 1 };
+
+        let divisor = if changed == ListChange::Shrunk { 2 } else { 1 };
         let fits = match NodeLimit::new(limits.fill) {
             NodeLimit::Bytes(max) => bytes <= max / divisor,
             NodeLimit::Entries(max) => quicklist.len() <= max / divisor,
         };
         if fits && let Some(listpack) = quicklist.take_listpack() {
-            self.0 = Slim::a(listpack);
+            self.0 = ThinEither::a(listpack);
         }
     }
 
     // ---- the ends
 
-    /// Pushes an element to one end. The caller must call [`List::grow`] before.
+    /// Pushes an element to one end. The caller must call [`List::grow`] first.
     #[inline]
     pub fn push<'a>(&mut self, end: End, element: impl Into<Arg<'a>>, limits: &Limits) {
         let element = element.into();
         match (self.repr_mut(), end) {
-            (Repr::Listpack(listpack), End::Head) => listpack.push_front(element.bytes()),
-            (Repr::Listpack(listpack), End::Tail) => listpack.push_back(element.bytes()),
-            (Repr::Quicklist(quicklist), _) => quicklist.push(end, element, limits.large_bytes),
+            (ListRepr::Listpack(listpack), End::Head) => listpack.push_front(element.bytes()),
+            (ListRepr::Listpack(listpack), End::Tail) => listpack.push_back(element.bytes()),
+            (ListRepr::Quicklist(quicklist), _) => quicklist.push(end, element, limits.large_bytes),
         }
     }
 
-    /// Calls `see` with the element at one end, and removes this element. Returns the result of
-    /// `see`, or `None` if the list is empty.
+    /// Calls `read` with the element at one end, and removes this element. Returns the result of
+    /// `read`, or `None` if the list is empty.
     #[inline]
-    pub fn pop<R>(&mut self, end: End, see: impl FnOnce(Element<'_>) -> R) -> Option<R> {
+    pub fn pop<R>(&mut self, end: End, read: impl FnOnce(Element<'_>) -> R) -> Option<R> {
         match self.repr_mut() {
-            Repr::Listpack(listpack) => {
+            ListRepr::Listpack(listpack) => {
                 let cursor = match end {
                     End::Head => listpack.first(),
                     End::Tail => listpack.last(),
                 }?;
-                let seen = see(listpack.at(cursor));
+                let result = read(listpack.at(cursor));
                 listpack.remove(cursor, 1);
-                Some(seen)
+                Some(result)
             }
-            Repr::Quicklist(quicklist) => quicklist.pop(end, see),
+            ListRepr::Quicklist(quicklist) => quicklist.pop(end, read),
         }
     }
 
@@ -209,22 +214,23 @@ impl List {
         mut visit: impl FnMut(Element<'_>) -> bool,
     ) -> bool {
         match self.repr() {
-            Repr::Listpack(listpack) => {
+            ListRepr::Listpack(listpack) => {
                 quicklist::walk_listpack(listpack, from, direction, &mut visit)
             }
-            Repr::Quicklist(quicklist) => quicklist.walk(from, direction, &mut visit),
+            ListRepr::Quicklist(quicklist) => quicklist.walk(from, direction, &mut visit),
         }
     }
 
-    /// Calls `see` with the element at an index, and returns its result. Returns `None` if the
+    /// Calls `read` with the element at an index, and returns its result. Returns `None` if the
     /// index does not exist.
-    pub fn get<R>(&self, index: usize, see: impl FnOnce(Element<'_>) -> R) -> Option<R> {
-        let (mut see, mut seen) = (Some(see), None);
+    pub fn get<R>(&self, index: usize, read: impl FnOnce(Element<'_>) -> R) -> Option<R> {
+        let mut read = Some(read);
+        let mut result = None;
         self.walk(index, Direction::Forward, |element| {
-            seen = see.take().map(|see| see(element));
+            result = read.take().map(|read| read(element));
             true
         });
-        seen
+        result
     }
 
     // ---- changes. The caller must call [`List::grow`] before it adds bytes.
@@ -238,11 +244,12 @@ impl List {
     ) -> bool {
         let element = element.into();
         match self.repr_mut() {
-            Repr::Listpack(listpack) => {
-                let cursor = listpack.get(index as isize);
-                cursor.map(|cursor| listpack.replace(cursor, element.bytes())).is_some()
+            ListRepr::Listpack(listpack) => {
+                let Some(cursor) = listpack.get(index as isize) else { return false };
+                listpack.replace(cursor, element.bytes());
+                true
             }
-            Repr::Quicklist(quicklist) => quicklist.replace(index, element, limits.large_bytes),
+            ListRepr::Quicklist(quicklist) => quicklist.replace(index, element, limits.large_bytes),
         }
     }
 
@@ -257,7 +264,7 @@ impl List {
     ) -> bool {
         let element = element.into();
         match self.repr_mut() {
-            Repr::Listpack(listpack) => {
+            ListRepr::Listpack(listpack) => {
                 let Some(cursor) = listpack.find(pivot, 0) else { return false };
                 match side {
                     Side::Before => listpack.insert_before(cursor, element.bytes()),
@@ -265,7 +272,7 @@ impl List {
                 };
                 true
             }
-            Repr::Quicklist(quicklist) => {
+            ListRepr::Quicklist(quicklist) => {
                 quicklist.insert(Needle::new(pivot), side, element, limits.large_bytes)
             }
         }
@@ -276,8 +283,10 @@ impl List {
     pub fn remove_equal(&mut self, element: &[u8], direction: Direction, max: usize) -> usize {
         let needle = Needle::new(element);
         match self.repr_mut() {
-            Repr::Listpack(listpack) => quicklist::remove_equal(listpack, needle, direction, max),
-            Repr::Quicklist(quicklist) => quicklist.remove_equal(needle, direction, max),
+            ListRepr::Listpack(listpack) => {
+                quicklist::remove_equal(listpack, needle, direction, max)
+            }
+            ListRepr::Quicklist(quicklist) => quicklist.remove_equal(needle, direction, max),
         }
     }
 
@@ -285,13 +294,13 @@ impl List {
     /// them as a list, so that the caller can free them in the background.
     pub fn remove_range(&mut self, start: usize, count: usize) -> Option<List> {
         match self.repr_mut() {
-            Repr::Listpack(listpack) => {
+            ListRepr::Listpack(listpack) => {
                 if let Some(cursor) = listpack.get(start as isize) {
                     listpack.remove(cursor, count);
                 }
                 None
             }
-            Repr::Quicklist(quicklist) => {
+            ListRepr::Quicklist(quicklist) => {
                 quicklist.remove_range(start, count).map(|rest| List::from(*rest))
             }
         }
@@ -311,7 +320,9 @@ mod tests {
 
     fn of(limits: &Limits, elements: usize) -> List {
         let mut list = List::new();
-        (0..elements).for_each(|n| add(&mut list, n.to_string().as_bytes(), limits));
+        for n in 0..elements {
+            add(&mut list, n.to_string().as_bytes(), limits);
+        }
         list
     }
 
@@ -333,16 +344,16 @@ mod tests {
         assert_eq!(list.encoding(), Encoding::Quicklist);
         for expected in [10, 9, 8, 7, 6] {
             list.pop(End::Tail, |_| ());
-            list.try_pack(Changed::Shrunk, &limits);
+            list.try_pack(ListChange::Shrunk, &limits);
             assert_eq!(list.len(), expected);
             assert_eq!(list.encoding(), Encoding::Quicklist, "{expected}");
         }
         list.pop(End::Head, |_| ());
-        list.try_pack(Changed::Shrunk, &limits);
+        list.try_pack(ListChange::Shrunk, &limits);
         assert_eq!((list.len(), list.encoding()), (5, Encoding::Listpack));
         let mut list = of(&limits, 11);
         list.remove_range(3, 5);
-        list.try_pack(Changed::Built, &limits);
+        list.try_pack(ListChange::Built, &limits);
         assert_eq!(list.encoding(), Encoding::Quicklist);
     }
 
@@ -356,10 +367,10 @@ mod tests {
         add(&mut list, b"y", &limits);
         assert_eq!(list.encoding(), Encoding::Quicklist);
         assert!(list.replace(0, &[b'x'; 2000], &limits));
-        list.try_pack(Changed::Shrunk, &limits);
+        list.try_pack(ListChange::Shrunk, &limits);
         assert_eq!(list.encoding(), Encoding::Quicklist);
         list.remove_equal(b"y", Direction::Backward, 1);
-        list.try_pack(Changed::Shrunk, &limits);
+        list.try_pack(ListChange::Shrunk, &limits);
         assert_eq!(list.encoding(), Encoding::Listpack);
     }
 
@@ -370,7 +381,7 @@ mod tests {
         list.grow(std::iter::once(&[b'x'; 9000][..]), &limits);
         list.push(End::Tail, &[b'x'; 9000], &limits);
         list.pop(End::Head, |_| ());
-        list.try_pack(Changed::Shrunk, &limits);
+        list.try_pack(ListChange::Shrunk, &limits);
         assert_eq!((list.len(), list.encoding()), (1, Encoding::Quicklist));
     }
 
@@ -388,7 +399,7 @@ mod tests {
             let narrow = Limits { fill: 3, compress_depth: 1, large_bytes: 1 << 20 };
             let build = |limits: &Limits| {
                 let mut list = List::new();
-                elements.iter().for_each(|element| add(&mut list, element.as_bytes(), limits));
+                for element in elements.iter() { add(&mut list, element.as_bytes(), limits); }
                 list
             };
             let lists = [(build(&wide), wide), (build(&narrow), narrow)];

@@ -1,14 +1,18 @@
-//! A string that another thread reads as it was at one moment, while its owner changes it in place.
-//! Before the first write to a page, the [`Lender`] copies this page for the [`Borrower`].
+//! Page-level copy-on-write for large strings.
 //!
-//! The lender reads without a lock, because only the lender writes. A write waits only while the
-//! borrower copies the same page. A reallocation waits while the borrower copies any page.
+//! A [`Borrower`] on another thread reads the string as it was at one moment, while the [`Lender`]
+//! keeps changing it in place. Before its first write to a page, the lender copies that page for
+//! the borrower.
 //!
-//! Invariants, as long as a `Loan` exists:
-//! - `Loan::address` points to at least `Loan::len` bytes. They belong to `Lender::blob`, or after
-//!   the lender's end to `Loan::left`. So other owners of the blob cannot change or free them.
-//! - The borrower reads a page there only while it has locked the address and the page, and only if
-//!   the page is `Page::Unchanged`. No page returns to this state.
+//! The lender reads without locking, because it is the only writer. A write waits only while the
+//! borrower is copying the same page, and a reallocation only while it is copying any page.
+//!
+//! Invariants, for as long as a `Loan` exists:
+//! - `Loan::address` points to at least `Loan::len` bytes. They belong to `Lender::blob`, or to
+//!   `Loan::left` once the lender is dropped, so other owners of the blob cannot change or free
+//!   them.
+//! - The borrower reads a page there only while it holds the locks of both the address and the
+//!   page, and only if the page is `Page::Unchanged`. No page ever returns to that state.
 
 #![allow(unsafe_code)]
 
@@ -17,30 +21,36 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
 use base::resp::{Blob, blob_bytes};
 
-use super::frozen::{Charge, Meter};
+use super::frozen::{MemoryCharge, MemoryMeter};
 
 const PAGE_BYTES: usize = 4096;
 
+/// Where the borrower finds the original content of a page.
 enum Page {
+    /// In the string itself.
     Unchanged,
+    /// In this copy, which the lender made before its first write to the page.
     Copied(Box<[u8]>),
-    /// The borrower has ended.
+    /// The borrower has been dropped.
     Unneeded,
 }
 
+/// The start of the string's bytes. It changes when the lender reallocates the string.
 struct Address(*const u8);
 
 // SAFETY: the invariants of this file say when a thread may read through the pointer.
 unsafe impl Send for Address {}
 
+/// The state that the lender and the borrower share.
 struct Loan {
+    /// The length of the string when it was lent.
     len: usize,
     address: Mutex<Address>,
     pages: Box<[Mutex<Page>]>,
-    /// The string, after the lender has ended.
+    /// Keeps the string alive after the lender is dropped.
     left: OnceLock<Blob>,
     /// The memory of the copied pages and of `left`. The borrower never locks it.
-    charge: Mutex<Charge>,
+    charge: Mutex<MemoryCharge>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -48,7 +58,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Loan {
-    /// Iterates over the pages that overlap with `range`, and their places in the string.
+    /// Iterates over the pages that overlap `range`, each with its byte range in the string.
     fn pages(&self, range: &Range<usize>) -> impl Iterator<Item = (&Mutex<Page>, Range<usize>)> {
         let end = range.end.min(self.len);
         let end = if range.start < end { end.div_ceil(PAGE_BYTES) } else { 0 };
@@ -57,17 +67,18 @@ impl Loan {
     }
 }
 
-/// The current string. It never becomes shorter.
+/// The owner's side of a loan, which holds the current string. The string never becomes shorter.
 #[derive(Debug)]
 pub struct Lender {
     blob: Blob,
     loan: Weak<Loan>,
 }
 
-/// The string as it was when it was lent.
+/// The reader's side of a loan, which sees the string as it was when it was lent.
 pub struct Borrower(Arc<Loan>);
 
-pub(super) fn lend(blob: Blob, meter: &Meter) -> (Lender, Borrower) {
+/// Begins a loan of `blob`. `meter` counts the memory that is retained for the borrower.
+pub(super) fn lend(blob: Blob, meter: &MemoryMeter) -> (Lender, Borrower) {
     let loan = Arc::new(Loan {
         len: blob.len(),
         address: Mutex::new(Address(Vec::as_ptr(&blob))),
@@ -93,33 +104,37 @@ impl Lender {
         Arc::get_mut(&mut self.blob).is_some()
     }
 
-    /// Returns a part of the string for a change. First extends the string with zeros, if the part
-    /// ends after it. If that needs more memory, the string gets this `capacity`.
+    /// Returns a range of the string for editing. If the range ends beyond the string, the string
+    /// is first padded with zeros, and grows to `capacity` if it has to be reallocated.
     ///
     /// # Panics
+    ///
     /// Unless the lender [is alone](Lender::is_alone).
     pub(super) fn part_mut(&mut self, range: Range<usize>, capacity: usize) -> &mut [u8] {
         assert!(range.start <= range.end && range.end <= capacity);
         let bytes = Arc::get_mut(&mut self.blob).expect("the caller copies a shared string");
+
         if let Some(loan) = self.loan.upgrade() {
             if range.end > bytes.capacity() {
                 let mut address = lock(&loan.address);
                 bytes.reserve_exact(capacity - bytes.len());
                 *address = Address(bytes.as_ptr());
             }
-            for (page, place) in loan.pages(&range) {
+            for (page, span) in loan.pages(&range) {
                 if let page @ Page::Unchanged = &mut *lock(page) {
-                    lock(&loan.charge).add(place.len());
-                    *page = Page::Copied(bytes[place].into());
+                    lock(&loan.charge).add(span.len());
+                    *page = Page::Copied(bytes[span].into());
                 }
             }
         }
+
         if range.end > bytes.len() {
             bytes.resize(range.end, 0);
         }
         // SAFETY: `range` lies within `bytes`, which is borrowed exclusively together with `self`.
-        // The borrower does not read `range`, because none of its pages is `Page::Unchanged`. An
-        // index would create a mutable reference to all pages.
+        // The borrower does not read `range`, because none of its pages is `Page::Unchanged`.
+        // Indexing `bytes` instead would create a mutable reference to all pages, including those
+        // being read.
         unsafe { std::slice::from_raw_parts_mut(bytes.as_mut_ptr().add(range.start), range.len()) }
     }
 }
@@ -143,26 +158,29 @@ impl Borrower {
     pub fn read<'b>(&self, range: Range<usize>, buffer: &'b mut Vec<u8>) -> &'b [u8] {
         buffer.clear();
         buffer.reserve(range.len());
-        for (page, place) in self.0.pages(&range) {
-            let (page, address) = (lock(page), lock(&self.0.address));
+        for (page, span) in self.0.pages(&range) {
+            let page = lock(page);
+            let address = lock(&self.0.address);
             let bytes = match &*page {
-                // SAFETY: `place` lies within the `Loan::len` bytes at `address`. The two locks
+                // SAFETY: `span` lies within the `Loan::len` bytes at `address`. The two locks
                 // keep the lender from moving or changing them.
                 Page::Unchanged => unsafe {
-                    std::slice::from_raw_parts(address.0.add(place.start), place.len())
+                    std::slice::from_raw_parts(address.0.add(span.start), span.len())
                 },
                 Page::Copied(bytes) => bytes,
                 Page::Unneeded => unreachable!("the borrower exists"),
             };
-            let start = range.start.saturating_sub(place.start);
-            buffer.extend_from_slice(&bytes[start..range.end.min(place.end) - place.start]);
+
+            let start = range.start.saturating_sub(span.start);
+            buffer.extend_from_slice(&bytes[start..range.end.min(span.end) - span.start]);
         }
         buffer
     }
 }
 
 impl Drop for Borrower {
-    /// A write may be the last owner of the loan. It must not have to free all copies.
+    /// Frees the copied pages here, because a write on the event loop may turn out to be the last
+    /// owner of the loan and must not have to free them all.
     fn drop(&mut self) {
         for page in &self.0.pages {
             let _freed_without_the_lock = std::mem::replace(&mut *lock(page), Page::Unneeded);

@@ -1,11 +1,12 @@
-//! A member of a large set. It has its own allocation, and the set stores only a pointer:
+//! A member of a large set, in its own allocation that the hash table points to. Sizes are in
+//! bytes:
 //!
 //! ```text
-//! length (1) | long length (4, optional) | member
+//!   length (1) | long length (4, optional) | member
 //! ```
 //!
-//! Sizes are rounded up to the allocator's size classes, so that the memory can be computed. Used
-//! by `set`, which stores members in a table.
+//! Allocations are rounded up to the allocator's size classes, so that their memory use can be
+//! computed from the length.
 
 #![allow(unsafe_code)]
 
@@ -66,6 +67,7 @@ impl Member {
         // SAFETY: the size of `layout` is at least 8.
         let ptr = NonNull::new(unsafe { alloc(layout) });
         let ptr = ptr.unwrap_or_else(|| handle_alloc_error(layout));
+
         let at = bytes_at(bytes.len());
         // SAFETY: the allocation is new, so `bytes` does not overlap it. It has room for the length
         // and for `bytes`.
@@ -94,6 +96,7 @@ impl Member {
         class(self.len())
     }
 
+    /// Reallocates the member if defragmentation asks for it.
     pub fn relocate(&mut self, mover: &mut Mover) {
         // SAFETY: the member owns an allocation of this size.
         if unsafe { mover.must_move(self.ptr.as_ptr(), self.heap_bytes()) } {

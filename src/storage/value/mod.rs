@@ -1,6 +1,7 @@
-//! The content of a key: its type, its encodings, and the record that contains the key and its
-//! value. Used by the keyspace, the commands and the persistence formats. Does not depend on
-//! databases, clients or time.
+//! Values: their types and encodings, and the [`Record`] that stores a key together with its value.
+//!
+//! This module is used by the keyspace, the commands and the persistence formats. It knows nothing
+//! of databases, clients or the current time.
 
 pub mod extension;
 pub mod field;
@@ -30,11 +31,11 @@ pub use stream::Stream;
 pub use text::Text;
 pub use zset::Zset;
 
-use self::extension::KindId;
+use self::extension::ModuleTypeId;
 
 /// The type of a value, as TYPE and SCAN TYPE name it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Type {
+pub enum ValueType {
     /// A string of bytes, or an integer.
     String,
     List,
@@ -42,31 +43,38 @@ pub enum Type {
     Zset,
     Hash,
     Stream,
-    Extension(KindId),
+    Extension(ModuleTypeId),
 }
 
-impl Type {
+impl ValueType {
     /// The built-in types.
-    pub const ALL: [Type; 6] =
-        [Type::String, Type::List, Type::Set, Type::Zset, Type::Hash, Type::Stream];
+    pub const ALL: [ValueType; 6] = [
+        ValueType::String,
+        ValueType::List,
+        ValueType::Set,
+        ValueType::Zset,
+        ValueType::Hash,
+        ValueType::Stream,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
-            Type::String => "string",
-            Type::List => "list",
-            Type::Set => "set",
-            Type::Zset => "zset",
-            Type::Hash => "hash",
-            Type::Stream => "stream",
-            Type::Extension(id) => id.name(),
+            ValueType::String => "string",
+            ValueType::List => "list",
+            ValueType::Set => "set",
+            ValueType::Zset => "zset",
+            ValueType::Hash => "hash",
+            ValueType::Stream => "stream",
+            ValueType::Extension(id) => id.name(),
         }
     }
 
     /// Returns the type with this name, in upper or lower case. Returns `None` for other names.
-    pub fn from_name(name: &[u8]) -> Option<Type> {
-        let built_in =
-            Type::ALL.into_iter().find(|t| name.eq_ignore_ascii_case(t.name().as_bytes()));
-        built_in.or_else(|| KindId::by_name(name).map(Type::Extension))
+    pub fn from_name(name: &[u8]) -> Option<ValueType> {
+        let built_in = ValueType::ALL
+            .into_iter()
+            .find(|kind| name.eq_ignore_ascii_case(kind.name().as_bytes()));
+        built_in.or_else(|| ModuleTypeId::by_name(name).map(ValueType::Extension))
     }
 }
 
@@ -77,7 +85,7 @@ pub enum Encoding {
     Int,
     /// `embstr`: a short string that was set as a whole.
     Embstr,
-    /// `raw`: any other string, or a value of a further type.
+    /// `raw`: any other string, or a value of a module type.
     Raw,
     /// `intset`: integers in ascending order, in one allocation.
     Intset,
@@ -129,15 +137,15 @@ pub enum Value {
 const _: () = assert!(size_of::<Value>() <= 32);
 
 impl Value {
-    pub fn kind(&self) -> Type {
+    pub fn kind(&self) -> ValueType {
         match self {
-            Value::String(_) => Type::String,
-            Value::List(_) => Type::List,
-            Value::Set(_) => Type::Set,
-            Value::Hash(_) => Type::Hash,
-            Value::Stream(_) => Type::Stream,
-            Value::Zset(_) => Type::Zset,
-            Value::Extension(value) => Type::Extension(KindId::of(&**value)),
+            Value::String(_) => ValueType::String,
+            Value::List(_) => ValueType::List,
+            Value::Set(_) => ValueType::Set,
+            Value::Hash(_) => ValueType::Hash,
+            Value::Stream(_) => ValueType::Stream,
+            Value::Zset(_) => ValueType::Zset,
+            Value::Extension(value) => ValueType::Extension(ModuleTypeId::of(&**value)),
         }
     }
 
@@ -184,7 +192,7 @@ pub enum ValueRef<'a> {
 }
 
 impl<'a> ValueRef<'a> {
-    /// Returns the value if it has the further type `T`, such as `json::Document`.
+    /// Returns the value if it is of the module type `T`, such as `json::Document`.
     pub fn extension<T: Extension>(self) -> Option<&'a T> {
         let ValueRef::Extension(value) = self else { return None };
         <dyn Any>::downcast_ref(value)
@@ -224,14 +232,14 @@ impl<'a> From<&'a Value> for ValueRef<'a> {
     }
 }
 
-/// Prefetches an element of a value that is a hash table, in two stages.
+/// A two-stage prefetch of one element in a value that is a hash table.
 #[derive(Clone, Copy, Debug)]
-pub struct Place<'a> {
+pub struct ElementPrefetch<'a> {
     value: ValueRef<'a>,
     hash: u64,
 }
 
-impl<'a> Place<'a> {
+impl<'a> ElementPrefetch<'a> {
     /// First stage: prefetches the bucket of the element. Returns `None` if the value is not a hash
     /// table.
     #[inline]
@@ -249,6 +257,7 @@ impl<'a> Place<'a> {
         if !is_table {
             return None;
         }
+
         let hash = base::hash::hash(element);
         match value {
             ValueRef::Hash(fields) => fields.prefetch_bucket(hash),
@@ -260,7 +269,7 @@ impl<'a> Place<'a> {
             | ValueRef::Stream(_)
             | ValueRef::Extension(_) => {}
         }
-        Some(Place { value, hash })
+        Some(ElementPrefetch { value, hash })
     }
 
     /// Second stage: prefetches the element.
@@ -299,8 +308,9 @@ impl<'a> ValueMut<'a> {
         <dyn Any>::downcast_mut(&mut **value)
     }
 
-    /// Moves some allocations of the value out of sparse pages. The first call passes the cursor 0.
-    /// Returns the next cursor, or 0 at the end. Any cursor is valid.
+    /// Performs one step of defragmentation, which moves allocations out of sparsely used memory
+    /// pages. Pass the cursor 0 on the first call. Returns the next cursor, or 0 at the end. Any
+    /// cursor is valid.
     pub fn relocate(self, cursor: u64, mover: &mut Mover) -> u64 {
         match self {
             ValueMut::String(text) => {
@@ -366,9 +376,9 @@ impl<'a> NewValue<'a> {
         }
     }
 
-    pub fn kind(&self) -> Type {
+    pub fn kind(&self) -> ValueType {
         match self {
-            NewValue::Int(_) | NewValue::Bytes(_) | NewValue::Raw(_) => Type::String,
+            NewValue::Int(_) | NewValue::Bytes(_) | NewValue::Raw(_) => ValueType::String,
             NewValue::Owned(value) => value.kind(),
         }
     }
@@ -380,10 +390,10 @@ mod tests {
 
     #[test]
     fn names_equal_those_of_redis() {
-        assert_eq!(Type::from_name(b"ZSet"), Some(Type::Zset));
-        assert_eq!(Type::from_name(b"sortedset"), None);
-        for kind in Type::ALL {
-            assert_eq!(Type::from_name(kind.name().as_bytes()), Some(kind));
+        assert_eq!(ValueType::from_name(b"ZSet"), Some(ValueType::Zset));
+        assert_eq!(ValueType::from_name(b"sortedset"), None);
+        for kind in ValueType::ALL {
+            assert_eq!(ValueType::from_name(kind.name().as_bytes()), Some(kind));
         }
     }
 
@@ -391,24 +401,24 @@ mod tests {
     fn large_values() -> Vec<Value> {
         let (mut hash, mut set, mut stream) = (Hash::new(), Set::new(), Stream::new());
         let mut list = List::new();
-        let mut members = scored::Builder::default();
-        let mut group = stream::Group::new(stream::Id::MIN, None);
+        let mut members = scored::ScoresBuilder::default();
+        let mut group = stream::ConsumerGroup::new(stream::Id::MIN, None);
         let consumer = group.create_consumer(b"consumer", 0).expect("a new consumer");
         for n in 0..3000u32 {
             let text = format!("{n}{}", "x".repeat(n as usize % 90));
-            hash.set(text.as_bytes(), b"value", hash::Limits::DEFAULT);
-            set.add(text.as_bytes(), set::Limits::DEFAULT);
+            hash.set(text.as_bytes(), b"value", hash::HashLimits::DEFAULT);
+            set.add(text.as_bytes(), set::SetLimits::DEFAULT);
             let limits = list::Limits { compress_depth: 1, ..list::Limits::DEFAULT };
             list.grow([text.as_bytes()].into_iter(), &limits);
             list.push(list::End::Tail, text.as_bytes(), &limits);
             let id = stream::Id { ms: n.into(), seq: 1 };
             stream.append(id, [&b"field"[..], b"value"].into_iter(), stream::Limits::DEFAULT);
-            let pending = stream::Pending::new(consumer, 0, 1);
+            let pending = stream::PendingEntry::new(consumer, 0, 1);
             group.set_pending(id, pending);
             members.add(text.as_bytes(), |_| f64::from(n % 100));
         }
         stream.create_group(b"group", group);
-        let zset = Zset::from_members(members, zset::Limits::DEFAULT);
+        let zset = Zset::from_members(members, zset::ZsetLimits::DEFAULT);
         vec![
             Value::String(vec![7; 900].into()),
             Value::Hash(hash),
@@ -431,7 +441,7 @@ mod tests {
                 steps += 1;
             }
             assert!(mover.moved as usize > before.free_effort() / 30, "{:?}", value.kind());
-            assert!(steps > 1 || value.kind() == Type::String, "{:?}", value.kind());
+            assert!(steps > 1 || value.kind() == ValueType::String, "{:?}", value.kind());
             assert!(value == before, "{:?}", value.kind());
         }
     }

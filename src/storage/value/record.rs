@@ -1,15 +1,19 @@
-//! A key and its value, in one allocation behind a pointer of eight bytes:
+//! A *record* is a key and its value in a single allocation, behind an 8-byte pointer. Sizes are in
+//! bytes:
 //!
 //! ```text
-//! header 8 | expiry 8, if any | value field: nothing, an integer, or the content of a Value
-//!          | key length 4, if long | key | short string
+//!   header (8) | expiry (8, optional) | value field | long key length (4, optional)
+//!   | key | inline string
 //! ```
 //!
-//! Integers and short strings are in the record itself. Other values have allocations of their own:
-//! then the value field contains the content of a [`Value`], and the header has its variant. Sizes
-//! are rounded up to the allocator's size classes, so a new value of similar length is written in
-//! place. Only the keyspace keeps pointers to a record, and it updates them when the record moves.
-//! Every `&mut self` method may move the record, unless its comment says otherwise.
+//! An integer is stored in the value field, and a short string inline after the key, with an empty
+//! value field. All other values have their own allocations: the value field then holds the payload
+//! of a [`Value`], and the header says which variant it is.
+//!
+//! Allocations are rounded up to the allocator's size classes, so a new value of similar length can
+//! be written in place. Otherwise the record moves, which any `&mut self` method may do unless its
+//! documentation says otherwise. Only the keyspace keeps pointers to records, and it updates them
+//! after a move.
 
 #![allow(unsafe_code)]
 
@@ -22,8 +26,8 @@ use base::alloc::size_class;
 use base::limits::{EMBSTR_BYTES_MAX, RECORD_INLINE_BYTES_MAX};
 use base::resp::Blob;
 
-use super::extension::{Extension, KindId};
-use super::{Encoding, Hash, List, NewValue, Set, Stream, Text, Type};
+use super::extension::{Extension, ModuleTypeId};
+use super::{Encoding, Hash, List, NewValue, Set, Stream, Text, ValueType};
 use super::{Value, ValueMut, ValueRef, Zset};
 
 mod flat;
@@ -32,18 +36,18 @@ mod shared;
 #[cfg(test)]
 mod tests;
 
-pub use flat::View;
-pub use shared::{Lent, Mark};
+pub use flat::RecordView;
+pub use shared::{LentRecord, SnapshotMark};
 
 /// The first bytes of every record.
 #[repr(C)]
 struct Header {
-    /// The low 24 bits contain the access time (LRU), or the access time and the counter (LFU). The
-    /// other bits contain the flags, the mark and the form.
+    /// The low 24 bits hold the access time (LRU), or the access time and the counter (LFU). The
+    /// high bits hold the flags, the snapshot mark and the [`Form`].
     meta: u32,
     /// The length of the key. `LONG_KEY` means that the length is stored in front of the key.
     key_len: u16,
-    /// The length of a string in the record.
+    /// The length of an inline string.
     inline_len: u16,
 }
 
@@ -52,10 +56,14 @@ const ALIGN: usize = 8;
 const LRU_MASK: u32 = (1 << 24) - 1;
 const LONG_KEY: usize = u16::MAX as usize;
 
+/// Set if an expiry follows the header.
 const FLAG_EXPIRES: u32 = 1 << 24;
+/// Set if an inline string has the encoding `raw` rather than `embstr`.
 const FLAG_RAW: u32 = 1 << 25;
+/// The position of the two bits of the [`SnapshotMark`].
 const MARK_SHIFT: u32 = 26;
 const MARK_MASK: u32 = 3 << MARK_SHIFT;
+/// The position of the four bits of the [`Form`].
 const FORM_SHIFT: u32 = 28;
 /// Header bits that do not change when the value is replaced.
 const KEPT_MASK: u32 = LRU_MASK | MARK_MASK;
@@ -63,7 +71,7 @@ const KEPT_MASK: u32 = LRU_MASK | MARK_MASK;
 const _: () = assert!(HEADER_BYTES == 8);
 const _: () = assert!(size_of::<Option<Record>>() == 8);
 
-/// The place of the value.
+/// How and where the value is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
     /// An `i64` in the value field.
@@ -99,6 +107,7 @@ impl Form {
         }
     }
 
+    #[inline]
     const fn value_bytes(self) -> usize {
         match self {
             Form::Int => size_of::<i64>(),
@@ -120,7 +129,8 @@ const fn value_bytes_of<T>() -> usize {
     size_of::<T>()
 }
 
-/// The sizes that determine where each part of a record lies.
+/// The sizes that determine where each part of a record lies. The `*_at` methods return offsets
+/// from the start of the allocation.
 #[derive(Clone, Copy, Debug)]
 struct Shape {
     form: Form,
@@ -130,15 +140,18 @@ struct Shape {
 }
 
 impl Shape {
+    #[inline]
     fn value_at(self) -> usize {
         HEADER_BYTES + if self.expires { size_of::<i64>() } else { 0 }
     }
 
+    #[inline]
     fn key_at(self) -> usize {
         let long = if self.key_len >= LONG_KEY { size_of::<u32>() } else { 0 };
         self.value_at() + self.form.value_bytes() + long
     }
 
+    #[inline]
     fn inline_at(self) -> usize {
         self.key_at() + self.key_len
     }
@@ -188,6 +201,7 @@ impl<'a> Content<'a> {
         }
     }
 
+    #[inline]
     fn shape(&self, key_len: usize, expires: bool) -> Shape {
         let (form, inline_len) = match self {
             Content::Int(_) => (Form::Int, 0),
@@ -213,12 +227,16 @@ unsafe impl Send for Record {}
 unsafe impl Sync for Record {}
 
 impl Record {
-    /// Creates a record with access time 0. Keys are shorter than 4 GiB, because no request carries
-    /// a longer argument.
+    /// Creates a record with an access time of 0.
+    ///
+    /// # Panics
+    ///
+    /// If the key is 4 GiB or longer, which no request argument can be.
     pub fn new(key: &[u8], value: NewValue<'_>, expire_at: Option<i64>) -> Self {
         assert!(u32::try_from(key.len()).is_ok(), "a key is shorter than 4 GiB");
         let content = Content::of(value, key.len(), expire_at.is_some());
         let shape = content.shape(key.len(), expire_at.is_some());
+
         let mut record = Record { ptr: allocate(shape.layout()) };
         // SAFETY: the allocation is new, so `key` and `content` do not overlap it. It has room for
         // every part of `shape`, which matches `content` and `expire_at`.
@@ -239,7 +257,8 @@ impl Record {
         unsafe { std::slice::from_raw_parts(self.at(shape.key_at()), shape.key_len) }
     }
 
-    #[inline]
+    // Inlining lets a caller that expects a string skip the other forms.
+    #[inline(always)]
     pub fn value(&self) -> ValueRef<'_> {
         let shape = self.shape();
         match shape.form {
@@ -296,22 +315,22 @@ impl Record {
     }
 
     #[inline]
-    pub fn kind(&self) -> Type {
+    pub fn kind(&self) -> ValueType {
         match self.form() {
-            Form::Int | Form::Inline | Form::Text => Type::String,
-            Form::List => Type::List,
-            Form::Set => Type::Set,
-            Form::Hash => Type::Hash,
-            Form::Stream => Type::Stream,
-            Form::Zset => Type::Zset,
-            Form::Extension => Type::Extension(self.kind_id()),
+            Form::Int | Form::Inline | Form::Text => ValueType::String,
+            Form::List => ValueType::List,
+            Form::Set => ValueType::Set,
+            Form::Hash => ValueType::Hash,
+            Form::Stream => ValueType::Stream,
+            Form::Zset => ValueType::Zset,
+            Form::Extension => ValueType::Extension(self.kind_id()),
         }
     }
 
     #[cold]
-    fn kind_id(&self) -> KindId {
+    fn kind_id(&self) -> ModuleTypeId {
         let ValueRef::Extension(value) = self.value() else { unreachable!("the form says so") };
-        KindId::of(value)
+        ModuleTypeId::of(value)
     }
 
     pub fn encoding(&self) -> Encoding {
@@ -353,10 +372,10 @@ impl Record {
         self.header().meta & LRU_MASK
     }
 
-    /// The mark of the last snapshot that has handled the record: see [`Mark`].
+    /// The mark of the last snapshot that has handled the record: see [`SnapshotMark`].
     #[inline]
-    pub fn mark(&self) -> Mark {
-        Mark((self.header().meta & MARK_MASK) >> MARK_SHIFT)
+    pub fn mark(&self) -> SnapshotMark {
+        SnapshotMark((self.header().meta & MARK_MASK) >> MARK_SHIFT)
     }
 
     /// Heap memory of the record in bytes, value included.
@@ -374,7 +393,8 @@ impl Record {
         self.shape().class() + owned
     }
 
-    /// [`Record::heap_bytes`] with the entries in the tables of a database, as in MEMORY USAGE.
+    /// Returns [`Record::heap_bytes`] plus the record's share of the database's hash tables, as
+    /// reported by MEMORY USAGE.
     pub fn total_bytes(&self) -> usize {
         /// A bucket of 64 bytes has seven entries.
         const ENTRY_BYTES: usize = 64usize.div_ceil(7);
@@ -402,15 +422,15 @@ impl Record {
         // SAFETY: `ptr` points to the header, which is initialised and aligned. It is borrowed
         // exclusively together with `self`.
         let header = unsafe { self.ptr.cast::<Header>().as_mut() };
-        header.meta = header.meta & !LRU_MASK | lru & LRU_MASK;
+        header.meta = (header.meta & !LRU_MASK) | (lru & LRU_MASK);
     }
 
     #[inline]
-    pub fn set_mark(&mut self, mark: Mark) {
+    pub fn set_mark(&mut self, mark: SnapshotMark) {
         // SAFETY: `ptr` points to the header, which is initialised and aligned. It is borrowed
         // exclusively together with `self`.
         let header = unsafe { self.ptr.cast::<Header>().as_mut() };
-        header.meta = header.meta & !MARK_MASK | mark.0 << MARK_SHIFT;
+        header.meta = (header.meta & !MARK_MASK) | (mark.0 << MARK_SHIFT);
     }
 
     /// Replaces a string in the record with `bytes`, in place. Never moves the record. Returns
@@ -418,26 +438,28 @@ impl Record {
     /// expiry, or if the size class would change.
     #[inline]
     pub fn overwrite(&mut self, bytes: &[u8]) -> bool {
-        let (old, raw) = (self.shape(), bytes.len() > EMBSTR_BYTES_MAX);
+        let old = self.shape();
+        let raw = bytes.len() > EMBSTR_BYTES_MAX;
         let new = Shape { inline_len: bytes.len(), ..old };
         let fits = old.form == Form::Inline && !old.expires && new.class() == old.class();
         if !fits || !new.is_inline(raw) {
             return false;
         }
+
         // SAFETY: the allocation has room for `new`, which differs from the old shape only in the
         // length of the string. The header is initialised. `bytes` does not overlap with the
         // record, because the record is borrowed exclusively.
         unsafe {
             ptr::copy_nonoverlapping(bytes.as_ptr(), self.at(new.inline_at()), bytes.len());
             let header = self.ptr.cast::<Header>().as_mut();
-            header.meta = header.meta & !FLAG_RAW | if raw { FLAG_RAW } else { 0 };
+            header.meta = (header.meta & !FLAG_RAW) | if raw { FLAG_RAW } else { 0 };
             header.inline_len = bytes.len() as u16;
         }
         true
     }
 
     /// Replaces the value and the expiry. The key, the mark and the access bits stay. Returns the
-    /// old value if it had allocations of its own and is not lent.
+    /// old value if it had allocations of its own.
     pub fn assign(&mut self, value: NewValue<'_>, expire_at: Option<i64>) -> Option<Value> {
         let key_len = self.shape().key_len;
         self.assign_content(Content::of(value, key_len, expire_at.is_some()), expire_at)
@@ -447,6 +469,7 @@ impl Record {
         let old = self.shape();
         let new = content.shape(old.key_len, expire_at.is_some());
         let kept = self.header().meta & KEPT_MASK;
+
         // SAFETY: the value field is overwritten or freed below, and nothing reads it or drops its
         // content before.
         let displaced = unsafe { self.read_boxed() };
@@ -456,7 +479,8 @@ impl Record {
         // overlap. Until `fill` has finished, nothing can unwind.
         unsafe {
             let moved = if new.class() == old.class() { self.ptr } else { allocate(new.layout()) };
-            let (from, to) = (self.at(old.key_at()), moved.add(new.key_at()).as_ptr());
+            let from = self.at(old.key_at());
+            let to = moved.add(new.key_at()).as_ptr();
             if from != to {
                 ptr::copy(from, to, old.key_len);
             }
@@ -499,6 +523,7 @@ impl Record {
         if let Some(bytes) = bytes {
             self.assign(NewValue::Owned(Value::String(bytes.into())), self.expire_at());
         }
+
         match self.boxed_mut() {
             Some(ValueMut::String(text)) => Some(text),
             Some(
@@ -569,6 +594,7 @@ impl Record {
         })
     }
 
+    /// Sets or removes the expiry, in milliseconds since the Unix epoch.
     pub fn set_expire(&mut self, expire_at: Option<i64>) {
         let old = self.shape();
         if old.expires != expire_at.is_some() {
@@ -599,14 +625,16 @@ impl Record {
         }
     }
 
-    // ---- other records from this one
+    // ---- renaming, copying and consuming
 
     /// Gives the record another key. Value, encoding, expiry and access time stay.
     pub fn renamed(self, key: &[u8]) -> Record {
         if !self.is_boxed() {
             return self.duplicate(key);
         }
-        let (lru, expire_at) = (self.lru(), self.expire_at());
+
+        let lru = self.lru();
+        let expire_at = self.expire_at();
         let value = self.into_boxed().map_or(NewValue::Bytes(b""), NewValue::Owned);
         let mut record = Record::new(key, value, expire_at);
         record.set_lru(lru);
@@ -633,6 +661,7 @@ impl Record {
                 NewValue::Owned(Value::Stream(Box::new(stream.clone())))
             }
         };
+
         let mut record = Record::new(key, value, self.expire_at());
         record.set_lru(self.lru());
         record
@@ -703,6 +732,7 @@ impl Record {
         }
     }
 
+    /// Decodes the layout of the record from its header.
     #[inline]
     fn shape(&self) -> Shape {
         let header = self.header();
@@ -712,6 +742,7 @@ impl Record {
             key_len: usize::from(header.key_len),
             inline_len: usize::from(header.inline_len),
         };
+
         if shape.key_len == LONG_KEY {
             let at = shape.key_at() - size_of::<u32>();
             // SAFETY: the length of a long key is an initialised u32 before the key. It is aligned,
@@ -721,7 +752,7 @@ impl Record {
         shape
     }
 
-    /// Writes all parts except the key.
+    /// Writes all parts except the key. `kept` holds the access bits and the mark for the header.
     ///
     /// # Safety
     /// The allocation at `ptr` must have room for all parts of `shape`. `shape` must match
@@ -734,7 +765,7 @@ impl Record {
         expire_at: Option<i64>,
         kept: u32,
     ) {
-        let mut meta = kept & KEPT_MASK | (shape.form as u32) << FORM_SHIFT;
+        let mut meta = (kept & KEPT_MASK) | ((shape.form as u32) << FORM_SHIFT);
         let base = self.ptr;
         // SAFETY: every part is within the allocation. Parts that are written as integers or values
         // are aligned, because the size of each part before them is a multiple of eight bytes.

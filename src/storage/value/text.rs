@@ -1,7 +1,8 @@
-//! A string that has its own allocation. Other owners can share the bytes of a long string, for
-//! example replies that contain it. If the string changes while its bytes are shared,
-//! they are copied first. A snapshot borrows the string instead, and a change copies only its pages
-//! (`loan.rs`).
+//! A string with its own allocation.
+//!
+//! The bytes of a long string can be shared with other owners, such as replies that contain it, and
+//! are copied on write. A snapshot borrows the string instead, in which case a write copies only
+//! the pages that it changes (`loan.rs`).
 
 use std::ops::{Deref, Range};
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::sync::Arc;
 use base::alloc::{Mover, usable_size};
 use base::resp::{Arg, Blob, blob_bytes};
 
-use super::frozen::Meter;
+use super::frozen::MemoryMeter;
 use super::loan::{self, Borrower, Lender};
 use crate::data::listpack::Element;
 
@@ -17,6 +18,7 @@ use crate::data::listpack::Element;
 /// SDS_MAX_PREALLOC).
 const GROWTH_BYTES_MAX: usize = 1024 * 1024;
 
+/// A heap-allocated string value.
 #[derive(Debug)]
 pub enum Text {
     /// Bytes without other owners.
@@ -30,7 +32,7 @@ pub enum Text {
 const _: () = assert!(size_of::<Text>() == size_of::<Vec<u8>>());
 
 impl Text {
-    /// Returns all bytes for a change. Copies them first if they have other owners or a borrower.
+    /// Returns all bytes for editing. Copies them first if they have other owners or a borrower.
     #[inline]
     pub fn edit(&mut self) -> &mut Vec<u8> {
         if !matches!(self, Text::Own(_)) {
@@ -42,23 +44,26 @@ impl Text {
         }
     }
 
+    /// Turns the string into `Text::Own`, copying the bytes only if someone else still holds them.
     #[cold]
     fn unshare(&mut self) {
         let blob = std::mem::replace(self, Text::Own(Vec::new())).share();
         *self = Text::Own(Arc::unwrap_or_clone(blob));
     }
 
-    /// Returns a part of the string for a change. First extends the string with zeros, if the part
-    /// ends after it.
+    /// Returns a range of the string for editing. If the range ends beyond the string, the string
+    /// is first padded with zeros.
     #[inline]
     pub fn part_mut(&mut self, range: Range<usize>) -> &mut [u8] {
-        // A string that more than doubles is copied anyway: see `pad`.
+        // Write in place, under the loan, only if the snapshot is still reading and nobody else
+        // shares the bytes. A string that more than doubles is copied anyway: see `pad`.
         let keeps_loan = match self {
-            Text::Lent(it) => {
-                it.has_borrower() && it.is_alone() && range.end <= 2 * it.blob().len()
+            Text::Lent(lender) => {
+                lender.has_borrower() && lender.is_alone() && range.end <= 2 * lender.blob().len()
             }
             Text::Own(_) | Text::Shared(_) => false,
         };
+
         match (self, keeps_loan) {
             (Text::Lent(lender), true) => lender.part_mut(range.clone(), capacity_for(range.end)),
             (text, _) => {
@@ -72,17 +77,17 @@ impl Text {
     }
 
     pub fn append(&mut self, tail: &[u8]) {
-        let place = self.len()..self.len() + tail.len();
+        let range = self.len()..self.len() + tail.len();
         if let Text::Own(bytes) = self {
-            reserve(bytes, place.end);
+            reserve(bytes, range.end);
             bytes.extend_from_slice(tail);
         } else {
-            self.part_mut(place).copy_from_slice(tail);
+            self.part_mut(range).copy_from_slice(tail);
         }
     }
 
     /// Lets another thread read the string as it is now. `meter` counts the memory that this costs.
-    pub fn lend(&mut self, meter: &Meter) -> Borrower {
+    pub fn lend(&mut self, meter: &MemoryMeter) -> Borrower {
         let (lender, borrower) = loan::lend(self.share(), meter);
         *self = Text::Lent(lender);
         borrower
@@ -100,7 +105,7 @@ impl Text {
         }
     }
 
-    /// Moves the bytes out of a sparse page, unless they have other owners.
+    /// Defragments the string, unless its bytes have other owners.
     pub fn relocate(&mut self, mover: &mut Mover) {
         if matches!(self, Text::Lent(lender) if !lender.has_borrower()) {
             *self = Text::Shared(self.share());
@@ -134,6 +139,7 @@ impl Text {
     }
 }
 
+/// Returns the capacity to allocate for a string that has grown to `len` bytes.
 fn capacity_for(len: usize) -> usize {
     len + len.min(GROWTH_BYTES_MAX)
 }
@@ -230,7 +236,7 @@ mod tests {
 
     #[test]
     fn a_write_to_a_lent_string_copies_only_its_pages() {
-        let (mut text, meter) = (Text::from(vec![7; 100_000]), Meter::default());
+        let (mut text, meter) = (Text::from(vec![7; 100_000]), MemoryMeter::default());
         text.append(b"room");
         let (address, before, borrower) = (text.as_ptr(), text.to_vec(), text.lend(&meter));
         text.append(b"more");
@@ -248,7 +254,7 @@ mod tests {
     #[test]
     fn a_lent_string_may_have_a_weak_reference_from_the_log() {
         let mut text = Text::from(vec![7]);
-        let (_weak, borrower) = (Arc::downgrade(&text.share()), text.lend(&Meter::default()));
+        let (_weak, borrower) = (Arc::downgrade(&text.share()), text.lend(&MemoryMeter::default()));
         text.part_mut(0..1)[0] = 8;
         assert_eq!((text[0], borrower.read(0..1, &mut Vec::new())[0]), (8, 7));
     }
@@ -266,7 +272,9 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
         #[test]
         fn borrowers_and_replies_see_no_later_change(seed: u64, len in 0..60_000usize) {
-            let (mut rng, meter, mut model) = (Rng::seeded(seed), Meter::default(), vec![255; len]);
+            let mut rng = Rng::seeded(seed);
+            let meter = MemoryMeter::default();
+            let mut model = vec![255; len];
             let (mut text, mut threads, mut replies) = (Text::from(model.clone()), vec![], vec![]);
             for byte in 1..100 {
                 let start = rng.below(model.len() as u64 + 5000) as usize;

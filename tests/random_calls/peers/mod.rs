@@ -103,7 +103,7 @@ impl Side {
         Side { callers: [resp2, resp3.resp3()], reader, subscriber }
     }
 
-    /// Sends all steps at once. A mark follows each step, among the replies and among the events.
+    /// Sends all steps at once. A marker follows each step, among the replies and among the events.
     fn send(&mut self, steps: &[Step], is_resp3: bool) {
         let mut calls = Vec::new();
         for step in steps {

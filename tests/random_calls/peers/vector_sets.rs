@@ -43,7 +43,7 @@ pub fn rank_alike(replies: [&Reply; 2], scores: bool, attributes: bool, is_cut: 
         && ours.chunks(width).zip(theirs.chunks(width)).all(|(a, b)| are_near(a, b) && fits(a))
 }
 
-/// The reply of VINFO without the figures that depend on the graph or on the process.
+/// The reply of VINFO without the values that depend on the graph or on the process.
 pub fn stable_info(reply: &Reply) -> Vec<&Reply> {
     let is_local =
         |name: &Reply| ["max-level", "uid"].iter().any(|it| name.to_string().ends_with(it));

@@ -1,9 +1,10 @@
-//! Writes a file in aligned pieces. So the kernel can keep the file in large pages, which cost less
-//! time.
+//! Writes a file in aligned chunks, which lets the kernel cache it in large pages at a lower CPU
+//! cost.
 
 use std::io::{self, Write};
 
-/// The longest write of a worker. Some kernels do not interrupt a write.
+/// The largest single write of a background thread. Some kernels do not preempt a write, so a
+/// longer one could keep the event loop off its CPU.
 pub const WRITE_BYTES_MAX: usize = 64 * 1024;
 
 /// A writer whose writes never cross a multiple of [`WRITE_BYTES_MAX`].
@@ -14,7 +15,7 @@ pub struct Aligned<W> {
 }
 
 impl<W> Aligned<W> {
-    /// Begins an empty file.
+    /// Wraps a file, which must be empty.
     pub fn new(file: W) -> Self {
         Aligned { file, filled: 0 }
     }

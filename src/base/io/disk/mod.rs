@@ -1,6 +1,6 @@
-//! Files and directories. All data files of a node pass through this module, so the simulator can
-//! put its own disk below it. The operations are those of POSIX: bytes are safe from a power loss
-//! after a sync of their file, and names after a sync of their directory.
+//! File system access. All of a node's data files go through this module, so that the simulator can
+//! substitute its own disk. Durability follows POSIX: file contents survive a power loss once the
+//! file is fsynced, and directory entries once the directory is fsynced.
 
 pub mod aligned;
 pub mod lost;
@@ -16,12 +16,12 @@ use std::io::{self, IoSlice, Read, Seek, SeekFrom, Write};
 use std::ops::{Deref, Range};
 use std::path::{Path, PathBuf};
 
-pub use replace::{ReplaceError, Replacement, Stage, Synced, overwrite};
+pub use replace::{ReplaceError, ReplaceStage, Replacement, Synced, overwrite};
 use serde::{Deserialize, Serialize};
 
 /// How a file is opened. A new file gets the permissions 0644, less the umask.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
+pub enum OpenMode {
     /// For reading. The file must exist.
     Read,
     /// For reading and writing. The file must exist.
@@ -55,26 +55,27 @@ pub struct Metadata {
     pub permissions: u32,
 }
 
-/// Tells a file from its copies on one volume, also after a reboot.
+/// Distinguishes a file from copies of it on the same volume, even across reboots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileId {
-    /// A later file may get the same number.
+    /// The inode number, which may be reused after the file is deleted.
     pub inode: u64,
-    /// The creation in seconds and nanoseconds. Zeros if the file system does not keep it.
+    /// The creation time as (seconds, nanoseconds), or zeros if the file system does not record it.
     pub born: (i64, u32),
 }
 
-/// Which file is open, and through which mount.
+/// Identifies an open file and the mount through which it was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Origin {
-    /// The same under each name of the file.
+pub struct FileOrigin {
+    /// Unaffected by renames and hard links.
     pub file: FileId,
-    /// Differs for each boot and each mount. So unsynced bytes are still there while this number
-    /// stays. `None` before Linux 6.8, which gives the number of a former mount to the next one.
+    /// Changes with every boot and every mount, so as long as it stays the same, writes that were
+    /// not fsynced cannot have been lost. `None` before Linux 6.8, because older kernels reuse
+    /// mount IDs.
     pub mount: Option<u64>,
 }
 
-/// A request about a range of a file. A file system may ignore each of them.
+/// A hint about a byte range of a file. File systems are free to ignore any of these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Advice {
     /// Write the range to the disk in the background.
@@ -88,28 +89,28 @@ pub enum Advice {
     PunchHole,
 }
 
-/// The operations on names. [`disk`] returns the implementation.
+/// Path-based file system operations. [`disk`] returns the active implementation.
 pub trait Disk {
     /// Opens a file. Uses the spare descriptor if no other is free.
-    fn open(&self, path: &Path, mode: Mode) -> io::Result<File>;
-    /// Creates a file without a name on the volume of `directory`. It is gone when it is closed.
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<File>;
+    /// Creates an anonymous file on the volume of `directory`, which disappears when it is closed.
     fn create_unnamed(&self, directory: &Path) -> io::Result<File>;
-    /// Follows symbolic links.
+    /// Like `stat(2)`: follows symbolic links.
     fn metadata(&self, path: &Path) -> io::Result<Metadata>;
     /// The absolute path without symbolic links.
     fn canonicalize(&self, path: &Path) -> io::Result<PathBuf>;
-    /// The names in a directory, in no certain order.
+    /// Returns the names in a directory, in unspecified order.
     fn list(&self, directory: &Path) -> io::Result<Vec<OsString>>;
-    /// The parent must exist.
+    /// Creates a directory. Its parent must exist.
     fn create_directory(&self, path: &Path) -> io::Result<()>;
-    /// If `to` exists, it is replaced.
+    /// Renames a file, replacing `to` if it exists.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes the name of a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Writes the names of new, renamed and removed files in a directory to the disk.
+    /// Fsyncs a directory, which makes file creations, renames and removals in it durable.
     fn sync_directory(&self, directory: &Path) -> io::Result<()>;
 
-    /// False also if the path cannot be examined.
+    /// Returns false if the path does not exist or cannot be examined.
     fn exists(&self, path: &Path) -> bool {
         self.metadata(path).is_ok()
     }
@@ -117,12 +118,12 @@ pub trait Disk {
     /// Reads a whole file.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
-        self.open(path, Mode::Read)?.read_to_end(&mut bytes)?;
+        self.open(path, OpenMode::Read)?.read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 }
 
-/// The disk of the calling thread.
+/// Returns the real disk, or the simulated one if the calling thread runs a simulation.
 pub fn disk() -> &'static dyn Disk {
     #[cfg(any(test, feature = "testing"))]
     if super::simulated::is_active() {
@@ -148,27 +149,28 @@ pub trait OpenFile: Debug + Send + Sync {
     fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()>;
     /// Like `fstat(2)`.
     fn metadata(&self) -> io::Result<Metadata>;
-    /// `None` if the system does not tell.
-    fn origin(&self) -> Option<Origin>;
+    /// Identifies the file and its mount. Returns `None` if the OS does not provide this.
+    fn origin(&self) -> Option<FileOrigin>;
     /// Like `ftruncate(2)`.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
     /// Like `fchmod(2)`.
     fn set_permissions(&self, permissions: u32) -> io::Result<()>;
-    /// Writes the data to the disk, and the metadata that is needed to read it.
+    /// Like `fdatasync(2)`.
     fn sync_data(&self) -> io::Result<()>;
-    /// Writes the data and all metadata to the disk.
+    /// Like `fsync(2)`.
     fn sync_all(&self) -> io::Result<()>;
     /// Takes the exclusive lock of `flock(2)`, until the file is closed.
     fn try_lock(&self) -> Result<(), TryLockError>;
-    /// Ends the lock, also for a forked child process that shares the file.
+    /// Releases the lock, even if a forked child process shares the descriptor.
     fn unlock(&self) -> io::Result<()>;
     /// Reads an extended attribute into `value`, and returns its length.
     fn attribute(&self, name: &str, value: &mut [u8]) -> io::Result<usize>;
-    /// Fails on file systems without extended attributes.
+    /// Sets an extended attribute. Fails if the file system does not support them.
     fn set_attribute(&self, name: &str, value: &[u8]) -> io::Result<()>;
-    /// Does nothing for an empty range.
+    /// Passes a hint to the file system. Does nothing for an empty range.
     fn advise(&self, advice: Advice, range: Range<u64>) -> io::Result<()>;
-    /// The space that this process may still use. `None` if the file system reports no size.
+    /// Returns the free space available to this process, or `None` if the file system does not
+    /// report its size.
     fn free_bytes(&self) -> Option<u64>;
 }
 
@@ -184,7 +186,7 @@ impl File {
 
     /// Opens a file for reading.
     pub fn open(path: impl AsRef<Path>) -> io::Result<File> {
-        disk().open(path.as_ref(), Mode::Read)
+        disk().open(path.as_ref(), OpenMode::Read)
     }
 
     /// The current length.

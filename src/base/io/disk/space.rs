@@ -1,6 +1,6 @@
-//! Stops a snapshot, a new base or a temporary file before it fills the disk. The append-only file
-//! and nodes.conf need the remaining space. Because of compression, the size of a snapshot is not
-//! known in advance. So the free space is checked while the file grows.
+//! Aborts a snapshot, a new AOF base file or a temporary file before it fills the disk, because the
+//! AOF and nodes.conf need the remaining space. Compression makes the size of a snapshot
+//! unpredictable, so the free space is checked as the file grows.
 
 use std::io;
 
@@ -8,7 +8,7 @@ use super::File;
 
 /// The free space is checked whenever a file has grown by this size. Smaller files always pass.
 const STEP_BYTES: u64 = 256 * 1024;
-/// The required free space is the file's size divided by this number. So small volumes stay usable.
+/// The reserve is the file's size divided by this number, so that small volumes stay usable.
 const RESERVE_DIVISOR: u64 = 8;
 /// This much free space is enough for a file of any size.
 const RESERVE_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -18,29 +18,34 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// The space of one growing file.
+/// Checks that one growing file leaves enough free space on its volume.
 #[derive(Default)]
-pub struct Space {
+pub struct SpaceGuard {
     bytes: u64,
 }
 
-impl Space {
+impl SpaceGuard {
     /// Call this before `bytes` are appended to `file`. Fails if too little space would remain.
     pub fn claim(&mut self, file: &File, bytes: usize) -> io::Result<()> {
-        match self.grow(bytes as u64, || file.free_bytes()) {
-            true => Ok(()),
-            false => Err(io::Error::new(
-                io::ErrorKind::StorageFull,
-                "No space left on device, except for a reserve for other files",
-            )),
+        if self.grow(bytes as u64, || file.free_bytes()) {
+            return Ok(());
         }
+        Err(io::Error::new(
+            io::ErrorKind::StorageFull,
+            "No space left on device, except for a reserve for other files",
+        ))
     }
 
+    /// Accounts for `bytes` more bytes. Returns false if they would eat into the reserve.
     fn grow(&mut self, bytes: u64, free: impl FnOnce() -> Option<u64>) -> bool {
-        let steps = self.bytes / STEP_BYTES;
+        let steps_before = self.bytes / STEP_BYTES;
         self.bytes += bytes;
+        if self.bytes / STEP_BYTES == steps_before {
+            return true;
+        }
+
         let reserve = (self.bytes / RESERVE_DIVISOR).min(RESERVE_BYTES_MAX);
-        self.bytes / STEP_BYTES == steps || free().is_none_or(|free| free >= bytes + reserve)
+        free().is_none_or(|free| free >= bytes + reserve)
     }
 }
 
@@ -51,7 +56,7 @@ mod tests {
     /// The space that remains when a growing file is stopped.
     fn rest(mut free: u64) -> u64 {
         const PIECE: u64 = 64 * 1024;
-        let mut space = Space::default();
+        let mut space = SpaceGuard::default();
         while free > 0 && space.grow(PIECE, || Some(free)) {
             free -= PIECE;
         }
@@ -63,6 +68,6 @@ mod tests {
         assert_eq!(rest(128 << 10), 0);
         assert!((512 << 10..2 << 20).contains(&rest(9 << 20)));
         assert!((63 << 20..65 << 20).contains(&rest(4 << 30)));
-        assert!(Space::default().grow(1 << 40, || None));
+        assert!(SpaceGuard::default().grow(1 << 40, || None));
     }
 }

@@ -1,4 +1,4 @@
-//! The files of the operating system.
+//! The [`Disk`] implementation that uses the real file system.
 
 use std::ffi::OsString;
 use std::fs::{self, OpenOptions, Permissions, TryLockError};
@@ -10,22 +10,22 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, FallocateFlags, StatxFlags, XattrFlags};
 
-use super::{Advice, Disk, File, FileId, Metadata, Mode, OpenFile, Origin};
+use super::{Advice, Disk, File, FileId, FileOrigin, Metadata, OpenFile, OpenMode};
 use crate::io::{descriptors, tuning};
 
 pub struct SystemDisk;
 
 impl Disk for SystemDisk {
-    fn open(&self, path: &Path, mode: Mode) -> io::Result<File> {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<File> {
         let mut options = OpenOptions::new();
-        options.read(mode != Mode::Append).write(mode != Mode::Read).mode(0o644);
+        options.read(mode != OpenMode::Append).write(mode != OpenMode::Read).mode(0o644);
         match mode {
-            Mode::Read | Mode::Edit => &mut options,
-            Mode::EditOrCreate => options.create(true),
-            Mode::Truncate => options.create(true).truncate(true),
-            Mode::Private => options.create(true).truncate(true).mode(0o600),
-            Mode::CreateNew => options.create_new(true),
-            Mode::Append => options.create(true).append(true),
+            OpenMode::Read | OpenMode::Edit => &mut options,
+            OpenMode::EditOrCreate => options.create(true),
+            OpenMode::Truncate => options.create(true).truncate(true),
+            OpenMode::Private => options.create(true).truncate(true).mode(0o600),
+            OpenMode::CreateNew => options.create_new(true),
+            OpenMode::Append => options.create(true).append(true),
         };
         descriptors::open(path, &options).map(SystemFile).map(File::new)
     }
@@ -59,7 +59,7 @@ impl Disk for SystemDisk {
     }
 
     fn sync_directory(&self, directory: &Path) -> io::Result<()> {
-        self.open(directory, Mode::Read)?.sync_all()
+        self.open(directory, OpenMode::Read)?.sync_all()
     }
 }
 
@@ -104,16 +104,19 @@ impl OpenFile for SystemFile {
         self.0.metadata().map(convert)
     }
 
-    fn origin(&self) -> Option<Origin> {
+    fn origin(&self) -> Option<FileOrigin> {
+        // STATX_MNT_ID_UNIQUE (Linux 6.8) asks for a mount ID that is not reused until the next
+        // boot. It is combined with the boot number below, so that it also differs between boots.
         const MNT_ID_UNIQUE: StatxFlags = StatxFlags::from_bits_retain(0x4000);
         let wanted = StatxFlags::INO | StatxFlags::BTIME | MNT_ID_UNIQUE;
         let found = rustix::fs::statx(&self.0, "", AtFlags::EMPTY_PATH, wanted).ok()?;
+
         let has = |flag| StatxFlags::from_bits_retain(found.stx_mask).contains(flag);
         let time = found.stx_btime;
         let born = if has(StatxFlags::BTIME) { (time.tv_sec, time.tv_nsec) } else { (0, 0) };
         let boot = if has(MNT_ID_UNIQUE) { boot_number() } else { None };
         let mount = boot.map(|boot| boot ^ found.stx_mnt_id);
-        Some(Origin { file: FileId { inode: found.stx_ino, born }, mount })
+        Some(FileOrigin { file: FileId { inode: found.stx_ino, born }, mount })
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
@@ -151,7 +154,8 @@ impl OpenFile for SystemFile {
     fn advise(&self, advice: Advice, range: Range<u64>) -> io::Result<()> {
         // For the kernel, a length of 0 means the rest of the file.
         let Some(bytes) = NonZeroU64::new(range.end - range.start) else { return Ok(()) };
-        let (file, start) = (&self.0, range.start);
+        let file = &self.0;
+        let start = range.start;
         match advice {
             Advice::StartWriteback => tuning::sync_range(file, range, libc::SYNC_FILE_RANGE_WRITE),
             Advice::FinishWriteback => {
@@ -169,6 +173,8 @@ impl OpenFile for SystemFile {
 
     fn free_bytes(&self) -> Option<u64> {
         let volume = rustix::fs::fstatvfs(&self.0).ok().filter(|volume| volume.f_blocks > 0)?;
+
+        // `f_bfree` includes the blocks that are reserved for root, and `f_bavail` does not.
         let is_root = rustix::process::geteuid().is_root();
         let blocks = if is_root { volume.f_bfree } else { volume.f_bavail };
         Some(blocks.saturating_mul(volume.f_frsize))

@@ -1,11 +1,11 @@
-//! Accepts connections: of clients, of other cluster nodes, and for HTTP.
+//! Accepts incoming connections from clients, cluster nodes and HTTP clients.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use super::{Acceptor, Address, Established, Registry, Socket, Source, Stream};
+use super::{Acceptor, Address, Established, PollSource, Registry, Socket, Stream};
 use crate::io::tls::Tls;
 
 /// One listening socket.
@@ -36,21 +36,28 @@ impl Listener {
         &**acceptor
     }
 
+    /// Sets the TCP options of an accepted stream, and determines its addresses.
     fn set_up(
         &self,
         stream: Stream,
         peer: Option<SocketAddr>,
         keepalive_s: u64,
-    ) -> io::Result<Arrival> {
+    ) -> io::Result<AcceptedConnection> {
         if let Listener::Unix(_, path) = self {
             let local = Address::Unix(path.clone());
-            return Ok(Arrival { stream, peer: local.clone(), local, is_on_tls_port: false });
+            return Ok(AcceptedConnection {
+                stream,
+                peer: local.clone(),
+                local,
+                is_on_tls_port: false,
+            });
         }
+
         stream.set_nodelay(true)?;
         if keepalive_s > 0 {
             stream.set_keepalive(keepalive_s)?;
         }
-        Ok(Arrival {
+        Ok(AcceptedConnection {
             peer: Address::Tcp(peer.ok_or(ErrorKind::NotConnected)?),
             local: Address::Tcp(stream.local_addr()?),
             stream,
@@ -61,21 +68,21 @@ impl Listener {
 
 /// An accepted connection, before its owner has decided whether it uses TLS.
 #[derive(Debug)]
-pub struct Arrival {
-    /// Nothing is read from it yet.
+pub struct AcceptedConnection {
+    /// Nothing has been read from it yet.
     pub stream: Stream,
-    /// The other end.
+    /// The remote address.
     pub peer: Address,
-    /// The end in this node.
+    /// The local address.
     pub local: Address,
-    /// Whether its listener is one of `tls-port`.
+    /// Whether the connection arrived on `tls-port`.
     pub is_on_tls_port: bool,
 }
 
-impl Arrival {
-    /// Begins to use the connection. A Unix socket has no TLS.
+impl AcceptedConnection {
+    /// Wraps the stream in a [`Socket`], using TLS if `tls` is given. Unix sockets never use TLS.
     pub fn establish(self, tls: Option<&Tls>) -> io::Result<Established> {
-        let Arrival { stream, peer, local, .. } = self;
+        let AcceptedConnection { stream, peer, local, .. } = self;
         let socket = match local {
             Address::Unix(_) => Socket::over_unix(stream),
             Address::Tcp(_) => Socket::over_tcp(stream, tls.map(Tls::accept).transpose()?),
@@ -84,28 +91,35 @@ impl Arrival {
     }
 }
 
-/// The listeners for one kind of peer. No event reports the connections that wait already. So a
-/// listener stays in `ready` or `failed` until it has no more connections.
+/// The listeners for one kind of peer. Events are edge-triggered and do not repeat for connections
+/// that are already queued, so a listener stays in `ready` or `failed` until its backlog is empty.
 #[derive(Debug)]
 pub struct Listeners {
     all: Vec<Listener>,
     registry: Registry,
-    source: fn(usize) -> Source,
+    source: fn(usize) -> PollSource,
+    /// The indexes in `all` of the listeners that may have pending connections.
     ready: VecDeque<usize>,
     /// Listeners that could not accept, usually for lack of file descriptors.
     failed: Vec<usize>,
 }
 
 impl Listeners {
-    /// The events of a listener come from `source`, with the listener's index.
+    /// Registers the listeners. `source` maps a listener's index to the source of its events.
     pub fn new(
         bound: Vec<Listener>,
         registry: &Registry,
-        source: fn(usize) -> Source,
+        source: fn(usize) -> PollSource,
     ) -> io::Result<Listeners> {
-        let (ready, failed) = Default::default();
-        let mut new = Listeners { all: vec![], registry: registry.clone(), source, ready, failed };
-        new.add(bound).map(|()| new)
+        let mut listeners = Listeners {
+            all: Vec::new(),
+            registry: registry.clone(),
+            source,
+            ready: VecDeque::new(),
+            failed: Vec::new(),
+        };
+        listeners.add(bound)?;
+        Ok(listeners)
     }
 
     /// Starts to accept from more listeners.
@@ -128,19 +142,19 @@ impl Listeners {
         std::mem::take(&mut self.all)
     }
 
-    /// In the order in which they were added.
+    /// Returns the listeners in the order in which they were added.
     pub fn all(&self) -> &[Listener] {
         &self.all
     }
 
-    /// Call this with the index in each event of a listener.
+    /// Marks the listener at `index` as ready. Call this for each listener event.
     pub fn on_event(&mut self, index: usize) {
         if index < self.all.len() && !self.ready.contains(&index) {
             self.ready.push_back(index);
         }
     }
 
-    /// Whether connections may wait. If so, the loop must not wait for events.
+    /// Whether connections may be pending, in which case the event loop must not block.
     #[inline]
     pub fn has_work(&self) -> bool {
         !self.ready.is_empty()
@@ -153,9 +167,10 @@ impl Listeners {
         }
     }
 
-    /// Accepts one connection, from each listener in turn. Returns `None` if no connection waits.
-    /// The caller logs an error and goes on. A `keepalive_s` of 0 means no TCP keepalive.
-    pub fn accept(&mut self, keepalive_s: u64) -> Option<io::Result<Arrival>> {
+    /// Accepts one connection, serving the listeners round-robin. Returns `None` if none is
+    /// pending. Errors are not fatal: the caller logs them and continues. A `keepalive_s` of 0
+    /// disables TCP keepalive.
+    pub fn accept(&mut self, keepalive_s: u64) -> Option<io::Result<AcceptedConnection>> {
         loop {
             let index = self.ready.pop_front()?;
             let listener = &self.all[index];

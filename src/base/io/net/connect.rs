@@ -1,6 +1,6 @@
-//! Opens connections without blocking: looks up the host name, tries each of its addresses, and
-//! completes the TLS handshake. The system's resolver may block for many seconds, so each lookup
-//! has its own thread. IP addresses need no lookup.
+//! Opens outgoing connections without blocking: resolves the host name, tries each of its
+//! addresses, and completes the TLS handshake. Because the system resolver can block for many
+//! seconds, each lookup runs on its own thread. IP addresses skip the lookup.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -28,11 +28,12 @@ pub struct Destination {
     pub tls: Option<Tls>,
 }
 
-/// Opens the connections of one node. Its clones share the limit on lookups. The default connector
-/// has no event loop, so its connections need [`Connecting::wait`].
+/// Opens a node's outgoing connections. Clones share the limit on concurrent lookups. The default
+/// connector has no event loop, so its connections must be driven with [`Connecting::wait`].
 #[derive(Clone, Debug, Default)]
 pub struct Connector {
     lookups: Arc<LookupCount>,
+    /// The event loop that is told about sockets and finished lookups, if there is one.
     events: Option<(Registry, Waker)>,
 }
 
@@ -49,12 +50,11 @@ impl Connector {
     /// Prepares a connection. The first [`Connecting::poll`] starts it. Its events have `token`,
     /// also after it is established. Without a token, there are no events.
     pub fn connect(&self, destination: Destination, token: Option<Token>) -> Connecting {
-        let (connector, route) = (self.clone(), Route::default());
         Connecting {
-            connector,
+            connector: self.clone(),
             destination,
             token,
-            route,
+            route: Route::default(),
             peer: None,
             delivery_timeout: None,
             state: State::New,
@@ -80,6 +80,7 @@ impl Connector {
         if Arc::strong_count(&self.lookups.0) > NAME_LOOKUPS_MAX {
             return Ok(None);
         }
+
         let running = Arc::clone(&self.lookups.0);
         let mut thread = Thread::named("resolver");
         if let Some((_, waker)) = &self.events {
@@ -94,7 +95,7 @@ impl Connector {
 }
 
 type Lookup = Handle<io::Result<Route>>;
-/// Its end wakes the loop.
+/// A DNS lookup in progress. It wakes the event loop when it completes.
 pub type NameLookup = Handle<io::Result<Vec<IpAddr>>>;
 
 /// The addresses that are not tried yet, and the local addresses to connect from.
@@ -105,7 +106,7 @@ struct Route {
 }
 
 impl Route {
-    /// The route if no lookup is needed.
+    /// Returns the route if all hosts are IP addresses, so that no lookup is needed.
     fn numeric(destination: &Destination) -> Option<Route> {
         let parse = |host: &[u8]| str::from_utf8(host).ok()?.parse().ok();
         let from = match &destination.source {
@@ -126,25 +127,28 @@ impl Route {
     }
 }
 
-/// A connection that is being opened. It has no timeout: dropping it cancels it.
+/// A connection attempt in progress. It has no timeout of its own; drop it to cancel it.
 #[derive(Debug)]
 pub struct Connecting {
     connector: Connector,
     destination: Destination,
     token: Option<Token>,
     route: Route,
+    /// The address that was tried last.
     peer: Option<SocketAddr>,
     delivery_timeout: Option<Duration>,
     state: State,
 }
 
+/// The steps of an attempt, in order. A failed `Handshake` goes back to `Next`.
 #[derive(Debug)]
 enum State {
-    /// Nothing has started, or too many other lookups run.
+    /// Not started yet, possibly because too many other lookups are running.
     New,
     Resolving(Lookup),
-    /// The next address is due. Contains the failure of the last one.
+    /// Ready to try the next address. Holds the error from the previous one.
     Next(Option<io::Error>),
+    /// The TCP handshake with this address is in progress, or the TLS handshake after it.
     Handshake(Socket, SocketAddr),
 }
 
@@ -154,12 +158,13 @@ impl Connecting {
         Connecting { delivery_timeout, ..self }
     }
 
-    /// Continues as far as possible, and returns the connection when it is complete. Call this
-    /// after each event of the token, and in each turn while [`Connecting::is_resolving`]. Further
-    /// calls do no harm. An error is final, and is that of the last address.
+    /// Advances the attempt as far as possible, and returns the connection once it is established.
+    /// Call this after each event for the token, and in every event-loop iteration while
+    /// [`Connecting::is_resolving`]; extra calls are harmless. An error is final and comes from the
+    /// last address tried.
     pub fn poll(&mut self) -> io::Result<Option<Established>> {
         loop {
-            let (state, waits) = match std::mem::replace(&mut self.state, State::Next(None)) {
+            let (state, must_wait) = match std::mem::replace(&mut self.state, State::Next(None)) {
                 State::New => match Route::numeric(&self.destination) {
                     Some(route) => (self.follow(route), false),
                     None => {
@@ -181,8 +186,9 @@ impl Connecting {
                     Err(error) => (State::Next(Some(error)), false),
                 },
             };
+
             self.state = state;
-            if waits {
+            if must_wait {
                 return Ok(None);
             }
         }
@@ -194,7 +200,7 @@ impl Connecting {
         matches!(self.state, State::New | State::Resolving(_))
     }
 
-    /// Whether TCP waits for the first answer of the peer.
+    /// Whether TCP is waiting for the first answer of the peer.
     pub fn is_dialing(&self) -> bool {
         matches!(&self.state, State::Handshake(socket, _) if socket.stream().peer_addr().is_err())
     }
@@ -221,38 +227,51 @@ impl Connecting {
         Ok(())
     }
 
+    /// Adopts the resolved addresses, and returns the state that tries the first one.
     fn follow(&mut self, route: Route) -> State {
         self.route = route;
         State::Next(None)
     }
 
+    /// Starts connecting to the next address. If none is left, returns `failure`, the error of the
+    /// previous one.
     fn try_next(&mut self, failure: Option<io::Error>) -> io::Result<State> {
         let Some(ip) = self.route.to.pop_front() else {
-            let nowhere = || io::Error::new(ErrorKind::NotFound, "the name has no address");
-            return Err(failure.unwrap_or_else(nowhere));
+            let no_address = || io::Error::new(ErrorKind::NotFound, "the name has no address");
+            return Err(failure.unwrap_or_else(no_address));
         };
+
         let peer = SocketAddr::new(ip, self.destination.port);
         if let (Some(last), Some(error)) = (self.peer.replace(peer), failure) {
             log::debug!("Connecting to {last} failed, trying {peer}: {error}");
         }
+
         Ok(match self.open(peer) {
             Ok(socket) => State::Handshake(socket, peer),
             Err(error) => State::Next(Some(error)),
         })
     }
 
+    /// Creates and registers a socket, and starts its TCP handshake.
     fn open(&self, peer: SocketAddr) -> io::Result<Socket> {
         let session =
             self.destination.tls.as_ref().map(|tls| tls.connect(peer.ip())).transpose()?;
+
+        // Binding to the source address is best effort.
         let source = self.route.from.iter().find(|from| from.is_ipv4() == peer.is_ipv4());
         let from_source = source.and_then(|&source| net().connect(peer, Some(source)).ok());
-        let stream = from_source.map_or_else(|| net().connect(peer, None), Ok)?;
+        let stream = match from_source {
+            Some(stream) => stream,
+            None => net().connect(peer, None)?,
+        };
+
         // A failure only delays small packets.
         let _ = stream.set_nodelay(true);
         if let Some(timeout) = self.delivery_timeout {
             // After a failure, the owner's timeouts still end a dead connection.
             let _ = stream.set_delivery_timeout(timeout);
         }
+
         let mut socket = Socket::over_tcp(stream, session);
         if let (Some((registry, _)), Some(token)) = (&self.connector.events, self.token) {
             socket.register(registry, token)?;

@@ -1,10 +1,11 @@
-//! Sockets and their events. All connections of a node pass through this module, so the simulator
-//! can put its own network below it. No call blocks, except for [`Transport::wait`]. Events are
-//! edge-triggered.
+//! Sockets and readiness events. All of a node's connections go through this module, so that the
+//! simulator can substitute its own network. Events are edge-triggered, and no call blocks except
+//! [`Transport::wait`].
 //!
-//! A connection comes from [`Listeners`] (`accept.rs`) or from a [`Connector`] (`connect.rs`). Its
-//! owner then uses it as a [`Socket`] (`socket.rs`), which hides TLS. The traits in this file lie
-//! below all three. `resp::Outgoing` adds requests and replies to an outgoing connection.
+//! A connection is created by [`Listeners`] (`accept.rs`) or by a [`Connector`] (`connect.rs`), and
+//! is then used as a [`Socket`] (`socket.rs`), which makes TLS transparent. The traits in this file
+//! are the layer beneath those three. `resp::Outgoing` builds a RESP client on top of an outgoing
+//! connection.
 
 mod accept;
 pub mod connect;
@@ -20,13 +21,13 @@ use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::ops::Deref;
 use std::time::Duration;
 
-pub use accept::{Arrival, Listener, Listeners};
+pub use accept::{AcceptedConnection, Listener, Listeners};
 pub use connect::{Connecting, Connector, Destination, NameLookup};
 pub use poll::{Event, Poll, Registry, Token, Waker};
 pub use socket::{Address, Established, ReadOutcome, SendQueue, Socket, WriteOutcome};
 pub use system::{connect_unix, listen_unix};
 pub use throttle::{Draining, Throttle};
-pub use tokens::Source;
+pub use tokens::PollSource;
 
 /// The operations that create sockets. [`net`] returns the implementation.
 pub trait Net {
@@ -38,7 +39,7 @@ pub trait Net {
     fn resolve(&self, host: &str) -> io::Result<Vec<IpAddr>>;
 }
 
-/// The network of the calling thread.
+/// Returns the real network, or the simulated one if the calling thread runs a simulation.
 pub fn net() -> &'static dyn Net {
     #[cfg(any(test, feature = "testing"))]
     if super::simulated::is_active() {
@@ -54,9 +55,9 @@ pub trait Acceptor: Debug + Send {
     fn accept(&self) -> io::Result<(Stream, Option<SocketAddr>)>;
     /// `None` for a Unix socket.
     fn address(&self) -> Option<SocketAddr>;
-    /// Asks for an event whenever a connection arrives.
+    /// Registers for an event whenever a connection arrives.
     fn register(&self, registry: &Registry, token: Token) -> io::Result<()>;
-    /// Ends the events. Closing is not enough while a child process shares the socket.
+    /// Stops the events. Closing the socket is not enough while a child process shares it.
     fn deregister(&self, registry: &Registry) -> io::Result<()>;
 }
 
@@ -77,26 +78,26 @@ pub trait Transport {
     fn peer_addr(&self) -> io::Result<SocketAddr>;
     /// Like `shutdown(2)`.
     fn shutdown(&self, how: Shutdown) -> io::Result<()>;
-    /// Asks for an event whenever the socket becomes readable or writable, and if it is so now.
+    /// Registers for readable and writable events. A socket that is already ready gets one at once.
     fn register(&self, registry: &Registry, token: Token) -> io::Result<()>;
     /// Like [`Transport::register`], for a socket that is registered already.
     fn reregister(&self, registry: &Registry, token: Token) -> io::Result<()>;
-    /// Ends the events. Closing is not enough while a child process shares the socket.
+    /// Stops the events. Closing the socket is not enough while a child process shares it.
     fn deregister(&self, registry: &Registry) -> io::Result<()>;
     /// Blocks until the socket has input, or for `timeout`. With `writing`, also returns when the
     /// socket accepts output.
     fn wait(&self, writing: bool, timeout: Duration) -> io::Result<()>;
-    /// Lets the connection fail if the peer's host does not acknowledge a segment for `timeout`.
-    /// An idle connection sends keepalive probes, at most one per second. The connection also fails
-    /// if the peer's buffer stays full, so this suits only the side that sends little. Only for
-    /// TCP.
+    /// Makes the connection fail if the peer's host does not acknowledge a segment within
+    /// `timeout`. An idle connection sends keepalive probes, at most one per second. Because the
+    /// connection also fails if the peer's receive buffer stays full, this only suits the side that
+    /// sends little data. TCP only.
     fn set_delivery_timeout(&self, timeout: Duration) -> io::Result<()>;
-    /// The socket of the operating system, for options that only tune it. `None` in the simulator.
+    /// Returns the OS socket, for setting tuning options. `None` in the simulator.
     fn system(&self) -> Option<&socket2::Socket>;
 }
 
-/// A connection over TCP or a Unix socket, without TLS. It is an enum and not a boxed
-/// [`Transport`], so that the program has one variant and calls it directly.
+/// A TCP or Unix socket connection, below TLS. This is an enum rather than a boxed [`Transport`] so
+/// that release builds, which have only one variant, avoid dynamic dispatch.
 #[derive(Debug)]
 pub enum Stream {
     /// A socket of the operating system.
@@ -124,7 +125,7 @@ impl Stream {
         self.system().map_or(-1, std::os::fd::AsRawFd::as_raw_fd)
     }
 
-    /// Sets whether the kernel sends small packets at once. Only for TCP.
+    /// Sets `TCP_NODELAY`. TCP only.
     pub fn set_nodelay(&self, is_on: bool) -> io::Result<()> {
         self.system().map_or(Ok(()), |socket| socket.set_tcp_nodelay(is_on))
     }

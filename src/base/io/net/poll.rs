@@ -1,4 +1,4 @@
-//! Waiting for events: of sockets, and of other threads that wake the loop.
+//! Waits for socket readiness events and for wakeups from other threads.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
@@ -33,7 +33,7 @@ pub struct Event {
 pub enum Poll {
     /// `epoll`.
     System(mio::Poll, mio::Events),
-    /// Does not wait. The simulator runs the loop when it has events or its time is over.
+    /// Never blocks: the simulator runs the event loop when it has events or its timeout expires.
     #[cfg(any(test, feature = "testing"))]
     Simulated,
 }
@@ -46,6 +46,7 @@ impl Poll {
             let waker = Waker::Simulated(simulated::current_task(), woken);
             return Ok((Poll::Simulated, Registry(None), waker));
         }
+
         let poll = mio::Poll::new()?;
         let registry = Registry(Some(Arc::new(poll.registry().try_clone()?)));
         let waker = Waker::System(Arc::new(mio::Waker::new(poll.registry(), woken)?));
@@ -73,8 +74,8 @@ impl Poll {
     }
 }
 
-/// Names the [`Poll`] that gets the events of a source. A simulated process has only one poll, so
-/// its registry is empty.
+/// A handle for registering sources with a [`Poll`]. It is empty in the simulator, where each
+/// process has only one poll.
 #[derive(Clone, Debug)]
 pub struct Registry(Option<Arc<mio::Registry>>);
 
@@ -90,7 +91,7 @@ impl Registry {
     }
 }
 
-/// Ends the wait of a [`Poll`], from any thread.
+/// Wakes up a [`Poll`] from any thread.
 #[derive(Clone, Debug)]
 pub enum Waker {
     /// An `eventfd`.

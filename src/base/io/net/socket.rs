@@ -1,8 +1,8 @@
-//! Reading and writing, the same with and without TLS. Every connection of a node is a [`Socket`].
+//! Reads and writes on a connection, with the same interface for plain and TLS connections.
 //!
-//! Events are edge-triggered, so a socket remembers whether it is readable and writable.
+//! Events are edge-triggered, so a [`Socket`] remembers whether it is readable and writable.
 //! [`Socket::on_event`] sets these flags, and a short read or write clears them. The owner must
-//! come back to a socket that is still readable, because no further event reports its input.
+//! revisit a socket that is still readable, because no further event will report that input.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -13,9 +13,9 @@ use std::path::PathBuf;
 use rustix::io::Errno;
 
 use super::{Event, Registry, Stream, Token};
-use crate::io::tls::{Session, TlsSocket};
+use crate::io::tls::{TlsSession, TlsSocket};
 
-/// Most slices that one write sends.
+/// Maximum number of slices in one vectored write.
 pub const SLICES_PER_WRITE: usize = 16;
 
 /// A connection that was just accepted or opened.
@@ -23,9 +23,9 @@ pub const SLICES_PER_WRITE: usize = 16;
 pub struct Established {
     /// An accepted socket with TLS still needs [`Socket::poll_handshake`].
     pub socket: Socket,
-    /// The other end.
+    /// The remote address.
     pub peer: Address,
-    /// The end in this node.
+    /// The local address.
     pub local: Address,
 }
 
@@ -83,14 +83,14 @@ pub enum WriteOutcome {
     Drained,
     /// The socket accepts no more data now. Writing continues after the next writable event.
     Blocked,
-    /// The limit for this turn is reached.
+    /// The write budget for this event-loop iteration is used up.
     Budget,
     /// The connection has ended.
     Closed(ErrorKind),
 }
 
-/// Bytes that wait to be sent. The first unsent byte must stay the same after a write that was
-/// blocked, because TLS may have encrypted that byte already.
+/// A queue of outgoing bytes. After a blocked write, the first unsent byte must not change, because
+/// TLS may already have encrypted it.
 pub trait SendQueue {
     /// Whether all bytes are sent.
     fn is_sent(&self) -> bool;
@@ -115,14 +115,15 @@ impl<const N: usize> SendQueue for [&[u8]; N] {
     fn advance(&mut self, mut count: usize) {
         for slice in self {
             let sent = count.min(slice.len());
-            (*slice, count) = (&slice[sent..], count - sent);
+            *slice = &slice[sent..];
+            count -= sent;
         }
     }
 }
 
 /// The memory of one connection, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Cost {
+pub struct ConnectionCost {
     /// The state that every connection of this kind needs.
     pub fixed: usize,
     /// Input and output that wait in the node or in the kernel.
@@ -132,21 +133,21 @@ pub struct Cost {
 /// A stream socket. Dropping it ends its events and closes it.
 #[derive(Debug)]
 pub struct Socket {
-    kind: Kind,
+    kind: SocketKind,
     /// `None` until the socket is registered.
     registry: Option<Registry>,
     is_readable: bool,
     is_writable: bool,
     is_peer_closed: bool,
-    /// The input that [`Socket::read_ahead`] has kept. Few sockets ever have any.
-    ahead: Option<Box<Ahead>>,
+    /// Input buffered by [`Socket::read_ahead`]. Boxed because few sockets ever have any.
+    ahead: Option<Box<ReadAhead>>,
 }
 
 #[derive(Debug, Default)]
-struct Ahead(VecDeque<u8>);
+struct ReadAhead(VecDeque<u8>);
 
 #[derive(Debug)]
-enum Kind {
+enum SocketKind {
     Tcp(Stream),
     Unix(Stream),
     Tls(Box<TlsSocket>),
@@ -162,18 +163,18 @@ impl Drop for Socket {
 }
 
 impl Socket {
-    pub(super) fn over_tcp(stream: Stream, session: Option<Session>) -> Socket {
+    pub(super) fn over_tcp(stream: Stream, session: Option<TlsSession>) -> Socket {
         Socket::new(match session {
-            Some(session) => Kind::Tls(Box::new(TlsSocket::new(stream, session))),
-            None => Kind::Tcp(stream),
+            Some(session) => SocketKind::Tls(Box::new(TlsSocket::new(stream, session))),
+            None => SocketKind::Tcp(stream),
         })
     }
 
     pub(super) fn over_unix(stream: Stream) -> Socket {
-        Socket::new(Kind::Unix(stream))
+        Socket::new(SocketKind::Unix(stream))
     }
 
-    fn new(kind: Kind) -> Socket {
+    fn new(kind: SocketKind) -> Socket {
         Socket {
             kind,
             registry: None,
@@ -188,36 +189,36 @@ impl Socket {
     #[inline]
     pub fn stream(&self) -> &Stream {
         match &self.kind {
-            Kind::Tcp(stream) | Kind::Unix(stream) => stream,
-            Kind::Tls(tls) => tls.stream(),
+            SocketKind::Tcp(stream) | SocketKind::Unix(stream) => stream,
+            SocketKind::Tls(tls) => tls.stream(),
         }
     }
 
     /// Like [`Socket::stream`], but `None` for a Unix socket.
     pub fn tcp(&self) -> Option<&Stream> {
-        (!matches!(self.kind, Kind::Unix(_))).then(|| self.stream())
+        if matches!(self.kind, SocketKind::Unix(_)) { None } else { Some(self.stream()) }
     }
 
     /// `None` without TLS.
     pub fn tls(&self) -> Option<&TlsSocket> {
         match &self.kind {
-            Kind::Tls(tls) => Some(tls),
-            Kind::Tcp(_) | Kind::Unix(_) => None,
+            SocketKind::Tls(tls) => Some(tls),
+            SocketKind::Tcp(_) | SocketKind::Unix(_) => None,
         }
     }
 
-    /// Sets whether the kernel sends small packets at once. New sockets do.
+    /// Sets `TCP_NODELAY`, which is on for new sockets. Does nothing for a Unix socket.
     pub fn set_nodelay(&self, is_on: bool) -> io::Result<()> {
         self.tcp().map_or(Ok(()), |stream| stream.set_nodelay(is_on))
     }
 
-    /// Estimates the memory of the socket in this process, before its peer has logged in.
-    pub fn cost(&self) -> Cost {
+    /// Estimates the user-space memory of a socket whose peer has not authenticated yet.
+    pub fn cost(&self) -> ConnectionCost {
         self.tls().map(TlsSocket::cost).unwrap_or_default()
     }
 
-    /// Asks for events with `token`, instead of any earlier token. A socket that is readable or
-    /// writable now gets an event at once.
+    /// Registers for events with `token`, replacing any earlier token. A socket that is already
+    /// readable or writable gets an event immediately.
     pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         if self.registry.is_some() {
             return self.stream().reregister(registry, token);
@@ -253,22 +254,24 @@ impl Socket {
         self.is_peer_closed
     }
 
-    /// Counts the socket as full until the kernel reports it as writable again.
+    /// Treats the socket as full until the kernel reports it as writable again.
     pub fn await_writable(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         self.is_writable = false;
         self.register(registry, token)
     }
 
-    /// Continues the handshakes of TCP and TLS. Call this after each event, and neither read nor
-    /// write, until it returns true.
+    /// Advances the TCP and TLS handshakes. Call this after each event, and do not read or write
+    /// until it returns true.
     pub fn poll_handshake(&mut self) -> io::Result<bool> {
         let is_connected = self.tcp().map_or(Ok(true), |stream| stream.is_connected())?;
         let is_complete = match &mut self.kind {
-            Kind::Tls(tls) if is_connected => tls.shake_hands()?,
+            SocketKind::Tls(tls) if is_connected => tls.shake_hands()?,
             _ => is_connected,
         };
+
         // The handshake may have used up the events, and TLS may have received data already.
-        (self.is_readable, self.is_writable) = (is_complete, is_complete);
+        self.is_readable = is_complete;
+        self.is_writable = is_complete;
         Ok(is_complete)
     }
 
@@ -276,20 +279,26 @@ impl Socket {
     /// capacity, and `room` must not be 0.
     #[inline]
     pub fn read(&mut self, into: &mut Vec<u8>, room: usize) -> ReadOutcome {
-        if self.ahead.is_some() { self.read_kept(into, room) } else { self.read_new(into, room) }
+        if self.ahead.is_some() {
+            self.read_buffered(into, room)
+        } else {
+            self.read_new(into, room)
+        }
     }
 
+    /// Returns input that [`Socket::read_ahead`] has buffered, and frees that buffer once it is
+    /// empty.
     #[cold]
-    fn read_kept(&mut self, into: &mut Vec<u8>, room: usize) -> ReadOutcome {
-        let Ahead(kept) = &mut **self.ahead.get_or_insert_default();
+    fn read_buffered(&mut self, into: &mut Vec<u8>, room: usize) -> ReadOutcome {
+        let ReadAhead(kept) = &mut **self.ahead.get_or_insert_default();
         let count = kept.len().min(room);
         into.extend(kept.drain(..count));
         self.ahead.take_if(|ahead| ahead.0.is_empty());
         ReadOutcome::Bytes(count)
     }
 
-    /// Takes at most `room` bytes from the kernel, and keeps them for later reads. So a peer can
-    /// end its write, and begin to read. Returns whether there was input.
+    /// Moves up to `room` bytes from the kernel into a buffer for later reads. This unblocks a peer
+    /// that must finish writing before it starts to read. Returns whether there was any input.
     pub fn read_ahead(&mut self, room: usize) -> bool {
         let mut bytes = Vec::with_capacity(room);
         if let ReadOutcome::Bytes(_) = self.read_new(&mut bytes, room) {
@@ -305,11 +314,12 @@ impl Socket {
         self.ahead.as_ref().map_or(0, |ahead| ahead.0.len())
     }
 
+    /// Reads from the stream itself, and updates `is_readable`.
     #[inline]
     fn read_new(&mut self, into: &mut Vec<u8>, room: usize) -> ReadOutcome {
         let read = match &mut self.kind {
-            Kind::Tcp(stream) | Kind::Unix(stream) => stream.read(into, room),
-            Kind::Tls(tls) => tls.read(into, room),
+            SocketKind::Tcp(stream) | SocketKind::Unix(stream) => stream.read(into, room),
+            SocketKind::Tls(tls) => tls.read(into, room),
         };
         match read {
             Ok(0) => ReadOutcome::Closed(None),
@@ -334,6 +344,7 @@ impl Socket {
             if sent >= bytes_max {
                 return (WriteOutcome::Budget, sent);
             }
+
             let mut slices = [&[][..]; SLICES_PER_WRITE];
             let count = queue.slices(&mut slices);
             let mut offered = 0;
@@ -341,6 +352,7 @@ impl Socket {
                 *slice = &slice[..slice.len().min(bytes_max - sent - offered)];
                 offered += slice.len();
             }
+
             let written = match self.write(&slices[..count]) {
                 Ok(written) => {
                     queue.advance(written);
@@ -362,12 +374,13 @@ impl Socket {
     #[inline]
     fn write(&mut self, slices: &[&[u8]]) -> io::Result<usize> {
         let stream = match &mut self.kind {
-            Kind::Tcp(stream) | Kind::Unix(stream) => stream,
-            Kind::Tls(tls) => return tls.write(slices),
+            SocketKind::Tcp(stream) | SocketKind::Unix(stream) => stream,
+            SocketKind::Tls(tls) => return tls.write(slices),
         };
         if let [one] = slices {
             return stream.write(&[IoSlice::new(one)]);
         }
+
         let mut vectors = [IoSlice::new(&[]); SLICES_PER_WRITE];
         for (vector, slice) in vectors.iter_mut().zip(slices) {
             *vector = IoSlice::new(slice);

@@ -1,4 +1,4 @@
-//! The sockets of the operating system.
+//! The [`Net`] implementation that uses real sockets.
 
 use std::ffi::CString;
 use std::fs::{self, Permissions};
@@ -48,6 +48,7 @@ impl Net for SystemNet {
         if mark != 0 {
             socket.set_mark(mark)?;
         }
+
         socket.bind(&at.into())?;
         socket.listen(backlog as i32)?;
         Ok(Box::new(SystemListener { socket, file: None }))
@@ -59,8 +60,9 @@ impl Net for SystemNet {
     }
 }
 
-/// Limits a static program to the sources of names that are built into glibc. Otherwise glibc loads
-/// the modules that /etc/nsswitch.conf names, and some of them, such as `myhostname`, crash there.
+/// Restricts a statically linked binary to the name services built into glibc. Otherwise glibc
+/// would load the modules listed in /etc/nsswitch.conf, some of which, such as `myhostname`, crash
+/// in a static binary.
 #[allow(unsafe_code)]
 fn avoid_nss_modules() {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
@@ -101,10 +103,12 @@ pub fn listen_unix(
     if permissions != 0 {
         fs::set_permissions(path, Permissions::from_mode(permissions))?;
     }
+
     listener.socket.listen(backlog as i32)?;
     Ok(Box::new(listener))
 }
 
+/// Resolves a group name or number to its ID.
 #[allow(unsafe_code)]
 fn group_id(group: &[u8]) -> io::Result<u32> {
     // A container may have no file with the names of groups.
@@ -112,14 +116,17 @@ fn group_id(group: &[u8]) -> io::Result<u32> {
         return Ok(number);
     }
     avoid_nss_modules();
+
     let name = CString::new(group)?;
-    let (mut entry, mut found) = (MaybeUninit::uninit(), ptr::null_mut());
+    let mut entry = MaybeUninit::uninit();
+    let mut found = ptr::null_mut();
     // The entry includes the names of all members.
     let mut texts = vec![0; 1 << 20];
     // SAFETY: `name` ends with NUL, and `texts` has the given length. The call leaves `found` null,
     // or fills `entry` and lets `found` point to it.
     let id = unsafe {
-        let (buffer, bytes) = (texts.as_mut_ptr(), texts.len());
+        let buffer = texts.as_mut_ptr();
+        let bytes = texts.len();
         libc::getgrnam_r(name.as_ptr(), entry.as_mut_ptr(), buffer, bytes, &mut found);
         found.as_ref().map(|entry| entry.gr_gid)
     };
@@ -145,7 +152,9 @@ struct SystemListener {
 
 impl Drop for SystemListener {
     fn drop(&mut self) {
-        self.file.iter().for_each(OwnFile::remove);
+        if let Some(file) = &self.file {
+            file.remove();
+        }
     }
 }
 
@@ -241,8 +250,9 @@ impl Transport for SystemSocket {
     }
 
     fn set_delivery_timeout(&self, timeout: Duration) -> io::Result<()> {
-        // Linux takes whole seconds up to this limit.
-        let pause = Duration::from_secs((timeout.as_secs() / 2).clamp(1, 32_767));
+        // Linux accepts whole seconds up to this limit.
+        const KEEPALIVE_SECONDS_MAX: u64 = 32_767;
+        let pause = Duration::from_secs((timeout.as_secs() / 2).clamp(1, KEEPALIVE_SECONDS_MAX));
         let probes = socket2::TcpKeepalive::new().with_time(pause).with_interval(pause);
         // Other systems end only an idle connection, after several probes.
         #[cfg(target_os = "linux")]

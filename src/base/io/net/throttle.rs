@@ -1,4 +1,8 @@
-//! Limits and measures the output that waits in the kernel for a peer that does not read.
+//! Limits and measures the kernel memory that is held by output for a peer that does not read.
+//!
+//! Socket buffers count toward a container's memory limit, but not toward `used_memory`. A
+//! [`Throttle`] keeps the buffer of an open socket small, and [`Draining`] keeps track of the
+//! buffer of a closed one.
 
 use std::io;
 use std::net::Shutdown;
@@ -10,7 +14,8 @@ use crate::limits::THROTTLED_WRITE_BYTES;
 
 /// The kernel's memory for one write to a Unix socket, in addition to the data.
 const UNIX_WRITE_OVERHEAD_BYTES: usize = 768;
-/// A closed socket with fewer unread bytes is forgotten. A throttled socket stays below this size.
+/// A closed socket with less unread output than this is no longer tracked. A throttled socket stays
+/// below this size.
 const DRAINING_BYTES_MIN: usize = 4 * THROTTLED_WRITE_BYTES;
 
 /// Limits the unread output of one socket.
@@ -18,8 +23,8 @@ const DRAINING_BYTES_MIN: usize = 4 * THROTTLED_WRITE_BYTES;
 pub struct Throttle {
     /// The output since the last measurement, in bytes.
     unmeasured_bytes: usize,
-    /// While the socket is throttled: the value that restores its option.
-    restored: Option<usize>,
+    /// The socket option value to restore when throttling ends. `None` while not throttled.
+    original_limit: Option<usize>,
 }
 
 impl Throttle {
@@ -36,26 +41,27 @@ impl Throttle {
 
     /// Makes the kernel report the socket as writable only when nearly all output has left.
     pub fn tighten(&mut self, socket: &Socket) -> io::Result<()> {
-        if self.restored.is_none() {
-            // The kernel doubles the size of a buffer that a program sets. For TCP, 0 selects the
-            // system's default.
-            let restored = match socket.tcp() {
+        if self.original_limit.is_none() {
+            // Remember what `loosen` must set. The kernel reports twice the send buffer size that
+            // was set, so the value is halved. For TCP, 0 selects the system's default.
+            let original_limit = match socket.tcp() {
                 Some(_) => 0,
                 None => socket.stream().system().map_or(Ok(0), |unix| unix.send_buffer_size())? / 2,
             };
             set_unsent_limit(socket, 1)?;
-            self.restored = Some(restored);
+            self.original_limit = Some(original_limit);
         }
         Ok(())
     }
 
     /// Undoes [`Throttle::tighten`].
     pub fn loosen(&mut self, socket: &Socket) -> io::Result<()> {
-        self.restored.take().map_or(Ok(()), |bytes| set_unsent_limit(socket, bytes))
+        self.original_limit.take().map_or(Ok(()), |bytes| set_unsent_limit(socket, bytes))
     }
 }
 
-/// For TCP, the limit leaves out bytes in flight. So a distant peer that reads keeps its speed.
+/// Limits the unsent output in the kernel. For TCP, bytes in flight do not count, so a high-latency
+/// peer that keeps reading is not slowed down.
 fn set_unsent_limit(socket: &Socket, bytes: usize) -> io::Result<()> {
     let Some(system) = socket.stream().system() else { return Ok(()) };
     match socket.tcp() {
@@ -64,8 +70,8 @@ fn set_unsent_limit(socket: &Socket, bytes: usize) -> io::Result<()> {
     }
 }
 
-/// A closed socket whose peer has not read all output. The kernel keeps this output after a close.
-/// So the socket stays open, to measure its memory.
+/// A logically closed socket whose peer has not read all output. The kernel would keep that output
+/// after a close, so we hold on to the descriptor in order to keep accounting for the memory.
 #[derive(Debug)]
 pub struct Draining {
     socket: socket2::Socket,
@@ -73,8 +79,8 @@ pub struct Draining {
 }
 
 impl Draining {
-    /// Closes a socket. With `discards`, the peer has no claim to its unread output. Returns `None`
-    /// if little output stays in the kernel.
+    /// Closes a socket. If `discards` is set, unread output may be thrown away. Returns `None` if
+    /// too little output remains in the kernel to be worth tracking.
     pub fn close(socket: Socket, discards: bool) -> io::Result<Option<Draining>> {
         let Some(system) = socket.stream().system() else { return Ok(None) };
         let bytes = socket_bytes(system).output;
@@ -85,6 +91,7 @@ impl Draining {
         if bytes < DRAINING_BYTES_MIN {
             return Ok(None);
         }
+
         let kept = system.try_clone()?;
         // TLS sends its last message when the socket is dropped.
         drop(socket);
@@ -97,7 +104,8 @@ impl Draining {
         self.bytes
     }
 
-    /// Measures the socket. Returns whether much output is left.
+    /// Measures the unread output again. Returns whether enough is left to keep tracking the
+    /// socket.
     pub fn measure(&mut self) -> bool {
         self.bytes = socket_bytes(&self.socket).output;
         self.bytes >= DRAINING_BYTES_MIN

@@ -1,5 +1,5 @@
-//! The tokens that identify the source of an event. The highest byte of a token is the kind of the
-//! source. The other bytes are the number that the source has among those of its kind.
+//! Encodes the source of an event in a poll token. The top byte holds the kind of source, and the
+//! remaining bytes hold its index among the sources of that kind.
 
 use super::Token;
 
@@ -7,14 +7,14 @@ const KIND_SHIFT: u32 = usize::BITS - 8;
 
 /// The source of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum PollSource {
     /// The number is the client's token, and also the whole [`Token`].
     Client(usize),
     /// A TLS handshake with a client.
     Handshake(usize),
     /// A link of the cluster bus.
     Link(usize),
-    /// A link for the requests of the standalone port.
+    /// A connection to an upstream node in proxy mode.
     Forward(usize),
     /// An HTTP connection.
     Http(usize),
@@ -34,24 +34,24 @@ pub enum Source {
     Waker,
 }
 
-impl Source {
-    /// Reverses [`Source::token`].
+impl PollSource {
+    /// Reverses [`PollSource::token`].
     #[inline]
-    pub fn of(Token(token): Token) -> Source {
+    pub fn of(Token(token): Token) -> PollSource {
         let number = token & ((1 << KIND_SHIFT) - 1);
         match token >> KIND_SHIFT {
-            0 => Source::Client(token),
-            1 => Source::Handshake(number),
-            2 => Source::Link(number),
-            3 => Source::Http(number),
-            4 => Source::Listener(number),
-            5 => Source::BusListener(number),
-            6 => Source::HttpListener(number),
-            7 => Source::PrimaryLink,
-            8 => Source::Signals,
-            9 => Source::Waker,
-            10 => Source::Export,
-            11 => Source::Forward(number),
+            0 => PollSource::Client(token),
+            1 => PollSource::Handshake(number),
+            2 => PollSource::Link(number),
+            3 => PollSource::Http(number),
+            4 => PollSource::Listener(number),
+            5 => PollSource::BusListener(number),
+            6 => PollSource::HttpListener(number),
+            7 => PollSource::PrimaryLink,
+            8 => PollSource::Signals,
+            9 => PollSource::Waker,
+            10 => PollSource::Export,
+            11 => PollSource::Forward(number),
             _ => unreachable!("each token comes from a source"),
         }
     }
@@ -59,18 +59,18 @@ impl Source {
     /// The token with which the source is registered.
     pub const fn token(self) -> Token {
         let (kind, number) = match self {
-            Source::Client(token) => (0, token),
-            Source::Handshake(number) => (1, number),
-            Source::Link(number) => (2, number),
-            Source::Http(number) => (3, number),
-            Source::Listener(number) => (4, number),
-            Source::BusListener(number) => (5, number),
-            Source::HttpListener(number) => (6, number),
-            Source::PrimaryLink => (7, 0),
-            Source::Signals => (8, 0),
-            Source::Waker => (9, 0),
-            Source::Export => (10, 0),
-            Source::Forward(number) => (11, number),
+            PollSource::Client(token) => (0, token),
+            PollSource::Handshake(number) => (1, number),
+            PollSource::Link(number) => (2, number),
+            PollSource::Http(number) => (3, number),
+            PollSource::Listener(number) => (4, number),
+            PollSource::BusListener(number) => (5, number),
+            PollSource::HttpListener(number) => (6, number),
+            PollSource::PrimaryLink => (7, 0),
+            PollSource::Signals => (8, 0),
+            PollSource::Waker => (9, 0),
+            PollSource::Export => (10, 0),
+            PollSource::Forward(number) => (11, number),
         };
         Token(kind << KIND_SHIFT | number)
     }
@@ -78,14 +78,14 @@ impl Source {
 
 #[cfg(test)]
 mod tests {
-    use super::Source::{self, *};
+    use super::PollSource::{self, *};
 
     #[test]
     fn every_source_has_its_own_token() {
         let kinds = [Client, Handshake, Link, Forward, Http, Listener, BusListener, HttpListener];
         let numbered = kinds.into_iter().flat_map(|kind| [kind(0), kind(1_000_000)]);
         for source in numbered.chain([PrimaryLink, Export, Signals, Waker]) {
-            assert_eq!(Source::of(source.token()), source);
+            assert_eq!(PollSource::of(source.token()), source);
         }
     }
 }

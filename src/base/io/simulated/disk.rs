@@ -1,5 +1,9 @@
-//! A simulated disk. It keeps only what POSIX promises: after a power loss, synced bytes and synced
-//! names are there, and any part of the rest may be.
+//! A simulated disk that provides only the guarantees of POSIX: after a power loss, fsynced data
+//! and directory entries are intact, while any subset of the rest may have survived.
+//!
+//! Names and file contents therefore exist twice: as a process sees them now, and as they were at
+//! the last fsync. A power loss applies a random part of the difference to the synced state, and
+//! discards the rest.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -12,7 +16,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use rustix::io::Errno;
 
 use super::{HostId, with};
-use crate::io::disk::{Advice, Disk, File, FileId, Metadata, Mode, OpenFile, Origin, parent};
+use crate::io::disk::{
+    Advice, Disk, File, FileId, FileOrigin, Metadata, OpenFile, OpenMode, parent,
+};
 use crate::rng::Rng;
 
 /// The directory that every disk has.
@@ -25,14 +31,16 @@ const BLOCK_BYTES: usize = 512;
 pub struct Volume {
     /// A write fails if the files would become larger than this, in bytes.
     pub capacity: Option<usize>,
-    /// Whether the sync of a file fails. As in Linux, the next sync does not write these bytes.
+    /// Whether fsync fails. As on Linux, a later fsync does not retry the affected data.
     pub is_failing: bool,
     /// The bytes that were written early with [`Advice::FinishWriteback`].
     pub written_back_bytes: u64,
     /// Stands for the creation time of all files. Copies of the files have a greater number.
     pub generation: u32,
+    /// The number of power losses so far. Each one gives the volume a new mount ID.
     power_losses: u32,
     names: Names,
+    /// The directory entries that are sure to survive a power loss.
     synced_names: Names,
     /// The changes that lead from `synced_names` to `names`.
     unsynced_names: Vec<Change>,
@@ -44,6 +52,7 @@ type Names = BTreeMap<PathBuf, Entry>;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Entry {
     Directory,
+    /// An index into `Volume::inodes`.
     File(usize),
 }
 
@@ -58,7 +67,8 @@ impl Change {
     fn apply(&self, names: &mut Names) {
         // Directories are synced separately, so a newer file may have the old name by now.
         let is_moved = |entry: &Entry| self.added.as_ref().is_none_or(|(_, moved)| moved == entry);
-        if let Some(path) = self.removed.as_ref().filter(|&it| names.get(it).is_some_and(is_moved))
+        if let Some(path) = &self.removed
+            && names.get(path).is_some_and(is_moved)
         {
             names.remove(path);
         }
@@ -72,6 +82,7 @@ impl Change {
     }
 }
 
+/// One file, with its current contents and its contents at the last fsync.
 #[derive(Clone, Default)]
 struct Inode {
     bytes: Vec<u8>,
@@ -85,12 +96,14 @@ struct Inode {
     open_files: usize,
 }
 
-/// Which of the unsynced changes a power loss leaves.
+/// Which of the unsynced changes survive a power loss.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Survivors {
     None,
     All,
+    /// A random prefix.
     First,
+    /// A random subset.
     Any,
 }
 
@@ -143,37 +156,46 @@ impl Volume {
         self.inodes.iter().enumerate().filter(is_used).map(|(_, inode)| inode.bytes.len()).sum()
     }
 
-    /// Ends the limit of the capacity, and the failures of syncs.
+    /// Removes the capacity limit and stops fsync failures.
     pub fn repair(&mut self) {
-        (self.capacity, self.is_failing) = (None, false);
+        self.capacity = None;
+        self.is_failing = false;
     }
 
     /// The disk after its process has ended.
     pub fn without_open_files(mut self) -> Volume {
-        self.inodes.iter_mut().for_each(|inode| (inode.lock, inode.open_files) = (None, 0));
+        for inode in &mut self.inodes {
+            inode.lock = None;
+            inode.open_files = 0;
+        }
         self
     }
 
     pub(super) fn lose_power(&mut self, rng: &mut Rng) {
         self.power_losses += 1;
         let changes = std::mem::take(&mut self.unsynced_names);
-        let (survivors, first) = (Survivors::random(rng), rng.below(changes.len() as u64 + 1));
+        let survivors = Survivors::random(rng);
+        let prefix_len = rng.below(changes.len() as u64 + 1);
         for (index, change) in (0..).zip(changes) {
             let survives = match survivors {
                 Survivors::None => false,
                 Survivors::All => true,
-                Survivors::First => index < first,
+                Survivors::First => index < prefix_len,
                 Survivors::Any => rng.below(2) == 0,
             };
             if survives {
                 change.apply(&mut self.synced_names);
             }
         }
+
         let names = self.synced_names.clone();
         // A file is lost with its directory.
         self.synced_names.retain(|path, _| path.parent().is_none_or(|up| names.contains_key(up)));
         self.names = self.synced_names.clone();
-        self.inodes.iter_mut().for_each(|inode| inode.lose_power(rng));
+
+        for inode in &mut self.inodes {
+            inode.lose_power(rng);
+        }
     }
 
     fn links(&self, inode: usize) -> usize {
@@ -191,6 +213,7 @@ impl Volume {
         }
     }
 
+    /// Removes a name, adds one, or both. The change is not durable until its directory is synced.
     fn change(&mut self, removed: Option<&Path>, added: Option<(&Path, Entry)>) -> io::Result<()> {
         if let Some((path, _)) = added {
             self.entry(parent(path))?;
@@ -210,7 +233,9 @@ impl Volume {
 
     fn sync_directory(&mut self, directory: &Path) {
         let synced = self.unsynced_names.extract_if(.., |change| change.directory() == directory);
-        synced.for_each(|change| change.apply(&mut self.synced_names));
+        for change in synced {
+            change.apply(&mut self.synced_names);
+        }
         self.free_lost_files();
     }
 
@@ -259,7 +284,8 @@ impl Inode {
     }
 
     fn lose_power(&mut self, rng: &mut Rng) {
-        let (clean, survivors) = (self.clean_bytes, Survivors::random(rng));
+        let clean = self.clean_bytes;
+        let survivors = Survivors::random(rng);
         if survivors != Survivors::None {
             if survivors != Survivors::All {
                 self.bytes.truncate(clean + rng.below((self.bytes.len() - clean) as u64) as usize);
@@ -269,6 +295,7 @@ impl Inode {
             }
             self.sync();
         }
+
         self.bytes = self.synced.clone();
         self.attributes = self.synced_attributes.clone();
         self.clean_bytes = self.bytes.len();
@@ -290,31 +317,33 @@ impl Inode {
 /// The disk of the running task.
 pub struct SimulatedDisk;
 
-fn look<R>(work: impl FnOnce(&mut Volume) -> R) -> R {
+/// Gives `work` access to the disk of the running task.
+fn with_volume<R>(work: impl FnOnce(&mut Volume) -> R) -> R {
     with(|state| work(&mut state.host(state.current().1).disk))
 }
 
-/// Like [`look`], for an operation that changes the disk. `what` goes into the digest.
+/// Like [`with_volume`], for an operation that changes the disk. The process may crash just before
+/// it. `what` goes into the hash that tells whether two runs were identical.
 fn change<R>(what: &[u8], work: impl FnOnce(&mut Volume) -> R) -> R {
     with(|state| state.before_effect(what));
-    look(work)
+    with_volume(work)
 }
 
-fn open_inode(inode: usize, mode: Mode) -> File {
-    look(|volume| volume.inodes[inode].open_files += 1);
+fn open_inode(inode: usize, mode: OpenMode) -> File {
+    with_volume(|volume| volume.inodes[inode].open_files += 1);
     let (host, number) = with(|state| (state.current().1, state.number()));
     File::new(SimulatedFile { host, inode, number, mode, position: AtomicU64::new(0) })
 }
 
 impl Disk for SimulatedDisk {
-    fn open(&self, path: &Path, mode: Mode) -> io::Result<File> {
-        let inode = match (look(|volume| volume.inode_at(path)), mode) {
-            (Ok(_), Mode::CreateNew) => return Err(Errno::EXIST.into()),
-            (Ok(inode), Mode::Truncate | Mode::Private) => {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<File> {
+        let inode = match (with_volume(|volume| volume.inode_at(path)), mode) {
+            (Ok(_), OpenMode::CreateNew) => return Err(Errno::EXIST.into()),
+            (Ok(inode), OpenMode::Truncate | OpenMode::Private) => {
                 change(b"truncate", |volume| volume.inodes[inode].resize(0));
                 inode
             }
-            (found @ Ok(_), _) | (found, Mode::Read | Mode::Edit) => found?,
+            (found @ Ok(_), _) | (found, OpenMode::Read | OpenMode::Edit) => found?,
             (Err(Errno::NOENT), _) => change(b"create", |volume| volume.create(path))?,
             (Err(error), _) => return Err(error.into()),
         };
@@ -322,12 +351,12 @@ impl Disk for SimulatedDisk {
     }
 
     fn create_unnamed(&self, _: &Path) -> io::Result<File> {
-        look(|volume| volume.inodes.push(Inode::default()));
-        Ok(open_inode(look(|volume| volume.inodes.len() - 1), Mode::Edit))
+        with_volume(|volume| volume.inodes.push(Inode::default()));
+        Ok(open_inode(with_volume(|volume| volume.inodes.len() - 1), OpenMode::Edit))
     }
 
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {
-        look(|volume| Ok(volume.metadata(volume.entry(path)?)))
+        with_volume(|volume| Ok(volume.metadata(volume.entry(path)?)))
     }
 
     fn canonicalize(&self, path: &Path) -> io::Result<PathBuf> {
@@ -335,7 +364,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<OsString>> {
-        look(|volume| {
+        with_volume(|volume| {
             volume.entry(directory)?;
             let inside = volume.names.keys().filter(|path| path.parent() == Some(directory));
             Ok(inside.filter_map(|path| path.file_name()).map(Into::into).collect())
@@ -350,12 +379,12 @@ impl Disk for SimulatedDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let file = Entry::File(look(|volume| volume.inode_at(from))?);
+        let file = Entry::File(with_volume(|volume| volume.inode_at(from))?);
         change(b"rename", |volume| volume.change(Some(from), Some((to, file))))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        look(|volume| volume.inode_at(path))?;
+        with_volume(|volume| volume.inode_at(path))?;
         change(b"remove", |volume| volume.change(Some(path), None))
     }
 
@@ -372,7 +401,7 @@ struct SimulatedFile {
     inode: usize,
     /// Identifies this open file as the owner of a lock.
     number: u64,
-    mode: Mode,
+    mode: OpenMode,
     position: AtomicU64,
 }
 
@@ -408,17 +437,21 @@ impl OpenFile for SimulatedFile {
     }
 
     fn write_once(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        assert_ne!(self.mode, Mode::Read, "the file is open for writing");
+        assert_ne!(self.mode, OpenMode::Read, "the file is open for writing");
         let mut bytes = Vec::new();
-        slices.iter().for_each(|slice| bytes.extend_from_slice(slice));
+        for slice in slices {
+            bytes.extend_from_slice(slice);
+        }
+
         change(&bytes, |volume| {
             let count = volume.free_bytes().map_or(bytes.len(), |free| free.min(bytes.len()));
             if count == 0 && !bytes.is_empty() {
                 return Err(Errno::NOSPC.into());
             }
+
             let inode = &mut volume.inodes[self.inode];
             let start = match self.mode {
-                Mode::Append => inode.bytes.len(),
+                OpenMode::Append => inode.bytes.len(),
                 _ => self.position.load(Relaxed) as usize,
             };
             inode.resize(inode.bytes.len().max(start + count));
@@ -446,14 +479,14 @@ impl OpenFile for SimulatedFile {
     }
 
     fn metadata(&self) -> io::Result<Metadata> {
-        Ok(look(|volume| volume.metadata(Entry::File(self.inode))))
+        Ok(with_volume(|volume| volume.metadata(Entry::File(self.inode))))
     }
 
-    fn origin(&self) -> Option<Origin> {
-        look(|volume| {
+    fn origin(&self) -> Option<FileOrigin> {
+        with_volume(|volume| {
             let file = FileId { inode: self.inode as u64, born: (0, volume.generation) };
             let mount = (self.host as u64) << 32 | u64::from(volume.power_losses);
-            Some(Origin { file, mount: Some(mount) })
+            Some(FileOrigin { file, mount: Some(mount) })
         })
     }
 
@@ -507,7 +540,9 @@ impl OpenFile for SimulatedFile {
 
     fn advise(&self, advice: Advice, Range { start, end }: Range<u64>) -> io::Result<()> {
         match advice {
-            Advice::FinishWriteback => look(|volume| volume.written_back_bytes += end - start),
+            Advice::FinishWriteback => {
+                with_volume(|volume| volume.written_back_bytes += end - start)
+            }
             Advice::PunchHole => self.inode(|inode| inode.bytes[start as _..end as _].fill(0)),
             Advice::StartWriteback | Advice::Uncache => {}
         }
@@ -515,6 +550,6 @@ impl OpenFile for SimulatedFile {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        look(|volume| volume.free_bytes()).map(|bytes| bytes as u64)
+        with_volume(|volume| volume.free_bytes()).map(|bytes| bytes as u64)
     }
 }

@@ -1,13 +1,14 @@
-//! The simulated forms of clocks, threads, sockets and disks. While a [`World`] exists, all of
-//! `io/` on its thread uses them. They stand for the machines and their kernels, and know nothing
-//! about Redis. `simulator/` runs nodes and clients on them.
+//! Deterministic simulation of clocks, threads, sockets and disks. While a [`World`] exists, all of
+//! `io/` on that thread uses these implementations. They model machines and their kernels and know
+//! nothing about Redis; `simulator/` runs nodes and clients on top of them.
 //!
-//! A *host* is a machine with one process, a disk and a clock. A *task* is a thread of such a
-//! process: an event loop, a worker or a client. One queue orders the steps of all tasks and the
-//! arrivals of all packets by time. All delays come from the seed, so a seed repeats a run exactly.
+//! A *host* is a machine with one process, a disk and a clock. A *task* is a thread of that
+//! process: an event loop, a worker or a client. A single queue orders all task steps and packet
+//! arrivals by time. Every delay is derived from the seed, so the same seed reproduces a run
+//! exactly.
 //!
-//! A step is not interrupted, unless an event loop blocks. Then the other tasks run inside the
-//! blocking call.
+//! Steps are not preempted. The exception is an event loop that blocks, in which case other tasks
+//! run inside the blocking call.
 
 pub mod disk;
 pub mod net;
@@ -30,31 +31,32 @@ use crate::rng::{self, Rng};
 
 /// The wall clock at the start of a world, in microseconds since the Unix epoch.
 pub const START_UNIX_US: u64 = 1_700_000_000_000_000;
-/// Each read of a clock takes this time. So a loop that works until a deadline ends.
+/// Every clock read advances time by this much, so that loops that work until a deadline terminate.
 const CLOCK_READ_NS: u64 = 500;
-/// The same during a busy script, which counts the time until its next turn with such reads.
+/// The cost of a clock read during a busy script, which polls the clock until its next event-loop
+/// iteration is due.
 const BUSY_CLOCK_READ_NS: u64 = 100_000;
-/// The time that passes between two turns inside a busy script.
+/// The time between two event-loop iterations inside a busy script.
 const BUSY_TURN: Duration = Duration::from_millis(5);
 
 thread_local! {
-    static STATE: RefCell<Option<State>> = const { RefCell::new(None) };
+    static STATE: RefCell<Option<WorldState>> = const { RefCell::new(None) };
     static IS_ACTIVE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// The number of a host.
+/// Identifies a host.
 pub type HostId = usize;
 
-/// The number of a task. Numbers are not used twice.
+/// Identifies a task. IDs are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TaskId(u64);
 
-/// How a process ends without its consent.
+/// The ways in which a process can crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Crash {
-    /// The kernel keeps all written bytes, and closes the connections.
+    /// Like SIGKILL: the kernel keeps all written data and closes the connections.
     Kill,
-    /// The disk loses some of what was not synced. Peers notice nothing.
+    /// The disk loses some of the data that was not fsynced, and peers are not notified.
     PowerLoss,
 }
 
@@ -63,9 +65,9 @@ pub struct Host {
     ip: IpAddr,
     /// The address that the DNS has for the name of the host.
     ip_in_dns: IpAddr,
-    /// Whether the name `service` has this address, too.
+    /// Whether this host is among the addresses that the DNS name `service` resolves to.
     pub is_in_service: bool,
-    /// The name `service` leads only to hosts in the namespace of the host that asks.
+    /// `service` only resolves to hosts in the same namespace as the host that looks it up.
     pub namespace: usize,
     pub disk: Volume,
     /// The wall clock is ahead of the true time by this amount.
@@ -75,11 +77,12 @@ pub struct Host {
     /// Both clocks run faster by this many parts in a million. Change it only while no process
     /// runs.
     pub drift_ppm: i64,
-    /// The longest wait of an event loop for the processor.
+    /// The maximum scheduling delay of an event loop.
     pub loop_lag: Duration,
     /// The longest time that a step of a worker takes.
     pub worker_lag: Duration,
-    /// The process crashes before its next but `n` writes to a socket or changes of the disk.
+    /// Makes the process crash after `n` more side effects (socket writes or disk changes), just
+    /// before the following one.
     pub crashes_after: Option<(u64, Crash)>,
     /// The bytes that the host has sent.
     pub sent_bytes: u64,
@@ -91,13 +94,14 @@ pub struct Host {
 
 enum Process {
     Running,
-    /// The process has crashed in the middle of a step, which must still return. The process can
-    /// reach no socket, and this copy of its disk will replace the disk that it still writes to.
+    /// The process crashed in the middle of a step, which still has to return. It can no longer
+    /// reach any socket, and its further disk writes are discarded when this copy, taken at the
+    /// time of the crash, replaces the disk.
     Crashed(Box<Volume>, Crash),
     Ended(Crash),
 }
 
-/// The tasks of a host that do not run.
+/// Which of a host's tasks are suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Suspended {
     Nothing,
@@ -108,37 +112,44 @@ pub enum Suspended {
 }
 
 type Body = Box<dyn FnMut() -> Step<()>>;
-/// A place in the queue: the time in nanoseconds, and a number that keeps the order of equal times.
-type Slot = (u64, u64);
+/// A place in the queue: the time in nanoseconds, and a sequence number that breaks ties.
+type QueueKey = (u64, u64);
 
 struct Task {
     host: HostId,
     is_worker: bool,
     /// `None` during a step.
     body: Option<Body>,
-    due: Option<Slot>,
-    /// The earliest time that was asked for during the running step.
-    asked_ns: Option<u64>,
+    /// The queue entry of the next step, if one is scheduled.
+    due: Option<QueueKey>,
+    /// The earliest wakeup time requested during the current step.
+    requested_ns: Option<u64>,
+    /// The readiness events that the task has not polled yet.
     events: BTreeMap<Token, Event>,
     /// Whether the running step has polled for events.
     has_polled: bool,
 }
 
+/// What happens when an entry of the queue is due.
 enum Due {
     Step(TaskId),
+    /// Segments arrive at one end of a connection.
     Arrival(net::EndId),
+    /// A connection with a delivery timeout checks whether its peer still answers.
     Probe(net::EndId),
 }
 
-struct State {
+/// All state of a simulation. It is thread-local, so that `io/` can reach it without a parameter.
+struct WorldState {
+    /// The *true time* since the start of the world. The clocks of the hosts may deviate from it.
     now_ns: u64,
     rng: Rng,
-    queue: BTreeMap<Slot, Due>,
-    /// The source of unique numbers for slots, tasks and connections.
-    numbers: u64,
+    queue: BTreeMap<QueueKey, Due>,
+    /// The source of unique numbers for queue keys, tasks and connections.
+    last_number: u64,
     hosts: BTreeMap<HostId, Host>,
     tasks: BTreeMap<TaskId, Task>,
-    /// The tasks whose steps have begun and not ended. The last one runs.
+    /// The tasks whose steps are in progress, innermost last. Only the last one is running.
     stack: Vec<(TaskId, HostId)>,
     /// The task that runs a busy script, until any task begins a step.
     busy_task: Option<TaskId>,
@@ -150,7 +161,8 @@ struct State {
     is_traced: bool,
 }
 
-fn with<R>(work: impl FnOnce(&mut State) -> R) -> R {
+/// Gives `work` access to the world of this thread. Calls must not be nested.
+fn with<R>(work: impl FnOnce(&mut WorldState) -> R) -> R {
     STATE.with_borrow_mut(|state| work(state.as_mut().expect("a world exists")))
 }
 
@@ -163,16 +175,16 @@ pub fn is_active() -> bool {
 pub struct World(());
 
 impl World {
-    /// With `is_traced`, [`trace`] prints its lines.
+    /// Starts a simulation on this thread. [`trace`] only prints if `is_traced` is set.
     pub fn new(seed: u64, is_traced: bool) -> World {
         assert!(!IS_ACTIVE.replace(true), "a thread runs one world at a time");
         let mut rng = Rng::seeded(seed);
         rng::replace_kernel(Some(Rng::seeded(rng.next_u64())));
-        STATE.set(Some(State {
+        STATE.set(Some(WorldState {
             now_ns: 0,
             rng,
             queue: BTreeMap::new(),
-            numbers: 0,
+            last_number: 0,
             hosts: BTreeMap::new(),
             tasks: BTreeMap::new(),
             stack: Vec::new(),
@@ -194,7 +206,9 @@ impl Drop for World {
         } else {
             with(|state| state.is_traced = false);
             let hosts: Vec<HostId> = with(|state| state.hosts.keys().copied().collect());
-            hosts.into_iter().for_each(|host| crash(host, Crash::Kill));
+            for host in hosts {
+                crash(host, Crash::Kill);
+            }
             remove_crashed();
             STATE.take();
         }
@@ -229,7 +243,8 @@ pub fn add_host(id: HostId) {
     net::set_ip(id, ip);
 }
 
-/// Reads or changes a host. `work` must not call `io/`.
+/// Gives `work` access to a host. It must not call into `io/`, because the world's state is
+/// borrowed.
 pub fn host<R>(id: HostId, work: impl FnOnce(&mut Host) -> R) -> R {
     with(|state| work(state.host(id)))
 }
@@ -249,8 +264,10 @@ impl Host {
     }
 
     fn has_power(&self) -> bool {
-        let lost = Crash::PowerLoss;
-        !matches!(self.process, Process::Crashed(_, how) | Process::Ended(how) if how == lost)
+        !matches!(
+            self.process,
+            Process::Crashed(_, Crash::PowerLoss) | Process::Ended(Crash::PowerLoss)
+        )
     }
 }
 
@@ -279,7 +296,7 @@ pub fn digest() -> u64 {
     with(|state| state.digest.finish())
 }
 
-impl State {
+impl WorldState {
     fn host(&mut self, id: HostId) -> &mut Host {
         self.hosts.get_mut(&id).expect("a host")
     }
@@ -289,8 +306,8 @@ impl State {
     }
 
     fn number(&mut self) -> u64 {
-        self.numbers += 1;
-        self.numbers
+        self.last_number += 1;
+        self.last_number
     }
 
     fn trace(&self, line: impl Display) {
@@ -301,7 +318,8 @@ impl State {
         }
     }
 
-    /// Called before the running task changes the disk or writes to a socket.
+    /// Called before the running task changes the disk or writes to a socket. Triggers a crash that
+    /// `crashes_after` has planned, and adds the effect to the digest.
     fn before_effect(&mut self, bytes: &[u8]) {
         let (_, id) = self.current();
         match &mut self.host(id).crashes_after {
@@ -313,6 +331,7 @@ impl State {
             Some((left, _)) => *left -= 1,
             None => {}
         }
+
         self.digest.write_u64(self.now_ns);
         self.digest.write(bytes);
     }
@@ -324,6 +343,7 @@ impl State {
             host.process = Process::Crashed(Box::new(host.disk.clone()), Crash::Kill);
             self.crashed.push(id);
         }
+
         if how == Crash::PowerLoss {
             let (disk, cause) = match &mut host.process {
                 Process::Crashed(disk, cause) => (&mut **disk, cause),
@@ -333,8 +353,23 @@ impl State {
             disk.lose_power(&mut self.rng);
             *cause = how;
         }
+
         self.close_sockets(id, how);
         self.suspend(id, Suspended::Nothing);
+    }
+
+    /// Removes a host that has no step in progress from `crashed`.
+    fn take_idle_crashed_host(&mut self) -> Option<HostId> {
+        let is_idle = |host: &HostId| self.stack.iter().all(|(_, busy)| busy != host);
+        let index = self.crashed.iter().position(is_idle)?;
+        Some(self.crashed.remove(index))
+    }
+
+    /// Returns the next task of a crashed host to drop. The event loop comes first, because it
+    /// waits for its workers.
+    fn next_task_to_drop(&self, host: HostId) -> Option<TaskId> {
+        let tasks = self.tasks.iter().filter(|(_, task)| task.host == host);
+        tasks.min_by_key(|(_, task)| task.is_worker).map(|(&id, _)| id)
     }
 
     fn suspend(&mut self, id: HostId, tasks: Suspended) {
@@ -347,24 +382,18 @@ impl State {
 
 /// Frees the tasks of crashed processes whose steps have returned.
 fn remove_crashed() {
-    let is_idle = |state: &State, host| state.stack.iter().all(|&(_, busy)| busy != host);
-    while let Some(host) = with(|state| {
-        let index = state.crashed.iter().position(|&host| is_idle(state, host))?;
-        Some(state.crashed.remove(index))
-    }) {
-        // The event loop goes first, because it waits for its workers.
-        while let Some(task) = with(|state| {
-            let own = state.tasks.iter().filter(|(_, task)| task.host == host);
-            own.min_by_key(|(_, task)| task.is_worker).map(|(&id, _)| id)
-        }) {
+    while let Some(host) = with(WorldState::take_idle_crashed_host) {
+        while let Some(task) = with(|state| state.next_task_to_drop(host)) {
             let body = with(|state| state.task(task).body.take());
             inside(task, || drop(body));
             with(|state| state.remove_task(task));
         }
+
         self::host(host, |host| {
             let crashed = std::mem::replace(&mut host.process, Process::Running);
             let Process::Crashed(disk, how) = crashed else { unreachable!("it was listed") };
-            (host.disk, host.process) = (disk.without_open_files(), Process::Ended(how));
+            host.disk = disk.without_open_files();
+            host.process = Process::Ended(how);
         });
     }
 }
@@ -401,7 +430,7 @@ pub fn wake_at(time: Duration) {
     with(|state| state.run_by(state.current().0, time.as_nanos() as u64));
 }
 
-/// Calls `work` as a part of a task.
+/// Calls `work` in the context of `task`, so that it uses that task's host.
 pub fn inside<R>(task: TaskId, work: impl FnOnce() -> R) -> R {
     with(|state| {
         let host = state.task(task).host;
@@ -429,19 +458,22 @@ pub fn run_until(deadline: Duration, mut is_done: impl FnMut() -> bool) -> bool 
     }
 }
 
+/// Runs one step of a task, and schedules the next one as the task requests.
 fn step(task: TaskId) {
     let Some(body) = with(|state| state.begin_step(task)) else { return };
     // After a panic, the body must not be dropped: see `World::drop`.
     let mut body = ManuallyDrop::new(body);
     let next = inside(task, &mut **body);
     let body = ManuallyDrop::into_inner(body);
+
     let pause = match next {
         Step::Again => Some(Duration::ZERO),
         Step::ParkFor(time) => Some(time),
         Step::Park => None,
         Step::Done(()) => {
             inside(task, || drop(body));
-            return with(|state| state.remove_task(task));
+            with(|state| state.remove_task(task));
+            return;
         }
     };
     with(|state| state.end_step(task, body, pause));
@@ -449,11 +481,14 @@ fn step(task: TaskId) {
 
 /// Blocks the running task until `is_done` returns true, or for `time`.
 fn block(time: Duration, mut is_done: impl FnMut() -> bool) {
-    let (deadline, (task, host)) = (now().saturating_add(time), with(|state| state.current()));
+    let deadline = now().saturating_add(time);
+    let (task, host) = with(|state| state.current());
     if with(|state| state.task(task).is_worker) {
         // Other tasks must not run inside a worker, because they may wait for this worker.
-        return with(|state| state.now_ns = deadline.as_nanos() as u64);
+        with(|state| state.now_ns = deadline.as_nanos() as u64);
+        return;
     }
+
     run_until(deadline.min(Duration::from_secs(1 << 32)), &mut is_done);
     while self::host(host, |host| host.suspended == Suspended::All) {
         run_until(now() + Duration::from_millis(1), || false);
@@ -481,15 +516,22 @@ pub fn wake(task: TaskId, token: Token) {
     with(|state| state.notify(task, event));
 }
 
-impl State {
+impl WorldState {
     fn task(&mut self, id: TaskId) -> &mut Task {
         self.tasks.get_mut(&id).expect("a task")
     }
 
     fn add_task(&mut self, host: HostId, is_worker: bool, body: Body) -> TaskId {
-        let (id, body, events) = (TaskId(self.number()), Some(body), BTreeMap::new());
-        let task =
-            Task { host, is_worker, body, due: None, asked_ns: None, events, has_polled: false };
+        let id = TaskId(self.number());
+        let task = Task {
+            host,
+            is_worker,
+            body: Some(body),
+            due: None,
+            requested_ns: None,
+            events: BTreeMap::new(),
+            has_polled: false,
+        };
         self.tasks.insert(id, task);
         self.unpark(id);
         id
@@ -497,13 +539,15 @@ impl State {
 
     fn remove_task(&mut self, id: TaskId) {
         let task = self.tasks.remove(&id).expect("a task");
-        task.due.iter().for_each(|slot| _ = self.queue.remove(slot));
+        if let Some(queue_key) = task.due {
+            self.queue.remove(&queue_key);
+        }
     }
 
-    fn schedule(&mut self, at_ns: u64, due: Due) -> Slot {
-        let slot = (at_ns, self.number());
-        self.queue.insert(slot, due);
-        slot
+    fn schedule(&mut self, at_ns: u64, due: Due) -> QueueKey {
+        let queue_key = (at_ns, self.number());
+        self.queue.insert(queue_key, due);
+        queue_key
     }
 
     fn unpark(&mut self, id: TaskId) {
@@ -519,12 +563,17 @@ impl State {
         self.run_by(id, self.now_ns + wait_ns);
     }
 
+    /// Schedules a task's next step for `at_ns`, unless it is already due earlier. If the task is
+    /// in the middle of a step, the request is recorded and applied when that step ends.
     fn run_by(&mut self, id: TaskId, at_ns: u64) {
         let task = self.task(id);
         if task.body.is_none() {
-            task.asked_ns = Some(task.asked_ns.map_or(at_ns, |asked_ns| asked_ns.min(at_ns)));
+            task.requested_ns =
+                Some(task.requested_ns.map_or(at_ns, |requested_ns| requested_ns.min(at_ns)));
         } else if task.due.is_none_or(|(due_ns, _)| at_ns < due_ns) {
-            task.due.take().iter().for_each(|slot| _ = self.queue.remove(slot));
+            if let Some(queue_key) = task.due.take() {
+                self.queue.remove(&queue_key);
+            }
             self.task(id).due = Some(self.schedule(at_ns, Due::Step(id)));
         }
     }
@@ -545,11 +594,15 @@ impl State {
         next.map(|entry| entry.remove())
     }
 
-    /// Returns `None` if the task may not run now.
+    /// Takes the task's body for a step. If the task may not run now, postpones it and returns
+    /// `None`.
     fn begin_step(&mut self, id: TaskId) -> Option<Body> {
         let task = self.tasks.get_mut(&id).expect("a task");
         let host = self.hosts.get_mut(&task.host).expect("a host");
-        (task.due, task.has_polled, self.busy_task) = (None, false, None);
+        task.due = None;
+        task.has_polled = false;
+        self.busy_task = None;
+
         let may_run = match host.suspended {
             Suspended::Nothing => task.is_worker || host.is_running(),
             Suspended::Workers => !task.is_worker,
@@ -557,14 +610,19 @@ impl State {
         };
         if !may_run {
             host.postponed.push(id);
+            return None;
         }
-        task.body.take_if(|_| may_run)
+        task.body.take()
     }
 
     fn end_step(&mut self, id: TaskId, body: Body, pause: Option<Duration>) {
         self.task(id).body = Some(body);
-        self.task(id).asked_ns.take().into_iter().for_each(|at_ns| self.run_by(id, at_ns));
-        pause.into_iter().for_each(|pause| self.run_after(id, pause));
+        if let Some(at_ns) = self.task(id).requested_ns.take() {
+            self.run_by(id, at_ns);
+        }
+        if let Some(pause) = pause {
+            self.run_after(id, pause);
+        }
     }
 }
 
@@ -577,20 +635,28 @@ pub fn now() -> Duration {
 
 /// The monotonic clock of the running task, in nanoseconds. `None` outside of a simulation.
 pub(super) fn monotonic_ns() -> Option<u64> {
-    is_active().then(|| with(|state| state.read_clock().0))
+    if !is_active() {
+        return None;
+    }
+    let (monotonic_ns, _) = with(WorldState::read_clock);
+    Some(monotonic_ns)
 }
 
 /// The wall clock of the running task. `None` outside of a simulation.
 pub(super) fn unix_us() -> Option<u64> {
-    let (monotonic_ns, offset_us) = is_active().then(|| with(State::read_clock))?;
+    if !is_active() {
+        return None;
+    }
+    let (monotonic_ns, offset_us) = with(WorldState::read_clock);
     Some((START_UNIX_US + monotonic_ns / 1000).saturating_add_signed(offset_us))
 }
 
-impl State {
+impl WorldState {
     /// Returns the monotonic time in nanoseconds, and the offset of the wall clock.
     fn read_clock(&mut self) -> (u64, i64) {
         let is_busy = self.stack.last().is_some_and(|&(task, _)| Some(task) == self.busy_task);
         self.now_ns += if is_busy { BUSY_CLOCK_READ_NS } else { CLOCK_READ_NS };
+
         let Some((_, host)) = self.stack.last() else { return (self.now_ns, 0) };
         let host = &self.hosts[host];
         let drift_ns = i128::from(self.now_ns) * i128::from(host.drift_ppm) / 1_000_000;

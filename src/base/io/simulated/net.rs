@@ -1,6 +1,10 @@
 //! Simulated TCP. Each direction of a connection delivers its bytes in order, in segments with
-//! random delays. A segment that meets a cut is sent again after a pause that doubles each time. So
-//! a cut loses no byte, and a connection stays silent for some time after the cut has ended.
+//! random delays. On a cut link, a segment is retransmitted with exponential backoff. A partition
+//! therefore loses no data, but a connection can stay silent for a while after the partition heals.
+//!
+//! A connection consists of two *ends*. Sending appends a segment to the other end's `arriving`
+//! queue, and schedules an arrival in the world's queue. A *link* is one direction between two
+//! hosts, and tests inject faults by giving it *defects*.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, ErrorKind, IoSlice};
@@ -9,10 +13,10 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
-use super::{Crash, Due, HostId, State, TaskId, block, with};
+use super::{Crash, Due, HostId, TaskId, WorldState, block, with};
 use crate::io::net::{Acceptor, Event, Net, Registry, Stream, Token, Transport};
 
-/// The first pause before a segment is sent again (Linux: TCP_RTO_MIN).
+/// The initial retransmission timeout (Linux: TCP_RTO_MIN).
 const RETRY_MIN_NS: u64 = 200_000_000;
 
 /// The properties of all links.
@@ -24,7 +28,7 @@ pub struct Conditions {
     pub window_bytes: usize,
     /// The most bytes that arrive together.
     pub segment_bytes: usize,
-    /// The longest pause before a segment is sent again. Linux has 120 seconds.
+    /// The maximum retransmission timeout. Linux uses 120 seconds.
     pub retry_max: Duration,
 }
 
@@ -49,6 +53,7 @@ pub struct Link {
 }
 
 impl Link {
+    /// Whether `other` is the same link. A link without a port includes all ports.
     fn includes(self, other: Link) -> bool {
         Link { port: self.port.or(other.port), ..self } == other
     }
@@ -106,7 +111,9 @@ pub fn impair(link: Link, defect: Defect) {
 pub fn repair(link: Link, defect: Defect) {
     with(|state| {
         let defects = state.network.defects.entry((link.from, link.to)).or_default();
-        defects.iter().position(|&each| each == (link, defect)).map(|at| defects.remove(at));
+        if let Some(index) = defects.iter().position(|&existing| existing == (link, defect)) {
+            defects.remove(index);
+        }
     });
 }
 
@@ -204,6 +211,7 @@ enum Phase {
     Closed,
 }
 
+/// A TCP segment. `Connect` stands for SYN, and `Accept` for SYN-ACK.
 enum Segment {
     Connect,
     Accept,
@@ -212,6 +220,7 @@ enum Segment {
     Reset,
 }
 
+/// The kernel's state for one end of a connection.
 struct End {
     host: HostId,
     address: SocketAddr,
@@ -222,19 +231,21 @@ struct End {
     arriving_bytes: usize,
     /// Whether the queue of the world has an arrival for this end.
     is_scheduled: bool,
-    /// The last pause before the first segment was sent again, or 0.
+    /// The current retransmission timeout of the first segment, or 0 if it has not been lost.
     retry_ns: u64,
+    /// The bytes that have arrived and are not read yet.
     input: VecDeque<u8>,
+    /// Whether the peer has closed its sending side.
     has_fin: bool,
     /// Whether the last write did not fit into the window.
     wants_room: bool,
-    watch: Option<Watch>,
+    watch: Option<DeliveryWatch>,
 }
 
 /// The state of [`Transport::set_delivery_timeout`]. Probes stand for TCP's acknowledgements, which
 /// are not simulated.
 #[derive(Clone, Copy)]
-struct Watch {
+struct DeliveryWatch {
     timeout_ns: u64,
     /// The time of the first probe that has got no answer.
     unanswered_ns: Option<u64>,
@@ -270,7 +281,7 @@ struct Listening {
     backlog: VecDeque<EndId>,
 }
 
-impl State {
+impl WorldState {
     fn end(&mut self, id: EndId) -> &mut End {
         self.network.ends.get_mut(&id).expect("a connection")
     }
@@ -293,10 +304,11 @@ impl State {
         let has_failed = !is_open && end.is_none_or(|end| end.phase != Phase::Connecting);
         let is_closed = has_failed || end.is_some_and(|end| end.has_fin);
         let is_readable = is_closed || end.is_some_and(|end| !end.input.is_empty());
-        let is_writable = has_failed || is_open && self.room(id) > 0;
+        let is_writable = has_failed || (is_open && self.room(id) > 0);
         Event { token, is_readable, is_writable, is_closed }
     }
 
+    /// Sends a readiness event to the task that has registered this end, if the end is ready.
     fn report(&mut self, id: EndId) {
         let Some((task, token)) = self.end(id).registered else { return };
         let event = self.readiness(id, token);
@@ -305,6 +317,7 @@ impl State {
         }
     }
 
+    /// Sends a segment to an end, with a random delay plus the delays of the link's defects.
     fn send(&mut self, to: EndId, segment: Segment) {
         let defects = self.network.defects_of(self.network.link_to(to));
         let delays = defects.map(|defect| match defect {
@@ -314,6 +327,7 @@ impl State {
         let extra_ns: u64 = delays.sum();
         let delay_ns = self.rng.below(self.network.conditions.delay.as_nanos() as u64);
         let at_ns = self.now_ns + delay_ns + extra_ns;
+
         let end = self.end(to);
         if let Segment::Data(bytes) = &segment {
             end.arriving_bytes += bytes.len();
@@ -332,7 +346,8 @@ impl State {
     fn is_unreachable(&self, id: EndId) -> bool {
         let link = self.network.link_to(id);
         let is_cut = self.network.defects_of(link).any(|defect| defect == Defect::Cut);
-        let (host, ip) = (&self.hosts[&link.to], self.network.ends[&id].address.ip());
+        let host = &self.hosts[&link.to];
+        let ip = self.network.ends[&id].address.ip();
         is_cut || !host.has_power() || host.ip != ip
     }
 
@@ -340,12 +355,15 @@ impl State {
     pub(super) fn probe(&mut self, id: EndId) {
         let is_alive = |end: &&End| matches!(end.phase, Phase::Connecting | Phase::Open);
         let Some(end) = self.network.ends.get(&id).filter(is_alive) else { return };
-        let (mut watch, peer) = (end.watch.expect("a watched end"), &self.network.ends[&id.peer()]);
+        let mut watch = end.watch.expect("a watched end");
+        let peer = &self.network.ends[&id.peer()];
+
         let is_answered =
             !self.is_unreachable(id) && !self.is_unreachable(id.peer()) && peer.retry_ns == 0;
         if is_answered && !is_alive(&peer) && end.arriving.is_empty() && !end.has_fin {
             return self.receive(id, Segment::Reset);
         }
+
         watch.unanswered_ns =
             if is_answered { None } else { watch.unanswered_ns.or(Some(self.now_ns)) };
         if watch.unanswered_ns.is_some_and(|since_ns| self.now_ns - since_ns >= watch.timeout_ns) {
@@ -353,6 +371,7 @@ impl State {
             self.end(id.peer()).drop_arriving();
             return self.report(id);
         }
+
         self.end(id).watch = Some(watch);
         self.schedule(self.now_ns + watch.timeout_ns / 2, Due::Probe(id));
     }
@@ -362,7 +381,9 @@ impl State {
         let Some(end) = self.network.ends.get_mut(&id) else { return };
         end.is_scheduled = false;
         let is_lost = self.is_unreachable(id);
-        let (now_ns, retry_max) = (self.now_ns, self.network.conditions.retry_max);
+        let now_ns = self.now_ns;
+        let retry_max = self.network.conditions.retry_max;
+
         while let Some(end) = self.network.ends.get_mut(&id)
             && let Some(&(at_ns, _)) = end.arriving.front()
         {
@@ -375,6 +396,7 @@ impl State {
                 let at_ns = now_ns + end.retry_ns;
                 return self.schedule_arrival(id, at_ns);
             }
+
             end.retry_ns = 0;
             let (_, segment) = end.arriving.pop_front().expect("a segment");
             if let Segment::Data(bytes) = &segment {
@@ -384,6 +406,7 @@ impl State {
         }
     }
 
+    /// Applies a segment that has arrived at an end. An unexpected one is answered with a reset.
     fn receive(&mut self, id: EndId, segment: Segment) {
         let end = self.end(id);
         match (segment, end.phase) {
@@ -407,29 +430,37 @@ impl State {
             self.end(id).phase = Phase::Closed;
             return self.send(id.peer(), Segment::Reset);
         };
+
         listening.backlog.push_back(id);
         let registered = listening.registered;
         self.end(id).phase = Phase::Open;
         self.send(id.peer(), Segment::Accept);
-        registered.into_iter().for_each(|registered| self.report_connection(registered));
+        if let Some(registered) = registered {
+            self.report_connection(registered);
+        }
     }
 
     fn report_connection(&mut self, (task, token): (TaskId, Token)) {
         self.notify(task, Event { token, is_readable: true, is_writable: false, is_closed: false });
     }
 
-    /// Closes an end. Without a `farewell`, the peer notices nothing and gets no further segment.
-    fn close(&mut self, id: EndId, farewell: bool) {
+    /// Closes an end. Unless `notify_peer` is set, the peer receives no further segments, not even
+    /// a FIN.
+    fn close(&mut self, id: EndId, notify_peer: bool) {
         let Ok(end) = self.open_end(id) else { return };
         let was = std::mem::replace(&mut end.phase, Phase::Closed);
+
+        // As in TCP, closing a socket with unread input resets the connection.
         let last = if end.input.is_empty() { Segment::Fin } else { Segment::Reset };
-        (end.registered, end.input) = (None, VecDeque::new());
+        end.registered = None;
+        end.input = VecDeque::new();
+
         let peer = self.end(id.peer());
         let was_never_accepted = peer.phase == Phase::Connecting && !id.is_server;
         if peer.phase == Phase::Closed || was_never_accepted {
             self.network.remove_end(id);
             self.network.remove_end(id.peer());
-        } else if !farewell {
+        } else if !notify_peer {
             peer.drop_arriving();
         } else if !matches!(was, Phase::Failed(_)) {
             self.send(id.peer(), last);
@@ -442,7 +473,9 @@ impl State {
         let exists = |id: &EndId| !id.is_server || self.network.ends[id].phase != Phase::Connecting;
         let own = self.network.ends_of.get(&host).into_iter().flatten();
         let own: Vec<EndId> = own.copied().filter(exists).collect();
-        own.into_iter().for_each(|id| self.close(id, how == Crash::Kill));
+        for id in own {
+            self.close(id, how == Crash::Kill);
+        }
     }
 
     /// The host of the running task, unless its process has crashed.
@@ -453,7 +486,9 @@ impl State {
     }
 
     fn free_port(&mut self) -> u16 {
-        32_768 + (self.number() % 20_000) as u16
+        const EPHEMERAL_PORT_MIN: u16 = 32_768;
+        const EPHEMERAL_PORTS: u64 = 20_000;
+        EPHEMERAL_PORT_MIN + (self.number() % EPHEMERAL_PORTS) as u16
     }
 }
 
@@ -494,10 +529,11 @@ impl Net for SimulatedNet {
         if name == "service" {
             return Ok(with(|state| {
                 let own = state.hosts[&state.current().1].namespace;
-                let listed = state.hosts.values().filter(|it| it.is_in_service);
-                listed.filter(|it| it.namespace == own).map(|it| it.ip_in_dns).collect()
+                let listed = state.hosts.values().filter(|host| host.is_in_service);
+                listed.filter(|host| host.namespace == own).map(|host| host.ip_in_dns).collect()
             }));
         }
+
         let id: Option<HostId> = name.strip_prefix("host-").and_then(|id| id.parse().ok());
         let named = || with(|state| Some(state.hosts.get(&id?)?.ip_in_dns));
         Ok(vec![name.parse().ok().or_else(named).ok_or(ErrorKind::NotFound)?])
@@ -558,7 +594,9 @@ impl Drop for Listener {
     fn drop(&mut self) {
         with(|state| {
             let listening = state.network.listeners.remove(&self.place()).unwrap_or_default();
-            listening.backlog.into_iter().for_each(|id| state.close(id, true));
+            for id in listening.backlog {
+                state.close(id, true);
+            }
         });
     }
 }
@@ -583,6 +621,7 @@ impl Transport for SimulatedSocket {
                 _ if end.has_fin => return Ok(0),
                 _ => return Err(Errno::AGAIN),
             }
+
             let count = max.min(into.capacity() - into.len()).min(end.input.len());
             into.extend_from_slice(&end.input.make_contiguous()[..count]);
             end.input.drain(..count);
@@ -604,7 +643,10 @@ impl Transport for SimulatedSocket {
 
     fn write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut bytes = Vec::new();
-        slices.iter().for_each(|slice| bytes.extend_from_slice(slice));
+        for slice in slices {
+            bytes.extend_from_slice(slice);
+        }
+
         with(|state| {
             state.before_effect(&bytes);
             let room = match state.open_end(self.0)?.phase {
@@ -616,12 +658,16 @@ impl Transport for SimulatedSocket {
             if room == 0 && !bytes.is_empty() {
                 return Err(ErrorKind::WouldBlock.into());
             }
+
             bytes.truncate(room);
             let link = state.network.link_to(self.0.peer());
-            state.network.tap.iter_mut().for_each(|tap| tap.push((link, bytes.clone())));
+            if let Some(tap) = &mut state.network.tap {
+                tap.push((link, bytes.clone()));
+            }
             for segment in bytes.chunks(state.network.conditions.segment_bytes) {
                 state.send(self.0.peer(), Segment::Data(segment.to_vec()));
             }
+
             let host = state.end(self.0).host;
             state.host(host).sent_bytes += bytes.len() as u64;
             Ok(bytes.len())
@@ -640,10 +686,10 @@ impl Transport for SimulatedSocket {
     }
 
     fn peer_addr(&self) -> io::Result<SocketAddr> {
-        match self.is_connected()? {
-            true => Ok(with(|state| state.end(self.0.peer()).address)),
-            false => Err(ErrorKind::NotConnected.into()),
+        if !self.is_connected()? {
+            return Err(ErrorKind::NotConnected.into());
         }
+        Ok(with(|state| state.end(self.0.peer()).address))
     }
 
     fn shutdown(&self, how: Shutdown) -> io::Result<()> {
@@ -672,14 +718,15 @@ impl Transport for SimulatedSocket {
     fn wait(&self, writing: bool, timeout: Duration) -> io::Result<()> {
         block(timeout, || {
             let event = with(|state| state.readiness(self.0, Token(0)));
-            event.is_readable || writing && event.is_writable
+            event.is_readable || (writing && event.is_writable)
         });
         Ok(())
     }
 
     fn set_delivery_timeout(&self, timeout: Duration) -> io::Result<()> {
         with(|state| {
-            let watch = Watch { timeout_ns: timeout.as_nanos() as u64, unanswered_ns: None };
+            let watch =
+                DeliveryWatch { timeout_ns: timeout.as_nanos() as u64, unanswered_ns: None };
             if state.open_end(self.0)?.watch.replace(watch).is_none() {
                 state.schedule(state.now_ns, Due::Probe(self.0));
             }

@@ -1,4 +1,4 @@
-//! Sessions that clients may resume, with the size and timeout that the configuration sets.
+//! The server-side cache for TLS session resumption, with a configurable size and timeout.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -19,14 +19,16 @@ pub(super) struct SessionCache {
 
 #[derive(Debug, Default)]
 struct Sessions {
-    by_key: BTreeMap<Vec<u8>, Entry>,
+    by_key: BTreeMap<Vec<u8>, CachedSession>,
     /// The keys, the oldest first.
     by_age: BTreeMap<u64, Vec<u8>>,
+    /// The sequence number of the newest session.
     last: u64,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct CachedSession {
+    /// The session's key in `by_age`.
     number: u64,
     expires: Instant,
     session: Vec<u8>,
@@ -46,9 +48,11 @@ impl SessionCache {
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Stores a session, after evicting the expired ones and, if the cache is full, the oldest.
     fn put_at(&self, key: Vec<u8>, session: Vec<u8>, now: Instant) {
         let mut sessions = self.sessions();
         sessions.remove(&key);
+
         let oldest = |sessions: &Sessions| {
             let key = sessions.by_age.first_key_value()?.1;
             Some((key.clone(), sessions.by_key.get(key)?.expires))
@@ -58,10 +62,11 @@ impl SessionCache {
         {
             sessions.remove(&old);
         }
+
         sessions.last += 1;
         let number = sessions.last;
         sessions.by_age.insert(number, key.clone());
-        sessions.by_key.insert(key, Entry { number, expires: now + self.timeout, session });
+        sessions.by_key.insert(key, CachedSession { number, expires: now + self.timeout, session });
     }
 
     fn get_at(&self, key: &[u8], now: Instant) -> Option<Vec<u8>> {
@@ -72,7 +77,7 @@ impl SessionCache {
 }
 
 impl Sessions {
-    fn remove(&mut self, key: &[u8]) -> Option<Entry> {
+    fn remove(&mut self, key: &[u8]) -> Option<CachedSession> {
         let entry = self.by_key.remove(key)?;
         self.by_age.remove(&entry.number);
         Some(entry)

@@ -1,5 +1,5 @@
-//! The fields of a certificate (RFC 5280) that `webpki` does not return or does not check.
-//! `x509_parser` reads them. A damaged or repeated extension allows nothing.
+//! The certificate fields (RFC 5280) that `webpki` does not expose or check, parsed with
+//! `x509_parser`. Checks fail closed if an extension is malformed or duplicated.
 
 use rustls::pki_types::{DnsName, SubjectPublicKeyInfoDer, UnixTime};
 use x509_parser::prelude::{
@@ -9,7 +9,7 @@ use x509_parser::prelude::{
 
 /// The side of the connection that shows a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum TlsRole {
     /// The peer has opened the connection.
     Client,
     /// The peer has accepted the connection.
@@ -63,8 +63,9 @@ impl<'a> Certificate<'a> {
         names.into_iter().flat_map(|names| &names.value.general_names)
     }
 
-    /// Whether the name constraints of an authority allow the names that may log `peer` in. As in
-    /// OpenSSL, a common name such as `db.example.com` counts only if `peer` has no host name.
+    /// Whether this CA's name constraints allow the common names with which `peer` could
+    /// authenticate. As in OpenSSL, a common name such as `db.example.com` is only checked if
+    /// `peer` has no DNS name among its alternative names.
     pub fn allows_common_names_of(&self, peer: &Certificate<'_>) -> bool {
         if peer.alternative_names().any(|name| matches!(name, GeneralName::DNSName(_))) {
             return true;
@@ -73,11 +74,12 @@ impl<'a> Certificate<'a> {
         peer.common_names().into_iter().filter(is_host_name).all(|name| self.allows_host(name))
     }
 
+    /// Whether the name constraints of this CA permit `host` and do not exclude it.
     fn allows_host(&self, host: &[u8]) -> bool {
         let Ok(constraints) = self.0.name_constraints() else { return false };
-        constraints.is_none_or(|it| {
-            is_in_any(host, &it.value.permitted_subtrees) != Some(false)
-                && is_in_any(host, &it.value.excluded_subtrees) != Some(true)
+        constraints.is_none_or(|extension| {
+            is_in_any(host, &extension.value.permitted_subtrees) != Some(false)
+                && is_in_any(host, &extension.value.excluded_subtrees) != Some(true)
         })
     }
 
@@ -98,10 +100,10 @@ impl<'a> Certificate<'a> {
         Validity { serial, until_s: self.0.validity.not_after.timestamp().max(0) as u64 }
     }
 
-    /// Whether the certificate may issue others. Version 1 has no mark for authorities. There, a
-    /// certificate that has issued itself is an authority, as in OpenSSL.
+    /// Whether this is a CA (*authority*), which may issue other certificates. Version 1 has no CA
+    /// flag, so there a self-issued certificate counts as a CA, as in OpenSSL.
     pub fn is_authority(&self) -> bool {
-        self.0.is_ca() || self.0.version() == X509Version::V1 && self.names_issuer(self)
+        self.0.is_ca() || (self.0.version() == X509Version::V1 && self.names_issuer(self))
     }
 
     /// Whether the path length of an authority allows this many authorities below it.
@@ -117,25 +119,25 @@ impl<'a> Certificate<'a> {
 
     /// Whether the extended key usage allows a role. For an authority, this is the role of the
     /// certificates below it.
-    pub fn allows_role(&self, role: Role) -> bool {
+    pub fn allows_role(&self, role: TlsRole) -> bool {
         self.0.extended_key_usage().is_ok_and(|usage| {
             usage.is_none_or(|usage| match role {
-                Role::Client => usage.value.client_auth,
-                Role::Server => usage.value.server_auth,
+                TlsRole::Client => usage.value.client_auth,
+                TlsRole::Server => usage.value.server_auth,
             })
         })
     }
 
     /// Whether the key usage and the Netscape type allow the subject to take a role (OpenSSL:
     /// `X509_check_purpose`). The test certificates of Redis have a Netscape type.
-    pub fn may_act_as(&self, role: Role) -> bool {
+    pub fn may_act_as(&self, role: TlsRole) -> bool {
         let fits_type = |extension: &X509Extension<'_>| match (extension.parsed_extension(), role) {
-            (ParsedExtension::NSCertType(kind), Role::Client) => kind.ssl_client(),
-            (ParsedExtension::NSCertType(kind), Role::Server) => kind.ssl_server(),
+            (ParsedExtension::NSCertType(kind), TlsRole::Client) => kind.ssl_client(),
+            (ParsedExtension::NSCertType(kind), TlsRole::Server) => kind.ssl_server(),
             _ => true,
         };
         let fits_usage = |usage: &KeyUsage| {
-            let may_encrypt = role == Role::Server && usage.key_encipherment();
+            let may_encrypt = role == TlsRole::Server && usage.key_encipherment();
             usage.digital_signature() || usage.key_agreement() || may_encrypt
         };
         self.key_usage_allows(fits_usage) && self.extensions().iter().all(fits_type)
@@ -151,10 +153,12 @@ fn is_in_any(host: &[u8], subtrees: &Option<Vec<GeneralSubtree<'_>>>) -> Option<
     let host = host.strip_suffix(b".").unwrap_or(host).to_ascii_lowercase();
     let contains = |subtree: &GeneralSubtree<'_>| {
         let GeneralName::DNSName(domain) = subtree.base else { return None };
-        let front = host.strip_suffix(domain.to_ascii_lowercase().as_bytes());
-        let takes_any_front = domain.is_empty() || domain.starts_with('.');
-        Some(front.is_some_and(|front| takes_any_front || matches!(front, [] | [.., b'.'])))
+        let prefix = host.strip_suffix(domain.to_ascii_lowercase().as_bytes());
+        let allows_any_prefix = domain.is_empty() || domain.starts_with('.');
+        Some(prefix.is_some_and(|prefix| allows_any_prefix || matches!(prefix, [] | [.., b'.'])))
     };
+
+    // The maximum of booleans is true if any is true, and `None` if there are none.
     subtrees.iter().flatten().filter_map(contains).max()
 }
 

@@ -9,13 +9,13 @@ use rustls::server::Acceptor;
 use rustls::version::{TLS12, TLS13};
 use rustls::{NamedGroup, SupportedCipherSuite, SupportedProtocolVersion};
 
-use super::Settings;
+use super::TlsSettings;
 
 /// A cipher suite, its name in OpenSSL, and the keywords that select it.
-type Named = (SupportedCipherSuite, &'static str, &'static [&'static str]);
+type NamedSuite = (SupportedCipherSuite, &'static str, &'static [&'static str]);
 
 /// The suites of TLS 1.2.
-const OLDER: [Named; 6] = [
+const TLS12_SUITES: [NamedSuite; 6] = [
     (
         suite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
         "ECDHE-ECDSA-AES256-GCM-SHA384",
@@ -49,14 +49,14 @@ const OLDER: [Named; 6] = [
 ];
 
 /// The suites of TLS 1.3.
-const NEWER: [(SupportedCipherSuite, &str); 3] = [
+const TLS13_SUITES: [(SupportedCipherSuite, &str); 3] = [
     (suite::TLS13_AES_256_GCM_SHA384, "TLS_AES_256_GCM_SHA384"),
     (suite::TLS13_CHACHA20_POLY1305_SHA256, "TLS_CHACHA20_POLY1305_SHA256"),
     (suite::TLS13_AES_128_GCM_SHA256, "TLS_AES_128_GCM_SHA256"),
 ];
 
 /// Keywords that select all suites of TLS 1.2 here.
-const COMMON: [&str; 11] = [
+const COMMON_KEYWORDS: [&str; 11] = [
     "ALL",
     "DEFAULT",
     "COMPLEMENTOFALL",
@@ -71,7 +71,7 @@ const COMMON: [&str; 11] = [
 ];
 
 /// The cryptography of all sessions. rustls discourages *ring* because it has no post-quantum key
-/// exchange. The alternative takes much longer to compile and makes the program larger.
+/// exchange. The alternative takes much longer to compile and makes the binary larger.
 #[allow(deprecated)]
 pub(super) fn crypto() -> CryptoProvider {
     // An outgoing connection sends a key for the first group.
@@ -79,8 +79,8 @@ pub(super) fn crypto() -> CryptoProvider {
     CryptoProvider { kx_groups, ..ring::default_provider() }
 }
 
-/// A server of rustls exchanges keys on P-384 whenever the client supports that group. That takes
-/// several times the work. Redis with OpenSSL 3.5 prefers X25519 and P-256.
+/// Removes P-384, which a rustls server picks whenever the client supports it although it costs
+/// several times as much CPU. Redis with OpenSSL 3.5 prefers X25519 and P-256.
 pub(super) fn without_p384(mut provider: CryptoProvider) -> Arc<CryptoProvider> {
     provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
     Arc::new(provider)
@@ -102,25 +102,27 @@ pub(super) struct CipherSettings {
 }
 
 impl CipherSettings {
-    pub(super) fn parse(settings: &Settings) -> Result<CipherSettings, String> {
+    pub(super) fn parse(settings: &TlsSettings) -> Result<CipherSettings, String> {
         let versions = match &settings.protocols {
             Some(names) => versions(names)?,
             None => vec![&TLS13, &TLS12],
         };
-        let newer = match &settings.ciphersuites {
-            Some(names) => newer_suites(names)?,
-            None => NEWER.map(|(suite, _)| suite).to_vec(),
+        let tls13 = match &settings.ciphersuites {
+            Some(names) => parse_tls13_suites(names)?,
+            None => TLS13_SUITES.map(|(suite, _)| suite).to_vec(),
         };
-        let older = match &settings.ciphers {
-            Some(list) => older_suites(list)?,
-            None => OLDER.map(|(suite, ..)| suite).to_vec(),
+        let tls12 = match &settings.ciphers {
+            Some(list) => parse_tls12_suites(list)?,
+            None => TLS12_SUITES.map(|(suite, ..)| suite).to_vec(),
         };
-        let cipher_suites = [newer, older].concat();
+
+        let cipher_suites = [tls13, tls12].concat();
         let provider = CryptoProvider { cipher_suites, ..crypto() };
         Ok(CipherSettings { provider: Arc::new(provider), versions })
     }
 }
 
+/// Parses `tls-protocols`.
 fn versions(names: &str) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
     let mut versions: Vec<&'static SupportedProtocolVersion> = Vec::new();
     for name in names.split(' ').filter(|name| !name.is_empty()) {
@@ -137,8 +139,10 @@ fn versions(names: &str) -> Result<Vec<&'static SupportedProtocolVersion>, Strin
     Ok(versions)
 }
 
-fn newer_suites(names: &str) -> Result<Vec<SupportedCipherSuite>, String> {
-    let named = |name| NEWER.iter().find(|(_, known)| *known == name).map(|(suite, _)| *suite);
+/// Parses `tls-ciphersuites`. Unknown names are ignored, as long as one is known.
+fn parse_tls13_suites(names: &str) -> Result<Vec<SupportedCipherSuite>, String> {
+    let named =
+        |name| TLS13_SUITES.iter().find(|(_, known)| *known == name).map(|(suite, _)| *suite);
     let suites: Vec<SupportedCipherSuite> = names.split(':').filter_map(named).collect();
     if suites.is_empty() {
         return Err(format!("tls-ciphersuites: '{names}' has no cipher suite that is supported"));
@@ -148,13 +152,14 @@ fn newer_suites(names: &str) -> Result<Vec<SupportedCipherSuite>, String> {
 
 /// Reads a cipher list of OpenSSL: names and keywords, with `-` and `!` to remove ciphers, and `+`
 /// to move them to the end. Unknown names select nothing.
-fn older_suites(list: &str) -> Result<Vec<SupportedCipherSuite>, String> {
-    let mut chosen: Vec<&Named> = Vec::new();
-    let mut banned: Vec<&Named> = Vec::new();
+fn parse_tls12_suites(list: &str) -> Result<Vec<SupportedCipherSuite>, String> {
+    let mut chosen: Vec<&NamedSuite> = Vec::new();
+    let mut banned: Vec<&NamedSuite> = Vec::new();
     for word in list.split([':', ',', ' ']).filter(|word| !word.is_empty()) {
         let name = word.trim_start_matches(['-', '!', '+']);
-        let named: Vec<&Named> = OLDER.iter().filter(|suite| selects(name, suite)).collect();
-        let is_named = |suite: &&Named| named.iter().any(|other| other.1 == suite.1);
+        let named: Vec<&NamedSuite> =
+            TLS12_SUITES.iter().filter(|suite| selects(name, suite)).collect();
+        let is_named = |suite: &&NamedSuite| named.iter().any(|other| other.1 == suite.1);
         match word.as_bytes()[0] {
             b'-' => chosen.retain(|suite| !is_named(suite)),
             b'!' => {
@@ -162,19 +167,21 @@ fn older_suites(list: &str) -> Result<Vec<SupportedCipherSuite>, String> {
                 banned.extend(&named);
             }
             b'+' => {
-                let (moved, kept) = chosen.into_iter().partition(is_named);
-                let (moved, mut kept): (Vec<&Named>, Vec<&Named>) = (moved, kept);
+                let (moved, mut kept): (Vec<&NamedSuite>, Vec<&NamedSuite>) =
+                    chosen.into_iter().partition(is_named);
                 kept.extend(moved);
                 chosen = kept;
             }
             _ => {
-                let is_new =
-                    |suite: &&Named| !chosen.iter().chain(&banned).any(|known| known.1 == suite.1);
-                let new: Vec<&Named> = named.iter().copied().filter(is_new).collect();
+                let is_new = |suite: &&NamedSuite| {
+                    !chosen.iter().chain(&banned).any(|known| known.1 == suite.1)
+                };
+                let new: Vec<&NamedSuite> = named.iter().copied().filter(is_new).collect();
                 chosen.extend(new);
             }
         }
     }
+
     if chosen.is_empty() {
         return Err(format!(
             "tls-ciphers: '{list}' has no supported cipher. Supported are ECDHE with AES-GCM or \
@@ -185,11 +192,11 @@ fn older_suites(list: &str) -> Result<Vec<SupportedCipherSuite>, String> {
 }
 
 /// Whether a name or keyword selects a suite. `ECDHE+AESGCM` selects suites with both.
-fn selects(name: &str, (suite, own, keywords): &Named) -> bool {
-    let standard = format!("{:?}", suite.suite());
-    name == *own
-        || name == standard
-        || name.split('+').all(|word| COMMON.contains(&word) || keywords.contains(&word))
+fn selects(name: &str, (suite, openssl_name, keywords): &NamedSuite) -> bool {
+    let standard_name = format!("{:?}", suite.suite());
+    name == *openssl_name
+        || name == standard_name
+        || name.split('+').all(|word| COMMON_KEYWORDS.contains(&word) || keywords.contains(&word))
 }
 
 #[cfg(test)]
@@ -197,9 +204,9 @@ mod tests {
     use super::*;
 
     fn names(list: &str) -> Vec<&'static str> {
-        let suites = older_suites(list).unwrap_or_default();
+        let suites = parse_tls12_suites(list).unwrap_or_default();
         let name = |suite: SupportedCipherSuite| {
-            OLDER.iter().find(|(known, ..)| known.suite() == suite.suite()).unwrap().1
+            TLS12_SUITES.iter().find(|(known, ..)| known.suite() == suite.suite()).unwrap().1
         };
         suites.into_iter().map(name).collect()
     }
@@ -219,7 +226,7 @@ mod tests {
         assert_eq!(moved.last(), Some(&"ECDHE-RSA-CHACHA20-POLY1305"));
         assert_eq!(moved.len(), 3);
         for unsupported in ["", "AES128-SHA256", "ALL:!ALL:DEFAULT", "aNULL"] {
-            assert!(older_suites(unsupported).is_err(), "{unsupported}");
+            assert!(parse_tls12_suites(unsupported).is_err(), "{unsupported}");
         }
     }
 
@@ -233,8 +240,9 @@ mod tests {
 
     #[test]
     fn suites_of_tls_1_3() {
-        let found = newer_suites("TLS_CHACHA20_POLY1305_SHA256:TLS_AES_128_CCM_SHA256").unwrap();
+        let found =
+            parse_tls13_suites("TLS_CHACHA20_POLY1305_SHA256:TLS_AES_128_CCM_SHA256").unwrap();
         assert_eq!(found, [suite::TLS13_CHACHA20_POLY1305_SHA256]);
-        assert!(newer_suites("TLS_AES_128_CCM_SHA256").is_err());
+        assert!(parse_tls13_suites("TLS_AES_128_CCM_SHA256").is_err());
     }
 }

@@ -1,5 +1,5 @@
-//! TLS for the program as a client (`redis-cli --tls`). Unlike a node, a client needs no
-//! certificate of its own, and may trust the authorities of the system.
+//! TLS for the command-line client (`redis-cli --tls`). Unlike a node, it needs no certificate of
+//! its own and may trust the system's CAs.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,9 +10,9 @@ use rustls::pki_types::ServerName;
 use super::ciphers::CipherSettings;
 use super::failures::FailureLog;
 use super::verify::ChainVerifier;
-use super::{ClientAuth, Settings, Tls, files};
+use super::{ClientAuth, Tls, TlsSettings, files};
 
-/// The places where Linux distributions keep the authorities of the system.
+/// The places where Linux distributions keep the system's CA certificates.
 const SYSTEM_AUTHORITIES: [&str; 2] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 
@@ -20,7 +20,7 @@ const SYSTEM_AUTHORITIES: [&str; 2] =
 #[derive(Clone, Default)]
 pub struct ClientSettings {
     /// Only `client`, `ca_file` and `ca_directory` count.
-    pub files: Settings,
+    pub files: TlsSettings,
     /// Whether the certificate of the server is not checked.
     pub trusts_any_server: bool,
     /// The name that the client asks for (SNI).
@@ -32,12 +32,15 @@ impl Tls {
     pub fn for_client(client: &ClientSettings) -> Result<Tls, String> {
         let mut settings = client.files.clone();
         if settings.ca_file.is_none() && settings.ca_directory.is_none() {
-            settings.ca_file = SYSTEM_AUTHORITIES.iter().map(PathBuf::from).find(|it| it.is_file());
+            settings.ca_file =
+                SYSTEM_AUTHORITIES.iter().map(PathBuf::from).find(|path| path.is_file());
         }
-        let verifier = match client.trusts_any_server {
-            true => ChainVerifier::trusting_any_server(),
-            false => ChainVerifier::read(&settings, ClientAuth::Off)?,
+        let verifier = if client.trusts_any_server {
+            ChainVerifier::trusting_any_server()
+        } else {
+            ChainVerifier::read(&settings, ClientAuth::Off)?
         };
+
         let ciphers = CipherSettings::parse(&settings)?;
         let builder = ClientConfig::builder_with_provider(ciphers.provider)
             .with_protocol_versions(&ciphers.versions)
@@ -48,6 +51,7 @@ impl Tls {
             Some(identity) => builder.with_client_cert_resolver(identity),
             None => builder.with_no_client_auth(),
         };
+
         let server_name = client.server_name.clone().map(ServerName::try_from).transpose();
         Ok(Tls {
             server: None,

@@ -1,5 +1,4 @@
-//! Writes failed handshakes to the server log. Anybody can fail a handshake, so the rate of lines
-//! is limited.
+//! Logs failed TLS handshakes. The log is rate-limited, because anyone can cause a failure.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -15,18 +14,20 @@ use crate::limits::{TLS_FAILURE_LINE_MS, TLS_FAILURE_LINES_AT_ONCE};
 #[derive(Debug)]
 pub struct FailureLog {
     peer_kind: &'static str,
-    limit: Mutex<Limit>,
+    limit: Mutex<RateLimit>,
 }
 
+/// A leaky bucket. It allows a burst of `TLS_FAILURE_LINES_AT_ONCE` lines, and then one line every
+/// `TLS_FAILURE_LINE_MS`.
 #[derive(Debug, Default)]
-struct Limit {
+struct RateLimit {
     /// Each line moves this time into the future. If the time is too far ahead, lines are omitted.
     paid_until_ms: u64,
     /// The failures since the last line.
     omitted: u64,
 }
 
-impl Limit {
+impl RateLimit {
     /// Counts a failure. If a line may be written, returns the number of omitted failures.
     fn admit(&mut self, now_ms: u64) -> Option<u64> {
         let paid_until_ms = self.paid_until_ms.max(now_ms) + TLS_FAILURE_LINE_MS;
@@ -54,6 +55,7 @@ impl FailureLog {
             Some(0) => String::new(),
             Some(omitted) => format!(" ({omitted} earlier failures are not shown)"),
         };
+
         let at = peer.map(|peer| format!(" at {peer}")).unwrap_or_default();
         log::warn!("TLS handshake with {}{at} failed: {reason}{more}", self.peer_kind);
     }
@@ -84,7 +86,7 @@ mod tests {
 
     #[test]
     fn lines_come_in_a_burst_and_then_slowly() {
-        let mut limit = Limit::default();
+        let mut limit = RateLimit::default();
         let written = (0..100).filter_map(|_| limit.admit(7)).count() as u64;
         assert_eq!(written, TLS_FAILURE_LINES_AT_ONCE);
         assert_eq!(limit.admit(7 + TLS_FAILURE_LINE_MS), Some(100 - written));

@@ -1,7 +1,11 @@
-//! TLS: creates the sessions of connections from the `tls-*` directives ([`Settings`]) and their
-//! files. `renewal` decides when files are read, `session` moves the bytes, `trust` checks chains
-//! of certificates, and `secret` derives the key of the bus from `cluster-secret`. `ways` lets
-//! the bus accept an old and a new secret at once.
+//! TLS support, built on rustls. This module creates sessions from the `tls-*` directives
+//! ([`TlsSettings`]) and the files that they name.
+//!
+//! - `renewal` decides when those files are loaded.
+//! - `session` encrypts and decrypts the traffic of a connection.
+//! - `trust` verifies certificate chains.
+//! - `secret` derives the cluster bus key from `cluster-secret`.
+//! - `link_security` lets the bus accept both the old and the new secret during a rotation.
 
 mod cache;
 mod certificate;
@@ -9,6 +13,7 @@ mod ciphers;
 mod client;
 mod failures;
 mod files;
+mod link_security;
 mod normalized;
 mod p521;
 mod renewal;
@@ -16,7 +21,6 @@ mod secret;
 mod session;
 mod trust;
 mod verify;
-mod ways;
 
 use std::io;
 use std::net::IpAddr;
@@ -33,17 +37,19 @@ use self::cache::SessionCache;
 use self::ciphers::CipherSettings;
 pub use self::client::ClientSettings;
 use self::failures::FailureLog;
+pub use self::link_security::LinkSecurity;
 pub use self::renewal::{Certificates, Validities};
 pub use self::session::TlsSocket;
 use self::verify::ChainVerifier;
 pub use self::verify::NameField;
-pub use self::ways::Way;
 #[cfg(any(test, feature = "testing"))]
-pub use self::{certificate::Certificate, certificate::Role, normalized::Normalized, trust::Trust};
+pub use self::{
+    certificate::Certificate, certificate::TlsRole, normalized::Normalized, trust::Trust,
+};
 
 /// The `tls-*` directives.
 #[derive(Clone, Default)]
-pub struct Settings {
+pub struct TlsSettings {
     /// Whether `tls-port` is set.
     pub has_port: bool,
     /// `tls-replication`.
@@ -54,9 +60,9 @@ pub struct Settings {
     /// Empty if the node has no bus.
     pub cluster_secrets: Vec<Option<Vec<u8>>>,
     /// The identity for accepted connections.
-    pub server: Identity,
+    pub server: TlsIdentity,
     /// The identity for outgoing connections. If it lacks a file, `server` takes its place.
-    pub client: Identity,
+    pub client: TlsIdentity,
     /// `tls-ca-cert-file`.
     pub ca_file: Option<PathBuf>,
     /// `tls-ca-cert-dir`.
@@ -77,7 +83,7 @@ pub struct Settings {
     pub session_cache: Option<(u32, u32)>,
 }
 
-impl Settings {
+impl TlsSettings {
     fn needs_files(&self) -> bool {
         self.has_port || self.replication || self.cluster
     }
@@ -86,7 +92,7 @@ impl Settings {
 /// The files of a certificate and its key, and the password of the key.
 #[derive(Clone, Default)]
 #[allow(missing_docs)]
-pub struct Identity {
+pub struct TlsIdentity {
     pub certificate: Option<PathBuf>,
     pub key: Option<PathBuf>,
     pub password: Option<Vec<u8>>,
@@ -102,16 +108,16 @@ pub enum ClientAuth {
     Required,
 }
 
-/// A TLS session that has not begun.
+/// A TLS session whose handshake has not started.
 #[derive(Debug)]
-pub struct Session {
+pub struct TlsSession {
     connection: rustls::Connection,
     fast_server: Option<Arc<ServerConfig>>,
     failures: Arc<FailureLog>,
 }
 
-/// The settings of new TLS sessions, and the logs for their failures. Without certificates, no
-/// session can be created.
+/// A factory for TLS sessions, together with the logs for failed handshakes. The default value has
+/// no certificates and cannot create sessions.
 #[derive(Clone, Debug, Default)]
 pub struct Tls {
     server: Option<(Arc<ServerConfig>, Arc<FailureLog>)>,
@@ -142,7 +148,8 @@ impl Tls {
         }
     }
 
-    fn read(settings: &Settings, clients: ClientAuth) -> Result<Tls, String> {
+    /// Loads the certificates and keys. `clients` says whether accepted peers need a certificate.
+    fn read(settings: &TlsSettings, clients: ClientAuth) -> Result<Tls, String> {
         let verifier = ChainVerifier::read(settings, clients)?;
         let asks_clients = verifier.offer_client_auth();
         if verifier.trusts_nobody() && (asks_clients || settings.cluster || settings.replication) {
@@ -152,14 +159,17 @@ impl Tls {
                     .into(),
             );
         }
+
         let ciphers = CipherSettings::parse(settings)?;
         let identity = files::server_identity(settings)?;
         let client_identity = files::client_identity(settings)?.unwrap_or_else(|| identity.clone());
         let server = server_config(settings, &ciphers, &verifier, identity.clone())?;
+
         let provider = ciphers::without_p384((*ciphers.provider).clone());
         let fast = CipherSettings { provider, versions: ciphers.versions.clone() };
         let mut fast_server = server_config(settings, &fast, &verifier, identity)?;
         fast_server.session_storage = server.session_storage.clone();
+
         let client = ClientConfig::builder_with_provider(ciphers.provider)
             .with_protocol_versions(&ciphers.versions)
             .map_err(|error| error.to_string())?
@@ -170,24 +180,24 @@ impl Tls {
     }
 
     /// A session for an accepted connection.
-    pub fn accept(&self) -> io::Result<Session> {
+    pub fn accept(&self) -> io::Result<TlsSession> {
         let (config, failures) = self.server.clone().ok_or(io::ErrorKind::NotFound)?;
         let connection = ServerConnection::new(config).map_err(io::Error::other)?.into();
-        Ok(Session { connection, fast_server: self.fast_server.clone(), failures })
+        Ok(TlsSession { connection, fast_server: self.fast_server.clone(), failures })
     }
 
-    /// A session for a connection to a server. The server needs a certificate of a trusted
-    /// authority. Its name is not checked, as in Redis, because nodes are known by address.
-    pub fn connect(&self, peer: IpAddr) -> io::Result<Session> {
+    /// Creates a session for an outgoing connection. The server must present a certificate from a
+    /// trusted CA. As in Redis, its name is not checked, because nodes are known by address.
+    pub fn connect(&self, peer: IpAddr) -> io::Result<TlsSession> {
         let (config, failures) = self.client.clone().ok_or(io::ErrorKind::NotFound)?;
         let name = self.server_name.clone().unwrap_or_else(|| peer.into());
         let connection = ClientConnection::new(config, name).map_err(io::Error::other)?.into();
-        Ok(Session { connection, fast_server: None, failures })
+        Ok(TlsSession { connection, fast_server: None, failures })
     }
 }
 
 fn server_config(
-    settings: &Settings,
+    settings: &TlsSettings,
     ciphers: &CipherSettings,
     verifier: &Arc<ChainVerifier>,
     identity: Arc<SingleCertAndKey>,
@@ -198,6 +208,7 @@ fn server_config(
     let mut server =
         builder.with_client_cert_verifier(verifier.clone()).with_cert_resolver(identity);
     server.ignore_client_order = settings.prefers_server_ciphers;
+
     if let Some((size, seconds)) = settings.session_cache {
         server.session_storage = Arc::new(SessionCache::new(size, seconds));
     } else {

@@ -1,12 +1,12 @@
-//! Lets `webpki` judge two kinds of certificates that OpenSSL accepts. After `webpki` has refused
-//! the certificate of a peer for one of these reasons, it gets a copy:
+//! Lets `webpki` verify two kinds of certificates that OpenSSL accepts but `webpki` rejects. After
+//! such a rejection, verification is retried with a normalized copy:
 //!
 //! - The copy has version 3. `openssl x509 -req` writes version 1, which `webpki` refuses. The test
 //!   certificates of Redis are made in this way.
 //! - The copy is no authority. `openssl req -x509` marks every certificate as an authority, and
 //!   `webpki` refuses an authority at the end of a chain.
 //!
-//! The issuer has not signed the copy. So its signature is checked against the original.
+//! The issuer never signed the copy, so the signature is verified against the original bytes.
 
 use pkcs8::der::asn1::AnyRef;
 use pkcs8::der::{Decode, Encode, Result, Tag, TagNumber, Tagged};
@@ -46,6 +46,7 @@ impl Normalized {
                 _ => fields.push(field.to_der()?),
             }
         }
+
         fields.push(encode(EXTENSIONS, &[normalize_extensions(&extensions, parsed)?])?);
         let content = encode(Tag::Sequence, &fields)?;
         let parts = [content.clone(), algorithm.to_der()?, signature.to_der()?];
@@ -62,7 +63,8 @@ impl Normalized {
     }
 }
 
-/// Returns the encoded extensions of the copy.
+/// Returns the encoded extensions of the copy: all except the basic constraints, which hold the CA
+/// flag.
 fn normalize_extensions(encoded: &[AnyRef<'_>], parsed: &Certificate<'_>) -> Result<Vec<u8>> {
     let mut extensions = Vec::new();
     for (encoded, extension) in encoded.iter().zip(parsed.extensions()) {
@@ -77,6 +79,7 @@ fn encode(tag: Tag, parts: &[Vec<u8>]) -> Result<Vec<u8>> {
     AnyRef::new(tag, &parts.concat())?.to_der()
 }
 
+/// Wraps a signature algorithm. When asked to verify the copy, it verifies the original instead.
 #[derive(Debug)]
 struct Adapted<'a> {
     algorithm: &'a dyn SignatureVerificationAlgorithm,

@@ -25,7 +25,8 @@ static SCHEMES: [(SignatureScheme, Ecdsa); 3] = [
 /// The algorithms of `ring`, and those of P-521.
 pub static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
     let ring = ciphers::crypto().signature_verification_algorithms;
-    let (mut all, mut mapping) = (ring.all.to_vec(), ring.mapping.to_vec());
+    let mut all = ring.all.to_vec();
+    let mut mapping = ring.mapping.to_vec();
     for (scheme, algorithm) in &SCHEMES {
         let added: &dyn SignatureVerificationAlgorithm = algorithm;
         all.push(added);
@@ -38,6 +39,7 @@ pub static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
     WebPkiSupportedAlgorithms { all: all.leak(), mapping: mapping.leak() }
 });
 
+/// ECDSA on P-521 with one hash function, and the X.509 identifier of that combination.
 #[derive(Debug)]
 struct Ecdsa(&'static digest::Algorithm, AlgorithmIdentifier);
 

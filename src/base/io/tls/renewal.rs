@@ -1,11 +1,11 @@
-//! Reads the certificates: at the start, after CONFIG SET, and when a certificate or key file has
-//! changed. After an error the old certificates stay in use.
+//! Loads the certificates at startup, after CONFIG SET, and whenever a certificate or key file
+//! changes. If loading fails, the old certificates stay in use.
 
 use std::path::PathBuf;
 
 use super::certificate::{Certificate, Validity};
-use super::files::{self, Stamps};
-use super::{Settings, Tls, Way};
+use super::files::{self, FileVersions};
+use super::{LinkSecurity, Tls, TlsSettings};
 
 /// The certificates in use, for INFO.
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub struct Validities {
 }
 
 impl Validities {
-    fn read(settings: &Settings) -> Self {
+    fn read(settings: &TlsSettings) -> Self {
         let of_file = |path: &PathBuf| -> Vec<Validity> {
             let chain = files::certificates(path).unwrap_or_default();
             chain.iter().filter_map(|der| Some(Certificate::read(der)?.validity())).collect()
@@ -29,23 +29,23 @@ impl Validities {
         Validities {
             server: first(&settings.server.certificate),
             client: first(&settings.client.certificate),
-            authority: authorities.iter().flat_map(of_file).min_by_key(|it| it.until_s),
+            authority: authorities.iter().flat_map(of_file).min_by_key(|validity| validity.until_s),
         }
     }
 }
 
-/// The TLS of new connections, for each kind of peer.
+/// The TLS configuration for new connections, by kind of peer.
 #[derive(Debug, Default)]
 pub struct Certificates {
     clients: Tls,
     primary: Option<Tls>,
     migrate: Option<Tls>,
-    bus: Vec<Way>,
+    bus: Vec<LinkSecurity>,
     validities: Validities,
     /// The versions of the files at the last reading, even if it has failed.
-    read: Stamps,
+    read: FileVersions,
     /// The versions of the files at the last check.
-    seen: Stamps,
+    seen: FileVersions,
     /// Seconds since the last check.
     unchecked_s: u32,
 }
@@ -66,8 +66,8 @@ impl Certificates {
         self.migrate.as_ref()
     }
 
-    /// For the cluster bus. A node with a bus has at least one way.
-    pub fn for_bus(&self) -> &[Way] {
+    /// The security modes for the cluster bus. A node with a bus has at least one.
+    pub fn for_bus(&self) -> &[LinkSecurity] {
         &self.bus
     }
 
@@ -76,41 +76,46 @@ impl Certificates {
     }
 
     /// Reads all certificates and keys. The error names the reason.
-    pub fn configure(&mut self, settings: &Settings) -> Result<(), String> {
-        self.read = Stamps::read(settings);
+    pub fn configure(&mut self, settings: &TlsSettings) -> Result<(), String> {
+        self.read = FileVersions::read(settings);
         self.seen = self.read.clone();
         if settings.needs_files() && settings.has_dh_params {
             log::warn!("tls-dh-params-file has no effect: all key exchanges use elliptic curves");
         }
-        let tls = match settings.needs_files() {
-            true => Tls::read(settings, settings.client_auth)?,
-            false => Tls::default(),
+
+        let tls = if settings.needs_files() {
+            Tls::read(settings, settings.client_auth)?
+        } else {
+            Tls::default()
         };
-        self.bus = Way::allowed_by(settings)?;
-        self.migrate = settings.cluster.then(|| tls.for_peers("the target of MIGRATE"));
-        self.primary = settings.replication.then(|| tls.clone());
+        self.bus = LinkSecurity::allowed_by(settings)?;
+        self.migrate =
+            if settings.cluster { Some(tls.for_peers("the target of MIGRATE")) } else { None };
+        self.primary = if settings.replication { Some(tls.clone()) } else { None };
         self.clients = tls;
-        self.validities = match settings.needs_files() {
-            true => Validities::read(settings),
-            false => Validities::default(),
-        };
+        self.validities =
+            if settings.needs_files() { Validities::read(settings) } else { Validities::default() };
         Ok(())
     }
 
-    /// Reads the files again if they have changed. Call this once a second. It looks for changes
-    /// every `interval_s` seconds. A certificate and its key are not replaced at the same instant.
-    /// So the files are read only after a second without changes.
-    pub fn renew(&mut self, settings: &Settings, interval_s: u32) {
+    /// Reloads the files if they have changed. Call this once per second; it checks for changes
+    /// every `interval_s` seconds. Because a certificate and its key are not replaced atomically,
+    /// the files are only loaded once they have been stable for a second.
+    pub fn renew(&mut self, settings: &TlsSettings, interval_s: u32) {
         self.unchecked_s = self.unchecked_s.saturating_add(1);
         let is_due = self.unchecked_s >= interval_s || self.seen != self.read;
         if !settings.needs_files() || !is_due {
             return;
         }
+
         self.unchecked_s = 0;
-        let before = std::mem::replace(&mut self.seen, Stamps::read(settings));
+        let before = std::mem::replace(&mut self.seen, FileVersions::read(settings));
+
+        // Skip the reload if the files are still changing, or if this version was already read.
         if self.seen != before || self.seen == self.read {
             return;
         }
+
         match self.configure(settings) {
             Ok(()) => log::info!("TLS certificates were read again"),
             Err(error) => log::warn!("The old TLS certificates stay in use: {error}"),

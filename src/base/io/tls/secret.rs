@@ -49,15 +49,18 @@ pub(super) fn settings(secret: &[u8]) -> Result<Tls, Error> {
     header.copy_from_slice(&KEY_HEADER);
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ROUNDS, SALT, secret, seed);
     let signer = any_eddsa_type(&PrivatePkcs8KeyDer::from(&key[..]))?;
+
     let public = signer.public_key().ok_or(CertificateError::BadEncoding)?.into_owned();
     let certificate = CertificateDer::from(public.to_vec());
     // Each peer gets the public key anyway, so a name from its last bytes reveals nothing.
     let name: String = public.iter().rev().take(16).map(|byte| format!("{byte:02x}")).collect();
     let server_name = ServerName::try_from(name + ".secret").expect("the name is valid");
+
     let own = Arc::new(CertifiedKey::new(vec![certificate], signer));
     let provider = ciphers::without_p384(ciphers::crypto());
     let algorithms = provider.signature_verification_algorithms;
     let verifier = Arc::new(SameKey { public, algorithms });
+
     let mut server = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(verifier.clone())
@@ -65,6 +68,7 @@ pub(super) fn settings(secret: &[u8]) -> Result<Tls, Error> {
     // Sessions are never resumed, so peers must prove on each link that they know the secret.
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
+
     let client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
@@ -82,8 +86,10 @@ struct SameKey {
 
 impl SameKey {
     fn verify(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
-        let same = certificate.as_ref() == self.public.as_ref();
-        same.then_some(()).ok_or_else(|| refusal("the peer has another cluster-secret").into())
+        if certificate.as_ref() != self.public.as_ref() {
+            return Err(refusal("the peer has another cluster-secret").into());
+        }
+        Ok(())
     }
 
     fn verify_signature(

@@ -1,5 +1,5 @@
-//! The state machine of one TLS connection, between its socket and its plaintext. It has the
-//! interface of a plain socket (see `io::net::socket`), so its callers need no code for TLS.
+//! A TLS connection, which translates between records on the socket and plaintext. It behaves like
+//! a plain socket (see `io::net::socket`), so callers need no TLS-specific code.
 //!
 //! Input that does not fit into the caller's buffer stays in `wire` and in the session. Together
 //! they hold at most one socket read and one TLS record.
@@ -11,30 +11,32 @@ use std::sync::Arc;
 use rustix::io::Errno;
 use rustls::{Connection, Error, InvalidMessage, ServerConfig, ServerConnection};
 
-use super::Session;
+use super::TlsSession;
 use super::ciphers::offers_fast_group;
 use super::failures::{FailureLog, explain};
 use crate::io::net::Stream;
-use crate::io::net::socket::{Cost, SLICES_PER_WRITE};
+use crate::io::net::socket::{ConnectionCost, SLICES_PER_WRITE};
 
-/// Most bytes that one read takes from the socket: almost two records of the largest size.
+/// Maximum number of bytes that one read takes from the socket: almost two records of the largest
+/// size.
 const WIRE_BYTES: usize = 32 * 1024;
 /// An upper estimate of the keys, the state and the smallest buffers of a session.
 const SESSION_BYTES: usize = 8 * 1024;
 /// The most input that a session keeps: the longest handshake message, and the longest record.
 const SESSION_INPUT_BYTES_MAX: usize = (64 + 18) * 1024;
-/// The most encrypted bytes that a peer may send for each byte of data, besides the handshake.
+/// The most encrypted bytes that a peer may send for each byte of plaintext, beyond a fixed
+/// allowance for each read.
 const RECORD_COST_MAX: usize = 64;
 
 /// The error for input that breaks the rules of TLS.
-const BROKEN: Errno = Errno::BADMSG;
+const PROTOCOL_VIOLATION: Errno = Errno::BADMSG;
 
 /// A TLS connection over TCP.
 #[derive(Debug)]
 pub struct TlsSocket {
     stream: Stream,
     session: Connection,
-    /// The settings of another session, which the first input may select.
+    /// An alternative configuration with a cheaper key exchange, used if the ClientHello allows it.
     fast_server: Option<Arc<ServerConfig>>,
     /// Input from the socket. The session has taken its first `wire_taken` bytes.
     wire: Vec<u8>,
@@ -47,30 +49,31 @@ pub struct TlsSocket {
     holds_byte: bool,
     /// Whether the peer uses TLS, as far as known. A peer without TLS could not read an alert.
     speaks_tls: bool,
-    /// None after the first data or a failure. In TLS 1.3, a client completes its handshake before
-    /// the server judges the client's certificate. So a refusal may come after the handshake.
-    attempt: Option<Attempt>,
+    /// `None` after the first application data or a failure. It outlives the handshake because in
+    /// TLS 1.3 a client finishes its handshake before the server verifies the client's certificate,
+    /// so a rejection can arrive later.
+    attempt: Option<HandshakeAttempt>,
 }
 
 /// What the server log needs if the handshake fails.
 #[derive(Debug)]
-struct Attempt {
+struct HandshakeAttempt {
     failures: Arc<FailureLog>,
     /// The address of the peer. It is noted early, because a broken connection has no address.
     peer: Option<SocketAddr>,
-    /// Whether a byte of the handshake was exchanged. A check for an open port sends nothing.
+    /// Whether any handshake bytes were exchanged. Port probes send nothing and are not logged.
     has_begun: bool,
 }
 
 impl TlsSocket {
     /// Begins a TLS connection. The handshake has not begun.
-    pub fn new(stream: Stream, session: Session) -> Self {
+    pub fn new(stream: Stream, session: TlsSession) -> Self {
         let peer = stream.peer_addr().ok();
         TlsSocket {
             stream,
             session: session.connection,
             fast_server: session.fast_server,
-            attempt: Some(Attempt { failures: session.failures, peer, has_begun: false }),
+            attempt: Some(HandshakeAttempt { failures: session.failures, peer, has_begun: false }),
             wire: Vec::new(),
             wire_taken: 0,
             received_bytes: 0,
@@ -94,7 +97,7 @@ impl TlsSocket {
     pub fn shake_hands(&mut self) -> io::Result<bool> {
         while self.session.is_handshaking() {
             if self.session.wants_write() {
-                self.note_beginning();
+                self.mark_handshake_started();
             }
             if !self.send_records()? {
                 return Ok(false);
@@ -109,7 +112,7 @@ impl TlsSocket {
                 }
             }
             if !self.wire.is_empty() {
-                self.note_beginning();
+                self.mark_handshake_started();
                 self.process()?;
             }
         }
@@ -118,13 +121,14 @@ impl TlsSocket {
         Ok(true)
     }
 
-    fn note_beginning(&mut self) {
+    fn mark_handshake_started(&mut self) {
         if let Some(attempt) = &mut self.attempt {
             attempt.has_begun = true;
             attempt.peer = attempt.peer.or_else(|| self.stream.peer_addr().ok());
         }
     }
 
+    /// Logs a failed handshake, at most once, and only if the peer has begun one.
     fn log_failure(&mut self, reason: &str) {
         if let Some(attempt) = self.attempt.take().filter(|attempt| attempt.has_begun) {
             attempt.failures.write(attempt.peer, reason);
@@ -135,20 +139,24 @@ impl TlsSocket {
     /// no more input.
     pub fn read(&mut self, into: &mut Vec<u8>, max: usize) -> rustix::io::Result<usize> {
         let room = max.min(into.capacity() - into.len());
-        let (mut taken, mut received, mut drained) = (0, 0, false);
+        let mut taken = 0;
+        let mut received = 0;
+        let mut drained = false;
+
         loop {
             taken += self.take_plaintext(into, room - taken);
             if taken == room {
                 return Ok(taken);
             }
+
             if self.wire.is_empty() && !self.ended && !drained {
                 match self.fill_wire() {
                     Ok(0) => self.ended = true,
                     Ok(n) => {
                         received += n;
-                        // Records without data must not hold the event loop.
+                        // A flood of empty records must not stall the event loop.
                         if received > 8 * WIRE_BYTES + RECORD_COST_MAX * taken {
-                            return Err(BROKEN);
+                            return Err(PROTOCOL_VIOLATION);
                         }
                         drained = n < WIRE_BYTES;
                     }
@@ -157,7 +165,7 @@ impl TlsSocket {
                 }
             }
             if !self.wire.is_empty() {
-                self.process().map_err(|_| BROKEN)?;
+                self.process().map_err(|_| PROTOCOL_VIOLATION)?;
             } else if self.ended && taken > 0 {
                 // Causes an event, so that the caller reads again and finds the end.
                 let _ = self.stream.shutdown(Shutdown::Read);
@@ -203,6 +211,7 @@ impl TlsSocket {
                 count += 1;
             }
         }
+
         match &vectors[..count] {
             [one] => self.session.writer().write(one),
             several => self.session.writer().write_vectored(several),
@@ -236,40 +245,48 @@ impl TlsSocket {
 
     /// Estimates the memory of the connection. rustls does not tell the sizes of its buffers, but
     /// they grow only with the input, to at most twice its size.
-    pub fn cost(&self) -> Cost {
+    pub fn cost(&self) -> ConnectionCost {
         let session_bytes = if self.received_bytes > 0 { SESSION_BYTES } else { 0 };
-        Cost {
+        ConnectionCost {
             fixed: 2 * size_of::<Self>() + session_bytes,
             buffered: self.wire.capacity() + 2 * self.received_bytes.min(SESSION_INPUT_BYTES_MAX),
         }
     }
 
-    /// Gives the session a piece of `wire`. An error ends the connection; its alert is sent.
+    /// Passes buffered input from `wire` to rustls, which decrypts it. An error ends the
+    /// connection, after its TLS alert is sent.
     fn process(&mut self) -> io::Result<()> {
+        // The first input is the ClientHello. Nothing was processed yet, so the session can still
+        // be replaced.
         if let Some(config) = self.fast_server.take()
             && offers_fast_group(&self.wire)
         {
             self.session = ServerConnection::new(config).map_err(io::Error::other)?.into();
         }
+
         let taken = self.session.read_tls(&mut &self.wire[self.wire_taken..])?;
         self.wire_taken += taken;
         let state = self.session.process_new_packets();
         if taken == 0 || self.wire_taken == self.wire.len() {
             // Idle connections need no buffer.
-            (self.wire, self.wire_taken) = (Vec::new(), 0);
+            self.wire = Vec::new();
+            self.wire_taken = 0;
         }
+
         match state {
             Ok(state) => {
                 self.ended |= state.peer_has_closed();
-                self.attempt.take_if(|_| state.plaintext_bytes_to_read() > 0);
+                if state.plaintext_bytes_to_read() > 0 {
+                    self.attempt = None;
+                }
                 // Sends the session's own messages, for example after a key update. If the socket
                 // is full, the next write sends the rest.
                 self.send_records().map(drop)
             }
             Err(error) => {
                 self.log_failure(&explain(&error));
-                let foreign = Error::InvalidMessage(InvalidMessage::InvalidContentType);
-                self.speaks_tls = error != foreign || !self.session.is_handshaking();
+                let not_tls = Error::InvalidMessage(InvalidMessage::InvalidContentType);
+                self.speaks_tls = error != not_tls || !self.session.is_handshaking();
                 if self.speaks_tls {
                     let _ = self.send_records();
                 }
@@ -278,6 +295,7 @@ impl TlsSocket {
         }
     }
 
+    /// Appends up to `room` decrypted bytes to `into`, and returns their number.
     fn take_plaintext(&mut self, into: &mut Vec<u8>, room: usize) -> usize {
         let mut taken = 0;
         while taken < room {
@@ -303,9 +321,10 @@ impl Drop for TlsSocket {
         if !self.speaks_tls {
             return;
         }
-        match self.session.is_handshaking() {
-            true => self.log_failure("the connection has ended or timed out during the handshake"),
-            false => self.session.send_close_notify(),
+        if self.session.is_handshaking() {
+            self.log_failure("the connection has ended or timed out during the handshake");
+        } else {
+            self.session.send_close_notify();
         }
         let _ = self.send_records();
     }

@@ -1,9 +1,9 @@
-//! Decides whether the certificate of a peer has a chain to a trusted authority.
+//! Verifies that a peer's certificate chains to a trusted certificate authority (CA).
 //!
-//! `webpki` builds the chain, and checks signatures, validity, path lengths, extended key usage and
-//! name constraints. It takes only the name, the key and the name constraints from a root, and it
-//! ignores the key usage and the common name. OpenSSL checks all of that, so this file adds these
-//! checks.
+//! `webpki` builds the chain and checks signatures, validity periods, path lengths, extended key
+//! usage and name constraints. However, it uses only the name, key and name constraints of a root,
+//! and it ignores key usage and the common name. OpenSSL checks all of these, so this module adds
+//! the missing checks.
 
 use std::cell::Cell;
 
@@ -11,8 +11,8 @@ use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, TrustAnc
 use rustls::{CertificateError, DistinguishedName};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
-use super::Settings;
-use super::certificate::{Certificate, Role};
+use super::TlsSettings;
+use super::certificate::{Certificate, TlsRole};
 use super::failures::refusal;
 use super::files;
 use super::normalized::Normalized;
@@ -34,7 +34,7 @@ pub struct Trust {
 
 impl Trust {
     /// Reads the files.
-    pub fn read(settings: &Settings) -> Result<Self, String> {
+    pub fn read(settings: &TlsSettings) -> Result<Self, String> {
         let mut all = Vec::new();
         if let Some(file) = &settings.ca_file {
             all.append(&mut files::certificates(file)?);
@@ -49,13 +49,16 @@ impl Trust {
     }
 
     /// Returns `None` if a certificate cannot be read.
-    pub fn new(all: &[CertificateDer<'static>]) -> Option<Self> {
-        let parsed: Vec<_> = all.iter().map(|der| Certificate::read(der)).collect::<Option<_>>()?;
+    pub fn new(certificates: &[CertificateDer<'static>]) -> Option<Self> {
+        let parsed: Vec<_> =
+            certificates.iter().map(|der| Certificate::read(der)).collect::<Option<_>>()?;
         let mut trust = Trust::default();
-        for (der, certificate) in all.iter().zip(&parsed) {
+        for (der, certificate) in certificates.iter().zip(&parsed) {
             let has_issuer = parsed.iter().any(|other| certificate.names_issuer(other));
             if has_issuer && !certificate.names_issuer(certificate) {
-                trust.intermediates.extend(certificate.is_authority().then(|| der.clone()));
+                if certificate.is_authority() {
+                    trust.intermediates.push(der.clone());
+                }
                 continue;
             }
             if certificate.is_authority() {
@@ -74,9 +77,10 @@ impl Trust {
 
     /// The names of the authorities. A client chooses its certificate by these names.
     pub fn subjects(&self) -> Vec<DistinguishedName> {
-        let others = self.intermediates.iter().flat_map(webpki::anchor_from_trusted_cert);
-        let all = self.anchors.iter().cloned().chain(others);
-        all.map(|authority| DistinguishedName::in_sequence(&authority.subject)).collect()
+        let intermediate_anchors =
+            self.intermediates.iter().flat_map(webpki::anchor_from_trusted_cert);
+        let authorities = self.anchors.iter().cloned().chain(intermediate_anchors);
+        authorities.map(|authority| DistinguishedName::in_sequence(&authority.subject)).collect()
     }
 
     /// Checks the certificate of a peer. `sent` has the other certificates that the peer has sent.
@@ -84,7 +88,7 @@ impl Trust {
         &self,
         der: &CertificateDer<'_>,
         sent: &[CertificateDer<'_>],
-        role: Role,
+        role: TlsRole,
         now: UnixTime,
     ) -> Result<(), CertificateError> {
         let certificate = Certificate::read(der).ok_or(CertificateError::BadEncoding)?;
@@ -92,15 +96,22 @@ impl Trust {
             return Err(CertificateError::InvalidPurpose);
         }
         if self.roots.contains(der) {
-            return certificate.is_valid_at(now).then_some(()).ok_or(CertificateError::Expired);
+            return if certificate.is_valid_at(now) {
+                Ok(())
+            } else {
+                Err(CertificateError::Expired)
+            };
         }
+
         let intermediates = self.intermediates.iter().chain(sent);
         let intermediates: Vec<_> = intermediates.map(|der| CertificateDer::from(&**der)).collect();
         let usage = match role {
-            Role::Client => KeyUsage::client_auth(),
-            Role::Server => KeyUsage::server_auth(),
+            TlsRole::Client => KeyUsage::client_auth(),
+            TlsRole::Server => KeyUsage::server_auth(),
         };
-        // After a refusal, `webpki` looks for another chain. Its errors cannot carry the reason.
+
+        // When our check fails, `webpki` tries another chain. Its error type cannot carry our
+        // reason, so the reason is stored here.
         let refused = Cell::new(None);
         let check = |path: &VerifiedPath<'_>| {
             self.check_authorities(&certificate, path, role, now).map_err(|reason| {
@@ -108,21 +119,33 @@ impl Trust {
                 webpki::Error::UnknownIssuer
             })
         };
-        let judge = |der: &CertificateDer<'_>,
-                     algorithms: &[&dyn SignatureVerificationAlgorithm]| {
-            let (end, roots) = (EndEntityCert::try_from(der)?, &self.anchors);
-            end.verify_for_usage(algorithms, roots, &intermediates, now, usage, None, Some(&check))
-                .map(drop)
-        };
-        let mut verdict = judge(der, ALGORITHMS.all);
+        let verify_chain =
+            |der: &CertificateDer<'_>, algorithms: &[&dyn SignatureVerificationAlgorithm]| {
+                let end_entity = EndEntityCert::try_from(der)?;
+                let roots = &self.anchors;
+                end_entity
+                    .verify_for_usage(
+                        algorithms,
+                        roots,
+                        &intermediates,
+                        now,
+                        usage,
+                        None,
+                        Some(&check),
+                    )
+                    .map(drop)
+            };
+
+        let mut verdict = verify_chain(der, ALGORITHMS.all);
         if let Err(webpki::Error::UnsupportedCertVersion | webpki::Error::CaUsedAsEndEntity) =
             verdict
         {
             let copy =
                 Normalized::new(der, &certificate).map_err(|_| CertificateError::BadEncoding)?;
-            let adapted: Vec<_> = ALGORITHMS.all.iter().map(|each| copy.adapt(*each)).collect();
-            let algorithms: Vec<_> = adapted.iter().map(|each| each as _).collect();
-            verdict = judge(&copy.certificate, &algorithms);
+            let adapted: Vec<_> =
+                ALGORITHMS.all.iter().map(|algorithm| copy.adapt(*algorithm)).collect();
+            let algorithms: Vec<_> = adapted.iter().map(|algorithm| algorithm as _).collect();
+            verdict = verify_chain(&copy.certificate, &algorithms);
         }
         verdict.map_err(|error| refused.get().map_or_else(|| translate(error), refusal))
     }
@@ -132,31 +155,33 @@ impl Trust {
         &self,
         peer: &Certificate<'_>,
         path: &VerifiedPath<'_>,
-        role: Role,
+        role: TlsRole,
         now: UnixTime,
     ) -> Result<(), &'static str> {
         const UNREADABLE: &str = "the certificate of an authority cannot be read";
-        let require = |holds: bool, reason| holds.then_some(()).ok_or(reason);
-        let signs = |authority: &Certificate<'_>| {
+        let require = |holds: bool, reason| if holds { Ok(()) } else { Err(reason) };
+        let check_issuer = |authority: &Certificate<'_>| {
             require(authority.may_sign_certificates(), "an authority lacks the usage keyCertSign")?;
             require(
                 authority.allows_common_names_of(peer),
                 "a name constraint forbids the common name",
             )
         };
+
         let mut length = 0;
         for intermediate in path.intermediate_certificates() {
             let der = intermediate.der();
             let intermediate = Certificate::read(&der).ok_or(UNREADABLE)?;
-            signs(&intermediate)?;
+            check_issuer(&intermediate)?;
             // An authority that certifies its own new key does not count (RFC 5280, 6.1.4).
             length += usize::from(!intermediate.names_issuer(&intermediate));
         }
+
         // A renewed root has an equal anchor, so the anchors are compared by address.
         let index = self.anchors.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()));
         let root = index.and_then(|at| Certificate::read(&self.roots[self.root_of_anchor[at]]));
         let root = root.ok_or(UNREADABLE)?;
-        signs(&root)?;
+        check_issuer(&root)?;
         require(root.is_valid_at(now), "the root authority has expired or is not valid yet")?;
         require(root.allows_intermediates(length), "the root's path length is exceeded")?;
         require(root.allows_role(role), "the root's extended key usage forbids this purpose")
@@ -200,12 +225,12 @@ mod tests {
         root.name_constraints = name_constraints;
         let trust = Trust::new(&[root.self_signed(&key).unwrap().into()]).unwrap();
         let peer = peer.signed_by(&key, &Issuer::new(root, &key)).unwrap();
-        trust.verify(peer.der(), &[], Role::Client, UnixTime::now()).is_ok()
+        trust.verify(peer.der(), &[], TlsRole::Client, UnixTime::now()).is_ok()
     }
 
     /// A copy has no basic constraints, so it would hide their faults.
     #[test]
-    fn webpki_judges_the_original_unless_it_needs_the_copy() {
+    fn webpki_verifies_the_original_unless_it_needs_the_copy() {
         let with = |constraints: &[&[u8]]| {
             let mut peer = named("peer");
             let extension =
@@ -216,7 +241,7 @@ mod tests {
         let (plain, authority) = (b"\x30\0", b"\x30\x03\x01\x01\xff");
         assert!(with(&[plain]) && with(&[authority]));
         assert!(!with(&[plain, plain]), "a repeated extension");
-        assert!(!with(&[b"\x05\0"]), "a damaged extension");
+        assert!(!with(&[b"\x05\0"]), "a malformed extension");
     }
 
     #[test]
@@ -231,7 +256,7 @@ mod tests {
             ("", "db.example", true),
         ] {
             let domains =
-                || Vec::from(["other", domain].map(|it| GeneralSubtree::DnsName(it.into())));
+                || Vec::from(["other", domain].map(|name| GeneralSubtree::DnsName(name.into())));
             let verdict = |permitted_subtrees, excluded_subtrees| {
                 accepts(
                     Some(NameConstraints { permitted_subtrees, excluded_subtrees }),

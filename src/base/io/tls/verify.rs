@@ -1,6 +1,6 @@
-//! Connects `rustls` with the checks of certificates in `trust`, for clients and for the servers
-//! that this node connects to. The verifiers of `rustls` refuse certificates of version 1, so the
-//! signatures of a handshake are checked against the bare public key.
+//! Plugs the certificate checks of `trust` into `rustls`, both for clients and for the servers that
+//! this node connects to. Because the built-in verifiers reject version 1 certificates, handshake
+//! signatures are verified against the raw public key.
 
 use std::sync::Arc;
 
@@ -13,23 +13,25 @@ use rustls::{
 };
 use webpki::RawPublicKeyEntity;
 
-use super::certificate::{Certificate, Role};
+use super::certificate::{Certificate, TlsRole};
 use super::p521::ALGORITHMS;
 use super::trust::Trust;
-use super::{ClientAuth, Settings};
+use super::{ClientAuth, TlsSettings};
 
 /// Accepts certificates that trusted authorities have issued.
 #[derive(Debug)]
 pub(super) struct ChainVerifier {
     trust: Trust,
+    /// The names of the trusted CAs, by which a client chooses its certificate.
     subjects: Vec<DistinguishedName>,
     clients: ClientAuth,
+    /// False only for `redis-cli --insecure`.
     checks_servers: bool,
 }
 
 impl ChainVerifier {
     /// Reads the trusted certificates of `tls-ca-cert-file` and `tls-ca-cert-dir`.
-    pub(super) fn read(settings: &Settings, clients: ClientAuth) -> Result<Arc<Self>, String> {
+    pub(super) fn read(settings: &TlsSettings, clients: ClientAuth) -> Result<Arc<Self>, String> {
         let trust = Trust::read(settings)?;
         let subjects = trust.subjects();
         Ok(Arc::new(ChainVerifier { trust, subjects, clients, checks_servers: true }))
@@ -86,7 +88,7 @@ impl ServerCertVerifier for ChainVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if self.checks_servers {
-            self.trust.verify(certificate, chain, Role::Server, now)?;
+            self.trust.verify(certificate, chain, TlsRole::Server, now)?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -99,13 +101,16 @@ impl ServerCertVerifier for ChainVerifier {
     ) -> Result<HandshakeSignatureValid, Error> {
         let key = public_key(certificate)?;
         let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
+
         let known = ALGORITHMS.mapping.iter().filter(|(scheme, _)| *scheme == signature.scheme);
         let mut algorithms = known.flat_map(|(_, algorithms)| *algorithms);
-        match algorithms.any(|it| key.verify_signature(*it, message, signature.signature()).is_ok())
-        {
-            true => Ok(HandshakeSignatureValid::assertion()),
-            false => Err(CertificateError::BadSignature.into()),
+        let is_valid = algorithms.any(|algorithm| {
+            key.verify_signature(*algorithm, message, signature.signature()).is_ok()
+        });
+        if !is_valid {
+            return Err(CertificateError::BadSignature.into());
         }
+        Ok(HandshakeSignatureValid::assertion())
     }
 
     fn verify_tls13_signature(
@@ -142,7 +147,7 @@ impl ClientCertVerifier for ChainVerifier {
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.trust.verify(certificate, chain, Role::Client, now)?;
+        self.trust.verify(certificate, chain, TlsRole::Client, now)?;
         Ok(ClientCertVerified::assertion())
     }
 

@@ -1,16 +1,19 @@
-//! Fits the moves to `maxmemory`. A full target evicts its own keys for the arriving ones, if its
-//! policy allows that. It cannot evict the arriving keys, so it gets them in small portions.
+//! Limits moves to what `maxmemory` allows. A full target evicts its own keys to make room if its
+//! policy permits, but it cannot evict the arriving keys, so it gets those in small portions.
+//!
+//! A [`Party`] is a shard that takes part in the rebalance. It is *dissolving* if it must give away
+//! all its slots.
 
 use base::numbers::bytes_to_human;
 
 use super::{Party, Transfer};
 use crate::planner::{Footprint, Plan};
 
-/// A shard receives at most this many migrations at once. It sends one.
+/// Maximum number of concurrent migrations into a shard. A shard only sends one at a time.
 const IMPORTS_MAX: usize = 4;
-/// Moves leave this part of `maxmemory` for clients and replication. It is also the size of a
-/// portion for a full target.
-const RESERVE_PART: u64 = 10;
+/// Moves keep a reserve for clients and replication: `maxmemory` divided by this number. That is
+/// also the size of a portion for a full target.
+const RESERVE_DIVISOR: u64 = 10;
 
 impl Party<'_> {
     fn footprint(&self) -> Footprint {
@@ -22,7 +25,7 @@ impl Party<'_> {
     }
 
     fn reserve_bytes(&self) -> u64 {
-        self.limit_bytes() / RESERVE_PART
+        self.limit_bytes() / RESERVE_DIVISOR
     }
 
     /// The memory for all keys.
@@ -43,7 +46,8 @@ impl Party<'_> {
     }
 }
 
-/// Returns a sentence if a shard ends, and the keys that must stay do not fit into the others.
+/// Returns an error message if a shard is being dissolved, and the keys that cannot be evicted do
+/// not fit into the others.
 pub(super) fn check(parties: &[Party<'_>]) -> Result<(), String> {
     let staying = parties.iter().filter(|party| !party.is_dissolving);
     let room = staying.map(Party::room_bytes).fold(0, u64::saturating_add);
@@ -51,48 +55,61 @@ pub(super) fn check(parties: &[Party<'_>]) -> Result<(), String> {
     if needed <= room || parties.iter().all(|party| !party.is_dissolving) {
         return Ok(());
     }
-    let (needed, room) = (bytes_to_human(needed), bytes_to_human(room));
+
+    let needed = bytes_to_human(needed);
+    let room = bytes_to_human(room);
     Err(format!(
         "The other shards have no room: the keys need {needed}, and maxmemory leaves {room}."
     ))
 }
 
+/// Records in `plan` that `maxmemory` prevents a move.
 pub(super) fn note_lack(sentence: String, plan: &mut Plan) {
     plan.lack_of_room.get_or_insert(sentence);
     plan.wait("the other shards have no room".into());
 }
 
-/// A full cache evicts as much as it gets. So moves that should even out the memory would not end.
+/// Whether a transfer goes to a full cache. That evicts as much as it receives, so moves meant to
+/// even out memory would never end.
 pub(super) fn is_futile(parties: &[Party<'_>], transfer: &Transfer) -> bool {
     let target = &parties[transfer.target];
     let is_full_cache = target.free_bytes() == 0 && target.footprint().evictable_bytes > 0;
     is_full_cache && !parties[transfer.source].is_dissolving
 }
 
-/// The parts of `transfers` that can run now, beside each other.
+/// The parts of `transfers` that can run concurrently now.
 pub(super) fn next_transfers(
     parties: &[Party<'_>],
     mut transfers: Vec<Transfer>,
     plan: &mut Plan,
 ) -> Vec<Transfer> {
-    // The bytes of full caches do not show which of them has got slots already.
+    // The memory usage of full caches does not show which of them has already received slots, so
+    // order them by slots per byte of capacity, as a fixed-point number.
     transfers.sort_by_key(|transfer| {
         let target = &parties[transfer.target];
         let slots = target.node.slots.len() as u64;
         (target.free_bytes() == 0).then(|| (slots << 48) / target.limit_bytes())
     });
-    let (mut uses, mut arriving) = (vec![0; parties.len()], vec![0; parties.len()]);
+
+    // For each party: the number of migrations that it is in, and the bytes planned to arrive.
+    let mut migrations = vec![0; parties.len()];
+    let mut arriving = vec![0; parties.len()];
     transfers.retain_mut(|Transfer { source, target, slots, .. }| {
-        if uses[*source] > 0 || uses[*target] >= IMPORTS_MAX {
+        if migrations[*source] > 0 || migrations[*target] >= IMPORTS_MAX {
             return false;
         }
-        let (from, to) = (parties[*source].node, &parties[*target]);
-        let (portion, most) = (to.free_bytes().max(to.reserve_bytes()), to.import_bytes_max());
+
+        let from = parties[*source].node;
+        let to = &parties[*target];
+        // Take slots until the portion is full. The first slot may exceed it, but must fit into the
+        // target at all.
+        let portion = to.free_bytes().max(to.reserve_bytes());
+        let bytes_max = to.import_bytes_max();
         let mut count = 0;
         for &slot in slots.iter() {
             let sum = arriving[*target] + from.bytes_of(&[slot]);
             let is_first = arriving[*target] == 0;
-            if sum > most && is_first {
+            if sum > bytes_max && is_first {
                 let name = &to.node.name;
                 note_lack(
                     format!("The maxmemory of {name} has no room for slot {}.", slot.0),
@@ -100,14 +117,18 @@ pub(super) fn next_transfers(
                 );
                 return false;
             }
-            if sum > portion.min(most) && !is_first {
+            if sum > portion.min(bytes_max) && !is_first {
                 break;
             }
-            (arriving[*target], count) = (sum, count + 1);
+            arriving[*target] = sum;
+            count += 1;
         }
+
         slots.truncate(count);
         if count > 0 {
-            (uses[*source], uses[*target]) = (IMPORTS_MAX, uses[*target] + 1);
+            // A source takes part in no other migration.
+            migrations[*source] = IMPORTS_MAX;
+            migrations[*target] += 1;
         }
         count > 0
     });

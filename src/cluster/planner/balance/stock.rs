@@ -1,34 +1,43 @@
-//! Picks the slots that a shard gives away. Most slots are *light*, and go as a range from one end.
-//! A few *heavy* slots would make such a range too coarse, so they go singly.
+//! Picks the slots that a shard gives away. Most slots are *light*, and are taken as a range from
+//! one end. A few *heavy* slots would make such a range too coarse, so they are taken individually.
+//!
+//! A slot's *weight* is its size in bytes, or 1 if only the number of slots is evened out. The
+//! *giver* is the shard above its fair share, and the *taker* the one below.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 
 use base::slots::Slot;
 
-/// A heavy slot has this many times the mean weight, and this percentage of its shard.
-const HEAVY: (i64, i64) = (8, 2);
-/// Light slots with less than this part of the weight do not help to even it out.
-const FILLER_PART: i64 = 10;
+/// A slot is heavy if it exceeds both this multiple of the mean weight and `HEAVY_PERCENT` of its
+/// shard's weight.
+const HEAVY_FACTOR: i64 = 8;
+const HEAVY_PERCENT: i64 = 2;
+/// Light slots do not help to even out the weight if they have less than the total divided by this.
+const FILLER_DIVISOR: i64 = 10;
 
 type Weighted = (Slot, i64);
 
 /// What one taker needs from the giver.
 pub(super) struct Request<'a> {
+    /// The weight that should move.
     pub(super) amount: i64,
-    /// The difference between the deviations of both. A move must be smaller to be any good. `None`
-    /// if the giver must lose all slots.
+    /// The difference between the two parties' deviations. A move must be smaller than this to be
+    /// an improvement. `None` if the giver must lose all its slots.
     pub(super) gap: Option<i64>,
     pub(super) may_move: &'a dyn Fn(Slot) -> bool,
-    /// Whether the taker has the slot before [`Stock::first`].
+    /// Whether the taker has the slot before [`Stock::first`]. Light slots are then taken from the
+    /// front, so that the taker's range stays contiguous.
     pub(super) from_front: bool,
     /// Whether the taker has no slots yet.
     pub(super) is_first: bool,
 }
 
 impl Request<'_> {
-    /// Whether a further slot brings `taken` nearer to the amount. The first slot may overshoot.
+    /// Whether one more slot brings `taken` closer to the amount. The first slot may overshoot.
     fn accepts(&self, taken: i64, weight: i64) -> bool {
+        // A slot gets closer if its midpoint, `taken + weight / 2`, is below the amount. Both sides
+        // are doubled to avoid rounding.
         let middle = 2 * taken + weight;
         (middle < 2 * self.amount || taken == 0) && self.gap.is_none_or(|gap| middle < gap)
     }
@@ -50,8 +59,10 @@ fn sum(slots: &[Weighted]) -> i64 {
 impl Stock {
     pub(super) fn new(slots: Vec<Weighted>) -> Stock {
         let total = sum(&slots);
-        let limit = (total / slots.len().max(1) as i64 * HEAVY.0).max(total / 100 * HEAVY.1);
-        let (mut heavy, light): (Vec<_>, Vec<_>) = slots.into_iter().partition(|it| it.1 > limit);
+        let limit =
+            (total / slots.len().max(1) as i64 * HEAVY_FACTOR).max(total / 100 * HEAVY_PERCENT);
+        let (mut heavy, light): (Vec<_>, Vec<_>) =
+            slots.into_iter().partition(|&(_, weight)| weight > limit);
         heavy.sort_by_key(|&(_, weight)| Reverse(weight));
         Stock { heavy, light_weight: sum(&light), light: light.into() }
     }
@@ -74,20 +85,25 @@ impl Stock {
         self.heavy.drain(..).chain(self.light.drain(..)).map(|(slot, _)| slot).collect()
     }
 
-    /// Takes heavy and light slots in the proportion in which the giver has them. So the taker also
-    /// gets its part of the slots that are still empty.
+    /// Takes heavy and light slots in the proportion in which the giver has them, so that the taker
+    /// also gets its share of the slots that are still empty.
     pub(super) fn take(&mut self, request: &Request<'_>) -> Vec<Slot> {
         let whole = i128::from(self.weight().max(1));
+        // `part` scales `of` by the fraction that `amount` is of the whole stock.
         let part = |of: i64, amount: i64| (i128::from(of) * i128::from(amount) / whole) as i64;
-        let is_filler = self.light_weight < self.weight() / FILLER_PART;
+        let is_filler = self.light_weight < self.weight() / FILLER_DIVISOR;
+
         let mut slots = self.take_heavy(request, part(sum(&self.heavy), request.amount));
         if slots.is_empty() && is_filler {
             let helps =
                 |&(slot, weight): &Weighted| request.accepts(0, weight) && (request.may_move)(slot);
-            let lightest = self.heavy.iter().rposition(helps);
-            slots.extend(lightest.map(|at| self.heavy.remove(at)));
+            if let Some(lightest) = self.heavy.iter().rposition(helps) {
+                slots.push(self.heavy.remove(lightest));
+            }
         }
+
         let mut taken = sum(&slots);
+        // If the light slots weigh too little to matter, take them by count instead of by weight.
         let light = if is_filler {
             let amount = if request.is_first { request.amount.max(taken) } else { taken };
             let mut left = part(self.light.len() as i64, amount).max(request.is_first.into());
@@ -102,7 +118,8 @@ impl Stock {
                 is_accepted
             })
         };
-        // Empty slots alone even nothing out.
+
+        // Moving only empty slots would not even anything out.
         if sum(&slots) + sum(&light) == 0 && !request.is_first && request.gap.is_some() {
             self.put_back(light, request);
         } else {
@@ -112,6 +129,7 @@ impl Stock {
         slots.into_iter().map(|(slot, _)| slot).collect()
     }
 
+    /// Takes heavy slots, heaviest first, whose weights add up to about `amount`.
     fn take_heavy(&mut self, request: &Request<'_>, amount: i64) -> Vec<Weighted> {
         let mut taken = 0;
         let moves = |&mut (slot, weight): &mut Weighted| {
@@ -129,7 +147,8 @@ impl Stock {
         request: &Request<'_>,
         mut accepts: impl FnMut(i64) -> bool,
     ) -> Vec<Weighted> {
-        let (mut taken, mut kept) = (Vec::new(), Vec::new());
+        let mut taken = Vec::new();
+        let mut kept = Vec::new();
         while let Some(next @ (slot, weight)) =
             if request.from_front { self.light.pop_front() } else { self.light.pop_back() }
         {
@@ -146,6 +165,7 @@ impl Stock {
         taken
     }
 
+    /// Returns light slots to the end from which they were taken, in their original order.
     fn put_back(&mut self, slots: Vec<Weighted>, request: &Request<'_>) {
         for slot in slots.into_iter().rev() {
             if request.from_front {

@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use base::rng::Rng;
 
 use super::*;
-use crate::protocol::{Action, Address, Copied, Node, NodeFlags, Settings, ShardId, SlotKeys};
+use crate::protocol::{
+    ClusterAction, ClusterNode, ClusterSettings, NodeAddress, NodeFlags, ReplicationProgress,
+    ShardId, SlotKeys,
+};
 
 /// Slots with a key.
 #[derive(Default)]
@@ -27,7 +30,7 @@ impl Keys {
     }
 
     fn env(&self) -> Env<'_> {
-        Env { now_ms: NOW_MS, keys: self, copied: Copied::default() }
+        Env { now_ms: NOW_MS, keys: self, copied: ReplicationProgress::default() }
     }
 }
 
@@ -37,14 +40,14 @@ const NOW_MS: u64 = 1_000_000;
 fn take_work(cluster: &mut Cluster) -> (bool, Option<bool>) {
     let mut out = crate::protocol::Outbox::default();
     cluster.store.poll(cluster.change_count(), NOW_MS, &mut out);
-    let fsync = out.actions.pop().map(|save| save == Action::Save { fsync: true });
+    let fsync = out.actions.pop().map(|save| save == ClusterAction::Save { fsync: true });
     (std::mem::take(&mut cluster.out.todo).contains(Todo::UPDATE_STATE), fsync)
 }
 
 #[test]
 fn each_change_of_a_profile_gets_the_save_that_it_needs() {
     let (mut cluster, other, _) = pair();
-    let mut save_after = |change: fn(&mut crate::protocol::Profile)| {
+    let mut save_after = |change: fn(&mut crate::protocol::NodeProfile)| {
         cluster.peers.nodes.edit(other, change);
         take_work(&mut cluster).1
     };
@@ -67,8 +70,11 @@ fn the_check_finds_a_change_without_a_count() {
 }
 
 fn alone() -> Cluster {
-    let mut cluster =
-        Cluster::new(Settings { forget_seconds: 60, ..Settings::default() }, Rng::seeded(2), 0);
+    let mut cluster = Cluster::new(
+        ClusterSettings { forget_seconds: 60, ..ClusterSettings::default() },
+        Rng::seeded(2),
+        0,
+    );
     cluster.on_loaded(Keys::none().env());
     take_work(&mut cluster);
     cluster
@@ -77,7 +83,11 @@ fn alone() -> Cluster {
 fn add_node(cluster: &mut Cluster, seed: u64, flags: NodeFlags) -> NodeIndex {
     let mut rng = Rng::seeded(seed);
     let (id, shard) = (NodeId::random(&mut rng), ShardId::random(&mut rng));
-    cluster.peers.nodes.insert(Node::new(id, shard, flags, Address::default(), 0)).unwrap()
+    cluster
+        .peers
+        .nodes
+        .insert(ClusterNode::new(id, shard, flags, NodeAddress::default(), 0))
+        .unwrap()
 }
 
 /// This node, which owns the slots 1 and 2, and another primary, which owns slot 9.
@@ -284,7 +294,7 @@ fn a_replica_deletes_its_keys_when_it_is_reset() {
     assert_eq!(cluster.reset(ResetKind::Soft, Keys::in_slot(9).env()), Ok(()));
     assert!(cluster.me().is_primary() && !cluster.me().is_replica());
     assert_eq!(cluster.me().replica_of, None);
-    assert!(cluster.take_actions().contains(&Action::DropSlotKeys(Slot(9))));
+    assert!(cluster.take_actions().contains(&ClusterAction::DropSlotKeys(Slot(9))));
 }
 
 #[test]
@@ -319,18 +329,21 @@ fn a_replica_follows_the_address_of_its_primary() {
         cluster.before_sleep(Keys::none().env());
         let actions = cluster.take_actions().into_iter();
         actions
-            .filter(|action| matches!(action, Action::Follow(_) | Action::FollowAgain(..)))
+            .filter(|action| {
+                matches!(action, ClusterAction::Follow(_) | ClusterAction::FollowAgain(..))
+            })
             .collect::<Vec<_>>()
     };
     assert_eq!(follows(&mut cluster), [], "the address is not known yet");
-    let first = Action::Follow(Some(("h".into(), 7001)));
-    for (port, action) in [(7001, first), (7002, Action::FollowAgain("h".into(), 7002))] {
-        cluster.peers.nodes[other].address = Address { ip: "h".into(), port, ..Address::default() };
+    let first = ClusterAction::Follow(Some(("h".into(), 7001)));
+    for (port, action) in [(7001, first), (7002, ClusterAction::FollowAgain("h".into(), 7002))] {
+        cluster.peers.nodes[other].address =
+            NodeAddress { ip: "h".into(), port, ..NodeAddress::default() };
         assert_eq!(follows(&mut cluster), [action]);
     }
     assert_eq!(follows(&mut cluster), []);
     cluster.reset(ResetKind::Soft, keys.env()).unwrap();
-    assert_eq!(follows(&mut cluster), [Action::Follow(None)]);
+    assert_eq!(follows(&mut cluster), [ClusterAction::Follow(None)]);
 }
 
 #[test]

@@ -1,38 +1,46 @@
-//! Whose majority counts: for elections, for marking a node as failed, and for the cluster state.
+//! Decides whose majority counts for elections, for marking a node as failed, and for the cluster
+//! state.
 //!
-//! In Redis, the *voters* are the primaries with slots. A *small* cluster has one or two such
-//! primaries, which cannot replace a failed one. There, a shard of at least three nodes elects with
-//! the votes of its own nodes. These nodes follow the same rules as other voters (`vote.rs`).
+//! As in Redis, the *voters* are normally the primaries with slots. A *small* cluster has only one
+//! or two of them, too few to replace a failed one. There, a shard of at least three nodes elects
+//! its primary with the votes of its own nodes, which follow the same rules as any other voter
+//! (`vote.rs`).
 //!
-//! In a shard with members, a candidate needs the majority of each list with three or more members,
-//! however many shards there are. A list is dropped only with the votes of its own majority. So a
-//! candidate with old lists meets a voter that knows the next ones (Ongaro, "Consensus: Bridging
-//! Theory and Practice", 4.3). The primaries vote, too, if a list is shorter or a node is foreign.
-//! In a small cluster, a list of two needs both members. Each of them may believe that it is the
-//! only primary, so the vote of the primary is not enough.
+//! In quorum mode, a candidate needs a majority of each configuration that has three or more
+//! members, however many shards there are. A configuration is only retired with the votes of its
+//! own majority, so a candidate with outdated configurations always meets a voter that knows the
+//! next ones (Ongaro, "Consensus: Bridging Theory and Practice", 4.3). The primaries vote as well
+//! if a configuration is smaller, or if some node runs Redis or Valkey. In a small cluster, a
+//! configuration of two needs both members: each may believe that it is the only primary, so the
+//! primary's vote is not enough.
 //!
-//! Voters that have lost their volumes never vote again (`peers/succession.rs`). If the others are
-//! no majority, a shard with members needs the votes of all *survivors* instead: of each node
-//! without a replacement, whatever its role is. A member saves its lists before it confirms a
-//! write. So if a committed write still exists, a survivor refuses each candidate that does not
-//! know its quorum.
+//! Voters that have lost their volumes never vote again (`peers/succession.rs`). If the rest are
+//! not a majority, a shard in quorum mode needs the votes of all *survivors* instead, meaning every
+//! node that has not been replaced, whatever its role. A member saves its configurations before it
+//! acknowledges a write. So as long as a committed write still exists, some survivor refuses any
+//! candidate that does not know that write's quorum.
+//!
+//! *Quorum mode* means that `min-replicas-to-ack` is in effect, and a *configuration* is one set of
+//! a shard's members (`consensus::shard`). Many methods take a predicate `counts`, which says
+//! whether a node has voted, is reachable, and so on. It *accepts* the nodes for which it is true.
 
 use std::collections::BTreeSet;
 
 use consensus::shard::{Quorum, Shard, VOTERS_MIN, is_majority};
 
-use crate::protocol::{NodeFlags, NodeId, NodeIndex, Nodes, Routing, State};
+use crate::protocol::{ClusterState, NodeFlags, NodeId, NodeIndex, Nodes, Routing};
 
 /// The voters for one shard.
 enum Voters {
+    /// The primaries with slots, as in Redis.
     Primaries,
     /// The majority of each quorum of the shard protocol.
     Members,
-    /// The nodes of a shard without members.
+    /// The nodes of a shard that is not in quorum mode.
     Nodes(BTreeSet<NodeId>),
 }
 
-/// Counts majorities, as this node sees the cluster at one moment.
+/// A read-only view of the cluster for counting majorities.
 #[derive(Clone, Copy)]
 pub struct Electorate<'a> {
     nodes: &'a Nodes,
@@ -45,7 +53,7 @@ impl<'a> Electorate<'a> {
         Electorate { nodes, routing, shard }
     }
 
-    /// Whether the primaries are too few to replace one of them, and all nodes run this program.
+    /// Whether there are too few primaries to replace one of them, and all nodes run redis-rust.
     pub fn is_small(&self) -> bool {
         (1..VOTERS_MIN).contains(&self.routing.size()) && !self.nodes.need_redis_rules()
     }
@@ -57,22 +65,26 @@ impl<'a> Electorate<'a> {
 
     /// The primary of a node's shard, and its replicas.
     fn nodes_beside(&self, node: NodeIndex) -> BTreeSet<NodeId> {
-        let (shard, primary) = (self.nodes[node].shard, self.nodes.primary_of(node));
-        let nodes = self.nodes.iter().filter(|&(index, it)| {
+        let shard = self.nodes[node].shard;
+        let primary = self.nodes.primary_of(node);
+        let nodes = self.nodes.iter().filter(|&(index, other)| {
             let has_other_slots = Some(index) != primary && self.routing.owns_slots(index);
-            (it.shard == shard || Some(index) == primary) && !it.in_handshake() && !has_other_slots
+            (other.shard == shard || Some(index) == primary)
+                && !other.in_handshake()
+                && !has_other_slots
         });
         nodes.map(|(_, node)| node.id).collect()
     }
 
+    /// Who votes for this node's shard. Only in a small cluster can others replace the primaries.
     fn voters(&self) -> Voters {
-        let lists = &self.shard.saved().lists;
+        let config = &self.shard.saved().config;
         if !self.is_small() {
             Voters::Primaries
-        } else if lists.members.current.is_empty() {
+        } else if config.members.current.is_empty() {
             let nodes = self.nodes_beside(self.nodes.myself());
             if nodes.len() < VOTERS_MIN { Voters::Primaries } else { Voters::Nodes(nodes) }
-        } else if lists.members.current.has_own_voters() {
+        } else if config.members.current.has_own_voters() {
             Voters::Members
         } else {
             Voters::Primaries
@@ -89,7 +101,7 @@ impl<'a> Electorate<'a> {
         if self.is_small() {
             return matches!(self.voters(), Voters::Members);
         }
-        !self.shard.saved().lists.needs_primaries() && !self.nodes.need_redis_rules()
+        !self.shard.saved().config.needs_primaries() && !self.nodes.need_redis_rules()
     }
 
     /// Whether `counts` accepts the majority of the primaries, or in a small cluster the majority
@@ -98,29 +110,32 @@ impl<'a> Electorate<'a> {
         let counts_id = |id: NodeId| self.nodes.find(&id).is_some_and(&counts);
         match self.voters() {
             Voters::Primaries => {
-                let voters = self.nodes.iter().filter(|&(it, _)| self.is_voter(it) && counts(it));
+                let voters =
+                    self.nodes.iter().filter(|&(node, _)| self.is_voter(node) && counts(node));
                 voters.count() >= self.majority().min(self.routing.size())
             }
-            Voters::Members => self.lists_agree(&counts),
-            Voters::Nodes(nodes) => is_majority(&nodes, counts_id) && self.lists_agree(&counts),
+            Voters::Members => self.configs_agree(&counts),
+            Voters::Nodes(nodes) => is_majority(&nodes, counts_id) && self.configs_agree(&counts),
         }
     }
 
-    /// Whether `counts` accepts the majority of each list of this node's shard whose members vote.
-    pub(crate) fn lists_agree(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
+    /// Whether `counts` accepts a majority of each of this shard's configurations whose members
+    /// vote.
+    pub(crate) fn configs_agree(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
         let counts_id = |id: NodeId| self.nodes.find(&id).is_some_and(&counts);
         let members_min = if self.is_small() { 1 } else { VOTERS_MIN };
         self.shard.has_majority(members_min, counts_id, || self.hears_all_nodes(&counts))
     }
 
-    /// Whether `counts` accepts enough voters for a candidate that asks the members, too.
+    /// Whether the nodes that `counts` accepts could elect a primary for this shard in an ordinary
+    /// election, that is, one that is not forced.
     pub fn elects(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
-        (self.members_elect() || self.has_majority(&counts)) && self.lists_agree(&counts)
+        (self.members_elect() || self.has_majority(&counts)) && self.configs_agree(&counts)
     }
 
     /// Whether so many nodes have lost their volumes that an election needs all survivors.
     pub(crate) fn needs_survivors(&self) -> bool {
-        self.shard.has_members()
+        self.shard.is_quorum_mode()
             && self.nodes.values().any(|node| node.replaced_by.is_some())
             && !self.elects(|node| self.nodes[node].replaced_by.is_none())
     }
@@ -147,26 +162,27 @@ impl<'a> Electorate<'a> {
         if self.needs_survivors() { self.survivors_agree(answers) } else { self.elects(answers) }
     }
 
-    /// Whether this node hears each node that can still answer, and `counts` accepts all nodes of
-    /// this shard. Any of these nodes may be the last one that knows a newer list of members.
+    /// Whether this node hears from every node that can still answer, and `counts` accepts all
+    /// nodes of this shard. Any of them may be the last one that knows a newer configuration.
     fn hears_all_nodes(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
         let saved = self.shard.saved();
-        let has_departed = |id| saved.departed.contains(&id) && saved.lists.contains(id);
+        let has_departed = |id| saved.departed.contains(&id) && saved.config.contains(id);
         self.nodes.iter().all(|(index, node)| {
             let is_heard = node.is_heard() && !node.is(NodeFlags::FAILING);
             let agrees = node.shard != self.nodes.me().shard || counts(index);
             let is_gone = node.replaced_by.is_some() || has_departed(node.id);
-            (is_heard || index == self.nodes.myself()) && agrees || is_gone
+            ((is_heard || index == self.nodes.myself()) && agrees) || is_gone
         })
     }
 
-    /// Whether a node is a primary with slots. A given slot counts for its source until the take.
+    /// Whether a node is a primary with slots. A slot that is being transferred counts for its
+    /// source until the transfer is accepted.
     pub fn is_voter(&self, node: NodeIndex) -> bool {
         self.nodes[node].is_primary() && self.routing.slots().has_vote(node)
     }
 
-    /// Whether `voter` may vote for `node`, or report its failure, because they are in one shard.
-    /// A node that has never met the failed primary may know no owner of slots. It votes, too.
+    /// Whether `voter` may vote for `node` or report its failure by virtue of being in the same
+    /// shard. This includes a node that never met the failed primary and so knows of no slot owner.
     pub(crate) fn votes_beside(&self, voter: NodeIndex, node: NodeIndex) -> bool {
         let is_small = || self.routing.size() < VOTERS_MIN && !self.nodes.need_redis_rules();
         self.nodes[voter].shard == self.nodes[node].shard
@@ -176,41 +192,44 @@ impl<'a> Electorate<'a> {
     /// Whether `node` is in this node's shard, whose members vote and report failures.
     pub(crate) fn members_watch(&self, node: NodeIndex) -> bool {
         self.nodes[node].shard == self.nodes.me().shard
-            && self.shard.saved().lists.electing().any(Quorum::has_own_voters)
+            && self.shard.saved().config.electing().any(Quorum::has_own_voters)
     }
 
     /// Whether the nodes that report a failure of `node` are enough for FAIL.
     pub(crate) fn confirms_failure(&self, node: NodeIndex, reporters: &[NodeId]) -> bool {
         let is_primary =
-            |id: &&NodeId| self.nodes.find(id).is_some_and(|it| self.nodes[it].is_primary());
-        // The report of the only primary A is not enough for a node B that may lead. Otherwise:
-        // 1. A is cut off, and marks B as failed.
-        // 2. B wins the election.
-        // 3. A's FAIL arrives, and the shard replaces B.
+            |id: &&NodeId| self.nodes.find(id).is_some_and(|index| self.nodes[index].is_primary());
+
+        // The report of the only primary A is not enough for a node B that may lead. Otherwise A
+        // could be cut off and mark B as failed, B could win the election, and A's late FAIL would
+        // then make the shard replace B.
         //
-        // For a spare, A's report is enough, because no other node may report a spare.
+        // For a spare (a primary without slots or replicas), A's report is enough, because no other
+        // node may report it.
         let may_lead = self.votes_beside(self.nodes.myself(), node) || self.is_voter(node);
         let is_alone = self.routing.size() == 1 && self.shard_votes() && may_lead;
         let primaries_agree = reporters.iter().filter(is_primary).count() >= self.majority();
-        primaries_agree && !is_alone || self.has_failed_in_shard(node, reporters)
+        (primaries_agree && !is_alone) || self.has_failed_in_shard(node, reporters)
     }
 
     /// Whether the majority of a node's own shard is among these reporters of its failure.
     fn has_failed_in_shard(&self, node: NodeIndex, reporters: &[NodeId]) -> bool {
         let members_agree =
             || self.shard.has_majority(VOTERS_MIN, |id| reporters.contains(&id), || false);
-        self.members_watch(node) && members_agree()
-            || self.is_small() && {
+        (self.members_watch(node) && members_agree())
+            || (self.is_small() && {
                 let nodes = self.nodes_beside(node);
                 nodes.len() >= VOTERS_MIN && is_majority(&nodes, |id| reporters.contains(&id))
-            }
+            })
     }
 
     /// Whether this shard works, but has too few voters to fail over.
     pub(crate) fn lacks_voter(&self) -> bool {
         let is_pair = self.is_small() && self.nodes_beside(self.nodes.myself()).len() == 2;
-        let has_slots =
-            self.nodes.primary_of(self.nodes.myself()).is_some_and(|it| self.is_voter(it));
-        is_pair && has_slots && self.routing.state() == State::Ok
+        let has_slots = self
+            .nodes
+            .primary_of(self.nodes.myself())
+            .is_some_and(|primary| self.is_voter(primary));
+        is_pair && has_slots && self.routing.state() == ClusterState::Ok
     }
 }

@@ -1,22 +1,27 @@
-//! Which node leads each shard? The slot map names only shards, so each request, question and
-//! redirect needs this answer. [`Leaders`] has the epochs of the cluster, the newest term of each
-//! shard, and the votes that this node has given. A shard has no term before its first election.
+//! Tracks the primary of each shard, along with epochs, terms and votes.
 //!
-//! A shard may seem to have two primaries, because a replaced primary has not heard of its
-//! successor. The newer term decides. So a replaced primary cannot win the shard back with a new
-//! config epoch. `redis_rules/` decides if one of the two primaries is foreign.
+//! The slot map only refers to shards, so every request, query and redirect needs to look up a
+//! shard's primary. [`Leaders`] holds the cluster's epochs, the newest term of each shard, and the
+//! votes that this node has cast. A shard has no term until its first election.
+//!
+//! A shard can appear to have two primaries when a replaced primary has not yet heard of its
+//! successor. The newer term wins, so the replaced primary cannot take the shard back by bumping
+//! its config epoch. If one of the two runs Redis or Valkey, `redis_rules/` decides.
+//!
+//! A *term* is one node's period as the primary of a shard, identified by that node and the epoch
+//! of its election. A shard's *members* are the nodes that count for `min-replicas-to-ack`.
 //!
 //! Invariants (`Leaders::check`):
 //! 1. The epoch of the last vote is at least the epoch that nodes.conf had at the start.
 //! 2. The table of leaders has the shard of this node.
 //! 3. Each primary in the table of leaders is a known node.
 //!
-//! | file | job |
+//! | file | subject |
 //! |---|---|
-//! | `table.rs` | finds the primary of each shard |
+//! | `table.rs` | finding the primary of each shard |
 //! | `electorate.rs` | whose majority counts |
-//! | `vote.rs` | this node as a voter |
-//! | `records.rs` | the voters pass on what they know about the members of each shard |
+//! | `vote.rs` | granting and refusing votes |
+//! | `records.rs` | how voters share what they know about each shard's members |
 
 mod electorate;
 mod records;
@@ -29,12 +34,12 @@ use base::bounds::Bounds;
 use consensus::shard::{Shard, Term};
 
 pub use self::electorate::Electorate;
-pub(super) use self::records::{Known, ShardRecord, SharedRecord};
+pub(super) use self::records::{RecordFingerprints, ShardRecord, SharedRecord};
 use self::table::LeaderTable;
-pub(super) use self::vote::{Candidacy, Held, Vote, VoteRequest};
+pub(super) use self::vote::{Candidacy, HeldMessage, Vote, VoteRequest};
 use crate::protocol::{
-    ChangeCount, Counted, Epoch, Node, NodeId, NodeIndex, Nodes, Outbox, Peers, Routing, Settings,
-    ShardId, Store, Todo, Urgency,
+    ChangeCount, ClusterNode, ClusterSettings, Counted, Epoch, NodeId, NodeIndex, Nodes, Outbox,
+    Peers, Routing, SaveUrgency, ShardId, Store, Todo,
 };
 
 /// The epochs, the terms and the votes that this node knows.
@@ -42,22 +47,25 @@ use crate::protocol::{
 pub struct Leaders {
     /// Each packet may raise this epoch. Only [`Leaders::save_epoch`] requests a save for it.
     current_epoch: Epoch,
-    /// The calls of [`Leaders::save_epoch`].
+    /// Counts the calls of [`Leaders::save_epoch`].
     epoch_count: ChangeCount,
+    /// The last epoch in which this node has voted under Redis's rules (`lastVoteEpoch`).
     last_vote_epoch: Counted<Epoch>,
-    /// The last epoch in which this node has voted before its start. nodes.conf does not say for
+    /// The last epoch in which this node voted before it restarted. nodes.conf does not record for
     /// which shards.
     old_vote_epoch: Epoch,
-    /// The shards that have had an election.
+    /// The newest term and the known members of each shard that has had an election.
     records: Counted<BTreeMap<ShardId, ShardRecord>>,
-    /// The votes that wait for the members of this primary, each with the nodes that have saved it.
+    /// Votes that are held until this primary's members have saved them, each with the nodes that
+    /// have done so.
     unsaved_votes: BTreeMap<Term<NodeId>, (Vote, BTreeSet<NodeId>)>,
+    /// The primary of each shard, cached by [`Leaders::update`].
     table: LeaderTable,
 }
 
 /// What a voter needs from the rest of the cluster.
-pub struct Context<'a> {
-    pub settings: &'a Settings,
+pub struct LeadersContext<'a> {
+    pub settings: &'a ClusterSettings,
     pub peers: &'a mut Peers,
     pub routing: &'a Routing,
     pub shard: &'a Shard<NodeId>,
@@ -65,8 +73,8 @@ pub struct Context<'a> {
     pub out: &'a mut Outbox,
 }
 
-impl Context<'_> {
-    fn me(&self) -> &Node {
+impl LeadersContext<'_> {
+    fn me(&self) -> &ClusterNode {
         self.peers.nodes.me()
     }
 
@@ -95,6 +103,7 @@ impl Leaders {
         }
     }
 
+    /// The total number of changes that have to reach nodes.conf.
     #[inline]
     pub(super) fn change_count(&self) -> ChangeCount {
         self.epoch_count + self.last_vote_epoch.change_count() + self.records.change_count()
@@ -102,13 +111,14 @@ impl Leaders {
 
     /// Forgets all terms (CLUSTER RESET).
     pub(super) fn forget_terms(&mut self) {
-        self.records.change(Urgency::Sync).clear();
+        self.records.change(SaveUrgency::Sync).clear();
     }
 
     /// Sets the epochs to 0 (CLUSTER RESET HARD).
     pub(super) fn forget_epochs(&mut self) {
-        (self.current_epoch, self.old_vote_epoch) = Default::default();
-        *self.last_vote_epoch.change(Urgency::Sync) = Epoch(0);
+        self.current_epoch = Epoch(0);
+        self.old_vote_epoch = Epoch(0);
+        *self.last_vote_epoch.change(SaveUrgency::Sync) = Epoch(0);
     }
 
     // ---- epochs
@@ -130,12 +140,12 @@ impl Leaders {
     /// Like [`Leaders::note_epoch`], for an epoch that this node must still know after a crash.
     pub(super) fn save_epoch(&mut self, epoch: Epoch) {
         self.note_epoch(epoch);
-        self.epoch_count.note(Urgency::Sync);
+        self.epoch_count.note(SaveUrgency::Sync);
     }
 
-    /// Raises the current epoch to the greatest epoch in a known node's packet. An election uses
-    /// the epoch after the current epoch, so no election could replace a term far beyond it. One
-    /// step ahead is normal, because a node that joins a shard promises the next epoch.
+    /// Raises the current epoch to the greatest epoch seen in a known node's packet. An election
+    /// uses the current epoch plus one, so otherwise it could never replace a term that is far
+    /// ahead. Being one ahead is normal, because a node that joins a shard promises the next epoch.
     pub(super) fn keep_up_with(&mut self, bounds: Bounds) {
         if Epoch(bounds.greatest_epoch()) > self.current_epoch.next() {
             self.current_epoch = Epoch(bounds.greatest_epoch());
@@ -154,8 +164,8 @@ impl Leaders {
     /// nonzero and already the greatest. Returns whether the epoch has changed.
     pub fn bump_epoch(&mut self, nodes: &mut Nodes, out: &mut Outbox) -> bool {
         let max = self.max_epoch(nodes);
-        let mine = nodes.me().config_epoch;
-        if mine != Epoch(0) && mine == max {
+        let own_epoch = nodes.me().config_epoch;
+        if own_epoch != Epoch(0) && own_epoch == max {
             return false;
         }
         self.take_new_epoch(nodes, out);
@@ -179,15 +189,18 @@ impl Leaders {
         nodes: &mut Nodes,
         out: &mut Outbox,
     ) {
-        let (theirs, mine) = (&nodes[sender], nodes.me());
+        let theirs = &nodes[sender];
+        let mine = nodes.me();
         if theirs.config_epoch != mine.config_epoch || theirs.id <= mine.id {
             return;
         }
+
         let next = self.current_epoch.next();
         if next == self.current_epoch {
             log::warn!("No config epoch is left to resolve a collision with node {}", theirs.id);
             return;
         }
+
         log::debug!(
             "WARNING: configEpoch collision with node {} ({}). configEpoch set to {next}",
             theirs.id,
@@ -204,6 +217,7 @@ impl Leaders {
         &self.records
     }
 
+    /// The newest known term of `shard`, or `None` before its first election.
     pub(super) fn term_of(&self, shard: ShardId) -> Option<Term<NodeId>> {
         self.records.get(&shard)?.term
     }
@@ -216,15 +230,15 @@ impl Leaders {
 
     /// Makes `term` the newest term of `shard`.
     pub(super) fn set_term(&mut self, shard: ShardId, term: Term<NodeId>, out: &mut Outbox) {
-        self.records.change(Urgency::Sync).entry(shard).or_default().term = Some(term);
+        self.records.change(SaveUrgency::Sync).entry(shard).or_default().term = Some(term);
         self.note_epoch(Epoch(term.epoch));
         out.mark(Todo::UPDATE_STATE | Todo::SHARD | Todo::LEADERS);
     }
 
-    /// Call this when a foreign node leads `shard`. Such a primary has neither terms nor members.
+    /// Call this when a Redis or Valkey node leads `shard`, since it has neither terms nor members.
     pub(super) fn forget_record(&mut self, shard: ShardId) {
         if self.records.contains_key(&shard) {
-            self.records.change(Urgency::Write).remove(&shard);
+            self.records.change(SaveUrgency::Write).remove(&shard);
         }
     }
 
@@ -234,15 +248,18 @@ impl Leaders {
         let mut record = old.clone();
         let result = change(&mut record);
         if record != old {
-            self.records.change(Urgency::Sync).insert(shard, record);
+            self.records.change(SaveUrgency::Sync).insert(shard, record);
         }
         result
     }
 
-    /// Asserts the invariants of this folder. The table must be up to date.
+    /// Asserts the invariants of this module. The table must be up to date.
     pub(super) fn check(&self, nodes: &Nodes) {
         assert!(self.old_vote_epoch <= *self.last_vote_epoch, "a voter forgets no vote");
         assert!(self.any_node(nodes.me().shard).is_some(), "the table has this node's shard");
-        assert!(self.primaries().all(|(_, it)| nodes.get(it).is_some()), "each leader is known");
+        assert!(
+            self.primaries().all(|(_, index)| nodes.get(index).is_some()),
+            "each leader is known"
+        );
     }
 }

@@ -1,37 +1,43 @@
-//! Each voter keeps a *shard record* with the members of each shard (`shard::Voter`). But the
-//! voters are the present primaries, and primaries change. Four rules make each majority of voters
-//! know what an earlier majority has voted for:
+//! Shard records: what a voter remembers about each shard's members (`shard::Voter`).
 //!
-//! 1. A voter sends its records before a vote, and before it gives a new primary its first slot. So
-//!    a new voter has the records of the nodes that have made it a voter.
-//! 2. A replaced primary may still vote, although it lacks later records. So the vote of a primary
-//!    does not count after any voter has voted for a successor. The records name these candidates.
-//! 3. No other primary takes part if members elect. So a primary whose members elect sends a vote
-//!    for another shard only when their majority has saved the record. A member that has voted for
-//!    a successor refuses. So a successor has the record by rule 1, or the vote is never sent.
-//! 4. A member sends its records before a list of members that the receiver lacks. So new members
-//!    have the records, too.
+//! The voters are the current primaries, and those change over time. Four rules ensure that every
+//! majority of voters knows what an earlier majority voted for:
 //!
-//! Each node also compares its records with those of a random node once a second. That informs the
-//! primaries that no election has made (TAKEOVER, ADDSLOTS).
+//! 1. A voter sends its records before it votes, and before it gives a new primary its first slot.
+//!    A new voter thus has the records of the nodes that made it one.
+//! 2. A replaced primary may still vote although it lacks later records. A primary's vote therefore
+//!    stops counting once any voter has voted for a successor to it. The records list these
+//!    candidates.
+//! 3. When a shard's members elect their primary, no other primary takes part. Such a primary
+//!    therefore sends a vote for another shard only after a majority of its members has saved the
+//!    record, which a member refuses to do if it has voted for a successor. Either the successor
+//!    gets the record by rule 1, or the vote is never sent.
+//! 4. A member sends its records before it sends a configuration that the receiver lacks, so new
+//!    members have the records too.
 //!
-//! A ballot and a comparison have a fingerprint of each record of their sender. The answer has only
-//! the records that the sender lacks.
+//! In addition, each node compares its records with a random node's once a second. This informs
+//! primaries that were not elected (TAKEOVER, ADDSLOTS).
+//!
+//! Ballots and comparisons carry a fingerprint of each of the sender's records, so that the answer
+//! only has to include the missing ones.
+//!
+//! A *ballot* is a vote request, and a *configuration* is a set of a shard's members, the nodes
+//! that count for `min-replicas-to-ack` (`consensus::shard`).
 
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
 
 use base::rng::Rng;
-use consensus::shard::{Ballot, Lists, Refusal, Term, Voter};
+use consensus::shard::{Ballot, JointConfig, Term, VoteRefusal, Voter};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
-use super::{Context, Vote};
-use crate::protocol::wire::message::Message;
+use super::{LeadersContext, Vote};
+use crate::protocol::wire::message::BusMessage;
 use crate::protocol::{Leaders, NodeId, NodeIndex, Nodes, Peers, ShardId, Todo};
 
-/// The number of cron runs between two messages to a random node.
+/// Number of cron runs between two comparisons with a random node.
 const SHARE_TICKS: u64 = 10;
 
 /// What this node knows about the elections in a shard.
@@ -39,39 +45,42 @@ const SHARE_TICKS: u64 = 10;
 pub(crate) struct ShardRecord {
     /// The newest term that has had a primary.
     pub term: Option<Term<NodeId>>,
+    /// This node's last vote for the shard, and the configurations that it knows.
     pub voter: Voter<NodeId>,
     /// The last term for which each candidate has got a vote. Only terms after `term` matter.
     pub candidates: Vec<Term<NodeId>>,
 }
 
-/// The part of a [`ShardRecord`] that other nodes get.
+/// The part of a [`ShardRecord`] that is sent to other nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SharedRecord {
     shard: ShardId,
-    lists: Lists<NodeId>,
+    #[serde(rename = "lists")]
+    config: JointConfig<NodeId>,
     candidates: Vec<Term<NodeId>>,
 }
 
-/// The fingerprints of the records that a node has, in order.
+/// The sorted fingerprints of the records that a node has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Known {
+pub struct RecordFingerprints {
     fingerprints: Vec<u64>,
 }
 
-impl Known {
+impl RecordFingerprints {
     fn contains(&self, fingerprint: u64) -> bool {
         self.fingerprints.binary_search(&fingerprint).is_ok()
     }
 }
 
 impl ShardRecord {
-    pub fn vote(&mut self, ballot: &Ballot<NodeId>) -> Result<(), Refusal> {
+    /// Grants or refuses a vote, and remembers the candidate if it is granted (rule 2).
+    pub fn vote(&mut self, ballot: &Ballot<NodeId>) -> Result<(), VoteRefusal> {
         // The predecessor of this voter may have voted for the later term.
-        if ballot.has_members() && self.newest_term() > Some(ballot.term) {
-            return Err(Refusal::OldTerm);
+        if ballot.is_quorum_mode() && self.newest_term() > Some(ballot.term) {
+            return Err(VoteRefusal::OldTerm);
         }
         self.voter.vote(ballot)?;
-        if ballot.has_members() {
+        if ballot.is_quorum_mode() {
             self.note_candidate(ballot.term);
         }
         Ok(())
@@ -83,18 +92,23 @@ impl ShardRecord {
     }
 
     fn shared(&self, shard: ShardId) -> SharedRecord {
-        SharedRecord { shard, lists: self.voter.lists.clone(), candidates: self.candidates.clone() }
+        SharedRecord {
+            shard,
+            config: self.voter.config.clone(),
+            candidates: self.candidates.clone(),
+        }
     }
 
-    /// A node with an equal fingerprint would learn nothing from this record.
+    /// A hash of the record, such that a node with an equal hash would learn nothing from it.
     fn fingerprint(&self, shard: ShardId) -> u64 {
         let mut hasher = SipHasher13::new();
-        (shard, self.term, &self.voter.lists).hash(&mut hasher);
+        (shard, self.term, &self.voter.config).hash(&mut hasher);
         let later = self.candidates.iter().filter(|&&term| Some(term) > self.term);
         later.collect::<BTreeSet<_>>().hash(&mut hasher);
         hasher.finish()
     }
 
+    /// Records that a candidate has got a vote for the term `new`, replacing its earlier terms.
     fn note_candidate(&mut self, new: Term<NodeId>) {
         let is_known = |known: &Term<NodeId>| known.primary == new.primary && *known >= new;
         if Some(new) > self.term && !self.candidates.iter().any(is_known) {
@@ -109,7 +123,7 @@ impl Leaders {
     pub(crate) fn may_be_replaced(&self, primary: NodeIndex, nodes: &Nodes) -> bool {
         let Some(record) = self.records.get(&nodes[primary].shard) else { return false };
         let mut later = record.candidates.iter().filter(|&&term| Some(term) > record.term);
-        later.any(|term| nodes.find_other(&term.primary).is_some_and(|it| it != primary))
+        later.any(|term| nodes.find_other(&term.primary).is_some_and(|index| index != primary))
     }
 
     /// Whether `primary` has won the newest term of this node's shard, and no other node has got a
@@ -119,35 +133,37 @@ impl Leaders {
             && !self.may_be_replaced(primary, nodes)
     }
 
-    /// Asks the members to save a vote for `shard` that is on this primary's disk (rule 3). The
-    /// candidate repeats its ballot, and so this request.
-    pub(crate) fn ask_to_save(&mut self, shard: ShardId, vote: Vote, cx: &mut Context) {
+    /// Asks the members to save a vote for `shard` that this primary has already saved (rule 3).
+    /// The request is retried whenever the candidate resends its ballot.
+    pub(crate) fn ask_to_save(&mut self, shard: ShardId, vote: Vote, cx: &mut LeadersContext) {
         let Some(record) = self.records.get(&shard) else { return };
         let term = vote.term();
-        let request = Message::SaveVote { term, record: record.shared(shard) };
-        let lists = &cx.shard.saved().lists;
+        let request = BusMessage::SaveVote { term, record: record.shared(shard) };
+        let config = &cx.shard.saved().config;
         for node in cx.peers.nodes.indexes() {
             if cx.peers.nodes[node].shard == cx.me().shard
-                || lists.contains(cx.peers.nodes[node].id)
+                || config.contains(cx.peers.nodes[node].id)
             {
                 cx.peers.send_message(node, &request);
             }
         }
+
         let nodes = &cx.peers.nodes;
+        // Drop the held votes for this candidate's other terms, and for forgotten nodes.
         self.unsaved_votes.retain(|old, _| {
-            *old == term || old.primary != term.primary && nodes.find(&old.primary).is_some()
+            *old == term || (old.primary != term.primary && nodes.find(&old.primary).is_some())
         });
         let (_, savers) = self.unsaved_votes.entry(term).or_insert((vote, BTreeSet::new()));
         savers.insert(nodes.me().id);
     }
 
-    /// Takes the record of a vote for `term`. Returns whether `primary` gets a receipt.
+    /// Stores the record of a vote for `term`. Returns whether `primary` should get a receipt.
     pub(crate) fn on_save_vote(
         &mut self,
         primary: NodeIndex,
         term: Term<NodeId>,
         record: SharedRecord,
-        cx: &mut Context,
+        cx: &mut LeadersContext,
     ) -> bool {
         let shard = record.shard;
         self.on_records(vec![record], cx);
@@ -161,11 +177,12 @@ impl Leaders {
         &mut self,
         from: NodeId,
         term: Term<NodeId>,
-        cx: &Context,
+        cx: &LeadersContext,
     ) -> Option<Vote> {
         let (_, savers) = self.unsaved_votes.get_mut(&term)?;
         savers.insert(from);
-        let is_saved = cx.electorate().lists_agree(|it| savers.contains(&cx.peers.nodes[it].id));
+        let is_saved =
+            cx.electorate().configs_agree(|node| savers.contains(&cx.peers.nodes[node].id));
         if !is_saved || !self.is_unchallenged(cx.myself(), &cx.peers.nodes) {
             return None;
         }
@@ -177,15 +194,16 @@ impl Leaders {
         self.records.iter().filter(|(_, record)| record.voter.knows_members())
     }
 
-    pub(crate) fn known_records(&self) -> Known {
+    /// The fingerprints of this node's records, from which a peer can tell which ones to send.
+    pub(crate) fn known_records(&self) -> RecordFingerprints {
         let mut fingerprints: Vec<u64> =
             self.with_members().map(|(&shard, record)| record.fingerprint(shard)).collect();
         fingerprints.sort_unstable();
-        Known { fingerprints }
+        RecordFingerprints { fingerprints }
     }
 
     /// The records that a node lacks.
-    pub(crate) fn records_for(&self, known: &Known) -> Vec<SharedRecord> {
+    pub(crate) fn records_for(&self, known: &RecordFingerprints) -> Vec<SharedRecord> {
         self.with_members()
             .filter(|&(&shard, record)| !known.contains(record.fingerprint(shard)))
             .map(|(&shard, record)| record.shared(shard))
@@ -193,18 +211,19 @@ impl Leaders {
     }
 
     /// The message with the records that `known` lacks. `None` if there are no such records.
-    pub(crate) fn records_message(&self, known: &Known) -> Option<Message> {
+    pub(crate) fn records_message(&self, known: &RecordFingerprints) -> Option<BusMessage> {
         let records = self.records_for(known);
-        (!records.is_empty()).then_some(Message::Records { records })
+        (!records.is_empty()).then_some(BusMessage::Records { records })
     }
 
+    /// Starts the periodic comparison of records with a random node, if it is due.
     pub(crate) fn share_records(&self, rng: &mut Rng, peers: &mut Peers) {
         if peers.ticks().is_multiple_of(SHARE_TICKS)
             && self.with_members().next().is_some()
             && let Some(to) = peers.nodes.random(rng)
         {
             let known = self.known_records();
-            peers.send_message(to, &Message::AskRecords { known, is_answer: false });
+            peers.send_message(to, &BusMessage::AskRecords { known, is_answer: false });
         }
     }
 
@@ -213,7 +232,7 @@ impl Leaders {
     pub(crate) fn on_known(
         &self,
         from: NodeIndex,
-        theirs: &Known,
+        theirs: &RecordFingerprints,
         is_answer: bool,
         peers: &mut Peers,
     ) {
@@ -225,34 +244,41 @@ impl Leaders {
             peers.send_message(from, &records);
         }
         if !is_answer {
-            peers.send_message(from, &Message::AskRecords { known, is_answer: true });
+            peers.send_message(from, &BusMessage::AskRecords { known, is_answer: true });
         }
     }
 
-    pub(crate) fn on_records(&mut self, records: Vec<SharedRecord>, cx: &mut Context) {
+    /// Merges the records received from another node, except those that are obsolete.
+    pub(crate) fn on_records(&mut self, records: Vec<SharedRecord>, cx: &mut LeadersContext) {
         // Each shard that is in use, and its primary if that primary is a voter.
         let nodes = &cx.peers.nodes;
-        let mut voters: FxHashMap<_, _> = nodes.values().map(|it| (it.shard, None)).collect();
+        let mut voters: FxHashMap<_, _> = nodes.values().map(|node| (node.shard, None)).collect();
         let primaries = nodes.iter().filter(|&(index, _)| cx.electorate().is_voter(index));
         voters.extend(primaries.map(|(_, node)| (node.shard, Some(node))));
-        for SharedRecord { shard, lists, candidates } in records {
-            // Old lists must not return to a shard that has gone on without members.
+
+        for SharedRecord { shard, config, candidates } in records {
+            // Do not resurrect old configurations in a shard that has left quorum mode.
             let is_obsolete = match voters.get(&shard) {
                 None => true,
                 Some(Some(primary)) if primary.reports_members() == Some(false) => {
-                    primary.ignores_messages() || lists.newest_term() < self.term_of(shard)
+                    primary.ignores_messages() || config.newest_term() < self.term_of(shard)
                 }
                 Some(_) => false,
             };
             if is_obsolete {
                 continue;
             }
+
             let before = self.change_count();
             self.edit_record(shard, |record| {
-                record.voter.learn(&lists);
-                let known = candidates.into_iter().filter(|it| nodes.find(&it.primary).is_some());
-                known.for_each(|term| record.note_candidate(term));
+                record.voter.learn(&config);
+                for term in candidates {
+                    if nodes.find(&term.primary).is_some() {
+                        record.note_candidate(term);
+                    }
+                }
             });
+            // What was learned may change which votes count in this node's own election.
             if self.change_count() != before {
                 cx.out.mark(Todo::FAILOVER);
             }

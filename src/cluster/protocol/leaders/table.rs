@@ -1,15 +1,23 @@
 //! The primary of each shard, derived from the table of nodes and from the terms.
+//!
+//! Several nodes of a shard can be flagged as primaries at once, for example until a replaced
+//! primary hears of its successor. The one that has won the newest *term* (election) of the shard
+//! is its leader. Redis and Valkey nodes have no terms, so their config epochs are compared
+//! instead.
 
 use std::collections::BTreeMap;
 
-use consensus::slot_map::End;
+use consensus::slot_map::ShardEnd;
 
-use crate::protocol::{Leaders, Node, NodeId, NodeIndex, Nodes, Program, Routing, ShardId};
+use crate::protocol::{
+    ClusterNode, Leaders, NodeId, NodeIndex, Nodes, PeerSoftware, Routing, ShardId,
+};
 
-/// The node that stands for each known shard. This is derived from the table of nodes.
+/// The representative node of each known shard, derived from the node table.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct LeaderTable {
     shards: BTreeMap<ShardId, Leader>,
+    /// Whether any node runs Redis or Valkey.
     is_mixed: bool,
 }
 
@@ -19,14 +27,15 @@ struct Leader {
     index: NodeIndex,
     id: NodeId,
     is_primary: bool,
-    /// Only compared: the slot map treats a shard differently when the program changes.
-    program: Program,
+    /// Only used to detect changes, because the slot map treats a shard differently depending on
+    /// its software.
+    software: PeerSoftware,
 }
 
 /// The facts that decide which of two nodes leads their shard.
 #[derive(Clone, Copy)]
 struct Title<'a> {
-    node: &'a Node,
+    node: &'a ClusterNode,
     /// The epoch of the shard's newest term if the node has won that term, and otherwise 0.
     term_epoch: u64,
     has_slots: bool,
@@ -39,10 +48,12 @@ impl Title<'_> {
         self.node.is_primary() && by_epoch.unwrap_or(self.term_epoch > other.term_epoch)
     }
 
-    /// Like [`Title::replaces`]. If neither node has a proof, the primary with slots stays.
+    /// Like [`Title::replaces`], but if neither provably replaced the other, the primary with slots
+    /// wins.
     fn beats(&self, other: &Title<'_>) -> bool {
-        let rank = |it: &Title<'_>| (it.node.is_primary(), it.has_slots, it.node.config_epoch);
-        self.replaces(other) || !other.replaces(self) && rank(self) > rank(other)
+        let rank =
+            |title: &Title<'_>| (title.node.is_primary(), title.has_slots, title.node.config_epoch);
+        self.replaces(other) || (!other.replaces(self) && rank(self) > rank(other))
     }
 }
 
@@ -54,23 +65,23 @@ impl Leaders {
     /// The node that has replaced this node or its primary, if there is one.
     pub fn successor(&self, nodes: &Nodes, routing: &Routing) -> Option<NodeIndex> {
         let title = |index| self.title(index, nodes, routing.owns_slots(index));
-        let present = nodes.primary_of(nodes.myself()).unwrap_or(nodes.myself());
-        let others = nodes.iter().filter(|&(index, node)| {
+        let current_primary = nodes.primary_of(nodes.myself()).unwrap_or(nodes.myself());
+        let shard_nodes = nodes.iter().filter(|&(index, node)| {
             index != nodes.myself() && node.shard == nodes.me().shard && !node.in_handshake()
         });
-        let newest = others.fold(present, |newest, (index, _)| {
+        let newest = shard_nodes.fold(current_primary, |newest, (index, _)| {
             if title(index).replaces(&title(newest)) { index } else { newest }
         });
-        (newest != present).then_some(newest)
+        (newest != current_primary).then_some(newest)
     }
 
-    /// Finds the leaders again. If any has changed, returns the shards that have lost their last
-    /// node. `has_slots` says which nodes have had slots so far.
+    /// Recomputes the table. Returns `None` if nothing changed, and otherwise the shards that have
+    /// lost their last node. `has_slots` tells which nodes owned slots until now.
     pub fn update(
         &mut self,
         nodes: &Nodes,
         has_slots: impl Fn(NodeIndex) -> bool,
-    ) -> Option<Vec<(ShardId, End)>> {
+    ) -> Option<Vec<(ShardId, ShardEnd)>> {
         let title = |index| self.title(index, nodes, has_slots(index));
         let mut best = BTreeMap::new();
         for (index, node) in nodes.iter().filter(|(_, node)| !node.in_handshake()) {
@@ -79,11 +90,12 @@ impl Leaders {
                 *rival = index;
             }
         }
-        // This node sends its clients only to the primary that it follows, whatever the titles say.
+        // For its own shard, this node only ever redirects clients to the primary that it follows.
         best.insert(nodes.me().shard, nodes.primary_of(nodes.myself()).unwrap_or(nodes.myself()));
+
         let leader = |index| {
-            let node: &Node = &nodes[index];
-            Leader { index, id: node.id, is_primary: node.is_primary(), program: node.program }
+            let node: &ClusterNode = &nodes[index];
+            Leader { index, id: node.id, is_primary: node.is_primary(), software: node.software }
         };
         let table = LeaderTable {
             shards: best.into_iter().map(|(shard, index)| (shard, leader(index))).collect(),
@@ -114,7 +126,7 @@ impl Leaders {
         led.map(|(&shard, leader)| (shard, leader.index))
     }
 
-    /// Whether some node runs another program.
+    /// Whether any node runs Redis or Valkey.
     pub fn is_mixed(&self) -> bool {
         self.table.is_mixed
     }
@@ -122,12 +134,18 @@ impl Leaders {
 
 impl LeaderTable {
     /// The shards that have lost their last node between `self` and `next`.
-    pub(crate) fn ends_before(&self, next: &LeaderTable, nodes: &Nodes) -> Vec<(ShardId, End)> {
+    ///
+    /// A shard is dissolved if its primary has become a replica elsewhere, and otherwise forgotten.
+    pub(crate) fn ends_before(
+        &self,
+        next: &LeaderTable,
+        nodes: &Nodes,
+    ) -> Vec<(ShardId, ShardEnd)> {
         let ended = self.shards.iter().filter(|(shard, _)| !next.shards.contains_key(shard));
-        let end = |leader: &Leader| match nodes.find(&leader.id) {
-            Some(node) if leader.is_primary && nodes[node].is_replica() => End::Dissolved,
-            _ => End::Forgotten,
+        let reason_for_end = |leader: &Leader| match nodes.find(&leader.id) {
+            Some(node) if leader.is_primary && nodes[node].is_replica() => ShardEnd::Dissolved,
+            _ => ShardEnd::Forgotten,
         };
-        ended.map(|(&shard, leader)| (shard, end(leader))).collect()
+        ended.map(|(&shard, leader)| (shard, reason_for_end(leader))).collect()
     }
 }

@@ -11,7 +11,7 @@ pub struct LinkId(pub u64);
 
 /// One connection of the bus.
 #[derive(Clone, Debug, Default)]
-pub struct Link {
+pub struct BusLink {
     /// The node at the other end. If another node opened the link, this is None until a known node
     /// has sent a packet.
     pub node: Option<NodeIndex>,
@@ -19,7 +19,8 @@ pub struct Link {
     pub inbound: bool,
     /// Whether the link can send packets. A link that this node opens is not connected at first.
     pub connected: bool,
-    /// Whether the last packet on the link has shown that the other end reads messages.
+    /// Whether the last packet on the link has shown that the other end runs redis-rust, and so
+    /// understands our own packet kinds.
     pub takes_messages: bool,
     /// Whether the node for which this node has opened the link has answered on it.
     pub is_verified: bool,
@@ -42,7 +43,7 @@ pub struct Link {
 
 /// The links with a node, by direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ends {
+pub enum LinkDirection {
     /// The link that this node opened.
     To,
     /// The link that the other node opened.
@@ -54,27 +55,28 @@ pub enum Ends {
 /// All links of this node.
 #[derive(Debug, Default)]
 pub struct Links {
-    by_id: BTreeMap<LinkId, Link>,
+    by_id: BTreeMap<LinkId, BusLink>,
+    /// The most recently assigned [`LinkId`].
     last: u64,
     /// Memory of the send buffers of all links.
     allocated_bytes: usize,
 }
 
 impl Links {
-    pub fn insert(&mut self, link: Link) -> LinkId {
+    pub fn insert(&mut self, link: BusLink) -> LinkId {
         self.last += 1;
         self.allocated_bytes += link.allocated_bytes;
         self.by_id.insert(LinkId(self.last), link);
         LinkId(self.last)
     }
 
-    pub fn get(&self, id: LinkId) -> Option<&Link> {
+    pub fn get(&self, id: LinkId) -> Option<&BusLink> {
         self.by_id.get(&id)
     }
 
     /// Like [`Links::get`], but the caller can change the link. Only [`Links::note_queue`] may
     /// change `allocated_bytes`, because it also updates the sum of all links.
-    pub fn get_mut(&mut self, id: LinkId) -> Option<&mut Link> {
+    pub fn get_mut(&mut self, id: LinkId) -> Option<&mut BusLink> {
         self.by_id.get_mut(&id)
     }
 
@@ -87,7 +89,7 @@ impl Links {
         }
     }
 
-    pub(super) fn remove(&mut self, id: LinkId) -> Option<Link> {
+    pub(super) fn remove(&mut self, id: LinkId) -> Option<BusLink> {
         let link = self.by_id.remove(&id)?;
         self.allocated_bytes -= link.allocated_bytes;
         Some(link)
@@ -99,7 +101,7 @@ impl Links {
     }
 
     /// All links, oldest first.
-    pub fn iter(&self) -> impl Iterator<Item = (LinkId, &Link)> {
+    pub fn iter(&self) -> impl Iterator<Item = (LinkId, &BusLink)> {
         self.by_id.iter().map(|(&id, link)| (id, link))
     }
 

@@ -1,4 +1,8 @@
-//! Opens and closes the links of the bus, and takes the link events of the event loop.
+//! Opens and closes bus links, and handles link events from the event loop.
+//!
+//! Two nodes normally have two links, one opened by each. [`Peers`] only keeps their state: it
+//! queues [`ClusterAction`]s, and the event loop does the I/O and reports back. To *dial* is to
+//! open an outgoing link, to either a node's IP address or its announced host name.
 
 use std::net::SocketAddr;
 
@@ -7,12 +11,13 @@ use base::limits::{BUS_UNKNOWN_LINK_BYTES_MAX, BUS_UNKNOWN_LINKS_MAX};
 use super::sending::Queued;
 use crate::protocol::wire::Heartbeat;
 use crate::protocol::{
-    Action, Ends, Link, LinkId, Node, NodeFlags, NodeIndex, Notice, Outbox, Peers, Settings, Todo,
+    AutopilotNotice, BusLink, ClusterAction, ClusterNode, ClusterSettings, LinkDirection, LinkId,
+    NodeFlags, NodeIndex, Outbox, Peers, Todo,
 };
 
-/// The initial connect timeout is `1 / DIAL_PART` of the node timeout. It applies only to nodes
-/// that have both an address and a host name to try.
-const DIAL_PART: u64 = 8;
+/// The initial connect timeout is the node timeout divided by this. It applies only to nodes that
+/// have both an address and a host name to try.
+const DIAL_TIMEOUT_DIVISOR: u64 = 8;
 
 impl Peers {
     /// Adds a link that another node opened. If there are too many links without a known node,
@@ -21,20 +26,22 @@ impl Peers {
         let unidentified =
             self.links.iter().filter(|(_, link)| link.inbound && link.node.is_none());
         let mut unidentified = unidentified.map(|(id, _)| id);
-        let (oldest, others) = (unidentified.next(), unidentified.count());
+        let oldest = unidentified.next();
+        let newer_count = unidentified.count();
         if let Some(oldest) = oldest
-            && others + 1 >= BUS_UNKNOWN_LINKS_MAX
+            && newer_count + 1 >= BUS_UNKNOWN_LINKS_MAX
         {
             log::warn!("Too many cluster links of unknown nodes: closing the oldest one");
             self.close_link(oldest);
         }
-        self.links.insert(Link {
+
+        self.links.insert(BusLink {
             inbound: true,
             connected: true,
             created_ms: now_ms,
             peer_ip: peer_ip.into(),
             local_ip: local_ip.into(),
-            ..Link::default()
+            ..BusLink::default()
         })
     }
 
@@ -50,14 +57,17 @@ impl Peers {
     ) {
         let Some(known) = self.links.get_mut(link) else { return };
         known.connected = true;
-        (known.peer_ip, known.local_ip) = (peer_ip.into(), local_ip.into());
+        known.peer_ip = peer_ip.into();
+        known.local_ip = local_ip.into();
         let Some(index) = known.node else {
             if !known.inbound {
-                out.notify(Notice::ProbeConnected(link));
+                out.notify(AutopilotNotice::ProbeConnected(link));
             }
             return;
         };
-        (self.nodes[index].unreached, self.nodes[index].is_refusing) = (false, false);
+
+        self.nodes[index].unreached = false;
+        self.nodes[index].is_refusing = false;
         let meet = self.nodes[index].is(NodeFlags::MEET);
         let kind = if meet { Heartbeat::Meet } else { Heartbeat::Ping };
         self.send_heartbeat(link, kind, now_ms);
@@ -91,35 +101,39 @@ impl Peers {
         self.links.note_queue(link, queued_bytes, allocated_bytes);
     }
 
-    pub fn is_reachable(&self, node: &Node) -> bool {
+    /// Whether the outgoing link to `node` is connected, and the node is neither PFAIL nor FAIL.
+    pub fn is_reachable(&self, node: &ClusterNode) -> bool {
         let link = node.link.and_then(|link| self.links.get(link));
         link.is_some_and(|link| link.connected) && !node.is(NodeFlags::FAILING)
     }
 
     /// Closes the links with a node (DEBUG CLUSTERLINK KILL).
-    pub fn kill_links(&mut self, node: NodeIndex, ends: Ends) {
+    pub fn kill_links(&mut self, node: NodeIndex, direction: LinkDirection) {
         let known = &self.nodes[node];
-        let to = if ends == Ends::From { None } else { known.link };
-        let from = if ends == Ends::To { None } else { known.inbound };
-        [to, from].into_iter().flatten().for_each(|link| self.close_link(link));
+        let to = if direction == LinkDirection::From { None } else { known.link };
+        let from = if direction == LinkDirection::To { None } else { known.inbound };
+        for link in [to, from].into_iter().flatten() {
+            self.close_link(link);
+        }
     }
 
     /// Closes a link from this side.
     pub fn close_link(&mut self, link: LinkId) {
         if self.detach(link).is_some() {
-            self.queue.push(Queued::Action(Action::Close(link)));
+            self.queue.push(Queued::Action(ClusterAction::Close(link)));
         }
     }
 
-    fn detach(&mut self, id: LinkId) -> Option<Link> {
+    /// Removes a link from the table and from its node, without asking the event loop to close it.
+    fn detach(&mut self, id: LinkId) -> Option<BusLink> {
         let link = self.links.remove(id)?;
         if let Some(index) = link.node {
             let node = &mut self.nodes[index];
-            let end = if link.inbound { &mut node.inbound } else { &mut node.link };
-            if *end == Some(id) {
-                *end = None;
+            let node_link = if link.inbound { &mut node.inbound } else { &mut node.link };
+            if *node_link == Some(id) {
+                *node_link = None;
             }
-            // The node may come back as another program.
+            // The node may come back running different software.
             node.knows_client_extensions &= node.link.or(node.inbound).is_some();
         }
         Some(link)
@@ -137,11 +151,12 @@ impl Peers {
         }
     }
 
-    /// Call this after a packet has arrived on `link`. A node that has opened a new link is running
-    /// again, so a missing link to this node does not wait for the cron. Until then, votes and
-    /// other messages for the node would be dropped.
+    /// Call this after a packet has arrived on `link`. A node that opens a new link is running
+    /// again, so if there is no outgoing link to it, reconnect now instead of waiting for the cron.
+    /// Until then, votes and other messages for it would be dropped.
     pub fn dial_back(&mut self, link: LinkId, now_ms: u64) {
-        let Some(&Link { node: Some(index), inbound: true, created_ms, .. }) = self.links.get(link)
+        let Some(&BusLink { node: Some(index), inbound: true, created_ms, .. }) =
+            self.links.get(link)
         else {
             return;
         };
@@ -162,6 +177,7 @@ impl Peers {
             Some(host) if port != 0 => host.into(),
             _ => return node.note_ping(now_ms),
         };
+
         node.dialed_ms = now_ms;
         node.unreached = true;
         if host.parse::<std::net::IpAddr>().is_err() {
@@ -170,7 +186,8 @@ impl Peers {
         self.nodes[index].link = Some(self.open_link(Some(index), host, port, now_ms));
     }
 
-    /// Opens a link that carries only greetings, and so adds no node to any table.
+    /// Opens a *probe*: a link to an address of `cluster-seeds` on which the two autopilots
+    /// describe their nodes to each other. Neither end adds the other to its node table.
     pub fn open_probe(&mut self, address: SocketAddr, now_ms: u64) -> LinkId {
         self.open_link(None, address.ip().to_string().into(), address.port(), now_ms)
     }
@@ -182,32 +199,39 @@ impl Peers {
         port: u16,
         now_ms: u64,
     ) -> LinkId {
-        let link = self.links.insert(Link {
+        let link = self.links.insert(BusLink {
             node,
             is_by_name: host.parse::<std::net::IpAddr>().is_err(),
             created_ms: now_ms,
             peer_ip: host.clone(),
-            ..Link::default()
+            ..BusLink::default()
         });
-        self.queue.push(Queued::Action(Action::Connect { link, host, port }));
+        self.queue.push(Queued::Action(ClusterAction::Connect { link, host, port }));
         link
     }
 
-    /// Aborts a slow connection attempt if the node has both an address and a host name. The next
-    /// attempt can switch between the two. This helps because connections to a removed container
-    /// often hang. The time limit grows while the node is silent, because a TLS handshake may be
-    /// slow. The limit does not apply to failing nodes, because a DNS lookup may be slow.
-    pub(super) fn stop_slow_dialing(&mut self, index: NodeIndex, now_ms: u64, settings: &Settings) {
+    /// Aborts a slow connection attempt if the node has both an address and a host name, so that
+    /// the next attempt can try the other one. Connections to a removed container often hang.
+    ///
+    /// The timeout grows while the node is silent, to allow for a slow TLS handshake. It does not
+    /// apply to failing nodes, to allow for a slow DNS lookup.
+    pub(super) fn stop_slow_dialing(
+        &mut self,
+        index: NodeIndex,
+        now_ms: u64,
+        settings: &ClusterSettings,
+    ) {
         let node = &self.nodes[index];
         let has_other_host = !node.hostname.is_empty() && !node.address.ip.is_empty();
         let silent_ms = match node.ping_sent_ms {
             0 => 0,
             sent_ms => now_ms.saturating_sub(sent_ms),
         };
-        let max_ms = (settings.node_timeout_ms / DIAL_PART).max(silent_ms / 4);
+        let max_ms = (settings.node_timeout_ms / DIAL_TIMEOUT_DIVISOR).max(silent_ms / 4);
         if !has_other_host || node.is(NodeFlags::FAILING) {
             return;
         }
+
         let Some(id) = node.link else { return };
         let Some(link) = self.links.get(id) else { return };
         let began_ms = link.created_ms;
@@ -222,26 +246,27 @@ impl Peers {
     /// minutes.
     pub(super) fn stop_dialing_name(&mut self, index: NodeIndex) {
         let node = &self.nodes[index];
-        let dials_name = |link: &Link| !link.connected && link.peer_ip != node.address.ip;
+        let dials_name = |link: &BusLink| !link.connected && link.peer_ip != node.address.ip;
         if node.link.and_then(|link| self.links.get(link)).is_some_and(dials_name) {
-            self.kill_links(index, Ends::To);
+            self.kill_links(index, LinkDirection::To);
         }
     }
 
     /// Closes links whose send buffer exceeds the limit (Redis:
     /// freeClusterLinkOnBufferLimitReached). Links without a known node have a small fixed limit.
-    pub(super) fn close_full_links(&mut self, settings: &Settings) {
+    pub(super) fn close_full_links(&mut self, settings: &ClusterSettings) {
         let limit = match settings.link_send_buffer_bytes_max {
             0 => usize::MAX,
             limit => limit,
         };
-        let full = |link: &Link| {
+        let is_full = |link: &BusLink| {
             let bytes = link.queued_bytes.max(link.allocated_bytes);
             let is_flooded = link.node.is_none() && link.queued_bytes > BUS_UNKNOWN_LINK_BYTES_MAX;
             bytes > limit || is_flooded
         };
         let full: Vec<LinkId> =
-            self.links.iter().filter(|(_, link)| full(link)).map(|(id, _)| id).collect();
+            self.links.iter().filter(|(_, link)| is_full(link)).map(|(id, _)| id).collect();
+
         for id in full {
             if let Some(link) = self.links.get(id) {
                 let node = link.node.and_then(|index| self.nodes.get(index));
@@ -257,7 +282,7 @@ impl Peers {
         }
     }
 
-    /// Keeps a heartbeat that has arrived during a busy script. Only the last one of a link counts.
+    /// Stores a heartbeat that arrived during a busy script. Only the latest one per link is kept.
     pub fn postpone(&mut self, link: LinkId, packet: &[u8], out: &mut Outbox) {
         if let Some(link) = self.links.get_mut(link) {
             link.postponed = Some(packet.into());

@@ -1,22 +1,23 @@
-//! Which nodes exist, where are they, and do they answer? [`Peers`] has the table of nodes, the
-//! links of the bus, and the packets that wait to be sent. It knows nothing about slots or
-//! elections, except who may report a failure.
+//! Node discovery, the cluster bus and failure detection.
 //!
-//! | file | job |
+//! [`Peers`] owns the node table, the bus links and the queue of outgoing packets. It knows nothing
+//! about slots or elections, apart from which nodes may report a failure.
+//!
+//! | file | subject |
 //! |---|---|
-//! | `node.rs`, `nodes.rs`, `link.rs` | the tables |
-//! | `linking.rs` | opens and closes links |
-//! | `sending.rs` | queues packets, and builds heartbeats |
-//! | `heartbeat.rs` | what a heartbeat says about its sender and other nodes; handshakes |
+//! | `node.rs`, `nodes.rs`, `link.rs` | the node table and the link table |
+//! | `linking.rs` | opening and closing links |
+//! | `sending.rs` | queueing packets and building heartbeats |
+//! | `heartbeat.rs` | processing heartbeats and gossip; handshakes |
 //! | `health.rs` | pings, PFAIL and FAIL |
-//! | `identity.rs`, `signing.rs` | who is at the other end of a connection |
-//! | `affiliation.rs` | which cluster this node belongs to, and whose packets it admits |
-//! | `succession.rs` | which nodes have lost their volumes |
+//! | `identity.rs`, `signing.rs` | verifying who is at the other end of a connection |
+//! | `affiliation.rs` | the cluster ID, and rejecting packets from other clusters |
+//! | `succession.rs` | detecting nodes that came back with an empty volume |
 //!
 //! Invariants (`Peers::check`):
-//! 1. Each ID names one node.
-//! 2. The links of a node exist, and name that node.
-//! 3. The primary of a replica is in the table, and is another node.
+//! 1. Node IDs are unique.
+//! 2. A node's links exist and point back to that node.
+//! 3. A replica's primary is in the table and is a different node.
 
 mod affiliation;
 mod health;
@@ -39,18 +40,20 @@ use consensus::shard::Shard;
 pub(super) use self::affiliation::Affiliation;
 pub use self::affiliation::ClusterId;
 pub use self::heartbeat::HandshakeError;
-pub(super) use self::heartbeat::Received;
+pub(super) use self::heartbeat::ReceivedHeartbeat;
 pub use self::identity::{Deployment, IdentityCheck};
-pub use self::link::{Ends, Link, LinkId, Links};
-pub use self::node::{Address, ForClients, Node, NodeFlags, Profile, Viewer};
+pub use self::link::{BusLink, LinkDirection, LinkId, Links};
+pub use self::node::{
+    ClientEndpoints, ClientTransport, ClusterNode, NodeAddress, NodeFlags, NodeProfile,
+};
 pub use self::nodes::{NODES_MAX, NodeIndex, Nodes};
 use self::sending::Queued;
-pub(super) use self::sending::{Outgoing, Outline};
+pub(super) use self::sending::{OutgoingPacket, PacketTemplate};
 pub use self::signing::Signing;
 pub(super) use self::succession::FirstPlace;
 use crate::protocol::wire::MessageKind;
 use crate::protocol::{
-    ChangeCount, Counted, Electorate, NodeId, Outbox, Routing, Settings, Urgency,
+    ChangeCount, ClusterSettings, Counted, Electorate, NodeId, Outbox, Routing, SaveUrgency,
 };
 
 /// The counters of CLUSTER INFO. Each array has one element for each [`MessageKind`].
@@ -82,17 +85,20 @@ pub struct Peers {
     links: Links,
     /// The packets and the actions for links, in order.
     queue: Vec<Queued>,
+    /// This node's cluster ID, and the progress of CLUSTER LEAVE.
     affiliation: Counted<Affiliation>,
+    /// The host and bus port at which this node started without nodes.conf (`succession.rs`).
     first_place: Counted<Option<FirstPlace>>,
     /// Forgotten nodes, and the time when gossip may add each again.
     forgotten: BTreeMap<NodeId, u64>,
     rng: Rng,
-    /// The run number: a random number that tells this process from others with the same node ID.
+    /// The run number: a random value that distinguishes this process from others with the same
+    /// node ID.
     number: u16,
     /// The last applied value of cluster-announce-ip.
     announced_ip: Option<Box<str>>,
-    /// Number of heartbeats built so far. [`Node::last_in_gossip`] stores this number, so that no
-    /// heartbeat contains a node twice.
+    /// Number of heartbeats built so far. [`ClusterNode::last_in_gossip`] is compared with it to
+    /// avoid gossiping about a node twice in one heartbeat.
     heartbeats: u64,
     /// Number of cron runs.
     ticks: u64,
@@ -103,14 +109,14 @@ pub struct Peers {
 }
 
 /// What [`Peers`] needs from the rest of the cluster.
-pub struct Context<'a> {
-    pub settings: &'a Settings,
+pub struct PeersContext<'a> {
+    pub settings: &'a ClusterSettings,
     pub routing: &'a Routing,
     pub shard: &'a Shard<NodeId>,
     pub out: &'a mut Outbox,
 }
 
-impl<'a> Context<'a> {
+impl<'a> PeersContext<'a> {
     fn electorate<'n>(&self, nodes: &'n Nodes) -> Electorate<'n>
     where
         'a: 'n,
@@ -141,7 +147,7 @@ impl Peers {
         }
     }
 
-    /// The state that nodes.conf keeps besides the nodes.
+    /// The state that is persisted in nodes.conf in addition to the nodes.
     pub(super) fn saved(&self) -> (Affiliation, Option<FirstPlace>) {
         (self.affiliation.clone(), self.first_place.clone())
     }
@@ -153,7 +159,7 @@ impl Peers {
             + self.first_place.change_count()
     }
 
-    /// The reverse of [`Peers::saved`], at the start.
+    /// Restores the result of [`Peers::saved`] at startup.
     pub(crate) fn restore(&mut self, affiliation: Affiliation, first_place: Option<FirstPlace>) {
         self.affiliation = Counted::restored(affiliation);
         self.first_place = Counted::restored(first_place);
@@ -161,7 +167,7 @@ impl Peers {
 
     /// Applies the settings that describe this node (Redis: clusterUpdateMyselfFlags,
     /// clusterUpdateMyselfIp and others).
-    pub(super) fn describe_myself(&mut self, settings: &Settings) {
+    pub(super) fn describe_myself(&mut self, settings: &ClusterSettings) {
         let before = std::mem::replace(&mut self.announced_ip, settings.announce_ip.clone());
         self.nodes.edit_me(|me| {
             me.flags.set(NodeFlags::NOFAILOVER, settings.replica_no_failover);
@@ -193,15 +199,17 @@ impl Peers {
         self.number
     }
 
-    /// Asserts the invariants of this folder.
+    /// Asserts the invariants of this module.
     pub(super) fn check(&self) {
         for (index, node) in self.nodes.iter() {
             assert_eq!(self.nodes.find(&node.id), Some(index), "an ID names one node");
             for (link, is_inbound) in [(node.link, false), (node.inbound, true)] {
-                let ends = link.map(|link| self.links.get(link).map(|it| (it.node, it.inbound)));
+                let ends =
+                    link.map(|link| self.links.get(link).map(|link| (link.node, link.inbound)));
                 let is_valid = ends.is_none_or(|ends| ends == Some((Some(index), is_inbound)));
                 assert!(is_valid, "a link of node {} exists, and names that node", node.id);
             }
+
             let is_valid = |primary| primary != index && self.nodes.get(primary).is_some();
             assert!(node.replica_of.is_none_or(is_valid), "node {} has a known primary", node.id);
         }
@@ -210,11 +218,12 @@ impl Peers {
     // ---- removed nodes
 
     /// Removes a node and all references to it in the tables, and closes its links.
-    pub fn remove(&mut self, index: NodeIndex, out: &mut Outbox) -> Node {
+    pub fn remove(&mut self, index: NodeIndex, out: &mut Outbox) -> ClusterNode {
         assert!(index != self.nodes.myself(), "a node does not remove itself");
         self.nodes.set_primary_of(index, None, out);
-        self.kill_links(index, Ends::All);
+        self.kill_links(index, LinkDirection::All);
         let gone = self.nodes.remove(index);
+
         for other in self.nodes.indexes() {
             if self.nodes[other].replica_of == Some(index) {
                 self.nodes.edit(other, |node| node.replica_of = None);
@@ -227,11 +236,12 @@ impl Peers {
     /// Blacklists a node, so that gossip cannot add it again. `seconds` may come from a peer. It is
     /// capped at `FORGOTTEN_SECONDS_MAX`, or at this node's own setting if that is greater (Redis:
     /// clusterBlacklistAddNode).
-    pub fn forbid(&mut self, id: NodeId, seconds: u64, now_ms: u64, settings: &Settings) {
+    pub fn forbid(&mut self, id: NodeId, seconds: u64, now_ms: u64, settings: &ClusterSettings) {
         self.forgotten.retain(|_, until| *until > now_ms);
         let seconds = seconds.min(FORGOTTEN_SECONDS_MAX.max(settings.forget_seconds));
         let until = now_ms.saturating_add(seconds.saturating_mul(1000));
         self.forgotten.insert(id, until);
+
         if self.forgotten.len() > FORGOTTEN_NODES_MAX {
             let soonest = self.forgotten.iter().min_by_key(|&(id, until)| (*until, *id));
             if let Some(id) = soonest.map(|(id, _)| *id) {
@@ -258,6 +268,6 @@ impl Peers {
     /// Forgets the cluster ID and the blacklist (CLUSTER RESET).
     pub(super) fn reset(&mut self) {
         self.forgotten.clear();
-        *self.affiliation.change(Urgency::Sync) = Affiliation::default();
+        *self.affiliation.change(SaveUrgency::Sync) = Affiliation::default();
     }
 }

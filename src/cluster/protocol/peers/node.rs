@@ -1,4 +1,4 @@
-//! What this node knows about one node of the cluster. This node also has an entry for itself.
+//! An entry of the node table: what this node knows about one node, possibly itself.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,7 @@ use bitflags::bitflags;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::{
-    ChangeCount, Epoch, LinkId, NodeId, NodeIndex, Obstacle, Program, ShardId, Urgency,
+    ChangeCount, Epoch, LinkId, NodeId, NodeIndex, PeerSoftware, SaveUrgency, ShardId, StallReason,
 };
 
 /// Pause between two attempts to connect to a node by its host name.
@@ -35,8 +35,7 @@ bitflags! {
         const MIGRATE_TO = 1 << 8;
         /// A replica that never starts a failover.
         const NOFAILOVER = 1 << 9;
-        /// Not used by this program. In later versions of Redis, it marks nodes that understand
-        /// ping extensions.
+        /// Not used here. Later versions of Redis set it on nodes that understand ping extensions.
         const EXTENSIONS = 1 << 10;
         /// Valkey 8 and later set this flag to ask for short headers. Redis does not.
         const VALKEY = 1 << 11;
@@ -59,7 +58,7 @@ impl NodeFlags {
 
 /// Where other nodes reach a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Address {
+pub struct NodeAddress {
     /// IP address. May be a host name if the node announces one (cluster-announce-ip). At most
     /// `IP_BYTES_MAX` bytes. Empty if not known.
     #[serde(deserialize_with = "format::line")]
@@ -71,10 +70,10 @@ pub struct Address {
     pub bus_port: u16,
 }
 
-/// What a node announces for its clients alone. An empty text and the port 0 mean that nothing is
-/// announced. Redis lacks all of this.
+/// Addresses that a node announces only for its clients. An empty string or port 0 means that the
+/// value is not announced. Redis has none of these.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ForClients {
+pub struct ClientEndpoints {
     pub ipv4: Box<str>,
     pub ipv6: Box<str>,
     pub port: u16,
@@ -85,9 +84,9 @@ pub struct ForClients {
     pub sentinel: [u16; 2],
 }
 
-/// How a client is connected. That decides which addresses the client is told.
+/// How a client is connected, which determines the addresses that it is given.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Viewer {
+pub struct ClientTransport {
     pub tls: bool,
     pub ipv6: bool,
 }
@@ -100,9 +99,10 @@ pub struct FailureReport {
     pub at_ms: u64,
 }
 
-/// What nodes.conf keeps of a node. It changes only through [`super::Nodes::edit`].
+/// The part of a node's entry that is persisted in nodes.conf. It may only be changed through
+/// [`super::Nodes::edit`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Profile {
+pub struct NodeProfile {
     /// A random ID during a handshake.
     pub id: NodeId,
     pub shard: ShardId,
@@ -112,53 +112,59 @@ pub struct Profile {
     /// The config epoch: the version of the node's claim to its slots. A replica has the epoch of
     /// its primary.
     pub config_epoch: Epoch,
-    pub address: Address,
-    /// The last address of a node in NOADDR, at which another node has answered.
+    pub address: NodeAddress,
+    /// For a node flagged NOADDR, its last address, at which a different node has since answered.
     pub lost_ip: Box<str>,
     /// Announced host name. Empty if there is none.
     pub hostname: Box<str>,
     /// Announced human-readable name. Empty if there is none.
     pub human_name: Box<str>,
-    pub for_clients: ForClients,
+    pub for_clients: ClientEndpoints,
 }
 
-impl Profile {
-    /// How soon nodes.conf needs the change from `old`. `None` if the change needs no save.
-    fn urgency(&self, mut old: Profile) -> Option<Urgency> {
-        // The file lacks MEET and MIGRATE_TO. A new PFAIL may wait for the next save, as in Redis.
+impl NodeProfile {
+    /// How urgently the change from `old` must be saved, or `None` if it needs no save.
+    fn urgency(&self, mut old: NodeProfile) -> Option<SaveUrgency> {
+        // MEET and MIGRATE_TO are not persisted. As in Redis, a new PFAIL can wait for the next
+        // save.
         let ignored = NodeFlags::MEET | NodeFlags::MIGRATE_TO | (self.flags & NodeFlags::PFAIL);
         old.flags = (old.flags - ignored) | (self.flags & ignored);
         if *self == old || self.flags.contains(NodeFlags::HANDSHAKE) {
             return None;
         }
+
         let must_sync = if self.flags.contains(NodeFlags::MYSELF) {
             (self.id, self.shard, self.replica_of) != (old.id, old.shard, old.replica_of)
         } else {
             // After a restart, the address or the host name may be the only way to reach the node.
             self.hostname != old.hostname
-                || self.address != old.address && !self.address.ip.is_empty()
+                || (self.address != old.address && !self.address.ip.is_empty())
         };
         let has_new_epoch = self.config_epoch != old.config_epoch;
-        Some(if must_sync || has_new_epoch { Urgency::Sync } else { Urgency::Write })
+        Some(if must_sync || has_new_epoch { SaveUrgency::Sync } else { SaveUrgency::Write })
     }
 }
 
-/// A node of the cluster. 0 means never.
+/// A node of the cluster. In all timestamps, 0 means never.
 #[derive(Clone, Debug)]
-pub struct Node {
-    profile: Profile,
-    pub program: Program,
-    /// The run number of the process that has answered last on the outgoing link.
+pub struct ClusterNode {
+    profile: NodeProfile,
+    /// Which server the node runs, as far as its packets have shown.
+    pub software: PeerSoftware,
+    /// The run number of the process that has answered last on the outgoing link. Each process
+    /// picks this number at random, so it tells apart two processes with the same node ID.
     pub run: Option<u16>,
-    /// Another run number that packets with this ID have had since, and the time of the first one.
+    /// A different run number seen since then in packets with this ID, and when it first appeared.
     pub second_run: Option<(u16, u64)>,
-    /// Whether the node says that it has started without nodes.conf at its present place.
+    /// Whether the node reports that it started without nodes.conf at its current host and bus port
+    /// (see `succession.rs`).
     pub is_at_first_place: bool,
-    /// Why the node says that it is stalled (`role/stall.rs`).
-    pub stall: Option<Obstacle>,
+    /// The reason that the node gives for being stalled, that is, unable to commit writes (see
+    /// `role/stall.rs`).
+    pub stall: Option<StallReason>,
     /// The new ID under which the node has returned after the loss of its volume (`succession.rs`).
     pub replaced_by: Option<NodeId>,
-    /// Whether the program at the other end of the links knows the extensions for `for_clients`.
+    /// Whether the node's software understands the extensions that carry `for_clients`.
     pub knows_client_extensions: bool,
     /// When the node was added to the table.
     pub created_ms: u64,
@@ -168,6 +174,7 @@ pub struct Node {
     pub pong_received_ms: u64,
     /// Time of the last packet of any kind.
     pub data_received_ms: u64,
+    /// When the node was last marked as FAIL.
     pub fail_ms: u64,
     /// When this node last voted for a replica of the node.
     pub voted_ms: u64,
@@ -199,32 +206,32 @@ pub struct Node {
     pub map_digest: Option<u64>,
 }
 
-impl std::ops::Deref for Node {
-    type Target = Profile;
+impl std::ops::Deref for ClusterNode {
+    type Target = NodeProfile;
 
     #[inline]
-    fn deref(&self) -> &Profile {
+    fn deref(&self) -> &NodeProfile {
         &self.profile
     }
 }
 
-/// Tests may falsify what a node knows.
+/// Lets tests tamper with a node's profile.
 #[cfg(any(test, feature = "testing"))]
-impl std::ops::DerefMut for Node {
-    fn deref_mut(&mut self) -> &mut Profile {
+impl std::ops::DerefMut for ClusterNode {
+    fn deref_mut(&mut self) -> &mut NodeProfile {
         &mut self.profile
     }
 }
 
-impl Node {
+impl ClusterNode {
     pub fn new(
         id: NodeId,
         shard: ShardId,
         flags: NodeFlags,
-        address: Address,
+        address: NodeAddress,
         now_ms: u64,
     ) -> Self {
-        let profile = Profile {
+        let profile = NodeProfile {
             id,
             shard,
             flags,
@@ -234,11 +241,11 @@ impl Node {
             lost_ip: Box::default(),
             hostname: Box::default(),
             human_name: Box::default(),
-            for_clients: ForClients::default(),
+            for_clients: ClientEndpoints::default(),
         };
-        Node {
+        ClusterNode {
             profile,
-            program: Program::default(),
+            software: PeerSoftware::default(),
             run: None,
             second_run: None,
             is_at_first_place: false,
@@ -267,8 +274,8 @@ impl Node {
         }
     }
 
-    /// Changes the profile, and counts the change if nodes.conf needs it.
-    pub(super) fn edit(&mut self, count: &mut ChangeCount, change: impl FnOnce(&mut Profile)) {
+    /// Changes the profile, and records the change in `count` if nodes.conf must be saved.
+    pub(super) fn edit(&mut self, count: &mut ChangeCount, change: impl FnOnce(&mut NodeProfile)) {
         let old = self.profile.clone();
         change(&mut self.profile);
         if let Some(urgency) = self.profile.urgency(old) {
@@ -276,18 +283,20 @@ impl Node {
         }
     }
 
+    /// Whether the node has *any* of `flags`.
     #[inline]
     pub fn is(&self, flags: NodeFlags) -> bool {
         self.flags.intersects(flags)
     }
 
-    /// The time since the node's last packet, or else since this process has learned of the node.
+    /// The time since the node's last packet or, if there was none, since it was added to the
+    /// table.
     pub fn silent_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.data_received_ms.max(self.created_ms))
     }
 
     /// The address at which a client reaches the node.
-    pub fn client_ip(&self, viewer: Viewer) -> &str {
+    pub fn client_ip(&self, viewer: ClientTransport) -> &str {
         let announced = if viewer.ipv6 { &self.for_clients.ipv6 } else { &self.for_clients.ipv4 };
         if announced.is_empty() { &self.address.ip } else { announced }
     }
@@ -310,10 +319,12 @@ impl Node {
         let ip = &*self.address.ip;
         let has_ip = ip.parse::<IpAddr>().is_ok();
         let name = if has_ip || ip.is_empty() { &*self.hostname } else { ip };
-        let rested = self.named_ms == 0 || now_ms.saturating_sub(self.named_ms) >= NAME_PAUSE_MS;
+
+        let may_use_name =
+            self.named_ms == 0 || now_ms.saturating_sub(self.named_ms) >= NAME_PAUSE_MS;
         let is_silent = self.unreached || self.is(NodeFlags::FAILING);
-        let fails = is_silent && self.dialed_ms > self.named_ms;
-        if !name.is_empty() && rested && (fails || !has_ip) {
+        let ip_has_failed = is_silent && self.dialed_ms > self.named_ms;
+        if !name.is_empty() && may_use_name && (ip_has_failed || !has_ip) {
             return Some(name);
         }
         has_ip.then_some(ip)
@@ -332,8 +343,13 @@ impl Node {
     pub(crate) fn set_failure_report(&mut self, reporter: NodeId, at_ms: Option<u64>) -> bool {
         let reports = &mut self.failure_reports;
         let old = reports.iter().position(|report| report.reporter == reporter);
-        reports.extend(at_ms.map(|at_ms| FailureReport { reporter, at_ms }));
-        old.map(|at| reports.swap_remove(at)).is_some()
+        if let Some(at_ms) = at_ms {
+            reports.push(FailureReport { reporter, at_ms });
+        }
+        if let Some(index) = old {
+            reports.swap_remove(index);
+        }
+        old.is_some()
     }
 
     /// Whether a primary may hand its role to the node.

@@ -1,14 +1,14 @@
-//! The table of known nodes, by index and by ID. This node is in the table, too.
+//! The table of known nodes, including this one, with lookup by index and by ID.
 
 use std::collections::HashMap;
 
-use base::io::clock::Skew;
+use base::io::clock::ClockSkew;
 use base::rng::Rng;
 use slab::Slab;
 
 use crate::protocol::{
-    AdminError, ChangeCount, Epoch, Node, NodeFlags, NodeId, Outbox, Profile, ShardId, Todo,
-    Urgency,
+    AdminError, ChangeCount, ClusterNode, Epoch, NodeFlags, NodeId, NodeProfile, Outbox,
+    SaveUrgency, ShardId, Todo,
 };
 
 /// The index of a node, valid as long as the node is in the table.
@@ -23,57 +23,62 @@ impl NodeIndex {
     }
 }
 
-/// Largest number of nodes in the table. Redis recommends at most 1000 nodes. The limit protects
-/// against nodes that send invented gossip.
+/// Maximum number of nodes in the table. Redis recommends at most 1000; this limit only guards
+/// against forged gossip.
 pub const NODES_MAX: usize = u16::MAX as usize;
 
-/// The table of nodes. The table counts each change that nodes.conf needs.
+/// The node table. It counts every change that must be saved to nodes.conf.
 #[derive(Debug, Default)]
 pub struct Nodes {
-    /// Converts the times of the nodes for gossip and for clients.
-    pub skew: Skew,
-    slab: Slab<Node>,
+    /// Converts the nodes' timestamps to wall-clock time for gossip and for clients.
+    pub skew: ClockSkew,
+    slab: Slab<ClusterNode>,
     myself: NodeIndex,
+    /// The index of each node in `slab`.
     by_id: HashMap<NodeId, NodeIndex>,
     /// All indexes without gaps, in any order. Used for random choices.
     dense: Vec<NodeIndex>,
     /// The position of each index in `dense`.
-    places: Vec<u16>,
+    dense_positions: Vec<u16>,
+    /// The changes that nodes.conf must reflect, which the store compares with its last save.
     count: ChangeCount,
 }
 
 impl Nodes {
     /// Adds a node whose id is not in the table. Returns `None` if the table is full.
-    pub fn insert(&mut self, node: Node) -> Option<NodeIndex> {
+    pub fn insert(&mut self, node: ClusterNode) -> Option<NodeIndex> {
         debug_assert!(!self.by_id.contains_key(&node.id));
         if self.slab.len() >= NODES_MAX {
             return None;
         }
         if !node.in_handshake() {
-            self.count.note(Urgency::Write);
+            self.count.note(SaveUrgency::Write);
         }
+
         let id = node.id;
         let index = NodeIndex(self.slab.insert(node) as u16);
         self.by_id.insert(id, index);
-        if self.places.len() <= index.get() {
-            self.places.resize(index.get() + 1, 0);
+
+        if self.dense_positions.len() <= index.get() {
+            self.dense_positions.resize(index.get() + 1, 0);
         }
-        self.places[index.get()] = self.dense.len() as u16;
+        self.dense_positions[index.get()] = self.dense.len() as u16;
         self.dense.push(index);
         Some(index)
     }
 
     /// Removes a node. The caller removes all references to it.
-    pub(super) fn remove(&mut self, index: NodeIndex) -> Node {
+    pub(super) fn remove(&mut self, index: NodeIndex) -> ClusterNode {
         let node = self.slab.remove(index.get());
         if !node.in_handshake() {
-            self.count.note(Urgency::Write);
+            self.count.note(SaveUrgency::Write);
         }
         self.by_id.remove(&node.id);
-        let place = usize::from(self.places[index.get()]);
-        self.dense.swap_remove(place);
-        if let Some(moved) = self.dense.get(place) {
-            self.places[moved.get()] = place as u16;
+
+        let position = usize::from(self.dense_positions[index.get()]);
+        self.dense.swap_remove(position);
+        if let Some(moved) = self.dense.get(position) {
+            self.dense_positions[moved.get()] = position as u16;
         }
         node
     }
@@ -87,13 +92,13 @@ impl Nodes {
         self.edit(index, |node| node.id = id);
     }
 
-    /// Changes what nodes.conf keeps of a node. This copies the profile, so code that runs for each
-    /// packet first checks for a difference.
-    pub fn edit(&mut self, index: NodeIndex, change: impl FnOnce(&mut Profile)) {
+    /// Changes a node's persisted profile. This clones the profile, so per-packet code should check
+    /// for a difference first.
+    pub fn edit(&mut self, index: NodeIndex, change: impl FnOnce(&mut NodeProfile)) {
         self.slab[index.get()].edit(&mut self.count, change);
     }
 
-    pub(crate) fn edit_me(&mut self, change: impl FnOnce(&mut Profile)) {
+    pub(crate) fn edit_me(&mut self, change: impl FnOnce(&mut NodeProfile)) {
         self.edit(self.myself, change);
     }
 
@@ -106,7 +111,7 @@ impl Nodes {
         }
     }
 
-    /// Returns whether the node was in another shard.
+    /// Sets a node's shard, and returns whether that changed it.
     pub(crate) fn set_shard(&mut self, index: NodeIndex, shard: ShardId) -> bool {
         let is_new = self[index].shard != shard;
         if is_new {
@@ -129,12 +134,12 @@ impl Nodes {
         self.find(id).filter(|&index| index != self.myself)
     }
 
-    pub fn with_id(&self, id: &NodeId) -> Option<&Node> {
+    pub fn with_id(&self, id: &NodeId) -> Option<&ClusterNode> {
         self.find(id).map(|index| &self[index])
     }
 
     /// Finds a node. Returns `None` if it was removed.
-    pub fn get(&self, index: NodeIndex) -> Option<&Node> {
+    pub fn get(&self, index: NodeIndex) -> Option<&ClusterNode> {
         self.slab.get(index.get())
     }
 
@@ -148,13 +153,13 @@ impl Nodes {
     }
 
     /// All nodes, in order of their index.
-    pub fn iter(&self) -> impl Iterator<Item = (NodeIndex, &Node)> {
+    pub fn iter(&self) -> impl Iterator<Item = (NodeIndex, &ClusterNode)> {
         self.slab.iter().map(|(index, node)| (NodeIndex(index as u16), node))
     }
 
     /// Like [`Nodes::iter`], without the indexes.
-    pub fn values(&self) -> impl Iterator<Item = &Node> {
-        self.slab.iter().map(|(_, it)| it)
+    pub fn values(&self) -> impl Iterator<Item = &ClusterNode> {
+        self.slab.iter().map(|(_, node)| node)
     }
 
     /// The indexes of all nodes, for loops that add or remove nodes.
@@ -164,7 +169,7 @@ impl Nodes {
 
     // ---- this node
 
-    /// Call this once, when the table is built. Changes count from here on.
+    /// Call this once, after building the table. Changes are counted from here on.
     pub(crate) fn set_myself(&mut self, myself: NodeIndex) {
         assert!(self[myself].is(NodeFlags::MYSELF), "the flag and the index name one node");
         self.myself = myself;
@@ -177,33 +182,33 @@ impl Nodes {
     }
 
     #[inline]
-    pub fn me(&self) -> &Node {
+    pub fn me(&self) -> &ClusterNode {
         &self[self.myself]
     }
 
-    pub(crate) fn me_mut(&mut self) -> &mut Node {
+    pub(crate) fn me_mut(&mut self) -> &mut ClusterNode {
         &mut self.slab[self.myself.get()]
     }
 
     /// The primary of this node, if this node is a replica and knows its primary.
     #[inline]
-    pub fn my_primary(&self) -> Option<&Node> {
+    pub fn my_primary(&self) -> Option<&ClusterNode> {
         self.me().replica_of.map(|primary| &self[primary])
     }
 
-    // ---- questions
+    // ---- queries
 
-    /// Finds a node by the id that a user wrote.
+    /// Finds a node by an ID given in a command.
     pub fn find_node(&self, id: &[u8]) -> Option<NodeIndex> {
         NodeId::parse(id).ok().and_then(|id| self.find(&id))
     }
 
-    /// Finds a node by the id that a user wrote, or returns Redis's error.
+    /// Finds a node by an ID given in a command, or returns Redis's error.
     pub fn expect_node(&self, id: &[u8]) -> Result<NodeIndex, AdminError> {
         self.find_node(id).ok_or_else(|| AdminError::UnknownNode(id.into()))
     }
 
-    /// Finds a primary by the id that a user wrote, to list its replicas.
+    /// Finds a primary by an ID given in a command, in order to list its replicas.
     pub fn expect_primary(&self, id: &[u8]) -> Result<NodeIndex, AdminError> {
         let node = self.expect_node(id)?;
         if self[node].is_replica() { Err(AdminError::NotAPrimary) } else { Ok(node) }
@@ -227,7 +232,7 @@ impl Nodes {
 
     /// The replicas of a node, in order of their index.
     pub fn replicas_of(&self, primary: NodeIndex) -> impl Iterator<Item = NodeIndex> + '_ {
-        let replicas = self.iter().filter(move |(_, n)| n.replica_of == Some(primary));
+        let replicas = self.iter().filter(move |(_, node)| node.replica_of == Some(primary));
         replicas.map(|(index, _)| index)
     }
 
@@ -294,17 +299,17 @@ impl Nodes {
 
 /// Gets a node that is in the table. Panics if the node was removed.
 impl std::ops::Index<NodeIndex> for Nodes {
-    type Output = Node;
+    type Output = ClusterNode;
 
     #[inline]
-    fn index(&self, index: NodeIndex) -> &Node {
+    fn index(&self, index: NodeIndex) -> &ClusterNode {
         &self.slab[index.get()]
     }
 }
 
 impl std::ops::IndexMut<NodeIndex> for Nodes {
     #[inline]
-    fn index_mut(&mut self, index: NodeIndex) -> &mut Node {
+    fn index_mut(&mut self, index: NodeIndex) -> &mut ClusterNode {
         &mut self.slab[index.get()]
     }
 }

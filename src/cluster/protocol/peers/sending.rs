@@ -1,21 +1,25 @@
-//! Queues the packets of this node, and builds its heartbeats. A queued packet has no header yet.
-//! It gets the header when the event loop takes the actions. So the header shows the node between
-//! two events, and never in the middle of a change.
+//! Queues outgoing packets and builds heartbeats.
+//!
+//! A queued packet only gets its header when the event loop collects the actions. The header thus
+//! always describes the node between two events, never in the middle of a change.
+//!
+//! Besides Redis's packets, redis-rust nodes exchange *messages* ([`BusMessage`]) and *digests*:
+//! hashes of the slot map and of the cluster-wide state, by which a peer notices that it differs.
 
 use std::collections::BTreeSet;
 
 use base::format;
-use base::io::clock::Skew;
+use base::io::clock::ClockSkew;
 use base::limits::BUS_PACKET_BYTES_MAX;
 use bytes::Bytes;
 
-use crate::protocol::wire::message::Message;
+use crate::protocol::wire::message::BusMessage;
 use crate::protocol::wire::{
-    self, Body, Extension, Gossip, Header, Heartbeat, MessageFlags, MessageKind, encode,
+    self, Extension, Gossip, Heartbeat, MessageFlags, MessageKind, PacketBody, PacketHeader, encode,
 };
 use crate::protocol::{
-    Action, Epoch, ForClients, Link, LinkId, MigrationId, Node, NodeFlags, NodeId, NodeIndex,
-    Peers, SlotSet, SlotTable,
+    BusLink, ClientEndpoints, ClusterAction, ClusterNode, Epoch, LinkId, MigrationId, NodeFlags,
+    NodeId, NodeIndex, Peers, SlotSet, SlotTable,
 };
 
 /// Minimum number of nodes in the gossip of a heartbeat, if there are enough nodes.
@@ -25,15 +29,16 @@ const GOSSIP_MIN: usize = 3;
 const DRAWS_PER_WANTED: usize = 3;
 
 /// A packet without its header.
-pub struct Outgoing {
+pub struct OutgoingPacket {
     content: Content,
-    /// The epoch and the flags of a vote or a vote request. They replace those of the header.
+    /// For a vote or vote request, the epoch and flags that override those of the header.
     election: Option<(Epoch, MessageFlags)>,
 }
 
+/// What a queued packet will carry. A heartbeat's gossip is only chosen when it is encoded.
 enum Content {
-    Body(Body<'static>),
-    /// The text of a [`Message`].
+    Body(PacketBody<'static>),
+    /// The text of a [`BusMessage`].
     Message(Vec<u8>),
     /// The two flags say which extensions the receiver knows.
     Heartbeat {
@@ -44,44 +49,48 @@ enum Content {
     },
 }
 
+/// An entry of the outgoing queue: a finished action, or a packet and the links to send it on.
 pub(super) enum Queued {
-    Action(Action),
-    Packet(Vec<LinkId>, Outgoing),
+    Action(ClusterAction),
+    Packet(Vec<LinkId>, OutgoingPacket),
 }
 
-/// What [`Peers`] needs from the other parts to complete the queued packets.
-pub struct Outline<'a> {
-    pub header: Header,
-    /// Heartbeats for foreign nodes stay in the queue if they were queued after this time.
+/// What [`Peers`] needs from the other components to complete the queued packets.
+pub struct PacketTemplate<'a> {
+    pub header: PacketHeader,
+    /// Heartbeats to Redis or Valkey nodes are held back if they were queued after this time. This
+    /// is set while the slots in `header` are incomplete, which such a node would take at face
+    /// value.
     pub hold_after_ms: Option<u64>,
     /// The hash of the slot map.
     pub map_digest: u64,
-    /// The hash of the shared items.
+    /// The hash of the cluster-wide items.
     pub shared_digest: u64,
     pub slots: &'a SlotTable,
-    /// A heartbeat has gossip about this percentage of all nodes.
+    /// The percentage of known nodes that each heartbeat gossips about.
     pub gossip_percent: usize,
 }
 
-impl From<Body<'static>> for Outgoing {
-    fn from(body: Body<'static>) -> Outgoing {
-        Outgoing { content: Content::Body(body), election: None }
+impl From<PacketBody<'static>> for OutgoingPacket {
+    fn from(body: PacketBody<'static>) -> OutgoingPacket {
+        OutgoingPacket { content: Content::Body(body), election: None }
     }
 }
 
-impl Outgoing {
-    /// Makes the packet a part of the election of `epoch`, whatever the current epoch is by then.
-    pub(crate) fn in_election(self, epoch: Epoch, flags: MessageFlags) -> Outgoing {
-        Outgoing { election: Some((epoch, flags)), ..self }
+impl OutgoingPacket {
+    /// Ties the packet to the election of `epoch`, whatever the current epoch is when it is sent.
+    pub(crate) fn in_election(self, epoch: Epoch, flags: MessageFlags) -> OutgoingPacket {
+        OutgoingPacket { election: Some((epoch, flags)), ..self }
     }
 }
 
 impl Peers {
     // ---- the queue
 
-    /// The link that carries a packet for `link`, or `None` if `link` is not connected. Anybody may
-    /// have the address of a node. So until the node has answered on a new link, all packets but
-    /// heartbeats take the link that the node has opened.
+    /// The link that should carry a packet meant for `link`, or `None` if `link` is not connected.
+    ///
+    /// Anyone may have taken over a node's address. Until the node has answered on a new outbound
+    /// link, everything except heartbeats therefore goes over the link that the node opened.
     fn carrier(&self, link: LinkId) -> Option<LinkId> {
         let known = self.links.get(link).filter(|link| link.connected)?;
         match known.node {
@@ -91,7 +100,11 @@ impl Peers {
     }
 
     /// Queues a packet on each of `links` that is connected.
-    pub fn send(&mut self, links: impl IntoIterator<Item = LinkId>, packet: impl Into<Outgoing>) {
+    pub fn send(
+        &mut self,
+        links: impl IntoIterator<Item = LinkId>,
+        packet: impl Into<OutgoingPacket>,
+    ) {
         let links: Vec<LinkId> = links.into_iter().filter_map(|link| self.carrier(link)).collect();
         if !links.is_empty() {
             self.queue.push(Queued::Packet(links, packet.into()));
@@ -100,7 +113,12 @@ impl Peers {
 
     /// Like [`Peers::send`], for a body that borrows its bytes. A packet that is too long is not
     /// sent.
-    pub(crate) fn send_now(&mut self, links: Vec<LinkId>, header: &Header, body: &Body<'_>) {
+    pub(crate) fn send_now(
+        &mut self,
+        links: Vec<LinkId>,
+        header: &PacketHeader,
+        body: &PacketBody<'_>,
+    ) {
         let links: Vec<LinkId> = links.into_iter().filter_map(|link| self.carrier(link)).collect();
         if !links.is_empty() && wire::encoded_len(body) <= BUS_PACKET_BYTES_MAX {
             let sends = self.stats.count_sent(links, body.kind(), encode(header, body));
@@ -109,13 +127,13 @@ impl Peers {
     }
 
     /// Sends a packet to all nodes (Redis: clusterBroadcastMessage).
-    pub fn send_to_all(&mut self, body: Body<'static>) {
+    pub fn send_to_all(&mut self, body: PacketBody<'static>) {
         self.send(self.links_to(|_| true), body);
     }
 
     /// The links to all nodes that `wanted` accepts, except nodes in handshake.
-    pub fn links_to(&self, wanted: impl Fn(&Node) -> bool) -> Vec<LinkId> {
-        let is_peer = |node: &&Node| !node.is(NodeFlags::MYSELF | NodeFlags::HANDSHAKE);
+    pub fn links_to(&self, wanted: impl Fn(&ClusterNode) -> bool) -> Vec<LinkId> {
+        let is_peer = |node: &&ClusterNode| !node.is(NodeFlags::MYSELF | NodeFlags::HANDSHAKE);
         self.nodes
             .values()
             .filter(is_peer)
@@ -130,18 +148,24 @@ impl Peers {
     }
 
     /// Encodes the queued packets, and appends them and the other actions for links to `actions`.
-    pub fn take_actions(&mut self, outline: &Outline<'_>, actions: &mut Vec<Action>) {
+    pub fn take_actions(
+        &mut self,
+        template: &PacketTemplate<'_>,
+        actions: &mut Vec<ClusterAction>,
+    ) {
         let mut held = BTreeSet::new();
         for queued in std::mem::take(&mut self.queue) {
-            if let Some(heartbeat) = self.as_held(&queued, outline) {
+            if let Some(heartbeat) = self.as_held(&queued, template) {
                 // One pong answers any number of pings, so a peer cannot fill the queue.
-                self.queue.extend(held.insert(heartbeat).then_some(queued));
+                if held.insert(heartbeat) {
+                    self.queue.push(queued);
+                }
                 continue;
             }
             match queued {
                 Queued::Action(action) => actions.push(action),
                 Queued::Packet(links, outgoing) => {
-                    let (kind, packet) = self.encode(outgoing, outline);
+                    let (kind, packet) = self.encode(outgoing, template);
                     if packet.len() <= BUS_PACKET_BYTES_MAX {
                         actions.extend(self.stats.count_sent(links, kind, packet));
                     }
@@ -151,57 +175,69 @@ impl Peers {
     }
 
     /// If `queued` is a heartbeat that must stay in the queue, returns its link and its kind.
-    fn as_held(&self, queued: &Queued, outline: &Outline<'_>) -> Option<(LinkId, Heartbeat)> {
-        let after_ms = outline.hold_after_ms?;
+    fn as_held(
+        &self,
+        queued: &Queued,
+        template: &PacketTemplate<'_>,
+    ) -> Option<(LinkId, Heartbeat)> {
+        let after_ms = template.hold_after_ms?;
         let Queued::Packet(links, outgoing) = queued else { return None };
         let Content::Heartbeat { kind, now_ms, .. } = outgoing.content else { return None };
         let link = self.links.get(links[0])?;
         // An outbound link may have received no packet yet, so the node's earlier packets decide.
-        let is_foreign = match link.inbound {
-            true => !link.takes_messages,
-            false => self.nodes[link.node?].ignores_messages(),
+        let is_foreign = if link.inbound {
+            !link.takes_messages
+        } else {
+            self.nodes[link.node?].ignores_messages()
         };
         (is_foreign && now_ms > after_ms).then_some((links[0], kind))
     }
 
-    fn encode(&mut self, outgoing: Outgoing, outline: &Outline<'_>) -> (MessageKind, Bytes) {
+    fn encode(
+        &mut self,
+        outgoing: OutgoingPacket,
+        template: &PacketTemplate<'_>,
+    ) -> (MessageKind, Bytes) {
         let header = outgoing.election.map(|(current_epoch, flags)| {
-            let message_flags = outline.header.message_flags | flags;
-            Header { current_epoch, message_flags, ..outline.header.clone() }
+            let message_flags = template.header.message_flags | flags;
+            PacketHeader { current_epoch, message_flags, ..template.header.clone() }
         });
+
         let text;
         let body = match outgoing.content {
             Content::Body(body) => body,
             Content::Message(message) => {
                 text = message;
-                Body::Shard(&text)
+                PacketBody::Shard(&text)
             }
             Content::Heartbeat { kind, now_ms, has_client_extensions, has_digest } => {
                 let mut extensions = self.extensions(now_ms, has_client_extensions);
                 if has_digest {
-                    extensions.push(Extension::MapDigest(outline.map_digest));
-                    extensions.push(Extension::SharedDigest(outline.shared_digest));
+                    extensions.push(Extension::MapDigest(template.map_digest));
+                    extensions.push(Extension::SharedDigest(template.shared_digest));
                 }
-                Body::Heartbeat { kind, gossip: self.choose_gossip(outline), extensions }
+                PacketBody::Heartbeat { kind, gossip: self.choose_gossip(template), extensions }
             }
         };
-        (body.kind(), encode(header.as_ref().unwrap_or(&outline.header), &body))
+        (body.kind(), encode(header.as_ref().unwrap_or(&template.header), &body))
     }
 
     /// Memory used for sending, in bytes: the send buffers of all links, and packets that the event
     /// loop has not taken yet.
     pub fn send_bytes(&self) -> usize {
-        let coming = self.queue.iter().map(|queued| match queued {
-            Queued::Action(Action::Send { packet, .. }) => packet.len() + size_of::<Queued>(),
+        let queued_bytes = self.queue.iter().map(|queued| match queued {
+            Queued::Action(ClusterAction::Send { packet, .. }) => {
+                packet.len() + size_of::<Queued>()
+            }
             _ => 0,
         });
-        self.links.allocated_bytes() + coming.sum::<usize>()
+        self.links.allocated_bytes() + queued_bytes.sum::<usize>()
     }
 
     // ---- messages
 
-    /// A link to the node `to`, if that node runs this program. Redis and Valkey get no messages,
-    /// because they would log each one as unknown.
+    /// A link to the node `to`, if it runs redis-rust. Redis and Valkey are never sent bus
+    /// messages, because they would log each one as unknown.
     pub(crate) fn link_for_messages(&self, to: NodeIndex) -> Option<LinkId> {
         let takes_messages =
             |link: &LinkId| self.links.get(*link).is_some_and(|link| link.takes_messages);
@@ -209,38 +245,39 @@ impl Peers {
         self.nodes[to].link.filter(takes_messages).or(self.nodes[to].inbound.filter(takes_messages))
     }
 
-    /// Whether `node` runs this program and is connected.
+    /// Whether `node` runs redis-rust and is connected.
     pub fn takes_messages(&self, node: NodeIndex) -> bool {
         self.link_for_messages(node).is_some()
     }
 
-    /// Sends a message, or drops it if there is no link. The caller repeats the message until the
-    /// message has had its effect.
-    pub(crate) fn send_message(&mut self, to: NodeIndex, message: &Message) {
+    /// Sends a message, or drops it if there is no link. Callers retry until the message has had
+    /// its effect.
+    pub(crate) fn send_message(&mut self, to: NodeIndex, message: &BusMessage) {
         if let Some(link) = self.link_for_messages(to) {
             self.send([link], self.packet_of(message));
         }
     }
 
-    pub(crate) fn packet_of(&self, message: &Message) -> Outgoing {
+    /// Encodes a message, and signs it if it acts like a command (`signing.rs`).
+    pub(crate) fn packet_of(&self, message: &BusMessage) -> OutgoingPacket {
         let text = if message.is_command() {
             self.signing.sign(self.nodes.me().id, format::encode(message))
         } else {
             format::encode(message)
         };
-        Outgoing { content: Content::Message(text), election: None }
+        OutgoingPacket { content: Content::Message(text), election: None }
     }
 
-    /// Asks the owner of slots to send them. The request is not repeated, so that no ID names two
-    /// migrations.
+    /// Asks the owner of `slots` to export them. The request is never retried, so that one ID
+    /// cannot refer to two migrations.
     pub fn ask_for_export(&mut self, id: MigrationId, source: NodeIndex, slots: SlotSet) {
-        self.send_message(source, &Message::AskExport { id, slots });
+        self.send_message(source, &BusMessage::AskExport { id, slots });
     }
 
-    /// Tells a target that has asked for slots why they do not come.
+    /// Tells a migration target why its export request was refused.
     pub fn refuse_export(&mut self, id: MigrationId, target: &NodeId, reason: &str) {
         if let Some(target) = self.nodes.find(target) {
-            self.send_message(target, &Message::NoExport { id, reason: reason.into() });
+            self.send_message(target, &BusMessage::NoExport { id, reason: reason.into() });
         }
     }
 
@@ -250,19 +287,21 @@ impl Peers {
     /// connected yet, nothing is sent, but a ping counts as sent, so that the node timeout starts.
     pub(crate) fn send_heartbeat(&mut self, link: LinkId, kind: Heartbeat, now_ms: u64) {
         let Some(known) = self.links.get(link) else { return };
-        let Link { node, connected, takes_messages: has_digest, .. } = *known;
+        let BusLink { node, connected, takes_messages: has_digest, .. } = *known;
         if kind == Heartbeat::Ping
             && !known.inbound
             && let Some(node) = node
         {
             self.nodes[node].note_ping(now_ms);
         }
+
         if connected {
             let knows = |node| self.nodes[node].knows_client_extensions;
-            // An unknown node of this program may have left, and still redirect clients.
+            // An unknown redis-rust node may have left the cluster, and still be redirecting
+            // clients.
             let has_client_extensions = node.map_or(has_digest, knows);
             let content = Content::Heartbeat { kind, now_ms, has_client_extensions, has_digest };
-            self.queue.push(Queued::Packet(vec![link], Outgoing { content, election: None }));
+            self.queue.push(Queued::Packet(vec![link], OutgoingPacket { content, election: None }));
         }
     }
 
@@ -282,7 +321,7 @@ impl Peers {
         }
     }
 
-    /// Asks a node for a heartbeat, unless a ping is on its way.
+    /// Pings a node, unless a ping is already outstanding.
     pub fn ping(&mut self, node: NodeIndex, now_ms: u64) {
         if let Some(link) = self.nodes[node].link
             && self.nodes[node].ping_sent_ms == 0
@@ -291,8 +330,8 @@ impl Peers {
         }
     }
 
-    /// Pings the nodes that `wanted` accepts, unless a node owes an answer already.
-    pub(crate) fn ping_each(&mut self, wanted: impl Fn(&Node) -> bool, now_ms: u64) {
+    /// Pings the nodes that `wanted` accepts, except those with a ping outstanding.
+    pub(crate) fn ping_each(&mut self, wanted: impl Fn(&ClusterNode) -> bool, now_ms: u64) {
         for link in self.links_to(|node| node.ping_sent_ms == 0 && wanted(node)) {
             self.send_heartbeat(link, Heartbeat::Ping, now_ms);
         }
@@ -308,18 +347,20 @@ impl Peers {
 
     /// Chooses the nodes for the gossip: some random nodes, and all nodes in PFAIL, so that other
     /// nodes soon learn of failures.
-    fn choose_gossip(&mut self, outline: &Outline<'_>) -> Vec<Gossip> {
+    fn choose_gossip(&mut self, template: &PacketTemplate<'_>) -> Vec<Gossip> {
         self.heartbeats += 1;
         let known = self.nodes.len();
-        // The gossip leaves out the sender and the receiver.
-        let mut fresh = known.saturating_sub(2);
+        // `candidates` estimates how many nodes can still be chosen. The gossip leaves out the
+        // sender and the receiver.
+        let mut candidates = known.saturating_sub(2);
         // A failure report is valid for twice the node timeout. In that time each pair of nodes
         // exchanges about eight packets. So with the usual tenth, most primaries receive reports
         // about a failing node from most other primaries.
-        let wanted = (known * outline.gossip_percent / 100).max(GOSSIP_MIN).min(fresh);
+        let wanted = (known * template.gossip_percent / 100).max(GOSSIP_MIN).min(candidates);
+
         let mut gossip = Vec::with_capacity(wanted + self.pfail_nodes);
         for _ in 0..wanted * DRAWS_PER_WANTED {
-            if fresh == 0 || gossip.len() >= wanted {
+            if candidates == 0 || gossip.len() >= wanted {
                 break;
             }
             let Some(index) = self.nodes.random(&mut self.rng) else { break };
@@ -327,22 +368,26 @@ impl Peers {
             if node.is(NodeFlags::MYSELF | NodeFlags::PFAIL) {
                 continue;
             }
-            let is_cut_off = node.link.is_none() && outline.slots.count_of(index) == 0;
+            let is_cut_off = node.link.is_none() && template.slots.count_of(index) == 0;
             if is_cut_off || node.is(NodeFlags::HANDSHAKE | NodeFlags::NOADDR) {
                 // If an unsuitable node is drawn twice, it counts twice. Then the search may end
                 // early, which does no harm.
-                fresh -= 1;
+                candidates -= 1;
             } else if node.last_in_gossip != self.heartbeats {
                 gossip.push(gossip_about(node, self.nodes.skew));
                 self.nodes[index].last_in_gossip = self.heartbeats;
-                fresh -= 1;
+                candidates -= 1;
             }
         }
+
         if self.pfail_nodes > 0 {
-            let failing =
-                self.nodes.values().filter(|it| it.is(NodeFlags::PFAIL) && !it.in_handshake());
-            gossip
-                .extend(failing.take(self.pfail_nodes).map(|it| gossip_about(it, self.nodes.skew)));
+            let failing = self
+                .nodes
+                .values()
+                .filter(|node| node.is(NodeFlags::PFAIL) && !node.in_handshake());
+            gossip.extend(
+                failing.take(self.pfail_nodes).map(|node| gossip_about(node, self.nodes.skew)),
+            );
         }
         gossip
     }
@@ -358,10 +403,13 @@ impl Peers {
         if !me.human_name.is_empty() {
             extensions.push(Extension::HumanName(me.human_name.clone()));
         }
+
         for (&node, &until_ms) in &self.forgotten {
-            // If this were rounded up, the nodes could prolong each other's ban for ever.
+            // Round down, or the nodes could prolong each other's ban forever.
             let ttl_s = until_ms.saturating_sub(now_ms) / 1000;
-            extensions.extend((ttl_s > 0).then_some(Extension::Forgotten { node, ttl_s }));
+            if ttl_s > 0 {
+                extensions.push(Extension::Forgotten { node, ttl_s });
+            }
         }
         extensions.push(Extension::Shard(me.shard));
         if with_client_extensions {
@@ -383,14 +431,18 @@ impl super::BusStats {
         links: Vec<LinkId>,
         kind: MessageKind,
         packet: Bytes,
-    ) -> impl Iterator<Item = Action> + use<> {
+    ) -> impl Iterator<Item = ClusterAction> + use<> {
         self.sent[kind as usize] += links.len() as u64;
         self.sent_bytes[kind as usize] += (links.len() * packet.len()) as u64;
-        links.into_iter().map(move |link| Action::Send { link, kind, packet: packet.clone() })
+        links.into_iter().map(move |link| ClusterAction::Send {
+            link,
+            kind,
+            packet: packet.clone(),
+        })
     }
 }
 
-fn client_extensions(announced: &ForClients) -> impl Iterator<Item = Extension> {
+fn client_extensions(announced: &ClientEndpoints) -> impl Iterator<Item = Extension> {
     let text = |text: &str| (!text.is_empty()).then(|| text.into());
     let port = |port: u16| (port != 0).then_some(port);
     let extensions = [
@@ -404,7 +456,7 @@ fn client_extensions(announced: &ForClients) -> impl Iterator<Item = Extension> 
 }
 
 /// The gossip entry about a node (Redis: clusterSetGossipEntry).
-fn gossip_about(node: &Node, skew: Skew) -> Gossip {
+fn gossip_about(node: &ClusterNode, skew: ClockSkew) -> Gossip {
     Gossip {
         node: node.id,
         ping_sent_s: (skew.to_unix_ms(node.ping_sent_ms) / 1000) as u32,

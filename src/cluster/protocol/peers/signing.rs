@@ -1,14 +1,15 @@
-//! Signatures for the messages that act like commands: those of the autopilot, and the request for
-//! an export. They make a node reveal the names of keys, or send its keys and its `masterauth` to
-//! another node. If the client port needs a login but the bus is open, such a message counts only
-//! if its sender could log in, too.
+//! Signatures for bus messages that act like commands: autopilot messages and export requests.
 //!
-//! A signature is an HMAC of the sender's ID and the message. Its key is the SHA-256 hash of the
-//! sender's `masterauth`, because the receiver knows only the hashes of its passwords. A signed
-//! message is `signed HEX-DIGITS MESSAGE`.
+//! These can make a node reveal key names, or send its keys and its `masterauth` to another node.
+//! If the client port requires authentication but the bus does not, such a message is accepted only
+//! if its sender could also authenticate as a client.
 //!
-//! Signatures do not close the bus. The packets of Redis have none, so a stranger can still claim
-//! slots, as in Redis.
+//! The signature is an HMAC of the sender's ID and the message. The key is the SHA-256 hash of the
+//! sender's `masterauth`, because the receiver only stores password hashes. A signed message has
+//! the form `signed HEX-DIGITS MESSAGE`.
+//!
+//! Signatures do not secure the bus as a whole. Redis's packet types have none, so an unknown node
+//! can still claim slots, as it can in Redis.
 
 use base::text;
 use ring::hmac;
@@ -21,23 +22,23 @@ const PREFIX: &[u8] = b"signed ";
 /// The SHA-256 hash of a password.
 pub type PasswordHash = [u8; 32];
 
-/// The passwords with which a node signs messages, and checks them.
+/// The password hashes with which a node signs and verifies messages.
 #[derive(Clone, Default)]
 pub struct Signing {
     own: Option<PasswordHash>,
-    demanded: Option<Vec<PasswordHash>>,
+    required: Option<Vec<PasswordHash>>,
 }
 
 impl Signing {
-    /// `own` signs the messages of this node. Other nodes must sign with one of `demanded`, unless
+    /// `own` signs the messages of this node. Other nodes must sign with one of `required`, unless
     /// that is `None`.
-    pub fn new(own: Option<PasswordHash>, demanded: Option<Vec<PasswordHash>>) -> Signing {
-        Signing { own, demanded }
+    pub fn new(own: Option<PasswordHash>, required: Option<Vec<PasswordHash>>) -> Signing {
+        Signing { own, required }
     }
 
     /// Whether other nodes must sign.
-    pub fn is_demanded(&self) -> bool {
-        self.demanded.is_some()
+    pub fn is_required_from_peers(&self) -> bool {
+        self.required.is_some()
     }
 
     /// Signs the text of a message, if this node has a password for that.
@@ -52,14 +53,15 @@ impl Signing {
     pub fn check<'a>(&self, sender: NodeId, text: &'a [u8]) -> (&'a [u8], bool) {
         let split = |rest: &'a [u8]| memchr::memchr(b' ', rest).map(|at| rest.split_at(at));
         let Some((given, rest)) = text.strip_prefix(PREFIX).and_then(split) else {
-            return (text, !self.is_demanded());
+            return (text, !self.is_required_from_peers());
         };
         let text = &rest[1..];
-        let fits = |key| bool::from(signature(key, sender, text).as_bytes().ct_eq(given));
-        (text, self.demanded.as_ref().is_none_or(|keys| keys.iter().any(fits)))
+        let matches = |key| bool::from(signature(key, sender, text).as_bytes().ct_eq(given));
+        (text, self.required.as_ref().is_none_or(|keys| keys.iter().any(matches)))
     }
 }
 
+/// The HMAC-SHA256 of the sender's ID and the message, in hexadecimal.
 fn signature(key: &PasswordHash, sender: NodeId, text: &[u8]) -> String {
     let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
     context.update(sender.as_bytes());

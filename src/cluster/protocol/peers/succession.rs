@@ -1,22 +1,25 @@
-//! Which nodes have lost their volumes. Such a node returns with a new ID, and its shard must stop
-//! waiting for the former ID. A wrong guess would give up the data of a node that is only slow.
+//! Detects nodes that have lost their volumes.
 //!
-//! So a node is the *replacement* of a former node only if all of this holds:
+//! Such a node comes back with a new ID, and its shard must stop waiting for the old one. A wrong
+//! guess would abandon the data of a node that is merely slow, so a node only counts as the
+//! *replacement* of another if all of the following hold:
 //!
-//! 1. The node says in its packets that it has started without nodes.conf at its present *place*.
-//!    A place is an announced host name with a bus port. Without a host name, it is an address that
-//!    the operator has written into `cluster-announce-ip` or `cluster-seeds`.
-//! 2. The former node has had the same place, and has not shared it with other nodes.
-//! 3. The former node has been silent for a node timeout, and the replacement answers.
+//! 1. It reports in its packets that it started without nodes.conf at its current *place*. A place
+//!    is a stable location: a bus port with an announced host name or, failing that, with an
+//!    address that the operator put in `cluster-announce-ip` or `cluster-seeds`.
+//! 2. The old node had the same place, and did not share it with other nodes.
+//! 3. The old node has been silent for a node timeout, and the replacement answers.
 
 use base::format;
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
-use super::Context;
-use crate::protocol::{Node, NodeFlags, NodeId, NodeIndex, Peers, Settings, Urgency};
+use super::PeersContext;
+use crate::protocol::{
+    ClusterNode, ClusterSettings, NodeFlags, NodeId, NodeIndex, Peers, SaveUrgency,
+};
 
-/// Where this node has started without nodes.conf. nodes.conf keeps it until the node moves.
+/// The place at which this node started without nodes.conf. Persisted until the node moves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FirstPlace {
     /// Empty until a node with `cluster-seeds` has learned its own address.
@@ -25,29 +28,33 @@ pub(crate) struct FirstPlace {
     bus_port: u16,
 }
 
+/// The flags of a node that does not answer, or whose address another node has taken.
 const LOST: NodeFlags = NodeFlags::FAILING.union(NodeFlags::NOADDR);
 
-/// Whether the host is a name, the host, and the bus port.
+/// A node's location: whether the host is a name (not an address), the host, and the bus port.
 type Place<'a> = (bool, &'a str, u16);
 
-fn place_of(node: &Node) -> Place<'_> {
+/// The place of `node`: its host name if it has one, or else its current or last address.
+fn place_of(node: &ClusterNode) -> Place<'_> {
     let host =
-        [&node.hostname, &node.address.ip, &node.lost_ip].into_iter().find(|it| !it.is_empty());
+        [&node.hostname, &node.address.ip, &node.lost_ip].into_iter().find(|host| !host.is_empty());
     (!node.hostname.is_empty(), host.map_or("", |host| host), node.address.bus_port)
 }
 
 impl Peers {
     /// Call this when this node gets a new ID.
-    pub(crate) fn note_first_place(&mut self, settings: &Settings) {
-        *self.first_place.change(Urgency::Write) = self.place(settings);
+    pub(crate) fn note_first_place(&mut self, settings: &ClusterSettings) {
+        *self.first_place.change(SaveUrgency::Write) = self.place(settings);
     }
 
-    /// `None` if the operator has given this node no place.
-    fn place(&self, settings: &Settings) -> Option<FirstPlace> {
+    /// This node's current place, or `None` if its configuration gives it no stable location.
+    fn place(&self, settings: &ClusterSettings) -> Option<FirstPlace> {
         let ip = &self.nodes.me().address.ip;
         let is_seed = || {
             let mut seeds = settings.seeds.iter();
-            seeds.any(|it| it.bus_port == settings.bus_port && (ip.is_empty() || it.host == *ip))
+            seeds.any(|seed| {
+                seed.bus_port == settings.bus_port && (ip.is_empty() || seed.host == *ip)
+            })
         };
         let host = match &settings.announce_ip {
             _ if !settings.hostname.is_empty() => &settings.hostname,
@@ -58,25 +65,26 @@ impl Peers {
         Some(FirstPlace { host: host.clone(), bus_port: settings.bus_port })
     }
 
-    /// Updates [`Node::is_at_first_place`] for this node. After one move, the flag stays false.
-    pub(super) fn check_first_place(&mut self, is_loading: bool, cx: &mut Context) {
+    /// Updates [`ClusterNode::is_at_first_place`] for this node. Once the node has moved, the flag
+    /// stays false.
+    pub(super) fn check_first_place(&mut self, is_loading: bool, cx: &mut PeersContext) {
         if let Some(first) = &*self.first_place
             && let place = self.place(cx.settings)
             && place.as_ref() != Some(first)
         {
-            *self.first_place.change(Urgency::Write) =
+            *self.first_place.change(SaveUrgency::Write) =
                 if first.host.is_empty() { place } else { None };
         }
         let is_there = self.first_place.as_ref().is_some_and(|place| !place.host.is_empty());
         self.nodes.me_mut().is_at_first_place = is_there && !is_loading;
     }
 
-    /// Call this after a heartbeat. A host name that two running nodes share, such as the name of
-    /// a load balancer, is no place.
+    /// Call this after a heartbeat. A host name shared by two running nodes, such as that of a load
+    /// balancer, does not identify either of them.
     pub(crate) fn note_shared_place(&mut self, sender: NodeIndex) {
         let place = place_of(&self.nodes[sender]);
         if self.first_place.is_some() && place.0 && place == place_of(self.nodes.me()) {
-            *self.first_place.change(Urgency::Write) = None;
+            *self.first_place.change(SaveUrgency::Write) = None;
             self.nodes.me_mut().is_at_first_place = false;
         }
     }
@@ -84,23 +92,25 @@ impl Peers {
     /// Whether two nodes have had `place` at the same time. Either both answer now, or both are
     /// silent members of this shard that do not report `place` as their first place. A new node at
     /// such a place may still report it, but replaces neither node.
-    fn is_shared(&self, place: Place<'_>, cx: &Context) -> bool {
+    fn is_shared(&self, place: Place<'_>, cx: &PeersContext) -> bool {
         let saved = cx.shard.saved();
-        let is_member =
-            |it: &&Node| saved.lists.contains(it.id) && !saved.departed.contains(&it.id);
-        let there = || self.nodes.values().filter(|it| place_of(it) == place);
-        there().filter(|node| !node.is(LOST) && !node.in_handshake()).count() > 1
-            || there().filter(|it| it.is(LOST) && !it.is_at_first_place).filter(is_member).count()
-                > 1
+        let is_member = |node: &&ClusterNode| {
+            saved.config.contains(node.id) && !saved.departed.contains(&node.id)
+        };
+        let at_place = || self.nodes.values().filter(|node| place_of(node) == place);
+
+        let answering = at_place().filter(|node| !node.is(LOST) && !node.in_handshake());
+        let silent = at_place().filter(|node| node.is(LOST) && !node.is_at_first_place);
+        answering.count() > 1 || silent.filter(is_member).count() > 1
     }
 
-    /// Marks a silent node as failed if another node has answered at its address. Redis lacks this
-    /// rule, so Redis never replaces a primary that has returned with an empty volume.
+    /// Marks a silent node as failed if a different node has answered at its address. Redis has no
+    /// such rule, and so never replaces a primary that came back with an empty volume.
     pub(super) fn fail_if_address_is_lost(
         &mut self,
         index: NodeIndex,
         now_ms: u64,
-        cx: &mut Context,
+        cx: &mut PeersContext,
     ) {
         let node = &self.nodes[index];
         let is_silent = node.silent_ms(now_ms) > cx.settings.node_timeout_ms;
@@ -111,19 +121,21 @@ impl Peers {
         }
     }
 
-    /// Updates [`Node::replaced_by`] for all nodes. Runs in the cron.
-    pub(super) fn find_replacements(&mut self, now_ms: u64, cx: &mut Context) {
+    /// Updates [`ClusterNode::replaced_by`] for all nodes. Runs in the cron.
+    pub(super) fn find_replacements(&mut self, now_ms: u64, cx: &mut PeersContext) {
         let lost = self.nodes.iter().filter(|(_, node)| node.is(LOST));
         let lost: Vec<NodeIndex> = lost.map(|(index, _)| index).collect();
         if lost.is_empty() {
             return;
         }
-        let answers = |node: &&Node| {
+
+        let answers = |node: &&ClusterNode| {
             let is_heard = node.is_heard() || node.is(NodeFlags::MYSELF);
             node.is_at_first_place && is_heard && !node.is(LOST)
         };
         let new = self.nodes.values().filter(answers);
         let new: FxHashMap<_, NodeId> = new.map(|node| (place_of(node), node.id)).collect();
+
         let replacement = |&index: &NodeIndex| {
             let node = &self.nodes[index];
             let is_silent = node.silent_ms(now_ms) > cx.settings.node_timeout_ms;
@@ -134,6 +146,7 @@ impl Peers {
                 _ => (index, None),
             }
         };
+
         for (index, new) in lost.iter().map(replacement).collect::<Vec<_>>() {
             self.nodes[index].replaced_by = new;
             if let Some(new) = new

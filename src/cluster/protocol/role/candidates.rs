@@ -1,9 +1,12 @@
-//! The order in which replicas ask for votes. All replicas of a failed primary exchange their
-//! offsets. The replica with the most data asks first. If several primaries fail together in a
-//! cluster with nodes of another program, their replicas ask one shard after the other, because a
-//! primary there votes only once in an epoch.
+//! Decides the order in which replicas request votes.
+//!
+//! The replicas of a failed primary exchange their offsets, and the most up-to-date one goes first.
+//! If several primaries fail together in a cluster that contains Redis or Valkey nodes, their
+//! shards also take turns, because those nodes vote only once per epoch.
 
-use crate::protocol::{Copied, Node, NodeFlags, NodeIndex, Nodes, Routing, Settings};
+use crate::protocol::{
+    ClusterNode, ClusterSettings, NodeFlags, NodeIndex, Nodes, ReplicationProgress, Routing,
+};
 
 /// The delay before a replica asks for votes if another replica may have more data (Redis: the
 /// fixed delay in clusterHandleSlaveFailover).
@@ -15,21 +18,22 @@ const TIE_MS: u64 = 100;
 /// The delay between the elections of different failed shards.
 const SHARD_MS: u64 = 250;
 
-/// The start of this replica's attempt to replace its primary.
+/// The timing of this replica's attempt to replace its primary.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Start {
+pub(super) struct ElectionStart {
+    /// When the attempt began.
     pub(super) at_ms: u64,
-    /// A random delay, so that replicas with unknown offsets do not ask at the same time.
+    /// Random jitter, so that replicas with unknown offsets do not request votes simultaneously.
     pub(super) spread_ms: u64,
     /// Number of shards whose replicas ask for votes before this replica.
     pub(super) shards: usize,
-    /// The start of this replica's delay. The initial value is `at_ms`. The delay starts again when
-    /// `shards` becomes smaller, and after this replica has waited for a rival.
+    /// The time from which this replica's delay is measured, initially `at_ms`. It is reset when
+    /// `shards` decreases, and after this replica has yielded to a competing replica.
     pub(super) turn_ms: u64,
 }
 
-impl Start {
-    /// Notes the number of shards whose replicas ask first.
+impl ElectionStart {
+    /// Updates the number of shards that go first.
     pub(super) fn note_shards(&mut self, shards: usize, now_ms: u64) {
         if shards < self.shards {
             self.turn_ms = self.turn_ms.max(now_ms);
@@ -38,45 +42,59 @@ impl Start {
     }
 }
 
-/// The replicas that may ask for votes, as this node sees them at one moment.
+/// A read-only view of the replicas that may compete in an election.
 pub(super) struct Candidates<'a> {
-    pub settings: &'a Settings,
+    pub settings: &'a ClusterSettings,
     pub nodes: &'a Nodes,
     pub routing: &'a Routing,
 }
 
 impl Candidates<'_> {
-    /// The other replicas of a primary, except those that are failing or never start a failover.
+    /// The other replicas of `primary` that may compete with this one. Excludes those that are
+    /// failing or never start a failover.
     pub(super) fn rivals(&self, primary: NodeIndex) -> Vec<NodeIndex> {
-        let competes = |node: &Node| !node.is(NodeFlags::FAILING | NodeFlags::NOFAILOVER);
+        let competes = |node: &ClusterNode| !node.is(NodeFlags::FAILING | NodeFlags::NOFAILOVER);
         let replicas = self.nodes.replicas_of(primary).filter(|&node| node != self.nodes.myself());
         replicas.filter(|&node| competes(&self.nodes[node])).collect()
     }
 
-    /// Whether this replica and its rivals all have a whole copy. A node that loads has offset 0.
+    /// Whether this replica and its rivals all have a complete dataset. A loading node reports
+    /// offset 0.
     pub(super) fn have_offsets(&self, primary: NodeIndex) -> bool {
         let mut replicas = self.rivals(primary).into_iter().chain([self.nodes.myself()]);
         replicas.all(|replica| self.nodes[replica].replication_offset > 0)
     }
 
     /// The number of rivals that have more data than this replica.
-    pub fn rank(&self, primary: NodeIndex, copied: Copied) -> usize {
-        let offsets = self.rivals(primary).into_iter().map(|at| self.nodes[at].replication_offset);
+    pub fn rank(&self, primary: NodeIndex, copied: ReplicationProgress) -> usize {
+        let offsets =
+            self.rivals(primary).into_iter().map(|node| self.nodes[node].replication_offset);
         offsets.filter(|&offset| offset > copied.offset).count()
     }
 
-    /// How long after `start.turn_ms` this replica asks for votes.
-    pub(super) fn delay_ms(&self, primary: NodeIndex, start: Start, copied: Copied) -> u64 {
-        let shards = start.shards as u64 * SHARD_MS;
-        let rivals: Vec<&Node> =
+    /// How long after `start.turn_ms` this replica asks for votes. `copied` is its own replication
+    /// progress.
+    ///
+    /// Redis's fixed delay only applies if a rival has more data, or has not reported its offset
+    /// since the attempt began.
+    pub(super) fn delay_ms(
+        &self,
+        primary: NodeIndex,
+        start: ElectionStart,
+        copied: ReplicationProgress,
+    ) -> u64 {
+        let shard_delay_ms = start.shards as u64 * SHARD_MS;
+        let rivals: Vec<&ClusterNode> =
             self.rivals(primary).into_iter().map(|node| &self.nodes[node]).collect();
-        let ahead = self.rank(primary, copied);
-        let known = rivals.iter().all(|node| node.replication_offset_ms >= start.at_ms);
-        if ahead > 0 || !known {
-            return shards + UNSURE_MS + start.spread_ms + ahead as u64 * RANK_MS;
+        let rank = self.rank(primary, copied);
+        let offsets_are_fresh = rivals.iter().all(|node| node.replication_offset_ms >= start.at_ms);
+        if rank > 0 || !offsets_are_fresh {
+            return shard_delay_ms + UNSURE_MS + start.spread_ms + rank as u64 * RANK_MS;
         }
-        let equal = rivals.iter().filter(|node| node.replication_offset == copied.offset);
-        shards + equal.filter(|node| node.id < self.nodes.me().id).count() as u64 * TIE_MS
+
+        // No rival is ahead, so break ties by node ID.
+        let tied = rivals.iter().filter(|node| node.replication_offset == copied.offset);
+        shard_delay_ms + tied.filter(|node| node.id < self.nodes.me().id).count() as u64 * TIE_MS
     }
 
     /// Number of other primaries whose replicas ask for votes before the replicas of `primary`.
@@ -85,16 +103,18 @@ impl Candidates<'_> {
         if !self.nodes.need_redis_rules() {
             return 0;
         }
+
         let id = self.nodes[primary].id;
-        let patience_ms = self.settings.node_timeout_ms / 4;
-        let is_silent = |node: &Node| {
-            let waits = node.ping_sent_ms != 0;
+        let ping_timeout_ms = self.settings.node_timeout_ms / 4;
+        let is_silent = |node: &ClusterNode| {
+            let has_pending_ping = node.ping_sent_ms != 0;
             node.is(NodeFlags::FAILING)
-                || waits && now_ms.saturating_sub(node.ping_sent_ms) > patience_ms
+                || (has_pending_ping && now_ms.saturating_sub(node.ping_sent_ms) > ping_timeout_ms)
         };
+
         let silent = self.nodes.iter().filter(|(_, node)| node.is_primary() && is_silent(node));
-        let earlier = silent.filter(|(_, node)| node.id < id);
-        let waiting = earlier.filter(|&(index, _)| self.routing.owns_slots(index));
-        waiting.filter(|&(index, _)| !self.rivals(index).is_empty()).count()
+        let with_smaller_id = silent.filter(|(_, node)| node.id < id);
+        let with_slots = with_smaller_id.filter(|&(index, _)| self.routing.owns_slots(index));
+        with_slots.filter(|&(index, _)| !self.rivals(index).is_empty()).count()
     }
 }

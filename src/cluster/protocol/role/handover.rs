@@ -1,30 +1,35 @@
-//! Handover: a primary that shuts down first gives its slots to its best replica. The primary sends
-//! MFSTART to the replica, and the replica runs an ordinary manual failover (`manual.rs`). So a
-//! handover is as safe as CLUSTER FAILOVER, however it ends. Redis ignores MFSTART from a primary.
+//! Handover: before a primary shuts down, it passes its role to its best replica.
 //!
-//! Other nodes may shut down at the same time. So the primary waits only for nodes that have a link
-//! and that answer. `event_loop/shutdown.rs` pauses writes and sets the overall time limit.
+//! The primary sends MFSTART, and the replica responds by running an ordinary manual failover
+//! (`manual.rs`). A handover is therefore as safe as CLUSTER FAILOVER, however it ends. Redis
+//! ignores MFSTART from a primary.
+//!
+//! Other nodes may be shutting down at the same time, so the primary waits only for nodes that are
+//! connected and responsive. `event_loop/shutdown.rs` pauses writes and sets the overall timeout.
+//!
+//! The *members* are the nodes whose acknowledgements count for `min-replicas-to-ack`
+//! (`members.rs`). A node is *stalled* if it answers pings but cannot commit writes (`stall.rs`).
 
-use consensus::shard::Members;
+use consensus::shard::Membership;
 
-use super::Context;
-use crate::protocol::wire::Body;
-use crate::protocol::{Env, Node, NodeFlags, NodeId, Nodes, Role};
+use super::RoleContext;
+use crate::protocol::wire::PacketBody;
+use crate::protocol::{ClusterNode, Env, NodeFlags, NodeId, Nodes, Role};
 
-/// The longest wait for a node that has a link but is silent, for example during its last save.
+/// Maximum wait for a node that is connected but silent, for example during its final save.
 const ANSWER_MS: u64 = 1000;
-/// The longest wait for new members: half of the least `shutdown-timeout`.
+/// Maximum wait for a membership change: half of the smallest `shutdown-timeout`.
 const NEW_MEMBERS_MS: u64 = 500;
 /// A node that is silent for this long during a handover gets a ping.
 const PING_MS: u64 = 200;
-/// A replaced primary runs at least this long. In this time it redirects its clients, and the new
-/// primary announces itself to all nodes.
+/// A replaced primary keeps running for at least this long, to redirect its clients while the new
+/// primary announces itself.
 const REDIRECT_MS: u64 = 50;
 
-/// The part of this node's shutdown that concerns the cluster.
+/// The cluster's part of this node's shutdown.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Shutdown {
-    /// No handover runs. This node accepts no handover from its primary.
+    /// No handover is in progress, and this node will not accept one from its primary.
     Plain,
     /// `asked` is the chosen replica, with the time of the request.
     HandingOver { began_ms: u64, asked: Option<(NodeId, u64)> },
@@ -37,13 +42,14 @@ pub(super) enum Shutdown {
 pub enum Handover {
     Running,
     Done,
-    /// This node still has its slots, for this reason.
+    /// The handover failed for this reason, and this node still owns its slots.
     Failed(&'static str),
 }
 
 impl Role {
-    /// Call this when a shutdown begins. A replica that is about to end must not take over.
-    pub fn begin_shutdown(&mut self, cx: &mut Context) {
+    /// Call this when a shutdown begins, so that a replica that is about to exit does not take
+    /// over.
+    pub fn begin_shutdown(&mut self, cx: &mut RoleContext) {
         self.shutdown = Some(Shutdown::Plain);
         if cx.me().is_replica() {
             self.end_manual_failover(cx.out);
@@ -56,6 +62,7 @@ impl Role {
         self.shutdown = None;
     }
 
+    /// Starts a handover on a primary, which [`Role::poll_handover`] then advances.
     pub fn begin_handover(&mut self, now_ms: u64) {
         self.shutdown = Some(Shutdown::HandingOver { began_ms: now_ms, asked: None });
     }
@@ -64,13 +71,13 @@ impl Role {
         matches!(self.shutdown, Some(Shutdown::HandingOver { .. } | Shutdown::Replaced { .. }))
     }
 
-    /// Does the next step of the handover. `replicas` has the replicas that receive the log, the
-    /// best one first. Returns `None` if no handover runs.
+    /// Advances the handover, or returns `None` if none is in progress. `replicas` lists the
+    /// connected replicas, best candidate first.
     pub fn poll_handover(
         &mut self,
         replicas: &[NodeId],
         now_ms: u64,
-        cx: &mut Context,
+        cx: &mut RoleContext,
     ) -> Option<Handover> {
         let handover = match self.shutdown? {
             Shutdown::Plain => return None,
@@ -96,18 +103,21 @@ impl Role {
         began_ms: u64,
         asked: Option<(NodeId, u64)>,
         now_ms: u64,
-        cx: &mut Context,
+        cx: &mut RoleContext,
     ) -> Handover {
-        let silent_ms = |node: &Node| now_ms.saturating_sub(node.data_received_ms.max(began_ms));
+        let silent_ms =
+            |node: &ClusterNode| now_ms.saturating_sub(node.data_received_ms.max(began_ms));
         cx.peers.ping_each(|node| silent_ms(node) >= PING_MS, now_ms);
-        let answers = |node: &Node| {
-            node.is(NodeFlags::MYSELF) || cx.peers.is_reachable(node) && silent_ms(node) < ANSWER_MS
+        let answers = |node: &ClusterNode| {
+            node.is(NodeFlags::MYSELF)
+                || (cx.peers.is_reachable(node) && silent_ms(node) < ANSWER_MS)
         };
         if !self.electorate(cx).elects(|voter| answers(&cx.peers.nodes[voter])) {
             return Handover::Failed("the majority of voters does not answer");
         }
-        // The winner stops replicating before it announces the win. So the asked replica may be
-        // missing in `replicas`, and only its link on the bus counts.
+
+        // The winner stops replicating before it announces its win, so the chosen replica may be
+        // missing from `replicas`. Only its bus link counts.
         if let Some((id, asked_ms)) = asked
             && cx.peers.nodes.with_id(&id).is_some_and(|node| answers(node) && node.stall.is_none())
         {
@@ -118,6 +128,7 @@ impl Role {
                 Handover::Running
             };
         }
+
         if self.is_adding_members(replicas, &cx.peers.nodes) && now_ms < began_ms + NEW_MEMBERS_MS {
             return Handover::Running;
         }
@@ -128,23 +139,24 @@ impl Role {
             node.replica_of == Some(cx.myself()) && answers(node) && node.inbound.is_some()
         });
         let Some((id, Some(link))) = candidates.next().map(|node| (node.id, node.link)) else {
-            // A replica that has just started receives the log before its link on the bus is open.
+            // A newly started replica receives the log before its bus link is open.
             return if willing.next().is_some() && now_ms < began_ms + ANSWER_MS {
                 Handover::Running
             } else {
                 Handover::Failed("no replica can take over")
             };
         };
+
         log::info!("Handing the slots over to replica {id} before shutting down.");
-        cx.peers.send([link], Body::MfStart);
+        cx.peers.send([link], PacketBody::MfStart);
         self.shutdown = Some(Shutdown::HandingOver { began_ms, asked: Some((id, now_ms)) });
         Handover::Running
     }
 
-    /// Whether a replica is about to become a member. Until then, the successor may need this node
-    /// for commits. `receivers` get the log, but may be missing in the table of nodes.
+    /// Whether a replica is about to become a member. Until it is, the successor may need this node
+    /// to commit. `receivers` are the connected replicas, which may not be in the node table yet.
     fn is_adding_members(&self, receivers: &[NodeId], nodes: &Nodes) -> bool {
-        let Members { current, former, .. } = self.shard.members();
+        let Membership { current, former, .. } = self.shard.members();
         let known = nodes.replicas_of(nodes.myself()).map(|index| &nodes[index]);
         let working = known.filter(|node| !node.is(NodeFlags::FAILING)).map(|node| &node.id);
         let are_members = working.chain(receivers).all(|id| current.members.contains(id));
@@ -153,42 +165,46 @@ impl Role {
     }
 
     /// Waits until the former replicas of this node report that they follow the new primary.
-    fn wait_for_former_replicas(since_ms: u64, now_ms: u64, cx: &mut Context) -> Handover {
+    fn wait_for_former_replicas(since_ms: u64, now_ms: u64, cx: &mut RoleContext) -> Handover {
         if now_ms < since_ms + REDIRECT_MS {
             return Handover::Running;
         }
+
         let myself = cx.myself();
         let is_reachable = |replica| cx.peers.is_reachable(&cx.peers.nodes[replica]);
-        let follows = cx.peers.nodes.replicas_of(myself).any(is_reachable);
-        if !follows || now_ms >= since_ms + ANSWER_MS {
+        let is_still_followed = cx.peers.nodes.replicas_of(myself).any(is_reachable);
+        if !is_still_followed || now_ms >= since_ms + ANSWER_MS {
             return Handover::Done;
         }
         cx.peers.ping_each(|node| node.replica_of == Some(myself), now_ms);
         Handover::Running
     }
 
-    /// On a primary that must not lead: asks a member to take over, as soon as one has the log.
-    pub(super) fn hand_back(&mut self, now_ms: u64, cx: &mut Context) {
+    /// On a primary that was elected despite `cluster-replica-no-failover`, transfers leadership as
+    /// soon as another member has caught up.
+    pub(super) fn hand_back(&mut self, now_ms: u64, cx: &mut RoleContext) {
         let is_due = self.hand_back_ms.is_some_and(|at_ms| now_ms >= at_ms);
         if !is_due || !cx.settings.replica_no_failover || self.is_in_manual_failover() {
             return;
         }
+
         let nodes = &cx.peers.nodes;
         let successor = nodes
             .replicas_of(cx.myself())
-            .map(|it| &nodes[it])
+            .map(|index| &nodes[index])
             .find(|node| node.may_take_over() && self.shard.is_up_to_date(node.id, now_ms));
         if let Some((id, link)) = successor.map(|node| (node.id, node.link)) {
             log::info!("This node must not lead, so it hands over to replica {id}.");
-            cx.peers.send(link, Body::MfStart);
+            cx.peers.send(link, PacketBody::MfStart);
             self.hand_back_ms = Some(now_ms + ANSWER_MS);
         }
     }
 
     /// Processes the request of this replica's primary to take over.
-    pub(super) fn on_handover_request(&mut self, env: Env, cx: &mut Context) {
+    pub(super) fn on_handover_request(&mut self, env: Env, cx: &mut RoleContext) {
         if self.shutdown.is_some() || cx.settings.replica_no_failover {
-            return log::info!("The primary hands over, but this replica must not take over.");
+            log::info!("The primary hands over, but this replica must not take over.");
+            return;
         }
         log::info!("The primary asks this replica to take over.");
         self.start_manual_failover(false, env.now_ms, cx);

@@ -1,34 +1,42 @@
-//! Manual failover (CLUSTER FAILOVER). The replica asks its primary to pause writes. When the
-//! replica has all data of the primary, it asks for votes.
+//! Manual failover (CLUSTER FAILOVER). The replica asks its primary to pause writes, waits until it
+//! has caught up with the paused offset, and then requests votes.
+//!
+//! Both sides keep a [`ManualFailover`] until the failover ends or times out. *Quorum mode* means
+//! that `min-replicas-to-ack` is in effect, and an *iteration* is one pass of the event loop.
 
-use super::{Context, NoFailover, Standing};
-use crate::protocol::wire::{Body, Header, MessageFlags};
-use crate::protocol::{Action, Copied, Env, NodeId, NodeIndex, Outbox, Role, Todo};
+use super::{FailoverRefusal, PrimaryStatus, RoleContext};
+use crate::protocol::wire::{MessageFlags, PacketBody, PacketHeader};
+use crate::protocol::{
+    ClusterAction, Env, NodeId, NodeIndex, Outbox, ReplicationProgress, Role, Todo,
+};
 
-/// The primary pauses writes for this many time limits (Redis: CLUSTER_MF_PAUSE_MULT).
+/// The write pause lasts this multiple of the failover timeout (Redis: CLUSTER_MF_PAUSE_MULT).
 const PAUSE_LIMITS: u64 = 2;
-/// After votes may have split, a replica begins a new election within one to three of these
-/// periods. The period grows with each try, so that slow votes still arrive in time.
+/// After a possible split vote, a replica starts a new election within one to three of these
+/// periods. The period grows with each attempt, so that slow votes still arrive in time.
 const RETRY_MS: u64 = 100;
 
+/// A manual failover in progress, on the replica or on its primary.
 #[derive(Debug)]
 pub(super) struct ManualFailover {
+    /// When the failover times out.
     until_ms: u64,
-    part: Part,
+    side: FailoverSide,
     /// When this replica begins a new election, unless it has won.
     retry_ms: Option<u64>,
+    /// The number of the current election attempt, starting at 1.
     tries: u64,
 }
 
 impl ManualFailover {
-    fn new(part: Part, until_ms: u64) -> ManualFailover {
-        ManualFailover { until_ms, part, retry_ms: None, tries: 1 }
+    fn new(side: FailoverSide, until_ms: u64) -> ManualFailover {
+        ManualFailover { until_ms, side, retry_ms: None, tries: 1 }
     }
 }
 
 /// The role of this node in a manual failover.
 #[derive(Debug)]
-enum Part {
+enum FailoverSide {
     /// This replica takes over as soon as it has the data up to `offset`, where its primary is
     /// paused. `ready` is whether this replica may ask for votes.
     Successor { offset: Option<u64>, ready: bool },
@@ -39,28 +47,38 @@ enum Part {
 /// Whether a paused primary may announce its offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PausedOffset {
-    /// In the turn in which the replica's request arrives, other commands may still write. So the
-    /// offset is final only at the end of that turn.
+    /// Other commands may still write in the event-loop iteration in which the replica's request
+    /// arrives, so the offset only becomes final at the end of that iteration.
     Open,
-    /// Clients wait for replicas (`min-replicas-to-ack`). A demotion would refuse these clients.
+    /// Clients are waiting for replica acks (`min-replicas-to-ack`), and a demotion would fail
+    /// their writes.
     Uncommitted,
+    /// The offset no longer changes, and is announced to the replica.
     Final,
 }
 
 impl Role {
     /// Starts a manual failover on this replica. The caller has checked that it can start.
-    pub(crate) fn start_manual_failover(&mut self, forced: bool, now_ms: u64, cx: &mut Context) {
+    ///
+    /// With `forced` (CLUSTER FAILOVER FORCE), the replica does not wait for its primary.
+    pub(crate) fn start_manual_failover(
+        &mut self,
+        forced: bool,
+        now_ms: u64,
+        cx: &mut RoleContext,
+    ) {
         self.end_manual_failover(cx.out);
         // The primary and the voters accept requests only from a known replica.
         cx.peers.broadcast_pong(now_ms);
-        let part = Part::Successor { offset: None, ready: forced };
-        self.manual = Some(ManualFailover::new(part, now_ms + cx.settings.manual_failover_ms));
+
+        let side = FailoverSide::Successor { offset: None, ready: forced };
+        self.manual = Some(ManualFailover::new(side, now_ms + cx.settings.manual_failover_ms));
         if forced {
             log::info!("Forced failover user request accepted.");
         } else {
             log::info!("Manual failover user request accepted.");
             let link = cx.peers.nodes.my_primary().and_then(|primary| primary.link);
-            cx.peers.send(link, Body::MfStart);
+            cx.peers.send(link, PacketBody::MfStart);
         }
         cx.out.mark(Todo::FAILOVER);
     }
@@ -69,13 +87,13 @@ impl Role {
     pub(crate) fn end_manual_failover(&mut self, out: &mut Outbox) {
         self.election = None;
         let ended = self.manual.take();
-        if ended.is_some_and(|manual| matches!(manual.part, Part::Paused { .. })) {
-            out.actions.push(Action::PauseWrites(None));
+        if ended.is_some_and(|manual| matches!(manual.side, FailoverSide::Paused { .. })) {
+            out.actions.push(ClusterAction::PauseWrites(None));
         }
     }
 
     /// Processes MFSTART. A replica sends it to take over, and a primary to hand over.
-    pub(crate) fn on_manual_start(&mut self, sender: NodeIndex, env: Env, cx: &mut Context) {
+    pub(crate) fn on_manual_start(&mut self, sender: NodeIndex, env: Env, cx: &mut RoleContext) {
         let nodes = &cx.peers.nodes;
         // The request of a former replica may arrive after this node has become a replica itself.
         if nodes.me().is_primary() && nodes[sender].replica_of == Some(nodes.myself()) {
@@ -85,54 +103,58 @@ impl Role {
         }
     }
 
-    fn pause_for(&mut self, replica: NodeIndex, now_ms: u64, cx: &mut Context) {
+    /// Pauses writes on this primary, so that `replica` can catch up and take over.
+    fn pause_for(&mut self, replica: NodeIndex, now_ms: u64, cx: &mut RoleContext) {
         self.end_manual_failover(cx.out);
-        let (id, name) = (cx.peers.nodes[replica].id, &cx.peers.nodes[replica].human_name);
+        let id = cx.peers.nodes[replica].id;
+        let name = &cx.peers.nodes[replica].human_name;
         log::warn!("Manual failover requested by replica {id} ({name}).");
-        let part = Part::Paused { replica: id, offset: PausedOffset::Open };
+
+        let side = FailoverSide::Paused { replica: id, offset: PausedOffset::Open };
         let limit_ms = cx.settings.manual_failover_ms;
-        self.manual = Some(ManualFailover::new(part, now_ms + limit_ms));
-        cx.out.actions.push(Action::PauseWrites(Some(now_ms + PAUSE_LIMITS * limit_ms)));
+        self.manual = Some(ManualFailover::new(side, now_ms + limit_ms));
+        cx.out.actions.push(ClusterAction::PauseWrites(Some(now_ms + PAUSE_LIMITS * limit_ms)));
         cx.out.mark(Todo::FAILOVER);
     }
 
     /// The replica for which this primary pauses writes.
     pub fn paused_for(&self) -> Option<NodeId> {
-        match self.manual.as_ref()?.part {
-            Part::Paused { replica, .. } => Some(replica),
-            Part::Successor { .. } => None,
+        match self.manual.as_ref()?.side {
+            FailoverSide::Paused { replica, .. } => Some(replica),
+            FailoverSide::Successor { .. } => None,
         }
     }
 
     fn paused_offset(&self) -> Option<PausedOffset> {
-        match self.manual.as_ref()?.part {
-            Part::Paused { offset, .. } => Some(offset),
-            Part::Successor { .. } => None,
+        match self.manual.as_ref()?.side {
+            FailoverSide::Paused { offset, .. } => Some(offset),
+            FailoverSide::Successor { .. } => None,
         }
     }
 
-    /// Whether this primary has announced the end of its log, and so must not add to it.
+    /// Whether this primary has announced its final offset, and so must not append to its log.
     pub(crate) fn has_final_offset(&self) -> bool {
         self.paused_offset() == Some(PausedOffset::Final)
     }
 
-    /// Call this when the primary has begun a new term. A term begins with an entry in the log.
-    /// So the offset that the paused primary has announced is out of date.
+    /// Call this when the primary has begun a new term. A term starts with a log entry, which
+    /// invalidates the offset that the paused primary announced.
     pub(crate) fn restart_manual_failover(&mut self) {
-        match self.manual.as_mut().map(|manual| &mut manual.part) {
-            Some(Part::Paused { offset, .. }) => *offset = PausedOffset::Open,
-            Some(part @ Part::Successor { offset: Some(_), .. }) => {
-                *part = Part::Successor { offset: None, ready: false };
+        match self.manual.as_mut().map(|manual| &mut manual.side) {
+            Some(FailoverSide::Paused { offset, .. }) => *offset = PausedOffset::Open,
+            Some(side @ FailoverSide::Successor { offset: Some(_), .. }) => {
+                *side = FailoverSide::Successor { offset: None, ready: false };
             }
-            Some(Part::Successor { offset: None, .. }) | None => {}
+            Some(FailoverSide::Successor { offset: None, .. }) | None => {}
         }
     }
 
-    /// Call this before the end of a turn. `is_waiting` is whether this primary has changes
-    /// that wait for the acknowledgements of replicas.
+    /// Call this before the end of each iteration. `is_waiting` is whether this primary has writes
+    /// that replicas have yet to acknowledge.
     #[inline]
     pub fn note_uncommitted_writes(&mut self, is_waiting: bool, out: &mut Outbox) {
-        if let Some(ManualFailover { part: Part::Paused { offset, .. }, .. }) = &mut self.manual
+        if let Some(ManualFailover { side: FailoverSide::Paused { offset, .. }, .. }) =
+            &mut self.manual
             && *offset != PausedOffset::Final
         {
             *offset = if is_waiting { PausedOffset::Uncommitted } else { PausedOffset::Open };
@@ -140,21 +162,23 @@ impl Role {
         }
     }
 
-    /// Whether this paused primary waits for acknowledgements before it announces its offset. Until
-    /// then, the log may still get the request for these acknowledgements.
+    /// Whether this paused primary is waiting for acks before it announces its offset. Until then,
+    /// the request for those acks may still be appended to the log.
     pub fn is_committing_before_failover(&self) -> bool {
         self.paused_offset() == Some(PausedOffset::Uncommitted)
     }
 
-    /// At the end of a turn: ends a manual failover that takes too long. If this primary pauses
-    /// writes, sends its offset to the replica.
-    pub(super) fn check_manual_failover(&mut self, now_ms: u64, cx: &mut Context) {
-        // Without members, only the pause protects the writes from a late win of the replica.
+    /// Runs at the end of an iteration. Aborts a manual failover that has timed out and, on a
+    /// paused primary, sends the final offset to the replica.
+    pub(super) fn check_manual_failover(&mut self, now_ms: u64, cx: &mut RoleContext) {
+        // Outside quorum mode we cannot abort, because only the pause protects writes from a late
+        // win by the replica.
         let successor = self.paused_for().and_then(|id| cx.peers.nodes.with_id(&id));
         if self.has_members() && successor.is_some_and(|node| node.stall.is_some()) {
             log::warn!("Manual failover aborted, because the replica is stalled.");
             return self.end_manual_failover(cx.out);
         }
+
         let Some(manual) = &mut self.manual else { return };
         if manual.until_ms < now_ms {
             log::warn!("Manual failover timed out.");
@@ -164,9 +188,11 @@ impl Role {
             manual.tries += 1;
             self.election = None;
         }
-        // A primary with a full disk commits nothing, and must still be replaced.
+
+        // Do not wait for commits forever: a primary with a full disk commits nothing, but must
+        // still be replaceable.
         let is_late = manual.until_ms - now_ms < cx.settings.manual_failover_ms / 2;
-        if let Part::Paused { offset, replica } = &mut manual.part
+        if let FailoverSide::Paused { offset, replica } = &mut manual.side
             && (*offset != PausedOffset::Uncommitted || is_late)
         {
             *offset = PausedOffset::Final;
@@ -174,11 +200,17 @@ impl Role {
         }
     }
 
-    /// Processes the vote request of another replica. In a cluster with nodes of Redis or Valkey, a
-    /// primary votes once in an epoch. So the elections of two shards can block each other, for
-    /// example when two primaries shut down together. The usual pause before the next election is
-    /// longer than a manual failover.
-    pub(crate) fn note_rival_election(&mut self, request: &Header, now_ms: u64, cx: &mut Context) {
+    /// Schedules a quick retry when another replica requests votes during this manual failover.
+    ///
+    /// Redis and Valkey primaries vote once per epoch, so the elections of two shards can block
+    /// each other, for example when two primaries shut down together. The usual pause before the
+    /// next election would outlast the manual failover.
+    pub(crate) fn note_rival_election(
+        &mut self,
+        request: &PacketHeader,
+        now_ms: u64,
+        cx: &mut RoleContext,
+    ) {
         let is_rival = self.is_successor() && request.current_epoch >= cx.leaders.current_epoch();
         if is_rival && let Some(manual) = self.manual.as_mut() {
             let period_ms = RETRY_MS * manual.tries;
@@ -188,14 +220,14 @@ impl Role {
 
     /// Whether a manual failover allows this replica to take over.
     pub(super) fn is_successor(&self) -> bool {
-        let part = self.manual.as_ref().map(|manual| &manual.part);
-        matches!(part, Some(Part::Successor { ready: true, .. }))
+        let side = self.manual.as_ref().map(|manual| &manual.side);
+        matches!(side, Some(FailoverSide::Successor { ready: true, .. }))
     }
 
     /// Whether an operator has told this replica to take over without its primary.
     pub fn is_forced(&self) -> bool {
-        let part = self.manual.as_ref().map(|manual| &manual.part);
-        matches!(part, Some(Part::Successor { offset: None, ready: true }))
+        let side = self.manual.as_ref().map(|manual| &manual.side);
+        matches!(side, Some(FailoverSide::Successor { offset: None, ready: true }))
     }
 
     /// The flags of this node's packets: whether it pauses writes.
@@ -210,13 +242,15 @@ impl Role {
     pub(super) fn note_paused_offset(
         &mut self,
         sender: NodeIndex,
-        header: &Header,
-        cx: &mut Context,
+        header: &PacketHeader,
+        cx: &mut RoleContext,
     ) {
         if header.message_flags.contains(MessageFlags::PAUSED)
             && cx.me().replica_of == Some(sender)
-            && let Some(ManualFailover { part: Part::Successor { offset, ready: false }, .. }) =
-                &mut self.manual
+            && let Some(ManualFailover {
+                side: FailoverSide::Successor { offset, ready: false },
+                ..
+            }) = &mut self.manual
             && offset.is_none()
         {
             log::info!(
@@ -230,8 +264,13 @@ impl Role {
 
     /// Checks whether this replica has all data of the paused primary. Returns whether the manual
     /// failover allows this replica to ask for votes.
-    pub(super) fn advance_manual_failover(&mut self, copied: Copied, out: &mut Outbox) -> bool {
-        let Some(ManualFailover { part: Part::Successor { offset, ready }, .. }) = &mut self.manual
+    pub(super) fn advance_manual_failover(
+        &mut self,
+        copied: ReplicationProgress,
+        out: &mut Outbox,
+    ) -> bool {
+        let Some(ManualFailover { side: FailoverSide::Successor { offset, ready }, .. }) =
+            &mut self.manual
         else {
             return false;
         };
@@ -239,7 +278,7 @@ impl Role {
             log::info!("All master replication stream processed, manual failover can start.");
             *ready = true;
         } else if !*ready && offset.is_some() {
-            // The missing data arrives within the next turns.
+            // The missing data should arrive within the next few iterations.
             out.mark(Todo::FAILOVER);
         }
         *ready
@@ -251,14 +290,15 @@ impl Role {
         &mut self,
         replicas: &[NodeId],
         env: Env,
-        cx: &mut Context,
-    ) -> Result<(), NoFailover> {
-        let primary = self.group(cx).primary().ok_or(NoFailover::NoSuccessor)?;
+        cx: &mut RoleContext,
+    ) -> Result<(), FailoverRefusal> {
+        let primary = self.group(cx).primary().ok_or(FailoverRefusal::NoSuccessor)?;
         match self.group(cx).standing(primary, env.now_ms) {
-            Standing::Current if self.manual.is_none() && !self.is_handing_over() => {}
-            Standing::Unconfirmed => return Err(NoFailover::NoSuccessor),
-            _ => return Err(NoFailover::InProgress),
+            PrimaryStatus::Current if self.manual.is_none() && !self.is_handing_over() => {}
+            PrimaryStatus::Unconfirmed => return Err(FailoverRefusal::NoSuccessor),
+            _ => return Err(FailoverRefusal::InProgress),
         }
+
         let is_suitable = |&index: &NodeIndex| {
             let node = &cx.peers.nodes[index];
             node.replica_of == Some(primary)
@@ -266,15 +306,17 @@ impl Role {
                 && self.group(cx).hears(index, env.now_ms)
         };
         if is_suitable(&cx.myself()) && env.copied.age_ms.is_some() && self.shutdown.is_none() {
-            cx.peers.nodes[primary].link.ok_or(NoFailover::NoSuccessor)?;
+            cx.peers.nodes[primary].link.ok_or(FailoverRefusal::NoSuccessor)?;
             self.start_manual_failover(false, env.now_ms, cx);
             return Ok(());
         }
+
         let mut replicas =
             replicas.iter().filter_map(|id| cx.peers.nodes.find(id)).filter(is_suitable);
-        let link =
-            replicas.find_map(|it| cx.peers.nodes[it].link).ok_or(NoFailover::NoSuccessor)?;
-        cx.peers.send([link], Body::MfStart);
+        let link = replicas
+            .find_map(|replica| cx.peers.nodes[replica].link)
+            .ok_or(FailoverRefusal::NoSuccessor)?;
+        cx.peers.send([link], PacketBody::MfStart);
         Ok(())
     }
 }

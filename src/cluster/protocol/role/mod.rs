@@ -1,17 +1,23 @@
-//! What is this node: a replica, a recovering primary, or a primary? [`Role`] has the answer, runs
-//! the shard protocol (`consensus::shard`), and wins elections. The flags of this node in the table
-//! of nodes and the source of its log follow from the role.
+//! The role of this node: replica, recovering primary or primary.
 //!
-//! A shard *has members* when `min-replicas-to-ack` is in force in it. Then "primary" has degrees:
+//! [`Role`] runs the shard protocol (`consensus::shard`) and conducts this node's elections. The
+//! node's flags in the node table and the source of its log are derived from it.
 //!
-//! | true on a node that | `Node::is_primary` | `is_recovering` | `leads` | `has_lease` |
+//! A shard is in *quorum mode* (it has members) while `min-replicas-to-ack` is in effect. A primary
+//! then passes through several stages:
+//!
+//! | this node | `is_primary` | `is_recovering` | `leads` | `has_lease` |
 //! |---|---|---|---|---|
 //! | owns the slots in the table, and has restarted | yes | yes | no | no |
 //! | owns them, and has given up its term | yes | no | no | no |
-//! | has won its term, and has written the mark | yes | no | yes | no |
-//! | has committed the mark, and hears from N members | yes | no | yes | yes |
+//! | has won its term and logged the no-op entry | yes | no | yes | no |
+//! | has committed that entry, and hears from a quorum | yes | no | yes | yes |
 //!
-//! Without members, `is_primary`, `leads` and `has_lease` agree, and no node is recovering.
+//! Outside quorum mode, `is_primary`, `leads` and `has_lease` agree, and no node is recovering.
+//!
+//! The *log* is the replication stream. A primary starts its term by appending a *no-op entry* to
+//! it, and serves only while it has a *lease*, which means that enough members have agreed not to
+//! elect another node for a while.
 //!
 //! Invariants (`Role::check`):
 //! 1. The flags of this node name exactly one role, which is the role in [`Role`].
@@ -19,14 +25,14 @@
 //! 3. Only a primary pauses writes for a manual failover.
 //! 4. A recovering primary adds nothing to its log.
 //!
-//! | file | job |
+//! | file | subject |
 //! |---|---|
-//! | `members.rs` | which members the shard should have, and the statuses between them |
-//! | `election.rs`, `candidates.rs` | this node stands, and counts its votes |
-//! | `manual.rs`, `handover.rs` | a failover for an operator, and before a shutdown |
-//! | `stall.rs` | when a primary that answers, but commits nothing, is replaced |
-//! | `following.rs` | where the log comes from, and which primary a replica moves to |
-//! | `group.rs` | whether a failover group may name its primary |
+//! | `members.rs` | choosing the shard's members, and the status messages between them |
+//! | `election.rs`, `candidates.rs` | campaigning and counting votes |
+//! | `manual.rs`, `handover.rs` | failovers requested by an operator or by a shutdown |
+//! | `stall.rs` | replacing a primary that answers pings but cannot commit |
+//! | `following.rs` | the source of the log, and replica migration |
+//! | `group.rs` | whether a failover group may report its primary to clients |
 
 mod candidates;
 mod election;
@@ -40,33 +46,35 @@ mod stall;
 use std::collections::BTreeMap;
 
 use base::rng::Rng;
-use consensus::shard::{Acks, Pacemaker, Quorum, Saved, Shard, Term};
+use consensus::shard::{Acks, Pacemaker, Quorum, SavedShard, Shard, Term};
 
 use self::candidates::Candidates;
 use self::election::Election;
-use self::following::Source;
-pub use self::group::{Group, NoFailover, Standing};
+use self::following::LogSource;
+pub use self::group::{FailoverRefusal, Group, PrimaryStatus};
 pub use self::handover::Handover;
 use self::handover::Shutdown;
 use self::manual::ManualFailover;
-pub use self::members::{Gap, Members};
+pub use self::members::{DurabilityGap, Members};
 use self::stall::Stalls;
-pub use self::stall::{Obstacle, Writes};
-use crate::protocol::leaving::Rollbacks;
+pub use self::stall::{StallReason, WriteProgress};
+use crate::protocol::in_flight::Rollbacks;
 use crate::protocol::{
-    ChangeCount, Electorate, Entries, Leaders, Node, NodeId, NodeIndex, Nodes, Outbox, Peers,
-    Routing, Settings, ShardId, SlotStates, Store, Todo, Urgency,
+    ChangeCount, ClusterNode, ClusterSettings, Electorate, Leaders, NodeId, NodeIndex, Nodes,
+    Outbox, Peers, Routing, SaveUrgency, ShardId, ShardLogEntries, SlotStates, Store, Todo,
 };
 
-/// The role of this node, and its part in its shard.
+/// This node's role, and its state as a member of its shard.
 pub struct Role {
-    kind: Kind,
+    kind: RoleKind,
+    /// This node's state machine in the shard protocol.
     shard: Shard<NodeId>,
-    /// The changes of [`Shard::saved`].
+    /// Counts changes to [`Shard::saved`].
     count: ChangeCount,
+    /// Decides when to send a status to the other members, and when to campaign.
     pacemaker: Pacemaker<NodeId>,
     /// Where the log comes from, as last given to the event loop.
-    source: Source,
+    source: LogSource,
     /// The primary that this node has last replicated from. After a restart, the one in nodes.conf.
     followed_id: Option<NodeId>,
     /// This node's attempt to become the primary.
@@ -74,23 +82,26 @@ pub struct Role {
     /// Number of elections in a row in which this node did not get the majority in time.
     late_elections: u64,
     manual: Option<ManualFailover>,
+    /// Tracks whether this node or its primary is unable to commit writes.
     stalls: Stalls,
-    /// Set on a primary that must not lead, and has won only because it had the longest log: when
-    /// it may next ask a member to take over.
+    /// A replica with `cluster-replica-no-failover yes` is still elected if it has the longest log,
+    /// since any other winner could lose committed writes. It then transfers leadership as soon as
+    /// another member has caught up. This is the earliest time of the next attempt, or `None` if no
+    /// transfer is pending.
     hand_back_ms: Option<u64>,
     /// Set while this node shuts down.
     shutdown: Option<Shutdown>,
-    /// The lower `min-replicas-to-ack` that an operator has set, until the members have that value.
+    /// A lower `min-replicas-to-ack` set by an operator. Cleared once the members have adopted it.
     allowed_acks: Option<Acks>,
-    /// The offset whose commit this replica has asked for, and the time of the question.
+    /// The offset whose commit this replica has asked about, and when it asked.
     awaited: Option<(u64, u64)>,
     /// The end of the longest lease that this node has asked for.
     lease_end_ms: u64,
     announced: Announced,
 }
 
-/// Each variant owns the state that ends with the role.
-enum Kind {
+/// The role itself. State that must end with a role lives in its variant.
+enum RoleKind {
     Replica {
         /// The deadline for replacing a primary that still works but has lost data.
         rescue_until_ms: u64,
@@ -98,7 +109,7 @@ enum Kind {
         /// primary is asking.
         rival_until_ms: u64,
     },
-    /// A primary that has won no election since its start, and so must not add to its log.
+    /// A primary that has not won an election since it started, and so must not append to its log.
     Recovering,
     Primary(Primary),
 }
@@ -106,37 +117,39 @@ enum Kind {
 /// The state that ends when a primary becomes a replica.
 #[derive(Default)]
 struct Primary {
-    /// The replicas that this primary leaves out of its members, and until when, on the clock for
-    /// leases. This outlasts a term, because the removal of a member needs a new term.
+    /// Replicas that are temporarily excluded from the members, with their expiry on the lease
+    /// clock. This outlives a term, because removing a member requires a new term.
     released: BTreeMap<NodeId, u64>,
+    /// The MIGRATE batches that this primary has rolled back as their target (`in_flight.rs`).
     rollbacks: Rollbacks,
 }
 
-/// What the event loop and the server log have last been told.
+/// What was last reported to the event loop and the server log, so that only changes are reported.
 #[derive(Default)]
 struct Announced {
-    /// The results of [`Members::is_governed`] and [`Role::leads`].
+    /// The results of [`Members::is_quorum_mode`] and [`Role::leads`].
     gates: (bool, bool),
     quorum: Quorum<NodeId>,
-    gap: Option<Gap>,
+    gap: Option<DurabilityGap>,
+    /// Whether the warning that the shard has too few voters to fail over has been logged.
     lacks_voter: bool,
 }
 
 /// What [`Role`] needs from the rest of the cluster.
-pub struct Context<'a> {
-    pub settings: &'a Settings,
+pub struct RoleContext<'a> {
+    pub settings: &'a ClusterSettings,
     pub peers: &'a mut Peers,
     pub leaders: &'a mut Leaders,
     pub routing: &'a Routing,
     pub slot_states: &'a SlotStates,
-    pub entries: &'a Entries,
+    pub entries: &'a ShardLogEntries,
     pub store: &'a Store,
     pub rng: &'a mut Rng,
     pub out: &'a mut Outbox,
 }
 
-impl Context<'_> {
-    fn me(&self) -> &Node {
+impl RoleContext<'_> {
+    fn me(&self) -> &ClusterNode {
         self.peers.nodes.me()
     }
 
@@ -149,22 +162,27 @@ impl Context<'_> {
     }
 }
 
-/// Number of cron runs between two checks of the number of voters. A new cluster has time to form.
+/// Number of cron runs between checks for too few voters. The delay gives a new cluster time to
+/// form.
 const VOTERS_TICKS: u64 = 100;
 
-impl Kind {
-    const REPLICA: Kind = Kind::Replica { rescue_until_ms: 0, rival_until_ms: 0 };
+impl RoleKind {
+    const REPLICA: RoleKind = RoleKind::Replica { rescue_until_ms: 0, rival_until_ms: 0 };
 }
 
 impl Role {
-    /// The role at the start. `saved` and `term` come from nodes.conf.
-    pub(super) fn start(nodes: &Nodes, saved: Saved<NodeId>, term: Option<Term<NodeId>>) -> Role {
+    /// Creates the role at startup. `saved` and `term` come from nodes.conf.
+    pub(super) fn start(
+        nodes: &Nodes,
+        saved: SavedShard<NodeId>,
+        term: Option<Term<NodeId>>,
+    ) -> Role {
         let me = nodes.me();
         let shard = Shard::start(me.id, saved, term, me.is_primary());
         let (kind, source) = match (me.is_primary(), shard.is_primary()) {
-            (false, _) => (Kind::REPLICA, Source::Nobody),
-            (true, false) => (Kind::Recovering, Source::Nobody),
-            (true, true) => (Kind::Primary(Primary::default()), Source::Myself(None)),
+            (false, _) => (RoleKind::REPLICA, LogSource::Nobody),
+            (true, false) => (RoleKind::Recovering, LogSource::Nobody),
+            (true, true) => (RoleKind::Primary(Primary::default()), LogSource::Myself(None)),
         };
         Role {
             kind,
@@ -186,32 +204,33 @@ impl Role {
         }
     }
 
-    // ---- questions
+    // ---- queries
 
     pub fn shard(&self) -> &Shard<NodeId> {
         &self.shard
     }
 
-    /// Whether commits and elections in this node's shard need members.
+    /// Whether this node's shard has members, whose quorum commits writes and elects primaries.
     #[inline]
     pub fn has_members(&self) -> bool {
-        self.shard.has_members()
+        self.shard.is_quorum_mode()
     }
 
-    /// Whether this node was a primary before its start, and has not won an election since. Its
-    /// data may lack committed writes. Replication treats the node as a replica without a link.
+    /// Whether this node was a primary before it restarted and has not won an election since. Its
+    /// data may lack committed writes, so replication treats it as a disconnected replica.
     pub fn is_recovering(&self) -> bool {
-        matches!(self.kind, Kind::Recovering) && self.has_members()
+        matches!(self.kind, RoleKind::Recovering) && self.has_members()
     }
 
     /// Whether this node is the primary of its shard, and may add to the log.
     pub fn leads(&self) -> bool {
-        let has_mark = || self.shard.position().is_some_and(|it| it.term == self.shard.term());
-        !matches!(self.kind, Kind::Replica { .. })
-            && (!self.has_members() || self.shard.is_primary() && has_mark())
+        let has_noop =
+            || self.shard.position().is_some_and(|position| position.term == self.shard.term());
+        !matches!(self.kind, RoleKind::Replica { .. })
+            && (!self.has_members() || (self.shard.is_primary() && has_noop()))
     }
 
-    /// Whether this node is a primary whose keys lack no committed write.
+    /// Whether this node is a primary that is known to have every committed write.
     pub fn has_lease(&self, now_ms: u64) -> bool {
         self.leads() && (!self.has_members() || self.shard.lease_until_ms() > now_ms)
     }
@@ -222,15 +241,15 @@ impl Role {
         self.leads().then_some(term)
     }
 
-    /// Whether every later primary of the shard will have the log up to `offset`. Without members,
-    /// nothing waits for that.
+    /// Whether every future primary of the shard will have the log up to `offset`. Always true
+    /// outside quorum mode, where nothing waits for that.
     pub fn is_committed(&self, offset: u64) -> bool {
         !self.has_members() || self.committed_offset() >= Some(offset)
     }
 
-    /// The commit point of a shard with members, if this primary has committed its mark.
+    /// The commit point in quorum mode, once this primary has committed its no-op entry.
     pub fn committed_offset(&self) -> Option<u64> {
-        if self.shard.has_committed_mark() { self.shard.commit_offset() } else { None }
+        if self.shard.has_committed_noop() { self.shard.commit_offset() } else { None }
     }
 
     pub fn is_stopping(&self) -> bool {
@@ -243,54 +262,61 @@ impl Role {
 
     /// Whether the event loop has been told that the log is this node's own.
     pub(super) fn has_own_log(&self) -> bool {
-        matches!(self.source, Source::Myself(_))
+        matches!(self.source, LogSource::Myself(_))
     }
 
     /// The MIGRATEs that this primary has rolled back in its term.
     pub(super) fn rollbacks(&self) -> Option<&Rollbacks> {
-        if let Kind::Primary(primary) = &self.kind { Some(&primary.rollbacks) } else { None }
+        if let RoleKind::Primary(primary) = &self.kind { Some(&primary.rollbacks) } else { None }
     }
 
     pub(super) fn rollbacks_mut(&mut self) -> Option<&mut Rollbacks> {
-        let Kind::Primary(primary) = &mut self.kind else { return None };
+        let RoleKind::Primary(primary) = &mut self.kind else { return None };
         Some(&mut primary.rollbacks)
     }
 
+    /// Whether this primary has temporarily excluded `member` from the shard's members.
     fn is_released(&self, member: &NodeId) -> bool {
-        matches!(&self.kind, Kind::Primary(primary) if primary.released.contains_key(member))
+        matches!(&self.kind, RoleKind::Primary(primary) if primary.released.contains_key(member))
     }
 
-    fn electorate<'a>(&'a self, cx: &'a Context) -> Electorate<'a> {
+    fn electorate<'a>(&'a self, cx: &'a RoleContext) -> Electorate<'a> {
         Electorate::new(&cx.peers.nodes, cx.routing, &self.shard)
     }
 
-    fn members<'a>(&'a self, cx: &'a Context) -> Members<'a> {
-        let Context { settings, routing, .. } = *cx;
+    fn members<'a>(&'a self, cx: &'a RoleContext) -> Members<'a> {
+        let RoleContext { settings, routing, .. } = *cx;
         Members { settings, nodes: &cx.peers.nodes, leaders: cx.leaders, routing, role: self }
     }
 
-    fn group<'a>(&'a self, cx: &'a Context) -> Group<'a> {
-        let Context { settings, routing, .. } = *cx;
+    fn group<'a>(&'a self, cx: &'a RoleContext) -> Group<'a> {
+        let RoleContext { settings, routing, .. } = *cx;
         Group { settings, nodes: &cx.peers.nodes, leaders: cx.leaders, routing, role: self }
     }
 
-    /// Asserts the invariants of this folder.
+    /// Asserts the invariants of this module.
     pub(super) fn check(&self, nodes: &Nodes) {
-        let (me, is_replica) = (nodes.me(), matches!(self.kind, Kind::Replica { .. }));
+        let me = nodes.me();
+        let is_replica = matches!(self.kind, RoleKind::Replica { .. });
         assert!(me.is_replica() == is_replica && me.is_primary() != is_replica, "one role");
         assert!(is_replica || me.replica_of.is_none(), "a primary follows nobody");
         assert!(!is_replica || self.paused_for().is_none(), "only a primary pauses for a replica");
-        if let Kind::Recovering = self.kind {
-            assert_eq!(self.source, Source::Nobody, "a recovering primary adds nothing to its log");
+        if let RoleKind::Recovering = self.kind {
+            assert_eq!(
+                self.source,
+                LogSource::Nobody,
+                "a recovering primary adds nothing to its log"
+            );
         }
     }
 
-    // ---- changes of the role. `transitions.rs` calls them, and adapts the other parts.
+    // ---- role changes, called by `transitions.rs`, which also updates the other components
 
-    pub(super) fn become_replica(&mut self, primary: NodeIndex, cx: &mut Context) {
+    pub(super) fn become_replica(&mut self, primary: NodeIndex, cx: &mut RoleContext) {
         assert!(primary != cx.myself(), "a node does not replicate itself");
         let myself = cx.myself();
-        (self.kind, self.hand_back_ms) = (Kind::REPLICA, None);
+        self.kind = RoleKind::REPLICA;
+        self.hand_back_ms = None;
         cx.peers.nodes.set_as_replica(myself, cx.out);
         cx.peers.nodes.set_primary_of(myself, Some(primary), cx.out);
         self.shard.step_down();
@@ -299,11 +325,13 @@ impl Role {
     }
 
     /// Does nothing on a primary.
-    pub fn become_primary(&mut self, cx: &mut Context) {
-        if let Kind::Replica { .. } = self.kind {
+    pub fn become_primary(&mut self, cx: &mut RoleContext) {
+        if let RoleKind::Replica { .. } = self.kind {
             self.kind = match self.source {
-                Source::Nobody => Kind::Recovering,
-                Source::Myself(_) | Source::Primary { .. } => Kind::Primary(Primary::default()),
+                LogSource::Nobody => RoleKind::Recovering,
+                LogSource::Myself(_) | LogSource::Primary { .. } => {
+                    RoleKind::Primary(Primary::default())
+                }
             };
             let myself = cx.myself();
             cx.peers.nodes.set_as_primary(myself, cx.out);
@@ -312,37 +340,40 @@ impl Role {
 
     /// Drops the state of this primary's last term.
     pub(super) fn end_term(&mut self) {
-        if let Kind::Primary(primary) = &mut self.kind {
+        if let RoleKind::Primary(primary) = &mut self.kind {
             primary.rollbacks = Rollbacks::default();
         }
     }
 
     /// Moves this node to another shard. The protocol forgets the members of the former shard.
-    pub(super) fn enter_shard(&mut self, shard: ShardId, cx: &mut Context) {
+    pub(super) fn enter_shard(&mut self, shard: ShardId, cx: &mut RoleContext) {
         cx.peers.nodes.edit_me(|me| me.shard = shard);
         self.end_term();
-        // Gossip names no shard. So a new replica may learn the ID of its shard only after it has
-        // joined. The replica's promise still has the epoch 0 then, and no candidate relies on it.
+
+        // Gossip does not carry shard IDs, so a new replica may learn its shard's ID only after
+        // joining. Its promise still has epoch 0 at that point, and no candidate relies on it.
         let saved = self.shard.saved();
-        let is_new = saved.lists.is_empty() && saved.promised.is_some_and(|term| term.epoch == 0);
+        let is_new = saved.config.is_empty() && saved.promised.is_some_and(|term| term.epoch == 0);
         let next = saved.for_next_shard(cx.me().id, cx.leaders.current_epoch().0);
         self.restart_protocol(if is_new { saved.clone() } else { next }, cx);
     }
 
     /// Starts the shard protocol from `saved`, as after a restart of the process.
-    pub(super) fn restart_protocol(&mut self, saved: Saved<NodeId>, cx: &mut Context) {
+    pub(super) fn restart_protocol(&mut self, saved: SavedShard<NodeId>, cx: &mut RoleContext) {
         let me = cx.me();
         let term = cx.leaders.term_of(me.shard);
         if saved != *self.shard.saved() || self.shard.is_dirty() {
-            self.count.note(Urgency::Write);
+            self.count.note(SaveUrgency::Write);
         }
+
         self.shard = Shard::start(me.id, saved, term, me.is_primary());
-        (self.pacemaker, self.election) = (Pacemaker::default(), None);
+        self.pacemaker = Pacemaker::default();
+        self.election = None;
         cx.out.mark(Todo::SHARD | Todo::FAILOVER);
     }
 
     /// Starts the protocol again from what it has saved, because this node's term has changed.
-    pub(super) fn reload_protocol(&mut self, cx: &mut Context) {
+    pub(super) fn reload_protocol(&mut self, cx: &mut RoleContext) {
         self.restart_protocol(self.shard.saved().clone(), cx);
     }
 
@@ -352,9 +383,9 @@ impl Role {
         self.restart_manual_failover();
     }
 
-    /// Call this when a node has left the table of nodes.
-    pub(super) fn on_node_removed(&mut self, gone: &Node, nodes: &Nodes) {
-        if gone.shard == nodes.me().shard || self.shard.saved().lists.contains(gone.id) {
+    /// Call this when a node has been removed from the node table.
+    pub(super) fn on_node_removed(&mut self, gone: &ClusterNode, nodes: &Nodes) {
+        if gone.shard == nodes.me().shard || self.shard.saved().config.contains(gone.id) {
             self.shard.on_departure(gone.id);
         }
         self.pacemaker.forget(gone.id);
@@ -367,21 +398,23 @@ impl Role {
         self.count
     }
 
-    /// Counts a change of the shard protocol. Without members, nothing waits for the save.
-    pub(super) fn note_shard_change(&mut self, cx: &mut Context) {
+    /// Schedules a save if the shard protocol's state has changed. Outside quorum mode, nothing
+    /// waits for the save.
+    pub(super) fn note_shard_change(&mut self, cx: &mut RoleContext) {
         if !self.shard.is_dirty() {
             return;
         }
-        if self.members(cx).is_governed() {
-            self.count.note(Urgency::Sync);
+        if self.members(cx).is_quorum_mode() {
+            self.count.note(SaveUrgency::Sync);
         } else {
-            self.count.note(Urgency::Write);
+            self.count.note(SaveUrgency::Write);
             self.shard.on_saved();
         }
     }
 
-    /// Call this when nodes.conf is on the disk. Returns whether the protocol has waited for that.
-    pub(super) fn on_synced(&mut self, cx: &mut Context) -> bool {
+    /// Call this when nodes.conf has been fsynced. Returns whether the protocol was waiting for
+    /// that.
+    pub(super) fn on_synced(&mut self, cx: &mut RoleContext) -> bool {
         let has_waited = self.shard.is_dirty();
         if has_waited {
             self.shard.on_saved();
@@ -391,19 +424,22 @@ impl Role {
         has_waited
     }
 
-    /// Call this if the loaded files have all that this member has confirmed. They count only after
-    /// a node timeout. So all members that run take part in the election, in case that the whole
-    /// volume is an old copy.
-    pub fn restore(&mut self, started_ms: u64, settings: &Settings) {
+    /// Call this if the loaded files contain everything that this member acknowledged.
+    ///
+    /// The whole volume could be an old copy, in which case that claim is outdated. The member
+    /// therefore relies on its files only after a node timeout, which gives all running members
+    /// time to take part in the election.
+    pub fn restore(&mut self, started_ms: u64, settings: &ClusterSettings) {
         self.shard.restore(started_ms, settings.node_timeout_ms);
     }
 
-    /// The periodic work.
-    pub(super) fn on_tick(&mut self, now_ms: u64, cx: &mut Context) {
+    /// Runs the periodic work, once per cron.
+    pub(super) fn on_tick(&mut self, now_ms: u64, cx: &mut RoleContext) {
         self.shard.on_time(now_ms);
-        if let Kind::Primary(primary) = &mut self.kind {
+        if let RoleKind::Primary(primary) = &mut self.kind {
             primary.released.retain(|_, until_ms| now_ms < *until_ms);
         }
+
         let is_due = cx.peers.ticks().is_multiple_of(VOTERS_TICKS) && !self.announced.lacks_voter;
         if is_due && self.electorate(cx).lacks_voter() {
             self.announced.lacks_voter = true;

@@ -6,17 +6,21 @@
 //! - **The primary of each shard.** [`Leaders`] computes it from the node table, which is
 //!   inconsistent while a heartbeat or a failover is half processed. Code that changes a role
 //!   therefore only sets [`Todo::LEADERS`]. The flag is honored by the next change of the slot map,
-//!   and by [`Cluster::refresh_leaders`], which runs after each packet and at the end of each turn.
+//!   and by [`Cluster::refresh_leaders`], which runs after each packet and at the end of each
+//!   event-loop iteration.
 //!
 //! [`Leaders`]: crate::Leaders
+//!
+//! The *slot map* says which shard owns each slot (`consensus::slot_map`). The *slot table* says
+//! which node handles its requests (`table.rs`).
 
 use std::ops::Deref;
 
 use base::slots::Slot;
-use consensus::slot_map::{Context, Ranges, Slots, Span, Status, Terms};
+use consensus::slot_map::{RangeMap, ShardTerms, SlotMapContext, SlotSpan, SlotStatus, Slots};
 
 use crate::protocol::slot_states::span_of;
-use crate::protocol::{Cluster, Env, Epoch, ShardId, SlotStates, Todo, Urgency};
+use crate::protocol::{Cluster, Env, Epoch, SaveUrgency, ShardId, SlotStates, Todo};
 
 /// The slot states from which the slot table is derived. Other files can read them, but can change
 /// them only through the methods in this file.
@@ -40,11 +44,11 @@ impl SlotSource {
     /// Records a new term, so that a replaced primary stops writing versions at once. The table
     /// follows with the next refresh, because a new term also sets [`Todo::LEADERS`].
     pub fn learn_term(&mut self, shard: ShardId, epoch: u64) {
-        self.0.change(|map| map.learn_terms(&Terms([(shard, epoch)].into())));
+        self.0.change(|map| map.learn_terms(&ShardTerms([(shard, epoch)].into())));
     }
 
     /// Notes that nodes.conf, which also shows the slot table, is out of date.
-    pub fn note_unsaved_change(&mut self, urgency: Urgency) {
+    pub fn note_unsaved_change(&mut self, urgency: SaveUrgency) {
         self.0.change_count.note(urgency);
     }
 }
@@ -64,7 +68,7 @@ impl Cluster {
     pub(in crate::protocol) fn with_slot_map<R>(
         &mut self,
         env: Env,
-        change: impl FnOnce(&mut SlotStates, &Context<'_, ShardId>) -> R,
+        change: impl FnOnce(&mut SlotStates, &SlotMapContext<'_, ShardId>) -> R,
     ) -> R {
         self.refresh_leaders();
 
@@ -75,22 +79,24 @@ impl Cluster {
         let is_cluster_up = self.routing.size() > 0 && self.electorate().reaches_majority();
 
         let is_group = self.settings.is_group();
-        let leaving = &self.leaving;
-        let is_occupied =
-            |&slot: &Slot| !is_group && env.keys.keys_in_slot(slot) > 0 || leaving.has_batch(slot);
-        let occupied = |span: Span| {
+        let in_flight = &self.in_flight;
+        let is_occupied = |&slot: &Slot| {
+            (!is_group && env.keys.keys_in_slot(slot) > 0) || in_flight.has_batch(slot)
+        };
+        let occupied = |span: SlotSpan| {
             let slots = (span.first()..=span.last()).map(Slot).filter(is_occupied);
             slots.map(|slot| (span_of(slot), ())).collect()
         };
 
-        let cx = Context {
+        let cx = SlotMapContext {
             peers: &peers,
             occupied: &occupied,
             has_lease,
             is_cluster_up,
             knows_foreign_node: self.leaders.is_mixed(),
             config_epoch,
-            // So the slots of one reshard get equal versions, and stay one range in the map.
+            // Exclude this node's own epoch, so that all slots of one resharding get the same
+            // version and remain a single range in the map.
             others_epoch: max_epoch - u64::from(config_epoch == max_epoch && max_epoch > 0),
         };
         let result = change(&mut self.slot_states.0, &cx);
@@ -104,6 +110,7 @@ impl Cluster {
         self.derive_slot_table();
     }
 
+    /// Recomputes the rows of the changed slots, or all rows if any shard has a new primary.
     fn derive_slot_table(&mut self) {
         // One pass can change the inputs again, for example when it finds that a shard has ended.
         loop {
@@ -145,11 +152,11 @@ impl Cluster {
         true
     }
 
-    /// Keeps the current epoch at or above all numbers in the map, because a new term or force must
-    /// exceed them.
-    fn raise_current_epoch(&mut self, statuses: &Ranges<Status<ShardId>>) {
+    /// Keeps the current epoch at or above all epochs in the map, because a new term or forced
+    /// assignment must exceed them.
+    fn raise_current_epoch(&mut self, statuses: &RangeMap<SlotStatus<ShardId>>) {
         let versions = statuses.iter().filter_map(|(_, status)| status.newest);
-        let in_versions = versions.map(|version| version.forces.max(version.epoch));
+        let in_versions = versions.map(|version| version.force_epoch.max(version.epoch));
         let in_terms = self.slot_states.map().terms().0.values().copied();
         let greatest = in_versions.chain(in_terms).max().unwrap_or(0);
         self.leaders.note_epoch(Epoch(greatest));

@@ -1,5 +1,5 @@
-//! A node as one line of text, for CLUSTER NODES and for nodes.conf. Only the line in nodes.conf
-//! contains the auxiliary fields, such as the TLS port and the shard id.
+//! Formats a node as one line of text, for CLUSTER NODES and for nodes.conf. Only the line in
+//! nodes.conf contains the auxiliary fields, such as the TLS port and the shard ID.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -7,7 +7,9 @@ use std::fmt::Write as _;
 use base::text::repr;
 
 use crate::protocol::store::IP_BYTES_MAX;
-use crate::protocol::{ForClients, Node, NodeFlags, NodeId, NodeIndex, Router, Viewer};
+use crate::protocol::{
+    ClientEndpoints, ClientTransport, ClusterNode, NodeFlags, NodeId, NodeIndex, Router,
+};
 
 /// Flags with a name in the line, in the order of Redis's `redisNodeFlagsTable`.
 pub(crate) const FLAG_NAMES: [(NodeFlags, &str); 8] = [
@@ -23,10 +25,10 @@ pub(crate) const FLAG_NAMES: [(NodeFlags, &str); 8] = [
 
 pub(crate) const NO_FLAGS: &str = "noflags";
 
-/// The reader of the line.
+/// Who will read the line.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Reader {
-    Client(Viewer),
+pub enum NodeLineReader {
+    Client(ClientTransport),
     /// A node that starts from nodes.conf.
     File,
 }
@@ -34,29 +36,34 @@ pub enum Reader {
 impl NodeFlags {
     /// The names of the flags, or `noflags`.
     pub fn describe(self) -> String {
-        let names: Vec<&str> =
-            FLAG_NAMES.iter().filter(|(flag, _)| self.contains(*flag)).map(|(_, n)| *n).collect();
+        let names: Vec<&str> = FLAG_NAMES
+            .iter()
+            .filter(|(flag, _)| self.contains(*flag))
+            .map(|(_, name)| *name)
+            .collect();
         if names.is_empty() { NO_FLAGS.to_string() } else { names.join(",") }
     }
 }
 
 impl Router<'_> {
     /// One node as CLUSTER NODES shows it, without a line end.
-    pub fn describe_node(&self, index: NodeIndex, viewer: Viewer) -> String {
-        self.node_line(index, Reader::Client(viewer))
+    pub fn describe_node(&self, index: NodeIndex, viewer: ClientTransport) -> String {
+        self.node_line(index, NodeLineReader::Client(viewer))
     }
 
     /// All nodes without any of the flags in `hide`, one line each.
-    pub fn describe_nodes(&self, hide: NodeFlags, viewer: Viewer) -> String {
-        self.node_lines(hide, Reader::Client(viewer))
+    pub fn describe_nodes(&self, hide: NodeFlags, viewer: ClientTransport) -> String {
+        self.node_lines(hide, NodeLineReader::Client(viewer))
     }
 
-    pub(crate) fn node_lines(&self, hide: NodeFlags, reader: Reader) -> String {
+    pub(crate) fn node_lines(&self, hide: NodeFlags, reader: NodeLineReader) -> String {
         let shown = self.nodes.iter().filter(|(_, node)| !node.is(hide));
         shown.map(|(index, _)| self.node_line(index, reader) + "\n").collect()
     }
 
-    fn node_line(&self, index: NodeIndex, reader: Reader) -> String {
+    /// Formats `<id> <address> <flags> <primary> <ping-sent> <pong-recv> <config-epoch>
+    /// <link-state>`, followed by the node's slots.
+    fn node_line(&self, index: NodeIndex, reader: NodeLineReader) -> String {
         let node = &self.nodes[index];
         let primary = node.replica_of.filter(|&primary| primary != index);
         let primary = primary.map(|primary| &self.nodes[primary]);
@@ -65,17 +72,20 @@ impl Router<'_> {
             _ => node.config_epoch,
         };
         let connected = node.link.is_some() || node.is(NodeFlags::MYSELF);
+
         let mut line = format!(
             "{} {} {} {} {} {} {epoch} {}",
             node.id,
-            place(node, reader),
+            address_field(node, reader),
             node.flags.describe(),
             primary.map_or("-", |primary| primary.id.as_str()),
             self.nodes.skew.to_unix_ms(node.ping_sent_ms),
             self.nodes.skew.to_unix_ms(node.pong_received_ms),
             if connected { "connected" } else { "disconnected" },
         );
-        let ranges = self.routing.slots().owned_by(index).map(|s| s.ranges()).unwrap_or_default();
+
+        let ranges =
+            self.routing.slots().owned_by(index).map(|slots| slots.ranges()).unwrap_or_default();
         for (first, last) in ranges {
             let _ = if first == last {
                 write!(line, " {}", first.0)
@@ -83,15 +93,16 @@ impl Router<'_> {
                 write!(line, " {}-{}", first.0, last.0)
             };
         }
-        // A replica has a copy of its primary's migrating slots. It writes this copy to nodes.conf,
-        // but CLUSTER NODES does not show the copy.
-        if index == self.nodes.myself() && (node.is_primary() || reader == Reader::File) {
+
+        // A replica mirrors its primary's open slots. It writes them to nodes.conf, but does not
+        // show them in CLUSTER NODES.
+        if index == self.nodes.myself() && (node.is_primary() || reader == NodeLineReader::File) {
             self.describe_open_slots(&mut line);
         }
         line
     }
 
-    /// Appends the slots that are migrating or importing, in order.
+    /// Appends the slots that are migrating (`[slot->-id]`) or importing (`[slot-<-id]`), in order.
     fn describe_open_slots(&self, line: &mut String) {
         let id = |index: NodeIndex| -> NodeId { self.nodes[index].id };
         let outgoing = self.routing.slots().migrating().map(|(slot, to)| (slot, '>', id(to)));
@@ -104,29 +115,35 @@ impl Router<'_> {
     }
 }
 
-/// The second field: `ip:port@bus_port[,hostname]`, and further fields for the file.
-fn place(node: &Node, reader: Reader) -> String {
+/// The second field of the line: `ip:port@bus_port[,hostname]`, followed in nodes.conf by the
+/// auxiliary fields.
+fn address_field(node: &ClusterNode, reader: NodeLineReader) -> String {
     let (ip, port) = match reader {
-        Reader::Client(viewer) => (node.client_ip(viewer), node.client_port(viewer.tls)),
-        Reader::File => (&*node.address.ip, node.address.port),
+        NodeLineReader::Client(viewer) => (node.client_ip(viewer), node.client_port(viewer.tls)),
+        NodeLineReader::File => (&*node.address.ip, node.address.port),
     };
     let hostname = writable(&node.hostname);
     let ip = if ip.len() > IP_BYTES_MAX { "" } else { writable(ip) };
-    let place = format!("{ip}:{port}@{}", node.address.bus_port);
+
+    let address = format!("{ip}:{port}@{}", node.address.bus_port);
     match reader {
-        Reader::Client(_) if hostname.is_empty() => place,
-        Reader::Client(_) => format!("{place},{hostname}"),
-        Reader::File => quoted(&format!("{place},{hostname}{}", aux_fields(node))).into_owned(),
+        NodeLineReader::Client(_) if hostname.is_empty() => address,
+        NodeLineReader::Client(_) => format!("{address},{hostname}"),
+        NodeLineReader::File => {
+            quoted(&format!("{address},{hostname}{}", aux_fields(node))).into_owned()
+        }
     }
 }
 
-/// The fields `,name=value` of nodes.conf. Redis refuses those of [`ForClients`], so fields without
-/// a value are left out.
-fn aux_fields(node: &Node) -> String {
-    let ForClients { ipv4, ipv6, port, tls_port, zone, .. } = &node.for_clients;
-    let [port, tls_port] =
-        [port, tls_port].map(|&n| if n == 0 { "".into() } else { n.to_string() });
-    let text = |value| Some(writable(value)).filter(|it| it.chars().all(is_aux)).unwrap_or("");
+/// The `,name=value` fields in nodes.conf. Fields without a value are omitted, because Redis
+/// rejects a file that contains the fields of [`ClientEndpoints`].
+fn aux_fields(node: &ClusterNode) -> String {
+    let ClientEndpoints { ipv4, ipv6, port, tls_port, zone, .. } = &node.for_clients;
+    let number = |port: &u16| if *port == 0 { String::new() } else { port.to_string() };
+    let port = number(port);
+    let tls_port = number(tls_port);
+    let text = |value| Some(writable(value)).filter(|text| text.chars().all(is_aux)).unwrap_or("");
+
     let fields = [
         ("availability-zone", text(zone)),
         ("client-tls-port", &tls_port),
@@ -146,13 +163,13 @@ pub(crate) fn is_aux(c: char) -> bool {
     !"!#$%&()*+:;<>?@[]^{|}~".contains(c)
 }
 
-/// Returns a text that another node announced, or an empty text if it would break the line. The
-/// node announces the text again after a restart.
+/// Returns a string that another node has announced, or an empty one if it would corrupt the line.
+/// Nothing is lost, because the node announces it again after a restart.
 fn writable(text: &str) -> &str {
     if text.contains([',', '=', '\0', '\n', '\r']) { "" } else { text }
 }
 
-/// Quotes a field that contains blanks or quotes, so that it stays one word.
+/// Quotes a field that contains whitespace or quotes, so that it is parsed as one word.
 fn quoted(field: &str) -> Cow<'_, str> {
     let plain = |c: char| !c.is_ascii_whitespace() && !matches!(c, '"' | '\'' | '\x0b');
     if field.chars().all(plain) {
@@ -167,19 +184,20 @@ mod tests {
     use base::slots::Slot;
 
     use super::*;
-    use crate::protocol::{Address, Cluster, Epoch, Settings, ShardId};
+    use crate::protocol::{Cluster, ClusterSettings, Epoch, NodeAddress, ShardId};
 
     fn cluster() -> Cluster {
-        let settings = Settings { port: 7000, bus_port: 17_000, ..Settings::default() };
+        let settings =
+            ClusterSettings { port: 7000, bus_port: 17_000, ..ClusterSettings::default() };
         Cluster::new(settings, Rng::seeded(1), 1000)
     }
 
     fn add(cluster: &mut Cluster, seed: u64, flags: NodeFlags) -> NodeIndex {
         let mut rng = Rng::seeded(seed);
         let address =
-            Address { ip: "10.0.0.2".into(), port: 7001, tls_port: 7443, bus_port: 17_001 };
+            NodeAddress { ip: "10.0.0.2".into(), port: 7001, tls_port: 7443, bus_port: 17_001 };
         let (id, shard) = (NodeId::random(&mut rng), ShardId::random(&mut rng));
-        cluster.peers.nodes.insert(Node::new(id, shard, flags, address, 1000)).unwrap()
+        cluster.peers.nodes.insert(ClusterNode::new(id, shard, flags, address, 1000)).unwrap()
     }
 
     #[test]
@@ -200,7 +218,7 @@ mod tests {
         cluster.open_slot(Slot(3), other);
         let (my_id, id) = (cluster.me().id, cluster.peers.nodes[other].id);
         assert_eq!(
-            cluster.router().describe_node(me, Viewer::default()),
+            cluster.router().describe_node(me, ClientTransport::default()),
             format!(
                 "{my_id} :7000@17000 myself,master - 0 0 0 connected 0-2 5 16382-16383 \
                  [3-<-{id}] [5->-{id}]"
@@ -210,7 +228,7 @@ mod tests {
         cluster.peers.nodes[other].pong_received_ms = 77;
         cluster.peers.nodes[other].config_epoch = Epoch(9);
         assert_eq!(
-            cluster.router().describe_node(other, Viewer { tls: true, ipv6: false }),
+            cluster.router().describe_node(other, ClientTransport { tls: true, ipv6: false }),
             format!("{id} 10.0.0.2:7443@17001,host-2.example master,fail? - 0 77 9 disconnected")
         );
     }
@@ -222,7 +240,7 @@ mod tests {
         let replica = add(&mut cluster, 3, NodeFlags::REPLICA);
         cluster.peers.nodes[primary].config_epoch = Epoch(4);
         cluster.peers.nodes[replica].replica_of = Some(primary);
-        let line = cluster.router().describe_node(replica, Viewer::default());
+        let line = cluster.router().describe_node(replica, ClientTransport::default());
         let primary = cluster.peers.nodes[primary].id;
         assert!(line.ends_with(&format!(" slave {primary} 0 0 4 disconnected")), "{line}");
     }
@@ -232,13 +250,17 @@ mod tests {
         let mut cluster = cluster();
         add(&mut cluster, 2, NodeFlags::HANDSHAKE);
         assert_eq!(
-            cluster.router().describe_nodes(NodeFlags::empty(), Viewer::default()).lines().count(),
+            cluster
+                .router()
+                .describe_nodes(NodeFlags::empty(), ClientTransport::default())
+                .lines()
+                .count(),
             2
         );
         assert_eq!(
             cluster
                 .router()
-                .describe_nodes(NodeFlags::HANDSHAKE, Viewer::default())
+                .describe_nodes(NodeFlags::HANDSHAKE, ClientTransport::default())
                 .lines()
                 .count(),
             1

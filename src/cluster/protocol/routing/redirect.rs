@@ -1,21 +1,24 @@
-//! Decides which node serves a request: this node, another node, or no node at the moment. The
-//! input is slots and flags. The dispatcher makes them from clients and commands. This file changes
-//! nothing.
+//! Decides whether a request is served by this node, redirected to another one, or cannot be served
+//! at the moment. The inputs are slots and flags, which the dispatcher extracts from the client and
+//! the command. Nothing in this file changes any state.
+//!
+//! A slot is *open* while it is MIGRATING or IMPORTING. A new owner serves a slot only once it has
+//! *accepted* it, that is, logged that it has the keys (`consensus::slot_map`). *Quorum mode* means
+//! that `min-replicas-to-ack` is in effect.
 
 use base::resp::{Error, Redirect};
 use base::slots::Slot;
-use consensus::slot_map::{self, Kind, Status};
+use consensus::slot_map::{ShardRoute, SlotStatus};
 
-use super::table;
-use crate::protocol::routing::Row;
+use crate::protocol::routing::{OpenSlotPeer, SlotRow};
 use crate::protocol::{
-    EndpointType, Leaders, NodeIndex, Nodes, Role, Routing, Settings, ShardId, SlotStates, State,
-    Viewer,
+    ClientTransport, ClusterSettings, ClusterState, EndpointType, Leaders, NodeIndex, Nodes, Role,
+    Routing, ShardId, SlotStates,
 };
 
 /// Properties of a request, without its keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Query {
+pub struct RouteRequest {
     /// Whether the request may write. For EXEC, whether a queued command may write.
     pub write: bool,
     /// Whether the client has sent ASKING, or the command implies it (RESTORE-ASKING).
@@ -32,22 +35,22 @@ pub struct Query {
 
 /// Which keys of a request exist on this node. Computed only for open slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Census {
+pub struct KeyPresence {
     /// Whether at least one key exists on this node.
     pub existing: bool,
     /// Whether at least one key does not exist on this node.
     pub missing: bool,
     /// Whether the request names at least two different keys.
     pub several: bool,
-    /// Whether at least one key may be on both nodes (`leaving.rs`).
-    pub leaving: bool,
+    /// Whether at least one key is in flight, and so may exist on both nodes (`in_flight.rs`).
+    pub in_flight: bool,
 }
 
-impl Census {
-    /// For a request that depends on keys which it does not name. They may be on both nodes, so
-    /// neither serves the request while the slot is open.
-    pub const SPLIT: Census =
-        Census { existing: true, missing: true, several: true, leaving: true };
+impl KeyPresence {
+    /// For a request that depends on keys that it does not name. Those may be spread over both
+    /// nodes, so neither serves the request while the slot is open.
+    pub const SPLIT: KeyPresence =
+        KeyPresence { existing: true, missing: true, several: true, in_flight: true };
 }
 
 /// The node that serves a request, or why no node serves it.
@@ -69,7 +72,7 @@ pub enum Route {
     CrossSlot,
     /// The slot is migrating, and only some of the keys are here.
     TryAgain,
-    /// The slot of the first key has no owner, or its owner has not taken it yet.
+    /// The slot of the first key has no owner, or its owner has not accepted it yet.
     Unowned,
     Down,
     /// The cluster is down and accepts only reads.
@@ -78,16 +81,16 @@ pub enum Route {
 
 /// The migration state of a slot on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Open {
+enum OpenState {
     Migrating(NodeIndex),
     Importing,
     Closed,
 }
 
-/// Routes requests, as this node sees the cluster at one moment.
+/// A read-only view of the cluster that routes requests.
 #[derive(Clone, Copy)]
 pub struct Router<'a> {
-    pub settings: &'a Settings,
+    pub settings: &'a ClusterSettings,
     pub nodes: &'a Nodes,
     pub leaders: &'a Leaders,
     pub role: &'a Role,
@@ -98,102 +101,113 @@ pub struct Router<'a> {
 impl<'a> Router<'a> {
     /// Decides which node serves a request (Redis: getNodeByQuery). `slots` are the slots of all
     /// keys in order. For EXEC, they are the slots of all queued commands.
+    ///
+    /// `presence` looks up the keys, so it is called only if the slot is open.
     pub fn route(
         &self,
         mut slots: impl Iterator<Item = Slot>,
-        query: Query,
-        census: impl FnOnce() -> Census,
+        request: RouteRequest,
+        presence: impl FnOnce() -> KeyPresence,
     ) -> Route {
         let Some(slot) = slots.next() else { return Route::Here };
         let Some(owner) = self.routing.slots().owner(slot) else { return Route::Unowned };
         if slots.any(|other| other != slot) {
             return Route::CrossSlot;
         }
-        if let Some(down) = self.refuse_when_down(query) {
+
+        if let Some(down) = self.refuse_when_down(request) {
             return down;
         }
         if owner == self.nodes.myself() && !self.routing.slots().is_served(slot) {
             return Route::Unowned;
         }
-        let open = self.open(slot, owner, query);
-        if open != Open::Closed
-            && let Some(route) = self.route_open(slot, open, query, census)
+
+        let open = self.open(slot, owner, request);
+        if open != OpenState::Closed
+            && let Some(route) = self.route_open(slot, open, request, presence)
         {
             return route;
         }
+
         if owner == self.nodes.myself()
-            || self.reads_here(owner, query) && !self.slot_states.state(slot).is_hidden()
+            || (self.reads_here(owner, request) && !self.slot_states.state(slot).is_hidden())
         {
             return Route::Here;
         }
         Route::Moved { slot, node: owner }
     }
 
-    fn refuse_when_down(&self, query: Query) -> Option<Route> {
+    /// The refusal for a request that is not allowed while the cluster is down, if it is down.
+    fn refuse_when_down(&self, request: RouteRequest) -> Option<Route> {
         let settings = self.settings;
         match self.routing.state() {
-            State::Ok => None,
-            State::Fail if query.shard_channels => {
+            ClusterState::Ok => None,
+            ClusterState::Fail if request.shard_channels => {
                 (!settings.allow_pubsubshard_when_down).then_some(Route::Down)
             }
-            State::Fail if !settings.allow_reads_when_down => Some(Route::Down),
+            ClusterState::Fail if !settings.allow_reads_when_down => Some(Route::Down),
             // Unlike Redis, this also refuses EXEC with queued writes.
-            State::Fail => query.write.then_some(Route::DownReadOnly),
+            ClusterState::Fail => request.write.then_some(Route::DownReadOnly),
         }
     }
 
-    fn open(&self, slot: Slot, owner: NodeIndex, query: Query) -> Open {
+    /// The migration state of `slot` as it applies to this request. A replica treats a slot as
+    /// migrating for the reads that it may serve, but never as importing.
+    fn open(&self, slot: Slot, owner: NodeIndex, request: RouteRequest) -> OpenState {
         let is_primary = self.nodes.me().is_primary();
         match self.routing.slots().migrating_to(slot) {
-            Some(to) if owner == self.nodes.myself() || self.reads_here(owner, query) => {
-                Open::Migrating(to)
+            Some(to) if owner == self.nodes.myself() || self.reads_here(owner, request) => {
+                OpenState::Migrating(to)
             }
             _ if self.routing.slots().importing_from(slot).is_some() && is_primary => {
-                Open::Importing
+                OpenState::Importing
             }
-            _ => Open::Closed,
+            _ => OpenState::Closed,
         }
     }
 
-    /// Decides which node serves a request for an open slot. None means the slot's owner.
+    /// Routes a request for an open slot. `None` means that it goes to the slot's owner as usual.
     fn route_open(
         &self,
         slot: Slot,
-        open: Open,
-        query: Query,
-        census: impl FnOnce() -> Census,
+        open: OpenState,
+        request: RouteRequest,
+        presence: impl FnOnce() -> KeyPresence,
     ) -> Option<Route> {
-        if query.moves_keys {
+        if request.moves_keys {
             return Some(Route::Here);
         }
-        // Shard channels stay at the owner until the migration ends.
-        let keys = if query.shard_channels { Census::default() } else { census() };
+
+        // Shard channels stay with the owner until the migration ends.
+        let keys = if request.shard_channels { KeyPresence::default() } else { presence() };
         match open {
-            Open::Migrating(_) if keys.leaving || keys.missing && keys.existing => {
+            OpenState::Migrating(_) if keys.in_flight || (keys.missing && keys.existing) => {
                 Some(Route::TryAgain)
             }
-            Open::Migrating(node) if keys.missing => Some(Route::Ask { slot, node }),
-            Open::Importing if keys.leaving => Some(Route::TryAgain),
-            Open::Importing if !query.asking => None,
-            // ASK names one key. The source may still roll back any other (`leaving.rs`).
-            Open::Importing if keys.several && (keys.missing || self.role.has_members()) => {
+            OpenState::Migrating(node) if keys.missing => Some(Route::Ask { slot, node }),
+            OpenState::Importing if keys.in_flight => Some(Route::TryAgain),
+            OpenState::Importing if !request.asking => None,
+            // An ASK redirect applies to one key only. In quorum mode, the source may still roll
+            // back any of the others (`in_flight.rs`).
+            OpenState::Importing if keys.several && (keys.missing || self.role.has_members()) => {
                 Some(Route::TryAgain)
             }
-            Open::Importing => Some(Route::Here),
-            Open::Migrating(_) | Open::Closed => None,
+            OpenState::Importing => Some(Route::Here),
+            OpenState::Migrating(_) | OpenState::Closed => None,
         }
     }
 
     /// Whether this node is a replica of the owner and may serve the request.
-    fn reads_here(&self, owner: NodeIndex, query: Query) -> bool {
+    fn reads_here(&self, owner: NodeIndex, request: RouteRequest) -> bool {
         let me = self.nodes.me();
-        (query.readonly || query.shard_channels)
-            && !query.write
+        (request.readonly || request.shard_channels)
+            && !request.write
             && me.is_replica()
             && me.replica_of == Some(owner)
     }
 
-    /// Whether this primary without members has heard of a newer term, but not of its winner.
+    /// Whether this primary, outside quorum mode, has heard of a newer term in its shard but does
+    /// not know the winner yet.
     pub fn is_replaced(&self) -> bool {
         let known = self.slot_states.map().terms().of(self.nodes.me().shard);
         self.nodes.me().is_primary()
@@ -209,7 +223,7 @@ impl<'a> Router<'a> {
 
     /// The host in redirects to a node (Redis: getPreferredEndpoint). Empty if clients must use the
     /// host that they are connected to.
-    pub fn endpoint(&self, node: NodeIndex, viewer: Viewer) -> &'a str {
+    pub fn endpoint(&self, node: NodeIndex, viewer: ClientTransport) -> &'a str {
         let node = &self.nodes[node];
         match self.settings.preferred_endpoint {
             EndpointType::Ip => node.client_ip(viewer),
@@ -219,10 +233,9 @@ impl<'a> Router<'a> {
         }
     }
 
-    /// The error for a request that this node does not serve. `None` if this node serves the
-    /// request.
+    /// The error reply for a request that this node does not serve, or `None` if it does.
     #[cold]
-    pub fn refusal(&self, route: Route, viewer: Viewer) -> Option<Error> {
+    pub fn refusal(&self, route: Route, viewer: ClientTransport) -> Option<Error> {
         let redirect = |slot: Slot, node| Redirect {
             slot: slot.0,
             endpoint: self.endpoint(node, viewer).into(),
@@ -242,35 +255,40 @@ impl<'a> Router<'a> {
 
     // ---- the slot table
 
-    /// The row for a slot of the map. `is_replaced` is whether this primary must not serve.
-    pub(super) fn row_of(&self, status: &Status<ShardId>, is_replaced: bool) -> Row {
+    /// Derives a slot's row from its status in the map. `is_replaced` is the result of
+    /// [`Router::is_replaced`]; such a primary must not serve.
+    pub(super) fn row_of(&self, status: &SlotStatus<ShardId>, is_replaced: bool) -> SlotRow {
         let me = self.nodes.me().shard;
         let (owner, open) = match status.route {
-            slot_map::Route::Unassigned => (None, None),
-            slot_map::Route::Local | slot_map::Route::Waiting => (Some(me), None),
-            slot_map::Route::Migrating { to } => {
-                (Some(me), self.other_end(to).map(table::Open::MigratingTo))
+            ShardRoute::Unassigned => (None, None),
+            ShardRoute::Local | ShardRoute::Waiting => (Some(me), None),
+            ShardRoute::Migrating { to } => {
+                (Some(me), self.other_end(to).map(OpenSlotPeer::MigratingTo))
             }
-            slot_map::Route::Importing { from, owner } => {
-                (owner, self.other_end(from).map(table::Open::ImportingFrom))
+            ShardRoute::Importing { from, owner } => {
+                (owner, self.other_end(from).map(OpenSlotPeer::ImportingFrom))
             }
-            slot_map::Route::Remote(owner) => (Some(owner), None),
+            ShardRoute::Remote(owner) => (Some(owner), None),
         };
-        let is_taken = match status.route {
-            slot_map::Route::Local => true,
-            // Without a known target, no request for a missing key could get its ASK.
-            slot_map::Route::Migrating { to } => open.is_some() || to == me,
+
+        let is_accepted = match status.route {
+            ShardRoute::Local => true,
+            // If the target is unknown, requests for missing keys could not be redirected.
+            ShardRoute::Migrating { to } => open.is_some() || to == me,
             _ => false,
         };
+
         let is_in_shard = owner == Some(me);
-        let owner = owner.and_then(|it| self.leaders.primary(it));
-        let keeper =
-            status.newest.and_then(|it| it.keeper()).and_then(|it| self.leaders.primary(it));
-        let is_served = is_taken && owner == Some(self.nodes.myself()) && !is_replaced;
-        let is_given = status.newest.is_some_and(|it| matches!(it.kind, Kind::Give { .. }));
-        Row { owner, voter: keeper.or(owner), open, is_in_shard, is_given, is_served }
+        let owner = owner.and_then(|shard| self.leaders.primary(shard));
+        let source_shard = status.newest.and_then(|newest| newest.migration_source());
+        let source = source_shard.and_then(|shard| self.leaders.primary(shard));
+        let is_served = is_accepted && owner == Some(self.nodes.myself()) && !is_replaced;
+        let is_offered = status.newest.is_some_and(|newest| newest.is_offer());
+        SlotRow { owner, voter: source.or(owner), open, is_in_shard, is_offered, is_served }
     }
 
+    /// The node to show as the peer of an open slot. `None` if `shard` is unknown, or is this
+    /// node's own shard, which is how the slot map marks a slot with keys after DELSLOTS.
     fn other_end(&self, shard: ShardId) -> Option<NodeIndex> {
         if shard == self.nodes.me().shard { None } else { self.leaders.any_node(shard) }
     }

@@ -1,34 +1,39 @@
-//! The slot table: for each slot, the node that gets its requests. The table has no facts of its
-//! own. It is derived from the slot map and from the primaries of the shards.
+//! The slot table, which maps each slot to the node that handles its requests. It is purely a
+//! cache, derived from the slot map and the primary of each shard.
+//!
+//! A slot is *open* while it is MIGRATING or IMPORTING. It changes hands when the source *offers*
+//! it and the target *accepts* it (`consensus::slot_map`). A *voter* is a primary that takes part
+//! in elections because it has slots.
 
 use std::collections::BTreeMap;
 
 use base::limits::SLOTS;
 use base::slots::{SLOT_BYTES, Slot, SlotSet, all_slots};
-use consensus::slot_map::{Ranges, Span};
+use consensus::slot_map::{RangeMap, SlotSpan};
 
 use crate::protocol::NodeIndex;
 
-/// What the table says about a slot.
+/// The slot table's entry for one slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Row {
+pub struct SlotRow {
     /// The primary of the shard that owns the slot.
     pub owner: Option<NodeIndex>,
-    /// The primary that the slot makes a voter. Between give and take, that is still the source,
-    /// because other nodes may not know of the give.
+    /// The primary that counts as a voter because of this slot. Between the offer and the accept,
+    /// this is still the migration source, because other nodes may not know about the offer.
     pub voter: Option<NodeIndex>,
-    pub open: Option<Open>,
+    /// Set while this node's shard migrates or imports the slot key by key.
+    pub open: Option<OpenSlotPeer>,
     /// Whether this node's shard owns the slot.
     pub is_in_shard: bool,
-    /// Whether the newest version is a give.
-    pub is_given: bool,
+    /// Whether the newest version is a transfer offer.
+    pub is_offered: bool,
     /// Whether this node is the owner, and may answer requests.
     pub is_served: bool,
 }
 
-/// The other end of a slot that moves key by key.
+/// The node on the other side of a slot that is migrated key by key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Open {
+pub enum OpenSlotPeer {
     MigratingTo(NodeIndex),
     ImportingFrom(NodeIndex),
 }
@@ -42,12 +47,15 @@ struct Owned {
     votes: usize,
 }
 
-/// The owner of every slot, and the open slots. All other fields are indexes of `rows`.
+/// The owner of every slot, and the open slots. `rows` is authoritative; the other fields are
+/// indexes into it.
 #[derive(Clone, Debug)]
 pub struct SlotTable {
-    rows: Ranges<Row>,
+    rows: RangeMap<SlotRow>,
+    /// The owner of each slot, indexed by slot number for constant-time lookups.
     owners: Box<[Option<NodeIndex>]>,
     owned: BTreeMap<NodeIndex, Owned>,
+    /// The number of slots that have an owner.
     assigned: usize,
     migrating: BTreeMap<Slot, NodeIndex>,
     importing: BTreeMap<Slot, NodeIndex>,
@@ -59,7 +67,7 @@ pub struct SlotTable {
 impl Default for SlotTable {
     fn default() -> Self {
         SlotTable {
-            rows: Ranges::of(Span::ALL, Row::default()),
+            rows: RangeMap::of(SlotSpan::ALL, SlotRow::default()),
             owners: vec![None; SLOTS].into(),
             owned: BTreeMap::new(),
             assigned: 0,
@@ -73,18 +81,21 @@ impl Default for SlotTable {
 
 impl SlotTable {
     /// Replaces some rows. Returns the old and the new value of each row that has changed.
-    pub(super) fn update(&mut self, rows: &Ranges<Row>) -> Ranges<(Row, Row)> {
+    pub(super) fn update(&mut self, rows: &RangeMap<SlotRow>) -> RangeMap<(SlotRow, SlotRow)> {
         let changes = rows.zip_map(&self.rows, |&new, &old| (new != old).then_some((old, new)));
         for (span, &(old, new)) in changes.iter() {
             self.version += 1;
-            (span.first()..=span.last()).for_each(|slot| self.update_indexes(Slot(slot), old, new));
+            for slot in span.first()..=span.last() {
+                self.update_indexes(Slot(slot), old, new);
+            }
         }
+
         self.owned.retain(|_, owned| owned.count + owned.votes > 0);
         self.rows.set_all(&changes.filter_map(|&(_, new)| Some(new)));
         changes
     }
 
-    /// Asserts invariants 1 and 2 of this folder, for the first slot of each row.
+    /// Asserts invariants 1 and 2 of the `routing` module, for the first slot of each row.
     pub(super) fn check(&self) {
         for (span, row) in self.rows.iter() {
             let slot = Slot(span.first());
@@ -94,7 +105,8 @@ impl SlotTable {
         }
     }
 
-    fn update_indexes(&mut self, slot: Slot, old: Row, new: Row) {
+    /// Updates all indexes for one slot whose row changes from `old` to `new`.
+    fn update_indexes(&mut self, slot: Slot, old: SlotRow, new: SlotRow) {
         self.owners[usize::from(slot.0)] = new.owner;
         if let Some(owner) = old.owner {
             let owned = self.owned.get_mut(&owner).expect("an owner has slots");
@@ -108,21 +120,24 @@ impl SlotTable {
             owned.count += 1;
             self.assigned += 1;
         }
+
         if let Some(voter) = old.voter {
             self.owned.get_mut(&voter).expect("a voter has slots").votes -= 1;
         }
         if let Some(voter) = new.voter {
             self.owned.entry(voter).or_default().votes += 1;
         }
+
         if old.open != new.open {
             self.migrating.remove(&slot);
             self.importing.remove(&slot);
             match new.open {
-                Some(Open::MigratingTo(node)) => self.migrating.insert(slot, node),
-                Some(Open::ImportingFrom(node)) => self.importing.insert(slot, node),
+                Some(OpenSlotPeer::MigratingTo(node)) => self.migrating.insert(slot, node),
+                Some(OpenSlotPeer::ImportingFrom(node)) => self.importing.insert(slot, node),
                 None => None,
             };
         }
+
         if new.is_served && new.open.is_none() {
             self.stable.insert(slot);
         } else {
@@ -147,7 +162,7 @@ impl SlotTable {
         stable.last().map_or(first, |(span, _)| Slot(span.last()))
     }
 
-    /// A number that grows with each change.
+    /// A counter that is incremented on every change.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -162,7 +177,7 @@ impl SlotTable {
         self.owners[usize::from(slot.0)]
     }
 
-    /// The longest ranges (first, last, owner) of slots with the same owner, in order.
+    /// The maximal ranges of slots with the same owner, in order, as (first, last, owner).
     pub fn ranges_by_owner(&self) -> Vec<(Slot, Slot, NodeIndex)> {
         let mut ranges: Vec<(Slot, Slot, NodeIndex)> = Vec::new();
         for (span, row) in self.rows.iter() {
@@ -182,11 +197,12 @@ impl SlotTable {
         self.owned.get(&node).filter(|owned| owned.count > 0).map(|owned| &owned.slots)
     }
 
+    /// The number of slots that `node` owns.
     pub fn count_of(&self, node: NodeIndex) -> usize {
         self.owned.get(&node).map_or(0, |owned| owned.count)
     }
 
-    /// Whether some slot makes a node a voter.
+    /// Whether a node is a voter because of any slot.
     pub fn has_vote(&self, node: NodeIndex) -> bool {
         self.owned.get(&node).is_some_and(|owned| owned.votes > 0)
     }

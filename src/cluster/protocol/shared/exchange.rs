@@ -1,25 +1,31 @@
-//! Spreads the items. Each heartbeat has the sender's digest. A node that sees an unknown digest
-//! asks the sender for the items that it lacks. Any message may be lost, so the cron asks again.
+//! Spreads items between nodes (anti-entropy). Every heartbeat carries the sender's digest, and a
+//! node that sees an unfamiliar one asks the sender for the items that it lacks. Any message can be
+//! lost, so the cron retries.
+//!
+//! An *item* is one cluster-wide user, directive, library or autopilot switch. Its *fingerprint* is
+//! a hash of it, and a node's *digest* is the sum of its fingerprints. *Receipts* confirm a change
+//! (`change.rs`).
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::change::{Question, Receipt};
+use super::change::{Receipt, ReceiptRequest};
 use super::item::ITEM_BYTES_MAX;
-use super::{EXPOSED, Item, Shared};
-use crate::protocol::wire::{Extension, message};
-use crate::protocol::{Electorate, Node, NodeFlags, NodeId, Nodes, Outbox, Peers};
+use super::{EXPOSED, Item, SharedItems};
+use crate::protocol::wire::{Extension, message::BusMessage};
+use crate::protocol::{ClusterNode, Electorate, NodeFlags, NodeId, Nodes, Outbox, Peers};
 
 /// After this time, a request for items counts as lost.
 const ANSWER_MS: u64 = 500;
-/// The most requests for items at a time. Otherwise a new node would get all items from each node.
+/// Maximum number of concurrent requests for items. Without it, a new node would fetch all items
+/// from every node.
 const REQUESTS_MAX: usize = 2;
 
 /// The messages about items. `digest` is that of the sender.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Message {
+pub enum ItemMessage {
     /// The sender has the items with the fingerprints `known`, and asks for all others.
     AskItems {
         digest: u64,
@@ -31,17 +37,17 @@ pub enum Message {
         items: Vec<Item>,
         is_complete: bool,
     },
-    AskReceipt(Question),
+    AskReceipt(ReceiptRequest),
     Receipt {
         nonce: u64,
         receipt: Receipt,
     },
 }
 
-impl Message {
+impl ItemMessage {
     pub(super) fn send(self, to: &NodeId, peers: &mut Peers) {
         if let Some(to) = peers.nodes.find_other(to) {
-            peers.send_message(to, &message::Message::Shared(self));
+            peers.send_message(to, &BusMessage::Shared(self));
         }
     }
 }
@@ -49,39 +55,44 @@ impl Message {
 /// What this node knows about the items of another node.
 #[derive(Debug, Default)]
 pub(super) struct Peer {
-    /// The last digest of the node. `None` if its release has no items.
+    /// The node's last digest, or `None` if its release does not support items.
     digest: Option<u64>,
-    /// The last digest of the node of which this node needs nothing more.
+    /// The node's last digest from which this node has merged everything that it needs.
     merged: Option<u64>,
     /// Until when this node waits for the answer to its request.
     awaited_until_ms: u64,
 }
 
 impl Peer {
+    /// Whether the node may have items that this node lacks.
     fn has_news(&self, own_digest: u64) -> bool {
         self.digest.is_some_and(|digest| digest != own_digest && Some(digest) != self.merged)
     }
 }
 
 /// Whether a node should have the items now.
-pub(super) fn takes_part(node: &Node) -> bool {
+pub(super) fn takes_part(node: &ClusterNode) -> bool {
     let absent = NodeFlags::FAILING | NodeFlags::HANDSHAKE | NodeFlags::NOADDR;
     !node.is(absent) && !node.ignores_messages()
 }
 
-impl Shared {
+impl SharedItems {
     /// Whether this node has just started or joined, and other nodes may have newer items.
     pub fn is_behind(&self, nodes: &Nodes) -> bool {
-        let others = || nodes.values().filter(|it| takes_part(it) && !it.is(NodeFlags::MYSELF));
-        let has_news =
-            |it: &Node| self.peers.get(&it.id).is_some_and(|it| it.has_news(self.digest));
-        let has_heard_nobody = || others().next().is_some() && !others().any(Node::is_heard);
-        !self.has_caught_up && (others().any(has_news) || has_heard_nobody())
+        let live_peers =
+            || nodes.values().filter(|node| takes_part(node) && !node.is(NodeFlags::MYSELF));
+        let has_news = |node: &ClusterNode| {
+            self.peers.get(&node.id).is_some_and(|peer| peer.has_news(self.digest))
+        };
+        let has_heard_nobody =
+            || live_peers().next().is_some() && !live_peers().any(ClusterNode::is_heard);
+        !self.has_caught_up && (live_peers().any(has_news) || has_heard_nobody())
     }
 
-    /// A working node whose release has no items.
+    /// A live node whose release does not support items, if there is one.
     pub fn outdated_node(&self, nodes: &Nodes) -> Option<NodeId> {
-        let mut outdated = self.peers.iter().filter(|(_, it)| it.digest.is_none()).map(|it| *it.0);
+        let mut outdated =
+            self.peers.iter().filter(|(_, peer)| peer.digest.is_none()).map(|(id, _)| *id);
         outdated.find(|id| nodes.with_id(id).is_some_and(takes_part))
     }
 
@@ -92,14 +103,17 @@ impl Shared {
         peers: &mut Peers,
         now_ms: u64,
     ) {
-        let digest =
-            |it: &Extension| if let Extension::SharedDigest(it) = it { Some(*it) } else { None };
+        let digest = |extension: &Extension| match extension {
+            Extension::SharedDigest(digest) => Some(*digest),
+            _ => None,
+        };
         // The first heartbeat on a link has neither digest.
-        if extensions.iter().any(|it| matches!(it, Extension::MapDigest(_))) {
+        if extensions.iter().any(|extension| matches!(extension, Extension::MapDigest(_))) {
             self.on_digest(from, extensions.iter().find_map(digest), peers, now_ms);
         }
     }
 
+    /// Records the digest of the node `from`, and asks for its items if the digest is unfamiliar.
     fn on_digest(&mut self, from: NodeId, digest: Option<u64>, peers: &mut Peers, now_ms: u64) {
         let peer = self.peers.entry(from).or_default();
         peer.digest = digest;
@@ -110,6 +124,7 @@ impl Shared {
         }
     }
 
+    /// Asks the node `from` for the items that this node lacks, unless too many requests are open.
     fn ask_for_items(&mut self, from: NodeId, peers: &mut Peers, now_ms: u64) {
         let is_awaited = |peer: &Peer| now_ms < peer.awaited_until_ms;
         let requests = self.peers.values().filter(|peer| is_awaited(peer)).count();
@@ -117,14 +132,14 @@ impl Shared {
         if requests < REQUESTS_MAX && !is_awaited(peer) && !peers.has_left_cluster() {
             peer.awaited_until_ms = now_ms + ANSWER_MS;
             let known = self.shown().map(|(_, fingerprint)| *fingerprint).collect();
-            Message::AskItems { digest: self.digest, known }.send(&from, peers);
+            ItemMessage::AskItems { digest: self.digest, known }.send(&from, peers);
         }
     }
 
     pub fn on_message(
         &mut self,
         from: NodeId,
-        message: Message,
+        message: ItemMessage,
         peers: &mut Peers,
         out: &mut Outbox,
         now_ms: u64,
@@ -132,29 +147,33 @@ impl Shared {
         if peers.has_left_cluster() {
             return;
         }
+
         self.is_due = true;
         let digest = match message {
-            Message::AskItems { digest, known } => {
+            ItemMessage::AskItems { digest, known } => {
                 self.items_beyond(&known).send(&from, peers);
                 digest
             }
-            Message::Items { digest, items, is_complete } => {
+            ItemMessage::Items { digest, items, is_complete } => {
                 let before = self.digest;
                 let takes_all = self.merge(items, now_ms);
                 if !takes_all && out.is_warning_due(now_ms) {
                     let reason = if self.is_exposed { EXPOSED } else { "they are too large" };
-                    log::warn!("Ignoring shared items of node {from}: {reason}.");
+                    log::warn!("Ignoring cluster-wide items of node {from}: {reason}.");
                 }
+
                 let peer = self.peers.entry(from).or_default();
                 if is_complete || !takes_all {
-                    (peer.merged, peer.awaited_until_ms) = (Some(digest), 0);
+                    peer.merged = Some(digest);
+                    peer.awaited_until_ms = 0;
                 } else if self.digest != before {
-                    // Without news, the next answer would be the same until the sender has asked.
+                    // Only ask again at once if this answer was new. Otherwise the next one would
+                    // be the same until the sender has asked for our items.
                     peer.awaited_until_ms = 0;
                 }
                 digest
             }
-            Message::AskReceipt(question) => {
+            ItemMessage::AskReceipt(question) => {
                 if question.digest != self.digest {
                     // The sender may be the one that lacks items.
                     peers.pong(&from, now_ms);
@@ -162,13 +181,17 @@ impl Shared {
                 self.questions.insert(from, question);
                 question.digest
             }
-            Message::Receipt { nonce, receipt } => return self.on_receipt(from, nonce, receipt),
+            ItemMessage::Receipt { nonce, receipt } => {
+                return self.on_receipt(from, nonce, receipt);
+            }
         };
         self.on_digest(from, Some(digest), peers, now_ms);
     }
 
-    fn items_beyond(&self, known: &BTreeSet<u64>) -> Message {
-        let (mut items, mut bytes) = (Vec::new(), 0);
+    /// The answer to `AskItems`: the items whose fingerprints are not in `known`, as many as fit.
+    fn items_beyond(&self, known: &BTreeSet<u64>) -> ItemMessage {
+        let mut items = Vec::new();
+        let mut bytes = 0;
         for (item, _) in self.shown().filter(|(_, fingerprint)| !known.contains(fingerprint)) {
             bytes += item.bytes();
             if bytes > ITEM_BYTES_MAX {
@@ -176,10 +199,11 @@ impl Shared {
             }
             items.push(item.clone());
         }
-        Message::Items { digest: self.digest, items, is_complete: bytes <= ITEM_BYTES_MAX }
+        ItemMessage::Items { digest: self.digest, items, is_complete: bytes <= ITEM_BYTES_MAX }
     }
 
-    /// Call this in the cron, if the cluster has voters.
+    /// Sets `has_caught_up` once this node has merged the items of a majority of the voters (the
+    /// primaries with slots). Call this in the cron, if the cluster has voters.
     pub(crate) fn compare_with_voters(&mut self, electorate: &Electorate<'_>, nodes: &Nodes) {
         let is_merged = |node| {
             let peer = self.peers.get(&nodes[node].id);
@@ -188,17 +212,20 @@ impl Shared {
         self.has_caught_up = self.has_caught_up || electorate.has_majority(is_merged);
     }
 
+    /// Drops the state of forgotten nodes, and repeats requests that may have been lost.
     pub fn cron(&mut self, peers: &mut Peers, now_ms: u64) {
         if self.peers.len() >= peers.nodes.len() {
             self.peers.retain(|id, _| peers.nodes.find(id).is_some());
         }
         self.questions.retain(|id, _| peers.nodes.find(id).is_some());
+
         let wanted = self.peers.iter().filter(|(id, peer)| {
             peer.has_news(self.digest) && peers.nodes.with_id(id).is_some_and(takes_part)
         });
         if let Some((&id, _)) = wanted.min_by_key(|(_, peer)| peer.awaited_until_ms) {
             self.ask_for_items(id, peers, now_ms);
         }
+
         self.ask_for_receipts(peers);
         self.is_due = true;
     }

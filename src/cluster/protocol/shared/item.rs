@@ -1,5 +1,5 @@
-//! An item, and the table of all items. Two tables that have merged the same items are equal,
-//! whatever the order was.
+//! Cluster-wide items and their table. Merging is commutative: two tables that have merged the same
+//! items are equal, whatever the order.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -12,9 +12,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The limit for [`Item::bytes`], and for the items of one message together.
 pub(super) const ITEM_BYTES_MAX: usize = 1 << 20;
-/// No command makes all items together larger than this. Each change rewrites their file.
+/// Commands may not grow the items beyond this total, because every change rewrites their file.
 pub(super) const TABLE_BYTES_MAX: usize = 16 << 20;
-/// What an item counts besides its name and its value. This limits the number of items.
+/// The overhead charged per item on top of its name and value, which bounds the number of items.
 const FIXED_BYTES: usize = 128;
 const SHOWN_BYTES_MAX: usize = 100;
 
@@ -22,33 +22,34 @@ const SHOWN_BYTES_MAX: usize = 100;
 const _: () = assert!(7 * ITEM_BYTES_MAX < BUS_PLAIN_PACKET_BYTES_MAX);
 const _: () = assert!(2 * TABLE_BYTES_MAX / FIXED_BYTES * 22 < BUS_PLAIN_PACKET_BYTES_MAX);
 
-/// Any bytes. In JSON, each byte is the character with the same number, so ASCII stays readable.
+/// Arbitrary bytes. In JSON, each byte becomes the code point with the same number, so that ASCII
+/// stays readable.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Text(pub Vec<u8>);
+pub struct ItemText(pub Vec<u8>);
 
-impl TryFrom<String> for Text {
+impl TryFrom<String> for ItemText {
     type Error = std::char::TryFromCharError;
 
-    fn try_from(text: String) -> Result<Text, Self::Error> {
-        text.chars().map(u8::try_from).collect::<Result<_, _>>().map(Text)
+    fn try_from(text: String) -> Result<ItemText, Self::Error> {
+        text.chars().map(u8::try_from).collect::<Result<_, _>>().map(ItemText)
     }
 }
 
-impl From<Text> for String {
-    fn from(text: Text) -> String {
+impl From<ItemText> for String {
+    fn from(text: ItemText) -> String {
         text.0.into_iter().map(char::from).collect()
     }
 }
 
-impl Borrow<[u8]> for Text {
+impl Borrow<[u8]> for ItemText {
     fn borrow(&self) -> &[u8] {
         &self.0
     }
 }
 
-/// A short form that fits into a line of a log.
-impl fmt::Display for Text {
+/// A truncated, escaped form for log lines.
+impl fmt::Display for ItemText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0[..self.0.len().min(SHOWN_BYTES_MAX)].escape_ascii().fmt(f)
     }
@@ -56,7 +57,7 @@ impl fmt::Display for Text {
 
 /// What an item describes. The name of an item begins with its kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ItemKind {
     Switch,
     Directive,
     Library,
@@ -65,30 +66,30 @@ pub enum Kind {
     User,
 }
 
-impl Kind {
+impl ItemKind {
     fn prefix(self) -> &'static [u8] {
         match self {
-            Kind::Switch => b"autopilot/",
-            Kind::Directive => b"directive/",
-            Kind::Library => b"library/",
-            Kind::Module(prefix) => prefix.as_bytes(),
-            Kind::User => b"user/",
+            ItemKind::Switch => b"autopilot/",
+            ItemKind::Directive => b"directive/",
+            ItemKind::Library => b"library/",
+            ItemKind::Module(prefix) => prefix.as_bytes(),
+            ItemKind::User => b"user/",
         }
     }
 
     /// The name of the item for the user, directive, library or switch `subject`.
-    pub fn name(self, subject: &[u8]) -> Text {
-        Text([self.prefix(), subject].concat())
+    pub fn name(self, subject: &[u8]) -> ItemText {
+        ItemText([self.prefix(), subject].concat())
     }
 }
 
 /// Orders the changes of an item.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Version {
-    /// The writer's current epoch. So a primary beats its predecessor, whatever their clocks show.
+pub struct ItemVersion {
+    /// The writer's current epoch, so that a primary beats its predecessor regardless of clocks.
     #[serde(deserialize_with = "bounds::counter")]
     pub epoch: u64,
-    /// At least the writer's time of day, in milliseconds.
+    /// At least the writer's wall-clock time, in milliseconds.
     #[serde(deserialize_with = "bounds::counter")]
     pub number: u64,
 }
@@ -96,44 +97,48 @@ pub struct Version {
 /// Of two values with the same version, the greater one wins.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Value {
-    /// Each node decides by itself again. The item stays, so that no older version returns.
+pub enum ItemValue {
+    /// A tombstone: each node uses its own setting again. The item is kept so that an older version
+    /// cannot come back.
     Forgotten,
-    Set(Text),
+    Set(ItemText),
+    /// The subject is deleted on all nodes.
     Deleted,
 }
 
-impl Value {
-    /// The bytes of [`Value::Set`].
+impl ItemValue {
+    /// The bytes of [`ItemValue::Set`].
     pub fn text(&self) -> Option<&[u8]> {
-        if let Value::Set(text) = self { Some(&text.0) } else { None }
+        if let ItemValue::Set(text) = self { Some(&text.0) } else { None }
     }
 }
 
 /// One user, directive, library or switch of the whole cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Item {
-    pub name: Text,
-    pub version: Version,
-    pub value: Value,
+    pub name: ItemText,
+    pub version: ItemVersion,
+    pub value: ItemValue,
 }
 
 impl Item {
     /// The name without its prefix, if the item has this kind. A later release may add kinds.
     /// This node sends items of unknown kinds to its peers, but does not apply them.
-    pub fn subject(&self, kind: Kind) -> Option<&[u8]> {
+    pub fn subject(&self, kind: ItemKind) -> Option<&[u8]> {
         self.name.0.strip_prefix(kind.prefix())
     }
 
     /// Whether the name begins with this kind.
-    pub fn is(&self, kind: Kind) -> bool {
+    pub fn is(&self, kind: ItemKind) -> bool {
         self.subject(kind).is_some()
     }
 
+    /// Whether the item overrides a node's local configuration. Switches have no local counterpart.
     fn is_in_force(&self) -> bool {
-        self.value != Value::Forgotten && !self.is(Kind::Switch)
+        self.value != ItemValue::Forgotten && !self.is(ItemKind::Switch)
     }
 
+    /// The size that counts toward the limits.
     pub(super) fn bytes(&self) -> usize {
         FIXED_BYTES + self.name.0.len() + self.value.text().map_or(0, <[u8]>::len)
     }
@@ -143,7 +148,7 @@ impl Item {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Items {
     /// Each item has its *fingerprint*: a hash of all its fields.
-    by_name: BTreeMap<Text, (Item, u64)>,
+    by_name: BTreeMap<ItemText, (Item, u64)>,
     bytes: usize,
 }
 
@@ -153,7 +158,7 @@ impl Items {
         self.by_name.get(name).map(|(item, _)| item)
     }
 
-    /// The items that override the files of a node, in the order of their names.
+    /// The items that override a node's local configuration, ordered by name.
     pub fn in_force(&self) -> impl Iterator<Item = &Item> {
         self.iter().map(|(item, _)| item).filter(|item| item.is_in_force())
     }
@@ -171,18 +176,18 @@ impl Items {
         self.by_name.is_empty()
     }
 
-    /// Whether these items of different names may replace their older versions. A table that is
-    /// beyond `bytes_max` may still shrink.
+    /// Whether there is room for these items, which have distinct names, to replace their older
+    /// versions. A table that already exceeds `bytes_max` may still shrink.
     pub(super) fn has_room(&self, items: &[Item], bytes_max: usize) -> bool {
         let added: usize = items.iter().map(Item::bytes).sum();
         let freed: usize =
-            items.iter().filter_map(|it| self.get(&it.name.0)).map(Item::bytes).sum();
+            items.iter().filter_map(|item| self.get(&item.name.0)).map(Item::bytes).sum();
         items.iter().all(|item| item.bytes() <= ITEM_BYTES_MAX)
             && self.bytes + added <= bytes_max.max(self.bytes) + freed
     }
 
-    /// Like [`Items::has_room`], for an item of a peer or a file. The limit is higher, because the
-    /// changes of two primaries may meet.
+    /// Like [`Items::has_room`], for an item from a peer or a file. The limit is higher, because
+    /// the changes of two primaries may have to be merged.
     pub(super) fn admits(&self, item: &Item) -> bool {
         self.has_room(std::slice::from_ref(item), 2 * TABLE_BYTES_MAX)
     }
@@ -190,12 +195,13 @@ impl Items {
     /// Keeps `item` if it is newer than the known one. Returns whether it is.
     pub(super) fn merge(&mut self, item: Item) -> bool {
         let known = self.get(&item.name.0);
-        if known.is_some_and(|it| (it.version, &it.value) >= (item.version, &item.value)) {
+        if known.is_some_and(|known| (known.version, &known.value) >= (item.version, &item.value)) {
             return false;
         }
+
         self.bytes = self.bytes + item.bytes() - known.map_or(0, Item::bytes);
         // A field that a later release adds must not change the fingerprint.
-        let Item { name, version: Version { epoch, number }, value } = &item;
+        let Item { name, version: ItemVersion { epoch, number }, value } = &item;
         let fingerprint = xxh3_64(&format::encode(&(name, epoch, number, value)));
         self.by_name.insert(name.clone(), (item, fingerprint));
         true

@@ -1,23 +1,25 @@
-//! Which users, directives, libraries and switches belong to the whole cluster? Each is an *item*:
-//! a name, a version and a whole value. The greatest version wins, so the nodes need no consensus.
+//! Cluster-wide users, directives, function libraries and autopilot switches.
 //!
-//! The primary of slot 0 makes one [`Change`] at a time, in two *phases*:
+//! Each of these is an *item* with a name, a version and a complete value. The greatest version
+//! wins (last writer wins), so the nodes need no consensus.
 //!
-//! 1. It waits until the majority of the voters has the same items as itself. So it knows each
-//!    change that has got an OK, also from its predecessor.
-//! 2. It writes the new items, and waits until all working nodes have saved them.
+//! The primary of slot 0 performs one [`ItemChange`] at a time, in two phases:
 //!
-//! The indexes of an unsharded database change in the same way, on the primary of that database.
-//! Any node writes a switch, without phases.
+//! 1. It waits until a majority of the voters has the same items as itself. It then knows every
+//!    change that was acknowledged, including those made by its predecessor.
+//! 2. It writes the new items, and waits until all live nodes have saved them.
 //!
-//! | file | job |
+//! The indexes of an unsharded database are changed in the same way, by that database's primary.
+//! Any node may write a switch, without these phases.
+//!
+//! | file | subject |
 //! |---|---|
-//! | `item.rs` | items, their order and their limits |
-//! | `exchange.rs` | digests in heartbeats, and the messages that spread items |
-//! | `change.rs` | the phases, and the receipts that end them |
+//! | `item.rs` | items, their ordering and their size limits |
+//! | `exchange.rs` | spreading items, driven by digests in heartbeats |
+//! | `change.rs` | the two phases, and the receipts that complete them |
 //!
-//! This folder does no I/O, and does not read values. `dispatch/sharing/` makes items of commands,
-//! and applies them. `bus/shared_file.rs` reads and writes their file.
+//! This module performs no I/O and treats values as opaque. `dispatch/sharing/` turns commands into
+//! items and applies them, and `bus/shared_file.rs` reads and writes their file.
 
 mod change;
 mod exchange;
@@ -30,43 +32,47 @@ use std::collections::BTreeMap;
 use base::format;
 use serde::{Deserialize, Serialize};
 
-use self::change::Question;
-pub use self::change::{Change, Progress};
-pub use self::exchange::Message;
+use self::change::ReceiptRequest;
+pub use self::change::{ChangeProgress, ItemChange};
+pub use self::exchange::ItemMessage;
 use self::exchange::Peer;
-pub use self::item::{Item, Items, Kind, Text, Value, Version};
+pub use self::item::{Item, ItemKind, ItemText, ItemValue, ItemVersion, Items};
 use crate::protocol::NodeId;
 
 /// The pause after a failed save.
 const RETRY_MS: u64 = 1000;
 
-/// Why a node with [`Shared::is_exposed`] takes no part.
+/// Why a node for which [`SharedItems::is_exposed`] is true does not take part.
 pub const EXPOSED: &str = "with passwords, sharing needs cluster-secret or tls-cluster";
 
-/// The items of one node, and their way to its file and to other nodes.
+/// This node's copy of the cluster-wide items, and the state of saving and spreading them.
 #[derive(Debug, Default)]
-pub struct Shared {
+pub struct SharedItems {
     items: Items,
-    /// The sum of the fingerprints of the items that this node shows to others.
+    /// The sum of the fingerprints (hashes) of the items that this node shows to others.
     digest: u64,
+    /// See [`SharedItems::is_exposed`].
     is_exposed: bool,
     file: File,
     /// The arrival time of each item that this node has not applied yet, by name.
-    unapplied: BTreeMap<Text, u64>,
+    unapplied: BTreeMap<ItemText, u64>,
     /// Why this node could not apply an item.
-    failures: BTreeMap<Text, String>,
-    /// Whether this node has compared its libraries with the items, since anything else than a
-    /// client may have changed either.
+    failures: BTreeMap<ItemText, String>,
+    /// Whether this node has compared its libraries with the items since either was last changed by
+    /// something other than a client.
     pub has_checked_libraries: bool,
+    /// What this node knows about the items of each other node.
     peers: BTreeMap<NodeId, Peer>,
-    /// Whether this process has once had all items of the majority.
+    /// Whether this process has, at some point, had every item that a majority has.
     has_caught_up: bool,
     /// The requests for a receipt that this node has not answered yet.
-    questions: BTreeMap<NodeId, Question>,
-    change: Option<Change>,
+    questions: BTreeMap<NodeId, ReceiptRequest>,
+    /// The change that this node is performing for a client.
+    change: Option<ItemChange>,
     is_due: bool,
 }
 
+/// Whether the file on disk is up to date with the items in memory.
 #[derive(Debug, Default, PartialEq, Eq)]
 enum File {
     #[default]
@@ -78,16 +84,18 @@ enum File {
     },
 }
 
-/// The text of the file.
+/// The content of the file.
 #[derive(Serialize, Deserialize)]
 struct Stored<T> {
     node: NodeId,
     items: Vec<T>,
 }
 
-/// Reads the text of [`Shared::to_file`]. Returns the node that has written it, and its items.
+/// Parses the output of [`SharedItems::to_file`] into the ID of the node that wrote it, and its
+/// items.
 pub fn read_file(text: &[u8]) -> Result<(NodeId, Items), format::Error> {
-    let (stored, mut items) = (format::decode::<Stored<Item>>(text)?, Items::default());
+    let stored = format::decode::<Stored<Item>>(text)?;
+    let mut items = Items::default();
     for item in stored.items {
         if !items.admits(&item) {
             return Err(format::Error::Invalid(format!("{} is too large", item.name)));
@@ -97,10 +105,11 @@ pub fn read_file(text: &[u8]) -> Result<(NodeId, Items), format::Error> {
     Ok((stored.node, items))
 }
 
-impl Shared {
-    /// Continues with the items of the file. The caller has applied their users and directives.
-    pub fn restored(items: Items) -> Shared {
-        let mut shared = Shared { items, ..Shared::default() };
+impl SharedItems {
+    /// Restores the items loaded from the file. The caller has already applied their users and
+    /// directives.
+    pub fn restored(items: Items) -> SharedItems {
+        let mut shared = SharedItems { items, ..SharedItems::default() };
         shared.update_digest();
         shared
     }
@@ -108,23 +117,25 @@ impl Shared {
     /// Drops all items, because this node must not carry them into another cluster.
     pub(super) fn reset(&mut self) {
         self.request_save();
-        let (file, is_exposed) = (std::mem::take(&mut self.file), self.is_exposed);
-        *self = Shared { file, is_exposed, is_due: true, ..Shared::default() };
+        let file = std::mem::take(&mut self.file);
+        let is_exposed = self.is_exposed;
+        *self = SharedItems { file, is_exposed, is_due: true, ..SharedItems::default() };
     }
 
-    /// All that this node knows, also what its file still lacks.
+    /// All items that this node knows, including those that are not saved yet.
     pub fn items(&self) -> &Items {
         &self.items
     }
 
-    /// Whether the end of a turn has work, so that the next turn must not wait for an event.
+    /// Whether work is pending for the end of the iteration, in which case the event loop must not
+    /// block.
     #[inline]
     pub fn is_due(&self) -> bool {
         self.is_due
     }
 
-    /// Whether this node has passwords and an open bus. It then exchanges only switches, because
-    /// a stranger could read the hashes of passwords, or add a user.
+    /// Whether this node has passwords but an unauthenticated bus. It then exchanges only switches,
+    /// because otherwise anyone on the bus could read password hashes or add a user.
     pub fn is_exposed(&self) -> bool {
         self.is_exposed
     }
@@ -137,15 +148,17 @@ impl Shared {
         }
     }
 
+    /// Whether `item` may be sent to or accepted from other nodes.
     fn may_travel(&self, item: &Item) -> bool {
-        !self.is_exposed || item.is(Kind::Switch)
+        !self.is_exposed || item.is(ItemKind::Switch)
     }
 
+    /// The items that this node offers to other nodes, each with its fingerprint.
     fn shown(&self) -> impl Iterator<Item = &(Item, u64)> {
         self.items.iter().filter(|(item, _)| self.may_travel(item))
     }
 
-    /// Changes with the items.
+    /// A hash that changes whenever the items do.
     pub fn digest(&self) -> u64 {
         self.digest
     }
@@ -154,11 +167,14 @@ impl Shared {
         self.digest = self.shown().fold(0, |sum, (_, fingerprint)| sum.wrapping_add(*fingerprint));
     }
 
-    /// Keeps the items that are news. Returns false if this node must refuse any item.
+    /// Merges in the items that are newer than the known ones. Returns false if any had to be
+    /// refused.
     pub fn merge(&mut self, items: impl IntoIterator<Item = Item>, now_ms: u64) -> bool {
-        let (mut has_news, mut takes_all) = (false, true);
+        let mut has_news = false;
+        let mut takes_all = true;
         for item in items {
-            let (name, is_library) = (item.name.clone(), item.is(Kind::Library));
+            let name = item.name.clone();
+            let is_library = item.is(ItemKind::Library);
             if !self.may_travel(&item) || !self.items.admits(&item) {
                 takes_all = false;
             } else if self.items.merge(item) {
@@ -168,6 +184,7 @@ impl Shared {
                 self.unapplied.insert(name, now_ms);
             }
         }
+
         if has_news {
             self.update_digest();
             self.request_save();
@@ -175,21 +192,21 @@ impl Shared {
         takes_all
     }
 
-    // ---- the effect on this node
+    // ---- applying items to this node
 
-    /// Whether [`Shared::unapplied`] has any item.
+    /// Whether [`SharedItems::unapplied`] has any item.
     #[inline]
     pub fn has_unapplied(&self) -> bool {
         !self.unapplied.is_empty()
     }
 
-    /// The items that wait for [`Shared::note_applied`], each with the time of its arrival.
+    /// The items that wait for [`SharedItems::note_applied`], each with the time of its arrival.
     pub fn unapplied(&self) -> impl Iterator<Item = (&Item, u64)> {
         self.unapplied.iter().filter_map(|(name, &at_ms)| Some((self.items.get(&name.0)?, at_ms)))
     }
 
-    /// Takes the result of applying an item. A failure goes to the server log and into receipts.
-    pub fn note_applied(&mut self, name: &Text, outcome: Result<(), String>) {
+    /// Records the result of applying an item. A failure is logged, and reported in receipts.
+    pub fn note_applied(&mut self, name: &ItemText, outcome: Result<(), String>) {
         self.unapplied.remove(name);
         self.is_due = true;
         match outcome {
@@ -205,14 +222,16 @@ impl Shared {
 
     // ---- the file
 
-    /// Lets the end of the turn write the file. A node that has never had items needs none.
+    /// Schedules a save for the end of the iteration. A node that never had items needs no file.
     pub fn request_save(&mut self) {
         if !self.items.is_empty() {
-            (self.file, self.is_due) = (File::Behind, true);
+            self.file = File::Behind;
+            self.is_due = true;
         }
     }
 
-    /// Whether the caller must save [`Shared::to_file`] now, and call [`Shared::note_saved`].
+    /// Whether the caller must now save [`SharedItems::to_file`] and then call
+    /// [`SharedItems::note_saved`].
     #[inline]
     pub fn wants_save(&self, now_ms: u64) -> bool {
         match self.file {
@@ -232,11 +251,16 @@ impl Shared {
         format::encode(&Stored { node, items: self.items.iter().map(|(item, _)| item).collect() })
     }
 
-    /// After a failure, the items stay in effect, and this node tries again.
+    /// Records the result of a save. After a failure the items stay in effect, and the save is
+    /// retried.
     pub fn note_saved(&mut self, outcome: Result<(), String>, now_ms: u64) {
         self.is_due = true;
-        let Err(error) = outcome else { return self.file = File::Saved };
-        let reason = format!("cannot save the shared items: {error}");
+        let Err(error) = outcome else {
+            self.file = File::Saved;
+            return;
+        };
+
+        let reason = format!("cannot save the cluster-wide items: {error}");
         if !self.has_failed() {
             log::error!("This node {reason}. Trying again");
         }

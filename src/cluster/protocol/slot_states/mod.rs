@@ -1,20 +1,28 @@
-//! What the keys of each slot are on this node. [`SlotStates`] runs the node's [`SlotMap`], and
-//! connects the map with the log of the shard. `slot_map/mod.rs` has the rules and their words.
+//! The state of each slot on this node. [`SlotStates`] drives the node's [`SlotMap`] and connects
+//! it to the shard's log. The rules and the terminology are explained in
+//! `consensus/slot_map/mod.rs`.
 //!
-//! An entry of the primary passes three points:
+//! An entry written by the primary goes through three stages:
 //!
-//! 1. *Logged*: the entry is in the log. A take is served from here on.
-//! 2. *Committed*: other shards may hear of the entry. `commits.rs` says when.
-//! 3. *Durable*: the entry is committed, and the append-only file has it, if there is one.
-//!    Without members, all working replicas must have it, too. Only then does this shard allow
-//!    another shard to delete a copy that has keys.
+//! 1. *Logged*: the entry is in the log. An accepted slot is served from this point on.
+//! 2. *Committed*: other shards may be told about the entry. `commits.rs` decides when this
+//!    happens.
+//! 3. *Durable*: the entry is committed and in the AOF, if there is one. Outside quorum mode, all
+//!    working replicas must have it as well. Only then does this shard allow another shard to
+//!    delete a non-empty copy.
 //!
-//! Invariants:
-//! - The records in the map belong to the keys in memory. Both come from the same log.
-//! - A log belongs to one shard. While that is not the node's shard, the map has no records, and
-//!   the records of the log wait as a *stray*.
-//! - Each change of the map passes [`SlotStates::change`], so no change misses the log, nodes.conf
-//!   or the slot table.
+//! In brief, a slot changes hands when its owner writes an *offer* and the new owner writes an
+//! *accept*. A *record* is what a shard's log says about a slot. Primaries send each other
+//! *questions* to find the newest copy of a slot, or to get permission to delete their own. A slot
+//! is *open* while it is MIGRATING or IMPORTING, and a *foreign* node runs Redis or Valkey.
+//!
+//! # Invariants
+//!
+//! - The records in the map describe the keys in memory, because both come from the same log.
+//! - A log belongs to one shard. While that is not this node's shard, the map has no records, and
+//!   the log's records are set aside as *stray* records.
+//! - Every change to the map goes through [`SlotStates::change`], so that it cannot bypass the log,
+//!   nodes.conf or the slot table.
 
 mod commits;
 mod gossip;
@@ -26,111 +34,123 @@ use std::mem::take;
 
 use base::slots::Slot;
 use consensus::slot_map::{
-    self, Answer, Command, Context, End, Gossip, Keys, Message, Question, Questions, Ranges,
-    Reason, Record, Refusal, Route, Save, Saved, SlotMap, Slots, Span, Status, Version,
+    self, CopyState, QuestionsByShard, RangeMap, RefusalReason, SaveRequest, SavedSlotMap,
+    ShardEnd, ShardRoute, SlotAnswer, SlotCommand, SlotGossip, SlotMap, SlotMapContext,
+    SlotMessage, SlotQuestion, SlotRecord, SlotRefusal, SlotSpan, SlotStatus, SlotVersion, Slots,
 };
 use serde::{Deserialize, Serialize};
 
 use self::commits::Commits;
 pub use self::commits::LogProgress;
 use self::gossip::Digest;
-pub use self::queries::{GiveOutcome, Moves, OpenSlot};
-pub use self::state::{KeyState, Service, SlotState, to_set, to_slots};
-use super::{ChangeCount, MigrationId, NodeId, ShardId, SlotSet, Urgency};
+pub use self::queries::{OpenSlot, SlotMoves, TransferOutcome};
+pub use self::state::{KeyState, ServiceState, SlotState, to_set, to_slots};
+use super::{ChangeCount, MigrationId, NodeId, SaveUrgency, ShardId, SlotSet};
 
-/// An entry of the log with the records of some slots.
-pub(super) type SlotEntry = slot_map::Entry<ShardId>;
+/// A log entry that contains the records of some slots.
+pub(super) type SlotEntry = slot_map::SlotMapEntry<ShardId>;
 
-/// A search goes on without a shard that has not answered for this time (invariant 6 of the map).
-/// The primary of such a shard lacks a lease, or has forgotten this node.
+/// Ownership recovery continues without a shard that has not answered for this long (invariant 6 of
+/// the slot map). Such a shard's primary has no lease, or has forgotten this node.
 const ANSWER_MS: u64 = 2000;
-/// The node remembers this many ended shards that the map does not name yet.
+/// How many ended shards are remembered that the map does not refer to yet.
 const UNNAMED_ENDS_MAX: usize = 256;
 
-/// An atomic migration to this shard. Replicas list it, too.
+/// An atomic migration into this shard. Replicas know about it too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Import {
+pub struct SlotImport {
     pub id: MigrationId,
     /// The primary that sends the keys.
     pub source: NodeId,
     pub slots: SlotSet,
 }
 
-/// What the cluster must do after changes of the map.
+/// The changes to the map that the rest of the cluster has not reacted to yet.
 #[derive(Default)]
-pub(super) struct Changes {
-    /// Whether the map has a new term, version, view or end of a shard.
+pub(super) struct SlotMapChanges {
+    /// Whether the map has a new term, version, local view or ended shard.
     has_new_map: bool,
     /// The slots whose rows in the slot table may be out of date.
     pub slots: Slots,
-    /// The slots with a version of this node that other nodes do not know yet.
+    /// The slots for which this node has created a version that other nodes do not know yet.
     pub announced: Slots,
-    /// This primary has taken slots whose keys have come from another shard.
+    /// Whether this primary has accepted slots whose keys came from another shard.
     pub has_gained: bool,
 }
 
-/// The slot map of this node, and what it means for the keys here.
+/// This node's slot map, and what it implies for the local keys.
 pub struct SlotStates {
-    /// The changes of the map and of the open slots that nodes.conf must get.
+    /// Counts the changes to the map and to the open slots that must be saved in nodes.conf.
     pub(super) change_count: ChangeCount,
-    /// The keys of a failover group belong to no slot, so none is ever hidden.
+    /// Whether this node is in a failover group, whose keys belong to no slot and are never hidden.
     is_group: bool,
-    /// Grows with each change of a slot.
+    /// Incremented whenever a slot changes.
     version: u64,
+    /// The hash of `map` that heartbeats carry.
     digest: Digest,
     map: SlotMap<ShardId>,
-    /// A summary of the map for each slot, for frequent questions.
-    states: Ranges<SlotState>,
-    changes: Changes,
-    /// The slots for which a rule may be due.
+    /// A cached summary of the map for each slot, for frequent queries.
+    states: RangeMap<SlotState>,
+    /// Collected until the slot table is next derived.
+    changes: SlotMapChanges,
+    /// The slots to which a rule may need to be applied.
     due: Slots,
     /// The records of a log that belongs to another shard.
     stray: Option<(ShardId, SlotEntry)>,
-    /// Open slots from nodes.conf, which the data files may lack. Redis keeps them only there.
-    reopened: BTreeMap<Slot, Command<ShardId>>,
-    imports: Vec<Import>,
-    /// A late give may still name one of these shards. The oldest is first.
-    unnamed_ends: VecDeque<(ShardId, End)>,
-    /// `None` unless the map is that of a primary.
+    /// Open slots read from nodes.conf. The data files may not have them, because Redis stores them
+    /// only in nodes.conf.
+    reopened: BTreeMap<Slot, SlotCommand<ShardId>>,
+    /// The atomic migrations into this shard that are in progress.
+    imports: Vec<SlotImport>,
+    /// Ended shards that the map does not refer to, oldest first. A delayed offer may still name
+    /// one of them.
+    unnamed_ends: VecDeque<(ShardId, ShardEnd)>,
+    /// `None` unless this node acts as the primary in the map.
     primary: Option<Primary>,
 }
 
-/// The state that ends with the term of a primary.
+/// State that is dropped when the primary's term ends.
 #[derive(Default)]
 struct Primary {
     /// The epoch of the term.
     term: u64,
     commits: Commits,
-    /// The slots whose questions are new.
+    /// The slots whose questions have not been sent yet.
     unasked: Slots,
-    /// The slots with questions that lack an answer.
+    /// The slots with unanswered questions.
     asking: Slots,
-    /// The shards that owe an answer.
+    /// The shards from which an answer is outstanding.
     asked: BTreeMap<ShardId, Asked>,
-    /// The slots that an operator wants from their source, each with a time limit.
-    demands: BTreeMap<Slot, u64>,
-    /// The config epoch that foreign nodes compare with the takes of this primary.
+    /// The slots that an operator has requested from their source, each with a deadline.
+    transfer_requests: BTreeMap<Slot, u64>,
+    /// The config epoch by which foreign nodes rank this primary's claims, if there are any such
+    /// nodes.
     compared_epoch: Option<u64>,
 }
 
+/// A shard from which an answer is outstanding.
 struct Asked {
-    /// The time of the first question.
+    /// When the first question was sent.
     since_ms: u64,
-    /// Until when the primary counts as starting. `u64::MAX` while it loads its data files.
+    /// Until when its primary counts as starting. `u64::MAX` while it is loading its data files.
     starting_until_ms: u64,
 }
 
 impl SlotStates {
-    /// The states of a node of `shard` that has not loaded any data yet.
-    pub(super) fn start(shard: ShardId, saved: &Saved<ShardId>, is_group: bool) -> SlotStates {
+    /// Creates the states for a node in `shard` that has not loaded any data yet.
+    pub(super) fn start(
+        shard: ShardId,
+        saved: &SavedSlotMap<ShardId>,
+        is_group: bool,
+    ) -> SlotStates {
         let mut started = SlotStates {
             change_count: ChangeCount::default(),
             is_group,
             version: 0,
             digest: Digest::of(&saved.map),
             map: SlotMap::start(shard, saved),
-            states: Ranges::of(Span::ALL, SlotState::EMPTY),
-            changes: Changes::default(),
+            states: RangeMap::of(SlotSpan::ALL, SlotState::EMPTY),
+            changes: SlotMapChanges::default(),
             due: Slots::all(),
             stray: None,
             reopened: BTreeMap::new(),
@@ -142,7 +162,7 @@ impl SlotStates {
         started
     }
 
-    // ---- what the node asks
+    // ---- queries
 
     pub(super) fn map(&self) -> &SlotMap<ShardId> {
         &self.map
@@ -169,24 +189,24 @@ impl SlotStates {
 
     /// Forgets the map and the log (CLUSTER RESET).
     pub(super) fn reset(&mut self, shard: ShardId) {
-        let started = SlotStates::start(shard, &Saved::default(), self.is_group);
+        let started = SlotStates::start(shard, &SavedSlotMap::default(), self.is_group);
         *self = SlotStates { version: self.version, change_count: self.change_count, ..started };
     }
 
-    /// The statuses in the map, with the open slots of nodes.conf.
-    pub(super) fn statuses(&self, slots: &Slots) -> Ranges<Status<ShardId>> {
+    /// The statuses from the map, overlaid with the open slots from nodes.conf.
+    pub(super) fn statuses(&self, slots: &Slots) -> RangeMap<SlotStatus<ShardId>> {
         let mut statuses = self.map.statuses(slots);
         for (slot, &command) in &self.reopened {
             let Some(&(mut status)) = statuses.get(slot.0) else { continue };
             status.route = match (command, status.route) {
-                (Command::SetMigrating(to), Route::Local | Route::Waiting) => {
-                    Route::Migrating { to }
+                (SlotCommand::SetMigrating(to), ShardRoute::Local | ShardRoute::Waiting) => {
+                    ShardRoute::Migrating { to }
                 }
-                (Command::SetImporting(from), Route::Remote(owner)) => {
-                    Route::Importing { from, owner: Some(owner) }
+                (SlotCommand::SetImporting(from), ShardRoute::Remote(owner)) => {
+                    ShardRoute::Importing { from, owner: Some(owner) }
                 }
-                (Command::SetImporting(from), Route::Unassigned) => {
-                    Route::Importing { from, owner: None }
+                (SlotCommand::SetImporting(from), ShardRoute::Unassigned) => {
+                    ShardRoute::Importing { from, owner: None }
                 }
                 (_, route) => route,
             };
@@ -195,18 +215,18 @@ impl SlotStates {
         statuses
     }
 
-    /// The epoch of the term in which this node decides for its shard.
+    /// The epoch of the term in which this node writes versions for its shard, if it does.
     pub(super) fn led_term(&self) -> Option<u64> {
         self.primary.as_ref().map(|primary| primary.term)
     }
 
-    pub fn imports(&self) -> &[Import] {
+    pub fn imports(&self) -> &[SlotImport] {
         &self.imports
     }
 
-    /// Whether this primary waits for the source to give a slot.
-    pub fn demands(&self, slot: Slot) -> bool {
-        self.primary.as_ref().is_some_and(|primary| primary.demands.contains_key(&slot))
+    /// Whether this primary is waiting for the source to offer it `slot`.
+    pub fn has_transfer_request(&self, slot: Slot) -> bool {
+        self.primary.as_ref().is_some_and(|primary| primary.transfer_requests.contains_key(&slot))
             && self.state(slot).keys == KeyState::Importing
     }
 
@@ -214,50 +234,64 @@ impl SlotStates {
         self.primary.as_ref()?.asked.get(&shard)
     }
 
-    /// How long a shard has owed an answer. 0 if it owes none.
+    /// How long an answer from `shard` has been outstanding, or 0 if none is.
     pub(super) fn unanswered_ms(&self, shard: ShardId, now_ms: u64) -> u64 {
         self.asked(shard).map_or(0, |asked| now_ms - asked.since_ms)
     }
 
-    /// Whether the map has each version that this node has written for `slots`.
+    /// Whether every version that this node has written for `slots` is committed.
     pub(super) fn has_committed(&self, slots: &Slots) -> bool {
-        self.map.gossip(slots).versions == self.map.statuses(slots).filter_map(|it| it.newest)
+        let committed = self.map.gossip(slots).versions;
+        committed == self.map.statuses(slots).filter_map(|status| status.newest)
     }
 
     // ---- changes
 
-    /// Calls the map, and obeys its output.
+    /// Runs `call` on the map, and then carries out the map's output.
     pub(super) fn change<R>(&mut self, call: impl FnOnce(&mut SlotMap<ShardId>) -> R) -> R {
         let result = call(&mut self.map);
         let output = self.map.take_output();
+
         if !self.map.is_primary() && self.primary.take().is_some() {
             self.imports.clear();
         }
         if let Some(primary) = &mut self.primary {
-            output.entries.into_iter().for_each(|entry| primary.commits.push(entry));
+            for entry in output.entries {
+                primary.commits.push(entry);
+            }
             primary.unasked.set_all(&output.changed);
         }
-        if output.save != Save::No {
-            let urgency = if output.save == Save::Now { Urgency::Sync } else { Urgency::Later };
+
+        if output.save != SaveRequest::No {
+            let urgency = if output.save == SaveRequest::Now {
+                SaveUrgency::Sync
+            } else {
+                SaveUrgency::Later
+            };
             self.change_count.note(urgency);
             self.changes.has_new_map = true;
             self.digest.update(&self.map.gossip(&output.changed));
         }
+
         self.changes.announced.set_all(&output.announced);
         self.due.set_all(&output.changed);
         self.note_changed(&output.changed);
         result
     }
 
+    /// Refreshes the cached states of `slots`, and marks them for the next update of the slot
+    /// table.
     fn note_changed(&mut self, slots: &Slots) {
         let shard = self.map.shard();
         let states = self.statuses(slots).filter_map(|status| Some(SlotState::of(status, shard)));
-        let is_gained = |(_, new, old): (Span, &SlotState, &SlotState)| {
-            let has_come = old.service != Service::Served && old.keys != KeyState::Plain;
-            has_come && new.service == Service::Served
+
+        let is_gained = |(_, new, old): (SlotSpan, &SlotState, &SlotState)| {
+            let was_migrated = old.service != ServiceState::Served && old.keys != KeyState::Plain;
+            was_migrated && new.service == ServiceState::Served
         };
         self.changes.has_gained |=
             self.primary.is_some() && states.zip(&self.states).any(is_gained);
+
         self.states.set_all(&states);
         self.changes.slots.set_all(slots);
     }
@@ -267,12 +301,13 @@ impl SlotStates {
         self.changes.has_new_map || !self.changes.slots.is_empty()
     }
 
-    pub(super) fn take_changes(&mut self) -> Changes {
+    /// Returns and clears the changes since the last call.
+    pub(super) fn take_changes(&mut self) -> SlotMapChanges {
         self.version += 1;
         take(&mut self.changes)
     }
 
-    /// Asserts the invariants that one node can check.
+    /// Asserts the invariants that can be checked on a single node.
     pub(super) fn check(&self) {
         self.map.check();
         assert_eq!(self.primary.is_some(), self.map.is_primary(), "only a primary has a term");
@@ -284,18 +319,21 @@ impl SlotStates {
 
     // ---- the log
 
-    /// Applies an entry that the log of `shard` has, in the data files or on the primary.
+    /// Applies an entry from the log of `shard`, read from the data files or received from the
+    /// primary.
     pub(super) fn on_entry(&mut self, shard: ShardId, entry: SlotEntry) {
         if !entry.records.iter().all(|(_, record)| record.is_possible_in(shard)) {
-            return log::warn!("Ignoring an entry of the shard's log: it has an invalid stamp");
+            log::warn!("Ignoring an entry of the shard's log: its last served version is invalid");
+            return;
         }
+
         self.step_down();
         match &mut self.stray {
             _ if shard == self.map.shard() => {
                 self.stray = None;
                 self.change(|map| map.on_entry(&entry));
             }
-            Some((of, stray)) if *of == shard => {
+            Some((stray_shard, stray)) if *stray_shard == shard => {
                 stray.records.set_all(&entry.records);
                 stray.terms = entry.terms;
             }
@@ -306,30 +344,31 @@ impl SlotStates {
         }
     }
 
-    /// Call this when the keys are removed for a full synchronization, and when the new primary
+    /// Call this when the keys are flushed for a full sync, and when the new primary is one that
     /// writes no entries.
     pub(super) fn on_log_dropped(&mut self) {
         self.step_down();
         self.drop_reopened();
-        (self.stray, self.imports) = (None, Vec::new());
+        self.stray = None;
+        self.imports = Vec::new();
         self.change(SlotMap::on_log_dropped);
     }
 
-    /// The shard of the log, if that is not the shard of this node.
-    pub(super) fn shard_of_foreign_log(&self) -> Option<ShardId> {
+    /// The shard to which the log belongs, if that is not this node's shard.
+    pub(super) fn shard_of_stray_log(&self) -> Option<ShardId> {
         self.stray.as_ref().map(|&(shard, _)| shard)
     }
 
-    /// The entry for a snapshot of the keys, and the shard whose log it is.
+    /// The entry to store with a snapshot of the keys, and the shard to whose log it belongs.
     pub(super) fn snapshot(&self) -> (ShardId, SlotEntry) {
         self.stray.clone().unwrap_or_else(|| (self.map.shard(), self.map.snapshot()))
     }
 
-    /// Changes what the keys of `slots` are on a replica of Valkey, whose primary announces imports
+    /// Sets the copy state of `slots` on the replica of a Valkey primary, which announces imports
     /// with commands instead of entries. If this node takes over, its first entry logs the change.
-    pub(super) fn relabel(&mut self, slots: &SlotSet, keys: Keys<ShardId>) {
+    pub(super) fn relabel(&mut self, slots: &SlotSet, keys: CopyState<ShardId>) {
         assert!(self.primary.is_none(), "a primary changes records only by the rules of the map");
-        let records = to_slots(slots).filter_map(|()| Some(Record { version: None, keys }));
+        let records = to_slots(slots).filter_map(|()| Some(SlotRecord { version: None, keys }));
         self.change(|map| map.on_entry(&SlotEntry { terms: map.terms().clone(), records }));
     }
 
@@ -343,13 +382,13 @@ impl SlotStates {
         self.primary.as_mut().map_or(Vec::new(), |primary| primary.commits.take_unlogged())
     }
 
-    /// Whether entries wait for [`SlotStates::note_progress`].
+    /// Whether any entries are waiting for [`SlotStates::note_progress`].
     #[inline]
     pub fn awaits_log(&self) -> bool {
         self.primary.as_ref().is_some_and(|primary| !primary.commits.is_empty())
     }
 
-    /// Commits the entries that have come far enough.
+    /// Commits the entries that `progress` covers.
     pub(super) fn note_progress(&mut self, progress: LogProgress, now_ms: u64) {
         let Some(primary) = &mut self.primary else { return };
         for entry in primary.commits.advance(progress, now_ms) {
@@ -359,11 +398,13 @@ impl SlotStates {
 
     // ---- roles and shards
 
-    /// Begins a term of this primary. Its keys must be loaded. `nonce` is a random number.
-    pub(super) fn lead(&mut self, term: u64, nonce: u64, cx: &Context<'_, ShardId>) {
+    /// Starts a term as the primary, unless the map knows a newer one. The keys must be loaded, and
+    /// `nonce` must be a fresh random number.
+    pub(super) fn lead(&mut self, term: u64, nonce: u64, cx: &SlotMapContext<'_, ShardId>) {
         self.step_down();
         if term >= self.map.terms().of(self.map.shard()) {
-            (self.stray, self.imports) = (None, Vec::new());
+            self.stray = None;
+            self.imports = Vec::new();
             self.primary = Some(Primary { term, ..Primary::default() });
             self.change(|map| map.lead(term, nonce, cx));
         }
@@ -375,40 +416,51 @@ impl SlotStates {
         }
     }
 
-    /// Moves this node to another shard. The log stays as it is until the next synchronization.
+    /// Moves this node to another shard. The log is left unchanged until the next sync.
     pub(super) fn join(&mut self, shard: ShardId) {
-        let (former, log) = (self.map.shard(), self.snapshot());
-        // After FLUSHSLOTS the shard still owns slots. They must not follow this node.
-        let is_owned =
-            |status: &Status<ShardId>| status.newest.is_some_and(|it| it.owner == former);
+        let former = self.map.shard();
+        let (log_shard, log_records) = self.snapshot();
+
+        // After FLUSHSLOTS, the former shard still owns slots in the map. Step down first, so that
+        // they do not follow this node to its new shard.
+        let is_owned = |status: &SlotStatus<ShardId>| {
+            status.newest.is_some_and(|newest| newest.owner == former)
+        };
         if !self.map.statuses(&Slots::all()).select(is_owned).is_empty() {
             self.step_down();
         }
+
         self.drop_reopened();
         self.unnamed_ends.retain(|&(ended, _)| ended != shard);
         self.change(|map| map.join(shard));
-        (self.stray, self.imports) = (None, Vec::new());
-        self.on_entry(log.0, log.1);
+
+        self.stray = None;
+        self.imports = Vec::new();
+        // The log still describes the keys in memory, so its records are kept, normally as stray
+        // ones.
+        self.on_entry(log_shard, log_records);
     }
 
-    /// Notes that no known node belongs to `shard` any more.
-    pub(super) fn on_shard_end(&mut self, shard: ShardId, end: End) {
+    /// Records that no known node belongs to `shard` any more.
+    pub(super) fn on_shard_end(&mut self, shard: ShardId, end: ShardEnd) {
         if self.unnamed_ends.len() == UNNAMED_ENDS_MAX {
             self.unnamed_ends.pop_front();
         }
         self.unnamed_ends.push_back((shard, end));
     }
 
-    /// Tells the map of the ended shards that `statuses` name, and returns whether there are any.
-    /// Most ended shards never had a slot, and would only make nodes.conf longer.
-    pub(super) fn name_ends(&mut self, statuses: &Ranges<Status<ShardId>>) -> bool {
+    /// Reports to the map the ended shards that `statuses` refer to, and returns whether there were
+    /// any. The others are held back because most ended shards never owned a slot, and would only
+    /// make nodes.conf longer.
+    pub(super) fn name_ends(&mut self, statuses: &RangeMap<SlotStatus<ShardId>>) -> bool {
         let unnamed = self.unnamed_ends.len();
         for (_, status) in statuses.iter() {
-            let newest = status.newest;
-            let named =
-                [newest.map(|it| it.owner), newest.and_then(|it| it.keeper()), peer(status)];
-            while let Some(at) = self.unnamed_ends.iter().position(|it| named.contains(&Some(it.0)))
-            {
+            let owner = status.newest.map(|newest| newest.owner);
+            let source = status.newest.and_then(|newest| newest.migration_source());
+            let named = [owner, source, open_slot_peer(status)];
+            let is_named = |&(shard, _): &(ShardId, ShardEnd)| named.contains(&Some(shard));
+
+            while let Some(at) = self.unnamed_ends.iter().position(is_named) {
                 let (shard, end) = self.unnamed_ends.remove(at).expect("the position exists");
                 self.change(|map| map.set_end(shard, Some(end)));
             }
@@ -416,7 +468,8 @@ impl SlotStates {
         self.unnamed_ends.len() < unnamed
     }
 
-    /// Call this when any shard has a new leader. A shard that has a primary has not ended.
+    /// Call this when any shard has a new primary. A shard that has a primary no longer counts as
+    /// ended.
     pub(super) fn on_new_leaders(&mut self, has_primary: impl Fn(ShardId) -> bool) {
         self.unnamed_ends.retain(|&(shard, _)| !has_primary(shard));
         let ended = self.map.ended().keys().copied();
@@ -426,74 +479,82 @@ impl SlotStates {
     }
 
     /// Call this after FORGET. The forgotten node may have been the last primary of a dissolved
-    /// shard. Then nobody passes the slots of that shard on.
-    pub(super) fn give_up_dissolved(&mut self) {
-        self.unnamed_ends.iter_mut().for_each(|(_, end)| *end = End::Forgotten);
+    /// shard, in which case nobody would ever pass on that shard's slots.
+    pub(super) fn mark_dissolved_as_forgotten(&mut self) {
+        for (_, end) in &mut self.unnamed_ends {
+            *end = ShardEnd::Forgotten;
+        }
         for (shard, end) in self.map.ended().clone() {
-            if end == End::Dissolved {
-                self.change(|map| map.set_end(shard, Some(End::Forgotten)));
+            if end == ShardEnd::Dissolved {
+                self.change(|map| map.set_end(shard, Some(ShardEnd::Forgotten)));
             }
         }
     }
 
     // ---- open slots and imports
 
-    /// Opens a slot as nodes.conf says, as soon as this node leads.
-    pub(super) fn reopen(&mut self, slot: Slot, command: Command<ShardId>) {
+    /// Schedules a slot that nodes.conf lists as open to be opened once this node is the primary.
+    pub(super) fn reopen(&mut self, slot: Slot, command: SlotCommand<ShardId>) {
         self.reopened.insert(slot, command);
         self.note_changed(&span_of(slot).into());
     }
 
-    /// Call this when the primary has named the open slots.
+    /// Forgets the open slots from nodes.conf. Call this once the primary's log has provided them.
     pub(super) fn drop_reopened(&mut self) {
         if !take(&mut self.reopened).is_empty() {
             self.note_changed(&Slots::all());
         }
     }
 
-    /// Executes a command of an operator or of a migration.
+    /// Executes a command from an operator or a migration.
     pub(super) fn execute(
         &mut self,
-        command: Command<ShardId>,
+        command: SlotCommand<ShardId>,
         slots: &Slots,
-        cx: &Context<'_, ShardId>,
-    ) -> Result<(), Refusal> {
+        cx: &SlotMapContext<'_, ShardId>,
+    ) -> Result<(), SlotRefusal> {
         self.change(|map| map.execute(command, slots, cx))
     }
 
-    /// Asks the source for a slot that this primary imports, until `until_ms`.
-    pub(super) fn demand(&mut self, slot: Slot, until_ms: u64) {
+    /// Starts asking the source for a slot that this primary is importing, until `until_ms`.
+    pub(super) fn request_transfer(&mut self, slot: Slot, until_ms: u64) {
         let primary = self.primary.as_mut().expect("only a primary imports");
-        primary.demands.insert(slot, until_ms);
+        primary.transfer_requests.insert(slot, until_ms);
     }
 
-    /// The questions for the open demands.
-    pub(super) fn demand_slots(
+    /// Drops the transfer requests that have finished or expired, and returns the questions for the
+    /// rest.
+    pub(super) fn poll_transfer_requests(
         &mut self,
         now_ms: u64,
-        cx: &Context<'_, ShardId>,
-    ) -> Questions<ShardId> {
-        let Some(Primary { demands, .. }) = &mut self.primary else { return Questions::new() };
+        cx: &SlotMapContext<'_, ShardId>,
+    ) -> QuestionsByShard<ShardId> {
+        let Some(Primary { transfer_requests, .. }) = &mut self.primary else {
+            return QuestionsByShard::new();
+        };
+
         let is_open = |slot: &Slot| {
             self.states.get(slot.0).is_some_and(|state| state.keys == KeyState::Importing)
         };
-        demands.retain(|slot, until_ms| now_ms < *until_ms && is_open(slot));
-        self.map.demands(&demands.keys().map(|&slot| (span_of(slot), ())).collect(), cx)
+        transfer_requests.retain(|slot, until_ms| now_ms < *until_ms && is_open(slot));
+
+        let slots: Slots = transfer_requests.keys().map(|&slot| (span_of(slot), ())).collect();
+        self.map.transfer_requests(&slots, cx)
     }
 
-    pub(super) fn set_imports(&mut self, imports: Vec<Import>) {
+    pub(super) fn set_imports(&mut self, imports: Vec<SlotImport>) {
         self.imports = imports;
         self.version += 1;
     }
 
-    // ---- what a primary does by itself
+    // ---- what a primary does on its own initiative
 
     /// Whether [`SlotStates::advance`] has work.
     pub(super) fn is_due(&self) -> bool {
         !self.due.is_empty()
     }
 
-    /// Lets the next [`SlotStates::advance`] repeat the questions that lack an answer.
+    /// Makes the next [`SlotStates::advance`] repeat the unanswered questions.
     pub(super) fn ask_again(&mut self) {
         if let Some(primary) = &mut self.primary {
             self.due.set_all(&primary.asking);
@@ -501,8 +562,8 @@ impl SlotStates {
         }
     }
 
-    /// Ends the deletion of the stale slots that have no keys left.
-    pub(super) fn note_trimmed(&mut self, cx: &Context<'_, ShardId>) {
+    /// Tells the map about the slots whose discarded keys have all been deleted by now.
+    pub(super) fn note_trimmed(&mut self, cx: &SlotMapContext<'_, ShardId>) {
         let stale = self.states.select(|state| state.keys == KeyState::Stale);
         let trimmed = stale.within(&cx.with_keys(&stale).complement());
         if !trimmed.is_empty() {
@@ -510,20 +571,31 @@ impl SlotStates {
         }
     }
 
-    /// Applies the rules that are due. Returns the questions to send.
-    pub(super) fn advance(&mut self, now_ms: u64, cx: &Context<'_, ShardId>) -> Questions<ShardId> {
+    /// Applies the rules that are due, and returns the questions to send.
+    pub(super) fn advance(
+        &mut self,
+        now_ms: u64,
+        cx: &SlotMapContext<'_, ShardId>,
+    ) -> QuestionsByShard<ShardId> {
         let compared_epoch = cx.knows_foreign_node.then_some(cx.config_epoch);
         let Some(primary) = &mut self.primary else {
             let due = take(&mut self.due);
             self.change(|map| map.advance(&due, cx));
-            return Questions::new();
+            return QuestionsByShard::new();
         };
-        if std::mem::replace(&mut primary.compared_epoch, compared_epoch) != compared_epoch {
+
+        // Foreign nodes rank claims by config epoch, so after a change every slot may have to be
+        // accepted again.
+        if primary.compared_epoch != compared_epoch {
+            primary.compared_epoch = compared_epoch;
             self.due = Slots::all();
         }
-        let (due, unasked) = (take(&mut self.due), take(&mut primary.unasked));
+        let due = take(&mut self.due);
+        let unasked = take(&mut primary.unasked);
         self.change(|map| map.advance(&due, cx));
         self.repair_open_slots(&due, cx);
+
+        // Track which slots and shards are waiting for an answer.
         let questions = self.map.questions(&unasked, cx);
         let primary = self.primary.as_mut().expect("a rule does not end the term");
         primary.asking = primary.asking.within(&unasked.complement());
@@ -537,92 +609,114 @@ impl SlotStates {
         questions
     }
 
-    /// Opens the slots of nodes.conf, and closes the slots whose other end is gone, as Redis does.
-    fn repair_open_slots(&mut self, due: &Slots, cx: &Context<'_, ShardId>) {
+    /// Opens the slots listed in nodes.conf and, as Redis does, closes open slots whose other side
+    /// no longer exists.
+    fn repair_open_slots(&mut self, due: &Slots, cx: &SlotMapContext<'_, ShardId>) {
         for (slot, command) in take(&mut self.reopened) {
             let slots = span_of(slot).into();
             match self.execute(command, &slots, cx) {
-                Err(Refusal { reason: Reason::Unresolved, .. }) => self.reopen(slot, command),
+                Err(SlotRefusal { reason: RefusalReason::Unresolved, .. }) => {
+                    self.reopen(slot, command)
+                }
                 _ => self.note_changed(&slots),
             }
         }
+
         let is_gone = |shard| shard == self.map.shard() || self.map.ended().contains_key(&shard);
-        let orphans = self.map.statuses(due).select(|status| peer(status).is_some_and(is_gone));
+        let orphans =
+            self.map.statuses(due).select(|status| open_slot_peer(status).is_some_and(is_gone));
         if !orphans.is_empty() {
-            self.execute(Command::SetStable, &orphans, cx).expect("an open slot can be closed");
+            self.execute(SlotCommand::SetStable, &orphans, cx).expect("an open slot can be closed");
         }
     }
 
     // ---- messages
 
-    pub(super) fn on_gossip(&mut self, gossip: &Gossip<ShardId>) {
+    pub(super) fn on_gossip(&mut self, gossip: &SlotGossip<ShardId>) {
         self.change(|map| map.on_gossip(gossip));
     }
 
-    /// Gives `shard` its slots as Redis would, from a file without a map or for a new cluster.
+    /// Assigns `slots` to `shard` as if a Redis node had claimed them. This is used for a
+    /// nodes.conf without a slot map, and for a new cluster.
     pub(super) fn assign(&mut self, shard: ShardId, config_epoch: u64, slots: &SlotSet) {
-        let claim = Version::first(config_epoch, shard, slot_map::Kind::Claim);
+        let claim = SlotVersion::first(config_epoch, shard, slot_map::VersionKind::Claim);
         let versions = to_slots(slots).filter_map(|()| Some(claim));
+
         self.step_down();
-        self.on_gossip(&Gossip { terms: self.map.terms().clone(), versions });
-        self.change_count.note(Urgency::Sync);
+        self.on_gossip(&SlotGossip { terms: self.map.terms().clone(), versions });
+        self.change_count.note(SaveUrgency::Sync);
     }
 
-    /// Answers the primary of the shard `from`. `has_keys` is whether the copies that `from` asks
-    /// about have any keys.
+    /// Answers the primary of shard `from`. `has_keys` tells whether any of the copies that it asks
+    /// about has keys.
     pub(super) fn on_questions(
         &mut self,
         from: ShardId,
-        mut questions: Message<ShardId, Question<ShardId>>,
+        mut questions: SlotMessage<ShardId, SlotQuestion<ShardId>>,
         has_keys: bool,
-        cx: &Context<'_, ShardId>,
-    ) -> Message<ShardId, Answer<ShardId>> {
+        cx: &SlotMapContext<'_, ShardId>,
+    ) -> SlotMessage<ShardId, SlotAnswer<ShardId>> {
         if let Some(primary) = &mut self.primary {
             self.due.set_all(&questions.body.select(|_| true));
             if has_keys {
-                // A power failure could still undo the take. The copy would then be the only one.
-                let releases = questions.body.select(|it| matches!(it, Question::Release(_)));
-                let early = releases.within(&primary.commits.undurable_slots());
-                questions.body = questions.body.within(&early.complement());
+                // Do not release a copy before the accept is durable. A power failure could still
+                // undo the accept, and that copy would then be the only one.
+                let releases =
+                    questions.body.select(|question| matches!(question, SlotQuestion::Release(_)));
+                let premature = releases.within(&primary.commits.undurable_slots());
+                questions.body = questions.body.within(&premature.complement());
             }
         }
         self.change(|map| map.on_questions(from, &questions, cx))
     }
 
-    /// No packet of the asked primary of `shard` has arrived yet, so it may still be starting.
+    /// Records that no packet has arrived yet from the primary of `shard`, which may therefore
+    /// still be starting.
     pub(super) fn note_unheard(&mut self, shard: ShardId, now_ms: u64) {
-        if let Some(asked) = self.primary.as_mut().and_then(|it| it.asked.get_mut(&shard)) {
+        if let Some(primary) = &mut self.primary
+            && let Some(asked) = primary.asked.get_mut(&shard)
+        {
             asked.starting_until_ms = now_ms + ANSWER_MS;
         }
     }
 
+    /// Handles answers from shard `from`. `is_loading` tells whether its primary is still loading
+    /// its data files.
     pub(super) fn on_answers(
         &mut self,
         from: ShardId,
-        answers: &Message<ShardId, Answer<ShardId>>,
+        answers: &SlotMessage<ShardId, SlotAnswer<ShardId>>,
         is_loading: bool,
         now_ms: u64,
     ) {
         self.change(|map| map.on_answers(from, answers));
+
         let Some(primary) = &mut self.primary else { return };
         if !answers.body.is_empty() {
             self.due.set_all(&answers.body.select(|_| true));
             primary.asked.remove(&from);
         } else if let Some(asked) = primary.asked.get_mut(&from) {
+            // An empty reply means that the shard cannot answer yet. It counts as starting while it
+            // loads, and for up to `ANSWER_MS` afterwards.
             let after_load_ms = asked.starting_until_ms.min(now_ms + ANSWER_MS);
             asked.starting_until_ms = if is_loading { u64::MAX } else { after_load_ms };
         }
     }
 }
 
-/// The shard at the other end of an open slot.
-fn peer(status: &Status<ShardId>) -> Option<ShardId> {
+/// The shard on the other side of an open slot.
+fn open_slot_peer(status: &SlotStatus<ShardId>) -> Option<ShardId> {
     match status.route {
-        Route::Migrating { to: shard } | Route::Importing { from: shard, .. } => Some(shard),
-        Route::Unassigned | Route::Local | Route::Waiting | Route::Remote(_) => None,
+        ShardRoute::Migrating { to: shard } | ShardRoute::Importing { from: shard, .. } => {
+            Some(shard)
+        }
+        ShardRoute::Unassigned
+        | ShardRoute::Local
+        | ShardRoute::Waiting
+        | ShardRoute::Remote(_) => None,
     }
 }
 
-pub(super) fn span_of(slot: Slot) -> Span {
-    Span::new(slot.0, slot.0).expect("a slot is in range")
+pub(super) fn span_of(slot: Slot) -> SlotSpan {
+    SlotSpan::new(slot.0, slot.0).expect("a slot is in range")
 }

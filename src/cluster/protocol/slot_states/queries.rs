@@ -1,4 +1,8 @@
-//! The questions about slots that commands, migrations and the autopilot ask.
+//! Read-only queries about slots, for commands, migrations and the autopilot.
+//!
+//! A slot changes hands when the source *offers* it and the target *accepts* it. The source *keeps*
+//! its keys, hidden from clients, until the new owner allows it to delete them. [`KeyState`] lists
+//! the states of a slot's keys. A *foreign* node runs Redis or Valkey.
 
 use base::slots::Slot;
 use consensus::slot_map::Slots;
@@ -6,15 +10,18 @@ use serde::{Deserialize, Serialize};
 
 use super::{SlotStates, to_set, to_slots};
 use crate::protocol::{
-    AdminError, Env, KeyState, Leaders, Leaving, MigrationId, NodeFlags, NodeId, NodeIndex, Nodes,
-    Routing, Service, SlotSet, SlotState, slots_of_ranges,
+    AdminError, Env, InFlightKeys, KeyState, Leaders, MigrationId, NodeFlags, NodeId, NodeIndex,
+    Nodes, Routing, ServiceState, SlotSet, SlotState, slots_of_ranges,
 };
 
-/// How a give has ended for its source.
+/// The outcome of a transfer offer, from the source's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GiveOutcome {
-    Open,
-    Taken,
+pub enum TransferOutcome {
+    /// It is not known yet who will serve the slots.
+    Pending,
+    /// Another shard has accepted all of the slots.
+    Accepted,
+    /// At least one slot has come back to this shard.
     Returned,
 }
 
@@ -22,10 +29,10 @@ pub enum GiveOutcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenSlot {
     pub slot: Slot,
-    /// The present primary of the shard at the other end.
+    /// The current primary of the shard on the other side.
     pub peer: NodeId,
     pub is_importing: bool,
-    /// Whether this node has keys of the slot, or may get keys back.
+    /// Whether this node has keys in the slot, or may get in-flight keys back.
     pub has_keys: bool,
 }
 
@@ -42,7 +49,7 @@ impl SlotStates {
         self.select(|state| state.is_hidden() && !self.is_group)
     }
 
-    /// The hidden slots whose keys the primary deletes.
+    /// The hidden slots whose keys the primary is deleting.
     pub fn stale_slots(&self) -> SlotSet {
         self.select(|state| state.keys == KeyState::Stale && !self.is_group)
     }
@@ -52,62 +59,63 @@ impl SlotStates {
         self.select(|state| state.is_kept() && !self.is_group)
     }
 
-    /// The kept slots whose take this node does not know yet.
-    pub fn given_slots(&self) -> SlotSet {
-        to_set(&self.map.spared())
+    /// The kept slots for which this node has not seen the accept yet.
+    pub fn offered_slots(&self) -> SlotSet {
+        to_set(&self.map.offered_slots())
     }
 
     /// The slots whose keys this shard serves, imports, or keeps for their owner.
     pub fn needed_slots(&self) -> SlotSet {
         self.select(|state| match state.keys {
-            KeyState::Plain => state.service != Service::Elsewhere,
+            KeyState::Plain => state.service != ServiceState::Elsewhere,
             KeyState::Stale => false,
-            KeyState::Importing | KeyState::Arriving | KeyState::Given | KeyState::Kept => true,
+            KeyState::Importing | KeyState::Arriving | KeyState::Offered | KeyState::Kept => true,
         })
     }
 
-    /// The slots for which a move still needs this shard.
+    /// The slots for which a migration still depends on this shard.
     pub fn unsettled_slots(&self) -> SlotSet {
         self.select(|state| state.is_unsettled())
     }
 
-    /// The slots that their foreign owner no longer claims, and that nobody else claims yet.
+    /// The slots that their foreign owner has stopped claiming, and that nobody else claims yet.
     pub fn unclaimed_slots(&self) -> SlotSet {
         self.select(|state| state.is_unclaimed)
     }
 
-    /// Whether this shard imports a slot, or keeps a copy of it.
+    /// Whether this shard is importing a slot, or keeps a copy of it.
     pub fn is_in_move(&self, slot: Slot) -> bool {
         self.state(slot).is_unsettled()
             || self.imports().iter().any(|import| import.slots.contains(slot))
     }
 
-    /// Whether this node's shard has taken all of `slots`.
+    /// Whether this node's shard has accepted all of `slots`.
     pub fn has_in_shard(&self, slots: &SlotSet) -> bool {
-        self.all(slots, |state| state.service == Service::Served)
+        self.all(slots, |state| state.service == ServiceState::Served)
     }
 
-    /// Whether this shard keeps a copy of a slot that it may get back.
-    pub(crate) fn is_keeper(&self) -> bool {
+    /// Whether this shard keeps a copy of any slot that may be handed back to it.
+    pub(crate) fn is_migration_source(&self) -> bool {
         self.any(|state| state.is_kept())
     }
 
-    /// What has become of slots that this node has given away.
-    pub fn give_outcome(&self, slots: &SlotSet) -> GiveOutcome {
-        let is_decided =
-            |it: &super::SlotState| it.keys != KeyState::Given && it.service != Service::Awaited;
+    /// What has become of `slots`, which this node has offered to another shard.
+    pub fn transfer_outcome(&self, slots: &SlotSet) -> TransferOutcome {
+        let is_decided = |state: &SlotState| {
+            state.keys != KeyState::Offered && state.service != ServiceState::Awaited
+        };
         if !self.all(slots, is_decided) {
-            GiveOutcome::Open
-        } else if self.all(slots, |it| it.service == Service::Elsewhere) {
-            GiveOutcome::Taken
+            TransferOutcome::Pending
+        } else if self.all(slots, |state| state.service == ServiceState::Elsewhere) {
+            TransferOutcome::Accepted
         } else {
-            GiveOutcome::Returned
+            TransferOutcome::Returned
         }
     }
 
-    /// Whether an import is open. It ends with the term of this primary.
+    /// Whether an import is in progress on this primary. Imports end with the primary's term.
     pub fn is_receiving(&self, id: MigrationId) -> bool {
-        self.led_term().is_some() && self.imports().iter().any(|it| it.id == id)
+        self.led_term().is_some() && self.imports().iter().any(|import| import.id == id)
     }
 
     pub(crate) fn slots_of_import(&self, id: MigrationId) -> Slots {
@@ -116,18 +124,18 @@ impl SlotStates {
     }
 }
 
-/// The moves of slots in which this node's shard takes part, at one moment.
+/// A read-only view of the slot migrations in which this node's shard takes part.
 #[derive(Clone, Copy)]
-pub struct Moves<'a> {
+pub struct SlotMoves<'a> {
     pub nodes: &'a Nodes,
     pub leaders: &'a Leaders,
     pub routing: &'a Routing,
     pub slot_states: &'a SlotStates,
-    pub leaving: &'a Leaving,
+    pub in_flight: &'a InFlightKeys,
 }
 
-impl<'a> Moves<'a> {
-    /// The slots that `node` owns, and has not given up. `None` if there are none.
+impl<'a> SlotMoves<'a> {
+    /// The slots that `node` owns and still claims, or `None` if there are none.
     pub fn claimed_by(&self, node: NodeIndex) -> Option<SlotSet> {
         let mut slots = self.routing.slots().owned_by(node)?.clone();
         slots.subtract(&self.slot_states.unclaimed_slots());
@@ -136,70 +144,77 @@ impl<'a> Moves<'a> {
 
     /// The open slots of this node. A replica has none.
     pub fn open_slots(self, env: Env<'a>) -> impl Iterator<Item = OpenSlot> + 'a {
-        let leaving = self.routing.slots().migrating().map(|(slot, peer)| (slot, peer, false));
-        let coming = self.routing.slots().importing().map(|(slot, peer)| (slot, peer, true));
-        let open = self.nodes.me().is_primary().then(|| leaving.chain(coming));
+        let is_primary = self.nodes.me().is_primary();
+        let table = self.routing.slots();
+        let migrating = table.migrating().map(|(slot, peer)| (slot, peer, false));
+        let importing = table.importing().map(|(slot, peer)| (slot, peer, true));
+
+        let open = if is_primary { Some(migrating.chain(importing)) } else { None };
         open.into_iter().flatten().map(move |(slot, peer, is_importing)| {
             let peer = self.nodes[self.leaders.leader_of(peer, self.nodes)].id;
-            OpenSlot { slot, peer, is_importing, has_keys: self.leaving.holds_keys(slot, env) }
+            OpenSlot { slot, peer, is_importing, has_keys: self.in_flight.holds_keys(slot, env) }
         })
     }
 
-    /// Returns the slots whose keys TRIMSLOTS removes. For `ranges`, see
-    /// [`crate::protocol::Cluster::add_slots`]. Unless `is_obeyed`, the shard of this node must
-    /// neither own nor import any of them.
+    /// Returns the slots whose keys TRIMSLOTS removes. `ranges` is as for
+    /// [`crate::protocol::Cluster::add_slots`]. Unless `must_obey` is set, it is an error if this
+    /// node's shard owns or imports any of them.
     pub fn slots_to_trim(
         &self,
         ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
-        is_obeyed: bool,
+        must_obey: bool,
     ) -> Result<SlotSet, AdminError> {
         let slots = slots_of_ranges(ranges)?;
+
         let primary = self.nodes.primary_of(self.nodes.myself());
         let is_served = |&slot: &Slot| {
-            primary.is_some() && self.routing.slots().owner(slot) == primary
+            (primary.is_some() && self.routing.slots().owner(slot) == primary)
                 || self.routing.slots().importing_from(slot).is_some()
                 || self.slot_states.is_in_move(slot)
         };
-        if !is_obeyed && let Some(slot) = slots.iter().find(is_served) {
+        if !must_obey && let Some(slot) = slots.iter().find(is_served) {
             return Err(AdminError::SlotServed(slot));
         }
         Ok(slots)
     }
 
-    /// Whether this shard takes part in a move whose outcome is open.
+    /// Whether this shard takes part in a migration whose outcome is not known yet.
     pub fn has_pending_moves(&self) -> bool {
         let is_primary = self.nodes.me().is_primary();
-        let is_open = |state: &SlotState| {
-            state.keys == KeyState::Given || is_primary && state.service == Service::Awaited
+        let is_pending = |state: &SlotState| {
+            state.keys == KeyState::Offered
+                || (is_primary && state.service == ServiceState::Awaited)
         };
-        self.slot_states.any(is_open) || !self.slot_states.imports().is_empty()
+        self.slot_states.any(is_pending) || !self.slot_states.imports().is_empty()
     }
 
-    /// Whether the shard of this node neither has slots nor can get any from a running move.
+    /// Whether this node's shard has no slots, and cannot get any from a running migration.
     pub fn is_shard_idle(&self) -> bool {
         let primary = self.nodes.primary_of(self.nodes.myself()).unwrap_or(self.nodes.myself());
-        let is_moving = self.slot_states.is_keeper() || !self.slot_states.imports().is_empty();
+        let is_moving =
+            self.slot_states.is_migration_source() || !self.slot_states.imports().is_empty();
         if self.nodes.me().is_primary() {
             return !self.routing.has_slots(self.nodes)
                 && !is_moving
                 && self.routing.slots().importing().len() == 0;
         }
-        // A replica that has lost its primary never reads the end of a move in its log. For such a
-        // replica, a move is over when another shard has taken the slots.
+
+        // A replica that has lost its primary will never see the end of a migration in its log, so
+        // it considers the migration finished once another shard has accepted the slots.
         let is_alone = self.nodes[primary].is(NodeFlags::FAILING | NodeFlags::NOADDR);
-        let is_over = is_alone && !self.slot_states.any(|state| state.keys == KeyState::Given);
+        let is_over = is_alone && !self.slot_states.any(|state| state.keys == KeyState::Offered);
         self.claimed_by(primary).is_none() && (!is_moving || is_over)
     }
 
-    /// The target of a migrating slot, if a MIGRATE to `host` and `port` is meant for it.
-    /// An operator may also send the keys elsewhere.
+    /// Returns the target of a migrating slot if a MIGRATE to `host` and `port` is addressed to it.
+    /// An operator may also send keys somewhere else.
     pub fn target_at(&self, slot: Slot, host: &[u8], port: u16) -> Option<NodeIndex> {
         let target = self.routing.slots().migrating_to(slot)?;
         let node = &self.nodes[target];
         let hosts = [&node.address.ip, &node.lost_ip, &node.hostname];
         let has_port = [node.address.port, node.address.tls_port].contains(&port);
-        let is_meant = hosts.iter().any(|it| it.as_bytes() == host)
-            && (has_port || node.is(NodeFlags::NOADDR));
-        is_meant.then_some(target)
+        let has_host = hosts.iter().any(|known| known.as_bytes() == host);
+        let is_addressed = has_host && (has_port || node.is(NodeFlags::NOADDR));
+        is_addressed.then_some(target)
     }
 }

@@ -1,32 +1,36 @@
-//! Counts of changes. Each owner of saved state counts its own changes, and [`super::Store`]
-//! compares the sum with the sum at the last save.
+//! Change tracking for nodes.conf. Each component counts the changes to its own persisted state,
+//! and [`super::Store`] compares the sum with its value at the last save.
 
 use std::ops::{Add, Deref};
 
 /// How soon a change must be on the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Urgency {
-    /// A restart may undo the change, because the node learns it again. Many share one save.
+pub enum SaveUrgency {
+    /// A restart may lose the change, because the node will learn it again. Such changes are
+    /// batched.
     Later,
     /// nodes.conf is written before the next reply. A power failure may undo the change.
     Write,
-    /// nodes.conf is synced before the next packet leaves.
+    /// nodes.conf is fsynced before the next packet is sent.
     Sync,
 }
 
 /// The number of changes since the start. It never decreases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ChangeCount {
+    /// Changes with [`SaveUrgency::Later`].
     pub(super) later: u64,
+    /// Changes with [`SaveUrgency::Write`] or [`SaveUrgency::Sync`].
     pub(super) urgent: u64,
+    /// Changes with [`SaveUrgency::Sync`].
     pub(super) to_sync: u64,
 }
 
 impl ChangeCount {
-    pub fn note(&mut self, urgency: Urgency) {
-        self.later += u64::from(urgency == Urgency::Later);
-        self.urgent += u64::from(urgency != Urgency::Later);
-        self.to_sync += u64::from(urgency == Urgency::Sync);
+    pub fn note(&mut self, urgency: SaveUrgency) {
+        self.later += u64::from(urgency == SaveUrgency::Later);
+        self.urgent += u64::from(urgency != SaveUrgency::Later);
+        self.to_sync += u64::from(urgency == SaveUrgency::Sync);
     }
 }
 
@@ -43,7 +47,7 @@ impl Add for ChangeCount {
     }
 }
 
-/// A value in nodes.conf. The only way to change the value counts the change.
+/// A value that is persisted in nodes.conf. It cannot be mutated without counting the change.
 #[derive(Debug, Default)]
 pub struct Counted<T> {
     value: T,
@@ -56,7 +60,8 @@ impl<T> Counted<T> {
         Counted { value, count: ChangeCount::default() }
     }
 
-    pub fn change(&mut self, urgency: Urgency) -> &mut T {
+    /// Counts a change, and returns the value for the caller to modify.
+    pub fn change(&mut self, urgency: SaveUrgency) -> &mut T {
         self.count.note(urgency);
         &mut self.value
     }

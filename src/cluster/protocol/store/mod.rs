@@ -1,10 +1,12 @@
-//! Does nodes.conf have each change? Each part of the cluster counts the changes of its saved state
-//! (`changes.rs`). [`Store`] asks for a save when the sum has grown, and holds back the votes that
-//! wait for a save. `nodes_conf.rs` has the text. The event loop reads and writes the file.
+//! Decides when nodes.conf must be saved.
 //!
-//! Redis exits if it cannot write nodes.conf. By default, this node continues to serve, because its
-//! state in memory is correct. This node logs an error and tries again. Meanwhile this node gives
-//! no votes, because a restart would forget the votes.
+//! Each component counts the changes to its persisted state (`changes.rs`). [`Store`] requests a
+//! save when the sum has grown, and holds back votes until that save is done. `nodes_conf.rs`
+//! defines the file format, and the event loop performs the I/O.
+//!
+//! Redis exits if it cannot write nodes.conf. By default we keep serving, because the in-memory
+//! state is still correct, and log an error and retry. In the meantime this node does not vote,
+//! because a restart would make it forget the vote.
 //!
 //! Invariants (`Store::check`):
 //! 1. The sum of the counts never decreases.
@@ -14,23 +16,23 @@
 mod changes;
 mod nodes_conf;
 
-pub use self::changes::{ChangeCount, Counted, Urgency};
+pub use self::changes::{ChangeCount, Counted, SaveUrgency};
 pub use self::nodes_conf::NodesConfError;
 pub(super) use self::nodes_conf::{Additions, IP_BYTES_MAX, LostAddress, NodesConf};
-use crate::protocol::leaders::Held;
-use crate::protocol::{Action, Notice, Outbox};
+use crate::protocol::leaders::HeldMessage;
+use crate::protocol::{AutopilotNotice, ClusterAction, Outbox};
 
 /// Pause before the next try after a failed write.
 const RETRY_MS: u64 = 1000;
-/// Changes with [`Urgency::Later`] wait until the last synced save is this old.
+/// Changes with [`SaveUrgency::Later`] wait until the last synced save is this old.
 const LATER_MS: u64 = 1000;
 
-/// The state of nodes.conf. Every [`Action::Save`] gets one result, in order.
+/// The state of nodes.conf. Every [`ClusterAction::Save`] gets one result, in order.
 #[derive(Default)]
 pub struct Store {
-    /// The changes of the autopilot's text, and the calls of [`Store::request_save`].
+    /// Counts changes to the autopilot's state, and calls of [`Store::request_save`].
     count: ChangeCount,
-    /// The sum of all counts at the last [`Action::Save`].
+    /// The sum of all counts at the last [`ClusterAction::Save`].
     saved_count: ChangeCount,
     /// When the last synced save was requested.
     synced_ms: u64,
@@ -43,13 +45,14 @@ pub struct Store {
     /// When to try again. `None` unless the last save has failed.
     retry_ms: Option<u64>,
     /// Each waiting vote, with the number of the save that must be on disk first.
-    votes: Vec<(u64, Held)>,
+    votes: Vec<(u64, HeldMessage)>,
     /// Whether the file still names the former shard of this node.
     is_shard_unsaved: bool,
-    /// A text that only the autopilot reads. Empty if there is none.
+    /// The autopilot's state, which is opaque to the cluster. Empty if there is none.
     autopilot: String,
+    /// Whether `autopilot` has changed since the last fsync.
     is_autopilot_unsynced: bool,
-    /// Whether a node of a failover group has written the file that this process has read.
+    /// Whether the file loaded at startup was written by a node of a failover group.
     has_group_file: bool,
 }
 
@@ -60,8 +63,8 @@ impl Store {
         self.has_group_file = has_group_file;
     }
 
-    /// Requests a save although no part has changed, for example because the file has moved.
-    pub fn request_save(&mut self, urgency: Urgency) {
+    /// Requests a save although nothing has changed, for example because the file has moved.
+    pub fn request_save(&mut self, urgency: SaveUrgency) {
         self.count.note(urgency);
     }
 
@@ -70,7 +73,7 @@ impl Store {
         self.count
     }
 
-    /// Whether the file lacks an urgent change. `count` is the sum of the counts of all parts.
+    /// Whether the file lacks an urgent change. `count` is the sum over all components.
     #[inline]
     pub(super) fn is_behind(&self, count: ChangeCount) -> bool {
         count.urgent != self.saved_count.urgent
@@ -104,12 +107,12 @@ impl Store {
     }
 
     /// Holds a vote back until the next save is on the disk.
-    pub(super) fn hold(&mut self, vote: Held) {
-        self.request_save(Urgency::Sync);
+    pub(super) fn hold(&mut self, vote: HeldMessage) {
+        self.request_save(SaveUrgency::Sync);
         self.votes.push((self.asked + 1, vote));
     }
 
-    /// Asks for a save if the file lacks a change. The save comes before all other actions.
+    /// Requests a save if the file is out of date. The save is queued ahead of all other actions.
     pub(super) fn poll(&mut self, count: ChangeCount, now_ms: u64, out: &mut Outbox) {
         let is_due =
             count.later != self.saved_count.later && now_ms.abs_diff(self.synced_ms) >= LATER_MS;
@@ -117,37 +120,42 @@ impl Store {
             let fsync = is_due || count.to_sync != self.saved_count.to_sync;
             self.saved_count.urgent = count.urgent;
             if fsync {
-                (self.saved_count, self.synced_ms) = (count, now_ms);
+                self.saved_count = count;
+                self.synced_ms = now_ms;
             }
             self.asked += 1;
-            out.actions.insert(0, Action::Save { fsync });
+            out.actions.insert(0, ClusterAction::Save { fsync });
         }
     }
 
     /// Processes the result of a save. Returns the votes to send. If the save has failed, the votes
     /// that wait for it are dropped.
-    pub(super) fn on_saved(&mut self, ok: bool, now_ms: u64) -> Vec<Held> {
+    pub(super) fn on_saved(&mut self, ok: bool, now_ms: u64) -> Vec<HeldMessage> {
         self.answered = self.asked.min(self.answered + 1);
         let due = self.votes.extract_if(.., |(save, _)| *save <= self.answered);
         let due = due.map(|(_, vote)| vote).collect();
-        self.retry_ms = (!ok).then(|| now_ms.saturating_add(RETRY_MS));
+
         if ok {
+            self.retry_ms = None;
             return due;
         }
+
+        self.retry_ms = Some(now_ms.saturating_add(RETRY_MS));
         log::error!(
             "Cannot write nodes.conf. Until this works, this node gives no votes, and a restart \
              would lose the latest changes. Trying again"
         );
-        self.request_save(Urgency::Sync);
+        self.request_save(SaveUrgency::Sync);
         Vec::new()
     }
 
+    /// Call this when the current state has been fsynced.
     pub(super) fn on_synced(&mut self, out: &mut Outbox) {
         // The file also has the changes of the shard protocol that are not counted yet.
         self.checked = None;
         self.is_shard_unsaved = false;
         if std::mem::take(&mut self.is_autopilot_unsynced) {
-            out.notify(Notice::StateSynced);
+            out.notify(AutopilotNotice::StateSynced);
         }
     }
 
@@ -161,18 +169,20 @@ impl Store {
         !self.is_autopilot_unsynced
     }
 
-    /// Saves a text in nodes.conf at the end of this turn, if the text has changed.
+    /// Stores the autopilot's state. If it changed, nodes.conf is saved at the end of this
+    /// iteration.
     pub fn set_autopilot_state(&mut self, state: String) {
         if state != self.autopilot {
-            (self.autopilot, self.is_autopilot_unsynced) = (state, true);
-            self.request_save(Urgency::Sync);
+            self.autopilot = state;
+            self.is_autopilot_unsynced = true;
+            self.request_save(SaveUrgency::Sync);
         }
     }
 
     /// Call this for CLUSTER RESET.
     pub(super) fn reset(&mut self, out: &mut Outbox) {
         self.autopilot.clear();
-        self.request_save(Urgency::Sync);
-        out.notify(Notice::Reset);
+        self.request_save(SaveUrgency::Sync);
+        out.notify(AutopilotNotice::Reset);
     }
 }

@@ -1,10 +1,11 @@
-//! The text of nodes.conf, in Redis's format: the cluster as this node sees it.
+//! Parses and writes nodes.conf, in Redis's format.
 //!
-//! Reading is stricter than in Redis, to detect damaged files: numbers have only digits, ranges are
-//! in order, and lines are complete. Every file that Redis or Valkey writes is accepted.
+//! Parsing is stricter than in Redis in order to detect corrupt files: numbers must be all digits,
+//! ranges must be ascending, and lines must be complete. Every file that Redis or Valkey writes is
+//! accepted.
 //!
-//! The state that Redis does not have is in [`Additions`], which the file holds as a variable.
-//! Redis and Valkey skip a variable that they do not know, so they can load the file, too.
+//! State that Redis does not have is stored as a variable, see [`Additions`]. Redis and Valkey skip
+//! unknown variables, so they can load our files too.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,15 +18,16 @@ use base::limits::SLOTS;
 use base::rng::Rng;
 use base::slots::Slot;
 use base::text::{repr, split_args};
-use consensus::shard::Saved;
+use consensus::shard::SavedShard;
 use consensus::slot_map;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::leaders::ShardRecord;
 use crate::protocol::peers::{Affiliation, FirstPlace};
-use crate::protocol::routing::{FLAG_NAMES, NO_FLAGS, Open, is_aux};
+use crate::protocol::routing::{FLAG_NAMES, NO_FLAGS, OpenSlotPeer, is_aux};
 use crate::protocol::{
-    Address, Epoch, Node, NodeFlags, NodeId, NodeIndex, Nodes, Profile, ShardId, SlotSet,
+    ClusterNode, Epoch, NodeAddress, NodeFlags, NodeId, NodeIndex, NodeProfile, Nodes, ShardId,
+    SlotSet,
 };
 
 /// Longest address of a node (Redis: NET_IP_STR_LEN, without the zero byte).
@@ -49,19 +51,21 @@ const PART_BYTES_MAX: usize = 256 * 1024;
 #[serde(default)]
 pub(crate) struct Additions {
     /// What this node has promised and learned as a member of its shard.
-    pub member: Saved<NodeId>,
+    pub member: SavedShard<NodeId>,
     /// What this node knows about the elections in each shard.
     pub shards: BTreeMap<ShardId, ShardRecord>,
     /// The slot map. Without it, the slots in the lines of the nodes count as claims of Redis.
-    pub slot_map: Option<slot_map::Saved<ShardId>>,
+    pub slot_map: Option<slot_map::SavedSlotMap<ShardId>>,
     /// The last addresses of the nodes with the flag NOADDR, whose lines have no address. A node
     /// that replaces such a node is recognized by the address.
     pub lost_addresses: Vec<LostAddress>,
     /// The shards whose keys this node has given up, although its data files may still have them.
     pub former_shards: Vec<ShardId>,
+    /// The host and bus port at which this node started without nodes.conf.
     pub first_place: Option<FirstPlace>,
+    /// This node's cluster ID, and the progress of CLUSTER LEAVE.
     pub affiliation: Affiliation,
-    /// A text that only the autopilot reads.
+    /// The autopilot's state, which is opaque to the cluster.
     pub autopilot: String,
     /// The name of the failover group. `None` in a cluster.
     pub failover_group: Option<String>,
@@ -74,9 +78,10 @@ pub(crate) struct LostAddress {
     pub ip: Box<str>,
 }
 
+/// Why nodes.conf could not be parsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodesConfError {
-    /// The number of the line, from 1. 0 for an error of the whole file.
+    /// The 1-based line number, or 0 if the error concerns the whole file.
     pub line: usize,
     /// The beginning of the line in printable characters, or the details of an error of the whole
     /// file.
@@ -101,7 +106,8 @@ pub(crate) struct NodesConf {
     pub nodes: Nodes,
     /// The slots in the line of each node.
     pub owned: BTreeMap<NodeIndex, SlotSet>,
-    pub open: BTreeMap<Slot, Open>,
+    /// The migrating and importing slots, each with the node at the other end.
+    pub open: BTreeMap<Slot, OpenSlotPeer>,
     pub current_epoch: Epoch,
     pub last_vote_epoch: Epoch,
     pub additions: Additions,
@@ -110,16 +116,16 @@ pub(crate) struct NodesConf {
 impl NodesConf {
     /// Reads the text (Redis: clusterLoadConfig). A node without a shard gets a random one.
     pub fn parse(text: &[u8], rng: Rng, now_ms: u64) -> Result<NodesConf, NodesConfError> {
-        let mut loading = Loading::new(rng, now_ms);
+        let mut parser = Parser::new(rng, now_ms);
         for (number, line) in (1..).zip(text.split(|&b| b == b'\n')) {
-            loading.line(line).map_err(|reason| NodesConfError {
+            parser.parse_line(line).map_err(|reason| NodesConfError {
                 line: number,
                 text: shown(line),
                 reason,
             })?;
         }
-        loading.follow_primaries();
-        loading.finish()
+        parser.follow_primaries();
+        parser.finish()
     }
 
     /// The lines that follow those of the nodes.
@@ -139,22 +145,24 @@ impl NodesConf {
     }
 }
 
+/// The start of `line`, quoted and escaped for an error message.
 fn shown(line: &[u8]) -> String {
-    let cut = &line[..line.len().min(SHOWN_BYTES_MAX)];
-    let mut shown = String::from_utf8_lossy(&repr(cut)).into_owned();
-    if cut.len() < line.len() {
+    let prefix = &line[..line.len().min(SHOWN_BYTES_MAX)];
+    let mut shown = String::from_utf8_lossy(&repr(prefix)).into_owned();
+    if prefix.len() < line.len() {
         shown.push_str("...");
     }
     shown
 }
 
-/// The state while nodes.conf is read.
-struct Loading {
+/// The state of parsing nodes.conf.
+struct Parser {
     nodes: Nodes,
     /// The slots in the line of each node.
     owned: BTreeMap<NodeIndex, SlotSet>,
+    /// The slots that any line so far has claimed.
     assigned: SlotSet,
-    open: BTreeMap<Slot, Open>,
+    open: BTreeMap<Slot, OpenSlotPeer>,
     /// For each node index, whether the file contains the node's shard.
     shard_stated: Vec<bool>,
     /// Nodes whose line contains a primary.
@@ -172,9 +180,9 @@ struct Loading {
 
 type Reason = &'static str;
 
-impl Loading {
+impl Parser {
     fn new(rng: Rng, now_ms: u64) -> Self {
-        Loading {
+        Parser {
             nodes: Nodes::default(),
             owned: BTreeMap::new(),
             assigned: SlotSet::default(),
@@ -191,7 +199,7 @@ impl Loading {
         }
     }
 
-    fn line(&mut self, line: &[u8]) -> Result<(), Reason> {
+    fn parse_line(&mut self, line: &[u8]) -> Result<(), Reason> {
         // `split_args` stops at a zero byte, and would ignore the rest of the line.
         if line.contains(&0) {
             return Err("zero byte");
@@ -203,12 +211,12 @@ impl Loading {
             .collect::<Result<_, _>>()?;
         match words.split_first() {
             None => Ok(()),
-            Some((first, vars)) if first.eq_ignore_ascii_case("vars") => self.vars(vars),
-            Some(_) => self.node(&words),
+            Some((first, vars)) if first.eq_ignore_ascii_case("vars") => self.parse_vars(vars),
+            Some(_) => self.parse_node(&words),
         }
     }
 
-    fn vars(&mut self, vars: &[&str]) -> Result<(), Reason> {
+    fn parse_vars(&mut self, vars: &[&str]) -> Result<(), Reason> {
         let (pairs, rest) = vars.as_chunks::<2>();
         if !rest.is_empty() {
             return Err("a variable without a value");
@@ -227,15 +235,17 @@ impl Loading {
         Ok(())
     }
 
-    fn node(&mut self, words: &[&str]) -> Result<(), Reason> {
-        let Some((&[id, place, flags, primary, ping, pong, config_epoch, _], slots)) =
+    /// Reads `id address flags primary ping-sent pong-received config-epoch link-state slots...`.
+    fn parse_node(&mut self, words: &[&str]) -> Result<(), Reason> {
+        let Some((&[id, address, flags, primary, ping, pong, config_epoch, _], slots)) =
             words.split_first_chunk::<NODE_FIELDS>()
         else {
             return Err("too few fields");
         };
+
         let index = self.find_or_add(id)?;
-        self.place(index, place)?;
-        self.flags(index, flags)?;
+        self.parse_address(index, address)?;
+        self.parse_flags(index, flags)?;
         if primary != "-" {
             let primary = self.find_or_add(primary)?;
             if primary == index {
@@ -244,7 +254,9 @@ impl Loading {
             self.nodes.edit(index, |node| node.replica_of = Some(primary));
             self.replicas.push(index);
         }
-        let (ping, pong) = (time(ping)?, time(pong)?);
+
+        let ping = time(ping)?;
+        let pong = time(pong)?;
         let config_epoch = epoch(config_epoch)?;
         let now_ms = self.now_ms;
         let node = &mut self.nodes[index];
@@ -255,33 +267,41 @@ impl Loading {
         if pong != 0 {
             node.pong_received_ms = now_ms;
         }
+
         let follows = node.is_replica() && node.replica_of.is_some();
         let config_epoch = if follows { Epoch(0) } else { config_epoch };
         self.nodes.edit(index, |node| node.config_epoch = config_epoch);
-        slots.iter().try_for_each(|word| self.slots(index, word))
+
+        slots.iter().try_for_each(|word| self.parse_slots(index, word))
     }
 
+    /// Finds a node, or adds a blank entry, because a line may refer to a node whose line comes
+    /// later.
     fn find_or_add(&mut self, id: &str) -> Result<NodeIndex, Reason> {
         let id = NodeId::parse(id.as_bytes()).map_err(|_| "invalid node id")?;
         if let Some(index) = self.nodes.find(&id) {
             return Ok(index);
         }
         let shard = ShardId::random(&mut self.rng);
-        let node = Node::new(id, shard, NodeFlags::empty(), Address::default(), self.now_ms);
+        let node =
+            ClusterNode::new(id, shard, NodeFlags::empty(), NodeAddress::default(), self.now_ms);
         let index = self.nodes.insert(node).ok_or("too many nodes")?;
         self.shard_stated.resize(index.get() + 1, false);
         Ok(index)
     }
 
     /// Reads the field `ip:port[@bus_port][,hostname[,name=value]…]`.
-    fn place(&mut self, index: NodeIndex, field: &str) -> Result<(), Reason> {
-        let mut parts = field.split(',');
-        let address = parts.next().unwrap_or_default();
-        let mut node = Profile::clone(&self.nodes[index]);
-        node.hostname = parts.next().unwrap_or_default().into();
-        let (mut tcp, mut tls) = (None, None);
-        for part in parts {
-            let (name, value) = part.split_once('=').ok_or("an auxiliary field without a value")?;
+    fn parse_address(&mut self, index: NodeIndex, field: &str) -> Result<(), Reason> {
+        let mut subfields = field.split(',');
+        let address = subfields.next().unwrap_or_default();
+        let mut node = NodeProfile::clone(&self.nodes[index]);
+        node.hostname = subfields.next().unwrap_or_default().into();
+
+        let mut tcp = None;
+        let mut tls = None;
+        for subfield in subfields {
+            let (name, value) =
+                subfield.split_once('=').ok_or("an auxiliary field without a value")?;
             // Valkey also accepts colons.
             if value.contains('=') || !value.chars().all(|c| is_aux(c) || c == ':') {
                 return Err("invalid auxiliary field");
@@ -303,6 +323,7 @@ impl Loading {
                 _ => return Err("unknown auxiliary field"),
             }
         }
+
         let (ip, ports) = address.rsplit_once(':').ok_or("an address without a port")?;
         if ip.len() > IP_BYTES_MAX {
             return Err("an address that is too long");
@@ -315,9 +336,10 @@ impl Loading {
                 (own, own.checked_add(BUS_PORT_OFFSET).ok_or("a port too high for a bus port")?)
             }
         };
+
         // For a node with TLS, the file has the TLS port first, and the other port in an auxiliary
         // field.
-        node.address = Address {
+        node.address = NodeAddress {
             ip: ip.into(),
             port: tcp.unwrap_or(own),
             tls_port: tls.unwrap_or(if tcp.is_some() { own } else { node.address.tls_port }),
@@ -327,7 +349,7 @@ impl Loading {
         Ok(())
     }
 
-    fn flags(&mut self, index: NodeIndex, field: &str) -> Result<(), Reason> {
+    fn parse_flags(&mut self, index: NodeIndex, field: &str) -> Result<(), Reason> {
         let known = |name: &str| {
             let named = FLAG_NAMES.iter().find(|(_, known)| known.eq_ignore_ascii_case(name));
             named.map(|(flag, _)| *flag)
@@ -349,16 +371,19 @@ impl Loading {
     }
 
     /// Reads `slot`, `first-last`, `[slot->-node]` or `[slot-<-node]`.
-    fn slots(&mut self, index: NodeIndex, word: &str) -> Result<(), Reason> {
+    fn parse_slots(&mut self, index: NodeIndex, word: &str) -> Result<(), Reason> {
         self.ranges += 1;
         if self.ranges > 2 * SLOTS {
             return Err("more ranges than slots");
         }
-        if let Some(mark) = word.strip_prefix('[') {
-            return self.mark(mark.strip_suffix(']').ok_or("a slot in brackets without ']'")?);
+        if let Some(open) = word.strip_prefix('[') {
+            return self
+                .parse_open_slot(open.strip_suffix(']').ok_or("a slot in brackets without ']'")?);
         }
+
         let (first, last) = word.split_once('-').unwrap_or((word, word));
-        let (first, last) = (slot(first)?, slot(last)?);
+        let first = slot(first)?;
+        let last = slot(last)?;
         if first > last {
             return Err("a slot range that ends before it begins");
         }
@@ -371,16 +396,16 @@ impl Loading {
         Ok(())
     }
 
-    fn mark(&mut self, mark: &str) -> Result<(), Reason> {
+    fn parse_open_slot(&mut self, open: &str) -> Result<(), Reason> {
         let (number, rest) =
-            mark.split_once('-').ok_or("a slot in brackets without '->-' or '-<-'")?;
+            open.split_once('-').ok_or("a slot in brackets without '->-' or '-<-'")?;
         let slot = slot(number)?;
         if let Some(id) = rest.strip_prefix(">-") {
             let to = self.find_or_add(id)?;
-            self.open.insert(slot, Open::MigratingTo(to));
+            self.open.insert(slot, OpenSlotPeer::MigratingTo(to));
         } else if let Some(id) = rest.strip_prefix("<-") {
             let from = self.find_or_add(id)?;
-            self.open.insert(slot, Open::ImportingFrom(from));
+            self.open.insert(slot, OpenSlotPeer::ImportingFrom(from));
         } else {
             return Err("a slot in brackets without '->-' or '-<-'");
         }
@@ -412,7 +437,7 @@ impl Loading {
         }
         for twins in primaries.values().filter(|primaries| primaries.len() > 1) {
             let owners = twins.iter().filter(|twin| self.owned.contains_key(twin)).count();
-            for &twin in twins.iter().filter(|it| owners > 1 || !self.owned.contains_key(it)) {
+            for &twin in twins.iter().filter(|twin| owners > 1 || !self.owned.contains_key(twin)) {
                 self.nodes.set_shard(twin, ShardId::of_node(self.nodes[twin].id));
                 self.shard_stated[twin.get()] = true;
             }
@@ -420,12 +445,14 @@ impl Loading {
         self.follow_primaries();
     }
 
+    /// Runs the checks that need the whole file, and decodes the [`Additions`].
     fn finish(mut self) -> Result<NodesConf, NodesConfError> {
         let whole = |reason| NodesConfError { line: 0, text: String::new(), reason };
         let myself = self.myself.ok_or_else(|| whole("no line is flagged as myself"))?;
         if !self.nodes[myself].is(NodeFlags::PRIMARY | NodeFlags::REPLICA) {
             return Err(whole("myself is neither a master nor a slave"));
         }
+
         let additions = match &self.additions {
             Some(text) => format::decode(text.as_bytes()).map_err(|error| NodesConfError {
                 text: error.to_string(),
@@ -433,6 +460,7 @@ impl Loading {
             })?,
             None => Additions::default(),
         };
+
         if additions.slot_map.is_none() {
             self.separate_shards();
         }
@@ -441,27 +469,34 @@ impl Loading {
                 self.nodes.edit(node, |node| node.lost_ip = ip.clone());
             }
         }
+
         self.nodes.set_myself(myself);
-        let Loading { nodes, owned, open, current_epoch, last_vote_epoch, .. } = self;
+        let Parser { nodes, owned, open, current_epoch, last_vote_epoch, .. } = self;
         Ok(NodesConf { nodes, owned, open, current_epoch, last_vote_epoch, additions })
     }
 }
 
 fn digits(text: &str) -> Result<u64, Reason> {
-    let valid = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-    valid.then(|| text.parse().ok()).flatten().ok_or("invalid number")
+    if !text.bytes().all(|b| b.is_ascii_digit()) {
+        return Err("invalid number");
+    }
+    text.parse().map_err(|_| "invalid number")
 }
 
 fn epoch(text: &str) -> Result<Epoch, Reason> {
-    digits(text).ok().and_then(|it| Bounds::OWN.counter(it)).map(Epoch).ok_or("invalid epoch")
+    digits(text)
+        .ok()
+        .and_then(|number| Bounds::OWN.counter(number))
+        .map(Epoch)
+        .ok_or("invalid epoch")
 }
 
 fn time(text: &str) -> Result<u64, Reason> {
     digits(text).map_err(|_| "invalid time")
 }
 
-fn client_ip<Kind: FromStr>(text: &str) -> Result<Box<str>, Reason> {
-    text.parse::<Kind>().map(|_| text.into()).map_err(|_| "invalid address for clients")
+fn client_ip<Ip: FromStr>(text: &str) -> Result<Box<str>, Reason> {
+    text.parse::<Ip>().map(|_| text.into()).map_err(|_| "invalid address for clients")
 }
 
 fn port(text: &str) -> Result<u16, Reason> {

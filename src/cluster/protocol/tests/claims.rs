@@ -2,10 +2,10 @@
 
 use base::limits::SLOTS;
 
-use super::{IP, NODE_TIMEOUT_MS, START_MS, after, founded};
+use super::{IP, NODE_TIMEOUT_MS, START_MS, after, bootstrapped};
 use crate::protocol::samples::restart;
-use crate::protocol::wire::{Body, Header, Heartbeat, MessageFlags, decode, encode};
-use crate::protocol::{Action, Cluster, LinkId, Todo};
+use crate::protocol::wire::{Heartbeat, MessageFlags, PacketBody, PacketHeader, decode, encode};
+use crate::protocol::{Cluster, ClusterAction, LinkId, Todo};
 
 /// `node` owns half of the slots. A node of Redis owns the rest, and sends `ping` on `link`.
 struct Pair {
@@ -16,9 +16,11 @@ struct Pair {
 
 impl Pair {
     fn new() -> Pair {
-        let [mut node, other] = founded(2);
-        let header = Header { extra: None, message_flags: MessageFlags::empty(), ..other.header() };
-        let body = Body::Heartbeat { kind: Heartbeat::Ping, gossip: vec![], extensions: vec![] };
+        let [mut node, other] = bootstrapped(2);
+        let header =
+            PacketHeader { extra: None, message_flags: MessageFlags::empty(), ..other.header() };
+        let body =
+            PacketBody::Heartbeat { kind: Heartbeat::Ping, gossip: vec![], extensions: vec![] };
         let link = node.peers.link_accepted(IP, IP, START_MS);
         let mut pair = Pair { node, link, ping: encode(&header, &body).to_vec() };
         pair.ping();
@@ -37,7 +39,7 @@ impl Pair {
     /// Takes the sent packets. Returns the config epoch and the number of slots of each packet.
     fn claims(&mut self) -> Vec<(u64, usize)> {
         let claim = |action| {
-            let Action::Send { packet, .. } = action else { return None };
+            let ClusterAction::Send { packet, .. } = action else { return None };
             let header = decode(&packet).unwrap().header;
             Some((header.config_epoch.0, header.slots.len()))
         };

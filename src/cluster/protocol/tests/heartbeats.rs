@@ -2,10 +2,11 @@
 
 use base::rng::Rng;
 
-use super::{IP, NODE_TIMEOUT_MS, START_MS, after, alone, cron, founded, index, receive};
-use crate::protocol::wire::{Body, Extension, Gossip, Heartbeat, MessageKind, decode};
+use super::{IP, NODE_TIMEOUT_MS, START_MS, after, alone, bootstrapped, cron, index, receive};
+use crate::protocol::wire::{Extension, Gossip, Heartbeat, MessageKind, PacketBody, decode};
 use crate::protocol::{
-    Action, Address, Cluster, Env, Node, NodeFlags, NodeId, ShardId, State, Urgency,
+    Cluster, ClusterAction, ClusterNode, ClusterState, Env, NodeAddress, NodeFlags, NodeId,
+    SaveUrgency, ShardId,
 };
 
 /// A node that is linked with `count` other nodes.
@@ -14,9 +15,9 @@ fn crowd(count: usize) -> Cluster {
     let mut rng = Rng::seeded(5);
     for _ in 0..count {
         let id = NodeId::random(&mut rng);
-        let address = Address { ip: IP.into(), port: 1, tls_port: 0, bus_port: 1 };
+        let address = NodeAddress { ip: IP.into(), port: 1, tls_port: 0, bus_port: 1 };
         let shard = ShardId::random(&mut rng);
-        let mut other = Node::new(id, shard, NodeFlags::PRIMARY, address, START_MS);
+        let mut other = ClusterNode::new(id, shard, NodeFlags::PRIMARY, address, START_MS);
         other.pong_received_ms = START_MS;
         let index = node.peers.nodes.insert(other).unwrap();
         node.peers.connect(index, START_MS);
@@ -29,12 +30,12 @@ fn crowd(count: usize) -> Cluster {
 
 fn sent_heartbeats(node: &mut Cluster) -> Vec<(Heartbeat, Vec<Gossip>, Vec<Extension>)> {
     let packet = |action| match action {
-        Action::Send { packet, .. } => Some(packet),
+        ClusterAction::Send { packet, .. } => Some(packet),
         _ => None,
     };
     let packets = node.take_actions().into_iter().filter_map(packet);
     let heartbeat = |packet: bytes::Bytes| match decode(&packet).unwrap().body {
-        Body::Heartbeat { kind, gossip, extensions } => Some((kind, gossip, extensions)),
+        PacketBody::Heartbeat { kind, gossip, extensions } => Some((kind, gossip, extensions)),
         _ => None,
     };
     packets.filter_map(heartbeat).collect()
@@ -81,17 +82,17 @@ fn gossip_always_contains_nodes_that_do_not_answer() {
 
 #[test]
 fn nodes_conf_is_saved_before_packets_are_sent_and_saving_is_retried() {
-    let ([mut node, other], env) = (founded(2), after(0));
+    let ([mut node, other], env) = (bootstrapped(2), after(0));
     let other = index(&node, &other);
     node.peers.connect(other, START_MS);
     node.link_connected(node.peers.nodes[other].link.unwrap(), IP, IP, env);
     node.take_actions();
     node.broadcast_pong(env.now_ms);
-    node.store.request_save(Urgency::Sync);
+    node.store.request_save(SaveUrgency::Sync);
     node.before_sleep(env);
     let actions = node.take_actions();
-    assert_eq!(actions[0], Action::Save { fsync: true });
-    assert!(matches!(actions[1], Action::Send { kind: MessageKind::Pong, .. }));
+    assert_eq!(actions[0], ClusterAction::Save { fsync: true });
+    assert!(matches!(actions[1], ClusterAction::Send { kind: MessageKind::Pong, .. }));
     node.before_sleep(env);
     assert!(node.take_actions().is_empty());
     node.note_saved(false, env.now_ms);
@@ -100,11 +101,11 @@ fn nodes_conf_is_saved_before_packets_are_sent_and_saving_is_retried() {
         assert!(node.take_actions().is_empty(), "{later_ms}");
     }
     node.before_sleep(Env { now_ms: env.now_ms + 1000, ..env });
-    assert_eq!(node.take_actions(), [Action::Save { fsync: true }]);
+    assert_eq!(node.take_actions(), [ClusterAction::Save { fsync: true }]);
     node.note_saved(true, env.now_ms);
     node.before_sleep(env);
     assert!(node.take_actions().is_empty());
-    assert_eq!(node.routing.state(), State::Ok);
+    assert_eq!(node.routing.state(), ClusterState::Ok);
 }
 
 #[test]
@@ -133,30 +134,31 @@ fn a_node_that_cannot_be_connected_is_marked_as_failing() {
     // All attempts hang: there is neither a connection nor an error. A ping may be delayed by a
     // twentieth of the node timeout.
     let actions = later(&mut node, NODE_TIMEOUT_MS * 11 / 20 + 100);
-    let sent = actions.iter().filter(|action| matches!(action, Action::Send { .. })).count();
+    let sent = actions.iter().filter(|action| matches!(action, ClusterAction::Send { .. })).count();
     assert_eq!(sent, 0, "one node was pinged before, the others have no connection");
     let pinged =
         |node: &Cluster| node.peers.nodes.iter().filter(|(_, n)| n.ping_sent_ms != 0).count();
     assert_eq!(pinged(&node), 3);
     let actions = later(&mut node, NODE_TIMEOUT_MS / 2 + 100);
-    assert!(actions.iter().any(|action| matches!(action, Action::Close(_))));
+    assert!(actions.iter().any(|action| matches!(action, ClusterAction::Close(_))));
     let actions = later(&mut node, NODE_TIMEOUT_MS);
-    let opened = actions.iter().filter(|action| matches!(action, Action::Connect { .. })).count();
+    let opened =
+        actions.iter().filter(|action| matches!(action, ClusterAction::Connect { .. })).count();
     assert_eq!(opened, 3);
-    let failing = |(_, node): &(_, &Node)| node.is(NodeFlags::FAILING);
+    let failing = |(_, node): &(_, &ClusterNode)| node.is(NodeFlags::FAILING);
     assert_eq!(node.peers.nodes.iter().filter(failing).count(), 3);
 }
 
 #[test]
 fn a_silent_node_is_also_tried_at_its_host_name() {
-    let [mut node, other] = founded(2);
+    let [mut node, other] = bootstrapped(2);
     let index = index(&node, &other);
     node.peers.nodes[index].hostname = "one".into();
     let dial = |node: &mut Cluster, at_ms| {
         node.take_actions();
         node.peers.connect(index, START_MS + at_ms);
         let host = node.take_actions().into_iter().find_map(|action| match action {
-            Action::Connect { host, .. } => Some(host.into_string()),
+            ClusterAction::Connect { host, .. } => Some(host.into_string()),
             _ => None,
         });
         host.unwrap_or_default()
@@ -167,7 +169,7 @@ fn a_silent_node_is_also_tried_at_its_host_name() {
     // An attempt by name hangs, and the node answers at its address again.
     assert_eq!(dial(&mut node, 2300), "one");
     let extensions = vec![Extension::Hostname("one".into())];
-    let ping = Body::Heartbeat { kind: Heartbeat::Ping, gossip: Vec::new(), extensions };
+    let ping = PacketBody::Heartbeat { kind: Heartbeat::Ping, gossip: Vec::new(), extensions };
     receive(&mut node, &other.header(), &ping, after(2350));
     assert_eq!(node.peers.nodes[index].link, None);
     assert_eq!(dial(&mut node, 2400), IP);

@@ -5,25 +5,25 @@ use base::limits::SLOTS;
 use base::rng::Rng;
 use base::slots::Slot;
 
-use super::{after, founded, index, receive};
+use super::{after, bootstrapped, index, receive};
 use crate::protocol::samples::{GREATEST, MESSAGES, expanded, restart};
-use crate::protocol::wire::message::Message;
-use crate::protocol::wire::{Body, Header, Heartbeat};
+use crate::protocol::wire::message::BusMessage;
+use crate::protocol::wire::{Heartbeat, PacketBody, PacketHeader};
 use crate::protocol::{Cluster, Epoch, NodeFlags, SlotSet};
 
-fn ping<'a>() -> Body<'a> {
-    Body::Heartbeat { kind: Heartbeat::Ping, gossip: Vec::new(), extensions: Vec::new() }
+fn ping<'a>() -> PacketBody<'a> {
+    PacketBody::Heartbeat { kind: Heartbeat::Ping, gossip: Vec::new(), extensions: Vec::new() }
 }
 
 /// Gives a node a message in which `@` is the sender, `%` is the node's own shard, and `#` is 1.
-fn tell(node: &mut Cluster, header: &Header, text: &str, time_ms: u64) {
+fn tell(node: &mut Cluster, header: &PacketHeader, text: &str, time_ms: u64) {
     let text = text.replace('@', header.sender.as_str()).replace('%', node.me().shard.as_str());
-    receive(node, header, &Body::Shard(text.replace('#', "1").as_bytes()), after(time_ms));
+    receive(node, header, &PacketBody::Shard(text.replace('#', "1").as_bytes()), after(time_ms));
 }
 
 /// Whether a node refuses a message as malformed.
 fn is_refused(text: &str) -> bool {
-    let [mut node, other] = founded(2);
+    let [mut node, other] = bootstrapped(2);
     tell(&mut node, &other.header(), text, 0);
     node.peers.stats.malformed > 0
 }
@@ -32,7 +32,7 @@ fn is_refused(text: &str) -> bool {
 fn a_message_is_read_as_it_was_written() {
     for json in MESSAGES {
         let text = expanded(json).replace(['@', '%'], &"a".repeat(40)).replace('#', "1");
-        let message: Message = format::decode(text.as_bytes()).expect(json);
+        let message: BusMessage = format::decode(text.as_bytes()).expect(json);
         assert_eq!(format::decode(&format::encode(&message)), Ok(message));
     }
 }
@@ -66,9 +66,9 @@ fn no_counter_passes_its_bound() {
             }
         }
         for field in 0..4 {
-            let [mut node, other] = founded(2);
+            let [mut node, other] = bootstrapped(2);
             let mut header = other.header();
-            let Header { current_epoch, config_epoch, offset, extra, .. } = &mut header;
+            let PacketHeader { current_epoch, config_epoch, offset, extra, .. } = &mut header;
             let term = &mut extra.as_mut().unwrap().term_epoch;
             *[&mut current_epoch.0, &mut config_epoch.0, term, offset][field] = number;
             receive(&mut node, &header, &ping(), after(0));
@@ -81,8 +81,8 @@ fn no_counter_passes_its_bound() {
 
 #[test]
 fn counters_go_on_from_their_bound() {
-    let [mut node, mut other, hostile] = founded(3);
-    let header = Header { current_epoch: Epoch(GREATEST), ..hostile.header() };
+    let [mut node, mut other, hostile] = bootstrapped(3);
+    let header = PacketHeader { current_epoch: Epoch(GREATEST), ..hostile.header() };
     for victim in [&mut node, &mut other] {
         receive(victim, &header, &ping(), after(0));
     }
@@ -93,15 +93,20 @@ fn counters_go_on_from_their_bound() {
 
 #[test]
 fn nobody_gets_a_part_of_a_group() {
-    let [mut node, other] = founded(1);
+    let [mut node, other] = bootstrapped(1);
     node.settings.group = Some("group".into());
     let mut node = restart(&node).unwrap();
     let (slots, epoch) = (SlotSet::from_iter([Slot(0)]), Epoch(9));
     let (flags, replica_of) = (NodeFlags::PRIMARY, None);
-    let claim =
-        Header { slots: slots.clone(), config_epoch: epoch, flags, replica_of, ..other.header() };
+    let claim = PacketHeader {
+        slots: slots.clone(),
+        config_epoch: epoch,
+        flags,
+        replica_of,
+        ..other.header()
+    };
     receive(&mut node, &claim, &ping(), after(0));
-    let update = Body::Update { node: other.me().id, config_epoch: epoch, slots };
+    let update = PacketBody::Update { node: other.me().id, config_epoch: epoch, slots };
     receive(&mut node, &other.header(), &update, after(0));
     tell(&mut node, &other.header(), &expanded(MESSAGES[6]).replace("16383", "9"), 0);
     assert_eq!((node.peers.stats.malformed, node.slots().count_of(node.myself())), (3, SLOTS));
@@ -109,7 +114,7 @@ fn nobody_gets_a_part_of_a_group() {
 
 #[test]
 fn a_group_refuses_only_a_file_that_a_cluster_has_written() {
-    let [mut node, other] = founded(2);
+    let [mut node, other] = bootstrapped(2);
     let from_cluster = node.to_nodes_conf();
     node.settings.group = Some("group".into());
     assert_eq!(index(&restart(&node).unwrap(), &other), index(&node, &other));

@@ -1,19 +1,21 @@
-//! Tests of the limits of what a node accepts and keeps: handshakes, links, reports, forgotten
-//! nodes and damaged packets.
+//! Tests of the limits on what a node accepts and keeps: handshakes, links, failure reports,
+//! forgotten nodes and corrupt packets.
 
 use base::limits::{
     BUS_UNKNOWN_LINK_BYTES_MAX, BUS_UNKNOWN_LINKS_MAX, FORGOTTEN_NODES_MAX, FORGOTTEN_SECONDS_MAX,
     HANDSHAKES_MAX,
 };
 use base::rng::Rng;
-use consensus::shard::{Acks, Lists, Members, Proposal, Quorum, Saved, Term, Version};
+use consensus::shard::{
+    Acks, JointConfig, Membership, MembershipVersion, Quorum, QuorumProposal, SavedShard, Term,
+};
 
-use super::{IP, NODE_TIMEOUT_MS, START_MS, after, alone, cron, founded, index, receive};
-use crate::protocol::wire::{Body, Extension, Heartbeat, encode};
+use super::{IP, NODE_TIMEOUT_MS, START_MS, after, alone, bootstrapped, cron, index, receive};
+use crate::protocol::wire::{Extension, Heartbeat, PacketBody, encode};
 use crate::protocol::{HandshakeError, NodeId};
 
-fn heartbeat<'a>(kind: Heartbeat) -> Body<'a> {
-    Body::Heartbeat { kind, gossip: Vec::new(), extensions: Vec::new() }
+fn heartbeat<'a>(kind: Heartbeat) -> PacketBody<'a> {
+    PacketBody::Heartbeat { kind, gossip: Vec::new(), extensions: Vec::new() }
 }
 
 #[test]
@@ -36,7 +38,7 @@ fn invalid_addresses_start_no_handshake() {
 
 #[test]
 fn unknown_nodes_get_few_links_and_little_memory() {
-    let ([mut node, other], now_ms) = (founded(2), START_MS);
+    let ([mut node, other], now_ms) = (bootstrapped(2), START_MS);
     receive(&mut node, &other.header(), &heartbeat(Heartbeat::Ping), after(0));
     let before = node.peers.links().len();
     let first = node.peers.link_accepted("10.0.0.1", IP, now_ms);
@@ -103,7 +105,7 @@ fn handshakes_that_others_start_are_limited() {
 
 #[test]
 fn failure_reports_expire() {
-    let [mut node, other] = founded(2);
+    let [mut node, other] = bootstrapped(2);
     let (about, reporter) = (index(&node, &other), node.me().id);
     assert!(!node.peers.nodes[about].set_failure_report(reporter, Some(START_MS)));
     assert!(node.peers.nodes[about].set_failure_report(reporter, Some(START_MS + 10)));
@@ -114,12 +116,14 @@ fn failure_reports_expire() {
 }
 
 #[test]
-fn damaged_packets_are_counted_and_change_nothing() {
-    let [mut node, other] = founded(2);
+fn corrupt_packets_are_counted_and_change_nothing() {
+    let [mut node, other] = bootstrapped(2);
     let whole = encode(&other.header(), &heartbeat(Heartbeat::Ping));
     let (link, before) = (node.peers.link_accepted(IP, IP, START_MS), node.peers.stats.received);
     let lengths = (4..whole.len()).step_by(97);
-    lengths.clone().for_each(|length| node.receive(link, &whole[..length], after(0)));
+    for length in lengths.clone() {
+        node.receive(link, &whole[..length], after(0));
+    }
     assert_eq!(node.peers.stats.malformed, lengths.len() as u64);
     assert_eq!(node.peers.stats.received, before);
     // Any byte except the signature may have any value. Nothing may panic.
@@ -135,51 +139,61 @@ fn damaged_packets_are_counted_and_change_nothing() {
         node.before_sleep(after(0));
         node.take_actions();
     }
-    (1..=30).for_each(|tick| cron(&mut node, after(tick * 100)));
+    for tick in 1..=30 {
+        cron(&mut node, after(tick * 100));
+    }
     assert!(node.peers.nodes.find(&other.me().id).is_some());
 }
 
-/// The lists of a shard that has the members `ids`, and a proposal of the members `proposed`.
-fn lists(ids: &[NodeId], proposed: &[NodeId]) -> Lists<NodeId> {
+/// The configuration of a shard with the members `ids`, and a proposal of the members `proposed`.
+fn joint_config(ids: &[NodeId], proposed: &[NodeId]) -> JointConfig<NodeId> {
     let quorum = |ids: &[NodeId]| Quorum::new(ids.iter().copied().collect(), Acks::MAJORITY);
     let term = |epoch| Term { epoch, primary: ids[0] };
-    let version = Some(Version { term: term(1), number: 0 });
-    let members = Members { version, current: quorum(ids), former: Vec::new(), is_voted: true };
+    let version = Some(MembershipVersion { term: term(1), number: 0 });
+    let members = Membership { version, current: quorum(ids), former: Vec::new(), is_voted: true };
     let proposal =
-        (!proposed.is_empty()).then(|| Proposal { term: term(2), quorum: quorum(proposed) });
-    Lists { members, proposals: Vec::from_iter(proposal) }
+        (!proposed.is_empty()).then(|| QuorumProposal { term: term(2), quorum: quorum(proposed) });
+    JointConfig { members, proposals: Vec::from_iter(proposal) }
 }
 
 #[test]
 fn a_member_can_be_forgotten_that_this_node_has_never_met() {
-    let [mut primary, mut replica] = founded(1);
+    let [mut primary, mut replica] = bootstrapped(1);
     let gone = NodeId::random(&mut Rng::seeded(99));
-    let lists = lists(&[primary.me().id, replica.me().id, gone], &[]);
+    let config = joint_config(&[primary.me().id, replica.me().id, gone], &[]);
     for node in [&mut primary, &mut replica] {
         node.with_role(|role, cx| {
-            role.restart_protocol(Saved { lists: lists.clone(), ..Saved::default() }, cx)
+            role.restart_protocol(
+                SavedShard { config: config.clone(), ..SavedShard::default() },
+                cx,
+            )
         });
     }
     assert_eq!(primary.forget(gone.as_bytes(), START_MS), Ok(()));
     let extensions = primary.peers.extensions(START_MS, false);
-    let ping = Body::Heartbeat { kind: Heartbeat::Ping, gossip: Vec::new(), extensions };
+    let ping = PacketBody::Heartbeat { kind: Heartbeat::Ping, gossip: Vec::new(), extensions };
     receive(&mut replica, &primary.header(), &ping, after(0));
-    assert!([primary, replica].iter().all(|it| it.role.shard().saved().departed.contains(&gone)));
+    assert!(
+        [primary, replica].iter().all(|node| node.role.shard().saved().departed.contains(&gone))
+    );
 }
 
 /// The primary has proposed the node, and only the voters have kept that proposal. The replica
 /// cannot tell whether the node has returned since.
 #[test]
 fn a_forgotten_node_stays_departed_only_in_a_candidates_own_proposal() {
-    let [primary, replica, new] = founded(1);
+    let [primary, replica, new] = bootstrapped(1);
     let ids = [&primary, &replica, &new].map(|node| node.me().id);
     for (mut node, has_departed) in [(primary, true), (replica, false)] {
         node.with_role(|role, cx| {
-            role.restart_protocol(Saved { lists: lists(&ids[..2], &[]), ..Saved::default() }, cx)
+            role.restart_protocol(
+                SavedShard { config: joint_config(&ids[..2], &[]), ..SavedShard::default() },
+                cx,
+            )
         });
         assert_eq!(node.forget(ids[2].as_bytes(), START_MS), Ok(()));
         let shard = node.me().shard;
-        node.with_role(|role, cx| role.on_refusal(shard, &lists(&ids[..2], &ids), cx));
+        node.with_role(|role, cx| role.on_refusal(shard, &joint_config(&ids[..2], &ids), cx));
         assert_eq!(node.role.shard().saved().departed.contains(&ids[2]), has_departed);
     }
 }

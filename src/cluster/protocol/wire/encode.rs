@@ -1,12 +1,12 @@
-//! Writes packets of the bus as bytes, exactly like Redis 7.2. Texts and ids are not checked here.
+//! Serializes bus packets exactly as Redis 7.2 does. Strings and IDs are not validated here.
 
 use base::limits::BUS_PACKET_BYTES_MAX;
 use bytes::Bytes;
 
 use super::{
-    Body, EXTENSION_HEADER_BYTES, Extension, ExtensionKind, GOSSIP_BYTES, Gossip, HEADER_BYTES,
-    Header, IP_FIELD_BYTES, MODULE_HEADER_BYTES, MessageFlags, PUBLISH_HEADER_BYTES, SIGNATURE,
-    UPDATE_BYTES, VERSION,
+    EXTENSION_HEADER_BYTES, Extension, ExtensionKind, GOSSIP_BYTES, Gossip, HEADER_BYTES,
+    IP_FIELD_BYTES, MODULE_HEADER_BYTES, MessageFlags, PUBLISH_HEADER_BYTES, PacketBody,
+    PacketHeader, SIGNATURE, UPDATE_BYTES, VERSION,
 };
 use crate::protocol::id::ID_LEN;
 
@@ -15,25 +15,29 @@ const COUNT_MAX: usize = u16::MAX as usize;
 
 /// The size of a packet with this body. Only messages can exceed `BUS_PACKET_BYTES_MAX`, and such
 /// packets must not be sent.
-pub fn encoded_len(body: &Body<'_>) -> usize {
+pub fn encoded_len(body: &PacketBody<'_>) -> usize {
     HEADER_BYTES
         + match body {
-            Body::Heartbeat { gossip, extensions, .. } => {
+            PacketBody::Heartbeat { gossip, extensions, .. } => {
                 let extensions = extensions.iter().take(COUNT_MAX);
                 gossip.len().min(COUNT_MAX) * GOSSIP_BYTES
                     + extensions.map(extension_len).sum::<usize>()
             }
-            Body::Fail(_) => ID_LEN,
-            Body::Publish { channel, message, .. } => {
+            PacketBody::Fail(_) => ID_LEN,
+            PacketBody::Publish { channel, message, .. } => {
                 PUBLISH_HEADER_BYTES + channel.len() + message.len()
             }
-            Body::Update { .. } => UPDATE_BYTES,
-            Body::Module => MODULE_HEADER_BYTES,
-            Body::Shard(text) | Body::Greeting(text) | Body::Autopilot(text) => text.len(),
-            Body::AuthRequest | Body::AuthAck | Body::MfStart => 0,
+            PacketBody::Update { .. } => UPDATE_BYTES,
+            PacketBody::Module => MODULE_HEADER_BYTES,
+            PacketBody::Shard(text) | PacketBody::Greeting(text) | PacketBody::Autopilot(text) => {
+                text.len()
+            }
+            PacketBody::AuthRequest | PacketBody::AuthAck | PacketBody::MfStart => 0,
         }
 }
 
+/// The size of an extension: its header, and its payload padded to a multiple of 8 bytes. A name
+/// includes its final zero byte.
 fn extension_len(extension: &Extension) -> usize {
     let payload = match extension {
         Extension::Hostname(name)
@@ -50,16 +54,18 @@ fn extension_len(extension: &Extension) -> usize {
     EXTENSION_HEADER_BYTES + payload.next_multiple_of(8)
 }
 
-pub fn encode(header: &Header, body: &Body<'_>) -> Bytes {
+/// Serializes a packet. The caller must not send one whose [`encoded_len`] exceeds the limit.
+pub fn encode(header: &PacketHeader, body: &PacketBody<'_>) -> Bytes {
     let length = encoded_len(body);
     debug_assert!(length <= BUS_PACKET_BYTES_MAX);
     let mut writer = Writer { out: Vec::with_capacity(length) };
     let (count, extensions) = match body {
-        Body::Heartbeat { gossip, extensions, .. } => {
+        PacketBody::Heartbeat { gossip, extensions, .. } => {
             (gossip.len().min(COUNT_MAX) as u16, extensions.len().min(COUNT_MAX) as u16)
         }
         _ => (0, 0),
     };
+
     writer.out.extend_from_slice(SIGNATURE);
     writer.u32(u32::try_from(length).unwrap_or(u32::MAX));
     writer.u16(VERSION);
@@ -67,33 +73,40 @@ pub fn encode(header: &Header, body: &Body<'_>) -> Bytes {
     writer.u16(body.kind().to_wire());
     writer.u16(count);
     writer.header(header, extensions);
+
     match body {
-        Body::Heartbeat { gossip, extensions, .. } => {
-            gossip.iter().take(COUNT_MAX).for_each(|entry| writer.gossip(entry));
-            extensions.iter().take(COUNT_MAX).for_each(|extension| writer.extension(extension));
+        PacketBody::Heartbeat { gossip, extensions, .. } => {
+            for entry in gossip.iter().take(COUNT_MAX) {
+                writer.gossip(entry);
+            }
+            for extension in extensions.iter().take(COUNT_MAX) {
+                writer.extension(extension);
+            }
         }
-        Body::Fail(node) => writer.out.extend_from_slice(node.as_bytes()),
-        Body::Publish { channel, message, .. } => {
+        PacketBody::Fail(node) => writer.out.extend_from_slice(node.as_bytes()),
+        PacketBody::Publish { channel, message, .. } => {
             writer.u32(channel.len() as u32);
             writer.u32(message.len() as u32);
             writer.out.extend_from_slice(channel);
             writer.out.extend_from_slice(message);
         }
-        Body::Update { node, config_epoch, slots } => {
+        PacketBody::Update { node, config_epoch, slots } => {
             writer.u64(config_epoch.0);
             writer.out.extend_from_slice(node.as_bytes());
             writer.out.extend_from_slice(slots.as_bytes());
         }
-        Body::Module => writer.zeros(MODULE_HEADER_BYTES),
-        Body::Shard(text) | Body::Greeting(text) | Body::Autopilot(text) => {
+        PacketBody::Module => writer.zeros(MODULE_HEADER_BYTES),
+        PacketBody::Shard(text) | PacketBody::Greeting(text) | PacketBody::Autopilot(text) => {
             writer.out.extend_from_slice(text)
         }
-        Body::AuthRequest | Body::AuthAck | Body::MfStart => {}
+        PacketBody::AuthRequest | PacketBody::AuthAck | PacketBody::MfStart => {}
     }
+
     debug_assert_eq!(writer.out.len(), length);
     Bytes::from(writer.out)
 }
 
+/// Appends fields to a packet, with numbers in big-endian order.
 struct Writer {
     out: Vec<u8>,
 }
@@ -124,7 +137,7 @@ impl Writer {
     }
 
     /// Appends the header, starting with the epochs.
-    fn header(&mut self, header: &Header, extensions: u16) {
+    fn header(&mut self, header: &PacketHeader, extensions: u16) {
         self.u64(header.current_epoch.0);
         self.u64(header.config_epoch.0);
         self.u64(header.offset);
@@ -136,6 +149,7 @@ impl Writer {
         }
         self.ip(&header.address.ip);
         self.u16(extensions);
+
         match header.extra {
             Some(extra) => {
                 self.u32(extra.deployment.name);
@@ -144,12 +158,13 @@ impl Writer {
                 self.out.extend_from_slice(super::EXTRA_SIGNATURE);
                 let members = if extra.has_members { super::HAS_MEMBERS } else { 0 };
                 let place = if extra.is_at_first_place { super::AT_FIRST_PLACE } else { 0 };
-                let stall = extra.stall.map_or(0, |it| (it as u8) << super::STALL_SHIFT);
+                let stall = extra.stall.map_or(0, |stall| (stall as u8) << super::STALL_SHIFT);
                 self.out.push(members | place | stall);
                 self.u64(extra.term_epoch);
             }
             None => self.zeros(super::UNUSED_BYTES),
         }
+
         self.u16(header.address.tls_port);
         self.u16(header.address.bus_port);
         self.u16(header.flags.bits());
@@ -188,9 +203,11 @@ impl Writer {
             Extension::MapDigest(_) => ExtensionKind::MapDigest,
             Extension::SharedDigest(_) => ExtensionKind::SharedDigest,
         };
+
         self.u32(length as u32);
         self.u16(kind as u16);
         self.u16(0);
+
         match extension {
             Extension::Hostname(name)
             | Extension::HumanName(name)
@@ -205,7 +222,10 @@ impl Writer {
             }
             Extension::Shard(shard) => self.out.extend_from_slice(shard.as_bytes()),
             Extension::ClientPort(port) | Extension::ClientTlsPort(port) => self.u16(*port),
-            Extension::SentinelPorts(ports) => ports.iter().for_each(|&port| self.u16(port)),
+            Extension::SentinelPorts([port, tls_port]) => {
+                self.u16(*port);
+                self.u16(*tls_port);
+            }
             Extension::MapDigest(digest) | Extension::SharedDigest(digest) => self.u64(*digest),
         }
         // Names end with a zero byte. Further zero bytes align the next extension.

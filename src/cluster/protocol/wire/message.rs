@@ -1,18 +1,22 @@
-//! The messages that only nodes of this program exchange. They travel in packets of the kind
-//! [`super::MessageKind::Shard`], in the format of `base/format.rs`.
+//! The messages that only redis-rust nodes exchange. They travel in packets of the kind
+//! [`super::MessageKind::Shard`], encoded as described in `base/format.rs`.
 //!
-//! A new message needs a variant of [`Message`], and an arm in `receive.rs`. A node
-//! of an older release ignores a message that it does not know.
+//! To add a message, add a variant to [`BusMessage`] and an arm in `receive.rs`. Older releases
+//! ignore messages that they do not know.
+//!
+//! A *term* is the reign of one primary in a shard. In quorum mode, a shard's *members* are the
+//! nodes whose acknowledgements commit its writes. The *slot map* is the versioned record of which
+//! shard owns each slot (`consensus::slot_map`).
 
 use std::collections::BTreeMap;
 
 use base::slots::Slot;
 use base::{bounds, format};
-use consensus::shard::{Lists, Status, Term};
-use consensus::slot_map::{self, Answer, End, Gossip, Question};
+use consensus::shard::{JointConfig, MemberStatus, Term};
+use consensus::slot_map::{self, ShardEnd, SlotAnswer, SlotGossip, SlotQuestion};
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::leaders::{Candidacy, Known, SharedRecord};
+use crate::protocol::leaders::{Candidacy, RecordFingerprints, SharedRecord};
 use crate::protocol::{Epoch, KeyNames, MigrationId, NodeId, ShardId, SlotSet};
 
 /// Why a message without a valid signature has no effect.
@@ -21,17 +25,18 @@ pub(crate) const UNSIGNED: &str = "The cluster bus is open, so a node that asks 
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Message {
-    /// The state of the sender, for the other nodes of its shard. The sender waits until the
-    /// offset `awaited` is committed.
+pub enum BusMessage {
+    /// The sender's state, for the other nodes of its shard. If `awaited` is set, the sender is
+    /// waiting for that offset to be committed.
     Status {
         shard: ShardId,
-        status: Status<NodeId>,
+        status: MemberStatus<NodeId>,
         wants_reply: bool,
         awaited: Option<u64>,
     },
     /// The answer to a candidate for `term`: the sender is not in the candidate's shard.
-    Stranger {
+    #[serde(rename = "stranger")]
+    NotInShard {
         term: Term<NodeId>,
     },
     /// The newest term of a shard, for a node whose heartbeat has named an older term.
@@ -47,20 +52,22 @@ pub enum Message {
         shard: ShardId,
         epoch: Epoch,
     },
-    /// A vote request for a shard with members. A voter answers with the vote packet of Redis.
+    /// A vote request in quorum mode. A voter answers with Redis's vote packet.
     Ballot {
         candidacy: Candidacy,
     },
     /// A voter refuses a ballot, because the voter knows members that the candidate has not asked.
     Refusal {
         shard: ShardId,
-        lists: Lists<NodeId>,
+        #[serde(rename = "lists")]
+        config: JointConfig<NodeId>,
     },
     /// The sender has voted for `term` of another shard, and asks its own members to save that.
     SaveVote {
         term: Term<NodeId>,
         record: SharedRecord,
     },
+    /// The answer to [`BusMessage::SaveVote`], sent once the vote is on disk.
     VoteSaved {
         term: Term<NodeId>,
     },
@@ -70,20 +77,21 @@ pub enum Message {
     },
     /// The sender has the records in `known`, and asks for all others.
     AskRecords {
-        known: Known,
+        known: RecordFingerprints,
         is_answer: bool,
     },
     /// The sender's slot map, or its part for some slots. With `wants_reply`, a receiver that knows
     /// more sends its own map.
     Map {
-        map: Gossip<ShardId>,
+        map: SlotGossip<ShardId>,
         /// The shards that no longer exist.
-        ended: BTreeMap<ShardId, End>,
+        ended: BTreeMap<ShardId, ShardEnd>,
         wants_reply: bool,
     },
     Questions(SlotQuestions),
     Answers(SlotAnswers),
-    /// The sender has an order to claim these slots, but the receiver is their keeper.
+    /// The sender was told to claim these slots, but the receiver is their migration source and so
+    /// should claim them instead.
     ClaimLost {
         slots: SlotSet,
     },
@@ -93,6 +101,7 @@ pub enum Message {
         slot: Slot,
         keys: KeyNames,
     },
+    /// The target's answer to [`BusMessage::RollBack`].
     RolledBack {
         fence: Fence,
         slot: Slot,
@@ -102,7 +111,7 @@ pub enum Message {
         id: MigrationId,
         slots: SlotSet,
     },
-    /// The source refuses [`Message::AskExport`].
+    /// The source refuses [`BusMessage::AskExport`].
     NoExport {
         id: MigrationId,
         #[serde(deserialize_with = "format::line")]
@@ -114,17 +123,18 @@ pub enum Message {
     Libraries {
         texts: Option<crate::protocol::LibraryTexts>,
     },
-    Shared(crate::protocol::shared::Message),
+    /// A message about cluster-wide users, directives and libraries (`shared/`).
+    Shared(crate::protocol::shared::ItemMessage),
 }
 
 /// Questions of the primary of `shard` about slots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SlotQuestions {
     pub shard: ShardId,
-    pub questions: slot_map::Message<ShardId, Question<ShardId>>,
+    pub questions: slot_map::SlotMessage<ShardId, SlotQuestion<ShardId>>,
     /// Whether any copy that `shard` asks to delete has keys.
     pub has_keys: bool,
-    /// The receiver only passes the message on, to the primary of this shard.
+    /// If set, the receiver only relays the message to the primary of that shard.
     pub relay_to: Option<ShardId>,
 }
 
@@ -132,34 +142,38 @@ pub(crate) struct SlotQuestions {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SlotAnswers {
     pub shard: ShardId,
-    pub answers: slot_map::Message<ShardId, Answer<ShardId>>,
-    pub ended: BTreeMap<ShardId, End>,
-    /// The answers may make the asker a voter (`leaders/records.rs`). Empty for a voter.
+    pub answers: slot_map::SlotMessage<ShardId, SlotAnswer<ShardId>>,
+    pub ended: BTreeMap<ShardId, ShardEnd>,
+    /// Included because the answers may make the asker a voter (`leaders/records.rs`). Empty if it
+    /// already is one.
     pub records: Vec<SharedRecord>,
     /// Whether the primary still loads its data files.
     pub is_loading: bool,
-    /// The receiver only passes the message on, to the primary of this shard.
+    /// If set, the receiver only relays the message to the primary of that shard.
     pub relay_to: Option<ShardId>,
 }
 
-impl Message {
-    /// Whether the message needs a signature on an open bus (`peers/signing.rs`).
+impl BusMessage {
+    /// Whether the message needs a signature on an unauthenticated bus (`peers/signing.rs`).
     pub(crate) fn is_command(&self) -> bool {
-        matches!(self, Message::AskExport { .. } | Message::ClaimLost { .. } | Message::Shared(_))
+        matches!(
+            self,
+            BusMessage::AskExport { .. } | BusMessage::ClaimLost { .. } | BusMessage::Shared(_)
+        )
     }
 
-    /// The versions of the slot map that the message has.
-    pub fn map(&self) -> Option<&Gossip<ShardId>> {
+    /// The slot map versions that the message carries.
+    pub fn map(&self) -> Option<&SlotGossip<ShardId>> {
         match self {
-            Message::Map { map, .. } => Some(map),
-            Message::Questions(it) => Some(&it.questions.gossip),
-            Message::Answers(it) => Some(&it.answers.gossip),
+            BusMessage::Map { map, .. } => Some(map),
+            BusMessage::Questions(message) => Some(&message.questions.gossip),
+            BusMessage::Answers(message) => Some(&message.answers.gossip),
             _ => None,
         }
     }
 }
 
-/// Names the keys of one MIGRATE, and the term in which the target may restore or remove them.
+/// Identifies the keys of one MIGRATE, and the term in which the target may restore or remove them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
     pub batch: u64,

@@ -1,6 +1,6 @@
-//! Packets of the cluster bus, protocol version 1, as types. Field names and order follow
-//! `clusterMsg` of Redis 7.2. `decode` reads packets from bytes, `encode` writes them. Both use the
-//! sizes defined here.
+//! The packets of the cluster bus, protocol version 1. Field names and order follow `clusterMsg` in
+//! Redis 7.2. `decode` parses packets and `encode` serializes them, both using the sizes defined
+//! here.
 
 mod bounds;
 mod decode;
@@ -13,11 +13,11 @@ use base::limits::BUS_PLAIN_PACKET_BYTES_MAX;
 use base::slots::{SLOT_BYTES, SlotSet};
 use bitflags::bitflags;
 pub(super) use bounds::bounds_of;
-pub use decode::{Malformed, decode, frame_len};
+pub use decode::{DecodeError, decode, frame_len};
 pub use encode::{encode, encoded_len};
 
 use super::id::{Epoch, ID_LEN, NodeId, ShardId};
-use super::{Address, ClusterId, Deployment, NodeFlags};
+use super::{ClusterId, Deployment, NodeAddress, NodeFlags};
 
 /// The first bytes of every packet.
 const SIGNATURE: &[u8; 4] = b"RCmb";
@@ -25,19 +25,20 @@ const SIGNATURE: &[u8; 4] = b"RCmb";
 const VERSION: u16 = 1;
 /// Size of an address field, including the final zero byte (Redis: NET_IP_STR_LEN).
 const IP_FIELD_BYTES: usize = 46;
-/// Redis neither writes nor reads these bytes of the header. They hold the [`Extra`]: two hashes of
-/// names, the ID of the cluster, a signature, a byte of flags and an epoch. The run number is in
-/// the last two bytes of the header, which Redis does not use either.
+/// Header bytes that Redis neither writes nor reads. We store [`HeaderExtra`] there: two name
+/// hashes, the cluster ID, a signature, a flags byte and an epoch. The run number goes in the last
+/// two bytes of the header, which Redis does not use either.
 const UNUSED_BYTES: usize = 2 * 4 + 8 + EXTRA_SIGNATURE.len() + 1 + 8;
-/// The bits in the flags of an [`Extra`].
+/// The bits in the flags byte of a [`HeaderExtra`].
 const HAS_MEMBERS: u8 = 1;
 const AT_FIRST_PLACE: u8 = 1 << 1;
-/// The two bits after these have the number of an [`super::Obstacle`], or 0.
+/// The next two bits hold the discriminant of a [`super::StallReason`], or 0.
 const STALL_SHIFT: u8 = 2;
+const STALL_MASK: u8 = 0b11;
 /// The last byte is the version of the shard protocol.
 const EXTRA_SIGNATURE: &[u8; 5] = b"rust\x01";
-/// The number of [`MessageKind::Shard`] on the bus, far from the numbers of other programs.
-/// The next kind has the next number.
+/// The wire number of [`MessageKind::Shard`], chosen far from those of Redis and Valkey. Our other
+/// kinds follow it consecutively.
 const SHARD_KIND: u16 = 0x7272;
 /// Size of the header: signature, length, version, port, kind and count, three numbers, the sender,
 /// its slots, its primary, its address, number of extensions, unused bytes, two more ports, flags,
@@ -56,6 +57,7 @@ pub const HEADER_BYTES: usize = 4
     + 2
     + 1
     + 3;
+/// Size of a gossip entry: node ID, ping and pong times, address, three ports, flags and padding.
 pub const GOSSIP_BYTES: usize = ID_LEN + 2 * 4 + IP_FIELD_BYTES + 5 * 2;
 /// Size of an extension's header: length, kind and two unused bytes.
 const EXTENSION_HEADER_BYTES: usize = 8;
@@ -93,7 +95,7 @@ pub enum MessageKind {
     /// A message between modules.
     Module = 9,
     PublishShard = 10,
-    /// A message between nodes of this program (`message.rs`).
+    /// A message between redis-rust nodes (`message.rs`).
     Shard = 11,
     /// A greeting on a probe (`autopilot/seeds.rs`). The two nodes need not know each other.
     Greeting = 12,
@@ -125,12 +127,13 @@ impl MessageKind {
     }
 
     fn to_wire(self) -> u16 {
-        (self as u16)
-            .checked_sub(MessageKind::Shard as u16)
-            .map_or(self as u16, |own| SHARD_KIND + own)
+        match (self as u16).checked_sub(MessageKind::Shard as u16) {
+            Some(offset) => SHARD_KIND + offset,
+            None => self as u16,
+        }
     }
 
-    /// Whether packets of this kind carry messages of users, and so can be long.
+    /// Whether packets of this kind carry user payloads, and so can be large.
     pub fn carries_messages(self) -> bool {
         matches!(self, MessageKind::Publish | MessageKind::PublishShard | MessageKind::Module)
     }
@@ -162,7 +165,7 @@ bitflags! {
     pub struct MessageFlags: u8 {
         /// The sender is a primary that is paused for a manual failover.
         const PAUSED = 1;
-        /// In a vote request: vote even if the primary works.
+        /// In a vote request: vote even if the primary is up.
         const FORCE_ACK = 1 << 1;
         /// The packet has ping extensions.
         const EXTENSIONS = 1 << 2;
@@ -171,12 +174,13 @@ bitflags! {
 
 /// The header of every packet: data about its sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Header {
+pub struct PacketHeader {
     pub sender: NodeId,
     /// The current epoch of the cluster, as the sender knows it.
     pub current_epoch: Epoch,
     /// The epoch of `slots`.
     pub config_epoch: Epoch,
+    /// The sender's replication offset.
     pub offset: u64,
     /// The sender's slots. For a replica, the slots of its primary.
     pub slots: SlotSet,
@@ -184,17 +188,18 @@ pub struct Header {
     pub replica_of: Option<NodeId>,
     /// The announced addresses of the sender. If `ip` is empty, the receiver uses the address that
     /// the packet came from.
-    pub address: Address,
+    pub address: NodeAddress,
     pub flags: NodeFlags,
+    /// Whether the sender's `cluster_state` is `ok`.
     pub state_ok: bool,
     /// Flags of this packet. `encode` sets EXTENSIONS if needed.
     pub message_flags: MessageFlags,
-    /// `None` if the sender is foreign.
-    pub extra: Option<Extra>,
+    /// `None` if the sender runs Redis or Valkey.
+    pub extra: Option<HeaderExtra>,
 }
 
-impl Header {
-    /// Whether the sender reads the packets that Redis lacks.
+impl PacketHeader {
+    /// Whether the sender understands our own packet kinds.
     pub fn takes_messages(&self) -> bool {
         self.extra.is_some()
     }
@@ -206,23 +211,25 @@ impl Header {
     }
 }
 
-/// What a node of this program adds to the header.
+/// The fields that redis-rust adds to the header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Extra {
-    /// The epoch of the term of the node whose slots the packet has: the sender, its primary, or
-    /// the node of an update. 0 if there is no term.
+pub struct HeaderExtra {
+    /// The term epoch of the node whose slots the packet carries: the sender, its primary, or the
+    /// subject of an update. 0 if there is no term.
     pub term_epoch: u64,
-    /// Whether the sender's shard has members.
+    /// Whether the sender's shard is in quorum mode.
     pub has_members: bool,
+    /// The ID of the sender's cluster, if that was formed from `cluster-seeds`.
     pub cluster: Option<ClusterId>,
+    /// The hashes of the sender's `cluster-name`.
     pub deployment: Deployment,
-    /// A random number of the sender's process.
+    /// The run number, a random value that identifies the sender's process.
     pub run: u16,
-    /// Whether the sender has started without nodes.conf at its present place
+    /// Whether the sender started without nodes.conf at its current host and bus port
     /// (`peers/succession.rs`).
     pub is_at_first_place: bool,
-    /// Why the sender is stalled (`role/stall.rs`).
-    pub stall: Option<super::Obstacle>,
+    /// Why the sender cannot commit writes (`role/stall.rs`).
+    pub stall: Option<super::StallReason>,
 }
 
 /// A gossip entry: data about another node.
@@ -234,7 +241,7 @@ pub struct Gossip {
     pub ping_sent_s: u32,
     /// When the sender last received a pong of the node, in seconds since the Unix epoch.
     pub pong_received_s: u32,
-    pub address: Address,
+    pub address: NodeAddress,
     /// The node's flags, as the sender knows them.
     pub flags: NodeFlags,
 }
@@ -251,14 +258,14 @@ enum ExtensionKind {
     ClientPort = 6,
     ClientTlsPort = 7,
     Zone = 8,
-    /// Only between nodes of this program.
+    /// This and the following kinds are only sent between redis-rust nodes.
     SentinelPorts = SHARD_KIND as isize,
     MapDigest,
     SharedDigest,
 }
 
 impl ExtensionKind {
-    fn from_wire(number: u16, sender: &Header) -> Option<ExtensionKind> {
+    fn from_wire(number: u16, sender: &PacketHeader) -> Option<ExtensionKind> {
         const MAP_DIGEST: u16 = ExtensionKind::MapDigest as u16;
         const SHARED_DIGEST: u16 = ExtensionKind::SharedDigest as u16;
         match number {
@@ -280,6 +287,7 @@ impl ExtensionKind {
     }
 }
 
+/// A ping extension: optional data that follows the gossip of a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Extension {
     /// The sender's host name. Empty removes it.
@@ -293,16 +301,16 @@ pub enum Extension {
         ttl_s: u64,
     },
     Shard(ShardId),
-    /// This extension and the next ones are the fields of [`super::ForClients`].
+    /// This extension and the next ones are the fields of [`super::ClientEndpoints`].
     ClientIpv4(Box<str>),
     ClientIpv6(Box<str>),
     ClientPort(u16),
     ClientTlsPort(u16),
     Zone(Box<str>),
     SentinelPorts([u16; 2]),
-    /// A hash of the sender's slot map. Only between nodes of this program.
+    /// A hash of the sender's slot map. Only sent between redis-rust nodes.
     MapDigest(u64),
-    /// The hash of the sender's shared items.
+    /// The hash of the sender's cluster-wide items.
     SharedDigest(u64),
 }
 
@@ -314,7 +322,7 @@ pub enum Heartbeat {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Body<'a> {
+pub enum PacketBody<'a> {
     Heartbeat {
         kind: Heartbeat,
         /// Entries about other nodes.
@@ -343,35 +351,35 @@ pub enum Body<'a> {
     MfStart,
     /// A message between modules. This server has no modules.
     Module,
-    /// The text of a message between nodes of this program.
+    /// An encoded message between redis-rust nodes.
     Shard(&'a [u8]),
     Greeting(&'a [u8]),
     Autopilot(&'a [u8]),
 }
 
-impl Body<'_> {
+impl PacketBody<'_> {
     pub fn kind(&self) -> MessageKind {
         match self {
-            Body::Heartbeat { kind: Heartbeat::Ping, .. } => MessageKind::Ping,
-            Body::Heartbeat { kind: Heartbeat::Pong, .. } => MessageKind::Pong,
-            Body::Heartbeat { kind: Heartbeat::Meet, .. } => MessageKind::Meet,
-            Body::Fail(_) => MessageKind::Fail,
-            Body::Publish { sharded: false, .. } => MessageKind::Publish,
-            Body::Publish { sharded: true, .. } => MessageKind::PublishShard,
-            Body::AuthRequest => MessageKind::AuthRequest,
-            Body::AuthAck => MessageKind::AuthAck,
-            Body::Update { .. } => MessageKind::Update,
-            Body::MfStart => MessageKind::MfStart,
-            Body::Module => MessageKind::Module,
-            Body::Shard(_) => MessageKind::Shard,
-            Body::Greeting(_) => MessageKind::Greeting,
-            Body::Autopilot(_) => MessageKind::Autopilot,
+            PacketBody::Heartbeat { kind: Heartbeat::Ping, .. } => MessageKind::Ping,
+            PacketBody::Heartbeat { kind: Heartbeat::Pong, .. } => MessageKind::Pong,
+            PacketBody::Heartbeat { kind: Heartbeat::Meet, .. } => MessageKind::Meet,
+            PacketBody::Fail(_) => MessageKind::Fail,
+            PacketBody::Publish { sharded: false, .. } => MessageKind::Publish,
+            PacketBody::Publish { sharded: true, .. } => MessageKind::PublishShard,
+            PacketBody::AuthRequest => MessageKind::AuthRequest,
+            PacketBody::AuthAck => MessageKind::AuthAck,
+            PacketBody::Update { .. } => MessageKind::Update,
+            PacketBody::MfStart => MessageKind::MfStart,
+            PacketBody::Module => MessageKind::Module,
+            PacketBody::Shard(_) => MessageKind::Shard,
+            PacketBody::Greeting(_) => MessageKind::Greeting,
+            PacketBody::Autopilot(_) => MessageKind::Autopilot,
         }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Packet<'a> {
-    pub header: Header,
-    pub body: Body<'a>,
+    pub header: PacketHeader,
+    pub body: PacketBody<'a>,
 }

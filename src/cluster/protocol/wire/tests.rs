@@ -37,8 +37,8 @@ fn decoded(name: &str) -> Packet<'static> {
     decode(golden(name)).expect("a valid packet")
 }
 
-fn heartbeat(body: &Body<'_>) -> (Vec<Gossip>, Vec<Extension>) {
-    let Body::Heartbeat { gossip, extensions, .. } = body else { panic!("{body:?}") };
+fn heartbeat(body: &PacketBody<'_>) -> (Vec<Gossip>, Vec<Extension>) {
+    let PacketBody::Heartbeat { gossip, extensions, .. } = body else { panic!("{body:?}") };
     (gossip.clone(), extensions.clone())
 }
 
@@ -67,7 +67,7 @@ fn recorded_packets_have_the_expected_contents() {
     assert!(gossip.is_empty() && matches!(extensions[..], [Extension::Shard(_)]));
 
     let named = decoded("named_ping");
-    let address = Address { ip: "10.1.2.3".into(), port: 7001, tls_port: 0, bus_port: 17001 };
+    let address = NodeAddress { ip: "10.1.2.3".into(), port: 7001, tls_port: 0, bus_port: 17001 };
     assert_eq!(named.header.address, address);
     let slots = [(0, 99), (1000, 1000), (16383, 16383)].map(|(a, b)| (Slot(a), Slot(b)));
     assert_eq!(named.header.slots.ranges(), slots);
@@ -80,18 +80,19 @@ fn recorded_packets_have_the_expected_contents() {
     let (gossip, _) = heartbeat(&decoded("named_ping_pfail").body);
     assert!(gossip.iter().any(|g| g.flags.contains(NodeFlags::PFAIL) && g.ping_sent_s > 0));
     let (_, extensions) = heartbeat(&decoded("named_ping_forgotten").body);
-    let Body::Fail(failed) = decoded("named_fail").body else { panic!() };
+    let PacketBody::Fail(failed) = decoded("named_fail").body else { panic!() };
     let told = extensions.iter().find_map(|extension| match extension {
         Extension::Forgotten { node, ttl_s } => Some((*node, (1..=60).contains(ttl_s))),
         _ => None,
     });
     assert_eq!(told, Some((failed, true)));
-    let Body::Publish { sharded: false, channel: b"news", message: b"hello world" } =
+    let PacketBody::Publish { sharded: false, channel: b"news", message: b"hello world" } =
         decoded("named_publish").body
     else {
         panic!()
     };
-    let Body::Update { node, config_epoch: Epoch(1), slots } = decoded("named_update").body else {
+    let PacketBody::Update { node, config_epoch: Epoch(1), slots } = decoded("named_update").body
+    else {
         panic!()
     };
     assert_eq!((node, slots), (named.header.sender, named.header.slots));
@@ -101,13 +102,13 @@ fn recorded_packets_have_the_expected_contents() {
 fn packets_have_the_same_sizes_as_in_redis() {
     let id = NodeId::random(&mut Rng::seeded(1));
     let sized = [
-        (Body::AuthRequest, 2256),
-        (Body::AuthAck, 2256),
-        (Body::MfStart, 2256),
-        (Body::Module, 2269),
-        (Body::Fail(id), 2296),
-        (Body::Update { node: id, config_epoch: Epoch(1), slots: SlotSet::default() }, 4352),
-        (Body::Publish { sharded: true, channel: b"c", message: b"" }, 2265),
+        (PacketBody::AuthRequest, 2256),
+        (PacketBody::AuthAck, 2256),
+        (PacketBody::MfStart, 2256),
+        (PacketBody::Module, 2269),
+        (PacketBody::Fail(id), 2296),
+        (PacketBody::Update { node: id, config_epoch: Epoch(1), slots: SlotSet::default() }, 4352),
+        (PacketBody::Publish { sharded: true, channel: b"c", message: b"" }, 2265),
     ];
     let header = decoded("plain_ping").header;
     for (body, length) in sized {
@@ -124,18 +125,18 @@ fn invalid_frames_are_refused_as_early_as_possible() {
         assert_eq!(frame_len(&bytes[..end]), Ok(None));
     }
     assert_eq!(frame_len(b"R"), Ok(None));
-    assert_eq!(frame_len(b"GET / HTTP"), Err(Malformed::Signature));
-    assert_eq!(frame_len(b"RCmx"), Err(Malformed::Signature));
+    assert_eq!(frame_len(b"GET / HTTP"), Err(DecodeError::Signature));
+    assert_eq!(frame_len(b"RCmx"), Err(DecodeError::Signature));
     let mut length = |length: u32, end: usize| {
         bytes[4..8].copy_from_slice(&length.to_be_bytes());
         frame_len(&bytes[..end])
     };
-    assert_eq!(length(HEADER_BYTES as u32 - 1, 8), Err(Malformed::Length));
+    assert_eq!(length(HEADER_BYTES as u32 - 1, 8), Err(DecodeError::Length));
     assert_eq!(length(HEADER_BYTES as u32, 8), Ok(Some(HEADER_BYTES)));
-    assert_eq!(length(u32::MAX, 8), Err(Malformed::Length));
+    assert_eq!(length(u32::MAX, 8), Err(DecodeError::Length));
     // Only messages may be that long.
     assert_eq!(length(100_000_000, 8), Ok(Some(100_000_000)));
-    assert_eq!(length(100_000_000, 14), Err(Malformed::Length));
+    assert_eq!(length(100_000_000, 14), Err(DecodeError::Length));
     bytes[13] = MessageKind::Publish as u8;
     assert_eq!(frame_len(&bytes[..14]), Ok(Some(100_000_000)));
 }
@@ -157,49 +158,49 @@ fn each_defect_has_its_own_error() {
     let at_ip = 2168;
     let at_body = HEADER_BYTES;
     type Patches<'a> = &'a [(usize, &'a [u8])];
-    let cases: &[(&str, Patches<'_>, Malformed)] = &[
-        ("plain_ping", &[(8, &[0, 2])], Malformed::Version(2)),
-        ("plain_ping", &[(12, &[0, 11])], Malformed::UnknownKind(11)),
-        ("plain_ping", &[(12, &[0xff, 0xff])], Malformed::UnknownKind(0xffff)),
-        ("plain_ping", &[(14, &[0, 1])], Malformed::Count),
-        ("named_ping", &[(14, &[0xff, 0xff])], Malformed::Count),
-        ("named_ping", &[(14, &[0, 0])], Malformed::Extension),
-        ("named_ping", &[(2214, &[0, 4])], Malformed::Extension),
-        ("named_ping", &[(2214, &[0, 2])], Malformed::Length),
-        ("named_ping", &[(2253, &[0])], Malformed::Length),
-        ("plain_ping", &[(40, b"A")], Malformed::Id),
-        ("plain_ping", &[(2128, b"a")], Malformed::Id),
-        ("plain_ping", &[(at_ip, &[b'1'; 46])], Malformed::Address),
-        ("plain_ping", &[(at_ip, b"1.2.3.4 x")], Malformed::Address),
-        ("plain_ping", &[(at_ip, b"1.2.3.4\n")], Malformed::Address),
-        ("plain_ping", &[(at_ip, b"1,2")], Malformed::Address),
-        ("plain_ping", &[(at_ip, &[0xff])], Malformed::Address),
-        ("plain_ping", &[(at_body, &[0, 0, 0, 0])], Malformed::Extension),
-        ("plain_ping", &[(at_body, &[0, 0, 0, 47])], Malformed::Extension),
-        ("plain_ping", &[(at_body, &[0, 0, 0, 56])], Malformed::Extension),
-        ("plain_ping", &[(at_body, &[0xff, 0xff, 0xff, 0xf8])], Malformed::Extension),
+    let cases: &[(&str, Patches<'_>, DecodeError)] = &[
+        ("plain_ping", &[(8, &[0, 2])], DecodeError::Version(2)),
+        ("plain_ping", &[(12, &[0, 11])], DecodeError::UnknownKind(11)),
+        ("plain_ping", &[(12, &[0xff, 0xff])], DecodeError::UnknownKind(0xffff)),
+        ("plain_ping", &[(14, &[0, 1])], DecodeError::Count),
+        ("named_ping", &[(14, &[0xff, 0xff])], DecodeError::Count),
+        ("named_ping", &[(14, &[0, 0])], DecodeError::Extension),
+        ("named_ping", &[(2214, &[0, 4])], DecodeError::Extension),
+        ("named_ping", &[(2214, &[0, 2])], DecodeError::Length),
+        ("named_ping", &[(2253, &[0])], DecodeError::Length),
+        ("plain_ping", &[(40, b"A")], DecodeError::Id),
+        ("plain_ping", &[(2128, b"a")], DecodeError::Id),
+        ("plain_ping", &[(at_ip, &[b'1'; 46])], DecodeError::Address),
+        ("plain_ping", &[(at_ip, b"1.2.3.4 x")], DecodeError::Address),
+        ("plain_ping", &[(at_ip, b"1.2.3.4\n")], DecodeError::Address),
+        ("plain_ping", &[(at_ip, b"1,2")], DecodeError::Address),
+        ("plain_ping", &[(at_ip, &[0xff])], DecodeError::Address),
+        ("plain_ping", &[(at_body, &[0, 0, 0, 0])], DecodeError::Extension),
+        ("plain_ping", &[(at_body, &[0, 0, 0, 47])], DecodeError::Extension),
+        ("plain_ping", &[(at_body, &[0, 0, 0, 56])], DecodeError::Extension),
+        ("plain_ping", &[(at_body, &[0xff, 0xff, 0xff, 0xf8])], DecodeError::Extension),
         // An invalid shard id, and a shard id read as an unterminated host name.
-        ("plain_ping", &[(at_body + 8, b" ")], Malformed::Extension),
-        ("plain_ping", &[(at_body + 4, &[0, 0])], Malformed::Extension),
-        ("named_ping", &[(at_body, b"Z")], Malformed::Id),
-        ("named_ping", &[(at_body + 48, b" ")], Malformed::Address),
-        ("named_ping", &[(at_body + 104 + 8, b"a b")], Malformed::Extension),
-        ("named_publish", &[(at_body + 3, &[200])], Malformed::Count),
-        ("named_publish", &[(at_body, &[0xff; 8])], Malformed::Count),
-        ("named_publish", &[(at_body + 7, &[3])], Malformed::Length),
-        ("named_fail", &[(at_body, b"-")], Malformed::Id),
-        ("named_fail", &[(at_body + 40, &[0])], Malformed::Length),
-        ("named_update", &[(12, &[0, 3])], Malformed::Id),
-        ("plain_ping", &[(12, &[0, 5])], Malformed::Length),
+        ("plain_ping", &[(at_body + 8, b" ")], DecodeError::Extension),
+        ("plain_ping", &[(at_body + 4, &[0, 0])], DecodeError::Extension),
+        ("named_ping", &[(at_body, b"Z")], DecodeError::Id),
+        ("named_ping", &[(at_body + 48, b" ")], DecodeError::Address),
+        ("named_ping", &[(at_body + 104 + 8, b"a b")], DecodeError::Extension),
+        ("named_publish", &[(at_body + 3, &[200])], DecodeError::Count),
+        ("named_publish", &[(at_body, &[0xff; 8])], DecodeError::Count),
+        ("named_publish", &[(at_body + 7, &[3])], DecodeError::Length),
+        ("named_fail", &[(at_body, b"-")], DecodeError::Id),
+        ("named_fail", &[(at_body + 40, &[0])], DecodeError::Length),
+        ("named_update", &[(12, &[0, 3])], DecodeError::Id),
+        ("plain_ping", &[(12, &[0, 5])], DecodeError::Length),
     ];
     for (name, patches, expected) in cases {
         let bytes = patched(name, patches);
         assert_eq!(decode(&bytes), Err(*expected), "{name} {patches:?}");
     }
     let bytes = golden("plain_ping");
-    assert_eq!(decode(&bytes[..bytes.len() - 1]), Err(Malformed::Length));
-    assert_eq!(decode(&bytes[..7]), Err(Malformed::Length));
-    assert_eq!(decode(b""), Err(Malformed::Length));
+    assert_eq!(decode(&bytes[..bytes.len() - 1]), Err(DecodeError::Length));
+    assert_eq!(decode(&bytes[..7]), Err(DecodeError::Length));
+    assert_eq!(decode(b""), Err(DecodeError::Length));
 }
 
 #[test]
@@ -231,10 +232,10 @@ fn any_slots() -> impl Strategy<Value = SlotSet> {
     prop::collection::vec(slot, 0..20).prop_map(|slots| slots.into_iter().map(Slot).collect())
 }
 
-fn any_address() -> impl Strategy<Value = Address> {
+fn any_address() -> impl Strategy<Value = NodeAddress> {
     let ip = "([0-9a-f:.]{0,45}|[a-z.-]{1,20})";
     (ip, any::<u16>(), any::<u16>(), any::<u16>()).prop_map(|(ip, port, tls_port, bus_port)| {
-        Address { ip: ip.into(), port, tls_port, bus_port }
+        NodeAddress { ip: ip.into(), port, tls_port, bus_port }
     })
 }
 
@@ -242,14 +243,14 @@ fn any_flags() -> impl Strategy<Value = NodeFlags> {
     any::<u16>().prop_map(NodeFlags::from_bits_truncate)
 }
 
-fn any_header() -> impl Strategy<Value = Header> {
+fn any_header() -> impl Strategy<Value = PacketHeader> {
     let numbers = (any::<u64>(), any::<u64>(), any::<u64>(), any::<bool>(), any::<u8>());
     let who = (any_id(), prop::option::of(any_id()), any_slots(), any_address(), any_flags());
     (numbers, who).prop_map(|(numbers, (sender, replica_of, slots, address, flags))| {
         let (current, config, offset, state_ok, message) = numbers;
         let mut message_flags = MessageFlags::from_bits_truncate(message);
         message_flags.remove(MessageFlags::EXTENSIONS);
-        Header {
+        PacketHeader {
             sender,
             current_epoch: Epoch(current),
             config_epoch: Epoch(config),
@@ -260,8 +261,8 @@ fn any_header() -> impl Strategy<Value = Header> {
             flags,
             state_ok,
             message_flags,
-            extra: state_ok.then_some(Extra {
-                stall: crate::protocol::Obstacle::ALL.get(offset as usize % 4).copied(),
+            extra: state_ok.then_some(HeaderExtra {
+                stall: crate::protocol::StallReason::ALL.get(offset as usize % 4).copied(),
                 term_epoch: current,
                 has_members: offset % 2 == 0,
                 cluster: offset.try_into().ok(),
@@ -304,27 +305,27 @@ static NOISE: [u8; 1024] = {
     noise
 };
 
-fn any_body() -> impl Strategy<Value = Body<'static>> {
+fn any_body() -> impl Strategy<Value = PacketBody<'static>> {
     let kind = prop_oneof![Just(Heartbeat::Ping), Just(Heartbeat::Pong), Just(Heartbeat::Meet)];
     let gossip = prop::collection::vec(any_gossip(), 0..6);
     let extensions = prop::collection::vec(any_extension(), 0..6);
     let bytes = || (0..NOISE.len() - 300, 0..300usize).prop_map(|(at, len)| &NOISE[at..][..len]);
     prop_oneof![
         4 => (kind, gossip, extensions).prop_map(|(kind, gossip, extensions)| {
-            Body::Heartbeat { kind, gossip, extensions }
+            PacketBody::Heartbeat { kind, gossip, extensions }
         }),
-        1 => any_id().prop_map(Body::Fail),
+        1 => any_id().prop_map(PacketBody::Fail),
         1 => (any::<bool>(), bytes(), bytes()).prop_map(|(sharded, channel, message)| {
-            Body::Publish { sharded, channel, message }
+            PacketBody::Publish { sharded, channel, message }
         }),
         1 => (any_id(), any::<u64>(), any_slots()).prop_map(|(node, epoch, slots)| {
-            Body::Update { node, config_epoch: Epoch(epoch), slots }
+            PacketBody::Update { node, config_epoch: Epoch(epoch), slots }
         }),
         1 => prop_oneof![
-            Just(Body::AuthRequest),
-            Just(Body::AuthAck),
-            Just(Body::MfStart),
-            Just(Body::Module),
+            Just(PacketBody::AuthRequest),
+            Just(PacketBody::AuthAck),
+            Just(PacketBody::MfStart),
+            Just(PacketBody::Module),
         ],
     ]
 }
@@ -336,7 +337,7 @@ proptest! {
         prop_assert_eq!(bytes.len(), encoded_len(&body));
         let packet = decode(&bytes).map_err(|e| TestCaseError::fail(e.to_string()))?;
         let mut expected = header;
-        if matches!(&body, Body::Heartbeat { extensions, .. } if !extensions.is_empty()) {
+        if matches!(&body, PacketBody::Heartbeat { extensions, .. } if !extensions.is_empty()) {
             expected.message_flags |= MessageFlags::EXTENSIONS;
         }
         prop_assert_eq!(packet, Packet { header: expected, body });

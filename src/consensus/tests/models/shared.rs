@@ -1,5 +1,5 @@
-//! The states of the search consist of few different parts. Each part exists once, so a state is a
-//! handful of pointers.
+//! Interning for the model checkers. The explored states are built from few distinct parts, so each
+//! part is stored once, and a state is just a handful of pointers.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt::{self, Debug};
@@ -9,13 +9,15 @@ use std::ops::Deref;
 pub type Map<K, V> = HashMap<K, V, BuildHasherDefault<Mixer>>;
 pub type Set<T> = HashSet<T, BuildHasherDefault<Mixer>>;
 
-/// A fast hash whose 64 bits are all good enough for a fingerprint.
+/// A fast hasher that mixes all 64 bits well enough for its result to serve as a fingerprint.
 #[derive(Default)]
 pub struct Mixer(u64);
 
 impl Hasher for Mixer {
     fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|&byte| self.write_u64(byte as u64));
+        for &byte in bytes {
+            self.write_u64(byte as u64);
+        }
     }
 
     fn write_u8(&mut self, word: u8) {
@@ -44,10 +46,10 @@ pub fn fingerprint(value: &impl Hash) -> u64 {
     mixer.finish()
 }
 
-/// A value from a [`Pool`]. Equal values have the same address.
+/// A value interned in a [`Pool`]. Equal values have the same address.
 pub struct Shared<T: 'static>(&'static T);
 
-/// Keeps its values until the process ends.
+/// Interns values. They are leaked, and live until the process exits.
 pub struct Pool<T: 'static>(Set<&'static T>);
 
 impl<T> Default for Pool<T> {

@@ -1,27 +1,32 @@
-//! Builds a JSON array or object, either packed or as a tree. Nested builders append to one
-//! buffer, so a small document needs no allocation for its parts.
+//! Builds a JSON array or object, either packed or as a tree. Nested builders append to the same
+//! buffer, so the values inside a small document need no allocations of their own.
+//!
+//! A *packed* value is one contiguous byte string (`packed.rs`). A *tree* is a sequence of *runs*,
+//! each of which holds several packed entries or one large value (`tree.rs`).
 
 use std::sync::Arc;
 
-use super::packed::{self, HEADER_BYTES, Item, OBJECT};
-use super::tree::{Part, Run, Tree};
-use super::values::{Borrowed, Document, Node, Owned};
+use super::packed::{self, HEADER_BYTES, OBJECT, PackedItem};
+use super::tree::{Run, RunContent, Tree};
+use super::values::{Borrowed, Document, JsonRef, Owned};
 
-/// The limits of a packed value. A lookup may skip all its entries, and an edit copies them.
+/// The size limits of a packed value. They are small because a lookup may have to skip over all of
+/// its entries, and an edit copies them all.
 pub const PACKED_BYTES_MAX: usize = 8 * 1024;
 pub const ENTRIES_MAX: usize = 256;
-/// An array of floats may be packed up to this length, so that an embedding is in one piece.
+/// Arrays of floats may be packed up to this length, so that an embedding is stored contiguously.
 pub const FLOATS_MAX: usize = 4096;
-/// A run has at most this many bytes, or one entry.
+/// The size limit of a run, unless it consists of a single entry.
 const RUN_BYTES_MAX: usize = 2 * 1024;
-/// More entries cannot become one packed value.
+/// Pending entries beyond this size can no longer become one packed value, so they are flushed.
 const PENDING_BYTES_MAX: usize = FLOATS_MAX * (1 + size_of::<f64>());
 
-/// Where a finished value is.
+/// Where a finished value is stored.
 #[must_use]
 pub enum Built {
-    /// At the end of the buffer.
+    /// At the end of the builder's buffer.
     Packed,
+    /// In its own allocation, because it is too large to be packed.
     Apart(Document),
 }
 
@@ -30,54 +35,62 @@ impl Built {
         if text.len() > PACKED_BYTES_MAX {
             return Built::Apart(Document(Owned::LongString(Arc::new(text.to_vec()))));
         }
-        Item::string(text).write(bytes);
+        PackedItem::string(text).write(bytes);
         Built::Packed
     }
 
     #[inline]
-    pub fn node(bytes: &mut Vec<u8>, node: Node<'_>) -> Built {
+    pub fn node(bytes: &mut Vec<u8>, node: JsonRef<'_>) -> Built {
         let Borrowed::Packed(item) = node.0 else { return Built::Apart(node.share()) };
         item.write(bytes);
         Built::Packed
     }
 
-    /// `bytes` is the buffer, from where the value began.
+    /// `bytes` is the builder's buffer, starting at the offset where this value begins.
     pub fn into_document(self, mut bytes: &[u8]) -> Document {
         match self {
-            Built::Packed => Node::from(Item::read(&mut bytes)).share(),
+            Built::Packed => JsonRef::from(PackedItem::read(&mut bytes)).share(),
             Built::Apart(document) => document,
         }
     }
 }
 
+/// Builds an array or object (depending on `tag`) from name-value pairs.
 pub fn collect(tag: u8, entries: &mut dyn Iterator<Item = (&[u8], Document)>) -> Document {
     let mut bytes = Vec::new();
-    let mut out = Builder::new(&mut bytes, tag);
-    entries.for_each(|(name, value)| out.push(name, value.root()));
+    let mut out = ContainerBuilder::new(&mut bytes, tag);
+    for (name, value) in entries {
+        out.push(name, value.root());
+    }
     out.finish(FLOATS_MAX).into_document(&bytes)
 }
 
-pub struct Builder<'b> {
+/// Collects the entries of one container. They are packed into `bytes`, and are moved into `runs`
+/// only if the container turns out to be too large for that.
+pub struct ContainerBuilder<'b> {
     pub bytes: &'b mut Vec<u8>,
     tag: u8,
-    /// The entries after those of `runs` are *pending*. They are in `bytes[start..end]`.
+    /// Entries that have not been moved into `runs` yet are *pending*. They occupy
+    /// `bytes[start..end]`.
     start: usize,
     end: usize,
+    /// The number of pending entries.
     pending: usize,
     runs: Vec<Run>,
 }
 
-impl<'b> Builder<'b> {
+impl<'b> ContainerBuilder<'b> {
     /// `tag` is `ARRAY` or `OBJECT`.
     pub fn new(bytes: &'b mut Vec<u8>, tag: u8) -> Self {
+        // Reserve room for the header, which `finish` fills in once the length is known.
         bytes.extend_from_slice(&[0; HEADER_BYTES]);
         let start = bytes.len();
-        Builder { bytes, tag, start, end: start, pending: 0, runs: Vec::new() }
+        ContainerBuilder { bytes, tag, start, end: start, pending: 0, runs: Vec::new() }
     }
 
     /// Adds an entry. An array ignores the name.
     #[inline]
-    pub fn push(&mut self, name: &[u8], value: Node<'_>) {
+    pub fn push(&mut self, name: &[u8], value: JsonRef<'_>) {
         if self.tag == OBJECT {
             packed::write_name(self.bytes, name);
         }
@@ -90,19 +103,24 @@ impl<'b> Builder<'b> {
     pub fn end_entry(&mut self, name: &[u8], value: Built) {
         if let Built::Apart(value) = value {
             self.flush();
-            return self.runs.push(Run::new(1, Part::Single { name: name.into(), value }));
+            self.runs.push(Run::new(1, RunContent::Single { name: name.into(), value }));
+            return;
         }
-        (self.end, self.pending) = (self.bytes.len(), self.pending + 1);
+
+        self.end = self.bytes.len();
+        self.pending += 1;
         if self.end - self.start > PENDING_BYTES_MAX {
             self.flush();
         }
     }
 
-    /// Adds the entries of a run. A short run is joined with its neighbours.
+    /// Adds the entries of a run. A short run is merged with its neighbours.
     pub fn push_run(&mut self, run: Run) {
         match run.part.item() {
             Some(item) if run.len <= ENTRIES_MAX / 4 && item.body.len() <= RUN_BYTES_MAX / 4 => {
-                item.entries().for_each(|(name, item)| self.push(name, item.into()));
+                for (name, item) in item.entries() {
+                    self.push(name, item.into());
+                }
             }
             _ => {
                 self.flush();
@@ -111,13 +129,14 @@ impl<'b> Builder<'b> {
         }
     }
 
-    /// An array of more than `floats_max` floats becomes a tree.
+    /// Packs the container if it is small enough, and builds a tree otherwise. An array of floats
+    /// is packed if it has at most `floats_max` elements.
     pub fn finish(mut self, floats_max: usize) -> Built {
         if self.runs.is_empty() && self.pending <= floats_max {
-            let item = Item { tag: self.tag, body: &self.bytes[self.start..] };
+            let item = PackedItem { tag: self.tag, body: &self.bytes[self.start..] };
             if let Some((tag, body)) = packed::pack_floats(item) {
                 self.bytes.truncate(self.start - HEADER_BYTES);
-                return Built::node(self.bytes, Item { tag, body: &body }.into());
+                return Built::node(self.bytes, PackedItem { tag, body: &body }.into());
             }
             if self.pending <= ENTRIES_MAX && item.body.len() <= PACKED_BYTES_MAX {
                 let header = packed::header(self.tag, item.body.len());
@@ -125,6 +144,7 @@ impl<'b> Builder<'b> {
                 return Built::Packed;
             }
         }
+
         self.flush();
         self.bytes.truncate(self.start - HEADER_BYTES);
         Built::Apart(Document(Owned::Tree(Arc::new(Tree::new(self.tag, self.runs)))))
@@ -137,32 +157,41 @@ impl<'b> Builder<'b> {
 
     /// Turns the pending entries into runs.
     fn flush(&mut self) {
-        let (tag, mut rest) = (self.tag, &self.bytes[self.start..self.end]);
+        let tag = self.tag;
+        let mut rest = &self.bytes[self.start..self.end];
         while !rest.is_empty() {
-            let (len, bytes) = match self.pending <= ENTRIES_MAX && rest.len() <= RUN_BYTES_MAX {
-                true => (self.pending, rest.len()),
-                false => first_run(Item { tag, body: rest }),
+            let (len, bytes) = if self.pending <= ENTRIES_MAX && rest.len() <= RUN_BYTES_MAX {
+                (self.pending, rest.len())
+            } else {
+                first_run(PackedItem { tag, body: rest })
             };
+
             let body = &rest[..bytes];
-            let (tag, body) =
-                packed::pack_floats(Item { tag, body }).unwrap_or_else(|| (tag, body.to_vec()));
-            self.runs.push(Run::new(len, Part::Packed { tag, body: body.into() }));
-            (rest, self.pending) = (&rest[bytes..], self.pending - len);
+            let (tag, body) = packed::pack_floats(PackedItem { tag, body })
+                .unwrap_or_else(|| (tag, body.to_vec()));
+            self.runs.push(Run::new(len, RunContent::Packed { tag, body: body.into() }));
+
+            rest = &rest[bytes..];
+            self.pending -= len;
         }
+
         self.bytes.truncate(self.start);
         self.end = self.start;
     }
 }
 
-/// Returns how many entries fit into a run, and their bytes.
-fn first_run(container: Item<'_>) -> (usize, usize) {
-    let (mut entries, mut len, mut bytes) = (container.entries(), 0, 0);
+/// Returns how many of the leading entries fit into one run, and their size in bytes.
+fn first_run(container: PackedItem<'_>) -> (usize, usize) {
+    let mut entries = container.entries();
+    let mut len = 0;
+    let mut bytes = 0;
     while len < ENTRIES_MAX && entries.next().is_some() {
         let end = container.body.len() - entries.rest.len();
         if len > 0 && end > RUN_BYTES_MAX {
             break;
         }
-        (len, bytes) = (len + 1, end);
+        len += 1;
+        bytes = end;
     }
     (len, bytes)
 }

@@ -1,37 +1,41 @@
-//! Changes a document. A command first collects and checks all its edits, so an error changes
-//! nothing. Then one pass applies them, and rewrites each touched run once.
+//! Modifies a document. A command first collects and validates all of its edits, so that a failed
+//! command changes nothing. The edits are then applied in a single pass, which rewrites each
+//! affected run only once.
+//!
+//! A small container is *packed* into one byte string, and is rebuilt as a whole. A large one is a
+//! *tree* of *runs*, each of which holds a few adjacent entries (see `tree.rs`).
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::builder::{Builder, Built, ENTRIES_MAX, PACKED_BYTES_MAX};
-use super::packed::Item;
-use super::tree::{Part, Run, Tree};
-use super::values::{Document, Node, Owned};
-use super::{DEPTH_MAX, Error, Number};
+use super::builder::{Built, ContainerBuilder, ENTRIES_MAX, PACKED_BYTES_MAX};
+use super::packed::PackedItem;
+use super::tree::{Run, RunContent, Tree};
+use super::values::{Document, JsonRef, Owned};
+use super::{DEPTH_MAX, JsonError, Number};
 
-/// How much one command may add by writing a value to many places.
+/// Limits how much one command may grow a document by writing the same value to many locations.
 const REPEATED_BYTES_MAX: usize = 512 << 20;
 
-/// The positions of the entries that lead from the root to a value.
-pub type Place = Vec<usize>;
+/// Identifies a value in a document: its position within each container, starting at the root.
+pub type Location = Vec<usize>;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Change<'v> {
-    /// Inserts elements before the place, which may be the end of its array.
+    /// Inserts elements before the location, which may be the end of its array.
     Insert(&'v [Document]),
-    /// Adds a member with a new name. The place is the end of its object.
-    Add(&'v [u8], Node<'v>),
-    /// Removes this many entries, from the place on. In an object, the number is 1.
+    /// Adds a member with a new name. The location is the end of its object.
+    Add(&'v [u8], JsonRef<'v>),
+    /// Removes this many entries, from the location on. In an object, the number is 1.
     Remove(usize),
-    Replace(Node<'v>),
+    Replace(JsonRef<'v>),
     SetNumber(Number),
     /// Appends UTF-8 to a string.
     Append(&'v [u8]),
 }
 
 impl Change<'_> {
-    /// The order of the changes at one place.
+    /// The order in which changes at the same location are applied.
     fn rank(&self) -> u8 {
         match self {
             Change::Insert(_) | Change::Add(..) => 0,
@@ -52,7 +56,9 @@ impl Change<'_> {
 
     fn depth(&self) -> usize {
         match self {
-            Change::Insert(values) => values.iter().map(|it| it.root().depth()).max().unwrap_or(0),
+            Change::Insert(values) => {
+                values.iter().map(|value| value.root().depth()).max().unwrap_or(0)
+            }
             Change::Add(_, value) | Change::Replace(value) => value.depth(),
             Change::Remove(_) | Change::SetNumber(_) | Change::Append(_) => 0,
         }
@@ -61,55 +67,58 @@ impl Change<'_> {
 
 #[derive(Debug)]
 struct Edit<'v> {
-    place: Place,
+    location: Location,
     change: Change<'v>,
 }
 
-/// Changes of one document. All places refer to the document before the first change. A change
-/// inside a value that is removed or replaced has no effect.
+/// A set of changes to one document. All locations refer to the document as it was before the first
+/// change. A change inside a value that is removed or replaced has no effect.
 #[derive(Debug, Default)]
-pub struct Edits<'v>(Vec<Edit<'v>>);
+pub struct EditBatch<'v>(Vec<Edit<'v>>);
 
-impl<'v> Edits<'v> {
-    pub fn push(&mut self, place: Place, change: Change<'v>) {
-        self.0.push(Edit { place, change });
+impl<'v> EditBatch<'v> {
+    pub fn push(&mut self, location: Location, change: Change<'v>) {
+        self.0.push(Edit { location, change });
     }
 
-    /// Adds a change at a position in the container at `place`.
-    pub fn push_inside(&mut self, place: &[usize], position: usize, change: Change<'v>) {
-        self.push([place, &[position]].concat(), change);
+    /// Adds a change at a position in the container at `location`.
+    pub fn push_inside(&mut self, location: &[usize], position: usize, change: Change<'v>) {
+        self.push([location, &[position]].concat(), change);
     }
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Fails if the document would become too deep, or would grow far more than the request is
-    /// long. The result depends only on the request and on the content of the document.
-    pub fn check(&self) -> Result<(), Error> {
+    /// Fails if the document would be nested too deeply, or would grow out of proportion to the
+    /// request. The result depends only on the request and on the content of the document.
+    pub fn check(&self) -> Result<(), JsonError> {
         let mut bytes = 0;
+        // The first edit is not counted, because the request itself contains its value.
         for edit in self.0.iter().skip(1) {
             bytes += edit.change.bytes();
             if bytes > REPEATED_BYTES_MAX {
-                return Err(Error::TooCostly);
+                return Err(JsonError::TooCostly);
             }
         }
-        let fits = self.0.iter().all(|edit| edit.place.len() + edit.change.depth() <= DEPTH_MAX);
-        if fits { Ok(()) } else { Err(Error::TooDeep) }
+
+        let fits = self.0.iter().all(|edit| edit.location.len() + edit.change.depth() <= DEPTH_MAX);
+        if fits { Ok(()) } else { Err(JsonError::TooDeep) }
     }
 
-    /// The edits must have passed [`Edits::check`].
+    /// The edits must have passed [`EditBatch::check`].
     pub fn apply(mut self, document: &mut Document) {
-        self.0.sort_by(|a, b| (&a.place, a.change.rank()).cmp(&(&b.place, b.change.rank())));
-        self.0.dedup_by(|later, first| first.change.rank() > 0 && first.place == later.place);
+        self.0.sort_by(|a, b| (&a.location, a.change.rank()).cmp(&(&b.location, b.change.rank())));
+        // Of several removals or replacements at one location, only the first takes effect.
+        self.0.dedup_by(|later, first| first.change.rank() > 0 && first.location == later.location);
         edit_value(document, &self.0, 0);
     }
 }
 
-/// The first `level` positions of each place lead to `value`.
+/// Applies sorted `edits` to `value`. The first `level` positions of each edit lead to `value`.
 fn edit_value(value: &mut Document, edits: &[Edit<'_>], level: usize) {
     let Some(first) = edits.first() else { return };
-    if first.place.len() == level {
+    if first.location.len() == level {
         return match first.change {
             Change::Replace(new) => *value = new.copy(),
             Change::SetNumber(number) => *value = number.into(),
@@ -117,8 +126,11 @@ fn edit_value(value: &mut Document, edits: &[Edit<'_>], level: usize) {
             _ => unreachable!("the container has made this change"),
         };
     }
+
     let Owned::Tree(tree) = &mut value.0 else { return rewrite(value, edits, level) };
     edit_tree(Arc::make_mut(tree), edits, level);
+
+    // Convert a tree that has shrunk well below the limits back to the packed encoding.
     let is_small = tree.len() <= ENTRIES_MAX / 2 && tree.heap_bytes() <= PACKED_BYTES_MAX / 2;
     if is_small && tree.runs.iter().all(|run| run.part.item().is_some()) {
         rewrite(value, &[], level);
@@ -131,91 +143,116 @@ fn append(value: &mut Document, tail: &[u8]) {
         if text.capacity() - text.len() < tail.len() {
             text.reserve_exact(tail.len() + text.len() / 8);
         }
-        return text.extend_from_slice(tail);
+        text.extend_from_slice(tail);
+        return;
     }
-    let text = [value.root().as_string().expect("the place of a string"), tail].concat();
+
+    let text = [value.root().as_string().expect("the location of a string"), tail].concat();
     let mut bytes = Vec::new();
     *value = Built::string(&mut bytes, &text).into_document(&bytes);
 }
 
-/// Builds a small container again.
+/// Rebuilds a small container from scratch with `edits` applied.
 fn rewrite(value: &mut Document, edits: &[Edit<'_>], level: usize) {
-    let container = value.root().container().expect("a place leads through containers");
+    let container = value.root().container().expect("a location leads through containers");
     let mut bytes = Vec::with_capacity(2 * value.root().bytes() + 32);
-    let out = Builder::new(&mut bytes, container.tag());
-    let mut pass = Pass { out, edits, level, position: 0, removed_until: 0 };
-    container.entries().for_each(|(name, value)| pass.entry(name, value));
+    let out = ContainerBuilder::new(&mut bytes, container.tag());
+    let mut pass = EditPass { out, edits, level, position: 0, removed_until: 0 };
+
+    for (name, entry) in container.entries() {
+        pass.entry(name, entry);
+    }
     *value = pass.finish().finish(ENTRIES_MAX).into_document(&bytes);
 }
 
+/// Applies `edits` to a large container, rebuilding only the runs that they touch.
 fn edit_tree(tree: &mut Tree, edits: &[Edit<'_>], level: usize) {
     edit_names(tree, edits, level);
     let span = touched_runs(tree, edits, level);
     let runs = tree.take_runs(span.clone());
+
     let mut bytes = Vec::with_capacity(PACKED_BYTES_MAX / 2);
-    let (out, position) =
-        (Builder::new(&mut bytes, tree.tag), runs.first().map_or(0, |it| it.start));
-    let mut pass = Pass { out, edits, level, position, removed_until: 0 };
-    runs.into_iter().for_each(|run| pass.run(run));
+    let out = ContainerBuilder::new(&mut bytes, tree.tag);
+    let position = runs.first().map_or(0, |run| run.start);
+    let mut pass = EditPass { out, edits, level, position, removed_until: 0 };
+    for run in runs {
+        pass.run(run);
+    }
+
     tree.put_runs(span, pass.finish().into_runs());
 }
 
+/// Updates the member index of an object for added and removed members. If there are too many, the
+/// index is dropped instead, and [`Tree::put_runs`] rebuilds it.
 fn edit_names(tree: &mut Tree, edits: &[Edit<'_>], level: usize) {
-    let own = edits.iter().filter(|edit| edit.place.len() == level + 1 && edit.change.rank() < 2);
-    let Some(mut names) = tree.names.take().filter(|it| it.can_take(own.clone().count())) else {
+    let member_edits =
+        edits.iter().filter(|edit| edit.location.len() == level + 1 && edit.change.rank() < 2);
+    let Some(mut names) =
+        tree.names.take().filter(|names| names.can_take(member_edits.clone().count()))
+    else {
         return;
     };
+
     let mut removed = 0;
-    for Edit { place, change } in own {
+    for Edit { location, change } in member_edits {
         if let Change::Add(name, _) = change {
             names.push(name);
         } else {
-            let (name, _) = tree.entries_from(place[level]).next().expect("the place of a member");
-            names.remove(name, place[level] - removed);
+            let (name, _) =
+                tree.entries_from(location[level]).next().expect("the location of a member");
+            names.remove(name, location[level] - removed);
             removed += 1;
         }
     }
     tree.names = Some(names);
 }
 
-/// Includes a neighbour on each side, so that short runs can be joined.
+/// Returns the runs that `edits` affect, plus one neighbour on each side so that short runs can be
+/// merged.
 fn touched_runs(tree: &Tree, edits: &[Edit<'_>], level: usize) -> Range<usize> {
     let last_of = |edit: &Edit<'_>| match edit.change {
-        Change::Remove(count) if edit.place.len() == level + 1 => edit.place[level] + count,
-        _ => edit.place[level],
+        Change::Remove(count) if edit.location.len() == level + 1 => edit.location[level] + count,
+        _ => edit.location[level],
     };
-    let (first, last) = (edits[0].place[level], edits.iter().map(last_of).max().unwrap_or(0));
+    let first = edits[0].location[level];
+    let last = edits.iter().map(last_of).max().unwrap_or(0);
     tree.run_at(first).saturating_sub(1)..tree.runs.len().min(tree.run_at(last) + 2)
 }
 
-/// Passes the entries of a container to a builder, and edits them on the way.
-struct Pass<'a, 'b> {
-    out: Builder<'b>,
-    /// The edits at `position` and after it.
+/// Copies the entries of a container to a builder, applying edits along the way.
+struct EditPass<'a, 'b> {
+    out: ContainerBuilder<'b>,
+    /// The remaining edits, which are at or after `position`.
     edits: &'a [Edit<'a>],
     level: usize,
     position: usize,
+    /// The entries before this position that are still to come are skipped, because of a removal.
     removed_until: usize,
 }
 
-impl<'a, 'b> Pass<'a, 'b> {
+impl<'a, 'b> EditPass<'a, 'b> {
+    /// Copies one run, unpacking it only if an edit affects part of it.
     fn run(&mut self, run: Run) {
-        let next = self.edits.first().map_or(usize::MAX, |edit| edit.place[self.level]);
+        let next = self.edits.first().map_or(usize::MAX, |edit| edit.location[self.level]);
         if next >= run.end() && self.removed_until >= run.end() {
+            // The whole run is removed.
             self.position = run.end();
             return;
         }
         if next >= run.end() && self.removed_until <= run.start {
+            // The run is unaffected, so it can be reused.
             self.position = run.end();
-            return self.out.push_run(run);
+            self.out.push_run(run);
+            return;
         }
+
         match Arc::unwrap_or_clone(run.part) {
-            Part::Packed { tag, body } => {
-                Item { tag, body: &body }
-                    .entries()
-                    .for_each(|(name, it)| self.entry(name, it.into()));
+            RunContent::Packed { tag, body } => {
+                for (name, item) in (PackedItem { tag, body: &body }).entries() {
+                    self.entry(name, item.into());
+                }
             }
-            Part::Single { name, value } => {
+            RunContent::Single { name, value } => {
                 if let Some(edits) = self.advance() {
                     self.push_edited(&name, value, edits);
                 }
@@ -224,7 +261,7 @@ impl<'a, 'b> Pass<'a, 'b> {
     }
 
     #[inline]
-    fn entry(&mut self, name: &[u8], value: Node<'_>) {
+    fn entry(&mut self, name: &[u8], value: JsonRef<'_>) {
         match self.advance() {
             Some([]) => self.out.push(name, value),
             Some(edits) => self.push_edited(name, value.share(), edits),
@@ -237,28 +274,31 @@ impl<'a, 'b> Pass<'a, 'b> {
         self.out.push(name, value.root());
     }
 
-    /// Inserts what comes before the next entry. Returns the edits of that entry's value, or `None`
-    /// if the entry is removed.
+    /// Applies the insertions and removals at the current position, then steps past the entry
+    /// there. Returns the edits to that entry's value, or `None` if the entry is removed.
     #[inline]
     fn advance(&mut self) -> Option<&'a [Edit<'a>]> {
         let count =
-            self.edits.iter().take_while(|it| it.place[self.level] == self.position).count();
-        let mut own = self.edits.split_off(..count)?;
-        while let [edit, rest @ ..] = own
-            && edit.place.len() == self.level + 1
+            self.edits.iter().take_while(|edit| edit.location[self.level] == self.position).count();
+        let mut edits_here = self.edits.split_off(..count)?;
+        while let [edit, rest @ ..] = edits_here
+            && edit.location.len() == self.level + 1
             && self.change_entries(edit.change)
         {
-            own = rest;
+            edits_here = rest;
         }
+
         self.position += 1;
-        (self.position > self.removed_until).then_some(own)
+        (self.position > self.removed_until).then_some(edits_here)
     }
 
-    /// Returns false if the change concerns a value, and not its container.
+    /// Applies a change that adds or removes entries. Returns false for any other change.
     fn change_entries(&mut self, change: Change<'_>) -> bool {
         match change {
             Change::Insert(values) => {
-                values.iter().for_each(|it| self.out.push(&[], it.root().copy().root()))
+                for value in values {
+                    self.out.push(&[], value.root().copy().root());
+                }
             }
             Change::Add(name, value) => self.out.push(name, value.copy().root()),
             Change::Remove(count) => {
@@ -269,9 +309,9 @@ impl<'a, 'b> Pass<'a, 'b> {
         true
     }
 
-    fn finish(mut self) -> Builder<'b> {
+    fn finish(mut self) -> ContainerBuilder<'b> {
         self.advance();
-        assert!(self.edits.is_empty(), "a place is beyond the end of its container");
+        assert!(self.edits.is_empty(), "a location is beyond the end of its container");
         self.out
     }
 }

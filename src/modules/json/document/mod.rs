@@ -1,21 +1,24 @@
-//! JSON documents and their paths. This folder knows no keys and no commands.
+//! JSON documents and JSON paths. This module is independent of the keyspace and of commands.
 //!
-//! A small value is one packed string of bytes. A big array or object is a tree, which clones
-//! share. Readers see no difference, because a [`Node`] stands for both.
+//! A small value is stored as one packed byte string. A large array or object is stored as a tree
+//! whose nodes are shared between clones. Readers use [`JsonRef`], which hides the difference.
 //!
-//! - `values`: owned and borrowed values. `number`: integers and floats.
-//! - `packed`: the format of small values.
-//! - `tree`: big containers. `names` finds the members of a big object.
-//! - `builder`: makes a container from its entries, and chooses its encoding.
-//! - `text`: reads and writes JSON text.
-//! - `path/`: parses paths, and finds their values and places.
-//! - `edit`: changes a document at many places in one pass. `merge` plans the edits of a patch.
+//! - `values`: owned and borrowed values.
+//! - `number`: integers and floats.
+//! - `packed`: the encoding of small values.
+//! - `tree`: the encoding of large containers.
+//! - `names`: the index that finds the members of a large object by name.
+//! - `builder`: builds a container from its entries and chooses its encoding.
+//! - `text`: parses and prints JSON text.
+//! - `path/`: parses paths and finds the values and locations that they select.
+//! - `edit`: modifies a document at many locations in one pass.
+//! - `merge`: turns a merge patch into edits.
 //!
 //! Invariants:
 //!
 //! - Containers nest at most [`DEPTH_MAX`] deep, so functions may recurse over a document.
 //! - Strings and names are UTF-8, and numbers are finite.
-//! - The names in an object differ. Members keep their order, and a new member comes last.
+//! - Member names are unique within an object. Members keep their insertion order.
 
 mod builder;
 mod edit;
@@ -32,21 +35,21 @@ mod values;
 
 use std::fmt;
 
-pub use edit::{Change, Edits, Place};
-pub use merge::Patch;
+pub use edit::{Change, EditBatch, Location};
+pub use merge::MergePatch;
 pub use number::{Number, Precision};
-pub use path::Path;
-pub use text::{Layout, Printer, write_string};
-pub use values::{Container, Document, Node, View};
+pub use path::JsonPath;
+pub use text::{JsonPrinter, Whitespace, write_string};
+pub use values::{Container, Document, JsonRef, JsonView};
 
-/// This is also the limit of `serde_json`.
+/// The maximum nesting depth of containers. It equals the recursion limit of `serde_json`.
 pub const DEPTH_MAX: usize = 127;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Error {
-    /// A text is not JSON, for this reason.
+pub enum JsonError {
+    /// The text is not valid JSON. Holds the parser's message.
     Text(String),
-    /// A path is wrong at the byte `at`.
+    /// The path has a syntax error at byte offset `at`.
     Path {
         at: usize,
         reason: &'static str,
@@ -57,20 +60,22 @@ pub enum Error {
     OutOfRange(Precision),
 }
 
-impl fmt::Display for Error {
+impl fmt::Display for JsonError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Error::Text(reason) => f.write_str(reason),
-            Error::Path { at, reason } => write!(f, "invalid JSON path at offset {at}: {reason}"),
-            Error::TooDeep => f.write_str("recursion limit exceeded"),
-            Error::TooCostly => f.write_str("the path needs too much work or memory"),
-            Error::OutOfRange(precision) => write!(f, "value out of range for {precision:?}"),
+            JsonError::Text(reason) => f.write_str(reason),
+            JsonError::Path { at, reason } => {
+                write!(f, "invalid JSON path at offset {at}: {reason}")
+            }
+            JsonError::TooDeep => f.write_str("recursion limit exceeded"),
+            JsonError::TooCostly => f.write_str("the path needs too much work or memory"),
+            JsonError::OutOfRange(precision) => write!(f, "value out of range for {precision:?}"),
         }
     }
 }
 
-impl From<Error> for base::resp::Error {
-    fn from(error: Error) -> Self {
+impl From<JsonError> for base::resp::Error {
+    fn from(error: JsonError) -> Self {
         Self::err(error)
     }
 }

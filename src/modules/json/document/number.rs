@@ -1,8 +1,8 @@
-//! The numbers of a document. An integer and a float stay apart, so `2.0` is never written as `2`.
+//! JSON numbers. Integers and floats are kept distinct, so `2.0` is never printed as `2`.
 
 use std::cmp::Ordering;
 
-use super::Error;
+use super::JsonError;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Number {
@@ -19,7 +19,8 @@ impl Number {
         }
     }
 
-    /// Integers whose sum needs more than 64 bits give a float. `None` if that overflows, too.
+    /// Adds two numbers. An integer sum that does not fit into 64 bits becomes a float. Returns
+    /// `None` if the float overflows too.
     pub fn checked_add(self, other: Number) -> Option<Number> {
         self.combine(other, i128::checked_add, self.as_f64() + other.as_f64())
     }
@@ -50,7 +51,7 @@ impl Number {
         rounded.is_finite().then_some(Number::Float(rounded))
     }
 
-    /// Unlike for `==`, an integer can equal a float.
+    /// Compares by numeric value. Unlike with `==`, an integer can equal a float.
     pub(super) fn compare(self, other: Number) -> Ordering {
         match (self, other) {
             (Number::Int(left), Number::Int(right)) => left.cmp(&right),
@@ -58,7 +59,7 @@ impl Number {
         }
     }
 
-    /// Appends the shortest text that is read as the same number.
+    /// Appends the shortest text that parses back to the same number.
     pub fn write(self, out: &mut Vec<u8>) {
         match self {
             Number::Int(int) => match i64::try_from(int) {
@@ -70,7 +71,8 @@ impl Number {
     }
 }
 
-/// The value of the shortest text of `float`: 0.1, where a cast gives 0.10000000149011612.
+/// Widens `float` by way of its shortest decimal text. This yields 0.1 where a cast would yield
+/// 0.10000000149011612.
 pub(super) fn by_text(float: f32) -> f64 {
     ryu::Buffer::new().format(float).parse().expect("the text of a float")
 }
@@ -85,7 +87,7 @@ pub enum Precision {
 }
 
 impl Precision {
-    pub(super) fn round(self, number: Number) -> Result<Number, Error> {
+    pub(super) fn round(self, number: Number) -> Result<Number, JsonError> {
         let narrow = number.as_f64() as f32;
         let rounded = match self {
             Precision::BF16 => by_text(half::bf16::from_f32(narrow).to_f32()),
@@ -93,6 +95,10 @@ impl Precision {
             Precision::F32 => by_text(narrow),
             Precision::F64 => number.as_f64(),
         };
-        rounded.is_finite().then_some(Number::Float(rounded)).ok_or(Error::OutOfRange(self))
+        if rounded.is_finite() {
+            Ok(Number::Float(rounded))
+        } else {
+            Err(JsonError::OutOfRange(self))
+        }
     }
 }

@@ -1,19 +1,20 @@
-//! The format of small values. It exists only in memory, so readers trust it.
+//! The packed encoding of small values. It is never written to disk, so readers can trust it.
 //!
-//! An *item* is a tag of one byte and a body. The tag implies the length of the body, or two bytes
-//! of length follow the tag. So a reader skips any item in one step. Numbers are little-endian.
+//! An *item* consists of a one-byte tag and a body. Either the tag implies the length of the body,
+//! or a two-byte length follows the tag, so any item can be skipped in constant time. Numbers are
+//! little-endian.
 //!
-//! The body of an array is a sequence of items. In an object, a name precedes each item. An array
-//! of floats has only their bodies, because its own tag implies their tag.
+//! The body of an array is a sequence of items. In an object, each item is preceded by its name. An
+//! array of floats stores only the bodies of its elements, because its own tag implies theirs.
 
 use super::number::{Number, by_text};
 
 pub const NULL: u8 = 0;
 pub const FALSE: u8 = 1;
 pub const TRUE: u8 = 2;
-/// An `f32` that stands for its exact value.
+/// An `f32` that represents its exact value.
 pub const F32_EXACT: u8 = 3;
-/// An `f32` that stands for the value of its shortest text.
+/// An `f32` that represents the value of its shortest decimal text (see [`by_text`]).
 pub const F32_TEXT: u8 = 4;
 const F64: u8 = 5;
 /// Signed integers of 1 to 9 bytes.
@@ -22,23 +23,23 @@ const INT_LAST: u8 = 14;
 pub const STRING: u8 = 15;
 pub const OBJECT: u8 = 16;
 pub const ARRAY: u8 = 17;
-/// The tags between [`ARRAY`] and this one are `ARRAY` plus the tag of the elements.
+/// The tags above [`ARRAY`], up to this one, are arrays of floats: `ARRAY` plus the element tag.
 pub const ARRAY_LAST: u8 = ARRAY + F64;
-/// The integers from 0 on, without a body.
+/// `SMALL_INT + n` is the integer `n`. It has no body.
 const SMALL_INT: u8 = ARRAY_LAST + 1;
-/// Strings from the length 0 on.
+/// `SHORT_STRING + n` is a string of `n` bytes.
 pub const SHORT_STRING: u8 = 128;
 
-/// In the place of a name's length: eight bytes of length follow.
+/// Replaces the one-byte length of a long name. The real length follows in eight bytes.
 const LONG_NAME: u8 = u8::MAX;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Item<'a> {
+pub struct PackedItem<'a> {
     pub tag: u8,
     pub body: &'a [u8],
 }
 
-/// `None` if the length is stored.
+/// Returns the body length that `tag` implies, or `None` if the length is stored explicitly.
 #[inline]
 fn implied_len(tag: u8) -> Option<usize> {
     match tag {
@@ -61,22 +62,25 @@ fn fixed<const LEN: usize>(bytes: &[u8]) -> [u8; LEN] {
     bytes.try_into().expect("the length that the tag implies")
 }
 
-impl<'a> Item<'a> {
+impl<'a> PackedItem<'a> {
     /// Takes an item from the front of `bytes`.
     #[inline]
     pub fn read(bytes: &mut &'a [u8]) -> Self {
-        Item::read_body(take(bytes, 1)[0], bytes)
+        PackedItem::read_body(take(bytes, 1)[0], bytes)
     }
 
     #[inline]
     fn read_body(tag: u8, bytes: &mut &'a [u8]) -> Self {
         let len =
             implied_len(tag).unwrap_or_else(|| u16::from_le_bytes(fixed(take(bytes, 2))).into());
-        Item { tag, body: take(bytes, len) }
+        PackedItem { tag, body: take(bytes, len) }
     }
 
     pub fn string(body: &'a [u8]) -> Self {
-        Item { tag: u8::try_from(usize::from(SHORT_STRING) + body.len()).unwrap_or(STRING), body }
+        PackedItem {
+            tag: u8::try_from(usize::from(SHORT_STRING) + body.len()).unwrap_or(STRING),
+            body,
+        }
     }
 
     #[inline]
@@ -97,7 +101,8 @@ impl<'a> Item<'a> {
             INT..=INT_LAST => {
                 let (&high, low) = self.body.split_last().expect("an integer has a byte");
                 Number::Int(
-                    low.iter().rfold((high as i8).into(), |int, &it| int << 8 | i128::from(it)),
+                    low.iter()
+                        .rfold((high as i8).into(), |int, &byte| (int << 8) | i128::from(byte)),
                 )
             }
             tag => Number::Int((tag - SMALL_INT).into()),
@@ -132,12 +137,13 @@ pub fn write_name(out: &mut Vec<u8>, name: &[u8]) {
 }
 
 pub fn write_number(out: &mut Vec<u8>, number: Number) {
-    let mut write = |tag, body: &[u8]| Item { tag, body }.write(out);
+    let mut write = |tag, body: &[u8]| PackedItem { tag, body }.write(out);
     match number {
         Number::Int(int) if (0..(SHORT_STRING - SMALL_INT).into()).contains(&int) => {
             write(SMALL_INT + int as u8, &[]);
         }
         Number::Int(int) => {
+            // The index of the last byte needed for the significant bits and a sign bit.
             let last = (i128::BITS - int.max(!int).leading_zeros()) as u8 / 8;
             write(INT + last, &int.to_le_bytes()[..=last.into()]);
         }
@@ -149,13 +155,17 @@ pub fn write_number(out: &mut Vec<u8>, number: Number) {
     }
 }
 
-/// Returns the tag and the body of an array of floats that equals `container`, if that is shorter.
-pub fn pack_floats(container: Item<'_>) -> Option<(u8, Vec<u8>)> {
+/// Re-encodes `container` as an array of floats, and returns the new tag and body. Returns `None`
+/// if that would change a value or take more space.
+pub fn pack_floats(container: PackedItem<'_>) -> Option<(u8, Vec<u8>)> {
     let items = || container.entries().map(|(_, item)| item);
     if container.tag != ARRAY || !items().all(|item| matches!(item.tag, F32_EXACT..=F64)) {
         return None;
     }
-    let fits_text = |it: Item| it.tag == F32_TEXT || by_text(it.f32()) == f64::from(it.f32());
+
+    // All elements must use the same encoding.
+    let fits_text =
+        |item: PackedItem| item.tag == F32_TEXT || by_text(item.f32()) == f64::from(item.f32());
     let tag = match items().map(|item| item.tag).max()? {
         F32_TEXT if !items().all(fits_text) => return None,
         tag => tag,
@@ -164,6 +174,7 @@ pub fn pack_floats(container: Item<'_>) -> Option<(u8, Vec<u8>)> {
     if len > container.body.len() {
         return None;
     }
+
     let mut body = Vec::with_capacity(len);
     for item in items() {
         match tag {
@@ -174,7 +185,7 @@ pub fn pack_floats(container: Item<'_>) -> Option<(u8, Vec<u8>)> {
     Some((ARRAY + tag, body))
 }
 
-/// The names and items of a container. The names in an array are empty.
+/// An iterator over the names and items of a packed container. Array elements have empty names.
 #[derive(Clone, Debug, Default)]
 pub struct Entries<'a> {
     tag: u8,
@@ -182,7 +193,7 @@ pub struct Entries<'a> {
 }
 
 impl Entries<'_> {
-    /// The size of each entry, if all have the same.
+    /// Returns the size of an entry if it is fixed, as in an array of floats.
     fn stride(&self) -> Option<usize> {
         if self.tag > ARRAY { implied_len(self.tag - ARRAY) } else { None }
     }
@@ -196,13 +207,13 @@ impl Entries<'_> {
             Some(stride) => {
                 self.rest = self.rest.get(count.saturating_mul(stride)..).unwrap_or(&[])
             }
-            None => self.take(count).for_each(drop),
+            None => for _ in self.take(count) {},
         }
     }
 }
 
 impl<'a> Iterator for Entries<'a> {
-    type Item = (&'a [u8], Item<'a>);
+    type Item = (&'a [u8], PackedItem<'a>);
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
@@ -216,10 +227,10 @@ impl<'a> Iterator for Entries<'a> {
                     LONG_NAME => u64::from_le_bytes(fixed(take(rest, 8))) as usize,
                     len => len.into(),
                 };
-                (take(rest, len), Item::read(rest))
+                (take(rest, len), PackedItem::read(rest))
             }
-            ARRAY => (&[], Item::read(rest)),
-            tag => (&[], Item::read_body(tag - ARRAY, rest)),
+            ARRAY => (&[], PackedItem::read(rest)),
+            tag => (&[], PackedItem::read_body(tag - ARRAY, rest)),
         })
     }
 }

@@ -9,7 +9,7 @@ fn parse(text: &str) -> Document {
     Document::parse(text.as_bytes()).unwrap()
 }
 
-fn text(node: Node<'_>) -> String {
+fn text(node: JsonRef<'_>) -> String {
     String::from_utf8(node.to_text()).unwrap()
 }
 
@@ -17,8 +17,8 @@ fn join(parts: impl Iterator<Item = String>) -> String {
     Vec::from_iter(parts).join(",")
 }
 
-fn select(document: &Document, path: &str) -> Result<String, Error> {
-    Ok(join(Path::parse(path.as_bytes())?.select(document.root())?.into_iter().map(text)))
+fn select(document: &Document, path: &str) -> Result<String, JsonError> {
+    Ok(join(JsonPath::parse(path.as_bytes())?.select(document.root())?.into_iter().map(text)))
 }
 
 #[test]
@@ -44,8 +44,8 @@ fn a_repeated_name_keeps_its_first_position_and_its_last_value() {
 #[test]
 fn both_texts_of_an_embedding_take_four_bytes_for_each_number() {
     let floats = Vec::from_iter((0..4096).map(|n| (n as f32).sin() / 9.0));
-    let bytes = Vec::from_iter(floats.iter().flat_map(|it| it.to_le_bytes()));
-    let wide = Vec::from_iter(floats.iter().map(|&it| f64::from(it)));
+    let bytes = Vec::from_iter(floats.iter().flat_map(|float| float.to_le_bytes()));
+    let wide = Vec::from_iter(floats.iter().map(|&float| f64::from(float)));
     for sample in [format!("{floats:?}"), format!("{wide:?}")] {
         let document = parse(&sample);
         assert_eq!(document.root().as_array().unwrap().packed_f32s(), Some(&bytes[..]));
@@ -77,7 +77,7 @@ fn paths_select_their_values() {
         assert_eq!(select(&document, path).as_deref(), Ok(expected), "{path}");
     }
     for path in ["", "$.", "$..", "$[", "$[01]", "$ ", "$[?1]", r"$['\ud800']", "$[?@=~'(']"] {
-        assert!(matches!(select(&document, path), Err(Error::Path { .. })), "{path}");
+        assert!(matches!(select(&document, path), Err(JsonError::Path { .. })), "{path}");
     }
 }
 
@@ -88,16 +88,16 @@ fn depth_and_work_are_limited() {
     let deep = parse(&nested(DEPTH_MAX));
     assert!(select(&deep, "$..*").is_ok());
     for path in ["..*".repeat(9), "[0,0]".repeat(99) + ".a", "..[?$".repeat(5) + &"]".repeat(5)] {
-        assert_eq!(select(&deep, &path), Err(Error::TooCostly), "{path}");
+        assert_eq!(select(&deep, &path), Err(JsonError::TooCostly), "{path}");
     }
     let deepest = format!("{}[?$", "[*]".repeat(DEPTH_MAX - 2)).repeat(5) + &"]".repeat(5);
     assert_eq!(select(&deep, &deepest).unwrap(), "[]");
     for part in ["(", "!", "@[?", "length(", "@||"] {
-        assert!(Path::parse(format!("$[?{}@]", part.repeat(20_000)).as_bytes()).is_err());
+        assert!(JsonPath::parse(format!("$[?{}@]", part.repeat(20_000)).as_bytes()).is_err());
     }
-    let mut edits = Edits::default();
+    let mut edits = EditBatch::default();
     edits.push(vec![0], Change::Replace(deep.root()));
-    assert_eq!(edits.check(), Err(Error::TooDeep));
+    assert_eq!(edits.check(), Err(JsonError::TooDeep));
 }
 
 #[test]
@@ -112,9 +112,10 @@ fn patches_follow_the_rfc() {
         ("[1]", "$", r#"{"a":{"b":null},"c":null}"#, r#"{"a":{}}"#),
         (r#"{"a":{"a":{}}}"#, "$..a", r#"{"a":{"a":1}}"#, r#"{"a":{"a":{"a":1}}}"#),
     ] {
-        let (mut target, patch) = (parse(target), parse(patch));
-        let places = Path::parse(path.as_bytes()).unwrap().places(target.root()).unwrap();
-        Patch::new(patch.root()).edits(places).unwrap().apply(&mut target);
+        let mut target = parse(target);
+        let patch = parse(patch);
+        let locations = JsonPath::parse(path.as_bytes()).unwrap().locations(target.root()).unwrap();
+        MergePatch::new(patch.root()).edits(locations).unwrap().apply(&mut target);
         assert_eq!(text(target.root()), expected);
     }
 }
@@ -123,7 +124,7 @@ fn patches_follow_the_rfc() {
 fn memory_returns_after_single_removals() {
     let mut document = parse(&format!("{{{}}}", join((0..2000).map(|n| format!(r#""{n}":{n}"#)))));
     for n in 0..1990 {
-        let mut edits = Edits::default();
+        let mut edits = EditBatch::default();
         edits.push(vec![n / 200 + 1], Change::Remove(1));
         edits.apply(&mut document);
     }
@@ -137,34 +138,40 @@ struct Model {
 }
 
 impl Model {
-    /// The container is inside an array, so that edits pass a level.
+    /// The container is wrapped in an array, so that edits have to descend one level.
     fn text(&self) -> String {
         let entries = self.entries.iter();
-        match self.is_object {
-            true => {
-                format!("[0,{{{}}}]", join(entries.map(|(name, it)| format!(r#""{name}":{it}"#))))
-            }
-            false => format!("[0,[{}]]", join(entries.map(|(_, it)| it.clone()))),
+        if self.is_object {
+            let members = join(entries.map(|(name, value)| format!(r#""{name}":{value}"#)));
+            format!("[0,{{{members}}}]")
+        } else {
+            format!("[0,[{}]]", join(entries.map(|(_, value)| value.clone())))
         }
     }
 
     fn edit(&mut self, document: &mut Document, rng: &mut fastrand::Rng) {
-        let (len, rarity) = (self.entries.len(), [1, 5, 100, 500][rng.usize(..4)]);
+        let len = self.entries.len();
+        let rarity = [1, 5, 100, 500][rng.usize(..4)];
         let fresh = Vec::from_iter((0..rng.usize(1..400 / rarity + 2)).map(|_| entry(rng)));
         let values = Vec::from_iter(fresh.iter().map(|(_, text)| parse(text)));
         let insert_at = if self.is_object { len } else { rng.usize(..=len) };
-        let (mut edits, mut after, mut removed_until) = (Edits::default(), Vec::new(), 0);
+
+        let mut edits = EditBatch::default();
+        let mut after = Vec::new();
+        let mut removed_until = 0;
         for at in 0..=len {
             let mut push = |change| edits.push(vec![1, at], change);
             if at == insert_at {
                 after.extend(fresh.clone());
-                let members = fresh.iter().zip(&values);
-                match self.is_object {
-                    true => members
-                        .for_each(|(it, value)| push(Change::Add(it.0.as_bytes(), value.root()))),
-                    false => push(Change::Insert(&values)),
+                if self.is_object {
+                    for ((name, _), value) in fresh.iter().zip(&values) {
+                        push(Change::Add(name.as_bytes(), value.root()));
+                    }
+                } else {
+                    push(Change::Insert(&values));
                 }
             }
+
             let Some((name, mut text)) = self.entries.get(at).cloned() else { break };
             match rng.usize(..3 * rarity) {
                 0 => {
@@ -183,8 +190,11 @@ impl Model {
                 }
                 _ => {}
             }
-            after.extend((at >= removed_until).then_some((name, text)));
+            if at >= removed_until {
+                after.push((name, text));
+            }
         }
+
         edits.apply(document);
         self.entries = after;
     }
@@ -209,7 +219,8 @@ proptest! {
         let rng = &mut fastrand::Rng::with_seed(seed);
         let mut model = Model { is_object, entries: (0..len).map(|_| entry(rng)).collect() };
         let mut document = parse(&model.text());
-        let (clone, before) = (document.clone(), model.text());
+        let clone = document.clone();
+        let before = model.text();
         for _ in 0..8 {
             model.edit(&mut document, rng);
             let mover = &mut Mover::of_everything();
@@ -219,7 +230,7 @@ proptest! {
             }
             prop_assert!(text(document.root()) == model.text());
             let outer = document.root().as_array().unwrap();
-            let container = outer.get(1).and_then(Node::container).unwrap();
+            let container = outer.get(1).and_then(JsonRef::container).unwrap();
             prop_assert_eq!(container.len(), model.entries.len());
             for (at, (name, value)) in model.entries.iter().enumerate().step_by(7) {
                 prop_assert_eq!(&text(container.get(at).unwrap()), value);

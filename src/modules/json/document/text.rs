@@ -7,33 +7,35 @@ use std::fmt;
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::builder::{self, Builder, Built, FLOATS_MAX, PACKED_BYTES_MAX};
+use super::builder::{self, Built, ContainerBuilder, FLOATS_MAX, PACKED_BYTES_MAX};
 use super::packed::{self, ARRAY, OBJECT};
 use super::values::Borrowed;
-use super::{Document, Error, Node, Number, View};
+use super::{Document, JsonError, JsonRef, JsonView, Number};
 
 impl Document {
-    /// Of members with the same name, the first gives the position, and the last the value.
-    pub fn parse(text: &[u8]) -> Result<Document, Error> {
-        let text = str::from_utf8(text).map_err(|error| Error::Text(error.to_string()))?;
+    /// Parses JSON text. If an object repeats a name, the member gets the position of the first
+    /// occurrence and the value of the last.
+    pub fn parse(text: &[u8]) -> Result<Document, JsonError> {
+        let text = str::from_utf8(text).map_err(|error| JsonError::Text(error.to_string()))?;
         let mut bytes = Vec::with_capacity(text.len().min(PACKED_BYTES_MAX) + 16);
         let mut source = serde_json::Deserializer::from_str(text);
         let built = Reader { bytes: &mut bytes, hashes: &mut Vec::new() }.deserialize(&mut source);
         match built.and_then(|built| source.end().map(|()| built)) {
             Ok(built) => Ok(built.into_document(&bytes)),
-            Err(error) => Err(Error::Text(error.to_string())),
+            Err(error) => Err(JsonError::Text(error.to_string())),
         }
     }
 }
 
-/// Reads one value into the buffer of the builders.
+/// A serde visitor that appends one value to the builders' shared buffer.
 struct Reader<'a> {
     bytes: &'a mut Vec<u8>,
-    /// Those of the names in all open objects. A collision only costs a copy of its object.
+    /// The hashes of the member names of all open objects, used to detect duplicates. A collision
+    /// only costs an extra copy of the object.
     hashes: &'a mut Vec<u64>,
 }
 
-/// A plain `Cow` would always copy.
+/// A member name that borrows from the input if possible. A plain `Cow` would always copy.
 #[derive(serde::Deserialize)]
 #[serde(transparent)]
 struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
@@ -66,7 +68,7 @@ impl<'de> Visitor<'de> for Reader<'_> {
     }
 
     fn visit_bool<E>(self, value: bool) -> Result<Built, E> {
-        Ok(Built::node(self.bytes, Node::boolean(value)))
+        Ok(Built::node(self.bytes, JsonRef::boolean(value)))
     }
 
     fn visit_i64<E>(self, value: i64) -> Result<Built, E> {
@@ -86,7 +88,8 @@ impl<'de> Visitor<'de> for Reader<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut source: A) -> Result<Built, A::Error> {
-        let (mut out, hashes) = (Builder::new(self.bytes, ARRAY), self.hashes);
+        let hashes = self.hashes;
+        let mut out = ContainerBuilder::new(self.bytes, ARRAY);
         while let Some(value) = source.next_element_seed(Reader { bytes: out.bytes, hashes })? {
             out.end_entry(&[], value);
         }
@@ -95,8 +98,10 @@ impl<'de> Visitor<'de> for Reader<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut source: A) -> Result<Built, A::Error> {
         let Reader { bytes, hashes } = self;
-        let (start, first_hash) = (bytes.len(), hashes.len());
-        let mut out = Builder::new(bytes, OBJECT);
+        let start = bytes.len();
+        let first_hash = hashes.len();
+
+        let mut out = ContainerBuilder::new(bytes, OBJECT);
         hashes.reserve(32);
         while let Some(Name(name)) = source.next_key()? {
             hashes.push(xxh3_64(name.as_bytes()));
@@ -105,6 +110,8 @@ impl<'de> Visitor<'de> for Reader<'_> {
             out.end_entry(name.as_bytes(), value);
         }
         let mut built = out.finish(FLOATS_MAX);
+
+        // Duplicate names are rare, so they are removed afterwards by rebuilding the object.
         hashes[first_hash..].sort_unstable();
         if hashes[first_hash..].windows(2).any(|pair| pair[0] == pair[1]) {
             let object = without_repeats(&built.into_document(&bytes[start..]));
@@ -116,6 +123,7 @@ impl<'de> Visitor<'de> for Reader<'_> {
     }
 }
 
+/// Keeps one member for each name, with the position of the first and the value of the last.
 fn without_repeats(object: &Document) -> Document {
     let entries = object.root().as_object().expect("an object").entries();
     let mut last = BTreeMap::new();
@@ -126,10 +134,10 @@ fn without_repeats(object: &Document) -> Document {
     )
 }
 
-impl<'a> Node<'a> {
-    /// Appends the text without any white space.
+impl<'a> JsonRef<'a> {
+    /// Appends the compact JSON text of the value.
     pub fn write(self, out: &mut Vec<u8>) {
-        Printer::new(out, None, usize::MAX).value(self);
+        JsonPrinter::new(out, None, usize::MAX).value(self);
     }
 
     pub fn to_text(self) -> Vec<u8> {
@@ -139,9 +147,9 @@ impl<'a> Node<'a> {
     }
 }
 
-/// The white space of a text.
+/// The whitespace used for pretty-printing (the INDENT, NEWLINE and SPACE options of JSON.GET).
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Layout<'a> {
+pub struct Whitespace<'a> {
     /// At the start of a line, once for each level.
     pub indent: &'a [u8],
     pub newline: &'a [u8],
@@ -149,42 +157,45 @@ pub struct Layout<'a> {
     pub space: &'a [u8],
 }
 
-/// Writes values, and containers around them that are in no document.
-pub struct Printer<'a> {
+/// Prints values as JSON text. It can also wrap them in containers that belong to no document.
+pub struct JsonPrinter<'a> {
     out: &'a mut Vec<u8>,
-    layout: Option<Layout<'a>>,
+    layout: Option<Whitespace<'a>>,
     bytes_max: usize,
     level: usize,
     /// Whether the innermost open container has no entry yet.
     is_first: bool,
 }
 
-impl<'a> Printer<'a> {
-    pub fn new(out: &'a mut Vec<u8>, layout: Option<Layout<'a>>, bytes_max: usize) -> Self {
-        Printer { out, layout, bytes_max, level: 0, is_first: true }
+impl<'a> JsonPrinter<'a> {
+    pub fn new(out: &'a mut Vec<u8>, layout: Option<Whitespace<'a>>, bytes_max: usize) -> Self {
+        JsonPrinter { out, layout, bytes_max, level: 0, is_first: true }
     }
 
-    /// Whether the text has exceeded its limit. Then parts of it may be missing.
+    /// Returns true if the output has exceeded `bytes_max`, in which case it may be incomplete.
     pub fn is_full(&self) -> bool {
         self.out.len() > self.bytes_max
     }
 
-    pub fn value(&mut self, node: Node<'_>) {
-        // In this range, neither kind of float is written with an exponent.
+    pub fn value(&mut self, node: JsonRef<'_>) {
+        // Print an `f32` directly. In this range, neither `f32` nor `f64` uses an exponent, so the
+        // text is the same.
         if let Borrowed::Packed(item) = node.0
             && item.tag == packed::F32_TEXT
             && (1e-4..1e12).contains(&item.f32().abs())
         {
-            return self.out.extend(ryu::Buffer::new().format_finite(item.f32()).as_bytes());
+            self.out.extend(ryu::Buffer::new().format_finite(item.f32()).as_bytes());
+            return;
         }
+
         match node.view() {
-            View::Null => self.out.extend(b"null"),
-            View::Bool(true) => self.out.extend(b"true"),
-            View::Bool(false) => self.out.extend(b"false"),
-            View::Number(number) => number.write(self.out),
-            View::String(text) => write_string(self.out, text),
-            View::Array(array) => self.array(array.iter()),
-            View::Object(object) => {
+            JsonView::Null => self.out.extend(b"null"),
+            JsonView::Bool(true) => self.out.extend(b"true"),
+            JsonView::Bool(false) => self.out.extend(b"false"),
+            JsonView::Number(number) => number.write(self.out),
+            JsonView::String(text) => write_string(self.out, text),
+            JsonView::Array(array) => self.array(array.iter()),
+            JsonView::Object(object) => {
                 self.open(b'{');
                 for (name, value) in object.entries() {
                     if self.is_full() {
@@ -198,7 +209,7 @@ impl<'a> Printer<'a> {
         }
     }
 
-    pub fn array<'n>(&mut self, elements: impl IntoIterator<Item = Node<'n>>) {
+    pub fn array<'n>(&mut self, elements: impl IntoIterator<Item = JsonRef<'n>>) {
         self.open(b'[');
         for element in elements {
             if self.is_full() {
@@ -212,10 +223,11 @@ impl<'a> Printer<'a> {
 
     pub fn open(&mut self, bracket: u8) {
         self.out.push(bracket);
-        (self.level, self.is_first) = (self.level + 1, true);
+        self.level += 1;
+        self.is_first = true;
     }
 
-    /// Begins a member.
+    /// Starts an object member. The caller prints its value next.
     pub fn name(&mut self, name: &[u8]) {
         self.begin_entry();
         write_string(self.out, name);
@@ -242,7 +254,7 @@ impl<'a> Printer<'a> {
 
     #[inline]
     fn break_line(&mut self) {
-        let Some(Layout { indent, newline, .. }) = self.layout else { return };
+        let Some(Whitespace { indent, newline, .. }) = self.layout else { return };
         for space in std::iter::once(newline).chain(std::iter::repeat_n(indent, self.level)) {
             if !self.is_full() {
                 self.out.extend(space);
@@ -251,11 +263,13 @@ impl<'a> Printer<'a> {
     }
 }
 
-/// Appends a string in quotes. Unlike Lua's `cjson`, this escapes only what JSON demands.
+/// Appends a quoted string. Unlike Lua's `cjson`, this escapes only what JSON requires.
 pub fn write_string(out: &mut Vec<u8>, mut text: &[u8]) {
     let is_special = |&byte: &u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
-    // Without an early exit, the compiler checks a whole block at once.
-    let is_plain = |block: &&[u8; 16]| !block.iter().fold(false, |any, it| any | is_special(it));
+    // The fold has no early exit, so that the compiler can vectorize it.
+    let is_plain =
+        |block: &&[u8; 16]| !block.iter().fold(false, |any, byte| any | is_special(byte));
+
     out.reserve(text.len() + 2);
     out.push(b'"');
     loop {

@@ -1,5 +1,6 @@
-//! A big container is a sequence of *runs*. A run has some packed entries, or one entry with a big
-//! value. Clones of a document share the runs, and an edit replaces only those that it touches.
+//! The encoding of large containers, as a sequence of *runs*. A run holds either several adjacent
+//! packed entries or one entry with a large value. Clones of a document share their runs, and an
+//! edit replaces only the runs that it affects.
 
 use std::mem::replace;
 use std::ops::Range;
@@ -8,17 +9,19 @@ use std::sync::Arc;
 use base::alloc::{Mover, fitted_capacity, size_class};
 
 use super::builder::ENTRIES_MAX;
-use super::names::Names;
-use super::packed::{self, Item, OBJECT};
-use super::values::{Document, Node, arc_bytes};
+use super::names::MemberIndex;
+use super::packed::{self, OBJECT, PackedItem};
+use super::values::{Document, JsonRef, arc_bytes};
 
+/// A large array or object. Despite the name, it has one level; only nested values add more.
 #[derive(Clone, Debug)]
 pub struct Tree {
     /// `ARRAY` or `OBJECT`.
     pub tag: u8,
     pub runs: Vec<Run>,
-    /// Only for an object with many members.
-    pub names: Option<Box<Names>>,
+    /// The member index. Only objects with many members have one.
+    pub names: Option<Box<MemberIndex>>,
+    /// The heap memory of the contents of all runs.
     parts_bytes: usize,
 }
 
@@ -28,17 +31,17 @@ pub struct Run {
     pub start: usize,
     /// The number of entries. It is never 0.
     pub len: usize,
-    pub part: Arc<Part>,
+    pub part: Arc<RunContent>,
 }
 
 #[derive(Clone, Debug)]
-pub enum Part {
+pub enum RunContent {
     Packed { tag: u8, body: Box<[u8]> },
     Single { name: Box<[u8]>, value: Document },
 }
 
 impl Run {
-    pub fn new(len: usize, part: Part) -> Run {
+    pub fn new(len: usize, part: RunContent) -> Run {
         Run { start: 0, len, part: Arc::new(part) }
     }
 
@@ -48,18 +51,18 @@ impl Run {
 
     fn heap_bytes(&self) -> usize {
         let content = match &*self.part {
-            Part::Packed { body, .. } => size_class(body.len()),
-            Part::Single { name, value } => size_class(name.len()) + value.heap_bytes(),
+            RunContent::Packed { body, .. } => size_class(body.len()),
+            RunContent::Single { name, value } => size_class(name.len()) + value.heap_bytes(),
         };
-        arc_bytes::<Part>() + content
+        arc_bytes::<RunContent>() + content
     }
 }
 
-impl Part {
-    pub fn item(&self) -> Option<Item<'_>> {
+impl RunContent {
+    pub fn item(&self) -> Option<PackedItem<'_>> {
         match self {
-            Part::Packed { tag, body } => Some(Item { tag: *tag, body }),
-            Part::Single { .. } => None,
+            RunContent::Packed { tag, body } => Some(PackedItem { tag: *tag, body }),
+            RunContent::Single { .. } => None,
         }
     }
 }
@@ -82,7 +85,7 @@ impl Tree {
         arc_bytes::<Tree>() + runs + names + self.parts_bytes
     }
 
-    /// The index of the run with an entry. Beyond the end, this is the number of runs.
+    /// Returns the index of the run that contains `position`, or the number of runs if none does.
     pub fn run_at(&self, position: usize) -> usize {
         self.runs.partition_point(|run| run.end() <= position)
     }
@@ -95,19 +98,23 @@ impl Tree {
         }
     }
 
-    /// Leaves a gap, which [`Tree::put_runs`] must fill next. The runs after it do not move.
+    /// Removes the runs in `span` and leaves placeholders, so that later runs do not move. The
+    /// caller must fill the gap with [`Tree::put_runs`] before any other use of the tree.
     pub fn take_runs(&mut self, span: Range<usize>) -> Vec<Run> {
-        let gap = Run::new(0, Part::Packed { tag: self.tag, body: Box::default() });
+        let gap = Run::new(0, RunContent::Packed { tag: self.tag, body: Box::default() });
         self.parts_bytes -= self.runs[span.clone()].iter().map(Run::heap_bytes).sum::<usize>();
         self.runs[span].iter_mut().map(|run| replace(run, gap.clone())).collect()
     }
 
-    /// If the tree has `names`, they must be those of the result.
+    /// Replaces `gap` with `runs`. If the tree has a member index, it must already be up to date.
     pub fn put_runs(&mut self, gap: Range<usize>, runs: Vec<Run>) {
-        let (first, count) = (gap.start, runs.len());
+        let first = gap.start;
+        let count = runs.len();
         self.parts_bytes += runs.iter().map(Run::heap_bytes).sum::<usize>();
         self.runs.splice(gap, runs);
         self.runs.shrink_to(fitted_capacity(self.runs.len(), self.runs.capacity()));
+
+        // Update the start positions, stopping at the first old run that has not shifted.
         let mut start = self.runs[..first].last().map_or(0, Run::end);
         for (index, run) in self.runs[first..].iter_mut().enumerate() {
             if index >= count && run.start == start {
@@ -116,32 +123,37 @@ impl Tree {
             run.start = start;
             start += run.len;
         }
+
         if self.tag == OBJECT && self.names.is_none() && self.len() > ENTRIES_MAX {
-            self.names = Some(Box::new(Names::new(self.entries_from(0).map(|(name, _)| name))));
+            self.names =
+                Some(Box::new(MemberIndex::new(self.entries_from(0).map(|(name, _)| name))));
         }
     }
 
-    /// Moves one run. The cursor is its index, plus the cursor inside it times the number of runs.
+    /// Defragments one run, and returns the next cursor or 0 at the end. A cursor is encoded as
+    /// `run index + cursor within the run * number of runs`.
     pub fn relocate(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
         if cursor == 0 {
             mover.vec(&mut self.runs);
         }
+
         let count = self.runs.len() as u64;
         let Some(index) = cursor.checked_rem(count) else { return 0 };
         let mut inner = 0;
         match Arc::get_mut(&mut self.runs[index as usize].part) {
-            Some(Part::Packed { body, .. }) => mover.bytes(body),
-            Some(Part::Single { value, .. }) => inner = value.relocate(cursor / count, mover),
+            Some(RunContent::Packed { body, .. }) => mover.bytes(body),
+            Some(RunContent::Single { value, .. }) => inner = value.relocate(cursor / count, mover),
             None => {}
         }
-        match inner.checked_mul(count).and_then(|it| it.checked_add(index)) {
+
+        match inner.checked_mul(count).and_then(|scaled| scaled.checked_add(index)) {
             Some(next) if inner > 0 => next,
             _ => (index + 1) % count,
         }
     }
 }
 
-/// The names and values of a container in any encoding.
+/// An iterator over the names and values of a container in any encoding.
 #[derive(Clone, Debug)]
 pub struct Entries<'a> {
     packed: packed::Entries<'a>,
@@ -150,7 +162,7 @@ pub struct Entries<'a> {
 
 impl<'a> Entries<'a> {
     /// The entries of `first` from `position` on, and then those of `runs`.
-    pub(super) fn new(first: Item<'a>, position: usize, runs: &'a [Run]) -> Self {
+    pub(super) fn new(first: PackedItem<'a>, position: usize, runs: &'a [Run]) -> Self {
         let mut packed = first.entries();
         packed.advance(position);
         Entries { packed, runs }
@@ -158,7 +170,7 @@ impl<'a> Entries<'a> {
 }
 
 impl<'a> Iterator for Entries<'a> {
-    type Item = (&'a [u8], Node<'a>);
+    type Item = (&'a [u8], JsonRef<'a>);
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
@@ -167,8 +179,10 @@ impl<'a> Iterator for Entries<'a> {
                 return Some((name, item.into()));
             }
             match &*self.runs.split_off_first()?.part {
-                Part::Packed { tag, body } => self.packed = Item { tag: *tag, body }.entries(),
-                Part::Single { name, value } => return Some((name, value.root())),
+                RunContent::Packed { tag, body } => {
+                    self.packed = PackedItem { tag: *tag, body }.entries()
+                }
+                RunContent::Single { name, value } => return Some((name, value.root())),
             }
         }
     }

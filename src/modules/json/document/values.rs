@@ -1,15 +1,18 @@
-//! Values that are owned ([`Document`]) or borrowed ([`Node`]), in any encoding.
+//! Values that are owned ([`Document`]) or borrowed ([`JsonRef`]), in any encoding.
+//!
+//! A small value is *packed* into one byte string (`packed.rs`). A long string has its own
+//! allocation, and a large container is a *tree* (`tree.rs`); clones share both of these.
 
 use std::sync::Arc;
 
 use base::alloc::{Mover, size_class};
 
-use super::builder::{self, Builder, FLOATS_MAX};
-use super::packed::{self, ARRAY, Item, OBJECT};
+use super::builder::{self, ContainerBuilder, FLOATS_MAX};
+use super::packed::{self, ARRAY, OBJECT, PackedItem};
 use super::tree::{Entries, Tree};
-use super::{Error, Number, Precision};
+use super::{JsonError, Number, Precision};
 
-/// Any JSON value. A clone copies at most one packed item, and shares all else.
+/// An owned JSON value of any type. Cloning copies at most one packed item and shares the rest.
 #[derive(Clone, Debug)]
 pub struct Document(pub(super) Owned);
 
@@ -20,21 +23,21 @@ pub(super) enum Owned {
     Tree(Arc<Tree>),
 }
 
-/// The memory of an `Arc<T>` with its two counters.
+/// Returns the allocation size of an `Arc<T>`, including its two reference counts.
 pub(super) const fn arc_bytes<T>() -> usize {
     size_class(size_of::<(usize, usize, T)>())
 }
 
 impl Document {
-    pub fn root(&self) -> Node<'_> {
-        Node(match &self.0 {
-            Owned::Packed { tag, body } => Borrowed::Packed(Item { tag: *tag, body }),
+    pub fn root(&self) -> JsonRef<'_> {
+        JsonRef(match &self.0 {
+            Owned::Packed { tag, body } => Borrowed::Packed(PackedItem { tag: *tag, body }),
             Owned::LongString(text) => Borrowed::LongString(text),
             Owned::Tree(tree) => Borrowed::Tree(tree),
         })
     }
 
-    /// Takes constant time. Shared parts count in full.
+    /// Returns the allocated bytes in constant time. Memory shared with clones is counted in full.
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
             Owned::Packed { body, .. } => size_class(body.len()),
@@ -43,13 +46,13 @@ impl Document {
         }
     }
 
-    /// Moves some allocations out of sparse pages. Returns the next cursor, or 0 at the end.
+    /// Performs one step of active defragmentation. Returns the next cursor, or 0 at the end.
     pub fn relocate(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
         match &mut self.0 {
             Owned::Packed { body, .. } => mover.bytes(body),
             Owned::LongString(text) => Arc::get_mut(text).map_or((), |text| mover.vec(text)),
             Owned::Tree(tree) => {
-                return Arc::get_mut(tree).map_or(0, |it| it.relocate(cursor, mover));
+                return Arc::get_mut(tree).map_or(0, |tree| tree.relocate(cursor, mover));
             }
         }
         0
@@ -64,19 +67,20 @@ impl From<Number> for Document {
     }
 }
 
-/// A value in a document.
+/// A borrowed value inside a document.
 #[derive(Clone, Copy, Debug)]
-pub struct Node<'a>(pub(super) Borrowed<'a>);
+pub struct JsonRef<'a>(pub(super) Borrowed<'a>);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Borrowed<'a> {
-    Packed(Item<'a>),
+    Packed(PackedItem<'a>),
     LongString(&'a Arc<Vec<u8>>),
     Tree(&'a Arc<Tree>),
 }
 
+/// The decoded form of a [`JsonRef`], for matching on its type.
 #[derive(Clone, Copy, Debug)]
-pub enum View<'a> {
+pub enum JsonView<'a> {
     Null,
     Bool(bool),
     Number(Number),
@@ -86,48 +90,48 @@ pub enum View<'a> {
     Object(Container<'a>),
 }
 
-impl<'a> From<Item<'a>> for Node<'a> {
-    fn from(item: Item<'a>) -> Self {
-        Node(Borrowed::Packed(item))
+impl<'a> From<PackedItem<'a>> for JsonRef<'a> {
+    fn from(item: PackedItem<'a>) -> Self {
+        JsonRef(Borrowed::Packed(item))
     }
 }
 
-impl<'a> Node<'a> {
-    pub const EMPTY_ARRAY: Self = Node::of_tag(ARRAY);
-    pub const EMPTY_OBJECT: Self = Node::of_tag(OBJECT);
+impl<'a> JsonRef<'a> {
+    pub const EMPTY_ARRAY: Self = JsonRef::of_tag(ARRAY);
+    pub const EMPTY_OBJECT: Self = JsonRef::of_tag(OBJECT);
 
     pub fn boolean(value: bool) -> Self {
-        Node::of_tag(if value { packed::TRUE } else { packed::FALSE })
+        JsonRef::of_tag(if value { packed::TRUE } else { packed::FALSE })
     }
 
     const fn of_tag(tag: u8) -> Self {
-        Node(Borrowed::Packed(Item { tag, body: &[] }))
+        JsonRef(Borrowed::Packed(PackedItem { tag, body: &[] }))
     }
 
     #[inline]
-    pub fn view(self) -> View<'a> {
+    pub fn view(self) -> JsonView<'a> {
         match self.0 {
-            Borrowed::LongString(text) => View::String(text),
+            Borrowed::LongString(text) => JsonView::String(text),
             Borrowed::Tree(tree) if tree.tag == OBJECT => {
-                View::Object(Container(Parts::Tree(tree)))
+                JsonView::Object(Container(Parts::Tree(tree)))
             }
-            Borrowed::Tree(tree) => View::Array(Container(Parts::Tree(tree))),
+            Borrowed::Tree(tree) => JsonView::Array(Container(Parts::Tree(tree))),
             Borrowed::Packed(item) => match item.tag {
-                packed::NULL => View::Null,
-                packed::FALSE | packed::TRUE => View::Bool(item.tag == packed::TRUE),
-                packed::STRING | packed::SHORT_STRING.. => View::String(item.body),
-                OBJECT => View::Object(Container(Parts::Packed(item))),
-                ARRAY..=packed::ARRAY_LAST => View::Array(Container(Parts::Packed(item))),
-                _ => View::Number(item.number()),
+                packed::NULL => JsonView::Null,
+                packed::FALSE | packed::TRUE => JsonView::Bool(item.tag == packed::TRUE),
+                packed::STRING | packed::SHORT_STRING.. => JsonView::String(item.body),
+                OBJECT => JsonView::Object(Container(Parts::Packed(item))),
+                ARRAY..=packed::ARRAY_LAST => JsonView::Array(Container(Parts::Packed(item))),
+                _ => JsonView::Number(item.number()),
             },
         }
     }
 
-    /// Unlike [`Node::view`], this spends no time on a number.
+    /// Returns the value as an array or object. Unlike [`JsonRef::view`], it never decodes numbers.
     pub(super) fn container(self) -> Option<Container<'a>> {
         match self.0 {
             Borrowed::Tree(tree) => Some(Container(Parts::Tree(tree))),
-            Borrowed::Packed(item @ Item { tag: OBJECT..=packed::ARRAY_LAST, .. }) => {
+            Borrowed::Packed(item @ PackedItem { tag: OBJECT..=packed::ARRAY_LAST, .. }) => {
                 Some(Container(Parts::Packed(item)))
             }
             _ => None,
@@ -135,27 +139,27 @@ impl<'a> Node<'a> {
     }
 
     pub fn as_array(self) -> Option<Container<'a>> {
-        self.container().filter(|it| it.tag() == ARRAY)
+        self.container().filter(|container| container.tag() == ARRAY)
     }
 
     pub fn as_object(self) -> Option<Container<'a>> {
-        self.container().filter(|it| it.tag() == OBJECT)
+        self.container().filter(|container| container.tag() == OBJECT)
     }
 
     pub fn as_string(self) -> Option<&'a [u8]> {
-        if let View::String(text) = self.view() { Some(text) } else { None }
+        if let JsonView::String(text) = self.view() { Some(text) } else { None }
     }
 
     pub fn as_number(self) -> Option<Number> {
-        if let View::Number(number) = self.view() { Some(number) } else { None }
+        if let JsonView::Number(number) = self.view() { Some(number) } else { None }
     }
 
     pub fn is_null(self) -> bool {
-        matches!(self.0, Borrowed::Packed(Item { tag: packed::NULL, .. }))
+        matches!(self.0, Borrowed::Packed(PackedItem { tag: packed::NULL, .. }))
     }
 
-    /// About the memory of the value, in constant time. Its compact text is at most seven times
-    /// as long.
+    /// Estimates the memory usage in constant time. The compact JSON text of the value is at most
+    /// seven times as long.
     pub fn bytes(self) -> usize {
         match self.0 {
             Borrowed::Packed(item) => 1 + item.body.len(),
@@ -164,60 +168,63 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// The number of nested containers.
+    /// Returns the nesting depth, which is 0 for a scalar.
     pub(super) fn depth(self) -> usize {
-        self.container().map_or(0, |it| 1 + it.iter().map(Node::depth).max().unwrap_or(0))
+        self.container()
+            .map_or(0, |container| 1 + container.iter().map(JsonRef::depth).max().unwrap_or(0))
     }
 
-    /// The order of members does not matter. `same` compares numbers.
-    pub fn equals(self, other: Node<'_>, same: fn(Number, Number) -> bool) -> bool {
+    /// Compares two values deeply, ignoring the order of members. `same` compares numbers.
+    pub fn equals(self, other: JsonRef<'_>, same: fn(Number, Number) -> bool) -> bool {
         match (self.view(), other.view()) {
-            (View::Null, View::Null) => true,
-            (View::Bool(left), View::Bool(right)) => left == right,
-            (View::Number(left), View::Number(right)) => same(left, right),
-            (View::String(left), View::String(right)) => left == right,
-            (View::Array(left), View::Array(right)) => {
+            (JsonView::Null, JsonView::Null) => true,
+            (JsonView::Bool(left), JsonView::Bool(right)) => left == right,
+            (JsonView::Number(left), JsonView::Number(right)) => same(left, right),
+            (JsonView::String(left), JsonView::String(right)) => left == right,
+            (JsonView::Array(left), JsonView::Array(right)) => {
                 left.len() == right.len()
                     && left.iter().zip(right.iter()).all(|(left, right)| left.equals(right, same))
             }
-            (View::Object(left), View::Object(right)) => {
-                let has =
-                    |(name, value)| right.find(name).is_some_and(|it| it.1.equals(value, same));
+            (JsonView::Object(left), JsonView::Object(right)) => {
+                let has = |(name, value)| {
+                    right.find(name).is_some_and(|(_, member)| member.equals(value, same))
+                };
                 left.len() == right.len() && left.entries().all(has)
             }
             _ => false,
         }
     }
 
-    /// Shares a big value, and copies a small one.
+    /// Returns an owned value, sharing the memory of a large value and copying a small one.
     pub(super) fn share(self) -> Document {
         Document(match self.0 {
-            Borrowed::Packed(Item { tag, body }) => Owned::Packed { tag, body: body.into() },
+            Borrowed::Packed(PackedItem { tag, body }) => Owned::Packed { tag, body: body.into() },
             Borrowed::LongString(text) => Owned::LongString(text.clone()),
             Borrowed::Tree(tree) => Owned::Tree(tree.clone()),
         })
     }
 
-    /// Returns a copy that shares nothing. If the parts of one document shared memory, its text
-    /// could be far beyond `maxmemory`.
+    /// Returns a deep copy. Values within one document must not share memory, because its text
+    /// could then grow far beyond `maxmemory`.
     pub(super) fn copy(self) -> Document {
         match self.0 {
             Borrowed::Packed(_) => self.share(),
             Borrowed::LongString(text) => Document(Owned::LongString(Arc::new(text.to_vec()))),
             Borrowed::Tree(tree) => builder::collect(
                 tree.tag,
-                &mut tree.entries_from(0).map(|(name, it)| (name, it.copy())),
+                &mut tree.entries_from(0).map(|(name, value)| (name, value.copy())),
             ),
         }
     }
 
-    /// Returns a copy in which each array that has only numbers is rounded.
-    pub fn rounded(self, precision: Precision) -> Result<Document, Error> {
+    /// Returns a copy in which every array that contains only numbers is rounded to `precision`.
+    pub fn rounded(self, precision: Precision) -> Result<Document, JsonError> {
         let Some(container) = self.container() else { return Ok(self.share()) };
         let rounds =
-            container.tag() == ARRAY && container.iter().all(|it| it.as_number().is_some());
+            container.tag() == ARRAY && container.iter().all(|value| value.as_number().is_some());
+
         let mut bytes = Vec::new();
-        let mut out = Builder::new(&mut bytes, container.tag());
+        let mut out = ContainerBuilder::new(&mut bytes, container.tag());
         for (name, value) in container.entries() {
             match value.as_number() {
                 Some(number) if rounds => {
@@ -230,13 +237,13 @@ impl<'a> Node<'a> {
     }
 }
 
-/// An array or an object. An *entry* is an element or a member, and has a position from 0 on.
+/// An array or an object. Its elements or members are called *entries*, with positions from 0.
 #[derive(Clone, Copy, Debug)]
 pub struct Container<'a>(Parts<'a>);
 
 #[derive(Clone, Copy, Debug)]
 enum Parts<'a> {
-    Packed(Item<'a>),
+    Packed(PackedItem<'a>),
     Tree(&'a Tree),
 }
 
@@ -244,6 +251,7 @@ impl<'a> Container<'a> {
     /// [`ARRAY`] or [`OBJECT`].
     pub(super) fn tag(self) -> u8 {
         match self.0 {
+            // The tags of float arrays are above `ARRAY`, and `OBJECT` is below it.
             Parts::Packed(item) => item.tag.min(ARRAY),
             Parts::Tree(tree) => tree.tag,
         }
@@ -260,7 +268,7 @@ impl<'a> Container<'a> {
         self.get(0).is_none()
     }
 
-    pub fn iter(self) -> impl Iterator<Item = Node<'a>> + Clone {
+    pub fn iter(self) -> impl Iterator<Item = JsonRef<'a>> + Clone {
         self.entries().map(|(_, value)| value)
     }
 
@@ -276,12 +284,12 @@ impl<'a> Container<'a> {
         }
     }
 
-    pub fn get(self, position: usize) -> Option<Node<'a>> {
+    pub fn get(self, position: usize) -> Option<JsonRef<'a>> {
         self.entries_from(position).next().map(|(_, value)| value)
     }
 
     /// Returns the position and the value of a member of an object.
-    pub fn find(self, name: &[u8]) -> Option<(usize, Node<'a>)> {
+    pub fn find(self, name: &[u8]) -> Option<(usize, JsonRef<'a>)> {
         let check = |(at, (known, value)): (_, (&[u8], _))| (known == name).then_some((at, value));
         match self.0 {
             Parts::Tree(Tree { names: Some(names), .. }) => {
@@ -291,10 +299,10 @@ impl<'a> Container<'a> {
         }
     }
 
-    /// The elements as little-endian `f32`, if the array stores them so. Other arrays may have
-    /// only numbers, too.
+    /// Returns the elements as little-endian `f32`s if the array is stored that way. `None` does
+    /// not imply that the array contains anything other than numbers.
     pub fn packed_f32s(self) -> Option<&'a [u8]> {
-        let Parts::Packed(Item { tag, body }) = self.0 else { return None };
+        let Parts::Packed(PackedItem { tag, body }) = self.0 else { return None };
         [ARRAY + packed::F32_EXACT, ARRAY + packed::F32_TEXT].contains(&tag).then_some(body)
     }
 }

@@ -1,98 +1,112 @@
-//! Gives each property a column, and turns steps into stages. Before the first GROUPBY, naming a
-//! field of the schema loads it. The result shows the columns in the order of their first use.
+//! Compiles the parsed steps to pipeline stages, and assigns a column to each property.
+//!
+//! Before the first GROUPBY, referring to a field of the schema loads it implicitly. The columns of
+//! the result are in the order of their first use.
 
 use std::collections::BTreeMap;
 
 use base::resp::Error;
 
 use super::grouper::Grouper;
-use super::pipeline::{Layout, Stage};
+use super::pipeline::{ColumnLayout, PipelineStage};
 use super::reducer::Reducer;
 use super::sorter::{SortKey, Sorter};
 use super::steps::{COLUMNS_MAX, NamedKey, Reduction, Step};
-use super::{Input, Name, Pipeline, Source, Steps};
+use super::{Pipeline, PipelineInput, PipelineSource, PropertyName, Steps};
 use crate::expression::{Expression, MATCHED_TERMS, error_about};
 
-/// The rows that a SORTBY without MAX and LIMIT gives in Redis.
+/// The number of rows that Redis returns for a SORTBY that has neither MAX nor LIMIT.
 const SORTED_ROWS_DEFAULT: usize = 10;
 
-pub fn compile(steps: &Steps, source: &Source<'_>) -> Result<Pipeline, Error> {
-    let layout = Layout { loads_all: steps.loads_all, ..Layout::default() };
+pub fn compile(steps: &Steps, source: &PipelineSource<'_>) -> Result<Pipeline, Error> {
+    let layout = ColumnLayout { loads_all: steps.loads_all, ..ColumnLayout::default() };
     let mut compiler = Compiler { source, layout, columns: BTreeMap::new(), is_grouped: false };
     let mut stages = Vec::new();
+
     for name in source.yielded {
         compiler.load(name, name)?;
     }
     if let Some((distance, count)) = source.nearest {
-        stages.push(Stage::Sort(Sorter::nearest(compiler.resolve(distance)?, count)));
+        stages.push(PipelineStage::Sort(Sorter::nearest(compiler.resolve(distance)?, count)));
     }
+
     for (at, step) in steps.list.iter().enumerate() {
         stages.push(match step {
             Step::Load(loads) => {
-                loads.iter().try_for_each(|(field, alias)| compiler.load(field, alias))?;
+                for (field, alias) in loads {
+                    compiler.load(field, alias)?;
+                }
                 continue;
             }
             Step::Apply { expression, alias } => compiler.apply(expression, alias)?,
-            Step::Filter(expression) => Stage::Filter(compiler.expression(expression)?),
+            Step::Filter(expression) => PipelineStage::Filter(compiler.expression(expression)?),
             Step::Group { keys, reductions } => compiler.group(keys, reductions)?,
             Step::Sort { keys, max } => {
                 let keys = keys.iter().map(|key| compiler.sort_key(key));
                 let keep = rows_to_keep(*max, &steps.list[at + 1..]);
-                Stage::Sort(Sorter::new(keys.collect::<Result<_, _>>()?, keep))
+                PipelineStage::Sort(Sorter::new(keys.collect::<Result<_, _>>()?, keep))
             }
             &Step::Limit { offset, count } => {
-                Stage::Limit { skip: offset, take: count, counts_all: steps.counts_all }
+                PipelineStage::Limit { skip: offset, take: count, counts_all: steps.counts_all }
             }
         });
     }
     Ok(Pipeline::new(compiler.layout, stages))
 }
 
-/// Returns how many of the best rows the steps after a SORTBY can use.
+/// Returns how many rows a SORTBY must keep, given its MAX and the steps that follow it.
 fn rows_to_keep(max: Option<usize>, later: &[Step]) -> usize {
-    let mut shaping =
+    let mut row_changing_steps =
         later.iter().filter(|step| !matches!(step, Step::Load(_) | Step::Apply { .. }));
-    if shaping.clone().all(|step| matches!(step, Step::Filter(_))) {
+    if row_changing_steps.clone().all(|step| matches!(step, Step::Filter(_))) {
         return max.unwrap_or(SORTED_ROWS_DEFAULT);
     }
+
     let max = max.unwrap_or(usize::MAX);
-    match shaping.next() {
+    match row_changing_steps.next() {
         Some(Step::Limit { offset, count }) => max.min(offset.saturating_add(*count)),
         _ => max,
     }
 }
 
+/// Tracks which properties exist, and in which columns, at the step that is being compiled.
 struct Compiler<'a> {
-    source: &'a Source<'a>,
-    layout: Layout,
+    source: &'a PipelineSource<'a>,
+    layout: ColumnLayout,
     /// The position of each name in the layout's output.
-    columns: BTreeMap<Name, usize>,
+    columns: BTreeMap<PropertyName, usize>,
+    /// Whether a GROUPBY has been compiled. After that, nothing can be loaded from documents.
     is_grouped: bool,
 }
 
 impl Compiler<'_> {
     fn load(&mut self, field: &[u8], alias: &[u8]) -> Result<(), Error> {
         let Some(column) = self.columns.get(alias) else {
-            return self
-                .add_input(Input { name: field.into(), from_index: false }, alias)
-                .map(drop);
+            self.add_input(PipelineInput { name: field.into(), from_index: false }, alias)?;
+            return Ok(());
         };
+
+        // The column is already loaded implicitly. An explicit LOAD asks for the original value.
         if let Ok(input) = self.layout.input_columns.binary_search(column) {
             self.layout.inputs[input].from_index = false;
         }
         Ok(())
     }
 
-    fn apply(&mut self, text: &[u8], alias: &[u8]) -> Result<Stage, Error> {
+    fn apply(&mut self, text: &[u8], alias: &[u8]) -> Result<PipelineStage, Error> {
         let expression = self.expression(text)?;
         let column = match self.columns.get(alias) {
             Some(&column) => column,
             None => self.add_column(alias)?,
         };
-        Ok(Stage::Apply { expression, column })
+        Ok(PipelineStage::Apply { expression, column })
     }
 
-    fn group(&mut self, keys: &[Name], reductions: &[Reduction]) -> Result<Stage, Error> {
+    fn group(
+        &mut self,
+        keys: &[PropertyName],
+        reductions: &[Reduction],
+    ) -> Result<PipelineStage, Error> {
         let columns = keys.iter().map(|key| self.resolve(key)).collect::<Result<_, _>>()?;
         let mut reducers = Vec::new();
         for Reduction { function, property, by, .. } in reductions {
@@ -100,6 +114,8 @@ impl Compiler<'_> {
             let by = by.as_ref().map(|key| self.sort_key(key)).transpose()?;
             reducers.push(Reducer { function: *function, column, by });
         }
+
+        // After a GROUPBY, only its keys and the results of its reducers exist.
         self.is_grouped = true;
         self.layout.loads_all = false;
         self.layout.output.clear();
@@ -107,7 +123,7 @@ impl Compiler<'_> {
         for name in keys.iter().chain(reductions.iter().map(|reduction| &reduction.alias)) {
             self.add_column(name)?;
         }
-        Ok(Stage::Group(Grouper::new(columns, reducers, self.source.seed)))
+        Ok(PipelineStage::Group(Grouper::new(columns, reducers, self.source.seed)))
     }
 
     fn sort_key(&mut self, (name, descending): &NamedKey) -> Result<SortKey, Error> {
@@ -118,6 +134,7 @@ impl Compiler<'_> {
         Expression::parse(text, self.source.params, &mut |name| self.resolve(name))
     }
 
+    /// Returns the column of a property, adding an input for it if it can be loaded implicitly.
     fn resolve(&mut self, name: &[u8]) -> Result<usize, Error> {
         if let Some(&column) = self.columns.get(name) {
             return Ok(column);
@@ -125,15 +142,16 @@ impl Compiler<'_> {
         if self.is_grouped {
             return Err(error_about("Property `", name, "` not loaded nor in pipeline"));
         }
+
         let from_index = match self.source.fields.iter().find(|(field, _)| *field == name) {
             _ if self.layout.loads_all || name == b"__key" || name == MATCHED_TERMS => false,
             Some(&(_, is_sortable)) => is_sortable,
             None => return Err(error_about("Property `", name, "` not loaded nor in schema")),
         };
-        self.add_input(Input { name: name.into(), from_index }, name)
+        self.add_input(PipelineInput { name: name.into(), from_index }, name)
     }
 
-    fn add_input(&mut self, input: Input, alias: &[u8]) -> Result<usize, Error> {
+    fn add_input(&mut self, input: PipelineInput, alias: &[u8]) -> Result<usize, Error> {
         let column = self.add_column(alias)?;
         self.layout.inputs.push(input);
         self.layout.input_columns.push(column);
@@ -141,15 +159,19 @@ impl Compiler<'_> {
     }
 
     fn add_column(&mut self, name: &[u8]) -> Result<usize, Error> {
-        let (name, column) = (Name::from(name), self.layout.output.len());
+        let name = PropertyName::from(name);
+        let column = self.layout.output.len();
         if column == COLUMNS_MAX {
             return Err(Error::Custom("Too many properties in the pipeline".into()));
         }
         if self.columns.insert(name.clone(), column).is_some() {
             return Err(error_about("Property `", &name, "` specified more than once"));
         }
+
         self.layout.output.push(name);
-        self.layout.width += usize::from(!self.is_grouped);
+        if !self.is_grouped {
+            self.layout.width += 1;
+        }
         Ok(column)
     }
 }

@@ -1,8 +1,11 @@
-//! GROUPBY collects its groups in a hash table. At the end of the input, it orders them by their
-//! encoded keys. So the pages of a LIMIT fit together, whichever node answers.
+//! The GROUPBY stage.
 //!
-//! A *partial group* is one shard's share of a group. Its row has the GROUPBY values, and then the
-//! state of each reducer. A shard sends a big group as several such rows.
+//! Groups are collected in a hash table. At the end of the input, they are sorted by their encoded
+//! keys, so that the pages of a LIMIT are consistent no matter which node answers.
+//!
+//! A *partial group* is one shard's contribution to a group. Its row contains the GROUPBY values,
+//! followed by the state of each reducer as a list of parts. A shard splits a large group across
+//! several such rows.
 
 use std::collections::BTreeMap;
 
@@ -11,19 +14,19 @@ use base::resp::Error;
 use base::rng::Rng;
 use storage::data::hashtable::{Entry, Table};
 
-use super::reducer::{Context, Reducer, State};
+use super::reducer::{Reducer, ReducerContext, ReducerState};
 use super::{Row, malformed_row, tree_entry_bytes, tree_units};
 use crate::expression::BYTES_PER_UNIT;
 use crate::value::Value;
-use crate::work::Allowance;
+use crate::work::WorkBudget;
 
-/// A list of parts ends when it has about this size.
+/// The approximate maximum size of one reducer's state in a single row.
 const PARTS_BYTES: usize = 16 << 10;
 
 struct Group {
-    /// The canonical binary forms of the keys.
+    /// The concatenated canonical encodings of the GROUPBY values.
     key: Box<[u8]>,
-    states: Box<[State]>,
+    states: Box<[ReducerState]>,
 }
 
 impl Entry for Group {
@@ -32,26 +35,36 @@ impl Entry for Group {
     }
 }
 
+/// Which part of the GROUPBY this node computes.
 #[derive(Clone, Copy, PartialEq)]
 enum Mode {
+    /// The database is not sharded: rows go in, and finished groups come out.
     Whole,
-    GivesPartial,
-    TakesPartial,
+    /// On a shard: rows go in, and partial groups come out.
+    EmitsPartial,
+    /// On the coordinator: partial groups go in, and finished groups come out.
+    MergesPartial,
 }
 
+/// The state of one GROUPBY. [`Self::add`] collects the groups, and [`Self::pop`] then emits them.
 pub struct Grouper {
+    /// The columns of the GROUPBY values in an input row.
     columns: Vec<usize>,
     reducers: Vec<Reducer>,
     mode: Mode,
+    /// The groups while rows are being added.
     table: Table<Box<Group>>,
-    ordered: BTreeMap<Box<[u8]>, Box<[State]>>,
-    /// A row with lists as keys joins one group for each combination of their items. These are the
-    /// positions of the next combination.
+    /// The groups sorted by key. They move here from `table` after the end of the input.
+    ordered: BTreeMap<Box<[u8]>, Box<[ReducerState]>>,
+    /// If GROUPBY values are lists, the row joins one group for each combination of their items.
+    /// This has the list positions of the next combination.
     positions: Vec<usize>,
+    /// A reusable buffer for the key of the current row.
     key: Vec<u8>,
-    /// The finished values of the reducers of the first ordered group.
+    /// The results that have been computed so far for the first group in `ordered`.
     results: Vec<Value>,
-    context: Context,
+    context: ReducerContext,
+    /// True until [`Self::take_total`] has reported the number of groups.
     sets_total: bool,
 }
 
@@ -66,31 +79,35 @@ impl Grouper {
             ordered: BTreeMap::new(),
             key: Vec::new(),
             results: Vec::new(),
-            context: Context { bytes: 0, units: 0, rng: Rng::seeded(seed) },
+            context: ReducerContext { bytes: 0, units: 0, rng: Rng::seeded(seed) },
             sets_total: true,
         }
     }
 
-    pub fn give_partial_groups(&mut self) {
-        self.mode = Mode::GivesPartial;
+    pub fn emit_partial_groups(&mut self) {
+        self.mode = Mode::EmitsPartial;
     }
 
-    pub fn take_partial_groups(&mut self) {
-        self.mode = Mode::TakesPartial;
+    pub fn merge_partial_groups(&mut self) {
+        self.mode = Mode::MergesPartial;
     }
 
-    /// Adds a row to one group. Returns true if the row must come again, for another group.
-    pub fn add(&mut self, row: &[Value], allowance: &mut Allowance) -> Result<bool, Error> {
+    /// Adds a row to one group. Returns true if the row belongs to more groups, in which case the
+    /// caller must pass it again.
+    pub fn add(&mut self, row: &[Value], budget: &mut WorkBudget) -> Result<bool, Error> {
         self.key.clear();
-        let has_more = if self.mode == Mode::TakesPartial {
+        let has_more = if self.mode == Mode::MergesPartial {
             if row.len() != self.columns.len() + self.reducers.len() {
                 return Err(malformed_row());
             }
-            row[..self.columns.len()].iter().for_each(|key| key.encode_canonical(&mut self.key));
+            for key in &row[..self.columns.len()] {
+                key.encode_canonical(&mut self.key);
+            }
             false
         } else {
             self.encode_next_key(row)
         };
+
         let hash = hash(&self.key);
         let group = match self.table.get_mut(hash, &self.key) {
             Some(group) => group,
@@ -99,8 +116,9 @@ impl Grouper {
                 self.table.get_mut(hash, &self.key).expect("the group was inserted")
             }
         };
+
         for (number, (reducer, state)) in self.reducers.iter().zip(&mut group.states).enumerate() {
-            if self.mode == Mode::TakesPartial {
+            if self.mode == Mode::MergesPartial {
                 for part in row[self.columns.len() + number].items() {
                     reducer.merge(state, part, &mut self.context).ok_or_else(malformed_row)?;
                 }
@@ -108,12 +126,15 @@ impl Grouper {
                 reducer.add(state, row, &mut self.context);
             }
         }
-        let lookup = 14 + (self.table.len() >> 10).min(40) + self.key.len() / BYTES_PER_UNIT;
-        allowance.spend(lookup + self.columns.len() + std::mem::take(&mut self.context.units));
+
+        // A larger table misses the CPU caches more often, so the estimated cost grows with it.
+        let lookup_units = 14 + (self.table.len() >> 10).min(40) + self.key.len() / BYTES_PER_UNIT;
+        budget.spend(lookup_units + self.columns.len() + std::mem::take(&mut self.context.units));
         Ok(has_more)
     }
 
-    /// Returns whether the row has more combinations.
+    /// Encodes the key for the next combination of list items, and advances `positions` like an
+    /// odometer. Returns true if more combinations remain.
     fn encode_next_key(&mut self, row: &[Value]) -> bool {
         let mut carry = true;
         for (&column, position) in self.columns.iter().zip(&mut self.positions) {
@@ -128,43 +149,51 @@ impl Grouper {
     }
 
     fn insert_group(&mut self, hash: u64) {
-        let states: Box<[State]> = self.reducers.iter().map(Reducer::new_state).collect();
+        let states: Box<[ReducerState]> = self.reducers.iter().map(Reducer::new_state).collect();
         self.context.bytes += group_bytes(&self.key, &states);
         self.context.units += 30;
         self.table.insert(hash, Box::new(Group { key: self.key[..].into(), states }));
     }
 
-    /// Returns the new total of the pipeline, at most once.
+    /// Returns the number of groups on the first call, which becomes the total of the pipeline, and
+    /// `None` afterwards.
     pub fn take_total(&mut self) -> Option<usize> {
         std::mem::take(&mut self.sets_total).then_some(self.table.len())
     }
 
-    /// Makes one step toward the next row, and returns the row if it is complete.
-    pub fn pop(&mut self, allowance: &mut Allowance) -> Option<Row> {
+    /// Does one bounded step of work toward the next output row, and returns the row if it is
+    /// complete.
+    pub fn pop(&mut self, budget: &mut WorkBudget) -> Option<Row> {
+        // First move all groups from the hash table to the sorted tree.
         if self.table.buckets() > 0 {
             self.table.drain_step(1, |group| {
-                allowance.spend(2 * tree_units(self.ordered.len()));
-                allowance.spend(group.key.len() / BYTES_PER_UNIT);
+                budget.spend(2 * tree_units(self.ordered.len()));
+                budget.spend(group.key.len() / BYTES_PER_UNIT);
                 self.ordered.insert(group.key, group.states);
             });
             return None;
         }
+
+        // Then finish the reducers of the first group, one at a time.
         let mut group = self.ordered.first_entry()?;
         if let Some(state) = group.get_mut().get_mut(self.results.len()) {
             self.results.extend(match self.mode {
-                Mode::GivesPartial => Some(take_parts(state, &mut self.context)),
+                Mode::EmitsPartial => Some(take_parts(state, &mut self.context)),
                 _ => self.reducers[self.results.len()].finish_step(state, &mut self.context),
             });
-            allowance.spend(std::mem::take(&mut self.context.units));
+            budget.spend(std::mem::take(&mut self.context.units));
             return None;
         }
+
+        // Finally, assemble the row. A partial group stays in the tree until all of its parts are
+        // emitted.
         let mut key = &group.key()[..];
-        allowance.spend(50 + key.len() / BYTES_PER_UNIT);
+        budget.spend(50 + key.len() / BYTES_PER_UNIT);
         let mut values = Vec::with_capacity(self.columns.len() + self.results.len());
         // Only a list that is nested too deeply cannot be decoded.
         values.resize_with(self.columns.len(), || Value::decode(&mut key).unwrap_or(Value::Null));
         values.append(&mut self.results);
-        if group.get().iter().all(State::is_spent) {
+        if group.get().iter().all(ReducerState::is_consumed) {
             let (key, states) = group.remove_entry();
             self.context.bytes -= group_bytes(&key, &states);
         }
@@ -180,13 +209,15 @@ impl Grouper {
     }
 }
 
-/// The share of the table or the tree is included.
-fn group_bytes(key: &[u8], states: &[State]) -> usize {
+/// Estimates the memory of a group, including its entry in the table or the tree.
+fn group_bytes(key: &[u8], states: &[ReducerState]) -> usize {
     tree_entry_bytes::<Group>() + key.len() + size_of_val(states)
 }
 
-fn take_parts(state: &mut State, context: &mut Context) -> Value {
-    let (mut parts, mut bytes) = (Vec::new(), 0);
+/// Removes about [`PARTS_BYTES`] of parts from a reducer's state, and returns them as a list.
+fn take_parts(state: &mut ReducerState, context: &mut ReducerContext) -> Value {
+    let mut parts = Vec::new();
+    let mut bytes = 0;
     while bytes < PARTS_BYTES
         && let Some(part) = state.take_part(context)
     {

@@ -1,22 +1,26 @@
-//! The pipeline of FT.AGGREGATE. It knows neither indexes nor keys: the caller feeds it one [`Row`]
-//! for each document, and polls it for the rows of the result.
+//! The FT.AGGREGATE pipeline. It knows nothing about indexes or keys: the caller pushes one [`Row`]
+//! per document and polls for the result rows.
+//!
+//! In a sharded database, the pipeline is split in two. Each shard runs the first half, and a
+//! *merger* on the coordinator runs the second half on the rows of all shards.
 //!
 //! Invariants:
-//! - The result does not depend on the allowances. Between two checks of the allowance, the work
-//!   is in proportion to one row.
-//! - Only SORTBY and GROUPBY keep rows. Their trees and tables grow and shrink in small steps.
-//! - Rows with equal sort keys keep their order. The order of groups depends only on their keys.
-//! - A merger that gets the rows of one shard after those of another gives the result of one
-//!   pipeline with the documents in that order. Only random samples and rounding differ.
+//!
+//! - The result does not depend on the work budgets. The work between two budget checks is
+//!   proportional to the size of one row.
+//! - Only SORTBY and GROUPBY buffer rows, and their trees and tables grow and shrink incrementally.
+//! - Sorting is stable. The order of groups depends only on their keys.
+//! - If a merger gets the rows of the shards one shard after another, its result equals that of a
+//!   single pipeline over the documents in that order, except for random samples and rounding.
 //!
 //! | file | contents |
 //! |---|---|
-//! | `steps.rs` | the arguments of the request |
-//! | `compile.rs` | from names to columns, and from steps to stages |
-//! | `pipeline.rs` | moves rows through the stages; shards and mergers |
-//! | `row.rs` | a row and its binary form |
-//! | `sorter.rs`, `grouper.rs` | the stages that keep rows |
-//! | `reducer.rs`, `statistics.rs` | what a group remembers of its rows |
+//! | `steps.rs` | parsing the request |
+//! | `compile.rs` | resolving names to columns, and steps to stages |
+//! | `pipeline.rs` | moving rows through the stages; splitting for shards and mergers |
+//! | `row.rs` | a row and its binary encoding |
+//! | `sorter.rs`, `grouper.rs` | the stages that buffer rows |
+//! | `reducer.rs`, `statistics.rs` | the state of the REDUCE functions |
 
 mod compile;
 mod grouper;
@@ -32,37 +36,39 @@ mod tests;
 use std::sync::Arc;
 
 use base::resp::Error;
-pub use pipeline::{Pipeline, Poll};
+pub use pipeline::{Pipeline, PipelinePoll};
 pub use row::Row;
 pub use steps::Steps;
 
 use super::expression::Params;
 
 /// The name of a property without its `@`, or a JSON path.
-pub type Name = Arc<[u8]>;
+pub type PropertyName = Arc<[u8]>;
 
-/// What the query and its index offer to the steps.
-pub struct Source<'a> {
-    /// The distances and `__score`. Rows show them first, even if no step names them.
+/// The properties and parameters that the query and its index make available to the steps.
+pub struct PipelineSource<'a> {
+    /// The names of the vector distances and `__score`. They come first in each row, even if no
+    /// step refers to them.
     pub yielded: &'a [&'a [u8]],
     /// The name of each field of the schema, and whether the field is sortable.
     pub fields: &'a [(&'a [u8], bool)],
     pub params: &'a Params,
-    /// The yielded distance and the K of a KNN query. The steps then get only the K nearest rows,
-    /// in order. A cluster needs that, because each shard finds K documents.
+    /// The distance name and the `k` of a KNN query. The steps then receive only the `k` nearest
+    /// rows, in order. This is needed in a cluster, because each shard finds `k` documents of its
+    /// own.
     pub nearest: Option<(&'a [u8], usize)>,
-    /// For RANDOM_SAMPLE. Each shard should have its own seed.
+    /// The seed for RANDOM_SAMPLE. Each shard should use a different one.
     pub seed: u64,
 }
 
-/// A value that the pipeline needs of each document.
+/// A value that the pipeline needs from each document.
 #[derive(Debug)]
-pub struct Input {
+pub struct PipelineInput {
     /// A yielded name, `__key`, `__matched_terms`, a field of the schema or of a hash, or a JSON
     /// path.
-    pub name: Name,
-    /// The field is sortable, and no LOAD names it. Redis then uses the normalized value of the
-    /// index, and does not read the key.
+    pub name: PropertyName,
+    /// True if the field is SORTABLE and no LOAD names it. Redis then uses the normalized value
+    /// from its index instead of reading the key, so the caller must normalize it too.
     pub from_index: bool,
 }
 
@@ -75,7 +81,8 @@ const fn tree_entry_bytes<T>() -> usize {
     2 * size_of::<T>()
 }
 
-/// Estimates the units of work for finding an entry in a B-tree. A big tree misses the caches.
+/// Estimates the cost of a B-tree lookup. It grows faster than the depth because a large tree
+/// misses the CPU caches.
 fn tree_units(len: usize) -> usize {
     4 + (len + 1).ilog2().pow(2) as usize / 3
 }

@@ -1,37 +1,45 @@
-//! Moves one row at a time through the stages.
+//! Runs a compiled pipeline by moving one row at a time through its stages.
+//!
+//! APPLY, FILTER and LIMIT pass a row on or drop it. SORTBY and GROUPBY buffer their rows, and are
+//! drained one after the other once the input has ended.
+//!
+//! In a sharded database, each shard runs the first half of the pipeline, and a *merger* on the
+//! coordinator (the node to which the client is connected) runs the second half.
 
 use base::resp::{Error, Reply};
 
 use super::grouper::Grouper;
 use super::sorter::Sorter;
-use super::{Input, Name, Row, malformed_row};
+use super::{PipelineInput, PropertyName, Row, malformed_row};
 use crate::expression::{BYTES_PER_UNIT, Expression, MATCHED_TERMS};
 use crate::value::Value;
-use crate::work::Allowance;
+use crate::work::WorkBudget;
 
-/// APPLY cannot make a row bigger than this.
+/// The maximum size to which APPLY may grow a row.
 const ROW_BYTES_MAX: usize = 64 << 20;
-/// Values up to this size cannot add up to a big row, because the steps are limited.
+/// Storing a value of up to this size skips the check of the row size. The number of steps is
+/// limited, so such values cannot add up to a large row.
 const SMALL_VALUE_BYTES: usize = 1024;
 
 #[derive(Debug)]
-pub enum Poll {
+pub enum PipelinePoll {
     Row(Row),
     /// The caller must call [`Pipeline::push`] or [`Pipeline::end_input`].
     NeedsInput,
-    /// The allowance is spent.
+    /// The budget is spent.
     Pending,
-    /// With a LIMIT, this can come before the end of the input.
+    /// There are no more result rows. With a LIMIT, this can happen before the input has ended.
     Done,
 }
 
-pub(super) enum Stage {
+pub(super) enum PipelineStage {
     Apply {
         expression: Expression,
         column: usize,
     },
     Filter(Expression),
-    /// With `counts_all`, the rows beyond the limit are still read, for the total.
+    /// With `counts_all` (WITHCOUNT), rows beyond the limit are still read so that the total
+    /// includes them.
     Limit {
         skip: usize,
         take: usize,
@@ -39,107 +47,121 @@ pub(super) enum Stage {
     },
     Sort(Sorter),
     Group(Grouper),
-    /// The first stage of a merger. It checks the rows of the shards.
+    /// The first stage of a merger. It validates the rows from the shards and consumes their
+    /// trailers.
     Receive,
 }
 
-/// The columns at both ends of a pipeline.
+/// The input and output columns of a pipeline.
 #[derive(Default)]
-pub(super) struct Layout {
-    pub inputs: Vec<Input>,
+pub(super) struct ColumnLayout {
+    pub inputs: Vec<PipelineInput>,
     /// The column of each input, in ascending order. APPLY fills the columns between them.
     pub input_columns: Vec<usize>,
     /// The number of columns before the first GROUPBY.
     pub width: usize,
     pub loads_all: bool,
-    pub output: Vec<Name>,
+    pub output: Vec<PropertyName>,
 }
 
 /// Where the next row comes from.
 #[derive(Clone, Copy, PartialEq)]
 enum Feed {
     Input,
-    /// The stage with this number gets no more rows, and gives out those that it has kept.
+    /// The stage at this index gets no more input, and is emitting the rows that it has buffered.
     Stage(usize),
 }
 
+/// Whether this is the whole pipeline, a shard's half or the coordinator's half.
 #[derive(Clone, Copy, PartialEq)]
 enum Role {
     Whole,
-    /// If a shard sends fewer rows than it counts, it ends with a *trailer*: a row with one more
-    /// column, which has the difference.
+    /// If a shard sends fewer rows than it has counted, it ends with a *trailer*: a row with one
+    /// extra column, which holds the difference.
     Shard {
         sent: usize,
     },
     Merger,
 }
 
-/// Dropping a pipeline takes time in proportion to its [`Pipeline::heap_bytes`].
+/// A compiled FT.AGGREGATE request. Dropping it takes time proportional to its
+/// [`Pipeline::heap_bytes`].
 pub struct Pipeline {
-    layout: Layout,
-    stages: Vec<Stage>,
+    layout: ColumnLayout,
+    stages: Vec<PipelineStage>,
     role: Role,
     feed: Feed,
-    /// A row, and the number of the stage that gets it next.
-    moving: Option<(Row, usize)>,
+    /// The row in flight, and the index of the stage that receives it next.
+    in_flight: Option<(Row, usize)>,
+    /// See [`Self::total`].
     total: usize,
 }
 
 impl Pipeline {
-    pub(super) fn new(layout: Layout, stages: Vec<Stage>) -> Self {
-        Pipeline { layout, stages, role: Role::Whole, feed: Feed::Input, moving: None, total: 0 }
+    pub(super) fn new(layout: ColumnLayout, stages: Vec<PipelineStage>) -> Self {
+        Pipeline { layout, stages, role: Role::Whole, feed: Feed::Input, in_flight: None, total: 0 }
     }
 
-    /// Keeps the part of an unused pipeline that a shard runs. Its rows are only for a merger.
+    /// Reduces a pipeline that has not run yet to the half that a shard executes. Its output is
+    /// only meaningful to a merger.
     pub fn into_shard(mut self) -> Self {
         self.stages.truncate(self.first_merged_stage() + 1);
         match self.stages.last_mut() {
-            Some(Stage::Limit { skip, take, .. }) => {
+            Some(PipelineStage::Limit { skip, take, .. }) => {
+                // Only the merger can tell which rows to skip.
                 *take = take.saturating_add(std::mem::take(skip));
             }
-            Some(Stage::Group(grouper)) => grouper.give_partial_groups(),
+            Some(PipelineStage::Group(grouper)) => grouper.emit_partial_groups(),
             _ => {}
         }
         Pipeline { role: Role::Shard { sent: 0 }, ..self }
     }
 
-    /// Keeps the part of an unused pipeline that takes the rows of all shards, in any order.
+    /// Reduces a pipeline that has not run yet to the half that the coordinator executes. It
+    /// accepts the rows of all shards in any order.
     pub fn into_merger(mut self) -> Self {
         self.stages.drain(..self.first_merged_stage());
         match self.stages.first_mut() {
-            Some(Stage::Group(grouper)) => grouper.take_partial_groups(),
-            _ => self.stages.insert(0, Stage::Receive),
+            Some(PipelineStage::Group(grouper)) => grouper.merge_partial_groups(),
+            _ => self.stages.insert(0, PipelineStage::Receive),
         }
         Pipeline { role: Role::Merger, ..self }
     }
 
+    /// Returns the index of the first stage that needs the rows of all shards. It runs in both
+    /// halves.
     fn first_merged_stage(&self) -> usize {
-        let is_row_wise = |stage: &&Stage| matches!(stage, Stage::Apply { .. } | Stage::Filter(_));
+        let is_row_wise = |stage: &&PipelineStage| {
+            matches!(stage, PipelineStage::Apply { .. } | PipelineStage::Filter(_))
+        };
         self.stages.iter().take_while(is_row_wise).count()
     }
 
-    /// What [`Row::values`] must have for each document.
-    pub fn inputs(&self) -> &[Input] {
+    /// Returns the values that [`Row::values`] must contain for each document.
+    pub fn inputs(&self) -> &[PipelineInput] {
         &self.layout.inputs
     }
 
-    /// Whether [`Row::named`] must have the whole document.
+    /// Returns true if [`Row::named`] must contain the whole document, for `LOAD *`.
     pub fn loads_all(&self) -> bool {
         self.layout.loads_all
     }
 
-    /// Takes one row, at the start or after [`Poll::NeedsInput`].
+    /// Adds one input row. Call this only at the start or after [`PipelinePoll::NeedsInput`].
     pub fn push(&mut self, mut row: Row) {
-        assert!(self.feed == Feed::Input && self.moving.is_none(), "no input is needed");
+        assert!(self.feed == Feed::Input && self.in_flight.is_none(), "no input is needed");
         debug_assert!(self.role == Role::Merger || row.values.len() == self.layout.inputs.len());
+
+        // Move the inputs to their columns, leaving gaps for the results of APPLY.
         if self.role != Role::Merger && row.values.len() < self.layout.width {
             row.values.resize(self.layout.width, Value::Missing);
             for (input, &column) in self.layout.input_columns.iter().enumerate().rev() {
                 row.values.swap(input, column);
             }
         }
+
         self.total = self.total.saturating_add(1);
-        self.moving = Some((row, 0));
+        self.in_flight = Some((row, 0));
     }
 
     pub fn end_input(&mut self) {
@@ -148,59 +170,63 @@ impl Pipeline {
         }
     }
 
-    /// Works until it has a row or needs one. An error ends the query.
-    pub fn poll(&mut self, allowance: &mut Allowance) -> Result<Poll, Error> {
-        while !allowance.is_spent() {
-            match (self.moving.take(), self.feed) {
+    /// Runs until the pipeline produces a row, needs input or has spent the budget. An error aborts
+    /// the query.
+    pub fn poll(&mut self, budget: &mut WorkBudget) -> Result<PipelinePoll, Error> {
+        while !budget.is_spent() {
+            match (self.in_flight.take(), self.feed) {
                 (Some((row, at)), _) if at == self.stages.len() => {
                     if let Role::Shard { sent } = &mut self.role {
                         *sent += 1;
                     }
-                    allowance.spend(4 + row.heap_bytes() / BYTES_PER_UNIT);
-                    return Ok(Poll::Row(row));
+                    budget.spend(4 + row.heap_bytes() / BYTES_PER_UNIT);
+                    return Ok(PipelinePoll::Row(row));
                 }
-                (Some((row, at)), _) => self.pass(row, at, allowance)?,
-                (None, Feed::Input) => return Ok(Poll::NeedsInput),
+                (Some((row, at)), _) => self.run_stage(row, at, budget)?,
+                (None, Feed::Input) => return Ok(PipelinePoll::NeedsInput),
                 (None, Feed::Stage(at)) if at == self.stages.len() => return Ok(self.finish()),
-                (None, Feed::Stage(at)) => self.draw(at, allowance),
+                (None, Feed::Stage(at)) => self.drain_stage(at, budget),
             }
-            allowance.spend(2);
+            budget.spend(2);
         }
-        Ok(Poll::Pending)
+        Ok(PipelinePoll::Pending)
     }
 
-    fn pass(&mut self, mut row: Row, at: usize, allowance: &mut Allowance) -> Result<(), Error> {
+    /// Passes a row to the stage at index `at`. If the row continues, it is put back in
+    /// `in_flight`.
+    fn run_stage(&mut self, mut row: Row, at: usize, budget: &mut WorkBudget) -> Result<(), Error> {
         match &mut self.stages[at] {
-            Stage::Apply { expression, column } => {
-                let value = expression.eval_within(&row.values, allowance)?;
-                set_column(&mut row, *column, value, allowance)?;
-                self.moving = Some((row, at + 1));
+            PipelineStage::Apply { expression, column } => {
+                let value = expression.eval_within(&row.values, budget)?;
+                set_column(&mut row, *column, value, budget)?;
+                self.in_flight = Some((row, at + 1));
             }
-            Stage::Filter(expression) => {
-                if expression.eval_within(&row.values, allowance)?.is_true() {
-                    self.moving = Some((row, at + 1));
+            PipelineStage::Filter(expression) => {
+                if expression.eval_within(&row.values, budget)?.is_true() {
+                    self.in_flight = Some((row, at + 1));
                 } else {
                     self.total = self.total.saturating_sub(1);
                 }
             }
-            Stage::Limit { take: 0, .. } => {}
-            Stage::Limit { skip: 0, take, counts_all } => {
+            PipelineStage::Limit { take: 0, .. } => {}
+            PipelineStage::Limit { skip: 0, take, counts_all } => {
                 *take -= 1;
                 if *take == 0 && !*counts_all {
+                    // The limit is reached, so stop reading input and drain the later stages.
                     self.feed = Feed::Stage(at);
                 }
-                self.moving = Some((row, at + 1));
+                self.in_flight = Some((row, at + 1));
             }
-            Stage::Limit { skip, .. } => *skip -= 1,
-            Stage::Sort(sorter) => sorter.add(row, allowance),
-            Stage::Group(grouper) => {
-                let has_more_groups = grouper.add(&row.values, allowance)?;
+            PipelineStage::Limit { skip, .. } => *skip -= 1,
+            PipelineStage::Sort(sorter) => sorter.add(row, budget),
+            PipelineStage::Group(grouper) => {
+                let has_more_groups = grouper.add(&row.values, budget)?;
                 if has_more_groups {
-                    self.moving = Some((row, at));
+                    self.in_flight = Some((row, at));
                 }
             }
-            Stage::Receive => match row.values.get(self.layout.width..) {
-                Some([]) => self.moving = Some((row, at + 1)),
+            PipelineStage::Receive => match row.values.get(self.layout.width..) {
+                Some([]) => self.in_flight = Some((row, at + 1)),
                 Some(&[Value::Number(unsent)]) => {
                     // The trailer itself was counted as a row.
                     self.total = (self.total - 1).saturating_add(unsent as usize);
@@ -211,45 +237,51 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Makes one step toward the next row that a stage has kept.
-    fn draw(&mut self, at: usize, allowance: &mut Allowance) {
+    /// Does one step of work toward emitting the next row that a stage has buffered.
+    fn drain_stage(&mut self, at: usize, budget: &mut WorkBudget) {
         let (is_empty, count, row) = match &mut self.stages[at] {
-            Stage::Sort(rows) => (rows.is_empty(), rows.take_total(), rows.pop(allowance)),
-            Stage::Group(groups) => (groups.is_empty(), groups.take_total(), groups.pop(allowance)),
+            PipelineStage::Sort(rows) => (rows.is_empty(), rows.take_total(), rows.pop(budget)),
+            PipelineStage::Group(groups) => {
+                (groups.is_empty(), groups.take_total(), groups.pop(budget))
+            }
             _ => (true, None, None),
         };
+
         if is_empty {
             self.feed = Feed::Stage(at + 1);
         }
         self.total = count.unwrap_or(self.total);
-        self.moving = row.map(|row| (row, at + 1));
+        self.in_flight = row.map(|row| (row, at + 1));
     }
 
-    fn finish(&mut self) -> Poll {
+    /// Ends the output, after emitting a trailer if this is a shard that has left rows out.
+    fn finish(&mut self) -> PipelinePoll {
         match self.role {
             Role::Shard { sent } if sent < self.total => {
                 self.role = Role::Shard { sent: self.total };
                 let mut trailer = vec![Value::Missing; self.layout.width];
                 trailer.push(Value::Number((self.total - sent) as f64));
-                Poll::Row(Row::new(trailer))
+                PipelinePoll::Row(Row::new(trailer))
             }
-            _ => Poll::Done,
+            _ => PipelinePoll::Done,
         }
     }
 
-    /// The first number of the reply: the documents that were read so far, or the groups of the
-    /// last GROUPBY, without those that a FILTER has dropped.
+    /// Returns the total that starts the reply: the number of documents read so far, or the number
+    /// of groups of the last GROUPBY, minus the rows that a FILTER has dropped.
     pub fn total(&self) -> usize {
         self.total
     }
 
-    /// Estimates the memory from a counter in each stage.
+    /// Estimates the memory. This is cheap, because each stage keeps a running count.
     pub fn heap_bytes(&self) -> usize {
         let stages = self.stages.iter().map(|stage| match stage {
-            Stage::Apply { expression, .. } | Stage::Filter(expression) => expression.heap_bytes(),
-            Stage::Sort(sorter) => sorter.heap_bytes(),
-            Stage::Group(grouper) => grouper.heap_bytes(),
-            Stage::Limit { .. } | Stage::Receive => 0,
+            PipelineStage::Apply { expression, .. } | PipelineStage::Filter(expression) => {
+                expression.heap_bytes()
+            }
+            PipelineStage::Sort(sorter) => sorter.heap_bytes(),
+            PipelineStage::Group(grouper) => grouper.heap_bytes(),
+            PipelineStage::Limit { .. } | PipelineStage::Receive => 0,
         });
         size_of_val(&self.stages[..]) + stages.sum::<usize>()
     }
@@ -260,9 +292,10 @@ impl Pipeline {
             self.layout.output.iter().zip(&row.values).filter(|(name, value)| {
                 !matches!(value, Value::Missing) && &name[..] != MATCHED_TERMS
             });
-        let is_column = |name: &Name| columns.clone().any(|(column, _)| column == name);
+        let is_column = |name: &PropertyName| columns.clone().any(|(column, _)| column == name);
         let named = row.named.iter().filter(|(name, _)| !is_column(name));
         let pairs = columns.clone().chain(named.map(|(name, value)| (name, value)));
+
         reply.map(pairs.clone().count());
         for (name, value) in pairs {
             reply.bulk(name);
@@ -271,19 +304,24 @@ impl Pipeline {
     }
 }
 
+/// Stores the result of an APPLY. Fails if that makes the row too large.
 fn set_column(
     row: &mut Row,
     column: usize,
     value: Value,
-    allowance: &mut Allowance,
+    budget: &mut WorkBudget,
 ) -> Result<(), Error> {
     let is_small = value.heap_bytes() <= SMALL_VALUE_BYTES;
     if row.values.len() <= column {
         row.values.resize(column + 1, Value::Missing);
     }
     row.values[column] = value;
-    let bytes = if is_small { 0 } else { row.heap_bytes() };
-    allowance.spend(bytes / BYTES_PER_UNIT);
+    if is_small {
+        return Ok(());
+    }
+
+    let bytes = row.heap_bytes();
+    budget.spend(bytes / BYTES_PER_UNIT);
     if bytes > ROW_BYTES_MAX {
         return Err(Error::Custom("APPLY makes a row too big".into()));
     }

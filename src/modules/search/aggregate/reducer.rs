@@ -1,5 +1,6 @@
-//! The functions of REDUCE. Each has a [`State`] in each group. A shard takes a state apart into
-//! small *parts*, and the merger adds them to its own state.
+//! The REDUCE functions. Each reducer has one [`ReducerState`] per group. To combine the states of
+//! several shards, each shard breaks its state up into small *parts*, which the coordinator adds to
+//! its own state.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -8,19 +9,19 @@ use base::rng::Rng;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::sorter::SortKey;
-use super::statistics::{Spread, Sum};
+use super::statistics::{Sum, Variance};
 use super::{tree_entry_bytes, tree_units};
 use crate::expression::BYTES_PER_UNIT;
 use crate::value::Value;
 
-/// COUNT_DISTINCTISH keeps this many of the least hashes ("k minimum values"). It is exact for
-/// fewer values, and has a standard error of 3 % for more.
+/// COUNT_DISTINCTISH keeps this many of the smallest hashes (the "k minimum values" sketch). It is
+/// exact for fewer distinct values, and has a standard error of 3% for more.
 const HASHES_KEPT: usize = 1024;
-/// The least memory of a B-tree with an entry.
+/// The minimum size of a non-empty B-tree: one node with room for 11 entries.
 const ROOT_BYTES: usize = 11 * size_of::<(Value, Value)>();
 
 #[derive(Clone, Copy)]
-pub enum Function {
+pub enum ReduceFunction {
     Count,
     CountDistinct,
     CountDistinctish,
@@ -36,137 +37,170 @@ pub enum Function {
     RandomSample(usize),
 }
 
+/// One REDUCE clause, with its properties resolved to columns.
 pub struct Reducer {
-    pub function: Function,
-    /// COUNT has none.
+    pub function: ReduceFunction,
+    /// The input column. `None` for COUNT.
     pub column: Option<usize>,
     /// The BY of FIRST_VALUE.
     pub by: Option<SortKey>,
 }
 
-/// What all states of one GROUPBY share.
-pub struct Context {
+/// The memory accounting, work accounting and random numbers that all states of one GROUPBY share.
+pub struct ReducerContext {
     pub bytes: usize,
-    /// Work that is not yet taken from an allowance.
+    /// Work that has not been charged to a budget yet.
     pub units: usize,
     pub rng: Rng,
 }
 
-pub enum State {
+/// What one reducer has accumulated for one group.
+pub enum ReducerState {
     /// A count, a minimum or a maximum.
     Number(f64),
     Sum(Sum),
-    Spread(Spread),
+    Variance(Variance),
     /// The value of the best row, and the sort key of that row.
     First(Option<Box<[Value; 2]>>),
     Collection(Box<Collection>),
-    /// The result or the last part is taken.
-    Spent,
+    /// The result or the last part has been taken.
+    Consumed,
 }
 
 /// The state of a function that remembers many values.
 #[derive(Default)]
 pub struct Collection {
-    /// For RANDOM_SAMPLE, random fractions with the sampled values. Otherwise, values or their
-    /// hashes, each with the number of its occurrences.
+    /// For RANDOM_SAMPLE, maps random fractions to the sampled values. For the other functions,
+    /// maps each value (or its hash) to its number of occurrences.
     entries: BTreeMap<Value, Value>,
+    /// The number of values counted, including duplicates.
     occurrences: f64,
-    /// The entries (for QUANTILE, the occurrences) that are already taken for the result.
+    /// The number of entries (for QUANTILE, of occurrences) consumed so far while computing the
+    /// result.
     taken: f64,
-    /// What the result needs of the taken entries.
+    /// The consumed keys or values that are needed for the result.
     chosen: Vec<Value>,
 }
 
 impl Reducer {
-    pub fn new_state(&self) -> State {
+    pub fn new_state(&self) -> ReducerState {
         match self.function {
-            Function::Count => State::Number(0.0),
-            Function::Min => State::Number(f64::INFINITY),
-            Function::Max => State::Number(f64::NEG_INFINITY),
-            Function::Sum | Function::Average => State::Sum(Sum::default()),
-            Function::Deviation => State::Spread(Spread::default()),
-            Function::FirstValue => State::First(None),
-            Function::CountDistinct
-            | Function::CountDistinctish
-            | Function::Quantile(_)
-            | Function::ToList
-            | Function::RandomSample(_) => State::Collection(Box::default()),
+            ReduceFunction::Count => ReducerState::Number(0.0),
+            ReduceFunction::Min => ReducerState::Number(f64::INFINITY),
+            ReduceFunction::Max => ReducerState::Number(f64::NEG_INFINITY),
+            ReduceFunction::Sum | ReduceFunction::Average => ReducerState::Sum(Sum::default()),
+            ReduceFunction::Deviation => ReducerState::Variance(Variance::default()),
+            ReduceFunction::FirstValue => ReducerState::First(None),
+            ReduceFunction::CountDistinct
+            | ReduceFunction::CountDistinctish
+            | ReduceFunction::Quantile(_)
+            | ReduceFunction::ToList
+            | ReduceFunction::RandomSample(_) => ReducerState::Collection(Box::default()),
         }
     }
 
-    /// Each item of a list counts as a value, except for FIRST_VALUE.
+    /// Adds a row to a state. Each item of a list counts as a separate value, except for
+    /// FIRST_VALUE.
     #[inline]
-    pub fn add(&self, state: &mut State, row: &[Value], context: &mut Context) {
+    pub fn add(&self, state: &mut ReducerState, row: &[Value], context: &mut ReducerContext) {
         context.units += 1;
         match (self.column, state) {
             (Some(column), state) => self.add_value(state, &row[column], row, context),
-            (None, State::Number(count)) => *count += 1.0,
+            (None, ReducerState::Number(count)) => *count += 1.0,
             (None, _) => unreachable!("only COUNT has no column"),
         }
     }
 
-    fn add_value(&self, state: &mut State, value: &Value, row: &[Value], context: &mut Context) {
+    fn add_value(
+        &self,
+        state: &mut ReducerState,
+        value: &Value,
+        row: &[Value],
+        context: &mut ReducerContext,
+    ) {
         context.units += 2 + value.heap_bytes() / BYTES_PER_UNIT;
         let numbers = value.items().iter().filter_map(Value::to_number);
         match state {
-            State::Number(kept) => numbers.for_each(|number| self.fold(kept, number)),
-            State::Sum(sum) => {
-                numbers.for_each(|rounded| sum.merge(Sum { count: 1.0, rounded, error: 0.0 }));
+            ReducerState::Number(kept) => {
+                for number in numbers {
+                    self.fold(kept, number);
+                }
             }
-            State::Spread(spread) => {
-                numbers.for_each(|mean| spread.merge(Spread { count: 1.0, mean, squares: 0.0 }));
+            ReducerState::Sum(sum) => {
+                for number in numbers {
+                    sum.merge(Sum { count: 1.0, rounded: number, error: 0.0 });
+                }
             }
-            State::First(best) => {
+            ReducerState::Variance(variance) => {
+                for number in numbers {
+                    variance.merge(Variance { count: 1.0, mean: number, squares: 0.0 });
+                }
+            }
+            ReducerState::First(best) => {
                 let key = self.by.map_or(&Value::Null, |by| &row[by.column]);
                 self.offer(best, value, key, context);
             }
-            State::Collection(collection) => {
-                value.items().iter().for_each(|item| collection.add(self.function, item, context));
+            ReducerState::Collection(collection) => {
+                for item in value.items() {
+                    collection.add(self.function, item, context);
+                }
             }
-            State::Spent => unreachable!("results are taken after the last row"),
+            ReducerState::Consumed => unreachable!("results are taken after the last row"),
         }
     }
 
-    /// Adds a result of [`State::take_part`]. Returns `None` if the part has a wrong shape.
-    pub fn merge(&self, state: &mut State, part: &Value, context: &mut Context) -> Option<()> {
+    /// Merges a part that [`ReducerState::take_part`] produced. Returns `None` if it is malformed.
+    pub fn merge(
+        &self,
+        state: &mut ReducerState,
+        part: &Value,
+        context: &mut ReducerContext,
+    ) -> Option<()> {
         use Value::Number;
         context.units += 4 + part.heap_bytes() / BYTES_PER_UNIT;
         match (state, part.items()) {
-            (State::Number(kept), &[Number(number)]) => self.fold(kept, number),
-            (State::Sum(sum), &[Number(count), Number(rounded), Number(error)]) => {
+            (ReducerState::Number(kept), &[Number(number)]) => self.fold(kept, number),
+            (ReducerState::Sum(sum), &[Number(count), Number(rounded), Number(error)]) => {
                 sum.merge(Sum { count, rounded, error });
             }
-            (State::Spread(spread), &[Number(count), Number(mean), Number(squares)]) => {
-                spread.merge(Spread { count, mean, squares });
+            (ReducerState::Variance(variance), &[Number(count), Number(mean), Number(squares)]) => {
+                variance.merge(Variance { count, mean, squares });
             }
-            (State::First(best), [value, key]) => self.offer(best, value, key, context),
-            (State::Collection(collection), [key, value]) => match (self.function, key, value) {
-                (Function::RandomSample(size), &Number(fraction @ 0.0..=1.0), _) => {
-                    collection.sample(fraction, value, size, context);
+            (ReducerState::First(best), [value, key]) => self.offer(best, value, key, context),
+            (ReducerState::Collection(collection), [key, value]) => {
+                match (self.function, key, value) {
+                    (ReduceFunction::RandomSample(size), &Number(fraction @ 0.0..=1.0), _) => {
+                        collection.sample(fraction, value, size, context);
+                    }
+                    (ReduceFunction::RandomSample(_), ..) => return None,
+                    (function, _, &Number(occurrences)) => {
+                        collection.count(function, key, occurrences, context)
+                    }
+                    _ => return None,
                 }
-                (Function::RandomSample(_), ..) => return None,
-                (function, _, &Number(n)) => collection.count(function, key, n, context),
-                _ => return None,
-            },
+            }
             _ => return None,
         }
         Some(())
     }
 
+    /// Combines `number` into a minimum, a maximum or a count.
     fn fold(&self, kept: &mut f64, number: f64) {
         *kept = match self.function {
-            Function::Min => kept.min(number),
-            Function::Max => kept.max(number),
+            ReduceFunction::Min => kept.min(number),
+            ReduceFunction::Max => kept.max(number),
             _ => *kept + number,
         };
     }
 
+    /// FIRST_VALUE: keeps `value` if it is the first, or if its sort key is better than the best so
+    /// far.
     fn offer(
         &self,
         best: &mut Option<Box<[Value; 2]>>,
         value: &Value,
         key: &Value,
-        context: &mut Context,
+        context: &mut ReducerContext,
     ) {
         if let Some([best_value, best_key]) = best.as_deref() {
             context.units += key.heap_bytes() / BYTES_PER_UNIT;
@@ -175,69 +209,84 @@ impl Reducer {
             }
             context.bytes -= pair_bytes(best_value, best_key);
         }
+
         context.bytes += pair_bytes(value, key);
         let value = if value.exists() { value.clone() } else { Value::Null };
         *best = Some(Box::new([value, key.clone()]));
     }
 
-    /// Makes one step toward the result. When it returns the result, the state is spent.
-    pub fn finish_step(&self, state: &mut State, context: &mut Context) -> Option<Value> {
+    /// Does one bounded step toward the result. Once it returns the result, the state is consumed.
+    pub fn finish_step(
+        &self,
+        state: &mut ReducerState,
+        context: &mut ReducerContext,
+    ) -> Option<Value> {
         let result = match state {
-            State::Number(number) => Value::Number(*number),
-            State::Sum(sum) if matches!(self.function, Function::Sum) => Value::Number(sum.total()),
-            State::Sum(sum) => Value::Number(sum.total() / sum.count),
-            State::Spread(spread) => Value::Number(spread.deviation()),
-            State::First(Some(best)) => {
+            ReducerState::Number(number) => Value::Number(*number),
+            ReducerState::Sum(sum) if matches!(self.function, ReduceFunction::Sum) => {
+                Value::Number(sum.total())
+            }
+            ReducerState::Sum(sum) => Value::Number(sum.total() / sum.count),
+            ReducerState::Variance(variance) => Value::Number(variance.deviation()),
+            ReducerState::First(Some(best)) => {
                 context.bytes -= pair_bytes(&best[0], &best[1]);
                 best[0].clone()
             }
-            State::First(None) | State::Spent => Value::Null,
-            State::Collection(collection) => collection.finish_step(self.function, context)?,
+            ReducerState::First(None) | ReducerState::Consumed => Value::Null,
+            ReducerState::Collection(collection) => {
+                collection.finish_step(self.function, context)?
+            }
         };
-        *state = State::Spent;
+        *state = ReducerState::Consumed;
         Some(result)
     }
 }
 
-impl State {
-    pub fn is_spent(&self) -> bool {
-        matches!(self, State::Spent)
+impl ReducerState {
+    pub fn is_consumed(&self) -> bool {
+        matches!(self, ReducerState::Consumed)
     }
 
-    /// Removes a part: a number, or a list with the fields of a summary or of one entry.
-    pub fn take_part(&mut self, context: &mut Context) -> Option<Value> {
-        if let State::Collection(collection) = self
+    /// Removes the next part of the state: a number, or a list with the fields of a summary or of
+    /// one collection entry.
+    pub fn take_part(&mut self, context: &mut ReducerContext) -> Option<Value> {
+        if let ReducerState::Collection(collection) = self
             && let Some((key, value)) = collection.pop_first(context)
         {
             return Some(Value::List([key, value].into()));
         }
+
         let list = |numbers: [f64; 3]| Value::List(numbers.map(Value::Number).into());
-        match std::mem::replace(self, State::Spent) {
-            State::Number(number) => Some(Value::Number(number)),
-            State::Sum(sum) => Some(list([sum.count, sum.rounded, sum.error])),
-            State::Spread(spread) => Some(list([spread.count, spread.mean, spread.squares])),
-            State::First(Some(best)) => {
+        match std::mem::replace(self, ReducerState::Consumed) {
+            ReducerState::Number(number) => Some(Value::Number(number)),
+            ReducerState::Sum(sum) => Some(list([sum.count, sum.rounded, sum.error])),
+            ReducerState::Variance(variance) => {
+                Some(list([variance.count, variance.mean, variance.squares]))
+            }
+            ReducerState::First(Some(best)) => {
                 context.bytes -= pair_bytes(&best[0], &best[1]);
                 Some(Value::List((*best).into()))
             }
-            State::First(None) | State::Collection(_) | State::Spent => None,
+            ReducerState::First(None) | ReducerState::Collection(_) | ReducerState::Consumed => {
+                None
+            }
         }
     }
 }
 
 impl Collection {
-    fn add(&mut self, function: Function, value: &Value, context: &mut Context) {
+    fn add(&mut self, function: ReduceFunction, value: &Value, context: &mut ReducerContext) {
         match function {
-            Function::RandomSample(size) => {
+            ReduceFunction::RandomSample(size) => {
                 self.sample(fraction(context.rng.next_u64()), value, size, context);
             }
-            Function::CountDistinctish => {
+            ReduceFunction::CountDistinctish => {
                 let mut bytes = Vec::with_capacity(16 + value.heap_bytes());
                 value.encode_canonical(&mut bytes);
-                // All nodes must compute the same hash.
+                // Use an unseeded hash, because all shards must compute the same one.
                 self.count(function, &Value::Number(fraction(xxh3_64(&bytes))), 1.0, context);
             }
-            Function::Quantile(_) => {
+            ReduceFunction::Quantile(_) => {
                 if let Some(number) = value.to_number() {
                     self.count(function, &Value::Number(number), 1.0, context);
                 }
@@ -246,10 +295,17 @@ impl Collection {
         }
     }
 
-    fn count(&mut self, function: Function, key: &Value, occurrences: f64, context: &mut Context) {
+    /// Records more occurrences of a value, or of its hash for COUNT_DISTINCTISH.
+    fn count(
+        &mut self,
+        function: ReduceFunction,
+        key: &Value,
+        occurrences: f64,
+        context: &mut ReducerContext,
+    ) {
         self.occurrences += occurrences;
         let keep = match function {
-            Function::CountDistinctish => HASHES_KEPT,
+            ReduceFunction::CountDistinctish => HASHES_KEPT,
             _ => usize::MAX,
         };
         if let Some(Value::Number(sum)) = self.insert(key, &Value::Number(occurrences), context) {
@@ -258,16 +314,29 @@ impl Collection {
         self.truncate(keep, context);
     }
 
-    /// The values with the least random fractions are a uniform sample, also after a merge.
-    fn sample(&mut self, mut fraction: f64, value: &Value, size: usize, context: &mut Context) {
+    /// Keeps the `size` values with the smallest random fractions. They form a uniform sample, and
+    /// still do after a merge.
+    fn sample(
+        &mut self,
+        mut fraction: f64,
+        value: &Value,
+        size: usize,
+        context: &mut ReducerContext,
+    ) {
+        // The fractions are the keys of the map, so on a collision try the next larger float.
         while self.insert(&Value::Number(fraction), value, context).is_some() {
             fraction = fraction.next_up();
         }
         self.truncate(size, context);
     }
 
-    /// If the key is present, changes nothing and returns its value.
-    fn insert(&mut self, key: &Value, value: &Value, context: &mut Context) -> Option<&mut Value> {
+    /// Inserts an entry. If the key is already present, changes nothing and returns its value.
+    fn insert(
+        &mut self,
+        key: &Value,
+        value: &Value,
+        context: &mut ReducerContext,
+    ) -> Option<&mut Value> {
         context.units += 2 * tree_units(self.entries.len());
         let root_bytes = self.root_bytes_if_empty();
         match self.entries.entry(key.clone()) {
@@ -280,7 +349,7 @@ impl Collection {
         }
     }
 
-    fn truncate(&mut self, len: usize, context: &mut Context) {
+    fn truncate(&mut self, len: usize, context: &mut ReducerContext) {
         while self.entries.len() > len
             && let Some((key, value)) = self.entries.pop_last()
         {
@@ -288,7 +357,7 @@ impl Collection {
         }
     }
 
-    fn pop_first(&mut self, context: &mut Context) -> Option<(Value, Value)> {
+    fn pop_first(&mut self, context: &mut ReducerContext) -> Option<(Value, Value)> {
         let (key, value) = self.entries.pop_first()?;
         context.bytes -= self.root_bytes_if_empty() + pair_bytes(&key, &value);
         context.units += 15;
@@ -299,39 +368,48 @@ impl Collection {
         if self.entries.is_empty() { ROOT_BYTES } else { 0 }
     }
 
-    /// Takes one entry for each call, because even freeing all entries at once takes too long.
-    fn finish_step(&mut self, function: Function, context: &mut Context) -> Option<Value> {
+    /// Consumes one entry per call, because even just freeing all entries at once would take too
+    /// long. Returns the result when none are left.
+    fn finish_step(
+        &mut self,
+        function: ReduceFunction,
+        context: &mut ReducerContext,
+    ) -> Option<Value> {
         let Some((key, value)) = self.pop_first(context) else {
             return Some(self.result(function));
         };
+
         self.taken += match (function, &value) {
-            (Function::Quantile(_), Value::Number(occurrences)) => *occurrences,
+            (ReduceFunction::Quantile(_), Value::Number(occurrences)) => *occurrences,
             _ => 1.0,
         };
         match function {
-            Function::Quantile(fraction)
+            ReduceFunction::Quantile(fraction)
                 if self.chosen.is_empty() && self.taken / self.occurrences >= fraction =>
             {
                 self.chosen.push(key);
             }
-            Function::CountDistinctish if self.taken == HASHES_KEPT as f64 => self.chosen.push(key),
-            Function::ToList => {
+            ReduceFunction::CountDistinctish if self.taken == HASHES_KEPT as f64 => {
+                self.chosen.push(key)
+            }
+            ReduceFunction::ToList => {
                 self.chosen.reserve_exact(self.entries.len() + 1);
                 self.chosen.push(key);
             }
-            Function::RandomSample(_) => self.chosen.push(value),
+            ReduceFunction::RandomSample(_) => self.chosen.push(value),
             _ => {}
         }
         None
     }
 
-    fn result(&mut self, function: Function) -> Value {
+    fn result(&mut self, function: ReduceFunction) -> Value {
         match (function, self.chosen.first().and_then(Value::to_number)) {
-            (Function::ToList | Function::RandomSample(_), _) => {
+            (ReduceFunction::ToList | ReduceFunction::RandomSample(_), _) => {
                 Value::List(std::mem::take(&mut self.chosen).into())
             }
-            (Function::Quantile(_), number) => Value::Number(number.unwrap_or(f64::NAN)),
-            (Function::CountDistinctish, Some(greatest_hash)) => {
+            (ReduceFunction::Quantile(_), number) => Value::Number(number.unwrap_or(f64::NAN)),
+            (ReduceFunction::CountDistinctish, Some(greatest_hash)) => {
+                // If the k-th smallest of n uniform hashes is h, then n is about (k - 1) / h.
                 Value::Number(((self.taken - 1.0) / greatest_hash).round().max(self.taken))
             }
             _ => Value::Number(self.taken),

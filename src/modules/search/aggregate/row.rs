@@ -1,14 +1,14 @@
-//! A row, and the form in which it travels between nodes.
+//! A pipeline row, and its encoding for transfer between nodes.
 
-use super::Name;
+use super::PropertyName;
 use crate::value::Value;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Row {
-    /// For a document, one value for each input of the pipeline. Later, one for each column.
+    /// In an input row, one value per pipeline input. Once the row is pushed, one value per column.
     pub values: Vec<Value>,
     /// The properties for `LOAD *`: all fields of a hash, or `$` with the text of a JSON document.
-    pub named: Vec<(Name, Value)>,
+    pub named: Vec<(PropertyName, Value)>,
 }
 
 impl Row {
@@ -20,15 +20,18 @@ impl Row {
         let values = self.values.iter().map(Value::heap_bytes);
         let named = self.named.iter().map(|(name, value)| name.len() + value.heap_bytes());
         self.values.capacity() * size_of::<Value>()
-            + self.named.capacity() * size_of::<(Name, Value)>()
+            + self.named.capacity() * size_of::<(PropertyName, Value)>()
             + values.chain(named).sum::<usize>()
     }
 
-    /// Appends the number of values, the values, the number of named pairs, and the pairs. All
-    /// have the form of [`Value::encode`].
+    /// Appends the number of values, the values, the number of named pairs, and the pairs, each in
+    /// the format of [`Value::encode`].
     pub fn encode(&self, out: &mut Vec<u8>) {
         Value::Number(self.values.len() as f64).encode(out);
-        self.values.iter().for_each(|value| value.encode(out));
+        for value in &self.values {
+            value.encode(out);
+        }
+
         Value::Number(self.named.len() as f64).encode(out);
         for (name, value) in &self.named {
             Value::Text(name.clone()).encode(out);
@@ -36,7 +39,7 @@ impl Row {
         }
     }
 
-    /// Takes one row from the front of `input`. Returns `None` for malformed bytes.
+    /// Consumes one row from the front of `input`. Returns `None` if the input is malformed.
     pub fn decode(input: &mut &[u8]) -> Option<Row> {
         let mut row = Row::default();
         for _ in 0..Value::decode(input)?.to_number()? as usize {

@@ -1,4 +1,5 @@
-//! SORTBY keeps the best rows in a B-tree, so no single step sorts or moves all rows.
+//! The SORTBY stage. It keeps the top rows in a B-tree, so that no single step has to sort or move
+//! all of them.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -6,7 +7,7 @@ use std::sync::Arc;
 
 use super::{Row, tree_entry_bytes, tree_units};
 use crate::expression::BYTES_PER_UNIT;
-use crate::work::Allowance;
+use crate::work::WorkBudget;
 
 #[derive(Clone, Copy)]
 pub struct SortKey {
@@ -16,11 +17,14 @@ pub struct SortKey {
 
 pub struct Sorter {
     keys: Arc<[SortKey]>,
+    /// The maximum number of rows. Beyond that, the worst row is dropped.
     keep: usize,
-    /// Each row with the bytes that it adds to `bytes`.
+    /// Maps each row to the amount that it contributes to `bytes`.
     rows: BTreeMap<Ranked, usize>,
+    /// Counts the inserted rows, to keep the sort stable.
     arrivals: u64,
     bytes: usize,
+    /// True for a KNN stage until [`Self::take_total`] has been called.
     sets_total: bool,
 }
 
@@ -31,7 +35,8 @@ impl Sorter {
         Sorter { keys: keys.into(), keep, rows, arrivals: 0, bytes: 0, sets_total: false }
     }
 
-    /// Keeps the rows with the least distances. The other rows do not count as results.
+    /// Creates the stage that keeps the `keep` nearest rows of a KNN query. The other rows do not
+    /// count toward the total.
     pub fn nearest(column: usize, keep: usize) -> Self {
         Sorter {
             sets_total: true,
@@ -39,9 +44,11 @@ impl Sorter {
         }
     }
 
-    pub fn add(&mut self, row: Row, allowance: &mut Allowance) {
+    pub fn add(&mut self, row: Row, budget: &mut WorkBudget) {
         let bytes = tree_entry_bytes::<(Ranked, usize)>() + row.heap_bytes();
-        allowance.spend(bytes / BYTES_PER_UNIT);
+        budget.spend(bytes / BYTES_PER_UNIT);
+
+        // When full, a new row must displace the worst one.
         if self.rows.len() == self.keep {
             match self.rows.last_entry() {
                 Some(worst) if order(&self.keys, &row, &worst.key().row).is_lt() => {
@@ -50,7 +57,8 @@ impl Sorter {
                 _ => return,
             }
         }
-        allowance.spend(2 * tree_units(self.rows.len()));
+
+        budget.spend(2 * tree_units(self.rows.len()));
         let abbreviation = row.values[self.keys[0].column].abbreviation(self.keys[0].descending);
         let ranked = Ranked { abbreviation, row, keys: self.keys.clone(), arrival: self.arrivals };
         self.rows.insert(ranked, bytes);
@@ -58,14 +66,14 @@ impl Sorter {
         self.bytes += bytes;
     }
 
-    /// Returns the new total of the pipeline, at most once.
+    /// For KNN, returns the new total of the pipeline on the first call. Otherwise returns `None`.
     pub fn take_total(&mut self) -> Option<usize> {
         std::mem::take(&mut self.sets_total).then_some(self.rows.len())
     }
 
-    pub fn pop(&mut self, allowance: &mut Allowance) -> Option<Row> {
+    pub fn pop(&mut self, budget: &mut WorkBudget) -> Option<Row> {
         let (best, bytes) = self.rows.pop_first()?;
-        allowance.spend(30 + bytes / BYTES_PER_UNIT);
+        budget.spend(30 + bytes / BYTES_PER_UNIT);
         self.bytes -= bytes;
         Some(best.row)
     }
@@ -86,8 +94,9 @@ fn order(keys: &[SortKey], a: &Row, b: &Row) -> Ordering {
         .unwrap_or(Ordering::Equal)
 }
 
+/// A row as a key of the tree. It carries the sort keys because `Ord` has no other context.
 struct Ranked {
-    /// Decides most comparisons without a cache miss.
+    /// An abbreviation of the first sort key, which decides most comparisons without a cache miss.
     abbreviation: u64,
     row: Row,
     keys: Arc<[SortKey]>,

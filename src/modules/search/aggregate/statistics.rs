@@ -1,6 +1,7 @@
-//! Summaries of numbers that can be merged. Adding a number is merging the summary of that number.
+//! Mergeable summaries of numbers. To add a single number, merge the summary of just that number.
 
-/// A sum that keeps its rounding error (Neumaier), so the order of the terms hardly matters.
+/// A compensated sum (Neumaier's algorithm). It tracks its rounding error, so the order of the
+/// terms hardly affects the result.
 #[derive(Clone, Copy, Default)]
 pub struct Sum {
     pub count: f64,
@@ -10,7 +11,8 @@ pub struct Sum {
 
 impl Sum {
     pub fn merge(&mut self, other: Sum) {
-        let (a, b) = (self.rounded, other.rounded);
+        let a = self.rounded;
+        let b = other.rounded;
         self.count += other.count;
         self.rounded = a + b;
         if self.rounded.is_finite() {
@@ -27,15 +29,15 @@ impl Sum {
 
 /// The state of the parallel algorithm for the variance by Chan, Golub and LeVeque.
 #[derive(Clone, Copy, Default)]
-pub struct Spread {
+pub struct Variance {
     pub count: f64,
     pub mean: f64,
     /// The sum of the squared distances from the mean.
     pub squares: f64,
 }
 
-impl Spread {
-    pub fn merge(&mut self, other: Spread) {
+impl Variance {
+    pub fn merge(&mut self, other: Variance) {
         if self.count == 0.0 {
             *self = other;
         } else if other.count > 0.0 {
@@ -47,7 +49,7 @@ impl Spread {
         }
     }
 
-    /// The standard deviation of a sample. It is 0 for fewer than two numbers.
+    /// Returns the sample standard deviation, or 0 for fewer than two numbers.
     pub fn deviation(self) -> f64 {
         match self.count {
             ..2.0 => 0.0,

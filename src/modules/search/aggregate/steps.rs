@@ -1,31 +1,31 @@
-//! Parses the steps of a request. Names and expressions are checked later, because PARAMS may
-//! follow the steps.
+//! Parses the steps of an FT.AGGREGATE request. Names and expressions are only checked at
+//! compilation, because PARAMS may come after the steps.
 
 use base::numbers::{parse_f64, parse_i64};
 use base::resp::{Cursor, Error};
 
-use super::reducer::Function;
-use super::{Name, Pipeline, Source, compile};
+use super::reducer::ReduceFunction;
+use super::{Pipeline, PipelineSource, PropertyName, compile};
 use crate::expression::error_about;
 
 const STEPS_MAX: usize = 1024;
-/// Also limits the sort keys and the reducers of a step.
+/// The maximum number of columns. It also limits the sort keys and the reducers of a step.
 pub(super) const COLUMNS_MAX: usize = 4096;
 const SAMPLE_MAX: usize = 1000;
 
 /// A property, and whether its order is descending.
-pub(super) type NamedKey = (Name, bool);
+pub(super) type NamedKey = (PropertyName, bool);
 
 pub(super) enum Step {
     /// Each field or path, with the name of its property.
-    Load(Vec<(Name, Name)>),
+    Load(Vec<(PropertyName, PropertyName)>),
     Apply {
         expression: Box<[u8]>,
-        alias: Name,
+        alias: PropertyName,
     },
     Filter(Box<[u8]>),
     Group {
-        keys: Vec<Name>,
+        keys: Vec<PropertyName>,
         reductions: Vec<Reduction>,
     },
     Sort {
@@ -38,23 +38,27 @@ pub(super) enum Step {
     },
 }
 
+/// A clause `REDUCE function count property [BY ...] [AS alias]`.
 pub(super) struct Reduction {
-    pub function: Function,
-    pub property: Option<Name>,
+    pub function: ReduceFunction,
+    pub property: Option<PropertyName>,
     pub by: Option<NamedKey>,
-    pub alias: Name,
+    pub alias: PropertyName,
 }
 
+/// The steps of a request, in the order in which they run.
 #[derive(Default)]
 pub struct Steps {
     pub(super) list: Vec<Step>,
+    /// Set by `LOAD *`.
     pub(super) loads_all: bool,
+    /// Set by WITHCOUNT.
     pub(super) counts_all: bool,
 }
 
 impl Steps {
-    /// Takes LOAD, APPLY, FILTER, GROUPBY, SORTBY, LIMIT, WITHCOUNT or WITHOUTCOUNT with its
-    /// arguments. Returns false, and takes nothing, if something else comes next.
+    /// Consumes LOAD, APPLY, FILTER, GROUPBY, SORTBY, LIMIT, WITHCOUNT or WITHOUTCOUNT and its
+    /// arguments. If something else comes next, returns false and consumes nothing.
     pub fn parse_step(&mut self, args: &mut Cursor<'_>) -> Result<bool, Error> {
         if args.take_word("LOAD") {
             self.parse_load(args)?;
@@ -77,6 +81,7 @@ impl Steps {
         } else {
             return Ok(false);
         }
+
         if self.list.len() > STEPS_MAX {
             return Err(Error::Custom("Too many steps in the pipeline".into()));
         }
@@ -84,7 +89,7 @@ impl Steps {
     }
 
     /// Fails for a bad expression, and for an unknown property or parameter.
-    pub fn compile(&self, source: &Source<'_>) -> Result<Pipeline, Error> {
+    pub fn compile(&self, source: &PipelineSource<'_>) -> Result<Pipeline, Error> {
         compile::compile(self, source)
     }
 
@@ -98,6 +103,7 @@ impl Steps {
             self.loads_all = true;
             return Ok(());
         }
+
         let mut words = counted(args, "LOAD")?.into_iter().peekable();
         let mut loads = Vec::new();
         while let Some(field) = words.next() {
@@ -111,8 +117,9 @@ impl Steps {
         Ok(())
     }
 
-    /// The builders of client libraries may put LIMIT before SORTBY. A LIMIT on unsorted rows would
-    /// pick arbitrary ones, so it moves behind the SORTBY.
+    /// Appends a SORTBY. The query builders of client libraries may put LIMIT before SORTBY.
+    /// Limiting unsorted rows would select arbitrary ones, so such a LIMIT is moved after the
+    /// SORTBY.
     fn add_sort(&mut self, sort: Step) {
         let mut earlier = (self.list.iter().enumerate().rev())
             .take_while(|(_, step)| !matches!(step, Step::Group { .. }))
@@ -127,7 +134,8 @@ impl Steps {
 }
 
 fn parse_limit(args: &mut Cursor<'_>) -> Result<Step, Error> {
-    let (offset, count) = (natural(args, "LIMIT")?, natural(args, "LIMIT")?);
+    let offset = natural(args, "LIMIT")?;
+    let count = natural(args, "LIMIT")?;
     if count == 0 && offset > 0 {
         return Err(Error::Custom("The `offset` of the LIMIT must be 0 when `num` is 0".into()));
     }
@@ -145,13 +153,20 @@ fn parse_sort(args: &mut Cursor<'_>) -> Result<Step, Error> {
     if keys.is_empty() {
         return Err(bad_arguments("SORTBY", "Expected a property"));
     }
+
     let max = if args.take_word("MAX") { natural(args, "MAX")? } else { 0 };
     Ok(Step::Sort { keys, max: (max > 0).then_some(max) })
 }
 
+/// Parses ASC or DESC. Returns `None` for any other word.
 fn is_descending(word: &[u8]) -> Option<bool> {
-    let descending = word.eq_ignore_ascii_case(b"DESC");
-    (descending || word.eq_ignore_ascii_case(b"ASC")).then_some(descending)
+    if word.eq_ignore_ascii_case(b"DESC") {
+        Some(true)
+    } else if word.eq_ignore_ascii_case(b"ASC") {
+        Some(false)
+    } else {
+        None
+    }
 }
 
 fn parse_group(args: &mut Cursor<'_>) -> Result<Step, Error> {
@@ -168,60 +183,67 @@ fn parse_group(args: &mut Cursor<'_>) -> Result<Step, Error> {
     Ok(Step::Group { keys, reductions })
 }
 
-fn parse_function(name: &[u8], words: &[&[u8]]) -> Result<(Function, Option<NamedKey>), Error> {
+/// Parses the name and arguments of a reducer. Also returns the BY key of FIRST_VALUE, if any.
+fn parse_function(
+    name: &[u8],
+    words: &[&[u8]],
+) -> Result<(ReduceFunction, Option<NamedKey>), Error> {
     let bad = || error_about("Bad arguments for ", name, "");
     let (function, arity) = match &name.to_ascii_uppercase()[..] {
-        b"COUNT" => (Function::Count, 0..=0),
-        b"COUNT_DISTINCT" => (Function::CountDistinct, 1..=1),
-        b"COUNT_DISTINCTISH" => (Function::CountDistinctish, 1..=1),
-        b"SUM" => (Function::Sum, 1..=1),
-        b"MIN" => (Function::Min, 1..=1),
-        b"MAX" => (Function::Max, 1..=1),
-        b"AVG" => (Function::Average, 1..=1),
-        b"STDDEV" => (Function::Deviation, 1..=1),
-        b"TOLIST" => (Function::ToList, 1..=1),
+        b"COUNT" => (ReduceFunction::Count, 0..=0),
+        b"COUNT_DISTINCT" => (ReduceFunction::CountDistinct, 1..=1),
+        b"COUNT_DISTINCTISH" => (ReduceFunction::CountDistinctish, 1..=1),
+        b"SUM" => (ReduceFunction::Sum, 1..=1),
+        b"MIN" => (ReduceFunction::Min, 1..=1),
+        b"MAX" => (ReduceFunction::Max, 1..=1),
+        b"AVG" => (ReduceFunction::Average, 1..=1),
+        b"STDDEV" => (ReduceFunction::Deviation, 1..=1),
+        b"TOLIST" => (ReduceFunction::ToList, 1..=1),
         b"QUANTILE" => match words.get(1).copied().and_then(parse_f64).ok_or_else(bad)? {
-            // A third argument is the resolution of an estimate. This quantile is exact.
-            fraction @ 0.0..=1.0 => (Function::Quantile(fraction), 2..=3),
+            // The optional third argument is the resolution of an estimate. We ignore it, because
+            // our quantile is exact.
+            fraction @ 0.0..=1.0 => (ReduceFunction::Quantile(fraction), 2..=3),
             _ => return Err(Error::Custom("Percentage must be between 0.0 and 1.0".into())),
         },
         b"RANDOM_SAMPLE" => match words.get(1).copied().and_then(parse_natural).ok_or_else(bad)? {
-            size @ ..=SAMPLE_MAX => (Function::RandomSample(size), 2..=2),
+            size @ ..=SAMPLE_MAX => (ReduceFunction::RandomSample(size), 2..=2),
             _ => return Err(Error::Custom("Sample size too large".into())),
         },
         b"FIRST_VALUE" if words.len() > 1 => {
-            return Ok((Function::FirstValue, Some(parse_by(&words[1..]).ok_or_else(bad)?)));
+            return Ok((ReduceFunction::FirstValue, Some(parse_by(&words[1..]).ok_or_else(bad)?)));
         }
-        b"FIRST_VALUE" => (Function::FirstValue, 1..=1),
+        b"FIRST_VALUE" => (ReduceFunction::FirstValue, 1..=1),
         _ => return Err(error_about("No such reducer: ", name, "")),
     };
     if arity.contains(&words.len()) { Ok((function, None)) } else { Err(bad()) }
 }
 
+/// Parses the `BY property [ASC|DESC]` of FIRST_VALUE.
 fn parse_by(words: &[&[u8]]) -> Option<NamedKey> {
     let (by, key, descending) = match *words {
         [by, key] => (by, key, false),
         [by, key, direction] => (by, key, is_descending(direction)?),
         _ => return None,
     };
-    by.eq_ignore_ascii_case(b"BY").then(|| (property(key), descending))
+    if by.eq_ignore_ascii_case(b"BY") { Some((property(key), descending)) } else { None }
 }
 
-/// `QUANTILE 2 @Price 0.5` becomes `__generated_aliasquantileprice,0.5`.
-fn generated_alias(function: &[u8], words: &[&[u8]]) -> Name {
-    let words: Vec<Name> = words.iter().copied().map(property).collect();
+/// Returns the default name of a reducer's result. For example, `QUANTILE 2 @Price 0.5` is named
+/// `__generated_aliasquantileprice,0.5`.
+fn generated_alias(function: &[u8], words: &[&[u8]]) -> PropertyName {
+    let words: Vec<PropertyName> = words.iter().copied().map(property).collect();
     [b"__generated_alias", function, &words.join(&b',')].concat().to_ascii_lowercase().into()
 }
 
-fn parse_alias(args: &mut Cursor<'_>) -> Result<Option<Name>, Error> {
+fn parse_alias(args: &mut Cursor<'_>) -> Result<Option<PropertyName>, Error> {
     Ok(if args.take_word("AS") { Some(required(args, "AS")?.into()) } else { None })
 }
 
-fn property(word: &[u8]) -> Name {
+fn property(word: &[u8]) -> PropertyName {
     word.strip_prefix(b"@").unwrap_or(word).into()
 }
 
-/// Takes a number, and then that many arguments.
+/// Reads a count, and then that many arguments.
 fn counted<'a>(args: &mut Cursor<'a>, step: &str) -> Result<Vec<&'a [u8]>, Error> {
     match natural(args, step)? {
         count @ ..=COLUMNS_MAX => (0..count).map(|_| required(args, step)).collect(),

@@ -1,4 +1,4 @@
-//! Runs requests on one node, on shards with a merger, and with small allowances.
+//! Runs requests on one node, on shards with a merger, and with small work budgets.
 
 use base::resp::{Cursor, OwnedArgs, Reply};
 use proptest::collection::vec;
@@ -7,7 +7,7 @@ use proptest::sample::select;
 
 use super::*;
 use crate::value::Value;
-use crate::work::Allowance;
+use crate::work::WorkBudget;
 
 /// The fields `n` and `t`.
 type Document = (Option<i32>, &'static str);
@@ -26,7 +26,13 @@ fn compile(request: &str) -> Result<Pipeline, Error> {
     while steps.parse_step(&mut cursor)? {}
     cursor.end()?;
     let fields = &[(&b"n"[..], true), (b"t", false)];
-    steps.compile(&Source { yielded: &[], fields, params: &Params::new(), nearest, seed: 1 })
+    steps.compile(&PipelineSource {
+        yielded: &[],
+        fields,
+        params: &Params::new(),
+        nearest,
+        seed: 1,
+    })
 }
 
 fn load(pipeline: &Pipeline, documents: &[Document]) -> Vec<Row> {
@@ -45,14 +51,14 @@ fn load(pipeline: &Pipeline, documents: &[Document]) -> Vec<Row> {
 fn drive(pipeline: &mut Pipeline, input: Vec<Row>, units: usize) -> Result<Vec<Row>, Error> {
     let (mut input, mut output) = (input.into_iter(), Vec::new());
     loop {
-        match pipeline.poll(&mut Allowance::new(units))? {
-            Poll::Row(row) => output.push(row),
-            Poll::NeedsInput => match input.next() {
+        match pipeline.poll(&mut WorkBudget::new(units))? {
+            PipelinePoll::Row(row) => output.push(row),
+            PipelinePoll::NeedsInput => match input.next() {
                 Some(row) => pipeline.push(row),
                 None => pipeline.end_input(),
             },
-            Poll::Pending => {}
-            Poll::Done => return Ok(output),
+            PipelinePoll::Pending => {}
+            PipelinePoll::Done => return Ok(output),
         }
     }
 }
@@ -185,7 +191,10 @@ fn memory_follows_the_kept_rows() {
         let empty = pipeline.heap_bytes();
         for row in load(&pipeline, &numbered(1000)) {
             pipeline.push(row);
-            assert!(matches!(pipeline.poll(&mut Allowance::new(10_000)), Ok(Poll::NeedsInput)));
+            assert!(matches!(
+                pipeline.poll(&mut WorkBudget::new(10_000)),
+                Ok(PipelinePoll::NeedsInput)
+            ));
         }
         assert_eq!(pipeline.heap_bytes() > 10_000, keeps_all, "{request}");
         drive(&mut pipeline, Vec::new(), 100).unwrap();
@@ -236,7 +245,7 @@ fn shards() -> impl Strategy<Value = Vec<Vec<Document>>> {
 
 proptest! {
     #[test]
-    fn neither_shards_nor_allowances_change_the_result(
+    fn neither_shards_nor_budgets_change_the_result(
         request in requests(), shards in shards(), units in 1..40usize,
     ) {
         let expected = on_one_node(&request, &shards.concat(), usize::MAX);
@@ -245,7 +254,7 @@ proptest! {
     }
 
     #[test]
-    fn a_merger_survives_damaged_rows(
+    fn a_merger_survives_corrupt_rows(
         request in requests(), shards in shards(), damage in vec((0..4000usize, 0..7u8), 1..4),
     ) {
         let mut bytes = from_shards(&request, &shards, 100);

@@ -1,4 +1,8 @@
-//! The commands that change or list the catalog of indexes.
+//! The commands that modify or list the catalog: indexes, aliases, synonyms and dictionaries.
+//!
+//! Each modifying handler passes `change` a function that computes catalog edits without applying
+//! them. In a cluster, the edits are published as *cluster-wide items*, the named values that all
+//! nodes share, and each node updates its catalog from those.
 
 use std::collections::BTreeSet;
 
@@ -6,22 +10,23 @@ use base::resp::{Error, Reply};
 use node::acl::Access;
 use node::dispatch::{Context, sharing};
 use node::module::scatter_gather::parts_of;
-use storage::keyspace::Free;
+use storage::keyspace::FreeMode;
 use storage::keyspace::events::EventClass;
 
-use super::{check_rights, find_index, index_of, missing_index};
-use crate::Parked;
-use crate::catalog::{Edit, Kind, Name, SYNUPDATE, take_words};
-use crate::index::{Layout, Serial};
+use super::{check_permissions, find_index, index_of, missing_index};
+use crate::ParkedCommand;
+use crate::catalog::{CatalogEdit, CatalogKind, CatalogName, SYNUPDATE, take_words};
+use crate::index::{IndexLayout, IndexSerial};
 use crate::schema::IndexFlags;
 use crate::schema::arguments::error;
-use crate::work::Allowance;
+use crate::work::WorkBudget;
 use crate::{SearchAccess, scheduling, shared_items};
 
-/// What a command changes, and the number that it replies in the place of OK.
-type Plan = (Vec<Edit>, Option<usize>);
+/// The catalog edits that a command wants to make, and its integer reply (`None` for `OK`).
+type Plan = (Vec<CatalogEdit>, Option<usize>);
 
-/// Changes the catalog of this node, or the shared items of a cluster.
+/// Calls `plan` and applies its edits: to the cluster-wide items in a cluster, and otherwise
+/// directly to the local catalog.
 fn change(
     ctx: &mut Context<'_>,
     plan: fn(&mut Context) -> Result<Plan, Error>,
@@ -30,12 +35,15 @@ fn change(
         Some(number) => out.int(number as i64),
         None => out.ok(),
     };
+
     let is_cluster = ctx.core.keyspace.is_cluster();
-    if is_cluster && ctx.client.is_obeyed() {
-        // The command comes from a rewritten file. The shared items are newer.
+    if is_cluster && ctx.client.must_obey() {
+        // The command is being replayed from a rewritten AOF. Ignore it, because the cluster-wide
+        // items are more recent.
         ctx.client.reply.ok();
         return Ok(());
     }
+
     ctx.core.update_indexes(Some(ctx.client));
     if is_cluster {
         return sharing::run_for_slot(
@@ -43,19 +51,24 @@ fn change(
             sharing::slot_of_db(ctx.core, ctx.client.db),
             |ctx, out| {
                 let (edits, number) = plan(ctx)?;
+                // Validate each text before it is published to the other nodes.
                 for (name, text) in &edits {
-                    text.iter().try_for_each(|text| Layout::of_entry(name, text).map(drop))?;
+                    if let Some(text) = text {
+                        IndexLayout::of_entry(name, text)?;
+                    }
                 }
                 reply(number, out);
                 Ok(shared_items::values(edits))
             },
         );
     }
+
     let (edits, number) = plan(ctx)?;
-    // Only a single edit can fail.
-    edits
-        .iter()
-        .try_for_each(|(name, text)| ctx.core.search_mut().indexes.define(name, text.as_deref()))?;
+    // A plan with several edits only removes entries, which cannot fail, so an error never leaves a
+    // plan partly applied.
+    for (name, text) in &edits {
+        ctx.core.search_mut().indexes.define(name, text.as_deref())?;
+    }
     ctx.core.update_indexes(Some(ctx.client));
     ctx.core.keyspace.dirty += 1;
     ctx.propagate_anyway();
@@ -63,20 +76,22 @@ fn change(
     Ok(())
 }
 
-fn named(ctx: &Context<'_>, kind: Kind) -> Name {
-    Name::new(ctx.client.db, kind, ctx.args.at(1))
+/// Returns the catalog name that the first argument denotes in the client's database.
+fn named(ctx: &Context<'_>, kind: CatalogKind) -> CatalogName {
+    CatalogName::new(ctx.client.db, kind, ctx.args.at(1))
 }
 
-fn set(name: Name, text: Vec<u8>) -> Result<Plan, Error> {
+/// Returns a plan that sets one entry and replies `OK`.
+fn set(name: CatalogName, text: Vec<u8>) -> Result<Plan, Error> {
     Ok((vec![(name, Some(text))], None))
 }
 
-/// The name of the index for which the argument `at` stands.
-fn index_name(ctx: &mut Context<'_>, at: usize) -> Result<Name, Error> {
+/// Resolves the argument at position `at`, which may be an alias, to the name of an index.
+fn index_name(ctx: &mut Context<'_>, at: usize) -> Result<CatalogName, Error> {
     find_index(ctx, at, Access::READ).map(|serial| index_of(ctx.core, serial).name.clone())
 }
 
-fn text_of<'c>(ctx: &'c Context<'_>, index: &Name) -> &'c [u8] {
+fn text_of<'c>(ctx: &'c Context<'_>, index: &CatalogName) -> &'c [u8] {
     ctx.core.search().indexes.catalog().text(index).expect("each index has its entry")
 }
 
@@ -85,21 +100,24 @@ fn text_of<'c>(ctx: &'c Context<'_>, index: &Name) -> &'c [u8] {
 /// FT.CREATE index [option...] SCHEMA field...
 pub fn create(ctx: &mut Context<'_>) -> Result<(), Error> {
     change(ctx, |ctx| {
-        let name = named(ctx, Kind::Index);
+        let name = named(ctx, CatalogKind::Index);
         if ctx.core.search().indexes.find(name.db, &name.bytes).is_some() {
             return Err(error("Index already exists"));
         }
-        let text = name.command(Kind::Index.command(), ctx.args.iter_from(2));
-        let layout = Layout::of_entry(&name, &text)?.expect("the entry is an index");
-        check_rights(ctx, &layout, Access::READ)?;
+
+        let text = name.command(CatalogKind::Index.command(), ctx.args.iter_from(2));
+        let layout = IndexLayout::of_entry(&name, &text)?.expect("the entry is an index");
+        check_permissions(ctx, &layout, Access::READ)?;
         set(name, text)
     })?;
-    // A node of a cluster cannot know which keys are older than the index.
+
+    // SKIPINITIALSCAN is ignored in a cluster, because a node cannot know which of its keys are
+    // older than the index.
     if !ctx.core.keyspace.is_cluster() {
         let serial = find_index(ctx, 1, Access::READ)?;
         let index = ctx.core.search_mut().indexes.edit(serial);
         if index.layout().definition.flags.contains(IndexFlags::SKIPINITIALSCAN) {
-            index.end_scan();
+            index.end_backfill();
         }
     }
     Ok(())
@@ -108,21 +126,29 @@ pub fn create(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// FT.ALTER index [SKIPINITIALSCAN] SCHEMA ADD field...
 pub fn alter(ctx: &mut Context<'_>) -> Result<(), Error> {
     change(ctx, |ctx| {
-        let (serial, mut args) = (find_index(ctx, 1, Access::READ)?, ctx.cursor(2));
+        let serial = find_index(ctx, 1, Access::READ)?;
+        let mut args = ctx.cursor(2);
         args.take_word("SKIPINITIALSCAN");
         if !args.take_word("SCHEMA") || !args.take_word("ADD") {
             return Err(error("ALTER must be followed by SCHEMA ADD"));
         }
+
         let index = index_of(ctx.core, serial);
-        let (name, mut wanted) = (index.name.clone(), index.layout().definition.clone());
+        let name = index.name.clone();
+        let mut wanted = index.layout().definition.clone();
         wanted.add_fields(&mut args.clone())?;
+
+        // Append the new fields to the stored FT.CREATE command. Taking that command from the front
+        // of the text leaves the FT.SYNUPDATE commands, which stay as they are.
         let mut synonyms = text_of(ctx, &name);
         let words = take_words(&mut synonyms).expect("the text is checked").into_iter().skip(2);
         let words = words.chain(ctx.args.iter_from(args.position()));
-        let text = [&name.command(Kind::Index.command(), words), synonyms].concat();
-        if !Layout::of_entry(&name, &text)
-            .is_ok_and(|it| it.is_some_and(|it| it.definition == wanted))
-        {
+        let text = [&name.command(CatalogKind::Index.command(), words), synonyms].concat();
+
+        // The combined command can parse differently, for example if the name of a new field is
+        // taken for an option of the field before it.
+        let reparsed = IndexLayout::of_entry(&name, &text);
+        if !matches!(reparsed, Ok(Some(layout)) if layout.definition == wanted) {
             return Err(error("A new field has an invalid path, or the name of an option"));
         }
         set(name, text)
@@ -133,49 +159,57 @@ pub fn alter(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub fn dropindex(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut args = ctx.cursor(2);
     let deletes_keys = args.take_word("DD");
-    // redis-py sends an empty argument in the place of DD.
+    // redis-py sends an empty argument instead of omitting DD.
     args.take_word("");
     args.end().map_err(|_| error("Unknown argument"))?;
+
     if deletes_keys && !delete_documents(ctx)? {
         return Ok(());
     }
-    // The log has got the deletions, and a command that waits must not repeat them.
+
+    // Strip DD: the deletions have already been propagated, and must not be repeated if the command
+    // blocks and is executed again.
     ctx.args = ctx.args.take(2);
     change(ctx, |ctx| {
         let name = index_name(ctx, 1)?;
-        let aliases: Vec<Name> =
+        let aliases: Vec<CatalogName> =
             ctx.core.search().indexes.catalog().aliases(&name).cloned().collect();
         Ok((aliases.into_iter().chain([name]).map(|name| (name, None)).collect(), None))
     })
 }
 
-/// Returns true if the index can be dropped now. Otherwise the command has replied, or waits.
+/// Deletes the keys of an index for `FT.DROPINDEX ... DD`. Returns true if all are deleted and the
+/// index can be dropped now. If it returns false, the command has either replied or blocked.
 fn delete_documents(ctx: &mut Context<'_>) -> Result<bool, Error> {
     let parked = ctx.core.search_mut().queries.take(ctx.client.id.0);
     let gathered = ctx.core.gathered.take(ctx.client.id);
     let serial = find_index(ctx, 1, Access::all())?;
     let fingerprint = index_of(ctx.core, serial).layout().fingerprint;
+
+    // On the coordinator, the shards have finished deleting their keys.
     if let Some(replies) = gathered {
         return parts_of(replies, Some(fingerprint), missing_index(ctx, 1)).map(|_| true);
     }
+
     match parked {
-        Parked::Deletion(begun) if begun != serial => {
+        ParkedCommand::Deletion(begun) if begun != serial => {
             return Err(Error::err("The name has passed to another index. Some keys are deleted"));
         }
-        Parked::Nothing if ctx.core.keyspace.is_cluster() && !ctx.is_shard() => {
+        ParkedCommand::Nothing if ctx.core.keyspace.is_cluster() && !ctx.is_shard() => {
             sharing::check_ready(ctx, sharing::slot_of_db(ctx.core, ctx.client.db))?;
         }
         _ => {}
     }
-    if ctx.is_entry() {
-        return ctx.ask_shards().map(|()| false);
+    if ctx.is_coordinator() {
+        return ctx.fan_out().map(|()| false);
     }
-    match scheduling::in_slice(ctx, &mut |ctx, allowance| {
-        delete_some(ctx, serial, allowance).transpose()
-    })
-    .transpose()?
-    {
-        None => scheduling::pause(ctx, Parked::Deletion(serial)),
+
+    let outcome =
+        scheduling::in_slice(ctx, &mut |ctx, budget| delete_some(ctx, serial, budget).transpose());
+    // If keys remain, pause. Otherwise a shard confirms to the coordinator with an empty result,
+    // and a node that acts alone goes on to drop the index.
+    match outcome.transpose()? {
+        None => scheduling::pause(ctx, ParkedCommand::Deletion(serial)),
         Some(()) if !ctx.is_shard() => return Ok(true),
         Some(()) => {
             ctx.begin_part(fingerprint);
@@ -185,55 +219,67 @@ fn delete_documents(ctx: &mut Context<'_>) -> Result<bool, Error> {
     Ok(false)
 }
 
-/// Returns `Some` if no document is left.
+/// Deletes the next batch of indexed keys. Returns `Some` when none are left.
 fn delete_some(
     ctx: &mut Context<'_>,
-    serial: Serial,
-    allowance: &mut Allowance,
+    serial: IndexSerial,
+    budget: &mut WorkBudget,
 ) -> Result<Option<()>, Error> {
     const KEYS_PER_STEP: usize = 32;
-    if !scheduling::catch_up(ctx, serial, allowance)? {
+
+    if !scheduling::catch_up(ctx, serial, budget)? {
         return Ok(None);
     }
+
     let index = index_of(ctx.core, serial);
     let ids = (index.postings.all() - index.hidden()).into_iter().take(KEYS_PER_STEP);
     let names: Vec<_> = ids.filter_map(|id| Some(index.documents.get(id)?.key.clone())).collect();
     for name in &names {
-        let (key, db) = (ctx.core.keyspace.key(name), ctx.client.db);
-        ctx.core.keyspace.remove(db, &key, Free::Lazily);
+        let key = ctx.core.keyspace.key(name);
+        let db = ctx.client.db;
+        ctx.core.keyspace.remove(db, &key, FreeMode::Lazily);
         ctx.core.keyspace.report_change(db, &key, (EventClass::GENERIC, "del"), 1);
         ctx.propagate(&[b"UNLINK", name]);
     }
     ctx.core.announce_changes(Some(ctx.client));
-    Ok((names.len() < KEYS_PER_STEP).then_some(()))
+
+    let is_done = names.len() < KEYS_PER_STEP;
+    Ok(is_done.then_some(()))
 }
 
 /// FT._LIST
 pub fn list(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.core.update_indexes(Some(ctx.client));
-    let own = ctx.core.search().indexes.iter().filter(|index| index.name.db == ctx.client.db);
-    let may_read =
-        |layout: &Layout| layout.prefixes().all(|it| ctx.may_use_prefix(it, Access::READ));
-    let indexes: Vec<_> = own.filter(|index| may_read(index.layout())).collect();
-    match ctx.client.query_protocol() == ctx.client.reply.protocol {
-        true => ctx.client.reply.set(indexes.len()),
-        false => ctx.client.reply.array(indexes.len()),
+    let in_db = ctx.core.search().indexes.iter().filter(|index| index.name.db == ctx.client.db);
+    let may_read = |layout: &IndexLayout| {
+        layout.prefixes().all(|prefix| ctx.may_use_prefix(prefix, Access::READ))
+    };
+    let indexes: Vec<_> = in_db.filter(|index| may_read(index.layout())).collect();
+
+    if ctx.client.query_protocol() == ctx.client.reply.protocol {
+        ctx.client.reply.set(indexes.len());
+    } else {
+        ctx.client.reply.array(indexes.len());
     }
-    indexes.iter().for_each(|index| ctx.client.reply.bulk(&index.name.bytes));
+    for index in indexes {
+        ctx.client.reply.bulk(&index.name.bytes);
+    }
     Ok(())
 }
 
 // ---- aliases
 
-fn has_entry(ctx: &Context<'_>, kind: Kind) -> bool {
+fn has_entry(ctx: &Context<'_>, kind: CatalogKind) -> bool {
     ctx.core.search().indexes.catalog().text(&named(ctx, kind)).is_some()
 }
 
 /// FT.ALIASADD alias index
 pub fn aliasadd(ctx: &mut Context<'_>) -> Result<(), Error> {
-    change(ctx, |ctx| match has_entry(ctx, Kind::Alias) {
-        true => Err(error("Alias already exists")),
-        false => set_alias(ctx),
+    change(ctx, |ctx| {
+        if has_entry(ctx, CatalogKind::Alias) {
+            return Err(error("Alias already exists"));
+        }
+        set_alias(ctx)
     })
 }
 
@@ -243,29 +289,38 @@ pub fn aliasupdate(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 fn set_alias(ctx: &mut Context<'_>) -> Result<Plan, Error> {
-    let (alias, index) = (named(ctx, Kind::Alias), index_name(ctx, 2)?);
+    let alias = named(ctx, CatalogKind::Alias);
+    let index = index_name(ctx, 2)?;
     if *index.bytes != *ctx.args.at(2) {
         return Err(error("Unknown index name (or name is an alias itself)"));
-    } else if has_entry(ctx, Kind::Index) {
+    }
+    if has_entry(ctx, CatalogKind::Index) {
         return Err(error("Alias conflicts with an existing index name"));
     }
     check_old_target(ctx)?;
-    let text = alias.command(Kind::Alias.command(), ctx.args.iter_from(2));
+
+    let text = alias.command(CatalogKind::Alias.command(), ctx.args.iter_from(2));
     set(alias, text)
 }
 
-/// Only a user of an index may take its alias away.
+/// Fails if the alias currently refers to an index that the user may not read, so that a user
+/// cannot take an alias away from someone else's index.
 fn check_old_target(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let layout =
-        ctx.core.search().indexes.find(ctx.client.db, ctx.args.at(1)).map(|it| it.layout().clone());
-    layout.map_or(Ok(()), |layout| check_rights(ctx, &layout, Access::READ))
+    let Some(index) = ctx.core.search().indexes.find(ctx.client.db, ctx.args.at(1)) else {
+        return Ok(());
+    };
+    let layout = index.layout().clone();
+    check_permissions(ctx, &layout, Access::READ)
 }
 
 /// FT.ALIASDEL alias
 pub fn aliasdel(ctx: &mut Context<'_>) -> Result<(), Error> {
-    change(ctx, |ctx| match has_entry(ctx, Kind::Alias) {
-        true => check_old_target(ctx).map(|()| (vec![(named(ctx, Kind::Alias), None)], None)),
-        false => Err(error("Alias does not exist")),
+    change(ctx, |ctx| {
+        if !has_entry(ctx, CatalogKind::Alias) {
+            return Err(error("Alias does not exist"));
+        }
+        check_old_target(ctx)?;
+        Ok((vec![(named(ctx, CatalogKind::Alias), None)], None))
     })
 }
 
@@ -274,13 +329,18 @@ pub fn aliasdel(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// FT.SYNUPDATE index group [SKIPINITIALSCAN] term...
 pub fn synupdate(ctx: &mut Context<'_>) -> Result<(), Error> {
     change(ctx, |ctx| {
-        let (name, mut terms) = (index_name(ctx, 1)?, ctx.cursor(3));
-        // Queries apply the synonyms, so they need no scan.
+        let name = index_name(ctx, 1)?;
+        let mut terms = ctx.cursor(3);
+        // Synonyms are expanded at query time, so there is no backfill to skip.
         while terms.take_word("SKIPINITIALSCAN") {}
-        terms.peek().ok_or_else(|| Error::WrongArity(ctx.command.full_name.into()))?;
+        if terms.peek().is_none() {
+            return Err(Error::WrongArity(ctx.command.full_name.into()));
+        }
+
         let words = ctx.args.iter_from(2).take(1).chain(ctx.args.iter_from(terms.position()));
-        let (update, mut text) = (name.command(SYNUPDATE, words), text_of(ctx, &name).to_vec());
-        // Many applications send their synonyms at each start.
+        let update = name.command(SYNUPDATE, words);
+        let mut text = text_of(ctx, &name).to_vec();
+        // Many applications resend their synonyms on every start, which must not grow the entry.
         if memchr::memmem::find(&text, &update).is_none() {
             text.extend(update);
         }
@@ -292,40 +352,52 @@ pub fn synupdate(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub fn syndump(ctx: &mut Context<'_>) -> Result<(), Error> {
     let serial = find_index(ctx, 1, Access::READ)?;
     let terms = index_of(ctx.core, serial).layout().definition.synonyms.groups_by_term();
+
     let out = &mut ctx.client.reply;
     out.map(terms.len());
     for (term, groups) in terms {
         out.bulk(term);
         out.array(groups.len());
-        groups.iter().for_each(|group| out.bulk(group));
+        for group in groups {
+            out.bulk(group);
+        }
     }
     Ok(())
 }
 
 /// FT.DICTADD dictionary term...
 pub fn dictadd(ctx: &mut Context<'_>) -> Result<(), Error> {
-    change(ctx, |ctx| Ok(edit_dictionary(ctx, |old, named| old | named)))
+    change(ctx, |ctx| Ok(edit_dictionary(ctx, |old, given| old | given)))
 }
 
 /// FT.DICTDEL dictionary term...
 pub fn dictdel(ctx: &mut Context<'_>) -> Result<(), Error> {
-    change(ctx, |ctx| Ok(edit_dictionary(ctx, |old, named| old - named)))
+    change(ctx, |ctx| Ok(edit_dictionary(ctx, |old, given| old - given)))
 }
 
 type Terms<'a> = BTreeSet<&'a [u8]>;
 
+/// Plans FT.DICTADD or FT.DICTDEL. `edit` combines the current terms with those in the arguments.
 fn edit_dictionary(
     ctx: &Context<'_>,
     edit: for<'a> fn(&Terms<'a>, &Terms<'a>) -> Terms<'a>,
 ) -> Plan {
-    let name = named(ctx, Kind::Dictionary);
+    let name = named(ctx, CatalogKind::Dictionary);
     let old: Terms =
         ctx.core.search().indexes.catalog().words(&name).into_iter().flatten().collect();
     let new = edit(&old, &ctx.args.iter_from(2).collect());
     let count = old.len().abs_diff(new.len());
-    let text =
-        (!new.is_empty()).then(|| name.command(Kind::Dictionary.command(), new.iter().copied()));
-    (Vec::from_iter((count > 0).then_some((name, text))), Some(count))
+    if count == 0 {
+        return (Vec::new(), Some(0));
+    }
+
+    // A dictionary without terms is removed.
+    let text = if new.is_empty() {
+        None
+    } else {
+        Some(name.command(CatalogKind::Dictionary.command(), new.iter().copied()))
+    };
+    (vec![(name, text)], Some(count))
 }
 
 /// FT.DICTDUMP dictionary
@@ -336,9 +408,11 @@ pub fn dictdump(ctx: &mut Context<'_>) -> Result<(), Error> {
         .search()
         .indexes
         .catalog()
-        .words(&named(ctx, Kind::Dictionary))
+        .words(&named(ctx, CatalogKind::Dictionary))
         .unwrap_or_default();
     ctx.client.reply.set(terms.len());
-    terms.into_iter().for_each(|term| ctx.client.reply.bulk(term));
+    for term in terms {
+        ctx.client.reply.bulk(term);
+    }
     Ok(())
 }

@@ -1,30 +1,39 @@
-//! FT.MGET and FT.DEL. They are older than indexes that follow the keys, but redis-py has them.
+//! FT.MGET and FT.DEL. These commands predate indexes that track the keyspace automatically, but
+//! redis-py still offers them.
 
 use ::commands::strings::delete;
 use base::resp::Error;
 use node::acl::Access;
 use node::dispatch::Context;
-use storage::keyspace::Free;
+use storage::keyspace::FreeMode;
 
 use super::{find_index, index_of};
-use crate::index::Form;
+use crate::index::ValueForm;
 
 /// FT.MGET index key...
 pub fn mget(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (serial, db) = (find_index(ctx, 1, Access::READ)?, ctx.client.db);
+    let serial = find_index(ctx, 1, Access::READ)?;
+    let db = ctx.client.db;
     let layout = index_of(ctx.core, serial).layout().clone();
+
     ctx.client.reply.array(ctx.args.len() - 2);
     for at in 2..ctx.args.len() {
-        let (key, keyspace, out) = (ctx.key(at), &mut ctx.core.keyspace, &mut ctx.client.reply);
+        let key = ctx.key(at);
+        let keyspace = &mut ctx.core.keyspace;
+        let out = &mut ctx.client.reply;
+
         keyspace.expire_fields_to_read(db, &key);
         let clock_ms = keyspace.field_clock();
-        let record = keyspace.lookup_read(db, &key).filter(|it| layout.has_prefix_of(it.key()));
+        let record =
+            keyspace.lookup_read(db, &key).filter(|record| layout.has_prefix_of(record.key()));
         let Some(source) = record.and_then(|record| layout.admit(record, clock_ms)) else {
             out.null();
             continue;
         };
-        let (array, mut count) = (out.array_deferred(), 0);
-        source.for_each_pair(Form::Text, &mut |name, text| {
+
+        let array = out.array_deferred();
+        let mut count = 0;
+        source.for_each_pair(ValueForm::Text, &mut |name, text| {
             out.bulk(name);
             out.bulk(text);
             count += 2;
@@ -40,7 +49,8 @@ pub fn del(ctx: &mut Context<'_>) -> Result<(), Error> {
     options.take_word("DD");
     options.end()?;
     find_index(ctx, 1, Access::READ)?;
-    let existed = delete(ctx, &ctx.key(2), Free::Lazily);
+
+    let existed = delete(ctx, &ctx.key(2), FreeMode::Lazily);
     ctx.client.reply.int(existed.into());
     Ok(())
 }

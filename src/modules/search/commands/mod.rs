@@ -1,5 +1,7 @@
-//! The commands FT.*. An index belongs to a database. A user needs the right to read all keys with
-//! its prefixes.
+//! The FT.* command table and its handlers.
+//!
+//! Each index belongs to one database. To use an index, a user needs ACL permission to read all
+//! keys with the prefixes of that index.
 
 mod definitions;
 mod documents;
@@ -7,30 +9,35 @@ mod queries;
 mod settings;
 
 use base::resp::Error;
-use node::acl::{Access, Reason};
+use node::acl::{Access, DenialReason};
 use node::core::Core;
 use node::dispatch::Context;
 use node::dispatch::command::Handler;
 use node::dispatch::declare::*;
 
-use crate::index::{Index, Layout, Serial};
+use crate::index::{Index, IndexLayout, IndexSerial};
 use crate::schema::arguments::{error, shown};
 use crate::{GROUP_NAME, SearchAccess};
 
-/// Finds the index that the argument `at` names, if the user has `access` to its keys.
-fn find_index(ctx: &mut Context<'_>, at: usize, access: Access) -> Result<Serial, Error> {
+/// Finds the index named by the argument at position `at`. Fails if it does not exist, or if the
+/// user lacks `access` to its keys.
+fn find_index(ctx: &mut Context<'_>, at: usize, access: Access) -> Result<IndexSerial, Error> {
     ctx.core.update_indexes(Some(ctx.client));
     let index = ctx.core.search().indexes.find(ctx.client.db, ctx.args.at(at));
     let index = index.ok_or_else(|| missing_index(ctx, at))?;
-    let (serial, layout) = (index.serial, index.layout().clone());
-    check_rights(ctx, &layout, access).map(|()| serial)
+    let serial = index.serial;
+    let layout = index.layout().clone();
+
+    check_permissions(ctx, &layout, access)?;
+    Ok(serial)
 }
 
-fn index_of(core: &Core, serial: Serial) -> &Index {
+fn index_of(core: &Core, serial: IndexSerial) -> &Index {
     core.search().indexes.get(serial).expect("the running command has found the index")
 }
 
-/// Libraries compare these texts, and each expects another.
+/// Returns the error for an unknown index. Client libraries match on these texts, and expect
+/// different ones from different commands.
 fn missing_index(ctx: &Context<'_>, at: usize) -> Error {
     match ctx.command.full_name {
         "ft.info" => error("Unknown index name: index not found"),
@@ -39,11 +46,23 @@ fn missing_index(ctx: &Context<'_>, at: usize) -> Error {
     }
 }
 
-fn check_rights(ctx: &mut Context<'_>, layout: &Layout, access: Access) -> Result<(), Error> {
-    let Some(prefix) = layout.prefixes().find(|it| !ctx.may_use_prefix(it, access)) else {
+/// Fails, and adds an entry to the ACL log, unless the user has `access` to all prefixes of an
+/// index.
+fn check_permissions(
+    ctx: &mut Context<'_>,
+    layout: &IndexLayout,
+    access: Access,
+) -> Result<(), Error> {
+    let Some(prefix) = layout.prefixes().find(|prefix| !ctx.may_use_prefix(prefix, access)) else {
         return Ok(());
     };
-    ctx.core.log_denied(ctx.client, ctx.unit.actor, Reason::Key, &[prefix, b"*"].concat(), None);
+    ctx.core.log_denied(
+        ctx.client,
+        ctx.unit.actor,
+        DenialReason::Key,
+        &[prefix, b"*"].concat(),
+        None,
+    );
     Err(error("NOPERM User does not have the required permissions to query the index"))
 }
 
@@ -53,22 +72,24 @@ const fn command(name: &'static str, arity: i32, handler: Handler) -> Command {
     Command::new(name, arity, handler).since(SINCE, Group::Extension(GROUP_NAME))
 }
 
+/// Declares a command that reads an index or the catalog.
 const fn query(name: &'static str, arity: i32, handler: Handler) -> Command {
     command(name, arity, handler).flags(&[READONLY, TOUCHES_ARBITRARY_KEYS]).policy(Policy::Query)
 }
 
+/// Declares a command that modifies the catalog.
 const fn definition(name: &'static str, arity: i32, handler: Handler) -> Command {
     command(name, arity, handler).flags(&[WRITE]).policy(Policy::Definition)
 }
 
 const CONFIG_SUBCOMMANDS: &[Command] = &[
     command("ft.config|get", 3, settings::get)
-        .summary("Returns settings of search.")
+        .summary("Returns search configuration options.")
         .syntax("pattern")
         .complexity("O(1)")
         .flags(&[ADMIN, NOSCRIPT]),
     command("ft.config|set", 4, settings::set)
-        .summary("Changes a setting of search.")
+        .summary("Sets a search configuration option.")
         .syntax("option value")
         .complexity("O(1)")
         .flags(&[ADMIN, NOSCRIPT, SHARES]),
@@ -76,7 +97,7 @@ const CONFIG_SUBCOMMANDS: &[Command] = &[
 
 const CURSOR_SUBCOMMANDS: &[Command] = &[
     query("ft.cursor|del", 4, queries::cursor_del)
-        .summary("Ends a cursor.")
+        .summary("Deletes a cursor.")
         .syntax("index:string cursor")
         .complexity("O(1)"),
     query("ft.cursor|read", -4, queries::cursor_read)
@@ -104,7 +125,7 @@ pub const COMMANDS: &[Command] = &[
         .syntax("alias")
         .complexity("O(1)"),
     definition("ft.aliasupdate", 3, definitions::aliasupdate)
-        .summary("Lets an alias stand for an index, even if it has stood for another.")
+        .summary("Points an alias to an index, replacing its previous target.")
         .syntax("alias index:string")
         .complexity("O(1)")
         .flags(&[DENYOOM]),
@@ -142,22 +163,22 @@ pub const COMMANDS: &[Command] = &[
         .syntax("index:string [DD]")
         .complexity("O(1), or O(N) for N deleted keys")
         .flags(&[CHANGES_OTHER_KEYS, TOUCHES_ARBITRARY_KEYS])
-        .reach(Reach::Selected)
+        .reach(DbReach::Selected)
         .categories(&[DANGEROUS]),
     query("ft.explain", -3, queries::explain)
-        .summary("Shows how a query is understood.")
+        .summary("Shows how a query is parsed.")
         .syntax("index:string query [option...]")
         .complexity("O(1)"),
     query("ft.explaincli", -3, queries::explaincli)
-        .summary("Shows how a query is understood, as a list of lines.")
+        .summary("Shows how a query is parsed, as a list of lines.")
         .syntax("index:string query [option...]")
         .complexity("O(1)"),
     query("ft.info", 2, queries::info)
-        .summary("Returns the definition and the figures of an index.")
+        .summary("Returns the definition and the statistics of an index.")
         .syntax("index:string")
         .complexity("O(1)"),
     command("ft.mget", -3, documents::mget)
-        .summary("Returns the contents of keys that belong into an index.")
+        .summary("Returns the contents of keys that belong to an index.")
         .syntax("index:string key...")
         .complexity("O(N) for N fields")
         .flags(&[READONLY])
@@ -185,11 +206,11 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N) for N tags")
         .categories(&[DANGEROUS]),
     Command::container("ft.config", CONFIG_SUBCOMMANDS)
-        .summary("Container of commands about the settings of search.")
+        .summary("A container for search configuration commands.")
         .since(SINCE, Group::Extension(GROUP_NAME))
         .complexity("Depends on the subcommand"),
     Command::container("ft.cursor", CURSOR_SUBCOMMANDS)
-        .summary("Container of commands about the cursors of FT.AGGREGATE.")
+        .summary("A container for FT.AGGREGATE cursor commands.")
         .since(SINCE, Group::Extension(GROUP_NAME))
         .complexity("Depends on the subcommand"),
 ];

@@ -1,4 +1,10 @@
-//! The commands that read an index. `tasks/` does their work.
+//! The handlers of the commands that read an index. They start, pause, resume and restart jobs; the
+//! actual work is in `tasks/`.
+//!
+//! A *job* is a task with the state needed to resume it. If it does not finish within its time
+//! slice, the job is parked and the same command is executed again later, so every handler first
+//! looks for a parked job. In a sharded database, the client's node is the *coordinator*: it fans
+//! the request out to the shards, and is executed again to merge their replies.
 
 use base::io::clock;
 use base::numbers::parse_u64;
@@ -7,22 +13,22 @@ use cluster::{NodeId, NodeIndex};
 use node::acl::Access;
 use node::clients::client::ClientFlags;
 use node::core::Core;
-use node::dispatch::{Context, one_server};
+use node::dispatch::{Context, proxy};
 use node::module::scatter_gather::parts_of;
 
 use super::{find_index, index_of, missing_index};
-use crate::index::Serial;
-use crate::scheduling::{self, Progress, kept_query_bytes, query_bytes_max};
+use crate::index::IndexSerial;
+use crate::scheduling::{self, SliceOutcome, kept_query_bytes, query_bytes_max};
 use crate::schema::arguments::{count, error};
-use crate::tasks::{self, Begin, Parts, Role, Setup, View, info};
-use crate::{DocSet, Job, Parked};
+use crate::tasks::{self, IndexView, QueryRole, ShardResults, TaskConstructor, TaskSetup, info};
+use crate::{DocSet, ParkedCommand, QueryJob};
 use crate::{SearchAccess, directives};
 
-/// The ID of a cursor has this many random bits. The bits above them name its node. All together
-/// fit into a double, which some clients need.
+/// A cursor ID consists of [`NODE_BITS`] bits that identify its node, followed by this many random
+/// bits. The total of 53 bits fits into a double, which some clients require.
 const RANDOM_BITS: u32 = 30;
 const NODE_BITS: u32 = 23;
-/// A parsed request takes up to this many times the bytes of its arguments.
+/// An upper estimate of the size of a parsed request, relative to the size of its arguments.
 const PARSED_BYTES_PER_BYTE: usize = 16;
 
 pub fn search(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -42,7 +48,7 @@ pub fn tagvals(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn spellcheck(ctx: &mut Context<'_>) -> Result<(), Error> {
-    run(ctx, tasks::terms::begin_spelling)
+    run(ctx, tasks::terms::begin_spell_check)
 }
 
 pub fn explain(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -54,48 +60,57 @@ pub fn explain(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub fn explaincli(ctx: &mut Context<'_>) -> Result<(), Error> {
     let text = explanation(ctx)?;
     ctx.client.reply.array(text.split('\n').count());
-    text.split('\n').for_each(|line| ctx.client.reply.simple_bytes(line.as_bytes()));
+    for line in text.split('\n') {
+        ctx.client.reply.simple_bytes(line.as_bytes());
+    }
     Ok(())
 }
 
 fn explanation(ctx: &mut Context<'_>) -> Result<String, Error> {
     let serial = find_index(ctx, 1, Access::READ)?;
-    tasks::search::explain(ctx.cursor(2), &setup(ctx, serial, Role::Alone))
+    tasks::search::explain(ctx.cursor(2), &setup(ctx, serial, QueryRole::Standalone))
 }
 
-/// Begins or continues a task on the index that the first argument names.
-fn run(ctx: &mut Context<'_>, begin: Begin) -> Result<(), Error> {
+/// Starts or resumes a task on the index named by the first argument.
+fn run(ctx: &mut Context<'_>, begin: TaskConstructor) -> Result<(), Error> {
     if let Some(replies) = ctx.core.gathered.take(ctx.client.id) {
-        // The command has waited, so it gets a fresh slice like a paused job.
+        // All shards have replied, so merge their results. The command has already waited, so like
+        // a paused job, it gets a fresh time slice.
         ctx.core.search_mut().queries.spent_us = 0;
 
         let serial = find_index(ctx, 1, Access::READ);
-        let own = ctx.core.search().indexes.find(ctx.client.db, ctx.args.at(1));
-        let parts =
-            parts_of(replies, own.map(|it| it.layout().fingerprint), missing_index(ctx, 1))?;
-        let job = new_job(ctx, serial?, begin, Role::Entry(Parts(parts)))?;
-        return work(ctx, job, Some(begin));
+        let local_index = ctx.core.search().indexes.find(ctx.client.db, ctx.args.at(1));
+        let shard_results = parts_of(
+            replies,
+            local_index.map(|index| index.layout().fingerprint),
+            missing_index(ctx, 1),
+        )?;
+        let job =
+            new_job(ctx, serial?, begin, QueryRole::Coordinator(ShardResults(shard_results)))?;
+        return run_slice(ctx, job, Some(begin));
     }
 
     match ctx.core.search_mut().queries.take(ctx.client.id.0) {
-        Parked::Job(job) => resume(ctx, job, Some(begin)),
-        Parked::Nothing | Parked::Deletion(_) => start(ctx, begin, clock::now_ms()),
+        ParkedCommand::Job(job) => resume(ctx, job, Some(begin)),
+        ParkedCommand::Nothing | ParkedCommand::Deletion(_) => start(ctx, begin, clock::now_ms()),
     }
 }
 
-fn start(ctx: &mut Context<'_>, begin: Begin, began_ms: u64) -> Result<(), Error> {
-    if ctx.is_entry() {
-        return ctx.ask_shards();
+/// Fans the request out to the shards, or starts a local job. The timeout counts from `began_ms`.
+fn start(ctx: &mut Context<'_>, begin: TaskConstructor, began_ms: u64) -> Result<(), Error> {
+    if ctx.is_coordinator() {
+        return ctx.fan_out();
     }
-    let role = if ctx.is_shard() { Role::Shard } else { Role::Alone };
+
+    let role = if ctx.is_shard() { QueryRole::Shard } else { QueryRole::Standalone };
     let serial = find_index(ctx, 1, Access::READ)?;
-    let job = Job { began_ms, ..new_job(ctx, serial, begin, role)? };
-    work(ctx, job, Some(begin))
+    let job = QueryJob { began_ms, ..new_job(ctx, serial, begin, role)? };
+    run_slice(ctx, job, Some(begin))
 }
 
-fn setup<'c>(ctx: &'c mut Context<'_>, serial: Serial, role: Role) -> Setup<'c> {
+fn setup<'c>(ctx: &'c mut Context<'_>, serial: IndexSerial, role: QueryRole) -> TaskSetup<'c> {
     let seed = ctx.core.rng.next_u64();
-    Setup {
+    TaskSetup {
         index: index_of(ctx.core, serial),
         catalog: ctx.core.search().indexes.catalog(),
         queries: &ctx.core.search().queries,
@@ -107,13 +122,20 @@ fn setup<'c>(ctx: &'c mut Context<'_>, serial: Serial, role: Role) -> Setup<'c> 
     }
 }
 
-fn new_job(ctx: &mut Context<'_>, serial: Serial, begin: Begin, role: Role) -> Result<Job, Error> {
+fn new_job(
+    ctx: &mut Context<'_>,
+    serial: IndexSerial,
+    begin: TaskConstructor,
+    role: QueryRole,
+) -> Result<QueryJob, Error> {
     let state = ctx.core.search_mut();
     let index = state.indexes.edit(serial);
-    // Earlier changes concern only other jobs.
-    state.queries.spread_changes(index);
-    Ok(Job {
-        epoch: (!matches!(role, Role::Entry(_))).then(|| index.epoch()),
+    // Hand pending changes to the other jobs now, so that the new job does not see them as its own.
+    state.queries.distribute_changes(index);
+
+    let is_coordinator = matches!(role, QueryRole::Coordinator(_));
+    Ok(QueryJob {
+        epoch: if is_coordinator { None } else { Some(index.epoch()) },
         task: begin(ctx.cursor(2), setup(ctx, serial, role))?,
         serial,
         changed: DocSet::new(),
@@ -123,37 +145,55 @@ fn new_job(ctx: &mut Context<'_>, serial: Serial, begin: Begin, role: Role) -> R
     })
 }
 
-/// `begin` is `None` for a cursor, whose command names the index in its second argument.
-fn resume(ctx: &mut Context<'_>, job: Job, begin: Option<Begin>) -> Result<(), Error> {
-    match find_index(ctx, if begin.is_some() { 1 } else { 2 }, Access::READ) {
-        Ok(serial) if serial == job.serial => work(ctx, job, begin),
-        found => end_early(ctx, job, found.map(|_| begin)),
+/// Resumes a paused job, after checking that the name still refers to the same index and that the
+/// user may still read it.
+///
+/// `begin` is `None` for FT.CURSOR READ, which cannot be restarted, and which has the index name as
+/// its second argument.
+fn resume(
+    ctx: &mut Context<'_>,
+    job: QueryJob,
+    begin: Option<TaskConstructor>,
+) -> Result<(), Error> {
+    let name_position = if begin.is_some() { 1 } else { 2 };
+    match find_index(ctx, name_position, Access::READ) {
+        Ok(serial) if serial == job.serial => run_slice(ctx, job, begin),
+        Ok(_) => restart_or_fail(ctx, job, Ok(begin)),
+        Err(error) => restart_or_fail(ctx, job, Err(error)),
     }
 }
 
-/// Runs a job for a slice.
-fn work(ctx: &mut Context<'_>, mut job: Job, begin: Option<Begin>) -> Result<(), Error> {
+/// Runs a job for one time slice, and then replies, pauses or restarts it.
+fn run_slice(
+    ctx: &mut Context<'_>,
+    mut job: QueryJob,
+    begin: Option<TaskConstructor>,
+) -> Result<(), Error> {
     match scheduling::advance(ctx, &mut job) {
-        Ok(Progress::Done) => return reply(ctx, job),
-        Ok(Progress::Paused) => scheduling::pause(ctx, Parked::Job(job)),
-        Ok(Progress::Outdated) => return end_early(ctx, job, Ok(begin)),
-        Err(error) => return end_early(ctx, job, Err(error)),
+        Ok(SliceOutcome::Done) => return reply(ctx, job),
+        Ok(SliceOutcome::Paused) => scheduling::pause(ctx, ParkedCommand::Job(job)),
+        Ok(SliceOutcome::Outdated) => return restart_or_fail(ctx, job, Ok(begin)),
+        Err(error) => return restart_or_fail(ctx, job, Err(error)),
     }
     Ok(())
 }
 
-/// Drops a job, and begins it again if that is possible.
-fn end_early(
+/// Discards a job and starts it again with the constructor in `next`. Fails if `next` is an error
+/// or has no constructor.
+fn restart_or_fail(
     ctx: &mut Context<'_>,
-    job: Job,
-    next: Result<Option<Begin>, Error>,
+    job: QueryJob,
+    next: Result<Option<TaskConstructor>, Error>,
 ) -> Result<(), Error> {
     let began_ms = job.began_ms;
     ctx.core.search_mut().queries.discard(job);
-    start(ctx, next?.ok_or_else(|| error("The index of the cursor has changed"))?, began_ms)
+
+    let begin = next?.ok_or_else(|| error("The index of the cursor has changed"))?;
+    start(ctx, begin, began_ms)
 }
 
-fn reply(ctx: &mut Context<'_>, mut job: Job) -> Result<(), Error> {
+/// Writes the reply of a finished job, and keeps the job as a cursor if it has more rows.
+fn reply(ctx: &mut Context<'_>, mut job: QueryJob) -> Result<(), Error> {
     let is_shard = ctx.is_shard();
     if is_shard {
         ctx.begin_part(index_of(ctx.core, job.serial).layout().fingerprint);
@@ -163,83 +203,97 @@ fn reply(ctx: &mut Context<'_>, mut job: Job) -> Result<(), Error> {
         }
         ctx.client.reply.array(2);
     }
+
     let indexes = &ctx.core.search().indexes;
     let keyspace = &ctx.core.keyspace;
-    let (protocol, out) = (ctx.client.query_protocol(), &mut ctx.client.reply);
-    let usual = std::mem::replace(&mut out.protocol, protocol);
-    job.task.reply(View::new(indexes, job.serial, keyspace, &DocSet::new()), out);
-    out.protocol = usual;
-    let cursor = job.task.cursor().map(|it| (if it.has_ended { 0 } else { it.id }, it.idle_ms_max));
-    cursor.iter().for_each(|&(id, _)| out.int(id as i64));
-    match cursor {
-        Some((id @ 1.., idle_ms)) => {
-            ctx.core.search_mut().queries.keep_cursor(id, job, clock::now_ms() + idle_ms)
+    let protocol = ctx.client.query_protocol();
+    let out = &mut ctx.client.reply;
+    let client_protocol = std::mem::replace(&mut out.protocol, protocol);
+    job.task.reply(IndexView::new(indexes, job.serial, keyspace, &DocSet::new()), out);
+    out.protocol = client_protocol;
+
+    if let Some(cursor) = job.task.cursor() {
+        // The ID 0 tells the client that there are no more rows.
+        let id = if cursor.has_ended { 0 } else { cursor.id };
+        out.int(id as i64);
+        if id != 0 {
+            let until_ms = clock::now_ms() + cursor.idle_ms_max;
+            ctx.core.search_mut().queries.keep_cursor(id, job, until_ms);
+            return Ok(());
         }
-        _ => ctx.core.search_mut().queries.discard(job),
     }
+    ctx.core.search_mut().queries.discard(job);
     Ok(())
 }
 
 // ---- cursors
 
+/// Returns the bits by which a cursor ID identifies this node: a hash of the node ID.
 fn node_bits(id: &NodeId) -> u64 {
     xxhash_rust::xxh3::xxh3_64(id.as_bytes()) >> (u64::BITS - NODE_BITS)
 }
 
-fn new_cursor_id(core: &mut Core, serial: Serial) -> Result<u64, Error> {
+fn new_cursor_id(core: &mut Core, serial: IndexSerial) -> Result<u64, Error> {
     let is_full = kept_query_bytes(core) > query_bytes_max(core);
     if is_full || core.search().queries.cursors_of(serial) >= info::CURSORS_MAX {
         return Err(error("Too many cursors allocated for index"));
     }
+
     let node = core.cluster.as_ref().map_or(0, |cluster| node_bits(&cluster.me().id));
     loop {
-        let id = node << RANDOM_BITS | core.rng.below(1 << RANDOM_BITS);
+        let id = (node << RANDOM_BITS) | core.rng.below(1 << RANDOM_BITS);
         if id != 0 && core.search().queries.cursor(id).is_none() {
             return Ok(id);
         }
     }
 }
 
-/// The other node that has a cursor. Behind a load balancer, each read may reach another node.
+/// Returns the node that holds a cursor, if that is another node and the request can be forwarded
+/// to it. This is needed because behind a load balancer, each read may arrive at a different node.
 fn node_of_cursor(ctx: &Context<'_>, id: u64) -> Option<NodeIndex> {
     let cluster = ctx.core.cluster.as_deref()?;
-    let fits = |node: &NodeId| node_bits(node) == id >> RANDOM_BITS;
-    let may_forward = ctx.is_entry() && ctx.may_block() && !ctx.client.is(ClientFlags::FORWARDED);
-    if !may_forward || fits(&cluster.me().id) {
+    let has_cursor = |node: &NodeId| node_bits(node) == id >> RANDOM_BITS;
+    let may_forward =
+        ctx.is_coordinator() && ctx.may_block() && !ctx.client.is(ClientFlags::FORWARDED);
+    if !may_forward || has_cursor(&cluster.me().id) {
         return None;
     }
-    cluster.nodes().iter().find(|(_, node)| fits(&node.id)).map(|(index, _)| index)
+    cluster.nodes().iter().find(|(_, node)| has_cursor(&node.id)).map(|(index, _)| index)
 }
 
-/// Takes the cursor of `FT.CURSOR subcommand index id`. Returns `None` if another node answers.
-fn take_cursor(ctx: &mut Context<'_>, missing: &str) -> Result<Option<Job>, Error> {
+/// Takes the cursor named by `FT.CURSOR subcommand index id`. Returns `None` if the request has
+/// been forwarded to another node. `missing` is the error text for an unknown cursor.
+fn take_cursor(ctx: &mut Context<'_>, missing: &str) -> Result<Option<QueryJob>, Error> {
     let id = parse_u64(ctx.args.at(3)).ok_or_else(|| error("Bad cursor ID"))?;
     if let Some(node) = node_of_cursor(ctx, id) {
-        one_server::forward_to(ctx, node);
+        proxy::forward_to(ctx, node);
         return Ok(None);
     }
+
     let serial = find_index(ctx, 2, Access::READ)?;
-    match ctx.core.search().queries.cursor(id).is_some_and(|job| job.serial == serial) {
-        true => Ok(ctx.core.search_mut().queries.take_cursor(id)),
-        false => Err(error(format_args!("{missing}, id: {id}"))),
+    if ctx.core.search().queries.cursor(id).is_none_or(|job| job.serial != serial) {
+        return Err(error(format_args!("{missing}, id: {id}")));
     }
+    Ok(ctx.core.search_mut().queries.take_cursor(id))
 }
 
 /// FT.CURSOR READ index id [COUNT count]
 pub fn cursor_read(ctx: &mut Context<'_>) -> Result<(), Error> {
-    if let Parked::Job(job) = ctx.core.search_mut().queries.take(ctx.client.id.0) {
+    if let ParkedCommand::Job(job) = ctx.core.search_mut().queries.take(ctx.client.id.0) {
         return resume(ctx, job, None);
     }
+
     let mut args = ctx.cursor(4);
     let rows_max = if args.take_word("COUNT") { count(&mut args, "COUNT")? } else { 0 };
     args.end()?;
+
     let Some(mut job) = take_cursor(ctx, "Cursor not found")? else { return Ok(()) };
     let cursor = job.task.cursor().expect("only such a job is kept");
     cursor.protocol = ctx.client.query_protocol();
     if rows_max > 0 {
         cursor.rows_max = rows_max;
     }
-    work(ctx, Job { began_ms: clock::now_ms(), ..job }, None)
+    run_slice(ctx, QueryJob { began_ms: clock::now_ms(), ..job }, None)
 }
 
 /// FT.CURSOR DEL index id

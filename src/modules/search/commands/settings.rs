@@ -1,4 +1,4 @@
-//! FT.CONFIG, the older way to the directives `search-*`.
+//! FT.CONFIG, the legacy interface to the `search-*` directives.
 
 use ::commands::config::set_directives;
 use base::glob;
@@ -7,7 +7,7 @@ use node::dispatch::Context;
 
 use crate::schema::arguments::error;
 
-/// Each option with its directive.
+/// Each FT.CONFIG option, with the directive that it maps to.
 const OPTIONS: [(&str, &str); 3] = [
     ("DEFAULT_DIALECT", "search-default-dialect"),
     ("MAXSEARCHRESULTS", "search-max-search-results"),
@@ -16,8 +16,10 @@ const OPTIONS: [(&str, &str); 3] = [
 
 /// FT.CONFIG GET pattern
 pub fn get(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (pattern, out) = (ctx.args.at(2).to_ascii_uppercase(), &mut ctx.client.reply);
+    let pattern = ctx.args.at(2).to_ascii_uppercase();
     let found = OPTIONS.iter().filter(|(option, _)| glob::matches(&pattern, option.as_bytes()));
+
+    let out = &mut ctx.client.reply;
     let map = out.keyed_deferred();
     for (option, directive) in found.clone() {
         out.keyed();
@@ -30,7 +32,8 @@ pub fn get(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// FT.CONFIG SET option value
 pub fn set(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let found = OPTIONS.iter().find(|(it, _)| it.as_bytes().eq_ignore_ascii_case(ctx.args.at(2)));
+    let found =
+        OPTIONS.iter().find(|(option, _)| option.as_bytes().eq_ignore_ascii_case(ctx.args.at(2)));
     let (_, directive) = found.ok_or_else(|| error("Invalid option"))?;
     set_directives(ctx, &[(directive.as_bytes(), ctx.args.at(3))])
 }

@@ -1,5 +1,6 @@
-//! The functions. As in Redis, an argument of a wrong type gives NaN in mathematics, null for
-//! dates and letter case, and an error otherwise. Offsets and lengths count bytes.
+//! The built-in functions. As in Redis, an argument of the wrong type yields NaN for math
+//! functions, null for date and case functions, and an error for all others. Offsets and lengths
+//! are in bytes.
 
 use std::ops::RangeInclusive;
 
@@ -15,63 +16,73 @@ use crate::value::Value;
 const MATCHED_TERMS_DEFAULT: f64 = 100.0;
 
 #[derive(Debug)]
-pub struct Function(&'static str, Body);
+pub struct Function {
+    name: &'static str,
+    body: Body,
+}
+
+impl Function {
+    const fn new(name: &'static str, body: Body) -> Function {
+        Function { name, body }
+    }
+}
 
 #[derive(Debug)]
 enum Body {
     Math(fn(f64) -> f64),
-    /// A function of Unix seconds that are not negative.
+    /// A function of a non-negative Unix timestamp in seconds.
     Date(fn(UtcDateTime) -> i64),
-    /// The range has the allowed numbers of arguments.
+    /// Any other function, with the allowed range for its number of arguments.
     General(RangeInclusive<usize>, fn(&Call<'_>) -> Result<Value, Error>),
 }
 
 use Body::{Date, General, Math};
 
 static FUNCTIONS: &[Function] = &[
-    Function("abs", Math(f64::abs)),
-    Function("ceil", Math(f64::ceil)),
-    Function("exp", Math(f64::exp)),
-    Function("floor", Math(f64::floor)),
-    Function("log", Math(f64::ln)),
-    Function("log2", Math(f64::log2)),
-    Function("sqrt", Math(f64::sqrt)),
-    Function("max", General(2..=usize::MAX, |call| Ok(fold(call, f64::max)))),
-    Function("min", General(2..=usize::MAX, |call| Ok(fold(call, f64::min)))),
-    Function("pow", General(2..=2, |call| Ok(fold(call, f64::powf)))),
-    Function("minute", Date(|date| round_down(date, 60))),
-    Function("hour", Date(|date| round_down(date, 3600))),
-    Function("day", Date(|date| round_down(date, DAY_SECONDS))),
-    Function("month", Date(start_of_month)),
-    Function("dayofweek", Date(|date| date.week_day().into())),
-    Function("dayofmonth", Date(|date| date.month_day().into())),
-    Function("dayofyear", Date(|date| date.year_day().into())),
-    Function("monthofyear", Date(|date| i64::from(date.month()) - 1)),
-    Function("year", Date(|date| date.year().into())),
-    Function("timefmt", General(1..=2, format_time)),
-    Function("parsetime", General(2..=2, parse_time)),
-    Function("lower", General(1..=1, |call| Ok(change_case(call, str::to_lowercase)))),
-    Function("upper", General(1..=1, |call| Ok(change_case(call, str::to_uppercase)))),
-    Function("strlen", General(1..=1, |call| Ok(Value::Number(call.text(0)?.len() as f64)))),
-    Function("startswith", General(2..=2, starts_with)),
-    Function("contains", General(2..=2, count_occurrences)),
-    Function("substr", General(3..=3, substring)),
-    Function("format", General(1..=usize::MAX, format)),
-    Function("split", General(1..=3, split)),
-    Function("matched_terms", General(1..=2, matched_terms)),
-    Function("exists", General(1..=1, |call| Ok(call.values[0].exists().into()))),
-    Function("to_number", General(1..=1, |call| call.number(0).map(Value::Number))),
-    Function("to_str", General(1..=1, to_text)),
-    Function("geodistance", General(2..=4, geodistance)),
+    Function::new("abs", Math(f64::abs)),
+    Function::new("ceil", Math(f64::ceil)),
+    Function::new("exp", Math(f64::exp)),
+    Function::new("floor", Math(f64::floor)),
+    Function::new("log", Math(f64::ln)),
+    Function::new("log2", Math(f64::log2)),
+    Function::new("sqrt", Math(f64::sqrt)),
+    Function::new("max", General(2..=usize::MAX, |call| Ok(fold(call, f64::max)))),
+    Function::new("min", General(2..=usize::MAX, |call| Ok(fold(call, f64::min)))),
+    Function::new("pow", General(2..=2, |call| Ok(fold(call, f64::powf)))),
+    Function::new("minute", Date(|date| round_down(date, 60))),
+    Function::new("hour", Date(|date| round_down(date, 3600))),
+    Function::new("day", Date(|date| round_down(date, DAY_SECONDS))),
+    Function::new("month", Date(start_of_month)),
+    Function::new("dayofweek", Date(|date| date.week_day().into())),
+    Function::new("dayofmonth", Date(|date| date.month_day().into())),
+    Function::new("dayofyear", Date(|date| date.year_day().into())),
+    Function::new("monthofyear", Date(|date| i64::from(date.month()) - 1)),
+    Function::new("year", Date(|date| date.year().into())),
+    Function::new("timefmt", General(1..=2, format_time)),
+    Function::new("parsetime", General(2..=2, parse_time)),
+    Function::new("lower", General(1..=1, |call| Ok(change_case(call, str::to_lowercase)))),
+    Function::new("upper", General(1..=1, |call| Ok(change_case(call, str::to_uppercase)))),
+    Function::new("strlen", General(1..=1, |call| Ok(Value::Number(call.text(0)?.len() as f64)))),
+    Function::new("startswith", General(2..=2, starts_with)),
+    Function::new("contains", General(2..=2, count_occurrences)),
+    Function::new("substr", General(3..=3, substring)),
+    Function::new("format", General(1..=usize::MAX, format)),
+    Function::new("split", General(1..=3, split)),
+    Function::new("matched_terms", General(1..=2, matched_terms)),
+    Function::new("exists", General(1..=1, |call| Ok(call.values[0].exists().into()))),
+    Function::new("to_number", General(1..=1, |call| call.number(0).map(Value::Number))),
+    Function::new("to_str", General(1..=1, to_text)),
+    Function::new("geodistance", General(2..=4, geodistance)),
 ];
 
 impl Function {
-    /// `name` must be in lower case.
+    /// Looks up a function by its lower-case name, and checks its number of arguments.
     pub fn find(name: &[u8], arguments: usize) -> Result<&'static Function, Error> {
-        let Some(function) = FUNCTIONS.iter().find(|function| function.0.as_bytes() == name) else {
+        let Some(function) = FUNCTIONS.iter().find(|function| function.name.as_bytes() == name)
+        else {
             return Err(error_about("Unknown function name '", name, "'"));
         };
-        let fits = match &function.1 {
+        let fits = match &function.body {
             Math(_) | Date(_) => arguments == 1,
             General(arity, _) => arity.contains(&arguments),
         };
@@ -79,13 +90,13 @@ impl Function {
     }
 
     pub fn call(&self, values: &[Value]) -> Result<Value, Error> {
-        match self.1 {
+        match self.body {
             Math(compute) => Ok(Value::Number(values[0].to_number().map_or(f64::NAN, compute))),
             Date(compute) => {
                 let seconds = values[0].to_number().filter(|seconds| *seconds >= 0.0);
                 Ok(integer_or_null(seconds.and_then(time::date).map(compute)))
             }
-            General(_, compute) => compute(&Call { name: self.0, values }),
+            General(_, compute) => compute(&Call { name: self.name, values }),
         }
     }
 }
@@ -94,6 +105,7 @@ pub fn wrong_arity(name: &[u8]) -> Error {
     error_about("Invalid number of arguments for function '", name, "'")
 }
 
+/// The evaluated arguments of a call. `name` is the function's name, for error messages.
 struct Call<'a> {
     name: &'static str,
     values: &'a [Value],
@@ -125,6 +137,7 @@ fn integer_or_null(integer: Option<i64>) -> Value {
     integer.map_or(Value::Null, |integer| Value::Number(integer as f64))
 }
 
+/// Combines all arguments from left to right. The result is NaN if one of them is not a number.
 fn fold(call: &Call<'_>, combine: fn(f64, f64) -> f64) -> Value {
     let result = call.values.iter().map(Value::to_number).reduce(|a, b| Some(combine(a?, b?)));
     Value::Number(result.flatten().unwrap_or(f64::NAN))
@@ -170,33 +183,45 @@ fn starts_with(call: &Call<'_>) -> Result<Value, Error> {
     Ok(call.text(0)?.starts_with(call.text(1)?).into())
 }
 
-/// Occurrences do not overlap. The empty text occurs before each byte, and at the end.
+/// Counts non-overlapping occurrences. The empty string occurs before each byte and at the end.
 fn count_occurrences(call: &Call<'_>) -> Result<Value, Error> {
     Ok(Value::Number(memchr::memmem::find_iter(call.text(0)?, call.text(1)?).count() as f64))
 }
 
-/// A negative offset counts from the end. A negative count leaves out that many bytes at the end.
+/// A negative offset counts from the end. A negative count omits that many bytes from the end.
 fn substring(call: &Call<'_>) -> Result<Value, Error> {
-    let (text, offset, count) = (call.text(0)?, call.number(1)? as isize, call.number(2)? as isize);
-    let start = if offset < 0 { text.len() } else { 0 }.checked_add_signed(offset);
+    let text = call.text(0)?;
+    let offset = call.number(1)? as isize;
+    let count = call.number(2)? as isize;
+
+    let offset_base = if offset < 0 { text.len() } else { 0 };
+    let start = offset_base.checked_add_signed(offset);
     let rest = start.and_then(|start| text.get(start..)).unwrap_or_default();
-    let len = if count < 0 { rest.len() } else { 0 }.saturating_add_signed(count);
+
+    let count_base = if count < 0 { rest.len() } else { 0 };
+    let len = count_base.saturating_add_signed(count);
     Ok(Value::text(&rest[..len.min(rest.len())]))
 }
 
-/// Knows `%s` and `%%`.
+/// Supports only the specifiers `%s` and `%%`.
 fn format(call: &Call<'_>) -> Result<Value, Error> {
     let fail = |reason: &'static str| Err(Error::Custom(reason.into()));
-    let (mut format, mut values) = (call.text(0)?.iter(), call.values[1..].iter());
+    let mut format = call.text(0)?.iter();
+    let mut values = call.values[1..].iter();
+
     let mut text = Vec::new();
     while let Some(&byte) = format.next() {
-        match if byte == b'%' { Some(format.next()) } else { None } {
-            None | Some(Some(b'%')) => text.push(byte),
-            Some(Some(b's')) => match values.next() {
-                Some(value) => text.extend(value.to_text().as_deref().unwrap_or(b"(null)")),
-                None => return fail("Not enough arguments for format"),
-            },
-            Some(_) => return fail("Unknown format specifier passed"),
+        if byte == b'%' {
+            match format.next() {
+                Some(b'%') => text.push(b'%'),
+                Some(b's') => match values.next() {
+                    Some(value) => text.extend(value.to_text().as_deref().unwrap_or(b"(null)")),
+                    None => return fail("Not enough arguments for format"),
+                },
+                _ => return fail("Unknown format specifier passed"),
+            }
+        } else {
+            text.push(byte);
         }
         if text.len() > RESULT_BYTES_MAX {
             return Err(too_big());
@@ -208,12 +233,14 @@ fn format(call: &Call<'_>) -> Result<Value, Error> {
 /// Splits at each byte of the second argument, and strips the bytes of the third from both ends of
 /// each item. Empty items are left out.
 fn split(call: &Call<'_>) -> Result<Value, Error> {
-    let (separators, blanks) = (byte_set(call.text_or(1, b",")?), byte_set(call.text_or(2, b" ")?));
+    let separators = byte_set(call.text_or(1, b",")?);
+    let blanks = byte_set(call.text_or(2, b" ")?);
     let is_kept = |byte: &u8| !blanks[usize::from(*byte)];
+
     let mut items = Vec::new();
     for item in call.text(0)?.split(|byte| separators[usize::from(*byte)]) {
-        if let Some((first, last)) =
-            item.iter().position(is_kept).zip(item.iter().rposition(is_kept))
+        if let Some(first) = item.iter().position(is_kept)
+            && let Some(last) = item.iter().rposition(is_kept)
         {
             items.push(Value::text(&item[first..=last]));
         }
@@ -226,11 +253,13 @@ fn split(call: &Call<'_>) -> Result<Value, Error> {
 
 fn byte_set(bytes: &[u8]) -> [bool; 256] {
     let mut set = [false; 256];
-    bytes.iter().for_each(|&byte| set[usize::from(byte)] = true);
+    for &byte in bytes {
+        set[usize::from(byte)] = true;
+    }
     set
 }
 
-/// The parser adds the terms as the first argument.
+/// The parser inserts the list of matched terms as an implicit first argument.
 fn matched_terms(call: &Call<'_>) -> Result<Value, Error> {
     let max = if call.values.len() > 1 { call.number(1)? } else { MATCHED_TERMS_DEFAULT };
     Ok(match call.values[0].items() {
@@ -243,7 +272,8 @@ fn to_text(call: &Call<'_>) -> Result<Value, Error> {
     Ok(Value::text(&call.values[0].to_text().unwrap_or_default()))
 }
 
-/// Returns meters with two decimals, or NaN unless the arguments are two places.
+/// Returns the distance in meters, rounded to two decimals, or NaN unless the arguments are two
+/// valid points.
 fn geodistance(call: &Call<'_>) -> Result<Value, Error> {
     let mut rest = call.values;
     Ok(Value::Number(match (take_point(&mut rest), take_point(&mut rest), rest) {
@@ -252,7 +282,8 @@ fn geodistance(call: &Call<'_>) -> Result<Value, Error> {
     }))
 }
 
-/// Takes two numbers, or one text with both: the longitude, a comma or a blank, and the latitude.
+/// Consumes a point: either two numbers, or one string with the longitude and the latitude
+/// separated by a comma or a space.
 fn take_point(values: &mut &[Value]) -> Option<Point> {
     let first = values.split_off_first()?;
     let (longitude, latitude) = match first.to_number() {

@@ -1,12 +1,13 @@
-//! The language of APPLY and FILTER in FT.AGGREGATE, and of FILTER in FT.CREATE.
+//! The expression language of APPLY and FILTER in FT.AGGREGATE, and of FILTER in FT.CREATE.
 //!
 //! Invariants:
-//! - The depth and the size of an expression are limited, and so are the bytes that one evaluation
-//!   reads and makes.
+//!
+//! - The depth and size of an expression are limited, and so is the amount of data that one
+//!   evaluation reads and produces.
 //! - A result is never [`Value::Missing`]. Only `exists` may read a missing property.
 //!
-//! `parser.rs` has the grammar, `operators.rs` and `functions.rs` have the meanings, and `time.rs`
-//! has the formats of dates.
+//! The grammar is in `parser.rs`, the semantics in `operators.rs` and `functions.rs`, and the date
+//! formats in `time.rs`.
 
 mod functions;
 mod operators;
@@ -24,22 +25,24 @@ use operators::Operator;
 
 use super::schema::arguments::{error, shown};
 use super::value::Value;
-use super::work::Allowance;
+use super::work::WorkBudget;
 
-/// The property that `matched_terms()` reads: a list of the query's terms that the document has.
+/// The hidden property that `matched_terms()` reads: a list of the query terms that occur in the
+/// document.
 pub const MATCHED_TERMS: &[u8] = b"__matched_terms";
-/// Copying, comparing or hashing this many bytes is about one unit of an [`Allowance`].
+/// Copying, comparing or hashing this many bytes costs about one unit of a [`WorkBudget`].
 pub const BYTES_PER_UNIT: usize = 16;
 /// Limits the sum of the sizes of all values in one evaluation.
 const EVALUATED_BYTES_MAX: usize = 32 << 20;
-/// Limits the results of `format` and `split`, which can make much more than they get.
+/// Limits the results of `format` and `split`, whose output can be much larger than their input.
 const RESULT_BYTES_MAX: usize = 1 << 20;
 
 /// The PARAMS of a request, by their names.
 pub type Params = BTreeMap<Vec<u8>, Arc<[u8]>>;
-/// Returns the position in a row of the property with a name.
+/// A callback that maps the name of a property to its column in a row.
 pub type Resolve<'a> = dyn FnMut(&[u8]) -> Result<usize, Error> + 'a;
 
+/// A parsed expression, whose properties have been resolved to the columns of a row.
 #[derive(Clone, Debug)]
 pub struct Expression {
     root: Node,
@@ -57,7 +60,8 @@ enum Node {
     Optional(usize),
     Exists(usize),
     Not(Box<Node>),
-    /// The operators apply from left to right. So a long list of alternatives has no depth.
+    /// A sequence of binary operators, applied from left to right. It is flat so that a long list
+    /// of alternatives does not count toward the depth limit.
     Chain(Box<Node>, Vec<(Operator, Node)>),
     Call(&'static Function, Vec<Node>),
     /// A condition and two alternatives. Only one alternative is evaluated.
@@ -70,14 +74,15 @@ impl Expression {
         parser::parse(text, params, resolve)
     }
 
-    /// Fails for a missing property, an operand of a wrong type, or too much data.
+    /// Fails if a property is missing, an operand has the wrong type, or the values are too large.
     pub fn eval(&self, row: &[Value]) -> Result<Value, Error> {
-        self.eval_within(row, &mut Allowance::new(0))
+        self.eval_within(row, &mut WorkBudget::new(0))
     }
 
-    /// Also takes the work from `allowance`, but does not stop when that is spent.
-    pub fn eval_within(&self, row: &[Value], allowance: &mut Allowance) -> Result<Value, Error> {
-        Evaluation { row, allowance, bytes: 0 }.value(&self.root)
+    /// Like [`Self::eval`], but charges the work to `budget`. It does not stop when the budget is
+    /// spent.
+    pub fn eval_within(&self, row: &[Value], budget: &mut WorkBudget) -> Result<Value, Error> {
+        Evaluation { row, budget, bytes: 0 }.value(&self.root)
     }
 
     pub fn heap_bytes(&self) -> usize {
@@ -85,9 +90,10 @@ impl Expression {
     }
 }
 
+/// One evaluation on one row. `bytes` sums the sizes of all values that it has produced.
 struct Evaluation<'a> {
     row: &'a [Value],
-    allowance: &'a mut Allowance,
+    budget: &'a mut WorkBudget,
     bytes: usize,
 }
 
@@ -106,8 +112,9 @@ impl Evaluation<'_> {
                 self.value(&nodes[chosen])?
             }
         };
+
         let bytes = value.heap_bytes();
-        self.allowance.spend(2 + bytes / BYTES_PER_UNIT);
+        self.budget.spend(2 + bytes / BYTES_PER_UNIT);
         self.bytes += bytes;
         if self.bytes > EVALUATED_BYTES_MAX { Err(too_big()) } else { Ok(value) }
     }
@@ -117,7 +124,7 @@ impl Evaluation<'_> {
     }
 
     fn chain(&mut self, first: &Node, rest: &[(Operator, Node)]) -> Result<Value, Error> {
-        self.allowance.spend(rest.len());
+        self.budget.spend(rest.len());
         let mut left = self.value(first)?;
         for (operator, right) in rest {
             left = match operator {
@@ -135,8 +142,9 @@ impl Evaluation<'_> {
         for argument in arguments {
             values.push(self.value(argument)?);
         }
-        // Most functions of texts work byte by byte.
-        self.allowance.spend(15 + (self.bytes - before) / 2);
+
+        // Most string functions process their arguments byte by byte.
+        self.budget.spend(15 + (self.bytes - before) / 2);
         function.call(&values)
     }
 }

@@ -1,4 +1,4 @@
-//! The operators with two operands.
+//! The binary operators.
 
 use std::cmp::Ordering;
 
@@ -16,11 +16,12 @@ pub enum Operator {
     Arithmetic(fn(f64, f64) -> f64),
 }
 
-/// The highest precedence. Only powers associate to the right.
+/// The precedence of `^`, which is the highest. It is the only right-associative operator.
 pub const POWER: u8 = 6;
 pub const TIMES: Operator = Operator::Arithmetic(|a, b| a * b);
 
-/// Each symbol with its precedence. A symbol comes before its prefixes.
+/// Each symbol with its precedence. A symbol must come before any symbol that is a prefix of it,
+/// because the parser takes the first match.
 pub static OPERATORS: [(&str, u8, Operator); 14] = [
     ("||", 0, Operator::Or),
     ("&&", 1, Operator::And),
@@ -33,7 +34,7 @@ pub static OPERATORS: [(&str, u8, Operator); 14] = [
     ("+", 4, Operator::Arithmetic(|a, b| a + b)),
     ("-", 4, Operator::Arithmetic(|a, b| a - b)),
     ("*", 5, TIMES),
-    // A division by zero gives no infinity in Redis.
+    // As in Redis, dividing by zero yields NaN instead of infinity.
     ("/", 5, Operator::Arithmetic(|a, b| if b == 0.0 { f64::NAN } else { a / b })),
     ("%", 5, Operator::Arithmetic(|a, b| a % b)),
     ("^", POWER, Operator::Arithmetic(f64::powf)),
@@ -52,7 +53,8 @@ impl Operator {
     }
 }
 
-/// Null is less than all other values. If one operand is a number, the other must spell one.
+/// Null is less than all other values. If one operand is a number, the other must be convertible to
+/// one.
 fn compare(left: &Value, right: &Value) -> Result<Option<Ordering>, Error> {
     Ok(match (left, right) {
         (Value::Null, _) | (_, Value::Null) => Some(left.exists().cmp(&right.exists())),

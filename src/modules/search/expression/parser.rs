@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A string has single or double quotes. In strings and names, a backslash escapes punctuation and
-//! blanks.
+//! spaces.
 
 use base::numbers::strtod;
 use base::resp::Error;
@@ -30,6 +30,7 @@ pub fn parse(text: &[u8], params: &Params, resolve: &mut Resolve<'_>) -> Result<
 }
 
 struct Parser<'a> {
+    /// The length of the whole text, from which errors compute their offset.
     len: usize,
     rest: &'a [u8],
     params: &'a Params,
@@ -39,20 +40,24 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
+    /// Parses an operand, and the operators after it whose precedence is at least `precedence_min`.
     fn expression(&mut self, precedence_min: u8) -> Result<Node, Error> {
         self.depth += 1;
         self.operands += 1;
         if self.depth > DEPTH_MAX || self.operands > OPERANDS_MAX {
             return Err(Error::Custom("The expression is too long or too deeply nested".into()));
         }
+
         let first = self.operand()?;
         let mut rest = Vec::new();
         while let Some(&(_, precedence, operator)) = OPERATORS
             .iter()
             .find(|(symbol, precedence, _)| *precedence >= precedence_min && self.take(symbol))
         {
+            // Capping the precedence at POWER makes `^` right-associative.
             rest.push((operator, self.expression(POWER.min(precedence + 1))?));
         }
+
         self.depth -= 1;
         Ok(if rest.is_empty() { first } else { Node::Chain(Box::new(first), rest) })
     }
@@ -60,7 +65,8 @@ impl Parser<'_> {
     fn operand(&mut self) -> Result<Node, Error> {
         if self.take("(") {
             let inner = self.expression(0)?;
-            self.expect(")").map(|()| inner)
+            self.expect(")")?;
+            Ok(inner)
         } else if self.take("!") {
             Ok(Node::Not(Box::new(self.expression(POWER)?)))
         } else if self.take("-") {
@@ -80,6 +86,7 @@ impl Parser<'_> {
         }
     }
 
+    /// Parses the operand of a unary `-` or `+`, which becomes a multiplication by `sign`.
     fn signed(&mut self, sign: f64) -> Result<Node, Error> {
         let factor = Node::Constant(Value::Number(sign));
         Ok(Node::Chain(Box::new(factor), vec![(TIMES, self.expression(POWER)?)]))
@@ -106,15 +113,17 @@ impl Parser<'_> {
     }
 
     fn number(&mut self) -> Result<Node, Error> {
-        let goes_on = |pair: &&[u8]| {
+        let continues_number = |pair: &&[u8]| {
             matches!(pair, [_, b'0'..=b'9' | b'.' | b'e' | b'E'] | [b'e' | b'E', b'+' | b'-'])
         };
-        let (text, rest) = self.rest.split_at(1 + self.rest.windows(2).take_while(goes_on).count());
+        let (text, rest) =
+            self.rest.split_at(1 + self.rest.windows(2).take_while(continues_number).count());
         let number = strtod(text).ok_or_else(|| self.syntax_error())?;
         self.rest = rest;
         Ok(Node::Constant(Value::Number(number)))
     }
 
+    /// Parses a function call, `inf` or `NULL`.
     fn word(&mut self) -> Result<Node, Error> {
         let name = self.name()?;
         let lower = name.to_ascii_lowercase();
@@ -122,6 +131,7 @@ impl Parser<'_> {
             let arguments = self.arguments()?;
             return self.call(&lower, arguments);
         }
+
         match &lower[..] {
             b"inf" => Ok(Node::Constant(Value::Number(f64::INFINITY))),
             b"null" => Ok(Node::Constant(Value::Null)),
@@ -140,6 +150,8 @@ impl Parser<'_> {
         Ok(arguments)
     }
 
+    /// Builds the node for a call. `case` and `exists` get their own nodes, because they must not
+    /// evaluate all of their arguments.
     fn call(&mut self, name: &[u8], mut arguments: Vec<Node>) -> Result<Node, Error> {
         match (name, &arguments[..]) {
             (b"case", _) => return arguments.try_into().map(Node::Case).or(Err(wrong_arity(name))),
@@ -152,7 +164,8 @@ impl Parser<'_> {
         Ok(Node::Call(Function::find(name, arguments.len())?, arguments))
     }
 
-    /// A name may be a simple JSON path, because that is the name of a field without an alias.
+    /// Parses a name. It may be a simple JSON path, because a JSON field without an alias is named
+    /// by its path.
     fn name(&mut self) -> Result<Vec<u8>, Error> {
         let name = self.unescape_while(|byte| {
             byte.is_ascii_alphanumeric() || !byte.is_ascii() || b"_.$[]".contains(&byte)
@@ -160,6 +173,7 @@ impl Parser<'_> {
         if name.is_empty() { Err(self.syntax_error()) } else { Ok(name) }
     }
 
+    /// Consumes bytes while they are escaped or `belongs` accepts them, and returns them unescaped.
     fn unescape_while(&mut self, belongs: impl Fn(u8) -> bool) -> Vec<u8> {
         let mut text = Vec::new();
         loop {
@@ -173,7 +187,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Skips blanks, even if the symbol does not follow.
+    /// Skips whitespace, and then consumes `symbol` if it comes next.
     fn take(&mut self, symbol: &str) -> bool {
         self.rest = self.rest.trim_ascii_start();
         let after = self.rest.strip_prefix(symbol.as_bytes());

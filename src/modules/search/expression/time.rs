@@ -1,5 +1,5 @@
-//! The formats of C's `strftime` and `strptime`, in UTC and the C locale. The functions of the C
-//! library depend on the locale and the time zone of the process.
+//! Implements the formats of C's `strftime` and `strptime` for UTC and the C locale. We do not call
+//! the C library, because its functions depend on the locale and time zone of the process.
 
 use tz::UtcDateTime;
 
@@ -23,14 +23,14 @@ const MONTHS: [&str; 12] = [
     "December",
 ];
 
-/// Returns `None` unless the year of these Unix seconds fits into 32 bits.
+/// Converts a Unix timestamp in seconds. Returns `None` unless its year fits into 32 bits.
 pub fn date(seconds: f64) -> Option<UtcDateTime> {
     if seconds.is_finite() { UtcDateTime::from_timespec(seconds as i64, 0).ok() } else { None }
 }
 
 enum Token {
     Byte(u8),
-    /// The flag chooses the padding of a number: `-` for none, `_` for blanks, `0` for zeros.
+    /// The flag selects the padding of a number: `-` for none, `_` for spaces, `0` for zeros.
     Conversion {
         flag: Option<u8>,
         letter: u8,
@@ -60,7 +60,7 @@ fn take_token(format: &mut &[u8]) -> Option<Token> {
     })
 }
 
-/// Appends a date. An unknown conversion stays as it is.
+/// Appends a formatted date. Unknown conversions are copied unchanged.
 pub fn write(out: &mut Vec<u8>, date: UtcDateTime, mut format: &[u8]) {
     while let Some(token) = take_token(&mut format) {
         match token {
@@ -87,6 +87,7 @@ pub fn write(out: &mut Vec<u8>, date: UtcDateTime, mut format: &[u8]) {
     }
 }
 
+/// Returns the text of a conversion that yields a name, such as `%A`, or `None` for any other.
 fn word(date: UtcDateTime, letter: u8) -> Option<&'static str> {
     Some(match letter {
         b'A' => DAYS[usize::from(date.week_day())],
@@ -101,7 +102,7 @@ fn word(date: UtcDateTime, letter: u8) -> Option<&'static str> {
     })
 }
 
-/// Returns the number with its least width.
+/// Returns the value of a numeric conversion, and the width to which it is padded.
 fn number(date: UtcDateTime, letter: u8) -> Option<(i64, usize)> {
     let since_monday = || i64::from(date.week_day() + 6) % 7;
     // A week of ISO 8601 belongs to the year of its Thursday.
@@ -131,11 +132,12 @@ fn number(date: UtcDateTime, letter: u8) -> Option<(i64, usize)> {
     })
 }
 
-/// Returns Unix seconds. Ignores the text after the format. As in C, the parts that the format
-/// lacks are those of day 0 of January 1900.
+/// Parses a date and returns its Unix timestamp in seconds. Any text after the end of the format is
+/// ignored. As in C, fields that the format lacks default to day 0 of January 1900.
 pub fn parse(text: &[u8], format: &[u8]) -> Option<i64> {
     let mut parts = Parts { rest: text, year: 1900, month: 1, ..Parts::default() };
     parts.read(format)?;
+
     let year = parts.century.map_or(parts.year, |century| century * 100 + parts.year % 100);
     let (month, day) = parts.year_day.map_or((parts.month, parts.day), |day| (1, day));
     let start = UtcDateTime::new(year as i32, month as u8, 1, 0, 0, 0, 0).ok()?.unix_time();
@@ -144,6 +146,7 @@ pub fn parse(text: &[u8], format: &[u8]) -> Option<i64> {
     Some(parts.unix_time.unwrap_or(start + (day - 1) * DAY_SECONDS + minutes * 60 + parts.second))
 }
 
+/// The fields of a date that have been parsed so far, and the unread text in `rest`.
 #[derive(Default)]
 struct Parts<'a> {
     rest: &'a [u8],
@@ -153,6 +156,7 @@ struct Parts<'a> {
     month: i64,
     day: i64,
     hour: Option<i64>,
+    /// 0 for AM and 1 for PM. Like `hour_of_half`, it is used only if `hour` is not set.
     half_day: i64,
     hour_of_half: i64,
     minute: i64,
@@ -181,6 +185,7 @@ impl Parts<'_> {
         match letter {
             b'C' => self.century = Some(self.number(0, 99)?),
             b'Y' => self.year = self.number(0, 9999)?,
+            // As in POSIX, 69 to 99 are in the 20th century, and 0 to 68 in the 21st.
             b'y' => self.year = 1969 + (self.number(0, 99)? + 31) % 100,
             b'j' => self.year_day = Some(self.number(1, 366)?),
             b'm' => self.month = self.number(1, 12)?,
@@ -201,7 +206,7 @@ impl Parts<'_> {
         Some(())
     }
 
-    /// Takes at most as many digits as `max` has.
+    /// Consumes a number from `min` to `max`, reading at most as many digits as `max` has.
     fn number(&mut self, min: i64, max: i64) -> Option<i64> {
         let window = self.rest.iter().take(max.ilog10() as usize + 1);
         let len = window.take_while(|byte| byte.is_ascii_digit()).count();
@@ -209,7 +214,7 @@ impl Parts<'_> {
         (min..=max).contains(&number).then_some(number)
     }
 
-    /// Takes a name or its first three letters, and returns its position in `names`.
+    /// Consumes one of `names` or its first three letters, and returns its position.
     fn name(&mut self, names: &[&str]) -> Option<i64> {
         for (position, name) in (0..).zip(names) {
             for form in [name, &name[..name.len().min(3)]] {
@@ -224,7 +229,7 @@ impl Parts<'_> {
         None
     }
 
-    /// Takes `Z`, `+hh`, `+hhmm` or `+hh:mm`, and returns minutes.
+    /// Consumes `Z`, `+hh`, `+hhmm` or `+hh:mm`, and returns the UTC offset in minutes.
     fn zone(&mut self) -> Option<i64> {
         let sign = match self.rest.split_off_first()? {
             b'Z' => return Some(0),
@@ -232,9 +237,11 @@ impl Parts<'_> {
             b'-' => -1,
             _ => return None,
         };
+
         let hours = self.number(0, 24)?;
         self.rest = self.rest.strip_prefix(b":").unwrap_or(self.rest);
         let has_minutes = self.rest.first().is_some_and(u8::is_ascii_digit);
-        Some(sign * (hours * 60 + if has_minutes { self.number(0, 59)? } else { 0 }))
+        let minutes = if has_minutes { self.number(0, 59)? } else { 0 };
+        Some(sign * (hours * 60 + minutes))
     }
 }

@@ -1,15 +1,20 @@
-//! One index. It is derived from the keys of its database, and never changes them by itself.
+//! A single index. It is derived from the keys of its database and never modifies them on its own.
 //!
-//! Invariant: after its scan, its sweep and [`Index::expire`] have ended, the index has
-//! exactly the keys that a reader can see, as they are now. All ways into the index end in
-//! `read_key`, which needs no knowledge of the change.
+//! The *backfill* indexes the keys that existed before the index did. A slot is *hidden* if this
+//! node stores its keys but does not show them to clients; a *sweep* finds the documents in such
+//! slots.
 //!
-//! | file | job |
+//! Invariant: once the backfill, the sweep for hidden slots and [`Index::expire`] have all
+//! finished, the index contains exactly the keys that a reader can see, with their current values.
+//! Every kind of update goes through `read_key`, which reads the key again and so does not need to
+//! know what changed.
+//!
+//! | file | contents |
 //! |---|---|
-//! | `layout.rs` | the definition, ready for use |
-//! | `source.rs` | reads a hash or a JSON document |
-//! | `documents.rs` | keys and their numbers |
-//! | `vector_fields.rs` | the vectors, and the pace of their writers |
+//! | `layout.rs` | the compiled definition |
+//! | `source.rs` | reading values from a hash or a JSON document |
+//! | `documents.rs` | the mapping between keys and document IDs |
+//! | `vector_fields.rs` | the vector indexes, and backpressure on their writers |
 
 mod documents;
 mod layout;
@@ -24,63 +29,71 @@ use storage::keyspace::Keyspace;
 use storage::value::{Record, ValueRef};
 
 use self::documents::{Documents, NEVER};
-pub use self::layout::Layout;
-pub use self::source::{Form, Loader, Property, Source};
+pub use self::layout::IndexLayout;
+pub use self::source::{DocumentSource, Property, RowLoader, ValueForm};
 use self::vector_fields::VectorFields;
-use super::catalog::Name;
+use super::catalog::CatalogName;
 use super::postings::Postings;
-use super::schema::{Field, Kind};
+use super::schema::{Field, FieldType};
 use super::vectors::VectorIndex;
-use super::work::Allowance;
+use super::work::WorkBudget;
 use super::{DocId, DocSet};
 
-/// At this time, nothing has expired.
+/// A time at which nothing has expired yet, for reading a key exactly as it is stored.
 const AS_STORED: i64 = i64::MIN;
-/// The work of indexing a key, besides one unit for each of its bytes.
+/// The fixed cost of indexing a key. Each byte of the key's value adds one more unit.
 const KEY_UNITS: usize = 300;
+/// The number of documents that a sweep checks between two looks at its budget.
+const SWEEP_BATCH: usize = 256;
 
-/// Names an index as long as its documents keep their numbers. No node uses a serial twice.
-pub type Serial = u64;
+/// Identifies an index for as long as its document IDs remain valid. A node never reuses a serial.
+pub type IndexSerial = u64;
 
+/// One index: its definition, a document for each indexed key, and the structures that queries
+/// search.
 pub struct Index {
-    pub name: Name,
-    pub serial: Serial,
-    layout: Arc<Layout>,
+    pub name: CatalogName,
+    pub serial: IndexSerial,
+    layout: Arc<IndexLayout>,
     pub documents: Documents,
     pub postings: Postings,
     pub vectors: VectorFields,
-    pub failures: Failures,
-    /// The documents in hidden slots.
+    pub failures: IndexingFailures,
+    /// The documents in hidden slots, which queries must not return.
     hidden: DocSet,
-    is_scanning: bool,
-    /// The next document whose slot may have been hidden or shown.
+    is_backfilling: bool,
+    /// The next document to check during a sweep, which updates `hidden` after slots have been
+    /// hidden or revealed. `None` if no sweep is pending.
     sweep: Option<DocId>,
-    lapsed: Lapsed,
-    /// Counts the changes of documents.
+    expired: ExpiredKeys,
+    /// Incremented whenever a document is added, changed or removed.
     version: u64,
-    /// Grows when a running query must begin again: with the layout, the end of a scan, and slots.
+    /// Incremented whenever running queries must restart: when the layout changes, a backfill ends,
+    /// or a document is hidden or revealed.
     epoch: u64,
-    /// The documents that have changed since the running queries were last told.
+    /// The documents that have changed since the running queries were last notified.
     changed: DocSet,
 }
 
-/// The keys that were left out because a value does not fit its field.
+/// Counts the keys that were not indexed because a value is invalid for its field.
 #[derive(Default)]
-pub struct Failures {
+pub struct IndexingFailures {
     pub count: u64,
     pub last: Option<(Box<[u8]>, Error)>,
 }
 
-/// Keys in which something has expired, on a node that may not remove it. If the clock goes back,
-/// readers see it again.
+/// Keys that have expired, or have expired fields, on a node that is not allowed to delete them
+/// (such as a replica). If the wall clock jumps back, readers see the expired data again, so these
+/// keys must then be reindexed.
 #[derive(Default)]
-struct Lapsed {
+struct ExpiredKeys {
     keys: BTreeSet<Arc<[u8]>>,
+    /// The time at which the last of these keys was found to be expired.
     clock_ms: i64,
 }
 
 impl Index {
-    pub(super) fn new(name: Name, layout: Arc<Layout>) -> Index {
+    pub(super) fn new(name: CatalogName, layout: Arc<IndexLayout>) -> Index {
         let mut vectors = VectorFields::default();
         vectors.grow(&layout.definition);
         Index {
@@ -90,35 +103,38 @@ impl Index {
             layout,
             documents: Documents::default(),
             vectors,
-            failures: Failures::default(),
+            failures: IndexingFailures::default(),
             hidden: DocSet::new(),
-            is_scanning: true,
+            is_backfilling: true,
             sweep: None,
-            lapsed: Lapsed::default(),
+            expired: ExpiredKeys::default(),
             version: 0,
             epoch: 0,
             changed: DocSet::new(),
         }
     }
 
-    pub fn layout(&self) -> &Arc<Layout> {
+    pub fn layout(&self) -> &Arc<IndexLayout> {
         &self.layout
     }
 
-    /// The new layout must [extend](Layout::extends) the old one.
-    pub(super) fn extend(&mut self, layout: Layout) {
+    /// The new layout must [extend](IndexLayout::extends) the old one.
+    pub(super) fn extend(&mut self, layout: IndexLayout) {
         if layout.definition.fields.len() > self.layout.definition.fields.len() {
             self.postings.grow(&layout.definition);
             self.vectors.grow(&layout.definition);
-            self.begin_scan();
+            self.begin_backfill();
         }
-        (self.layout, self.epoch) = (layout.into(), self.epoch + 1);
+        self.layout = layout.into();
+        self.epoch += 1;
     }
 
+    /// Returns a counter that changes whenever a document is added, changed or removed.
     pub fn version(&self) -> u64 {
         self.version
     }
 
+    /// Returns a counter that changes whenever running queries must restart.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -135,73 +151,96 @@ impl Index {
         std::mem::take(&mut self.changed)
     }
 
-    /// An estimate.
+    /// Estimates the memory of the index.
     pub fn heap_bytes(&self) -> usize {
-        let (postings, vectors) = (self.postings.stats(), self.vectors.iter());
-        let vector_bytes: usize = vectors.map(VectorIndex::heap_bytes).sum();
+        let postings = self.postings.stats();
+        let vector_bytes: usize = self.vectors.iter().map(VectorIndex::heap_bytes).sum();
         self.documents.heap_bytes()
             + postings.inverted_bytes
             + postings.forward_bytes
             + vector_bytes
     }
 
-    /// The memory of a usual document, if the index has this key.
+    /// Returns the average memory per document if the key is indexed, and 0 otherwise.
     pub fn bytes_for(&self, key: &[u8]) -> usize {
         self.documents.find(key).map_or(0, |_| self.heap_bytes() / self.documents.len())
     }
 
-    /// About how many plain commands take as long as indexing one key.
+    /// Estimates the cost of indexing one key, as a number of simple commands.
     pub fn commands_per_write(&self) -> u64 {
-        let is_graph = |it: &&Field| matches!(&it.kind, Kind::Vector(spec) if spec.has_graph());
-        2 + 50 * self.layout.definition.fields.iter().filter(is_graph).count() as u64
+        const BASE_COST: u64 = 2;
+        const COST_PER_GRAPH: u64 = 50;
+
+        let has_graph =
+            |field: &&Field| matches!(&field.kind, FieldType::Vector(spec) if spec.has_graph());
+        let graphs = self.layout.definition.fields.iter().filter(has_graph).count();
+        BASE_COST + COST_PER_GRAPH * graphs as u64
     }
 
-    pub fn source<'k>(&self, id: DocId, keyspace: &'k Keyspace) -> Option<Source<'k>> {
+    /// Looks up the current contents of a document in the keyspace.
+    pub fn source<'k>(&self, id: DocId, keyspace: &'k Keyspace) -> Option<DocumentSource<'k>> {
         let record =
             keyspace.peek_stored(self.name.db, &keyspace.key(&self.documents.get(id)?.key))?;
-        Source::new(record, self.layout.definition.key_type, keyspace.field_clock())
+        DocumentSource::new(record, self.layout.definition.key_type, keyspace.field_clock())
     }
 }
 
-/// Single keys.
+/// Indexing individual keys.
 impl Index {
-    /// Takes a key that has changed, and has a prefix of this index.
+    /// Reindexes a changed key that has one of the prefixes of this index.
     pub(super) fn follow_key(&mut self, key: &[u8], keyspace: &Keyspace) {
         let backlog = self.vectors.backlog();
         self.read_key(key, keyspace, AS_STORED);
         self.vectors.charge(backlog);
     }
 
-    /// Takes a key that a scan has found.
-    pub(super) fn scan_key(&mut self, key: &[u8], keyspace: &Keyspace, allowance: &mut Allowance) {
-        allowance.spend(self.read_key(key, keyspace, AS_STORED));
+    /// Indexes a key that the backfill has found.
+    pub(super) fn backfill_key(
+        &mut self,
+        key: &[u8],
+        keyspace: &Keyspace,
+        budget: &mut WorkBudget,
+    ) {
+        budget.spend(self.read_key(key, keyspace, AS_STORED));
     }
 
-    /// Makes the index agree with a key at the time `clock_ms`. Returns the units of work.
+    /// Adds, updates or removes a document so that it reflects the key at the time `clock_ms`.
+    /// Returns the cost in work units.
     fn read_key(&mut self, key: &[u8], keyspace: &Keyspace, clock_ms: i64) -> usize {
-        let (db, hashed, known) = (self.name.db, keyspace.key(key), self.documents.find(key));
-        let (record, slot) = (keyspace.peek_stored(db, &hashed), keyspace.slot_of(db, &hashed));
-        let source = record.and_then(|it| self.layout.admit(it, clock_ms));
-        self.lapsed.keys.remove(key);
-        if let Some(id) = known {
+        let db = self.name.db;
+        let hashed = keyspace.key(key);
+        let existing_id = self.documents.find(key);
+        let record = keyspace.peek_stored(db, &hashed);
+        let slot = keyspace.slot_of(db, &hashed);
+        let source = record.and_then(|record| self.layout.admit(record, clock_ms));
+
+        self.expired.keys.remove(key);
+        if let Some(id) = existing_id {
             self.set_hidden(id, keyspace.is_hidden(slot));
         }
+
         let (Some(record), Some(source)) = (record, source) else {
-            known.into_iter().for_each(|id| self.remove(id));
+            // The key is gone, has the wrong type or does not pass the FILTER.
+            if let Some(id) = existing_id {
+                self.remove(id);
+            }
             return KEY_UNITS;
         };
-        let id = known.unwrap_or_else(|| self.documents.add(key, slot, self.version + 1));
-        self.hidden.extend(keyspace.is_hidden(slot).then_some(id));
+
+        let id = existing_id.unwrap_or_else(|| self.documents.add(key, slot, self.version + 1));
+        if keyspace.is_hidden(slot) {
+            self.hidden.insert(id);
+        }
         self.documents.set_deadline(id, next_deadline(record, clock_ms));
-        if let Err(error) = self.fill(id, source) {
-            self.failures =
-                Failures { count: self.failures.count + 1, last: Some((key.into(), error)) };
+        if let Err(error) = self.index_fields(id, source) {
+            self.failures.count += 1;
+            self.failures.last = Some((key.into(), error));
             self.remove(id);
         }
         KEY_UNITS + record.heap_bytes()
     }
 
-    fn fill(&mut self, id: DocId, source: Source<'_>) -> Result<(), Error> {
+    fn index_fields(&mut self, id: DocId, source: DocumentSource<'_>) -> Result<(), Error> {
         let (content, vectors) = source.content(&self.layout)?;
         self.postings.set(&self.layout.definition, id, &content)?;
         self.vectors.set(id, &vectors);
@@ -212,7 +251,9 @@ impl Index {
     fn remove(&mut self, id: DocId) {
         self.documents.remove(id);
         self.postings.remove(id);
-        self.vectors.iter_mut().for_each(|vectors| vectors.remove(id));
+        for vectors in self.vectors.iter_mut() {
+            vectors.remove(id);
+        }
         self.hidden.remove(id);
         self.note_change(id);
     }
@@ -224,92 +265,108 @@ impl Index {
 
     fn set_hidden(&mut self, id: DocId, is_hidden: bool) {
         let has_changed = if is_hidden { self.hidden.insert(id) } else { self.hidden.remove(id) };
-        self.epoch += u64::from(has_changed);
+        if has_changed {
+            self.epoch += 1;
+        }
     }
 }
 
-/// Work in steps.
+/// Incremental work: backfill, sweep and expiry.
 impl Index {
-    pub(super) fn begin_scan(&mut self) {
-        self.is_scanning = true;
+    pub(super) fn begin_backfill(&mut self) {
+        self.is_backfilling = true;
     }
 
-    /// Also serves SKIPINITIALSCAN.
-    pub fn end_scan(&mut self) {
-        (self.is_scanning, self.epoch) = (false, self.epoch + 1);
-        self.vectors.iter_mut().for_each(VectorIndex::end_load);
+    /// Marks the backfill as finished. SKIPINITIALSCAN calls this before the backfill has started.
+    pub fn end_backfill(&mut self) {
+        self.is_backfilling = false;
+        self.epoch += 1;
+        for vectors in self.vectors.iter_mut() {
+            vectors.end_load();
+        }
     }
 
     pub(super) fn begin_sweep(&mut self) {
         self.sweep = Some(0);
     }
 
-    pub fn is_scanning(&self) -> bool {
-        self.is_scanning
+    pub fn is_backfilling(&self) -> bool {
+        self.is_backfilling
     }
 
-    /// Continues the search for documents whose slots are hidden or shown. Returns whether it has
-    /// ended.
-    pub(super) fn sweep(&mut self, keyspace: &Keyspace, allowance: &mut Allowance) -> bool {
-        while !allowance.is_spent()
+    /// Continues checking which documents are in hidden slots. Returns true when it has finished.
+    pub(super) fn sweep(&mut self, keyspace: &Keyspace, budget: &mut WorkBudget) -> bool {
+        while !budget.is_spent()
             && let Some(first) = self.sweep
         {
-            self.sweep_from(first, keyspace, allowance);
+            self.sweep_from(first, keyspace, budget);
         }
         self.sweep.is_none()
     }
 
-    fn sweep_from(&mut self, first: DocId, keyspace: &Keyspace, allowance: &mut Allowance) {
-        let ids: Vec<DocId> = self.postings.all().range(first..).take(256).collect();
+    /// Checks the next batch of documents, starting at the ID `first`.
+    fn sweep_from(&mut self, first: DocId, keyspace: &Keyspace, budget: &mut WorkBudget) {
+        let ids: Vec<DocId> = self.postings.all().range(first..).take(SWEEP_BATCH).collect();
         for &id in &ids {
             let slot = self.documents.get(id).expect("postings have only documents").slot;
             self.set_hidden(id, keyspace.is_hidden(slot));
         }
         self.sweep = ids.last().map(|last| last + 1);
-        allowance.spend(2 * ids.len());
+        budget.spend(2 * ids.len());
     }
 
-    /// Takes out what has expired, before a query. Like any reader, this removes it from the keys
-    /// if the node may do that. Returns whether the work is done.
-    pub fn expire(&mut self, keyspace: &mut Keyspace, allowance: &mut Allowance) -> bool {
+    /// Removes expired keys and hash fields from the index before a query runs. Like any other
+    /// read, this also deletes them from the keyspace if the node is allowed to. Returns true when
+    /// it has finished.
+    pub fn expire(&mut self, keyspace: &mut Keyspace, budget: &mut WorkBudget) -> bool {
         let clock_ms = keyspace.field_clock();
         loop {
-            let is_clock_back = clock_ms < self.lapsed.clock_ms;
-            let returned = if is_clock_back { self.lapsed.keys.first().cloned() } else { None };
-            let units = match (returned, self.documents.due_key(clock_ms)) {
+            let clock_went_back = clock_ms < self.expired.clock_ms;
+            let revived_key =
+                if clock_went_back { self.expired.keys.first().cloned() } else { None };
+            let units = match (revived_key, self.documents.due_key(clock_ms)) {
                 (None, None) => return true,
-                _ if allowance.is_spent() => return false,
+                _ if budget.is_spent() => return false,
                 (Some(key), _) => self.read_key(&key, keyspace, AS_STORED),
                 (None, Some(key)) => self.expire_key(key, keyspace),
             };
-            allowance.spend(units);
+            budget.spend(units);
         }
     }
 
+    /// Handles a key whose deadline has passed, and returns the cost in work units.
     fn expire_key(&mut self, key: Arc<[u8]>, keyspace: &mut Keyspace) -> usize {
-        let (db, hashed, clock_ms) = (self.name.db, keyspace.key(&key), keyspace.field_clock());
-        // Only the owner of a slot decides about its keys.
+        let db = self.name.db;
+        let hashed = keyspace.key(&key);
+        let clock_ms = keyspace.field_clock();
+
+        // Only the owner of a slot may delete its keys.
         if !keyspace.is_hidden(keyspace.slot_of(db, &hashed)) {
             keyspace.expire_if_needed(db, &hashed);
             keyspace.expire_fields_to_read(db, &hashed);
         }
+
         let units = self.read_key(&key, keyspace, clock_ms);
+        // The expired data is still stored, so remember the key in case the clock goes back.
         if keyspace.is_due(db, &hashed, clock_ms) {
-            self.lapsed.keys.insert(key);
-            self.lapsed.clock_ms = clock_ms;
+            self.expired.keys.insert(key);
+            self.expired.clock_ms = clock_ms;
         }
         units
     }
 }
 
-/// The first expiry of the key or one of its fields, from `clock_ms` on.
+/// Returns the expiry time of the key, or the earliest field expiry at or after `clock_ms` if that
+/// comes first.
 fn next_deadline(record: &Record, clock_ms: i64) -> i64 {
-    let of_fields = match record.value() {
-        ValueRef::Hash(hash) if hash.next_expiry().is_some_and(|at_ms| at_ms < clock_ms) => {
-            hash.entries().filter_map(|entry| entry.2).filter(|&at_ms| at_ms >= clock_ms).min()
-        }
+    let field_expiry = match record.value() {
+        ValueRef::Hash(hash) if hash.next_expiry().is_some_and(|at_ms| at_ms < clock_ms) => hash
+            .entries()
+            .filter_map(|(_, _, expiry)| expiry)
+            .filter(|&at_ms| at_ms >= clock_ms)
+            .min(),
         ValueRef::Hash(hash) => hash.next_expiry(),
         _ => None,
     };
-    of_fields.into_iter().chain(record.expire_at()).min().unwrap_or(NEVER)
+    field_expiry.into_iter().chain(record.expire_at()).min().unwrap_or(NEVER)
 }

@@ -1,33 +1,35 @@
-//! The VECTOR fields of an index, and the pace of their writers.
+//! The VECTOR fields of an index, and backpressure on the clients that write to them.
 //!
-//! Each query scans the vectors that are not in the graph yet. So writers must not outrun the
-//! linker. They run up a *debt*, which the linker pays, and wait while the debt is high. The first
-//! scan of the keys makes no debt, so writers never wait for a whole graph.
+//! Every query has to scan the vectors that are not in the HNSW graph yet, so writers must not
+//! outrun the HNSW builder. Each write adds to a *debt*, which the builder pays off, and writers
+//! wait while the debt is at its limit. A backfill adds no debt, so writers never have to wait for
+//! a whole graph to be built.
 
 use super::source::Blobs;
 use crate::DocId;
-use crate::schema::{Definition, Kind};
-use crate::vectors::{Linker, VectorIndex};
-use crate::work::Allowance;
+use crate::schema::{FieldType, IndexDefinition};
+use crate::vectors::{HnswBuilder, VectorIndex};
+use crate::work::WorkBudget;
 
-/// In changes of the graph. A query scans so many vectors in about 100 µs.
+/// The debt, in graph changes, at which writers must wait. A query scans this many vectors in about
+/// 100 µs.
 const DEBT_MAX: usize = 2000;
-/// The work of the loop for one field in one turn.
+/// The work budget for polling one field in one event-loop iteration.
 const POLL_UNITS: usize = 50_000;
 
 #[derive(Default)]
 pub struct VectorFields {
-    /// Each has its position in the schema.
+    /// The position in the schema and the index of each VECTOR field.
     fields: Vec<(usize, VectorIndex)>,
     debt: usize,
 }
 
 impl VectorFields {
-    /// Adds the new fields of a definition.
-    pub(super) fn grow(&mut self, definition: &Definition) {
+    /// Creates indexes for the VECTOR fields that have been appended to the definition.
+    pub(super) fn grow(&mut self, definition: &IndexDefinition) {
         let known = self.fields.last().map_or(0, |(at, _)| at + 1);
         for (at, field) in definition.fields.iter().enumerate().skip(known) {
-            if let Kind::Vector(spec) = &field.kind {
+            if let FieldType::Vector(spec) = &field.kind {
                 self.fields.push((at, VectorIndex::new(spec)));
             }
         }
@@ -46,18 +48,19 @@ impl VectorFields {
         &self.fields.iter().find(|(at, _)| *at == field).expect("a VECTOR field").1
     }
 
-    pub(super) fn set(&mut self, id: DocId, of_each_field: &[Blobs<'_>]) {
-        for (vectors, blobs) in self.iter_mut().zip(of_each_field) {
+    pub(super) fn set(&mut self, id: DocId, blobs_by_field: &[Blobs<'_>]) {
+        for (vectors, blobs) in self.iter_mut().zip(blobs_by_field) {
             vectors.set(id, &Vec::from_iter(blobs.iter().map(AsRef::as_ref)));
         }
     }
 
-    /// The changes that the graphs lack.
+    /// Returns the number of changes that have not been applied to the graphs yet.
     pub fn backlog(&self) -> usize {
         self.iter().map(VectorIndex::backlog).sum()
     }
 
-    /// Notes a write. A replica cannot slow its primary down, so the debt has a limit.
+    /// Adds the backlog that a write has caused to the debt. The debt is capped because a replica
+    /// cannot slow down its primary, so it would otherwise grow without bound there.
     pub(super) fn charge(&mut self, backlog_before: usize) {
         self.debt = DEBT_MAX.min(self.debt + self.backlog().saturating_sub(backlog_before));
     }
@@ -66,14 +69,21 @@ impl VectorFields {
         self.debt >= DEBT_MAX
     }
 
-    /// Returns whether the writers may go on again.
-    pub fn poll(&mut self, linker: &mut Linker) -> bool {
-        let (before, was_behind) = (self.backlog(), self.is_behind());
-        self.iter_mut().for_each(|vectors| vectors.poll(linker, &mut Allowance::new(POLL_UNITS)));
-        let (left, done) = (self.backlog(), before.saturating_sub(self.backlog()));
-        // Half of the linker's work goes to an older backlog.
-        let paid = if left > DEBT_MAX { done.div_ceil(2) } else { done };
-        self.debt = self.debt.saturating_sub(paid).min(left);
+    /// Exchanges work with the HNSW builder. Returns true if writers had to wait and may now
+    /// continue.
+    pub fn poll(&mut self, builder: &mut HnswBuilder) -> bool {
+        let backlog_before = self.backlog();
+        let was_behind = self.is_behind();
+        for vectors in self.iter_mut() {
+            vectors.poll(builder, &mut WorkBudget::new(POLL_UNITS));
+        }
+
+        let remaining = self.backlog();
+        let done = backlog_before.saturating_sub(remaining);
+        // If the backlog exceeds what writers can have caused (during a backfill, for example),
+        // credit them with only half of the work, so that the older backlog shrinks too.
+        let paid = if remaining > DEBT_MAX { done.div_ceil(2) } else { done };
+        self.debt = self.debt.saturating_sub(paid).min(remaining);
         was_behind && !self.is_behind()
     }
 }

@@ -1,17 +1,23 @@
 //! Finds and scores the documents that match a query.
 //!
-//! [`Matcher::judge`] decides about one document, from its present record. [`Matcher::plan`] only
-//! narrows down the documents that are worth judging. The index may change between any two calls.
-//! The plan then says nothing about the changed documents, but stays right for all others.
+//! [`Matcher::plan`] uses the inverted index to narrow the search down to a set of candidates.
+//! [`Matcher::match_and_score`] then decides whether one document matches, using only its current
+//! forward record. The index may change between any two calls. A plan then says nothing about the
+//! changed documents, but remains correct for all others.
 //!
-//! - `judge`: evaluates the query on a record. `nearness`: phrases and slop. `scoring`: formulas.
-//! - `plan`: evaluates the query on the postings, in steps. `scan`: walks over terms and numbers.
-//! - `marks`: the words that HIGHLIGHT shows.
+//! | file | contents |
+//! |---|---|
+//! | `plan.rs` | incremental evaluation of a query on the inverted index |
+//! | `scan.rs` | range scans over terms, numbers and geohashes |
+//! | `evaluator.rs` | evaluation of a query on one forward record |
+//! | `proximity.rs` | phrases, SLOP and INORDER |
+//! | `scoring.rs` | the scoring formulas |
+//! | `matching_words.rs` | the words that HIGHLIGHT marks |
 
-mod judge;
-mod marks;
-mod nearness;
+mod evaluator;
+mod matching_words;
 mod plan;
+mod proximity;
 mod scan;
 mod scoring;
 #[cfg(test)]
@@ -19,56 +25,61 @@ mod tests;
 
 use std::ops::Range;
 
-use judge::Judge;
-use plan::{Planner, Task};
+use evaluator::Evaluator;
+use plan::{PlanProgress, Planner};
 use roaring::RoaringBitmap;
 pub use scan::TermScan;
 use scoring::Scoring;
 
-use crate::postings::{Dictionary, Postings, Section, TermId};
+use crate::postings::{FieldSection, Postings, TermDictionary, TermId};
 use crate::query::{Query, Word};
 use crate::schema::text::Languages;
-use crate::work::Allowance;
+use crate::work::WorkBudget;
 use crate::{DocId, DocSet};
 
-/// Up to this many words, reading all is faster than a binary search for each form of a word.
+/// For texts of up to this many words, a linear scan is faster than one binary search per word
+/// form.
 const SHORT_TEXT_WORDS: usize = 24;
 
+/// A query whose words have been resolved against the term dictionary of an index.
 pub struct Matcher {
     query: Query,
     scoring: Option<Scoring>,
-    /// One for each word of the query.
-    forms: Vec<Forms>,
-    /// The version of the dictionary to which `forms` belongs.
+    /// The matching terms for each entry of [`Query::words`].
+    forms: Vec<WordForms>,
+    /// The version of the term dictionary in which `forms` was looked up.
     version: u64,
-    /// One for each pattern of the query.
+    /// The matching terms for each entry of [`Query::patterns`], if the planner has found them all.
     expansions: Vec<Option<Expansion>>,
-    task: Task,
+    /// Where [`Self::plan`] continues after it has paused.
+    progress: PlanProgress,
 }
 
 #[derive(Debug)]
 pub struct Candidates {
-    /// At least the matching documents.
+    /// A superset of the matching documents.
     pub docs: DocSet,
-    /// Whether all of them match.
+    /// True if there are no false positives, so that the documents need no verification.
     pub is_exact: bool,
 }
 
-/// The terms that match a word.
+/// The terms that match one word of the query: the word itself, and its other inflected forms.
 #[derive(Default)]
-struct Forms {
+struct WordForms {
     literal: Option<TermId>,
-    /// The other terms with the stem of the word. They match only in fields with stems, and in
-    /// documents of these languages.
+    /// The other terms that share the word's stem, each with the languages in which it does. They
+    /// match only in stemmed fields of documents in those languages.
     others: Vec<(TermId, Languages)>,
-    /// A Bloom filter of `others`, with the bit `term % 64` for each.
+    /// A Bloom filter over `others`, in which each term sets the bit `term % 64`.
     others_filter: u64,
-    /// The inverse document frequencies stay as they were at first, so all scores are comparable.
+    /// The inverse document frequencies are fixed when the query starts, so that all of its scores
+    /// are comparable.
     literal_idf: f64,
     others_idf: f64,
 }
 
-/// All terms that match a pattern in one version of the dictionary. It spares comparisons of text.
+/// All terms that match a pattern in one version of the dictionary. While that version is current,
+/// a lookup here replaces matching the pattern against the text of a term.
 #[derive(Clone)]
 struct Expansion {
     terms: RoaringBitmap,
@@ -76,54 +87,60 @@ struct Expansion {
 }
 
 impl Matcher {
-    /// Without `with_scores`, each match has the score 0.
+    /// If `with_scores` is false, scoring is skipped and every match has the score 0.
     pub fn new(query: Query, postings: &Postings, with_scores: bool) -> Matcher {
-        let scoring = with_scores.then(|| Scoring::new(&query, postings));
+        let scoring = if with_scores { Some(Scoring::new(&query, postings)) } else { None };
         let terms = postings.terms();
-        let forms = query.words.iter().map(|word| Forms::new(word, terms, scoring)).collect();
+        let forms = query.words.iter().map(|word| WordForms::new(word, terms, scoring)).collect();
         let expansions = vec![None; query.patterns.len()];
         let version = terms.version();
-        Matcher { query, scoring, forms, version, expansions, task: Task::default() }
+        Matcher { query, scoring, forms, version, expansions, progress: PlanProgress::default() }
     }
 
     pub fn query(&self) -> &Query {
         &self.query
     }
 
-    /// Returns the score of each match, if it is the same for all present documents.
+    /// Returns the score of a match if it is the same for all documents that are now in the index.
     pub fn common_score(&self, postings: &Postings) -> Option<f64> {
         self.scoring.map_or(Some(0.0), |scoring| scoring.common(postings))
     }
 
-    /// Returns `None` if the allowance is spent. The next call then goes on. `ranges` has at least
-    /// the documents in each vector range of the query.
+    /// Computes the candidates. Returns `None` if the budget runs out; call it again to continue.
+    ///
+    /// `ranges` contains, for each VECTOR_RANGE clause, a superset of the documents within that
+    /// range.
     pub fn plan(
         &mut self,
         postings: &Postings,
         ranges: &[DocSet],
-        allowance: &mut Allowance,
+        budget: &mut WorkBudget,
     ) -> Option<Candidates> {
         self.refresh(postings);
-        let Matcher { query, forms, expansions, task, .. } = self;
-        Planner { query, forms, expansions, postings, ranges, allowance }.plan(task)
+        let Matcher { query, forms, expansions, progress, .. } = self;
+        Planner { query, forms, expansions, postings, ranges, budget }.plan(progress)
     }
 
-    /// Returns the score if the document exists and matches. A score is never NaN. `in_range` says
-    /// whether the document is in the nth vector range. It is asked only if that can matter.
-    pub fn judge(
+    /// Returns the score of a document, or `None` if it does not exist or does not match. The score
+    /// is never NaN.
+    ///
+    /// `in_range(n, ..)` must tell whether the document satisfies the `n`th VECTOR_RANGE clause. It
+    /// is called only if the answer can affect the result.
+    pub fn match_and_score(
         &mut self,
         postings: &Postings,
         id: DocId,
-        allowance: &mut Allowance,
-        in_range: &mut dyn FnMut(usize, &mut Allowance) -> bool,
+        budget: &mut WorkBudget,
+        in_range: &mut dyn FnMut(usize, &mut WorkBudget) -> bool,
     ) -> Option<f64> {
         self.refresh(postings);
-        allowance.spend(10);
+        budget.spend(10);
         let record = postings.record(id)?;
         let header = record.header();
-        Judge { matcher: self, postings, record, header, allowance, in_range }.score()
+        Evaluator { matcher: self, postings, record, header, budget, in_range }.score()
     }
 
+    /// Looks up the words again if the dictionary has changed, because term IDs are reused.
     fn refresh(&mut self, postings: &Postings) {
         let terms = postings.terms();
         if self.version != terms.version() {
@@ -135,9 +152,9 @@ impl Matcher {
     }
 }
 
-impl Forms {
-    fn new(word: &Word, terms: &Dictionary, scoring: Option<Scoring>) -> Forms {
-        let mut forms = Forms::default();
+impl WordForms {
+    fn new(word: &Word, terms: &TermDictionary, scoring: Option<Scoring>) -> WordForms {
+        let mut forms = WordForms::default();
         forms.find(word, terms);
         if let Some(scoring) = scoring {
             let docs = |id| terms.term(id).docs.len();
@@ -148,36 +165,46 @@ impl Forms {
         forms
     }
 
-    fn find(&mut self, word: &Word, terms: &Dictionary) {
+    /// Looks up the term IDs of the word and its other forms. The IDF values are left unchanged.
+    fn find(&mut self, word: &Word, terms: &TermDictionary) {
         self.literal = terms.find(&word.term);
         self.others.clear();
         let Some(stem) = &word.stem else { return };
+
         self.others.extend(terms.find(stem).map(|id| (id, Languages::MAX)));
         self.others.extend(terms.forms(stem).map(|(id, language)| (id, language.bit())));
         self.others.retain(|&(id, _)| Some(id) != self.literal);
-        // A sum of floats depends on its order, and a replica may have other numbers for its terms.
+
+        // Sort by text, not by ID: a floating-point sum depends on the order of its terms, and a
+        // replica may have assigned different IDs.
         self.others.sort_by_key(|&(id, _)| terms.term(id).text());
-        self.others_filter = self.others.iter().fold(0, |bits, (id, _)| bits | 1 << (id % 64));
+        self.others_filter = self.others.iter().fold(0, |bits, (id, _)| bits | (1 << (id % 64)));
     }
 
-    /// Passes each form in a text to `found`, with indexes at which it occurs. `language` is that
-    /// of the text, or 0 if the text has no stems.
+    /// Calls `found` for each form of the word that occurs in `text`, with a range of indexes at
+    /// which it occurs. `language` is the language bit of the text, or 0 if the field is not
+    /// stemmed.
     fn search(
         &self,
-        text: &Section<'_>,
+        text: &FieldSection<'_>,
         language: Languages,
         mut found: impl FnMut(TermId, Range<usize>),
     ) {
-        let others = || self.others.iter().filter(|form| form.1 & language != 0).map(|form| form.0);
+        let other_forms = || {
+            self.others.iter().filter(|(_, languages)| languages & language != 0).map(|&(id, _)| id)
+        };
+
         if text.len() <= SHORT_TEXT_WORDS {
             for (index, term) in text.terms().enumerate() {
-                let may_be_other = self.others_filter >> (term % 64) & 1 != 0;
-                if Some(term) == self.literal || may_be_other && others().any(|id| id == term) {
+                let may_be_other = (self.others_filter >> (term % 64)) & 1 != 0;
+                if Some(term) == self.literal
+                    || (may_be_other && other_forms().any(|id| id == term))
+                {
                     found(term, index..index + 1);
                 }
             }
         } else {
-            for term in self.literal.into_iter().chain(others()) {
+            for term in self.literal.into_iter().chain(other_forms()) {
                 let indexes = text.occurrences(term);
                 if !indexes.is_empty() {
                     found(term, indexes);

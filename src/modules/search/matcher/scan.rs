@@ -1,52 +1,56 @@
-//! Walks over the terms that may match a pattern, and finds the keys that may pass a filter.
+//! Scans the dictionary for terms that match a pattern, and converts numeric and geographic filters
+//! to ranges of keys.
 
 use std::ops::{Bound, Range};
 
 use storage::data::geohash::{Outline, Shape};
 
-use crate::postings::{Dictionary, TermId, number_key};
+use crate::postings::{TermDictionary, TermId, number_key};
 use crate::query::{Circle, Interval, Pattern};
-use crate::work::Allowance;
+use crate::work::WorkBudget;
 
-/// A search in a dictionary, which may change between the steps. It finds each matching term that
-/// exists all the time, and none twice.
+/// A resumable scan of a dictionary, which may change between steps. Every matching term that
+/// exists throughout the scan is found, and no term is found twice.
 #[derive(Default)]
 pub struct TermScan {
+    /// The term at which the next step starts.
     next: Vec<u8>,
     pub(super) visited: u64,
 }
 
 impl TermScan {
-    /// Bounds a step, so that the caller can give up early.
+    /// The maximum number of terms per step, so that the caller has a chance to give up early.
     const STEP_TERMS: usize = 128;
 
-    /// Passes the next matches to `found`, which returns the cost of its work. Returns whether the
-    /// search is complete.
+    /// Passes the next matching terms to `found`, which returns the cost of its own work. Returns
+    /// true when the scan is complete.
     pub fn step(
         &mut self,
-        terms: &Dictionary,
+        terms: &TermDictionary,
         pattern: &Pattern,
-        allowance: &mut Allowance,
+        budget: &mut WorkBudget,
         found: &mut dyn FnMut(TermId) -> usize,
     ) -> bool {
         let prefix = pattern.prefix();
         let rest = terms.iter_from(prefix.max(&self.next));
-        allowance.spend(50);
-        for (nth, (text, id)) in rest.take_while(|term| term.0.starts_with(prefix)).enumerate() {
-            if nth == Self::STEP_TERMS || nth > 0 && allowance.is_spent() {
+        budget.spend(50);
+
+        let candidates = rest.take_while(|(text, _)| text.starts_with(prefix));
+        for (nth, (text, id)) in candidates.enumerate() {
+            if nth == Self::STEP_TERMS || (nth > 0 && budget.is_spent()) {
                 self.next = text.into();
                 return false;
             }
             self.visited += 1;
-            if pattern.matches(text, allowance) {
-                allowance.spend(found(id));
+            if pattern.matches(text, budget) {
+                budget.spend(found(id));
             }
         }
         true
     }
 }
 
-/// Returns exactly the keys of the numbers in an interval.
+/// Returns the range of keys that corresponds exactly to the numbers in an interval.
 pub fn number_keys((min, max): Interval) -> Range<u64> {
     let start = match min {
         Bound::Included(number) => number_key(number),
@@ -60,13 +64,16 @@ pub fn number_keys((min, max): Interval) -> Range<u64> {
     }
 }
 
-/// Returns at least the geohashes in a circle.
+/// Returns geohash ranges that cover a circle. They may also cover points outside of it.
 pub fn geohashes(Circle { center, radius_m }: Circle) -> Vec<Range<u64>> {
-    const DEGREE_M: f64 = 111_000.0;
-    // The cells of GEOSEARCH can miss a part of a circle that comes near a pole.
-    if center.latitude.abs() + 2.0 * radius_m / DEGREE_M > 80.0 {
+    const METERS_PER_DEGREE: f64 = 111_000.0;
+    const SAFE_LATITUDE_MAX: f64 = 80.0;
+
+    // The cells that GEOSEARCH computes can miss part of a circle near a pole, so scan everything.
+    if center.latitude.abs() + 2.0 * radius_m / METERS_PER_DEGREE > SAFE_LATITUDE_MAX {
         return Vec::from_iter(Some(0..u64::MAX));
     }
+
     let outline = Outline::Circle { radius: 1.1 * radius_m + 1.0 };
     let cells = Shape { center: center.in_cells(), unit_m: 1.0, outline }.cells();
     cells.iter().map(|cell| cell.scores()).map(|(start, end)| start as u64..end as u64).collect()

@@ -1,17 +1,19 @@
-//! The formulas of the scorers. They follow Redis's documentation, and the exact values that the
-//! tests of client libraries expect. Only words and patterns on TEXT fields add to a score.
+//! The formulas of the scorers. They follow Redis's documentation and reproduce the exact values
+//! that the tests of client libraries expect. Only words and patterns in TEXT fields contribute to
+//! a score.
 
-use crate::postings::{Header, Postings};
+use crate::postings::{Postings, RecordHeader};
 use crate::query::{Query, Scorer};
 
-/// The parameters of Okapi BM25. Redis's scores show the rounding of `K1` to 32 bits.
+/// The parameters of Okapi BM25. `K1` is rounded to 32 bits because Redis's scores reflect that.
 const K1: f64 = 1.2f32 as f64;
 const B: f64 = 0.75;
 
-/// A scorer with the statistics of the index at the beginning of the query.
+/// A scorer, together with the index statistics at the start of the query.
 #[derive(Clone, Copy)]
 pub struct Scoring {
     scorer: Scorer,
+    /// Whether the query has any words or patterns.
     has_text: bool,
     docs: usize,
     mean_length: f64,
@@ -27,23 +29,25 @@ impl Scoring {
         }
     }
 
-    /// Whether the score falls with the distance between the words.
+    /// Returns true if the score decreases as the matching words get farther apart.
     pub fn has_distance_penalty(&self) -> bool {
         matches!(self.scorer, Scorer::TfIdf | Scorer::TfIdfDocNorm | Scorer::Bm25)
     }
 
-    /// Returns the inverse document frequency of a term that `docs` documents have.
+    /// Returns the inverse document frequency of a term that occurs in `docs` documents.
     pub fn idf(&self, docs: usize) -> f64 {
-        let (all, docs) = (self.docs as f64, docs.clamp(1, self.docs) as f64);
+        let total_docs = self.docs as f64;
+        let docs = docs.clamp(1, self.docs) as f64;
         match self.scorer {
             Scorer::TfIdf | Scorer::TfIdfDocNorm | Scorer::Bm25 => {
-                (1.0 + (all + 1.0) / docs).log2().floor()
+                (1.0 + (total_docs + 1.0) / docs).log2().floor()
             }
-            _ => (1.0 + (all - docs + 0.5) / (docs + 0.5)).ln(),
+            _ => (1.0 + (total_docs - docs + 0.5) / (docs + 0.5)).ln(),
         }
     }
 
-    pub fn of_term(&self, frequency: f64, idf: f64, doc: &Header) -> f64 {
+    /// Returns the contribution of one term, given its weighted frequency in the document.
+    pub fn term_score(&self, frequency: f64, idf: f64, doc: &RecordHeader) -> f64 {
         match self.scorer {
             Scorer::Bm25Std | Scorer::Bm25StdNorm | Scorer::Bm25StdTanh { .. } => {
                 let length = f64::from(doc.length) / self.mean_length;
@@ -55,12 +59,12 @@ impl Scoring {
         }
     }
 
-    pub fn of_union(&self, a: f64, b: f64) -> f64 {
+    pub fn union_score(&self, a: f64, b: f64) -> f64 {
         if self.scorer == Scorer::DisMax { a.max(b) } else { a + b }
     }
 
     /// Turns the score of the query's root into the final score.
-    pub fn of_document(&self, root: f64, doc: &Header) -> f64 {
+    pub fn document_score(&self, root: f64, doc: &RecordHeader) -> f64 {
         let divisor = match self.scorer {
             Scorer::TfIdf => doc.top_frequency,
             Scorer::TfIdfDocNorm => doc.length,
@@ -70,6 +74,7 @@ impl Scoring {
         self.with_doc_score(root / positive_or_one(divisor.into()), doc.score.into())
     }
 
+    /// Returns the score of a match if it is the same for all documents.
     pub fn common(&self, postings: &Postings) -> Option<f64> {
         if self.has_text || matches!(self.scorer, Scorer::TfIdf | Scorer::TfIdfDocNorm) {
             return None;
@@ -77,6 +82,7 @@ impl Scoring {
         Some(self.with_doc_score(1.0, postings.common_score()?.into()))
     }
 
+    /// Combines the relevance of the text with the document's own score (SCORE or SCORE_FIELD).
     fn with_doc_score(&self, relevance: f64, doc_score: f64) -> f64 {
         let score = match self.scorer {
             Scorer::Bm25StdTanh { factor } => (relevance * doc_score / factor as f64).tanh(),

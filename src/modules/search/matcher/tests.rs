@@ -7,11 +7,11 @@ use storage::data::geohash::Point;
 
 use super::*;
 use crate::postings::tests::content;
-use crate::postings::{Content, Stats};
+use crate::postings::{DocumentContent, PostingsStats};
 use crate::query::Circle;
 use crate::query::tests::query;
 use crate::schema::tests::definition;
-use crate::schema::{Definition, Language};
+use crate::schema::{IndexDefinition, Language};
 
 const SCHEMA: &str = "SCHEMA t TEXT u TEXT NOSTEM c TAG INDEXMISSING n NUMERIC g GEO \
                       v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2";
@@ -93,8 +93,9 @@ fn text_clause(random: &mut Random) -> (String, Test) {
             })
         }
         _ => clause(format!("{scope}{a}"), move |doc| {
-            let sought = stem(Language::default(), a);
-            let is_form = |w: &&str| w.as_bytes() == sought || stem(doc.language, w) == sought;
+            let query_stem = stem(Language::default(), a);
+            let is_form =
+                |w: &&str| w.as_bytes() == query_stem || stem(doc.language, w) == query_stem;
             doc.words(fields).contains(&a) || fields[0] == 0 && doc.words(&[0]).iter().any(is_form)
         }),
     }
@@ -132,7 +133,7 @@ fn any_clause(random: &mut Random, depth: u8) -> (String, Test) {
 }
 
 struct World {
-    definition: Definition,
+    definition: IndexDefinition,
     postings: Postings,
     docs: BTreeMap<DocId, Doc>,
     size: DocId,
@@ -155,7 +156,7 @@ impl World {
             _ => {}
         }
         let values = doc.values.iter().map(|(field, text)| (*field, &text[..]));
-        let content = Content { language: Some(doc.language), ..content(values) };
+        let content = DocumentContent { language: Some(doc.language), ..content(values) };
         self.postings.set(&self.definition, id, &content).unwrap();
         self.docs.insert(id, doc);
         id
@@ -168,7 +169,7 @@ impl World {
         let mut matcher = Matcher::new(query, &self.postings, self.random.bool());
         let (mut changed, units) = (DocSet::new(), 1 << self.random.u8(..10));
         let candidates = loop {
-            let planned = matcher.plan(&self.postings, &ranges, &mut Allowance::new(units));
+            let planned = matcher.plan(&self.postings, &ranges, &mut WorkBudget::new(units));
             if self.random.u8(..3) == 0 {
                 changed.insert(self.change());
             }
@@ -178,9 +179,13 @@ impl World {
         };
         for id in 0..self.size {
             let matches = self.docs.get(&id).is_some_and(|doc| test(id, doc));
-            let score =
-                matcher.judge(&self.postings, id, &mut Allowance::new(1), &mut |_, _| id % 4 == 0);
-            assert_eq!(score.is_some(), matches, "judge {id}: {text}");
+            let score = matcher.match_and_score(
+                &self.postings,
+                id,
+                &mut WorkBudget::new(1),
+                &mut |_, _| id % 4 == 0,
+            );
+            assert_eq!(score.is_some(), matches, "match {id}: {text}");
             if !changed.contains(id) && (matches || candidates.is_exact) {
                 assert_eq!(candidates.docs.contains(id), matches, "plan {id}: {text}");
             }
@@ -194,10 +199,17 @@ proptest! {
         let (definition, size) = (definition(SCHEMA), 1 << size_log);
         let (postings, random) = (Postings::new(&definition), Random::with_seed(seed));
         let mut world = World { definition, postings, docs: BTreeMap::new(), size, random };
-        (0..size).for_each(|_| _ = world.change());
-        (0..8).for_each(|_| world.check_query());
-        (0..size).for_each(|id| world.postings.remove(id));
-        prop_assert_eq!(world.postings.stats(), Stats::default());
+        for _ in 0..size {
+            world.change();
+        }
+        for _ in 0..8 {
+            world.check_query();
+        }
+
+        for id in 0..size {
+            world.postings.remove(id);
+        }
+        prop_assert_eq!(world.postings.stats(), PostingsStats::default());
     }
 
     #[test]
@@ -220,19 +232,20 @@ proptest! {
 }
 
 fn plan(matcher: &mut Matcher, postings: &Postings) -> Candidates {
-    matcher.plan(postings, &[], &mut Allowance::new(usize::MAX)).unwrap()
+    matcher.plan(postings, &[], &mut WorkBudget::new(usize::MAX)).unwrap()
 }
 
 /// Each document is a list of values for the first field.
-fn scores(definition: &Definition, docs: &[&[&str]], text: &str, options: &str) -> Vec<f64> {
+fn scores(definition: &IndexDefinition, docs: &[&[&str]], text: &str, options: &str) -> Vec<f64> {
     let mut postings = Postings::new(definition);
     for (id, values) in (0..).zip(docs) {
         postings.set(definition, id, &content(values.iter().map(|&value| (0, value)))).unwrap();
     }
     let mut matcher = Matcher::new(query(definition, text, options).unwrap(), &postings, true);
     let docs = plan(&mut matcher, &postings).docs;
-    let judge = |id| matcher.judge(&postings, id, &mut Allowance::new(1), &mut |_, _| false);
-    docs.iter().filter_map(judge).collect()
+    let score =
+        |id| matcher.match_and_score(&postings, id, &mut WorkBudget::new(1), &mut |_, _| false);
+    docs.iter().filter_map(score).collect()
 }
 
 #[test]
@@ -263,7 +276,7 @@ fn values_synonyms_and_deep_queries_match() {
 }
 
 #[test]
-fn an_intersection_leaves_wide_scans_to_the_judge() {
+fn an_intersection_leaves_wide_scans_to_verification() {
     let schema = definition("SCHEMA c TAG n NUMERIC");
     let mut postings = Postings::new(&schema);
     for id in 0..2000 {

@@ -1,74 +1,89 @@
-//! The content of an index, apart from its vectors. Knows documents only by their numbers.
+//! The inverted and forward indexes for all field types except VECTOR. This module knows documents
+//! only by their IDs.
 //!
-//! Each document has a *record* of its terms, tags, numbers and places: the forward index. The
-//! postings lead from these values back to the documents. Between two calls:
-//! - A document is in the postings of a value exactly if its record has the value.
-//! - Each term of a dictionary has a document. The number of a removed term is used again.
+//! The forward index has one [`ForwardRecord`] per document, which lists its terms, tags, numbers
+//! and coordinates. The inverted index maps each of these values back to the documents that contain
+//! it. Between calls, two invariants hold:
 //!
-//! The files:
-//! - `record`: the format of a record. `reader`: makes a record from a document's content.
-//! - `dictionary`: terms or tags, and stems. `docs`: the documents of one term.
-//! - `ordered`: numbers and geohashes. `slots`: an array that frees its unused parts.
+//! - A document is in the posting list of a value if and only if its record contains that value.
+//! - Every term in a dictionary occurs in at least one document. The IDs of removed terms are
+//!   reused.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `record.rs` | the format of a forward record |
+//! | `reader.rs` | tokenizing a document to build its record |
+//! | `dictionary.rs` | terms or tags, and their stems |
+//! | `docs.rs` | the posting list of one term |
+//! | `ordered.rs` | the index for numbers and geohashes |
+//! | `dense_map.rs` | a paged array for dense IDs |
 
+mod dense_map;
 mod dictionary;
 mod docs;
 mod ordered;
 mod reader;
 mod record;
-mod slots;
 #[cfg(test)]
 pub mod tests;
 
 use std::borrow::Cow;
 
 use base::resp::Error;
-pub use dictionary::{Dictionary, TermId};
-pub use docs::Docs;
-pub use ordered::{Ordered, number_key};
-pub use record::{Header, Record, Section, unpack_number};
-pub use slots::Slots;
+pub use dense_map::DenseMap;
+pub use dictionary::{TermDictionary, TermId};
+pub use docs::PostingList;
+pub use ordered::{NumericIndex, number_key};
+pub use record::{FieldSection, ForwardRecord, RecordHeader, unpack_number};
 
 use crate::schema::text::Languages;
-use crate::schema::{Definition, Field, FieldFlags, Kind, Language};
+use crate::schema::{Field, FieldFlags, FieldType, IndexDefinition, Language};
 use crate::{DocId, DocSet};
 
-/// The sum of the lengths is an integer in this fraction of a word, so that it does not drift.
+/// The total length of all documents is kept in fixed point with this scale, because a
+/// floating-point sum would drift as documents are added and removed.
 const LENGTH_SCALE: f64 = 65536.0;
 
-/// What a key gives to its index.
+/// The values that have been extracted from a key for indexing.
 #[derive(Clone, Debug)]
-pub struct Content<'a> {
+pub struct DocumentContent<'a> {
     pub score: f64,
-    /// `None` is the language of the index.
+    /// `None` means the default language of the index.
     pub language: Option<Language>,
-    /// Ordered by the position of the field. A field may have several values, or none.
-    pub values: Vec<(usize, Input<'a>)>,
+    /// Pairs of a field position and a value, ordered by position. A field may have any number of
+    /// values.
+    pub values: Vec<(usize, FieldValue<'a>)>,
 }
 
 #[derive(Clone, Debug)]
-pub enum Input<'a> {
-    /// Fits each kind of field. A place is `longitude,latitude`.
+pub enum FieldValue<'a> {
+    /// Valid for every field type. For a GEO field, the format is `longitude,latitude`.
     Text(Cow<'a, [u8]>),
-    /// Fits only a NUMERIC field.
+    /// Valid only for a NUMERIC field.
     Number(f64),
-    /// A vector or an empty array. Only says that the field is not missing.
+    /// A vector or an empty array. It only records that the field is not missing.
     Present,
 }
 
+/// The forward and inverted indexes of one search index.
 #[derive(Default)]
 pub struct Postings {
+    /// The IDs of all documents.
     all: DocSet,
-    records: Slots<Box<[u8]>>,
+    /// The forward index: the encoded record of each document.
+    records: DenseMap<Box<[u8]>>,
     /// The terms of all TEXT fields.
-    terms: Dictionary,
+    terms: TermDictionary,
+    /// One column for each field, in the order of the schema.
     columns: Vec<Column>,
-    /// The languages of all documents that the index has ever had.
+    /// The languages of all documents that were ever indexed. Removals do not clear a language.
     languages: Languages,
     default_score: f32,
     totals: Totals,
 }
 
-/// The postings of one field.
+/// The inverted index of one field. TEXT fields share [`Postings::terms`] instead of having their
+/// own.
 struct Column {
     values: Values,
     /// The documents that have the field. `None` unless the field has INDEXMISSING.
@@ -77,9 +92,9 @@ struct Column {
 
 enum Values {
     Text(TextField),
-    Tags(Box<Dictionary>),
-    Numbers(Ordered),
-    Places(Ordered),
+    Tags(Box<TermDictionary>),
+    Numbers(NumericIndex),
+    Geo(NumericIndex),
     Unindexed,
 }
 
@@ -94,42 +109,45 @@ pub struct TextField {
 struct Totals {
     length: i128,
     record_bytes: isize,
-    /// The documents whose score is not the default.
-    own_scores: isize,
+    /// The number of documents whose score differs from the default.
+    custom_scores: isize,
 }
 
-/// Figures for FT.INFO. The bytes are estimates.
+/// Statistics for FT.INFO. The sizes are estimates.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Stats {
-    /// The different terms in TEXT fields.
+pub struct PostingsStats {
+    /// The number of distinct terms in TEXT fields.
     pub terms: usize,
-    /// The pairs of a document and one of its terms, tags, numbers or places.
+    /// The number of postings: pairs of a document and one of its terms, tags, numbers or
+    /// coordinates.
     pub records: usize,
     pub inverted_bytes: usize,
     pub forward_bytes: usize,
 }
 
 impl Postings {
-    pub fn new(definition: &Definition) -> Postings {
+    pub fn new(definition: &IndexDefinition) -> Postings {
         let mut postings = Postings { default_score: definition.score as f32, ..Self::default() };
         postings.grow(definition);
         postings
     }
 
-    /// Adds the new fields of the definition. A document lacks them until it is set again.
-    pub fn grow(&mut self, definition: &Definition) {
+    /// Adds the fields that have been appended to the definition. Existing documents lack these
+    /// fields until they are set again.
+    pub fn grow(&mut self, definition: &IndexDefinition) {
         self.columns.extend(definition.fields[self.columns.len()..].iter().map(Column::new));
     }
 
-    /// Adds or replaces a document, and returns whether the index has changed. If a value does not
-    /// fit its field, the call fails and removes the document.
+    /// Adds or replaces a document, and returns true if that changed the index. If a value is
+    /// invalid for its field, this removes the document and fails.
     pub fn set(
         &mut self,
-        definition: &Definition,
+        definition: &IndexDefinition,
         id: DocId,
-        content: &Content<'_>,
+        content: &DocumentContent<'_>,
     ) -> Result<bool, Error> {
         assert_eq!(definition.fields.len(), self.columns.len(), "`grow` follows each new field");
+
         let new = match reader::read(self, definition, id, content) {
             Ok(record) => record,
             Err(error) => {
@@ -140,8 +158,9 @@ impl Postings {
         if self.records.get(id) == Some(&new) {
             return Ok(false);
         }
+
         let old = self.records.remove(id);
-        self.update(id, old.as_deref().map(Record), Some(Record(&new)));
+        self.update(id, old.as_deref().map(ForwardRecord), Some(ForwardRecord(&new)));
         self.records.insert(id, new);
         self.all.insert(id);
         Ok(true)
@@ -150,37 +169,52 @@ impl Postings {
     /// Does nothing if there is no such document.
     pub fn remove(&mut self, id: DocId) {
         if let Some(old) = self.records.remove(id) {
-            self.update(id, Some(Record(&old)), None);
+            self.update(id, Some(ForwardRecord(&old)), None);
             self.all.remove(id);
         }
     }
 
-    /// Changes the postings where two records differ.
-    fn update(&mut self, id: DocId, old: Option<Record<'_>>, new: Option<Record<'_>>) {
-        let mut sections = [old, new].map(|r| r.into_iter().flat_map(Record::sections).peekable());
-        let mut has_other_text = false;
+    /// Updates the inverted index and the totals for the differences between two versions of a
+    /// record.
+    fn update(
+        &mut self,
+        id: DocId,
+        old: Option<ForwardRecord<'_>>,
+        new: Option<ForwardRecord<'_>>,
+    ) {
+        let mut old_sections = old.into_iter().flat_map(ForwardRecord::sections).peekable();
+        let mut new_sections = new.into_iter().flat_map(ForwardRecord::sections).peekable();
+        let mut text_changed = false;
         for (field, column) in self.columns.iter_mut().enumerate() {
-            let [old, new] = sections.each_mut().map(|rest| rest.next_if(|s| s.field == field));
+            let old = old_sections.next_if(|section| section.field == field);
+            let new = new_sections.next_if(|section| section.field == field);
             if old != new {
-                has_other_text |= matches!(column.values, Values::Text(_));
+                text_changed |= matches!(column.values, Values::Text(_));
                 column.update(id, old, new);
             }
         }
-        if has_other_text {
-            let (old, new) = (self.terms_of(old), self.terms_of(new));
-            differences(old, new, &mut |term, has| self.terms.set(term as TermId, id, has));
+
+        // All TEXT fields share one dictionary, so their terms are compared together.
+        if text_changed {
+            let old_terms = self.terms_of(old);
+            let new_terms = self.terms_of(new);
+            for_each_difference(old_terms, new_terms, &mut |term, is_added| {
+                self.terms.set(term as TermId, id, is_added)
+            });
         }
+
+        // Subtract the old record from the totals, and add the new one.
         for (record, sign) in [(old, -1), (new, 1)] {
             let Some(record) = record else { continue };
             let header = record.header();
             self.languages |= header.language.bit();
             self.totals.length += sign as i128 * (f64::from(header.length) * LENGTH_SCALE) as i128;
             self.totals.record_bytes += sign * record.0.len().next_multiple_of(16) as isize;
-            self.totals.own_scores += sign * isize::from(header.score != self.default_score);
+            self.totals.custom_scores += sign * isize::from(header.score != self.default_score);
         }
     }
 
-    fn terms_of(&self, record: Option<Record<'_>>) -> Vec<u64> {
+    fn terms_of(&self, record: Option<ForwardRecord<'_>>) -> Vec<u64> {
         let mut terms = Vec::new();
         for (section, _) in record.into_iter().flat_map(|record| self.texts(record)) {
             terms.reserve(section.len());
@@ -193,8 +227,8 @@ impl Postings {
         &self.all
     }
 
-    pub fn record(&self, id: DocId) -> Option<Record<'_>> {
-        self.records.get(id).map(|bytes| Record(bytes))
+    pub fn record(&self, id: DocId) -> Option<ForwardRecord<'_>> {
+        self.records.get(id).map(|bytes| ForwardRecord(bytes))
     }
 
     /// Returns a document's first value in `field`, which must be NUMERIC.
@@ -202,20 +236,21 @@ impl Postings {
         self.record(id)?.section(field)?.values().next().map(unpack_number)
     }
 
-    pub fn terms(&self) -> &Dictionary {
+    pub fn terms(&self) -> &TermDictionary {
         &self.terms
     }
 
-    pub fn tag_dictionary(&self, field: usize) -> Option<&Dictionary> {
+    pub fn tag_dictionary(&self, field: usize) -> Option<&TermDictionary> {
         match &self.columns[field].values {
             Values::Tags(tags) => Some(tags),
             _ => None,
         }
     }
 
-    pub fn ordered(&self, field: usize) -> Option<&Ordered> {
+    /// Returns the sorted index of a NUMERIC or GEO field.
+    pub fn ordered(&self, field: usize) -> Option<&NumericIndex> {
         match &self.columns[field].values {
-            Values::Numbers(keys) | Values::Places(keys) => Some(keys),
+            Values::Numbers(keys) | Values::Geo(keys) => Some(keys),
             _ => None,
         }
     }
@@ -233,44 +268,48 @@ impl Postings {
         }
     }
 
-    /// Yields the TEXT fields that are indexed, with their positions.
+    /// Iterates over the indexed TEXT fields and their positions in the schema.
     pub fn text_fields(&self) -> impl Iterator<Item = (usize, TextField)> {
         (0..self.columns.len()).filter_map(|field| Some((field, self.text_field(field)?)))
     }
 
-    /// Yields the sections of a record that have terms.
-    pub fn texts<'a>(&self, record: Record<'a>) -> impl Iterator<Item = (Section<'a>, TextField)> {
+    /// Iterates over the sections of a record that belong to indexed TEXT fields.
+    pub fn texts<'a>(
+        &self,
+        record: ForwardRecord<'a>,
+    ) -> impl Iterator<Item = (FieldSection<'a>, TextField)> {
         record.sections().filter_map(|section| Some((section, self.text_field(section.field)?)))
     }
 
-    /// Returns at least the languages of all documents.
+    /// Returns a superset of the languages of the current documents.
     pub fn languages(&self) -> Languages {
         self.languages
     }
 
-    /// Returns the mean of [`Header::length`].
+    /// Returns the mean of [`RecordHeader::length`].
     pub fn mean_length(&self) -> f64 {
         self.totals.length as f64 / LENGTH_SCALE / self.all.len().max(1) as f64
     }
 
     /// Returns the default score, if all documents have it.
     pub fn common_score(&self) -> Option<f32> {
-        (self.totals.own_scores == 0).then_some(self.default_score)
+        (self.totals.custom_scores == 0).then_some(self.default_score)
     }
 
-    pub fn stats(&self) -> Stats {
+    pub fn stats(&self) -> PostingsStats {
         let (mut records, mut inverted_bytes) = self.terms.pairs_and_bytes();
         for column in &self.columns {
             let (pairs, bytes) = match &column.values {
                 Values::Tags(tags) => tags.pairs_and_bytes(),
-                Values::Numbers(keys) | Values::Places(keys) => keys.pairs_and_bytes(),
+                Values::Numbers(keys) | Values::Geo(keys) => keys.pairs_and_bytes(),
                 Values::Text(_) | Values::Unindexed => continue,
             };
             records += pairs;
             inverted_bytes += bytes;
         }
+
         let forward_bytes = self.totals.record_bytes as usize + self.records.heap_bytes();
-        Stats { terms: self.terms.len(), records, inverted_bytes, forward_bytes }
+        PostingsStats { terms: self.terms.len(), records, inverted_bytes, forward_bytes }
     }
 }
 
@@ -279,41 +318,50 @@ impl Column {
         let is_stemmed = !field.flags.contains(FieldFlags::NOSTEM);
         let values = match field.kind {
             _ if field.flags.contains(FieldFlags::NOINDEX) => Values::Unindexed,
-            Kind::Text { weight } => Values::Text(TextField { weight, is_stemmed }),
-            Kind::Tag { .. } => Values::Tags(Box::default()),
-            Kind::Numeric => Values::Numbers(Ordered::default()),
-            Kind::Geo => Values::Places(Ordered::default()),
-            Kind::Vector(_) => Values::Unindexed,
+            FieldType::Text { weight } => Values::Text(TextField { weight, is_stemmed }),
+            FieldType::Tag { .. } => Values::Tags(Box::default()),
+            FieldType::Numeric => Values::Numbers(NumericIndex::default()),
+            FieldType::Geo => Values::Geo(NumericIndex::default()),
+            FieldType::Vector(_) => Values::Unindexed,
         };
-        Column { values, present: field.flags.contains(FieldFlags::INDEXMISSING).then(DocSet::new) }
+        let indexes_missing = field.flags.contains(FieldFlags::INDEXMISSING);
+        Column { values, present: indexes_missing.then(DocSet::new) }
     }
 
-    fn update(&mut self, id: DocId, old: Option<Section<'_>>, new: Option<Section<'_>>) {
+    fn update(&mut self, id: DocId, old: Option<FieldSection<'_>>, new: Option<FieldSection<'_>>) {
         if let Some(present) = &mut self.present {
             match new {
                 Some(_) => present.insert(id),
                 None => present.remove(id),
             };
         }
+
         let set: &mut dyn FnMut(u64, bool) = match &mut self.values {
-            Values::Tags(tags) => &mut |tag, has| tags.set(tag as TermId, id, has),
-            Values::Numbers(keys) => &mut |n, has| keys.set(number_key(unpack_number(n)), id, has),
-            Values::Places(keys) => &mut |geohash, has| keys.set(geohash, id, has),
+            Values::Tags(tags) => &mut |tag, is_added| tags.set(tag as TermId, id, is_added),
+            Values::Numbers(keys) => {
+                &mut |packed, is_added| keys.set(number_key(unpack_number(packed)), id, is_added)
+            }
+            Values::Geo(keys) => &mut |geohash, is_added| keys.set(geohash, id, is_added),
             Values::Text(_) | Values::Unindexed => return,
         };
-        let [old, new] = [old, new].map(|s| s.map_or_else(Vec::new, |s| s.values().collect()));
-        differences(old, new, set);
+        let values_of = |section: Option<FieldSection<'_>>| match section {
+            Some(section) => section.values().collect(),
+            None => Vec::new(),
+        };
+        for_each_difference(values_of(old), values_of(new), set);
     }
 }
 
-/// Calls `set` once for each value that only one list has, with true if that list is `new`.
-fn differences(mut old: Vec<u64>, mut new: Vec<u64>, set: &mut dyn FnMut(u64, bool)) {
+/// Calls `set(value, true)` for each value that is only in `new`, and then `set(value, false)` for
+/// each one that is only in `old`.
+fn for_each_difference(mut old: Vec<u64>, mut new: Vec<u64>, set: &mut dyn FnMut(u64, bool)) {
     for values in [&mut old, &mut new] {
         values.sort_unstable();
         values.dedup();
     }
-    for (values, others, is_new) in [(&new, &old, true), (&old, &new, false)] {
-        for &value in values.iter().filter(|value| others.binary_search(value).is_err()) {
+
+    for (values, other_side, is_new) in [(&new, &old, true), (&old, &new, false)] {
+        for &value in values.iter().filter(|value| other_side.binary_search(value).is_err()) {
             set(value, is_new);
         }
     }

@@ -1,11 +1,12 @@
-//! Tests of changes. The tests of the matcher compare the postings with the documents.
+//! Tests updates to the postings. The matcher's tests check that the postings agree with the
+//! documents.
 
 use super::*;
 use crate::schema::tests::{definition, with_cursor};
 
-pub fn content<'a>(values: impl IntoIterator<Item = (usize, &'a str)>) -> Content<'a> {
-    let input = |(field, text): (usize, &'a str)| (field, Input::Text(text.as_bytes().into()));
-    Content { score: 1.0, language: None, values: values.into_iter().map(input).collect() }
+pub fn content<'a>(values: impl IntoIterator<Item = (usize, &'a str)>) -> DocumentContent<'a> {
+    let input = |(field, text): (usize, &'a str)| (field, FieldValue::Text(text.as_bytes().into()));
+    DocumentContent { score: 1.0, language: None, values: values.into_iter().map(input).collect() }
 }
 
 #[test]
@@ -28,7 +29,7 @@ fn a_change_is_reported_and_an_error_leaves_nothing() {
         assert_eq!(set(&text, "0.1"), (Some(true), Some(0.1), 1, 2));
         assert_eq!(set(&(text + " more"), "0.1"), (Some(true), Some(0.1), 2, 2));
         assert_eq!(set("new", "bad"), (None, None, 0, 0));
-        assert_eq!(postings.stats(), Stats::default());
+        assert_eq!(postings.stats(), PostingsStats::default());
     }
 }
 
@@ -45,7 +46,7 @@ fn a_new_field_is_read_although_the_old_text_is_the_same() {
 
 #[test]
 fn the_documents_of_a_term_pass_through_all_encodings() {
-    let (mut docs, mut model) = (Docs::of(&[]), DocSet::new());
+    let (mut docs, mut model) = (PostingList::of(&[]), DocSet::new());
     for id in (0..400).chain((0..400).map(|n| n * 7 % 400)) {
         if model.remove(id) {
             docs.remove(id);

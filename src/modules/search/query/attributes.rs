@@ -1,4 +1,4 @@
-//! Parses KNN, VECTOR_RANGE, and attributes: `=>{$name: value; …}`.
+//! Parses KNN and VECTOR_RANGE clauses, and query attributes (`=>{$name: value; …}`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,8 +7,8 @@ use base::numbers::parse_i64;
 use base::resp::Error;
 
 use super::parser::{Parsed, Parser, check_limit};
-use super::{Knn, Nearness, Node, Policy, VectorRange};
-use crate::schema::Kind;
+use super::{HybridPolicy, Knn, Proximity, QueryNode, VectorRange};
+use crate::schema::FieldType;
 use crate::schema::arguments::{error, keyword, parse_count, parse_up_to, shown};
 use crate::schema::text::unescape;
 
@@ -21,25 +21,28 @@ struct Attribute<'a> {
 
 impl<'a> Parser<'a> {
     /// Applies the attributes that follow a clause, if there are any.
-    pub fn with_attributes(&mut self, node: Option<Node>) -> Parsed {
+    pub fn with_attributes(&mut self, node: Option<QueryNode>) -> Parsed {
         let attributes = self.attributes()?;
         let Some(mut node) = node else { return Ok(None) };
+
         let mut weight = None;
         for attribute in attributes {
             match (&keyword(&attribute.name)[..], &mut node) {
                 ("WEIGHT", _) => weight = Some(attribute.number()?),
-                ("EPSILON", Node::VectorRange(nth)) => {
+                ("EPSILON", QueryNode::VectorRange(nth)) => {
                     self.query.ranges[*nth].epsilon = Some(attribute.number()?);
                 }
-                ("YIELD_DISTANCE_AS", Node::VectorRange(nth)) => {
+                ("YIELD_DISTANCE_AS", QueryNode::VectorRange(nth)) => {
                     self.query.ranges[*nth].name = Some(unescape(attribute.value));
                 }
-                (_, Node::And(_, nearness)) => attribute.apply_to_text(nearness)?,
-                _ => attribute.apply_to_text(&mut Nearness::default())?,
+                (_, QueryNode::And(_, proximity)) => attribute.apply_to_text(proximity)?,
+                // Only an intersection has a proximity, so just validate the attribute.
+                _ => attribute.apply_to_text(&mut Proximity::default())?,
             }
         }
+
         Ok(Some(match weight {
-            Some(weight) => Node::Weighted(Box::new(node), weight),
+            Some(weight) => QueryNode::Weighted(Box::new(node), weight),
             None => node,
         }))
     }
@@ -66,6 +69,7 @@ impl<'a> Parser<'a> {
         let k = parse_count(self.scanner.argument()?).ok_or_else(|| self.scanner.syntax_error())?;
         let field_name = self.field_name()?;
         let (field, blob) = self.vector(&field_name)?;
+
         let name = [b"__", &field_name[..], b"_score"].concat();
         let mut knn = Knn { field, k, blob, name, ef_runtime: None, policy: None };
         while !self.scanner.take("]") {
@@ -79,22 +83,25 @@ impl<'a> Parser<'a> {
     }
 
     /// Reads `radius $blob`.
-    pub fn vector_range(&mut self, field_name: &[u8]) -> Result<Node, Error> {
+    pub fn vector_range(&mut self, field_name: &[u8]) -> Result<QueryNode, Error> {
         let attribute = Attribute { name: b"radius".into(), value: self.scanner.argument()? };
         let radius = attribute.required(parse_up_to(attribute.value, f64::INFINITY))?;
         let (field, blob) = self.vector(field_name)?;
         self.query.ranges.push(VectorRange { field, radius, blob, epsilon: None, name: None });
         check_limit(self.query.ranges.len(), RANGES_MAX, "vector ranges")?;
-        Ok(Node::VectorRange(self.query.ranges.len() - 1))
+        Ok(QueryNode::VectorRange(self.query.ranges.len() - 1))
     }
 
+    /// Resolves a VECTOR field, and reads the `$blob` parameter that is compared with it.
     fn vector(&mut self, field_name: &[u8]) -> Result<(usize, Arc<[u8]>), Error> {
         let field = self.known_field(field_name)?;
-        let Kind::Vector(spec) = &self.definition.fields[field].kind else {
+        let FieldType::Vector(spec) = &self.definition.fields[field].kind else {
             return Err(self.scanner.error_near("Expected a VECTOR field", field_name));
         };
+
         let blob = self.scanner.param()?;
-        let (size, expected) = (blob.len(), spec.blob_bytes());
+        let size = blob.len();
+        let expected = spec.blob_bytes();
         if size != expected {
             return Err(error(format_args!(
                 "Error parsing vector similarity query: query vector blob size ({size}) does not \
@@ -104,10 +111,11 @@ impl<'a> Parser<'a> {
         Ok((field, blob.clone()))
     }
 
+    /// Fails if two vector clauses return their distance under the same name.
     pub fn check_distance_names(&self) -> Result<(), Error> {
-        let of_ranges = self.query.ranges.iter().filter_map(|range| range.name.as_ref());
+        let range_names = self.query.ranges.iter().filter_map(|range| range.name.as_ref());
         let mut seen = BTreeSet::new();
-        for name in of_ranges.chain(self.query.knn.iter().map(|knn| &knn.name)) {
+        for name in range_names.chain(self.query.knn.iter().map(|knn| &knn.name)) {
             if !seen.insert(name) {
                 let name = shown(name);
                 return Err(error(format_args!("Property `{name}` specified more than once")));
@@ -118,10 +126,11 @@ impl<'a> Parser<'a> {
 }
 
 impl Attribute<'_> {
-    fn apply_to_text(&self, nearness: &mut Nearness) -> Result<(), Error> {
+    /// Applies SLOP or INORDER. A negative SLOP means no limit.
+    fn apply_to_text(&self, proximity: &mut Proximity) -> Result<(), Error> {
         match &keyword(&self.name)[..] {
-            "SLOP" => nearness.slop = self.required(parse_i64(self.value))?.try_into().ok(),
-            "INORDER" => nearness.in_order = self.boolean()?,
+            "SLOP" => proximity.slop = self.required(parse_i64(self.value))?.try_into().ok(),
+            "INORDER" => proximity.in_order = self.boolean()?,
             "PHONETIC" if self.boolean()? => return Err(error("PHONETIC is not supported")),
             "PHONETIC" => {}
             _ => return Err(self.unknown()),
@@ -137,11 +146,11 @@ impl Attribute<'_> {
                 knn.ef_runtime = Some(self.required(count)?);
             }
             "HYBRID_POLICY" => match &keyword(self.value)[..] {
-                "ADHOC_BF" => knn.policy = Some(Policy::Exact),
-                "BATCHES" => knn.policy = Some(Policy::Batches),
+                "ADHOC_BF" => knn.policy = Some(HybridPolicy::Exact),
+                "BATCHES" => knn.policy = Some(HybridPolicy::Batches),
                 _ => return Err(self.invalid()),
             },
-            // These tune algorithms of Redis, and change nothing here.
+            // These tune algorithms that are specific to Redis. We validate and ignore them.
             "BATCH_SIZE" | "SHARD_K_RATIO" | "EPSILON" => _ = self.number()?,
             _ => return Err(self.unknown()),
         }

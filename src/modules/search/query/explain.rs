@@ -1,22 +1,25 @@
-//! Shows how a query was understood, as an indented tree. The format is meant for people.
+//! Prints a parsed query as an indented tree for FT.EXPLAIN. The format is meant for humans.
 
 use std::borrow::Cow;
 use std::ops::Bound;
 
-use super::{Circle, Filter, Node, Pattern, Query, Scope, Word};
-use crate::schema::Definition;
+use super::{Circle, FieldFilter, FieldScope, Pattern, Query, QueryNode, Word};
+use crate::schema::IndexDefinition;
 use crate::schema::arguments::shown;
 
-/// Each line names its fields, so the text could otherwise be far longer than the query.
+/// The maximum number of field names per line. Every line repeats its fields, so without a limit
+/// the output could be far longer than the query.
 const SHOWN_FIELDS_MAX: usize = 8;
+const INDENT_LEVELS_MAX: usize = 32;
 
 impl Query {
-    /// Each line ends with a line feed.
-    pub fn explain(&self, definition: &Definition) -> String {
+    /// Returns the output of FT.EXPLAIN. Every line ends with a line feed.
+    pub fn explain(&self, definition: &IndexDefinition) -> String {
         let mut writer = Writer { query: self, definition, text: String::new(), depth: 0 };
         match &self.knn {
             Some(knn) => {
-                let (field, name) = (writer.name(knn.field), shown(&knn.name));
+                let field = writer.name(knn.field);
+                let name = shown(&knn.name);
                 writer.unary(&format!("KNN {} @{field} AS {name}", knn.k), &self.root);
             }
             None => writer.node(&self.root),
@@ -27,22 +30,22 @@ impl Query {
 
 struct Writer<'a> {
     query: &'a Query,
-    definition: &'a Definition,
+    definition: &'a IndexDefinition,
     text: String,
     depth: usize,
 }
 
 impl<'a> Writer<'a> {
-    fn node(&mut self, node: &Node) {
+    fn node(&mut self, node: &QueryNode) {
         match node {
-            Node::All => self.line("<WILDCARD>"),
-            Node::Nothing => self.line("<EMPTY>"),
-            Node::Word(nth) => self.word(&self.query.words[*nth]),
-            Node::Pattern(nth) => {
+            QueryNode::All => self.line("<WILDCARD>"),
+            QueryNode::Nothing => self.line("<EMPTY>"),
+            QueryNode::Word(nth) => self.word(&self.query.words[*nth]),
+            QueryNode::Pattern(nth) => {
                 let (pattern, scope) = &self.query.patterns[*nth];
                 self.line(&(self.scope(scope) + &pattern_text(pattern)));
             }
-            Node::VectorRange(nth) => {
+            QueryNode::VectorRange(nth) => {
                 let range = &self.query.ranges[*nth];
                 self.line(&format!(
                     "VECTOR_RANGE {{@{} {}}}",
@@ -50,33 +53,40 @@ impl<'a> Writer<'a> {
                     range.radius
                 ));
             }
-            Node::Field(field, filter) => self.line(&filter_text(&self.name(*field), filter)),
-            Node::And(operands, nearness) => {
-                let slop = nearness.slop.map(|slop| format!(" SLOP {slop}")).unwrap_or_default();
-                let order = if nearness.in_order { " INORDER" } else { "" };
+            QueryNode::Field(field, filter) => self.line(&filter_text(&self.name(*field), filter)),
+            QueryNode::And(operands, proximity) => {
+                let slop = proximity.slop.map(|slop| format!(" SLOP {slop}")).unwrap_or_default();
+                let order = if proximity.in_order { " INORDER" } else { "" };
                 self.block(&format!("INTERSECT{slop}{order}"), operands);
             }
-            Node::Or(operands) => self.block("UNION", operands),
-            Node::Not(operand) => self.unary("NOT", operand),
-            Node::Optional(operand) => self.unary("OPTIONAL", operand),
-            Node::Weighted(operand, weight) => self.unary(&format!("WEIGHT {weight}"), operand),
+            QueryNode::Or(operands) => self.block("UNION", operands),
+            QueryNode::Not(operand) => self.unary("NOT", operand),
+            QueryNode::Optional(operand) => self.unary("OPTIONAL", operand),
+            QueryNode::Weighted(operand, weight) => {
+                self.unary(&format!("WEIGHT {weight}"), operand)
+            }
         }
     }
 
     fn word(&mut self, word: &Word) {
-        let (scope, term) = (self.scope(&word.scope), shown(&word.term));
-        let Some(stem) = &word.stem else { return self.line(&format!("{scope}\"{term}\"")) };
+        let scope = self.scope(&word.scope);
+        let term = shown(&word.term);
+        let Some(stem) = &word.stem else {
+            self.line(&format!("{scope}\"{term}\""));
+            return;
+        };
+
         self.line(&format!("{scope}UNION {{"));
         self.line(&format!("  {term}"));
         self.line(&format!("  +{}(expanded)", shown(stem)));
         self.line("}");
     }
 
-    fn unary(&mut self, title: &str, operand: &Node) {
+    fn unary(&mut self, title: &str, operand: &QueryNode) {
         self.block(title, std::slice::from_ref(operand));
     }
 
-    fn block(&mut self, title: &str, operands: &[Node]) {
+    fn block(&mut self, title: &str, operands: &[QueryNode]) {
         self.line(&format!("{title} {{"));
         self.depth += 1;
         for operand in operands {
@@ -87,11 +97,11 @@ impl<'a> Writer<'a> {
     }
 
     fn line(&mut self, line: &str) {
-        self.text.extend([&"  ".repeat(self.depth.min(32)), line, "\n"]);
+        self.text.extend([&"  ".repeat(self.depth.min(INDENT_LEVELS_MAX)), line, "\n"]);
     }
 
-    fn scope(&self, scope: &Scope) -> String {
-        let Scope::Only(fields) = scope else { return String::new() };
+    fn scope(&self, scope: &FieldScope) -> String {
+        let FieldScope::Only(fields) = scope else { return String::new() };
         let names = fields.iter().take(SHOWN_FIELDS_MAX).map(|&field| self.name(field));
         let more = if fields.len() > SHOWN_FIELDS_MAX { "|..." } else { "" };
         format!("@{}{more}:", Vec::from_iter(names).join("|"))
@@ -111,26 +121,26 @@ fn pattern_text(pattern: &Pattern) -> String {
     }
 }
 
-fn filter_text(name: &str, filter: &Filter) -> String {
+fn filter_text(name: &str, filter: &FieldFilter) -> String {
     match filter {
-        Filter::Tags { exact, patterns } => {
+        FieldFilter::Tags { exact, patterns } => {
             let exact = exact.iter().map(|tag| shown(tag).into_owned());
             let tags = Vec::from_iter(exact.chain(patterns.iter().map(pattern_text)));
             format!("TAG:@{name} {{{}}}", tags.join(" | "))
         }
-        Filter::Numbers((min, max)) => {
-            let parts = |bound, end| match bound {
+        FieldFilter::Numbers((min, max)) => {
+            let limit_and_operator = |bound, infinity| match bound {
                 Bound::Included(number) => (number, "<="),
                 Bound::Excluded(number) => (number, "<"),
-                Bound::Unbounded => (end, "<="),
+                Bound::Unbounded => (infinity, "<="),
             };
-            let (min, above) = parts(*min, f64::NEG_INFINITY);
-            let (max, below) = parts(*max, f64::INFINITY);
+            let (min, above) = limit_and_operator(*min, f64::NEG_INFINITY);
+            let (max, below) = limit_and_operator(*max, f64::INFINITY);
             format!("NUMERIC {{{min:.6} {above} @{name} {below} {max:.6}}}")
         }
-        Filter::Area(Circle { center, radius_m }) => {
+        FieldFilter::Area(Circle { center, radius_m }) => {
             format!("GEO {{@{name} {},{} {radius_m} m}}", center.longitude, center.latitude)
         }
-        Filter::Missing => format!("ISMISSING {{@{name}}}"),
+        FieldFilter::Missing => format!("ISMISSING {{@{name}}}"),
     }
 }

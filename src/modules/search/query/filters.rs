@@ -7,7 +7,7 @@ use base::resp::Error;
 use storage::data::geohash::Point;
 
 use super::parser::{Parser, check_limit};
-use super::{Circle, Filter, Node, Pattern, Scope};
+use super::{Circle, FieldFilter, FieldScope, Pattern, QueryNode};
 use crate::schema::FieldFlags;
 use crate::schema::arguments::{error, keyword, parse_up_to, shown};
 use crate::schema::text::{fold, unescape};
@@ -20,8 +20,9 @@ enum Tag {
 }
 
 impl Parser<'_> {
-    /// Reads what follows `@name`. Returns `None`, and takes nothing, if that is a search for text.
-    pub fn filter(&mut self, name: &[u8]) -> Result<Option<Node>, Error> {
+    /// Parses the condition that follows `@name`. If it is a text search instead, returns `None`
+    /// and consumes nothing.
+    pub fn filter(&mut self, name: &[u8]) -> Result<Option<QueryNode>, Error> {
         if self.scanner.take_all(&[":", "{"]) {
             self.tags(name).map(Some)
         } else if self.scanner.take_all(&[":", "["]) {
@@ -35,12 +36,14 @@ impl Parser<'_> {
         }
     }
 
-    pub fn filter_node(&self, name: &[u8], filter: Filter) -> Result<Node, Error> {
+    /// Builds the node for a condition on the field `name`, after checking that the field supports
+    /// it.
+    pub fn filter_node(&self, name: &[u8], filter: FieldFilter) -> Result<QueryNode, Error> {
         let field = match filter {
-            Filter::Tags { .. } => self.find_field(name, "TAG")?,
-            Filter::Numbers(_) => self.find_field(name, "NUMERIC")?,
-            Filter::Area(_) => self.find_field(name, "GEO")?,
-            Filter::Missing => {
+            FieldFilter::Tags { .. } => self.find_field(name, "TAG")?,
+            FieldFilter::Numbers(_) => self.find_field(name, "NUMERIC")?,
+            FieldFilter::Area(_) => self.find_field(name, "GEO")?,
+            FieldFilter::Missing => {
                 let field = self.known_field(name)?;
                 if !self.has_flag(field, FieldFlags::INDEXMISSING) {
                     return Err(error(format_args!(
@@ -51,13 +54,16 @@ impl Parser<'_> {
                 Some(field)
             }
         };
-        Ok(field.map_or(Node::Nothing, |field| Node::Field(field, Box::new(filter))))
+        Ok(field.map_or(QueryNode::Nothing, |field| QueryNode::Field(field, Box::new(filter))))
     }
 
-    fn tags(&mut self, name: &[u8]) -> Result<Node, Error> {
+    /// Parses the rest of `{tag | tag | …}`.
+    fn tags(&mut self, name: &[u8]) -> Result<QueryNode, Error> {
         let field = self.find_field(name, "TAG")?;
         let keeps_case = field.is_some_and(|field| self.has_flag(field, FieldFlags::CASESENSITIVE));
-        let (mut exact, mut patterns) = (Vec::new(), Vec::new());
+
+        let mut exact = Vec::new();
+        let mut patterns = Vec::new();
         loop {
             match self.tag(keeps_case)? {
                 Tag::Exact(tag) => exact.push(tag),
@@ -72,24 +78,26 @@ impl Parser<'_> {
             }
         }
         self.scanner.expect("}")?;
+
         exact.sort_unstable();
         exact.dedup();
         if let Some(field) = field
             && exact.first().is_some_and(Vec::is_empty)
         {
-            self.check_indexes_empty(&Scope::of(vec![field]))?;
+            self.check_indexes_empty(&FieldScope::of(vec![field]))?;
         }
-        self.filter_node(name, Filter::Tags { exact, patterns })
+        self.filter_node(name, FieldFilter::Tags { exact, patterns })
     }
 
     fn tag(&mut self, keeps_case: bool) -> Result<Tag, Error> {
-        let normal = |text: Vec<u8>| if keeps_case { text } else { fold(&text).into_owned() };
+        let normalize = |text: Vec<u8>| if keeps_case { text } else { fold(&text).into_owned() };
         self.scanner.skip_blanks();
         if let Some(wildcard) = self.scanner.wildcard()? {
-            return Pattern::wildcard(&normal(wildcard.into())).map(Tag::Pattern);
+            return Pattern::wildcard(&normalize(wildcard.into())).map(Tag::Pattern);
         }
+
         let star_before = self.scanner.take_adjacent("*");
-        let text = normal(self.tag_text()?);
+        let text = normalize(self.tag_text()?);
         let star_after = self.scanner.take_adjacent("*");
         if star_before || star_after {
             return Pattern::affix(star_before, &text, star_after).map(Tag::Pattern);
@@ -104,37 +112,42 @@ impl Parser<'_> {
         if self.scanner.rest().starts_with(b"$") {
             return self.scanner.word_or_param();
         }
+
         let text = self.scanner.until(b"{|}*");
         let trimmed = text.trim_ascii_end();
         if trimmed.is_empty() {
             return Err(self.scanner.syntax_error());
         }
-        // An odd number of backslashes protects the first of the trimmed blanks.
-        let protected = trimmed.iter().rev().take_while(|&&byte| byte == b'\\').count() % 2;
-        Ok(unescape(&text[..text.len().min(trimmed.len() + protected)]))
+        // An odd number of trailing backslashes escapes the first whitespace character that was
+        // trimmed.
+        let escaped_space = trimmed.iter().rev().take_while(|&&byte| byte == b'\\').count() % 2;
+        Ok(unescape(&text[..text.len().min(trimmed.len() + escaped_space)]))
     }
 
-    fn bracketed(&mut self, name: &[u8]) -> Result<Node, Error> {
+    /// Parses what follows `@name:[`: a vector range, a numeric range or a geographic radius.
+    fn bracketed(&mut self, name: &[u8]) -> Result<QueryNode, Error> {
         if self.scanner.take("VECTOR_RANGE") {
             return self.vector_range(name);
         }
+
         let mut values = Vec::new();
         while values.len() < 4 && !self.scanner.skip_blanks().starts_with(b"]") {
             values.push(self.number_text()?);
             self.scanner.take(",");
         }
+
         let filter = match &values[..] {
             [only] if !only.starts_with(b"(") => {
-                Filter::Numbers((self.bound(only)?, self.bound(only)?))
+                FieldFilter::Numbers((self.bound(only)?, self.bound(only)?))
             }
-            [min, max] => Filter::Numbers((self.bound(min)?, self.bound(max)?)),
+            [min, max] => FieldFilter::Numbers((self.bound(min)?, self.bound(max)?)),
             [longitude, latitude, radius, unit] => parse_area([longitude, latitude, radius, unit])?,
             _ => return Err(self.scanner.syntax_error()),
         };
         self.filter_node(name, filter)
     }
 
-    fn comparison(&mut self, name: &[u8], operator: &str) -> Result<Node, Error> {
+    fn comparison(&mut self, name: &[u8], operator: &str) -> Result<QueryNode, Error> {
         let number = parse_f64(&self.number_text()?).ok_or_else(|| self.scanner.syntax_error())?;
         let interval = match operator {
             "<" => (Unbounded, Excluded(number)),
@@ -143,13 +156,18 @@ impl Parser<'_> {
             ">=" => (Included(number), Unbounded),
             _ => (Included(number), Included(number)),
         };
-        let node = self.filter_node(name, Filter::Numbers(interval))?;
-        Ok(if operator == "!=" { Node::Not(Box::new(node)) } else { node })
+        let node = self.filter_node(name, FieldFilter::Numbers(interval))?;
+        Ok(if operator == "!=" { QueryNode::Not(Box::new(node)) } else { node })
     }
 
-    /// Reads an argument such as `(-$name`, and fills in the parameter.
+    /// Reads a numeric argument such as `(-$name`, and returns its text with the parameter
+    /// substituted.
     fn number_text(&mut self) -> Result<Vec<u8>, Error> {
-        let mut text = Vec::from_iter(self.scanner.take("(").then_some(b'('));
+        let mut text = Vec::new();
+        if self.scanner.take("(") {
+            text.push(b'(');
+        }
+
         let is_negated = !self.scanner.take("+") && self.scanner.take("-");
         match self.scanner.argument()? {
             number if !is_negated => text.extend(number),
@@ -164,6 +182,7 @@ impl Parser<'_> {
     }
 }
 
+/// Parses one end of a numeric range. A leading `(` makes it exclusive.
 pub fn parse_bound(text: &[u8]) -> Option<Bound<f64>> {
     match text {
         [b'(', number @ ..] => parse_f64(number).map(Excluded),
@@ -171,7 +190,7 @@ pub fn parse_bound(text: &[u8]) -> Option<Bound<f64>> {
     }
 }
 
-pub fn parse_area([longitude, latitude, radius, unit]: [&[u8]; 4]) -> Result<Filter, Error> {
+pub fn parse_area([longitude, latitude, radius, unit]: [&[u8]; 4]) -> Result<FieldFilter, Error> {
     let center = parse_f64(longitude)
         .zip(parse_f64(latitude))
         .map(|(longitude, latitude)| Point { longitude, latitude })
@@ -185,5 +204,5 @@ pub fn parse_area([longitude, latitude, radius, unit]: [&[u8]; 4]) -> Result<Fil
         "MI" => 1609.34,
         _ => return Err(error("Invalid GeoFilter unit")),
     };
-    Ok(Filter::Area(Circle { center, radius_m: radius * unit_m }))
+    Ok(FieldFilter::Area(Circle { center, radius_m: radius * unit_m }))
 }

@@ -1,14 +1,18 @@
-//! The query language, in the dialects 1 to 4. The dialects from 2 on have the same syntax.
+//! The query language, in dialects 1 to 4. Dialects 2 to 4 have the same syntax.
 //!
-//! A [`Query`] depends on the definition of its index, but not on the documents. Its parameters are
-//! filled in, its fields have the right kinds, and its depth is bounded, so functions may recurse.
+//! A [`Query`] depends on the definition of its index, but not on the documents. After parsing, its
+//! parameters are substituted, its fields are known to have the right types, and its depth is
+//! bounded, so it is safe to traverse recursively.
 //!
-//! - `options`: the arguments beside the text of the query.
-//! - `scanner`: the smallest parts of the text.
-//! - `parser`: operators and words. `filters`: tags, numbers and places.
-//!   `attributes`: vector clauses, and all that follows `=>`.
-//! - `pattern`: wildcards and fuzzy words.
-//! - `explain`: the text of FT.EXPLAIN.
+//! | file | contents |
+//! |---|---|
+//! | `options.rs` | the command arguments that affect the query |
+//! | `scanner.rs` | tokens and parameters |
+//! | `parser.rs` | operators and words |
+//! | `filters.rs` | TAG, NUMERIC and GEO conditions |
+//! | `attributes.rs` | vector clauses, and everything that follows `=>` |
+//! | `pattern.rs` | wildcards and fuzzy matching |
+//! | `explain.rs` | the output of FT.EXPLAIN |
 
 mod attributes;
 mod explain;
@@ -23,7 +27,7 @@ pub mod tests;
 use std::ops::Bound;
 use std::sync::Arc;
 
-pub use options::{Options, Scorer};
+pub use options::{QueryOptions, Scorer};
 pub use pattern::Pattern;
 use storage::data::geohash::Point;
 
@@ -31,11 +35,11 @@ use crate::schema::Language;
 
 #[derive(Clone, Debug, Default)]
 pub struct Query {
-    /// The condition on documents. With KNN, it is the filter.
-    pub root: Node,
+    /// The condition that documents must satisfy. In a KNN query, this is the pre-filter.
+    pub root: QueryNode,
     pub words: Vec<Word>,
     /// The patterns on TEXT fields.
-    pub patterns: Vec<(Pattern, Scope)>,
+    pub patterns: Vec<(Pattern, FieldScope)>,
     pub ranges: Vec<VectorRange>,
     pub knn: Option<Knn>,
     pub scorer: Scorer,
@@ -43,7 +47,7 @@ pub struct Query {
 }
 
 #[derive(Clone, Debug, Default)]
-pub enum Node {
+pub enum QueryNode {
     All,
     #[default]
     Nothing,
@@ -54,18 +58,18 @@ pub enum Node {
     /// A position in [`Query::ranges`].
     VectorRange(usize),
     /// A condition on the field at this position.
-    Field(usize, Box<Filter>),
-    And(Vec<Node>, Nearness),
-    Or(Vec<Node>),
-    Not(Box<Node>),
-    /// Matches each document. The operand only adds to the score.
-    Optional(Box<Node>),
-    Weighted(Box<Node>, f64),
+    Field(usize, Box<FieldFilter>),
+    And(Vec<QueryNode>, Proximity),
+    Or(Vec<QueryNode>),
+    Not(Box<QueryNode>),
+    /// Matches every document. The operand only contributes to the score.
+    Optional(Box<QueryNode>),
+    Weighted(Box<QueryNode>, f64),
 }
 
-/// One value of a field must meet the condition.
+/// A condition on one field. If the field has several values, it is enough that one satisfies it.
 #[derive(Clone, Debug)]
-pub enum Filter {
+pub enum FieldFilter {
     /// `exact` is sorted.
     Tags {
         exact: Vec<Vec<u8>>,
@@ -91,10 +95,10 @@ impl Circle {
 
 pub type Interval = (Bound<f64>, Bound<f64>);
 
-/// A condition on the positions of the words in an intersection. The default always holds.
+/// A condition on the word positions in an intersection. The default imposes no restriction.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Nearness {
-    /// The most other words between the first operand and the last.
+pub struct Proximity {
+    /// The maximum number of other words between the first and the last operand.
     pub slop: Option<u32>,
     pub in_order: bool,
 }
@@ -102,30 +106,30 @@ pub struct Nearness {
 #[derive(Clone, Debug)]
 pub struct Word {
     pub term: Vec<u8>,
-    /// `None` if other forms of the word do not match.
+    /// `None` if only the exact term matches, and not its other inflected forms.
     pub stem: Option<Vec<u8>>,
-    pub scope: Scope,
+    pub scope: FieldScope,
 }
 
-/// The TEXT fields in which a word is sought.
+/// The TEXT fields in which a word or a pattern is searched for.
 #[derive(Clone, Debug)]
-pub enum Scope {
+pub enum FieldScope {
     All,
     /// Sorted positions of fields.
     Only(Arc<[usize]>),
 }
 
-impl Scope {
-    fn of(mut fields: Vec<usize>) -> Scope {
+impl FieldScope {
+    fn of(mut fields: Vec<usize>) -> FieldScope {
         fields.sort_unstable();
         fields.dedup();
-        Scope::Only(fields.into())
+        FieldScope::Only(fields.into())
     }
 
     pub fn contains(&self, field: usize) -> bool {
         match self {
-            Scope::All => true,
-            Scope::Only(fields) => fields.binary_search(&field).is_ok(),
+            FieldScope::All => true,
+            FieldScope::Only(fields) => fields.binary_search(&field).is_ok(),
         }
     }
 }
@@ -133,22 +137,23 @@ impl Scope {
 #[derive(Clone, Debug)]
 pub struct Knn {
     pub field: usize,
-    /// A client chooses this number freely, and also `ef_runtime`.
+    /// Like `ef_runtime`, this comes from the client and is unbounded, so never allocate based on
+    /// it.
     pub k: usize,
-    /// Has the length that the field needs.
+    /// The query vector. Its length has been checked against the field.
     pub blob: Arc<[u8]>,
     /// The name of the distance in results. The default is `__FIELD_score`.
     pub name: Vec<u8>,
     pub ef_runtime: Option<usize>,
-    pub policy: Option<Policy>,
+    pub policy: Option<HybridPolicy>,
 }
 
 /// HYBRID_POLICY: how KNN applies its filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Policy {
+pub enum HybridPolicy {
     /// ADHOC_BF: measure the distance of each document that passes the filter.
     Exact,
-    /// BATCHES: walk the graph.
+    /// BATCHES: search the HNSW graph.
     Batches,
 }
 
@@ -156,7 +161,7 @@ pub enum Policy {
 pub struct VectorRange {
     pub field: usize,
     pub radius: f64,
-    /// Has the length that the field needs.
+    /// The query vector. Its length has been checked against the field.
     pub blob: Arc<[u8]>,
     pub epsilon: Option<f64>,
     /// The name of the distance in results.

@@ -7,22 +7,22 @@ use base::numbers::parse_i64;
 use base::resp::{Cursor, Error};
 
 use super::filters::{parse_area, parse_bound};
-use super::{Filter, Nearness};
+use super::{FieldFilter, Proximity};
 use crate::schema::Language;
 use crate::schema::arguments::{bad_value, count, error, keyword, list, shown, value};
 
 #[derive(Clone, Debug, Default)]
-pub struct Options {
-    /// From 1 to 4. The caller sets the default before it parses options. 0 acts like 1.
+pub struct QueryOptions {
+    /// From 1 to 4; 0 is treated as 1. The caller sets the default before parsing the options.
     pub dialect: u8,
     pub params: BTreeMap<Vec<u8>, Arc<[u8]>>,
     pub is_verbatim: bool,
     pub keeps_stop_words: bool,
-    pub nearness: Nearness,
+    pub proximity: Proximity,
     pub language: Option<Language>,
     pub in_fields: Vec<Vec<u8>>,
     /// FILTER and GEOFILTER, with the names of their fields.
-    pub filters: Vec<(Vec<u8>, Filter)>,
+    pub filters: Vec<(Vec<u8>, FieldFilter)>,
     pub scorer: Scorer,
     pub tanh_factor: Option<usize>,
 }
@@ -31,7 +31,7 @@ pub struct Options {
 pub enum Scorer {
     #[default]
     Bm25Std,
-    /// The matcher gives the scores of BM25STD. Its caller divides them by the highest one.
+    /// The matcher computes BM25STD scores, and its caller divides them by the highest one.
     Bm25StdNorm,
     Bm25StdTanh {
         factor: usize,
@@ -62,11 +62,12 @@ impl Scorer {
     }
 }
 
-impl Options {
-    /// Takes the next option with its values. Returns false, and takes nothing, if the next
-    /// argument is no option of a query.
+impl QueryOptions {
+    /// Consumes the next option and its values. If the next argument is not a query option, returns
+    /// false and consumes nothing.
     pub fn parse_option(&mut self, cursor: &mut Cursor<'_>) -> Result<bool, Error> {
-        let ahead = &mut { *cursor };
+        let mut lookahead = *cursor;
+        let ahead = &mut lookahead;
         let option = &keyword(ahead.next().unwrap_or_default())[..];
         match option {
             "DIALECT" => match count(ahead, option) {
@@ -78,9 +79,9 @@ impl Options {
             "NOSTOPWORDS" => self.keeps_stop_words = true,
             "SLOP" => {
                 let slop = parse_i64(value(ahead, option)?).ok_or_else(|| bad_value(option))?;
-                self.nearness.slop = slop.try_into().ok();
+                self.proximity.slop = slop.try_into().ok();
             }
-            "INORDER" => self.nearness.in_order = true,
+            "INORDER" => self.proximity.in_order = true,
             "LANGUAGE" => self.language = Some(Language::parse(value(ahead, option)?)?),
             "INFIELDS" => {
                 self.in_fields = list(ahead, option)?.into_iter().map(Vec::from).collect()
@@ -90,7 +91,8 @@ impl Options {
                 0 => return Err(bad_value(option)),
                 factor => self.tanh_factor = Some(factor),
             },
-            // Stems and synonyms are the only expansions, and both apply by default.
+            // Ignored, because our only expansions are stemming and synonyms, and both are on by
+            // default.
             "EXPANDER" => _ = value(ahead, option)?,
             "GEOFILTER" => {
                 let mut next = || value(ahead, option);
@@ -99,15 +101,16 @@ impl Options {
             }
             _ => return Ok(false),
         }
+
         *cursor = *ahead;
         Ok(true)
     }
 
-    /// Takes `field min max`, which follow the word FILTER in FT.SEARCH.
+    /// Parses `field min max`, the arguments of the FILTER option of FT.SEARCH.
     pub fn parse_numeric_filter(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Error> {
         let field = value(cursor, "FILTER")?.into();
         let mut bound = || parse_bound(value(cursor, "FILTER")?).ok_or_else(|| bad_value("FILTER"));
-        self.filters.push((field, Filter::Numbers((bound()?, bound()?))));
+        self.filters.push((field, FieldFilter::Numbers((bound()?, bound()?))));
         Ok(())
     }
 

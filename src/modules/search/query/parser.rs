@@ -1,6 +1,6 @@
-//! Parses operators and words by recursive descent.
+//! A recursive-descent parser for the operators and words of a query.
 //!
-//! | dialect | from the tightest binding to the loosest |
+//! | dialect | precedence, from highest to lowest |
 //! |---|---|
 //! | 1 | a run of words; `-` and `~`; union; `@field:`; intersection |
 //! | 2 | `-`, `~` and `@field:`; intersection; union |
@@ -8,41 +8,54 @@
 use base::resp::Error;
 
 use super::scanner::Scanner;
-use super::{Filter, Nearness, Node, Options, Pattern, Query, Scope, Word};
+use super::{FieldFilter, FieldScope, Pattern, Proximity, Query, QueryNode, QueryOptions, Word};
 use crate::schema::arguments::error;
 use crate::schema::text::{self, fold, word_length};
-use crate::schema::{Definition, FieldFlags};
+use crate::schema::{FieldFlags, IndexDefinition};
 
-/// Libraries add a pair of parentheses for each operator, so real queries can be deep.
+/// The maximum nesting depth. Real queries can be deep, because the query builders of client
+/// libraries add parentheses for each operator.
 pub(super) const DEPTH_MAX: usize = 256;
-/// A list of tags is one clause.
+/// The maximum number of clauses. A whole list of tags counts as one.
 const CLAUSES_MAX: usize = 32_768;
-/// Each pattern may be compared with all terms of a document in one step.
+/// The maximum number of patterns. It is low because a single step may have to match every pattern
+/// against all terms of a document.
 const PATTERNS_MAX: usize = 256;
 
-/// `None` is a clause that has only stop words. The operators around it ignore it.
-pub(super) type Parsed = Result<Option<Node>, Error>;
+/// The result of parsing a clause. `None` means that the clause consists only of stop words, and
+/// the enclosing operators ignore it.
+pub(super) type Parsed = Result<Option<QueryNode>, Error>;
 
 pub(super) struct Parser<'a> {
     pub scanner: Scanner<'a>,
-    pub options: &'a Options,
-    pub definition: &'a Definition,
+    pub options: &'a QueryOptions,
+    pub definition: &'a IndexDefinition,
+    /// The query under construction. Nodes refer to its words, patterns and ranges by position.
     pub query: Query,
-    /// INFIELDS.
-    default_scope: Scope,
-    /// Is set within the operand of `@field:`.
-    field_scope: Option<Scope>,
+    /// The fields given by INFIELDS, or all fields.
+    default_scope: FieldScope,
+    /// Set while parsing the operand of `@field:`.
+    field_scope: Option<FieldScope>,
+    /// This and the following counters enforce the limits above.
     depth: usize,
     clauses: usize,
     patterns: usize,
 }
 
 impl Query {
-    pub fn parse(text: &[u8], options: &Options, definition: &Definition) -> Result<Query, Error> {
+    /// Parses the text of a query and adds the FILTER and GEOFILTER options to it. Fails for a
+    /// syntax error, an unknown field or parameter, or a query that exceeds one of the limits.
+    pub fn parse(
+        text: &[u8],
+        options: &QueryOptions,
+        definition: &IndexDefinition,
+    ) -> Result<Query, Error> {
         let language = options.language.unwrap_or(definition.language);
         let default_scope = match &options.in_fields[..] {
-            [] => Scope::All,
-            names => Scope::of(names.iter().filter_map(|n| definition.field_named(n)).collect()),
+            [] => FieldScope::All,
+            names => FieldScope::of(
+                names.iter().filter_map(|name| definition.field_named(name)).collect(),
+            ),
         };
         let mut parser = Parser {
             scanner: Scanner::new(text, options),
@@ -55,29 +68,33 @@ impl Query {
             clauses: 0,
             patterns: 0,
         };
-        let mut operands = vec![parser.whole()?.unwrap_or_default()];
+
+        let mut operands = vec![parser.whole_query()?.unwrap_or_default()];
         for (name, filter) in &options.filters {
             parser.count_clause()?;
             operands.push(parser.filter_node(name, filter.clone())?);
         }
-        let root = intersection(operands, Nearness::default()).unwrap_or_default();
+        let root = intersection(operands, Proximity::default()).unwrap_or_default();
         Ok(Query { root, ..parser.query })
     }
 }
 
 impl Parser<'_> {
-    fn whole(&mut self) -> Parsed {
+    fn whole_query(&mut self) -> Parsed {
         let text = self.scanner.skip_separators();
         if text.is_empty() {
             return Ok(None);
         }
+
         let root = self.expression()?;
         if self.scanner.take("=>") {
             self.query.knn = Some(self.knn()?);
         } else if self.options.is_dialect_1() && text == b"(*)" {
-            // Redis refuses this query, and libraries tell the dialects apart by that.
+            // Redis rejects this query in dialect 1, and client libraries use that to detect the
+            // dialect.
             return Err(self.scanner.syntax_error());
         }
+
         if !self.scanner.skip_separators().is_empty() {
             return Err(self.scanner.syntax_error());
         }
@@ -93,6 +110,7 @@ impl Parser<'_> {
         }
     }
 
+    /// Parses a union: operands separated by `|`.
     fn alternatives(&mut self, operand: fn(&mut Self) -> Parsed) -> Parsed {
         let mut operands = Vec::new();
         loop {
@@ -104,23 +122,25 @@ impl Parser<'_> {
         }
     }
 
+    /// Parses an intersection: operands that follow each other without an operator.
     fn sequence(&mut self, operand: fn(&mut Self) -> Parsed) -> Parsed {
         let mut operands = Vec::new();
         loop {
             operands.extend(operand(self)?);
             if let [] | [b')' | b'|' | b'=', ..] = self.scanner.skip_separators() {
-                return Ok(intersection(operands, self.options.nearness));
+                return Ok(intersection(operands, self.options.proximity));
             }
         }
     }
 
-    /// Each recursion of the parser passes this function.
+    /// Parses an operand and its attributes. All recursion passes through here, so this is where
+    /// the depth is limited.
     fn operand(&mut self) -> Parsed {
         self.depth += 1;
         check_limit(self.depth, DEPTH_MAX, "levels")?;
         let node = match self.scanner.skip_separators() {
-            [b'-', ..] => self.unary(Node::Not),
-            [b'~', ..] => self.unary(Node::Optional),
+            [b'-', ..] => self.unary(QueryNode::Not),
+            [b'~', ..] => self.unary(QueryNode::Optional),
             [b'(', ..] => self.group(),
             [b'@', ..] => self.field_clause(),
             _ => self.leaf(),
@@ -129,7 +149,7 @@ impl Parser<'_> {
         self.with_attributes(node)
     }
 
-    fn unary(&mut self, operator: fn(Box<Node>) -> Node) -> Parsed {
+    fn unary(&mut self, operator: fn(Box<QueryNode>) -> QueryNode) -> Parsed {
         self.count_clause()?;
         self.scanner.advance(1);
         Ok(self.operand()?.map(Box::new).map(operator))
@@ -151,6 +171,8 @@ impl Parser<'_> {
         if let Some(node) = self.filter(&name)? {
             return Ok(Some(node));
         }
+
+        // It is a text search, so parse the operand with its scope restricted to the named fields.
         let scope = self.text_fields(&name)?;
         let outer = self.field_scope.replace(scope);
         let mut operands = Vec::from_iter(self.operand()?);
@@ -167,7 +189,7 @@ impl Parser<'_> {
     }
 
     /// Reads the rest of `@first|second:`.
-    fn text_fields(&mut self, first: &[u8]) -> Result<Scope, Error> {
+    fn text_fields(&mut self, first: &[u8]) -> Result<FieldScope, Error> {
         let mut fields = Vec::from_iter(self.find_field(first, "TEXT")?);
         while self.scanner.take("|") {
             self.count_clause()?;
@@ -177,31 +199,36 @@ impl Parser<'_> {
         }
         self.scanner.expect(":")?;
         fields.retain(|&field| self.default_scope.contains(field));
-        Ok(Scope::of(fields))
+        Ok(FieldScope::of(fields))
     }
 
+    /// Consumes a `|` if text follows it. In dialect 1, such a union stays within the scope of
+    /// `@field:`.
     fn take_bar_before_text(&mut self) -> bool {
         let mut ahead = self.scanner;
         ahead.take("|") && (ahead.take("\"") || is_at_term(ahead)) && self.scanner.take("|")
     }
 
+    /// Parses an operand without subexpressions: `ismissing(@field)`, `*`, or text.
     fn leaf(&mut self) -> Parsed {
         if self.scanner.take_all(&["ismissing", "("]) {
             self.count_clause()?;
             let name = self.field_name()?;
             self.scanner.expect(")")?;
-            return self.filter_node(&name, Filter::Missing).map(Some);
+            return self.filter_node(&name, FieldFilter::Missing).map(Some);
         }
         if !is_at_term(self.scanner) && self.field_scope.is_none() && self.scanner.take("*") {
             self.count_clause()?;
-            return Ok(Some(Node::All));
+            return Ok(Some(QueryNode::All));
         }
-        let is_run = self.options.is_dialect_1() && is_at_term(self.scanner);
+
+        // In dialect 1, consecutive words bind more tightly than any operator.
+        let is_word_run = self.options.is_dialect_1() && is_at_term(self.scanner);
         let mut operands = Vec::from_iter(self.term()?);
-        while is_run && is_at_term(self.scanner) {
+        while is_word_run && is_at_term(self.scanner) {
             operands.extend(self.term()?);
         }
-        Ok(intersection(operands, self.options.nearness))
+        Ok(intersection(operands, self.options.proximity))
     }
 
     /// Reads a word, a phrase or a pattern.
@@ -212,6 +239,7 @@ impl Parser<'_> {
         if let Some(wildcard) = self.scanner.wildcard()? {
             return self.pattern(Pattern::wildcard(&fold(wildcard))?);
         }
+
         let star_before = self.scanner.take_adjacent("*");
         let quoted = self.scanner.quoted();
         let word = match quoted {
@@ -219,6 +247,7 @@ impl Parser<'_> {
             None => self.scanner.word_or_param()?,
         };
         let star_after = self.scanner.take_adjacent("*");
+
         if star_before || star_after {
             self.pattern(Pattern::affix(star_before, &fold(&word), star_after)?)
         } else if word.is_empty() {
@@ -231,20 +260,25 @@ impl Parser<'_> {
         }
     }
 
+    /// Parses `%word%`. The number of `%` signs on each side is the Levenshtein distance.
     fn fuzzy(&mut self) -> Parsed {
+        const DISTANCE_MAX: u8 = 3;
+
         let mut distance = 0;
-        while distance < 3 && self.scanner.take("%") {
+        while distance < DISTANCE_MAX && self.scanner.take("%") {
             distance += 1;
         }
         let word = self.scanner.word_or_param()?;
-        (0..distance).try_for_each(|_| self.scanner.expect("%"))?;
+        for _ in 0..distance {
+            self.scanner.expect("%")?;
+        }
         self.pattern(Pattern::fuzzy(&fold(&word), distance)?)
     }
 
     fn pattern(&mut self, pattern: Pattern) -> Parsed {
         self.count_pattern()?;
         self.query.patterns.push((pattern, self.scope().clone()));
-        Ok(Some(Node::Pattern(self.query.patterns.len() - 1)))
+        Ok(Some(QueryNode::Pattern(self.query.patterns.len() - 1)))
     }
 
     fn phrase(&mut self, content: &[u8]) -> Parsed {
@@ -252,7 +286,7 @@ impl Parser<'_> {
         for word in text::words(content) {
             operands.extend(self.word(&text::term_of(&content[word]), false)?);
         }
-        Ok(intersection(operands, Nearness { slop: Some(0), in_order: true }))
+        Ok(intersection(operands, Proximity { slop: Some(0), in_order: true }))
     }
 
     fn word_with_synonyms(&mut self, term: &[u8]) -> Parsed {
@@ -266,25 +300,34 @@ impl Parser<'_> {
         Ok(union(operands))
     }
 
+    /// Adds one word to the query, unless it is a stop word. If `is_stemmed` is set, the word also
+    /// matches other terms with the same stem.
     fn word(&mut self, term: &[u8], is_stemmed: bool) -> Parsed {
         self.count_clause()?;
         if !self.options.keeps_stop_words && self.definition.stop_words.contains(term) {
             return Ok(None);
         }
-        let stem =
-            is_stemmed.then(|| self.query.language.stem(term).unwrap_or_else(|| term.into()));
+
+        let stem = if is_stemmed {
+            Some(self.query.language.stem(term).unwrap_or_else(|| term.into()))
+        } else {
+            None
+        };
         self.query.words.push(Word { term: term.into(), stem, scope: self.scope().clone() });
-        Ok(Some(Node::Word(self.query.words.len() - 1)))
+        Ok(Some(QueryNode::Word(self.query.words.len() - 1)))
     }
 
-    fn scope(&self) -> &Scope {
+    fn scope(&self) -> &FieldScope {
         self.field_scope.as_ref().unwrap_or(&self.default_scope)
     }
 
-    /// Returns `None` if no document can match in the field. Dialect 1 takes a wrong name that way.
+    /// Resolves a field that must have the type `kind`. Returns `None` if no document can match,
+    /// because the field is NOINDEX. Dialect 1 also returns `None`, instead of an error, for an
+    /// unknown field or the wrong type.
     pub fn find_field(&self, name: &[u8], kind: &str) -> Result<Option<usize>, Error> {
         match self.required_field(name, kind) {
-            Ok(field) => Ok((!self.has_flag(field, FieldFlags::NOINDEX)).then_some(field)),
+            Ok(field) if self.has_flag(field, FieldFlags::NOINDEX) => Ok(None),
+            Ok(field) => Ok(Some(field)),
             Err(_) if self.options.is_dialect_1() => Ok(None),
             Err(error) => Err(error),
         }
@@ -293,9 +336,8 @@ impl Parser<'_> {
     pub fn required_field(&self, name: &[u8], kind: &str) -> Result<usize, Error> {
         let field = self.known_field(name)?;
         if self.definition.fields[field].kind.keyword() != kind {
-            return Err(self
-                .scanner
-                .error_near(&format!("Syntax error: Expected a {kind} field"), name));
+            let problem = format!("Syntax error: Expected a {kind} field");
+            return Err(self.scanner.error_near(&problem, name));
         }
         Ok(field)
     }
@@ -309,8 +351,9 @@ impl Parser<'_> {
         self.definition.fields[field].flags.contains(flag)
     }
 
-    pub fn check_indexes_empty(&self, scope: &Scope) -> Result<(), Error> {
-        let Scope::Only(fields) = scope else { return Ok(()) };
+    /// Fails if a search for the empty string is restricted to fields of which none has INDEXEMPTY.
+    pub fn check_indexes_empty(&self, scope: &FieldScope) -> Result<(), Error> {
+        let FieldScope::Only(fields) = scope else { return Ok(()) };
         if fields.iter().any(|&field| self.has_flag(field, FieldFlags::INDEXEMPTY)) {
             return Ok(());
         }
@@ -344,10 +387,10 @@ fn is_at_term(mut ahead: Scanner<'_>) -> bool {
     }
 }
 
-fn union(mut operands: Vec<Node>) -> Option<Node> {
-    if operands.len() > 1 { Some(Node::Or(operands)) } else { operands.pop() }
+fn union(mut operands: Vec<QueryNode>) -> Option<QueryNode> {
+    if operands.len() > 1 { Some(QueryNode::Or(operands)) } else { operands.pop() }
 }
 
-fn intersection(mut operands: Vec<Node>, nearness: Nearness) -> Option<Node> {
-    if operands.len() > 1 { Some(Node::And(operands, nearness)) } else { operands.pop() }
+fn intersection(mut operands: Vec<QueryNode>, proximity: Proximity) -> Option<QueryNode> {
+    if operands.len() > 1 { Some(QueryNode::And(operands, proximity)) } else { operands.pop() }
 }

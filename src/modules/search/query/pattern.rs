@@ -1,10 +1,10 @@
-//! Conditions on the text of a term or a tag.
+//! Wildcard, prefix, suffix and fuzzy matching of terms and tags.
 
 use base::glob;
 use base::resp::Error;
 
 use crate::schema::arguments::error;
-use crate::work::Allowance;
+use crate::work::WorkBudget;
 
 const GLOB_BYTES_MAX: usize = 2000;
 const FUZZY_CHARS_MAX: usize = 127;
@@ -13,20 +13,27 @@ const FUZZY_CHARS_MAX: usize = 127;
 pub enum Pattern {
     /// In the syntax of [`glob`].
     Glob(Vec<u8>),
-    /// All texts within a Levenshtein distance of the word.
+    /// Matches every text within this Levenshtein distance of the word.
     Fuzzy { word: Vec<char>, distance: u8 },
 }
 
 impl Pattern {
-    /// Returns `*text`, `text*` or `*text*`.
+    /// Builds the pattern `*text`, `text*` or `*text*`.
     pub(super) fn affix(star_before: bool, text: &[u8], star_after: bool) -> Result<Self, Error> {
-        let mut glob = Vec::from_iter(star_before.then_some(b'*'));
-        text.iter().for_each(|&byte| push_literal(&mut glob, byte));
-        glob.extend(star_after.then_some(b'*'));
+        let mut glob = Vec::new();
+        if star_before {
+            glob.push(b'*');
+        }
+        for &byte in text {
+            push_literal(&mut glob, byte);
+        }
+        if star_after {
+            glob.push(b'*');
+        }
         Pattern::glob(glob)
     }
 
-    /// Takes the content of `w'…'`, in which only `*`, `?` and `\` are special.
+    /// Builds a pattern from the content of `w'…'`, in which only `*`, `?` and `\` are special.
     pub(super) fn wildcard(text: &[u8]) -> Result<Self, Error> {
         let mut glob = Vec::new();
         let mut bytes = text.iter().copied();
@@ -47,7 +54,7 @@ impl Pattern {
         Ok(Pattern::Glob(glob))
     }
 
-    /// Fails if the term is very long.
+    /// Fails if the term has more than `FUZZY_CHARS_MAX` characters.
     pub fn fuzzy(term: &[u8], distance: u8) -> Result<Self, Error> {
         let word = Vec::from_iter(String::from_utf8_lossy(term).chars().take(FUZZY_CHARS_MAX + 1));
         if word.len() > FUZZY_CHARS_MAX {
@@ -58,7 +65,7 @@ impl Pattern {
         Ok(Pattern::Fuzzy { word, distance })
     }
 
-    /// Returns bytes with which each match begins.
+    /// Returns a prefix that all matches share. It may be empty.
     pub fn prefix(&self) -> &[u8] {
         match self {
             Pattern::Glob(glob) => glob::literal_prefix(glob),
@@ -66,14 +73,14 @@ impl Pattern {
         }
     }
 
-    pub fn matches(&self, text: &[u8], allowance: &mut Allowance) -> bool {
+    pub fn matches(&self, text: &[u8], budget: &mut WorkBudget) -> bool {
         match self {
             Pattern::Glob(glob) => {
-                allowance.spend(12 + text.len() * glob.len().div_ceil(16) / 2);
+                budget.spend(12 + text.len() * glob.len().div_ceil(16) / 2);
                 glob::matches(glob, text)
             }
             Pattern::Fuzzy { word, distance } => {
-                allowance.spend(12 + word.len() * word.len().div_ceil(8) + text.len() / 8);
+                budget.spend(12 + word.len() * word.len().div_ceil(8) + text.len() / 8);
                 !text.is_empty() && is_within(word, &String::from_utf8_lossy(text), *distance)
             }
         }
@@ -87,11 +94,14 @@ fn push_literal(glob: &mut Vec<u8>, byte: u8) {
     glob.push(byte);
 }
 
-/// The algorithm of Wagner and Fischer. It stops when a whole row exceeds the distance.
+/// Returns true if the Levenshtein distance is at most `distance`. This is the Wagner-Fischer
+/// algorithm, with an early exit once a whole row exceeds the limit.
 fn is_within(word: &[char], text: &str, distance: u8) -> bool {
     if text.chars().count().abs_diff(word.len()) > distance.into() {
         return false;
     }
+
+    // `row[n]` is the distance between the text read so far and the first `n` letters of `word`.
     let mut row: [u8; FUZZY_CHARS_MAX + 1] = std::array::from_fn(|column| column as u8);
     for letter in text.chars() {
         let mut diagonal = row[0];

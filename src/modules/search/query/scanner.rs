@@ -1,28 +1,32 @@
-//! Reads the smallest parts of a query, and fills in parameters. The parser says what it expects,
-//! because the same bytes have different meanings in words, tags and numbers.
+//! Reads the tokens of a query and substitutes its parameters.
+//!
+//! There is no separate tokenizing pass. The parser asks for the kind of token that it expects,
+//! because the same bytes mean different things in words, tags and numbers.
 
 use std::sync::Arc;
 
 use base::resp::Error;
 
-use super::Options;
+use super::QueryOptions;
 use crate::schema::arguments::{error, shown};
 use crate::schema::text::{is_word_byte, unescape, word_length};
 
-/// A short query could otherwise copy a long parameter many times.
-const FILLED_BYTES_MAX: usize = 16 << 20;
+/// The limit on the total size of substituted parameters. Without it, a short query could copy a
+/// long parameter many times.
+const SUBSTITUTED_BYTES_MAX: usize = 16 << 20;
 
+/// A position in the query text. It is `Copy`, so looking ahead is done on a copy.
 #[derive(Clone, Copy)]
 pub struct Scanner<'a> {
     text: &'a [u8],
-    options: &'a Options,
+    options: &'a QueryOptions,
     pub offset: usize,
-    filled_bytes: usize,
+    substituted_bytes: usize,
 }
 
 impl<'a> Scanner<'a> {
-    pub fn new(text: &'a [u8], options: &'a Options) -> Self {
-        Scanner { text, options, offset: 0, filled_bytes: 0 }
+    pub fn new(text: &'a [u8], options: &'a QueryOptions) -> Self {
+        Scanner { text, options, offset: 0, substituted_bytes: 0 }
     }
 
     pub fn rest(&self) -> &'a [u8] {
@@ -41,7 +45,7 @@ impl<'a> Scanner<'a> {
         self.rest()
     }
 
-    /// Skips all that only separates words, and returns the rest.
+    /// Skips whitespace and any punctuation that only separates words, and returns the rest.
     pub fn skip_separators(&mut self) -> &'a [u8] {
         loop {
             match self.rest() {
@@ -54,21 +58,24 @@ impl<'a> Scanner<'a> {
         self.rest()
     }
 
-    /// Tells the beginning of a quotation from an apostrophe.
+    /// Returns true if the next `'` starts a quoted string, as opposed to being an apostrophe.
     fn is_at_single_quote(&self) -> bool {
         let follows_word = self.text[..self.offset].last().is_some_and(|&byte| is_word_byte(byte));
-        !self.options.is_dialect_1() && !follows_word && { *self }.quoted().is_some()
+        let mut ahead = *self;
+        !self.options.is_dialect_1() && !follows_word && ahead.quoted().is_some()
     }
 
-    /// Skips `token` if it comes next, in any case.
+    /// Consumes `token` if it comes next, ignoring case. Does not skip whitespace.
     pub fn take_adjacent(&mut self, token: &str) -> bool {
         let next = self.rest().get(..token.len());
         let is_found = next.is_some_and(|next| next.eq_ignore_ascii_case(token.as_bytes()));
-        self.offset += if is_found { token.len() } else { 0 };
+        if is_found {
+            self.offset += token.len();
+        }
         is_found
     }
 
-    /// Skips all tokens, with white space before each, or else nothing.
+    /// Consumes all of `tokens`, each after optional whitespace, or consumes nothing.
     pub fn take_all(&mut self, tokens: &[&str]) -> bool {
         let mut ahead = *self;
         let is_found = tokens.iter().all(|token| ahead.take(token));
@@ -88,16 +95,19 @@ impl<'a> Scanner<'a> {
         if self.take(token) { Ok(()) } else { Err(self.syntax_error()) }
     }
 
-    /// Takes the text before the first of `ends` that has no backslash. The escapes stay.
+    /// Consumes the text up to the first unescaped byte in `ends`. The result keeps its
+    /// backslashes.
     pub fn until(&mut self, ends: &[u8]) -> &'a [u8] {
-        let (rest, mut length) = (self.rest(), 0);
+        let rest = self.rest();
+        let mut length = 0;
         while length < rest.len() && !ends.contains(&rest[length]) {
             length += if rest[length] == b'\\' { 2 } else { 1 };
         }
         self.advance(length.min(rest.len()))
     }
 
-    /// Takes a quotation, if a whole one comes next. Returns its content with the escapes.
+    /// Consumes a quoted string if a complete one comes next, and returns its content without
+    /// unescaping it.
     pub fn quoted(&mut self) -> Option<&'a [u8]> {
         let mut ahead = *self;
         let quote = ["\"", "'"].into_iter().find(|quote| ahead.take_adjacent(quote))?;
@@ -109,21 +119,24 @@ impl<'a> Scanner<'a> {
         Some(content)
     }
 
-    /// Takes `w'…'`, if it comes next, and returns its content.
+    /// Consumes `w'…'` if it comes next, and returns its content. `w'$name'` yields the parameter.
     pub fn wildcard(&mut self) -> Result<Option<&'a [u8]>, Error> {
         if !self.rest().starts_with(b"w'") {
             return Ok(None);
         }
+
         let mut ahead = Scanner { offset: self.offset + 1, ..*self };
         let Some(content) = ahead.quoted() else { return Ok(None) };
         *self = ahead;
         match content {
-            [b'$', name @ ..] if word_length(name) == name.len() => Ok(Some(self.fill(name)?)),
+            [b'$', name @ ..] if word_length(name) == name.len() => {
+                Ok(Some(self.substitute(name)?))
+            }
             _ => Ok(Some(content)),
         }
     }
 
-    /// Takes a word, and removes its escapes.
+    /// Consumes a word and unescapes it.
     pub fn word(&mut self) -> Result<Vec<u8>, Error> {
         match word_length(self.rest()) {
             0 => Err(self.syntax_error()),
@@ -135,7 +148,7 @@ impl<'a> Scanner<'a> {
         if self.rest().starts_with(b"$") { Ok(self.param()?.to_vec()) } else { self.word() }
     }
 
-    /// Takes a number, a name or a parameter between brackets or braces.
+    /// Consumes a number, a name or a parameter within brackets or braces.
     pub fn argument(&mut self) -> Result<&'a [u8], Error> {
         if self.skip_blanks().starts_with(b"$") {
             return Ok(self.param()?);
@@ -146,22 +159,25 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Takes `$name`, and returns its value.
+    /// Consumes `$name` and returns the value of that parameter.
     pub fn param(&mut self) -> Result<&'a Arc<[u8]>, Error> {
         self.expect("$")?;
         let name = self.word()?;
-        self.fill(&name)
+        self.substitute(&name)
     }
 
-    fn fill(&mut self, name: &[u8]) -> Result<&'a Arc<[u8]>, Error> {
+    fn substitute(&mut self, name: &[u8]) -> Result<&'a Arc<[u8]>, Error> {
         let Some(value) = self.options.params.get(name) else {
             // Redis has no parameters in dialect 1.
             let prefix = if self.options.is_dialect_1() { "Syntax error: " } else { "" };
             return Err(error(format_args!("{prefix}No such parameter `{}`", shown(name))));
         };
-        self.filled_bytes += value.len();
-        if self.filled_bytes > FILLED_BYTES_MAX {
-            return Err(error(format_args!("Parameters are limited to {FILLED_BYTES_MAX} bytes")));
+
+        self.substituted_bytes += value.len();
+        if self.substituted_bytes > SUBSTITUTED_BYTES_MAX {
+            return Err(error(format_args!(
+                "Parameters are limited to {SUBSTITUTED_BYTES_MAX} bytes"
+            )));
         }
         Ok(value)
     }

@@ -5,11 +5,11 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::*;
-use crate::schema::Definition;
+use crate::schema::IndexDefinition;
 use crate::schema::tests::{definition, with_cursor};
 
-pub fn query(definition: &Definition, text: &str, arguments: &str) -> Result<Query, Error> {
-    let mut options = Options { dialect: 2, ..Options::default() };
+pub fn query(definition: &IndexDefinition, text: &str, arguments: &str) -> Result<Query, Error> {
+    let mut options = QueryOptions { dialect: 2, ..QueryOptions::default() };
     with_cursor(arguments, |cursor| {
         while options.parse_option(cursor)? {}
         if cursor.take_word("FILTER") {
@@ -20,7 +20,7 @@ pub fn query(definition: &Definition, text: &str, arguments: &str) -> Result<Que
     Query::parse(text.as_bytes(), &options, definition)
 }
 
-fn schema() -> Definition {
+fn schema() -> IndexDefinition {
     definition(
         "SCHEMA t TEXT u TEXT c TAG INDEXMISSING n NUMERIC g GEO \
          v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2",
@@ -63,7 +63,7 @@ fn vector_clauses_have_their_attributes() {
     let text = "@v:[VECTOR_RANGE .5 $b]=>{$YIELD_DISTANCE_AS: r; $EPSILON: 0.1}\
                 =>[KNN 2 @v $b EF_RUNTIME $k HYBRID_POLICY ADHOC_BF AS d]";
     let Query { knn: Some(knn), ranges, .. } = parse(text, 2).unwrap() else { panic!("no KNN") };
-    assert_eq!((knn.k, knn.ef_runtime, knn.policy), (2, Some(3), Some(Policy::Exact)));
+    assert_eq!((knn.k, knn.ef_runtime, knn.policy), (2, Some(3), Some(HybridPolicy::Exact)));
     assert_eq!((ranges[0].radius, ranges[0].epsilon), (0.5, Some(0.1)));
     assert_eq!((knn.name, &ranges[0].name), (b"d".into(), &Some(b"r".into())));
 }

@@ -1,32 +1,43 @@
-//! Writes the parts of FT.INFO that repeat the definition. Libraries read them by position.
+//! Writes the parts of FT.INFO that describe the definition. Their order matters, because client
+//! libraries read them by position.
 
 use base::resp::{Protocol, Reply};
 
-use super::{Definition, Field, IndexFlags, KeyType, Kind, Language, StopWords};
+use super::{Field, FieldType, IndexDefinition, IndexFlags, KeyType, Language, StopWords};
 use crate::vectors::InfoValue;
 
-impl Definition {
-    /// Writes `index_options`, `index_definition`, `attributes` and, if the index has its own,
-    /// `stopwords_list`: each name and then its value. Returns the number of these pairs.
+impl IndexDefinition {
+    /// Writes the names and values of `index_options`, `index_definition`, `attributes` and, if the
+    /// index has custom stop words, `stopwords_list`. Returns the number of pairs written.
     pub fn write_info(&self, reply: &mut Reply) -> usize {
         reply.simple("index_options");
         let options = self.flags - IndexFlags::SKIPINITIALSCAN - IndexFlags::INDEXALL;
         reply.array(options.iter().count());
-        options.iter_names().for_each(|(name, _)| reply.simple(name));
+        for (name, _) in options.iter_names() {
+            reply.simple(name);
+        }
+
         reply.simple("index_definition");
         self.write_rules(reply);
+
         reply.simple("attributes");
         reply.array(self.fields.len());
-        self.fields.iter().for_each(|field| field.write_info(reply));
+        for field in &self.fields {
+            field.write_info(reply);
+        }
+
         let StopWords::Own(words) = &self.stop_words else { return 3 };
         reply.simple("stopwords_list");
         reply.array(words.len());
-        words.iter().for_each(|word| reply.bulk(word));
+        for word in words {
+            reply.bulk(word);
+        }
         4
     }
 
     fn write_rules(&self, reply: &mut Reply) {
-        let language = (self.language != Language::default()).then(|| self.language.name());
+        let language =
+            if self.language == Language::default() { None } else { Some(self.language.name()) };
         let optional = [
             ("filter", self.filter.as_deref()),
             ("default_language", language.map(str::as_bytes)),
@@ -35,6 +46,8 @@ impl Definition {
             ("payload_field", self.payload_field.as_deref()),
         ];
         let given = optional.iter().filter_map(|&(name, value)| Some((name, value?)));
+
+        // Four entries are always present: key_type, prefixes, default_score and indexes_all.
         reply.map(4 + given.clone().count());
         write_pair(
             reply,
@@ -43,8 +56,12 @@ impl Definition {
         );
         reply.simple("prefixes");
         reply.array(self.prefixes.len());
-        self.prefixes.iter().for_each(|prefix| reply.bulk(prefix));
-        given.for_each(|(name, value)| write_pair(reply, name, value));
+        for prefix in &self.prefixes {
+            reply.bulk(prefix);
+        }
+        for (name, value) in given {
+            write_pair(reply, name, value);
+        }
         reply.simple("default_score");
         reply.double(self.score);
         reply.simple("indexes_all");
@@ -55,27 +72,29 @@ impl Definition {
 impl Field {
     /// In RESP2 the flags follow the pairs as bare words. In RESP3 they are the value of `flags`.
     fn write_info(&self, reply: &mut Reply) {
+        // Every field has an identifier, an attribute name and a type.
         let pairs = 3 + match &self.kind {
-            Kind::Text { .. } | Kind::Tag { .. } => 1,
-            Kind::Numeric | Kind::Geo => 0,
-            Kind::Vector(spec) => spec.info().len(),
+            FieldType::Text { .. } | FieldType::Tag { .. } => 1,
+            FieldType::Numeric | FieldType::Geo => 0,
+            FieldType::Vector(spec) => spec.info().len(),
         };
         let flags = self.flags.iter().count();
         match reply.protocol {
             Protocol::Resp2 => reply.array(2 * pairs + flags),
             Protocol::Resp3 => reply.map(pairs + 1),
         }
+
         write_pair(reply, "identifier", &self.identifier);
         write_pair(reply, "attribute", &self.name);
         write_pair(reply, "type", self.kind.keyword().as_bytes());
         match &self.kind {
-            Kind::Text { weight } => {
+            FieldType::Text { weight } => {
                 reply.simple("WEIGHT");
                 reply.double(*weight);
             }
-            Kind::Tag { separator } => write_pair(reply, "SEPARATOR", separator.as_slice()),
-            Kind::Numeric | Kind::Geo => {}
-            Kind::Vector(spec) => {
+            FieldType::Tag { separator } => write_pair(reply, "SEPARATOR", separator.as_slice()),
+            FieldType::Numeric | FieldType::Geo => {}
+            FieldType::Vector(spec) => {
                 for (name, value) in spec.info() {
                     reply.simple(name);
                     match value {
@@ -85,11 +104,14 @@ impl Field {
                 }
             }
         }
+
         if reply.protocol == Protocol::Resp3 {
             reply.simple("flags");
             reply.array(flags);
         }
-        self.flags.iter_names().for_each(|(name, _)| reply.simple(name));
+        for (name, _) in self.flags.iter_names() {
+            reply.simple(name);
+        }
     }
 }
 

@@ -1,12 +1,14 @@
-//! The definition of an index: which keys it covers, and how it reads their fields.
+//! The definition of an index: which keys it covers, and how it interprets their fields.
 //!
-//! Fields are only added, at the end. So a position in [`Definition::fields`] names a field for the
-//! whole life of the index.
+//! Fields can only be appended, never removed or reordered. A position in
+//! [`IndexDefinition::fields`] therefore identifies a field for the lifetime of the index.
 //!
-//! - `parse`: the arguments of FT.CREATE and FT.ALTER.
-//! - `arguments`: readers of arguments that queries need, too.
-//! - `info`: the parts of FT.INFO that repeat the definition.
-//! - `text`: words, letter case, stop words, stems and synonyms.
+//! | file | contents |
+//! |---|---|
+//! | `parse.rs` | parsing FT.CREATE and FT.ALTER |
+//! | `arguments.rs` | argument helpers, which queries use too |
+//! | `info.rs` | the parts of FT.INFO that describe the definition |
+//! | `text.rs` | tokenization, case folding, stop words, stemming and synonyms |
 
 pub mod arguments;
 mod info;
@@ -17,7 +19,7 @@ pub mod text;
 
 pub use text::{Language, StopWords, Synonyms};
 
-use crate::vectors::Spec;
+use crate::vectors::VectorSpec;
 
 pub const FIELDS_MAX: usize = 1024;
 
@@ -28,17 +30,17 @@ pub enum KeyType {
     Json,
 }
 
-/// All that FT.CREATE says after the name of the index, and all later additions.
+/// The arguments of FT.CREATE, together with all later changes by FT.ALTER and FT.SYNUPDATE.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Definition {
+pub struct IndexDefinition {
     pub key_type: KeyType,
     /// An index on all keys has one empty prefix.
     pub prefixes: Vec<Vec<u8>>,
-    /// The text of an expression, which has not been checked.
+    /// The source of the FILTER expression. It is validated later, when the layout is built.
     pub filter: Option<Vec<u8>>,
     pub language: Language,
     pub language_field: Option<Vec<u8>>,
-    /// The score of a document that has none of its own, from 0 to 1.
+    /// The default score of a document, from 0 to 1.
     pub score: f64,
     pub score_field: Option<Vec<u8>>,
     pub payload_field: Option<Vec<u8>>,
@@ -77,36 +79,36 @@ bitflags::bitflags! {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Field {
-    /// The field of a hash, or a JSON path that has not been checked.
+    /// The name of a hash field, or a JSON path that has not been validated yet.
     pub identifier: Vec<u8>,
     /// The name in queries. Without `AS`, it equals the identifier.
     pub name: Vec<u8>,
-    pub kind: Kind,
+    pub kind: FieldType,
     pub flags: FieldFlags,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Kind {
+pub enum FieldType {
     Text { weight: f64 },
     Tag { separator: Option<u8> },
     Numeric,
     Geo,
-    Vector(Spec),
+    Vector(VectorSpec),
 }
 
-impl Kind {
+impl FieldType {
     pub fn keyword(&self) -> &'static str {
         match self {
-            Kind::Text { .. } => "TEXT",
-            Kind::Tag { .. } => "TAG",
-            Kind::Numeric => "NUMERIC",
-            Kind::Geo => "GEO",
-            Kind::Vector(_) => "VECTOR",
+            FieldType::Text { .. } => "TEXT",
+            FieldType::Tag { .. } => "TAG",
+            FieldType::Numeric => "NUMERIC",
+            FieldType::Geo => "GEO",
+            FieldType::Vector(_) => "VECTOR",
         }
     }
 }
 
-impl Definition {
+impl IndexDefinition {
     /// Returns the position of the field that has this name in queries.
     pub fn field_named(&self, name: &[u8]) -> Option<usize> {
         self.fields.iter().position(|field| field.name == name)

@@ -4,17 +4,18 @@ use base::resp::{Cursor, Error};
 
 use super::arguments::{bad_value, error, keyword, list, parse_up_to, shown, value};
 use super::{
-    Definition, FIELDS_MAX, Field, FieldFlags, IndexFlags, KeyType, Kind, Language, StopWords,
+    FIELDS_MAX, Field, FieldFlags, FieldType, IndexDefinition, IndexFlags, KeyType, Language,
+    StopWords,
 };
-use crate::vectors::Spec;
+use crate::vectors::VectorSpec;
 
-/// Keeps the weighted length of a document finite.
+/// The maximum WEIGHT of a TEXT field, which keeps the weighted length of a document finite.
 const WEIGHT_MAX: f64 = 1e12;
 
-impl Definition {
+impl IndexDefinition {
     /// Reads all arguments of FT.CREATE after the name of the index.
-    pub fn parse(cursor: &mut Cursor<'_>) -> Result<Definition, Error> {
-        let mut definition = Definition { score: 1.0, ..Definition::default() };
+    pub fn parse(cursor: &mut Cursor<'_>) -> Result<IndexDefinition, Error> {
+        let mut definition = IndexDefinition { score: 1.0, ..IndexDefinition::default() };
         while !cursor.take_word("SCHEMA") {
             definition.parse_option(cursor)?;
         }
@@ -55,11 +56,13 @@ impl Definition {
         Ok(())
     }
 
-    /// Reads all arguments of FT.ALTER after `SCHEMA ADD`. An error changes nothing.
+    /// Parses the remaining arguments as field definitions and appends them. On error, the
+    /// definition is unchanged.
     pub fn add_fields(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Error> {
         if cursor.remaining() == 0 {
             return Err(error("Fields arguments are missing"));
         }
+
         let mut added = Vec::new();
         while let Some(identifier) = cursor.next() {
             let field = Field::parse(identifier, cursor, self.key_type)?;
@@ -72,6 +75,7 @@ impl Definition {
             }
             added.push(field);
         }
+
         self.fields.append(&mut added);
         Ok(())
     }
@@ -84,41 +88,47 @@ impl Field {
             return Err(error(format_args!("Field `{}` does not have a type", shown(name))));
         };
         let kind = match &keyword(kind)[..] {
-            "TEXT" => Kind::Text { weight: 1.0 },
-            "TAG" => Kind::Tag { separator: (on == KeyType::Hash).then_some(b',') },
-            "NUMERIC" => Kind::Numeric,
-            "GEO" => Kind::Geo,
-            "VECTOR" => Kind::Vector(Spec::parse(cursor)?),
+            "TEXT" => FieldType::Text { weight: 1.0 },
+            "TAG" => FieldType::Tag { separator: (on == KeyType::Hash).then_some(b',') },
+            "NUMERIC" => FieldType::Numeric,
+            "GEO" => FieldType::Geo,
+            "VECTOR" => FieldType::Vector(VectorSpec::parse(cursor)?),
             "GEOSHAPE" => return Err(error("GEOSHAPE fields are not supported")),
             _ => return Err(error(format_args!("Invalid field type for field `{}`", shown(name)))),
         };
+
         let flags = FieldFlags::empty();
         let mut field = Field { identifier: identifier.into(), name: name.into(), kind, flags };
         while field.parse_option(cursor)? {}
+
+        // Values that are never normalized are implicitly UNF ("un-normalized form").
         let keeps_case =
-            field.kind == Kind::Numeric || field.flags.contains(FieldFlags::CASESENSITIVE);
+            field.kind == FieldType::Numeric || field.flags.contains(FieldFlags::CASESENSITIVE);
         if keeps_case && field.flags.contains(FieldFlags::SORTABLE) {
             field.flags |= FieldFlags::UNF;
         }
         Ok(field)
     }
 
-    /// Returns false at the beginning of the next field.
+    /// Consumes one option of the field. Returns false if the next field starts here instead.
     fn parse_option(&mut self, cursor: &mut Cursor<'_>) -> Result<bool, Error> {
         let mut ahead = *cursor;
         let option = &keyword(ahead.next().unwrap_or_default())[..];
-        // In `title TEXT weight NUMERIC`, the third word is no option.
-        let is_name = ["AS", "TEXT", "TAG", "NUMERIC", "GEO", "VECTOR"]
-            .contains(&&keyword(ahead.peek().unwrap_or_default())[..]);
+        // In `title TEXT weight NUMERIC`, `weight` is the name of the next field, not an option.
+        let following = keyword(ahead.peek().unwrap_or_default());
+        let is_name =
+            matches!(following.as_str(), "AS" | "TEXT" | "TAG" | "NUMERIC" | "GEO" | "VECTOR");
+
         match (option, &mut self.kind) {
             ("WEIGHT" | "SEPARATOR" | "PHONETIC", _) if is_name => return Ok(false),
-            ("WEIGHT", Kind::Text { weight }) => {
+            ("WEIGHT", FieldType::Text { weight }) => {
                 let number = parse_up_to(value(&mut ahead, option)?, WEIGHT_MAX);
                 *weight = number.ok_or_else(|| bad_value(option))?;
             }
-            ("PHONETIC", Kind::Text { .. }) => return Err(error("PHONETIC is not supported")),
-            ("SEPARATOR", Kind::Tag { separator }) => match value(&mut ahead, option)? {
-                // FT.INFO shows a missing separator so, and RedisVL sends that back.
+            ("PHONETIC", FieldType::Text { .. }) => return Err(error("PHONETIC is not supported")),
+            ("SEPARATOR", FieldType::Tag { separator }) => match value(&mut ahead, option)? {
+                // FT.INFO shows a missing separator as an empty string, and RedisVL sends that
+                // back.
                 [] => *separator = None,
                 &[byte] => *separator = Some(byte),
                 _ => return Err(error("Tag separator must be a single character")),
@@ -128,18 +138,19 @@ impl Field {
                 _ => return Ok(false),
             },
         }
+
         *cursor = ahead;
         Ok(true)
     }
 }
 
-fn allowed_flags(kind: &Kind) -> FieldFlags {
+fn allowed_flags(kind: &FieldType) -> FieldFlags {
     match kind {
-        Kind::Text { .. } => !FieldFlags::CASESENSITIVE,
-        Kind::Tag { .. } => !FieldFlags::NOSTEM,
-        Kind::Numeric | Kind::Geo => {
+        FieldType::Text { .. } => !FieldFlags::CASESENSITIVE,
+        FieldType::Tag { .. } => !FieldFlags::NOSTEM,
+        FieldType::Numeric | FieldType::Geo => {
             FieldFlags::SORTABLE | FieldFlags::UNF | FieldFlags::NOINDEX | FieldFlags::INDEXMISSING
         }
-        Kind::Vector(_) => FieldFlags::INDEXMISSING,
+        FieldType::Vector(_) => FieldFlags::INDEXMISSING,
     }
 }

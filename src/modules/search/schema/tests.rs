@@ -10,8 +10,8 @@ pub fn with_cursor<R>(line: &str, read: impl FnOnce(&mut Cursor<'_>) -> R) -> R 
     read(&mut Cursor::new(args.args(), 1))
 }
 
-pub fn definition(line: &str) -> Definition {
-    with_cursor(line, Definition::parse).unwrap()
+pub fn definition(line: &str) -> IndexDefinition {
+    with_cursor(line, IndexDefinition::parse).unwrap()
 }
 
 #[test]
@@ -26,7 +26,7 @@ fn bad_definitions_are_refused() {
         ("SCHEMA a TEXT WEIGHT -1", "Bad arguments for WEIGHT"),
         ("SCHEMA a TEXT b AS a TAG", "Duplicate"),
     ] {
-        let error = with_cursor(line, Definition::parse).unwrap_err().to_string();
+        let error = with_cursor(line, IndexDefinition::parse).unwrap_err().to_string();
         assert!(error.contains(message), "{line}: {error}");
     }
 }

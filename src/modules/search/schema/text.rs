@@ -1,5 +1,5 @@
-//! Turns text into terms. A term is a word in lower case and without escapes. Documents and queries
-//! use the same rules. Text need not be valid UTF-8.
+//! Turns text into terms. A term is a word that has been unescaped and converted to lower case.
+//! Documents and queries are tokenized by the same rules, and need not be valid UTF-8.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,15 +10,15 @@ use frostem::{Algorithm, Stemmer};
 
 use super::arguments::{error, keyword};
 
-/// Terms of other lengths have no stem. The lower end is the default of Redis's MINSTEMLEN.
+/// Only terms of these lengths are stemmed. The minimum is the default of Redis's MINSTEMLEN.
 const STEMMED_BYTES: RangeInclusive<usize> = 4..=128;
 
 pub fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }
 
-/// Returns the length of the word at the beginning of `text`, which may be 0. A backslash makes the
-/// next byte a part of the word.
+/// Returns the length of the word at the start of `text`, which may be 0. A backslash escapes the
+/// next byte, making it part of the word.
 pub fn word_length(text: &[u8]) -> usize {
     let mut rest = text;
     loop {
@@ -30,7 +30,7 @@ pub fn word_length(text: &[u8]) -> usize {
     }
 }
 
-/// Yields the place of each word.
+/// Iterates over the byte ranges of the words in `text`.
 pub fn words(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
     let mut next = 0;
     std::iter::from_fn(move || {
@@ -45,6 +45,7 @@ pub fn words(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
     })
 }
 
+/// Unescapes a word and converts it to lower case.
 pub fn term_of(word: &[u8]) -> Cow<'_, [u8]> {
     if word.contains(&b'\\') { fold(&unescape(word)).into_owned().into() } else { fold(word) }
 }
@@ -58,12 +59,13 @@ pub fn unescape(text: &[u8]) -> Vec<u8> {
     plain
 }
 
-/// Converts to lower case by the rules of Unicode. Bytes that are not valid UTF-8 stay.
+/// Converts text to lower case by the Unicode rules. Invalid UTF-8 is copied unchanged.
 pub fn fold(text: &[u8]) -> Cow<'_, [u8]> {
     if text.is_ascii() {
         let has_capitals = text.iter().any(u8::is_ascii_uppercase);
         return if has_capitals { text.to_ascii_lowercase().into() } else { text.into() };
     }
+
     let mut folded = Vec::with_capacity(text.len());
     for chunk in text.utf8_chunks() {
         folded.extend_from_slice(chunk.valid().to_lowercase().as_bytes());
@@ -72,7 +74,7 @@ pub fn fold(text: &[u8]) -> Cow<'_, [u8]> {
     folded.into()
 }
 
-/// A position in [`Algorithm::all`]. It depends on the build, so it is never saved.
+/// An index into [`Algorithm::all`]. It depends on the build, so it must never be persisted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Language(pub(crate) u8);
 
@@ -90,7 +92,7 @@ impl Language {
         (0..Algorithm::all().len() as u8).map(Language)
     }
 
-    /// Finds a language by its English name, in any case.
+    /// Finds a language by its English name, ignoring case.
     pub fn named(name: &[u8]) -> Option<Language> {
         Language::all().find(|language| name.eq_ignore_ascii_case(language.name().as_bytes()))
     }
@@ -110,18 +112,22 @@ impl Language {
         1 << self.0
     }
 
-    /// Returns the stem of a term, unless the term is its own stem.
+    /// Returns the stem of a term, or `None` if the term cannot be stemmed or is its own stem.
     pub fn stem(self, term: &[u8]) -> Option<Vec<u8>> {
         if !STEMMED_BYTES.contains(&term.len()) {
             return None;
         }
+
         let term = str::from_utf8(term).ok()?;
         let stem = Stemmer::new(Algorithm::all()[usize::from(self.0)]).stem(term);
-        (stem != term && !stem.is_empty()).then(|| stem.into_owned().into_bytes())
+        if stem == term || stem.is_empty() {
+            return None;
+        }
+        Some(stem.into_owned().into_bytes())
     }
 }
 
-/// Terms that documents and queries skip. They take no position in a phrase.
+/// Terms that are skipped in both documents and queries. They do not occupy a position in a phrase.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum StopWords {
     #[default]
@@ -149,7 +155,8 @@ impl StopWords {
     }
 }
 
-/// Named groups of terms that mean the same. Only queries use them, so a change needs no new scan.
+/// Named groups of equivalent terms. Synonyms are expanded at query time, so changing them requires
+/// no reindexing.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Synonyms {
     terms_by_group: BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>,

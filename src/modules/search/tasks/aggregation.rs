@@ -1,118 +1,160 @@
-//! FT.AGGREGATE. A part is the encoded rows of a shard's pipeline.
+//! FT.AGGREGATE: feeds the matching documents to a [`Pipeline`]. The partial result of a shard is
+//! the sequence of encoded rows that its half of the pipeline produces.
 //!
-//! A group cannot give a row back. So each document is read once, as it is at that step. As with
-//! SCAN, a key that matches all the time counts exactly once, and any other key at most once.
+//! A row cannot be taken back out of a group, so unlike FT.SEARCH, this task does not revisit
+//! changed documents. It reads each document once, in whatever state it is at that step. The
+//! guarantee resembles that of SCAN: a key that matches throughout the query is counted exactly
+//! once, and any other key at most once.
 
 use base::resp::{Cursor, Error, Protocol, Reply};
 use roaring::bitmap::IntoIter;
 
 use super::best::Hit;
-use super::ranking::{Order, Ranking, SortKey};
+use super::ranking::{Ranking, SortKey, SortOrder};
 use super::selection::{LOOKUP_UNITS, Selection};
-use super::{Batches, CommonOptions, NO_VALUES, Role, Setup, Task, View, write_results};
-use crate::aggregate::{self, Pipeline, Poll, Row, Steps};
+use super::{
+    CommonOptions, CursorState, IndexView, NO_VALUES, QueryRole, QueryTask, TaskSetup,
+    write_results,
+};
+use crate::aggregate::{self, Pipeline, PipelinePoll, Row, Steps};
 use crate::expression::MATCHED_TERMS;
-use crate::index::{Form, Layout, Loader, Property};
+use crate::index::{IndexLayout, Property, RowLoader, ValueForm};
 use crate::query::{Query, Scorer};
 use crate::schema::arguments::count;
 use crate::schema::text::{fold, term_of};
 use crate::schema::{FieldFlags, KeyType};
 use crate::value::Value;
-use crate::work::Allowance;
+use crate::work::WorkBudget;
 use crate::{DocId, DocSet};
 
 const SCORE: &[u8] = b"__score";
-/// The defaults of WITHCURSOR, as in Redis. No cursor may be idle for longer.
+/// The default COUNT of a cursor, as in Redis.
 const BATCH_ROWS: usize = 1000;
+/// The default MAXIDLE of a cursor, as in Redis. It is also the maximum.
 const IDLE_MS: usize = 300_000;
 
-pub fn begin(mut args: Cursor<'_>, setup: Setup<'_>) -> Result<Box<dyn Task>, Error> {
-    let (text, mut common) = (args.required()?, CommonOptions::new(&setup));
-    let (mut steps, mut has_scores, mut cursor) = (Steps::default(), false, None);
+pub fn begin(mut args: Cursor<'_>, setup: TaskSetup<'_>) -> Result<Box<dyn QueryTask>, Error> {
+    let query_text = args.required()?;
+    let mut common = CommonOptions::new(&setup);
+    let mut steps = Steps::default();
+    let mut has_scores = false;
+    let mut cursor = None;
     while args.remaining() > 0 {
-        match () {
-            () if args.take_word("ADDSCORES") => has_scores = true,
-            () if args.take_word("WITHCURSOR") => {
-                cursor = Some(parse_cursor(&mut args, setup.protocol)?)
-            }
-            () if steps.parse_step(&mut args)? => {}
-            () => common.parse_next(&mut args)?,
+        if args.take_word("ADDSCORES") {
+            has_scores = true;
+        } else if args.take_word("WITHCURSOR") {
+            cursor = Some(parse_cursor(&mut args, setup.protocol)?);
+        } else if !steps.parse_step(&mut args)? {
+            common.parse_next(&mut args)?;
         }
     }
+
     let layout = setup.index.layout();
-    let query = Query::parse(text, &common.query, &layout.definition)?;
+    let query = Query::parse(query_text, &common.query, &layout.definition)?;
     let selection = Selection::new(query, setup.index, has_scores)?;
-    let distances = selection.targets.iter().filter_map(|target| target.name.as_deref());
-    let fields = layout.definition.fields.iter();
-    let pipeline = steps.compile(&aggregate::Source {
-        yielded: &Vec::from_iter(distances.chain(has_scores.then_some(SCORE))),
-        fields: &Vec::from_iter(
-            fields.map(|it| (&it.name[..], it.flags.contains(FieldFlags::SORTABLE))),
-        ),
+
+    let mut yielded: Vec<_> =
+        selection.targets.iter().filter_map(|target| target.name.as_deref()).collect();
+    if has_scores {
+        yielded.push(SCORE);
+    }
+    let fields: Vec<_> = layout
+        .definition
+        .fields
+        .iter()
+        .map(|field| (&field.name[..], field.flags.contains(FieldFlags::SORTABLE)))
+        .collect();
+    let pipeline = steps.compile(&aggregate::PipelineSource {
+        yielded: &yielded,
+        fields: &fields,
         params: &common.query.params,
         nearest: selection.query().knn.as_ref().map(|knn| (&knn.name[..], knn.k)),
         seed: setup.seed,
     })?;
+
     let is_array = common.query.dialect >= 3 && layout.definition.key_type == KeyType::Json;
-    let reader = Reader {
-        inputs: pipeline.inputs().iter().map(|it| Input::new(it, &selection, layout)).collect(),
-        form: if is_array { Form::Array } else { Form::Typed },
+    let reader = RowReader {
+        inputs: pipeline
+            .inputs()
+            .iter()
+            .map(|input| InputSource::new(input, &selection, layout))
+            .collect(),
+        form: if is_array { ValueForm::Array } else { ValueForm::Typed },
         loads_all: pipeline.loads_all(),
-        ranking: Ranking::new(selection, Order::ascending(SortKey::Score), usize::MAX),
-        stage: Stage::Plans(DocSet::new()),
+        ranking: Ranking::new(selection, SortOrder::ascending(SortKey::Score), usize::MAX),
+        stage: Stage::Planning(DocSet::new()),
     };
+
     let (pipeline, cursor) = match setup.role {
-        Role::Alone => (pipeline, cursor),
-        Role::Shard => (pipeline.into_shard(), None),
-        Role::Entry(_) => (pipeline.into_merger(), cursor),
+        QueryRole::Standalone => (pipeline, cursor),
+        QueryRole::Shard => (pipeline.into_shard(), None),
+        QueryRole::Coordinator(_) => (pipeline.into_merger(), cursor),
     };
-    let (role, timeout_ms) = (setup.role, common.timeout_ms);
-    let rows = Reply { protocol: setup.protocol, ..Reply::default() };
-    Ok(Box::new(Aggregation { reader, pipeline, role, cursor, timeout_ms, rows, row_count: 0 }))
+    Ok(Box::new(Aggregation {
+        reader,
+        pipeline,
+        role: setup.role,
+        cursor,
+        timeout_ms: common.timeout_ms,
+        rows: Reply { protocol: setup.protocol, ..Reply::default() },
+        row_count: 0,
+    }))
 }
 
-/// `[COUNT count] [MAXIDLE milliseconds]`
-fn parse_cursor(args: &mut Cursor<'_>, protocol: Protocol) -> Result<Batches, Error> {
-    let (mut rows_max, mut idle_ms) = (0, 0);
+/// Parses the options of WITHCURSOR: `[COUNT count] [MAXIDLE milliseconds]`.
+fn parse_cursor(args: &mut Cursor<'_>, protocol: Protocol) -> Result<CursorState, Error> {
+    let mut rows_max = 0;
+    let mut idle_ms = 0;
     loop {
-        match () {
-            () if args.take_word("COUNT") => rows_max = count(args, "COUNT")?,
-            () if args.take_word("MAXIDLE") => idle_ms = count(args, "MAXIDLE")?,
-            () => break,
+        if args.take_word("COUNT") {
+            rows_max = count(args, "COUNT")?;
+        } else if args.take_word("MAXIDLE") {
+            idle_ms = count(args, "MAXIDLE")?;
+        } else {
+            break;
         }
     }
+
     let rows_max = if rows_max == 0 { BATCH_ROWS } else { rows_max };
     let idle_ms_max = if (1..IDLE_MS).contains(&idle_ms) { idle_ms } else { IDLE_MS } as u64;
-    Ok(Batches { id: 0, rows_max, idle_ms_max, protocol, has_ended: false })
+    Ok(CursorState { id: 0, rows_max, idle_ms_max, protocol, has_ended: false })
 }
 
+/// The running task. Rows flow from `reader` (on the coordinator, from the shards' results in
+/// `role`) through `pipeline` into `rows`.
 struct Aggregation {
-    reader: Reader,
+    reader: RowReader,
     pipeline: Pipeline,
-    role: Role,
-    cursor: Option<Batches>,
+    role: QueryRole,
+    cursor: Option<CursorState>,
     timeout_ms: Option<u64>,
     /// The encoded rows of the next reply.
     rows: Reply,
     row_count: usize,
 }
 
-impl Task for Aggregation {
-    fn advance(&mut self, view: View<'_>, allowance: &mut Allowance) -> Result<bool, Error> {
-        if !matches!(self.role, Role::Entry(_)) && !self.reader.plan(view, allowance) {
+impl QueryTask for Aggregation {
+    fn advance(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) -> Result<bool, Error> {
+        if !matches!(self.role, QueryRole::Coordinator(_)) && !self.reader.plan(view, budget) {
             return Ok(false);
         }
-        self.cursor.iter().for_each(|cursor| self.rows.protocol = cursor.protocol);
+        // Each batch of a cursor can be read by a client with a different protocol.
+        if let Some(cursor) = &self.cursor {
+            self.rows.protocol = cursor.protocol;
+        }
+
         while self.cursor.as_ref().is_none_or(|cursor| self.row_count < cursor.rows_max) {
-            if allowance.is_spent() {
+            if budget.is_spent() {
                 return Ok(false);
             }
-            match self.pipeline.poll(allowance)? {
-                Poll::Row(row) => self.write_row(&row, allowance),
-                Poll::NeedsInput => self.feed(view, allowance)?,
-                Poll::Pending => return Ok(false),
-                Poll::Done => {
-                    self.cursor.iter_mut().for_each(|cursor| cursor.has_ended = true);
+            match self.pipeline.poll(budget)? {
+                PipelinePoll::Row(row) => self.write_row(&row, budget),
+                PipelinePoll::NeedsInput => self.feed(view, budget)?,
+                PipelinePoll::Pending => return Ok(false),
+                PipelinePoll::Done => {
+                    if let Some(cursor) = &mut self.cursor {
+                        cursor.has_ended = true;
+                    }
                     break;
                 }
             }
@@ -120,10 +162,12 @@ impl Task for Aggregation {
         Ok(true)
     }
 
-    fn reply(&mut self, _: View<'_>, out: &mut Reply) {
-        if matches!(self.role, Role::Shard) {
-            return out.bulk_owned(std::mem::take(self.rows.output.tail()));
+    fn reply(&mut self, _: IndexView<'_>, out: &mut Reply) {
+        if matches!(self.role, QueryRole::Shard) {
+            out.bulk_owned(std::mem::take(self.rows.output.tail()));
+            return;
         }
+
         let size = (std::mem::take(&mut self.row_count), 1);
         write_results(out, self.pipeline.total(), size, &mut |out| {
             out.take_from(&mut self.rows.output)
@@ -132,8 +176,8 @@ impl Task for Aggregation {
 
     fn heap_bytes(&self) -> usize {
         let input = match &self.role {
-            Role::Entry(parts) => parts.heap_bytes(),
-            Role::Alone | Role::Shard => self.reader.ranking.heap_bytes(),
+            QueryRole::Coordinator(shard_results) => shard_results.heap_bytes(),
+            QueryRole::Standalone | QueryRole::Shard => self.reader.ranking.heap_bytes(),
         };
         input + self.pipeline.heap_bytes() + self.rows.output.pending()
     }
@@ -142,24 +186,27 @@ impl Task for Aggregation {
         self.timeout_ms
     }
 
-    fn cursor(&mut self) -> Option<&mut Batches> {
+    fn cursor(&mut self) -> Option<&mut CursorState> {
         self.cursor.as_mut()
     }
 }
 
 impl Aggregation {
-    fn feed(&mut self, view: View<'_>, allowance: &mut Allowance) -> Result<(), Error> {
+    /// Gives the pipeline its next input row, or ends its input. If the next candidate does not
+    /// match, it does neither, and the pipeline asks again.
+    fn feed(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) -> Result<(), Error> {
         let row = match &mut self.role {
-            Role::Entry(parts) => parts.next(Row::decode)?,
-            Role::Alone | Role::Shard => match self.reader.next_candidate() {
+            QueryRole::Coordinator(shard_results) => shard_results.next(Row::decode)?,
+            QueryRole::Standalone | QueryRole::Shard => match self.reader.next_candidate() {
                 None => None,
-                Some(id) => match self.reader.judge(view, id, allowance) {
+                Some(id) => match self.reader.match_and_score(view, id, budget) {
                     None => return Ok(()),
-                    Some(hit) => Some(self.reader.read(view, hit, allowance)?),
+                    Some(hit) => Some(self.reader.read(view, hit, budget)?),
                 },
             },
         };
-        allowance.spend(10 + row.as_ref().map_or(0, Row::heap_bytes) / 8);
+
+        budget.spend(10 + row.as_ref().map_or(0, Row::heap_bytes) / 8);
         match row {
             Some(row) => self.pipeline.push(row),
             None => self.pipeline.end_input(),
@@ -167,11 +214,11 @@ impl Aggregation {
         Ok(())
     }
 
-    fn write_row(&mut self, row: &Row, allowance: &mut Allowance) {
+    fn write_row(&mut self, row: &Row, budget: &mut WorkBudget) {
         self.row_count += 1;
-        allowance.spend(10 + row.heap_bytes() / 8);
+        budget.spend(10 + row.heap_bytes() / 8);
         match (&self.role, self.rows.protocol) {
-            (Role::Shard, _) => row.encode(self.rows.output.tail()),
+            (QueryRole::Shard, _) => row.encode(self.rows.output.tail()),
             (_, Protocol::Resp2) => self.pipeline.write_row(row, &mut self.rows),
             (_, Protocol::Resp3) => {
                 self.rows.raw(b"%2\r\n+extra_attributes\r\n");
@@ -182,131 +229,155 @@ impl Aggregation {
     }
 }
 
-/// Where a value for the pipeline comes from.
-enum Input {
+/// Where the value of a pipeline input comes from.
+enum InputSource {
     Score,
     MatchedTerms,
     /// A position in [`Selection::targets`].
     Distance(usize),
-    /// The position of a field that the postings have as a number.
+    /// The position of an indexed NUMERIC field, whose value is read from the forward index.
     Number(usize),
     Property {
         property: Property,
+        /// Whether text is converted to lower case, as Redis does for a SORTABLE field.
         is_folded: bool,
     },
 }
 
-impl Input {
-    fn new(input: &aggregate::Input, selection: &Selection, layout: &Layout) -> Input {
+impl InputSource {
+    fn new(
+        input: &aggregate::PipelineInput,
+        selection: &Selection,
+        layout: &IndexLayout,
+    ) -> InputSource {
         match SortKey::named(&input.name, selection, layout) {
-            Some(SortKey::Distance(nth)) => Input::Distance(nth),
-            Some(SortKey::Number(field)) if input.from_index => Input::Number(field),
+            Some(SortKey::Distance(nth)) => InputSource::Distance(nth),
+            Some(SortKey::Number(field)) if input.from_index => InputSource::Number(field),
             Some(SortKey::Property { property, ignores_case }) => {
-                Input::Property { property, is_folded: ignores_case && input.from_index }
+                InputSource::Property { property, is_folded: ignores_case && input.from_index }
             }
-            None if *input.name == *SCORE => Input::Score,
-            None if *input.name == *MATCHED_TERMS => Input::MatchedTerms,
-            _ => Input::Property { property: layout.property(&input.name), is_folded: false },
+            None if *input.name == *SCORE => InputSource::Score,
+            None if *input.name == *MATCHED_TERMS => InputSource::MatchedTerms,
+            _ => InputSource::Property { property: layout.property(&input.name), is_folded: false },
         }
     }
 }
 
 enum Stage {
-    /// These documents have changed since the beginning.
-    Plans(DocSet),
-    /// The candidates at this version of the index, and their score if all match with the same.
-    Reads { queue: IntoIter, version: u64, known_score: Option<f64> },
+    /// The candidates are being computed. The set collects the documents that change meanwhile.
+    Planning(DocSet),
+    /// The candidates in `queue`, which were computed at the index version `version`, are being
+    /// read. `known_score` is set if all of them are known to match with that same score.
+    Reading { queue: IntoIter, version: u64, known_score: Option<f64> },
 }
 
-/// Makes a row of each matching document.
-struct Reader {
-    /// It runs only for KNN and for relative scores. Other queries just use its selection.
+/// Turns each matching document into an input row.
+struct RowReader {
+    /// The ranking is computed only for KNN queries and for normalized scores. All other queries
+    /// use just its selection.
     ranking: Ranking,
     stage: Stage,
-    inputs: Vec<Input>,
-    form: Form,
+    inputs: Vec<InputSource>,
+    form: ValueForm,
     loads_all: bool,
 }
 
-impl Reader {
-    /// Returns whether the candidates are known.
-    fn plan(&mut self, view: View<'_>, allowance: &mut Allowance) -> bool {
-        let Stage::Plans(changed) = &mut self.stage else { return true };
+impl RowReader {
+    /// Continues computing the candidates, a superset of the matches. Returns true once they are
+    /// known.
+    fn plan(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) -> bool {
+        let Stage::Planning(changed) = &mut self.stage else { return true };
         let selection = &mut self.ranking.selection;
-        let (docs, is_exact): (DocSet, _);
-        if selection.knn().is_some() || selection.query().scorer == Scorer::Bm25StdNorm {
-            if !self.ranking.advance(view, allowance) {
+        let needs_ranking =
+            selection.knn().is_some() || selection.query().scorer == Scorer::Bm25StdNorm;
+        let (docs, is_exact): (DocSet, bool) = if needs_ranking {
+            if !self.ranking.advance(view, budget) {
                 return false;
             }
-            (docs, is_exact) = (self.ranking.hits().map(|(_, hit)| hit.id).collect(), true);
+            (self.ranking.hits().map(|(_, hit)| hit.id).collect(), true)
         } else {
             *changed |= view.changed;
-            let Some(candidates) = selection.plan(view, allowance) else { return false };
-            (docs, is_exact) =
-                (candidates.docs | &*changed, candidates.is_exact && changed.is_empty());
-        }
+            let Some(candidates) = selection.plan(view, budget) else { return false };
+            // The plan says nothing about changed documents, so all of them become candidates.
+            (candidates.docs | &*changed, candidates.is_exact && changed.is_empty())
+        };
+
         let known_score = if is_exact { self.ranking.selection.common_score(view) } else { None };
         self.stage =
-            Stage::Reads { queue: docs.into_iter(), version: view.index.version(), known_score };
+            Stage::Reading { queue: docs.into_iter(), version: view.index.version(), known_score };
         true
     }
 
     fn next_candidate(&mut self) -> Option<DocId> {
-        if let Stage::Reads { queue, .. } = &mut self.stage { queue.next() } else { None }
+        if let Stage::Reading { queue, .. } = &mut self.stage { queue.next() } else { None }
     }
 
-    fn judge(&mut self, view: View<'_>, id: DocId, allowance: &mut Allowance) -> Option<Hit> {
-        let Stage::Reads { version, known_score, .. } = self.stage else { return None };
-        allowance.spend(2);
+    /// Verifies a candidate against its current contents. Returns `None` if it must be skipped.
+    fn match_and_score(
+        &mut self,
+        view: IndexView<'_>,
+        id: DocId,
+        budget: &mut WorkBudget,
+    ) -> Option<Hit> {
+        let Stage::Reading { version, known_score, .. } = self.stage else { return None };
+        budget.spend(2);
         let score = match known_score {
             Some(score) if version == view.index.version() => score,
-            // A key that has come back may have been read under another number.
+            // Skip documents that were added after planning: a key that was deleted and recreated
+            // may already have been read under its old ID.
             _ if view.index.documents.get(id)?.since > version => return None,
-            _ => self.ranking.selection.judge(view, id, allowance)?,
+            _ => self.ranking.selection.match_and_score(view, id, budget)?,
         };
         Some(Hit { id, score: self.ranking.shown_score(score) })
     }
 
-    fn read(&self, view: View<'_>, hit: Hit, allowance: &mut Allowance) -> Result<Row, Error> {
+    /// Loads the pipeline's inputs from a matching document.
+    fn read(&self, view: IndexView<'_>, hit: Hit, budget: &mut WorkBudget) -> Result<Row, Error> {
         let mut row = Row::new(Vec::with_capacity(self.inputs.len()));
-        let (mut loader, new_loader) = (None, || Loader::new(view.source(hit.id)));
+        // Created on first use, because some inputs do not need a lookup of the key.
+        let mut loader = None;
         for input in &self.inputs {
             let value = match input {
-                Input::Score => Value::Number(hit.score),
-                Input::MatchedTerms => self.matched_terms(view, hit.id, allowance),
-                Input::Distance(nth) => {
-                    self.ranking.selection.targets[*nth].distance(view, hit.id, allowance)
+                InputSource::Score => Value::Number(hit.score),
+                InputSource::MatchedTerms => self.matched_terms(view, hit.id, budget),
+                InputSource::Distance(nth) => {
+                    self.ranking.selection.targets[*nth].distance(view, hit.id, budget)
                 }
-                Input::Number(field) => {
+                InputSource::Number(field) => {
                     view.index.postings.number(*field, hit.id).map_or(Value::Missing, Value::Number)
                 }
-                Input::Property { property, is_folded } => match loader
-                    .get_or_insert_with(new_loader)
-                    .load(property, self.form, allowance)?
-                {
-                    Value::Text(text) if *is_folded => Value::text(&fold(&text)),
-                    value => value,
-                },
+                InputSource::Property { property, is_folded } => {
+                    let loader = loader.get_or_insert_with(|| RowLoader::new(view.source(hit.id)));
+                    match loader.load(property, self.form, budget)? {
+                        Value::Text(text) if *is_folded => Value::text(&fold(&text)),
+                        value => value,
+                    }
+                }
             };
             row.values.push(value);
         }
+
         if self.loads_all {
             view.source(hit.id).for_each_pair(self.form, &mut |name, text| {
                 row.named.push((name.into(), Value::text(text)))
             });
         }
-        allowance.spend(LOOKUP_UNITS);
+        budget.spend(LOOKUP_UNITS);
         Ok(row)
     }
 
-    fn matched_terms(&self, view: View<'_>, id: DocId, allowance: &mut Allowance) -> Value {
-        let (layout, mut terms) = (view.index.layout(), std::collections::BTreeSet::new());
+    fn matched_terms(&self, view: IndexView<'_>, id: DocId, budget: &mut WorkBudget) -> Value {
+        let layout = view.index.layout();
+        let mut terms = std::collections::BTreeSet::new();
         for (field, _) in view.index.postings.text_fields() {
             let property = layout.property(&layout.definition.fields[field].name);
-            let Value::Text(text) = view.source(id).load(&property, Form::Array) else { continue };
-            let marks = self.ranking.selection.matcher.marks(&layout.definition, field, &text);
-            terms.extend(marks.into_iter().map(|place| Value::text(&term_of(&text[place]))));
-            allowance.spend(LOOKUP_UNITS + text.len());
+            let Value::Text(text) = view.source(id).load(&property, ValueForm::Array) else {
+                continue;
+            };
+            let ranges =
+                self.ranking.selection.matcher.matching_words(&layout.definition, field, &text);
+            terms.extend(ranges.into_iter().map(|range| Value::text(&term_of(&text[range]))));
+            budget.spend(LOOKUP_UNITS + text.len());
         }
         Value::List(terms.into_iter().collect())
     }

@@ -1,4 +1,5 @@
-//! The order of results, and the best results among documents that may change.
+//! The sort order of results, and a top-k collector that tolerates documents changing during the
+//! query.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -7,23 +8,24 @@ use std::sync::Arc;
 use crate::DocId;
 use crate::value::Value;
 
-/// The memory of an entry of [`Best`] in bytes, without a text that it is sorted by.
+/// The estimated size of an entry of [`TopHits`], excluding the text of its sort value.
 const ENTRY_BYTES: usize = 200;
 
-/// The place of a result. The least rank comes first.
+/// The position of a result in the sort order. Smaller ranks come first.
 #[derive(Clone, Debug)]
 pub struct Rank {
     pub value: Value,
     pub is_descending: bool,
-    pub tie: Tie,
+    pub tie: TieBreaker,
 }
 
 /// Orders results with equal values.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Tie {
-    /// On one node. This is mostly the order of insertion, as in Redis.
-    Number(DocId),
-    /// In a sharded database, so that pages stay the same while slots move.
+pub enum TieBreaker {
+    /// Used if the database is not sharded. IDs mostly follow the insertion order, which is what
+    /// Redis uses.
+    DocId(DocId),
+    /// Used in a sharded database, so that pagination stays stable while slots migrate.
     Key(Arc<[u8]>),
 }
 
@@ -56,29 +58,35 @@ pub struct Hit {
     pub score: f64,
 }
 
-/// Invariant: of all hits that were offered and not removed, it has those before the cutoff.
+/// Keeps the best `capacity` hits.
+///
+/// Invariant: it contains every hit that was offered, has not been removed, and ranks before the
+/// cutoff. After removals, it can therefore hold fewer hits than its capacity even though more
+/// documents match; see [`Self::widen`].
 #[derive(Default)]
-pub struct Best {
+pub struct TopHits {
     capacity: usize,
     hits: BTreeMap<Rank, Hit>,
+    /// The key of each document in `hits`, so that a changed document can be removed.
     ranks: BTreeMap<DocId, Rank>,
-    /// The best rank for which there was no room.
+    /// The best rank that was ever evicted for lack of room.
     cutoff: Option<Rank>,
     text_bytes: usize,
 }
 
-impl Best {
-    pub fn new(capacity: usize) -> Best {
-        Best { capacity, ..Best::default() }
+impl TopHits {
+    pub fn new(capacity: usize) -> TopHits {
+        TopHits { capacity, ..TopHits::default() }
     }
 
     pub fn capacity(&self) -> usize {
         self.capacity
     }
 
-    /// Makes room for more hits. The caller must offer all hits again.
+    /// Increases the capacity and clears the cutoff. The caller must then offer all hits again.
     pub fn widen(&mut self) {
-        (self.capacity, self.cutoff) = (self.capacity.saturating_add(16).saturating_mul(4), None);
+        self.capacity = self.capacity.saturating_add(16).saturating_mul(4);
+        self.cutoff = None;
     }
 
     pub fn heap_bytes(&self) -> usize {
@@ -93,22 +101,28 @@ impl Best {
         self.ranks.get(&id).map(|rank| (rank, self.hits[rank]))
     }
 
-    /// Whether a hit with this value, or a worse one, has no chance.
+    /// Returns true if a hit with this sort value, or a worse one, would be rejected.
     pub fn excludes(&self, value: &Value) -> bool {
-        self.cutoff.as_ref().is_some_and(|it| value.order(&it.value, it.is_descending).is_gt())
+        self.cutoff
+            .as_ref()
+            .is_some_and(|cutoff| value.order(&cutoff.value, cutoff.is_descending).is_gt())
     }
 
+    /// Adds a hit unless it ranks at or after the cutoff, and evicts the worst one if there are
+    /// then too many.
     pub fn offer(&mut self, rank: Rank, hit: Hit) {
         if self.cutoff.as_ref().is_some_and(|cutoff| rank >= *cutoff) {
             return;
         }
+
         self.remove(hit.id);
         self.text_bytes += rank.value.heap_bytes();
         self.ranks.insert(hit.id, rank.clone());
-        // A key may have been deleted, and have come back with another number.
+        // The same rank can already be present if a key was deleted and recreated under another ID.
         if let Some(former) = self.hits.insert(rank, hit) {
             self.forget_rank(former.id);
         }
+
         if self.hits.len() > self.capacity {
             self.cutoff = self.hits.pop_last().and_then(|(_, last)| self.forget_rank(last.id));
         }

@@ -1,67 +1,79 @@
-//! FT.INFO. Libraries read some entries by their position, so the order is that of Redis.
+//! FT.INFO. The entries are in the same order as in Redis, because some client libraries read them
+//! by position.
+//!
+//! Each shard reports its statistics as named sums, which the coordinator adds up (see `tally.rs`).
+//! [`METRICS`] then derives the entries of the reply from those sums.
 
 use base::resp::{Cursor, Error, Reply};
 
-use super::tally::{self, Census, Sums};
-use super::{Setup, Task, View};
+use super::tally::{self, Sums, TallyCommand};
+use super::{IndexView, QueryTask, TaskSetup};
 use crate::vectors::VectorIndex;
-use crate::work::Allowance;
+use crate::work::WorkBudget;
 
-/// The most cursors of one index on one node, as in Redis.
+/// The maximum number of cursors per index on one node, as in Redis.
 pub const CURSORS_MAX: usize = 128;
 const MEGABYTE: f64 = (1 << 20) as f64;
-/// Begins the name of a sum that has the last error of a shard, a zero byte, and its key.
+/// Lets a shard report its last indexing error as the name of a sum. The name consists of this
+/// prefix, the error message, a zero byte and the key.
 const FAILURE: &[u8] = b"failure ";
 
-/// How a figure follows from the sums.
-enum Figure {
+/// How a value in the reply is derived from the named sums.
+enum InfoMetric {
     Count(&'static str),
     Megabytes(&'static str),
     Ratio(&'static str, &'static str),
     Flag(&'static str),
 }
 
-/// Positions are a part of the forward index. Values for SORTBY come from the keys, and have no
-/// sum.
-const FIGURES: &[(&str, Figure)] = &[
-    ("num_docs", Figure::Count("docs")),
-    ("max_doc_id", Figure::Count("ids")),
-    ("num_terms", Figure::Count("terms")),
-    ("num_records", Figure::Count("records")),
-    ("inverted_sz_mb", Figure::Megabytes("inverted")),
-    ("vector_index_sz_mb", Figure::Megabytes("vectors")),
-    ("offset_vectors_sz_mb", Figure::Megabytes("forward")),
-    ("doc_table_size_mb", Figure::Megabytes("documents")),
-    ("sortable_values_size_mb", Figure::Megabytes("sortable")),
-    ("key_table_size_mb", Figure::Megabytes("keys")),
-    ("total_index_memory_sz_mb", Figure::Megabytes("all")),
-    ("records_per_doc_avg", Figure::Ratio("records", "docs")),
-    ("bytes_per_record_avg", Figure::Ratio("inverted", "records")),
-    ("offsets_per_term_avg", Figure::Ratio("words", "records")),
-    ("offset_bits_per_record_avg", Figure::Ratio("forward bits", "records")),
-    ("hash_indexing_failures", Figure::Count("failures")),
-    ("indexing", Figure::Flag("scanning")),
-    ("percent_indexed", Figure::Ratio("scanned", "shards")),
-    ("vector_backlog", Figure::Count("backlog")),
+/// Word positions are stored in the forward index, so that is what the `offset_*` entries describe.
+/// SORTBY reads its values from the keys, so nothing is ever added to the sum `sortable`.
+const METRICS: &[(&str, InfoMetric)] = &[
+    ("num_docs", InfoMetric::Count("docs")),
+    ("max_doc_id", InfoMetric::Count("ids")),
+    ("num_terms", InfoMetric::Count("terms")),
+    ("num_records", InfoMetric::Count("records")),
+    ("inverted_sz_mb", InfoMetric::Megabytes("inverted")),
+    ("vector_index_sz_mb", InfoMetric::Megabytes("vectors")),
+    ("offset_vectors_sz_mb", InfoMetric::Megabytes("forward")),
+    ("doc_table_size_mb", InfoMetric::Megabytes("documents")),
+    ("sortable_values_size_mb", InfoMetric::Megabytes("sortable")),
+    ("key_table_size_mb", InfoMetric::Megabytes("keys")),
+    ("total_index_memory_sz_mb", InfoMetric::Megabytes("all")),
+    ("records_per_doc_avg", InfoMetric::Ratio("records", "docs")),
+    ("bytes_per_record_avg", InfoMetric::Ratio("inverted", "records")),
+    ("offsets_per_term_avg", InfoMetric::Ratio("words", "records")),
+    ("offset_bits_per_record_avg", InfoMetric::Ratio("forward bits", "records")),
+    ("hash_indexing_failures", InfoMetric::Count("failures")),
+    ("indexing", InfoMetric::Flag("scanning")),
+    ("percent_indexed", InfoMetric::Ratio("scanned", "shards")),
+    ("vector_backlog", InfoMetric::Count("backlog")),
 ];
 
-/// The cursors of this node: all, and those of the index.
-struct Info([usize; 2]);
-
-pub fn begin(args: Cursor<'_>, setup: Setup<'_>) -> Result<Box<dyn Task>, Error> {
-    args.end()?;
-    let cursors = [setup.queries.cursor_count(), setup.queries.cursors_of(setup.index.serial)];
-    Ok(tally::begin(Box::new(Info(cursors)), setup.role))
+/// The number of open cursors on this node.
+struct Info {
+    all_cursors: usize,
+    index_cursors: usize,
 }
 
-impl Census for Info {
+pub fn begin(args: Cursor<'_>, setup: TaskSetup<'_>) -> Result<Box<dyn QueryTask>, Error> {
+    args.end()?;
+    let info = Info {
+        all_cursors: setup.queries.cursor_count(),
+        index_cursors: setup.queries.cursors_of(setup.index.serial),
+    };
+    Ok(tally::begin(Box::new(info), setup.role))
+}
+
+impl TallyCommand for Info {
     fn count(
         &mut self,
-        View { indexes, index, keyspace, .. }: View,
+        IndexView { indexes, index, keyspace, .. }: IndexView,
         sums: &mut Sums,
-        _: &mut Allowance,
+        _: &mut WorkBudget,
     ) -> bool {
-        let (stats, documents) = (index.postings.stats(), &index.documents);
+        let stats = index.postings.stats();
+        let documents = &index.documents;
         for (name, number) in [
             ("docs", index.visible_count()),
             ("ids", index.postings.all().max().map_or(0, |id| id as usize + 1)),
@@ -76,13 +88,14 @@ impl Census for Info {
             ("keys", documents.key_bytes()),
             ("all", index.heap_bytes()),
             ("failures", index.failures.count as usize),
-            ("scanning", index.is_scanning().into()),
+            ("scanning", index.is_backfilling().into()),
             ("shards", 1),
             ("backlog", index.vectors.backlog()),
         ] {
             sums.add(name.as_bytes(), number as f64);
         }
-        sums.add(b"scanned", indexes.scanned_share(index, keyspace));
+        sums.add(b"scanned", indexes.backfill_progress(index, keyspace));
+
         if let Some((key, error)) = &index.failures.last {
             let error = error.to_string().replace('\0', " ");
             sums.add(&[FAILURE, error.as_bytes(), b"\0", key].concat(), 1.0);
@@ -90,36 +103,45 @@ impl Census for Info {
         true
     }
 
-    fn write(&self, view: View<'_>, sums: &Sums, out: &mut Reply) {
-        let (map, sum) = (out.map_deferred(), |name: &str| sums.get(name.as_bytes()));
+    fn write(&self, view: IndexView<'_>, sums: &Sums, out: &mut Reply) {
+        let map = out.map_deferred();
         out.simple("index_name");
         out.bulk(&view.index.name.bytes);
-        let described = view.index.layout().definition.write_info(out);
-        for (name, figure) in FIGURES {
+        let definition_entries = view.index.layout().definition.write_info(out);
+
+        let sum = |name: &str| sums.get(name.as_bytes());
+        for (name, metric) in METRICS {
             out.simple(name);
-            match *figure {
-                Figure::Count(of) => out.int(sum(of) as i64),
-                Figure::Megabytes(of) => out.double(sum(of) / MEGABYTE),
-                Figure::Ratio(of, to) => out.double(sum(of) / sum(to).max(1.0)),
-                Figure::Flag(of) => out.int((sum(of) > 0.0).into()),
+            match *metric {
+                InfoMetric::Count(of) => out.int(sum(of) as i64),
+                InfoMetric::Megabytes(of) => out.double(sum(of) / MEGABYTE),
+                InfoMetric::Ratio(of, to) => out.double(sum(of) / sum(to).max(1.0)),
+                InfoMetric::Flag(of) => out.int((sum(of) > 0.0).into()),
             }
         }
+
         self.write_cursors(out);
         write_errors(sums, out);
-        out.end(map, 1 + described + FIGURES.len() + 2);
+        // The extra entries are `index_name`, and the two for cursors and errors.
+        out.end(map, 1 + definition_entries + METRICS.len() + 2);
     }
 
-    fn awaits_scan(&self) -> bool {
+    fn awaits_backfill(&self) -> bool {
         false
     }
 }
 
 impl Info {
     fn write_cursors(&self, out: &mut Reply) {
-        let names = ["global_idle", "global_total", "index_capacity", "index_total"];
+        let entries = [
+            ("global_idle", self.all_cursors),
+            ("global_total", self.all_cursors),
+            ("index_capacity", CURSORS_MAX),
+            ("index_total", self.index_cursors),
+        ];
         out.simple("cursor_stats");
-        out.map(names.len());
-        for (name, count) in names.into_iter().zip([self.0[0], self.0[0], CURSORS_MAX, self.0[1]]) {
+        out.map(entries.len());
+        for (name, count) in entries {
             out.simple(name);
             out.int(count as i64);
         }
@@ -129,6 +151,7 @@ impl Info {
 fn write_errors(sums: &Sums, out: &mut Reply) {
     let last = sums.under(FAILURE).take(1);
     let mut texts = last.flat_map(|(name, _)| name.splitn(2, |&byte| byte == 0));
+
     out.simple("Index Errors");
     out.map(3);
     out.simple("indexing failures");

@@ -1,15 +1,16 @@
-//! The commands that read an index, as work in steps.
+//! The commands that read an index, implemented as resumable tasks.
 //!
-//! In a sharded database, the node with the client is the *entry*. It sends the request to all
-//! shards, and each replies with its *part*. The entry then runs the same request on these parts.
+//! In a sharded database, the node to which the client is connected acts as the *coordinator*. It
+//! fans the request out to all shards, and each shard replies with its encoded partial result. The
+//! coordinator then runs the same request again, with these results as its input.
 //!
-//! | file | job |
+//! | file | contents |
 //! |---|---|
-//! | `selection.rs` | which documents match |
-//! | `ranking.rs`, `best.rs` | how many match, and which are the best |
-//! | `search.rs`, `rows.rs` | FT.SEARCH, and the form of its results |
-//! | `aggregation.rs` | FT.AGGREGATE and FT.CURSOR READ: passes the matches through the steps |
-//! | `tally.rs` | sums over all shards, for `info.rs` and `terms.rs` |
+//! | `selection.rs` | deciding which documents match |
+//! | `ranking.rs`, `best.rs` | counting the matches and finding the top ones |
+//! | `search.rs`, `rows.rs` | FT.SEARCH and the format of its results |
+//! | `aggregation.rs` | FT.AGGREGATE and FT.CURSOR READ, which feed the matches to a pipeline |
+//! | `tally.rs` | sums over all shards, used by `info.rs` and `terms.rs` |
 
 pub mod aggregation;
 mod best;
@@ -26,50 +27,51 @@ use std::sync::Arc;
 
 use base::resp::{Cursor, Error, Protocol, Reply};
 use bytes::{Buf, Bytes};
-pub use node::module::scatter_gather::damaged_part;
+pub use node::module::scatter_gather::corrupt_shard_reply;
 use storage::keyspace::Keyspace;
 
 use super::catalog::Catalog;
-use super::index::{Index, Serial, Source};
-use super::query::Options;
+use super::index::{DocumentSource, Index, IndexSerial};
+use super::query::QueryOptions;
 use super::schema::arguments::{count, error, shown};
 use super::value::Value;
-use super::work::Allowance;
+use super::work::WorkBudget;
 use super::{DocId, DocSet, Indexes, Queries};
 
-/// Parses the arguments after the name of the index.
-pub type Begin = fn(Cursor<'_>, Setup<'_>) -> Result<Box<dyn Task>, Error>;
+/// Creates a task from the arguments that follow the index name.
+pub type TaskConstructor = fn(Cursor<'_>, TaskSetup<'_>) -> Result<Box<dyn QueryTask>, Error>;
 
-pub trait Task: Send {
-    /// Works until the allowance is spent. Returns true if [`Task::reply`] must follow, before any
-    /// key changes.
-    fn advance(&mut self, view: View<'_>, allowance: &mut Allowance) -> Result<bool, Error>;
+/// A command that reads an index in bounded steps, between which documents may change.
+pub trait QueryTask: Send {
+    /// Works until the budget is spent. Returns true when the result is ready; the caller must then
+    /// call [`QueryTask::reply`] before any key changes.
+    fn advance(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) -> Result<bool, Error>;
 
-    /// Writes the reply. That of a shard is one string with its part.
-    fn reply(&mut self, view: View<'_>, out: &mut Reply);
+    /// Writes the reply. A shard writes a single string that contains its partial result.
+    fn reply(&mut self, view: IndexView<'_>, out: &mut Reply);
 
-    /// An estimate that takes no time.
+    /// Estimates the memory of the task. This is called after every step, so it must be cheap.
     fn heap_bytes(&self) -> usize;
 
-    /// The option TIMEOUT. 0 means no limit.
+    /// Returns the value of the TIMEOUT option, if one was given. 0 means no limit.
     fn timeout_ms(&self) -> Option<u64> {
         None
     }
 
-    /// Whether the task needs an index that has seen all keys.
-    fn awaits_scan(&self) -> bool {
+    /// Returns true if the task must wait until the index has been backfilled.
+    fn awaits_backfill(&self) -> bool {
         true
     }
 
-    /// The option WITHCURSOR. The task then goes on after its reply.
-    fn cursor(&mut self) -> Option<&mut Batches> {
+    /// Returns the cursor if the request has WITHCURSOR. Such a task continues after each reply.
+    fn cursor(&mut self) -> Option<&mut CursorState> {
         None
     }
 }
 
-/// The state of a cursor.
-pub struct Batches {
-    /// 0 before the first reply.
+/// The state of an FT.AGGREGATE cursor.
+pub struct CursorState {
+    /// The cursor ID, or 0 before the first reply has assigned one.
     pub id: u64,
     pub rows_max: usize,
     pub idle_ms_max: u64,
@@ -78,12 +80,12 @@ pub struct Batches {
     pub has_ended: bool,
 }
 
-/// What a task gets at its beginning.
-pub struct Setup<'a> {
+/// Everything besides the arguments that is needed to create a task.
+pub struct TaskSetup<'a> {
     pub index: &'a Index,
     pub catalog: &'a Catalog,
     pub queries: &'a Queries,
-    pub role: Role,
+    pub role: QueryRole,
     pub protocol: Protocol,
     pub default_dialect: u8,
     /// `search-max-search-results`.
@@ -91,19 +93,22 @@ pub struct Setup<'a> {
     pub seed: u64,
 }
 
-/// What this node does for a request.
-pub enum Role {
-    /// It has all keys of the database.
-    Alone,
+/// The part that this node plays in executing a request.
+pub enum QueryRole {
+    /// The node has all keys of the database and answers the request by itself.
+    Standalone,
+    /// The node queries its own keys on behalf of a coordinator.
     Shard,
-    Entry(Parts),
+    /// The node merges the partial results of all shards.
+    Coordinator(ShardResults),
 }
 
-/// The unread bytes of all parts.
-pub struct Parts(pub VecDeque<Bytes>);
+/// The unread bytes of each shard's partial result.
+pub struct ShardResults(pub VecDeque<Bytes>);
 
-impl Parts {
-    /// Reads the next item. Returns `None` at the end of the last part.
+impl ShardResults {
+    /// Decodes the next item, or returns `None` after the last item of the last shard. Fails if
+    /// `decode` rejects the input.
     fn next<T>(
         &mut self,
         decode: impl FnOnce(&mut &[u8]) -> Option<T>,
@@ -112,8 +117,9 @@ impl Parts {
             self.0.pop_front();
         }
         let Some(part) = self.0.front_mut() else { return Ok(None) };
+
         let mut rest = &part[..];
-        let item = decode(&mut rest).ok_or_else(damaged_part)?;
+        let item = decode(&mut rest).ok_or_else(corrupt_shard_reply)?;
         part.advance(part.len() - rest.len());
         Ok(Some(item))
     }
@@ -131,9 +137,10 @@ fn decode_text(input: &mut &[u8]) -> Option<Arc<[u8]>> {
     if let Value::Text(text) = Value::decode(input)? { Some(text) } else { None }
 }
 
-/// An index that agrees with the keys, during one step.
+/// Read access to an index and its keys for the duration of one step, during which the two are
+/// consistent with each other.
 #[derive(Clone, Copy)]
-pub struct View<'a> {
+pub struct IndexView<'a> {
     indexes: &'a Indexes,
     index: &'a Index,
     keyspace: &'a Keyspace,
@@ -141,14 +148,14 @@ pub struct View<'a> {
     changed: &'a DocSet,
 }
 
-impl<'a> View<'a> {
+impl<'a> IndexView<'a> {
     pub fn new(
         indexes: &'a Indexes,
-        serial: Serial,
+        serial: IndexSerial,
         keyspace: &'a Keyspace,
         changed: &'a DocSet,
     ) -> Self {
-        View {
+        IndexView {
             indexes,
             index: indexes.get(serial).expect("the job fits its index"),
             keyspace,
@@ -161,10 +168,10 @@ impl<'a> View<'a> {
     }
 
     fn key(self, id: DocId) -> &'a Arc<[u8]> {
-        &self.index.documents.get(id).expect("a task judges each changed document again").key
+        &self.index.documents.get(id).expect("a task verifies changed documents again").key
     }
 
-    fn source(self, id: DocId) -> Source<'a> {
+    fn source(self, id: DocId) -> DocumentSource<'a> {
         self.index.source(id, self.keyspace).expect("the index has followed the journal")
     }
 }
@@ -172,35 +179,40 @@ impl<'a> View<'a> {
 /// The options that FT.SEARCH and FT.AGGREGATE share.
 #[derive(Default)]
 struct CommonOptions {
-    query: Options,
+    query: QueryOptions,
     timeout_ms: Option<u64>,
 }
 
 impl CommonOptions {
-    fn new(setup: &Setup<'_>) -> Self {
+    fn new(setup: &TaskSetup<'_>) -> Self {
         let mut options = CommonOptions::default();
         options.query.dialect = setup.default_dialect;
         options
     }
 
-    /// Takes the next option. Fails if it is unknown.
+    /// Consumes the next option, or fails if it is unknown.
     fn parse_next(&mut self, args: &mut Cursor<'_>) -> Result<(), Error> {
-        // These words ask for what this server always does. The last three are Valkey's.
+        // These options request behavior that redis-rust always has. The last three are from
+        // Valkey.
         const IMPLIED: [&str; 5] =
             ["WITHCOUNT", "WITHOUTCOUNT", "ALLSHARDS", "SOMESHARDS", "CONSISTENT"];
+
         if args.take_word("TIMEOUT") {
             self.timeout_ms = Some(count(args, "TIMEOUT")? as u64);
-        } else if !self.query.parse_option(args)? && !IMPLIED.iter().any(|it| args.take_word(it)) {
-            let (word, at) = (shown(args.peek().unwrap_or_default()), Cursor::position(args) - 2);
-            return Err(error(format_args!(
-                "Unknown argument `{word}` at position {at} for <main>"
-            )));
+            return Ok(());
         }
-        Ok(())
+        if self.query.parse_option(args)? || IMPLIED.iter().any(|option| args.take_word(option)) {
+            return Ok(());
+        }
+
+        let word = shown(args.peek().unwrap_or_default());
+        let position = Cursor::position(args) - 2;
+        Err(error(format_args!("Unknown argument `{word}` at position {position} for <main>")))
     }
 }
 
-/// Writes the frame around `count` rows. In RESP2, each row has `width` elements.
+/// Writes the reply of FT.SEARCH or FT.AGGREGATE around the `count` rows that `write_rows`
+/// produces. In RESP2, each row takes up `width` elements of the reply array.
 fn write_results(
     out: &mut Reply,
     total: usize,
@@ -210,8 +222,10 @@ fn write_results(
     if out.protocol == Protocol::Resp2 {
         out.array(1 + count * width);
         out.int(total as i64);
-        return write_rows(out);
+        write_rows(out);
+        return;
     }
+
     out.raw(b"%5\r\n+attributes\r\n*0\r\n+format\r\n+STRING\r\n+results\r\n");
     out.array(count);
     write_rows(out);
@@ -220,5 +234,5 @@ fn write_results(
     out.raw(b"+warning\r\n*0\r\n");
 }
 
-/// The last entry in the map of a row in RESP3.
+/// The empty `values` entry that ends the map of each row in RESP3.
 const NO_VALUES: &[u8] = b"+values\r\n*0\r\n";

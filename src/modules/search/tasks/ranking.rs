@@ -1,28 +1,32 @@
-//! Counts the matches of a query, and finds the best ones. The work may take many steps, while
-//! documents change. Each changed document is judged again, so the result is exact at the moment
-//! of the last step.
+//! Counts the matches of a query and finds the top ones.
+//!
+//! The work can take many steps, and documents can change in between. Every changed document is
+//! verified and ranked again, so the result is exact as of the last step.
+//!
+//! The inverted index first yields *candidates*, a superset of the matches. Each is then *verified*
+//! against the document, and offered to [`TopHits`]. [`Stage`] lists these phases.
 
 use roaring::bitmap::IntoIter;
 
-use super::View;
-use super::best::{Best, Hit, Rank, Tie};
+use super::IndexView;
+use super::best::{Hit, Rank, TieBreaker, TopHits};
 use super::selection::{LOOKUP_UNITS, Selection};
-use crate::index::{Form, Layout, Loader, Property};
-use crate::query::{Policy, Scorer};
+use crate::index::{IndexLayout, Property, RowLoader, ValueForm};
+use crate::query::{HybridPolicy, Scorer};
 use crate::schema::text::fold;
-use crate::schema::{Field, FieldFlags, Kind};
+use crate::schema::{Field, FieldFlags, FieldType};
 use crate::value::Value;
-use crate::vectors::Walk;
-use crate::work::Allowance;
+use crate::vectors::VectorSearch;
+use crate::work::WorkBudget;
 use crate::{DocId, DocSet};
 
-/// The most keys that a search for the first matches in the order of keys visits.
+/// The maximum number of keys that [`Ranking::first_matches`] visits before it gives up.
 const FIRST_KEYS_MAX: usize = 10_000;
 
 /// What results are sorted by.
 #[derive(Clone)]
 pub enum SortKey {
-    /// The negative score, so that the ascending order has the best result first.
+    /// The score, negated so that ascending order puts the best result first.
     Score,
     /// A position in [`Selection::targets`].
     Distance(usize),
@@ -35,16 +39,18 @@ pub enum SortKey {
 }
 
 impl SortKey {
-    /// Finds a distance of the query, or a field of the schema.
-    pub fn named(name: &[u8], selection: &Selection, layout: &Layout) -> Option<SortKey> {
+    /// Resolves the name of a vector distance in the query, or of a field in the schema.
+    pub fn named(name: &[u8], selection: &Selection, layout: &IndexLayout) -> Option<SortKey> {
         if let Some(nth) = selection.target_named(name) {
             return Some(SortKey::Distance(nth));
         }
+
         let at = layout.definition.field_named(name)?;
         let Field { kind, flags, .. } = &layout.definition.fields[at];
-        if *kind == Kind::Numeric && !flags.contains(FieldFlags::NOINDEX) {
+        if *kind == FieldType::Numeric && !flags.contains(FieldFlags::NOINDEX) {
             return Some(SortKey::Number(at));
         }
+
         let ignores_case = flags.contains(FieldFlags::SORTABLE)
             && !flags.intersects(FieldFlags::UNF | FieldFlags::CASESENSITIVE);
         Some(SortKey::Property { property: layout.property(name), ignores_case })
@@ -52,29 +58,37 @@ impl SortKey {
 }
 
 #[derive(Clone)]
-pub struct Order {
+pub struct SortOrder {
     pub key: SortKey,
     pub is_descending: bool,
 }
 
-impl Order {
-    pub fn ascending(key: SortKey) -> Order {
-        Order { key, is_descending: false }
+impl SortOrder {
+    pub fn ascending(key: SortKey) -> SortOrder {
+        SortOrder { key, is_descending: false }
     }
 
-    pub fn value(&self, of: &Selection, view: View, hit: Hit, allowance: &mut Allowance) -> Value {
+    /// Returns the value by which a hit is sorted.
+    pub fn value(
+        &self,
+        selection: &Selection,
+        view: IndexView,
+        hit: Hit,
+        budget: &mut WorkBudget,
+    ) -> Value {
         match &self.key {
             SortKey::Score => Value::Number(-hit.score),
-            SortKey::Distance(nth) => of.targets[*nth].distance(view, hit.id, allowance),
+            SortKey::Distance(nth) => selection.targets[*nth].distance(view, hit.id, budget),
             SortKey::Number(field) => {
                 view.index.postings.number(*field, hit.id).map_or(Value::Missing, Value::Number)
             }
             SortKey::Property { property, ignores_case } => {
-                allowance.spend(LOOKUP_UNITS);
+                budget.spend(LOOKUP_UNITS);
                 let source = view.source(hit.id);
-                // The index has accepted this value, so the limits of a row do not apply.
-                let charged = Loader::new(source).load(property, Form::Typed, allowance);
-                let value = charged.unwrap_or_else(|_| source.load(property, Form::Typed));
+                // The loader charges the budget, but its row limits must not fail the query,
+                // because the index has already accepted this value.
+                let limited = RowLoader::new(source).load(property, ValueForm::Typed, budget);
+                let value = limited.unwrap_or_else(|_| source.load(property, ValueForm::Typed));
                 match value {
                     Value::Text(text) if *ignores_case => Value::Text(fold(&text).into()),
                     value => value,
@@ -83,42 +97,59 @@ impl Order {
         }
     }
 
-    pub fn rank(&self, value: Value, tie: Tie) -> Rank {
+    pub fn rank(&self, value: Value, tie: TieBreaker) -> Rank {
         Rank { value, is_descending: self.is_descending, tie }
     }
 }
 
 enum Stage {
-    Plans,
-    /// KNN: judges these candidates, so that the walk gets an exact filter.
-    Filters(IntoIter),
-    Walks(Box<Walk>),
-    /// Visits these candidates, and then the changed documents.
-    Visits(IntoIter),
+    /// Computing the candidates from the inverted index.
+    Planning,
+    /// KNN only: verifying these candidates, so that the graph search gets an exact filter.
+    Filtering(IntoIter),
+    /// KNN only: searching the HNSW graph for the nearest documents that pass the filter.
+    SearchingGraph(Box<VectorSearch>),
+    /// Ranking these candidates, and then the documents that have changed.
+    Visiting(IntoIter),
 }
 
+/// A resumable top-k search. Call [`Self::advance`] until it returns true, then read
+/// [`Self::hits`].
 pub struct Ranking {
     pub selection: Selection,
-    pub order: Order,
+    pub order: SortOrder,
+    /// The number of top hits that the caller needs.
     wanted: usize,
     stage: Stage,
-    /// The matches, and the candidates that are not judged yet.
+    /// The verified matches, plus the candidates that have not been verified yet.
     matches: DocSet,
-    /// Whether all candidates are known to match.
+    /// True if `matches` is known to have no false positives.
     is_exact: bool,
+    /// The documents that have changed and still need to be ranked again.
     changed: DocSet,
-    best: Best,
+    best: TopHits,
+    /// The highest score seen so far, by which BM25STD.NORM divides.
     top_score: f64,
 }
 
 impl Ranking {
-    /// Finds the first `wanted` matches in an order. KNN has its own order and number.
-    pub fn new(selection: Selection, order: Order, wanted: usize) -> Ranking {
-        let order = selection.knn().map_or(order, |nth| Order::ascending(SortKey::Distance(nth)));
+    /// Prepares to find the first `wanted` matches in the given order. A KNN query ignores both,
+    /// and finds its `k` nearest matches instead.
+    pub fn new(selection: Selection, order: SortOrder, wanted: usize) -> Ranking {
+        let order =
+            selection.knn().map_or(order, |nth| SortOrder::ascending(SortKey::Distance(nth)));
         let wanted = selection.query().knn.as_ref().map_or(wanted, |knn| knn.k);
-        let (matches, is_exact, changed, top_score) = Default::default();
-        let (stage, best) = (Stage::Plans, Best::new(wanted));
-        Ranking { selection, order, wanted, stage, matches, is_exact, changed, best, top_score }
+        Ranking {
+            selection,
+            order,
+            wanted,
+            stage: Stage::Planning,
+            matches: DocSet::new(),
+            is_exact: false,
+            changed: DocSet::new(),
+            best: TopHits::new(wanted),
+            top_score: 0.0,
+        }
     }
 
     pub fn wanted(&self) -> usize {
@@ -129,7 +160,7 @@ impl Ranking {
         self.best.heap_bytes() + 2 * self.matches.serialized_size()
     }
 
-    /// The number of matches, without regard to the `k` of KNN.
+    /// Returns the number of matches. For KNN, this is not limited to `k`.
     pub fn count(&self) -> usize {
         self.matches.len() as usize
     }
@@ -138,115 +169,133 @@ impl Ranking {
         self.best.iter().take(self.wanted)
     }
 
-    /// Returns `None` unless the document is among the best.
+    /// Returns `None` unless the document is among the top hits.
     pub fn hit(&self, id: DocId) -> Option<(&Rank, Hit)> {
         self.best.get(id)
     }
 
-    /// The score as a client sees it.
+    /// Converts a raw score to the one that the client sees, which BM25STD.NORM scales to at most
+    /// 1.
     pub fn shown_score(&self, score: f64) -> f64 {
         let is_relative = self.selection.query().scorer == Scorer::Bm25StdNorm;
         if is_relative && self.top_score > 0.0 { score / self.top_score } else { score }
     }
 
-    /// Returns whether the result is complete. After further changes, it can be completed again.
-    pub fn advance(&mut self, view: View<'_>, allowance: &mut Allowance) -> bool {
+    /// Continues the work, and returns true when the result is complete. If more documents change
+    /// after that, another call brings the result up to date.
+    pub fn advance(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) -> bool {
         self.changed |= view.changed;
         self.is_exact &= self.changed.is_empty();
+
         loop {
             match &mut self.stage {
-                Stage::Visits(queue) if queue.len() == 0 && self.changed.is_empty() => {
+                Stage::Visiting(queue) if queue.len() == 0 && self.changed.is_empty() => {
                     if self.best.iter().len() >= self.wanted.min(self.count()) {
                         return true;
                     }
-                    // Changes have taken too many of the best.
+                    // So many top hits have changed that too few are left. Rank all matches again,
+                    // with spare capacity to make a repetition less likely.
                     self.best.widen();
                     self.stage = self.begin_ranking(view);
                 }
-                _ if allowance.is_spent() => return false,
-                Stage::Plans => self.plan(view, allowance),
-                Stage::Filters(queue) => match queue.next() {
-                    Some(id) => _ = self.judge(view, id, allowance),
+                _ if budget.is_spent() => return false,
+                Stage::Planning => self.plan(view, budget),
+                Stage::Filtering(queue) => match queue.next() {
+                    Some(id) => {
+                        self.match_and_score(view, id, budget);
+                    }
                     None => {
                         self.is_exact = self.changed.is_empty();
                         self.stage = self.begin_ranking(view);
                     }
                 },
-                Stage::Walks(_) => self.walk(view, allowance),
-                Stage::Visits(_) => self.visit_some(view, allowance),
+                Stage::SearchingGraph(_) => self.search_graph(view, budget),
+                Stage::Visiting(_) => self.visit_some(view, budget),
             }
         }
     }
 
-    fn plan(&mut self, view: View<'_>, allowance: &mut Allowance) {
-        let Some(candidates) = self.selection.plan(view, allowance) else { return };
+    fn plan(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) {
+        let Some(candidates) = self.selection.plan(view, budget) else { return };
         self.matches = candidates.docs;
         self.is_exact = candidates.is_exact && self.changed.is_empty();
+
         let Some(knn) = &self.selection.query().knn else {
-            return self.stage = self.begin_ranking(view);
+            self.stage = self.begin_ranking(view);
+            return;
         };
         self.matches &= view.index.vectors.of(knn.field).docs();
-        let unjudged = if candidates.is_exact { DocSet::new() } else { self.matches.clone() };
-        self.stage = Stage::Filters(unjudged.into_iter());
+        let unverified = if candidates.is_exact { DocSet::new() } else { self.matches.clone() };
+        self.stage = Stage::Filtering(unverified.into_iter());
     }
 
-    fn begin_ranking(&self, view: View<'_>) -> Stage {
+    /// Returns the stage that chooses or visits the documents to rank.
+    fn begin_ranking(&self, view: IndexView<'_>) -> Stage {
         match &self.selection.query().knn {
-            Some(knn) if knn.policy != Some(Policy::Exact) => {
+            Some(knn) if knn.policy != Some(HybridPolicy::Exact) => {
                 let vectors = view.index.vectors.of(knn.field);
-                Stage::Walks(Walk::nearest(vectors, self.best.capacity(), knn.ef_runtime).into())
+                Stage::SearchingGraph(
+                    VectorSearch::nearest(vectors, self.best.capacity(), knn.ef_runtime).into(),
+                )
             }
-            _ => Stage::Visits(
-                self.first_matches(view).unwrap_or_else(|| self.matches.clone()).into_iter(),
-            ),
+            _ => {
+                let candidates = self.first_matches(view).unwrap_or_else(|| self.matches.clone());
+                Stage::Visiting(candidates.into_iter())
+            }
         }
     }
 
-    /// If only ties decide, returns the matches that fill `best` and give it its cutoff.
-    fn first_matches(&self, view: View<'_>) -> Option<DocSet> {
-        let is_level =
+    /// A shortcut for queries in which all matches have the same score, so that only the
+    /// tie-breaker determines the order. Returns just enough matches to fill `best` and set its
+    /// cutoff, or `None` if the shortcut does not apply.
+    fn first_matches(&self, view: IndexView<'_>) -> Option<DocSet> {
+        let all_tied =
             matches!(self.order.key, SortKey::Score) && self.selection.common_score(view).is_some();
         let count = self.best.capacity().saturating_add(1);
-        if !self.is_exact || !is_level || count > FIRST_KEYS_MAX {
-            None
-        } else if !view.is_sharded() {
-            Some(self.matches.iter().take(count).collect())
-        } else {
-            let ids =
-                view.index.documents.in_order_of_keys().take(FIRST_KEYS_MAX.min(self.count()));
-            let first: DocSet = ids.filter(|&id| self.matches.contains(id)).take(count).collect();
-            (first.len() == count as u64).then_some(first)
+        if !self.is_exact || !all_tied || count > FIRST_KEYS_MAX {
+            return None;
         }
+        if !view.is_sharded() {
+            return Some(self.matches.iter().take(count).collect());
+        }
+
+        // In a sharded database, ties are broken by key instead of by document ID.
+        let ids = view.index.documents.in_order_of_keys().take(FIRST_KEYS_MAX.min(self.count()));
+        let first: DocSet = ids.filter(|&id| self.matches.contains(id)).take(count).collect();
+        if first.len() == count as u64 { Some(first) } else { None }
     }
 
-    fn walk(&mut self, view: View<'_>, allowance: &mut Allowance) {
-        let (Stage::Walks(walk), Some(target)) = (&mut self.stage, self.selection.targets.last())
+    fn search_graph(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) {
+        let (Stage::SearchingGraph(search), Some(target)) =
+            (&mut self.stage, self.selection.targets.last())
         else {
-            unreachable!("only KNN walks")
+            unreachable!("only KNN queries search the graph")
         };
+
         let vectors = view.index.vectors.of(target.field);
-        let filter =
-            (self.matches.len() != vectors.docs().len() || !self.is_exact).then_some(&self.matches);
-        if let Some(candidates) = walk.advance(vectors, &target.probe, filter, allowance) {
-            self.stage = Stage::Visits(candidates.into_iter());
+        let accepts_all = self.matches.len() == vectors.docs().len() && self.is_exact;
+        let filter = if accepts_all { None } else { Some(&self.matches) };
+        if let Some(candidates) = search.advance(vectors, &target.query_vector, filter, budget) {
+            self.stage = Stage::Visiting(candidates.into_iter());
         }
     }
 
-    fn visit_some(&mut self, view: View<'_>, allowance: &mut Allowance) {
+    /// Verifies and ranks candidates, and then changed documents, until the budget is spent.
+    fn visit_some(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) {
         let known_score = if self.is_exact { self.selection.common_score(view) } else { None };
-        while !allowance.is_spent()
-            && let Stage::Visits(queue) = &mut self.stage
+        while !budget.is_spent()
+            && let Stage::Visiting(queue) = &mut self.stage
             && let Some(id) = queue.next().or_else(|| self.take_changed())
         {
-            allowance.spend(4);
-            if let Some(score) = known_score.or_else(|| self.judge(view, id, allowance)) {
+            budget.spend(4);
+            if let Some(score) = known_score.or_else(|| self.match_and_score(view, id, budget)) {
                 self.top_score = self.top_score.max(score);
-                self.offer(view, Hit { id, score }, allowance);
+                self.offer(view, Hit { id, score }, budget);
             }
         }
     }
 
-    /// Makes a candidate of a changed document.
+    /// Takes one changed document, discards its old rank and makes it a candidate again.
     fn take_changed(&mut self) -> Option<DocId> {
         let id = self.changed.max()?;
         self.changed.remove(id);
@@ -255,18 +304,26 @@ impl Ranking {
         Some(id)
     }
 
-    fn judge(&mut self, view: View<'_>, id: DocId, allowance: &mut Allowance) -> Option<f64> {
-        let score = self.selection.judge(view, id, allowance);
+    /// Returns the score of a candidate, or removes it from `matches` if it does not match.
+    fn match_and_score(
+        &mut self,
+        view: IndexView<'_>,
+        id: DocId,
+        budget: &mut WorkBudget,
+    ) -> Option<f64> {
+        let score = self.selection.match_and_score(view, id, budget);
         if score.is_none() {
-            allowance.spend(10);
+            budget.spend(10);
             self.matches.remove(id);
         }
         score
     }
 
-    fn offer(&mut self, view: View<'_>, hit: Hit, allowance: &mut Allowance) {
+    fn offer(&mut self, view: IndexView<'_>, hit: Hit, budget: &mut WorkBudget) {
+        // The exact distance requires reading the key, so first try to reject the hit by a lower
+        // bound.
         if let Some(nth) = self.selection.knn() {
-            match self.selection.targets[nth].lower_bound(view, hit.id, allowance) {
+            match self.selection.targets[nth].lower_bound(view, hit.id, budget) {
                 None => {
                     self.matches.remove(hit.id);
                     return;
@@ -275,13 +332,14 @@ impl Ranking {
                 Some(_) => {}
             }
         }
-        let value = self.order.value(&self.selection, view, hit, allowance);
+
+        let value = self.order.value(&self.selection, view, hit, budget);
         if !self.best.excludes(&value) {
-            allowance.spend(20);
+            budget.spend(20);
             let tie = if view.is_sharded() {
-                Tie::Key(view.key(hit.id).clone())
+                TieBreaker::Key(view.key(hit.id).clone())
             } else {
-                Tie::Number(hit.id)
+                TieBreaker::DocId(hit.id)
             };
             self.best.offer(self.order.rank(value, tie), hit);
         }

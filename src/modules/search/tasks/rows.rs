@@ -1,4 +1,4 @@
-//! What FT.SEARCH shows of each result.
+//! Formats the result rows of FT.SEARCH.
 
 use std::collections::BTreeSet;
 
@@ -6,44 +6,51 @@ use base::resp::{Cursor, Error, Protocol, Reply};
 
 use super::best::Hit;
 use super::selection::{LOOKUP_UNITS, Selection};
-use super::{NO_VALUES, View};
+use super::{IndexView, NO_VALUES};
 use crate::highlight::Highlighter;
-use crate::index::{Form, Layout, Loader, Property};
+use crate::index::{IndexLayout, Property, RowLoader, ValueForm};
 use crate::schema::arguments::{error, list};
 use crate::schema::{FIELDS_MAX, KeyType};
 use crate::value::Value;
-use crate::work::Allowance;
+use crate::work::WorkBudget;
 
-/// The options that shape a row.
+/// The FT.SEARCH options that determine what a result row contains.
 #[derive(Default)]
 pub struct RowOptions {
     pub has_scores: bool,
     has_payloads: bool,
     has_sort_keys: bool,
-    lacks_content: bool,
-    /// RETURN: each identifier with its name.
+    no_content: bool,
+    /// The arguments of RETURN: each identifier, with the name under which it is returned.
     returned: Option<Vec<(Vec<u8>, Vec<u8>)>>,
     highlighter: Highlighter,
 }
 
 impl RowOptions {
-    /// Returns false, and takes nothing, if another option comes next.
+    /// Consumes the next option if it is a row option. Otherwise, returns false and consumes
+    /// nothing.
     pub fn parse_next(&mut self, args: &mut Cursor<'_>) -> Result<bool, Error> {
-        match () {
-            () if args.take_word("WITHSCORES") => self.has_scores = true,
-            () if args.take_word("WITHPAYLOADS") => self.has_payloads = true,
-            () if args.take_word("WITHSORTKEYS") => self.has_sort_keys = true,
-            () if args.take_word("NOCONTENT") => self.lacks_content = true,
-            () if args.take_word("RETURN") => self.parse_return(&list(args, "RETURN")?)?,
-            () => return self.highlighter.parse_option(args),
+        if args.take_word("WITHSCORES") {
+            self.has_scores = true;
+        } else if args.take_word("WITHPAYLOADS") {
+            self.has_payloads = true;
+        } else if args.take_word("WITHSORTKEYS") {
+            self.has_sort_keys = true;
+        } else if args.take_word("NOCONTENT") {
+            self.no_content = true;
+        } else if args.take_word("RETURN") {
+            self.parse_return(&list(args, "RETURN")?)?;
+        } else {
+            return self.highlighter.parse_option(args);
         }
         Ok(true)
     }
 
     fn parse_return(&mut self, mut words: &[&[u8]]) -> Result<(), Error> {
-        self.lacks_content |= words.is_empty();
-        let (returned, is_as) =
-            (self.returned.get_or_insert_default(), |it: &[u8]| it.eq_ignore_ascii_case(b"AS"));
+        self.no_content |= words.is_empty();
+        let returned = self.returned.get_or_insert_default();
+        let is_as = |word: &[u8]| word.eq_ignore_ascii_case(b"AS");
+
         loop {
             let (identifier, name, rest) = match words {
                 [] => return Ok(()),
@@ -65,47 +72,56 @@ impl RowOptions {
 enum Column {
     /// A position in [`Selection::targets`].
     Distance(usize),
-    /// A property, and its position in the schema.
+    /// A property, and its position in the schema if it is a field.
     Property(Property, Option<usize>),
 }
 
+/// The row options, resolved against the index and the query.
 pub struct RowFormat {
     options: RowOptions,
-    form: Form,
-    /// Each has its name. Without RETURN, the whole content of the key follows them.
+    form: ValueForm,
+    /// The named columns of each row. Without RETURN, the whole content of the key follows them.
     columns: Vec<(Vec<u8>, Column)>,
 }
 
 /// A result, with the score that the client sees.
 #[derive(Clone, Copy)]
-pub struct Row<'a> {
+pub struct ResultRow<'a> {
     pub hit: Hit,
-    /// Missing without SORTBY.
+    /// [`Value::Missing`] if the results are sorted by score.
     pub sort_key: &'a Value,
     pub selection: &'a Selection,
-    pub view: View<'a>,
+    pub view: IndexView<'a>,
 }
 
 impl RowFormat {
-    /// As in Redis, distances and the field of SORTBY come first, even without RETURN.
+    /// As in Redis, vector distances and the SORTBY field come first, and are returned even without
+    /// RETURN.
     pub fn new(
         options: RowOptions,
         dialect: u8,
         sorted_by: Option<&[u8]>,
         selection: &Selection,
-        layout: &Layout,
+        layout: &IndexLayout,
     ) -> Result<RowFormat, Error> {
         options.highlighter.check(&layout.definition)?;
+
         let distances = selection.targets.iter().filter_map(|target| target.name.as_deref());
         let first: Vec<&[u8]> = distances.chain(sorted_by).collect();
         let mut wanted: Vec<(&[u8], &[u8])> = match &options.returned {
-            Some(returned) => returned.iter().map(|it| (&it.0[..], &it.1[..])).collect(),
+            Some(returned) => {
+                returned.iter().map(|(identifier, name)| (&identifier[..], &name[..])).collect()
+            }
             None => first.iter().map(|&name| (name, name)).collect(),
         };
+
+        // Drop duplicate names, and move the columns in `first` to the front.
         let mut names = BTreeSet::new();
         wanted.retain(|&(_, name)| names.insert(name));
-        wanted
-            .sort_by_key(|(_, name)| first.iter().position(|it| it == name).unwrap_or(usize::MAX));
+        wanted.sort_by_key(|(_, name)| {
+            first.iter().position(|other| other == name).unwrap_or(usize::MAX)
+        });
+
         let column = |identifier| match selection.target_named(identifier) {
             Some(nth) => Column::Distance(nth),
             None => Column::Property(
@@ -113,80 +129,100 @@ impl RowFormat {
                 layout.definition.field_named(identifier),
             ),
         };
-        let columns = wanted.into_iter().map(|(it, name)| (name.to_vec(), column(it))).collect();
+        let columns = wanted
+            .into_iter()
+            .map(|(identifier, name)| (name.to_vec(), column(identifier)))
+            .collect();
         let is_array = dialect >= 3 && layout.definition.key_type == KeyType::Json;
-        Ok(RowFormat { options, form: if is_array { Form::Array } else { Form::Text }, columns })
+        Ok(RowFormat {
+            options,
+            form: if is_array { ValueForm::Array } else { ValueForm::Text },
+            columns,
+        })
     }
 
     /// The number of elements of a row in RESP2.
     pub fn width(&self) -> usize {
-        let RowOptions { has_scores, has_payloads, has_sort_keys, lacks_content, .. } =
-            self.options;
-        [true, has_scores, has_payloads, has_sort_keys, !lacks_content]
-            .map(usize::from)
-            .iter()
-            .sum()
+        let RowOptions { has_scores, has_payloads, has_sort_keys, no_content, .. } = self.options;
+        let optional = [has_scores, has_payloads, has_sort_keys, !no_content];
+        // The key is always present.
+        1 + optional.into_iter().filter(|&is_present| is_present).count()
     }
 
     pub fn write(
         &self,
-        row: Row<'_>,
+        row: ResultRow<'_>,
         out: &mut Reply,
-        allowance: &mut Allowance,
+        budget: &mut WorkBudget,
     ) -> Result<(), Error> {
-        let (Row { hit, view, .. }, is_map) = (row, out.protocol == Protocol::Resp3);
-        let begins = |out: &mut Reply, name, is_shown| {
-            if is_map && is_shown {
+        let ResultRow { hit, view, .. } = row;
+        // In RESP3, a row is a map. In RESP2, its elements follow each other without names.
+        let is_map = out.protocol == Protocol::Resp3;
+        let write_name = |out: &mut Reply, name| {
+            if is_map {
                 out.simple(name);
             }
-            is_shown
         };
+
         if is_map {
             out.map(self.width() + 1);
-            out.simple("id");
         }
+        write_name(out, "id");
         out.bulk(view.key(hit.id));
-        if begins(out, "score", self.options.has_scores) {
+
+        if self.options.has_scores {
+            write_name(out, "score");
             out.double(hit.score);
         }
-        if begins(out, "payload", self.options.has_payloads) {
-            let payload = view.index.layout().payload.as_ref();
-            payload.map_or(Value::Null, |it| view.source(hit.id).load(it, Form::Text)).write(out);
+        if self.options.has_payloads {
+            write_name(out, "payload");
+            let payload = match &view.index.layout().payload {
+                Some(property) => view.source(hit.id).load(property, ValueForm::Text),
+                None => Value::Null,
+            };
+            payload.write(out);
         }
-        if begins(out, "sortkey", self.options.has_sort_keys) {
+        if self.options.has_sort_keys {
+            write_name(out, "sortkey");
             write_sort_key(row.sort_key, out);
         }
-        if begins(out, "extra_attributes", !self.options.lacks_content) {
-            self.write_content(row, out, allowance)?;
+        if !self.options.no_content {
+            write_name(out, "extra_attributes");
+            self.write_content(row, out, budget)?;
         }
+
         if is_map {
             out.raw(NO_VALUES);
         }
         Ok(())
     }
 
+    /// Writes the map of a row's fields and values, leaving out those that are missing.
     fn write_content(
         &self,
-        row: Row<'_>,
+        row: ResultRow<'_>,
         out: &mut Reply,
-        allowance: &mut Allowance,
+        budget: &mut WorkBudget,
     ) -> Result<(), Error> {
-        let mut loader = Loader::new(row.view.source(row.hit.id));
+        let mut loader = RowLoader::new(row.view.source(row.hit.id));
         let definition = &row.view.index.layout().definition;
-        let (map, mut count) = (out.map_deferred(), 0);
-        allowance.spend(LOOKUP_UNITS);
+        let map = out.map_deferred();
+        let mut count = 0;
+        budget.spend(LOOKUP_UNITS);
+
         for (name, column) in &self.columns {
             let (value, field) = match column {
                 Column::Distance(nth) => {
-                    (row.selection.targets[*nth].distance(row.view, row.hit.id, allowance), None)
+                    (row.selection.targets[*nth].distance(row.view, row.hit.id, budget), None)
                 }
                 Column::Property(property, field) => {
-                    (loader.load(property, self.form, allowance)?, *field)
+                    (loader.load(property, self.form, budget)?, *field)
                 }
             };
             if matches!(value, Value::Missing) {
                 continue;
             }
+
             count += 1;
             out.bulk(name);
             match value {
@@ -194,6 +230,7 @@ impl RowFormat {
                 value => value.write(out),
             }
         }
+
         if self.options.returned.is_none() {
             loader.source.for_each_pair(self.form, &mut |name, text| {
                 let is_payload = definition.payload_field.as_deref() == Some(name);
@@ -208,14 +245,16 @@ impl RowFormat {
         Ok(())
     }
 
-    fn write_text(&self, text: &[u8], field: Option<usize>, row: Row<'_>, out: &mut Reply) {
-        let (matcher, definition) = (&row.selection.matcher, &row.view.index.layout().definition);
-        let marked =
-            field.and_then(|it| self.options.highlighter.apply(matcher, definition, it, text));
-        out.bulk(marked.as_deref().unwrap_or(text));
+    fn write_text(&self, text: &[u8], field: Option<usize>, row: ResultRow<'_>, out: &mut Reply) {
+        let matcher = &row.selection.matcher;
+        let definition = &row.view.index.layout().definition;
+        let highlighted = field
+            .and_then(|field| self.options.highlighter.apply(matcher, definition, field, text));
+        out.bulk(highlighted.as_deref().unwrap_or(text));
     }
 }
 
+/// Writes a sort key as Redis does, with the prefix `#` for a number and `$` for a string.
 fn write_sort_key(value: &Value, out: &mut Reply) {
     match value {
         Value::Number(number) => {

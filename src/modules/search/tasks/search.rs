@@ -1,7 +1,11 @@
 //! FT.SEARCH.
 //!
-//! A part is a list of values: for each row its key, the value that has selected it, the value that
-//! sorts it, and its encoded text. A number in the place of a key counts the matches of the shard.
+//! The task first ranks the matches, and then encodes the rows that can appear on the requested
+//! page. Both take many steps, so an encoded row is dropped again if its document changes.
+//!
+//! The partial result of a shard is a sequence of [`Value`]s. It starts with the shard's number of
+//! matches. Each row follows as four values: its key, the value by which it was ranked, the value
+//! by which the reply is sorted (these two differ only for KNN), and its RESP encoding.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,51 +13,62 @@ use std::sync::Arc;
 
 use base::resp::{Cursor, Error, Reply};
 
-use super::best::{Hit, Rank, Tie};
-use super::ranking::{Order, Ranking, SortKey};
-use super::rows::{Row, RowFormat, RowOptions};
+use super::best::{Hit, Rank, TieBreaker};
+use super::ranking::{Ranking, SortKey, SortOrder};
+use super::rows::{ResultRow, RowFormat, RowOptions};
 use super::selection::Selection;
-use super::{CommonOptions, Parts, Role, Setup, Task, View, decode_text, write_results};
+use super::{
+    CommonOptions, IndexView, QueryRole, QueryTask, ShardResults, TaskSetup, decode_text,
+    write_results,
+};
 use crate::DocId;
 use crate::query::Query;
 use crate::schema::arguments::{count, error, list, shown, value};
 use crate::value::Value;
-use crate::work::Allowance;
+use crate::work::WorkBudget;
 
 const DEFAULT_PAGE: Range<usize> = 0..10;
-/// The memory of a line in bytes, without its text.
-const LINE_BYTES: usize = 160;
-const UNITS_PER_DROPPED_LINE: usize = 5000;
+/// The estimated size of an [`EncodedRow`] and its map entry, excluding its text.
+const ROW_OVERHEAD_BYTES: usize = 160;
+/// The extra budget that a step gets for each row that had to be dropped.
+const UNITS_PER_DROPPED_ROW: usize = 5000;
 
-/// The arguments.
+/// The parsed arguments of FT.SEARCH.
 struct Request<'a> {
     query: Query,
     common: CommonOptions,
     row: RowOptions,
     page: Range<usize>,
-    /// SORTBY: a name, and whether the order descends.
+    /// The SORTBY field, and whether the order is descending.
     sorting: Option<(&'a [u8], bool)>,
+    /// The arguments of INKEYS.
     keys: Option<Vec<&'a [u8]>>,
 }
 
 impl<'a> Request<'a> {
-    fn parse(mut args: Cursor<'a>, setup: &Setup<'_>) -> Result<Self, Error> {
-        let (text, mut common) = (args.required()?, CommonOptions::new(setup));
-        let (mut row, mut page, mut sorting, mut keys) =
-            (RowOptions::default(), DEFAULT_PAGE, None, None);
+    fn parse(mut args: Cursor<'a>, setup: &TaskSetup<'_>) -> Result<Self, Error> {
+        let text = args.required()?;
+        let mut common = CommonOptions::new(setup);
+        let mut row = RowOptions::default();
+        let mut page = DEFAULT_PAGE;
+        let mut sorting = None;
+        let mut keys = None;
         while args.remaining() > 0 {
-            match () {
-                () if args.take_word("LIMIT") => page = parse_limit(&mut args, setup.results_max)?,
-                () if args.take_word("SORTBY") => {
-                    let name = value(&mut args, "SORTBY")?;
-                    sorting = Some((name, !args.take_word("ASC") && args.take_word("DESC")));
-                }
-                () if args.take_word("INKEYS") => keys = Some(list(&mut args, "INKEYS")?),
-                () if args.take_word("FILTER") => common.query.parse_numeric_filter(&mut args)?,
-                () if row.parse_next(&mut args)? => {}
-                () => common.parse_next(&mut args)?,
+            if args.take_word("LIMIT") {
+                page = parse_limit(&mut args, setup.results_max)?;
+            } else if args.take_word("SORTBY") {
+                let name = value(&mut args, "SORTBY")?;
+                let is_descending = !args.take_word("ASC") && args.take_word("DESC");
+                sorting = Some((name, is_descending));
+            } else if args.take_word("INKEYS") {
+                keys = Some(list(&mut args, "INKEYS")?);
+            } else if args.take_word("FILTER") {
+                common.query.parse_numeric_filter(&mut args)?;
+            } else if !row.parse_next(&mut args)? {
+                common.parse_next(&mut args)?;
             }
         }
+
         let query = Query::parse(text, &common.query, &setup.index.layout().definition)?;
         Ok(Request { query, common, row, page, sorting, keys })
     }
@@ -67,32 +82,37 @@ fn parse_limit(args: &mut Cursor<'_>, max: usize) -> Result<Range<usize>, Error>
     }
 }
 
-/// The text of FT.EXPLAIN, which takes the same arguments.
-pub fn explain(args: Cursor<'_>, setup: &Setup<'_>) -> Result<String, Error> {
+/// Returns the reply text of FT.EXPLAIN, which takes the same arguments as FT.SEARCH.
+pub fn explain(args: Cursor<'_>, setup: &TaskSetup<'_>) -> Result<String, Error> {
     Ok(Request::parse(args, setup)?.query.explain(&setup.index.layout().definition))
 }
 
-pub fn begin(args: Cursor<'_>, setup: Setup<'_>) -> Result<Box<dyn Task>, Error> {
+pub fn begin(args: Cursor<'_>, setup: TaskSetup<'_>) -> Result<Box<dyn QueryTask>, Error> {
     let Request { query, common, row, page, sorting, keys } = Request::parse(args, &setup)?;
-    let (layout, sorted_by) = (setup.index.layout(), sorting.map(|(name, _)| name));
-    // Without a text to score, the nearest vector comes first.
+    let layout = setup.index.layout();
+    let sorted_by = sorting.map(|(name, _)| name);
+
+    // The default order is by score, except that a KNN query with no text to score is ordered by
+    // distance.
     let has_text = !(query.words.is_empty() && query.patterns.is_empty());
     let is_by_score = sorting.is_none() && (query.knn.is_none() || has_text);
     let has_scores = !page.is_empty() && (is_by_score || row.has_scores);
     let mut selection = Selection::new(query, setup.index, has_scores)?;
     selection.keys = keys.map(|keys| keys.into_iter().map(<[u8]>::to_vec).collect());
+
     let order = match (sorting, selection.knn()) {
         (Some((name, is_descending)), _) => {
             let unknown =
                 || error(format_args!("Property `{}` not loaded nor in schema", shown(name)));
-            Order {
+            SortOrder {
                 key: SortKey::named(name, &selection, layout).ok_or_else(unknown)?,
                 is_descending,
             }
         }
-        (None, Some(nth)) if !is_by_score => Order::ascending(SortKey::Distance(nth)),
-        (None, _) => Order::ascending(SortKey::Score),
+        (None, Some(nth)) if !is_by_score => SortOrder::ascending(SortKey::Distance(nth)),
+        (None, _) => SortOrder::ascending(SortKey::Score),
     };
+
     Ok(Box::new(Search {
         format: RowFormat::new(row, common.query.dialect, sorted_by, &selection, layout)?,
         ranking: Ranking::new(selection, order.clone(), page.end),
@@ -101,79 +121,86 @@ pub fn begin(args: Cursor<'_>, setup: Setup<'_>) -> Result<Box<dyn Task>, Error>
         timeout_ms: common.timeout_ms,
         role: setup.role,
         scratch: Reply { protocol: setup.protocol, ..Reply::default() },
-        lines: Lines::default(),
+        rows: EncodedRows::default(),
     }))
 }
 
-/// An encoded row, with its value in the order of the reply.
+/// A result row in RESP, together with the value by which the reply is sorted.
 #[derive(Clone)]
-struct Line {
+struct EncodedRow {
     sort_key: Value,
     text: Arc<[u8]>,
 }
 
 #[derive(Default)]
-struct Lines {
-    /// The lines of documents that have not changed since.
-    own: BTreeMap<DocId, Line>,
-    /// The hits whose lines come next.
-    unwritten: Vec<Hit>,
-    /// On the entry: the best lines of the shards so far, and the sum of their matches.
-    merged: BTreeMap<Rank, Line>,
+struct EncodedRows {
+    /// The rows of local documents that have not changed since they were encoded.
+    local: BTreeMap<DocId, EncodedRow>,
+    /// The hits that still have to be encoded.
+    pending: Vec<Hit>,
+    /// On the coordinator, the best rows that have been read from the shards so far.
+    merged: BTreeMap<Rank, EncodedRow>,
+    /// On the coordinator, the sum of the shards' match counts.
     merged_count: usize,
-    /// The number of lines whose documents have changed.
+    /// The number of rows that were dropped because their documents changed.
     dropped: usize,
     bytes: usize,
 }
 
+/// The running task. On the coordinator, `ranking` never runs, and only supplies the order and the
+/// number of rows to keep.
 struct Search {
     ranking: Ranking,
-    /// The order of the reply. With KNN, the ranking has another.
-    order: Order,
+    /// The order of the reply. For KNN, this can differ from the ranking, which is always by
+    /// distance.
+    order: SortOrder,
     format: RowFormat,
     page: Range<usize>,
     timeout_ms: Option<u64>,
-    role: Role,
+    role: QueryRole,
+    /// A reusable buffer in which one row is encoded.
     scratch: Reply,
-    lines: Lines,
+    rows: EncodedRows,
 }
 
-impl Task for Search {
-    fn advance(&mut self, view: View<'_>, allowance: &mut Allowance) -> Result<bool, Error> {
-        if let Role::Entry(parts) = &mut self.role {
-            return self.lines.merge(parts, &self.ranking, allowance);
+impl QueryTask for Search {
+    fn advance(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) -> Result<bool, Error> {
+        if let QueryRole::Coordinator(shard_results) = &mut self.role {
+            return self.rows.merge(shard_results, &self.ranking, budget);
         }
-        for line in view.changed.iter().filter_map(|id| self.lines.own.remove(&id)) {
-            self.lines.bytes -= LINE_BYTES + line.text.len();
-            self.lines.dropped += 1;
+
+        for row in view.changed.iter().filter_map(|id| self.rows.local.remove(&id)) {
+            self.rows.bytes -= ROW_OVERHEAD_BYTES + row.text.len();
+            self.rows.dropped += 1;
         }
-        if !self.ranking.advance(view, allowance) || !self.write_lines(view, allowance)? {
+
+        if !self.ranking.advance(view, budget) || !self.encode_pending_rows(view, budget)? {
             return Ok(false);
         }
-        let lacks_line = |hit: &Hit| !self.lines.own.contains_key(&hit.id);
-        self.lines.unwritten = self.needed_hits().map(|it| *it.1).filter(lacks_line).collect();
-        // Writers may change the page faster than slices can write it. Each lost line buys more
-        // time, so the search ends.
-        allowance.add(UNITS_PER_DROPPED_LINE * self.lines.dropped);
-        self.write_lines(view, allowance)
+
+        let lacks_row = |hit: &Hit| !self.rows.local.contains_key(&hit.id);
+        self.rows.pending = self.needed_hits().map(|(_, hit)| *hit).filter(lacks_row).collect();
+        // Writers could invalidate rows faster than we can encode them. Every dropped row therefore
+        // increases the budget, which guarantees that the query terminates.
+        budget.add(UNITS_PER_DROPPED_ROW * self.rows.dropped);
+        self.encode_pending_rows(view, budget)
     }
 
-    fn reply(&mut self, view: View<'_>, out: &mut Reply) {
-        let own = self.needed_hits().map(|(rank, hit)| (rank, &self.lines.own[&hit.id]));
+    fn reply(&mut self, view: IndexView<'_>, out: &mut Reply) {
+        let local = self.needed_hits().map(|(rank, hit)| (rank, &self.rows.local[&hit.id]));
         match self.role {
-            Role::Alone => self.write_page(own.collect(), self.ranking.count(), out),
-            Role::Entry(_) => {
-                self.write_page(self.lines.merged.iter().collect(), self.lines.merged_count, out)
+            QueryRole::Standalone => self.write_page(local.collect(), self.ranking.count(), out),
+            QueryRole::Coordinator(_) => {
+                self.write_page(self.rows.merged.iter().collect(), self.rows.merged_count, out)
             }
-            Role::Shard => {
-                let mut part = Vec::with_capacity(self.lines.bytes);
+            QueryRole::Shard => {
+                let mut part = Vec::with_capacity(self.rows.bytes);
                 Value::Number(self.ranking.count() as f64).encode(&mut part);
-                for ((rank, line), (_, hit)) in own.zip(self.needed_hits()) {
-                    let [key, text] =
-                        [view.key(hit.id), &line.text].map(|it| Value::Text(it.clone()));
-                    [&key, &rank.value, &line.sort_key, &text]
-                        .iter()
-                        .for_each(|it| it.encode(&mut part));
+                for ((rank, row), (_, hit)) in local.zip(self.needed_hits()) {
+                    Value::Text(view.key(hit.id).clone()).encode(&mut part);
+                    rank.value.encode(&mut part);
+                    row.sort_key.encode(&mut part);
+                    Value::Text(row.text.clone()).encode(&mut part);
                 }
                 out.bulk_owned(part);
             }
@@ -181,8 +208,12 @@ impl Task for Search {
     }
 
     fn heap_bytes(&self) -> usize {
-        let parts = if let Role::Entry(parts) = &self.role { parts.heap_bytes() } else { 0 };
-        self.ranking.heap_bytes() + self.lines.bytes + parts
+        let shard_results = if let QueryRole::Coordinator(shard_results) = &self.role {
+            shard_results.heap_bytes()
+        } else {
+            0
+        };
+        self.ranking.heap_bytes() + self.rows.bytes + shard_results
     }
 
     fn timeout_ms(&self) -> Option<u64> {
@@ -195,76 +226,95 @@ impl Search {
         self.ranking.selection.knn().is_some()
     }
 
-    /// The number of first hits that cannot be on the page.
+    /// Returns the number of leading hits that cannot be on the page. We know this only if the
+    /// ranking is already the final order, which is not the case on a shard or for KNN.
     fn skipped(&self) -> usize {
-        if matches!(self.role, Role::Alone) && !self.has_knn() { self.page.start } else { 0 }
+        if matches!(self.role, QueryRole::Standalone) && !self.has_knn() {
+            self.page.start
+        } else {
+            0
+        }
     }
 
     fn needed_hits(&self) -> impl Iterator<Item = (&Rank, &Hit)> {
         self.ranking.hits().skip(self.skipped())
     }
 
-    /// Returns whether no hit is unwritten. The ranking must be complete.
-    fn write_lines(&mut self, view: View<'_>, allowance: &mut Allowance) -> Result<bool, Error> {
-        while !allowance.is_spent()
-            && let Some(Hit { id, .. }) = self.lines.unwritten.pop()
+    /// Encodes pending hits until the budget is spent, and returns true if none are left. The
+    /// ranking must be complete.
+    fn encode_pending_rows(
+        &mut self,
+        view: IndexView<'_>,
+        budget: &mut WorkBudget,
+    ) -> Result<bool, Error> {
+        while !budget.is_spent()
+            && let Some(Hit { id, .. }) = self.rows.pending.pop()
         {
-            // The document may have changed since it was listed.
+            // The document may have changed and left the top hits since it was queued.
             let Some((rank, hit)) = self.ranking.hit(id) else { continue };
             let selection = &self.ranking.selection;
             let sort_key = match (&self.order.key, selection.knn()) {
                 (SortKey::Distance(nth), Some(knn)) if *nth == knn => rank.value.clone(),
-                (_, Some(_)) => self.order.value(selection, view, hit, allowance),
+                (_, Some(_)) => self.order.value(selection, view, hit, budget),
                 (_, None) => rank.value.clone(),
             };
+
             let hit = Hit { id, score: self.ranking.shown_score(hit.score) };
-            let shown =
+            let shown_sort_key =
                 if matches!(self.order.key, SortKey::Score) { &Value::Missing } else { &sort_key };
             self.format.write(
-                Row { hit, sort_key: shown, selection, view },
+                ResultRow { hit, sort_key: shown_sort_key, selection, view },
                 &mut self.scratch,
-                allowance,
+                budget,
             )?;
             let text: Arc<[u8]> = self.scratch.output.tail().as_slice().into();
             self.scratch.output.reset();
-            allowance.spend(30 + text.len() / 4);
-            self.lines.bytes += LINE_BYTES + text.len();
-            self.lines.own.insert(id, Line { sort_key, text });
+            budget.spend(30 + text.len() / 4);
+
+            self.rows.bytes += ROW_OVERHEAD_BYTES + text.len();
+            self.rows.local.insert(id, EncodedRow { sort_key, text });
         }
-        Ok(self.lines.unwritten.is_empty())
+        Ok(self.rows.pending.is_empty())
     }
 
-    fn write_page(&self, mut lines: Vec<(&Rank, &Line)>, matches: usize, out: &mut Reply) {
+    /// Writes the requested page of `rows`, which are in the order of the ranking. For KNN, they
+    /// are first sorted into the order of the reply, and the total is their number instead of
+    /// `matches`.
+    fn write_page(&self, mut rows: Vec<(&Rank, &EncodedRow)>, matches: usize, out: &mut Reply) {
         let mut total = matches;
         if self.has_knn() {
-            total = lines.len();
-            lines.sort_by(|a, b| a.1.sort_key.order(&b.1.sort_key, self.order.is_descending));
+            total = rows.len();
+            rows.sort_by(|(_, a), (_, b)| a.sort_key.order(&b.sort_key, self.order.is_descending));
         }
-        let page = lines.iter().skip(self.page.start - self.skipped()).take(self.page.len());
+
+        let page = rows.iter().skip(self.page.start - self.skipped()).take(self.page.len());
         write_results(out, total, (page.len(), self.format.width()), &mut |out| {
-            page.clone().for_each(|(_, line)| out.raw(&line.text));
+            for (_, row) in page.clone() {
+                out.raw(&row.text);
+            }
         });
     }
 }
 
-impl Lines {
-    /// Returns whether all parts are read.
+impl EncodedRows {
+    /// Merges the results of the shards until the budget is spent. Returns true when all are read.
     fn merge(
         &mut self,
-        parts: &mut Parts,
+        shard_results: &mut ShardResults,
         ranking: &Ranking,
-        allowance: &mut Allowance,
+        budget: &mut WorkBudget,
     ) -> Result<bool, Error> {
-        while !allowance.is_spent() {
-            let Some(bytes) = parts.next(|input| self.merge_next(input, ranking))? else {
+        while !budget.is_spent() {
+            let Some(bytes) = shard_results.next(|input| self.merge_next(input, ranking))? else {
                 return Ok(true);
             };
-            allowance.spend(50 + bytes / 32);
+            budget.spend(50 + bytes / 32);
         }
         Ok(false)
     }
 
-    /// Returns the length of the line, or `None` if the input is damaged.
+    /// Merges one row or one match count. Returns the length of the row's text, or `None` if the
+    /// input is corrupt.
     fn merge_next(&mut self, input: &mut &[u8], ranking: &Ranking) -> Option<usize> {
         let key = match Value::decode(input)? {
             Value::Text(key) => key,
@@ -274,13 +324,15 @@ impl Lines {
             }
             _ => return None,
         };
-        let rank = ranking.order.rank(Value::decode(input)?, Tie::Key(key));
-        let line = Line { sort_key: Value::decode(input)?, text: decode_text(input)? };
-        let length = line.text.len();
-        self.bytes += LINE_BYTES + length;
-        self.merged.insert(rank, line);
+
+        let rank = ranking.order.rank(Value::decode(input)?, TieBreaker::Key(key));
+        let row = EncodedRow { sort_key: Value::decode(input)?, text: decode_text(input)? };
+        let length = row.text.len();
+
+        self.bytes += ROW_OVERHEAD_BYTES + length;
+        self.merged.insert(rank, row);
         if self.merged.len() > ranking.wanted() {
-            self.bytes -= LINE_BYTES + self.merged.pop_last()?.1.text.len();
+            self.bytes -= ROW_OVERHEAD_BYTES + self.merged.pop_last()?.1.text.len();
         }
         Some(length)
     }

@@ -1,77 +1,98 @@
-//! Which documents match a query? This adds vectors, hidden slots and INKEYS to the matcher.
+//! Decides which documents match a query. This extends the [`Matcher`], which knows only the
+//! postings, with vector clauses, hidden slots and INKEYS.
+//!
+//! A slot is *hidden* if this node stores its keys but does not show them to clients.
 
 use std::collections::BTreeSet;
 
 use base::resp::Error;
 
-use super::View;
+use super::IndexView;
 use crate::index::Index;
 use crate::matcher::{Candidates, Matcher};
 use crate::query::Query;
 use crate::value::Value;
-use crate::vectors::{Probe, Walk};
-use crate::work::Allowance;
+use crate::vectors::{QueryVector, VectorSearch};
+use crate::work::WorkBudget;
 use crate::{DocId, DocSet};
 
-/// The work of finding a key and one of its values.
+/// The cost of looking up a key and one of its values.
 pub const LOOKUP_UNITS: usize = 50;
 
-/// A vector of the query, and the field that it is compared with.
-pub struct Target {
+/// A vector in the query, and the field with which it is compared.
+pub struct VectorTarget {
     pub field: usize,
-    pub probe: Probe,
-    /// Infinite for KNN.
+    pub query_vector: QueryVector,
+    /// The radius of a VECTOR_RANGE clause, or infinity for KNN.
     radius: f64,
-    /// The name of the distance in results.
+    /// The name under which the distance appears in results.
     pub name: Option<Vec<u8>>,
 }
 
-impl Target {
-    /// Returns `None` if the document has no vector. This does not read the key.
-    pub fn lower_bound(&self, view: View<'_>, id: DocId, allowance: &mut Allowance) -> Option<f64> {
-        allowance.spend(self.probe.units());
-        self.probe.lower_bound(view.index.vectors.of(self.field), id)
+impl VectorTarget {
+    /// Returns a lower bound on [`Self::distance`] without reading the key, or `None` if the
+    /// document has no vector.
+    pub fn lower_bound(
+        &self,
+        view: IndexView<'_>,
+        id: DocId,
+        budget: &mut WorkBudget,
+    ) -> Option<f64> {
+        budget.spend(self.query_vector.units());
+        self.query_vector.lower_bound(view.index.vectors.of(self.field), id)
     }
 
-    /// The distance of the document's nearest vector. It is missing outside the radius.
-    pub fn distance(&self, view: View<'_>, id: DocId, allowance: &mut Allowance) -> Value {
+    /// Returns the exact distance to the document's nearest vector, or [`Value::Missing`] if that
+    /// is outside the radius.
+    pub fn distance(&self, view: IndexView<'_>, id: DocId, budget: &mut WorkBudget) -> Value {
         let blobs = view.source(id).vectors(view.index.layout(), self.field);
-        allowance.spend(LOOKUP_UNITS + 8 * self.probe.units() * blobs.len());
-        let least = blobs.iter().map(|blob| self.probe.distance(blob)).reduce(f64::min);
-        least.filter(|&it| it <= self.radius).map_or(Value::Missing, Value::Number)
+        budget.spend(LOOKUP_UNITS + 8 * self.query_vector.units() * blobs.len());
+        let nearest = blobs.iter().map(|blob| self.query_vector.distance(blob)).reduce(f64::min);
+        nearest.filter(|&distance| distance <= self.radius).map_or(Value::Missing, Value::Number)
     }
 
-    fn contains(&self, view: View<'_>, id: DocId, allowance: &mut Allowance) -> bool {
-        self.lower_bound(view, id, allowance).is_some_and(|bound| bound <= self.radius)
-            && matches!(self.distance(view, id, allowance), Value::Number(_))
+    fn contains(&self, view: IndexView<'_>, id: DocId, budget: &mut WorkBudget) -> bool {
+        self.lower_bound(view, id, budget).is_some_and(|bound| bound <= self.radius)
+            && matches!(self.distance(view, id, budget), Value::Number(_))
     }
 }
 
+/// A query bound to an index. [`Self::plan`] yields candidates, a superset of the matches, and
+/// [`Self::match_and_score`] verifies them one by one.
 pub struct Selection {
     pub matcher: Matcher,
-    /// The ranges of the query, and then its KNN.
-    pub targets: Vec<Target>,
-    /// INKEYS.
+    /// One target for each VECTOR_RANGE clause, followed by one for the KNN clause if there is one.
+    pub targets: Vec<VectorTarget>,
+    /// The arguments of INKEYS.
     pub keys: Option<BTreeSet<Vec<u8>>>,
     has_scores: bool,
-    /// The candidates of the first ranges, and the search for those of the next one.
+    /// The candidates of the VECTOR_RANGE clauses that have been searched so far.
     in_ranges: Vec<DocSet>,
-    walk: Option<Walk>,
+    /// The search for the candidates of the next VECTOR_RANGE clause.
+    range_search: Option<VectorSearch>,
 }
 
 impl Selection {
-    /// Without `has_scores`, each score is 0.
+    /// If `has_scores` is false, every match has the score 0.
     pub fn new(query: Query, index: &Index, has_scores: bool) -> Result<Selection, Error> {
         let target = |field, blob, radius, name| {
-            Ok(Target { field, probe: Probe::new(index.vectors.of(field), blob)?, radius, name })
+            Ok(VectorTarget {
+                field,
+                query_vector: QueryVector::new(index.vectors.of(field), blob)?,
+                radius,
+                name,
+            })
         };
-        let ranges =
-            query.ranges.iter().map(|it| target(it.field, &it.blob, it.radius, it.name.clone()));
+        let ranges = query
+            .ranges
+            .iter()
+            .map(|range| target(range.field, &range.blob, range.radius, range.name.clone()));
         let knn = query
             .knn
             .iter()
-            .map(|it| target(it.field, &it.blob, f64::INFINITY, Some(it.name.clone())));
+            .map(|knn| target(knn.field, &knn.blob, f64::INFINITY, Some(knn.name.clone())));
         let targets = ranges.chain(knn).collect::<Result<_, Error>>()?;
+
         let matcher = Matcher::new(query, &index.postings, has_scores);
         Ok(Selection {
             matcher,
@@ -79,7 +100,7 @@ impl Selection {
             keys: None,
             has_scores,
             in_ranges: Vec::new(),
-            walk: None,
+            range_search: None,
         })
     }
 
@@ -87,7 +108,7 @@ impl Selection {
         self.matcher.query()
     }
 
-    /// The position of the target of KNN.
+    /// Returns the position of the KNN clause in [`Self::targets`].
     pub fn knn(&self) -> Option<usize> {
         self.query().knn.as_ref().map(|_| self.targets.len() - 1)
     }
@@ -97,41 +118,56 @@ impl Selection {
         self.targets.iter().position(|target| target.name.as_deref() == Some(name))
     }
 
-    /// The score of each match, if all have the same.
-    pub fn common_score(&self, view: View<'_>) -> Option<f64> {
+    /// Returns the score of a match if it is the same for all documents.
+    pub fn common_score(&self, view: IndexView<'_>) -> Option<f64> {
         if self.has_scores { self.matcher.common_score(&view.index.postings) } else { Some(0.0) }
     }
 
-    /// Returns `None` if the allowance is spent first. The result says nothing about documents that
-    /// have changed since the first call.
-    pub fn plan(&mut self, view: View<'_>, allowance: &mut Allowance) -> Option<Candidates> {
+    /// Computes the candidates. Returns `None` if the budget runs out; call it again to continue.
+    /// The result says nothing about documents that have changed since the first call.
+    pub fn plan(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) -> Option<Candidates> {
         if let Some(keys) = &self.keys {
             let docs = keys.iter().filter_map(|key| view.index.documents.find(key)).collect();
             return Some(Candidates { docs, is_exact: false });
         }
+
         while let Some(range) = self.matcher.query().ranges.get(self.in_ranges.len()) {
-            let (vectors, target) =
-                (view.index.vectors.of(range.field), &self.targets[self.in_ranges.len()]);
-            let walk =
-                self.walk.get_or_insert_with(|| Walk::within(vectors, range.radius, range.epsilon));
-            self.in_ranges.push(walk.advance(vectors, &target.probe, None, allowance)?);
-            self.walk = None;
+            let vectors = view.index.vectors.of(range.field);
+            let target = &self.targets[self.in_ranges.len()];
+            let range_search = self
+                .range_search
+                .get_or_insert_with(|| VectorSearch::within(vectors, range.radius, range.epsilon));
+            self.in_ranges.push(range_search.advance(
+                vectors,
+                &target.query_vector,
+                None,
+                budget,
+            )?);
+            self.range_search = None;
         }
-        let mut candidates = self.matcher.plan(&view.index.postings, &self.in_ranges, allowance)?;
+
+        let mut candidates = self.matcher.plan(&view.index.postings, &self.in_ranges, budget)?;
         candidates.docs -= view.index.hidden();
         Some(candidates)
     }
 
-    /// Returns the score if the document exists and matches now. KNN is no part of that.
-    pub fn judge(&mut self, view: View<'_>, id: DocId, allowance: &mut Allowance) -> Option<f64> {
-        let is_listed = |keys: &BTreeSet<Vec<u8>>| {
+    /// Returns the score of a document if it currently exists and matches. The KNN clause is not
+    /// considered here.
+    pub fn match_and_score(
+        &mut self,
+        view: IndexView<'_>,
+        id: DocId,
+        budget: &mut WorkBudget,
+    ) -> Option<f64> {
+        let is_in_inkeys = |keys: &BTreeSet<Vec<u8>>| {
             view.index.documents.get(id).is_some_and(|document| keys.contains(&*document.key))
         };
-        if view.index.hidden().contains(id) || !self.keys.as_ref().is_none_or(is_listed) {
+        if view.index.hidden().contains(id) || !self.keys.as_ref().is_none_or(is_in_inkeys) {
             return None;
         }
-        self.matcher.judge(&view.index.postings, id, allowance, &mut |nth, allowance| {
-            self.targets[nth].contains(view, id, allowance)
+
+        self.matcher.match_and_score(&view.index.postings, id, budget, &mut |nth, budget| {
+            self.targets[nth].contains(view, id, budget)
         })
     }
 }

@@ -1,15 +1,16 @@
-//! A task whose result is a set of named numbers. The entry adds up those of all shards.
+//! A generic task for commands whose result is a set of named sums. Each shard computes its own
+//! sums, and the coordinator adds up those with the same name.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::resp::{Error, Reply};
 
-use super::{Role, Task, View, decode_number, decode_text};
+use super::{IndexView, QueryRole, QueryTask, decode_number, decode_text};
 use crate::value::Value;
-use crate::work::Allowance;
+use crate::work::WorkBudget;
 
-/// The memory of a sum in bytes, without its name.
+/// The estimated size of an entry of [`Sums`], excluding its name.
 const SUM_BYTES: usize = 56;
 
 #[derive(Default)]
@@ -28,55 +29,58 @@ impl Sums {
         self.by_name.get(name).copied().unwrap_or(0.0)
     }
 
-    /// The sums whose names have a prefix, without it, and sorted.
+    /// Iterates in order over the sums whose names start with `prefix`, with that prefix removed.
     pub fn under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a [u8], f64)> {
         let later = self.by_name.range(Arc::from(prefix)..);
         later.map_while(move |(name, &sum)| Some((name.strip_prefix(prefix)?, sum)))
     }
 }
 
-/// What a command counts, and how it shows the sums.
-pub trait Census: Send {
-    /// Returns whether all is counted.
-    fn count(&mut self, view: View<'_>, sums: &mut Sums, allowance: &mut Allowance) -> bool;
+/// The command-specific part of a tally: what to count, and how to format the sums.
+pub trait TallyCommand: Send {
+    /// Adds to `sums` until the budget is spent. Returns true when everything has been counted.
+    fn count(&mut self, view: IndexView<'_>, sums: &mut Sums, budget: &mut WorkBudget) -> bool;
 
-    fn write(&self, view: View<'_>, sums: &Sums, out: &mut Reply);
+    fn write(&self, view: IndexView<'_>, sums: &Sums, out: &mut Reply);
 
-    /// See [`Task::awaits_scan`].
-    fn awaits_scan(&self) -> bool {
+    /// See [`QueryTask::awaits_backfill`].
+    fn awaits_backfill(&self) -> bool {
         true
     }
 }
 
 struct Tally {
-    census: Box<dyn Census>,
-    role: Role,
+    command: Box<dyn TallyCommand>,
+    role: QueryRole,
     sums: Sums,
 }
 
-pub fn begin(census: Box<dyn Census>, role: Role) -> Box<dyn Task> {
-    Box::new(Tally { census, role, sums: Sums::default() })
+pub fn begin(command: Box<dyn TallyCommand>, role: QueryRole) -> Box<dyn QueryTask> {
+    Box::new(Tally { command, role, sums: Sums::default() })
 }
 
-impl Task for Tally {
-    fn advance(&mut self, view: View<'_>, allowance: &mut Allowance) -> Result<bool, Error> {
-        let Role::Entry(parts) = &mut self.role else {
-            return Ok(self.census.count(view, &mut self.sums, allowance));
+impl QueryTask for Tally {
+    fn advance(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) -> Result<bool, Error> {
+        let QueryRole::Coordinator(shard_results) = &mut self.role else {
+            return Ok(self.command.count(view, &mut self.sums, budget));
         };
-        while !allowance.is_spent() {
-            match parts.next(|input| decode_text(input).zip(decode_number(input)))? {
+
+        while !budget.is_spent() {
+            match shard_results.next(|input| decode_text(input).zip(decode_number(input)))? {
                 Some((name, number)) => self.sums.add(&name, number),
                 None => return Ok(true),
             }
-            allowance.spend(40);
+            budget.spend(40);
         }
         Ok(false)
     }
 
-    fn reply(&mut self, view: View<'_>, out: &mut Reply) {
-        if !matches!(self.role, Role::Shard) {
-            return self.census.write(view, &self.sums, out);
+    fn reply(&mut self, view: IndexView<'_>, out: &mut Reply) {
+        if !matches!(self.role, QueryRole::Shard) {
+            self.command.write(view, &self.sums, out);
+            return;
         }
+
         let mut part = Vec::new();
         for (name, &sum) in &self.sums.by_name {
             Value::Text(name.clone()).encode(&mut part);
@@ -89,7 +93,7 @@ impl Task for Tally {
         self.sums.bytes
     }
 
-    fn awaits_scan(&self) -> bool {
-        self.census.awaits_scan()
+    fn awaits_backfill(&self) -> bool {
+        self.command.awaits_backfill()
     }
 }

@@ -1,47 +1,57 @@
 //! The commands that list terms of an index: FT.TAGVALS and FT.SPELLCHECK.
+//!
+//! Both produce named sums, one for each term, which the coordinator adds up over all shards (see
+//! `tally.rs`). Documents in slots that are hidden from clients are not counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::resp::{Cursor, Error, Protocol, Reply};
 
-use super::tally::{self, Census, Sums};
-use super::{CommonOptions, Setup, Task, View};
+use super::tally::{self, Sums, TallyCommand};
+use super::{CommonOptions, IndexView, QueryTask, TaskSetup};
 use crate::DocSet;
-use crate::catalog::{self, Name};
+use crate::catalog::{self, CatalogName};
 use crate::matcher::TermScan;
-use crate::postings::Dictionary;
+use crate::postings::TermDictionary;
 use crate::query::{Pattern, Query};
-use crate::schema::Kind;
+use crate::schema::FieldType;
 use crate::schema::arguments::{count, error, shown, value};
-use crate::work::Allowance;
+use crate::work::WorkBudget;
 
-/// The greatest DISTANCE of FT.SPELLCHECK, as in Redis.
+/// The maximum DISTANCE of FT.SPELLCHECK, as in Redis.
 const DISTANCE_MAX: usize = 4;
-/// The most dictionaries in one request.
+/// The maximum number of TERMS dictionaries in one request.
 const DICTIONARIES_MAX: usize = 16;
-/// The name of the sum of all documents. Other names of FT.SPELLCHECK begin with a number.
+/// The name of the sum that counts all documents. It cannot collide with the other sums of
+/// FT.SPELLCHECK, because their names start with a digit.
 const DOCUMENTS: &[u8] = b"documents";
 
 /// Counts the visible documents of each term that matches a pattern.
-struct Listing {
+struct TermCounter {
     pattern: Pattern,
-    /// Begins the name of each sum.
+    /// Prepended to each term to form the name of its sum.
     prefix: Vec<u8>,
     scan: TermScan,
 }
 
-impl Listing {
+impl TermCounter {
+    /// Counts the next batch of terms. Returns true when the scan of the dictionary is complete.
     fn step(
         &mut self,
-        terms: &Dictionary,
-        view: View,
+        terms: &TermDictionary,
+        view: IndexView,
         sums: &mut Sums,
-        allowance: &mut Allowance,
+        budget: &mut WorkBudget,
     ) -> bool {
-        self.scan.step(terms, &self.pattern, allowance, &mut |id| {
-            let (term, hidden, mut docs) = (terms.term(id), view.index.hidden(), DocSet::new());
+        self.scan.step(terms, &self.pattern, budget, &mut |id| {
+            let term = terms.term(id);
+            let hidden = view.index.hidden();
+            // The documents themselves are needed only to subtract the hidden ones.
+            let mut docs = DocSet::new();
             let units = if hidden.is_empty() { 0 } else { term.docs.add_to(&mut docs) };
-            if let visible @ 1.. = term.docs.len() as u64 - docs.intersection_len(hidden) {
+
+            let visible = term.docs.len() as u64 - docs.intersection_len(hidden);
+            if visible > 0 {
                 sums.add(&[&self.prefix, term.text()].concat(), visible as f64);
             }
             40 + units
@@ -49,47 +59,63 @@ impl Listing {
     }
 }
 
-/// The position of a TAG field, and the search for its tags.
-struct TagValues(usize, Listing);
+/// FT.TAGVALS for the TAG field at position `field`.
+struct TagValues {
+    field: usize,
+    counter: TermCounter,
+}
 
-pub fn begin_tag_values(mut args: Cursor<'_>, setup: Setup<'_>) -> Result<Box<dyn Task>, Error> {
+pub fn begin_tag_values(
+    mut args: Cursor<'_>,
+    setup: TaskSetup<'_>,
+) -> Result<Box<dyn QueryTask>, Error> {
     let definition = &setup.index.layout().definition;
     let field = definition.field_named(args.required()?).ok_or_else(|| error("No such field"))?;
-    if !matches!(definition.fields[field].kind, Kind::Tag { .. }) {
+    if !matches!(definition.fields[field].kind, FieldType::Tag { .. }) {
         return Err(error("Not a tag field"));
     }
-    let all = Listing {
+
+    let counter = TermCounter {
         pattern: Pattern::Glob(b"*".into()),
         prefix: Vec::new(),
         scan: TermScan::default(),
     };
-    Ok(tally::begin(Box::new(TagValues(field, all)), setup.role))
+    Ok(tally::begin(Box::new(TagValues { field, counter }), setup.role))
 }
 
-impl Census for TagValues {
-    fn count(&mut self, view: View<'_>, sums: &mut Sums, allowance: &mut Allowance) -> bool {
-        let tags = view.index.postings.tag_dictionary(self.0);
-        tags.is_none_or(|tags| self.1.step(tags, view, sums, allowance))
+impl TallyCommand for TagValues {
+    fn count(&mut self, view: IndexView<'_>, sums: &mut Sums, budget: &mut WorkBudget) -> bool {
+        let tags = view.index.postings.tag_dictionary(self.field);
+        tags.is_none_or(|tags| self.counter.step(tags, view, sums, budget))
     }
 
-    fn write(&self, _: View<'_>, sums: &Sums, out: &mut Reply) {
+    fn write(&self, _: IndexView<'_>, sums: &Sums, out: &mut Reply) {
         out.set(sums.under(b"").count());
-        sums.under(b"").for_each(|(tag, _)| out.bulk(tag));
+        for (tag, _) in sums.under(b"") {
+            out.bulk(tag);
+        }
     }
 }
 
-struct Spelling {
-    /// The words of the query, each with the search for similar terms.
-    words: Vec<(Vec<u8>, Listing)>,
+struct SpellCheck {
+    /// The words of the query, each with the scan for similar terms.
+    words: Vec<(Vec<u8>, TermCounter)>,
     /// The terms of `TERMS INCLUDE`.
     included: Vec<Vec<u8>>,
-    /// The next word, and the next included term for it.
-    next: (usize, usize),
+    /// The position in `words` of the word that is being checked.
+    next_word: usize,
+    /// The position in `included` of the next term to compare with that word.
+    next_included: usize,
 }
 
 /// `query [DISTANCE distance] [TERMS INCLUDE|EXCLUDE dictionary]... [DIALECT dialect]`
-pub fn begin_spelling(mut args: Cursor<'_>, setup: Setup<'_>) -> Result<Box<dyn Task>, Error> {
-    let (text, mut common, mut distance) = (args.required()?, CommonOptions::new(&setup), 1);
+pub fn begin_spell_check(
+    mut args: Cursor<'_>,
+    setup: TaskSetup<'_>,
+) -> Result<Box<dyn QueryTask>, Error> {
+    let text = args.required()?;
+    let mut common = CommonOptions::new(&setup);
+    let mut distance = 1;
     let mut dictionaries = BTreeMap::new();
     while args.remaining() > 0 {
         if args.take_word("DISTANCE") {
@@ -107,58 +133,76 @@ pub fn begin_spelling(mut args: Cursor<'_>, setup: Setup<'_>) -> Result<Box<dyn 
     if !(1..=DISTANCE_MAX).contains(&distance) {
         return Err(error(format_args!("The distance must be between 1 and {DISTANCE_MAX}")));
     }
-    let (mut included, mut skipped) = (Vec::new(), BTreeSet::new());
+
+    let mut included = Vec::new();
+    let mut skipped = BTreeSet::new();
     for (name, includes) in dictionaries {
-        let entry = Name::new(setup.index.name.db, catalog::Kind::Dictionary, name);
+        let entry = CatalogName::new(setup.index.name.db, catalog::CatalogKind::Dictionary, name);
         let missing = || error(format_args!("Dict does not exist: {}", shown(name)));
         let terms =
             setup.catalog.words(&entry).ok_or_else(missing)?.into_iter().map(<[u8]>::to_vec);
         if includes { included.extend(terms) } else { skipped.extend(terms) }
     }
+
+    // Check each distinct word that is not excluded. Its position is the prefix of its sums.
     let mut words = Vec::new();
     for word in Query::parse(text, &common.query, &setup.index.layout().definition)?.words {
         if skipped.insert(word.term.clone()) {
             let pattern = Pattern::fuzzy(&word.term, distance as u8)?;
             let prefix = format!("{} ", words.len()).into();
-            words.push((word.term, Listing { pattern, prefix, scan: TermScan::default() }));
+            words.push((word.term, TermCounter { pattern, prefix, scan: TermScan::default() }));
         }
     }
-    Ok(tally::begin(Box::new(Spelling { words, included, next: (0, 0) }), setup.role))
+    let spell_check = SpellCheck { words, included, next_word: 0, next_included: 0 };
+    Ok(tally::begin(Box::new(spell_check), setup.role))
 }
 
-impl Census for Spelling {
-    fn count(&mut self, view: View<'_>, sums: &mut Sums, allowance: &mut Allowance) -> bool {
-        while let Some((_, listing)) = self.words.get_mut(self.next.0) {
-            if allowance.is_spent() {
+impl TallyCommand for SpellCheck {
+    fn count(&mut self, view: IndexView<'_>, sums: &mut Sums, budget: &mut WorkBudget) -> bool {
+        while let Some((_, counter)) = self.words.get_mut(self.next_word) {
+            if budget.is_spent() {
                 return false;
-            } else if let Some(term) = self.included.get(self.next.1) {
-                if listing.pattern.matches(term, allowance) {
-                    sums.add(&[&listing.prefix[..], term].concat(), 0.0);
+            }
+
+            if let Some(term) = self.included.get(self.next_included) {
+                // Adding 0 makes the term a suggestion even if no document contains it.
+                if counter.pattern.matches(term, budget) {
+                    sums.add(&[&counter.prefix[..], term].concat(), 0.0);
                 }
-                self.next.1 += 1;
-            } else if listing.step(view.index.postings.terms(), view, sums, allowance) {
-                self.next = (self.next.0 + 1, 0);
+                self.next_included += 1;
+            } else if counter.step(view.index.postings.terms(), view, sums, budget) {
+                self.next_word += 1;
+                self.next_included = 0;
             }
         }
+
         sums.add(DOCUMENTS, view.index.visible_count() as f64);
         true
     }
 
-    fn write(&self, _: View<'_>, sums: &Sums, out: &mut Reply) {
-        let is_unknown =
-            |it: &&(Vec<u8>, Listing)| sums.get(&[&it.1.prefix[..], &it.0].concat()) == 0.0;
-        let unknown: Vec<_> = self.words.iter().filter(is_unknown).collect();
+    fn write(&self, _: IndexView<'_>, sums: &Sums, out: &mut Reply) {
+        // Only words that occur in no document get suggestions.
+        let unknown: Vec<_> = self
+            .words
+            .iter()
+            .filter(|(word, counter)| sums.get(&[&counter.prefix[..], word].concat()) == 0.0)
+            .collect();
+
         let is_map = out.protocol == Protocol::Resp3;
-        out.raw(if is_map { b"%1\r\n+results\r\n" } else { b"" });
         if is_map {
-            out.map(unknown.len())
+            out.raw(b"%1\r\n+results\r\n");
+            out.map(unknown.len());
         } else {
-            out.array(unknown.len())
+            out.array(unknown.len());
         }
-        for (word, listing) in unknown {
-            let mut similar: Vec<_> = sums.under(&listing.prefix).collect();
-            similar.sort_by(|a, b| b.1.total_cmp(&a.1));
-            out.raw(if is_map { b"" } else { b"*3\r\n$4\r\nTERM\r\n" });
+
+        for (word, counter) in unknown {
+            let mut similar: Vec<_> = sums.under(&counter.prefix).collect();
+            similar.sort_by(|(_, a_docs), (_, b_docs)| b_docs.total_cmp(a_docs));
+
+            if !is_map {
+                out.raw(b"*3\r\n$4\r\nTERM\r\n");
+            }
             out.bulk(word);
             out.array(similar.len());
             for (term, docs) in similar {

@@ -1,64 +1,69 @@
-//! Connects documents with nodes, and decides whether the nodes need a graph.
+//! Maps documents to nodes, and decides whether the nodes need an HNSW graph.
+//!
+//! A *node* is one distinct vector, which several documents can share. Its *code* is a quantized
+//! copy of the vector. The graph is modified only by the *builder*, a background thread.
 
 use std::mem::take;
 
 use base::resp::Error;
-use hnsw::{Links, Node};
+use hnsw::{Links, NodeId};
 
-use super::image::{Image, Loader};
-use super::linking::Linking;
-use super::nodes::{Nodes, Relation, Vector, fingerprint};
+use super::live_graph::LiveGraph;
+use super::nodes::{MultiMap, NodeTable, StoredVector, fingerprint};
+use super::snapshot::{GraphLoader, GraphSnapshot};
 use super::spec::Algorithm;
-use super::{Linker, NodeSet, Spec};
-use crate::work::Allowance;
+use super::{HnswBuilder, NodeSet, VectorSpec};
+use crate::work::WorkBudget;
 use crate::{DocId, DocSet};
 
-/// A scan of fewer vectors is about as fast as a walk, and exact. A graph is built from this size
-/// on, and dropped below half of it. The inputs of the fuzzer have few vectors.
+/// The number of nodes at which a graph is built. With fewer, a linear scan is about as fast as a
+/// graph search, and exact. The graph is dropped again below half of this size. Fuzzing uses a low
+/// threshold because its inputs have few vectors.
 pub const GRAPH_NODES_MIN: u64 = if cfg!(fuzzing) { 8 } else { 1024 };
-/// An insertion takes about as long as so many removals.
+/// Inserting a node into a graph takes about as long as removing this many.
 const REMOVALS_PER_INSERTION: u64 = 3;
-/// The work of the loop for one change of a node.
+/// The cost to the event loop of inserting or removing one node.
 pub const CHANGE_UNITS: usize = 100;
 
 enum Stage {
-    /// There is no graph.
-    Scanning,
-    /// A graph comes from a file. Its nodes are `unused` until documents claim them.
-    Loading(Box<Loader>),
-    Linking(Box<Linking>),
+    /// There is no graph, so queries scan all vectors.
+    NoGraph,
+    /// A graph is being loaded from a file. Its nodes are `unused` until documents claim them.
+    Loading(Box<GraphLoader>),
+    Live(Box<LiveGraph>),
 }
 
-/// The vectors of one field. If the index has a graph, the worker frees its memory after a drop.
+/// The vectors of one field. If the index has a graph, dropping it hands its memory to the builder
+/// thread to be freed.
 pub struct VectorIndex {
-    pub(super) spec: Spec,
-    pub(super) nodes: Nodes,
-    pub(super) nodes_of_doc: Relation,
-    pub(super) docs_of_node: Relation,
+    pub(super) spec: VectorSpec,
+    pub(super) nodes: NodeTable,
+    pub(super) nodes_of_doc: MultiMap,
+    pub(super) docs_of_node: MultiMap,
     docs: DocSet,
-    /// The nodes with a document and a code.
+    /// The nodes that belong to a document and have a code.
     pub(super) regular: NodeSet,
-    /// The other nodes with a document.
+    /// The nodes that belong to a document but cannot be quantized, and so stay out of the graph.
     pub(super) irregular: NodeSet,
-    /// Nodes that neither a document nor the worker has. `poll` removes them.
+    /// The nodes that neither a document nor the builder needs. [`Self::poll`] removes them.
     unused: NodeSet,
     stage: Stage,
-    /// Tells a walk that its graph is gone.
+    /// Counts the dropped graphs, so that a paused search can detect that its graph is gone.
     pub(super) dropped_graphs: u64,
 }
 
 impl VectorIndex {
-    pub fn new(spec: &Spec) -> VectorIndex {
+    pub fn new(spec: &VectorSpec) -> VectorIndex {
         VectorIndex {
             spec: spec.clone(),
-            nodes: Nodes::default(),
-            nodes_of_doc: Relation::default(),
-            docs_of_node: Relation::default(),
+            nodes: NodeTable::default(),
+            nodes_of_doc: MultiMap::default(),
+            docs_of_node: MultiMap::default(),
             docs: DocSet::new(),
             regular: NodeSet::new(),
             irregular: NodeSet::new(),
             unused: NodeSet::new(),
-            stage: Stage::Scanning,
+            stage: Stage::NoGraph,
             dropped_graphs: 0,
         }
     }
@@ -68,28 +73,29 @@ impl VectorIndex {
         &self.docs
     }
 
-    /// An estimate, with the memory of the worker.
+    /// Estimates the memory of the index, including what the builder holds for it.
     pub fn heap_bytes(&self) -> usize {
         let sets = [&self.docs, &self.regular, &self.irregular, &self.unused];
         sets.map(NodeSet::serialized_size).iter().sum::<usize>()
             + self.nodes.heap_bytes()
             + self.nodes_of_doc.heap_bytes()
             + self.docs_of_node.heap_bytes()
-            + self.linking().map_or(0, Linking::heap_bytes)
+            + self.live_graph().map_or(0, LiveGraph::heap_bytes)
     }
 
-    pub(super) fn linking(&self) -> Option<&Linking> {
-        if let Stage::Linking(linking) = &self.stage { Some(linking) } else { None }
+    pub(super) fn live_graph(&self) -> Option<&LiveGraph> {
+        if let Stage::Live(live_graph) = &self.stage { Some(live_graph) } else { None }
     }
 
-    /// Replaces the vectors of a document. Each blob has passed [`Spec::check`]. Returns whether
-    /// the set of its vectors has changed.
+    /// Replaces the vectors of a document, and returns true if they have changed. Each blob must
+    /// have passed [`VectorSpec::check`].
     pub fn set(&mut self, id: DocId, blobs: &[&[u8]]) -> bool {
         let mut new = Vec::from_iter(blobs.iter().map(|blob| self.acquire(blob)));
         new.sort_unstable();
         new.dedup();
         let mut old = Vec::new();
         self.nodes_of_doc.for_each(id, |node| old.push(node));
+
         for &node in old.iter().filter(|node| new.binary_search(node).is_err()) {
             self.nodes_of_doc.remove(id, node);
             self.docs_of_node.remove(node, id);
@@ -101,6 +107,7 @@ impl VectorIndex {
             self.nodes_of_doc.insert(id, node);
             self.docs_of_node.insert(node, id);
         }
+
         if new.is_empty() {
             self.docs.remove(id);
         } else {
@@ -109,41 +116,51 @@ impl VectorIndex {
         old != new
     }
 
-    /// The vectors stay in the graph if any document gets them before the next `poll`.
+    /// Removes the vectors of a document. If any document gets the same vectors before the next
+    /// [`Self::poll`], they stay in the graph.
     pub fn remove(&mut self, id: DocId) {
         self.set(id, &[]);
     }
 
-    /// Finds or makes the node of a vector that a document is about to get.
-    fn acquire(&mut self, blob: &[u8]) -> Node {
+    /// Finds or creates the node for a vector that is about to be assigned to a document.
+    fn acquire(&mut self, blob: &[u8]) -> NodeId {
         assert_eq!(blob.len(), self.spec.blob_bytes());
         let fingerprint = fingerprint(blob);
         let node = match (self.nodes.find(fingerprint), &self.stage) {
-            (Some(node), _) if !matches!(self.nodes.record(node).vector, Vector::Unclaimed) => node,
+            (Some(node), _)
+                if !matches!(self.nodes.record(node).vector, StoredVector::Unclaimed) =>
+            {
+                node
+            }
             (Some(node), Stage::Loading(_)) => self.nodes.claim(node, &self.spec, blob),
-            // After the load, the worker would not get the code of an unclaimed node.
+            // Once loading has finished, an unclaimed node cannot be reused, because the builder
+            // would never receive its code.
             _ => {
                 let node = self.nodes.add(fingerprint);
                 self.nodes.claim(node, &self.spec, blob)
             }
         };
+
         self.unused.remove(node);
         if self.nodes.code(node).is_none() {
             self.irregular.insert(node);
         } else if self.regular.insert(node)
-            && let Stage::Linking(linking) = &mut self.stage
+            && let Stage::Live(live_graph) = &mut self.stage
         {
-            linking.insert(node);
+            live_graph.insert(node);
         }
         node
     }
 
-    /// Handles a node that has lost its last document.
-    fn release(&mut self, node: Node) {
+    /// Handles a node that has lost its last document. It is freed at once unless a graph may still
+    /// refer to it.
+    fn release(&mut self, node: NodeId) {
         self.irregular.remove(node);
         match (self.regular.remove(node), &mut self.stage) {
-            (_, Stage::Loading(loader)) if node < loader.loaded() => _ = self.unused.insert(node),
-            (true, Stage::Linking(linking)) => linking.remove(node, &mut self.nodes),
+            (_, Stage::Loading(loader)) if node < loader.loaded() => {
+                self.unused.insert(node);
+            }
+            (true, Stage::Live(live_graph)) => live_graph.remove(node, &mut self.nodes),
             _ => self.nodes.remove(node),
         }
     }
@@ -152,64 +169,70 @@ impl VectorIndex {
         self.spec.algorithm == Algorithm::Hnsw && self.regular.len() >= GRAPH_NODES_MIN
     }
 
-    /// The number of insertions and removals that are not finished. It is 0 during a load.
+    /// Returns the number of unfinished insertions and removals. It is 0 while a graph is loading.
     pub fn backlog(&self) -> usize {
         let changes = match &self.stage {
             Stage::Loading(_) => return 0,
-            Stage::Scanning if self.needs_graph() => self.regular.len(),
-            Stage::Scanning => 0,
-            Stage::Linking(linking) => linking.backlog(),
+            Stage::NoGraph if self.needs_graph() => self.regular.len(),
+            Stage::NoGraph => 0,
+            Stage::Live(live_graph) => live_graph.backlog(),
         };
         (changes + self.unused.len()) as usize
     }
 
-    /// Takes the results of the worker, and gives it more work. Call this every few milliseconds
-    /// while there is a backlog, always with the same linker.
-    pub fn poll(&mut self, linker: &mut Linker, allowance: &mut Allowance) {
-        if matches!(self.stage, Stage::Scanning) && self.needs_graph() {
-            let linking = Linking::new(Links::default(), self.regular.clone(), NodeSet::new());
-            self.stage = Stage::Linking(Box::new(linking));
+    /// Collects the builder's results and sends it more work. Call this every few milliseconds
+    /// while there is a backlog, always with the same builder.
+    pub fn poll(&mut self, builder: &mut HnswBuilder, budget: &mut WorkBudget) {
+        if matches!(self.stage, Stage::NoGraph) && self.needs_graph() {
+            let live_graph = LiveGraph::new(Links::default(), self.regular.clone(), NodeSet::new());
+            self.stage = Stage::Live(Box::new(live_graph));
         }
+
         match &mut self.stage {
             Stage::Loading(_) => return,
-            Stage::Scanning => {}
-            Stage::Linking(linking) => {
+            Stage::NoGraph => {}
+            Stage::Live(live_graph) => {
+                // Drop the graph if it has become too small, or if building a new one is cheaper
+                // than applying the pending removals.
                 let is_useful = self.regular.len() >= GRAPH_NODES_MIN / 2
-                    && self.regular.len() * REMOVALS_PER_INSERTION >= linking.unsent_removals();
+                    && self.regular.len() * REMOVALS_PER_INSERTION >= live_graph.unsent_removals();
                 if !is_useful
-                    || linking.poll(linker, &self.spec, &mut self.nodes, allowance).is_err()
+                    || live_graph.poll(builder, &self.spec, &mut self.nodes, budget).is_err()
                 {
-                    self.unused |= linking.removals();
+                    self.unused |= live_graph.removals();
                     self.dropped_graphs += 1;
-                    self.stage = Stage::Scanning;
+                    self.stage = Stage::NoGraph;
                 }
             }
         }
-        while !allowance.is_spent()
+
+        while !budget.is_spent()
             && let Some(node) = self.unused.max()
         {
             self.unused.remove(node);
             self.nodes.remove(node);
-            allowance.spend(CHANGE_UNITS);
+            budget.spend(CHANGE_UNITS);
         }
     }
 
-    /// The graph as it is now, if there is one. Copies a pointer for each 32 nodes.
-    pub fn image(&self) -> Option<Image> {
+    /// Takes a snapshot of the graph, if there is one. This is cheap: it copies one pointer per 32
+    /// nodes.
+    pub fn snapshot(&self) -> Option<GraphSnapshot> {
         let links = match &self.stage {
             Stage::Loading(loader) if loader.is_complete() => loader.links(),
-            Stage::Linking(linking) => linking.links(),
-            Stage::Loading(_) | Stage::Scanning => return None,
+            Stage::Live(live_graph) => live_graph.links(),
+            Stage::Loading(_) | Stage::NoGraph => return None,
         };
-        Some(Image::new(&self.spec, links.clone(), self.nodes.records().clone()))
+        Some(GraphSnapshot::new(&self.spec, links.clone(), self.nodes.records().clone()))
     }
 
-    /// Takes the next chunk of an [`Image`], before the first `set`. After an error, the index
-    /// works as if it had got no chunk.
+    /// Loads the next chunk of a [`GraphSnapshot`]. All chunks must be loaded before the first call
+    /// of [`Self::set`]. After an error, the index behaves as if no chunk had been loaded.
     pub fn load_chunk(&mut self, chunk: &[u8]) -> Result<(), Error> {
         if self.nodes.end() == 0 && self.spec.algorithm == Algorithm::Hnsw {
             self.stage = Stage::Loading(Box::default());
         }
+
         if let Stage::Loading(loader) = &mut self.stage
             && self.docs.is_empty()
         {
@@ -219,36 +242,40 @@ impl VectorIndex {
             if outcome.is_some() {
                 return Ok(());
             }
-            self.stage = Stage::Scanning;
+            self.stage = Stage::NoGraph;
         }
-        Err(Error::err("the saved graph of a vector field is damaged"))
+        Err(Error::err("the saved graph of a vector field is corrupt"))
     }
 
-    /// Call this when all documents are set. Does nothing if no chunk was loaded.
+    /// Starts using the loaded graph, or discards it. Call this after all documents have been set.
+    /// Does nothing if no chunk was loaded.
     pub fn end_load(&mut self) {
         let Stage::Loading(loader) = &self.stage else { return };
         let loaded = loader.loaded();
-        // A saved node is removed if no key has its vector. Many such removals would leave the
-        // graph badly connected, so it is built again.
+
+        // A saved node must be removed if no key has its vector. Many such removals would leave the
+        // graph poorly connected, so in that case we rebuild it.
         let is_usable = loader.is_complete()
             && self.unused.len() <= u64::from(loaded / 4)
+            // A saved node is in the graph, so its vector must have a code.
             && self.irregular.min().is_none_or(|node| node >= loaded);
         self.stage = if is_usable {
-            let mut unknown = self.regular.clone();
-            unknown.remove_range(..loaded);
-            let linking = Linking::new(loader.links().clone(), unknown, take(&mut self.unused));
-            Stage::Linking(Box::new(linking))
+            let mut not_in_file = self.regular.clone();
+            not_in_file.remove_range(..loaded);
+            let live_graph =
+                LiveGraph::new(loader.links().clone(), not_in_file, take(&mut self.unused));
+            Stage::Live(Box::new(live_graph))
         } else {
-            Stage::Scanning
+            Stage::NoGraph
         };
     }
 }
 
 impl Drop for VectorIndex {
     fn drop(&mut self) {
-        if let Stage::Linking(linking) = &self.stage {
+        if let Stage::Live(live_graph) = &self.stage {
             let relations = [take(&mut self.nodes_of_doc), take(&mut self.docs_of_node)];
-            linking.drop_later(Box::new((take(&mut self.nodes), relations)));
+            live_graph.drop_later(Box::new((take(&mut self.nodes), relations)));
         }
     }
 }

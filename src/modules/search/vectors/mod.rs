@@ -1,41 +1,45 @@
 //! The index of a VECTOR field.
 //!
-//! The true vectors stay in the keys. The index has a *node* for each distinct vector, with a small
-//! copy of it. A query gets candidates from a [`Walk`], skips those that [`Probe::lower_bound`]
-//! rules out, and ranks the others by [`Probe::distance`].
+//! The exact vectors are stored only in the keys. The index has one *node* for each distinct
+//! vector, which holds a quantized copy of it, called its *code*. A query gets candidates from a
+//! [`VectorSearch`], skips those that [`QueryVector::lower_bound`] rules out, and ranks the rest by
+//! their exact [`QueryVector::distance`].
 //!
-//! - A vector can be found as soon as it is set. Queries scan the nodes that are not linked yet.
-//! - Only the worker of the [`Linker`] changes a graph. The event loop reads a published clone,
-//!   and never waits for the worker.
-//! - A node keeps its number and its vector while the published graph has it.
+//! Invariants:
+//!
+//! - A vector can be found as soon as it is set, because queries also scan the nodes that are not
+//!   in the HNSW graph yet.
+//! - Only the thread of the [`HnswBuilder`] modifies a graph. The event loop reads a copy that the
+//!   builder has published, and never waits for the builder.
+//! - A node keeps its ID and its vector for as long as it is in the published graph.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `spec.rs` | the definition of the field |
-//! | `index.rs` | the life of a node, and when an index has a graph |
-//! | `nodes.rs` | the vector and the documents of each node |
-//! | `linking.rs` | the loop's side of a graph: what the worker has yet to do |
-//! | `linker.rs` | the worker |
-//! | `probe.rs`, `walk.rs` | queries |
-//! | `image.rs` | a graph in a file |
+//! | `index.rs` | the lifecycle of a node, and the decision whether to have a graph |
+//! | `nodes.rs` | the code and the documents of each node |
+//! | `live_graph.rs` | the event loop's side of a graph, with its pending changes |
+//! | `builder.rs` | the thread that builds the graphs |
+//! | `query_vector.rs`, `search.rs` | queries |
+//! | `snapshot.rs` | saving and loading a graph |
 
-mod image;
+mod builder;
 mod index;
-mod linker;
-mod linking;
+mod live_graph;
 mod nodes;
-mod probe;
+mod query_vector;
+mod search;
+mod snapshot;
 mod spec;
 #[cfg(test)]
 mod tests;
-mod walk;
 
+pub use builder::HnswBuilder;
 pub use index::VectorIndex;
-pub use linker::Linker;
-pub use probe::Probe;
-pub use spec::{InfoValue, Spec};
-pub use walk::Walk;
+pub use query_vector::QueryVector;
+pub use search::VectorSearch;
+pub use spec::{InfoValue, VectorSpec};
 #[cfg(any(test, feature = "testing"))]
-pub use {image::seed as checksum_seed, nodes::fingerprint};
+pub use {nodes::fingerprint, snapshot::seed as checksum_seed};
 
 type NodeSet = roaring::RoaringBitmap;

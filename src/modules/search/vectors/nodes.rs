@@ -1,21 +1,25 @@
-//! The distinct vectors of an index, by number and by fingerprint.
+//! The distinct vectors of an index, which can be looked up by node ID or by fingerprint.
+//!
+//! Each *node* stores a *code*, a quantized copy of its vector. A *narrow* code has 8 bits per
+//! element, and a *wide* one has 32. A vector is *crowded* if it is so close to another that a
+//! narrow code cannot tell them apart reliably.
 
 use std::collections::BTreeMap;
 
-use hnsw::{Code, Node, Pages, Source};
+use hnsw::{NodeId, PagedArray, QuantizedVector, Quantizer};
 use roaring::RoaringBitmap;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{NodeSet, Spec};
+use super::{NodeSet, VectorSpec};
 
-/// The average sizes of an entry in `Nodes::numbers` and in `Nodes::samples`.
+/// The average sizes of an entry of `NodeTable::numbers` and of `NodeTable::samples`.
 const NUMBER_BYTES: usize = 36;
 const SAMPLE_BYTES: usize = 12;
-/// A sample can be from another cluster. So with this many bits in `Nodes::crowded`, all new codes
-/// are wide.
+/// If this many of the last 32 vectors were crowded, all new codes are wide. A single comparison is
+/// not enough, because the sample may belong to a different cluster.
 const CROWDED_MIN: u32 = 12;
 
-/// The hash of a blob. Unlike `u128`, it needs no padding.
+/// The 128-bit hash of a vector's bytes. Unlike `u128`, this type causes no padding.
 pub type Fingerprint = [u64; 2];
 
 pub fn fingerprint(blob: &[u8]) -> Fingerprint {
@@ -23,52 +27,56 @@ pub fn fingerprint(blob: &[u8]) -> Fingerprint {
     [hash as u64, (hash >> 64) as u64]
 }
 
-/// What the index knows of a vector.
+/// What the index stores of a vector.
 #[derive(Clone)]
-pub enum Vector {
-    Coded(Code),
-    /// The vector cannot have a code, and stays out of the graph.
+pub enum StoredVector {
+    Coded(QuantizedVector),
+    /// The vector cannot be quantized, so it stays out of the graph.
     Irregular {
         distance_min: f32,
     },
-    /// The node comes from a file, and no document has had its vector yet.
+    /// The node was loaded from a file, and no document with its vector has been indexed yet.
     Unclaimed,
 }
 
 #[derive(Clone)]
-pub struct Record {
+pub struct NodeRecord {
     pub fingerprint: Fingerprint,
-    pub vector: Vector,
+    pub vector: StoredVector,
 }
 
-impl Record {
+impl NodeRecord {
     #[inline]
-    pub fn code(&self) -> Option<&Code> {
-        if let Vector::Coded(code) = &self.vector { Some(code) } else { None }
+    pub fn code(&self) -> Option<&QuantizedVector> {
+        if let StoredVector::Coded(code) = &self.vector { Some(code) } else { None }
     }
 }
 
+/// Allocates node IDs, and stores the fingerprint and the code of each node.
 #[derive(Default)]
-pub struct Nodes {
-    records: Pages<Record>,
-    numbers: BTreeMap<Fingerprint, Node>,
-    /// The unused numbers below `end`. The least is used first, so that high pages become empty.
+pub struct NodeTable {
+    records: PagedArray<NodeRecord>,
+    /// The ID of the node for each fingerprint.
+    numbers: BTreeMap<Fingerprint, NodeId>,
+    /// The unused IDs below `end`. The lowest is reused first, so that the pages for high IDs empty
+    /// out.
     free: NodeSet,
-    end: Node,
-    /// The latest node for each [`Code::sketch`]. It may have been removed since.
-    samples: BTreeMap<u16, Node>,
-    /// A bit for each of the latest vectors: whether it was too close to its sample.
+    end: NodeId,
+    /// The most recent node for each [`QuantizedVector::sketch`]. It may have been removed since.
+    samples: BTreeMap<u16, NodeId>,
+    /// One bit for each of the last 32 vectors, set if a narrow code could not distinguish it from
+    /// its sample.
     crowded: u32,
     code_bytes: usize,
 }
 
-impl Nodes {
-    pub fn records(&self) -> &Pages<Record> {
+impl NodeTable {
+    pub fn records(&self) -> &PagedArray<NodeRecord> {
         &self.records
     }
 
-    /// The number after the greatest that was ever used.
-    pub fn end(&self) -> Node {
+    /// Returns one more than the highest ID that has been used.
+    pub fn end(&self) -> NodeId {
         self.end
     }
 
@@ -77,80 +85,94 @@ impl Nodes {
         self.records.heap_bytes() + self.free.serialized_size() + self.code_bytes + maps
     }
 
-    pub fn record(&self, node: Node) -> &Record {
+    pub fn record(&self, node: NodeId) -> &NodeRecord {
         self.records.get(node).expect("the node exists")
     }
 
     #[inline]
-    pub fn code(&self, node: Node) -> Option<&Code> {
+    pub fn code(&self, node: NodeId) -> Option<&QuantizedVector> {
         self.records.get(node)?.code()
     }
 
-    pub fn find(&self, fingerprint: Fingerprint) -> Option<Node> {
+    pub fn find(&self, fingerprint: Fingerprint) -> Option<NodeId> {
         self.numbers.get(&fingerprint).copied()
     }
 
-    /// Adds an unclaimed node. It takes the fingerprint over from any other node.
-    pub fn add(&mut self, fingerprint: Fingerprint) -> Node {
+    /// Adds an unclaimed node. If another node has the same fingerprint, [`Self::find`] returns the
+    /// new one from now on.
+    pub fn add(&mut self, fingerprint: Fingerprint) -> NodeId {
         let node = self.free.min().unwrap_or(self.end);
         if !self.free.remove(node) {
             self.end += 1;
         }
         self.numbers.insert(fingerprint, node);
-        self.records.insert(node, Record { fingerprint, vector: Vector::Unclaimed });
+        self.records.insert(node, NodeRecord { fingerprint, vector: StoredVector::Unclaimed });
         node
     }
 
     /// Gives an unclaimed node its vector, and returns the node.
-    pub fn claim(&mut self, node: Node, spec: &Spec, blob: &[u8]) -> Node {
-        let vector = match Source::new(spec.element.floats(blob), spec.metric) {
-            Some(source) => {
-                let code = self.choose_code(node, &source);
+    pub fn claim(&mut self, node: NodeId, spec: &VectorSpec, blob: &[u8]) -> NodeId {
+        let vector = match Quantizer::new(spec.element.floats(blob), spec.metric) {
+            Some(quantizer) => {
+                let code = self.choose_code(node, &quantizer);
                 self.code_bytes += code.heap_bytes();
-                Vector::Coded(code)
+                StoredVector::Coded(code)
             }
-            None => Vector::Irregular { distance_min: distance_min(&spec.element.doubles(blob)) },
+            None => {
+                StoredVector::Irregular { distance_min: distance_min(&spec.element.doubles(blob)) }
+            }
         };
         self.records.get_mut(node).expect("the node exists").vector = vector;
         node
     }
 
-    /// Narrow codes cannot tell vectors apart that have a large common offset, or lie in tight
-    /// clusters. A comparison with one similar vector reveals such data. The first vector has
-    /// nothing to compare with, so its code is wide.
-    fn choose_code(&mut self, node: Node, source: &Source) -> Code {
-        let Some(narrow) = source.narrow() else { return source.wide() };
+    /// Chooses between a narrow and a wide code for a vector.
+    ///
+    /// Narrow codes cannot distinguish vectors that share a large offset or lie in tight clusters.
+    /// We detect such data by comparing the vector with one similar vector, its sample. The first
+    /// vector has no sample, so it gets a wide code.
+    fn choose_code(&mut self, node: NodeId, quantizer: &Quantizer) -> QuantizedVector {
+        let Some(narrow) = quantizer.narrow() else { return quantizer.wide() };
+
+        // Prefer a sample with the same sketch, and otherwise try the next few sketches.
         let sketch = narrow.sketch();
-        let same = self.samples.insert(sketch, node).and_then(|other| self.code(other));
-        let sample = same.or_else(|| {
-            let others = self.samples.range(sketch..).chain(&self.samples);
-            others.take(8).find_map(|(_, &other)| self.code(other))
+        let same_sketch = self.samples.insert(sketch, node).and_then(|other| self.code(other));
+        let sample = same_sketch.or_else(|| {
+            let following_samples = self.samples.range(sketch..).chain(&self.samples);
+            following_samples.take(8).find_map(|(_, &other)| self.code(other))
         });
+
         let is_crowded = sample.is_none_or(|sample| !narrow.resolves(sample));
-        self.crowded = self.crowded << 1 | u32::from(is_crowded);
-        if !is_crowded && self.crowded.count_ones() < CROWDED_MIN { narrow } else { source.wide() }
+        self.crowded = (self.crowded << 1) | u32::from(is_crowded);
+        if !is_crowded && self.crowded.count_ones() < CROWDED_MIN {
+            narrow
+        } else {
+            quantizer.wide()
+        }
     }
 
-    /// Hides the node from `find`.
-    pub fn retire(&mut self, node: Node) {
+    /// Hides the node from [`Self::find`], so that no document can start using it while its removal
+    /// from the graph is under way.
+    pub fn retire(&mut self, node: NodeId) {
         let fingerprint = self.record(node).fingerprint;
         if self.find(fingerprint) == Some(node) {
             self.numbers.remove(&fingerprint);
         }
     }
 
-    pub fn remove(&mut self, node: Node) {
+    pub fn remove(&mut self, node: NodeId) {
         self.retire(node);
-        self.code_bytes -= self.code(node).map_or(0, Code::heap_bytes);
+        self.code_bytes -= self.code(node).map_or(0, QuantizedVector::heap_bytes);
         self.records.remove(node);
         self.free.insert(node);
         if self.records.end() == 0 {
-            *self = Nodes::default();
+            *self = NodeTable::default();
         }
     }
 }
 
-/// No query is nearer to this irregular vector. Zeros are irregular only for the cosine.
+/// Returns a lower bound on the distance between an irregular vector and any query. The zero vector
+/// is irregular only under the cosine metric.
 fn distance_min(numbers: &[f64]) -> f32 {
     if numbers.iter().all(|&x| x == 0.0) {
         1.0
@@ -161,18 +183,19 @@ fn distance_min(numbers: &[f64]) -> f32 {
     }
 }
 
-/// A set of numbers for each key. Nearly all sets have one member.
+/// Maps each key to a set of IDs. It is optimized for sets with one member, which nearly all are.
 #[derive(Default)]
-pub struct Relation {
-    single: Pages<u32>,
+pub struct MultiMap {
+    single: PagedArray<u32>,
     /// The sets with at least two members.
     multiple: BTreeMap<u32, RoaringBitmap>,
 }
 
-impl Relation {
-    /// An estimate, which takes all sets for small.
+impl MultiMap {
+    /// Estimates the memory, assuming that all sets are small.
     pub fn heap_bytes(&self) -> usize {
-        self.single.heap_bytes() + self.multiple.len() * 128
+        const SMALL_SET_BYTES: usize = 128;
+        self.single.heap_bytes() + self.multiple.len() * SMALL_SET_BYTES
     }
 
     pub fn has(&self, key: u32) -> bool {
@@ -181,9 +204,12 @@ impl Relation {
 
     /// Visits the members in ascending order.
     pub fn for_each(&self, key: u32, mut visit: impl FnMut(u32)) {
-        match self.single.get(key) {
-            Some(&member) => visit(member),
-            None => self.multiple.get(&key).into_iter().flatten().for_each(visit),
+        if let Some(&member) = self.single.get(key) {
+            visit(member);
+        } else if let Some(set) = self.multiple.get(&key) {
+            for member in set {
+                visit(member);
+            }
         }
     }
 
@@ -202,7 +228,7 @@ impl Relation {
         }
     }
 
-    /// The set must not have `member`.
+    /// Adds a member that must not be in the set yet.
     pub fn insert(&mut self, key: u32, member: u32) {
         if let Some(set) = self.multiple.get_mut(&key) {
             set.insert(member);
@@ -212,11 +238,13 @@ impl Relation {
         }
     }
 
-    /// The set must have `member`.
+    /// Removes a member that must be in the set.
     pub fn remove(&mut self, key: u32, member: u32) {
         let Some(set) = self.multiple.get_mut(&key) else {
-            return assert_eq!(self.single.remove(key), Some(member));
+            assert_eq!(self.single.remove(key), Some(member));
+            return;
         };
+
         assert!(set.remove(member));
         if set.len() == 1 {
             self.single.insert(key, set.min().expect("one member is left"));

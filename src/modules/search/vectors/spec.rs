@@ -4,18 +4,18 @@ use std::fmt::Display;
 
 use base::numbers::{parse_f64, parse_i64};
 use base::resp::{Cursor, Error};
-use hnsw::{DIMENSIONS_MAX, Element, Metric, Shape};
+use hnsw::{DIMENSIONS_MAX, ElementType, GraphParams, Metric};
 
 const ALGORITHMS: [(&str, Algorithm); 2] = [("FLAT", Algorithm::Flat), ("HNSW", Algorithm::Hnsw)];
 const METRICS: [(&str, Metric); 3] =
     [("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
-const ELEMENTS: [(&str, Element); 6] = [
-    ("FLOAT32", Element::F32),
-    ("FLOAT64", Element::F64),
-    ("FLOAT16", Element::F16),
-    ("BFLOAT16", Element::Bf16),
-    ("INT8", Element::I8),
-    ("UINT8", Element::U8),
+const ELEMENTS: [(&str, ElementType); 6] = [
+    ("FLOAT32", ElementType::F32),
+    ("FLOAT64", ElementType::F64),
+    ("FLOAT16", ElementType::F16),
+    ("BFLOAT16", ElementType::Bf16),
+    ("INT8", ElementType::I8),
+    ("UINT8", ElementType::U8),
 ];
 const MANDATORY: [&str; 3] = ["TYPE", "DIM", "DISTANCE_METRIC"];
 const M_MAX: usize = 512;
@@ -31,11 +31,12 @@ pub enum Algorithm {
     Hnsw,
 }
 
-/// A vector of the field is a *blob*: `dimensions` little-endian numbers of the type `element`.
+/// The parameters of a VECTOR field. Each of its vectors is a *blob* of `dimensions` little-endian
+/// numbers of the type `element`.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Spec {
+pub struct VectorSpec {
     pub algorithm: Algorithm,
-    pub element: Element,
+    pub element: ElementType,
     pub dimensions: usize,
     pub metric: Metric,
     pub m: usize,
@@ -53,9 +54,9 @@ pub enum InfoValue {
     Number(i64),
 }
 
-impl Spec {
+impl VectorSpec {
     /// Parses `FLAT|HNSW count name value ...`, where `count` is the number of words after it.
-    pub fn parse(cursor: &mut Cursor<'_>) -> Result<Spec, Error> {
+    pub fn parse(cursor: &mut Cursor<'_>) -> Result<VectorSpec, Error> {
         let algorithm = choice(&ALGORITHMS, cursor.next().unwrap_or_default())
             .map_err(|reason| bad("algorithm", reason))?;
         let count = integer(cursor.next().unwrap_or_default(), 0, usize::MAX)
@@ -67,12 +68,14 @@ impl Spec {
             )));
         }
         if count > cursor.remaining() {
-            let (expected, got) = (count / 2, cursor.remaining() / 2);
+            let expected = count / 2;
+            let got = cursor.remaining() / 2;
             return Err(error(format!("Expected {expected} parameters but got {got}")));
         }
-        let mut spec = Spec {
+
+        let mut spec = VectorSpec {
             algorithm,
-            element: Element::F32,
+            element: ElementType::F32,
             dimensions: 0,
             metric: Metric::L2,
             m: 16,
@@ -80,13 +83,15 @@ impl Spec {
             ef_runtime: 10,
             epsilon: 0.01,
         };
-        let (kind, mut missing) = (name_of(&ALGORITHMS, algorithm), MANDATORY.to_vec());
+        let kind = name_of(&ALGORITHMS, algorithm);
+        let mut missing = MANDATORY.to_vec();
         for _ in 0..count / 2 {
             let name = String::from_utf8_lossy(cursor.required()?).to_ascii_uppercase();
             spec.set(&name, cursor.required()?)
                 .map_err(|reason| bad(format_args!("{kind} index {name:.64}"), reason))?;
             missing.retain(|&mandatory| mandatory != name);
         }
+
         match missing.first() {
             None => Ok(spec),
             Some(name) => Err(error(format!(
@@ -101,6 +106,7 @@ impl Spec {
             "TYPE" => self.element = choice(&ELEMENTS, value)?,
             "DIM" => self.dimensions = integer(value, 1, DIMENSIONS_MAX)?,
             "DISTANCE_METRIC" => self.metric = choice(&METRICS, value)?,
+            // Validated for compatibility, but unused.
             "INITIAL_CAP" | "BLOCK_SIZE" => _ = integer(value, 0, usize::MAX)?,
             _ if self.algorithm == Algorithm::Flat => return Err(UNKNOWN),
             "M" => self.m = integer(value, 1, M_MAX)?,
@@ -130,9 +136,10 @@ impl Spec {
         pairs
     }
 
-    /// With fewer than 4 links for each node, a graph would fall apart.
-    pub(super) fn shape(&self) -> Shape {
-        Shape { m: self.m.max(4), ef_construction: self.ef_construction }
+    /// Returns the parameters of the graph. M is raised to 4, because with fewer links per node the
+    /// graph would become disconnected.
+    pub(super) fn shape(&self) -> GraphParams {
+        GraphParams { m: self.m.max(4), ef_construction: self.ef_construction }
     }
 
     pub fn has_graph(&self) -> bool {
@@ -143,17 +150,18 @@ impl Spec {
         self.dimensions * self.element.bytes()
     }
 
-    /// Any bytes of the right length are a vector.
+    /// Fails if a blob has the wrong length. Any bytes of the right length are a valid vector.
     pub fn check(&self, blob: &[u8]) -> Result<(), Error> {
-        let (got, expected) = (blob.len(), self.blob_bytes());
+        let got = blob.len();
+        let expected = self.blob_bytes();
         if got == expected {
             return Ok(());
         }
         Err(error(format!("Could not add vector with blob size {got} (expected size {expected})")))
     }
 
-    /// Makes the blob of a JSON array. Fails for a wrong length, and for a number that an integer
-    /// type cannot hold.
+    /// Converts the numbers of a JSON array to a blob. Fails if their count is wrong, or if a
+    /// number does not fit into an integer element type.
     pub fn encode(&self, numbers: impl Iterator<Item = f64>) -> Result<Vec<u8>, Error> {
         let mut blob = Vec::with_capacity(self.blob_bytes());
         for (index, number) in numbers.enumerate() {
@@ -161,7 +169,9 @@ impl Spec {
                 return Err(error(format!("Invalid vector element at index {index}")));
             }
         }
-        let (got, expected) = (blob.len() / self.element.bytes(), self.dimensions);
+
+        let got = blob.len() / self.element.bytes();
+        let expected = self.dimensions;
         if got != expected {
             return Err(error(format!("Invalid vector length. Expected {expected}, got {got}")));
         }

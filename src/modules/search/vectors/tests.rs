@@ -1,4 +1,4 @@
-//! Compares indexes with a scan of the true vectors.
+//! Compares the results of the vector index with an exact scan of all vectors.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,18 +10,18 @@ use proptest::prelude::*;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::*;
-use crate::work::Allowance;
+use crate::work::WorkBudget;
 use crate::{DocId, DocSet};
 
 const COUNT: DocId = 1200;
 const ELEMENTS: [&str; 6] = ["FLOAT32", "FLOAT64", "FLOAT16", "BFLOAT16", "INT8", "UINT8"];
 
-fn parse(line: &str) -> Result<Spec, Error> {
+fn parse(line: &str) -> Result<VectorSpec, Error> {
     let args = OwnedArgs::from_parts(line.split(' ').map(str::as_bytes));
-    Spec::parse(&mut Cursor::new(args.args(), 0))
+    VectorSpec::parse(&mut Cursor::new(args.args(), 0))
 }
 
-fn spec(element: &str, dimensions: usize, metric: &str) -> Spec {
+fn spec(element: &str, dimensions: usize, metric: &str) -> VectorSpec {
     let rest = "M 6 EF_CONSTRUCTION 16";
     parse(&format!("HNSW 10 TYPE {element} DIM {dimensions} DISTANCE_METRIC {metric} {rest}"))
         .unwrap()
@@ -33,18 +33,23 @@ fn uniform(rng: &mut Rng) -> f64 {
 
 struct Field {
     index: VectorIndex,
-    linker: Linker,
+    builder: HnswBuilder,
     blobs: BTreeMap<DocId, Vec<u8>>,
     rng: Rng,
-    /// Changes the number of a dimension.
+    /// Maps a dimension and a uniform random number to the vector's component in that dimension.
     distort: fn(usize, f64) -> f64,
 }
 
 impl Field {
     fn new(dimensions: usize, metric: &str, distort: fn(usize, f64) -> f64) -> Field {
         let index = VectorIndex::new(&spec("FLOAT32", dimensions, metric));
-        let (linker, blobs, rng) = (Linker::default(), BTreeMap::new(), Rng::seeded(1));
-        let mut field = Field { index, linker, blobs, rng, distort };
+        let mut field = Field {
+            index,
+            builder: HnswBuilder::default(),
+            blobs: BTreeMap::new(),
+            rng: Rng::seeded(1),
+            distort,
+        };
         field.replace(0..COUNT);
         field.settle();
         field
@@ -56,7 +61,8 @@ impl Field {
 
     /// Only four numbers are independent, so that a cheap graph is good enough.
     fn blob(&mut self) -> Vec<u8> {
-        let (numbers, spec) = ([(); 4].map(|()| uniform(&mut self.rng)), &self.index.spec);
+        let numbers = [(); 4].map(|()| uniform(&mut self.rng));
+        let spec = &self.index.spec;
         spec.encode((0..spec.dimensions).map(|i| (self.distort)(i, numbers[i % 4]))).unwrap()
     }
 
@@ -79,14 +85,21 @@ impl Field {
 
     fn settle(&mut self) {
         block_until(|| {
-            self.index.poll(&mut self.linker, &mut Allowance::new(20_000));
+            self.index.poll(&mut self.builder, &mut WorkBudget::new(20_000));
             self.index.backlog() == 0
         });
     }
 
-    fn finish(&self, mut walk: Walk, probe: &Probe, filter: Option<&DocSet>) -> DocSet {
+    fn finish(
+        &self,
+        mut search: VectorSearch,
+        query_vector: &QueryVector,
+        filter: Option<&DocSet>,
+    ) -> DocSet {
         loop {
-            if let Some(found) = walk.advance(&self.index, probe, filter, &mut Allowance::new(1)) {
+            if let Some(found) =
+                search.advance(&self.index, query_vector, filter, &mut WorkBudget::new(1))
+            {
                 assert!(found.iter().all(|id| self.blobs.contains_key(&id)));
                 return found;
             }
@@ -94,8 +107,8 @@ impl Field {
     }
 
     fn nearest(&self, blob: &[u8], filter: Option<&DocSet>) -> DocSet {
-        let probe = Probe::new(&self.index, blob).unwrap();
-        self.finish(Walk::nearest(&self.index, 10, None), &probe, filter)
+        let query_vector = QueryVector::new(&self.index, blob).unwrap();
+        self.finish(VectorSearch::nearest(&self.index, 10, None), &query_vector, filter)
     }
 
     #[track_caller]
@@ -103,29 +116,33 @@ impl Field {
         let mut hits = [0, 0];
         for _ in 0..10 {
             let blob = self.blob();
-            let probe = Probe::new(&self.index, &blob).unwrap();
-            let mut all =
-                Vec::from_iter(self.blobs.iter().map(|(&id, it)| (probe.distance(it), id)));
+            let query_vector = QueryVector::new(&self.index, &blob).unwrap();
+            let mut all = Vec::from_iter(
+                self.blobs.iter().map(|(&id, blob)| (query_vector.distance(blob), id)),
+            );
             let radius = all.select_nth_unstable_by(9, |a, b| a.0.total_cmp(&b.0)).1.0;
-            let within = self.finish(Walk::within(&self.index, radius, None), &probe, None);
+            let within =
+                self.finish(VectorSearch::within(&self.index, radius, None), &query_vector, None);
             for (hits, found) in hits.iter_mut().zip([self.nearest(&blob, None), within]) {
                 assert!(found.len() < 200, "the graph was not used");
-                *hits += all[..10].iter().filter(|it| found.contains(it.1)).count();
+                *hits += all[..10].iter().filter(|&&(_, id)| found.contains(id)).count();
             }
         }
         assert!(hits[0] >= 95 && hits[1] >= 95, "{hits:?}");
     }
 
     fn chunks(&self) -> Vec<Vec<u8>> {
-        let mut image = self.index.image().unwrap();
-        std::iter::from_fn(|| image.next_chunk()).collect()
+        let mut snapshot = self.index.snapshot().unwrap();
+        std::iter::from_fn(|| snapshot.next_chunk()).collect()
     }
 
     /// Returns whether all chunks were accepted.
     fn restart(&mut self, chunks: &[Vec<u8>]) -> bool {
         self.index = VectorIndex::new(&self.index.spec);
         let refused = chunks.iter().filter(|chunk| self.index.load_chunk(chunk).is_err()).count();
-        self.blobs.iter().rev().for_each(|(&id, blob)| assert!(self.index.set(id, &[blob])));
+        for (&id, blob) in self.blobs.iter().rev() {
+            assert!(self.index.set(id, &[blob]));
+        }
         self.index.end_load();
         refused == 0
     }
@@ -150,7 +167,9 @@ fn bad_definitions_and_vectors_are_refused() {
     assert!(
         spec.encode([128.0, 5.0].into_iter()).is_err() && spec.encode([1.0].into_iter()).is_err()
     );
-    assert!(spec.check(b"abc").is_err() && Probe::new(&VectorIndex::new(&spec), b"a").is_err());
+    assert!(
+        spec.check(b"abc").is_err() && QueryVector::new(&VectorIndex::new(&spec), b"a").is_err()
+    );
 }
 
 proptest! {
@@ -174,9 +193,10 @@ proptest! {
         }
         let mut index = VectorIndex::new(&spec);
         (0..).zip(&blobs).for_each(|(id, blob)| assert!(index.set(id, &[blob])));
-        for probe in blobs.iter().map(|blob| Probe::new(&index, blob).unwrap()) {
+        for query_vector in blobs.iter().map(|blob| QueryVector::new(&index, blob).unwrap()) {
             for (id, blob) in (0..).zip(&blobs) {
-                let (bound, distance) = (probe.lower_bound(&index, id), probe.distance(blob));
+                let bound = query_vector.lower_bound(&index, id);
+                let distance = query_vector.distance(blob);
                 prop_assert!(bound.unwrap() <= distance, "{id}: {bound:?} > {distance}");
             }
         }
@@ -189,12 +209,12 @@ fn the_nearest_vector_of_a_document_gives_a_tight_bound() {
     let [a, b, c] =
         [0.0, 10.0, 30.0].map(|x| spec.encode((0..20).map(|i| x + f64::from(i))).unwrap());
     let mut index = VectorIndex::new(&spec);
-    let probe = Probe::new(&index, &a).unwrap();
+    let query_vector = QueryVector::new(&index, &a).unwrap();
     assert!(index.set(7, &[&c, &b, &c]) && !index.set(7, &[&b, &c]));
-    assert!((1900.0..=2000.0).contains(&probe.lower_bound(&index, 7).unwrap()));
-    assert!(index.set(7, &[&c]) && probe.lower_bound(&index, 7) > Some(17_000.0));
+    assert!((1900.0..=2000.0).contains(&query_vector.lower_bound(&index, 7).unwrap()));
+    assert!(index.set(7, &[&c]) && query_vector.lower_bound(&index, 7) > Some(17_000.0));
     index.remove(7);
-    assert!(probe.lower_bound(&index, 7).is_none() && index.docs().is_empty());
+    assert!(query_vector.lower_bound(&index, 7).is_none() && index.docs().is_empty());
 }
 
 #[test]
@@ -209,7 +229,7 @@ fn recall_holds_for_the_inner_product() {
 }
 
 #[test]
-fn changes_show_at_once() {
+fn changes_are_visible_immediately() {
     let mut field = Field::plain();
     let blob = field.blob();
     field.set(COUNT, vec![255; 12]);
@@ -229,17 +249,17 @@ fn changes_show_at_once() {
 }
 
 #[test]
-fn vectors_come_and_go_while_the_worker_runs() {
+fn vectors_change_while_the_builder_runs() {
     let mut field = Field::plain();
     let pool = Vec::from_iter((0..40).map(|_| field.blob()));
     for _ in 0..500 {
         let (id, blob) = (field.rng.below(20) as DocId, &pool[field.rng.below(40) as usize]);
         field.set(id, blob.clone());
-        field.index.poll(&mut field.linker, &mut Allowance::new(field.rng.below(400) as usize));
+        field.index.poll(&mut field.builder, &mut WorkBudget::new(field.rng.below(400) as usize));
         assert!(field.nearest(blob, None).contains(id));
     }
     field.settle();
-    let (links, regular) = (field.index.linking().unwrap().links(), &field.index.regular);
+    let (links, regular) = (field.index.live_graph().unwrap().links(), &field.index.regular);
     for node in 0..field.index.nodes.end() {
         assert_eq!(links.contains(0, node), regular.contains(node));
         assert_eq!(field.index.nodes.code(node).is_some(), regular.contains(node));
@@ -247,7 +267,7 @@ fn vectors_come_and_go_while_the_worker_runs() {
 }
 
 #[test]
-fn memory_stays_level_and_returns() {
+fn memory_stays_bounded_and_is_released() {
     let mut field = Field::plain();
     let full = field.index.heap_bytes();
     for first in (0..2 * COUNT).step_by(100) {
@@ -258,11 +278,11 @@ fn memory_stays_level_and_returns() {
     assert!(field.index.heap_bytes() < full * 12 / 10);
     (10..COUNT).for_each(|id| field.remove(id));
     field.settle();
-    assert!(field.index.heap_bytes() < full / 20 && field.index.image().is_none());
+    assert!(field.index.heap_bytes() < full / 20 && field.index.snapshot().is_none());
 }
 
 #[test]
-fn an_older_image_spares_most_of_the_work() {
+fn an_older_snapshot_saves_most_of_the_work() {
     let mut field = Field::plain();
     (500..550).for_each(|id| field.remove(id));
     field.settle();
@@ -279,9 +299,9 @@ fn an_older_image_spares_most_of_the_work() {
 }
 
 #[test]
-fn a_damaged_image_leads_to_a_rebuild() {
+fn a_corrupt_snapshot_causes_a_rebuild() {
     let mut field = Field::plain();
-    let (chunks, seed) = (field.chunks(), image::seed(&field.index.spec));
+    let (chunks, seed) = (field.chunks(), snapshot::seed(&field.index.spec));
     let forged = |at: usize, word: u32, seed| {
         let mut chunks = chunks.clone();
         let (body, checksum) = chunks[1].split_last_chunk_mut().unwrap();
@@ -289,13 +309,14 @@ fn a_damaged_image_leads_to_a_rebuild() {
         *checksum = xxh3_64_with_seed(body, seed).to_le_bytes();
         chunks
     };
-    let (total, first, height, count, link) = (0, 4, 24, 25, 27);
+    // Byte offsets of fields within a chunk.
+    let [total, first, height, count, link] = [0, 4, 24, 25, 27];
     let huge = [total, first, height, count, link].map(|at| forged(at, u32::MAX, seed));
     for bad in huge.iter().chain(&[forged(link, 0, seed + 1), chunks[1..].to_vec()]) {
         assert!(!field.restart(bad) && field.index.backlog() >= COUNT as usize);
     }
     assert!(field.restart(&chunks[..2]) && field.index.backlog() == COUNT as usize);
-    // Only the worker notices that a node links to itself.
+    // Only the builder notices that a node links to itself.
     let itself = u32::from_le_bytes(*chunks[1][first..].first_chunk().unwrap());
     assert!(field.restart(&forged(link, itself, seed)));
     field.settle();

@@ -25,8 +25,8 @@ impl Read for Drops<'_> {
     }
 }
 
-/// All commands before the first mistake, the mistake with its position, and the usable length.
-type Outcome = (Vec<Vec<Vec<u8>>>, Option<(Mistake, u64)>, u64);
+/// All commands before the first problem, the problem with its position, and the usable length.
+type Outcome = (Vec<Vec<Vec<u8>>>, Option<(AofFormatError, u64)>, u64);
 
 fn read(bytes: &[u8], step: usize) -> Outcome {
     read_in_batches(bytes, step, 1)
@@ -35,54 +35,54 @@ fn read(bytes: &[u8], step: usize) -> Outcome {
 fn read_in_batches(bytes: &[u8], step: usize, size: usize) -> Outcome {
     let mut reader = CommandReader::new(Drops(bytes, step), 0);
     let mut commands = Vec::new();
-    let mistake = loop {
+    let problem = loop {
         match reader.next_commands(size) {
             Ok(batch) if batch.is_end() => break None,
             Ok(batch) => commands
                 .extend(batch.iter().map(|args| args.iter_from(0).map(<[u8]>::to_vec).collect())),
-            Err(ReadError::Mistake { mistake, at, .. }) => break Some((mistake, at)),
+            Err(ReadError::Format { problem, at, .. }) => break Some((problem, at)),
             Err(ReadError::Io(error)) => panic!("{error}"),
         }
     };
-    (commands, mistake, reader.whole_up_to())
+    (commands, problem, reader.valid_up_to())
 }
 
-fn mistake(bytes: &[u8]) -> (Mistake, u64) {
-    read(bytes, 100).1.expect("a mistake")
+fn problem(bytes: &[u8]) -> (AofFormatError, u64) {
+    read(bytes, 100).1.expect("a problem")
 }
 
 #[test]
-fn mistakes_have_their_position() {
+fn errors_have_their_position() {
     let set = encode(&[b"set".to_vec(), b"a".to_vec(), b"b".to_vec()]);
     let after = |tail: &[u8]| {
         let (commands, found, whole) = read(&[&set, tail].concat(), 7);
         assert_eq!((commands.len(), whole), (1, set.len() as u64));
-        found.map(|(mistake, at)| (mistake, at - set.len() as u64))
+        found.map(|(problem, at)| (problem, at - set.len() as u64))
     };
     assert_eq!(after(b""), None);
-    assert_eq!(after(b"!!!"), Some((Mistake::Start, 0)));
-    assert_eq!(after(&[0; 4096]), Some((Mistake::Start, 0)));
-    assert_eq!(after(b"*"), Some((Mistake::ShortLine(0), 0)));
-    assert_eq!(after(b"*1\r"), Some((Mistake::ShortLine(b'\r'), 0)));
-    assert_eq!(after(b"*1\r\n"), Some((Mistake::End, 4)));
+    assert_eq!(after(b"!!!"), Some((AofFormatError::Start, 0)));
+    assert_eq!(after(&[0; 4096]), Some((AofFormatError::Start, 0)));
+    assert_eq!(after(b"*"), Some((AofFormatError::ShortLine(0), 0)));
+    assert_eq!(after(b"*1\r"), Some((AofFormatError::ShortLine(b'\r'), 0)));
+    assert_eq!(after(b"*1\r\n"), Some((AofFormatError::End, 4)));
     assert_eq!(after(b"*1\r\n$4\r\npi"), Some((short(6, 2), 8)));
-    assert_eq!(after(b"*1\r\n$4\r\nping\0\0"), Some((Mistake::LineEnd([0, 0]), 8)));
-    assert_eq!(after(b"*1\r\n:4\r\nping\r\n"), Some((Mistake::Argument(b':'), 4)));
-    assert_eq!(after(b"*x\r\n"), Some((Mistake::LineEnd([b'x', b'\r']), 0)));
-    assert_eq!(after(b"*0\r\n"), Some((Mistake::Count(0), 0)));
-    assert_eq!(after(b"*1\r\n$-1\r\n"), Some((Mistake::Length(-1), 4)));
-    assert_eq!(after(b"#TS:17"), Some((Mistake::ShortLine(0), 0)));
-    assert_eq!(after(&[b'#'; 2000]), Some((Mistake::LongAnnotation, 0)));
+    assert_eq!(after(b"*1\r\n$4\r\nping\0\0"), Some((AofFormatError::LineEnd([0, 0]), 8)));
+    assert_eq!(after(b"*1\r\n:4\r\nping\r\n"), Some((AofFormatError::Argument(b':'), 4)));
+    assert_eq!(after(b"*x\r\n"), Some((AofFormatError::LineEnd([b'x', b'\r']), 0)));
+    assert_eq!(after(b"*0\r\n"), Some((AofFormatError::Count(0), 0)));
+    assert_eq!(after(b"*1\r\n$-1\r\n"), Some((AofFormatError::Length(-1), 4)));
+    assert_eq!(after(b"#TS:17"), Some((AofFormatError::ShortLine(0), 0)));
+    assert_eq!(after(&[b'#'; 2000]), Some((AofFormatError::LongAnnotation, 0)));
 }
 
-fn short(expected: u64, found: u64) -> Mistake {
-    Mistake::ShortArgument { expected, found }
+fn short(expected: u64, found: u64) -> AofFormatError {
+    AofFormatError::ShortArgument { expected, found }
 }
 
 #[test]
-fn mistakes_have_their_first_wrong_byte() {
+fn errors_have_their_first_wrong_byte() {
     let wrong = |bytes: &[u8]| match CommandReader::new(bytes, 0).next_entry() {
-        Err(ReadError::Mistake { wrong, .. }) => wrong,
+        Err(ReadError::Format { wrong, .. }) => wrong,
         other => panic!("{other:?}"),
     };
     assert_eq!(wrong(b"\0"), 0);
@@ -102,7 +102,7 @@ fn a_power_loss_differs_from_damage_in_the_middle() {
         let bytes = [&ping, tail].concat();
         let mut reader = CommandReader::new(Drops(&bytes, 100_000), 0);
         while let Ok(Some(_)) = reader.next_entry() {}
-        assert_eq!(reader.whole_up_to(), ping.len() as u64);
+        assert_eq!(reader.valid_up_to(), ping.len() as u64);
         reader.has_later_command().expect("bytes")
     };
     assert!(!continues(&[0; 1_000_000]));
@@ -121,9 +121,9 @@ fn incomplete_transactions_are_not_usable() {
     let open = [&*incr, &multi, &incr].concat();
     let (commands, found, usable) = read(&open, 9);
     assert_eq!((commands.len(), usable), (3, incr.len() as u64));
-    assert_eq!(found, Some((Mistake::OpenTransaction, open.len() as u64)));
-    assert_eq!(mistake(&[&*multi, &multi].concat()).0, Mistake::NestedMulti);
-    assert_eq!(mistake(&exec).0, Mistake::LoneExec);
+    assert_eq!(found, Some((AofFormatError::OpenTransaction, open.len() as u64)));
+    assert_eq!(problem(&[&*multi, &multi].concat()).0, AofFormatError::NestedMulti);
+    assert_eq!(problem(&exec).0, AofFormatError::LoneExec);
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn a_long_argument_leaves_no_big_buffer() {
     let long = encode(&[b"SET".to_vec(), vec![b'x'; 3_000_000]]);
     let bytes = [&*long, &encode(&[b"PING".to_vec()])].concat();
     let mut reader = CommandReader::new(&*bytes, 0);
-    assert!(matches!(reader.next_entry(), Ok(Some(Entry::Command))));
+    assert!(matches!(reader.next_entry(), Ok(Some(AofEntry::Command))));
     assert!(reader.buffer.capacity() < 2 * long.len() + CHUNK_BYTES);
     assert!(matches!(reader.next_entry(), Ok(Some(_))));
     assert!(matches!(reader.next_entry(), Ok(None)));

@@ -1,4 +1,8 @@
-//! Syncs the current increment. One sync covers all bytes that were written before it began.
+//! Fsyncs the current incremental file. One fsync covers all bytes written before it started.
+//!
+//! The syncing worker does this in the background. With `appendfsync always`, the writing worker
+//! (`write.rs`) calls [`Shared::sync_now`] itself. After a failed fsync, the AOF counts as *lost*,
+//! and the synced offset stops advancing until a rewrite has replaced the affected file.
 
 use std::io::{self, ErrorKind};
 use std::sync::atomic::Ordering::{Relaxed, Release};
@@ -6,32 +10,33 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use base::io::clock::Stopwatch;
-use base::io::disk::{File, Origin};
+use base::io::disk::{File, FileOrigin};
 use base::io::worker::{Step, Worker};
 
 use super::{Shared, errno, lock};
-use crate::aof::lease::Lease;
+use crate::aof::lease::FileLease;
 use crate::aof::synced_length;
 use crate::config::AppendFsync;
 
-/// The time between two syncs with `appendfsync everysec`.
+/// The interval between fsyncs with `appendfsync everysec`.
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 
-/// What the next sync covers, and what failed syncs have lost.
+/// What the next fsync will cover, and what failed ones may have lost.
 pub struct SyncState {
     pub policy: AppendFsync,
-    /// The current increment.
+    /// The current incremental file.
     pub file: Option<Arc<File>>,
-    /// The origin of `file`.
-    pub origin: Option<Origin>,
+    /// Identifies `file` and its mount, for the durability marker (`durability/marker.rs`).
+    pub origin: Option<FileOrigin>,
     /// The offset of the log up to which bytes were written.
     pub written: u64,
     /// The length of `file` at the offset `written`.
     pub written_length: u64,
     /// The synced length of `file`, if `synced_length` has not recorded it yet.
     pub new_synced_length: Option<u64>,
-    /// Whether bytes were written since the last sync began. Only the writing worker sets this. So
-    /// the flag stays false while that worker syncs, and the syncing worker starts no second sync.
+    /// Whether bytes have been written since the last fsync began. Only the writing worker sets
+    /// this, so it stays false while that worker fsyncs and the syncing worker starts no second
+    /// one.
     pub is_dirty: bool,
     /// The error number if data in `file` may be lost.
     pub lost: Option<i32>,
@@ -39,7 +44,7 @@ pub struct SyncState {
     pub lost_before: Option<i32>,
     /// Whether the writing worker has ended.
     pub is_closed: bool,
-    /// Whether the loop waits for the end of the workers, and so learns of an error.
+    /// Whether the event loop waits for the end of the workers, and so learns of an error.
     pub is_awaited: bool,
 }
 
@@ -64,28 +69,29 @@ impl SyncState {
         self.file.as_ref().is_some_and(|current| Arc::ptr_eq(file, current))
     }
 
-    /// Notes that data of `file` may be lost. After a failed sync, the system may drop the bytes,
-    /// and the next sync succeeds without them.
+    /// Notes that data in `file` may be lost. After a failed fsync, the kernel may discard the
+    /// dirty pages, and the next fsync then succeeds without them.
     fn on_failure(&mut self, error: &io::Error, file: &Arc<File>) {
-        match self.is_current(file) {
-            true => self.lost = Some(errno(error)),
-            // The writing worker may have removed the file during the sync.
-            false if error.kind() == ErrorKind::NotFound => {}
-            false => self.lost_before = Some(errno(error)),
+        if self.is_current(file) {
+            self.lost = Some(errno(error));
+        } else if error.kind() != ErrorKind::NotFound {
+            // NotFound is harmless here: the writing worker may have removed an old file during the
+            // fsync.
+            self.lost_before = Some(errno(error));
         }
     }
 }
 
-/// A step is one sync. The worker ends after the writing worker, with a last sync.
+/// Performs one fsync per step. It ends after the writing worker, with a final fsync.
 pub struct SyncWorker {
     shared: Arc<Shared>,
     /// Runs since the last sync began.
     last_sync: Stopwatch,
-    _lease: Arc<Lease>,
+    _lease: Arc<FileLease>,
 }
 
 impl SyncWorker {
-    pub fn new(shared: Arc<Shared>, lease: Arc<Lease>) -> SyncWorker {
+    pub fn new(shared: Arc<Shared>, lease: Arc<FileLease>) -> SyncWorker {
         SyncWorker { shared, last_sync: Stopwatch::start(), _lease: lease }
     }
 }
@@ -119,17 +125,22 @@ impl Worker for SyncWorker {
 }
 
 impl Shared {
-    /// Syncs the current file, and returns the duration. No other sync may be running, because the
-    /// system reports an error only to one of two syncs.
+    /// Fsyncs the current file, and returns how long that took. No other fsync may be running,
+    /// because the kernel reports an error to only one of them.
     pub(super) fn sync_now(&self, mut sync: MutexGuard<'_, SyncState>) -> Duration {
-        let (progress, watch) = (&self.progress, Stopwatch::start());
-        let (file, end, length) = (sync.file.clone(), sync.written, sync.written_length);
+        let progress = &self.progress;
+        let watch = Stopwatch::start();
+        let file = sync.file.clone();
+        let end = sync.written;
+        let length = sync.written_length;
         sync.is_dirty = false;
         let was_syncing = progress.is_syncing.swap(true, Relaxed);
         debug_assert!(!was_syncing, "only one worker syncs at a time");
         drop(sync);
+
         let synced = file.as_deref().map_or(Ok(()), sync_named);
         let took_us = watch.elapsed_us();
+
         let mut sync = lock(&self.sync);
         progress.is_syncing.store(false, Relaxed);
         progress.sync_age_s.store(0, Relaxed);
@@ -142,15 +153,17 @@ impl Shared {
         self.publish_loss(&sync);
         if sync.lost.or(sync.lost_before).is_none() {
             progress.synced.store(end, Release);
-            sync.new_synced_length = file.as_ref().filter(|it| sync.is_current(it)).map(|_| length);
+            let is_current = file.as_ref().is_some_and(|file| sync.is_current(file));
+            sync.new_synced_length = is_current.then_some(length);
         }
+
         // Closing `file` may take long, so it happens without the lock.
         drop(sync);
         Duration::from_micros(took_us)
     }
 
-    /// Records how much of the current file is synced. This runs once per second and at the end,
-    /// because a call after each sync would slow down `appendfsync always`.
+    /// Records how much of the current file is fsynced. This only runs once per second and at the
+    /// end, because doing it after every fsync would slow down `appendfsync always`.
     pub(super) fn record_synced_length(&self, mut sync: MutexGuard<'_, SyncState>) {
         if let (Some(bytes), Some(file)) = (sync.new_synced_length.take(), sync.file.clone()) {
             drop(sync);
@@ -158,13 +171,13 @@ impl Shared {
         }
     }
 
-    /// Shows the loop whether data in the files may be lost.
+    /// Tells the event loop whether data in the files may be lost.
     pub(super) fn publish_loss(&self, sync: &SyncState) {
         self.progress.lost_errno.store(sync.lost.or(sync.lost_before).unwrap_or(0), Relaxed);
     }
 }
 
-/// Syncs a file. A deleted file is an error, because its data is lost when the process ends.
+/// Fsyncs a file. Fails if the file has been deleted, since its data is lost when the process ends.
 fn sync_named(file: &File) -> io::Result<()> {
     file.sync_data()?;
     match file.metadata()?.links {

@@ -1,7 +1,12 @@
-//! The two workers that write the append-only file, and the loop's handle to them. One worker owns
-//! the files and passes bytes to the operating system (`write.rs`). The other one syncs the current
-//! file (`fsync.rs`). So the loop never waits for the disk, and writing continues during a sync.
-//! With `appendfsync always`, the writing worker syncs after each write.
+//! The two worker threads that write the AOF, and the event loop's handle to them.
+//!
+//! One worker owns the files and writes to them (`write.rs`), while the other fsyncs the current
+//! file (`fsync.rs`). This way, the event loop never waits for the disk, and writing continues
+//! during an fsync. With `appendfsync always`, the writing worker fsyncs after each write itself.
+//!
+//! The event loop sends [`WriterJob`]s through the inbox (`inbox.rs`). It reads the workers'
+//! progress from the atomic counters in [`Progress`], and the results of jobs as [`WriterEvent`]s.
+//! The *log* is the node's replication stream, from which the AOF is written.
 
 mod fsync;
 mod inbox;
@@ -14,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fmt, io};
 
 use base::io::clock::Stopwatch;
-use base::io::disk::{File, Origin};
+use base::io::disk::{File, FileOrigin};
 use base::io::net::Waker;
 use base::io::worker::{Handle, Thread, block_until};
 use base::text::strerror;
@@ -25,25 +30,25 @@ use self::inbox::Inbox;
 use self::write::WriteWorker;
 use super::checksum::Checksum;
 use super::files::AofFiles;
-use super::lease::Lease;
+use super::lease::FileLease;
 use super::manifest::BaseFormat;
 use crate::config::AppendFsync;
 
 /// A disk operation counts as failed when it has run for this time.
 pub const STALL_SECONDS: u64 = 30;
-/// The longest time for which [`Writer::check_now`] waits.
+/// The longest time for which [`AofWriter::check_now`] waits.
 const CHECK_WAIT_US: u64 = 5_000_000;
 
-/// What the loop and the workers share. All offsets are offsets of the log.
+/// The state shared by the event loop and the workers. All offsets are log offsets.
 struct Shared {
     inbox: Inbox,
     sync: Mutex<SyncState>,
-    events: Mutex<Vec<Event>>,
+    events: Mutex<Vec<WriterEvent>>,
     progress: Progress,
     waker: Waker,
 }
 
-/// The figures that the loop reads without a lock.
+/// The counters that the event loop reads without locking.
 #[derive(Default)]
 struct Progress {
     written: AtomicU64,
@@ -53,7 +58,7 @@ struct Progress {
     write_age_s: AtomicU64,
     /// The seconds for which the current sync has been running.
     sync_age_s: AtomicU64,
-    /// The size of the current increment.
+    /// The size of the current incremental file.
     file_bytes: AtomicU64,
     /// The size of all other parts.
     other_bytes: AtomicU64,
@@ -64,7 +69,7 @@ struct Progress {
     /// The delay before each write (DEBUG AOF-FLUSH-SLEEP).
     delay_us: AtomicU64,
     is_syncing: AtomicBool,
-    /// The longest operations since the last call of [`Writer::take_latencies`].
+    /// The longest operations since the last call of [`AofWriter::take_latencies`].
     write_us: AtomicU64,
     write_beside_sync_us: AtomicU64,
     sync_always_us: AtomicU64,
@@ -79,47 +84,48 @@ pub struct NewBase {
     pub keeps_history: bool,
 }
 
-enum Job {
-    /// See [`Writer::write`].
+/// A task for the writing worker. The methods of [`AofWriter`] that send them describe them.
+enum WriterJob {
+    /// See [`AofWriter::write`].
     Append {
         pieces: Vec<Bytes>,
         end: u64,
         has_position: bool,
     },
-    /// Write the appended bytes now, and not at the end of the batch.
+    /// Write the appended bytes now, rather than at the end of the batch.
     Flush,
-    BeginIncrement,
+    BeginIncrFile,
     InstallBase(NewBase),
     RemoveHistory,
     /// Check that all files exist, and record the synced length. Then set the flag.
     Check(Option<Arc<AtomicBool>>),
-    DropIncrement,
+    DropIncrFile,
     DropUnwritable,
 }
 
 /// The files with which the workers begin.
-pub enum Start {
-    /// Complete files, with their last increment and their checksum.
+pub enum WriterStart {
+    /// A complete AOF, with its last incremental file and its checksum.
     Complete(AofFiles, File, Box<Checksum>),
     /// Files that need a new base.
     WithoutBase(AofFiles),
 }
 
-/// The result of a job. Replaced files are still open, because closing them frees their space,
-/// which may take long.
+/// The result of a job. Replaced files are passed along still open, because closing them frees
+/// their space and can be slow.
 #[derive(Debug)]
-pub enum Event {
-    /// No new increment was created. Writes still go to the old one.
-    IncrementFailed(io::Error),
+pub enum WriterEvent {
+    /// The new incremental file could not be created, so writes still go to the old one.
+    IncrFileFailed(io::Error),
     /// The manifest names the new base. After an error, nothing has changed.
     BaseInstalled(io::Result<Vec<File>>),
     HistoryRemoved(Vec<File>),
 }
 
-/// An error of the append-only file, with the system's error number.
+/// An AOF error, with the `errno` where there is one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteError {
-    /// Writes fail at present. The bytes are kept and tried again.
+    /// Writes are currently failing. The bytes are kept and retried.
     Blocked(i32),
     /// Written data may be lost, because a sync has failed or a file was removed. Only a rewrite
     /// makes the files complete again.
@@ -142,42 +148,43 @@ impl fmt::Display for WriteError {
     }
 }
 
-/// The increment that gets the changes.
+/// The incremental file that changes are currently appended to.
 #[derive(Clone, Copy, Debug)]
-pub struct Increment {
-    pub origin: Origin,
+pub struct IncrFile {
+    pub origin: FileOrigin,
     /// The length after the last complete write.
     pub bytes: u64,
-    /// Whether changes count as safe only when they are on the disk.
+    /// Whether changes only count as safe once they are fsynced.
     pub is_synced: bool,
 }
 
-/// The handle to the workers. If it is dropped, they write and sync the rest in the background.
-pub struct Writer {
+/// The handle to the workers. When it is dropped, they write and fsync the rest in the background.
+pub struct AofWriter {
     shared: Arc<Shared>,
     writing: Handle<()>,
     syncing: Handle<()>,
 }
 
-impl Writer {
+impl AofWriter {
     /// Starts the workers. They write the log from `offset` on. The bytes before it count as
-    /// written and synced. The workers wake the loop when they have made progress.
+    /// written and synced. The workers wake the event loop when they have made progress.
     pub fn start(
-        start: Start,
-        lease: Arc<Lease>,
+        start: WriterStart,
+        lease: Arc<FileLease>,
         offset: u64,
         policy: AppendFsync,
         waker: &Waker,
-    ) -> io::Result<Writer> {
+    ) -> io::Result<AofWriter> {
         let (file_bytes, files, file, checksum) = match start {
-            Start::Complete(files, file, checksum) => {
+            WriterStart::Complete(files, file, checksum) => {
                 (file.bytes_now()?, files, Some(Arc::new(file)), *checksum)
             }
-            Start::WithoutBase(mut files) => {
+            WriterStart::WithoutBase(mut files) => {
                 files.wait_for_base();
                 (0, files, None, Checksum::default())
             }
         };
+
         let shared = Arc::new(Shared {
             inbox: Inbox::default(),
             sync: Mutex::new(SyncState::new(policy, file.clone(), offset, file_bytes)),
@@ -191,14 +198,15 @@ impl Writer {
             },
             waker: waker.clone(),
         });
+
         let thread = |name| Thread::named(name).waking(waker.clone());
         let syncing = thread("aof-sync").start(SyncWorker::new(shared.clone(), lease.clone()))?;
         let syncer = syncing.unparker().clone();
         let worker = WriteWorker::new(shared.clone(), lease, syncer, files, checksum);
-        Ok(Writer { writing: thread("aof-write").start(worker)?, syncing, shared })
+        Ok(AofWriter { writing: thread("aof-write").start(worker)?, syncing, shared })
     }
 
-    fn send(&self, job: Job, writers: u32) {
+    fn send(&self, job: WriterJob, writers: u32) {
         if self.shared.inbox.push(job, writers) {
             self.writing.unparker().unpark();
         }
@@ -208,55 +216,56 @@ impl Writer {
     /// annotations name the position of the file's end. `writers` clients wait for these bytes.
     pub fn write(&self, pieces: Vec<Bytes>, end: u64, has_position: bool, writers: u32) {
         self.shared.progress.unwritten_bytes.fetch_add(length(&pieces), Relaxed);
-        self.send(Job::Append { pieces, end, has_position }, writers);
+        self.send(WriterJob::Append { pieces, end, has_position }, writers);
     }
 
-    /// Creates a new increment for all later bytes. The old increment is synced before the first
-    /// byte is written to the new one. So a power loss leaves no gap between the two files.
-    pub fn begin_increment(&self) {
-        self.send(Job::Flush, 0);
-        self.send(Job::BeginIncrement, 0);
+    /// Starts a new incremental file for all later bytes. The old file is fsynced before the first
+    /// write to the new one, so that a power loss cannot leave a gap between them.
+    pub fn begin_incr_file(&self) {
+        self.send(WriterJob::Flush, 0);
+        self.send(WriterJob::BeginIncrFile, 0);
     }
 
-    /// Replaces all parts before the current increment.
+    /// Replaces all parts before the current incremental file with `base`.
     pub fn install_base(&self, base: NewBase) {
-        self.send(Job::Flush, 0);
-        self.send(Job::InstallBase(base), 0);
+        self.send(WriterJob::Flush, 0);
+        self.send(WriterJob::InstallBase(base), 0);
     }
 
     /// Removes the parts that rewrites have replaced.
     pub fn remove_history(&self) {
-        self.send(Job::RemoveHistory, 0);
+        self.send(WriterJob::RemoveHistory, 0);
     }
 
-    /// Call this when a rewrite has ended without a base. Removes the temporary increment.
-    pub fn drop_increment(&self) {
-        self.send(Job::DropIncrement, 0);
+    /// Removes the temporary incremental file. Call this when a rewrite has ended without a base.
+    pub fn drop_incr_file(&self) {
+        self.send(WriterJob::DropIncrFile, 0);
     }
 
-    /// If writes fail, drops the bytes that wait. Then the files count as lost.
+    /// If writes are failing, drops the buffered bytes, after which the AOF counts as lost.
     pub fn drop_unwritable(&self) {
-        self.send(Job::DropUnwritable, 0);
+        self.send(WriterJob::DropUnwritable, 0);
     }
 
-    /// Call this once per second. The age of a disk operation is measured in these calls, so a
-    /// suspended process does not look like a stalled disk.
+    /// Call this once per second. The age of a disk operation is counted in these calls rather than
+    /// by the clock, so that a suspended process is not mistaken for a stalled disk.
     pub fn tick(&self) {
         let progress = &self.shared.progress;
         progress.write_age_s.fetch_add(1, Relaxed);
         progress.sync_age_s.fetch_add(self.is_syncing().into(), Relaxed);
-        self.send(Job::Check(None), 0);
+        self.send(WriterJob::Check(None), 0);
     }
 
     /// Blocks until the worker has checked that all files exist. After a timeout, the result of the
     /// last check applies.
     pub fn check_now(&self) {
-        let (done, watch) = (Arc::new(AtomicBool::new(false)), Stopwatch::start());
-        self.send(Job::Check(Some(done.clone())), 0);
+        let done = Arc::new(AtomicBool::new(false));
+        let watch = Stopwatch::start();
+        self.send(WriterJob::Check(Some(done.clone())), 0);
         block_until(|| done.load(Acquire) || watch.elapsed_us() >= CHECK_WAIT_US);
     }
 
-    pub fn take_events(&self) -> Vec<Event> {
+    pub fn take_events(&self) -> Vec<WriterEvent> {
         std::mem::take(&mut *lock(&self.shared.events))
     }
 
@@ -265,27 +274,27 @@ impl Writer {
         self.syncing.unparker().unpark();
     }
 
-    /// DEBUG AOF-FLUSH-SLEEP
+    /// Sets the delay before each write, for DEBUG AOF-FLUSH-SLEEP.
     pub fn set_delay(&self, delay_us: u64) {
         self.shared.progress.delay_us.store(delay_us, Relaxed);
     }
 
-    /// The offset up to which the operating system has all bytes.
+    /// The offset up to which all bytes have been written to the kernel.
     pub fn written(&self) -> u64 {
         self.shared.progress.written.load(Acquire)
     }
 
-    /// The offset up to which the disk has all bytes.
+    /// The offset up to which all bytes have been fsynced.
     pub fn synced(&self) -> u64 {
         self.shared.progress.synced.load(Acquire)
     }
 
-    /// `None` while the files have an error.
-    pub fn increment(&self) -> Option<Increment> {
+    /// The current incremental file, or `None` while the AOF has an error.
+    pub fn incr_file(&self) -> Option<IncrFile> {
         let sync = lock(&self.shared.sync);
         let is_synced = sync.policy == AppendFsync::Always || sync.is_closed;
-        let increment = Increment { origin: sync.origin?, bytes: sync.written_length, is_synced };
-        self.error().is_none().then_some(increment)
+        let incr_file = IncrFile { origin: sync.origin?, bytes: sync.written_length, is_synced };
+        self.error().is_none().then_some(incr_file)
     }
 
     /// The number of bytes that wait in memory.
@@ -340,7 +349,7 @@ impl Writer {
     }
 }
 
-impl Drop for Writer {
+impl Drop for AofWriter {
     fn drop(&mut self) {
         self.close();
     }
@@ -357,7 +366,7 @@ impl Shared {
         }
     }
 
-    fn report(&self, event: Event) {
+    fn report(&self, event: WriterEvent) {
         lock(&self.events).push(event);
         self.waker.wake();
     }

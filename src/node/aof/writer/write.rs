@@ -1,8 +1,15 @@
-//! The worker that owns the files. It passes bytes to the operating system, changes the manifest,
-//! and notices removed files.
+//! The worker that owns the AOF's files. It writes to them, updates the manifest, and detects
+//! deleted files.
 //!
-//! The repair of lost files works like the first rewrite: the manifest names the new increment only
-//! together with the new base. So failed attempts leave no files.
+//! A lost AOF is repaired in the same way as the first rewrite works: the new incremental file
+//! enters the manifest only together with the new base, so that failed attempts leave no files
+//! behind.
+//!
+//! The AOF is *lost* if one of its files was deleted or an fsync has failed.
+//!
+//! The worker is a state machine ([`Phase`]). It takes a batch of jobs from the inbox, runs them in
+//! order, writes all appended bytes together, and then *commits*: it fsyncs if `appendfsync always`
+//! demands that, and wakes the event loop.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice, Write};
@@ -17,40 +24,43 @@ use base::io::disk::{File, disk};
 use base::io::worker::{Step, Unparker, Worker};
 use bytes::{Buf, Bytes};
 
-use super::inbox::{Batch, Group};
-use super::{Event, Job, NewBase, Shared, errno, length, lock};
+use super::inbox::{GroupCommit, WriteBatch};
+use super::{NewBase, Shared, WriterEvent, WriterJob, errno, length, lock};
 use crate::aof::checksum::Checksum;
 use crate::aof::files::AofFiles;
-use crate::aof::lease::{self, Lease};
+use crate::aof::lease::{self, FileLease};
 use crate::config::AppendFsync;
 
+/// The maximum number of buffers in one vectored write.
 const PIECES_PER_WRITE: usize = 64;
 /// The delay before a failed write is tried again.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What the next step does. The stopwatch runs since the phase began.
+/// What the next step does. A stopwatch measures the time since its phase began.
 enum Phase {
     /// Waits until earlier workers have left the files.
     Starting,
     /// Waits for the next batch.
-    Idle(Group, Stopwatch),
+    Idle(GroupCommit, Stopwatch),
     /// DEBUG AOF-FLUSH-SLEEP
     Sleeping(Stopwatch),
     /// Does the next job of the batch. After the last job, writes the appended bytes.
     Working,
-    /// Syncs with `appendfsync always`, and wakes the loop.
+    /// Syncs with `appendfsync always`, and wakes the event loop.
     Committing,
     Closing,
 }
 
+/// The state of the thread that writes the AOF.
 pub struct WriteWorker {
     shared: Arc<Shared>,
+    /// Wakes the worker that fsyncs (`fsync.rs`).
     syncer: Unparker,
     phase: Phase,
-    batch: Batch,
+    batch: WriteBatch,
     files: AofFiles,
-    /// The current increment. `None` while the files wait for a rewrite to begin. Then bytes are
-    /// dropped, because the new base will contain their changes.
+    /// The current incremental file. `None` while the AOF is waiting for a rewrite to start. Bytes
+    /// are dropped during that time, because the new base will contain their changes.
     file: Option<Arc<File>>,
     /// The bytes that are not written yet.
     pieces: VecDeque<Bytes>,
@@ -58,14 +68,15 @@ pub struct WriteWorker {
     taken_bytes: u64,
     /// The offset after `pieces`.
     end: u64,
-    /// Whether the base from the running rewrite must be discarded. Set if the increment for later
+    /// Whether the running rewrite's base must be discarded, because the incremental file for later
     /// changes was dropped or could not be created.
     overlaps_base: bool,
     /// The checksum of all parts, including `pieces`.
     checksum: Checksum,
-    /// Whether the current increment ends at a known position. Then each write ends with a seal.
+    /// Whether the current file ends at a known log position. If so, each write ends with a *seal*,
+    /// an annotation with the checksum so far (`checksum.rs`).
     has_position: bool,
-    lease: Arc<Lease>,
+    lease: Arc<FileLease>,
 }
 
 impl Worker for WriteWorker {
@@ -77,7 +88,7 @@ impl Worker for WriteWorker {
             Phase::Starting if !self.lease.has_begun() => {
                 return Step::ParkFor(lease::POLL_INTERVAL);
             }
-            Phase::Starting => self.phase = Phase::Idle(Group::default(), Stopwatch::start()),
+            Phase::Starting => self.phase = Phase::Idle(GroupCommit::default(), Stopwatch::start()),
             Phase::Idle(group, watch) => return self.take_batch(*group, elapsed(watch)),
             Phase::Sleeping(watch) => match self.delay().saturating_sub(elapsed(watch)) {
                 Duration::ZERO => self.phase = Phase::Working,
@@ -92,7 +103,7 @@ impl Worker for WriteWorker {
             },
             Phase::Committing => self.commit(),
             Phase::Closing => {
-                self.drop_increment();
+                self.drop_incr_file();
                 return Step::Done(());
             }
         }
@@ -111,7 +122,7 @@ impl Drop for WriteWorker {
 impl WriteWorker {
     pub fn new(
         shared: Arc<Shared>,
-        lease: Arc<Lease>,
+        lease: Arc<FileLease>,
         syncer: Unparker,
         files: AofFiles,
         checksum: Checksum,
@@ -122,7 +133,7 @@ impl WriteWorker {
             shared,
             syncer,
             phase: Phase::Starting,
-            batch: Batch::default(),
+            batch: WriteBatch::default(),
             files,
             file,
             pieces: VecDeque::new(),
@@ -138,91 +149,113 @@ impl WriteWorker {
         Duration::from_micros(self.shared.progress.delay_us.load(Relaxed))
     }
 
-    /// Waits for the clients of `group` while its patience lasts, and then for any job. After a
-    /// failed write, an empty batch tries the write again.
-    fn take_batch(&mut self, group: Group, waited: Duration) -> Step<()> {
-        let is_patient = waited < group.patience;
-        match self.shared.inbox.take(if is_patient { group.writers } else { 0 }, &mut self.batch) {
-            false if is_patient => return Step::ParkFor(group.patience - waited),
-            false if self.pieces.is_empty() => return Step::Park,
-            false if waited < RETRY => return Step::ParkFor(RETRY - waited),
-            _ => {}
+    /// Waits for the clients of `group` until its time is up, and after that for any job. After a
+    /// failed write, an empty batch retries it.
+    fn take_batch(&mut self, group: GroupCommit, waited: Duration) -> Step<()> {
+        let waits_for_group = waited < group.max_wait;
+        let writers = if waits_for_group { group.writers } else { 0 };
+        if !self.shared.inbox.take(writers, &mut self.batch) {
+            if waits_for_group {
+                return Step::ParkFor(group.max_wait - waited);
+            }
+            if self.pieces.is_empty() {
+                return Step::Park;
+            }
+            if waited < RETRY_DELAY {
+                return Step::ParkFor(RETRY_DELAY - waited);
+            }
         }
+
         let sleeps = !self.delay().is_zero()
-            && self.batch.jobs.iter().any(|job| matches!(job, Job::Append { .. }));
+            && self.batch.jobs.iter().any(|job| matches!(job, WriterJob::Append { .. }));
         self.phase = if sleeps { Phase::Sleeping(Stopwatch::start()) } else { Phase::Working };
         Step::Again
     }
 
-    /// Ends a batch. If the other worker is syncing, that worker also does the next sync.
+    /// Ends a batch. If the syncing worker is in an fsync, it also takes care of the next one.
     fn commit(&mut self) {
         let shared = &*self.shared;
         let sync = lock(&shared.sync);
         let is_due = sync.policy == AppendFsync::Always && sync.is_dirty;
-        let sync = (is_due && !shared.progress.is_syncing.load(Relaxed)).then_some(sync);
-        let group = shared.inbox.next_group(&self.batch, sync.map(|sync| shared.sync_now(sync)));
+        let sync_time = if is_due && !shared.progress.is_syncing.load(Relaxed) {
+            Some(shared.sync_now(sync))
+        } else {
+            drop(sync);
+            None
+        };
+
+        let group = shared.inbox.next_group(&self.batch, sync_time);
         shared.progress.write_age_s.store(0, Relaxed);
         shared.waker.wake();
-        self.phase = match self.batch.is_last {
-            true => Phase::Closing,
-            false => Phase::Idle(group, Stopwatch::start()),
+        self.phase = if self.batch.is_last {
+            Phase::Closing
+        } else {
+            Phase::Idle(group, Stopwatch::start())
         };
     }
 
-    fn run(&mut self, job: Job) {
+    fn run(&mut self, job: WriterJob) {
         match job {
-            Job::Append { pieces, end, has_position } => {
-                pieces.iter().for_each(|piece| self.checksum.update(piece));
+            WriterJob::Append { pieces, end, has_position } => {
+                for piece in &pieces {
+                    self.checksum.update(piece);
+                }
                 self.taken_bytes += length(&pieces);
                 self.pieces.extend(pieces);
-                (self.end, self.has_position) = (end, has_position);
+                self.end = end;
+                self.has_position = has_position;
             }
-            Job::Flush => self.write(),
-            Job::BeginIncrement => {
-                let begun = self.begin_increment();
+            WriterJob::Flush => self.write(),
+            WriterJob::BeginIncrFile => {
+                let begun = self.begin_incr_file();
                 self.overlaps_base = begun.is_err();
-                begun.unwrap_or_else(|error| self.shared.report(Event::IncrementFailed(error)));
+                if let Err(error) = begun {
+                    self.shared.report(WriterEvent::IncrFileFailed(error));
+                }
             }
-            Job::InstallBase(base) => {
+            WriterJob::InstallBase(base) => {
                 let installed = self.install_base(&base);
-                self.shared.report(Event::BaseInstalled(installed));
+                self.shared.report(WriterEvent::BaseInstalled(installed));
             }
-            Job::RemoveHistory => {
-                self.shared.report(Event::HistoryRemoved(self.files.remove_history()));
+            WriterJob::RemoveHistory => {
+                self.shared.report(WriterEvent::HistoryRemoved(self.files.remove_history()));
             }
-            Job::Check(done) => {
+            WriterJob::Check(done) => {
                 self.check_files();
                 self.shared.record_synced_length(lock(&self.shared.sync));
-                done.iter().for_each(|done| done.store(true, Release));
+                if let Some(done) = done {
+                    done.store(true, Release);
+                }
             }
-            Job::DropIncrement => self.drop_increment(),
-            Job::DropUnwritable => {
+            WriterJob::DropIncrFile => self.drop_incr_file(),
+            WriterJob::DropUnwritable => {
                 let errno = self.shared.progress.write_errno.load(Relaxed);
                 if errno != 0 {
                     lock(&self.shared.sync).lost = Some(errno);
                     self.files.wait_for_base();
-                    self.drop_increment();
+                    self.drop_incr_file();
                 }
             }
         }
     }
 
-    /// Creates a new increment when a rewrite begins. It gets the changes that the new base will
-    /// not contain.
-    fn begin_increment(&mut self) -> io::Result<()> {
+    /// Creates a new incremental file at the start of a rewrite, for the changes that the new base
+    /// will not contain.
+    fn begin_incr_file(&mut self) -> io::Result<()> {
         self.check_files();
         if self.shared.progress.lost_errno.load(Relaxed) != 0 {
             self.files.wait_for_base();
         }
-        self.drop_increment();
+        self.drop_incr_file();
         if !self.pieces.is_empty() {
-            // The next base contains the unwritten changes. If they also went to the new increment,
-            // a load would apply them twice.
-            let words =
+            // The next base contains the unwritten changes. If they also went to the new file, a
+            // load would apply them twice.
+            let message =
                 "Can't begin a new AOF incr file: some bytes are not written to the last one yet";
-            return Err(io::Error::other(words));
+            return Err(io::Error::other(message));
         }
-        let (file, name) = self.files.begin_increment()?;
+
+        let (file, name) = self.files.begin_incr_file()?;
         log::info!("Creating AOF incr file {name} on background rewrite");
         self.switch_to(Some(file));
         Ok(())
@@ -232,12 +265,13 @@ impl WriteWorker {
     /// removed.
     fn install_base(&mut self, base: &NewBase) -> io::Result<Vec<File>> {
         // If the removal fails, the next start removes the file.
-        self.complete_increment().inspect_err(|_| _ = disk().remove(&base.path))?;
-        let (name, path) = (self.files.replace_base(&base.path, base.format, 1)?, &base.path);
-        let path = path.display();
+        self.complete_incr_file().inspect_err(|_| _ = disk().remove(&base.path))?;
+        let name = self.files.replace_base(&base.path, base.format, 1)?;
+        let path = base.path.display();
         log::info!("Successfully renamed the temporary AOF base file {path} into {name}");
         self.checksum.replace_base(base.crc32c);
         self.write();
+
         // The base has replaced the earlier parts, so their errors no longer count. `synced` has
         // not advanced since such an error, so another sync is needed.
         let mut sync = lock(&self.shared.sync);
@@ -245,14 +279,15 @@ impl WriteWorker {
         self.shared.publish_loss(&sync);
         drop(sync);
         self.syncer.unpark();
+
         self.shared.progress.other_bytes.store(self.files.other_bytes(), Relaxed);
         Ok(if base.keeps_history { Vec::new() } else { self.files.remove_history() })
     }
 
-    /// Fails if the current increment would not fit the new base. An increment that the manifest
-    /// does not name yet must be written and synced first. Clients may already have the replies to
-    /// its commands.
-    fn complete_increment(&mut self) -> io::Result<()> {
+    /// Fails if the current incremental file does not go with the new base. A file that is not in
+    /// the manifest yet must be written and fsynced first, because clients may already have replies
+    /// to its commands.
+    fn complete_incr_file(&mut self) -> io::Result<()> {
         let refusal = |why: &str| io::Error::other(format!("Can't use the new AOF base: {why}"));
         if self.overlaps_base {
             return Err(refusal("creating its AOF incr file has failed"));
@@ -260,31 +295,33 @@ impl WriteWorker {
         if !self.files.waits_for_base() {
             return Ok(());
         }
+
         let synced = self.file.as_ref().map_or(Ok(()), |file| file.sync_data());
-        match synced.is_ok() && self.pieces.is_empty() {
-            true => Ok(()),
-            false => Err(refusal("writing its AOF incr file has failed")),
+        if synced.is_err() || !self.pieces.is_empty() {
+            return Err(refusal("writing its AOF incr file has failed"));
         }
+        Ok(())
     }
 
-    /// If the files wait for a base: closes the increment, and drops the bytes that wait.
-    fn drop_increment(&mut self) {
+    /// If the AOF is waiting for a base, closes the incremental file and drops the buffered bytes.
+    fn drop_incr_file(&mut self) {
         if self.files.waits_for_base() {
             self.switch_to(None);
             self.write();
-            self.files.remove_temporary_increment();
+            self.files.remove_temporary_incr_file();
             self.overlaps_base = true;
         }
     }
 
-    /// The current increment, if the manifest names it.
+    /// The current incremental file, if it is listed in the manifest.
     fn listed_file(&self) -> Option<&File> {
         if self.files.waits_for_base() { None } else { self.file.as_deref() }
     }
 
+    /// Marks the AOF as lost if the manifest or one of its files has been deleted.
     fn check_files(&self) {
         let Some(file) = self.listed_file() else { return };
-        let lacks_current = self.files.lacks_increment(file);
+        let lacks_current = self.files.lacks_incr_file(file);
         if lacks_current || self.files.lacks_file() {
             let mut sync = lock(&self.shared.sync);
             let lost = if lacks_current { &mut sync.lost } else { &mut sync.lost_before };
@@ -295,19 +332,23 @@ impl WriteWorker {
         }
     }
 
-    /// Syncs the old increment, which is complete, and changes to a new one.
+    /// Fsyncs the old incremental file, which is complete, and switches to the new one.
     fn switch_to(&mut self, file: Option<File>) {
         let synced = self.listed_file().map_or(Ok(()), |old| old.sync_data());
         self.checksum.begin_part();
         self.has_position = false;
         let origin = file.as_ref().and_then(|file| file.origin());
         let old = std::mem::replace(&mut self.file, file.map(Arc::new));
+
         let mut sync = lock(&self.shared.sync);
         sync.origin = origin;
         let lost = synced.err().map(|error| errno(&error)).or(sync.lost.take());
         sync.lost_before = lost.or(sync.lost_before);
-        (sync.file, sync.written_length, sync.new_synced_length) = (self.file.clone(), 0, None);
+        sync.file = self.file.clone();
+        sync.written_length = 0;
+        sync.new_synced_length = None;
         self.shared.publish_loss(&sync);
+
         // Closing `old` may take long, so it happens without the lock.
         drop(sync);
         drop(old);
@@ -315,15 +356,18 @@ impl WriteWorker {
         progress.other_bytes.fetch_add(progress.file_bytes.swap(0, Relaxed), Relaxed);
     }
 
+    /// Writes the buffered bytes and publishes the new offset. After an error, the unwritten bytes
+    /// stay buffered for a retry.
     fn write(&mut self) {
         if self.has_position && !self.checksum.is_sealed() {
             self.pieces.push_back(self.checksum.seal().into());
         }
         if self.pieces.is_empty() {
-            return self.pass_unwritten();
+            return self.skip_unwritten();
         }
-        let (was_syncing, watch) =
-            (self.shared.progress.is_syncing.load(Relaxed), Stopwatch::start());
+
+        let was_syncing = self.shared.progress.is_syncing.load(Relaxed);
+        let watch = Stopwatch::start();
         let errno = self.write_pieces().err().map_or(0, |error| errno(&error));
         let progress = &self.shared.progress;
         let slowest = if was_syncing { &progress.write_beside_sync_us } else { &progress.write_us };
@@ -332,27 +376,32 @@ impl WriteWorker {
         if errno != 0 {
             return;
         }
-        // Eviction subtracts the unwritten bytes from used_memory. So used_memory must fall first.
+
+        // Eviction subtracts the unwritten bytes from used_memory, so used_memory must drop first.
         alloc::publish_thread();
         progress.unwritten_bytes.fetch_sub(std::mem::take(&mut self.taken_bytes), Relaxed);
         progress.written.store(self.end, Release);
+
         let mut sync = lock(&self.shared.sync);
-        (sync.written, sync.written_length) = (self.end, progress.file_bytes.load(Relaxed));
-        // The syncing worker wakes by itself when its next sync is due. But if no bytes were
-        // waiting for a sync, the worker has no sync planned.
+        sync.written = self.end;
+        sync.written_length = progress.file_bytes.load(Relaxed);
+        // The syncing worker wakes by itself when its next fsync is due, but it has none scheduled
+        // if the file was clean.
         if !std::mem::replace(&mut sync.is_dirty, true) && sync.policy == AppendFsync::Everysec {
             drop(sync);
             self.syncer.unpark();
         }
     }
 
-    /// Moves the offsets past bytes of the log that the file does not get, such as REPLCONF GETACK.
-    /// Replies may wait for these offsets.
-    fn pass_unwritten(&self) {
-        let (progress, mut sync) = (&self.shared.progress, lock(&self.shared.sync));
+    /// Advances the offsets past log bytes that are not written to the AOF, such as REPLCONF
+    /// GETACK, because replies may be waiting for those offsets.
+    fn skip_unwritten(&self) {
+        let progress = &self.shared.progress;
+        let mut sync = lock(&self.shared.sync);
         if sync.written == self.end {
             return;
         }
+
         sync.is_dirty |= progress.is_syncing.load(Relaxed);
         if !sync.is_dirty && progress.synced.load(Relaxed) == sync.written {
             progress.synced.store(self.end, Release);
@@ -368,6 +417,7 @@ impl WriteWorker {
             pieces.clear();
             return Ok(());
         };
+
         while !pieces.is_empty() {
             let slices = pieces.iter().take(PIECES_PER_WRITE).map(|piece| IoSlice::new(piece));
             let result = file.write_vectored(&slices.collect::<ArrayVec<_, PIECES_PER_WRITE>>());
@@ -377,12 +427,15 @@ impl WriteWorker {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error),
             };
+
             self.shared.progress.file_bytes.fetch_add(written as u64, Relaxed);
             while let Some(whole) = pieces.front().filter(|piece| piece.len() <= written) {
                 written -= whole.len();
                 pieces.pop_front();
             }
-            pieces.front_mut().into_iter().for_each(|piece| piece.advance(written));
+            if let Some(piece) = pieces.front_mut() {
+                piece.advance(written);
+            }
         }
         Ok(())
     }

@@ -1,6 +1,11 @@
 //! Sends messages to subscribers. Each message is encoded once per protocol version and appended to
 //! the output of each receiver. If a command of the receiver is running, the message follows its
 //! reply. In EXEC, it follows all replies (Redis: pending_push_messages).
+//!
+//! All messages go through an [`Outbox`]. A message that reveals a change is *held* until that
+//! change is committed ([`crate::durability`]); a `turn` is the number of the event-loop iteration
+//! that made it. A *feed* is a connection on which another node receives this node's keyspace
+//! events, for its clients of the standalone port (*proxy clients*).
 
 use base::glob;
 use base::limits::{SHARED_OVERFLOW_BYTES_MIN, SHARED_PUSH_BYTES_MIN};
@@ -8,29 +13,29 @@ use base::numbers::parse_i64;
 use base::resp::{Encoded, Protocol, Reply, encode_push};
 use base::slots::Slot;
 use bytes::Bytes;
-use storage::keyspace::events::Event;
-use storage::keyspace::journal::Changes;
+use storage::keyspace::events::KeyspaceEvent;
+use storage::keyspace::journal::KeyChanges;
 
-use super::{Kind, Name, Pubsub, Topic};
+use super::{Name, Pubsub, SubscriptionKind, Topic};
 use crate::clients::client::{Blocked, ClientFlags};
-use crate::clients::{Client, Clients, Env, Slots, WriteList};
+use crate::clients::{Client, Clients, ClientsEnv, Slots, WriteList};
 
 /// A push message. It is encoded when the first receiver of each protocol version needs it.
 #[derive(Debug)]
-pub struct Push<'a> {
+pub struct PushMessage<'a> {
     parts: &'a [&'a [u8]],
     encoded: [Option<Bytes>; 2],
 }
 
-impl<'a> Push<'a> {
+impl<'a> PushMessage<'a> {
     /// Creates a push message from bulk strings. In RESP2 it is an array.
     pub fn new(parts: &'a [&'a [u8]]) -> Self {
-        Push { parts, encoded: [None, None] }
+        PushMessage { parts, encoded: [None, None] }
     }
 
     /// Creates a push message for one client, whose protocol version is known.
-    pub fn encoded(bytes: Bytes) -> Push<'static> {
-        Push { parts: &[], encoded: [Some(bytes.clone()), Some(bytes)] }
+    pub fn encoded(bytes: Bytes) -> PushMessage<'static> {
+        PushMessage { parts: &[], encoded: [Some(bytes.clone()), Some(bytes)] }
     }
 
     #[inline]
@@ -51,9 +56,9 @@ struct Publication<'a> {
 
 /// Keyspace events of this node.
 #[derive(Clone, Copy)]
-pub struct Events<'a> {
-    pub list: &'a [Event],
-    /// The events wait until the changes of this turn are committed.
+pub struct KeyspaceEvents<'a> {
+    pub list: &'a [KeyspaceEvent],
+    /// The events are held until the changes of this event-loop iteration are committed.
     pub turn: u64,
     pub source: EventSource,
 }
@@ -63,13 +68,13 @@ pub struct Events<'a> {
 struct EventOrigin {
     /// Only users of this database get the event.
     db: usize,
-    /// The event waits until the changes of this turn are committed.
+    /// The event is held until the changes of this event-loop iteration are committed.
     turn: u64,
     source: EventSource,
 }
 
-/// The node on which an event has happened. A client of the standalone port gets the events of all
-/// primaries. Any other client gets those of its node.
+/// The node on which an event happened. A proxy client gets the events of all primaries, while any
+/// other client gets only those of the node that it is connected to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum EventSource {
     ThisPrimary,
@@ -80,10 +85,11 @@ pub enum EventSource {
 /// The possible receivers of messages. This borrows only some fields of [`Clients`], so that the
 /// subscriptions can be read at the same time.
 struct Outbox<'a> {
-    env: &'a Env<'a>,
+    env: &'a ClientsEnv<'a>,
     slots: &'a mut Slots,
     write_list: &'a mut Vec<usize>,
-    /// The messages wait until the changes of this turn are committed. 0 means no wait.
+    /// The messages are held until the changes of this event-loop iteration are committed. 0 means
+    /// that they are not held.
     after_turn: u64,
     running: Option<&'a mut Client>,
     /// Tokens of the receivers whose output exceeds a limit.
@@ -91,13 +97,15 @@ struct Outbox<'a> {
 }
 
 impl Outbox<'_> {
+    /// Sends a message to the clients with these tokens. Returns their number, including those that
+    /// a keyspace `event` is withheld from.
     fn send_to_all(
         &mut self,
         receivers: &[u32],
         parts: &[&[u8]],
         event: Option<EventOrigin>,
     ) -> usize {
-        let mut push = Push::new(parts);
+        let mut push = PushMessage::new(parts);
         for token in receivers.iter().map(|&token| token as usize) {
             if event.is_none_or(|event| self.gets_event(token, event)) {
                 self.send(token, &mut push);
@@ -106,20 +114,24 @@ impl Outbox<'_> {
         receivers.len()
     }
 
+    /// Whether a subscriber may see a keyspace event, given its source and its database.
     fn gets_event(&self, token: usize, event: EventOrigin) -> bool {
-        let listed = self.slots.get(token).and_then(Option::as_deref);
-        listed.or(self.running.as_deref()).is_some_and(|client| {
-            let hidden = match client.sees_one_server() {
-                true => EventSource::ThisReplica,
-                false => EventSource::OtherPrimary,
+        let in_table = self.slots.get(token).and_then(Option::as_deref);
+        in_table.or(self.running.as_deref()).is_some_and(|client| {
+            let ignored_source = if client.is_proxy_client() {
+                EventSource::ThisReplica
+            } else {
+                EventSource::OtherPrimary
             };
-            event.source != hidden && client.may_use_db(self.env.acl, event.db)
+            event.source != ignored_source && client.may_use_db(self.env.acl, event.db)
         })
     }
 
+    /// Appends a message to a client's output, or defers it if the client is running a command.
     #[inline]
-    fn send(&mut self, token: usize, push: &mut Push<'_>) {
+    fn send(&mut self, token: usize, push: &mut PushMessage<'_>) {
         let Some(Some(client)) = self.slots.get_mut(token) else {
+            // A client that is missing from the table is the running one.
             if let Some(client) = &mut self.running {
                 client.defer_push(push);
             }
@@ -135,6 +147,7 @@ impl Outbox<'_> {
             }
             return;
         }
+
         let bytes = push.bytes(client.reply.protocol);
         client.held_messages.add(self.after_turn, client.reply.output.pending());
         client.push(bytes);
@@ -142,6 +155,7 @@ impl Outbox<'_> {
         if client.reply.output.sealed_bytes() > 0 && client.exceeds_class_limit(self.env) {
             self.overfull.push(token);
         }
+
         if !client.is(ClientFlags::PENDING_WRITE | ClientFlags::PENDING_PUSH) {
             client.flags |= ClientFlags::PENDING_PUSH;
             self.write_list.push(token);
@@ -163,7 +177,7 @@ impl Client {
     }
 
     /// Stores a push message until the running command of the client has replied.
-    fn defer_push(&mut self, push: &mut Push<'_>) {
+    fn defer_push(&mut self, push: &mut PushMessage<'_>) {
         self.pushes.extend_from_slice(push.bytes(self.push_protocol()));
     }
 
@@ -172,10 +186,12 @@ impl Client {
     fn push(&mut self, encoded: &Bytes) {
         let output = &mut self.reply.output;
         output.ensure_tail();
+        // A large message is shared between its receivers rather than copied. The threshold is
+        // lower if it does not fit into the reply buffer.
         let (used, room) = output.tail_size();
         let fits = encoded.len() <= room - used;
         if encoded.len() >= SHARED_PUSH_BYTES_MIN
-            || !fits && encoded.len() >= SHARED_OVERFLOW_BYTES_MIN
+            || (!fits && encoded.len() >= SHARED_OVERFLOW_BYTES_MIN)
         {
             output.push_shared(encoded.clone());
         } else {
@@ -196,19 +212,28 @@ impl Clients {
     }
 
     /// Returns the client's number of subscriptions, for the reply.
-    pub fn subscribe(&mut self, client: &mut Client, kind: Kind, name: &[u8]) -> usize {
+    pub fn subscribe(&mut self, client: &mut Client, kind: SubscriptionKind, name: &[u8]) -> usize {
         self.pubsub_mut(client).subscribe(client.token, kind, name);
         self.count_subscriptions(client).in_replies(kind)
     }
 
     /// Returns the client's number of subscriptions, for the reply.
-    pub fn unsubscribe(&mut self, client: &mut Client, kind: Kind, name: &[u8]) -> usize {
+    pub fn unsubscribe(
+        &mut self,
+        client: &mut Client,
+        kind: SubscriptionKind,
+        name: &[u8],
+    ) -> usize {
         self.pubsub_mut(client).unsubscribe(client.token, kind, name);
         self.count_subscriptions(client).in_replies(kind)
     }
 
     /// Ends one subscription of this kind. Returns its name, and the same as `unsubscribe`.
-    pub fn unsubscribe_any(&mut self, client: &mut Client, kind: Kind) -> (Option<Name>, usize) {
+    pub fn unsubscribe_any(
+        &mut self,
+        client: &mut Client,
+        kind: SubscriptionKind,
+    ) -> (Option<Name>, usize) {
         let name = self.pubsub_mut(client).unsubscribe_any(client.token, kind);
         (name, self.count_subscriptions(client).in_replies(kind))
     }
@@ -221,7 +246,7 @@ impl Clients {
     }
 
     /// Updates the flags and the memory of a client whose subscriptions have changed.
-    fn count_subscriptions(&self, client: &mut Client) -> super::Counts {
+    fn count_subscriptions(&self, client: &mut Client) -> super::SubscriptionCounts {
         let counts = self.pubsub_of(client).counts(client.token);
         client.flags.set(ClientFlags::PUBSUB, counts.total() > 0);
         client.reply.is_subscriber = client.is(ClientFlags::PUBSUB);
@@ -231,7 +256,7 @@ impl Clients {
 
     /// Ends all subscriptions to the channels of a slot that has moved to another node, and informs
     /// the clients (Redis: removeChannelsInSlot).
-    pub fn drop_slot_channels(&mut self, env: &Env<'_>, slot: Slot) {
+    pub fn drop_slot_channels(&mut self, env: &ClientsEnv<'_>, slot: Slot) {
         while let Some((channel, receivers)) = self.pubsub.drop_channel_of(slot) {
             for token in receivers.into_iter().map(|token| token as usize) {
                 let Some(mut client) = self.take(token) else { continue };
@@ -250,7 +275,7 @@ impl Clients {
     /// commit point, the message waits, too.
     pub fn publish(
         &mut self,
-        env: &Env<'_>,
+        env: &ClientsEnv<'_>,
         running: Option<&mut Client>,
         sharded: bool,
         channel: &[u8],
@@ -262,23 +287,25 @@ impl Clients {
     /// Sends an event to the subscribers on `sentinel-port`. Its text depends on the receiver.
     pub fn publish_to_sentinel_port(
         &mut self,
-        env: &Env<'_>,
+        env: &ClientsEnv<'_>,
         channel: &[u8],
         message: impl Fn(&Client) -> String,
     ) {
         let pubsub = &self.sentinel_pubsub;
-        let direct = pubsub.kinds[Kind::Channel as usize].receivers(channel);
+        let direct = pubsub.kinds[SubscriptionKind::Channel as usize].receivers(channel);
         let mut receivers: Vec<_> = direct.iter().map(|&token| (token, None)).collect();
         for topic in pubsub.matching(channel) {
-            receivers.extend(topic.receivers.iter().map(|&it| (it, Some(topic.name.clone()))));
+            receivers
+                .extend(topic.receivers.iter().map(|&token| (token, Some(topic.name.clone()))));
         }
+
         for (token, pattern) in receivers {
             let Some(text) = self.get(token as usize).map(&message) else { continue };
             let parts: &[&[u8]] = match &pattern {
                 None => &[b"message", channel, text.as_bytes()],
                 Some(pattern) => &[b"pmessage", pattern, channel, text.as_bytes()],
             };
-            self.push_to(env, None, token as usize, &mut Push::new(parts));
+            self.push_to(env, None, token as usize, &mut PushMessage::new(parts));
         }
     }
 
@@ -286,49 +313,65 @@ impl Clients {
     fn publish_from(
         &mut self,
         event: Option<EventOrigin>,
-        env: &Env<'_>,
+        env: &ClientsEnv<'_>,
         running: Option<&mut Client>,
         Publication { sharded, channel, message }: Publication<'_>,
     ) -> usize {
         let (mut outbox, pubsub) = self.outbox(env, running);
         outbox.after_turn = outbox.after_turn.max(event.map_or(0, |event| event.turn));
-        let (kind, word): (_, &[u8]) =
-            if sharded { (Kind::Shard, b"smessage") } else { (Kind::Channel, b"message") };
+
+        let (kind, word): (_, &[u8]) = if sharded {
+            (SubscriptionKind::Shard, b"smessage")
+        } else {
+            (SubscriptionKind::Channel, b"message")
+        };
         let receivers = pubsub.kinds[kind as usize].receivers(channel);
         let mut count = outbox.send_to_all(receivers, &[word, channel, message], event);
+
+        // Patterns never match shard channels.
         let matching = || pubsub.matching(channel).take(if sharded { 0 } else { usize::MAX });
         for topic in matching() {
             let parts = [&b"pmessage"[..], &topic.name, channel, message];
             count += outbox.send_to_all(&topic.receivers, &parts, event);
         }
+
+        // Collect the receivers whose memory must be recounted for `maxmemory-clients`.
         let mut grown: Vec<u32> = Vec::new();
         if env.config.maxmemory_clients != 0 {
             grown.extend(receivers.iter().chain(matching().flat_map(|topic| &topic.receivers)));
         }
         let overfull = outbox.overfull;
-        overfull.into_iter().for_each(|token| self.check_output_limits(env, token));
-        grown.into_iter().for_each(|token| self.recount(env.config, token as usize));
+        for token in overfull {
+            self.check_output_limits(env, token);
+        }
+        for token in grown {
+            self.recount(env.config, token as usize);
+        }
         count
     }
 
-    /// Sends the invalidation messages for `modified`, and keyspace events. The running client gets
-    /// the events first (Redis: trackingHandlePendingKeyInvalidations).
+    /// Sends the invalidation messages for `changes`, and the keyspace events. The running client
+    /// gets the events first (Redis: `trackingHandlePendingKeyInvalidations`).
     pub fn announce_changes(
         &mut self,
-        env: &Env<'_>,
+        env: &ClientsEnv<'_>,
         mut running: Option<&mut Client>,
-        changes: &Changes,
-        events: Events<'_>,
+        changes: &KeyChanges,
+        events: KeyspaceEvents<'_>,
     ) {
-        let deferred =
-            |running: &Option<&mut Client>| running.as_ref().map_or(0, |c| c.pushes.len());
+        let deferred = |running: &Option<&mut Client>| {
+            running.as_ref().map_or(0, |client| client.pushes.len())
+        };
+
         let before = deferred(&running);
         if self.tracking.is_in_use() {
             self.invalidate_modified(env, &mut running, changes);
         }
         let invalidations = deferred(&running) - before;
+
         self.publish_events(env, running.as_deref_mut(), events);
         if let Some(client) = running {
+            // Move the running client's invalidations behind its events.
             client.pushes[before..].rotate_left(invalidations);
         }
     }
@@ -336,9 +379,9 @@ impl Clients {
     /// Sends each event to its channels (Redis: notifyKeyspaceEvent).
     fn publish_events(
         &mut self,
-        env: &Env<'_>,
+        env: &ClientsEnv<'_>,
         mut running: Option<&mut Client>,
-        Events { list, turn, source }: Events<'_>,
+        KeyspaceEvents { list, turn, source }: KeyspaceEvents<'_>,
     ) {
         for event in list {
             let origin = EventOrigin { db: event.db, turn, source };
@@ -352,19 +395,23 @@ impl Clients {
         }
     }
 
-    /// Sends an event to the entries that have subscribers for events.
-    fn feed(&mut self, env: &Env<'_>, origin: EventOrigin, channel: &[u8], message: &[u8]) {
-        let (feeds, mut db) = (std::mem::take(&mut self.feeds), itoa::Buffer::new());
+    /// Sends an event to the proxy nodes that have subscribers to keyspace events.
+    fn feed(&mut self, env: &ClientsEnv<'_>, origin: EventOrigin, channel: &[u8], message: &[u8]) {
+        let feeds = std::mem::take(&mut self.feeds);
+        let mut db = itoa::Buffer::new();
         let (mut outbox, _) = self.outbox(env, None);
         outbox.after_turn = origin.turn;
         outbox.send_to_all(&feeds, &[db.format(origin.db).as_bytes(), channel, message], None);
         let overfull = outbox.overfull;
         self.feeds = feeds;
-        overfull.into_iter().for_each(|token| self.check_output_limits(env, token));
+
+        for token in overfull {
+            self.check_output_limits(env, token);
+        }
     }
 
-    /// Publishes an event that has come over a feed.
-    pub fn publish_fed(&mut self, env: &Env<'_>, push: Encoded<'_>) {
+    /// Publishes an event that another primary has sent over a feed.
+    pub fn publish_fed(&mut self, env: &ClientsEnv<'_>, push: Encoded<'_>) {
         let mut parts = push.elements().filter_map(Encoded::string);
         if let [Some(db), Some(channel), Some(message)] = std::array::from_fn(|_| parts.next())
             && let Some(Ok(db)) = parse_i64(db).map(usize::try_from)
@@ -377,10 +424,10 @@ impl Clients {
     /// Sends a push message to one client.
     pub(in crate::clients) fn push_to(
         &mut self,
-        env: &Env<'_>,
+        env: &ClientsEnv<'_>,
         running: Option<&mut Client>,
         token: usize,
-        push: &mut Push<'_>,
+        push: &mut PushMessage<'_>,
     ) {
         let (mut outbox, _) = self.outbox(env, running);
         outbox.send(token, push);
@@ -390,9 +437,11 @@ impl Clients {
         self.recount(env.config, token);
     }
 
+    /// Splits `self` into the receivers and the subscriptions. Messages wait for the same commit as
+    /// the reply of the running client.
     fn outbox<'a>(
         &'a mut self,
-        env: &'a Env<'a>,
+        env: &'a ClientsEnv<'a>,
         running: Option<&'a mut Client>,
     ) -> (Outbox<'a>, &'a Pubsub) {
         let outbox = Outbox {
@@ -411,12 +460,12 @@ impl Pubsub {
     /// The number of messages that PUBLISH to a channel sends on this node.
     pub fn count_receivers(&self, channel: &[u8]) -> usize {
         let by_pattern: usize = self.matching(channel).map(|topic| topic.receivers.len()).sum();
-        self.receivers(Kind::Channel, channel) + by_pattern
+        self.receivers(SubscriptionKind::Channel, channel) + by_pattern
     }
 
     /// Iterates over the patterns that match a channel.
     fn matching<'a>(&'a self, channel: &'a [u8]) -> impl Iterator<Item = &'a Topic> {
-        let patterns = &self.kinds[Kind::Pattern as usize];
+        let patterns = &self.kinds[SubscriptionKind::Pattern as usize];
         let matching = patterns.names.values().filter(move |name| glob::matches(name, channel));
         matching.filter_map(|name| patterns.by_name.get(name))
     }

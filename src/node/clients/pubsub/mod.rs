@@ -1,9 +1,8 @@
 //! Subscriptions to channels, patterns and shard channels. This module stores only the tokens of
 //! clients. `deliver` sends the messages.
 //!
-//! A topic is a channel or a pattern. It has a list of its receivers, and each client stores its
-//! index in these lists. So the time to end a subscription does not depend on the number of other
-//! subscriptions.
+//! A topic is a channel or a pattern. Each topic has a list of its receivers, and each client
+//! remembers its index in those lists, so unsubscribing never has to search them.
 
 mod deliver;
 
@@ -13,13 +12,13 @@ use std::sync::Arc;
 use base::alloc::fitted_capacity;
 use base::glob;
 use base::slots::Slot;
-pub(super) use deliver::Push;
-pub use deliver::{EventSource, Events};
+pub(super) use deliver::PushMessage;
+pub use deliver::{EventSource, KeyspaceEvents};
 use storage::data::hashtable::{Entry, Map};
 
 /// The kinds of subscriptions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum SubscriptionKind {
     /// A channel (SUBSCRIBE).
     Channel = 0,
     /// A pattern for channel names (PSUBSCRIBE).
@@ -28,23 +27,24 @@ pub enum Kind {
     Shard = 2,
 }
 
-const KINDS: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::Shard];
+const KINDS: [SubscriptionKind; 3] =
+    [SubscriptionKind::Channel, SubscriptionKind::Pattern, SubscriptionKind::Shard];
 
 /// The number of subscriptions of a client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct SubscriptionCounts {
     pub channels: usize,
     pub patterns: usize,
     pub shard_channels: usize,
 }
 
-impl Counts {
+impl SubscriptionCounts {
     /// Returns the number of subscriptions for replies to SUBSCRIBE and similar commands. Shard
     /// channels are counted separately.
-    pub fn in_replies(self, kind: Kind) -> usize {
+    pub fn in_replies(self, kind: SubscriptionKind) -> usize {
         match kind {
-            Kind::Channel | Kind::Pattern => self.channels + self.patterns,
-            Kind::Shard => self.shard_channels,
+            SubscriptionKind::Channel | SubscriptionKind::Pattern => self.channels + self.patterns,
+            SubscriptionKind::Shard => self.shard_channels,
         }
     }
 
@@ -78,6 +78,7 @@ impl Entry for Topic {
 #[derive(Debug, Default)]
 struct Topics {
     by_name: Map<Topic>,
+    /// The name of each topic, oldest topic first.
     names: BTreeMap<TopicId, Name>,
 }
 
@@ -93,6 +94,7 @@ struct ClientTopics {
 /// All subscriptions of a node.
 #[derive(Debug, Default)]
 pub struct Pubsub {
+    /// The index is the [`SubscriptionKind`].
     kinds: [Topics; 3],
     /// The subscriptions of each client. The index is the token. `None` for a client without
     /// subscriptions.
@@ -130,54 +132,59 @@ impl Pubsub {
     }
 
     /// Subscribes a client. Returns false if the client is already subscribed.
-    fn subscribe(&mut self, token: usize, kind: Kind, name: &[u8]) -> bool {
+    fn subscribe(&mut self, token: usize, kind: SubscriptionKind, name: &[u8]) -> bool {
         if self.clients.len() <= token {
             self.clients.resize_with(token + 1, || None);
         }
+
         let topic = self.kinds[kind as usize].find_or_add(name);
         let id = topic.id;
         self.subscribers += usize::from(self.clients[token].is_none());
-        let own = self.clients[token].get_or_insert_default();
-        let mine = &mut own.by_kind[kind as usize];
-        if mine.contains_key(&id) {
+        let client_topics = self.clients[token].get_or_insert_default();
+        let positions = &mut client_topics.by_kind[kind as usize];
+        if positions.contains_key(&id) {
             return false;
         }
-        mine.insert(id, topic.receivers.len() as u32);
-        own.name_bytes += name.len();
+
+        positions.insert(id, topic.receivers.len() as u32);
+        client_topics.name_bytes += name.len();
         topic.receivers.push(token as u32);
-        if kind == Kind::Shard && topic.receivers.len() == 1 {
+        if kind == SubscriptionKind::Shard && topic.receivers.len() == 1 {
             self.slots.insert((Slot::of_key(name), id));
         }
         true
     }
 
     /// Ends a subscription. Returns false if the subscription does not exist.
-    fn unsubscribe(&mut self, token: usize, kind: Kind, name: &[u8]) -> bool {
+    fn unsubscribe(&mut self, token: usize, kind: SubscriptionKind, name: &[u8]) -> bool {
         let Some(topic) = self.kinds[kind as usize].by_name.get_mut(name) else { return false };
-        let Some(Some(own)) = self.clients.get_mut(token) else { return false };
+        let Some(Some(client_topics)) = self.clients.get_mut(token) else { return false };
         let id = topic.id;
-        let Some(place) = own.by_kind[kind as usize].remove(&id) else { return false };
-        own.name_bytes -= name.len();
-        if own.is_empty() {
+        let Some(place) = client_topics.by_kind[kind as usize].remove(&id) else { return false };
+
+        client_topics.name_bytes -= name.len();
+        if client_topics.is_empty() {
             self.clients[token] = None;
             self.subscribers -= 1;
         }
+
         let receivers = &mut topic.receivers;
         receivers.swap_remove(place as usize);
         receivers.shrink_to(fitted_capacity(receivers.len(), receivers.capacity()));
         if receivers.is_empty() {
             self.remove_topic(kind, id, name);
         } else if let Some(&moved) = receivers.get(place as usize)
-            && let Some(other) = &mut self.clients[moved as usize]
+            && let Some(moved_topics) = &mut self.clients[moved as usize]
         {
-            other.by_kind[kind as usize].insert(id, place);
+            // `swap_remove` has moved the last receiver, so update its stored index.
+            moved_topics.by_kind[kind as usize].insert(id, place);
         }
         true
     }
 
     /// Ends one subscription of this kind and returns the name of its topic. Returns `None` if the
     /// client has no subscription of this kind.
-    fn unsubscribe_any(&mut self, token: usize, kind: Kind) -> Option<Name> {
+    fn unsubscribe_any(&mut self, token: usize, kind: SubscriptionKind) -> Option<Name> {
         let (&id, _) = self.topics_of(token)?.by_kind[kind as usize].first_key_value()?;
         let name = Arc::clone(&self.kinds[kind as usize].names[&id]);
         self.unsubscribe(token, kind, &name).then_some(name)
@@ -191,11 +198,11 @@ impl Pubsub {
     }
 
     /// Removes a topic without receivers.
-    fn remove_topic(&mut self, kind: Kind, id: TopicId, name: &[u8]) {
+    fn remove_topic(&mut self, kind: SubscriptionKind, id: TopicId, name: &[u8]) {
         let topics = &mut self.kinds[kind as usize];
         topics.by_name.remove(name);
         topics.names.remove(&id);
-        if kind == Kind::Shard {
+        if kind == SubscriptionKind::Shard {
             self.slots.remove(&(Slot::of_key(name), id));
         }
     }
@@ -205,24 +212,25 @@ impl Pubsub {
         self.subscribers
     }
 
-    pub fn subscriptions(&self, token: usize) -> impl Iterator<Item = (Kind, &[u8])> {
-        let topics = move |kind: Kind| {
+    pub fn subscriptions(&self, token: usize) -> impl Iterator<Item = (SubscriptionKind, &[u8])> {
+        let topics = move |kind: SubscriptionKind| {
             let ids = self
                 .topics_of(token)
                 .into_iter()
-                .flat_map(move |s| s.by_kind[kind as usize].keys());
+                .flat_map(move |own| own.by_kind[kind as usize].keys());
             ids.map(move |id| (kind, &self.kinds[kind as usize].names[id][..]))
         };
         KINDS.into_iter().flat_map(topics)
     }
 
-    pub fn counts(&self, token: usize) -> Counts {
-        let count =
-            |kind: Kind| self.topics_of(token).map_or(0, |s| s.by_kind[kind as usize].len());
-        Counts {
-            channels: count(Kind::Channel),
-            patterns: count(Kind::Pattern),
-            shard_channels: count(Kind::Shard),
+    pub fn counts(&self, token: usize) -> SubscriptionCounts {
+        let count = |kind: SubscriptionKind| {
+            self.topics_of(token).map_or(0, |own| own.by_kind[kind as usize].len())
+        };
+        SubscriptionCounts {
+            channels: count(SubscriptionKind::Channel),
+            patterns: count(SubscriptionKind::Pattern),
+            shard_channels: count(SubscriptionKind::Shard),
         }
     }
 
@@ -237,12 +245,12 @@ impl Pubsub {
     }
 
     /// Number of channels or patterns that have a subscriber.
-    pub fn len(&self, kind: Kind) -> usize {
+    pub fn len(&self, kind: SubscriptionKind) -> usize {
         self.kinds[kind as usize].by_name.len()
     }
 
     /// Number of subscribers to a channel.
-    pub fn receivers(&self, kind: Kind, name: &[u8]) -> usize {
+    pub fn receivers(&self, kind: SubscriptionKind, name: &[u8]) -> usize {
         self.kinds[kind as usize].receivers(name).len()
     }
 
@@ -250,7 +258,7 @@ impl Pubsub {
     /// match it.
     pub fn names<'a>(
         &'a self,
-        kind: Kind,
+        kind: SubscriptionKind,
         pattern: Option<&'a [u8]>,
     ) -> impl Iterator<Item = &'a [u8]> {
         let names = self.kinds[kind as usize].names.values().map(|name| &name[..]);
@@ -262,11 +270,11 @@ impl Pubsub {
     fn drop_channel_of(&mut self, slot: Slot) -> Option<(Name, Vec<u32>)> {
         let from = (slot, TopicId(0));
         let &(_, id) = self.slots.range(from..).next().filter(|(found, _)| *found == slot)?;
-        let topics = &self.kinds[Kind::Shard as usize];
+        let topics = &self.kinds[SubscriptionKind::Shard as usize];
         let name = Arc::clone(&topics.names[&id]);
         let receivers = topics.receivers(&name).to_vec();
         for &token in receivers.iter().rev() {
-            self.unsubscribe(token as usize, Kind::Shard, &name);
+            self.unsubscribe(token as usize, SubscriptionKind::Shard, &name);
         }
         Some((name, receivers))
     }

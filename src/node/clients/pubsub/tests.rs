@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn subscribed(entries: &[(usize, Kind, &str)]) -> Pubsub {
+fn subscribed(entries: &[(usize, SubscriptionKind, &str)]) -> Pubsub {
     let mut pubsub = Pubsub::default();
     for (token, kind, name) in entries {
         assert!(pubsub.subscribe(*token, *kind, name.as_bytes()));
@@ -34,18 +34,22 @@ fn check(pubsub: &Pubsub) {
     let clients = pubsub.clients.iter().flatten();
     assert_eq!(pubsub.subscribers(), clients.clone().count());
     assert_eq!(places, clients.flat_map(|s| &s.by_kind).map(BTreeMap::len).sum::<usize>());
-    assert_eq!(pubsub.slots.len(), pubsub.len(Kind::Shard));
+    assert_eq!(pubsub.slots.len(), pubsub.len(SubscriptionKind::Shard));
 }
 
 #[test]
 fn a_second_subscription_to_a_channel_has_no_effect() {
-    let mut pubsub = subscribed(&[(3, Kind::Channel, "news"), (3, Kind::Pattern, "n*")]);
-    assert!(!pubsub.subscribe(3, Kind::Channel, b"news"));
+    let mut pubsub =
+        subscribed(&[(3, SubscriptionKind::Channel, "news"), (3, SubscriptionKind::Pattern, "n*")]);
+    assert!(!pubsub.subscribe(3, SubscriptionKind::Channel, b"news"));
     let counts = pubsub.counts(3);
-    assert_eq!((counts.in_replies(Kind::Channel), counts.in_replies(Kind::Shard)), (2, 0));
-    assert_eq!(pubsub.receivers(Kind::Channel, b"news"), 1);
-    assert_eq!(pubsub.counts(99), Counts::default());
-    assert!(!pubsub.unsubscribe(99, Kind::Channel, b"news"));
+    assert_eq!(
+        (counts.in_replies(SubscriptionKind::Channel), counts.in_replies(SubscriptionKind::Shard)),
+        (2, 0)
+    );
+    assert_eq!(pubsub.receivers(SubscriptionKind::Channel, b"news"), 1);
+    assert_eq!(pubsub.counts(99), SubscriptionCounts::default());
+    assert!(!pubsub.unsubscribe(99, SubscriptionKind::Channel, b"news"));
     check(&pubsub);
 }
 
@@ -54,18 +58,18 @@ fn removing_a_client_keeps_the_subscriptions_of_others() {
     let mut pubsub = Pubsub::default();
     for token in 0..50 {
         for name in [&b"a"[..], b"b", b"c"] {
-            pubsub.subscribe(token, Kind::Channel, name);
+            pubsub.subscribe(token, SubscriptionKind::Channel, name);
         }
-        pubsub.subscribe(token, Kind::Shard, format!("s{}", token % 7).as_bytes());
+        pubsub.subscribe(token, SubscriptionKind::Shard, format!("s{}", token % 7).as_bytes());
     }
     for token in (0..50).step_by(3) {
         pubsub.forget(token);
         check(&pubsub);
     }
-    assert!(pubsub.unsubscribe(1, Kind::Channel, b"b"));
+    assert!(pubsub.unsubscribe(1, SubscriptionKind::Channel, b"b"));
     check(&pubsub);
-    assert_eq!(pubsub.receivers(Kind::Channel, b"a"), 33);
-    assert_eq!(pubsub.receivers(Kind::Channel, b"b"), 32);
+    assert_eq!(pubsub.receivers(SubscriptionKind::Channel, b"a"), 33);
+    assert_eq!(pubsub.receivers(SubscriptionKind::Channel, b"b"), 32);
     (0..50).for_each(|token| pubsub.forget(token));
     check(&pubsub);
     assert!(KINDS.iter().all(|kind| pubsub.len(*kind) == 0));
@@ -75,16 +79,16 @@ fn removing_a_client_keeps_the_subscriptions_of_others() {
 #[test]
 fn unsubscribe_any_ends_one_subscription_per_call() {
     let mut pubsub = subscribed(&[
-        (0, Kind::Channel, "x"),
-        (0, Kind::Channel, "y"),
-        (0, Kind::Pattern, "z*"),
-        (1, Kind::Channel, "y"),
+        (0, SubscriptionKind::Channel, "x"),
+        (0, SubscriptionKind::Channel, "y"),
+        (0, SubscriptionKind::Pattern, "z*"),
+        (1, SubscriptionKind::Channel, "y"),
     ]);
     let costs = pubsub.client_bytes(0);
-    assert_eq!(pubsub.unsubscribe_any(0, Kind::Channel).as_deref(), Some(&b"x"[..]));
+    assert_eq!(pubsub.unsubscribe_any(0, SubscriptionKind::Channel).as_deref(), Some(&b"x"[..]));
     assert!(pubsub.client_bytes(0) < costs);
-    assert_eq!(pubsub.unsubscribe_any(0, Kind::Channel).as_deref(), Some(&b"y"[..]));
-    assert_eq!(pubsub.unsubscribe_any(0, Kind::Channel), None);
+    assert_eq!(pubsub.unsubscribe_any(0, SubscriptionKind::Channel).as_deref(), Some(&b"y"[..]));
+    assert_eq!(pubsub.unsubscribe_any(0, SubscriptionKind::Channel), None);
     assert_eq!(pubsub.counts(0).total(), 1);
     check(&pubsub);
 }
@@ -92,11 +96,11 @@ fn unsubscribe_any_ends_one_subscription_per_call() {
 #[test]
 fn only_the_channels_of_the_slot_are_dropped() {
     let mut pubsub = subscribed(&[
-        (0, Kind::Shard, "{a}1"),
-        (1, Kind::Shard, "{a}1"),
-        (1, Kind::Shard, "{a}2"),
-        (1, Kind::Shard, "{b}"),
-        (1, Kind::Channel, "{a}1"),
+        (0, SubscriptionKind::Shard, "{a}1"),
+        (1, SubscriptionKind::Shard, "{a}1"),
+        (1, SubscriptionKind::Shard, "{a}2"),
+        (1, SubscriptionKind::Shard, "{b}"),
+        (1, SubscriptionKind::Channel, "{a}1"),
     ]);
     let slot = Slot::of_key(b"a");
     let mut dropped = Vec::new();
@@ -105,18 +109,19 @@ fn only_the_channels_of_the_slot_are_dropped() {
     }
     assert_eq!(dropped, [(b"{a}1".to_vec(), 2), (b"{a}2".to_vec(), 1)]);
     check(&pubsub);
-    assert_eq!(pubsub.counts(0), Counts::default());
-    let left = Counts { channels: 1, patterns: 0, shard_channels: 1 };
+    assert_eq!(pubsub.counts(0), SubscriptionCounts::default());
+    let left = SubscriptionCounts { channels: 1, patterns: 0, shard_channels: 1 };
     assert_eq!(pubsub.counts(1), left);
 }
 
 #[test]
 fn names_are_filtered_by_pattern() {
-    let pubsub = subscribed(&[(0, Kind::Channel, "foo"), (0, Kind::Channel, "bar")]);
-    let names = |pattern| pubsub.names(Kind::Channel, pattern).collect::<Vec<_>>();
+    let pubsub =
+        subscribed(&[(0, SubscriptionKind::Channel, "foo"), (0, SubscriptionKind::Channel, "bar")]);
+    let names = |pattern| pubsub.names(SubscriptionKind::Channel, pattern).collect::<Vec<_>>();
     assert_eq!(names(None), [&b"foo"[..], b"bar"]);
     assert_eq!(names(Some(b"f*")), [&b"foo"[..]]);
-    assert_eq!(pubsub.names(Kind::Shard, None).count(), 0);
+    assert_eq!(pubsub.names(SubscriptionKind::Shard, None).count(), 0);
 }
 
 proptest! {

@@ -1,5 +1,5 @@
-//! The prefixes of CLIENT TRACKING BCAST, and the matching keys that have changed in this turn of
-//! the event loop (Redis: PrefixTable).
+//! The prefixes of CLIENT TRACKING BCAST, and the matching keys that have changed in the current
+//! event-loop iteration (Redis: `PrefixTable`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -21,7 +21,7 @@ struct Group {
 #[derive(Debug, Default)]
 pub(super) struct Prefixes {
     groups: BTreeMap<Box<[u8]>, Group>,
-    /// The prefixes that have got changed keys. Some may have been removed since.
+    /// The prefixes that have changed keys. Some may have been removed since.
     changed: BTreeSet<Box<[u8]>>,
 }
 
@@ -56,8 +56,9 @@ impl Prefixes {
         }
     }
 
-    /// Records a changed key for all matching prefixes. The search needs few steps, even if there
-    /// are many prefixes.
+    /// Records a changed key under all matching prefixes. The search walks backwards from the key
+    /// through the sorted prefixes and skips ranges that cannot match, so it takes few steps even
+    /// if there are many prefixes.
     pub(super) fn note(&mut self, key: &[u8], by: Option<ClientId>) {
         let mut up_to: Bound<&[u8]> = Included(key);
         while let Some((prefix, group)) =

@@ -1,14 +1,13 @@
-//! A bucket of the tracking table. It stores some keys with their readers in one allocation. Each
-//! key has a tag, which is one byte of its hash. Most keys can be distinguished by their tags.
+//! A bucket of the tracking table, which packs several keys and their readers into one allocation.
+//! Each key has a tag, which is one byte of its hash, so that most mismatches need no key
+//! comparison.
 //!
 //! ```text
 //! tag (1 byte) | key length (1 byte) | clients length (1 byte) | key | clients
 //! ```
 //!
-//! A client id is stored in groups of seven bits, lowest bits first, with one byte per group. The
-//! high bit is set in all bytes except the last.
-
-use std::ops::Range;
+//! Client IDs are stored as LEB128 varints: seven bits per byte, lowest bits first, with the high
+//! bit set in every byte but the last.
 
 use storage::data::thin::{ThinBytes, WORD};
 
@@ -38,6 +37,7 @@ pub(super) struct Entry<'b> {
 }
 
 impl<'b> Entry<'b> {
+    /// Returns the entry at the start of `bytes`. Its bytes 1 and 2 are the two lengths.
     fn first_of(bytes: &'b [u8]) -> Self {
         let len = HEADER + usize::from(bytes[1]) + usize::from(bytes[2]);
         Entry { bytes: &bytes[..len] }
@@ -59,6 +59,7 @@ impl<'b> Entry<'b> {
 
     /// The clients that have read the key.
     pub(super) fn clients(self) -> impl Iterator<Item = ClientId> + 'b {
+        // Split after each byte without the high bit, and decode the seven-bit groups of each ID.
         let groups = &self.bytes[self.key_end()..];
         groups.chunk_by(|group, _| group & 0x80 != 0).map(|groups| {
             let id = groups.iter().rev().fold(0, |id, group| id << 7 | u64::from(group & 0x7f));
@@ -105,11 +106,12 @@ pub(super) enum Added {
 impl Bucket {
     /// Creates a bucket from encoded entries. Returns `None` if there are no entries.
     pub(super) fn of_entries(entries: &[u8]) -> Option<Bucket> {
-        (!entries.is_empty()).then(|| Bucket { bytes: ThinBytes::new(entries) })
+        if entries.is_empty() { None } else { Some(Bucket { bytes: ThinBytes::new(entries) }) }
     }
 
     /// Total length of all entries.
     pub(super) fn len(&self) -> usize {
+        // The size and the offsets of `ThinBytes` include its header of `WORD` bytes.
         self.bytes.size() - WORD
     }
 
@@ -122,7 +124,10 @@ impl Bucket {
     pub(super) fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
         let mut rest = self.bytes.tail();
         std::iter::from_fn(move || {
-            let entry = (!rest.is_empty()).then(|| Entry::first_of(rest))?;
+            if rest.is_empty() {
+                return None;
+            }
+            let entry = Entry::first_of(rest);
             rest = &rest[entry.bytes.len()..];
             Some(entry)
         })
@@ -133,7 +138,8 @@ impl Bucket {
         let bytes = self.bytes.tail();
         let mut at = 0;
         while at < bytes.len() {
-            let (key_len, clients_len) = (usize::from(bytes[at + 1]), usize::from(bytes[at + 2]));
+            let key_len = usize::from(bytes[at + 1]);
+            let clients_len = usize::from(bytes[at + 2]);
             let key_at = at + HEADER;
             if bytes[at] == tag && &bytes[key_at..key_at + key_len] == key {
                 return Some(at);
@@ -169,11 +175,13 @@ impl Bucket {
         if entry.clients().any(|known| known == client) {
             return Added::Already;
         }
+
         let id = PackedId::new(client);
         let clients_len = usize::from(entry.bytes[2]) + id.len;
         if clients_len > CLIENTS_BYTES_MAX {
             return Added::Full;
         }
+
         let end = at + entry.bytes.len();
         self.bytes.resize_gap(WORD + end, 0, id.len);
         let bytes = self.bytes.tail_mut();
@@ -199,7 +207,8 @@ impl Bucket {
         match bucket {
             None => *bucket = Bucket::of_entries(entries),
             Some(bucket) => {
-                let Range { start, end } = bucket.len()..bucket.len() + entries.len();
+                let start = bucket.len();
+                let end = start + entries.len();
                 bucket.bytes.resize_gap(WORD + start, 0, entries.len());
                 bucket.bytes.tail_mut()[start..end].copy_from_slice(entries);
             }

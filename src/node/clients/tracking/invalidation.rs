@@ -4,14 +4,14 @@
 
 use base::resp::{Protocol, Reply};
 use bytes::Bytes;
-use storage::keyspace::journal::{Cause, Change, Changes};
+use storage::keyspace::journal::{ChangeCause, KeyChange, KeyChanges};
 
 use super::FREED_PER_RUN;
 use super::broadcast::ChangedKeys;
 use crate::acl::Access;
 use crate::clients::client::ClientFlags;
-use crate::clients::pubsub::Push;
-use crate::clients::{Client, ClientId, Clients, Env};
+use crate::clients::pubsub::PushMessage;
+use crate::clients::{Client, ClientId, Clients, ClientsEnv};
 
 /// The channel for RESP2 clients.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
@@ -58,6 +58,7 @@ fn encode(protocol: Protocol, changed: Changed<'_>) -> Bytes {
             reply.bulk(CHANNEL);
         }
     }
+
     match changed {
         Changed::Key(key) => {
             reply.array(1);
@@ -65,7 +66,9 @@ fn encode(protocol: Protocol, changed: Changed<'_>) -> Bytes {
         }
         Changed::Keys(keys) => {
             reply.array(keys.len());
-            keys.iter().for_each(|key| reply.bulk(key));
+            for key in keys {
+                reply.bulk(key);
+            }
         }
         Changed::All => reply.null(),
     }
@@ -79,38 +82,45 @@ impl Clients {
     /// Sends invalidation messages for keys that the running client or the node has changed.
     pub(in crate::clients) fn invalidate_modified(
         &mut self,
-        env: &Env<'_>,
+        env: &ClientsEnv<'_>,
         running: RunningClient<'_, '_>,
-        changes: &Changes,
+        changes: &KeyChanges,
     ) {
         let changed_by = running.as_ref().map(|client| client.id);
         for (change, key) in changes.iter() {
             // As in Redis, keys with the same name in different databases are the same key.
-            let Change::Key { cause, .. } = change else { continue };
+            let KeyChange::Key { cause, .. } = change else { continue };
             if !self.tracking.prefixes.is_empty() {
-                let by = if cause == Cause::Command { changed_by } else { None };
+                let by = if cause == ChangeCause::Command { changed_by } else { None };
                 self.tracking.prefixes.note(key, by);
             }
             self.invalidate(env, running, key);
         }
-        if changes.iter().any(|(change, _)| matches!(change, Change::Cleared { .. })) {
+        if changes.iter().any(|(change, _)| matches!(change, KeyChange::Cleared { .. })) {
             self.invalidate_all(env, running);
         }
     }
 
     /// Sends invalidation messages to the readers of a key, and removes the key from the table
     /// (Redis: trackingInvalidateKey).
-    pub(super) fn invalidate(&mut self, env: &Env<'_>, running: RunningClient<'_, '_>, key: &[u8]) {
+    pub(super) fn invalidate(
+        &mut self,
+        env: &ClientsEnv<'_>,
+        running: RunningClient<'_, '_>,
+        key: &[u8],
+    ) {
         let mut readers = std::mem::take(&mut self.tracking.readers);
         self.tracking.table.take(key, &mut readers);
         let mut notice = Notice::new(Changed::Key(key));
+
         for reader in readers.drain(..) {
             let client = self.find_client(running, reader);
             let Some(settings) = client.and_then(|client| client.tracking.as_ref()) else {
                 continue;
             };
-            let own = settings.noloop && running.as_ref().is_some_and(|it| it.id == reader);
-            if !settings.mode.is_broadcast() && !own {
+            let is_own_change =
+                settings.noloop && running.as_ref().is_some_and(|client| client.id == reader);
+            if !settings.mode.is_broadcast() && !is_own_change {
                 self.send_notice(env, running, reader, &mut notice);
             }
         }
@@ -119,54 +129,65 @@ impl Clients {
 
     /// Sends invalidation messages for all keys after a flush (Redis:
     /// trackingInvalidateKeysOnFlush).
-    fn invalidate_all(&mut self, env: &Env<'_>, running: RunningClient<'_, '_>) {
+    fn invalidate_all(&mut self, env: &ClientsEnv<'_>, running: RunningClient<'_, '_>) {
         let clients = self.in_order(running.as_deref());
         let tracking = clients.filter(|client| client.tracking.is_some());
         let ids: Vec<ClientId> = tracking.map(|client| client.id).collect();
         let mut notice = Notice::new(Changed::All);
-        ids.into_iter().for_each(|id| self.send_notice(env, running, id, &mut notice));
+        for id in ids {
+            self.send_notice(env, running, id, &mut notice);
+        }
+
+        // Start with an empty table. If the old one is large, the cron frees the rest of it.
         let mut table = std::mem::take(&mut self.tracking.table);
         if table.free_step(FREED_PER_RUN) {
             self.tracking.retired.push(table);
         }
     }
 
-    /// Sends the invalidation messages for prefixes. They contain all matching keys that have
-    /// changed in this turn (Redis: trackingBroadcastInvalidationMessages).
-    pub fn broadcast_invalidations(&mut self, env: &Env<'_>) {
+    /// Sends the invalidation messages for prefixes, with all matching keys that have changed in
+    /// this event-loop iteration (Redis: `trackingBroadcastInvalidationMessages`).
+    pub fn broadcast_invalidations(&mut self, env: &ClientsEnv<'_>) {
         for (clients, keys) in self.tracking.prefixes.take_changed() {
-            let all: Vec<&[u8]> = keys.keys().map(|key| &**key).collect();
-            let mut shared = Notice::new(Changed::Keys(&all));
+            let all_keys: Vec<&[u8]> = keys.keys().map(|key| &**key).collect();
+            let mut common_notice = Notice::new(Changed::Keys(&all_keys));
             for id in clients {
                 match self.selected_keys(env, id, &keys) {
-                    Some(own) if own.is_empty() => {}
-                    Some(own) if own.len() < all.len() => {
-                        self.send_notice(env, &mut None, id, &mut Notice::new(Changed::Keys(&own)));
+                    Some(selected) if selected.is_empty() => {}
+                    Some(selected) if selected.len() < all_keys.len() => {
+                        self.send_notice(
+                            env,
+                            &mut None,
+                            id,
+                            &mut Notice::new(Changed::Keys(&selected)),
+                        );
                     }
-                    _ => self.send_notice(env, &mut None, id, &mut shared),
+                    _ => self.send_notice(env, &mut None, id, &mut common_notice),
                 }
             }
         }
     }
 
-    /// Returns the changed keys that a client with BCAST hears of: keys that its user may read,
-    /// without its own changes if it uses NOLOOP. `None` means all keys.
+    /// Returns the changed keys to report to a BCAST client: those that its user may read, minus
+    /// its own changes if it uses NOLOOP. `None` means all of them.
     fn selected_keys<'k>(
         &self,
-        env: &Env<'_>,
+        env: &ClientsEnv<'_>,
         id: ClientId,
         keys: &'k ChangedKeys,
     ) -> Option<Vec<&'k [u8]>> {
         let client = self.by_id(id)?;
         let noloop = client.tracking.as_ref()?.noloop;
-        if !noloop && client.is(ClientFlags::ALL_RIGHTS) {
+        if !noloop && client.is(ClientFlags::UNRESTRICTED) {
             return None;
         }
+
         let foreign = keys.iter().filter(|(_, by)| !noloop || **by != Some(id));
         let names = foreign.map(|(key, _)| &**key);
         Some(names.filter(|key| client.may_access_key(env.acl, key, Access::READ)).collect())
     }
 
+    /// Finds a client by ID, even if it is the running one.
     fn find_client<'a>(
         &'a self,
         running: &'a Option<&mut Client>,
@@ -178,12 +199,12 @@ impl Clients {
         }
     }
 
-    /// Sends an invalidation message to a client, or to the client in its REDIRECT option. If one
-    /// of both may not learn the names, the message invalidates all keys instead. So the cache
+    /// Sends an invalidation message to a client, or to its REDIRECT target. If either of them may
+    /// not see the key names, the message invalidates all keys instead, so that the cache still
     /// keeps no stale value.
     fn send_notice(
         &mut self,
-        env: &Env<'_>,
+        env: &ClientsEnv<'_>,
         running: RunningClient<'_, '_>,
         id: ClientId,
         notice: &mut Notice<'_>,
@@ -192,9 +213,12 @@ impl Clients {
         let Some(settings) = &client.tracking else { return };
         let redirect = settings.redirect;
         let Some(receiver) = self.find_client(running, redirect.unwrap_or(id)) else {
-            return self.report_broken_redirect(env, running, id);
+            self.report_broken_redirect(env, running, id);
+            return;
         };
-        let (token, protocol) = (receiver.token, receiver.push_protocol());
+
+        let token = receiver.token;
+        let protocol = receiver.push_protocol();
         let listens = redirect.is_some() && receiver.is(ClientFlags::PUBSUB);
         if protocol == Protocol::Resp3 || listens {
             let may_learn = |client| may_learn(env, client, notice.changed);
@@ -203,7 +227,7 @@ impl Clients {
             } else {
                 encode(protocol, Changed::All)
             };
-            self.push_to(env, running.as_deref_mut(), token, &mut Push::encoded(bytes));
+            self.push_to(env, running.as_deref_mut(), token, &mut PushMessage::encoded(bytes));
         }
     }
 
@@ -211,7 +235,7 @@ impl Clients {
     /// option has disconnected.
     fn report_broken_redirect(
         &mut self,
-        env: &Env<'_>,
+        env: &ClientsEnv<'_>,
         running: RunningClient<'_, '_>,
         id: ClientId,
     ) {
@@ -220,24 +244,26 @@ impl Clients {
             _ => self.by_id_mut(id),
         };
         let Some(client) = client else { return };
-        let (token, protocol) = (client.token, client.push_protocol());
+        let token = client.token;
+        let protocol = client.push_protocol();
         let Some(settings) = &mut client.tracking else { return };
         settings.redirect_broken = true;
+
         if let (Some(ClientId(lost)), Protocol::Resp3) = (settings.redirect, protocol) {
             let mut reply = Reply { protocol, ..Reply::default() };
             reply.push(2);
             reply.bulk(b"tracking-redir-broken");
             reply.int(lost as i64);
             let encoded = Bytes::from(std::mem::take(reply.output.tail()));
-            self.push_to(env, running.as_deref_mut(), token, &mut Push::encoded(encoded));
+            self.push_to(env, running.as_deref_mut(), token, &mut PushMessage::encoded(encoded));
         }
     }
 }
 
-/// Whether a client's user may learn the names in a message. A tracked key was named in a
-/// request, so any right on that key is enough. The keys of BCAST may belong to any database.
-fn may_learn(env: &Env<'_>, client: &Client, changed: Changed<'_>) -> bool {
-    client.is(ClientFlags::ALL_RIGHTS)
+/// Returns true if a client's user may see the key names in a message. A tracked key was named in a
+/// request, so any permission on it is enough. BCAST keys may belong to any database.
+fn may_learn(env: &ClientsEnv<'_>, client: &Client, changed: Changed<'_>) -> bool {
+    client.is(ClientFlags::UNRESTRICTED)
         || match changed {
             Changed::Key(key) => client.may_access_key(env.acl, key, Access::empty()),
             Changed::Keys(keys) => keys.iter().all(|key| client.may_read_everywhere(env, key)),

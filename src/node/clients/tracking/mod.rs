@@ -1,8 +1,10 @@
-//! Client-side caching: a client gets an invalidation message when a tracked key changes. A client
-//! tracks either the keys that it has read, or all keys with certain prefixes. `table` stores which
-//! clients have read which key. `broadcast` stores the prefixes. The keyspace records changed keys.
-//! Messages are sent after the command or at the end of the turn. The client that sent the command
-//! gets its message after the reply.
+//! Client-side caching: a client receives an invalidation message when a key that it tracks
+//! changes.
+//!
+//! A client tracks either the keys that it has read (`table`) or all keys with certain prefixes
+//! (`broadcast`). The keyspace records which keys have changed. Messages are sent after the command
+//! or at the end of the event-loop iteration, and the client that sent the command gets its message
+//! after the reply.
 
 mod broadcast;
 mod bucket;
@@ -18,7 +20,7 @@ use broadcast::Prefixes;
 use storage::keyspace::{Keyspace, Listeners};
 use table::TrackingTable;
 
-use super::{Client, ClientId, Clients, Env};
+use super::{Client, ClientId, Clients, ClientsEnv};
 
 /// Number of keys that one run removes from a table with too many keys. If several runs in a row
 /// were not enough, more keys are removed.
@@ -106,8 +108,12 @@ impl Client {
 
 impl ClientTracking {
     fn heap_bytes(&self) -> usize {
+        // An estimate of the allocation and tree overhead for each prefix.
+        const PREFIX_OVERHEAD_BYTES: usize = 32;
         let prefixes = match &self.mode {
-            TrackingMode::Broadcast(prefixes) => prefixes.iter().map(|p| p.len() + 32).sum(),
+            TrackingMode::Broadcast(prefixes) => {
+                prefixes.iter().map(|prefix| prefix.len() + PREFIX_OVERHEAD_BYTES).sum()
+            }
             _ => 0,
         };
         size_of::<ClientTracking>() + prefixes
@@ -155,7 +161,7 @@ impl Tracking {
         self.clients > 0 || !self.table.is_empty()
     }
 
-    /// Whether keys with a tracked prefix have changed in this turn.
+    /// Whether keys with a tracked prefix have changed in this event-loop iteration.
     #[inline]
     pub fn has_broadcasts(&self) -> bool {
         self.prefixes.has_changed()
@@ -172,7 +178,9 @@ impl Clients {
         mut settings: ClientTracking,
     ) {
         if let TrackingMode::Broadcast(prefixes) = &settings.mode {
-            prefixes.iter().for_each(|prefix| self.tracking.prefixes.add(prefix, client.id));
+            for prefix in prefixes {
+                self.tracking.prefixes.add(prefix, client.id);
+            }
         }
         match client.tracking.take().map(|old| old.mode) {
             None => self.tracking.clients += 1,
@@ -188,7 +196,9 @@ impl Clients {
     pub fn disable_tracking(&mut self, client: &mut Client, keyspace: &mut Keyspace) {
         let Some(settings) = client.tracking.take() else { return };
         if let TrackingMode::Broadcast(prefixes) = &settings.mode {
-            prefixes.iter().for_each(|prefix| self.tracking.prefixes.remove(prefix, client.id));
+            for prefix in prefixes {
+                self.tracking.prefixes.remove(prefix, client.id);
+            }
         }
         self.tracking.clients -= 1;
         client.tracking_bytes = 0;
@@ -206,18 +216,19 @@ impl Clients {
     /// trackingLimitUsedSlots). If a call removes too few keys, the next call may remove more.
     pub fn limit_tracking(
         &mut self,
-        env: &Env<'_>,
+        env: &ClientsEnv<'_>,
         rng: &mut Rng,
         mut running: Option<&mut Client>,
     ) {
-        let most = env.config.tracking_table_max_keys;
-        if most == 0 || self.tracking.clients == 0 {
+        let max_keys = env.config.tracking_table_max_keys;
+        if max_keys == 0 || self.tracking.clients == 0 {
             return;
         }
+
         let effort = FORGOTTEN_PER_RUN * (self.tracking.overruns + 1);
         for _ in 0..effort {
             let table = &self.tracking.table;
-            if table.len() <= most && table.long_key_bytes() <= TRACKING_LONG_KEY_BYTES_MAX {
+            if table.len() <= max_keys && table.long_key_bytes() <= TRACKING_LONG_KEY_BYTES_MAX {
                 self.tracking.overruns = 0;
                 return;
             }

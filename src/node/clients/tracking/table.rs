@@ -1,10 +1,10 @@
-//! The table of keys that clients have read (Redis: TrackingTable). Keys with the same name in
-//! different databases are one entry. Clients that have disconnected stay in the table until the
-//! key changes or has too many clients.
+//! The table of keys that clients have read (Redis: `TrackingTable`). Keys with the same name in
+//! different databases share an entry. Disconnected clients stay in the table until the key changes
+//! or has too many clients.
 //!
-//! The table is a hash table of buckets (`bucket`). A bucket stores several keys in one allocation,
-//! so that a key needs little extra memory. The table grows and shrinks by one bucket at a time.
-//! Long keys and keys with many clients are in a second table, with one allocation per key.
+//! It is a linear hash table: it grows and shrinks by one bucket at a time. A bucket (`bucket`)
+//! packs several keys into one allocation to keep the overhead per key low. Long keys and keys with
+//! many clients go to a second, overflow table with one allocation per key.
 
 use std::collections::BTreeSet;
 
@@ -25,27 +25,27 @@ const BUCKET_BYTES_MIN: usize = BUCKET_BYTES / 2;
 const RANDOM_TRIES: usize = 8;
 
 /// A key that does not fit into a bucket, with its clients.
-struct Crowd {
+struct OverflowKey {
     key: Box<[u8]>,
     clients: BTreeSet<ClientId>,
     /// Disconnected clients are removed when `clients` reaches this length.
     purge_at: usize,
 }
 
-/// The smallest value of `Crowd::purge_at`.
+/// The smallest value of `OverflowKey::purge_at`.
 const PURGE_AT_MIN: usize = 128;
 
-struct Crowded(Box<Crowd>);
+struct OverflowEntry(Box<OverflowKey>);
 
-impl Entry for Crowded {
+impl Entry for OverflowEntry {
     fn key(&self) -> &[u8] {
         &self.0.key
     }
 }
 
-/// The table.
+/// Maps each tracked key to the clients that have read it.
 ///
-/// Invariant: every key is either in its bucket or in `crowded`, and has at least one client.
+/// Invariant: every key is either in its bucket or in `overflow`, and has at least one client.
 #[derive(Default)]
 pub struct TrackingTable {
     buckets: Vec<Option<Bucket>>,
@@ -53,7 +53,7 @@ pub struct TrackingTable {
     bytes: usize,
     /// Number of keys in buckets.
     packed: usize,
-    crowded: Table<Crowded>,
+    overflow: Table<OverflowEntry>,
     /// Total length of the keys that are too long for a bucket.
     long_key_bytes: usize,
     /// Total number of clients of all keys.
@@ -74,9 +74,11 @@ fn bucket_of(hash: u64, buckets: usize) -> usize {
 /// Returns the bucket that was split to create the last bucket. `buckets` is the number of buckets.
 fn parent_of_last(buckets: usize) -> usize {
     let last = buckets - 1;
+    // The two indexes differ only in the highest bit of `last`.
     last ^ (1 << last.ilog2())
 }
 
+/// Returns the byte of the hash that a bucket stores with a key, to rule out most mismatches.
 fn tag_of(hash: u64) -> u8 {
     (hash >> 56) as u8
 }
@@ -84,7 +86,7 @@ fn tag_of(hash: u64) -> u8 {
 impl TrackingTable {
     /// Number of keys.
     pub fn len(&self) -> usize {
-        self.packed + self.crowded.len()
+        self.packed + self.overflow.len()
     }
 
     /// Whether there are no keys.
@@ -111,17 +113,21 @@ impl TrackingTable {
     ) {
         let hash = hash(key);
         if key.len() > KEY_BYTES_MAX {
-            if !self.crowded.contains(hash, key) {
+            if !self.overflow.contains(hash, key) {
                 self.long_key_bytes += key.len();
             }
-            return self.join_crowd(hash, key, client, is_connected);
+            self.add_to_overflow(hash, key, client, is_connected);
+            return;
         }
+
         if self.buckets.is_empty() {
             self.buckets.push(None);
         }
         let index = bucket_of(hash, self.buckets.len());
         let bucket = &mut self.buckets[index];
-        let found = bucket.as_mut().and_then(|b| b.find(tag_of(hash), key).map(|at| (b, at)));
+        let found = bucket
+            .as_mut()
+            .and_then(|bucket| bucket.find(tag_of(hash), key).map(|at| (bucket, at)));
         match found.map(|(bucket, at)| (at, bucket.add_client(at, client))) {
             Some((_, Added::Already)) => {}
             Some((_, Added::New(bytes))) => {
@@ -129,11 +135,11 @@ impl TrackingTable {
                 self.items += 1;
             }
             Some((at, Added::Full)) => {
-                self.make_crowd(hash, index, at);
-                self.join_crowd(hash, key, client, is_connected);
+                self.move_to_overflow(hash, index, at);
+                self.add_to_overflow(hash, key, client, is_connected);
             }
-            None if self.crowded.contains(hash, key) => {
-                self.join_crowd(hash, key, client, is_connected);
+            None if self.overflow.contains(hash, key) => {
+                self.add_to_overflow(hash, key, client, is_connected);
             }
             None => {
                 self.bytes += Bucket::insert(bucket, tag_of(hash), key, client);
@@ -149,6 +155,7 @@ impl TrackingTable {
         if self.is_empty() {
             return;
         }
+
         let hash = hash(key);
         if let Some((index, at)) = self.find(hash, key) {
             let known = clients.len();
@@ -157,12 +164,12 @@ impl TrackingTable {
             }
             self.items -= clients.len() - known;
             self.remove(index, at);
-        } else if let Some(Crowded(crowd)) = self.crowded.remove(hash, key) {
+        } else if let Some(OverflowEntry(large)) = self.overflow.remove(hash, key) {
             if key.len() > KEY_BYTES_MAX {
                 self.long_key_bytes -= key.len();
             }
-            self.items -= crowd.clients.len();
-            clients.extend(crowd.clients);
+            self.items -= large.clients.len();
+            clients.extend(large.clients);
         }
     }
 
@@ -170,8 +177,9 @@ impl TrackingTable {
     pub fn random_key(&self, rng: &mut Rng) -> Option<Vec<u8>> {
         let nth = rng.below(self.len() as u64) as usize;
         if nth >= self.packed {
-            return self.crowded.random(rng).map(|crowded| crowded.key().to_vec());
+            return self.overflow.random(rng).map(|entry| entry.key().to_vec());
         }
+
         let count = self.buckets.len();
         let mut draw = || self.buckets[rng.below(count as u64) as usize].as_ref();
         let drawn = (0..RANDOM_TRIES).find_map(|_| draw());
@@ -188,10 +196,11 @@ impl TrackingTable {
         if left == 0 {
             self.buckets = Vec::new();
         }
-        let crowded = self.crowded.drain_step(buckets, drop);
-        left > 0 || crowded
+        let has_overflow_left = self.overflow.drain_step(buckets, drop);
+        left > 0 || has_overflow_left
     }
 
+    /// Returns the index of the key's bucket, and the offset of its entry in that bucket.
     fn find(&self, hash: u64, key: &[u8]) -> Option<(usize, usize)> {
         if self.packed == 0 {
             return None;
@@ -208,41 +217,43 @@ impl TrackingTable {
     }
 
     /// Moves a key to the second table, because its bucket has no room for more clients.
-    fn make_crowd(&mut self, hash: u64, index: usize, at: usize) {
+    fn move_to_overflow(&mut self, hash: u64, index: usize, at: usize) {
         let Some(bucket) = &self.buckets[index] else { return };
         let entry = bucket.entry(at);
-        let crowd = Crowd {
+        let large = OverflowKey {
             key: entry.key().into(),
             clients: entry.clients().collect(),
             purge_at: PURGE_AT_MIN,
         };
         self.remove(index, at);
-        self.crowded.insert(hash, Crowded(Box::new(crowd)));
+        self.overflow.insert(hash, OverflowEntry(Box::new(large)));
     }
 
-    fn join_crowd(
+    /// Adds a client to a key in the overflow table, creating the key if necessary.
+    fn add_to_overflow(
         &mut self,
         hash: u64,
         key: &[u8],
         client: ClientId,
         is_connected: impl Fn(ClientId) -> bool,
     ) {
-        match self.crowded.lookup(hash, key) {
+        match self.overflow.lookup(hash, key) {
             Lookup::Found(found) => {
-                let Crowded(crowd) = found.into_mut();
-                let known = crowd.clients.len();
-                crowd.clients.insert(client);
-                if crowd.clients.len() >= crowd.purge_at {
-                    crowd.clients.retain(|&id| id == client || is_connected(id));
-                    crowd.purge_at = PURGE_AT_MIN.max(2 * crowd.clients.len());
+                let OverflowEntry(large) = found.into_mut();
+                let known = large.clients.len();
+                large.clients.insert(client);
+                // Doubling the threshold keeps the amortized cost of the purges constant.
+                if large.clients.len() >= large.purge_at {
+                    large.clients.retain(|&id| id == client || is_connected(id));
+                    large.purge_at = PURGE_AT_MIN.max(2 * large.clients.len());
                 }
-                self.items += crowd.clients.len();
+                self.items += large.clients.len();
                 self.items -= known;
             }
             Lookup::Vacant(vacant) => {
                 let clients = BTreeSet::from([client]);
-                let crowd = Crowd { key: key.into(), clients, purge_at: PURGE_AT_MIN };
-                vacant.insert(Crowded(Box::new(crowd)));
+                let large = OverflowKey { key: key.into(), clients, purge_at: PURGE_AT_MIN };
+                vacant.insert(OverflowEntry(Box::new(large)));
                 self.items += 1;
             }
         }
@@ -253,10 +264,13 @@ impl TrackingTable {
         if self.bytes <= self.buckets.len() * BUCKET_BYTES {
             return;
         }
+
         self.buckets.push(None);
-        let (count, last) = (self.buckets.len(), self.buckets.len() - 1);
+        let count = self.buckets.len();
+        let last = count - 1;
         let parent = parent_of_last(count);
         let Some(bucket) = self.buckets[parent].take() else { return };
+
         let mut halves = [Vec::with_capacity(bucket.len()), Vec::with_capacity(bucket.len())];
         for entry in bucket.entries() {
             let moves = bucket_of(hash(entry.key()), count) == last;
@@ -273,6 +287,7 @@ impl TrackingTable {
         if count < 2 || self.bytes >= count * BUCKET_BYTES_MIN {
             return;
         }
+
         let parent = parent_of_last(count);
         if let Some(last) = self.buckets.pop().flatten() {
             Bucket::append(&mut self.buckets[parent], last.encoded());
@@ -327,7 +342,7 @@ mod tests {
             table.remember(b"hot", ClientId(id), everybody);
             table.remember(b"hot", ClientId(id / 2), everybody);
         }
-        assert_eq!((table.len(), table.items(), table.crowded.len()), (2, 10_001, 2));
+        assert_eq!((table.len(), table.items(), table.overflow.len()), (2, 10_001, 2));
         assert_eq!(taken(&mut table, b"hot"), (0..10_000).collect::<Vec<u64>>());
         assert_eq!(taken(&mut table, &long), [7]);
         assert_eq!((table.len(), table.items()), (0, 0));

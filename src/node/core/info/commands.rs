@@ -1,9 +1,9 @@
-//! The parts of INFO about single commands and error codes.
+//! The INFO sections with per-command and per-error statistics.
 
 use super::Totals;
 use crate::core::Core;
+use crate::observe::fields::FieldValue::Decimal;
 use crate::observe::fields::Fields;
-use crate::observe::fields::Value::Decimal;
 use crate::observe::stats::CommandStats;
 
 pub(super) fn commandstats(core: &Core, _: &Totals, fields: &mut Fields) {
@@ -44,6 +44,7 @@ pub(super) fn errorstats(core: &Core, _: &Totals, fields: &mut Fields) {
     }
 }
 
+/// Iterates over the statistics of all commands, each with its full name.
 fn by_name(core: &Core) -> impl Iterator<Item = (&'static str, &CommandStats)> {
     core.identity.command_names.iter().copied().zip(&core.stats.commands)
 }

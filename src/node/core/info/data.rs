@@ -4,12 +4,12 @@ use base::alloc;
 use base::numbers::bytes_to_human;
 
 use super::Totals;
-use crate::aof::Status;
+use crate::aof::AofStatus;
 use crate::config::Choice;
 use crate::core::Core;
+use crate::observe::fields::FieldValue::{self, Decimal};
 use crate::observe::fields::Fields;
-use crate::observe::fields::Value::{self, Decimal};
-use crate::snapshot::{LoadProgress, Progress};
+use crate::snapshot::{LoadProgress, SnapshotProgress};
 
 pub(super) fn memory(core: &Core, totals: &Totals, fields: &mut Fields) {
     used(core, totals, fields);
@@ -17,10 +17,12 @@ pub(super) fn memory(core: &Core, totals: &Totals, fields: &mut Fields) {
     fields.add_size("maxmemory", core.memory.limits().maxmemory_bytes);
     fields.add("maxmemory_policy", core.config.maxmemory_policy.word());
     fragmentation(core, fields);
-    let (log_bytes, surplus_bytes) = (core.log_bytes(), core.log_surplus_bytes());
-    let filed_bytes = core.aof.buffered_bytes();
+
+    let log_bytes = core.log_bytes();
+    let surplus_bytes = core.log_surplus_bytes();
+    let aof_bytes = core.aof.buffered_bytes();
     let preauth_bytes = core.preauth_bytes() as u64;
-    fields.add("mem_not_counted_for_evict", surplus_bytes + filed_bytes + preauth_bytes);
+    fields.add("mem_not_counted_for_evict", surplus_bytes + aof_bytes + preauth_bytes);
     let (backlog_bytes, replicas_bytes) = core.backlog_and_replicas_bytes();
     fields.add("mem_replication_backlog", backlog_bytes);
     fields.add("mem_total_replication_buffers", log_bytes);
@@ -28,17 +30,21 @@ pub(super) fn memory(core: &Core, totals: &Totals, fields: &mut Fields) {
     fields.add("mem_clients_normal", totals.usage.clients_bytes);
     fields.add("mem_cluster_links", core.cluster_links_bytes());
     fields.add("mem_cluster_slot_export", core.migration.slots.unsent_bytes(&core.clients));
-    fields.add("mem_aof_buffer", filed_bytes);
+    fields.add("mem_aof_buffer", aof_bytes);
     fields.add("mem_allocator", alloc::name());
     // Hash tables grow bucket by bucket, so there is never a second table.
+
     fields.add("mem_overhead_db_hashtable_rehashing", 0);
     fields.add("active_defrag_running", core.memory.defrag().percent());
     fields.add("lazyfree_pending_objects", core.keyspace.lazyfree_pending_objects());
     fields.add("lazyfreed_objects", core.keyspace.lazyfreed_objects());
 }
 
+/// Adds the `used_memory` and `allocator` totals.
 fn used(core: &Core, totals: &Totals, fields: &mut Fields) {
-    let (usage, system) = (&totals.usage, &core.stats.system);
+    let usage = &totals.usage;
+    let system = &core.stats.system;
+
     fields.add_size("used_memory", usage.used_bytes as u64);
     fields.add_size("used_memory_rss", system.rss_bytes as u64);
     fields.add_size("used_memory_peak", usage.peak_bytes as u64);
@@ -56,27 +62,27 @@ fn used(core: &Core, totals: &Totals, fields: &mut Fields) {
 
 /// Writes the memory of the Lua states and of the source texts of scripts.
 fn scripts(core: &Core, fields: &mut Fields) {
-    let figures = core.scripts.figures();
-    let lua_bytes = figures.scripts_lua_bytes + figures.functions_lua_bytes;
-    let scripts_bytes = figures.scripts_bytes + figures.libraries_bytes;
-    fields.add("used_memory_lua", figures.scripts_lua_bytes);
-    fields.add("used_memory_vm_eval", figures.scripts_lua_bytes);
-    fields.add("used_memory_lua_human", bytes_to_human(figures.scripts_lua_bytes as u64));
-    fields.add("used_memory_scripts_eval", figures.scripts_bytes);
-    fields.add("number_of_cached_scripts", figures.scripts);
-    fields.add("number_of_functions", figures.functions);
-    fields.add("number_of_libraries", figures.libraries);
-    fields.add("used_memory_vm_functions", figures.functions_lua_bytes);
+    let stats = core.scripts.stats();
+    let lua_bytes = stats.scripts_lua_bytes + stats.functions_lua_bytes;
+    let scripts_bytes = stats.scripts_bytes + stats.libraries_bytes;
+    fields.add("used_memory_lua", stats.scripts_lua_bytes);
+    fields.add("used_memory_vm_eval", stats.scripts_lua_bytes);
+    fields.add("used_memory_lua_human", bytes_to_human(stats.scripts_lua_bytes as u64));
+    fields.add("used_memory_scripts_eval", stats.scripts_bytes);
+    fields.add("number_of_cached_scripts", stats.scripts);
+    fields.add("number_of_functions", stats.functions);
+    fields.add("number_of_libraries", stats.libraries);
+    fields.add("used_memory_vm_functions", stats.functions_lua_bytes);
     fields.add_size("used_memory_vm_total", lua_bytes as u64);
-    fields.add("used_memory_functions", figures.libraries_bytes);
+    fields.add("used_memory_functions", stats.libraries_bytes);
     fields.add_size("used_memory_scripts", scripts_bytes as u64);
 }
 
-/// Valkey's section about the languages of scripts. Lua is the only one.
+/// Valkey's section on scripting engines. Lua is the only one.
 pub(super) fn scripting_engines(core: &Core, _: &Totals, fields: &mut Fields) {
-    let figures = core.scripts.figures();
-    let used = figures.scripts_lua_bytes + figures.functions_lua_bytes;
-    let overhead = figures.scripts_bytes + figures.libraries_bytes;
+    let stats = core.scripts.stats();
+    let used = stats.scripts_lua_bytes + stats.functions_lua_bytes;
+    let overhead = stats.scripts_bytes + stats.libraries_bytes;
     fields.add("engines_count", 1_usize);
     fields.add("engines_total_used_memory", used);
     fields.add("engines_total_memory_overhead", overhead);
@@ -95,7 +101,9 @@ pub(super) fn modules(_: &Core, _: &Totals, fields: &mut Fields) {
             parts.add("ver", u64::from(module.version));
             parts.add("api", 1);
             parts.add("filters", 0);
-            ["usedby", "using", "options"].into_iter().for_each(|name| parts.add(name, "[]"));
+            for name in ["usedby", "using", "options"] {
+                parts.add(name, "[]");
+            }
         });
     }
 }
@@ -116,12 +124,13 @@ fn fragmentation(core: &Core, fields: &mut Fields) {
 
 pub(super) fn persistence(core: &Core, _: &Totals, fields: &mut Fields) {
     saving(core, fields);
-    let snapshots = core.snapshots.figures();
+
+    let snapshots = core.snapshots.stats();
     let save = if core.snapshots.is_saving() { core.snapshots.progress() } else { None };
     fields.add("rdb_changes_since_last_save", core.keyspace.dirty);
     fields.add("rdb_bgsave_in_progress", save.is_some());
     fields.add("rdb_last_save_time", snapshots.last_save.unix_s());
-    fields.add("rdb_last_bgsave_status", Value::ok_or_err(!snapshots.has_failed));
+    fields.add("rdb_last_bgsave_status", FieldValue::ok_or_err(!snapshots.has_failed));
     fields.add("rdb_last_bgsave_time_sec", seconds_or_none(snapshots.last_seconds));
     let current = save.map(|saving| core.now.seconds().saturating_sub(saving.started_s));
     fields.add("rdb_current_bgsave_time_sec", seconds_or_none(current));
@@ -133,31 +142,36 @@ pub(super) fn persistence(core: &Core, _: &Totals, fields: &mut Fields) {
     if core.config.skip_unsupported_keys || snapshots.skipped.count > 0 {
         fields.add("unsupported_items_skipped", snapshots.skipped.count);
     }
+
     append_only(core, fields);
     fields.add("aof_last_cow_size", core.aof.rewrites().last_copies_bytes);
     fields.add("module_fork_in_progress", 0);
     fields.add("module_fork_last_cow_size", 0);
-    if core.aof.status() != Status::Off {
+    if core.aof.status() != AofStatus::Off {
         append_only_sizes(core, fields);
     }
-    if let Some(figures) = core.snapshots.load_progress() {
-        loading(core, figures, fields);
+    if let Some(progress) = core.snapshots.load_progress() {
+        loading(core, progress, fields);
     }
 }
 
+/// Adds the AOF fields that are shown even if the AOF is off.
 fn append_only(core: &Core, fields: &mut Fields) {
-    let (aof, now_s) = (&core.aof, core.now.seconds());
-    let (rewrites, started_s) = (aof.rewrites(), aof.rewrite_started_s());
-    fields.add("aof_enabled", aof.status() != Status::Off);
+    let aof = &core.aof;
+    let now_s = core.now.seconds();
+    let rewrites = aof.rewrites();
+    let started_s = aof.rewrite_started_s();
+
+    fields.add("aof_enabled", aof.status() != AofStatus::Off);
     fields.add("aof_rewrite_in_progress", started_s.is_some());
     fields.add("aof_rewrite_scheduled", rewrites.is_scheduled);
     fields.add("aof_last_rewrite_time_sec", seconds_or_none(rewrites.last_seconds));
     let current = started_s.map(|started_s| now_s.saturating_sub(started_s));
     fields.add("aof_current_rewrite_time_sec", seconds_or_none(current));
-    fields.add("aof_last_bgrewrite_status", Value::ok_or_err(!rewrites.has_failed));
+    fields.add("aof_last_bgrewrite_status", FieldValue::ok_or_err(!rewrites.has_failed));
     fields.add("aof_rewrites", rewrites.begun);
     fields.add("aof_rewrites_consecutive_failures", rewrites.failures);
-    fields.add("aof_last_write_status", Value::ok_or_err(aof.error().is_none()));
+    fields.add("aof_last_write_status", FieldValue::ok_or_err(aof.error().is_none()));
 }
 
 fn append_only_sizes(core: &Core, fields: &mut Fields) {
@@ -175,9 +189,15 @@ fn seconds_or_none(seconds: Option<u64>) -> i64 {
     seconds.map_or(-1, |seconds| seconds as i64)
 }
 
+/// Adds the loading flags and the progress of a snapshot. Snapshots do not fork, so the `cow`
+/// fields show the memory of the values that were copied for the snapshot.
 fn saving(core: &Core, fields: &mut Fields) {
-    let Progress {
-        keys_written: written, keys_total: total, copies_bytes, copies_peak_bytes, ..
+    let SnapshotProgress {
+        keys_written: written,
+        keys_total: total,
+        copies_bytes,
+        copies_peak_bytes,
+        ..
     } = core.snapshots.progress().unwrap_or_default();
     let percent = if total == 0 { 0.0 } else { 100.0 * written as f64 / total as f64 };
     fields.add("loading", core.is_loading());
@@ -190,14 +210,15 @@ fn saving(core: &Core, fields: &mut Fields) {
     fields.add("current_save_keys_total", total);
 }
 
-fn loading(core: &Core, figures: &LoadProgress, fields: &mut Fields) {
-    let LoadProgress { started_s, total_bytes, loaded_bytes, file_used_memory, .. } = *figures;
+fn loading(core: &Core, progress: &LoadProgress, fields: &mut Fields) {
+    let LoadProgress { started_s, total_bytes, loaded_bytes, file_used_memory, .. } = *progress;
     let percent = 100.0 * loaded_bytes as f64 / total_bytes.max(1) as f64;
     // Redis shows one second if there is no estimate yet.
     let eta_s = match core.now.seconds().saturating_sub(started_s) {
         0 => 1,
         elapsed_s => elapsed_s * total_bytes.saturating_sub(loaded_bytes) / (loaded_bytes + 1),
     };
+
     fields.add("loading_start_time", core.now.skew().to_unix_ms(started_s * 1000) / 1000);
     fields.add("loading_total_bytes", total_bytes);
     fields.add("loading_rdb_used_mem", file_used_memory);
@@ -214,7 +235,8 @@ pub(super) fn keyspace(core: &Core, _: &Totals, fields: &mut Fields) {
             parts.add("expires", keyspace.expires_len(db));
             parts.add("avg_ttl", keyspace.avg_ttl_ms(db));
             // If no hash field has an expiry, the line is the same as in Redis 7.2.
-            if let hashes @ 1.. = keyspace.field_expiring_len(db) {
+            let hashes = keyspace.field_expiring_len(db);
+            if hashes > 0 {
                 parts.add("subexpiry", hashes);
                 parts.add("keys_with_volatile_items", hashes);
             }

@@ -1,6 +1,6 @@
-//! INFO: which sections exist, and which [`Fields`] each section has. `/metrics` is written from
-//! the same fields. Some fields are about a subsystem that only Redis has. They have the values
-//! that Redis shows if the subsystem is not used.
+//! INFO: its sections, and the [`Fields`] of each. `/metrics` is generated from the same fields.
+//! Fields that describe a subsystem that only Redis has report the values that Redis shows when
+//! that subsystem is unused.
 
 mod commands;
 mod data;
@@ -51,14 +51,14 @@ bitflags! {
     }
 }
 
-/// The figures that are summed over all clients or databases, or that depend on the asking client.
+/// Values that are summed over all clients or databases, or that depend on the calling client.
 #[derive(Default)]
 struct Totals {
-    /// Measured before the reply takes memory. Otherwise a full node would seem too full.
+    /// Measured before the reply is allocated, so that a full node does not appear over its limit.
     usage: MemoryUsage,
-    /// The port of the asking client, if that is a port of Sentinel.
+    /// The calling client's port, if it is a Sentinel port.
     sentinel_port: Option<u16>,
-    /// The same for the standalone port.
+    /// The calling client's port, if it is a standalone port.
     standalone_port: Option<u16>,
 }
 
@@ -114,17 +114,21 @@ impl Sections {
         if is("module_list") {
             return Sections::MODULES;
         }
-        SECTIONS.iter().find(|(_, title, _)| is(title)).map_or(Sections::empty(), |s| s.0)
+        SECTIONS
+            .iter()
+            .find(|(_, title, _)| is(title))
+            .map_or(Sections::empty(), |section| section.0)
     }
 }
 
 /// Returns the text of the given sections. `running` is the client whose command runs, if any.
 pub fn text(core: &Core, sections: Sections, running: Option<&Client>) -> String {
     let sentinel = running.filter(|client| client.is(ClientFlags::SENTINEL));
+    // Each pair of ports has the plain port first and the TLS port second.
     let index = |client: &Client| usize::from(client.is(ClientFlags::TLS));
-    let sentinel_port = sentinel.map(|it| core.ports.sentinel[index(it)]);
-    let standalone = running.filter(|client| client.sees_one_server());
-    let standalone_port = standalone.map(|it| core.ports.standalone[index(it)]);
+    let sentinel_port = sentinel.map(|client| core.ports.sentinel[index(client)]);
+    let standalone = running.filter(|client| client.is_proxy_client());
+    let standalone_port = standalone.map(|client| core.ports.standalone[index(client)]);
     let mut totals = Totals { sentinel_port, standalone_port, ..Totals::default() };
     if sections.contains(Sections::MEMORY) {
         totals.usage = usage_with_dbs(core, running);

@@ -1,15 +1,23 @@
 //! The section of INFO about replication.
+//!
+//! Besides Redis's fields, it describes the *failover group* (a primary and replicas that fail over
+//! without Sentinel) and quorum replication, in which the *members* of a shard commit writes and
+//! elect a primary for each *term*.
 
 use base::io::clock;
-use cluster::{Cluster, Gap, NodeId};
+use cluster::{Cluster, DurabilityGap, NodeId};
 
 use super::Totals;
 use crate::core::Core;
+use crate::observe::fields::FieldValue::Status;
 use crate::observe::fields::Fields;
-use crate::observe::fields::Value::Status;
 
 pub(super) fn replication(core: &Core, totals: &Totals, fields: &mut Fields) {
-    let (replication, config, now_ms) = (&core.replication, &core.config, core.now.ms());
+    let replication = &core.replication;
+    let config = &core.config;
+    let now_ms = core.now.ms();
+
+    // On the standalone port, every node looks like a primary, because it forwards writes.
     match totals.standalone_port {
         Some(_) => fields.add("role", "master"),
         None => replication.describe_role(&core.log, config, now_ms, fields),
@@ -21,8 +29,9 @@ pub(super) fn replication(core: &Core, totals: &Totals, fields: &mut Fields) {
     if core.quorum().is_required() && !core.is_replica() {
         fields.add("min_replicas_to_ack_good", core.quorum().acking_replicas());
     }
+
     if let Some(cluster) = &core.cluster
-        && (config.min_replicas_to_ack.is_on() || cluster.members().is_governed())
+        && (config.min_replicas_to_ack.is_on() || cluster.members().is_quorum_mode())
     {
         shard(cluster, fields);
     }
@@ -38,29 +47,31 @@ fn group(core: &Core, cluster: &Cluster, fields: &mut Fields) {
     let state = view.map_or("forming", |view| view.standing.word());
     fields.add("failover_group", cluster.settings().group.as_deref().unwrap_or_default());
     fields.add("failover_group_state", Status(state == "ok", state));
-    fields.add(
-        "failover_group_nodes",
-        cluster.nodes().iter().filter(|it| !it.1.in_handshake()).count(),
-    );
-    fields.add("failover_group_nodes_heard", view.map_or(1, |view| view.usable_sentinels()));
+    let nodes = cluster.nodes().iter().filter(|(_, node)| !node.in_handshake());
+    fields.add("failover_group_nodes", nodes.count());
+    fields.add("failover_group_nodes_reachable", view.map_or(1, |view| view.usable_sentinels()));
 }
 
 /// The fields about the shard protocol.
 fn shard(cluster: &Cluster, fields: &mut Fields) {
-    let (shard, gap) = (cluster.role().shard(), cluster.members().gap());
-    let promise = match gap {
-        None => "holds",
-        Some(Gap::NoMembers) => "no-members",
-        Some(Gap::RestartWins) => "restart-wins",
-        Some(Gap::ForeignMember(_)) => "foreign-member",
-        Some(Gap::ForeignVoter(_)) => "foreign-voter",
+    let shard = cluster.role().shard();
+    let gap = cluster.members().gap();
+    let durability = match gap {
+        None => "ok",
+        Some(DurabilityGap::NoMembers) => "no-members",
+        Some(DurabilityGap::RestartWins) => "keep-data-disabled",
+        Some(DurabilityGap::ForeignMember(_)) => "unsupported-member",
+        Some(DurabilityGap::ForeignVoter(_)) => "unsupported-voter",
     };
     let members = shard.members();
     let ids: Vec<&str> = members.current.members.iter().map(NodeId::as_str).collect();
-    fields.add("shard_promise", Status(gap.is_none(), promise));
+
+    fields.add("shard_durability", Status(gap.is_none(), durability));
     fields.add("shard_term", shard.term().map_or(0, |term| term.epoch));
-    fields
-        .add("shard_term_primary", shard.term().map_or(String::new(), |it| it.primary.to_string()));
+    fields.add(
+        "shard_term_primary",
+        shard.term().map_or(String::new(), |term| term.primary.to_string()),
+    );
     fields.add("shard_commit_offset", shard.commit_offset().map_or(-1, |offset| offset as i64));
     fields.add("shard_members", ids.len());
     fields.add("shard_member_ids", ids.join(" "));

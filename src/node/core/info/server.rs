@@ -1,31 +1,34 @@
-//! The sections of INFO about the server: program, TLS, clients, CPU time and cluster. The fields
-//! of CLUSTER INFO are here too.
+//! The INFO sections about the server process, TLS, clients, CPU time and cluster mode, and the
+//! fields of CLUSTER INFO.
 
 use base::io::tls::Validities;
 use base::text::repr;
-use cluster::autopilot::Activity;
+use cluster::autopilot::AutopilotActivity;
 use cluster::wire::MessageKind;
-use cluster::{Cluster, NodeFlags, State};
+use cluster::{Cluster, ClusterState, NodeFlags};
 
 use super::Totals;
 use crate::clients::pause::{PauseBy, PauseMode};
 use crate::config::{Choice, version};
 use crate::core::{Core, Lifecycle, Listening};
-use crate::migration::slots::Facts;
+use crate::migration::slots::MigrationSummary;
+use crate::observe::fields::FieldValue::{Decimal, Status};
 use crate::observe::fields::Fields;
-use crate::observe::fields::Value::{Decimal, Status};
 
 pub(super) fn server(core: &Core, totals: &Totals, fields: &mut Fields) {
-    let (facts, identity) = (&core.stats.system.facts, &core.identity);
+    let facts = &core.stats.system.facts;
+    let identity = &core.identity;
     let uptime = core.now.ms().saturating_sub(identity.started.ms()) / 1000;
+
     fields.add("redis_version", core.config.redis_version.to_string());
     fields.add("server_name", "redis-rust");
     fields.add("redis_rust_version", version::VERSION);
     fields.add("redis_git_sha1", version::GIT_SHA1);
     fields.add("redis_git_dirty", version::GIT_DIRTY);
     fields.add("redis_build_id", format!("{:x}", version::build_id()));
+
     let mode = if shows_cluster(core, totals) { "cluster" } else { "standalone" };
-    let mode = totals.sentinel_port.map_or(mode, |_| "sentinel");
+    let mode = if totals.sentinel_port.is_some() { "sentinel" } else { mode };
     fields.add("redis_mode", mode);
     fields.add("server_mode", mode);
     fields.add("os", facts.os);
@@ -35,6 +38,7 @@ pub(super) fn server(core: &Core, totals: &Totals, fields: &mut Fields) {
     fields.add("atomicvar_api", "rust-core");
     // Redis shows this value if it was not built with GCC.
     fields.add("gcc_version", "0.0.0");
+
     fields.add("process_id", facts.process_id);
     fields.add("process_supervised", core.config.startup.supervisor.map_or("no", Choice::word));
     fields.add("run_id", identity.run_id.as_str());
@@ -48,8 +52,10 @@ pub(super) fn server(core: &Core, totals: &Totals, fields: &mut Fields) {
     fields.add("hz", core.hz());
     fields.add("configured_hz", core.config.hz);
     fields.add("clients_hz", core.hz());
+    // Redis's LRU clock has 24 bits.
     fields.add("lru_clock", core.now.unix_s() & 0xff_ffff);
     fields.add("executable", identity.executable.as_str());
+
     let file = core.config.startup.config_file.as_deref();
     fields.add("config_file", file.map(|f| f.display().to_string()).unwrap_or_default());
     fields.add("io_threads_active", 0);
@@ -66,7 +72,9 @@ pub(super) fn server(core: &Core, totals: &Totals, fields: &mut Fields) {
 
 fn listener(listening: &Listening, parts: &mut Fields) {
     parts.add("name", listening.name);
-    listening.binds.iter().for_each(|bind| parts.add("bind", printable(bind)));
+    for bind in &listening.binds {
+        parts.add("bind", printable(bind));
+    }
     if listening.port != 0 {
         parts.add("port", listening.port);
     }
@@ -89,7 +97,7 @@ pub(super) fn clients(core: &Core, _: &Totals, fields: &mut Fields) {
     fields.add("client_recent_max_input_buffer", peaks.input_bytes);
     fields.add("client_recent_max_output_buffer", peaks.output_bytes);
     fields.add("blocked_clients", core.clients.blocked());
-    let (awaited, awaited_to_go) = core.keyspace.awaited_keys();
+    let (awaited, awaited_on_nokey) = core.keyspace.awaited_keys();
     fields.add("tracking_clients", core.clients.tracking().clients());
     let (watching, watched) = core.keyspace.watch_totals();
     fields.add("pubsub_clients", core.clients.subscribers());
@@ -97,7 +105,7 @@ pub(super) fn clients(core: &Core, _: &Totals, fields: &mut Fields) {
     fields.add("clients_in_timeout_table", core.clients.deadline_count());
     fields.add("total_watched_keys", watched);
     fields.add("total_blocking_keys", awaited);
-    fields.add("total_blocking_keys_on_nokey", awaited_to_go);
+    fields.add("total_blocking_keys_on_nokey", awaited_on_nokey);
     pause(core, fields);
 }
 
@@ -115,17 +123,19 @@ fn pause(core: &Core, fields: &mut Fields) {
         PauseMode::All => "all",
     });
     let left_ms = pause.map_or(0, |(.., until_ms)| until_ms.saturating_sub(core.now.ms()));
+
     fields.add("paused_reason", reason);
     fields.add("paused_actions", actions);
-    // A pause without a time limit must still fit into the signed numbers of clients.
+    // Clients parse this as a signed integer, so cap the value for an unlimited pause.
     fields.add("paused_timeout_milliseconds", left_ms.min(i64::MAX as u64));
 }
 
 pub(super) fn tls(core: &Core, _: &Totals, fields: &mut Fields) {
     let Validities { server, client, authority } = core.certificates.validities();
     for (name, validity) in [("server", server), ("client", client), ("ca", authority)] {
-        let (serial, until_s) =
-            validity.as_ref().map_or(("none", 0), |it| (it.serial.as_str(), it.until_s));
+        let (serial, until_s) = validity
+            .as_ref()
+            .map_or(("none", 0), |validity| (validity.serial.as_str(), validity.until_s));
         fields.add(format!("tls_{name}_cert_serial"), serial);
         let left_s = until_s.saturating_sub(core.now.unix_s());
         fields.add(format!("tls_{name}_cert_expires_in_seconds"), left_s);
@@ -151,21 +161,25 @@ pub(super) fn cluster(core: &Core, totals: &Totals, fields: &mut Fields) {
     fields.add("cluster_enabled", shows_cluster(core, totals));
 }
 
+/// Whether the caller sees cluster mode. The standalone port hides it.
 fn shows_cluster(core: &Core, totals: &Totals) -> bool {
     core.config.cluster_enabled && totals.standalone_port.is_none()
 }
 
 /// The fields of CLUSTER INFO.
 pub fn cluster_fields(core: &Core, cluster: &Cluster) -> Fields {
-    let (me, stats) = (cluster.myself(), &cluster.peers().stats);
+    let me = cluster.myself();
+    let stats = &cluster.peers().stats;
     let my_epoch = cluster.nodes()[cluster.nodes().primary_of(me).unwrap_or(me)].config_epoch;
-    let is_ok = cluster.routing().state() == State::Ok;
+    let is_ok = cluster.routing().state() == ClusterState::Ok;
+
     let mut fields = Fields::default();
     fields.add("cluster_state", Status(is_ok, if is_ok { "ok" } else { "fail" }));
     fields.add("cluster_slots_assigned", cluster.slots().assigned());
     fields.add("cluster_slots_ok", cluster.routing().slots_ok());
     fields.add("cluster_slots_pfail", cluster.routing().slots_pfail());
     fields.add("cluster_slots_fail", cluster.routing().slots_fail());
+
     for (name, is_voter_only) in [("nodes", false), ("voting_nodes", true)] {
         for (state, flag) in [("pfail", NodeFlags::PFAIL), ("fail", NodeFlags::FAIL)] {
             let flagged = cluster.nodes().iter().filter(|(_, node)| node.is(flag));
@@ -174,10 +188,12 @@ pub fn cluster_fields(core: &Core, cluster: &Cluster) -> Fields {
             fields.add(format!("cluster_{name}_{state}"), count);
         }
     }
+
     fields.add("cluster_known_nodes", cluster.nodes().len());
     fields.add("cluster_size", cluster.routing().size());
     fields.add("cluster_current_epoch", cluster.leaders().current_epoch().0);
     fields.add("cluster_my_epoch", my_epoch.0);
+
     for (direction, counts) in [("sent", stats.sent), ("received", stats.received)] {
         for (kind, count) in MessageKind::ALL.into_iter().zip(counts) {
             if count > 0 {
@@ -196,16 +212,18 @@ pub fn cluster_fields(core: &Core, cluster: &Cluster) -> Fields {
             fields.add(format!("cluster_stats_{name}_{direction}"), sum);
         }
     }
+
     fields.add("total_cluster_links_buffer_limit_exceeded", stats.link_buffer_limit_exceeded);
     slot_migrations(core, cluster, &mut fields);
     autopilot(core, cluster, &mut fields);
     fields
 }
 
-/// Names of keys are left to CLUSTER AUTOPILOT, which needs more rights.
+/// Adds the autopilot's fields. Key names appear only in CLUSTER AUTOPILOT, which requires more
+/// permissions.
 fn autopilot(core: &Core, cluster: &Cluster, fields: &mut Fields) {
     let status = core.autopilot_status();
-    if status.activity != Activity::Off {
+    if status.activity != AutopilotActivity::Off {
         fields.add(
             "cluster_id",
             cluster.peers().cluster_id().map(|id| format!("{id:016x}")).unwrap_or_default(),
@@ -216,31 +234,38 @@ fn autopilot(core: &Core, cluster: &Cluster, fields: &mut Fields) {
         fields.add("cluster_autopilot_lost_slots", status.lost_slots);
         fields.add("cluster_autopilot_warnings", status.warnings.len());
     }
-    // Like the counters of messages, these fields are left out while they are 0.
-    let Some(troubles) = core.autopilot.as_ref().map(|it| it.troubles()) else { return };
-    for (kind, count) in troubles.counts().into_iter().filter(|&(_, count)| count > 0) {
-        fields.add(format!("cluster_troubles_{kind}"), count);
+
+    // Like the message counters, these fields are omitted while they are 0.
+    let Some(issues) = core.autopilot.as_ref().map(|autopilot| autopilot.health_issues()) else {
+        return;
+    };
+    for (kind, count) in issues.counts().into_iter().filter(|&(_, count)| count > 0) {
+        fields.add(format!("cluster_health_issues_{kind}"), count);
     }
-    if troubles.failovers() > 0 {
-        fields.add("cluster_failovers", troubles.failovers());
+    if issues.failovers() > 0 {
+        fields.add("cluster_failovers", issues.failovers());
     }
 }
 
 /// The sums over all running atomic migrations.
 fn slot_migrations(core: &Core, cluster: &Cluster, fields: &mut Fields) {
-    let (migrations, now_ms) = (&core.migration.slots, core.now.ms());
-    let sum =
-        |figure: fn(&Facts) -> u64| migrations.running().map(|it| figure(&it.facts)).sum::<u64>();
+    let migrations = &core.migration.slots;
+    let now_ms = core.now.ms();
+    let sum = |metric: fn(&MigrationSummary) -> u64| {
+        migrations.running().map(|job| metric(&job.summary)).sum::<u64>()
+    };
     let remaining_ms = migrations.running().filter_map(|job| job.remaining_ms(now_ms)).max();
+
     fields.add("cluster_slot_migration_active_tasks", migrations.running().count());
-    fields.add("cluster_slot_migration_bytes", sum(|facts| facts.bytes));
-    fields.add("cluster_slot_migration_keys", sum(|facts| facts.keys));
-    fields.add("cluster_slot_migration_keys_total", sum(|facts| facts.keys_total));
+    fields.add("cluster_slot_migration_bytes", sum(|summary| summary.bytes));
+    fields.add("cluster_slot_migration_keys", sum(|summary| summary.keys));
+    fields.add("cluster_slot_migration_keys_total", sum(|summary| summary.keys_total));
     fields.add(
         "cluster_slot_migration_remaining_seconds",
         Decimal(remaining_ms.unwrap_or(0) as f64 / 1e3, 3),
     );
-    fields.add("cluster_slot_migration_unsettled", cluster.slot_states().unsettled_slots().len());
+    fields
+        .add("cluster_slot_migration_pending_slots", cluster.slot_states().unsettled_slots().len());
     fields.add("cluster_slot_migration_hidden_keys", core.keyspace.hidden_keys());
 }
 

@@ -3,44 +3,48 @@
 use base::io::clock;
 
 use super::Totals;
-use crate::clients::pubsub::Kind;
+use crate::clients::pubsub::SubscriptionKind;
 use crate::core::Core;
-use crate::migration::slots::Operation;
+use crate::migration::slots::MigrationOperation;
+use crate::observe::fields::FieldValue::Decimal;
 use crate::observe::fields::Fields;
-use crate::observe::fields::Value::Decimal;
 use crate::observe::rates::Rate;
 
 pub(super) fn stats(core: &Core, _: &Totals, fields: &mut Fields) {
     traffic(core, fields);
     keys(core, fields);
-    fields.add("pubsub_channels", core.clients.pubsub().len(Kind::Channel));
-    fields.add("pubsub_patterns", core.clients.pubsub().len(Kind::Pattern));
-    fields.add("pubsubshard_channels", core.clients.pubsub().len(Kind::Shard));
+    fields.add("pubsub_channels", core.clients.pubsub().len(SubscriptionKind::Channel));
+    fields.add("pubsub_patterns", core.clients.pubsub().len(SubscriptionKind::Pattern));
+    fields.add("pubsubshard_channels", core.clients.pubsub().len(SubscriptionKind::Shard));
     fields.add("latest_fork_usec", 0);
-    fields.add("total_forks", core.snapshots.figures().forks);
+    fields.add("total_forks", core.snapshots.stats().forks);
     fields.add("migrate_cached_sockets", core.migration.kept());
     fields.add("slave_expires_tracked_keys", core.keyspace.local_expires_len());
+
     defragmentation(core, fields);
     fields.add("tracking_total_keys", core.clients.tracking().keys());
     fields.add("tracking_total_items", core.clients.tracking().items());
     fields.add("tracking_total_prefixes", core.clients.tracking().prefixes());
     if core.ports.has_standalone() {
         fields.add("total_forwarded_requests", core.stats.forwarded_requests);
-        fields.add("forwarding_links", core.forwarding.links());
+        fields.add("forwarding_links", core.proxy.links());
     }
+
     fields.add("unexpected_error_replies", core.stats.unexpected_errors);
     fields.add("total_error_replies", core.stats.errors_total);
     fields.add(
         "dump_payload_sanitizations",
-        core.stats.dump_payload_sanitizations + core.snapshots.figures().sanitizations,
+        core.stats.dump_payload_sanitizations + core.snapshots.stats().sanitizations,
     );
     turns(core, fields);
+
     fields.add("acl_access_denied_auth", core.stats.acl_denied_auth);
     fields.add("acl_access_denied_cmd", core.stats.acl_denied_commands);
     fields.add("acl_access_denied_key", core.stats.acl_denied_keys);
     fields.add("acl_access_denied_channel", core.stats.acl_denied_channels);
     fields.add("acl_access_denied_tls_cert", core.stats.acl_denied_certificates);
     fields.add("acl_access_denied_db", core.stats.acl_denied_databases);
+
     let slow = core.stats.slow_commands;
     fields.add("slowlog_commands_count", slow.count);
     fields.add("slowlog_commands_time_ms_max", Decimal(slow.longest_us as f64 / 1000.0, 2));
@@ -54,17 +58,18 @@ pub(super) fn hot_keys(core: &Core, _: &Totals, fields: &mut Fields) {
 }
 
 fn defragmentation(core: &Core, fields: &mut Fields) {
-    let figures = core.memory.defrag().figures();
-    fields.add("active_defrag_hits", figures.moved);
-    fields.add("active_defrag_misses", figures.kept);
-    fields.add("active_defrag_key_hits", figures.keys_moved);
-    fields.add("active_defrag_key_misses", figures.keys_kept);
+    let stats = core.memory.defrag().stats();
+    fields.add("active_defrag_hits", stats.moved);
+    fields.add("active_defrag_misses", stats.kept);
+    fields.add("active_defrag_key_hits", stats.keys_moved);
+    fields.add("active_defrag_key_misses", stats.keys_kept);
     fields.add("total_active_defrag_time", core.memory.defrag().total_us() / 1000);
     fields.add("current_active_defrag_time", core.memory.defrag().current_us() / 1000);
 }
 
 fn traffic(core: &Core, fields: &mut Fields) {
-    let (stats, rates) = (&core.stats, core.stats.rates());
+    let stats = &core.stats;
+    let rates = stats.rates();
     let kilobytes = |rate: &Rate| Decimal(rate.mean() as f64 / 1024.0, 2);
     fields.add("total_connections_received", stats.connections_received);
     fields.add("total_commands_processed", stats.commands_processed);
@@ -74,8 +79,14 @@ fn traffic(core: &Core, fields: &mut Fields) {
     fields.add("total_net_repl_input_bytes", stats.net_repl_input_bytes);
     fields.add("total_net_repl_output_bytes", stats.net_repl_output_bytes);
     let migrations = &core.migration.slots;
-    fields.add("total_net_cluster_slot_import_bytes", migrations.total_bytes(Operation::Import));
-    fields.add("total_net_cluster_slot_export_bytes", migrations.total_bytes(Operation::Export));
+    fields.add(
+        "total_net_cluster_slot_import_bytes",
+        migrations.total_bytes(MigrationOperation::Import),
+    );
+    fields.add(
+        "total_net_cluster_slot_export_bytes",
+        migrations.total_bytes(MigrationOperation::Export),
+    );
     fields.add("instantaneous_input_kbps", kilobytes(&rates.net_input));
     fields.add("instantaneous_output_kbps", kilobytes(&rates.net_output));
     fields.add("instantaneous_input_repl_kbps", kilobytes(&rates.net_repl_input));
@@ -91,6 +102,7 @@ fn keys(core: &Core, fields: &mut Fields) {
     // How long memory has been above maxmemory, if it still is.
     let exceeded_since = stats.eviction_exceeded_since_us;
     let exceeded_us = exceeded_since.map_or(0, |since| clock::monotonic_us().saturating_sub(since));
+
     fields.add("expired_keys", stats.expired_keys);
     fields.add("expired_keys_active", stats.expired_keys_active);
     fields.add("expired_subkeys", stats.expired_subkeys);
@@ -109,8 +121,10 @@ fn keys(core: &Core, fields: &mut Fields) {
     fields.add("keyspace_misses", stats.misses);
 }
 
+/// Adds the fields about socket I/O, client buffers and event-loop iterations.
 fn turns(core: &Core, fields: &mut Fields) {
-    let (stats, rates) = (&core.stats, core.stats.rates());
+    let stats = &core.stats;
+    let rates = stats.rates();
     fields.add("total_reads_processed", stats.reads_processed);
     fields.add("total_writes_processed", stats.writes_processed);
     fields.add("io_threaded_reads_processed", 0);

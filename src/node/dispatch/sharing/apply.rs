@@ -1,22 +1,26 @@
-//! Gives the shared items their effect on this node. A value comes from a peer or a file, so it
-//! passes the checks of the command that would set it.
+//! Applies cluster-wide items to this node. The values come from a peer or a file, so they are
+//! validated in the same way as by the command that would set them.
+//!
+//! A *cluster-wide item* is a user, a directive, a function library or an index definition that all
+//! nodes share (`cluster::shared`). This file applies users and directives itself, and calls the
+//! code that handles the other two.
 
-use cluster::shared::{Item, Items, Kind, Value};
+use cluster::shared::{Item, ItemKind, ItemValue, Items};
 
 use crate::acl::{DEFAULT_USER, RulesError, has_blanks};
-use crate::config::{self, Caller, Change, Config, OPEN_BUS};
+use crate::config::{self, Config, ConfigCaller, ConfigChange, OPEN_BUS};
 use crate::core::{Core, Task};
-use crate::dispatch::{Table, rights};
+use crate::dispatch::{Table, permissions};
 use crate::migration::libraries;
 
-/// How long a receipt waits for a library. A replica gets the library through the log, and a
-/// primary may have to wait for the end of a pause.
+/// How long this node delays acknowledging a library that it has not loaded yet. A replica receives
+/// the library through replication, and a primary may have to wait for a pause to end.
 const LIBRARY_MS: u64 = 1000;
 
-/// Applies the directives at the start, before the parts of the node read them.
+/// Applies the cluster-wide directives at startup, before anything reads the configuration.
 pub fn directives_at_start(items: &Items, config: &mut Config) {
     for item in items.in_force() {
-        let Some(name) = item.subject(Kind::Directive) else { continue };
+        let Some(name) = item.subject(ItemKind::Directive) else { continue };
         match set_directive(config, name, &item.value) {
             Ok(_) => log_override(item),
             Err(reason) => log::warn!("This node cannot apply {}: {reason}", item.name),
@@ -24,13 +28,15 @@ pub fn directives_at_start(items: &Items, config: &mut Config) {
     }
 }
 
-/// Applies the users at the start. An error must end the start, because the files may allow more.
+/// Applies the cluster-wide users at startup. An error must abort the startup, because the local
+/// files may grant more permissions.
 pub fn users_at_start(items: &Items, core: &mut Core, table: &Table) -> Result<(), String> {
     for item in items.in_force() {
-        let Some(name) = item.subject(Kind::User) else { continue };
+        let Some(name) = item.subject(ItemKind::User) else { continue };
         let is_in_files = core.acl.by_name(name).is_some();
-        set_user(core, table, name, &item.value)
-            .map_err(|reason| format!("Cannot apply the shared item {}: {reason}", item.name))?;
+        set_user(core, table, name, &item.value).map_err(|reason| {
+            format!("Cannot apply the cluster-wide item {}: {reason}", item.name)
+        })?;
         if is_in_files {
             log_override(item);
         }
@@ -39,30 +45,38 @@ pub fn users_at_start(items: &Items, core: &mut Core, table: &Table) -> Result<(
 }
 
 fn log_override(item: &Item) {
-    log::info!("The shared item {} overrides the configuration of this node.", item.name);
+    log::info!("The cluster-wide item {} overrides the configuration of this node.", item.name);
 }
 
-/// Applies the new items. Call this at the end of a turn, before the cluster sends its receipts.
+/// Applies new items. Call this at the end of an event-loop iteration, before the cluster
+/// acknowledges them.
 #[inline]
 pub fn poll(core: &mut Core, table: &Table) {
     crate::module::follow_shared_items(core);
-    if core.cluster.as_ref().is_some_and(|it| it.shared().is_due() || it.shared().has_unapplied()) {
+    if core
+        .cluster
+        .as_ref()
+        .is_some_and(|cluster| cluster.shared().is_due() || cluster.shared().has_unapplied())
+    {
         poll_now(core, table);
     }
 }
 
+/// Applies the pending items, and reports the outcome of each to the cluster.
 #[cold]
 fn poll_now(core: &mut Core, table: &Table) {
     super::end_abandoned_change(core);
     core.load_shared_libraries();
+
     let Some(cluster) = &core.cluster else { return };
     let is_next = |&(item, since_ms): &(&Item, u64)| {
         !libraries::differs(item, &core.scripts) || core.now.ms() >= since_ms + LIBRARY_MS
     };
     let items = cluster.shared().unapplied().filter(is_next).map(|(item, _)| item.clone());
+
     for item in items.collect::<Vec<_>>() {
-        let outcome = match (item.subject(Kind::User), item.subject(Kind::Directive)) {
-            _ if item.value == Value::Forgotten => Ok(()),
+        let outcome = match (item.subject(ItemKind::User), item.subject(ItemKind::Directive)) {
+            _ if item.value == ItemValue::Forgotten => Ok(()),
             (Some(name), _) => set_user(core, table, name, &item.value),
             (_, Some(name)) => reconfigure(core, name, &item.value),
             (None, None) => check_module_is_included(&item),
@@ -73,10 +87,11 @@ fn poll_now(core: &mut Core, table: &Table) {
     }
 }
 
-/// Refuses an index definition that this build cannot follow, so that the operator learns of it.
+/// Reports an error for an index definition whose module is not in this build, so that the operator
+/// finds out.
 fn check_module_is_included(item: &Item) -> Result<(), String> {
     for module in crate::module::omitted() {
-        let subject = module.item_prefix.and_then(|prefix| item.subject(Kind::Module(prefix)));
+        let subject = module.item_prefix.and_then(|prefix| item.subject(ItemKind::Module(prefix)));
         if subject.is_some() && item.value.text().is_some() {
             return Err(format!("this build lacks the feature {}", module.feature));
         }
@@ -84,7 +99,8 @@ fn check_module_is_included(item: &Item) -> Result<(), String> {
     Ok(())
 }
 
-fn set_user(core: &mut Core, table: &Table, name: &[u8], value: &Value) -> Result<(), String> {
+/// Replaces a user with the rules in `value`, or deletes the user if `value` has none.
+fn set_user(core: &mut Core, table: &Table, name: &[u8], value: &ItemValue) -> Result<(), String> {
     let narrowed = match value.text() {
         _ if has_blanks(name) => return Err("the name has a space".into()),
         None if name == DEFAULT_USER => return Err("the default user cannot be removed".into()),
@@ -94,31 +110,40 @@ fn set_user(core: &mut Core, table: &Table, name: &[u8], value: &Value) -> Resul
         }
         Some(text) => {
             let rules = [&b"reset"[..]].into_iter().chain(text.split(|&byte| byte == b' '));
-            let context = rights::rule_context(core, table);
+            let context = permissions::rule_context(core, table);
             // The error leaves out the rule, which may be the hash of a password.
-            core.acl.set_user(name, &Vec::from_iter(rules), context).map_err(|it| match it {
-                RulesError::OpenSelector(_) => "a selector does not end".into(),
-                RulesError::Rule(_, error) => error.to_string(),
-                RulesError::OpenBus => OPEN_BUS.into(),
-            })?
+            core.acl.set_user(name, &Vec::from_iter(rules), context).map_err(
+                |error| match error {
+                    RulesError::OpenSelector(_) => "a selector does not end".into(),
+                    RulesError::Rule(_, error) => error.to_string(),
+                    RulesError::OpenBus => OPEN_BUS.into(),
+                },
+            )?
         }
     };
-    // This cannot wait for further items, because a new user may get the ID of a deleted one.
+
+    // Do this now rather than after all items, because a new user may reuse a deleted user's ID.
     core.users_changed(None, narrowed.as_slice(), false);
     Ok(())
 }
 
-fn set_directive(config: &mut Config, name: &[u8], value: &Value) -> Result<Change, String> {
+/// Sets a directive in `config`, without its side effects. Fails unless it can be cluster-wide.
+fn set_directive(
+    config: &mut Config,
+    name: &[u8],
+    value: &ItemValue,
+) -> Result<ConfigChange, String> {
     match (config::sharable(name), value.text()) {
-        (Some(directive), Some(text)) if directive.name.as_bytes() == name => {
-            config.set_many(&[(name, text)], Caller::default()).map_err(|error| error.to_string())
-        }
+        (Some(directive), Some(text)) if directive.name.as_bytes() == name => config
+            .set_many(&[(name, text)], ConfigCaller::default())
+            .map_err(|error| error.to_string()),
         _ if config::lookup(name).is_none() => Err("this build lacks the directive".into()),
         _ => Err("this directive belongs to one node".into()),
     }
 }
 
-fn reconfigure(core: &mut Core, name: &[u8], value: &Value) -> Result<(), String> {
+/// Sets a directive on a running node, and schedules its side effects.
+fn reconfigure(core: &mut Core, name: &[u8], value: &ItemValue) -> Result<(), String> {
     let change = set_directive(&mut core.config, name, value)?;
     core.directives_set([name]);
     core.tasks.push(Task::Reconfigure { client: None, change, sets_password: false });

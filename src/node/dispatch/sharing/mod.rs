@@ -1,6 +1,9 @@
-//! Commands that change the shared items (`cluster/protocol/shared/`). Such a command has no effect
-//! of its own. Its handler computes what the result would be, and [`run`] makes items of that. Then
-//! `apply.rs` gives them their effect, on this node as on all others. So a refusal undoes nothing.
+//! Commands that change *cluster-wide items*: named values, such as users and settings, that all
+//! nodes share (`cluster::shared`).
+//!
+//! Such a command has no direct effect. Its handler computes the desired result, and [`run`]
+//! publishes that as items. `apply.rs` then applies the items on every node, including this one, so
+//! there is nothing to undo if the change is refused.
 
 pub mod apply;
 
@@ -10,7 +13,7 @@ use base::io::clock;
 use base::resp::{Args, Error, Reply};
 use base::slots::Slot;
 use cluster::Cluster;
-use cluster::shared::{EXPOSED, Kind, Progress, Text, Value, Version};
+use cluster::shared::{ChangeProgress, EXPOSED, ItemKind, ItemText, ItemValue, ItemVersion};
 
 use super::Context;
 use super::command::{Command, Flags};
@@ -19,41 +22,47 @@ use crate::clients::client::{Awaited, Deadline};
 use crate::clients::{Client, ClientId};
 use crate::config;
 use crate::core::Core;
-use crate::forward::is_reachable;
+use crate::proxy::is_reachable;
 
-/// The primary of this slot makes all changes, so they have one order.
+/// The primary of this slot makes all changes, which gives them a total order.
 pub(super) const SLOT: Slot = Slot(0);
 pub(super) const NOT_ALONE: &str =
     "This command changes all nodes, so it cannot be in a transaction";
-/// A command waits this long and for two node timeouts. By then, a silent node counts as failing.
-const PATIENCE_MS: u64 = 2000;
+/// A command waits for two node timeouts plus this margin. By then, a node that does not respond
+/// has been flagged as failing.
+const WAIT_MARGIN_MS: u64 = 2000;
 
 /// The new value for each name that a command changes.
-pub type Values = BTreeMap<Text, Value>;
+pub type ItemValues = BTreeMap<ItemText, ItemValue>;
 
-/// Whether a request on the standalone port changes shared items, and so needs the primary of
-/// slot 0.
+/// Returns true if a request in proxy mode changes cluster-wide items, and must therefore run on
+/// the primary of slot 0.
 pub fn goes_to_cluster(command: &Command, args: Args<'_>) -> bool {
     command.flags.contains(Flags::SHARES)
         && match command.full_name {
-            "config|set" => args.iter_from(2).step_by(2).any(|it| config::sharable(it).is_some()),
-            "cluster|shared" => args.get(2).is_some_and(|it| it.eq_ignore_ascii_case(b"forget")),
+            "config|set" => {
+                args.iter_from(2).step_by(2).any(|name| config::sharable(name).is_some())
+            }
+            "cluster|shared" => {
+                args.get(2).is_some_and(|word| word.eq_ignore_ascii_case(b"forget"))
+            }
             _ => true,
         }
 }
 
-/// Whether the handler must call [`run`], and leave this node as it is.
+/// Returns true if the handler must call [`run`] instead of changing this node directly.
 pub fn is_wanted(ctx: &Context<'_>) -> bool {
-    ctx.client.sees_one_server()
+    ctx.client.is_proxy_client()
         && ctx.core.cluster.is_some()
         && goes_to_cluster(ctx.command, ctx.args)
 }
 
-/// Changes items. The command waits for the first phase, and its handler runs again. Only then does
-/// `plan` compute the values, and write the reply that the client gets after the second phase.
+/// Changes cluster-wide items in two phases. The first call only blocks the client until a quorum
+/// has the same items as this node. The handler then runs again, and `plan` computes the new values
+/// and writes the reply, which the client receives once the values have been distributed.
 pub fn run(
     ctx: &mut Context<'_>,
-    plan: impl FnOnce(&mut Context<'_>, &mut Reply) -> Result<Values, Error>,
+    plan: impl FnOnce(&mut Context<'_>, &mut Reply) -> Result<ItemValues, Error>,
 ) -> Result<(), Error> {
     run_for_slot(ctx, SLOT, plan)
 }
@@ -63,34 +72,44 @@ pub fn slot_of_db(core: &Core, db: usize) -> Slot {
     core.keyspace.slot_of_db(db).unwrap_or(SLOT)
 }
 
-/// Works like [`run`], for items that only the primary of `slot` changes.
+/// Like [`run`], for items that only the primary of `slot` may change.
 pub fn run_for_slot(
     ctx: &mut Context<'_>,
     slot: Slot,
-    plan: impl FnOnce(&mut Context<'_>, &mut Reply) -> Result<Values, Error>,
+    plan: impl FnOnce(&mut Context<'_>, &mut Reply) -> Result<ItemValues, Error>,
 ) -> Result<(), Error> {
     if !ctx.may_block() {
         return Err(Error::err(NOT_ALONE));
     }
-    let (now_ms, unix_ms) = (clock::now_ms(), ctx.unix_ms());
+
+    let now_ms = clock::now_ms();
+    let unix_ms = ctx.unix_ms();
     let cluster = cluster_of(ctx.core)?;
     let change = cluster.shared_mut().take_change(ctx.client.id.0);
     check_writer(cluster, slot)?;
-    let wait_ms = cluster.settings().node_timeout_ms.saturating_mul(2).saturating_add(PATIENCE_MS);
-    if let Some(change) = change.filter(|it| it.progress(cluster, now_ms) == Progress::MayWrite) {
+    let wait_ms =
+        cluster.settings().node_timeout_ms.saturating_mul(2).saturating_add(WAIT_MARGIN_MS);
+
+    if let Some(change) =
+        change.filter(|change| change.progress(cluster, now_ms) == ChangeProgress::MayWrite)
+    {
         let mut reply = Reply { protocol: ctx.client.reply.protocol, ..Reply::default() };
         let values = plan(ctx, &mut reply)?;
         let cluster = cluster_of(ctx.core)?;
-        let least = Version { epoch: cluster.leaders().current_epoch().0, number: unix_ms };
-        let version = cluster.shared_mut().write(values, least, now_ms).map_err(Error::err)?;
+        let min_version =
+            ItemVersion { epoch: cluster.leaders().current_epoch().0, number: unix_ms };
+        let version =
+            cluster.shared_mut().write(values, min_version, now_ms).map_err(Error::err)?;
         let reply = reply.output.iter().flatten().copied().collect();
         cluster.spread_shared_change(change, version, reply);
     }
+
     ctx.block_on_shard(Awaited::Shared, Deadline::At(now_ms.saturating_add(wait_ms)));
     Ok(())
 }
 
-/// Fails if [`run_for_slot`] is bound to fail. For a command that also changes keys.
+/// Fails if [`run_for_slot`] is certain to fail. A command that also modifies keys calls this
+/// first.
 pub fn check_ready(ctx: &Context<'_>, slot: Slot) -> Result<(), Error> {
     let cluster = ctx.core.cluster.as_deref().ok_or(Error::ClusterDisabled)?;
     if !ctx.may_block() {
@@ -110,27 +129,28 @@ fn refusal(reason: impl std::fmt::Display) -> Error {
     Error::err(format_args!("Nothing has changed, because {reason}"))
 }
 
+/// Fails unless this node may change the items that the primary of `slot` is responsible for.
 fn check_writer(cluster: &Cluster, slot: Slot) -> Result<(), Error> {
     if cluster.shared().is_exposed() {
         Err(refusal(EXPOSED))
     } else if cluster.slots().owner(slot) != Some(cluster.myself()) {
         Err(refusal(format_args!("this node is not the primary of slot {}", slot.0)))
     } else if let Some(id) = cluster.shared().outdated_node(cluster.nodes()) {
-        Err(refusal(format_args!("node {id} runs a release without shared items")))
+        Err(refusal(format_args!("node {id} runs a release without cluster-wide items")))
     } else {
         Ok(())
     }
 }
 
-/// How far the command of a waiting client is. Begins its first phase if no other change runs.
-pub(super) fn progress(core: &mut Core, id: ClientId) -> Progress {
-    let Some(cluster) = core.cluster.as_deref_mut() else { return Progress::Ended };
+/// Returns the progress of a blocked client's change, starting it if no other change is running.
+pub(super) fn progress(core: &mut Core, id: ClientId) -> ChangeProgress {
+    let Some(cluster) = core.cluster.as_deref_mut() else { return ChangeProgress::Ended };
     match cluster.shared().change() {
         Some(change) if change.client == id.0 => return change.progress(cluster, clock::now_ms()),
         Some(_) => {}
         None => cluster.begin_shared_change(id.0, core.rng.next_u64()),
     }
-    Progress::Waits
+    ChangeProgress::Waits
 }
 
 /// Ends the wait of a client. Returns the encoded reply to its command.
@@ -141,38 +161,51 @@ pub(super) fn finish(core: &mut Core, id: ClientId) -> Result<Vec<u8>, Error> {
     change.outcome(cluster).map_err(Error::err)
 }
 
-/// Ends the running change if its client has gone, or if a gate has stopped its command.
+/// Cancels the running change if its client has disconnected or a gate has rejected its command.
 pub(super) fn end_abandoned_change(core: &mut Core) {
     let Some(shared) = core.cluster.as_deref_mut().map(Cluster::shared_mut) else { return };
     let Some(client) = shared.change().map(|change| change.client) else { return };
-    let kept = core.clients.by_id(ClientId(client)).and_then(Client::kept_command);
+    let kept = core.clients.by_id(ClientId(client)).and_then(Client::blocked_command);
     if kept.is_none_or(|kept| kept.awaited != Awaited::Shared) {
         shared.take_change(client);
     }
 }
 
-/// The name and the value for a user, or with `None` for its deletion. Refuses what would lock the
-/// nodes out of each other, and what an open bus must not carry.
-pub fn of_user(core: &Core, name: &[u8], user: Option<&User>) -> Result<(Text, Value), Error> {
+/// Returns the item that stores `user`, or deletes the user if that is `None`. Refuses changes that
+/// would lock the nodes out of each other, and secrets that an unauthenticated bus must not carry.
+pub fn of_user(
+    core: &Core,
+    name: &[u8],
+    user: Option<&User>,
+) -> Result<(ItemText, ItemValue), Error> {
     let config = &core.config;
     if config.has_open_bus() && user.is_some_and(User::is_guarded) {
         return Err(refusal(EXPOSED));
     }
+
+    // Is this the user as which the nodes authenticate to each other? That is `masteruser` if it is
+    // set together with `masterauth`, and the default user otherwise.
     let password = config.masterauth.as_deref();
     if name == password.and(config.masteruser.as_deref()).unwrap_or(DEFAULT_USER) {
         // AUTH without a name fails if the default user needs no password.
         let needs_password = password.is_some() && config.masteruser.is_none();
-        let logs_in = |user: &&User| {
-            user.logs_in_with(password) && !(needs_password && user.lacks_password())
+        let can_authenticate = |user: &&User| {
+            user.accepts_password(password) && !(needs_password && user.lacks_password())
         };
-        let Some(user) = user.filter(logs_in) else {
-            return Err(refusal("the nodes could not log in with masteruser and masterauth"));
+        let Some(user) = user.filter(can_authenticate) else {
+            return Err(refusal("the nodes could not authenticate with masteruser and masterauth"));
         };
-        let keeps_rights = core.acl.by_name(name).is_none_or(|(_, old)| user.has_rights_of(old));
-        if !keeps_rights && !user.has_all_rights() {
-            return Err(refusal("the nodes log in as this user (masteruser), and need its rights"));
+
+        let keeps_permissions =
+            core.acl.by_name(name).is_none_or(|(_, old)| user.has_same_permissions(old));
+        if !keeps_permissions && !user.is_unrestricted() {
+            let reason =
+                "the nodes authenticate as this user (masteruser), and need its permissions";
+            return Err(refusal(reason));
         }
     }
-    let value = user.map_or(Value::Deleted, |user| Value::Set(Text(user.rules().to_vec())));
-    Ok((Kind::User.name(name), value))
+
+    let value =
+        user.map_or(ItemValue::Deleted, |user| ItemValue::Set(ItemText(user.rules().to_vec())));
+    Ok((ItemKind::User.name(name), value))
 }

@@ -1,5 +1,13 @@
-//! The source of a migration: sends a snapshot of the slots and then their changes, pauses writes
-//! until the target has all of them, and gives the slots away.
+//! The source side of a slot migration. It sends a snapshot of the slots followed by their changes,
+//! pauses writes until the target has caught up, and then offers the slots to the target.
+//!
+//! [`Export`] covers the whole life of the job, from connecting to the end. While the connection is
+//! open, an [`ExportLink`] does the work and passes through the stages of [`ExportStage`]. The
+//! parent module shows the messages.
+//!
+//! The *transfer offer* is the record with which the source's shard gives up the slots. Once it is
+//! made, the migration can no longer be cancelled. A Valkey target knows no offers
+//! (`lacks_transfer_offers`), and claims the slots after FAILOVER-GRANTED instead.
 
 use std::io;
 
@@ -8,25 +16,25 @@ use base::limits::SYNC_CHUNK_BYTES;
 use base::numbers::parse_i64;
 use base::resp::{Args, write_command};
 use base::text::strerror;
-use cluster::{Cluster, GiveOutcome, MigrationId, NodeId, SlotSet};
+use cluster::{Cluster, MigrationId, NodeId, SlotSet, TransferOutcome};
 use storage::log::Log;
 use storage::rdb::{WriteOptions, dump};
 
-use super::changes::{Changes, FirstKey};
+use super::changes::{FirstKey, SlotChanges};
 use super::handshake;
-use super::pieces::Pieces;
+use super::pieces::SnapshotPieces;
 use super::{
-    Action, Env, Facts, Flow, HEARTBEAT_MS, Operation, Outcome, SlotMigrations, State, fail,
-    message,
+    Flow, HEARTBEAT_MS, JobState, MigrationAction, MigrationEnv, MigrationOperation,
+    MigrationOutcome, MigrationSummary, SlotMigrations, fail, message,
 };
 use crate::clients::{ClientId, Clients};
 use crate::migration::handshake::Handshake;
 use crate::replication::replica_output_limit;
 use crate::snapshot::{self, Snapshots};
 
-/// The connection gets further bytes of the snapshot while it has fewer unsent ones.
+/// More of the snapshot is queued only while the connection has fewer unsent bytes than this.
 const WINDOW_BYTES: usize = 1024 * 1024;
-/// Unused bandwidth is saved for this time, which is longer than the rest of an idle loop.
+/// Unused bandwidth accumulates for this long, which exceeds the sleep of an idle event loop.
 const BURST_MS: u64 = 200;
 /// After FAILOVER-GRANTED, writes stay paused at least this long, as in Valkey.
 const GRANT_MS: u64 = 2000;
@@ -34,16 +42,17 @@ const GRANT_MS: u64 = 2000;
 const LOST: &str = "Connection lost to target. Check CLUSTER GETSLOTMIGRATIONS on the target node \
                     for more information.";
 
-/// The bytes that all exports together may send now (`cluster-slot-migration-max-bandwidth`).
-/// Changes use up bandwidth, but never wait for it.
+/// A token bucket for all exports together (`cluster-slot-migration-max-bandwidth`). Changes
+/// consume bandwidth, but never wait for it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Bandwidth {
+    /// The bytes that may be sent now. Negative if changes have overdrawn it.
     credit_bytes: i64,
     refilled_ms: u64,
 }
 
 impl Bandwidth {
-    pub(super) fn refill(&mut self, env: &Env<'_>) {
+    pub(super) fn refill(&mut self, env: &MigrationEnv<'_>) {
         let rate = env.config.cluster_slot_migration_max_bandwidth;
         let earned = |ms: u64| (rate.saturating_mul(ms) / 1000) as i64;
         let earned_now = earned(env.now.ms() - self.refilled_ms);
@@ -57,46 +66,48 @@ impl Bandwidth {
     }
 }
 
+/// The state of a running export.
 #[allow(clippy::large_enum_variant, reason = "a node has few exports, and each is boxed")]
 pub(super) enum Export {
-    /// The job has not been polled yet, or this shard has yet to take the slots.
+    /// The job has not been polled yet, or this shard has not yet accepted the slots itself.
     Queued,
     Connecting(Handshake),
     /// The event loop must make the connection a client.
     Connected(Handshake),
-    Open(Link),
-    /// The slots are given. `is_sent` is whether the give has gone out on the connection.
-    Given {
+    Open(ExportLink),
+    /// The transfer offer has been made. `is_sent` is whether it has been sent on the connection.
+    Offered {
         client: ClientId,
         is_sent: bool,
     },
 }
 
-pub(super) struct Link {
+/// An export whose connection to the target is established.
+pub(super) struct ExportLink {
     client: ClientId,
-    stage: Stage,
+    stage: ExportStage,
     /// `None` before the snapshot.
-    changes: Option<Changes>,
+    changes: Option<SlotChanges>,
     /// The size of the snapshot, as soon as all of it is sent.
     snapshot_bytes: u64,
-    /// How many of the sent bytes the target has run, as far as it has said so.
+    /// How many of the sent bytes the target has reported as executed.
     confirmed_bytes: u64,
-    /// The number of sent bytes in the last ACK.
+    /// The number of sent bytes that the last `ACK <bytes>` asked the target to confirm.
     asked_bytes: u64,
     heartbeat_ms: u64,
 }
 
-enum Stage {
-    WaitsToSnapshot,
+enum ExportStage {
+    WaitingToSnapshot,
     Snapshotting {
-        pieces: Pieces,
+        pieces: SnapshotPieces,
         /// The keys and the bytes that the snapshot has so far.
         written: (u64, u64),
     },
     Streaming,
-    /// The members of the shard must have the log up to this offset first. If they lagged, they
-    /// would delay the commit of the give, and nobody would serve the slots meanwhile.
-    WaitsToPause(u64),
+    /// Waits until the shard's members have the log up to this offset. If they lagged, they would
+    /// delay the commit of the transfer offer, and nobody would serve the slots meanwhile.
+    WaitingToPause(u64),
     /// `is_granted` is whether the target has asked for the slots.
     Paused {
         since_ms: u64,
@@ -107,23 +118,33 @@ enum Stage {
 
 impl SlotMigrations {
     /// Begins to send slots of this primary to another primary.
-    pub fn begin_export(&mut self, id: MigrationId, target: NodeId, slots: SlotSet, env: &Env<'_>) {
-        let facts = Facts::new(id, slots, [env.cluster.me().id, target], env);
-        self.add(facts, State::Export(Box::new(Export::Queued)));
+    pub fn begin_export(
+        &mut self,
+        id: MigrationId,
+        target: NodeId,
+        slots: SlotSet,
+        env: &MigrationEnv<'_>,
+    ) {
+        let summary = MigrationSummary::new(id, slots, [env.cluster.me().id, target], env);
+        self.add(summary, JobState::Export(Box::new(Export::Queued)));
     }
 
-    /// Begins an export for the planner, unless this node has changed since its report.
+    /// Begins an export for the planner, which rebalances the cluster automatically. Does nothing
+    /// if the order is out of date, because this node is busy or no longer owns the slots.
     pub fn begin_planned(
         &mut self,
         id: MigrationId,
         target: NodeId,
         slots: SlotSet,
-        env: &Env<'_>,
+        env: &MigrationEnv<'_>,
     ) {
         let is_owner = !slots.is_empty() && env.cluster.slots().owns(env.cluster.myself(), &slots);
         if self.is_idle() && is_owner && super::check_start(env.cluster).is_ok() {
-            let facts = Facts::new(id, slots, [env.cluster.me().id, target], env);
-            self.add(Facts { is_planned: true, ..facts }, State::Export(Box::new(Export::Queued)));
+            let summary = MigrationSummary::new(id, slots, [env.cluster.me().id, target], env);
+            self.add(
+                MigrationSummary { is_planned: true, ..summary },
+                JobState::Export(Box::new(Export::Queued)),
+            );
         }
     }
 
@@ -133,10 +154,10 @@ impl SlotMigrations {
         id: MigrationId,
         target: NodeId,
         slots: SlotSet,
-        env: &mut Env<'_>,
+        env: &mut MigrationEnv<'_>,
     ) {
         let refusal = super::check_start(env.cluster).err().or_else(|| {
-            let is_running = self.overlapping(Operation::Export, &slots).is_some();
+            let is_running = self.overlapping(MigrationOperation::Export, &slots).is_some();
             let is_owner = env.cluster.slots().owns(env.cluster.myself(), &slots);
             (is_running || !is_owner).then_some("The slots are moving or have moved elsewhere")
         });
@@ -146,14 +167,14 @@ impl SlotMigrations {
         }
     }
 
-    /// Returns a complete connection, which the caller makes a client.
+    /// Returns a connection whose handshake is complete, for the caller to turn into a client.
     pub fn take_connection(&mut self) -> Option<(MigrationId, Established, Vec<u8>)> {
         self.running.iter_mut().find_map(|job| {
-            let State::Export(export) = &mut job.state else { return None };
+            let JobState::Export(export) = &mut job.state else { return None };
             match std::mem::replace(&mut **export, Export::Queued) {
                 Export::Connected(handshake) => {
                     let (connection, input) = handshake.finish();
-                    Some((job.facts.id, connection, input))
+                    Some((job.summary.id, connection, input))
                 }
                 other => {
                     **export = other;
@@ -163,26 +184,37 @@ impl SlotMigrations {
         })
     }
 
-    /// Follows [`SlotMigrations::take_connection`]. `client` is `None` if the node had no room.
-    pub fn on_connected(&mut self, id: MigrationId, client: Option<ClientId>, env: &mut Env<'_>) {
+    /// Call this after [`SlotMigrations::take_connection`]. `client` is `None` if the node had no
+    /// room for another client.
+    pub fn on_connected(
+        &mut self,
+        id: MigrationId,
+        client: Option<ClientId>,
+        env: &mut MigrationEnv<'_>,
+    ) {
         self.step(env, |job, env| match (&mut job.state, client) {
-            (State::Export(export), Some(client)) if job.facts.id == id => {
+            (JobState::Export(export), Some(client)) if job.summary.id == id => {
                 // Valkey takes the snapshot only after an ACK.
                 env.tell(client, &[b"ACK"]);
-                **export = Export::Open(Link::new(client, env.now.ms()));
+                **export = Export::Open(ExportLink::new(client, env.now.ms()));
                 Flow::Continue(())
             }
-            (State::Export(_), None) if job.facts.id == id => fail(LOST),
+            (JobState::Export(_), None) if job.summary.id == id => fail(LOST),
             _ => Flow::Continue(()),
         });
     }
 
     /// Processes a command that a target has sent on the connection `client`.
-    pub fn on_target_message(&mut self, client: ClientId, args: Args<'_>, env: &mut Env<'_>) {
+    pub fn on_target_message(
+        &mut self,
+        client: ClientId,
+        args: Args<'_>,
+        env: &mut MigrationEnv<'_>,
+    ) {
         self.step(env, |job, env| match &mut job.state {
-            State::Export(export) => match &mut **export {
+            JobState::Export(export) => match &mut **export {
                 Export::Open(link) if link.client == client => {
-                    link.on_message(&mut job.facts, args, env)
+                    link.on_message(&mut job.summary, args, env)
                 }
                 _ => Flow::Continue(()),
             },
@@ -190,30 +222,33 @@ impl SlotMigrations {
         });
     }
 
-    /// Call this when a snapshot with [`snapshot::Purpose::Slots`] has ended.
-    pub fn on_snapshot_end(&mut self, has_succeeded: bool, env: &mut Env<'_>) {
+    /// Call this when a snapshot with [`snapshot::SnapshotPurpose::Slots`] has ended.
+    pub fn on_snapshot_end(&mut self, has_succeeded: bool, env: &mut MigrationEnv<'_>) {
         self.step(env, |job, env| {
-            if let State::Export(export) = &mut job.state
-                && let Export::Open(Link { stage: Stage::Snapshotting { pieces, .. }, .. }) =
-                    &mut **export
+            if let JobState::Export(export) = &mut job.state
+                && let Export::Open(ExportLink {
+                    stage: ExportStage::Snapshotting { pieces, .. },
+                    ..
+                }) = &mut **export
                 && !std::mem::replace(&mut pieces.is_complete, true)
                 && !has_succeeded
             {
-                job.facts.check(env)?;
+                job.summary.check(env)?;
                 return fail("Failed to perform snapshot");
             }
             Flow::Continue(())
         });
     }
 
-    fn links(&self) -> impl Iterator<Item = &Link> {
-        self.exports().filter_map(|it| if let Export::Open(link) = it { Some(link) } else { None })
+    fn links(&self) -> impl Iterator<Item = &ExportLink> {
+        self.exports()
+            .filter_map(|export| if let Export::Open(link) = export { Some(link) } else { None })
     }
 
-    /// Until when the writes of clients must wait, on the clock for timeouts.
+    /// The time, on the monotonic clock, until which client writes must be paused.
     pub fn paused_until_ms(&self) -> Option<u64> {
-        let until = |link: &Link| match link.stage {
-            Stage::Paused { until_ms, .. } => Some(until_ms),
+        let until = |link: &ExportLink| match link.stage {
+            ExportStage::Paused { until_ms, .. } => Some(until_ms),
             _ => None,
         };
         self.links().filter_map(until).max()
@@ -225,7 +260,7 @@ impl SlotMigrations {
         self.links().filter_map(|link| Some(link.changes.as_ref()?.next)).min()
     }
 
-    /// The memory of all that exports have not sent yet.
+    /// The memory used by data that exports have not sent yet.
     pub fn unsent_bytes(&self, clients: &Clients) -> usize {
         self.exports().map(|export| export.unsent_bytes(clients)).sum()
     }
@@ -236,26 +271,27 @@ impl Export {
         match self {
             Export::Queued | Export::Connecting(_) | Export::Connected(_) => "connecting",
             Export::Open(link) => match link.stage {
-                Stage::WaitsToSnapshot => "waiting-to-snapshot",
-                Stage::Snapshotting { .. } => "snapshotting",
-                Stage::Streaming => "replicating",
-                Stage::WaitsToPause(_) => "waiting-to-pause",
-                Stage::Paused { is_granted: false, .. } => "failover-paused",
-                Stage::Paused { is_granted: true, .. } => "failover-granted",
+                ExportStage::WaitingToSnapshot => "waiting-to-snapshot",
+                ExportStage::Snapshotting { .. } => "snapshotting",
+                ExportStage::Streaming => "replicating",
+                ExportStage::WaitingToPause(_) => "waiting-to-pause",
+                ExportStage::Paused { is_granted: false, .. } => "failover-paused",
+                ExportStage::Paused { is_granted: true, .. } => "failover-granted",
             },
-            Export::Given { .. } => "failover-granted",
+            Export::Offered { .. } => "failover-granted",
         }
     }
 
+    /// What the export is waiting for, as text for the status commands.
     pub(super) fn obstacle(&self) -> &'static str {
         match self {
-            Export::Open(Link { stage: Stage::WaitsToSnapshot, .. }) => {
+            Export::Open(ExportLink { stage: ExportStage::WaitingToSnapshot, .. }) => {
                 "Waits for a save, a rewrite, the snapshot of a replica or another migration"
             }
-            Export::Open(Link { stage: Stage::Streaming, .. }) => {
+            Export::Open(ExportLink { stage: ExportStage::Streaming, .. }) => {
                 "Waits until the target and its replicas have the snapshot"
             }
-            Export::Given { .. } => "Waits until the target has taken the slots",
+            Export::Offered { .. } => "Waits until the target has taken the slots",
             _ => "",
         }
     }
@@ -265,269 +301,323 @@ impl Export {
         link.waiting_bytes() + link.output_bytes(clients)
     }
 
-    /// A target that has been granted the slots may have taken them.
-    pub(super) fn may_cancel(&self, facts: &Facts, cluster: &Cluster) -> bool {
+    /// Cancelling is unsafe once the target may have accepted the slots.
+    pub(super) fn may_cancel(&self, summary: &MigrationSummary, cluster: &Cluster) -> bool {
         match self {
-            Export::Open(Link { stage: Stage::Paused { is_granted: true, .. }, .. }) => {
-                !cluster.nodes().knows_no_gives(&facts.target)
-            }
-            Export::Given { .. } => false,
+            Export::Open(ExportLink {
+                stage: ExportStage::Paused { is_granted: true, .. },
+                ..
+            }) => !cluster.nodes().lacks_transfer_offers(&summary.target),
+            Export::Offered { .. } => false,
             _ => true,
         }
     }
 
+    /// Whether the snapshot can advance without an I/O event. `left` is the unused bandwidth.
     pub(super) fn has_work(
         &self,
         left: Bandwidth,
         clients: &Clients,
         snapshots: &Snapshots,
     ) -> bool {
-        let Export::Open(link @ Link { stage: Stage::Snapshotting { pieces, .. }, .. }) = self
-        else {
-            return false;
-        };
+        let Export::Open(link) = self else { return false };
+        let ExportStage::Snapshotting { pieces, .. } = &link.stage else { return false };
+
         let may_send = left.credit_bytes > 0 && link.output_bytes(clients) < WINDOW_BYTES;
-        may_send && pieces.can_pop(snapshots)
+        (may_send && pieces.can_pop(snapshots))
             || pieces.can_take_early(snapshots)
             || pieces.are_all_sent()
     }
 
+    /// Advances the export as far as possible without waiting.
     pub(super) fn poll(
         &mut self,
-        facts: &mut Facts,
+        summary: &mut MigrationSummary,
         first_key: FirstKey<'_>,
         bandwidth: &mut Bandwidth,
-        env: &mut Env<'_>,
+        env: &mut MigrationEnv<'_>,
     ) -> Flow {
-        if let Export::Given { client, is_sent } = self {
-            if !*is_sent && let Some(give) = env.cluster.committed_give(&facts.slots) {
-                env.tell(*client, &[b"FAILOVER-GRANTED", &give]);
+        if let Export::Offered { client, is_sent } = self {
+            if !*is_sent && let Some(offer) = env.cluster.committed_offer(&summary.slots) {
+                env.tell(*client, &[b"FAILOVER-GRANTED", &offer]);
                 *is_sent = true;
             }
-            return match env.cluster.slot_states().give_outcome(&facts.slots) {
-                GiveOutcome::Open => Flow::Continue(()),
-                GiveOutcome::Taken => Flow::Break(Outcome::Success),
-                GiveOutcome::Returned => fail("The target has not taken the slots"),
+            return match env.cluster.slot_states().transfer_outcome(&summary.slots) {
+                TransferOutcome::Pending => Flow::Continue(()),
+                TransferOutcome::Accepted => Flow::Break(MigrationOutcome::Success),
+                TransferOutcome::Returned => fail("The target has not taken the slots"),
             };
         }
-        self.check_owner(facts, env.cluster)?;
+
+        self.check_owner(summary, env.cluster)?;
         match self {
             Export::Queued => {
-                facts.check(env)?;
-                if env.cluster.slot_states().has_in_shard(&facts.slots) {
-                    *self = Export::Connecting(handshake::begin(facts, env)?);
-                    return self.poll(facts, first_key, bandwidth, env);
+                summary.check(env)?;
+                if env.cluster.slot_states().has_in_shard(&summary.slots) {
+                    *self = Export::Connecting(handshake::begin(summary, env)?);
+                    return self.poll(summary, first_key, bandwidth, env);
                 }
             }
             Export::Connecting(handshake) => {
-                facts.check(env)?;
-                if handshake::poll(handshake, facts, env)?
+                summary.check(env)?;
+                if handshake::poll(handshake, summary, env)?
                     && let Export::Connecting(handshake) = std::mem::replace(self, Export::Queued)
                 {
-                    facts.note_heard(env);
+                    summary.note_heard(env);
                     *self = Export::Connected(handshake);
                 }
             }
             Export::Open(link) => {
-                link.poll(facts, first_key, bandwidth, env)?;
-                if link.gives(facts, env)? {
-                    *self = Export::Given { client: link.client, is_sent: false };
+                link.poll(summary, first_key, bandwidth, env)?;
+                if link.try_offer(summary, env)? {
+                    *self = Export::Offered { client: link.client, is_sent: false };
                 }
             }
-            Export::Connected(_) | Export::Given { .. } => {}
+            Export::Connected(_) | Export::Offered { .. } => {}
         }
         Flow::Continue(())
     }
 
-    fn check_owner(&self, facts: &Facts, cluster: &Cluster) -> Flow {
-        // If the slots were away for a moment, the target would lack their changes from that time.
+    /// Ends the export if this node no longer serves the slots. That is a success if the target has
+    /// taken them after FAILOVER-GRANTED, and a failure otherwise.
+    fn check_owner(&self, summary: &MigrationSummary, cluster: &Cluster) -> Flow {
+        // If the slots had been elsewhere for a moment, the target would miss the changes made
+        // then.
         let is_served =
-            matches!(self, Export::Queued) || cluster.slot_states().has_in_shard(&facts.slots);
-        if cluster.slots().owns(cluster.myself(), &facts.slots)
+            matches!(self, Export::Queued) || cluster.slot_states().has_in_shard(&summary.slots);
+        if cluster.slots().owns(cluster.myself(), &summary.slots)
             && is_served
             && !cluster.role().is_recovering()
         {
             return Flow::Continue(());
         }
-        let target = cluster.nodes().find(&facts.target);
-        if !self.may_cancel(facts, cluster)
-            && target.is_some_and(|it| cluster.slots().owns(it, &facts.slots))
+
+        let target = cluster.nodes().find(&summary.target);
+        if !self.may_cancel(summary, cluster)
+            && target.is_some_and(|node| cluster.slots().owns(node, &summary.slots))
         {
-            return Flow::Break(Outcome::Success);
+            return Flow::Break(MigrationOutcome::Success);
         }
         fail("Slots are no longer owned by myself")
     }
 
     /// Asserts that no change of the slots can miss the target.
-    pub(super) fn check(&self, facts: &Facts, log: &Log, clients: &Clients) {
+    pub(super) fn check(&self, summary: &MigrationSummary, log: &Log, clients: &Clients) {
         let Export::Open(link) = self else { return };
-        let sent = [link.snapshot_bytes, link.confirmed_bytes, link.asked_bytes, facts.bytes];
+        let sent = [link.snapshot_bytes, link.confirmed_bytes, link.asked_bytes, summary.bytes];
         assert!(sent.is_sorted(), "the target confirms only bytes that are sent");
-        let has_begun = !matches!(link.stage, Stage::WaitsToSnapshot);
+        let has_begun = !matches!(link.stage, ExportStage::WaitingToSnapshot);
         assert_eq!(link.changes.is_some(), has_begun, "the changes begin with the snapshot");
-        if let Some(Changes { next, .. }) = &link.changes {
+        if let Some(SlotChanges { next, .. }) = &link.changes {
             let is_kept = log.has_exports() && (log.start()..=log.end()).contains(next);
             assert!(is_kept, "the log has each unread change");
         }
-        if let Stage::Paused { .. } = link.stage {
+        if let ExportStage::Paused { .. } = link.stage {
             assert!(clients.pause().mode().is_some(), "no client writes after PAUSED");
         }
     }
 
     /// Releases what an ending job holds.
-    pub(super) fn stop(&mut self, facts: &Facts, outcome: &Outcome, env: &mut Env<'_>) {
+    pub(super) fn stop(
+        &mut self,
+        summary: &MigrationSummary,
+        outcome: &MigrationOutcome,
+        env: &mut MigrationEnv<'_>,
+    ) {
         match self {
-            Export::Open(Link { client, stage, .. }) => {
-                if matches!(stage, Stage::Snapshotting { pieces, .. } if !pieces.is_complete) {
+            Export::Open(ExportLink { client, stage, .. }) => {
+                if matches!(stage, ExportStage::Snapshotting { pieces, .. } if !pieces.is_complete)
+                {
                     env.snapshots.cancel(env.keyspace);
                 }
-                env.actions.push(Action::Close(*client));
+                env.actions.push(MigrationAction::Close(*client));
             }
-            Export::Given { client, .. } => env.actions.push(Action::Close(*client)),
+            Export::Offered { client, .. } => env.actions.push(MigrationAction::Close(*client)),
             Export::Queued | Export::Connecting(_) | Export::Connected(_) => {
-                let reason =
-                    if let Outcome::Failed(reason) = outcome { reason } else { "Cancelled" };
-                env.cluster.refuse_export(facts.id, &facts.target, reason);
+                let reason = if let MigrationOutcome::Failed(reason) = outcome {
+                    reason
+                } else {
+                    "Cancelled"
+                };
+                env.cluster.refuse_export(summary.id, &summary.target, reason);
             }
         }
     }
 }
 
-impl Link {
-    fn new(client: ClientId, heartbeat_ms: u64) -> Link {
-        let (stage, changes) = (Stage::WaitsToSnapshot, None);
-        let (snapshot_bytes, confirmed_bytes, asked_bytes) = (0, 0, 0);
-        Link { client, stage, changes, snapshot_bytes, confirmed_bytes, asked_bytes, heartbeat_ms }
+impl ExportLink {
+    fn new(client: ClientId, heartbeat_ms: u64) -> ExportLink {
+        ExportLink {
+            client,
+            stage: ExportStage::WaitingToSnapshot,
+            changes: None,
+            snapshot_bytes: 0,
+            confirmed_bytes: 0,
+            asked_bytes: 0,
+            heartbeat_ms,
+        }
     }
 
     fn output_bytes(&self, clients: &Clients) -> usize {
         clients.by_id(self.client).map_or(0, |client| client.reply.output.pending())
     }
 
-    /// The bytes that the connection has not got yet.
+    /// The number of bytes that have not been passed to the connection yet.
     fn waiting_bytes(&self) -> usize {
         let changes = self.changes.as_ref().map_or(0, |changes| changes.picked.pending());
-        let Stage::Snapshotting { pieces, .. } = &self.stage else { return changes };
+        let ExportStage::Snapshotting { pieces, .. } = &self.stage else { return changes };
         changes + pieces.memory_bytes()
     }
 
+    /// Picks up new changes from the log, and does the work of the current stage.
     fn poll(
         &mut self,
-        facts: &mut Facts,
+        summary: &mut MigrationSummary,
         first_key: FirstKey<'_>,
         bandwidth: &mut Bandwidth,
-        env: &mut Env<'_>,
+        env: &mut MigrationEnv<'_>,
     ) -> Flow {
-        let (unsent_bytes, sent_bytes) = (self.output_bytes(env.clients), facts.bytes);
+        let unsent_bytes = self.output_bytes(env.clients);
+        let sent_bytes = summary.bytes;
+
         if let Some(changes) = &mut self.changes {
-            changes.pick(env.log, &facts.slots, first_key);
+            changes.pick(env.log, &summary.slots, first_key);
         }
-        if let Stage::Paused { .. } = self.stage {
-            return self.poll_pause(facts, env);
+        if let ExportStage::Paused { .. } = self.stage {
+            return self.poll_pause(summary, env);
         }
-        self.check(facts, env)?;
+
+        self.check(summary, env)?;
         match self.stage {
-            Stage::WaitsToSnapshot => self.begin_snapshot(facts, env)?,
-            Stage::Snapshotting { .. } => {
-                if let Err(error) = self.send_snapshot(facts, bandwidth.credit_bytes, env) {
-                    let words = strerror(&error);
-                    return fail(format!("Can't keep the snapshot in a temporary file: {words}"));
+            ExportStage::WaitingToSnapshot => self.begin_snapshot(summary, env)?,
+            ExportStage::Snapshotting { .. } => {
+                if let Err(error) = self.send_snapshot(summary, bandwidth.credit_bytes, env) {
+                    let reason = strerror(&error);
+                    return fail(format!("Can't keep the snapshot in a temporary file: {reason}"));
                 }
             }
             _ => {}
         }
-        if matches!(self.stage, Stage::Streaming | Stage::WaitsToPause(_)) {
-            self.send_changes(facts, env);
+
+        if matches!(self.stage, ExportStage::Streaming | ExportStage::WaitingToPause(_)) {
+            self.send_changes(summary, env);
         }
-        if let Stage::WaitsToPause(offset) = self.stage
+        if let ExportStage::WaitingToPause(offset) = self.stage
             && env.cluster.role().is_committed(offset)
             && !env.holds.pause
         {
-            self.pause_if_caught_up(facts, unsent_bytes, env);
+            self.pause_if_caught_up(summary, unsent_bytes, env);
         }
-        // A command of the snapshot may be half sent. The snapshot itself is a sign of life.
+
+        // Send no heartbeat during the snapshot, where it could land in the middle of a command.
+        // The snapshot itself is a sign of life.
         let is_due = env.now.ms() - self.heartbeat_ms >= HEARTBEAT_MS;
-        if is_due && !matches!(self.stage, Stage::Snapshotting { .. }) {
+        if is_due && !matches!(self.stage, ExportStage::Snapshotting { .. }) {
             self.heartbeat_ms = env.now.ms();
             env.tell(self.client, &[b"ACK"]);
         }
-        bandwidth.credit_bytes -= (facts.bytes - sent_bytes) as i64;
+        bandwidth.credit_bytes -= (summary.bytes - sent_bytes) as i64;
         Flow::Continue(())
     }
 
-    fn check(&self, facts: &Facts, env: &Env<'_>) -> Flow {
-        facts.check(env)?;
+    /// Fails the export after a flush or a timeout, if the connection is gone, or if the unsent
+    /// changes exceed the output buffer limit for replicas.
+    fn check(&self, summary: &MigrationSummary, env: &MigrationEnv<'_>) -> Flow {
+        summary.check(env)?;
         if env.clients.token_of(self.client).is_none() {
             return fail(LOST);
         }
         let behind_bytes = match self.stage {
             // One piece may wait for bandwidth.
-            Stage::Snapshotting { .. } => self.waiting_bytes().saturating_sub(SYNC_CHUNK_BYTES),
-            // The connection may still have the end of the snapshot.
-            _ => self.output_bytes(env.clients).min((facts.bytes - self.snapshot_bytes) as usize),
-        };
-        match replica_output_limit(env.config).hard_bytes {
-            limit @ 1.. if behind_bytes as u64 > limit => {
-                fail("Connection lost to target: the changes exceed client-output-buffer-limit")
+            ExportStage::Snapshotting { .. } => {
+                self.waiting_bytes().saturating_sub(SYNC_CHUNK_BYTES)
             }
-            _ => Flow::Continue(()),
+            // The connection may still have the end of the snapshot.
+            _ => self.output_bytes(env.clients).min((summary.bytes - self.snapshot_bytes) as usize),
+        };
+        let limit = replica_output_limit(env.config).hard_bytes;
+        if limit > 0 && behind_bytes as u64 > limit {
+            return fail(
+                "Connection lost to target: the changes exceed client-output-buffer-limit",
+            );
         }
+        Flow::Continue(())
     }
 
-    fn begin_snapshot(&mut self, facts: &mut Facts, env: &mut Env<'_>) -> Flow {
+    /// Starts the snapshot of the slots, unless another snapshot is running or about to start.
+    fn begin_snapshot(
+        &mut self,
+        summary: &mut MigrationSummary,
+        env: &mut MigrationEnv<'_>,
+    ) -> Flow {
         let is_reserved = env.snapshots.is_reserved(env.now.seconds());
         if !env.snapshots.is_idle() || is_reserved || env.keyspace.is_in_snapshot() {
             return Flow::Continue(());
         }
-        let Env { config, now, .. } = *env;
-        let Env { keyspace, scripts, indexes, .. } = env;
-        let parts = snapshot::Env { config, keyspace, scripts, indexes, cluster: None, now };
-        if let Err(error) = env.snapshots.start_slots(facts.slots.clone(), parts) {
+
+        let MigrationEnv { config, now, .. } = *env;
+        let MigrationEnv { keyspace, scripts, indexes, .. } = env;
+        let snapshot_env =
+            snapshot::SnapshotEnv { config, keyspace, scripts, indexes, cluster: None, now };
+        if let Err(error) = env.snapshots.start_slots(summary.slots.clone(), snapshot_env) {
             return fail(format!("Failed to start snapshot: {}", strerror(&error)));
         }
-        (facts.keys_total, facts.started_ms) = (facts.count_keys(env), now.ms());
+
+        summary.keys_total = summary.count_keys(env);
+        summary.started_ms = now.ms();
         // Valkey ignores capabilities that it does not know.
-        env.tell(self.client, &[b"CAPA", b"KEYS", facts.keys_total.to_string().as_bytes()]);
-        // Clients load function libraries only on primaries that have slots.
-        let target = env.cluster.nodes().find(&facts.target);
-        let needs_libraries = target.is_some_and(|it| env.cluster.slots().count_of(it) == 0)
-            && !env.cluster.nodes().knows_no_gives(&facts.target);
+        env.tell(self.client, &[b"CAPA", b"KEYS", summary.keys_total.to_string().as_bytes()]);
+
+        // Clients load function libraries only on primaries with slots, so an empty target lacks
+        // them.
+        let target = env.cluster.nodes().find(&summary.target);
+        let needs_libraries = target.is_some_and(|node| env.cluster.slots().count_of(node) == 0)
+            && !env.cluster.nodes().lacks_transfer_offers(&summary.target);
         if needs_libraries {
-            self.send_libraries(facts, env);
+            self.send_libraries(summary, env);
         }
-        self.changes = Some(Changes::begin(env.log, needs_libraries));
-        self.stage = Stage::Snapshotting { pieces: Pieces::default(), written: (0, 0) };
+
+        self.changes = Some(SlotChanges::begin(env.log, needs_libraries));
+        self.stage =
+            ExportStage::Snapshotting { pieces: SnapshotPieces::default(), written: (0, 0) };
         Flow::Continue(())
     }
 
-    /// The planner's target gets exactly the libraries of this node, because its own are left from
-    /// a former shard. An operator's target keeps its libraries of other names.
-    fn send_libraries(&self, facts: &Facts, env: &mut Env<'_>) {
+    /// Sends this node's function libraries. A target chosen by the planner gets exactly these,
+    /// because its own are left over from a former shard. A target chosen by an operator keeps its
+    /// libraries with other names.
+    fn send_libraries(&self, summary: &MigrationSummary, env: &mut MigrationEnv<'_>) {
         let texts = env.scripts.library_texts();
         let renames = &env.config.startup.rename_commands;
-        let is_renamed = renames.iter().any(|it| it.from.eq_ignore_ascii_case(b"function"));
-        if texts.is_empty() && (!facts.is_planned || is_renamed) {
+        let is_renamed = renames.iter().any(|rename| rename.from.eq_ignore_ascii_case(b"function"));
+        if texts.is_empty() && (!summary.is_planned || is_renamed) {
             return;
         }
-        let (mut payload, mut request) = (Vec::new(), Vec::new());
+
+        let mut payload = Vec::new();
+        let mut request = Vec::new();
         let options = WriteOptions { compress: env.config.rdbcompression };
         dump::write_libraries(&mut payload, texts.into_iter(), options);
-        let policy: &[u8] = if facts.is_planned { b"FLUSH" } else { b"REPLACE" };
+        let policy: &[u8] = if summary.is_planned { b"FLUSH" } else { b"REPLACE" };
         write_command(&mut request, [b"FUNCTION", &b"RESTORE"[..], &payload, policy].into_iter());
         if let Some(client) = env.clients.by_id_mut(self.client) {
             client.reply.output.append(&request);
         }
     }
 
+    /// Queues up to `credit_bytes` of the snapshot on the connection, and SNAPSHOT-EOF after its
+    /// last piece.
     fn send_snapshot(
         &mut self,
-        facts: &mut Facts,
+        summary: &mut MigrationSummary,
         credit_bytes: i64,
-        env: &mut Env<'_>,
+        env: &mut MigrationEnv<'_>,
     ) -> io::Result<()> {
-        let Stage::Snapshotting { pieces, written } = &mut self.stage else { return Ok(()) };
+        let ExportStage::Snapshotting { pieces, written } = &mut self.stage else { return Ok(()) };
         let Some(client) = env.clients.by_id_mut(self.client) else { return Ok(()) };
-        let (token, output) = (client.token, &mut client.reply.output);
+        let token = client.token;
+        let output = &mut client.reply.output;
+
         pieces.take_early(env.snapshots, env.config)?;
         let mut sent_bytes = 0;
         while let Ok(left @ 1..) = usize::try_from(credit_bytes - sent_bytes as i64)
@@ -537,123 +627,156 @@ impl Link {
             sent_bytes += piece.len();
             output.push_shared(piece);
         }
-        facts.bytes += sent_bytes as u64;
+
+        summary.bytes += sent_bytes as u64;
         if !pieces.is_complete
             && let Some(progress) = env.snapshots.progress()
         {
             *written = (progress.keys_written, progress.streamed_bytes);
         }
-        // The snapshot runs ahead of the connection, so only a part of its keys is sent.
-        let (keys, bytes) = (u128::from(written.0), u128::from(written.1.max(facts.bytes).max(1)));
-        facts.keys = (keys * u128::from(facts.bytes) / bytes) as u64;
+
+        // The snapshot runs ahead of the connection, so estimate how many of its keys were sent.
+        let keys = u128::from(written.0);
+        let bytes = u128::from(written.1.max(summary.bytes).max(1));
+        summary.keys = (keys * u128::from(summary.bytes) / bytes) as u64;
+
         if pieces.are_all_sent() {
             output.append(&message(&[b"SNAPSHOT-EOF"]));
-            (facts.keys, self.stage) = (facts.keys_total, Stage::Streaming);
-            self.snapshot_bytes = facts.bytes;
-            (self.confirmed_bytes, self.asked_bytes) = (facts.bytes, facts.bytes);
+            summary.keys = summary.keys_total;
+            self.stage = ExportStage::Streaming;
+            self.snapshot_bytes = summary.bytes;
+            self.confirmed_bytes = summary.bytes;
+            self.asked_bytes = summary.bytes;
         }
         env.clients.list_for_writing(token);
         Ok(())
     }
 
-    fn send_changes(&mut self, facts: &mut Facts, env: &mut Env<'_>) {
+    fn send_changes(&mut self, summary: &mut MigrationSummary, env: &mut MigrationEnv<'_>) {
         let changes = self.changes.as_mut().expect("the snapshot has begun");
         if let Some(client) = env.clients.by_id_mut(self.client)
             && changes.picked.pending() > 0
         {
-            facts.bytes += changes.picked.pending() as u64;
+            summary.bytes += changes.picked.pending() as u64;
             client.reply.output.take_all(&mut changes.picked);
             let token = client.token;
             env.clients.list_for_writing(token);
         }
     }
 
-    /// Pauses writes if the target needs little time for the rest. The buffers of the network hide
-    /// much of the rest, so a target of this program is asked how far it is.
-    fn pause_if_caught_up(&mut self, facts: &Facts, unsent_bytes: usize, env: &mut Env<'_>) {
+    /// Pauses writes once the target is nearly caught up. Network buffers hide much of the lag, so
+    /// a redis-rust target is asked how far it has got.
+    fn pause_if_caught_up(
+        &mut self,
+        summary: &MigrationSummary,
+        unsent_bytes: usize,
+        env: &mut MigrationEnv<'_>,
+    ) {
         let config = env.config;
-        let lag_bytes = facts.bytes - self.confirmed_bytes;
+        let lag_bytes = summary.bytes - self.confirmed_bytes;
         let is_near = lag_bytes <= config.cluster_slot_migration_handoff_max_lag_bytes
-            || env.cluster.nodes().knows_no_gives(&facts.target);
+            || env.cluster.nodes().lacks_transfer_offers(&summary.target);
         let is_ready = usize::try_from(config.slot_migration_max_failover_repl_bytes)
             .map_or(true, |bytes_max| is_near && unsent_bytes <= bytes_max);
+
         if is_ready && env.may_move_slots() {
             log::info!(
                 "Pausing writes (remaining_repl_size is {unsent_bytes}) to allow slot migration {} \
                  to end.",
-                facts.id
+                summary.id
             );
             let limit_ms = config.cluster_slot_migration_write_pause_timeout;
             let until_ms = env.now.ms() + limit_ms.min(2 * config.cluster_manual_failover_timeout);
-            self.stage = Stage::Paused { since_ms: env.now.ms(), until_ms, is_granted: false };
+            self.stage =
+                ExportStage::Paused { since_ms: env.now.ms(), until_ms, is_granted: false };
             env.tell(self.client, &[b"PAUSED"]);
         } else if !is_near && self.asked_bytes == self.confirmed_bytes {
-            self.asked_bytes = facts.bytes;
-            env.tell(self.client, &[b"ACK", facts.bytes.to_string().as_bytes()]);
+            self.asked_bytes = summary.bytes;
+            env.tell(self.client, &[b"ACK", summary.bytes.to_string().as_bytes()]);
         }
     }
 
-    fn poll_pause(&mut self, facts: &mut Facts, env: &Env<'_>) -> Flow {
-        let Stage::Paused { since_ms, until_ms, is_granted } = self.stage else {
+    /// Fails the export if the write pause has timed out, or if the slots have changed in spite of
+    /// it.
+    fn poll_pause(&mut self, summary: &mut MigrationSummary, env: &MigrationEnv<'_>) -> Flow {
+        let ExportStage::Paused { since_ms, until_ms, is_granted } = self.stage else {
             unreachable!("writes are paused");
         };
-        facts.pause_ms = env.now.ms() - since_ms;
+        summary.pause_ms = env.now.ms() - since_ms;
         // Valkey closes the connection when it takes the slots.
-        if !(is_granted && env.cluster.nodes().knows_no_gives(&facts.target)) {
-            self.check(facts, env)?;
+        if !(is_granted && env.cluster.nodes().lacks_transfer_offers(&summary.target)) {
+            self.check(summary, env)?;
         }
-        match env.now.ms() >= until_ms || self.waiting_bytes() > 0 {
-            true if is_granted => fail("Unpaused before migration completed"),
-            true => fail("Timed out before streaming completed"),
-            false => Flow::Continue(()),
+        let is_over = env.now.ms() >= until_ms || self.waiting_bytes() > 0;
+        if !is_over {
+            Flow::Continue(())
+        } else if is_granted {
+            fail("Unpaused before migration completed")
+        } else {
+            fail("Timed out before streaming completed")
         }
     }
 
-    /// Gives the slots to a target of this program that has asked for them, if this is the time.
-    fn gives(&self, facts: &Facts, env: &mut Env<'_>) -> Flow<bool> {
-        let is_due = matches!(self.stage, Stage::Paused { is_granted: true, .. })
-            && !env.cluster.nodes().knows_no_gives(&facts.target)
+    /// Offers the slots to a redis-rust target that has asked for them, as soon as that is
+    /// possible. Returns whether the offer was made.
+    fn try_offer(&self, summary: &MigrationSummary, env: &mut MigrationEnv<'_>) -> Flow<bool> {
+        let is_due = matches!(self.stage, ExportStage::Paused { is_granted: true, .. })
+            && !env.cluster.nodes().lacks_transfer_offers(&summary.target)
             && !env.holds.failover
             && env.may_move_slots();
-        let target = if is_due { env.cluster.nodes().find(&facts.target) } else { None };
+        let target = if is_due { env.cluster.nodes().find(&summary.target) } else { None };
         let Some(target) = target else { return Flow::Continue(false) };
-        let has_read_all = self.changes.as_ref().is_some_and(|it| it.next == env.log.end());
+
+        let has_read_all =
+            self.changes.as_ref().is_some_and(|changes| changes.next == env.log.end());
         assert!(has_read_all && self.waiting_bytes() == 0, "the target has each change");
+
         let (cluster, env) = env.cluster_and_env();
-        match cluster.give_slots(target, &facts.slots, env) {
-            true => Flow::Continue(true),
-            false => fail("Slots are no longer owned by myself"),
+        if cluster.offer_slots(target, &summary.slots, env) {
+            Flow::Continue(true)
+        } else {
+            fail("Slots are no longer owned by myself")
         }
     }
 
-    fn on_message(&mut self, facts: &mut Facts, args: Args<'_>, env: &mut Env<'_>) -> Flow {
-        facts.note_heard(env);
+    /// Handles a CLUSTER SYNCSLOTS message from the target.
+    fn on_message(
+        &mut self,
+        summary: &mut MigrationSummary,
+        args: Args<'_>,
+        env: &mut MigrationEnv<'_>,
+    ) -> Flow {
+        summary.note_heard(env);
         let word = args.get(2).unwrap_or_default().to_ascii_uppercase();
         match (&word[..], &mut self.stage) {
             (b"ACK", _) => {
                 let is_answer = args.get(3).and_then(parse_i64) == Some(self.asked_bytes as i64);
-                self.confirmed_bytes =
-                    if is_answer { self.asked_bytes } else { self.confirmed_bytes };
+                if is_answer {
+                    self.confirmed_bytes = self.asked_bytes;
+                }
             }
-            (b"REQUEST-PAUSE", Stage::Streaming) => {
-                env.actions.push(Action::RequestAcks);
-                self.stage = Stage::WaitsToPause(env.log.end());
+            (b"REQUEST-PAUSE", ExportStage::Streaming) => {
+                env.actions.push(MigrationAction::RequestAcks);
+                self.stage = ExportStage::WaitingToPause(env.log.end());
             }
-            (b"REQUEST-FAILOVER", Stage::Paused { is_granted: false, .. }) => {
-                facts.check(env)?;
-                self.poll_pause(facts, env)?;
-                self.grant(facts, env);
+            (b"REQUEST-FAILOVER", ExportStage::Paused { is_granted: false, .. }) => {
+                summary.check(env)?;
+                self.poll_pause(summary, env)?;
+                self.grant(summary, env);
             }
             _ => return fail("Unexpected state machine transition"),
         }
         Flow::Continue(())
     }
 
-    fn grant(&mut self, facts: &Facts, env: &mut Env<'_>) {
-        if let Stage::Paused { until_ms, is_granted, .. } = &mut self.stage {
-            (*until_ms, *is_granted) = ((*until_ms).max(env.now.ms() + GRANT_MS), true);
+    /// Accepts REQUEST-FAILOVER and extends the pause. A Valkey target gets FAILOVER-GRANTED now. A
+    /// redis-rust target gets it later, together with the committed offer.
+    fn grant(&mut self, summary: &MigrationSummary, env: &mut MigrationEnv<'_>) {
+        if let ExportStage::Paused { until_ms, is_granted, .. } = &mut self.stage {
+            *until_ms = (*until_ms).max(env.now.ms() + GRANT_MS);
+            *is_granted = true;
         }
-        if env.cluster.nodes().knows_no_gives(&facts.target) {
+        if env.cluster.nodes().lacks_transfer_offers(&summary.target) {
             env.tell(self.client, &[b"FAILOVER-GRANTED"]);
         }
     }

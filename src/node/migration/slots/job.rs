@@ -1,44 +1,45 @@
-//! One migration at one of its ends, as the status commands and the metrics show it.
+//! One migration as seen from its source or its target, for the status commands and the metrics.
 
 use std::fmt;
 
 use cluster::{Cluster, MigrationId, NodeId, SlotKeys, SlotSet};
 
-use super::{Env, Export, Flow, Import, fail};
+use super::{Export, Flow, Import, MigrationEnv, fail};
 use crate::clients::Clients;
 
+/// This node's side of a migration: the source exports, and the target imports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
+pub enum MigrationOperation {
     Export,
     Import,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum MigrationOutcome {
     Success,
     Cancelled,
     Failed(String),
 }
 
-/// What a job keeps after its end.
+/// The identity and the statistics of a job, which are kept after it ends.
 #[derive(Debug)]
-pub struct Facts {
+pub struct MigrationSummary {
     pub id: MigrationId,
     pub slots: SlotSet,
     pub source: NodeId,
     pub target: NodeId,
-    /// Whether the planner has ordered this export.
+    /// Whether the planner, which rebalances the cluster automatically, has ordered this export.
     pub is_planned: bool,
     pub created_ms: u64,
-    /// The last change of the state.
+    /// When the state last changed.
     pub updated_ms: u64,
-    /// The last sign of life from the other end.
+    /// When the other side was last heard from.
     pub heard_ms: u64,
     /// The bytes that the source has sent, or the target has received.
     pub bytes: u64,
     /// The keys of the snapshot that the source has sent, or the keys that the target has.
     pub keys: u64,
-    /// The keys of the snapshot. 0 on a target whose source does not name the number.
+    /// The number of keys in the snapshot. 0 on a target whose source does not announce it.
     pub keys_total: u64,
     /// When the snapshot has begun.
     pub started_ms: u64,
@@ -48,10 +49,16 @@ pub struct Facts {
     pub(super) flushes: u64,
 }
 
-impl Facts {
-    pub(super) fn new(id: MigrationId, slots: SlotSet, ends: [NodeId; 2], env: &Env<'_>) -> Facts {
+impl MigrationSummary {
+    /// `ends` holds the source and the target, in that order.
+    pub(super) fn new(
+        id: MigrationId,
+        slots: SlotSet,
+        ends: [NodeId; 2],
+        env: &MigrationEnv<'_>,
+    ) -> MigrationSummary {
         let now_ms = env.now.ms();
-        Facts {
+        MigrationSummary {
             id,
             flushes: env.keyspace.flushes(&slots),
             slots,
@@ -69,12 +76,12 @@ impl Facts {
         }
     }
 
-    pub(super) fn note_heard(&mut self, env: &Env<'_>) {
+    pub(super) fn note_heard(&mut self, env: &MigrationEnv<'_>) {
         self.heard_ms = env.now.ms();
     }
 
     /// Fails the migration after a flush, or if the other node was silent for `repl-timeout`.
-    pub(super) fn check(&self, env: &Env<'_>) -> Flow {
+    pub(super) fn check(&self, env: &MigrationEnv<'_>) -> Flow {
         if env.keyspace.flushes(&self.slots) != self.flushes {
             return fail("Data was flushed");
         }
@@ -84,70 +91,72 @@ impl Facts {
         Flow::Continue(())
     }
 
-    pub(super) fn count_keys(&self, env: &Env<'_>) -> u64 {
+    pub(super) fn count_keys(&self, env: &MigrationEnv<'_>) -> u64 {
         self.slots.iter().map(|slot| env.keyspace.keys_in_slot(slot) as u64).sum()
     }
 }
 
-pub(super) enum State {
+pub(super) enum JobState {
     Export(Box<Export>),
     Import(Import),
-    Ended(Operation, Outcome),
+    Ended(MigrationOperation, MigrationOutcome),
 }
 
-pub struct Job {
-    pub facts: Facts,
-    pub(super) state: State,
+/// A running or finished slot migration.
+pub struct MigrationJob {
+    pub summary: MigrationSummary,
+    pub(super) state: JobState,
 }
 
-impl Job {
-    pub fn operation(&self) -> Operation {
+impl MigrationJob {
+    pub fn operation(&self) -> MigrationOperation {
         match self.state {
-            State::Export(_) => Operation::Export,
-            State::Import(_) => Operation::Import,
-            State::Ended(operation, _) => operation,
+            JobState::Export(_) => MigrationOperation::Export,
+            JobState::Import(_) => MigrationOperation::Import,
+            JobState::Ended(operation, _) => operation,
         }
     }
 
     /// `None` while the job runs.
-    pub fn outcome(&self) -> Option<&Outcome> {
-        if let State::Ended(_, outcome) = &self.state { Some(outcome) } else { None }
+    pub fn outcome(&self) -> Option<&MigrationOutcome> {
+        if let JobState::Ended(_, outcome) = &self.state { Some(outcome) } else { None }
     }
 
-    /// The state in the words of Valkey.
+    /// Valkey's name for the state.
     pub fn state_name(&self) -> &'static str {
         match &self.state {
-            State::Export(export) => export.state_name(),
-            State::Import(import) => import.state_name(),
-            State::Ended(_, Outcome::Success) => "success",
-            State::Ended(_, Outcome::Cancelled) => "cancelled",
-            State::Ended(_, Outcome::Failed(_)) => "failed",
+            JobState::Export(export) => export.state_name(),
+            JobState::Import(import) => import.state_name(),
+            JobState::Ended(_, MigrationOutcome::Success) => "success",
+            JobState::Ended(_, MigrationOutcome::Cancelled) => "cancelled",
+            JobState::Ended(_, MigrationOutcome::Failed(_)) => "failed",
         }
     }
 
-    /// Why the job has failed, or for what it waits.
+    /// Why the job has failed, or what it is waiting for.
     pub fn message(&self) -> &str {
         match &self.state {
-            State::Export(export) => export.obstacle(),
-            State::Ended(_, Outcome::Failed(reason)) => reason,
-            State::Import(_) | State::Ended(..) => "",
+            JobState::Export(export) => export.obstacle(),
+            JobState::Ended(_, MigrationOutcome::Failed(reason)) => reason,
+            JobState::Import(_) | JobState::Ended(..) => "",
         }
     }
 
-    /// The bytes that wait in the memory of the source.
+    /// The number of unsent bytes in the source's memory.
     pub fn unsent_bytes(&self, clients: &Clients) -> usize {
-        if let State::Export(export) = &self.state { export.unsent_bytes(clients) } else { 0 }
+        if let JobState::Export(export) = &self.state { export.unsent_bytes(clients) } else { 0 }
     }
 
-    /// Estimates the time that the rest of the snapshot takes, from the keys so far.
+    /// Estimates how long the rest of the snapshot will take, from the key rate so far.
     pub fn remaining_ms(&self, now_ms: u64) -> Option<u64> {
-        let Facts { keys, keys_total, started_ms, .. } = self.facts;
+        let MigrationSummary { keys, keys_total, started_ms, .. } = self.summary;
         if self.outcome().is_some() {
             return Some(0);
         }
         if keys_total == 0 {
             return None;
         }
+
         let elapsed_ms = now_ms.saturating_sub(started_ms);
         let left = keys_total.saturating_sub(keys);
         elapsed_ms.saturating_mul(left).checked_div(keys)
@@ -155,19 +164,19 @@ impl Job {
 
     pub(super) fn may_cancel(&self, cluster: &Cluster) -> bool {
         match &self.state {
-            State::Export(export) => export.may_cancel(&self.facts, cluster),
-            State::Import(import) => import.may_cancel(&self.facts, cluster),
-            State::Ended(..) => false,
+            JobState::Export(export) => export.may_cancel(&self.summary, cluster),
+            JobState::Import(import) => import.may_cancel(&self.summary, cluster),
+            JobState::Ended(..) => false,
         }
     }
 }
 
-impl fmt::Display for Job {
+impl fmt::Display for MigrationJob {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Facts { id, slots, source, target, .. } = &self.facts;
+        let MigrationSummary { id, slots, source, target, .. } = &self.summary;
         match self.operation() {
-            Operation::Export => write!(f, "{id} of the slots {slots} to {target}"),
-            Operation::Import => write!(f, "{id} of the slots {slots} from {source}"),
+            MigrationOperation::Export => write!(f, "{id} of the slots {slots} to {target}"),
+            MigrationOperation::Import => write!(f, "{id} of the slots {slots} from {source}"),
         }
     }
 }

@@ -1,6 +1,10 @@
-//! The part of a snapshot of slots that an export has taken and not sent. Usually the snapshot runs
-//! only as fast as the export sends. But a node writes one snapshot at a time. The rest goes to a
-//! temporary file if another snapshot must begin, such as that for a replica.
+//! Buffers the part of an export's snapshot that has been produced but not sent yet.
+//!
+//! Normally, the snapshot advances only as fast as the export sends it. A node writes only one
+//! snapshot at a time, however, so when another one has to start, such as for a replica, the rest
+//! is spooled to a temporary file.
+//!
+//! An *export* is the source's side of an atomic slot migration.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,19 +16,19 @@ use crate::config::Config;
 use crate::replication::Spool;
 use crate::snapshot::Snapshots;
 
-/// The bytes are sent in this order: from the memory, from the file, and from the snapshot.
+/// Bytes are sent from memory first, then from the file, and then from the running snapshot.
 #[derive(Default)]
-pub(super) struct Pieces {
+pub(super) struct SnapshotPieces {
     memory: VecDeque<Bytes>,
-    /// Gets all further pieces of the snapshot.
+    /// Once created, receives all further pieces of the snapshot.
     file: Option<Spool>,
     /// The number of bytes that were read from the file.
     read_bytes: u64,
-    /// Whether the snapshot has ended. The running snapshot then belongs to somebody else.
+    /// Whether the snapshot has ended, in which case any running snapshot belongs to someone else.
     pub(super) is_complete: bool,
 }
 
-impl Pieces {
+impl SnapshotPieces {
     pub(super) fn memory_bytes(&self) -> usize {
         self.memory.iter().map(Bytes::len).sum()
     }
@@ -34,7 +38,7 @@ impl Pieces {
         self.is_complete && self.memory.is_empty() && is_read
     }
 
-    /// Whether [`Pieces::pop`] has bytes.
+    /// Whether [`SnapshotPieces::pop`] has bytes.
     pub(super) fn can_pop(&self, snapshots: &Snapshots) -> bool {
         let has_more = match &self.file {
             Some(file) => self.read_bytes < file.written(),
@@ -43,7 +47,7 @@ impl Pieces {
         has_more || !self.memory.is_empty()
     }
 
-    /// Whether [`Pieces::take_early`] has work.
+    /// Whether [`SnapshotPieces::take_early`] has work.
     pub(super) fn can_take_early(&self, snapshots: &Snapshots) -> bool {
         let is_wanted = match &self.file {
             Some(file) => file.unwritten_bytes() < SYNC_STREAM_BYTES_MAX,
@@ -66,6 +70,7 @@ impl Pieces {
         if self.file.as_ref().is_some_and(Spool::has_failed) {
             return Err(io::Error::other("a write has failed"));
         }
+
         while self.can_take_early(snapshots)
             && let Some(piece) = snapshots.next_piece()
         {
@@ -93,6 +98,7 @@ impl Pieces {
                 None => self.memory.extend(snapshots.next_piece()),
             }
         }
+
         Ok(match self.memory.front_mut() {
             Some(piece) if piece.len() > bytes_max => Some(piece.split_to(bytes_max)),
             _ => self.memory.pop_front(),

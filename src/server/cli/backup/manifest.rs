@@ -1,5 +1,6 @@
-//! The file that makes a folder a backup. Its first line has the format of `base/format.rs`, and
-//! its second line is the SHA-256 of the first. It names no path, so it leads to no other folder.
+//! The manifest, whose presence marks a directory as a complete backup. Its first line has the
+//! format of `base/format.rs`, and its second line is the SHA-256 of the first. It contains no
+//! paths, so it cannot refer to files outside its directory.
 
 use base::format;
 use base::text::hex;
@@ -9,36 +10,43 @@ use sha2::{Digest, Sha256};
 /// What a backup consists of.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// The checksum of each snapshot. CRC-64 would be the same for all files that end with theirs.
+    /// The checksum of each snapshot. CRC-64 would not do, because it is the same for all files
+    /// that end with their own CRC-64, as RDB files do.
     pub(super) sha256: Vec<String>,
-    pub(super) items: Vec<Item>,
+    /// The cluster-wide settings, which the snapshots do not contain.
+    pub(super) items: Vec<SharedItem>,
 }
 
-/// An entry of CLUSTER SHARED LIST.
+/// A cluster-wide setting, such as a user or a directive, as CLUSTER SHARED LIST returns it.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Item {
+pub(super) struct SharedItem {
     pub(super) name: Vec<u8>,
     /// `None` if the item is deleted.
     pub(super) value: Option<Vec<u8>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum SharedItemKind {
     User,
     Directive,
     Library,
 }
 
-impl Item {
-    /// Also returns the rest of the name. Items of other kinds concern only their own cluster.
-    pub(super) fn kind(&self) -> Option<(Kind, &[u8])> {
-        [(Kind::User, "user/"), (Kind::Directive, "directive/"), (Kind::Library, "library/")]
-            .into_iter()
-            .find_map(|(kind, prefix)| Some((kind, self.name.strip_prefix(prefix.as_bytes())?)))
+impl SharedItem {
+    /// Returns the kind of the item and the rest of its name, or `None` for kinds that only concern
+    /// the original cluster.
+    pub(super) fn kind(&self) -> Option<(SharedItemKind, &[u8])> {
+        [
+            (SharedItemKind::User, "user/"),
+            (SharedItemKind::Directive, "directive/"),
+            (SharedItemKind::Library, "library/"),
+        ]
+        .into_iter()
+        .find_map(|(kind, prefix)| Some((kind, self.name.strip_prefix(prefix.as_bytes())?)))
     }
 }
 
-/// The file that has this first line.
+/// Returns the contents of a manifest file with this first line.
 pub fn with_checksum(line: &[u8]) -> Vec<u8> {
     [line, b"\n", hex(&Sha256::digest(line)).as_bytes(), b"\n"].concat()
 }
@@ -49,7 +57,7 @@ impl Manifest {
         with_checksum(&format::encode(self))
     }
 
-    /// Takes any bytes.
+    /// Parses a manifest file. The input may be arbitrary bytes.
     pub fn decode(file: &[u8]) -> Result<Manifest, format::Error> {
         let line = file.split(|&byte| byte == b'\n').next().unwrap_or_default();
         if with_checksum(line) != file {

@@ -1,24 +1,24 @@
-//! `--cluster backup` and `--cluster restore`. A backup is a folder with a snapshot of each
-//! primary, and a manifest.
+//! `--cluster backup` and `--cluster restore`. A backup is a directory with one snapshot per
+//! primary and a manifest.
 //!
 //! Invariants:
-//! - All snapshots show the same moment, and together have each slot exactly once.
-//! - The manifest is written last. A folder without it is no backup.
-//! - A restore reads all files to their end before it writes anything.
+//! - All snapshots show the same point in time, and together contain each slot exactly once.
+//! - The manifest is written last. A directory without one is not a backup.
+//! - A restore reads all files completely before it writes anything.
 //!
-//! | file | job |
+//! | file | purpose |
 //! |---|---|
-//! | `save.rs` | finds the primaries, stores their snapshots, and tries again |
-//! | `moment.rs` | begins the snapshots within one pause of writes |
-//! | `restore.rs` | checks the files and the target, and sends the keys as commands |
-//! | `snapshot.rs` | which keys of a file count |
-//! | `manifest.rs`, `folder.rs` | the files of one backup, and a series of backups |
-//! | `connection.rs` | commands and their errors |
+//! | `save.rs` | finds the primaries, downloads their snapshots, and retries on failure |
+//! | `point_in_time.rs` | starts all snapshots within one write pause |
+//! | `restore.rs` | validates the files and the target, and sends the keys as commands |
+//! | `snapshot.rs` | reads a snapshot file, skipping keys of slots that the shard did not serve |
+//! | `manifest.rs`, `directory.rs` | the files of one backup, and a series of backups |
+//! | `connection.rs` | sends commands and classifies their errors |
 
 mod connection;
-mod folder;
+mod directory;
 pub mod manifest;
-mod moment;
+mod point_in_time;
 mod restore;
 mod save;
 mod snapshot;
@@ -28,58 +28,58 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::options::Options;
+use super::options::CliOptions;
 
-pub(super) enum Job {
+pub(super) enum BackupJob {
     Save(PathBuf),
-    /// One folder, or any number of snapshots.
+    /// One directory, or any number of snapshots.
     Restore(Vec<PathBuf>),
 }
 
 /// The options that begin with `--cluster-`.
 #[derive(Clone, Default)]
-pub(super) struct Settings {
+pub(super) struct BackupSettings {
     pub(super) keep: Option<NonZeroUsize>,
     pub(super) wait: Option<Duration>,
     pub(super) restores_users: bool,
     pub(super) restores_directives: bool,
 }
 
-/// What has gone wrong, in words for the user.
-enum Error {
+/// A failure, with a message for the user.
+enum BackupError {
     /// Another attempt may succeed, for example after a failover.
     Transient(String),
     Fatal(String),
 }
 
-type Result<T> = std::result::Result<T, Error>;
+type Result<T> = std::result::Result<T, BackupError>;
 
-impl Error {
-    fn words(&self) -> &str {
-        let (Error::Transient(words) | Error::Fatal(words)) = self;
-        words
+impl BackupError {
+    fn message(&self) -> &str {
+        let (BackupError::Transient(message) | BackupError::Fatal(message)) = self;
+        message
     }
 
     /// Adds a line of advice.
-    fn with(mut self, advice: &str) -> Error {
-        let (Error::Transient(words) | Error::Fatal(words)) = &mut self;
-        *words = format!("{words}\n{advice}");
+    fn with(mut self, advice: &str) -> BackupError {
+        let (BackupError::Transient(message) | BackupError::Fatal(message)) = &mut self;
+        *message = format!("{message}\n{advice}");
         self
     }
 }
 
-/// For `map_err`.
-fn at<E: Display>(path: &Path) -> impl Fn(E) -> Error {
-    move |error| Error::Fatal(format!("{}: {error}", path.display()))
+/// Returns a function for `map_err` that makes a fatal error prefixed with `path`.
+fn at<E: Display>(path: &Path) -> impl Fn(E) -> BackupError {
+    move |error| BackupError::Fatal(format!("{}: {error}", path.display()))
 }
 
-impl Job {
+impl BackupJob {
     /// Returns a report, or why the job has failed.
-    pub(super) fn run(&self, options: &Options) -> std::result::Result<String, String> {
+    pub(super) fn run(&self, options: &CliOptions) -> std::result::Result<String, String> {
         let (name, ended) = match self {
-            Job::Save(folder) => ("backup", save::run(options, folder)),
-            Job::Restore(paths) => ("restore", restore::run(options, paths)),
+            BackupJob::Save(directory) => ("backup", save::run(options, directory)),
+            BackupJob::Restore(paths) => ("restore", restore::run(options, paths)),
         };
-        ended.map_err(|error| format!("The {name} has failed: {}", error.words()))
+        ended.map_err(|error| format!("The {name} has failed: {}", error.message()))
     }
 }

@@ -1,4 +1,9 @@
-//! `--cluster restore`. The data travels as ordinary commands, so the target may have any shape.
+//! `--cluster restore`. The data is sent as ordinary commands, so the target can have any topology.
+//!
+//! A restore has three phases. `check` reads all files and verifies that the target is empty.
+//! `Backup::write` then reads the files again, and sends the libraries, the indexes and the keys.
+//! Finally it compares the target's key count with a `Tally` of the keys that were sent, and
+//! restores the cluster-wide directives and users if asked to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -8,32 +13,35 @@ use base::resp::OwnedArgs;
 use base::slots::SlotSet;
 use storage::keyspace::Sharding;
 use storage::log::write_select;
-use storage::rdb::{Output, commands};
+use storage::rdb::{RdbOutput, commands};
 use storage::value::ValueRef;
-use storage::value::record::{Record, View};
+use storage::value::record::{Record, RecordView};
 
-use super::connection::Connection;
-use super::manifest::{Item, Kind};
-use super::snapshot::{self, Content};
-use super::{Error, Result, at, folder};
-use crate::cli::options::Options;
+use super::connection::NodeConnection;
+use super::manifest::{SharedItem, SharedItemKind};
+use super::snapshot::{self, SnapshotContent};
+use super::{BackupError, Result, at, directory};
+use crate::cli::options::CliOptions;
 
 /// The client reads the replies when it has queued this many bytes.
 const BATCH_BYTES: usize = 256 * 1024;
 /// How far the clock of the target may be ahead without a false report of missing keys.
 const CLOCK_SKEW_MS: u64 = 60_000;
 
-pub(super) fn run(options: &Options, paths: &[PathBuf]) -> Result<String> {
+pub(super) fn run(options: &CliOptions, paths: &[PathBuf]) -> Result<String> {
     let (backup, mut target) =
-        check(options, paths).map_err(|it| it.with("Nothing was written."))?;
-    let advice = "The target may have a part of the backup. Send FLUSHALL, and restore again.";
+        check(options, paths).map_err(|error| error.with("Nothing was written."))?;
+    let advice = "The target may contain part of the backup. Run FLUSHALL, and restore again.";
     backup.write(&mut target, options).map_err(|error| error.with(advice))
 }
 
-fn check(options: &Options, paths: &[PathBuf]) -> Result<(Backup, Connection)> {
-    // Reading may take minutes. A wrong target is refused before that, and checked again after it.
+/// Validates the backup and the target, without writing anything.
+fn check(options: &CliOptions, paths: &[PathBuf]) -> Result<(Backup, NodeConnection)> {
+    // Reading the backup may take minutes, so check the target both before and after.
     open_target(options)?;
-    let (backup, mut target) = (Backup::read(paths)?, open_target(options)?);
+    let backup = Backup::read(paths)?;
+    let mut target = open_target(options)?;
+
     for db in &backup.databases {
         let selected = target.ask(&format!("SELECT {db}"));
         selected.map_err(|error| error.with(&format!("The backup has keys in database {db}.")))?;
@@ -46,13 +54,15 @@ fn check(options: &Options, paths: &[PathBuf]) -> Result<(Backup, Connection)> {
     Ok((backup, target))
 }
 
-fn open_target(options: &Options) -> Result<Connection> {
-    let mut target = Connection::first(options)?;
+/// Connects to the target, which must be empty and must accept keys of any slot.
+fn open_target(options: &CliOptions) -> Result<NodeConnection> {
+    let mut target = NodeConnection::first(options)?;
     if target.is_cluster()? {
         let why = "This is the ordinary port of a cluster. A restore needs its standalone-port.";
         return Err(target.fatal(why));
     }
-    // INFO would also answer while the node loads its keys.
+
+    // DBSIZE fails while the node is still loading, whereas INFO would answer.
     target.ask("DBSIZE")?;
     match target.ask("INFO keyspace")?.text().lines().find(|line| line.starts_with("db")) {
         Some(line) => Err(target.fatal(format_args!("The target is not empty: {line}"))),
@@ -60,46 +70,55 @@ fn open_target(options: &Options) -> Result<Connection> {
     }
 }
 
-/// Files that were read to their end without an error.
+/// A backup whose files have been read completely without an error.
 struct Backup {
+    /// The snapshot files.
     paths: Vec<PathBuf>,
-    items: Vec<Item>,
+    /// The cluster-wide users, directives and libraries from the manifest.
+    items: Vec<SharedItem>,
+    /// The source code of the function libraries in the snapshots, without duplicates.
     libraries: Vec<Vec<u8>>,
     /// The commands that create each index definition, by its database, rank and name.
     definitions: BTreeMap<(usize, u8, Vec<u8>), Vec<OwnedArgs>>,
     /// The databases with definitions, each with the command that lists the target's indexes.
     index_lists: BTreeSet<(u64, &'static str)>,
+    /// The names of indexes that Redis or Valkey has saved, which cannot be restored.
     lost_indexes: BTreeSet<String>,
+    /// The databases that have keys or indexes.
     databases: BTreeSet<u64>,
 }
 
 impl Backup {
     fn read(paths: &[PathBuf]) -> Result<Backup> {
         let (paths, items) = match paths {
-            [folder] if folder.is_dir() => folder::verify(folder)?,
+            [directory] if directory.is_dir() => directory::verify(directory)?,
             files => (files.to_vec(), Vec::new()),
         };
-        let (mut libraries, mut databases) = (Vec::new(), BTreeSet::new());
-        let (mut occupied, mut definitions) = (SlotSet::default(), BTreeMap::new());
+
+        let mut libraries = Vec::new();
+        let mut databases = BTreeSet::new();
+        let mut occupied = SlotSet::default();
+        let mut definitions = BTreeMap::new();
         let mut index_lists = BTreeSet::new();
         let mut lost_indexes = BTreeSet::new();
         for path in &paths {
             let earlier = occupied.clone();
             snapshot::read(path, &mut |content| {
                 match content {
-                    Content::Library(code) if libraries.iter().any(|it| it == code) => {}
-                    Content::Library(code) => libraries.push(code.to_vec()),
-                    Content::ForeignIndexes(names) => lost_indexes.extend(names),
-                    Content::Definition(saved, list_command) => {
+                    SnapshotContent::Library(code)
+                        if libraries.iter().any(|known| known == code) => {}
+                    SnapshotContent::Library(code) => libraries.push(code.to_vec()),
+                    SnapshotContent::ForeignIndexes(names) => lost_indexes.extend(names),
+                    SnapshotContent::Definition(saved, list_command) => {
                         databases.insert(saved.db as u64);
                         index_lists.insert((saved.db as u64, list_command));
                         definitions.insert((saved.db, saved.rank, saved.name), saved.commands);
                     }
-                    // The commands for two copies of a key would mix their elements.
-                    Content::Key { slot, .. } if earlier.contains(slot) => {
+                    // Restoring two copies of a key would merge their elements.
+                    SnapshotContent::Key { slot, .. } if earlier.contains(slot) => {
                         return Err(at(path)(format!("Two files have keys of slot {}", slot.0)));
                     }
-                    Content::Key { db, slot, .. } => {
+                    SnapshotContent::Key { db, slot, .. } => {
                         databases.insert(db);
                         occupied.insert(slot);
                     }
@@ -110,44 +129,51 @@ impl Backup {
         Ok(Backup { paths, items, libraries, definitions, index_lists, lost_indexes, databases })
     }
 
-    /// The names and the values.
-    fn items_of(&self, kind: Kind) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+    /// Yields the name and value of each cluster-wide item of this kind.
+    fn items_of(&self, kind: SharedItemKind) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
         self.items.iter().filter_map(move |item| {
-            let (_, name) = item.kind().filter(|it| it.0 == kind)?;
+            let (_, name) = item.kind().filter(|(item_kind, _)| *item_kind == kind)?;
             Some((name, item.value.as_deref()))
         })
     }
 
-    fn write(&self, target: &mut Connection, options: &Options) -> Result<String> {
-        // If the shards had different versions of a library, the shared one wins.
-        let shared = self.items_of(Kind::Library).filter_map(|(_, code)| code);
+    /// Writes the whole backup to the target, and returns the report for the user.
+    fn write(&self, target: &mut NodeConnection, options: &CliOptions) -> Result<String> {
+        // If the shards had different versions of a library, the cluster-wide one wins.
+        let shared = self.items_of(SharedItemKind::Library).filter_map(|(_, code)| code);
         for code in self.libraries.iter().map(Vec::as_slice).chain(shared) {
             target.call(&[b"FUNCTION", b"LOAD", b"REPLACE", code])?;
         }
+
         self.write_definitions(target)?;
         let tally = self.write_keys(target)?;
         self.check_count(target, &tally)?;
-        let (keys, expired, libraries) = (tally.outliving(0), tally.expired, self.libraries.len());
+
+        let keys = tally.outliving(0);
+        let expired = tally.expired;
+        let libraries = self.libraries.len();
         let mut report =
             format!("Restored (keys: {keys}, already expired: {expired}, libraries: {libraries}).");
         for name in &self.lost_indexes {
             report += &format!("\nThe index {name} of another server was left out. See FT.CREATE.");
         }
+
         if options.backup.restores_directives {
             self.write_directives(target)?;
-        } else if self.items_of(Kind::Directive).next().is_some() {
-            report += "\nThe shared directives were left out. See --cluster-directives.";
+        } else if self.items_of(SharedItemKind::Directive).next().is_some() {
+            report += "\nThe cluster-wide directives were left out. See --cluster-directives.";
         }
         if options.backup.restores_users {
             self.write_users(target, options.user.as_deref().unwrap_or(b"default"))?;
-        } else if self.items_of(Kind::User).next().is_some() {
-            report += "\nThe shared users were left out. See --cluster-users.";
+        } else if self.items_of(SharedItemKind::User).next().is_some() {
+            report += "\nThe cluster-wide users were left out. See --cluster-users.";
         }
         Ok(report)
     }
 
-    /// They precede the keys, because an index may have SKIPINITIALSCAN.
-    fn write_definitions(&self, target: &mut Connection) -> Result<()> {
+    /// Creates the search indexes. They must exist before the keys are written, because an index
+    /// may have SKIPINITIALSCAN.
+    fn write_definitions(&self, target: &mut NodeConnection) -> Result<()> {
         for ((db, ..), commands) in &self.definitions {
             target.ask(&format!("SELECT {db}"))?;
             for command in commands {
@@ -157,15 +183,17 @@ impl Backup {
         Ok(())
     }
 
-    fn write_keys(&self, target: &mut Connection) -> Result<Tally> {
+    /// Sends all keys that have not expired, as pipelined commands.
+    fn write_keys(&self, target: &mut NodeConnection) -> Result<Tally> {
         let mut pipeline = Pipeline { target, batch: Vec::new(), commands: 0, failure: None };
         let mut tally = Tally { started_ms: clock::unix_ms(), expired: 0, by_lifetime: [0; 65] };
         let mut selected = None;
+
         for path in &self.paths {
             snapshot::read(path, &mut |content| {
-                let Content::Key { db, entry, .. } = content else { return Ok(()) };
+                let SnapshotContent::Key { db, entry, .. } = content else { return Ok(()) };
                 let record = Record::new(entry.key, entry.value, None);
-                let view = View { expire_at: entry.expire_at, ..record.view() };
+                let view = RecordView { expire_at: entry.expire_at, ..record.view() };
                 if tally.admit(view) {
                     if selected.replace(db) != Some(db) {
                         write_select(pipeline.bytes(), db as usize, Sharding::default());
@@ -176,17 +204,20 @@ impl Backup {
                 pipeline.failure.take().map_or(Ok(()), Err)
             })?;
         }
+
         pipeline.flush();
         pipeline.failure.map_or(Ok(tally), Err)
     }
 
-    /// A target that evicts keys, or loses them in a failover, has replied with no error.
-    fn check_count(&self, target: &mut Connection, tally: &Tally) -> Result<()> {
+    /// Verifies the number of keys, because a target can evict keys or lose them in a failover
+    /// without replying with an error.
+    fn check_count(&self, target: &mut NodeConnection, tally: &Tally) -> Result<()> {
         let mut found = 0u64;
         for db in &self.databases {
             target.ask(&format!("SELECT {db}"))?;
             found = found.saturating_add(target.ask("DBSIZE")?.text().parse().unwrap_or(0));
         }
+
         let elapsed_ms = clock::unix_ms().saturating_sub(tally.started_ms);
         let expected = tally.outliving(elapsed_ms + CLOCK_SKEW_MS);
         if found < expected {
@@ -197,18 +228,22 @@ impl Backup {
         Ok(())
     }
 
-    fn write_directives(&self, target: &mut Connection) -> Result<()> {
-        let pairs = self.items_of(Kind::Directive).filter_map(|(name, value)| Some([name, value?]));
+    fn write_directives(&self, target: &mut NodeConnection) -> Result<()> {
+        let pairs = self
+            .items_of(SharedItemKind::Directive)
+            .filter_map(|(name, value)| Some([name, value?]));
         let words = Vec::from_iter([&b"CONFIG"[..], b"SET"].into_iter().chain(pairs.flatten()));
+
+        // CONFIG SET without any directive would be an error.
         if words.len() > 2 {
             target.call(&words)?;
         }
         Ok(())
     }
 
-    fn write_users(&self, target: &mut Connection, own_name: &[u8]) -> Result<()> {
-        let mut users = Vec::from_iter(self.items_of(Kind::User));
-        // The user of this connection may lose the right to go on.
+    fn write_users(&self, target: &mut NodeConnection, own_name: &[u8]) -> Result<()> {
+        let mut users = Vec::from_iter(self.items_of(SharedItemKind::User));
+        // Restore this connection's own user last, because it may lose the permission to continue.
         users.sort_by_key(|&(name, _)| name == own_name);
         for (name, rules) in users {
             let words = match rules {
@@ -224,9 +259,10 @@ impl Backup {
     }
 }
 
-/// Counts keys by how long they certainly exist.
+/// A histogram of the restored keys by their guaranteed remaining lifetime.
 struct Tally {
     started_ms: u64,
+    /// The number of keys that were skipped because they had already expired.
     expired: u64,
     /// The index is the number of bits in the lifetime, in milliseconds from `started_ms`.
     by_lifetime: [u64; 65],
@@ -234,7 +270,7 @@ struct Tally {
 
 impl Tally {
     /// Counts a key. Returns false if it has expired.
-    fn admit(&mut self, key: View<'_>) -> bool {
+    fn admit(&mut self, key: RecordView<'_>) -> bool {
         let left_ms = |end: Option<i64>| {
             end.map_or(u64::MAX, |at_ms| (at_ms.max(0) as u64).saturating_sub(self.started_ms))
         };
@@ -242,32 +278,37 @@ impl Tally {
             self.expired += 1;
             return false;
         }
+
+        // A hash can disappear when its fields expire, so it is only sure to outlast the first.
         let field_end =
             if let ValueRef::Hash(hash) = key.value { hash.next_expiry() } else { None };
         self.by_lifetime[bits(left_ms(key.expire_at).min(left_ms(field_end)).max(1))] += 1;
         true
     }
 
-    /// At least this many keys still exist after `elapsed_ms`.
+    /// Returns a lower bound on the number of keys that still exist after `elapsed_ms`.
     fn outliving(&self, elapsed_ms: u64) -> u64 {
         self.by_lifetime[bits(elapsed_ms) + 1..].iter().sum()
     }
 }
 
+/// Returns the number of significant bits, which is the bucket of a lifetime in `Tally`.
 fn bits(number: u64) -> usize {
     (u64::BITS - number.leading_zeros()) as usize
 }
 
-/// Sends commands in batches, also within one large value. Each element is a command.
+/// Sends commands in batches, even within one large value. Each [`RdbOutput`] element is a command.
 struct Pipeline<'a> {
-    target: &'a mut Connection,
+    target: &'a mut NodeConnection,
     batch: Vec<u8>,
+    /// The number of commands in `batch`.
     commands: usize,
     /// No batch is sent after a failure.
-    failure: Option<Error>,
+    failure: Option<BackupError>,
 }
 
 impl Pipeline<'_> {
+    /// Sends the batch, and reads its replies up to the first error.
     fn flush(&mut self) {
         if self.failure.is_none() {
             self.target.link.outgoing.output().append(&mut self.batch);
@@ -278,7 +319,7 @@ impl Pipeline<'_> {
     }
 }
 
-impl Output for Pipeline<'_> {
+impl RdbOutput for Pipeline<'_> {
     fn bytes(&mut self) -> &mut Vec<u8> {
         &mut self.batch
     }

@@ -1,5 +1,5 @@
-//! `--cluster backup`. The snapshots go to the disk as they arrive, each in a thread of its own,
-//! because a primary keeps copies of changed keys until its snapshot is read.
+//! `--cluster backup`. Each snapshot is streamed to disk by its own thread, because a primary has
+//! to keep copies of modified keys until its snapshot has been read.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -11,54 +11,64 @@ use base::io::clock;
 use base::io::worker::Thread;
 use base::limits::SLOTS;
 use base::text::hex;
-use node::replication::{Frame, Framing};
+use node::replication::{SnapshotFrame, SnapshotFraming};
 use sha2::{Digest, Sha256};
 
-use super::connection::{Address, Connection, field};
-use super::folder::{Draft, Series, snapshot_path};
-use super::manifest::{Item, Manifest};
-use super::moment::Primaries;
+use super::connection::{Address, NodeConnection, field};
+use super::directory::{BackupDraft, BackupSeries, snapshot_path};
+use super::manifest::{Manifest, SharedItem};
+use super::point_in_time::Primaries;
 use super::snapshot::check_coverage;
-use super::{Error, Result, at};
+use super::{BackupError, Result, at};
 use crate::cli::link::lost;
-use crate::cli::options::Options;
-use crate::cli::value::Value;
+use crate::cli::options::CliOptions;
+use crate::cli::value::ReplyValue;
 
+/// How long transient failures are retried without `--cluster-wait`.
 const DEFAULT_WAIT: Duration = Duration::from_secs(600);
-/// Must be shorter than the reservation of a node.
+/// The delay before retrying an attempt that has not paused writes. It must be shorter than the
+/// time for which a node honors `REPLCONF BACKUP RESERVE`, so that the next attempt renews it.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// An attempt that has paused writes is repeated after this time, which doubles each time.
+/// The delay before retrying an attempt that has paused writes. It doubles with each retry.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 /// The longest chain of replicas that leads to a primary.
 const HOPS_MAX: usize = 8;
 
-pub(super) fn run(options: &Options, folder: &Path) -> Result<String> {
-    // A wrong address is not worth any wait.
-    Connection::first(options)?.is_cluster()?;
-    let series = options.backup.keep.map(|keep| Series::open(folder, keep)).transpose()?;
-    let folder = series.as_ref().map_or_else(|| folder.to_owned(), Series::next_folder);
-    let draft = Draft::create(&folder)?;
-    let manifest = save_patiently(options, &draft)?;
+pub(super) fn run(options: &CliOptions, directory: &Path) -> Result<String> {
+    // Fail immediately, rather than retrying, if the address is wrong.
+    NodeConnection::first(options)?.is_cluster()?;
+
+    let series = options.backup.keep.map(|keep| BackupSeries::open(directory, keep)).transpose()?;
+    let directory =
+        series.as_ref().map_or_else(|| directory.to_owned(), BackupSeries::next_directory);
+    let draft = BackupDraft::create(&directory)?;
+    let manifest = save_with_retries(options, &draft)?;
     draft.commit(&manifest)?;
     if let Some(series) = series {
         series.prune()?;
     }
-    let (shards, items) = (manifest.sha256.len(), manifest.items.len());
-    Ok(format!("Saved {} (shards: {shards}, shared items: {items}).", folder.display()))
+
+    let shards = manifest.sha256.len();
+    let items = manifest.items.len();
+    Ok(format!("Saved {} (shards: {shards}, cluster-wide items: {items}).", directory.display()))
 }
 
-fn save_patiently(options: &Options, draft: &Draft<'_>) -> Result<Manifest> {
-    let (started, wait) = (clock::instant(), options.backup.wait.unwrap_or(DEFAULT_WAIT));
-    let (mut backoff, mut last_reason) = (FIRST_BACKOFF, String::new());
+/// Downloads the snapshots into `draft`, retrying transient failures until the time is up.
+fn save_with_retries(options: &CliOptions, draft: &BackupDraft<'_>) -> Result<Manifest> {
+    let started = clock::instant();
+    let wait = options.backup.wait.unwrap_or(DEFAULT_WAIT);
+    let mut backoff = FIRST_BACKOFF;
+    let mut last_reason = String::new();
     loop {
         let mut delay = POLL_INTERVAL;
         let saved = prepare(options).and_then(|(primaries, items)| {
-            (delay, backoff) = (backoff, backoff * 2);
+            delay = backoff;
+            backoff *= 2;
             draft.clear()?;
-            Ok(Manifest { sha256: download_all(primaries.begin()?, draft.folder)?, items })
+            Ok(Manifest { sha256: download_all(primaries.begin()?, draft.directory)?, items })
         });
         match saved {
-            Err(Error::Transient(reason)) if clock::instant() - started + delay < wait => {
+            Err(BackupError::Transient(reason)) if clock::instant() - started + delay < wait => {
                 if reason != last_reason {
                     eprintln!("Waiting: {reason}");
                 }
@@ -70,26 +80,34 @@ fn save_patiently(options: &Options, draft: &Draft<'_>) -> Result<Manifest> {
     }
 }
 
-fn prepare(options: &Options) -> Result<(Primaries, Vec<Item>)> {
-    let mut first = Connection::first(options)?;
-    let addresses = match first.is_cluster()? {
-        true => owners_of_slots(&mut first)?,
-        false => vec![primary_of(first, options)?],
+/// Connects to all primaries and fetches the cluster-wide items (users, directives and libraries).
+/// This does not pause writes yet.
+fn prepare(options: &CliOptions) -> Result<(Primaries, Vec<SharedItem>)> {
+    let mut first = NodeConnection::first(options)?;
+    let addresses = if first.is_cluster()? {
+        owners_of_slots(&mut first)?
+    } else {
+        vec![primary_of(first, options)?]
     };
+
     let primaries = Primaries::prepare(options, &addresses)?;
-    // Each change of a shared item begins at the owner of slot 0.
-    Ok((primaries, shared_items(&mut Connection::open(options, addresses[0].clone())?)?))
+
+    // Every change to a cluster-wide item starts at the owner of slot 0, so it has the latest ones.
+    let items = shared_items(&mut NodeConnection::open(options, addresses[0].clone())?)?;
+    Ok((primaries, items))
 }
 
 /// The primaries in the order of their first slots.
-fn owners_of_slots(node: &mut Connection) -> Result<Vec<Address>> {
-    let parse = |range: &Value| {
+fn owners_of_slots(node: &mut NodeConnection) -> Result<Vec<Address>> {
+    let parse = |range: &ReplyValue| {
         let [first, last, owner, ..] = range.items() else { return None };
         let [host, port, ..] = owner.items() else { return None };
-        let number = |value: &Value| value.text().parse::<u16>().ok();
+        let number = |value: &ReplyValue| value.text().parse::<u16>().ok();
         Some((number(first)?..=number(last)?, host.text(), number(port)?))
     };
-    let (mut owners, mut slots) = (Vec::new(), BTreeSet::new());
+
+    let mut owners = Vec::new();
+    let mut slots = BTreeSet::new();
     for (range, host, port) in node.ask("CLUSTER SLOTS")?.items().iter().filter_map(parse) {
         // A node that does not know its own address leaves the host out.
         let owner = (if host.is_empty() { node.address.0.clone() } else { host }, port);
@@ -101,66 +119,76 @@ fn owners_of_slots(node: &mut Connection) -> Result<Vec<Address>> {
     if slots.len() == SLOTS { Ok(owners) } else { Err(node.transient("Some slots have no owner")) }
 }
 
-fn primary_of(mut node: Connection, options: &Options) -> Result<Address> {
+/// Follows the chain of replicas from `node` up to its primary.
+fn primary_of(mut node: NodeConnection, options: &CliOptions) -> Result<Address> {
     for _ in 0..HOPS_MAX {
         let info = node.ask("INFO replication")?.text();
         if field(&info, "role") == "master" {
             return Ok(node.address);
         }
         let Ok(port @ 1..) = field(&info, "master_port").parse::<u16>() else { break };
-        node = Connection::open(options, (field(&info, "master_host").to_owned(), port))?;
+        node = NodeConnection::open(options, (field(&info, "master_host").to_owned(), port))?;
     }
     Err(node.transient("The node knows no primary"))
 }
 
-fn shared_items(node: &mut Connection) -> Result<Vec<Item>> {
+/// Fetches the cluster-wide items worth restoring. A server without CLUSTER SHARED has none.
+fn shared_items(node: &mut NodeConnection) -> Result<Vec<SharedItem>> {
     let unknown = ["ERR unknown", "cluster support disabled"];
     let list = match node.ask("CLUSTER SHARED LIST") {
-        Err(error) if unknown.iter().any(|it| error.words().contains(it)) => return Ok(Vec::new()),
+        Err(error) if unknown.iter().any(|text| error.message().contains(text)) => {
+            return Ok(Vec::new());
+        }
         reply => reply?,
     };
-    let parse = |map: &Value| {
+
+    let parse = |map: &ReplyValue| {
         let get = |name| map.items().chunks_exact(2).find(|pair| pair[0].text() == name);
-        let (name, value) = (get("name")?[1].bytes()?, get("value")?[1].bytes());
-        Some(Item { name: name.to_vec(), value: value.map(<[u8]>::to_vec) })
+        let name = get("name")?[1].bytes()?;
+        let value = get("value")?[1].bytes();
+        Some(SharedItem { name: name.to_vec(), value: value.map(<[u8]>::to_vec) })
     };
-    let items: Option<Vec<Item>> = list.items().iter().map(parse).collect();
+
+    let items: Option<Vec<SharedItem>> = list.items().iter().map(parse).collect();
     let mut items = items.ok_or_else(|| node.fatal("Unexpected reply to CLUSTER SHARED LIST"))?;
     items.retain(|item| item.kind().is_some());
     Ok(items)
 }
 
-/// Returns the checksums of the files.
-fn download_all(streams: Vec<Connection>, folder: &Path) -> Result<Vec<String>> {
-    let paths = Vec::from_iter((0..streams.len()).map(|shard| snapshot_path(folder, shard)));
+/// Downloads all snapshots in parallel, and returns the checksums of the files.
+fn download_all(streams: Vec<NodeConnection>, directory: &Path) -> Result<Vec<String>> {
+    let paths = Vec::from_iter((0..streams.len()).map(|shard| snapshot_path(directory, shard)));
     let threads = streams.into_iter().zip(paths.clone()).map(|(node, path)| {
-        Thread::named("backup").run(move || download(node, &path)).map_err(at(folder))
+        Thread::named("backup").run(move || download(node, &path)).map_err(at(directory))
     });
-    // No thread may write after an error, so all of them are joined first.
+    // Join all threads before returning an error, so that none of them keeps writing.
     let ended = Vec::from_iter(Vec::from_iter(threads).into_iter().map(|thread| thread?.join()));
     let checksums = ended.into_iter().collect::<Result<_>>()?;
     check_coverage(&paths)?;
     Ok(checksums)
 }
 
-fn download(mut node: Connection, path: &Path) -> Result<String> {
+/// Writes one snapshot to `path` and fsyncs it. Returns its SHA-256 in hexadecimal.
+fn download(mut node: NodeConnection, path: &Path) -> Result<String> {
     let mut file = File::create_new(path).map_err(at(path))?;
-    let (mut framing, mut digest) = (Framing::Header, Sha256::new());
+    let mut framing = SnapshotFraming::Header;
+    let mut digest = Sha256::new();
     loop {
         let mut rest = node.link.outgoing.input();
         while let Some(frame) = framing.next(&mut rest).map_err(|why| node.transient(why))? {
             match frame {
-                Frame::Begin(_) => {}
-                Frame::Data(bytes) => {
+                SnapshotFrame::Begin(_) => {}
+                SnapshotFrame::Data(bytes) => {
                     digest.update(bytes);
                     file.write_all(bytes).map_err(at(path))?;
                 }
-                Frame::End => {
+                SnapshotFrame::End => {
                     file.sync_all().map_err(at(path))?;
                     return Ok(hex(&digest.finalize()));
                 }
             }
         }
+
         let used = node.link.outgoing.input().len() - rest.len();
         node.link.outgoing.consume(used);
         node.link.read_more().map_err(|error| node.transient(lost(error)))?;

@@ -1,44 +1,47 @@
-//! `/metrics`: the figures of INFO, CLUSTER INFO, SLOWLOG and LATENCY for Prometheus. Most metrics
-//! are [`Fields`] of INFO and CLUSTER INFO, so a new field there needs only a name in [`names`].
+//! `/metrics`: exports the data of INFO, CLUSTER INFO, SLOWLOG and LATENCY to Prometheus. Most
+//! metrics come from the [`Fields`] of INFO and CLUSTER INFO, so a new field only needs an entry in
+//! [`names`].
 
 mod commands;
 mod names;
 mod replication;
 
 use arrayvec::ArrayString;
-use cluster::autopilot::Activity;
+use cluster::autopilot::AutopilotActivity;
 use node::core::Core;
 use node::core::info::{self, Sections, cluster_fields};
 use node::observe::command_log::LogKind;
 use node::observe::fields::Fields;
-use node::observe::sheet::{Kind, Sheet, count, field, text_of};
+use node::observe::prometheus::{MetricKind, MetricsText, count, field, text_of};
 
 use super::access::Visitor;
-use super::response::Response;
+use super::response::HttpResponse;
 
+/// The media type of Prometheus's original text format.
 const CLASSIC: &str = "text/plain; version=0.0.4; charset=utf-8";
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-/// Databases with a smaller number have metrics even without keys.
+/// Databases with an index below this have metrics even when they are empty.
 const EMPTY_DATABASES: usize = 16;
 
 /// The response to `/metrics`, for a visitor who may run INFO.
-pub(super) fn response(visitor: &Visitor<'_>, is_openmetrics: bool) -> Response {
+pub(super) fn response(visitor: &Visitor<'_>, is_openmetrics: bool) -> HttpResponse {
     let kind = if is_openmetrics { OPENMETRICS } else { CLASSIC };
     let may_run = |request: &str| visitor.may_run(request);
-    Response::new(200, kind, text(visitor.core, is_openmetrics, &may_run))
+    HttpResponse::new(200, kind, text(visitor.core, is_openmetrics, &may_run))
 }
 
-/// The metrics as text. A figure that INFO lacks is left out unless `may_run` allows the request
-/// that returns this figure.
+/// Renders all metrics. A metric that does not come from INFO is included only if `may_run` allows
+/// the command that would return it.
 pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -> Vec<u8> {
     // Errors and percentiles come from `Stats`, because INFO shows them with less detail.
     let fields =
         info::fields(core, Sections::all() - Sections::ERRORSTATS - Sections::LATENCYSTATS);
-    let mut sheet = Sheet::new(is_openmetrics);
-    sheet.single("up", Kind::Gauge, "Whether the node answers", 1);
+    let mut sheet = MetricsText::new(is_openmetrics);
+    sheet.single("up", MetricKind::Gauge, "Whether the node answers", 1);
     let started_s = core.identity.started.unix_s();
-    sheet.single("start_time_seconds", Kind::Gauge, "When the node was started", started_s);
+    sheet.single("start_time_seconds", MetricKind::Gauge, "When the node was started", started_s);
     plain_fields(&fields, &mut sheet);
+
     if let Some(cluster) = core.cluster.as_deref()
         && may_run("cluster info")
     {
@@ -50,13 +53,24 @@ pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -
     {
         let slots = &cluster.slots();
         let own = slots.count_of(cluster.myself());
-        sheet.single("cluster_slots_owned", Kind::Gauge, "Slots of this node", own);
+        sheet.single("cluster_slots_owned", MetricKind::Gauge, "Slots of this node", own);
         // A replica reports 0, because its list of migrating slots only mirrors its primary's.
         let migrating = if cluster.me().is_primary() { slots.migrating().len() } else { 0 };
-        sheet.single("cluster_slots_migrating", Kind::Gauge, "Slots being migrated", migrating);
+        sheet.single(
+            "cluster_slots_migrating",
+            MetricKind::Gauge,
+            "Slots being migrated",
+            migrating,
+        );
         let importing = slots.importing().len();
-        sheet.single("cluster_slots_importing", Kind::Gauge, "Slots being imported", importing);
+        sheet.single(
+            "cluster_slots_importing",
+            MetricKind::Gauge,
+            "Slots being imported",
+            importing,
+        );
     }
+
     instance(&fields, &mut sheet);
     replication::write(&fields, &mut sheet);
     databases(&fields, core.keyspace.ordinary_databases(), &mut sheet);
@@ -65,6 +79,7 @@ pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -
         index.write_metrics(&core.keyspace, shows_names, &mut sheet);
     }
     limits(core, &mut sheet);
+
     if may_run("config get *") {
         directives(core, &mut sheet);
     }
@@ -74,6 +89,7 @@ pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -
     if may_run("latency latest") {
         latency_events(core, &mut sheet);
     }
+
     commands::counters(&fields, &mut sheet);
     commands::write(core, may_run("latency histogram"), &mut sheet);
     turns(core, &mut sheet);
@@ -81,7 +97,7 @@ pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -
 }
 
 /// Writes the metrics for the fields that have a metric of their own.
-fn plain_fields(fields: &Fields, sheet: &mut Sheet) {
+fn plain_fields(fields: &Fields, sheet: &mut MetricsText) {
     for (field, value) in fields.iter() {
         let Some((name, kind)) = names::metric_of(field) else { continue };
         // Newer versions of Grafana's dashboard 763 use the second name.
@@ -93,25 +109,31 @@ fn plain_fields(fields: &Fields, sheet: &mut Sheet) {
     }
 }
 
-/// Each state and each kind of trouble always has a sample, so that an alert sees it begin and end.
-fn autopilot(core: &Core, sheet: &mut Sheet) {
-    let Some(troubles) = core.autopilot.as_ref().map(|it| it.troubles()) else { return };
-    sheet.begin("cluster_troubles", Kind::Gauge, "Present troubles of the whole cluster or group");
-    for (kind, count) in troubles.counts() {
-        sheet.labelled("cluster_troubles", &[("kind", kind)], &count.to_string());
+/// Writes the autopilot's metrics. Every state and every kind of health issue always has a sample,
+/// so that alerts see it both begin and end.
+fn autopilot(core: &Core, sheet: &mut MetricsText) {
+    let Some(autopilot) = &core.autopilot else { return };
+    let issues = autopilot.health_issues();
+    let help = "Current health issues of the whole cluster or group";
+    sheet.begin("cluster_health_issues", MetricKind::Gauge, help);
+    for (kind, count) in issues.counts() {
+        sheet.labelled("cluster_health_issues", &[("kind", kind)], &count.to_string());
     }
+
     let help = "Failovers of any shard that this node has seen";
-    sheet.single("cluster_failovers_total", Kind::Counter, help, troubles.failovers());
-    let (name, present) = ("cluster_autopilot_state", core.autopilot_status().activity);
-    sheet.begin(name, Kind::Gauge, "1 for the present state of the autopilot");
-    for state in Activity::ALL {
-        let value = if state == present { "1" } else { "0" };
+    sheet.single("cluster_failovers_total", MetricKind::Counter, help, issues.failovers());
+
+    let name = "cluster_autopilot_state";
+    let current = core.autopilot_status().activity;
+    sheet.begin(name, MetricKind::Gauge, "1 for the current state of the autopilot");
+    for state in AutopilotActivity::ALL {
+        let value = if state == current { "1" } else { "0" };
         sheet.labelled(name, &[("state", &state.to_string())], value);
     }
 }
 
 /// The properties of the node, as labels.
-fn instance(fields: &Fields, sheet: &mut Sheet) {
+fn instance(fields: &Fields, sheet: &mut MetricsText) {
     const LABELS: [&str; 11] = [
         "role",
         "redis_version",
@@ -127,24 +149,27 @@ fn instance(fields: &Fields, sheet: &mut Sheet) {
     ];
     let values = LABELS.map(|name| field(fields, name));
     let labels: Vec<_> = LABELS.into_iter().zip(values.iter().map(String::as_str)).collect();
-    sheet.begin("instance_info", Kind::Gauge, "Properties of the node");
+    sheet.begin("instance_info", MetricKind::Gauge, "Properties of the node");
     sheet.labelled("instance_info", &labels, "1");
 }
 
-fn databases(fields: &Fields, databases: usize, sheet: &mut Sheet) {
+/// Writes the key counts and the mean TTL of each database.
+fn databases(fields: &Fields, databases: usize, sheet: &mut MetricsText) {
+    // INFO omits empty databases, so start with empty entries and fill in those that it has.
     let empty = Fields::default();
     let first = 0..databases.min(EMPTY_DATABASES);
     let mut dbs: Vec<_> = first.map(|db| (db.to_string(), &empty)).collect();
-    for (key, parts) in fields.groups("db") {
+    for (key, stats) in fields.groups("db") {
         match dbs.iter_mut().take(EMPTY_DATABASES).find(|(db, _)| db == key) {
-            Some((_, known)) => *known = parts,
-            None => dbs.push((key.to_owned(), parts)),
+            Some((_, known)) => *known = stats,
+            None => dbs.push((key.to_owned(), stats)),
         }
     }
-    let mut write = |name: &str, help: &str, figure: fn(&Fields) -> String| {
-        sheet.begin(name, Kind::Gauge, help);
-        for (db, parts) in &dbs {
-            sheet.labelled(name, &[("db", &format!("db{db}"))], &figure(parts));
+
+    let mut write = |name: &str, help: &str, value: fn(&Fields) -> String| {
+        sheet.begin(name, MetricKind::Gauge, help);
+        for (db, stats) in &dbs {
+            sheet.labelled(name, &[("db", &format!("db{db}"))], &value(stats));
         }
     };
     write("db_keys", "Keys in a database", |db| count(db, "keys").to_string());
@@ -157,7 +182,8 @@ fn databases(fields: &Fields, databases: usize, sheet: &mut Sheet) {
 /// Formats `number` divided by ten to the power of `decimals`.
 fn decimal(number: u64, decimals: u32) -> ArrayString<32> {
     let unit = 10u64.pow(decimals);
-    let (mut whole, mut fraction) = (itoa::Buffer::new(), itoa::Buffer::new());
+    let mut whole = itoa::Buffer::new();
+    let mut fraction = itoa::Buffer::new();
     // The leading 1 keeps the zeros after the point.
     let fraction = &fraction.format(unit + number % unit)[1..];
     let mut text = ArrayString::new();
@@ -168,16 +194,17 @@ fn decimal(number: u64, decimals: u32) -> ArrayString<32> {
     text
 }
 
-/// Limits that other metrics are compared with.
-fn limits(core: &Core, sheet: &mut Sheet) {
+/// Writes the memory limit of the container or machine, and how much of it is used.
+fn limits(core: &Core, sheet: &mut MetricsText) {
     let budget = core.memory.budget();
     let help = "Memory of the container, or of the machine without a container's limit";
-    sheet.single("memory_allowance_bytes", Kind::Gauge, help, budget.limit_bytes);
+    sheet.single("memory_limit_bytes", MetricKind::Gauge, help, budget.limit_bytes);
     let help = "Memory that counts towards this limit";
-    sheet.single("memory_allowance_held_bytes", Kind::Gauge, help, budget.used_bytes);
+    sheet.single("memory_limit_used_bytes", MetricKind::Gauge, help, budget.used_bytes);
 }
 
-fn directives(core: &Core, sheet: &mut Sheet) {
+/// Exports the values of a few configuration directives.
+fn directives(core: &Core, sheet: &mut MetricsText) {
     let config = &core.config;
     for (name, directive, value) in [
         ("config_maxclients", "maxclients", u64::from(config.maxclients)),
@@ -185,52 +212,52 @@ fn directives(core: &Core, sheet: &mut Sheet) {
         ("config_repl_backlog_size", "repl-backlog-size", config.repl_backlog_size),
         ("config_io_threads", "io-threads", u64::from(config.io_threads)),
     ] {
-        sheet.single(name, Kind::Gauge, directive, value);
+        sheet.single(name, MetricKind::Gauge, directive, value);
     }
 }
 
-fn slow_log(core: &Core, sheet: &mut Sheet) {
+fn slow_log(core: &Core, sheet: &mut MetricsText) {
     let slowlog = core.stats.command_log(LogKind::Slow);
     let last = slowlog.iter().next();
-    sheet.single("slowlog_length", Kind::Gauge, "Entries in the slow log", slowlog.len());
+    sheet.single("slowlog_length", MetricKind::Gauge, "Entries in the slow log", slowlog.len());
     let id = last.map_or(0, |entry| entry.id);
-    sheet.single("slowlog_last_id", Kind::Gauge, "Id of the newest entry", id);
+    sheet.single("slowlog_last_id", MetricKind::Gauge, "Id of the newest entry", id);
     let name = "last_slow_execution_duration_seconds";
-    sheet.begin(name, Kind::Gauge, "Duration of the newest entry");
-    sheet.sample(name, &decimal(last.map_or(0, |entry| entry.figure), 6));
+    sheet.begin(name, MetricKind::Gauge, "Duration of the newest entry");
+    sheet.sample(name, &decimal(last.map_or(0, |entry| entry.value), 6));
 }
 
 /// The events of the latency monitor.
-fn latency_events(core: &Core, sheet: &mut Sheet) {
+fn latency_events(core: &Core, sheet: &mut MetricsText) {
     if core.stats.latency.iter().len() == 0 {
         return;
     }
-    sheet.begin("latency_spike_last", Kind::Gauge, "When the event last took long");
+    sheet.begin("latency_spike_last", MetricKind::Gauge, "Time of the event's last latency spike");
     for series in core.stats.latency.iter() {
         let at = series.latest().unix_seconds.to_string();
         sheet.labelled("latency_spike_last", &[("event_name", series.event)], &at);
     }
     let name = "latency_spike_duration_seconds";
-    sheet.begin(name, Kind::Gauge, "How long the event took then");
+    sheet.begin(name, MetricKind::Gauge, "Duration of the event's last latency spike");
     for series in core.stats.latency.iter() {
         let labels = [("event_name", series.event)];
         sheet.labelled(name, &labels, &decimal(series.latest().ms, 3));
     }
 }
 
-/// How long the turns of the event loop take. Other clients wait meanwhile.
-fn turns(core: &Core, sheet: &mut Sheet) {
+/// Writes a histogram of event-loop iteration times, which is how long other clients have to wait.
+fn turns(core: &Core, sheet: &mut MetricsText) {
     let stats = &core.stats;
-    let help = "Turns of the event loop without the time spent waiting";
-    sheet.begin("eventloop_turn_seconds", Kind::Histogram, help);
+    let help = "Duration of event-loop iterations, excluding idle time";
+    sheet.begin("eventloop_cycle_duration_seconds", MetricKind::Histogram, help);
     let mut bucket = |bound: &str, count: u64| {
         let count = count.to_string();
-        sheet.labelled("eventloop_turn_seconds_bucket", &[("le", bound)], &count);
+        sheet.labelled("eventloop_cycle_duration_seconds_bucket", &[("le", bound)], &count);
     };
     for (nanos, count) in stats.turns.cumulative() {
         bucket(&decimal(nanos, 9), count);
     }
     bucket("+Inf", stats.loop_turns);
-    sheet.sample("eventloop_turn_seconds_sum", &decimal(stats.loop_nanos / 1000, 6));
-    sheet.sample("eventloop_turn_seconds_count", &stats.loop_turns.to_string());
+    sheet.sample("eventloop_cycle_duration_seconds_sum", &decimal(stats.loop_nanos / 1000, 6));
+    sheet.sample("eventloop_cycle_duration_seconds_count", &stats.loop_turns.to_string());
 }

@@ -3,21 +3,21 @@
 
 use std::sync::LazyLock;
 
-use node::observe::sheet::Kind::{self, Counter, Gauge};
+use node::observe::prometheus::MetricKind::{self, Counter, Gauge};
 use rustc_hash::FxHashMap;
 
 /// The metric for a field of INFO or CLUSTER INFO, without the prefix `redis_`. None if the field
 /// has no metric of its own.
-pub fn metric_of(field: &str) -> Option<(&'static str, Kind)> {
+pub fn metric_of(field: &str) -> Option<(&'static str, MetricKind)> {
     BY_FIELD.get(field).copied()
 }
 
 /// The metrics by field. Each response looks up hundreds of fields.
-static BY_FIELD: LazyLock<FxHashMap<&str, (&str, Kind)>> =
+static BY_FIELD: LazyLock<FxHashMap<&str, (&str, MetricKind)>> =
     LazyLock::new(|| METRICS.iter().map(|&(field, name, kind)| (field, (name, kind))).collect());
 
-/// Fields, their metrics, and how the metrics change.
-const METRICS: &[(&str, &str, Kind)] = &[
+/// The INFO field, the metric name, and the metric type.
+const METRICS: &[(&str, &str, MetricKind)] = &[
     ("acl_access_denied_auth", "acl_access_denied_auth_total", Counter),
     ("acl_access_denied_channel", "acl_access_denied_channel_total", Counter),
     ("acl_access_denied_cmd", "acl_access_denied_cmd_total", Counter),
@@ -71,7 +71,7 @@ const METRICS: &[(&str, &str, Kind)] = &[
     ("cluster_slot_migration_keys", "cluster_slot_migration_keys", Gauge),
     ("cluster_slot_migration_keys_total", "cluster_slot_migration_snapshot_keys", Gauge),
     ("cluster_slot_migration_remaining_seconds", "cluster_slot_migration_remaining_seconds", Gauge),
-    ("cluster_slot_migration_unsettled", "cluster_slot_migration_unsettled", Gauge),
+    ("cluster_slot_migration_pending_slots", "cluster_slot_migration_pending_slots", Gauge),
     ("cluster_slots_assigned", "cluster_slots_assigned", Gauge),
     ("cluster_slots_fail", "cluster_slots_fail", Gauge),
     ("cluster_slots_ok", "cluster_slots_ok", Gauge),
@@ -159,14 +159,14 @@ const METRICS: &[(&str, &str, Kind)] = &[
     ("rss_overhead_ratio", "rss_overhead_ratio", Gauge),
     ("second_repl_offset", "second_repl_offset", Gauge),
     ("failover_group_nodes", "failover_group_nodes", Gauge),
-    ("failover_group_nodes_heard", "failover_group_nodes_heard", Gauge),
+    ("failover_group_nodes_reachable", "failover_group_nodes_reachable", Gauge),
     ("failover_group_state", "failover_group_ok", Gauge),
     ("shard_commit_offset", "shard_commit_offset", Gauge),
     ("shard_data_complete", "shard_data_complete", Gauge),
     ("shard_lease", "shard_lease", Gauge),
     ("shard_members", "shard_members", Gauge),
     ("shard_members_changing", "shard_members_changing", Gauge),
-    ("shard_promise", "shard_promise_holds", Gauge),
+    ("shard_durability", "shard_durability_ok", Gauge),
     ("shard_replicas_to_ack", "shard_replicas_to_ack", Gauge),
     ("shard_term", "shard_term", Gauge),
     ("slave_expires_tracked_keys", "slave_expires_tracked_keys", Gauge),

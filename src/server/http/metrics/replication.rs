@@ -1,10 +1,10 @@
 //! Metrics of the links to a primary and to replicas, from the fields of INFO.
 
 use node::observe::fields::Fields;
-use node::observe::sheet::{Kind, Sheet, field};
+use node::observe::prometheus::{MetricKind, MetricsText, field};
 
 /// Writes the metrics of the role that the node has.
-pub fn write(fields: &Fields, sheet: &mut Sheet) {
+pub fn write(fields: &Fields, sheet: &mut MetricsText) {
     if fields.get("master_link_status").is_some() {
         primary(fields, sheet);
     }
@@ -13,31 +13,36 @@ pub fn write(fields: &Fields, sheet: &mut Sheet) {
     }
 }
 
-fn primary(fields: &Fields, sheet: &mut Sheet) {
-    let (host, port) = (field(fields, "master_host"), field(fields, "master_port"));
-    let (host, port) = (("master_host", host.as_str()), ("master_port", port.as_str()));
+/// Writes a replica's metrics about its link to the primary.
+fn primary(fields: &Fields, sheet: &mut MetricsText) {
+    let host = field(fields, "master_host");
+    let port = field(fields, "master_port");
+    let host = ("master_host", host.as_str());
+    let port = ("master_port", port.as_str());
+
     let name = "master_link_up";
-    sheet.begin(name, Kind::Gauge, "Whether the link to the primary works");
+    sheet.begin(name, MetricKind::Gauge, "Whether the link to the primary works");
     sheet.labelled(name, &[host, port], &field(fields, "master_link_status"));
     for (name, help) in [
         ("master_last_io_seconds_ago", "Time since the last data from the primary"),
-        ("master_sync_in_progress", "Whether the primary sends all keys"),
-        ("slave_repl_offset", "Offset in the log of changes"),
+        ("master_sync_in_progress", "Whether a full sync is in progress"),
+        ("slave_repl_offset", "Replication offset"),
     ] {
-        sheet.begin(name, Kind::Gauge, help);
+        sheet.begin(name, MetricKind::Gauge, help);
         sheet.labelled(name, &[host, port], &field(fields, name));
     }
     let read_only = field(fields, "slave_read_only");
-    sheet.begin("slave_info", Kind::Gauge, "Properties of the replica");
+    sheet.begin("slave_info", MetricKind::Gauge, "Properties of the replica");
     sheet.labelled("slave_info", &[host, port, ("read_only", &read_only)], "1");
 }
 
-fn replicas(fields: &Fields, sheet: &mut Sheet) {
+/// Writes the offset and the lag of each connected replica.
+fn replicas(fields: &Fields, sheet: &mut MetricsText) {
     for (name, help, value) in [
-        ("connected_slave_offset_bytes", "Offset of a replica in the log of changes", "offset"),
-        ("connected_slave_lag_seconds", "Time since the last answer of a replica", "lag"),
+        ("connected_slave_offset_bytes", "Replication offset of a replica", "offset"),
+        ("connected_slave_lag_seconds", "Time since the last acknowledgement of a replica", "lag"),
     ] {
-        sheet.begin(name, Kind::Gauge, help);
+        sheet.begin(name, MetricKind::Gauge, help);
         for (_, replica) in fields.groups("slave") {
             let [ip, port, state] = ["ip", "port", "state"].map(|part| field(replica, part));
             let labels = [("slave_ip", &*ip), ("slave_port", &*port), ("slave_state", &*state)];
@@ -48,12 +53,12 @@ fn replicas(fields: &Fields, sheet: &mut Sheet) {
 
 #[cfg(test)]
 mod tests {
-    use node::observe::fields::Value;
+    use node::observe::fields::FieldValue;
 
     use super::*;
 
     fn written(fields: &Fields) -> String {
-        let mut sheet = Sheet::new(false);
+        let mut sheet = MetricsText::new(false);
         write(fields, &mut sheet);
         String::from_utf8(sheet.finish()).unwrap()
     }
@@ -86,7 +91,7 @@ mod tests {
         let mut fields = Fields::default();
         fields.add("master_host", "10.0.0.1");
         fields.add("master_port", 6379);
-        fields.add("master_link_status", Value::Status(false, "down"));
+        fields.add("master_link_status", FieldValue::Status(false, "down"));
         fields.add("slave_read_only", true);
         let text = written(&fields);
         let labels = "master_host=\"10.0.0.1\",master_port=\"6379\"";

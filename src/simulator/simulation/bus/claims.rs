@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 
 use base::io::simulated::net::{self, Defect};
 use base::slots::Slot;
-use cluster::wire::{Body, Header, MessageKind, decode, encode};
-use cluster::{Action, Epoch, NodeFlags, SlotChange, SlotSet};
+use cluster::wire::{MessageKind, PacketBody, PacketHeader, decode, encode};
+use cluster::{ClusterAction, Epoch, NodeFlags, SlotChange, SlotSet};
 
 use super::{Fixture, NODE_TIMEOUT_MS, bus, ping, sent, slots};
 
 /// Sends a node's ping with a changed header, as if the node ran Redis.
-fn claim(sim: &mut Fixture, at: usize, from: usize, change: impl FnOnce(&mut Header)) {
-    let (link, mut header) = (sim.inbound(at, from), Header { extra: None, ..sim.header(from) });
+fn claim(sim: &mut Fixture, at: usize, from: usize, change: impl FnOnce(&mut PacketHeader)) {
+    let link = sim.inbound(at, from);
+    let mut header = PacketHeader { extra: None, ..sim.header(from) };
     change(&mut header);
     sim.inject_on(at, link, &header, &ping(Vec::new(), Vec::new()));
 }
@@ -27,9 +28,10 @@ fn take_over(sim: &mut Fixture, from: usize, slots: &SlotSet) {
     });
 }
 
-/// Ends the move of a slot to node 0, as CLUSTER SETSLOT does there.
+/// Completes the migration of a slot to node 0, as CLUSTER SETSLOT on that node would.
 fn import(sim: &mut Fixture, slot: Slot, from: usize) {
-    let (id, from) = (sim.id(0), sim.id(from));
+    let id = sim.id(0);
+    let from = sim.id(from);
     sim.with(0, |node, env| {
         node.set_slot(slot, SlotChange::Importing(from.as_bytes()), 0, env).unwrap();
         node.set_slot(slot, SlotChange::Node(id.as_bytes()), 0, env).unwrap();
@@ -39,13 +41,17 @@ fn import(sim: &mut Fixture, slot: Slot, from: usize) {
 #[test]
 fn nodes_end_with_different_epochs() {
     let mut sim = Fixture::new(8);
-    (1..8).for_each(|at| sim.meet(0, at));
+    for at in 1..8 {
+        sim.meet(0, at);
+    }
+
     sim.until("all nodes agree on different epochs", 20_000, |sim| {
         let epochs: BTreeSet<_> = (0..8).map(|at| sim.node(at).me().config_epoch).collect();
         let agrees =
             |at| sim.node(at).leaders().current_epoch() == sim.node(0).leaders().current_epoch();
         epochs.len() == 8 && (0..8).all(agrees)
     });
+
     let greatest = (0..8).max_by_key(|&at| sim.id(at)).unwrap();
     assert_eq!(sim.node(greatest).me().config_epoch, Epoch(0), "the greatest id keeps its epoch");
 }
@@ -56,40 +62,49 @@ fn the_node_with_the_greater_epoch_owns_a_slot() {
     let slot = Slot(0);
     let mine = sim.node(0).me().config_epoch;
     let me = sim.node(0).myself();
-    let claimed = |header: &mut Header| {
+    let claimed = |header: &mut PacketHeader| {
         header.slots.insert(slot);
     };
     let before = sim.header(1);
+
     claim(&mut sim, 0, 1, |header| {
         claimed(header);
         header.config_epoch = mine;
         header.current_epoch = mine;
     });
     assert_eq!(sim.node(0).slots().owner(slot), Some(me), "an equal epoch is not enough");
-    let (config_epoch, current_epoch) = (Epoch(50), Epoch(51));
-    let mut header = Header { config_epoch, current_epoch, extra: None, ..sim.header(1) };
+
+    let config_epoch = Epoch(50);
+    let current_epoch = Epoch(51);
+    let mut header = PacketHeader { config_epoch, current_epoch, extra: None, ..sim.header(1) };
     claimed(&mut header);
     let packet = encode(&header, &ping(Vec::new(), Vec::new()));
     let actions = sim.actions_for(0, sim.inbound(0, 1), &packet);
+
     assert_eq!(sim.node(0).slots().owner(slot), Some(sim.index(0, 1)));
     assert_eq!(sim.node(0).leaders().current_epoch(), Epoch(51));
     assert_eq!(sim.view(0, 1).config_epoch, Epoch(50));
-    assert!(actions.contains(&Action::DropSlotChannels(slot)));
+    assert!(actions.contains(&ClusterAction::DropSlotChannels(slot)));
     assert!(!before.slots.contains(slot));
 }
 
 #[test]
 fn a_lost_slot_loses_its_keys_and_its_migration() {
     let mut sim = Fixture::cluster(3);
-    (2..5).for_each(|slot| sim.write_key(0, Slot(slot)));
+    for slot in 2..5 {
+        sim.write_key(0, Slot(slot));
+    }
+
     let to = sim.index(0, 1);
     sim.with(0, |node, _| node.open_slot(Slot(3), to));
     sim.with(0, |node, _| node.open_slot(Slot(4), to));
+
     claim(&mut sim, 0, 1, |header| {
         header.slots.insert(Slot(2));
         header.slots.insert(Slot(3));
         header.config_epoch = Epoch(50);
     });
+
     assert_eq!([2, 3, 4].map(|slot| sim.has_keys(0, Slot(slot))), [false, true, true]);
     assert_eq!(sim.node(0).slots().migrating_to(Slot(3)), None);
     let importing = sim.node(0).slots().importing_from(Slot(3));
@@ -100,11 +115,13 @@ fn a_lost_slot_loses_its_keys_and_its_migration() {
 #[test]
 fn a_node_that_loses_its_last_slot_stays_a_primary() {
     let mut sim = Fixture::cluster(2);
+
     sim.write_key(0, Slot(0));
     claim(&mut sim, 0, 1, |header| {
         header.slots = slots(0..16384);
         header.config_epoch = Epoch(50);
     });
+
     assert_eq!(sim.node(0).slots().count_of(sim.node(0).myself()), 0);
     assert!(sim.node(0).me().is_primary());
     assert!(!sim.has_keys(0, Slot(0)));
@@ -115,12 +132,14 @@ fn any_node_can_claim_a_slot_that_its_owner_gave_up() {
     let mut sim = Fixture::cluster(3);
     let owner = sim.index(0, 1);
     let slot = sim.node(0).slots().owned_by(owner).unwrap().iter().next().unwrap();
-    let gave_up = |header: &mut Header| {
+    let gave_up = |header: &mut PacketHeader| {
         header.slots.remove(slot);
     };
+
     claim(&mut sim, 0, 1, gave_up);
     assert_eq!(sim.node(0).slots().owner(slot), Some(owner));
     assert!(sim.node(0).slot_states().unclaimed_slots().contains(slot));
+
     // Node 0 does not send others the old owner: node 2 claims all slots of node 1 with an old
     // epoch, and gets no update about the slot.
     net::start_tap();
@@ -129,12 +148,14 @@ fn any_node_can_claim_a_slot_that_its_owner_gave_up() {
         header.slots = all;
         header.config_epoch = Epoch(0);
     });
+
     let updates = sent(0, 2, MessageKind::Update);
-    let Body::Update { slots, .. } = decode(&updates[0]).unwrap().body else { panic!() };
+    let PacketBody::Update { slots, .. } = decode(&updates[0]).unwrap().body else { panic!() };
     assert!(!slots.contains(slot) && slots.contains(Slot(slot.0 + 1)));
     // An old epoch is enough to get an unclaimed slot.
     assert_eq!(sim.node(0).slots().owner(slot), Some(sim.index(0, 2)));
     assert!(!sim.node(0).slot_states().unclaimed_slots().contains(slot));
+
     // The old owner also gets the slot back by claiming it again.
     claim(&mut sim, 0, 2, gave_up);
     assert!(sim.node(0).slot_states().unclaimed_slots().contains(slot));
@@ -147,6 +168,7 @@ fn any_node_can_claim_a_slot_that_its_owner_gave_up() {
 #[test]
 fn a_third_node_passes_a_new_owner_on() {
     let mut sim = Fixture::cluster(3);
+
     // Node 1 takes a slot of node 0. Only node 2 learns of this.
     net::impair(bus(1, 0), Defect::Cut);
     net::start_tap();
@@ -154,6 +176,7 @@ fn a_third_node_passes_a_new_owner_on() {
         let id = node.me().id;
         node.set_slot(Slot(0), SlotChange::Node(id.as_bytes()), 0, env).unwrap();
     });
+
     sim.until("node 0 gives up the slot", 3000, |sim| {
         sim.node(0).slots().owner(Slot(0)) == Some(sim.index(0, 1))
     });
@@ -161,6 +184,7 @@ fn a_third_node_passes_a_new_owner_on() {
     sim.until("node 1 releases the copy through node 2", 5000, |sim| {
         sim.node(0).slot_states().kept_slots().is_empty()
     });
+
     sim.run(10);
     net::start_tap();
     sim.run(3000);
@@ -172,13 +196,18 @@ fn an_update_needs_a_greater_epoch() {
     let mut sim = Fixture::cluster(3);
     claim(&mut sim, 0, 2, |_| {});
     let epoch = sim.view(0, 2).config_epoch;
-    let (link, header) = (sim.inbound(0, 1), sim.header(1));
-    let update = |node, config_epoch| Body::Update { node, config_epoch, slots: slots(0..10) };
+    let link = sim.inbound(0, 1);
+    let header = sim.header(1);
+    let update =
+        |node, config_epoch| PacketBody::Update { node, config_epoch, slots: slots(0..10) };
+
     sim.inject_on(0, link, &header, &update(sim.id(2), epoch));
     assert_eq!(sim.node(0).slots().owner(Slot(0)), Some(sim.node(0).myself()));
+
     let greater = Epoch(epoch.0 + 10);
     sim.inject_on(0, link, &header, &update(sim.id(0), greater));
     assert_eq!(sim.node(0).slots().owner(Slot(0)), Some(sim.node(0).myself()));
+
     let further = Epoch(epoch.0 + 20);
     sim.inject_on(0, link, &header, &update(sim.id(2), further));
     assert_eq!(sim.node(0).slots().owner(Slot(0)), Some(sim.index(0, 2)));
@@ -191,23 +220,27 @@ fn a_failover_moves_the_slots_and_makes_the_old_primary_a_replica() {
     let replica = 3;
     assert!(sim.view(0, 1).is(NodeFlags::MIGRATE_TO));
     let owned = sim.node(0).slots().owned_by(sim.index(0, 1)).unwrap().clone();
+
     take_over(&mut sim, replica, &owned);
     let new = sim.index(0, replica);
     assert_eq!(sim.node(0).slots().owned_by(new), Some(&owned));
     assert!(sim.view(0, replica).is_primary() && sim.view(0, replica).replica_of.is_none());
     assert!(sim.view(0, replica).is(NodeFlags::MIGRATE_TO));
     assert!(!sim.view(0, 1).is(NodeFlags::MIGRATE_TO));
+
     // The old primary comes back, gets an update, and becomes a replica.
     let new_id = sim.id(replica);
     net::start_tap();
     claim(&mut sim, 0, 1, |_| {});
     assert_eq!(sent(0, 1, MessageKind::Update).len(), 1);
+
     claim(&mut sim, 0, 1, |header| {
         header.replica_of = Some(new_id);
         header.flags = NodeFlags::REPLICA;
         header.config_epoch = Epoch(60);
         header.slots = owned.clone();
     });
+
     assert!(sim.view(0, 1).is_replica());
     assert_eq!(sim.view(0, 1).replica_of, Some(new));
     assert_eq!(sim.node(0).slots().owned_by(new), Some(&owned));
@@ -218,6 +251,7 @@ fn a_failover_moves_the_slots_and_makes_the_old_primary_a_replica() {
 fn a_primary_that_becomes_a_replica_owns_no_slots() {
     let mut sim = Fixture::cluster(3);
     let primary = sim.id(2);
+
     claim(&mut sim, 0, 1, |header| {
         header.replica_of = Some(primary);
         header.flags = NodeFlags::REPLICA;
@@ -225,6 +259,7 @@ fn a_primary_that_becomes_a_replica_owns_no_slots() {
     });
     assert_eq!(sim.node(0).slots().count_of(sim.index(0, 1)), 0);
     assert_eq!(sim.node(0).nodes().replicas_of(sim.index(0, 2)).count(), 1);
+
     // A node that names itself as its primary has no primary.
     let itself = sim.id(1);
     claim(&mut sim, 0, 1, |header| {
@@ -239,6 +274,7 @@ fn the_nofailover_flag_is_set_and_removed() {
     let mut sim = Fixture::cluster(2);
     claim(&mut sim, 0, 1, |header| header.flags |= NodeFlags::NOFAILOVER);
     assert!(sim.view(0, 1).is(NodeFlags::NOFAILOVER));
+
     claim(&mut sim, 0, 1, |_| {});
     assert!(!sim.view(0, 1).is(NodeFlags::NOFAILOVER));
 }
@@ -248,12 +284,15 @@ fn a_replica_takes_over_after_the_greatest_epoch_that_a_peer_may_name() {
     let mut sim = Fixture::with_replicas(3, &[1]);
     let now_ms = sim.now_ms(0);
     let greatest = Epoch(i64::MAX as u64 + sim.node(0).unix_ms(now_ms));
+
     for epoch in [greatest, greatest.next(), Epoch(u64::MAX)] {
         claim(&mut sim, 0, 1, |header| {
-            (header.current_epoch, header.config_epoch) = (epoch, epoch)
+            header.current_epoch = epoch;
+            header.config_epoch = epoch;
         });
         assert_eq!(sim.node(0).leaders().current_epoch(), greatest);
     }
+
     base::io::simulated::suspend(1, base::io::simulated::Suspended::All);
     sim.until("the replica takes over", 20_000, |sim| sim.view(0, 3).config_epoch > greatest);
 }
@@ -262,12 +301,16 @@ fn a_replica_takes_over_after_the_greatest_epoch_that_a_peer_may_name() {
 fn an_epoch_is_accepted_only_together_with_its_slots() {
     let mut sim = Fixture::cluster(3);
     let before = sim.view(0, 1).config_epoch;
-    let (link, mut header) = (sim.inbound(0, 1), sim.header(1));
-    (header.config_epoch, header.extra) = (Epoch(50), None);
+    let link = sim.inbound(0, 1);
+    let mut header = sim.header(1);
+    header.config_epoch = Epoch(50);
+    header.extra = None;
     header.slots.clear();
     let about = sim.id(2);
-    sim.inject_on(0, link, &header, &Body::Fail(about));
+
+    sim.inject_on(0, link, &header, &PacketBody::Fail(about));
     assert_eq!(sim.view(0, 1).config_epoch, before, "the slots of this packet are not processed");
+
     claim(&mut sim, 0, 1, |claimed| *claimed = header);
     assert_eq!(sim.view(0, 1).config_epoch, Epoch(50));
     let owned = sim.node(0).slots().owned_by(sim.index(0, 1)).cloned().unwrap_or_default();
@@ -275,13 +318,16 @@ fn an_epoch_is_accepted_only_together_with_its_slots() {
 }
 
 #[test]
-fn a_heartbeat_of_this_program_changes_no_owner() {
+fn a_heartbeat_from_redis_rust_changes_no_owner() {
     let mut sim = Fixture::cluster(3);
-    let (slot, link) = (sim.first_slot(1), sim.inbound(0, 1));
-    let late = Header { config_epoch: Epoch(50), current_epoch: Epoch(50), ..sim.header(1) };
+    let slot = sim.first_slot(1);
+    let link = sim.inbound(0, 1);
+    let late = PacketHeader { config_epoch: Epoch(50), current_epoch: Epoch(50), ..sim.header(1) };
+
     import(&mut sim, slot, 1);
     sim.inject_on(0, link, &late, &ping(Vec::new(), Vec::new()));
     sim.run(4 * NODE_TIMEOUT_MS);
+
     for at in 0..3 {
         assert_eq!(sim.node(at).slots().owner(slot), Some(sim.index(at, 0)));
     }
@@ -294,6 +340,7 @@ fn a_moved_slot_is_lost_to_a_replica_that_takes_over() {
     let slot = sim.first_slot(1);
     let id = sim.id(0);
     import(&mut sim, slot, 1);
+
     // The former owner has lost its last slot, and becomes a replica of this node.
     let owned = sim.node(0).slots().owned_by(sim.node(0).myself()).unwrap().clone();
     claim(&mut sim, 0, 1, |header| {
@@ -301,6 +348,7 @@ fn a_moved_slot_is_lost_to_a_replica_that_takes_over() {
         header.flags = NodeFlags::REPLICA;
         header.slots = owned.clone();
     });
+
     take_over(&mut sim, replica, &owned);
     assert_eq!(sim.node(0).slots().owner(slot), Some(sim.index(0, replica)));
 }
@@ -312,6 +360,7 @@ fn a_moved_slot_can_be_moved_back_at_once() {
     let from = sim.index(0, 1);
     import(&mut sim, slot, 1);
     let mine = sim.node(0).me().config_epoch;
+
     // The slot moves back. The target claims it before this node has set the new owner.
     sim.with(0, |node, _| node.open_slot(slot, from));
     claim(&mut sim, 0, 1, |header| {
@@ -319,6 +368,7 @@ fn a_moved_slot_can_be_moved_back_at_once() {
         header.config_epoch = Epoch(mine.0 + 1);
         header.current_epoch = Epoch(mine.0 + 1);
     });
+
     assert_eq!(sim.node(0).slots().owner(slot), Some(from));
     assert_eq!(sim.node(0).me().config_epoch, mine);
 }

@@ -3,8 +3,11 @@
 use base::io::simulated;
 use base::io::simulated::net::{self, Defect};
 use base::slots::Slot;
-use cluster::wire::{Body, Header, MessageFlags, MessageKind, decode, encode};
-use cluster::{Action, AdminError, Copied, Env, FailoverKind, NodeFlags, ResetKind, State, Todo};
+use cluster::wire::{MessageFlags, MessageKind, PacketBody, PacketHeader, decode, encode};
+use cluster::{
+    AdminError, ClusterAction, ClusterState, Env, FailoverKind, NodeFlags, ReplicationProgress,
+    ResetKind, Todo,
+};
 
 use super::{Fixture, NODE_TIMEOUT_MS, bus, fill_disk, ip, replication};
 use crate::simulation::ms;
@@ -12,7 +15,7 @@ use crate::simulation::ms;
 /// The time after which all nodes know that a node has failed.
 const DETECTED_MS: u64 = 3 * NODE_TIMEOUT_MS;
 
-/// Three primaries, and a replica for each entry of `replicas`: the index of its primary.
+/// Starts three primaries, plus one replica for each primary index in `replicas`.
 fn cluster(replicas: &[usize]) -> Fixture {
     let mut sim = Fixture::with_replicas(3, replicas);
     for replica in 3..3 + replicas.len() {
@@ -47,7 +50,7 @@ fn replace(sim: &mut Fixture) {
     sim.until("node 3 takes over", DETECTED_MS, |sim| is_primary(sim, 3));
 }
 
-/// Writes a key on node 1. The replica gets neither this change nor later ones.
+/// Writes a key on node 1 such that `replica` receives neither this change nor later ones.
 fn leave_behind(sim: &mut Fixture, replica: usize) {
     net::impair(replication(1, replica), Defect::Cut);
     sim.write_key(1, sim.first_slot(1));
@@ -57,9 +60,11 @@ fn leave_behind(sim: &mut Fixture, replica: usize) {
 #[test]
 fn a_primary_is_replaced_although_another_node_answers_at_its_address() {
     let mut sim = cluster(&[1]);
-    let (stranger, old) = (sim.add(), ip(1));
+    let unknown_node = sim.add();
+    let old = ip(1);
     net::set_ip(1, "10.9.9.1".parse().unwrap());
-    net::set_ip(stranger, old.parse().unwrap());
+    net::set_ip(unknown_node, old.parse().unwrap());
+
     replace(&mut sim);
     assert!(sim.view(0, 1).is(NodeFlags::NOADDR));
 }
@@ -67,9 +72,11 @@ fn a_primary_is_replaced_although_another_node_answers_at_its_address() {
 #[test]
 fn a_replica_keeps_a_slot_open_while_its_primary_still_claims_the_slot() {
     let mut sim = cluster(&[1]);
-    let (slot, target) = (sim.first_slot(1), sim.node(2).me().id);
+    let slot = sim.first_slot(1);
+    let target = sim.node(2).me().id;
     sim.call(1, &format!("CLUSTER SETSLOT {} MIGRATING {target}", slot.0));
     sim.run(2 * NODE_TIMEOUT_MS);
+
     replace(&mut sim);
     assert_eq!(sim.node(3).slots().migrating_to(slot), Some(sim.index(3, 2)));
 }
@@ -78,12 +85,14 @@ fn a_replica_keeps_a_slot_open_while_its_primary_still_claims_the_slot() {
 fn a_replica_takes_over_at_once_and_the_old_primary_follows_it() {
     let mut sim = cluster(&[1]);
     let slots = slots_of(&sim, 1);
+
     sim.isolate(1);
     sim.until("node 1 has failed", DETECTED_MS, |sim| sim.view(3, 1).has_failed());
     sim.run(200);
     assert!(sim.node(3).me().is_primary(), "the only replica does not wait");
-    assert_eq!((slots_of(&sim, 3), sim.node(3).routing().state()), (slots, State::Ok));
+    assert_eq!((slots_of(&sim, 3), sim.node(3).routing().state()), (slots, ClusterState::Ok));
     assert_eq!(sim.call(3, "INFO replication").field("role"), "master");
+
     net::repair_all();
     sim.until("node 0 knows the new roles", 4 * NODE_TIMEOUT_MS, |sim| {
         sim.view(0, 1).replica_of == Some(sim.index(0, 3))
@@ -99,7 +108,9 @@ fn an_old_primary_follows_its_replica_although_it_has_imported_keys() {
     sim.call(1, &format!("CLUSTER SETSLOT 0 IMPORTING {}", sim.id(0)));
     sim.write_key(1, Slot(0));
     sim.until("the replica has the key", 1000, |sim| sim.has_keys(3, Slot(0)));
+
     replace(&mut sim);
+
     net::repair_all();
     sim.until("node 1 follows node 3", 4 * NODE_TIMEOUT_MS, |sim| follows(sim, 1, 3));
     assert_eq!(sim.node(3).slots().importing_from(Slot(0)), Some(sim.index(3, 0)));
@@ -112,15 +123,20 @@ fn an_old_primary_stays_in_its_shard() {
     let mut sim = cluster(&[1]);
     replace(&mut sim);
     sim.run(100);
-    let (moved, source, target) = (sim.first_slot(3).0 + 1000, sim.id(3), sim.id(0));
+
+    let moved = sim.first_slot(3).0 + 1000;
+    let source = sim.id(3);
+    let target = sim.id(0);
     sim.call(0, &format!("CLUSTER SETSLOT {moved} IMPORTING {source}"));
     sim.call(3, &format!("CLUSTER SETSLOT {moved} MIGRATING {target}"));
     for at in [0, 3] {
         sim.call(at, &format!("CLUSTER SETSLOT {moved} NODE {target}"));
     }
+
     net::repair_all();
     net::impair(bus(0, 1), Defect::Cut);
     sim.run(NODE_TIMEOUT_MS);
+
     net::repair_all();
     sim.until("node 1 is a replica", 4 * NODE_TIMEOUT_MS, |sim| !is_primary(sim, 1));
     assert!(follows(&sim, 1, 3));
@@ -131,6 +147,7 @@ fn the_replica_with_the_most_data_takes_over() {
     let mut sim = cluster(&[1, 1, 1]);
     leave_behind(&mut sim, 3);
     leave_behind(&mut sim, 5);
+
     sim.isolate(1);
     sim.until("a replica takes over", DETECTED_MS, |sim| (3..6).any(|at| is_primary(sim, at)));
     assert!(is_primary(&sim, 4));
@@ -141,8 +158,10 @@ fn the_replica_with_the_most_data_takes_over() {
 fn replicas_with_the_same_data_do_not_split_the_votes() {
     let mut sim = cluster(&[1, 1, 1]);
     let epoch = sim.node(0).leaders().current_epoch();
+
     sim.isolate(1);
     sim.run(DETECTED_MS);
+
     let primaries = (3..6).filter(|&at| sim.node(at).me().is_primary()).count();
     assert_eq!((primaries, sim.node(0).leaders().current_epoch()), (1, epoch.next()));
 }
@@ -155,10 +174,14 @@ fn replicas_that_waited_for_a_rival_take_turns() {
     let first = || (3..6).find(|&at| has_asked(&sim, at));
     simulated::run_until(simulated::now() + ms(DETECTED_MS), || first().is_some());
     let first = first().expect("a replica asks");
+
     // The requests arrive, but the votes do not.
-    [0, 2].into_iter().for_each(|voter| net::impair(bus(voter, first), Defect::Cut));
+    for voter in [0, 2] {
+        net::impair(bus(voter, first), Defect::Cut);
+    }
     sim.run(10);
     sim.isolate(first);
+
     sim.run(2 * NODE_TIMEOUT_MS);
     let asked = (3..6).filter(|&at| has_asked(&sim, at)).count();
     assert_eq!(asked, 2, "one of the two waiting replicas asks and wins");
@@ -169,27 +192,33 @@ fn replicas_that_waited_for_a_rival_take_turns() {
 fn primaries_that_fail_together_are_all_replaced() {
     let mut sim = Fixture::with_replicas(5, &[1, 2]);
     let epoch = sim.node(0).leaders().current_epoch();
+
     sim.isolate(1);
     sim.isolate(2);
     sim.run(DETECTED_MS);
+
     assert!(sim.node(5).me().is_primary() && sim.node(6).me().is_primary());
     assert_eq!(sim.node(0).leaders().current_epoch(), epoch.next().next(), "one election for each");
 }
 
-/// The votes arrive when the primary works again. They must not count at its next failure.
+/// The votes arrive after the primary has recovered. They must not count toward its next failure.
 #[test]
 fn an_election_ends_when_the_primary_works_again() {
     let mut sim = cluster(&[1]);
     fill_disk(0);
     fill_disk(2);
+
     sim.isolate(1);
     sim.until("the replica asks for votes", DETECTED_MS, |sim| has_asked(sim, 3));
     let current_epoch = sim.node(3).leaders().current_epoch();
+
     sim.view_mut(3, 1).flags.remove(NodeFlags::FAILING);
     for voter in [0, 2] {
-        let (link, header) = (sim.inbound(3, voter), Header { current_epoch, ..sim.header(voter) });
-        sim.inject_on(3, link, &header, &Body::AuthAck);
+        let link = sim.inbound(3, voter);
+        let header = PacketHeader { current_epoch, ..sim.header(voter) };
+        sim.inject_on(3, link, &header, &PacketBody::AuthAck);
     }
+
     sim.view_mut(3, 1).flags.insert(NodeFlags::FAIL);
     sim.with(3, |node, _| node.request_work(Todo::FAILOVER));
     assert!(!is_primary(&sim, 3));
@@ -206,6 +235,7 @@ fn takes_over_only_with(sim: &mut Fixture, setting: &str) {
     sim.until("node 1 has failed", DETECTED_MS, |sim| sim.view(3, 1).has_failed());
     sim.run(1500);
     assert!(!has_asked(sim, 3) && !is_primary(sim, 3));
+
     sim.call(3, &format!("CONFIG SET {setting}"));
     sim.until("node 3 takes over", 1500, |sim| is_primary(sim, 3));
 }
@@ -231,12 +261,16 @@ fn a_replica_without_data_stays_a_replica() {
 #[test]
 fn the_offset_from_another_shard_does_not_win_an_election() {
     let mut sim = cluster(&[0, 1]);
-    (0..10).for_each(|_| sim.write_key(0, sim.first_slot(0)));
+    for _ in 0..10 {
+        sim.write_key(0, sim.first_slot(0));
+    }
     sim.write_key(1, sim.first_slot(1));
     sim.run(10);
+
     net::impair(replication(1, 3), Defect::Cut);
     sim.call(3, "CONFIG SET cluster-replica-validity-factor 0");
     sim.call(3, &format!("CLUSTER REPLICATE {}", sim.id(1)));
+
     sim.isolate(1);
     sim.until("a replica takes over", DETECTED_MS, |sim| (3..5).any(|at| is_primary(sim, at)));
     assert!(is_primary(&sim, 4) && sim.has_keys(4, sim.first_slot(4)));
@@ -253,10 +287,12 @@ fn a_replica_that_must_not_take_over_stays_a_replica() {
 fn a_manual_failover_waits_for_the_data_of_the_paused_primary() {
     let mut sim = cluster(&[1]);
     leave_behind(&mut sim, 3);
+
     sim.call(3, "CLUSTER FAILOVER");
     sim.run(300);
     assert!(is_paused(&sim, 1));
     assert!(!is_primary(&sim, 3), "data is missing");
+
     net::repair_all();
     sim.run(200);
     assert!(is_primary(&sim, 3) && follows(&sim, 1, 3) && !is_paused(&sim, 1));
@@ -265,15 +301,23 @@ fn a_manual_failover_waits_for_the_data_of_the_paused_primary() {
 #[test]
 fn a_paused_primary_tells_its_offset_after_the_last_write() {
     let mut sim = cluster(&[1]);
-    let (link, packet) = (sim.inbound(1, 3), encode(&sim.header(3), &Body::MfStart));
+    let link = sim.inbound(1, 3);
+    let packet = encode(&sim.header(3), &PacketBody::MfStart);
+
     let actions = sim.with(1, |node, env| {
         node.receive(link, &packet, env);
-        // A client writes in the same turn.
-        node.before_sleep(Env { copied: Copied { offset: 9999, ..env.copied }, ..env });
+        // A client writes in the same event-loop iteration.
+        node.before_sleep(Env {
+            copied: ReplicationProgress { offset: 9999, ..env.copied },
+            ..env
+        });
         node.take_actions()
     });
-    let offset = |action: &Action| {
-        let Action::Send { kind: MessageKind::Pong, packet, .. } = action else { return None };
+
+    let offset = |action: &ClusterAction| {
+        let ClusterAction::Send { kind: MessageKind::Pong, packet, .. } = action else {
+            return None;
+        };
         let header = decode(packet).unwrap().header;
         header.message_flags.contains(MessageFlags::PAUSED).then_some(header.offset)
     };
@@ -285,11 +329,14 @@ fn a_paused_primary_tells_its_offset_after_the_last_write() {
 fn a_manual_failover_that_takes_too_long_ends() {
     let mut sim = cluster(&[1]);
     leave_behind(&mut sim, 3);
+
     sim.call(3, "CLUSTER FAILOVER");
     sim.run(4500);
     assert!(is_paused(&sim, 1));
+
     sim.run(1000);
     assert!(!is_paused(&sim, 1));
+
     net::repair_all();
     sim.run(1000);
     assert!(!is_primary(&sim, 3));
@@ -312,6 +359,7 @@ fn a_spare_replica_moves_to_a_primary_that_has_lost_its_last_one() {
     let mut sim = cluster(&[1, 1, 2]);
     sim.isolate(5);
     let has_moved = |sim: &Fixture| follows(sim, 3, 2) || follows(sim, 4, 2);
+
     sim.until("a replica moves", DETECTED_MS + 8000, has_moved);
     sim.run(1000);
     let moved = [3, 4].map(|at| follows(&sim, at, 2));
@@ -324,8 +372,10 @@ fn the_primary_of_a_replica_cannot_be_forgotten() {
     let id = sim.id(1);
     let forget =
         |sim: &mut Fixture, at| sim.with(at, |node, env| node.forget(id.as_bytes(), env.now_ms));
+
     assert_eq!(forget(&mut sim, 3), Err(AdminError::ForgetMyPrimary));
     assert_eq!(forget(&mut sim, 0), Ok(()));
+
     sim.with(3, |node, env| node.reset(ResetKind::Soft, env)).unwrap();
     assert!(sim.node(3).me().is(NodeFlags::PRIMARY));
 }
@@ -333,13 +383,15 @@ fn the_primary_of_a_replica_cannot_be_forgotten() {
 #[test]
 fn an_old_importing_mark_does_not_stop_a_failover() {
     let mut sim = cluster(&[1]);
-    let (old, from) = (sim.index(0, 1), sim.index(0, 2));
+    let old = sim.index(0, 1);
+    let from = sim.index(0, 2);
     let slot = sim.node(0).slots().owned_by(old).unwrap().iter().next().unwrap();
     sim.with(0, |node, _| node.open_slot(slot, from));
+
     replace(&mut sim);
     sim.run(100);
     assert_eq!(sim.node(0).slots().owner(slot), Some(sim.index(0, 3)));
-    assert_eq!(sim.node(0).routing().state(), State::Ok);
+    assert_eq!(sim.node(0).routing().state(), ClusterState::Ok);
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Tests of sending: pings, messages, and links with a full send buffer.
 
 use base::io::simulated::net;
-use cluster::wire::{Body, MessageKind, encode};
-use cluster::{Action, NodeFlags};
+use cluster::wire::{MessageKind, PacketBody, encode};
+use cluster::{ClusterAction, NodeFlags};
 
 use super::{Fixture, NODE_TIMEOUT_MS, sent, slots};
 use crate::simulation::PORT;
@@ -12,6 +12,7 @@ fn every_node_has_a_recent_pong() {
     let mut sim = Fixture::cluster(5);
     net::start_tap();
     sim.run(10_000);
+
     for at in 0..5 {
         for other in (0..5).filter(|&other| other != at) {
             let pings = sent(at, other, MessageKind::Ping).len();
@@ -38,6 +39,7 @@ fn a_ping_interval_replaces_half_the_timeout() {
         sim.run(10_000);
         sent(0, 1, MessageKind::Ping).len()
     };
+
     assert!(pings(200) > 30);
     assert!(pings(0) < 15);
 }
@@ -53,6 +55,7 @@ fn the_header_describes_this_node() {
     assert!(header.state_ok && header.replica_of.is_none());
     assert_eq!(&*header.address.ip, "", "receivers use the address of the connection");
     assert_eq!(header.address.port, PORT);
+
     // A replica shows its primary's slots and epoch.
     sim.call(0, "CLUSTER FLUSHSLOTS");
     sim.call(0, &format!("CLUSTER REPLICATE {}", sim.id(1)));
@@ -74,11 +77,12 @@ fn messages_go_to_all_nodes_or_to_the_shard() {
         assert_eq!(actions.len(), receivers.len());
         let mut encodings = Vec::new();
         for (action, &to) in actions.iter().zip(receivers) {
-            let Action::Send { link, packet, .. } = action else { panic!("{action:?}") };
+            let ClusterAction::Send { link, packet, .. } = action else { panic!("{action:?}") };
             assert_eq!(Some(*link), sim.view(0, to).link);
-            let (channel, message) = (b"news".as_slice().into(), b"text".as_slice().into());
+            let channel = b"news".as_slice().into();
+            let message = b"text".as_slice().into();
             let delivered = sim.actions_for(to, sim.inbound(to, 0), packet);
-            assert_eq!(delivered, [Action::Deliver { sharded, channel, message }]);
+            assert_eq!(delivered, [ClusterAction::Deliver { sharded, channel, message }]);
             encodings.push(packet.as_ptr());
         }
         assert!(encodings.iter().all(|&each| each == encodings[0]), "one encoding for all");
@@ -88,9 +92,9 @@ fn messages_go_to_all_nodes_or_to_the_shard() {
 #[test]
 fn messages_of_unknown_nodes_are_not_delivered() {
     let mut sim = Fixture::cluster(2);
-    let stranger = sim.add();
-    let header = sim.header(stranger);
-    let body = Body::Publish { sharded: false, channel: b"c", message: b"m" };
+    let unknown_node = sim.add();
+    let header = sim.header(unknown_node);
+    let body = PacketBody::Publish { sharded: false, channel: b"c", message: b"m" };
     let link = sim.connect(0);
     assert_eq!(sim.actions_for(0, link, &encode(&header, &body)), []);
 }
@@ -98,15 +102,18 @@ fn messages_of_unknown_nodes_are_not_delivered() {
 #[test]
 fn links_with_a_full_send_buffer_are_closed() {
     let mut sim = Fixture::cluster(2);
-    let (link, inbound) = (sim.view(0, 1).link.unwrap(), sim.inbound(0, 1));
+    let link = sim.view(0, 1).link.unwrap();
+    let inbound = sim.inbound(0, 1);
     let fill = |sim: &mut Fixture, link, queued_bytes, allocated_bytes| {
         sim.with(0, |node, env| {
             node.note_link_queue(link, queued_bytes, allocated_bytes);
             node.cron(env);
         });
     };
+
     fill(&mut sim, link, 1000, 40_001);
     assert_eq!(sim.view(0, 1).link, Some(link), "no limit is set");
+
     let mut settings = sim.node_mut(0).settings().clone();
     settings.link_send_buffer_bytes_max = 40_000;
     sim.node_mut(0).configure(settings);
@@ -115,6 +122,7 @@ fn links_with_a_full_send_buffer_are_closed() {
     assert!(sim.view(0, 1).link.is_some(), "the link is opened again at once");
     assert_eq!(sim.view(0, 1).inbound, Some(inbound));
     assert_eq!(sim.node(0).peers().stats.link_buffer_limit_exceeded, 1);
+
     fill(&mut sim, inbound, 40_001, 40_001);
     assert_eq!(sim.view(0, 1).inbound, None);
     assert_eq!(sim.node(0).peers().stats.link_buffer_limit_exceeded, 2);

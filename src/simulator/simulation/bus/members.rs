@@ -1,8 +1,8 @@
 //! Tests of membership: handshakes, gossip about other nodes, addresses and host names.
 
 use base::io::simulated::net;
-use cluster::wire::{Body, Gossip, Heartbeat};
-use cluster::{Address, NodeFlags, State};
+use cluster::wire::{Gossip, Heartbeat, PacketBody};
+use cluster::{ClusterState, NodeAddress, NodeFlags};
 
 use super::{Fixture, NODE_TIMEOUT_MS, bus, ip, ping};
 use crate::simulation::{BUS_PORT, OPERATOR, PORT};
@@ -20,10 +20,11 @@ fn two_nodes_meet() {
     sim.until("both nodes have both links", NODE_TIMEOUT_MS, |sim| {
         has_met(sim, 0) && has_met(sim, 1)
     });
+
     for (at, other) in [(0, 1), (1, 0)] {
         let node = sim.view(at, other);
         assert_eq!(node.flags, NodeFlags::PRIMARY);
-        let Address { port, bus_port, .. } = node.address;
+        let NodeAddress { port, bus_port, .. } = node.address;
         assert_eq!((node.address.ip.clone(), port, bus_port), (ip(other), PORT, BUS_PORT));
         assert_eq!(node.shard, sim.node(other).me().shard);
         assert_eq!(sim.node(at).me().address.ip, ip(at));
@@ -33,7 +34,10 @@ fn two_nodes_meet() {
 #[test]
 fn gossip_makes_all_nodes_know_each_other() {
     let mut sim = Fixture::new(6);
-    (1..6).for_each(|at| sim.meet(at - 1, at));
+    for at in 1..6 {
+        sim.meet(at - 1, at);
+    }
+
     let knows_all = |sim: &Fixture, at| sim.node(at).nodes().len() == 6 && sim.is_linked(at);
     sim.until("all nodes are linked", 10_000, |sim| (0..6).all(|at| knows_all(sim, at)));
     for at in 0..6 {
@@ -49,9 +53,12 @@ fn a_cluster_with_all_slots_serves() {
     for (at, range) in ["0 4999", "5000 9999", "10000 16383"].into_iter().enumerate() {
         sim.call(at, &format!("CLUSTER ADDSLOTSRANGE {range}"));
     }
-    (1..3).for_each(|at| sim.meet(0, at));
+    for at in 1..3 {
+        sim.meet(0, at);
+    }
+
     sim.until("all nodes serve", 6000, |sim| {
-        (0..3).all(|at| sim.node(at).routing().state() == State::Ok)
+        (0..3).all(|at| sim.node(at).routing().state() == ClusterState::Ok)
     });
     for at in 0..3 {
         assert_eq!(sim.node(at).routing().size(), 3);
@@ -65,6 +72,7 @@ fn a_handshake_without_an_answer_ends() {
     sim.call(0, "CLUSTER MEET 10.9.9.9 1");
     sim.run(NODE_TIMEOUT_MS - 10);
     assert_eq!(sim.node(0).nodes().len(), 2);
+
     sim.run(200);
     assert_eq!(sim.node(0).nodes().len(), 1);
     assert!(sim.node(0).peers().links().is_empty());
@@ -77,6 +85,7 @@ fn meeting_a_known_node_or_itself_adds_no_node() {
         sim.with(0, |node, env| node.meet(&ip(other), PORT, BUS_PORT, env.now_ms)).unwrap();
     }
     assert_eq!(sim.node(0).nodes().len(), 4);
+
     sim.run(500);
     assert_eq!(sim.node(0).nodes().len(), 2);
     assert_eq!(sim.node(1).nodes().len(), 2);
@@ -89,10 +98,12 @@ fn two_equal_meet_packets_add_one_node() {
     let mut sim = Fixture::new(2);
     let header = sim.header(1);
     let meet =
-        Body::Heartbeat { kind: Heartbeat::Meet, gossip: Vec::new(), extensions: Vec::new() };
+        PacketBody::Heartbeat { kind: Heartbeat::Meet, gossip: Vec::new(), extensions: Vec::new() };
+
     sim.inject(0, &header, &meet);
     sim.inject(0, &header, &meet);
     assert_eq!(sim.node(0).nodes().len(), 2);
+
     let node = sim.node(0);
     let added = node.nodes().iter().find(|(_, node)| node.in_handshake());
     // The sender announces no address, so the address of the connection is used.
@@ -102,21 +113,25 @@ fn two_equal_meet_packets_add_one_node() {
 #[test]
 fn another_node_at_a_known_address_does_not_replace_the_old_node() {
     let mut sim = Fixture::cluster(2);
-    let (stranger, old) = (sim.add(), sim.view(0, 1));
+    let unknown_node = sim.add();
+    let old = sim.view(0, 1);
+
     set_ip(1, "10.9.9.1");
-    set_ip(stranger, &old.address.ip);
+    set_ip(unknown_node, &old.address.ip);
     sim.isolate(1);
     sim.run(500);
+
     let node = sim.view(0, 1);
     assert!(node.is(NodeFlags::NOADDR));
     assert_eq!((node.id, &*node.address.ip, node.address.port), (old.id, "", 0));
     assert!(node.link.is_none());
-    assert_eq!(sim.node(stranger).nodes().len(), 1);
+    assert_eq!(sim.node(unknown_node).nodes().len(), 1);
+
     // The node's address stays unknown until it sends a ping.
     net::repair_all();
-    set_ip(stranger, "10.9.9.2");
+    set_ip(unknown_node, "10.9.9.2");
     set_ip(1, &old.address.ip);
-    // The attempts of node 1 to connect have begun at the other address.
+    // Node 1's pending connection attempts started from its previous address.
     net::reset(bus(1, 0));
     sim.run(500);
     assert_eq!(sim.view(0, 1).address, old.address);
@@ -129,16 +144,20 @@ fn a_host_name_may_belong_to_another_node_for_a_while() {
     sim.call(1, "CONFIG SET cluster-announce-ip host-1");
     sim.run(3000);
     assert_eq!(&*sim.view(0, 1).address.ip, "host-1");
-    let (stranger, old) = (sim.add(), ip(1));
+
+    let unknown_node = sim.add();
+    let old = ip(1);
     set_ip(1, "10.9.9.1");
-    set_ip(stranger, &old);
+    set_ip(unknown_node, &old);
     sim.isolate(1);
     sim.run(500);
     assert_eq!(&*sim.view(0, 1).address.ip, "host-1");
-    sim.until("the link to the stranger is closed", 50, |sim| sim.view(0, 1).link.is_none());
+
+    sim.until("the link to the unknown node is closed", 50, |sim| sim.view(0, 1).link.is_none());
     sim.until("node 1 is failing", 2 * NODE_TIMEOUT_MS, |sim| {
         sim.view(0, 1).is(NodeFlags::FAILING)
     });
+
     net::repair_all();
     net::update_dns(1);
     sim.run(1300);
@@ -154,11 +173,13 @@ fn nodes_with_new_addresses_find_each_other_by_name_before_they_count_as_failing
         sim.call(at, &format!("CONFIG SET cluster-announce-hostname host-{at}"));
     }
     sim.run(3000);
+
     for at in 0..3 {
         set_ip(at, &format!("10.9.9.{at}"));
         net::update_dns(at);
         sim.isolate(at);
     }
+
     net::repair_all();
     sim.run(10);
     sim.until("all are linked", NODE_TIMEOUT_MS / 2, |sim| (0..3).all(|at| sim.is_linked(at)));
@@ -172,6 +193,7 @@ fn a_node_that_has_moved_learns_its_address_from_a_ping() {
     let mut sim = Fixture::cluster(3);
     let unknown = sim.connect(0);
     sim.view_mut(0, 0).address.ip = "10.9.9.9".into();
+
     let arrives = |sim: &mut Fixture, from, at: &str| {
         let link = sim.inbound(0, from);
         sim.node_mut(0).peers_mut().links_mut().get_mut(link).expect("open").local_ip = at.into();
@@ -179,6 +201,7 @@ fn a_node_that_has_moved_learns_its_address_from_a_ping() {
         sim.inject_on(0, link, &header, &ping(Vec::new(), Vec::new()));
         sim.node(0).me().address.ip.to_string()
     };
+
     assert_eq!(arrives(&mut sim, 1, "10.9.9.1"), "10.9.9.1");
     // A node with two addresses keeps the first one while another member uses it.
     assert_eq!(arrives(&mut sim, 2, "10.9.9.2"), "10.9.9.1");
@@ -191,6 +214,7 @@ fn a_node_that_has_moved_learns_its_address_from_a_ping() {
 fn a_new_announced_address_gets_a_new_link() {
     let mut sim = Fixture::cluster(3);
     let before = sim.view(0, 1).link;
+
     sim.call(1, "CONFIG SET cluster-announce-ip host-1 cluster-announce-port 9000");
     sim.run(3000);
     for at in [0, 2] {
@@ -199,8 +223,10 @@ fn a_new_announced_address_gets_a_new_link() {
         assert!(node.link.is_some());
     }
     assert_ne!(sim.view(0, 1).link, before);
+
     sim.call(1, "CONFIG SET cluster-announce-bus-port 9001");
     sim.until("node 0 knows the port", 3000, |sim| sim.view(0, 1).address.bus_port == 9001);
+
     // While the node announces an address, it does not learn another address from connections.
     assert_eq!(&*sim.node(1).me().address.ip, "host-1");
     sim.call(1, "CONFIG SET cluster-announce-ip ''");
@@ -212,9 +238,11 @@ fn a_failing_node_gets_its_new_address_from_gossip() {
     let mut sim = Fixture::cluster(3);
     sim.view_mut(0, 2).flags |= NodeFlags::PFAIL;
     sim.view_mut(0, 2).ping_sent_ms = sim.now_ms(0);
-    let (mut moved, id) = (sim.view(0, 2).address.clone(), sim.id(2));
+    let mut moved = sim.view(0, 2).address.clone();
+    let id = sim.id(2);
     moved.ip = "10.0.0.6".into();
-    let gossip = |flags, address: &Address| Gossip {
+
+    let gossip = |flags, address: &NodeAddress| Gossip {
         node: id,
         ping_sent_s: 0,
         pong_received_s: 0,
@@ -227,20 +255,24 @@ fn a_failing_node_gets_its_new_address_from_gossip() {
         let body = ping(vec![entry], Vec::new());
         sim.inject_on(0, link, &header, &body);
     };
+
     let primary = NodeFlags::PRIMARY;
     for useless in [NodeFlags::PFAIL, NodeFlags::FAIL, NodeFlags::NOADDR] {
         tell(&mut sim, gossip(primary | useless, &moved));
         assert_eq!(sim.view(0, 2).address.ip, ip(2));
     }
+
     sim.view_mut(0, 2).failure_reports.clear();
     sim.view_mut(0, 2).flags = primary | NodeFlags::PFAIL;
     // The node itself has sent a packet within the node timeout, so its known address is newer.
     tell(&mut sim, gossip(primary, &moved));
     assert_eq!(sim.view(0, 2).address.ip, ip(2));
+
     sim.view_mut(0, 2).data_received_ms = 0;
     tell(&mut sim, gossip(primary, &moved));
     assert_eq!(&*sim.view(0, 2).address.ip, "10.0.0.6");
     assert!(sim.view(0, 2).link.is_none());
+
     // Gossip does not change the address of a node that this node reaches.
     let entry = Gossip { node: sim.id(1), ..gossip(primary, &moved) };
     tell(&mut sim, entry);
@@ -257,21 +289,26 @@ fn about(sim: &Fixture, at: usize) -> Gossip {
 #[test]
 fn gossip_of_unknown_nodes_adds_no_nodes() {
     let mut sim = Fixture::cluster(2);
-    let stranger = sim.add();
+    let unknown_node = sim.add();
     let third = sim.add();
     let mut entry = about(&sim, third);
     entry.address.ip = ip(third);
-    let header = sim.header(stranger);
+    let header = sim.header(unknown_node);
+
     for kind in [Heartbeat::Ping, Heartbeat::Pong, Heartbeat::Meet] {
-        let body = Body::Heartbeat { kind, gossip: vec![entry.clone()], extensions: Vec::new() };
+        let body =
+            PacketBody::Heartbeat { kind, gossip: vec![entry.clone()], extensions: Vec::new() };
         sim.inject(0, &header, &body);
         assert!(sim.node(0).nodes().find(&entry.node).is_none(), "{kind:?}");
     }
+
     // Gossip of a member adds a node, but only with an address.
-    let (link, header) = (sim.inbound(0, 1), sim.header(1));
+    let link = sim.inbound(0, 1);
+    let header = sim.header(1);
     let nowhere = Gossip { flags: entry.flags | NodeFlags::NOADDR, ..entry.clone() };
     sim.inject_on(0, link, &header, &ping(vec![nowhere], Vec::new()));
     assert!(sim.node(0).nodes().find(&entry.node).is_none());
+
     let odd = NodeFlags::MYSELF | NodeFlags::HANDSHAKE | NodeFlags::MEET | NodeFlags::REPLICA;
     let entry = Gossip { flags: entry.flags | odd | NodeFlags::PRIMARY, ..entry };
     sim.inject_on(0, link, &header, &ping(vec![entry.clone()], Vec::new()));
@@ -283,7 +320,8 @@ fn gossip_of_unknown_nodes_adds_no_nodes() {
 #[test]
 fn a_new_link_of_a_node_replaces_the_old_one() {
     let mut sim = Fixture::cluster(2);
-    let (old, header) = (sim.inbound(0, 1), sim.header(1));
+    let old = sim.inbound(0, 1);
+    let header = sim.header(1);
     let new = sim.inject(0, &header, &ping(Vec::new(), Vec::new()));
     assert_eq!(sim.view(0, 1).inbound, Some(new));
     assert!(sim.node(0).peers().links().get(old).is_none());

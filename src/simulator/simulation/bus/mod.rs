@@ -1,6 +1,6 @@
-//! Tests of the rules of the cluster bus, one rule at a time. They look inside real nodes, and give
-//! them packets that no correct node would send at that moment. Rules that need no second node have
-//! their tests in `cluster/tests`. `SEED=42` runs the tests with another seed.
+//! Tests of the cluster bus protocol, one rule at a time. They inspect real nodes and inject
+//! packets that no correct node would send at that moment. Rules that involve only one node are
+//! tested in the `cluster` crate. `SEED=42` runs the tests with a different seed.
 
 mod claims;
 mod failover;
@@ -20,17 +20,19 @@ use base::io::simulated::net::{self, Conditions, Defect, Link};
 use base::io::simulated::{self, HostId, Suspended};
 use base::slots::Slot;
 use cluster::wire::{
-    Body, Extension, Gossip, Header, Heartbeat, MessageKind, decode, encode, frame_len,
+    Extension, Gossip, Heartbeat, MessageKind, PacketBody, PacketHeader, decode, encode, frame_len,
 };
-use cluster::{Action, Cluster, Env, LinkId, Node, NodeId, NodeIndex, SlotSet, State};
+use cluster::{
+    Cluster, ClusterAction, ClusterNode, ClusterState, Env, LinkId, NodeId, NodeIndex, SlotSet,
+};
 use node::core::{Core, Now};
 
 use super::{BUS_PORT, Connection, OPERATOR, PORT, Reply, Simulation, address, ms};
 
 const NODE_TIMEOUT_MS: u64 = 2000;
 
-/// A simulation of cluster nodes. Only [`Fixture::run`], [`Fixture::until`], commands and new
-/// connections run the world. So no other node interferes with a series of forged packets.
+/// A simulation of cluster nodes. Time advances only in [`Fixture::run`], [`Fixture::until`],
+/// commands and new connections, so other nodes cannot interfere with a series of forged packets.
 struct Fixture {
     // The first two fields must be dropped while the world exists.
     servers: Vec<Rc<RefCell<Option<server::Node>>>>,
@@ -47,7 +49,9 @@ impl Fixture {
         // A connection works again soon after a cut.
         net::set_conditions(Conditions { retry_max: ms(50), ..Conditions::default() });
         let mut sim = Fixture { servers: Vec::new(), streams: Vec::new(), simulation };
-        (0..count).for_each(|_| _ = sim.add());
+        for _ in 0..count {
+            sim.add();
+        }
         sim
     }
 
@@ -58,19 +62,27 @@ impl Fixture {
 
     /// Starts a cluster with one replica for each entry of `primaries`, and runs until it is idle.
     fn with_replicas(shards: usize, primaries: &[HostId]) -> Fixture {
-        let (mut sim, count) = (Fixture::new(0), shards + primaries.len());
-        (0..count).for_each(|_| _ = sim.install());
+        let mut sim = Fixture::new(0);
+        let count = shards + primaries.len();
+        for _ in 0..count {
+            sim.install();
+        }
         sim.simulation.start_cluster(shards, |node| Some(primaries[node.checked_sub(shards)?]));
         sim.servers = (0..count).map(|node| sim.simulation.process(node).1).collect();
+
         // The crons of different machines do not run in the same millisecond.
-        (0..count).for_each(|node| simulated::suspend(node, Suspended::All));
+        for node in 0..count {
+            simulated::suspend(node, Suspended::All);
+        }
         for node in 0..count {
             simulated::suspend(node, Suspended::Nothing);
             sim.run(13);
         }
+
         sim.until("the cluster is ready", 2000, |sim| {
-            let has_copy = |at| sim.core(at).copied().age_ms.is_some();
-            (0..count).all(|at| sim.is_linked(at) && sim.node(at).routing().state() == State::Ok)
+            let has_copy = |at| sim.core(at).replication_progress().age_ms.is_some();
+            (0..count)
+                .all(|at| sim.is_linked(at) && sim.node(at).routing().state() == ClusterState::Ok)
                 && (shards..count).all(has_copy)
         });
         sim.run(10);
@@ -109,7 +121,7 @@ impl Fixture {
         simulated::host(at, |host| host.skipped_ms += time_ms);
     }
 
-    /// The time on a node's clock for timers.
+    /// The current time on the clock that the node uses for timers.
     fn now_ms(&self, at: HostId) -> u64 {
         simulated::inside(self.simulation.process(at).0, clock::now_ms)
     }
@@ -139,7 +151,7 @@ impl Fixture {
         assert_eq!(replies.unwrap()[1].to_string(), "OK");
     }
 
-    // ---- the inside of a node
+    // ---- node internals
 
     fn core(&self, at: HostId) -> Ref<'_, Core> {
         Ref::map(self.servers[at].borrow(), |server| &*server.as_ref().unwrap().core)
@@ -155,7 +167,8 @@ impl Fixture {
         })
     }
 
-    /// Runs an event of a node. Then the node saves and sends, as at the end of a turn.
+    /// Applies an event to a node, and then lets it save and send as at the end of an event-loop
+    /// iteration.
     fn with<R>(&mut self, at: HostId, event: impl FnOnce(&mut Cluster, Env<'_>) -> R) -> R {
         self.simulation.inside(at, |node| {
             let (core, bus) = node.core_and_bus();
@@ -178,11 +191,11 @@ impl Fixture {
     }
 
     /// What node `at` knows about node `other`.
-    fn view(&self, at: HostId, other: HostId) -> Node {
+    fn view(&self, at: HostId, other: HostId) -> ClusterNode {
         self.node(at).nodes()[self.index(at, other)].clone()
     }
 
-    fn view_mut(&mut self, at: HostId, other: HostId) -> RefMut<'_, Node> {
+    fn view_mut(&mut self, at: HostId, other: HostId) -> RefMut<'_, ClusterNode> {
         let index = self.index(at, other);
         RefMut::map(self.node_mut(at), |node| &mut node.peers_mut().nodes[index])
     }
@@ -211,7 +224,7 @@ impl Fixture {
     // ---- packets
 
     /// The header of a node's packets.
-    fn header(&self, at: HostId) -> Header {
+    fn header(&self, at: HostId) -> PacketHeader {
         self.node(at).header()
     }
 
@@ -226,6 +239,7 @@ impl Fixture {
         let to = (address(at).ip(), BUS_PORT).into();
         let connect = async move { base::io::net::net().connect(to, None) };
         self.streams.push(self.simulation.block_on(connect).unwrap());
+
         let accepted = || {
             let node = self.node(at);
             let mut new = node.peers().links().iter().filter(|&(id, _)| Some(id) > before);
@@ -236,18 +250,24 @@ impl Fixture {
     }
 
     /// Gives a node a packet on a new link from the operator's host. Returns the link.
-    fn inject(&mut self, at: HostId, header: &Header, body: &Body<'_>) -> LinkId {
+    fn inject(&mut self, at: HostId, header: &PacketHeader, body: &PacketBody<'_>) -> LinkId {
         let link = self.connect(at);
         self.inject_on(at, link, header, body);
         link
     }
 
-    fn inject_on(&mut self, at: HostId, link: LinkId, header: &Header, body: &Body<'_>) {
+    fn inject_on(
+        &mut self,
+        at: HostId,
+        link: LinkId,
+        header: &PacketHeader,
+        body: &PacketBody<'_>,
+    ) {
         self.with(at, |node, env| node.receive(link, &encode(header, body), env));
     }
 
     /// Like [`Fixture::inject_on`], but returns the node's actions instead of performing them.
-    fn actions_for(&mut self, at: HostId, link: LinkId, packet: &[u8]) -> Vec<Action> {
+    fn actions_for(&mut self, at: HostId, link: LinkId, packet: &[u8]) -> Vec<ClusterAction> {
         self.with(at, |node, env| {
             node.receive(link, packet, env);
             node.before_sleep(env);
@@ -287,11 +307,14 @@ impl Fixture {
 
 /// The packets of a kind that a node has sent to another since [`net::start_tap`].
 fn sent(from: HostId, to: HostId, kind: MessageKind) -> Vec<Vec<u8>> {
-    let (bytes, mut packets) = (net::tapped(bus(from, to)), Vec::new());
+    let bytes = net::tapped(bus(from, to));
+    let mut packets = Vec::new();
     let mut rest = &bytes[..];
     while let Some(length) = frame_len(rest).expect("a packet") {
         let packet = rest.split_off(..length).expect("a whole packet");
-        packets.extend((decode(packet).unwrap().body.kind() == kind).then(|| packet.to_vec()));
+        if decode(packet).unwrap().body.kind() == kind {
+            packets.push(packet.to_vec());
+        }
     }
     packets
 }
@@ -305,6 +328,6 @@ fn slots(range: std::ops::Range<u16>) -> SlotSet {
 }
 
 /// The body of a ping.
-fn ping<'a>(gossip: Vec<Gossip>, extensions: Vec<Extension>) -> Body<'a> {
-    Body::Heartbeat { kind: Heartbeat::Ping, gossip, extensions }
+fn ping<'a>(gossip: Vec<Gossip>, extensions: Vec<Extension>) -> PacketBody<'a> {
+    PacketBody::Heartbeat { kind: Heartbeat::Ping, gossip, extensions }
 }

@@ -1,6 +1,6 @@
-//! The kinds of faults, and which of them a run has. A run has only a few kinds, because many kinds
-//! at once hide each other (Groce et al., "Swarm Testing"). `service` lists the kinds during which
-//! the nodes must serve.
+//! The kinds of faults and how a run chooses among them. Each run uses only a few kinds, because
+//! many kinds at once mask each other (Groce et al., "Swarm Testing"). `service` lists the faults
+//! during which the cluster must stay available.
 
 use base::rng::Rng;
 
@@ -16,7 +16,7 @@ pub enum Fault {
     Terminate,
     /// The node restarts with the data files of an earlier time, or with none.
     OldFiles,
-    /// The node restarts with an empty folder, and joins under a new ID.
+    /// The node restarts with an empty directory, and joins under a new ID.
     LostVolume,
     /// The node restarts with its data files, but without nodes.conf. Later it loses its volume.
     LostNodesConf,
@@ -27,11 +27,11 @@ pub enum Fault {
     Pause,
     SlowDisk,
     FullDisk,
-    /// The syncs of files fail.
+    /// Every fsync fails.
     FailingDisk,
-    /// The time of day jumps by seconds.
+    /// The wall-clock time jumps by seconds.
     ClockJump,
-    /// The time of day jumps by minutes.
+    /// The wall-clock time jumps by minutes.
     ClockLeap,
     /// The node has a `maxmemory` that its keys just exceed.
     Eviction,
@@ -73,10 +73,10 @@ pub enum Fault {
     Library,
 }
 
-/// Some kinds, and how many of them a run may have.
+/// A group of related faults, and the choices for how many of them a run draws.
 type Family = (&'static [Fault], &'static [usize]);
 
-const ENDS: &[Fault] =
+const PROCESS: &[Fault] =
     &[Kill, Kill, PowerLoss, PowerLoss, Shutdown, Terminate, OldFiles, SlowLoad, Pause];
 const MACHINE: &[Fault] = &[
     SlowDisk,
@@ -105,8 +105,8 @@ fn work(topology: Topology, has_seeds: bool) -> &'static [Fault] {
     }
 }
 
-/// What goes wrong with the volumes, names and directives of a cluster or group.
-fn mishaps(topology: Topology, has_seeds: bool) -> Family {
+/// Faults that affect the volumes, DNS names and configuration of a cluster or group.
+fn deployment_faults(topology: Topology, has_seeds: bool) -> Family {
     match (topology.has_quorum(), has_seeds) {
         (true, true) => (
             &[LostVolume, LostVolume, LostNodesConf, OtherDirectives, ReplicaWrite, WrongDns],
@@ -127,14 +127,14 @@ impl Fault {
         rng: &mut Rng,
     ) -> Vec<Fault> {
         let families: &[Family] = match topology {
-            Topology::Single => &[(ENDS, &[1, 2]), (MACHINE, &[0, 1, 2])],
-            Topology::Replicas => &[(ENDS, &[1, 2]), (MACHINE, &[0, 1]), (NETWORK, &[0, 1, 2])],
+            Topology::Single => &[(PROCESS, &[1, 2]), (MACHINE, &[0, 1, 2])],
+            Topology::Replicas => &[(PROCESS, &[1, 2]), (MACHINE, &[0, 1]), (NETWORK, &[0, 1, 2])],
             _ => &[
-                (ENDS, &[0, 1, 1, 2]),
+                (PROCESS, &[0, 1, 1, 2]),
                 (MACHINE, &[0, 0, 1]),
                 (NETWORK, &[1, 2]),
                 (work(topology, has_seeds), &[0, 1, 1, 2]),
-                mishaps(topology, has_seeds),
+                deployment_faults(topology, has_seeds),
             ],
         };
         let mut faults = wanted.to_vec();
@@ -148,21 +148,21 @@ impl Fault {
 
     fn excludes(self, other: Fault, topology: Topology) -> bool {
         match (self, other) {
-            // A failed sync leaves a hole in a file, which a power loss uncovers. The node then
-            // refuses to start, and an operator must decide.
+            // A failed fsync leaves a hole in the file, which a power loss exposes. The node then
+            // refuses to start until an operator intervenes.
             (PowerLoss, FailingDisk) => true,
             // As in Redis, old files reopen a slot that has moved key by key. Until an operator
             // closes it, the node refuses atomic migrations.
             (Migration, Reshard) => topology == Topology::Cluster,
             // These need a slot that stays in the first shard.
             (Scale, Reshard | Migration | LostVolume | LostNodesConf) => true,
-            // The first primary of a new shard decides about its N.
+            // The first primary of a new shard determines its `min-replicas-to-ack`.
             (Scale | Resize, OtherDirectives) => !topology.is_group(),
             _ => false,
         }
     }
 
-    /// Whether an operator does this, at the same time as the other faults.
+    /// Whether this is an administrative operation, which runs concurrently with the real faults.
     pub fn is_work(self) -> bool {
         self.needs_fixed_shards()
             || matches!(self, ManualFailover | HalfReshard | MoreAcks | Resize | Library)
@@ -178,8 +178,8 @@ impl Fault {
         matches!(self, NewReplica | MoveReplica)
     }
 
-    /// Whether the fault strikes only the weak node of the plan.
-    pub fn strikes_weak_node(self) -> bool {
+    /// Whether the fault is only injected at the plan's weak node.
+    pub fn targets_weak_node(self) -> bool {
         matches!(self, LostVolume | LostNodesConf | OtherDirectives)
     }
 
@@ -188,12 +188,12 @@ impl Fault {
         matches!(self, Eviction | ClockJump | ClockLeap)
     }
 
-    /// Whether a node with these files promises to keep its writes through the fault.
+    /// Whether this persistence mode guarantees that a node keeps its writes through the fault.
     pub fn is_survived_with(self, persistence: Persistence) -> bool {
         match self {
             OldFiles | LostVolume | LostNodesConf => false,
-            PowerLoss => persistence == Persistence::SyncedLog,
-            Kill | SlowLoad | OtherDirectives => persistence >= Persistence::Log,
+            PowerLoss => persistence == Persistence::SyncedAof,
+            Kill | SlowLoad | OtherDirectives => persistence >= Persistence::Aof,
             Shutdown | Terminate => persistence >= Persistence::Snapshots,
             _ => true,
         }

@@ -1,5 +1,6 @@
-//! The faults of a random run. Most faults strike right after a node has changed its state. `kinds`
-//! lists them, and `work` has the operator, who works meanwhile.
+//! Fault injection for random runs. Most faults are injected right after a node has changed its
+//! state, because that is when races are most likely. `kinds` lists the faults, and `work` contains
+//! the administrative operations that run concurrently with them.
 
 mod kinds;
 mod work;
@@ -20,43 +21,43 @@ use self::work::Operator;
 use super::operator::order;
 use super::plan::{Persistence, Plan, pick};
 use super::platform::Platform;
-use super::server_log::{self, Line};
+use super::server_log::{self, LogEvent};
 use super::{BUS_PORT, Connection, NODES_CONF, Nodes, PORT, address, ms, sleep, spawn, tasks};
 
-/// Flushes a node only if it is a replica, in one step.
+/// A script that atomically flushes a node if it is a replica.
 const FLUSH_REPLICA: &str = "EVAL \"if redis.call('INFO', 'replication'):find('role:slave') then \
                              return redis.call('FLUSHALL') end\" 0";
-/// A busy script counts this far in a millisecond of the simulated time.
+/// The number of empty Lua loop iterations that take one simulated millisecond.
 const COUNT_PER_MS: u128 = 20_000;
-/// How far [`Fault::ClockJump`] and [`Fault::ClockLeap`] take a clock from the true time.
+/// The largest clock offsets that [`Fault::ClockJump`] and [`Fault::ClockLeap`] cause.
 const JUMP_MAX_US: i64 = 2_000_000;
 const LEAP_MAX_US: i64 = 600_000_000;
 
-/// The source of the faults of one run.
-pub struct Faults {
+/// Injects the faults of one run.
+pub struct FaultInjector {
     nodes: Nodes,
     plan: Rc<Plan>,
     platform: Rc<Platform>,
     operator: Operator,
     /// The number of faults that have not ended.
     active: Cell<usize>,
-    /// The true time from which an ended node is started again.
+    /// The simulated time before which stopped nodes are not restarted.
     restarts_from: Cell<Duration>,
-    /// Most faults strike these nodes, which begin in one shard. So faults meet each other, and the
-    /// other shards can still vote.
+    /// The nodes that receive most faults. They start in the same shard, so that faults overlap
+    /// while the other shards can still vote.
     exposed: RefCell<Vec<HostId>>,
 }
 
-impl Faults {
+impl FaultInjector {
     /// Also starts a supervisor for each node, which restarts the node whenever it has ended.
     pub fn new(
         nodes: &Nodes,
         plan: &Rc<Plan>,
         platform: &Rc<Platform>,
         rng: &mut Rng,
-    ) -> Rc<Faults> {
+    ) -> Rc<FaultInjector> {
         let exposed = (0..nodes.count()).filter(|&node| plan.nodes[node].shard == 0);
-        let faults = Rc::new(Faults {
+        let faults = Rc::new(FaultInjector {
             nodes: nodes.clone(),
             plan: Rc::clone(plan),
             platform: Rc::clone(platform),
@@ -78,6 +79,7 @@ impl Faults {
             if self.restarts_from.get() == Duration::MAX {
                 return;
             }
+
             self.platform.on_end(node, &mut rng);
             sleep(self.duration(&mut rng)).await;
             tasks::until(|| simulated::now() >= self.restarts_from.get()).await;
@@ -101,20 +103,22 @@ impl Faults {
         self.operator.libraries()
     }
 
-    /// Crashes nodes and splits the network until the true time `end`.
-    pub async fn disturb_founding(self: &Rc<Self>, mut rng: Rng, end: Duration) {
+    /// Crashes nodes and splits the network until simulated time `end`.
+    pub async fn disturb_bootstrap(self: &Rc<Self>, mut rng: Rng, end: Duration) {
         let faults = [Fault::Kill, Fault::Partition, Fault::CutLink];
         self.begin_until(&faults, &mut rng, end).await;
     }
 
-    /// Begins faults until the true time `end`. The operator works at the same time, so that faults
-    /// can meet each step of the operator.
+    /// Injects faults until simulated time `end`. The operator works concurrently, so that a fault
+    /// can hit any step of an administrative operation.
     pub async fn run(self: &Rc<Self>, mut rng: Rng, end: Duration) {
         if self.plan.autopilot.is_some() {
             let first = self.shard_of(self.plan.weak.unwrap_or(0));
-            let is_near = |&node: &HostId| self.shard_of(node).is_none_or(|it| Some(it) == first);
+            let is_near =
+                |&node: &HostId| self.shard_of(node).is_none_or(|shard| Some(shard) == first);
             self.exposed.borrow_mut().retain(is_near);
         }
+
         let (work, faults): (Vec<Fault>, Vec<Fault>) =
             self.plan.faults.iter().partition(|fault| fault.is_work());
         for work in work {
@@ -125,7 +129,7 @@ impl Faults {
 
     async fn begin_until(self: &Rc<Self>, faults: &[Fault], rng: &mut Rng, end: Duration) {
         while simulated::now() < end {
-            let node = self.wait_for_moment(rng).await;
+            let node = self.wait_for_trigger(rng).await;
             self.begin(pick(rng, faults), node, self.duration(rng), rng);
             // Some faults have a common cause, and some come in bursts.
             if rng.below(4) == 0 {
@@ -148,8 +152,8 @@ impl Faults {
         }
     }
 
-    /// Begins a fault that lasts for `time`. A node that ends stays down for as long.
-    pub fn strike_alone(
+    /// Injects a single fault that lasts for `time`. A node that exits stays down for that long.
+    pub fn inject_alone(
         self: &Rc<Self>,
         fault: Fault,
         node: HostId,
@@ -160,10 +164,10 @@ impl Faults {
         self.begin(fault, node, time, rng);
     }
 
-    /// Whether the promises of the run allow a fault at a node.
-    pub fn may_strike(&self, fault: Fault, node: HostId) -> bool {
+    /// Whether this fault may be injected at this node without voiding the run's guarantees.
+    pub fn may_inject(&self, fault: Fault, node: HostId) -> bool {
         let member = &self.plan.nodes[node];
-        if fault.strikes_weak_node() {
+        if fault.targets_weak_node() {
             let is_replaced = self.plan.autopilot.is_some() || self.plan.faults.contains(&fault);
             return Some(node) == self.plan.weak && is_replaced;
         }
@@ -171,21 +175,23 @@ impl Faults {
     }
 
     fn begin(self: &Rc<Self>, fault: Fault, node: HostId, time: Duration, rng: &mut Rng) {
-        let node = if fault.strikes_weak_node() { self.plan.weak.unwrap_or(node) } else { node };
-        if self.may_strike(fault, node) {
-            let (faults, mut rng) = (Rc::clone(self), Rng::seeded(rng.next_u64()));
+        let node = if fault.targets_weak_node() { self.plan.weak.unwrap_or(node) } else { node };
+        if self.may_inject(fault, node) {
+            let faults = Rc::clone(self);
+            let mut rng = Rng::seeded(rng.next_u64());
             self.active.update(|active| active + 1);
             spawn(async move {
-                faults.strike(fault, node, time, &mut rng).await;
+                faults.inject(fault, node, time, &mut rng).await;
                 faults.active.update(|active| active - 1);
             });
         }
     }
 
-    /// Waits for a rare change of state, or for a random time. Returns the node to strike.
-    async fn wait_for_moment(&self, rng: &mut Rng) -> HostId {
+    /// Waits for a rare state change or a random timeout, and returns the node to inject a fault
+    /// at. The more often a log line has been seen, the less likely it is to trigger a fault.
+    async fn wait_for_trigger(&self, rng: &mut Rng) -> HostId {
         let deadline = simulated::now() + up_to(2 * self.plan.fault_interval, rng);
-        while let Some(Line { node, count }) = server_log::next_line(deadline).await {
+        while let Some(LogEvent { node, count }) = server_log::next_line(deadline).await {
             if self.is_exposed(node, rng) && rng.below(count + 2) == 0 {
                 return if rng.below(3) == 0 { self.any_node(rng) } else { node };
             }
@@ -220,22 +226,23 @@ impl Faults {
 
     /// `None` without a cluster, or if the node cannot tell now.
     fn shard_of(&self, node: HostId) -> Option<ShardId> {
-        self.nodes.look(node, |it| Some(it.core.cluster.as_ref()?.me().shard))?
+        self.nodes.look(node, |server| Some(server.core.cluster.as_ref()?.me().shard))?
     }
 
-    /// From a moment to several node timeouts.
+    /// Picks the duration of a fault, from almost zero to eight node timeouts.
     fn duration(&self, rng: &mut Rng) -> Duration {
         let longest_ms =
             self.plan.timeout.as_millis() as u64 * [1, 16, 32, 64][rng.below(4) as usize];
         ms(rng.below(longest_ms / 8))
     }
 
-    async fn strike(&self, fault: Fault, node: HostId, time: Duration, rng: &mut Rng) {
+    async fn inject(&self, fault: Fault, node: HostId, time: Duration, rng: &mut Rng) {
         use Fault::*;
         if fault.is_work() {
             return self.operator.work(fault, node, time, rng).await;
         }
         simulated::trace(format_args!("!! {fault:?} of node {node} ({time:?})"));
+
         match fault {
             Kill => self.crash(node, Crash::Kill, rng),
             PowerLoss => self.crash(node, Crash::PowerLoss, rng),
@@ -268,12 +275,20 @@ impl Faults {
             Isolation | PartialIsolation | Partition | CutLink | SlowLink => {
                 let defect = if fault == SlowLink { Defect::Delay(time / 2) } else { Defect::Cut };
                 let links = self.links(fault, node, rng);
-                links.iter().for_each(|&link| net::impair(link, defect));
+                for &link in &links {
+                    net::impair(link, defect);
+                }
                 sleep(time).await;
                 simulated::trace(format_args!("!! the {fault:?} of node {node} ends"));
-                links.iter().for_each(|&link| net::repair(link, defect));
+                for &link in &links {
+                    net::repair(link, defect);
+                }
             }
-            ResetLink => self.links(fault, node, rng).into_iter().for_each(net::reset),
+            ResetLink => {
+                for link in self.links(fault, node, rng) {
+                    net::reset(link);
+                }
+            }
             WrongDns => {
                 let ip = self.platform.any_address(rng);
                 simulated::trace(format_args!("!! the name of node {node} leads to {ip}"));
@@ -313,7 +328,7 @@ impl Faults {
                 sleep(time + 4 * self.plan.timeout).await;
             }
             self.stop(node).await;
-            simulated::trace(format_args!("!! node {node} is killed, and gets an empty folder"));
+            simulated::trace(format_args!("!! node {node} is killed, and gets an empty directory"));
             simulated::host(node, |host| host.disk = Volume::default());
         };
         self.operator.replace(node, loss, rng).await;
@@ -327,9 +342,11 @@ impl Faults {
         self.operator.insist(node, "CONFIG SET key-load-delay 0").await;
     }
 
-    /// Only keys with a time to live are evicted, so the lists of the clients stay.
+    /// Sets `maxmemory` just below the current usage. Only keys with a TTL are evicted, so the
+    /// lists that the history checker relies on are not affected.
     async fn limit_memory(&self, node: HostId, time: Duration, rng: &mut Rng) {
-        let Some(used) = self.nodes.look(node, |it| counted_bytes(&it.core.keyspace, 0)) else {
+        let Some(used) = self.nodes.look(node, |server| counted_bytes(&server.core.keyspace, 0))
+        else {
             return;
         };
         let limit = used.saturating_sub(rng.below(500) as usize).max(1);
@@ -338,14 +355,15 @@ impl Faults {
         self.operator.insist(node, "CONFIG SET maxmemory 0").await;
     }
 
-    /// The simulator cannot leave a turn, even after a crash. So the script has an end, but that
-    /// comes only after the operator has stepped in.
+    /// The simulator cannot abort an event-loop iteration, even after a crash. The script is
+    /// therefore finite, but long enough for the operator to intervene first.
     async fn run_endless_script(&self, node: HostId, time: Duration, rng: &mut Rng) {
-        let writes = self.may_strike(Fault::Kill, node) && rng.below(2) == 0;
+        let writes = self.may_inject(Fault::Kill, node) && rng.below(2) == 0;
         let script = busy_script(time + ms(500), writes);
         if let Ok(mut connection) = Connection::open(address(node), time).await {
             let _ = connection.pipeline(&["CONFIG SET busy-reply-threshold 1", &script]).await;
         }
+
         let killed = order(node, "SCRIPT KILL").await;
         if writes && killed.is_err_and(|error| error.to_string().starts_with("UNKILLABLE")) {
             let _ = order(node, "SHUTDOWN NOSAVE").await;
@@ -366,16 +384,21 @@ impl Faults {
 
     fn shutdown_request(&self, node: HostId, rng: &mut Rng) -> &'static str {
         let member = &self.plan.nodes[node];
-        let may_skip_save = member.may_lose_data || member.persistence >= Persistence::Log;
+        let may_skip_save = member.may_lose_data || member.persistence >= Persistence::Aof;
         let requests = ["SHUTDOWN", "SHUTDOWN NOW", "SHUTDOWN NOSAVE", "SHUTDOWN NOSAVE NOW"];
         requests[rng.below(if may_skip_save { 4 } else { 2 }) as usize]
     }
 
     async fn restore_old_files(&self, node: HostId, rng: &mut Rng) {
         let backup = simulated::host(node, |host| host.disk.clone());
-        let id = || self.nodes.look(node, |it| it.core.cluster.as_ref().map(|it| it.me().id));
-        let (id_of_backup, is_empty) = (id(), rng.below(2) == 0);
+        let id = || {
+            self.nodes
+                .look(node, |server| server.core.cluster.as_ref().map(|cluster| cluster.me().id))
+        };
+        let id_of_backup = id();
+        let is_empty = rng.below(2) == 0;
         sleep(self.duration(rng)).await;
+
         // A node with a new ID refuses to join while it has the files of its former ID.
         let is_empty = is_empty || id_of_backup.zip(id()).is_some_and(|(old, new)| old != new);
         let age = if is_empty { "no" } else { "old" };
@@ -387,8 +410,11 @@ impl Faults {
         }
     }
 
+    /// Chooses the directed links that a network fault at `node` affects.
     fn links(&self, fault: Fault, node: HostId, rng: &mut Rng) -> Vec<Link> {
-        let (other, sides) = (self.peer(node, rng), rng.next_u64() | 1 << node);
+        let other = self.peer(node, rng);
+        // Bit `n` is set if node `n` is on the same side of a partition as `node`.
+        let sides = rng.next_u64() | 1 << node;
         let cuts_shard = !self.plan.topology.is_group() && rng.below(3) == 0;
         let shard = self.shard_of(node);
         let is_inside = |each: HostId| match fault {
@@ -400,14 +426,18 @@ impl Faults {
             Fault::Isolation | Fault::PartialIsolation | Fault::Partition => !is_inside(each),
             _ => each == other,
         };
-        let (mut port, mut directions) = (None, (true, true));
+
+        let mut port = None;
+        let mut directions = (true, true);
         if fault != Fault::Isolation {
             directions = pick(rng, &[(true, true), (true, true), (true, false), (false, true)]);
             if self.plan.topology.is_cluster() {
                 port = pick(rng, &[None, Some(PORT), Some(BUS_PORT)]);
             }
         }
-        let (all, (outward, inward)) = (0..self.nodes.count(), directions);
+
+        let (outward, inward) = directions;
+        let all = 0..self.nodes.count();
         let links = all.clone().flat_map(|from| all.clone().map(move |to| Link { from, to, port }));
         let is_hit = |&Link { from, to, .. }: &Link| {
             outward && is_inside(from) && is_outside(to)

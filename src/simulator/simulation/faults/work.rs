@@ -1,4 +1,5 @@
-//! The work of the operator in a random run.
+//! Administrative operations during a random run: failovers, slot migrations, and adding, removing
+//! or replacing nodes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
@@ -21,7 +22,8 @@ use crate::simulation::platform::Platform;
 use crate::simulation::workload::TAGS;
 use crate::simulation::{GROUP, Nodes, PORT, Reply, address, ask, ask_sentinel, ms, sleep, tasks};
 
-/// A slot of the first shard and a slot of the second. Neither moves.
+/// One slot in each of the first two shards. These slots never move, so they identify their shards
+/// across failovers.
 const ANCHORS: [u16; 2] = [0, 6000];
 
 pub struct Operator {
@@ -47,7 +49,7 @@ impl Operator {
             platform: Rc::clone(platform),
             is_replacing: false.into(),
             is_resizing: false.into(),
-            shards: TAGS.map(|it| Some(usize::from(Slot::of_key(it.as_bytes()).0 > 5460))).into(),
+            shards: TAGS.map(|tag| Some(usize::from(Slot::of_key(tag.as_bytes()).0 > 5460))).into(),
             opened: RefCell::default(),
             libraries: RefCell::default(),
         }
@@ -89,12 +91,14 @@ impl Operator {
         let _ = order(node, "CONFIG SET min-replicas-to-ack 2").await;
         sleep(time).await;
         self.insist(node, "CONFIG SET min-replicas-to-ack 1").await;
-        // A failover in between keeps N, so the next primary must be told, too.
+
+        // A failover in the meantime preserves the raised value, so the new primary must be
+        // reconfigured too.
         let acks = |node: &Node| {
             Some(node.core.cluster.as_ref()?.role().shard().members().current.wanted.least)
         };
         let may_have_more =
-            |&node: &HostId| self.nodes.look(node, acks).flatten().is_none_or(|it| it > 1);
+            |&node: &HostId| self.nodes.look(node, acks).flatten().is_none_or(|acks| acks > 1);
         while self.nodes.deployed().iter().any(may_have_more) {
             for node in self.nodes.deployed().into_iter().filter(may_have_more) {
                 let _ = order(node, "CONFIG SET min-replicas-to-ack 1").await;
@@ -104,7 +108,7 @@ impl Operator {
     }
 
     async fn scale_first_shard(&self, rng: &mut Rng) {
-        for node in (0..self.nodes.count()).filter(|&it| self.plan.nodes[it].shard == 0) {
+        for node in (0..self.nodes.count()).filter(|&node| self.plan.nodes[node].shard == 0) {
             let _ = operator::scale(&self.nodes, rng, node, ANCHORS[1]).await;
         }
     }
@@ -113,7 +117,8 @@ impl Operator {
     async fn move_slot(&self, how: Fault, rng: &mut Rng) {
         let tag = rng.below(TAGS.len() as u64) as usize;
         let Some(source) = self.shards.borrow_mut()[tag].take() else { return };
-        let (slot, target) = (Slot::of_key(TAGS[tag].as_bytes()).0, 1 - source);
+        let slot = Slot::of_key(TAGS[tag].as_bytes()).0;
+        let target = 1 - source;
         let anchors = [ANCHORS[source], ANCHORS[target]];
         match how {
             Fault::Migration => operator::migrate(&self.nodes, rng, TAGS[tag], anchors[1]).await,
@@ -130,6 +135,7 @@ impl Operator {
         if source == target || !self.opened.borrow_mut().insert(slot) {
             return Ok(());
         }
+
         order(target.node, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", source.id)).await?;
         order(source.node, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", target.id)).await?;
         operator::move_some_keys(rng, slot, [source.node, target.node], 0).await.map(drop)
@@ -147,14 +153,14 @@ impl Operator {
     async fn replicate(&self, node: HostId, slot: u16, rng: &mut Rng) -> io::Result<Reply> {
         let primary = operator::owner(&self.nodes, rng, slot).await?;
         if primary.node == node {
-            // This may be the node that ran there before it lost its folder. It never returns.
+            // This may be the node that ran there before it lost its directory. It never returns.
             return Err(io::ErrorKind::NotFound.into());
         }
         order(node, &format!("CLUSTER REPLICATE {}", primary.id)).await
     }
 
-    /// Lets `loss` empty the folder of a node. Without the autopilot, the operator then adds the
-    /// node to the first shard, and forgets its former self.
+    /// Runs `loss`, which empties the data directory of a node. Without the autopilot, the operator
+    /// then adds the node to the first shard and removes its old ID with CLUSTER FORGET.
     pub async fn replace(&self, node: HostId, loss: impl Future<Output = ()>, rng: &mut Rng) {
         if self.is_replacing.replace(true) {
             return;
@@ -163,7 +169,8 @@ impl Operator {
             loss.await;
         } else if let Ok(Reply::Text(old)) = ask(node, "CLUSTER MYID").await {
             loss.await;
-            let others: Vec<HostId> = (0..self.nodes.count()).filter(|&it| it != node).collect();
+            let others: Vec<HostId> =
+                (0..self.nodes.count()).filter(|&other| other != node).collect();
             // A shard may wait for its lost primary until that is forgotten.
             let deadline = simulated::now() + 10 * self.plan.timeout;
             let has_joined = self.join(node, &others, deadline, rng).await;
@@ -176,7 +183,7 @@ impl Operator {
         self.is_replacing.set(false);
     }
 
-    /// Returns whether the node has become a replica in the first shard before the true time `end`.
+    /// Returns whether the node became a replica in the first shard before simulated time `end`.
     async fn join(&self, node: HostId, others: &[HostId], end: Duration, rng: &mut Rng) -> bool {
         while simulated::now() < end {
             if self.replicate(node, ANCHORS[0], rng).await.is_ok() {
@@ -189,13 +196,14 @@ impl Operator {
         false
     }
 
-    /// Deploys all nodes. If all are deployed, removes nodes until only as many as the founders are
-    /// left.
+    /// Scales out by deploying all nodes or, if all are deployed already, scales back in to the
+    /// number of bootstrap nodes.
     async fn resize(&self, rng: &mut Rng) {
         if self.is_resizing.replace(true) {
             return;
         }
-        let founders = self.plan.autopilot.expect("only the autopilot resizes").founders;
+        let bootstrap_nodes =
+            self.plan.autopilot.expect("only the autopilot resizes").bootstrap_nodes;
         let (mut deployed, absent): (Vec<HostId>, Vec<HostId>) =
             (0..self.nodes.count()).partition(|&node| self.nodes.is_deployed(node));
         for &node in &absent {
@@ -205,37 +213,42 @@ impl Operator {
             self.platform.start(node, rng);
             sleep(ms(rng.below(100))).await;
         }
+
         if absent.is_empty() {
             // With its volume, the weak node would lose the order to leave.
             deployed.retain(|&node| Some(node) != self.plan.weak);
             let mut any = || deployed.swap_remove(rng.below(deployed.len() as u64) as usize);
-            let leavers = (founders..self.nodes.count()).map(|_| any()).collect();
+            let leavers = (bootstrap_nodes..self.nodes.count()).map(|_| any()).collect();
             self.remove(leavers, rng).await;
         }
         self.is_resizing.set(false);
     }
 
-    /// A node that restarts after it has left joins again, so it needs the order again. After a
-    /// power loss, its files may still have data. Then it stays outside.
+    /// Removes nodes with CLUSTER LEAVE. A node that restarts after leaving rejoins, so the command
+    /// is repeated. After a power loss it may still have data, in which case it stays outside.
     async fn remove(&self, mut leavers: Vec<HostId>, rng: &mut Rng) {
-        let is = |node, test: fn(&Cluster, &str) -> bool| {
-            let passes = self.nodes.look(node, |it| {
-                let reason = it.core.autopilot_status().reason;
-                it.core.cluster.as_deref().is_some_and(|cluster| test(cluster, &reason))
+        let satisfies = |node, test: fn(&Cluster, &str) -> bool| {
+            let passes = self.nodes.look(node, |server| {
+                let reason = server.core.autopilot_status().reason;
+                server.core.cluster.as_deref().is_some_and(|cluster| test(cluster, &reason))
             });
             passes == Some(true)
         };
-        let is_outside = |it: &Cluster, reason: &str| {
-            it.peers().has_left_cluster() || it.is_new() && reason.contains("data of its own")
+        let is_outside = |cluster: &Cluster, reason: &str| {
+            cluster.peers().has_left_cluster()
+                || cluster.is_new() && reason.contains("data of its own")
         };
+
         while !leavers.is_empty() {
             for &node in &leavers {
-                if !is(node, is_outside) && !is(node, |it, _| it.peers().is_leaving_cluster()) {
+                if !satisfies(node, is_outside)
+                    && !satisfies(node, |cluster, _| cluster.peers().is_leaving_cluster())
+                {
                     _ = order(node, "CLUSTER LEAVE").await;
                 }
             }
             sleep(ms(200)).await;
-            for node in leavers.extract_if(.., |&mut it| is(it, is_outside)) {
+            for node in leavers.extract_if(.., |&mut node| satisfies(node, is_outside)) {
                 self.platform.remove(node, rng);
             }
         }
@@ -246,6 +259,7 @@ impl Operator {
     async fn load_library(&self, node: HostId, rng: &mut Rng) -> io::Result<()> {
         let name = format!("library{}", rng.next_u64());
         let code = format!("#!lua name={name}\\nredis.register_function('{name}', function() end)");
+
         let primaries = self.primaries(node).await?;
         for &primary in &primaries {
             order(primary, &format!("FUNCTION LOAD \"{code}\"")).await?;
@@ -261,7 +275,8 @@ impl Operator {
 
     /// The owners of all slots, as a node names them.
     async fn primaries(&self, node: HostId) -> io::Result<BTreeSet<HostId>> {
-        let (mut primaries, mut covered) = (BTreeSet::new(), 0);
+        let mut primaries = BTreeSet::new();
+        let mut covered = 0;
         for range in ask(node, "CLUSTER SLOTS").await?.elements() {
             if let [Reply::Integer(first), Reply::Integer(last), owner, ..] = range.elements()
                 && let Some(primary) =
@@ -275,11 +290,12 @@ impl Operator {
     }
 }
 
-/// Repeats CLUSTER FORGET until all nodes have accepted it. Without members, the others must not
-/// forget a failed primary before its replicas do, or they would not vote for a successor.
+/// Repeats CLUSTER FORGET until all nodes have accepted it. Outside quorum mode, the other nodes
+/// must not forget a failed primary before its replicas do, or they would not vote for a successor.
 async fn forget(id: &str, mut nodes: VecDeque<HostId>) {
     while let Some(node) = nodes.pop_front() {
-        match order(node, &format!("CLUSTER FORGET {id}")).await.map_err(|it| it.to_string()) {
+        match order(node, &format!("CLUSTER FORGET {id}")).await.map_err(|error| error.to_string())
+        {
             Err(error) if error.contains("no longer waits") => nodes.push_back(node),
             Err(error) if !error.contains("Unknown node") => nodes.push_front(node),
             _ => continue,

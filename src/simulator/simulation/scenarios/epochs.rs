@@ -29,6 +29,7 @@ fn with_equal_epochs(seed: u64, epoch: u64) -> Scenario {
         }
         fields.join(" ") + "\n"
     };
+
     for node in 0..scenario.count() {
         scenario.stop(node, Crash::Kill);
         let text: String = nodes_conf(node).lines().map(change).collect();
@@ -41,6 +42,7 @@ fn with_equal_epochs(seed: u64, epoch: u64) -> Scenario {
 fn equal_epochs_become_different() {
     for_each_seed(0..2, |seed| {
         let scenario = with_equal_epochs(seed, [0, u32::MAX.into(), 1, 7][seed as usize % 4]);
+
         scenario.repair();
         scenario.disturb_network();
         scenario.run_up_to(3 * TIMEOUT);
@@ -52,6 +54,7 @@ fn equal_epochs_become_different() {
 fn equal_epochs_become_different_in_spite_of_crashes() {
     for_each_seed(1..2, |seed| {
         let scenario = with_equal_epochs(seed, 3);
+
         for _ in 0..6 {
             scenario.repair();
             scenario.crash_within(scenario.below(scenario.count()), 12, scenario.any_crash());
@@ -67,11 +70,13 @@ fn equal_epochs_become_different_in_spite_of_crashes() {
 fn equal_epochs_become_different_in_spite_of_a_full_disk() {
     for_each_seed(0..1, |seed| {
         let scenario = with_equal_epochs(seed, 5);
+
         scenario.start_and_load(0);
         simulated::host(0, |host| host.disk.capacity = Some(0));
         scenario.repair();
         scenario.wait_for_agreement();
         assert!(scenario.server_log(0).iter().any(|line| line.contains("Cannot write nodes.conf")));
+
         if scenario.one_in(2) {
             scenario.restart(1);
         }
@@ -79,10 +84,13 @@ fn equal_epochs_become_different_in_spite_of_a_full_disk() {
             simulated::host(0, |host| host.disk.repair());
             scenario.run_up_to(ms(1500));
         }
+
         scenario.stop(0, scenario.any_crash());
         simulated::host(0, |host| host.disk.repair());
         scenario.finish();
-        let (text, epoch) = (nodes_conf(0), scenario.cluster(0, |c| c.me().config_epoch));
+
+        let text = nodes_conf(0);
+        let epoch = scenario.cluster(0, |c| c.me().config_epoch);
         let line = text.lines().find(|line| line.contains("myself")).expect("its own line");
         assert_eq!(line.split(' ').nth(EPOCH_FIELD), Some(&epoch.to_string()[..]));
     });
@@ -101,11 +109,15 @@ fn a_contested_slot_goes_to_one_of_its_owners() {
             first as u16..=last as u16
         };
         let claims: Vec<_> = (0..scenario.count()).map(claim).collect();
+
         scenario.disturb_network();
-        (1..scenario.count()).for_each(|node| scenario.meet(node, scenario.below(node)));
+        for node in 1..scenario.count() {
+            scenario.meet(node, scenario.below(node));
+        }
         complete_meetings(&scenario);
         scenario.repair_network();
         scenario.wait_for_agreement();
+
         let ids: Vec<_> = (0..scenario.count()).map(|node| scenario.id(node)).collect();
         scenario.cluster(0, |cluster| {
             for slot in claims.iter().cloned().flatten() {

@@ -5,12 +5,12 @@ use std::time::Duration;
 use base::io::simulated::disk::Volume;
 use base::io::simulated::{self, Crash, HostId, Suspended};
 
-use super::{PATIENCE, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
+use super::{MAX_WAIT, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
 use crate::simulation::history::Anomaly;
 use crate::simulation::{ask, for_each_seed, ms};
 
 /// The longest time that a slot may be without a primary if nothing else fails. A ping is due
-/// within one node timeout, and counts as lost after another. The election adds a little time.
+/// within one node timeout and is considered lost after another; the election adds a little more.
 const OUTAGE_MAX: Duration = TIMEOUT.saturating_mul(2).saturating_add(ms(1000));
 /// Without `min-replicas-to-ack`, a failover may lose the latest writes.
 const LOSSES: &[Anomaly] = &[Anomaly::LostWrite, Anomaly::VanishedWrite, Anomaly::StaleRead];
@@ -19,7 +19,7 @@ fn backup(node: HostId) -> Volume {
     simulated::host(node, |host| host.disk.clone())
 }
 
-/// A node loses power, and all writes that came after a backup.
+/// Simulates a power loss in which the node loses all writes made after `backup`.
 fn lose_writes(scenario: &Scenario, node: HostId, backup: Volume) {
     scenario.stop(node, Crash::PowerLoss);
     scenario.restore_data_files(node, backup);
@@ -27,7 +27,7 @@ fn lose_writes(scenario: &Scenario, node: HostId, backup: Volume) {
 
 fn write_to_all_tags(scenario: &Scenario) {
     for tag in TAGS {
-        scenario.run_until("a write", PATIENCE, || scenario.write(tag));
+        scenario.run_until("a write", MAX_WAIT, || scenario.write(tag));
     }
 }
 
@@ -42,8 +42,12 @@ fn replicas_replace_dead_primaries_in_time() {
             scenario.begin_client(ms(400));
         }
         scenario.run_for(ms(200));
+
         let how = scenario.any_crash();
-        (0..dead).for_each(|node| simulated::crash(node, how));
+        for node in 0..dead {
+            simulated::crash(node, how);
+        }
+
         let is_served = |tag| {
             let Some(owner) = scenario.owner(slot_of(tag)) else { return false };
             let write = async move { ask(owner, &format!("SET {{{tag}}}probe 1")).await };
@@ -56,16 +60,20 @@ fn replicas_replace_dead_primaries_in_time() {
 
 /// All clocks are ten minutes ahead for a moment. Then they are corrected, and a primary dies.
 #[test]
-fn the_time_of_day_moves_no_timer() {
+fn wall_clock_jumps_do_not_affect_timers() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, 3, 1, "");
+
         scenario.order(0, "CLIENT PAUSE 500 WRITE");
         for offset_us in [600_000_000, 0] {
-            (0..6).for_each(|node| simulated::host(node, |host| host.clock_offset_us = offset_us));
+            for node in 0..6 {
+                simulated::host(node, |host| host.clock_offset_us = offset_us);
+            }
             scenario.run_for(ms(200));
-            let pause = scenario.look(0, |it| it.core.clients.pause().until_ms());
+            let pause = scenario.look(0, |server| server.core.clients.pause().until_ms());
             assert!(pause.flatten().is_some(), "the pause goes on");
         }
+
         scenario.stop(1, Crash::Kill);
         scenario.run_until("the failover", OUTAGE_MAX, || scenario.is_primary(4));
         scenario.finish();
@@ -76,6 +84,7 @@ fn the_time_of_day_moves_no_timer() {
 fn a_manual_failover_loses_no_write() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, 3, 1 + seed as usize % 2, "");
+
         for replica in [3, 0] {
             scenario.begin_client(TIMEOUT);
             scenario.run_up_to(TIMEOUT / 2);
@@ -84,28 +93,36 @@ fn a_manual_failover_loses_no_write() {
             scenario.wait_for_agreement();
             scenario.converge();
         }
+
         scenario.finish();
     });
 }
 
-/// A winner would rewrite its files from the part of the data that it has loaded.
+/// Otherwise the winner would rewrite its files from partially loaded data.
 #[test]
 fn a_replica_takes_over_only_after_it_has_loaded_its_files() {
     for_each_seed(0..1, |seed| {
         let directives = "appendonly yes\ncluster-replica-validity-factor 0";
         let scenario = Scenario::formed(seed, 3, 1, directives);
-        (0..100).for_each(|key| scenario.order(0, &format!("SET {{b}}{key} {key:0100}")));
+        for key in 0..100 {
+            scenario.order(0, &format!("SET {{b}}{key} {key:0100}"));
+        }
         scenario.order(3, "BGREWRITEAOF");
         scenario.run_for(2 * TIMEOUT);
         let keys = scenario.keys_in(0, slot_of("b"));
-        [3, 0].into_iter().for_each(|node| scenario.stop(node, Crash::Kill));
+
+        for node in [3, 0] {
+            scenario.stop(node, Crash::Kill);
+        }
         scenario.configure(3, "key-load-delay 80000\nloading-process-events-interval-bytes 1024");
         scenario.start(3);
         scenario.run_for(4 * TIMEOUT);
+
         assert_eq!(scenario.call(3, "INFO persistence").field("loading"), "1");
         assert!(!scenario.is_primary(3));
+
         scenario.order(3, "CONFIG SET key-load-delay 0");
-        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(3));
+        scenario.run_until("the failover", MAX_WAIT, || scenario.is_primary(3));
         assert_eq!(scenario.keys_in(3, slot_of("b")), keys);
     });
 }
@@ -117,13 +134,14 @@ fn a_primary_returns_without_its_latest_writes() {
         let scenario = Scenario::formed(seed, 3, 1 + seed as usize % 2, QUORUM);
         let old = backup(0);
         write_to_all_tags(&scenario);
+
         lose_writes(&scenario, 0, old);
         scenario.run_up_to(2 * TIMEOUT);
         scenario.finish();
     });
 }
 
-/// All nodes of a shard lose writes, except one. That node is suspended for some time, or restarts
+/// All nodes of a shard but one lose writes. That one is either suspended for a while or restarted
 /// with all its data.
 #[test]
 fn one_complete_copy_keeps_all_writes() {
@@ -136,15 +154,23 @@ fn one_complete_copy_keeps_all_writes() {
         let old = |node| if scenario.one_in(2) { backup(node) } else { Volume::default() };
         let others = shard.iter().filter(|&&node| node != holder);
         let backups: Vec<_> = others.map(|&node| (node, old(node))).collect();
+
         write_to_all_tags(&scenario);
         scenario.converge();
-        backups.into_iter().for_each(|(node, old)| lose_writes(&scenario, node, old));
-        match scenario.one_in(2) {
-            true => simulated::suspend(holder, Suspended::All),
-            false => scenario.stop(holder, Crash::Kill),
+        for (node, old) in backups {
+            lose_writes(&scenario, node, old);
+        }
+
+        if scenario.one_in(2) {
+            simulated::suspend(holder, Suspended::All);
+        } else {
+            scenario.stop(holder, Crash::Kill);
         }
         let restarts = |&node: &HostId| scenario.has_ended(node) && !scenario.one_in(4);
-        shard.into_iter().filter(restarts).for_each(|node| scenario.start(node));
+        for node in shard.into_iter().filter(restarts) {
+            scenario.start(node);
+        }
+
         scenario.begin_client(5 * TIMEOUT);
         scenario.run_for(4 * TIMEOUT);
         scenario.finish();
@@ -158,14 +184,17 @@ fn a_successor_that_has_lost_writes_waits() {
         let scenario = Scenario::formed(seed, 3, 1, QUORUM);
         let old = backup(3);
         write_to_all_tags(&scenario);
+
         scenario.stop(0, Crash::Kill);
-        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(3));
+        scenario.run_until("the failover", MAX_WAIT, || scenario.is_primary(3));
         scenario.run_for(TIMEOUT / 2);
+
         lose_writes(&scenario, 3, old);
         scenario.start(3);
         scenario.run_for(3 * TIMEOUT);
+
         assert!(
-            scenario.cluster(3, |it| it.role().is_recovering()),
+            scenario.cluster(3, |cluster| cluster.role().is_recovering()),
             "node 3 lacks writes and serves"
         );
         scenario.finish();
@@ -179,6 +208,7 @@ fn the_nodes_agree_after_many_failovers() {
         let scenario = Scenario::formed(seed, 3, 1 + seed as usize % 2, "");
         scenario.disturb_network();
         scenario.begin_client(6 * TIMEOUT);
+
         for _ in 0..12 {
             let [node, other] = [(); 2].map(|()| scenario.below(scenario.count()));
             match scenario.below(6) {
@@ -190,6 +220,7 @@ fn the_nodes_agree_after_many_failovers() {
             }
             scenario.run_up_to(TIMEOUT);
         }
+
         scenario.finish_with(LOSSES);
     });
 }
@@ -198,14 +229,17 @@ fn the_nodes_agree_after_many_failovers() {
 fn a_replica_does_not_take_over_a_shard_that_its_nodes_conf_lacks() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, 3, 1, "appendonly no\nrepl-diskless-load swapdb");
+
         simulated::host(3, |host| host.disk.capacity = Some(0));
         scenario.order(3, &format!("CLUSTER REPLICATE {}", scenario.id(1)));
         scenario.run_for(5 * TIMEOUT);
         scenario.order(3, "CLUSTER FAILOVER");
         scenario.run_for(2 * TIMEOUT);
+
         assert!(!scenario.is_primary(3));
+
         simulated::host(3, |host| host.disk.repair());
-        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(3));
+        scenario.run_until("the failover", MAX_WAIT, || scenario.is_primary(3));
         scenario.finish();
     });
 }

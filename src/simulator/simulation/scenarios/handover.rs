@@ -1,4 +1,4 @@
-//! A primary hands its slots to a replica before it shuts down.
+//! Handover: a primary fails over to a replica before it shuts down.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use base::io::simulated::{self, HostId, Suspended};
 use super::{QUORUM, Scenario, TIMEOUT, slot_of};
 use crate::simulation::{ask, for_each_seed, ms};
 
-/// The time in which a node ends if it waits for no silent node.
+/// How long a shutdown may take if the node does not have to wait for an unresponsive peer.
 const SOON: Duration = ms(500);
 
 fn begin_shutdown(scenario: &Scenario, node: HostId, request: &'static str) {
@@ -18,7 +18,7 @@ fn has_logged(scenario: &Scenario, node: HostId, words: &str) -> bool {
     scenario.server_log(node).iter().any(|line| line.contains(words))
 }
 
-/// Each primary of the first shard ends in turn, directly after the one before has returned.
+/// Each successive primary of the first shard shuts down as soon as the previous one is back.
 #[test]
 fn a_rolling_restart_loses_no_write() {
     for_each_seed(0..2, |seed| {
@@ -28,11 +28,15 @@ fn a_rolling_restart_loses_no_write() {
         let scenario = Scenario::formed(seed, 3, replicas, &directives);
         for _ in 0..3 {
             let primary = scenario.owner(slot_of("b")).expect("an owner");
-            (0..4).for_each(|_| scenario.begin_client(ms(200)));
+            for _ in 0..4 {
+                scenario.begin_client(ms(200));
+            }
             scenario.run_up_to(ms(150));
+
             begin_shutdown(&scenario, primary, request);
             scenario.run_until("the end of the primary", SOON, || scenario.has_ended(primary));
             assert!(scenario.owner(slot_of("b")).is_some(), "{}", scenario.views());
+
             scenario.start(primary);
             scenario.converge();
         }
@@ -40,7 +44,7 @@ fn a_rolling_restart_loses_no_write() {
     });
 }
 
-/// Two members that are the only voters cannot go on without one of them.
+/// If the only voters are two members, the shard cannot continue once one of them is gone.
 #[test]
 fn a_handover_waits_for_a_replica_that_is_about_to_become_a_member() {
     for_each_seed(0..2, |seed| {
@@ -50,9 +54,11 @@ fn a_handover_waits_for_a_replica_that_is_about_to_become_a_member() {
         scenario.start_and_load(new);
         scenario.meet(new, 0);
         scenario.run_for(3 * TIMEOUT);
+
         scenario.order(0, "CONFIG SET rdb-key-save-delay 10000");
         scenario.order(new, &format!("CLUSTER REPLICATE {}", scenario.id(0)));
         scenario.run_for(ms(20));
+
         begin_shutdown(&scenario, 0, "SHUTDOWN NOSAVE");
         scenario.run_until("the end of the primary", 4 * SOON, || scenario.has_ended(0));
         scenario.run_until("a write", SOON, || scenario.write("b"));
@@ -65,15 +71,19 @@ fn a_handover_waits_for_a_replica_that_is_about_to_become_a_member() {
 fn all_primaries_hand_over_at_once() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, 3, 1, "cluster-node-timeout 15000");
-        (0..3).for_each(|node| begin_shutdown(&scenario, node, "SHUTDOWN FAILOVER"));
+
+        for node in 0..3 {
+            begin_shutdown(&scenario, node, "SHUTDOWN FAILOVER");
+        }
         scenario.run_until("the end of the primaries", 4 * SOON, || scenario.running().len() == 3);
+
         assert!((3..6).all(|node| scenario.is_primary(node)), "{}", scenario.views());
         scenario.finish();
     });
 }
 
 #[test]
-fn a_whole_cluster_ends_without_waiting() {
+fn a_whole_cluster_shuts_down_without_waiting() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, 3, 1 + seed as usize % 2, QUORUM);
         for node in 0..scenario.count() {
@@ -86,7 +96,7 @@ fn a_whole_cluster_ends_without_waiting() {
 }
 
 #[test]
-fn a_primary_ends_although_nobody_can_take_over() {
+fn a_primary_shuts_down_even_if_no_replica_can_take_over() {
     let cases = [
         (&[3][..], "no replica can take over"),
         (&[1, 2][..], "the majority of voters does not answer"),
@@ -94,10 +104,14 @@ fn a_primary_ends_although_nobody_can_take_over() {
     for_each_seed(0..2, |seed| {
         let (silent, reason) = cases[seed as usize % 2];
         let scenario = Scenario::formed(seed, 3, 1, "cluster-node-timeout 5000");
-        silent.iter().for_each(|&node| simulated::suspend(node, Suspended::All));
+        for &node in silent {
+            simulated::suspend(node, Suspended::All);
+        }
+
         scenario.run_for(ms(10));
         begin_shutdown(&scenario, 0, "SHUTDOWN NOW FAILOVER");
         scenario.run_until("the end of the primary", TIMEOUT + SOON, || scenario.has_ended(0));
+
         assert!(has_logged(&scenario, 0, reason), "{:#?}", scenario.server_log(0));
         scenario.finish();
     });
@@ -114,18 +128,26 @@ fn a_replica_that_must_not_fail_over_is_not_asked() {
     scenario.finish();
 }
 
-/// The replica has the paused offset and waits for votes. So the primary must take no more writes.
+/// The replica has reached the paused offset and is waiting for votes, so the primary must not
+/// accept further writes.
 #[test]
 fn an_aborted_shutdown_loses_no_write() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, 3, 1, "cluster-node-timeout 5000");
-        [1, 2].into_iter().for_each(|voter| simulated::suspend(voter, Suspended::All));
+
+        for voter in [1, 2] {
+            simulated::suspend(voter, Suspended::All);
+        }
         begin_shutdown(&scenario, 0, "SHUTDOWN FAILOVER");
         scenario.run_for(ms(200));
         scenario.order(0, "SHUTDOWN ABORT");
+
         scenario.begin_client(ms(600));
         scenario.run_for(ms(300));
-        [1, 2].into_iter().for_each(|voter| simulated::suspend(voter, Suspended::Nothing));
+        for voter in [1, 2] {
+            simulated::suspend(voter, Suspended::Nothing);
+        }
+
         scenario.run_until("the failover", TIMEOUT, || scenario.is_primary(3));
         scenario.run_for(TIMEOUT);
         assert!(scenario.is_running(0));
@@ -149,6 +171,7 @@ fn a_manual_failover_refuses_no_write_in_flight() {
                 assert!(reply.contains("MOVED"), "{reply}");
             });
         }
+
         scenario.run_up_to(ms(20));
         scenario.order(3, "CLUSTER FAILOVER");
         scenario.run_until("the failover", SOON, || scenario.is_primary(3));

@@ -1,4 +1,5 @@
-//! Links that go silent without an error. TCP waits long before it sends again, as in Linux.
+//! Links that go silent without an error. As on Linux, TCP backs off for a long time before it
+//! retransmits.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ const PRIMARY: HostId = 0;
 const REPLICA: HostId = 3;
 /// The key of this request is in a slot of [`PRIMARY`].
 const WRITE: &str = "SET b value";
-/// After a cut of this length, TCP is silent for about as long again.
+/// After a cut of this length, TCP's backoff keeps the link silent for about as long again.
 const CUT: Duration = ms(14_000);
 const STREAM: Link = Link { from: PRIMARY, to: REPLICA, port: Some(PORT) };
 const ACKS: Link = Link { from: REPLICA, to: PRIMARY, port: Some(PORT) };
@@ -40,10 +41,14 @@ fn writes_continue_within_the_node_timeout_after_a_cut() {
     for_each_seed(0..3, |seed| {
         let scenario = formed(seed, QUORUM);
         let links = [&[STREAM, ACKS][..], &[STREAM], &[ACKS]][seed as usize % 3];
-        links.iter().for_each(|&link| net::impair(link, Defect::Cut));
+
+        for &link in links {
+            net::impair(link, Defect::Cut);
+        }
         spawn(async { _ = ask(PRIMARY, WRITE).await });
         scenario.run_for(CUT);
         net::repair_all();
+
         let began = simulated::now();
         let is_accepted = || !scenario.call(PRIMARY, WRITE).is_error();
         scenario.run_until("a write is acknowledged", TIMEOUT, is_accepted);
@@ -53,14 +58,16 @@ fn writes_continue_within_the_node_timeout_after_a_cut() {
 }
 
 #[test]
-fn a_silent_handshake_begins_again() {
+fn a_stalled_handshake_is_restarted() {
     let scenario = formed(0, "");
     simulated::suspend(PRIMARY, Suspended::All);
     scenario.order(REPLICA, "CLIENT KILL TYPE master");
     scenario.run_for(ms(100));
+
     net::impair(STREAM, Defect::Cut);
     simulated::suspend(PRIMARY, Suspended::Nothing);
     scenario.run_for(CUT);
+
     net::repair_all();
     assert_linked_within(&scenario, TIMEOUT);
 }
@@ -75,18 +82,20 @@ fn begin_slow_full_sync(scenario: &Scenario) {
 }
 
 #[test]
-fn a_silent_full_sync_begins_again() {
+fn a_stalled_full_sync_is_restarted() {
     let scenario = formed(0, "");
     begin_slow_full_sync(&scenario);
+
     net::impair(STREAM, Defect::Cut);
     simulated::suspend(PRIMARY, Suspended::Nothing);
     scenario.run_for(CUT);
+
     net::repair_all();
     assert_linked_within(&scenario, TIMEOUT);
 }
 
 #[test]
-fn a_full_sync_outlasts_cuts_that_come_again_and_again() {
+fn a_full_sync_survives_repeated_cuts() {
     let scenario = formed(0, "");
     begin_slow_full_sync(&scenario);
     let syncs_after_cuts = |count| {
@@ -106,6 +115,7 @@ fn the_link_of_an_idle_paused_or_slow_node_stays() {
     let scenario = formed(0, "cluster-replica-no-failover yes");
     let syncs = || ["sync_full", "sync_partial_ok"].map(|field| info(&scenario, PRIMARY, field));
     let before = syncs();
+
     for node in [PRIMARY, REPLICA] {
         scenario.order(node, "CLIENT PAUSE 3000 ALL");
         scenario.run_for(4 * TIMEOUT);
@@ -116,6 +126,7 @@ fn the_link_of_an_idle_paused_or_slow_node_stays() {
             simulated::suspend(node, Suspended::Nothing);
         }
     }
+
     scenario.run_for(TIMEOUT);
     assert_eq!(syncs(), before);
 }
@@ -129,12 +140,13 @@ fn a_replica_soon_finds_its_restarted_primary() {
         scenario.run_for(TIMEOUT / 2);
         let lines = scenario.server_log(REPLICA).split_off(lines_before);
         assert!(lines.iter().filter(|line| line.starts_with("Connecting to")).count() <= 2);
+
         scenario.start(PRIMARY);
         assert_linked_within(&scenario, ms(400));
     });
 }
 
-/// The other node opens a new link, so its packets arrive all the time.
+/// The other node opens a new link, so its own packets keep arriving.
 #[test]
 fn a_bus_link_is_replaced_if_only_this_link_is_stuck() {
     let scenario = Scenario::formed(0, 3, 0, "");
@@ -145,11 +157,13 @@ fn a_bus_link_is_replaced_if_only_this_link_is_stuck() {
             ms(if sent_ms == 0 { 0 } else { clock::now_ms() - sent_ms })
         })
     };
+
     scenario.order(1, "CONFIG SET cluster-ping-interval 100");
     net::impair(Link { from: 0, to: 1, port: Some(BUS_PORT) }, Defect::Delay(ms(60_000)));
     scenario.run_until("a ping is stuck", 2 * TIMEOUT, || ping_age() > ms(10));
     net::repair_all();
     scenario.order(1, &format!("DEBUG CLUSTERLINK KILL TO {}", scenario.id(0)));
+
     scenario.run_for(2 * TIMEOUT);
     assert!(ping_age() < TIMEOUT / 2);
 }

@@ -3,7 +3,7 @@
 use base::io::simulated::{self, Crash, HostId};
 use base::slots::Slot;
 
-use super::{PATIENCE, Scenario, TIMEOUT};
+use super::{MAX_WAIT, Scenario, TIMEOUT};
 use crate::simulation::{first_slot, for_each_seed, ms};
 
 /// Runs until node 0 and all other nodes know each other. Resets can make a handshake time
@@ -13,15 +13,17 @@ pub fn complete_meetings(scenario: &Scenario) {
         let id = scenario.id(other);
         scenario.cluster(node, |cluster| cluster.nodes().find(&id).is_some())
     };
-    let is_stranger = |&node: &HostId| !knows(0, node) || !knows(node, 0);
+    let is_unknown = |&node: &HostId| !knows(0, node) || !knows(node, 0);
     let mut repeat_at = simulated::now() + 5 * TIMEOUT;
-    scenario.run_until("all nodes meet", PATIENCE, || {
-        let strangers: Vec<HostId> = (1..scenario.count()).filter(is_stranger).collect();
+    scenario.run_until("all nodes meet", MAX_WAIT, || {
+        let unknown_nodes: Vec<HostId> = (1..scenario.count()).filter(is_unknown).collect();
         if scenario.has_resets.get() && simulated::now() > repeat_at {
-            strangers.iter().for_each(|&node| scenario.meet(0, node));
+            for &node in &unknown_nodes {
+                scenario.meet(0, node);
+            }
             repeat_at += 5 * TIMEOUT;
         }
-        strangers.is_empty()
+        unknown_nodes.is_empty()
     });
 }
 
@@ -35,7 +37,9 @@ fn join(seed: u64, meets: fn(HostId, HostId) -> bool) {
         let [first, last] = share(node);
         scenario.order(node, &format!("CLUSTER ADDSLOTSRANGE {first} {last}"));
     };
-    let (has_epochs, has_slots) = (scenario.one_in(2), scenario.one_in(2));
+
+    let has_epochs = scenario.one_in(2);
+    let has_slots = scenario.one_in(2);
     for node in 0..count {
         scenario.start_and_load(node);
         if has_epochs {
@@ -45,16 +49,23 @@ fn join(seed: u64, meets: fn(HostId, HostId) -> bool) {
             add_slots(node);
         }
     }
+
     scenario.disturb_network();
     for node in 0..count {
         let others = (0..count).filter(|&other| other != node && meets(node, other));
-        others.for_each(|other| scenario.meet(node, other));
+        for other in others {
+            scenario.meet(node, other);
+        }
     }
+
     complete_meetings(&scenario);
     if !has_slots {
         scenario.wait_for_agreement();
-        (0..count).for_each(add_slots);
+        for node in 0..count {
+            add_slots(node);
+        }
     }
+
     scenario.wait_for_agreement();
     for node in 0..count {
         assert_eq!(share(node).map(|slot| scenario.owner(Slot(slot))), [Some(node); 2]);
@@ -85,8 +96,10 @@ fn gossip_does_not_bring_a_forgotten_node_back() {
         scenario.start(leaver);
         scenario.meet(0, leaver);
         scenario.wait_for_agreement();
+
         scenario.disturb_network();
         let id = scenario.id(leaver);
+
         // The forgotten node may still send packets.
         if seed % 2 == 1 {
             scenario.stop(leaver, Crash::Kill);
@@ -95,10 +108,12 @@ fn gossip_does_not_bring_a_forgotten_node_back() {
             scenario.order(node, &format!("CLUSTER FORGET {id}"));
             scenario.run_up_to(3 * TIMEOUT);
         }
+
         scenario.stop(leaver, Crash::Kill);
         scenario.repair_network();
         scenario.wait_for_agreement();
-        // The nodes refuse a forgotten node only for a minute.
+
+        // A forgotten node is blacklisted for only a minute.
         scenario.run_for(ms(60_000));
         scenario.wait_for_agreement();
     });
@@ -110,10 +125,15 @@ fn a_new_node_learns_the_slots_of_a_dead_primary_from_its_replica() {
         let scenario = Scenario::formed(seed, 2, 1, "");
         let dead = scenario.id(0);
         scenario.stop(0, Crash::Kill);
+
         let new = scenario.add_host("");
         scenario.start(new);
         scenario.meet(new, 1);
-        let owner = || scenario.cluster(new, |it| Some(it.nodes()[it.slots().owner(Slot(0))?].id));
+
+        let owner = || {
+            scenario
+                .cluster(new, |cluster| Some(cluster.nodes()[cluster.slots().owner(Slot(0))?].id))
+        };
         scenario.run_until("the owner is known", 10 * TIMEOUT, || owner() == Some(dead));
     });
 }
@@ -122,16 +142,21 @@ fn a_new_node_learns_the_slots_of_a_dead_primary_from_its_replica() {
 fn a_node_that_no_other_node_knows_still_follows_the_owners() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, 2, 0, "");
-        let (stranger, target) = (scenario.add_host(""), scenario.id(1));
-        scenario.start(stranger);
-        scenario.meet(stranger, 0);
+        let unknown_node = scenario.add_host("");
+        let target = scenario.id(1);
+        scenario.start(unknown_node);
+        scenario.meet(unknown_node, 0);
         scenario.wait_for_agreement();
-        scenario.order(0, &format!("CLUSTER FORGET {}", scenario.id(stranger)));
-        let has_forgotten = || scenario.cluster(1, |it| it.nodes().len() == 2);
-        scenario.run_until("the forgetting", PATIENCE, has_forgotten);
+
+        scenario.order(0, &format!("CLUSTER FORGET {}", scenario.id(unknown_node)));
+        let has_forgotten = || scenario.cluster(1, |cluster| cluster.nodes().len() == 2);
+        scenario.run_until("the node is forgotten", MAX_WAIT, has_forgotten);
+
         scenario.order(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 0 NODE {target}"));
         let knows = || {
-            scenario.cluster(stranger, |it| it.slots().owner(Slot(0)) == it.nodes().find(&target))
+            scenario.cluster(unknown_node, |cluster| {
+                cluster.slots().owner(Slot(0)) == cluster.nodes().find(&target)
+            })
         };
         scenario.run_until("the new owner is known", 10 * TIMEOUT, knows);
     });

@@ -1,18 +1,18 @@
-//! Clusters in situations that are written by hand. The seed chooses the details. Most scenarios
-//! end with [`Scenario::finish`]: all nodes agree, and no acknowledged write is lost.
+//! Hand-written cluster scenarios whose details are chosen from the seed. Most end with
+//! [`Scenario::finish`], which checks that all nodes agree and that no acknowledged write is lost.
 
 mod access;
 mod autopilot;
 mod databases;
+mod durability;
 mod epochs;
 mod failover;
 mod handover;
 mod links;
 mod membership;
 mod migration;
-mod one_server;
 mod partition;
-mod promise;
+mod proxy_mode;
 mod reshard;
 mod restart;
 mod scale;
@@ -41,12 +41,12 @@ use super::{
 
 /// `cluster-node-timeout`, unless a scenario sets another one.
 const TIMEOUT: Duration = ms(1000);
-/// The longest wait for something that must happen.
-const PATIENCE: Duration = ms(60_000);
+/// The timeout for anything that must eventually happen.
+const MAX_WAIT: Duration = ms(60_000);
 /// With this directive, a write is acknowledged only when a replica has it.
 const QUORUM: &str = "min-replicas-to-ack 1";
 
-/// A simulation with an operator and clients. Each node syncs each write to its disk.
+/// A simulation with an operator and clients. Every node runs with `appendfsync always`.
 struct Scenario {
     simulation: Simulation,
     rng: RefCell<Rng>,
@@ -80,7 +80,9 @@ impl Scenario {
             tasks: Rc::new(()),
             has_resets: Rc::default(),
         };
-        (0..hosts).for_each(|_| _ = scenario.add_host(directives));
+        for _ in 0..hosts {
+            scenario.add_host(directives);
+        }
         scenario
     }
 
@@ -101,7 +103,7 @@ impl Scenario {
         scenario
     }
 
-    // ---- chance
+    // ---- randomness
 
     fn below(&self, bound: usize) -> usize {
         self.rng.borrow_mut().below(bound as u64) as usize
@@ -165,12 +167,14 @@ impl Scenario {
     }
 
     fn wait_for_tasks(&self) {
-        self.run_until("the clients and the operator finish", PATIENCE, || !self.has_tasks());
+        self.run_until("the clients and the operator finish", MAX_WAIT, || !self.has_tasks());
     }
 
     /// Begins to move the slot of a tag between two of the `shards` first shards.
     fn begin_reshard(&self, tag: &str, shards: usize, from_to: [usize; 2]) {
-        let (nodes, mut rng, slot) = (self.nodes.clone(), self.new_rng(), slot_of(tag).0);
+        let nodes = self.nodes.clone();
+        let mut rng = self.new_rng();
+        let slot = slot_of(tag).0;
         let anchors = from_to.map(|shard| first_slot(shard, shards));
         self.begin(async move { operator::reshard(&nodes, &mut rng, slot, anchors).await });
     }
@@ -201,7 +205,7 @@ impl Scenario {
     fn stop(&self, node: HostId, how: Crash) {
         simulated::trace(format_args!("!! {how:?} of node {node}"));
         simulated::crash(node, how);
-        self.run_until("the end of the process", PATIENCE, || self.has_ended(node));
+        self.run_until("the end of the process", MAX_WAIT, || self.has_ended(node));
     }
 
     fn lose_volume(&self, node: HostId) {
@@ -227,15 +231,19 @@ impl Scenario {
     fn cut(&self, some: &[HostId], others: &[HostId]) {
         simulated::trace(format_args!("!! nodes {some:?} do not reach {others:?}"));
         for &from in some {
-            others.iter().for_each(|&to| net::impair(Link { from, to, port: None }, Defect::Cut));
+            for &to in others {
+                net::impair(Link { from, to, port: None }, Defect::Cut);
+            }
         }
     }
 
     /// Chooses delays, and perhaps resets of connections. A cluster must work in spite of them.
     fn disturb_network(&self) {
-        let (delay, segment_bytes) = (ms([1, 15, 60][self.below(3)]), 1400);
+        let delay = ms([1, 15, 60][self.below(3)]);
+        let segment_bytes = 1400;
         net::set_conditions(Conditions { delay, segment_bytes, ..Conditions::default() });
-        let (has_resets, mut rng) = (Rc::clone(&self.has_resets), self.new_rng());
+        let has_resets = Rc::clone(&self.has_resets);
+        let mut rng = self.new_rng();
         let count = self.count() as u64;
         has_resets.set(self.one_in(2));
         spawn(async move {
@@ -273,7 +281,7 @@ impl Scenario {
     #[track_caller]
     fn wait_for_agreement(&self) {
         let timeout = ms(self.cluster(self.running()[0], |c| c.settings().node_timeout_ms));
-        let deadline = simulated::now() + PATIENCE + 4 * timeout;
+        let deadline = simulated::now() + MAX_WAIT + 4 * timeout;
         let lasts = |()| {
             self.run_for(2 * timeout);
             agreement::check(self)
@@ -292,7 +300,8 @@ impl Scenario {
     /// Runs until all shards take writes, and all replicas equal their primaries.
     #[track_caller]
     fn converge(&self) {
-        let (nodes, mut client) = (self.nodes.clone(), self.client());
+        let nodes = self.nodes.clone();
+        let mut client = self.client();
         let result = self.block_on(async move { healing::converge(&nodes, &mut client).await });
         result.unwrap_or_else(|finding| panic!("{finding:?}\n{}", self.views()));
     }
@@ -310,9 +319,10 @@ impl Scenario {
         self.wait_for_tasks();
         self.wait_for_agreement();
         self.converge();
-        let (mut client, history) = (self.client(), self.history.clone());
+        let mut client = self.client();
+        let history = self.history.clone();
         let mut findings =
-            self.block_on(async move { healing::judge(&mut client, &history).await });
+            self.block_on(async move { healing::check_history(&mut client, &history).await });
         findings.retain(|finding| !allowed.contains(&finding.anomaly));
         assert!(findings.is_empty(), "{findings:#?}");
         for node in 0..self.count() {
@@ -341,11 +351,13 @@ impl Scenario {
 
     /// Each shard gets one vote in an epoch.
     fn assert_one_vote_per_epoch(&self, node: HostId) {
-        let (log, mut votes) = (self.server_log(node), BTreeSet::new());
+        let log = self.server_log(node);
+        let mut votes = BTreeSet::new();
         for vote in log.iter().filter_map(|line| line.strip_prefix("Failover auth granted to ")) {
-            let is_candidate = |&it: &HostId| vote.starts_with(self.id(it).as_str());
+            let is_candidate = |&other: &HostId| vote.starts_with(self.id(other).as_str());
             let candidate = (0..self.count()).find(is_candidate);
-            let shard = candidate.map(|it| self.cluster(it, |cluster| cluster.me().shard));
+            let shard =
+                candidate.map(|candidate| self.cluster(candidate, |cluster| cluster.me().shard));
             let epoch = vote.rsplit(' ').next();
             assert!(votes.insert((shard, epoch)), "node {node} votes again: {vote}");
         }

@@ -1,12 +1,12 @@
 //! Network partitions, and suspended processes.
 
 use base::io::simulated::{self, HostId, Suspended};
-use cluster::State;
+use cluster::ClusterState;
 
 use super::{Scenario, TIMEOUT};
 use crate::simulation::for_each_seed;
 
-/// Returns from 1 to `most` random nodes, and the other nodes.
+/// Splits the running nodes into a random group of 1 to `most` nodes and the rest.
 fn split(scenario: &Scenario, most: usize) -> (Vec<HostId>, Vec<HostId>) {
     let mut others = scenario.running();
     let some = (0..=scenario.below(most)).map(|_| others.remove(scenario.below(others.len())));
@@ -16,36 +16,42 @@ fn split(scenario: &Scenario, most: usize) -> (Vec<HostId>, Vec<HostId>) {
 #[test]
 fn only_the_majority_serves_and_marks_nodes_as_failed() {
     for_each_seed(1..3, |seed| {
-        let (coverage, state) = [("no", State::Ok), ("yes", State::Fail)][seed as usize % 2];
+        let (coverage, state) =
+            [("no", ClusterState::Ok), ("yes", ClusterState::Fail)][seed as usize % 2];
         let directives = format!("cluster-require-full-coverage {coverage}");
         let scenario = Scenario::formed(seed, 3 + seed as usize % 5, 0, &directives);
         let (minority, majority) = split(&scenario, (scenario.count() - 1) / 2);
+
         scenario.cut(&minority, &majority);
         scenario.cut(&majority, &minority);
         scenario.run_for(4 * TIMEOUT);
+
         let view = |node| {
             scenario.cluster(node, |cluster| {
                 let failed = cluster.nodes().iter().filter(|(_, node)| node.has_failed());
                 (cluster.routing().state(), failed.map(|(_, node)| node.id).collect::<Vec<_>>())
             })
         };
+
         for &node in &minority {
-            assert_eq!(view(node), (State::Fail, Vec::new()), "node {node} of the minority");
+            assert_eq!(view(node), (ClusterState::Fail, Vec::new()), "node {node} of the minority");
         }
         for &node in &majority {
             let (found, failed) = view(node);
             assert_eq!(found, state, "node {node} of the majority");
             assert!(minority.iter().all(|&lost| failed.contains(&scenario.id(lost))));
         }
+
         scenario.finish();
     });
 }
 
-/// The first cut, and some of the later ones, have only one direction.
+/// The first cut and some of the later ones are one-way.
 #[test]
 fn the_cluster_heals_after_repeated_cuts() {
     for_each_seed(1..2, |seed| {
         let scenario = Scenario::formed(seed, 3 + seed as usize % 5, 0, "");
+
         for round in 0..4 {
             let (some, others) = split(&scenario, scenario.count() - 1);
             scenario.cut(&some, &others);
@@ -58,6 +64,7 @@ fn the_cluster_heals_after_repeated_cuts() {
                 scenario.run_up_to(TIMEOUT);
             }
         }
+
         scenario.finish();
     });
 }
@@ -66,15 +73,19 @@ fn the_cluster_heals_after_repeated_cuts() {
 fn the_cluster_heals_after_pauses() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, 5, 0, "");
+
         for _ in 0..3 {
             let (paused, _) = split(&scenario, scenario.count());
-            paused.iter().for_each(|&node| simulated::suspend(node, Suspended::All));
+            for &node in &paused {
+                simulated::suspend(node, Suspended::All);
+            }
             scenario.run_up_to(4 * TIMEOUT);
             for node in paused {
                 simulated::suspend(node, Suspended::Nothing);
                 scenario.run_up_to(TIMEOUT / 4);
             }
         }
+
         scenario.finish();
     });
 }

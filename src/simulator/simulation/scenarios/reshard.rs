@@ -2,7 +2,7 @@
 
 use base::io::simulated::{Crash, HostId};
 
-use super::{PATIENCE, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
+use super::{MAX_WAIT, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
 use crate::simulation::{for_each_seed, ms};
 
 const SHARDS: usize = 3;
@@ -19,8 +19,10 @@ fn assert_moved(scenario: &Scenario, shard: usize) {
 
 /// Writes to the moving slot until all `victims` have crashed.
 fn write_until_crash(scenario: &Scenario, victims: &[HostId], how: Crash) {
-    victims.iter().for_each(|&node| scenario.crash_within(node, EFFECTS, how));
-    scenario.run_until("the crashes", PATIENCE, || {
+    for &node in victims {
+        scenario.crash_within(node, EFFECTS, how);
+    }
+    scenario.run_until("the crashes", MAX_WAIT, || {
         if victims.iter().all(|&node| scenario.is_running(node)) {
             scenario.write(TAG);
         }
@@ -33,6 +35,7 @@ fn a_slot_moves_again_before_all_nodes_know_its_owner() {
     for_each_seed(0..4, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 0, "");
         scenario.disturb_network();
+
         let mut owner = 0;
         for _ in 0..4 {
             let target = (owner + 1 + scenario.below(SHARDS - 1)) % SHARDS;
@@ -41,6 +44,7 @@ fn a_slot_moves_again_before_all_nodes_know_its_owner() {
             scenario.wait_for_tasks();
             owner = target;
         }
+
         assert_moved(&scenario, owner);
     });
 }
@@ -57,9 +61,11 @@ fn a_move_is_completed_after_crashes() {
             scenario.wait_for_tasks();
             ends.reverse();
         }
+
         scenario.begin_reshard(TAG, SHARDS, ends);
         let victims = [&ends[..1], &ends[1..], &ends][seed as usize % 3];
         write_until_crash(&scenario, victims, scenario.any_crash());
+
         scenario.run_up_to(2 * TIMEOUT);
         assert_moved(&scenario, ends[1]);
     });
@@ -72,7 +78,10 @@ fn a_completed_move_survives_a_power_loss() {
         let scenario = Scenario::formed(seed, SHARDS, 0, "");
         scenario.begin_reshard(TAG, SHARDS, [0, SHARDS - 1]);
         scenario.wait_for_tasks();
-        (0..SHARDS).for_each(|node| scenario.stop(node, Crash::PowerLoss));
+
+        for node in 0..SHARDS {
+            scenario.stop(node, Crash::PowerLoss);
+        }
         assert_moved(&scenario, SHARDS - 1);
     });
 }
@@ -84,10 +93,12 @@ fn a_move_is_completed_after_a_failover() {
         let scenario = Scenario::formed(seed, SHARDS, 1, QUORUM);
         let ends = [0, 1 + scenario.below(SHARDS - 1)];
         let victim = ends[seed as usize % 2];
+
         scenario.begin_reshard(TAG, SHARDS, ends);
         write_until_crash(&scenario, &[victim], Crash::Kill);
+
         scenario.begin_client(4 * TIMEOUT);
-        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(victim + SHARDS));
+        scenario.run_until("the failover", MAX_WAIT, || scenario.is_primary(victim + SHARDS));
         assert_moved(&scenario, ends[1]);
     });
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use base::io::simulated::{self, HostId, Suspended, net};
 
-use super::{PATIENCE, Scenario, TIMEOUT};
+use super::{MAX_WAIT, Scenario, TIMEOUT};
 use crate::simulation::client::ask;
 use crate::simulation::{BUS_PORT, PORT, address, for_each_seed, ms};
 
@@ -22,8 +22,12 @@ fn unused_ip(node: HostId) -> IpAddr {
 
 /// Stops the first nodes together, and starts them one after the other at these addresses.
 fn restart_at(scenario: &Scenario, ips: &[IpAddr]) {
-    (0..ips.len()).for_each(|node| scenario.stop(node, scenario.any_crash()));
-    ips.iter().enumerate().for_each(|(node, &ip)| net::set_ip(node, ip));
+    for node in 0..ips.len() {
+        scenario.stop(node, scenario.any_crash());
+    }
+    for (node, &ip) in ips.iter().enumerate() {
+        net::set_ip(node, ip);
+    }
     for node in 0..ips.len() {
         scenario.run_up_to(TIMEOUT);
         scenario.start(node);
@@ -80,17 +84,19 @@ fn a_node_restarts_with_the_address_of_another() {
     });
 }
 
-/// As the pods of a Kubernetes StatefulSet can do. The DNS has the old addresses for a while.
+/// This happens to the pods of a Kubernetes StatefulSet. DNS returns the old addresses for a while.
 #[test]
 fn nodes_that_all_move_find_each_other_by_name() {
     for_each_seed(0..2, |seed| {
         let directive = ["cluster-announce-ip", "cluster-announce-hostname"][seed as usize % 2];
         let scenario = formed(seed / 2);
+
         for node in 0..scenario.count() {
             scenario.order(node, &format!("CONFIG SET {directive} host-{node}"));
             scenario.configure(node, &format!("{directive} host-{node}"));
         }
         scenario.wait_for_agreement();
+
         restart_all_elsewhere(&scenario);
         for node in 0..scenario.count() {
             scenario.run_up_to(TIMEOUT);
@@ -104,31 +110,41 @@ fn nodes_that_all_move_find_each_other_by_name() {
 fn nodes_that_all_move_find_each_other_after_a_meet() {
     for_each_seed(0..1, |seed| {
         let scenario = formed(seed);
+
         restart_all_elsewhere(&scenario);
         scenario.run_for(TIMEOUT / 10);
         scenario.run_up_to(4 * TIMEOUT);
-        (1..scenario.count()).for_each(|other| scenario.meet(0, other));
+
+        for other in 1..scenario.count() {
+            scenario.meet(0, other);
+        }
         scenario.finish();
     });
 }
 
-/// The reply to a write still waits for the disk when a synchronization gives the log a smaller
-/// offset.
+/// The reply to a write is still waiting for the disk when a full sync resets the replication log
+/// to a smaller offset.
 #[test]
-fn a_node_answers_writes_after_its_log_has_begun_anew() {
+fn a_node_answers_writes_after_its_log_is_reset() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::new(seed, 0, "");
         let directives = "appendonly yes\nappendfsync always\nrepl-diskless-load swapdb";
         let [node, primary] = [(); 2].map(|()| scenario.add(directives));
-        [node, primary].into_iter().for_each(|node| scenario.start_and_load(node));
+        for node in [node, primary] {
+            scenario.start_and_load(node);
+        }
+
         scenario.order(node, &format!("SET long {}", "x".repeat(50_000)));
         scenario.order(primary, "SET copied 1");
+
         simulated::suspend(node, Suspended::Workers);
         scenario.begin(async move { _ = ask(node, "SET held 1").await });
         scenario.run_for(ms(10));
+
         scenario.order(node, &format!("REPLICAOF {} {PORT}", address(primary).ip()));
-        let has_copy = || scenario.inside(node, |it| it.core.log.end() < 50_000);
-        scenario.run_until("the snapshot", PATIENCE, has_copy);
+        let has_synced = || scenario.inside(node, |server| server.core.log.end() < 50_000);
+        scenario.run_until("the snapshot", MAX_WAIT, has_synced);
+
         simulated::suspend(node, Suspended::Nothing);
         scenario.run_for(TIMEOUT);
         scenario.order(node, "REPLICAOF NO ONE");

@@ -51,7 +51,8 @@ fn traffic(scenario: &Scenario) -> f64 {
     let sent = || (0..scenario.count()).map(sent_by).sum::<u64>();
     // All nodes ping each other when their links open.
     scenario.run_for(ms(2000));
-    let (before, began) = (sent(), simulated::now());
+    let before = sent();
+    let began = simulated::now();
     scenario.wait_for_agreement();
     (sent() - before) as f64 / (simulated::now() - began).as_secs_f64() / scenario.count() as f64
 }
@@ -60,14 +61,17 @@ fn traffic(scenario: &Scenario) -> f64 {
 fn the_bus_has_less_traffic_than_in_redis() {
     for_each_seed(0..1, |seed| {
         let [small, large] = [SMALL, large()].map(|nodes| {
-            let (ours, redis) = (traffic(&start(seed, nodes)), traffic_of_redis(nodes));
+            let ours = traffic(&start(seed, nodes));
+            let redis = traffic_of_redis(nodes);
             println!(
                 "{nodes} nodes: {ours:.0} bytes per node and second, Redis at most {redis:.0}"
             );
             assert!(ours <= redis, "{nodes} nodes: {ours} is more than {redis}");
             (ours, redis)
         });
-        let (ours, redis) = (large.0 - small.0, large.1 - small.1);
+
+        let ours = large.0 - small.0;
+        let redis = large.1 - small.1;
         assert!(ours <= redis, "the traffic grows by {ours}, and in Redis by {redis}");
     });
 }
@@ -77,6 +81,7 @@ fn the_nodes_agree_after_a_rolling_restart() {
     for_each_seed(0..1, |seed| {
         let scenario = start(seed, large());
         scenario.run_for(ms(500));
+
         for node in 0..scenario.count() {
             scenario.stop(node, Crash::Kill);
             scenario.run_for(ms(200));

@@ -2,9 +2,9 @@
 
 use base::io::simulated::net::{self, Conditions};
 use base::io::simulated::{Crash, HostId};
-use cluster::State;
+use cluster::ClusterState;
 
-use super::{Anomaly, PATIENCE, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
+use super::{Anomaly, MAX_WAIT, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
 use crate::simulation::{for_each_seed, ms};
 
 const WITHOUT_QUORUM: &[Anomaly] =
@@ -15,7 +15,7 @@ impl Scenario {
         self.owner(slot_of(TAGS[0]))
     }
 
-    fn state(&self, node: HostId) -> State {
+    fn state(&self, node: HostId) -> ClusterState {
         self.cluster(node, |cluster| cluster.routing().state())
     }
 }
@@ -23,8 +23,10 @@ impl Scenario {
 #[test]
 fn three_nodes_replace_their_primary_again_and_again() {
     for_each_seed(0..4, |seed| {
-        let (shards, has_quorum) = (1 + seed as usize % 2, seed % 4 < 2);
+        let shards = 1 + seed as usize % 2;
+        let has_quorum = seed % 4 < 2;
         let scenario = Scenario::formed(seed, shards, 2, if has_quorum { QUORUM } else { "" });
+
         for _ in 0..2 {
             let primary = scenario.first_primary().unwrap();
             scenario.begin_client(ms(500));
@@ -35,22 +37,27 @@ fn three_nodes_replace_their_primary_again_and_again() {
             scenario.converge();
             scenario.wait_for_agreement();
         }
+
         scenario.finish_with(if has_quorum { &[] } else { WITHOUT_QUORUM });
     });
 }
 
 #[test]
-fn a_primary_without_the_majority_stops_and_is_replaced() {
+fn a_primary_without_quorum_stops_and_is_replaced() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, 1, 4, ["", QUORUM][seed as usize % 2]);
+
         scenario.cut(&[0, 1], &[2, 3, 4]);
         scenario.cut(&[2, 3, 4], &[0, 1]);
         scenario.run_for(2 * TIMEOUT);
-        assert_eq!(scenario.state(0), State::Fail);
+
+        assert_eq!(scenario.state(0), ClusterState::Fail);
         assert!(!scenario.is_primary(1));
         if seed % 2 == 0 {
-            scenario.run_until("a failover", PATIENCE, || (2..5).any(|it| scenario.is_primary(it)));
+            scenario
+                .run_until("a failover", MAX_WAIT, || (2..5).any(|node| scenario.is_primary(node)));
         }
+
         scenario.finish();
     });
 }
@@ -59,8 +66,9 @@ fn a_primary_without_the_majority_stops_and_is_replaced() {
 fn one_of_two_nodes_never_takes_over() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, 1, 1, ["", QUORUM][seed as usize % 2]);
-        let has_warned = || scenario.server_log(1).iter().any(|it| it.contains("a third node"));
-        scenario.run_until("the warning", PATIENCE, has_warned);
+        let has_warned = || scenario.server_log(1).iter().any(|line| line.contains("a third node"));
+        scenario.run_until("the warning", MAX_WAIT, has_warned);
+
         scenario.stop(0, Crash::Kill);
         scenario.run_for(10 * TIMEOUT);
         assert!(!scenario.is_primary(1));
@@ -68,26 +76,31 @@ fn one_of_two_nodes_never_takes_over() {
     });
 }
 
-/// Node 0 votes for node 1, and does not learn the result. So each is the only primary that it
-/// knows. Node 0 begins another term. Node 1 must not commit with a new member meanwhile.
+/// Node 0 votes for node 1 but does not learn the result, so each believes that it is the only
+/// primary. Node 0 starts another term. Meanwhile, node 1 must not commit with the help of a newly
+/// added member.
 #[test]
 fn one_of_two_members_adds_no_member_alone() {
     for_each_seed(0..4, |seed| {
         let scenario = Scenario::formed(seed, 1, 1, QUORUM);
+
         net::set_conditions(Conditions { delay: ms(60), ..Conditions::default() });
         scenario.order(1, "CLUSTER FAILOVER");
-        let has_voted = || scenario.server_log(0).iter().any(|it| it.contains("Vote granted"));
-        scenario.run_until("the vote", PATIENCE, has_voted);
+        let has_voted = || scenario.server_log(0).iter().any(|line| line.contains("Vote granted"));
+        scenario.run_until("the vote", MAX_WAIT, has_voted);
         scenario.cut(&[1], &[0]);
-        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(1));
+        scenario.run_until("the failover", MAX_WAIT, || scenario.is_primary(1));
+
         let third = scenario.add_host(QUORUM);
         scenario.cut(&[0], &[1, third]);
         scenario.cut(&[third], &[0]);
         scenario.start(third);
         scenario.meet(third, 1);
         scenario.run_for(2 * TIMEOUT);
+
         scenario.order(third, &format!("CLUSTER REPLICATE {}", scenario.id(1)));
         scenario.run_for(10 * TIMEOUT);
+
         scenario.run_client(2 * TIMEOUT);
         scenario.finish();
     });
@@ -102,30 +115,35 @@ fn a_node_votes_although_it_has_never_met_the_lost_primary() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, 1, 2, "");
         scenario.stop(2, Crash::Kill);
+
         let lost = scenario.add_host("cluster-announce-hostname host-3");
         scenario.start(lost);
         scenario.meet(lost, 0);
         scenario.run_for(2 * TIMEOUT);
         scenario.order(lost, &format!("CLUSTER REPLICATE {}", scenario.id(0)));
         scenario.run_for(8 * TIMEOUT);
+
         scenario.order(lost, "CLUSTER FAILOVER");
-        scenario.run_until("the manual failover", PATIENCE, || scenario.is_primary(lost));
+        scenario.run_until("the manual failover", MAX_WAIT, || scenario.is_primary(lost));
         scenario.run_for(2 * TIMEOUT);
+
         scenario.lose_volume(lost);
         if seed % 2 == 1 {
             scenario.start(lost);
             scenario.meet(lost, 0);
             scenario.run_for(2 * TIMEOUT);
         }
+
         scenario.cut(&[1], &[2]);
         scenario.cut(&[2], &[1]);
         scenario.start(2);
         scenario.run_for(TIMEOUT / 2);
         scenario.repair_network();
-        scenario.run_until("a failover", PATIENCE, || scenario.first_primary().is_some());
-        scenario.run_until("a write", PATIENCE, || scenario.write(TAGS[0]));
-        let knows_owner = || scenario.state(2) == State::Ok;
-        scenario.run_until("node 2 knows the new primary", PATIENCE, knows_owner);
+
+        scenario.run_until("a failover", MAX_WAIT, || scenario.first_primary().is_some());
+        scenario.run_until("a write", MAX_WAIT, || scenario.write(TAGS[0]));
+        let knows_owner = || scenario.state(2) == ClusterState::Ok;
+        scenario.run_until("node 2 knows the new primary", MAX_WAIT, knows_owner);
     });
 }
 
@@ -142,9 +160,11 @@ fn an_election_does_not_wait_for_a_spare_that_has_lost_its_volume() {
             scenario.meet(spare, 0);
             scenario.run_for(4 * TIMEOUT);
         };
+
         join();
         scenario.lose_volume(spare);
         join();
+
         scenario.order(2, &format!("CLUSTER REPLICATE {}", scenario.id(1)));
         scenario.run_for(2 * TIMEOUT);
         scenario.order(spare, &format!("CLUSTER REPLICATE {}", scenario.id(0)));

@@ -6,11 +6,14 @@
 //! contains the node's address, and five tag bits for each slot of the node. So the bucket's own
 //! cache line tells a search whether to visit the node.
 //!
-//! There are no gaps between entries. Slots are filled in order, and a removal moves the last entry
-//! into the gap. So the number of entries can be computed from the tags alone. If a node has only
-//! one entry left, the entry replaces the link, and the node is freed.
+//! Entries are kept contiguous: slots are filled in order, and a removal moves the last entry into
+//! the gap. The number of entries therefore follows from the tags alone. When a node is down to one
+//! entry, that entry replaces the link and the node is freed.
 //!
 //! Used only by the table's own files.
+//!
+//! A *tag* is one byte of an entry's hash. A search compares tags first, and reads the key only of
+//! an entry whose tag matches.
 
 #![allow(unsafe_code)]
 
@@ -27,9 +30,14 @@ pub(super) const BUCKET_SLOTS: usize = 7;
 const NODE_SLOTS: usize = 4;
 pub(super) const NODE_BYTES: usize = 32;
 
+/// A flag of a bucket's word: its last slot is a link to an overflow node.
 const LINKED: u64 = 1 << 63;
+/// The seven tag bytes of a bucket's word. A *lane* is the part of a word that holds one slot's
+/// tag.
 const TAG_BYTES: u64 = (1 << 56) - 1;
+/// The lowest bit of each lane of a bucket's word, for comparing all tags at once (SWAR).
 const LANES: u64 = 0x0001_0101_0101_0101;
+/// The lowest bit of each of the four lanes of a link word, which hold five-bit *short tags*.
 const SHORT_LANES: u64 = 0x8421;
 const SHORT_BITS: u32 = 5;
 const SHORT_TAGS: u64 = (1 << (SHORT_BITS * NODE_SLOTS as u32)) - 1;
@@ -56,6 +64,8 @@ impl Tag {
     /// Finds the lanes of `word` with this tag. The result has the top bit of each such lane set.
     #[inline(always)]
     fn matches(self, word: u64) -> u64 {
+        // The XOR makes matching lanes zero. Adding 0x7f to the low seven bits of a lane sets its
+        // top bit unless they are all zero, and never carries into the next lane.
         let differing = word ^ (u64::from(self.0) * LANES);
         !(((differing & (LANES * 0x7f)) + LANES * 0x7f) | differing) & (LANES * 0x80)
     }
@@ -101,6 +111,7 @@ impl Link {
         }
         let address = node.expose_provenance() as u64;
         assert!(address >> 48 == 0, "user space addresses have 48 bits");
+        // The low 21 bits, five of them free because of the alignment, hold the tags and the flag.
         Link(address << 16)
     }
 
@@ -132,7 +143,7 @@ impl Link {
 }
 
 /// The location of an entry: its slot, and the tag word and lane that describe the slot.
-struct Spot<E> {
+struct SlotLocation<E> {
     slot: *mut E,
     tags: *mut u64,
     lane: usize,
@@ -217,6 +228,7 @@ impl<E: Entry> Chain<E> {
             }
             lanes &= lanes - 1;
         }
+
         if word & LINKED == 0 {
             return None;
         }
@@ -228,6 +240,7 @@ impl<E: Entry> Chain<E> {
         Self::find_in_nodes(self.link(), tag, key)
     }
 
+    /// Searches the overflow nodes, starting at the link word at `at`.
     #[inline(never)]
     fn find_in_nodes(mut at: *mut u64, tag: Tag, key: &[u8]) -> Option<NonNull<E>> {
         loop {
@@ -253,13 +266,13 @@ impl<E: Entry> Chain<E> {
 
     /// Returns the number of entries in the bucket itself, without its nodes.
     #[inline(always)]
-    fn count_here(self) -> usize {
+    fn bucket_len(self) -> usize {
         8 - (self.load() & TAG_BYTES).leading_zeros() as usize / 8
     }
 
     /// Returns the number of entries in the bucket and its nodes.
     pub(super) fn len(self) -> usize {
-        let mut total = self.count_here();
+        let mut total = self.bucket_len();
         self.for_each_link(|link| total += link.count());
         total
     }
@@ -310,7 +323,7 @@ impl<E: Entry> Chain<E> {
 
     /// Visits the location of every entry.
     pub(super) fn for_each_slot(self, mut f: impl FnMut(*mut E)) {
-        for lane in 0..self.count_here() {
+        for lane in 0..self.bucket_len() {
             f(self.slot(lane));
         }
         self.for_each_link(|link| {
@@ -325,7 +338,7 @@ impl<E: Entry> Chain<E> {
     pub(super) fn slots(self) -> Slots<E> {
         // SAFETY: a linked bucket's last slot holds a link word.
         let link = self.is_linked().then(|| Link(unsafe { *self.link() }));
-        Slots { next: self.slot(0), left: self.count_here(), link }
+        Slots { next: self.slot(0), left: self.bucket_len(), link }
     }
 
     /// Prefetches the records with a matching tag, or the node that may contain a match.
@@ -337,6 +350,7 @@ impl<E: Entry> Chain<E> {
             prefetch_two_lines(self.slot((lanes.trailing_zeros() / 8) as usize));
             lanes &= lanes - 1;
         }
+
         if word & LINKED != 0 {
             // SAFETY: a linked bucket's last slot holds a link word.
             let link = Link(unsafe { *self.link() });
@@ -348,7 +362,7 @@ impl<E: Entry> Chain<E> {
 
     /// Prefetches every record of the bucket, and the first overflow node.
     pub(super) fn prefetch_here(self) {
-        for lane in 0..self.count_here() {
+        for lane in 0..self.bucket_len() {
             prefetch_record(self.slot(lane));
         }
         self.prefetch_node();
@@ -356,7 +370,7 @@ impl<E: Entry> Chain<E> {
 
     /// Prefetches two cache lines of every record of the bucket, and the first overflow node.
     pub(super) fn prefetch_whole(self) {
-        for lane in 0..self.count_here() {
+        for lane in 0..self.bucket_len() {
             prefetch_two_lines(self.slot(lane));
         }
         self.prefetch_node();
@@ -383,7 +397,7 @@ impl<E: Entry> Chain<E> {
     /// Appends an entry. Returns whether this allocated a new node.
     #[inline]
     pub(super) fn push(self, tag: Tag, entry: E) -> bool {
-        let count = self.count_here();
+        let count = self.bucket_len();
         if !self.is_linked() && count < BUCKET_SLOTS {
             // SAFETY: the slot at index `count` is free, and the caller has exclusive access.
             unsafe {
@@ -395,6 +409,7 @@ impl<E: Entry> Chain<E> {
         self.push_to_nodes(tag, entry)
     }
 
+    /// Appends an entry to a chain whose bucket is full. Returns whether this allocated a new node.
     fn push_to_nodes(self, tag: Tag, entry: E) -> bool {
         if !self.is_linked() {
             let last = BUCKET_SLOTS - 1;
@@ -407,6 +422,7 @@ impl<E: Entry> Chain<E> {
             }
             return true;
         }
+
         let at = self.last_link();
         // SAFETY: `last_link` returns the address of a link word.
         let link = Link(unsafe { *at });
@@ -420,6 +436,8 @@ impl<E: Entry> Chain<E> {
             }
             return false;
         }
+
+        // The last node is full, so its last slot becomes the link to a new node.
         let last = NODE_SLOTS - 1;
         let slot = node_slot::<E>(link, last);
         let displaced = short_tag(link, last);
@@ -436,92 +454,102 @@ impl<E: Entry> Chain<E> {
     /// freed. If an entry moves from a node into the bucket, it is hashed again to get its full
     /// tag.
     pub(super) fn take(self, slot: NonNull<E>) -> (E, bool) {
-        let spot = self.spot(slot.as_ptr());
+        let location = self.locate(slot.as_ptr());
         let last = self.last();
-        // SAFETY: `spot.slot` and `last.slot` hold entries of this chain. Each entry is read once.
-        // The tag of `last.slot` is cleared, so no method reads this slot again before a new entry
-        // is written to it.
-        let removed = unsafe { spot.slot.read() };
+
+        // SAFETY: `location.slot` and `last.slot` hold entries of this chain. Each entry is read
+        // once. The tag of `last.slot` is cleared, so no method reads this slot again before a new
+        // entry is written to it.
+        let removed = unsafe { location.slot.read() };
         let from_node = last.tags != self.word();
         let tag = self.tag_at(&last);
         self.clear_lane(&last);
-        if last.slot != spot.slot {
+
+        if last.slot != location.slot {
             // SAFETY: as above.
             let moved = unsafe { last.slot.read() };
-            if spot.tags == self.word() {
+            if location.tags == self.word() {
                 let tag = if from_node { Tag::of(hash_of(&moved)) } else { tag };
-                let shift = spot.lane * 8;
+                let shift = location.lane * 8;
                 // SAFETY: the caller has exclusive access to the bucket's word.
                 unsafe {
-                    *self.word() = (*self.word() & !(0xff << shift)) | u64::from(tag.0) << shift
+                    *self.word() = (*self.word() & !(0xff << shift)) | (u64::from(tag.0) << shift)
                 };
             } else {
-                let shift = spot.lane as u32 * SHORT_BITS;
+                let shift = location.lane as u32 * SHORT_BITS;
                 // SAFETY: the tags of a node are in a link word. The caller has exclusive access.
-                unsafe { *spot.tags = (*spot.tags & !(31 << shift)) | tag.short() << shift };
+                unsafe {
+                    *location.tags = (*location.tags & !(31 << shift)) | (tag.short() << shift)
+                };
             }
-            // SAFETY: the old entry of `spot.slot` was moved out above.
-            unsafe { spot.slot.write(moved) };
+            // SAFETY: the old entry of `location.slot` was moved out above.
+            unsafe { location.slot.write(moved) };
         }
-        (removed, from_node && self.fold())
+
+        (removed, from_node && self.collapse_last_node())
     }
 
     /// Finds the tag word and the lane of a slot of this chain.
-    fn spot(self, slot: *mut E) -> Spot<E> {
+    fn locate(self, slot: *mut E) -> SlotLocation<E> {
         let lane = |first: *mut E| slot.addr().wrapping_sub(first.addr()) / size_of::<E>();
-        let (mut tags, mut first, mut slots) = (self.word(), self.slot(0), BUCKET_SLOTS);
+        let mut tags = self.word();
+        let mut first = self.slot(0);
+        let mut slots = BUCKET_SLOTS;
         let mut at = self.link();
         while lane(first) >= slots {
-            // SAFETY: `slot` is none of the slots checked so far, so it is in a later node. So the
+            // SAFETY: `slot` is none of the slots checked so far, so it is in a later node, and the
             // last slot, `at`, holds a link word.
             let link = Link(unsafe { *at });
-            (tags, first, slots) = (at, node_slot(link, 0), NODE_SLOTS);
+            tags = at;
+            first = node_slot(link, 0);
+            slots = NODE_SLOTS;
             at = node_slot::<E>(link, NODE_SLOTS - 1).cast();
         }
-        Spot { slot, tags, lane: lane(first) }
+        SlotLocation { slot, tags, lane: lane(first) }
     }
 
     /// Returns the location of the last entry. The chain must not be empty.
-    fn last(self) -> Spot<E> {
+    fn last(self) -> SlotLocation<E> {
         if !self.is_linked() {
-            let lane = self.count_here() - 1;
-            return Spot { slot: self.slot(lane), tags: self.word(), lane };
+            let lane = self.bucket_len() - 1;
+            return SlotLocation { slot: self.slot(lane), tags: self.word(), lane };
         }
         let tags = self.last_link();
         // SAFETY: `last_link` returns the address of a link word.
         let link = Link(unsafe { *tags });
         let lane = link.count() - 1;
-        Spot { slot: node_slot(link, lane), tags, lane }
+        SlotLocation { slot: node_slot(link, lane), tags, lane }
     }
 
     /// Returns the tag of an entry. Nodes store only short tags.
-    fn tag_at(self, spot: &Spot<E>) -> Tag {
-        // SAFETY: `spot.tags` points to the tag word of the bucket or of a node in this chain.
-        let word = unsafe { *spot.tags };
-        if spot.tags == self.word() {
-            Tag((word >> (spot.lane * 8)) as u8)
+    fn tag_at(self, location: &SlotLocation<E>) -> Tag {
+        // SAFETY: `location.tags` points to the tag word of the bucket or of a node in this chain.
+        let word = unsafe { *location.tags };
+        if location.tags == self.word() {
+            Tag((word >> (location.lane * 8)) as u8)
         } else {
-            short_tag(Link(word), spot.lane)
+            short_tag(Link(word), location.lane)
         }
     }
 
-    fn clear_lane(self, spot: &Spot<E>) {
-        let mask = if spot.tags == self.word() {
-            0xff << (spot.lane * 8)
+    fn clear_lane(self, location: &SlotLocation<E>) {
+        let mask = if location.tags == self.word() {
+            0xff << (location.lane * 8)
         } else {
-            31 << (spot.lane as u32 * SHORT_BITS)
+            31 << (location.lane as u32 * SHORT_BITS)
         };
-        // SAFETY: `spot.tags` points to the tag word of the bucket or of a node in this chain. The
-        // caller has exclusive access.
-        unsafe { *spot.tags &= !mask };
+        // SAFETY: `location.tags` points to the tag word of the bucket or of a node in this chain.
+        // The caller has exclusive access.
+        unsafe { *location.tags &= !mask };
     }
 
     /// If the last node has only one entry, moves the entry into the slot that links the node, and
     /// frees the node. Returns whether a node was freed.
-    fn fold(self) -> bool {
+    fn collapse_last_node(self) -> bool {
         if !self.is_linked() {
             return false;
         }
+
         let mut parent: *mut u64 = ptr::null_mut();
         let mut at = self.link();
         // SAFETY: the flag of the bucket or of the previous node shows that `at` points to a link
@@ -536,6 +564,7 @@ impl<E: Entry> Chain<E> {
         if link.count() > 1 {
             return false;
         }
+
         // SAFETY: the only entry is in the first slot. The node is not used after it is read.
         let entry = unsafe { node_slot::<E>(link, 0).read() };
         free_node::<E>(link);
@@ -553,21 +582,22 @@ impl<E: Entry> Chain<E> {
         true
     }
 
-    /// Moves the nodes that lie in sparse pages.
+    /// Defragments the overflow nodes.
     pub(super) fn relocate_nodes(self, mover: &mut Mover) {
         let mut at = self.is_linked().then(|| self.link());
-        while let Some(place) = at {
-            // SAFETY: the flag of the bucket or of the previous node shows that `place` points to a
-            // link word.
-            let mut link = Link(unsafe { *place });
+        while let Some(link_word) = at {
+            // SAFETY: the flag of the bucket or of the previous node shows that `link_word` points
+            // to a link word.
+            let mut link = Link(unsafe { *link_word });
             let node = link.node::<E>();
             // SAFETY: the node is an allocation of this size. Its content moves to the new node,
             // and the link word gets the address of the new node before the old one is freed.
             unsafe {
                 if mover.must_move(node.cast(), size_of::<Node<E>>()) {
-                    let moved = Link(Link::to_new_node::<E>().0 | link.0 & (SHORT_TAGS | CHAINED));
+                    let moved =
+                        Link(Link::to_new_node::<E>().0 | (link.0 & (SHORT_TAGS | CHAINED)));
                     ptr::copy_nonoverlapping(node, moved.node::<E>(), 1);
-                    *place = moved.0;
+                    *link_word = moved.0;
                     free_node::<E>(std::mem::replace(&mut link, moved));
                 }
             }
@@ -582,12 +612,14 @@ impl<E: Entry> Chain<E> {
         let mut copy = unsafe { self.0.read() };
         // SAFETY: the bucket is valid, and `copy` owns its entries now.
         unsafe { Self::init(self.0) };
+
         let old = Chain(&raw mut copy);
-        for lane in 0..old.count_here() {
+        for lane in 0..old.bucket_len() {
             let tag = Tag((old.load() >> (lane * 8)) as u8);
             // SAFETY: a lane below the count holds an entry, and is read once.
             f(tag, unsafe { old.slot(lane).read() });
         }
+
         let mut freed = 0;
         old.for_each_link(|link| {
             for lane in 0..link.count() {
@@ -685,7 +717,7 @@ fn displace<E>(slot: *mut E, displaced: Tag, pushed: (Tag, E)) -> Link {
         node_slot::<E>(link, 0).write(slot.read());
         node_slot::<E>(link, 1).write(pushed.1);
     }
-    link.0 |= displaced.short() | pushed.0.short() << SHORT_BITS;
+    link.0 |= displaced.short() | (pushed.0.short() << SHORT_BITS);
     link
 }
 

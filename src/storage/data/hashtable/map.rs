@@ -1,5 +1,5 @@
-//! A map for names that clients choose, such as channels. A standard `HashMap` would move all its
-//! entries at once when it grows, and would keep its largest size.
+//! A map for client-chosen names, such as Pub/Sub channels. The standard `HashMap` is unsuitable
+//! for these, because it stalls to rehash all entries when it grows, and never shrinks.
 
 use std::fmt::{self, Debug, Formatter};
 use std::sync::Arc;

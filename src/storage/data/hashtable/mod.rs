@@ -1,16 +1,16 @@
 //! The hash table of the keyspace and of large sets, hashes and sorted sets.
 //!
-//! It uses linear hashing. A bucket is one cache line. Every few insertions split one bucket, and
-//! every few removals merge two buckets. So there is never a second table to fill: an insertion or
-//! removal moves the entries of at most one bucket. Buckets are stored in segments (`segments`). A
-//! bucket and its overflow nodes form a chain (`chain`).
+//! The table uses linear hashing with buckets of one cache line. Every few insertions split one
+//! bucket, and every few removals merge two, so unlike Redis's `dict` it never rehashes into a
+//! second table: an operation moves the entries of at most one bucket. Buckets are stored in
+//! segments (`segments`), and a bucket with its overflow nodes forms a chain (`chain`).
 //!
 //! The low bits of the hash select the bucket. The high bits are stored as a tag next to the slot.
 //!
-//! A hash with its bits reversed is a position in the hash space. Each bucket covers one interval
-//! of this space. A split divides an interval, and a merge joins two intervals. A scan cursor
-//! stands for a position in this space, so it stays valid while buckets are split and merged
-//! (`walk`). Random choices are fair, even if a scan has shaped the table (`random`).
+//! Read with its bits reversed, a hash is a position in a space of which each bucket covers one
+//! interval. A split divides an interval and a merge joins two. A scan cursor is such a position,
+//! which is why it stays valid while the table resizes (`walk`). Random selection is uniform even
+//! if the entries are unevenly distributed over the buckets (`random`).
 //!
 //! Callers pass the hash of the key, computed once by [`base::hash::hash`]. The table never
 //! reads the time and never blocks. [`Table::clear`], [`Table::stats`] and dropping the table take
@@ -35,10 +35,10 @@ use arrayvec::ArrayVec;
 use chain::{BUCKET_SLOTS, Chain, Tag, hash_of};
 pub use map::Map;
 use segments::{BUCKETS_MAX, Segments};
-pub use walk::{Iter, SCAN_BATCH, Stats, position_of};
+pub use walk::{Iter, SCAN_BATCH, TableStats, position_of};
 
-/// The most entries for which [`Table::with_capacity`] makes room.
-const PREPARED_MAX: usize = 1 << 20;
+/// The maximum number of entries for which [`Table::with_capacity`] preallocates.
+const PREALLOCATED_MAX: usize = 1 << 20;
 /// [`Table::of_distinct`] prefetches the memory for this many insertions at once.
 const FILL_BATCH: usize = 32;
 
@@ -174,6 +174,7 @@ impl<E: Entry> Table<E> {
         self.find(hash, key).is_some()
     }
 
+    /// Inserts an entry whose key is not in the table yet. `hash` must be the hash of that key.
     #[inline]
     pub fn insert(&mut self, hash: u64, entry: E) {
         debug_assert_eq!(hash, hash_of(&entry), "the hash is the hash of the entry's key");
@@ -183,23 +184,25 @@ impl<E: Entry> Table<E> {
         }
         if self.chain(hash).push(Tag::of(hash), entry) {
             self.segments.nodes += 1;
-            self.note_chain(bucket_of(hash, self.segments.len()));
+            self.update_chain_bound(bucket_of(hash, self.segments.len()));
         }
         self.len += 1;
         self.grow();
     }
 
-    /// Called when a chain has got a node, or is the result of a split or a merge.
+    /// Updates the bound on chain lengths after a chain has gained a node, or was split or merged.
     #[inline(never)]
-    fn note_chain(&mut self, index: u32) {
-        let (buckets, room) = (self.segments.len(), self.segments.chain(index).room());
+    fn update_chain_bound(&mut self, index: u32) {
+        let buckets = self.segments.len();
+        let room = self.segments.chain(index).room();
         self.segments.longest.note(index, buckets, room);
     }
 
     #[inline]
     pub fn remove(&mut self, hash: u64, key: &[u8]) -> Option<E> {
         if self.segments.len() != 0 {
-            // The last entry of the chain fills the gap. It may be in the first node.
+            // The gap will be filled by the chain's last entry, which may be in the first overflow
+            // node.
             self.chain(hash).prefetch_node();
         }
         self.find(hash, key).map(|slot| self.take(hash, slot))
@@ -249,10 +252,10 @@ impl<E: Entry> Table<E> {
 /// bucket, and every few removals merge two buckets. The cron and bulk deletions work in bounded
 /// steps.
 impl<E: Entry> Table<E> {
-    /// Creates a table with room for `entries` entries, up to `PREPARED_MAX`.
+    /// Creates a table with room for `entries` entries, up to `PREALLOCATED_MAX`.
     pub fn with_capacity(entries: usize) -> Self {
         let mut table = Self::new();
-        table.reserve(entries.min(PREPARED_MAX));
+        table.reserve(entries.min(PREALLOCATED_MAX));
         table
     }
 
@@ -263,14 +266,19 @@ impl<E: Entry> Table<E> {
         let mut table = Self::new();
         table.reserve(entries.len());
         let mut entries = entries.into_iter();
+
         while entries.len() > 0 {
             let batch = entries.as_slice().iter().take(FILL_BATCH);
             let hashes: ArrayVec<u64, FILL_BATCH> = batch.map(hash_of).collect();
-            hashes.iter().for_each(|&hash| table.prefetch_bucket(hash));
+
+            for &hash in &hashes {
+                table.prefetch_bucket(hash);
+            }
             for &hash in &hashes {
                 table.prefetch_entry(hash);
                 table.chain(hash).prefetch_node();
             }
+
             for (hash, entry) in hashes.into_iter().zip(&mut entries) {
                 if table.contains(hash, entry.key()) {
                     return None;
@@ -295,8 +303,8 @@ impl<E: Entry> Table<E> {
         }
     }
 
-    /// Merges two buckets if the table has too many. That happens if fewer entries have come than
-    /// [`Table::reserve`] was told.
+    /// Merges two buckets if the table has too many, which happens when fewer entries were inserted
+    /// than [`Table::reserve`] made room for.
     pub fn shrink_step(&mut self) {
         if self.segments.len() > 1 && self.len < entries_min(self.segments.len()) {
             self.merge();
@@ -307,45 +315,51 @@ impl<E: Entry> Table<E> {
     /// keys of the bucket, so the two insertions before a split prefetch the bucket's records.
     #[inline]
     fn grow(&mut self) {
-        let enough = entries_max(self.segments.len());
-        if self.len + 1 >= enough {
-            self.grow_now(enough);
+        let threshold = entries_max(self.segments.len());
+        if self.len + 1 >= threshold {
+            self.grow_now(threshold);
         }
     }
 
-    fn grow_now(&mut self, enough: usize) {
+    fn grow_now(&mut self, threshold: usize) {
         let buckets = self.segments.len();
         if buckets == BUCKETS_MAX {
             return;
         }
+
         let next = self.segments.chain(sibling(buckets));
-        if self.len > enough {
+        if self.len > threshold {
             self.split();
-        } else if self.len == enough {
+        } else if self.len == threshold {
             next.prefetch_nodes();
         } else {
             next.prefetch_here();
         }
     }
 
+    /// Appends a bucket, and moves to it those entries of its sibling whose next hash bit is set.
     fn split(&mut self) {
         let index = self.segments.len();
         self.segments.push();
         let source = self.segments.chain(sibling(index));
         let target = self.segments.chain(index);
-        let moves = u64::from(mask(index + 1) ^ (mask(index + 1) >> 1));
-        let mut linked = 0;
+
+        let split_bit = u64::from(mask(index + 1) ^ (mask(index + 1) >> 1));
+        let mut new_nodes = 0;
         let freed = source.drain(|_, entry| {
             let hash = hash_of(&entry);
-            let chain = if hash & moves == 0 { source } else { target };
-            linked += u32::from(chain.push(Tag::of(hash), entry));
+            let chain = if hash & split_bit == 0 { source } else { target };
+            new_nodes += u32::from(chain.push(Tag::of(hash), entry));
         });
-        self.segments.nodes = self.segments.nodes + linked - freed;
-        if linked > 0 {
-            self.note_chain(sibling(index));
-            self.note_chain(index);
+        self.segments.nodes = self.segments.nodes + new_nodes - freed;
+
+        if new_nodes > 0 {
+            self.update_chain_bound(sibling(index));
+            self.update_chain_bound(index);
         }
         self.segments.longest.end_round(index + 1);
+
+        // Prefetch the bucket that will be split next.
         self.segments.chain(sibling(index + 1)).prefetch();
     }
 
@@ -355,7 +369,7 @@ impl<E: Entry> Table<E> {
     #[inline]
     fn shrink(&mut self) {
         let buckets = self.segments.len();
-        if buckets > 1 && self.len <= entries_min(buckets) || self.len == 0 {
+        if (buckets > 1 && self.len <= entries_min(buckets)) || self.len == 0 {
             self.shrink_now(buckets);
         }
     }
@@ -376,21 +390,26 @@ impl<E: Entry> Table<E> {
             self.segments.pop();
             return;
         }
+
         let target = self.segments.chain(sibling(index));
         let source = self.segments.chain(index);
+
         // `drain` passes the entries of overflow nodes last. These entries have only short tags,
         // which are not enough for a bucket. If the target has entries, its bucket is full before
         // the first short tag arrives. Otherwise, this function computes all tags from the keys.
-        let exact = target.len() != 0;
-        let mut linked = 0;
+        let can_reuse_tags = target.len() != 0;
+        let mut new_nodes = 0;
         let freed = source.drain(|tag, entry| {
-            let tag = if exact { tag } else { Tag::of(hash_of(&entry)) };
-            linked += u32::from(target.push(tag, entry));
+            let tag = if can_reuse_tags { tag } else { Tag::of(hash_of(&entry)) };
+            new_nodes += u32::from(target.push(tag, entry));
         });
-        self.segments.nodes = self.segments.nodes + linked - freed;
+        self.segments.nodes = self.segments.nodes + new_nodes - freed;
+
         self.segments.pop();
-        self.note_chain(sibling(index));
+        self.update_chain_bound(sibling(index));
         self.segments.longest.end_round(index);
+
+        // Prefetch the two buckets that will be merged next.
         if index > 1 {
             self.segments.chain(index - 1).prefetch();
             self.segments.chain(sibling(index - 1)).prefetch();
@@ -438,6 +457,7 @@ impl<E: Entry> Drop for Table<E> {
     }
 }
 
+/// The result of [`Table::lookup`].
 pub enum Lookup<'a, E: Entry> {
     Found(Found<'a, E>),
     Vacant(Vacant<'a, E>),

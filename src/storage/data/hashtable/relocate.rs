@@ -1,5 +1,5 @@
-//! Moves the memory of a table out of sparse pages (activedefrag). A walk uses the cursor of a
-//! scan, and visits one bucket per call.
+//! Active defragmentation of a table (`activedefrag`). It proceeds with a scan cursor, one bucket
+//! per call.
 
 use base::alloc::Mover;
 

@@ -1,4 +1,4 @@
-//! Access without a key: iteration, scans with a cursor, statistics.
+//! Traversal of a table: iteration, cursor-based scans and statistics.
 //!
 //! Called by SCAN and similar commands, expiry, snapshots and DEBUG HTSTATS.
 //! Nothing here adds, removes or moves entries.
@@ -13,19 +13,23 @@ use super::{bucket_of, mask};
 
 /// Buckets that are prefetched together for a scan.
 pub const SCAN_BATCH: usize = 8;
-/// The most buckets of [`Table::scan_many_mut`].
+/// The maximum number of buckets that one call of [`Table::scan_many_mut`] visits.
 const MANY_BUCKETS: usize = 24;
 
-/// Returns the position of an entry for [`Table::descend_from`]. A scan meets high positions first.
+/// Returns the position of an entry for [`Table::descend_from`]. Positions order the entries
+/// independently of the table's size, so that a snapshot can read a changing table in steps. A scan
+/// meets high positions first.
 pub fn position_of(hash: u64) -> u64 {
     !hash.reverse_bits()
 }
 
 impl<E: Entry> Table<E> {
-    /// Iterates over the entries with their positions, from the bucket of `position` on. They
-    /// descend by position, and then by key. This order does not depend on the number of buckets.
+    /// Iterates over the entries and their positions, starting at the bucket of `position`, in
+    /// descending order of position and then key. This order does not depend on the number of
+    /// buckets.
     pub fn descend_from(&self, position: u64) -> impl Iterator<Item = (u64, &E)> {
-        let (mut cursor, mut buckets) = (Some((!position).reverse_bits()), 0);
+        let mut cursor = Some((!position).reverse_bits());
+        let mut buckets = 0;
         let mut bucket: Vec<(u64, &E)> = Vec::new();
         std::iter::from_fn(move || {
             while bucket.is_empty() {
@@ -34,7 +38,8 @@ impl<E: Entry> Table<E> {
                     self.prefetch_scan(at);
                 }
                 let next = self.scan(at, |entry| bucket.push((position_of(hash_of(entry)), entry)));
-                (cursor, buckets) = ((next != 0).then_some(next), buckets + 1);
+                cursor = (next != 0).then_some(next);
+                buckets += 1;
                 bucket
                     .sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| a.1.key().cmp(b.1.key())));
             }
@@ -94,13 +99,21 @@ impl<E: Entry> Table<E> {
         if self.segments.len() == 0 {
             return (Vec::new(), 0);
         }
+
         let mut chains = ArrayVec::<_, MANY_BUCKETS>::new();
-        while chains.is_empty() || cursor != 0 && !chains.is_full() {
+        while chains.is_empty() || (cursor != 0 && !chains.is_full()) {
             chains.push(self.chain(cursor));
             cursor = self.cursor_after(cursor);
         }
-        chains.iter().for_each(|chain| chain.prefetch());
-        chains.iter().for_each(|chain| chain.prefetch_node());
+
+        // Two passes, because finding a bucket's overflow node requires reading the bucket.
+        for chain in &chains {
+            chain.prefetch();
+        }
+        for chain in &chains {
+            chain.prefetch_node();
+        }
+
         let mut entries = Vec::with_capacity(2 * BUCKET_SLOTS * chains.len());
         for chain in chains {
             // SAFETY: each `slot` holds an entry, and the table is borrowed exclusively for as long
@@ -122,8 +135,13 @@ impl<E: Entry> Table<E> {
             chain.prefetch();
             chain
         });
-        chains.iter().for_each(|chain| chain.prefetch_whole());
-        chains.iter().for_each(|chain| chain.prefetch_nodes());
+
+        for chain in &chains {
+            chain.prefetch_whole();
+        }
+        for chain in &chains {
+            chain.prefetch_nodes();
+        }
     }
 
     /// Returns the cursor of the bucket after the bucket of `cursor`, or 0 after the last bucket.
@@ -132,8 +150,12 @@ impl<E: Entry> Table<E> {
         let index = bucket_of(cursor, buckets);
         let split_mask = mask(buckets);
         let half = split_mask ^ (split_mask >> 1);
+        // A bucket that is not yet split in this round is selected by one bit fewer.
         let unsplit = index < half && index + half >= buckets;
         let bits = u64::from(if unsplit { split_mask >> 1 } else { split_mask });
+
+        // Increment the bit-reversed cursor within the bits that select this bucket (Redis:
+        // dictScan).
         (cursor | !bits).reverse_bits().wrapping_add(1).reverse_bits()
     }
 
@@ -146,25 +168,26 @@ impl<E: Entry> Table<E> {
     }
 
     /// Returns the statistics of all chains. Takes time proportional to the number of buckets.
-    pub fn stats(&self) -> Stats {
-        let mut stats = Stats {
+    pub fn stats(&self) -> TableStats {
+        let mut stats = TableStats {
             buckets: self.segments.len() as usize,
             entries: self.len,
             overflow_nodes: self.segments.nodes as usize,
             chain_max: 0,
-            chains: [0; Stats::CHAIN_LENGTHS],
+            chains: [0; TableStats::CHAIN_LENGTHS],
         };
         for index in 0..self.segments.len() {
             let length = self.segments.chain(index).len();
             stats.chain_max = stats.chain_max.max(length);
-            stats.chains[length.min(Stats::CHAIN_LENGTHS - 1)] += 1;
+            stats.chains[length.min(TableStats::CHAIN_LENGTHS - 1)] += 1;
         }
         stats
     }
 }
 
+/// The occupancy of a table, for DEBUG HTSTATS.
 #[derive(Clone, Debug)]
-pub struct Stats {
+pub struct TableStats {
     /// The number of buckets, including empty buckets.
     pub buckets: usize,
     pub entries: usize,
@@ -174,10 +197,10 @@ pub struct Stats {
     pub chain_max: usize,
     /// The number of buckets with 0 entries, 1 entry, and so on. The last element also counts all
     /// buckets with more entries.
-    pub chains: [usize; Stats::CHAIN_LENGTHS],
+    pub chains: [usize; TableStats::CHAIN_LENGTHS],
 }
 
-impl Stats {
+impl TableStats {
     /// The number of chain lengths that are counted separately.
     pub const CHAIN_LENGTHS: usize = 32;
 }

@@ -10,7 +10,7 @@ const MAX: u8 = (1 << WIDTH) - 1;
 pub(super) const BYTES: usize = REGISTERS * WIDTH / 8;
 
 pub(super) fn get(packed: &[u8], index: usize) -> u8 {
-    let (at, shift) = place(index);
+    let (at, shift) = locate(index);
     (pair(packed, at) >> shift) as u8 & MAX
 }
 
@@ -24,9 +24,9 @@ pub(super) fn raise(packed: &mut [u8], index: usize, value: u8) -> bool {
 }
 
 pub(super) fn set(packed: &mut [u8], index: usize, value: u8) {
-    let (at, shift) = place(index);
-    let others = pair(packed, at) & !(u16::from(MAX) << shift);
-    let [low, high] = (others | u16::from(value & MAX) << shift).to_le_bytes();
+    let (at, shift) = locate(index);
+    let other_bits = pair(packed, at) & !(u16::from(MAX) << shift);
+    let [low, high] = (other_bits | (u16::from(value & MAX) << shift)).to_le_bytes();
     packed[at] = low;
     // After the last register, there is no next byte.
     if let Some(byte) = packed.get_mut(at + 1) {
@@ -34,10 +34,12 @@ pub(super) fn set(packed: &mut [u8], index: usize, value: u8) {
     }
 }
 
-fn place(index: usize) -> (usize, usize) {
+/// Returns the byte offset of a register, and its bit offset within that byte.
+fn locate(index: usize) -> (usize, usize) {
     (index * WIDTH / 8, index * WIDTH % 8)
 }
 
+/// Reads the two bytes at `at`, because a register can straddle a byte boundary.
 fn pair(packed: &[u8], at: usize) -> u16 {
     u16::from_le_bytes([packed[at], packed.get(at + 1).copied().unwrap_or(0)])
 }
@@ -49,7 +51,8 @@ pub(super) fn merge(packed: &[u8], registers: &mut [u8; REGISTERS]) {
         #[inline(always)]
         || {
             for (&[a, b, c], four) in packed.as_chunks().0.iter().zip(registers.as_chunks_mut().0) {
-                let values = [a & MAX, (a >> 6 | b << 2) & MAX, (b >> 4 | c << 4) & MAX, c >> 2];
+                let values =
+                    [a & MAX, ((a >> 6) | (b << 2)) & MAX, ((b >> 4) | (c << 4)) & MAX, c >> 2];
                 let [d, e, f, g] = *four;
                 *four = [d.max(values[0]), e.max(values[1]), f.max(values[2]), g.max(values[3])];
             }
@@ -65,7 +68,7 @@ pub(super) fn pack(registers: &[u8; REGISTERS], packed: &mut [u8]) {
             for (three, &[a, b, c, d]) in
                 packed.as_chunks_mut().0.iter_mut().zip(registers.as_chunks().0)
             {
-                *three = [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2];
+                *three = [a | (b << 6), (b >> 2) | (c << 4), (c >> 4) | (d << 2)];
             }
         },
     );

@@ -27,16 +27,20 @@ impl Histogram {
     }
 
     /// Counts all registers. They have about twenty different values. One pass with vector
-    /// instructions for each value is faster than one pass without them (load: `pfcount of two`).
+    /// instructions for each value is faster than one pass without them.
     pub(super) fn of_registers(registers: &[u8; REGISTERS]) -> Self {
         vectors::widest(
             #[inline(always)]
             || {
-                let (mut histogram, mut least, mut most) = (Histogram::new(), u8::MAX, 0);
+                let mut histogram = Histogram::new();
+                let mut min = u8::MAX;
+                let mut max = 0;
                 for &value in registers {
-                    (least, most) = (least.min(value), most.max(value));
+                    min = min.min(value);
+                    max = max.max(value);
                 }
-                for value in least..=most {
+
+                for value in min..=max {
                     histogram.add_run(value, count_equal(registers, value));
                 }
                 histogram
@@ -69,6 +73,7 @@ impl Histogram {
     }
 }
 
+/// Counts the registers with this value, in a form that the compiler can vectorize.
 #[inline(always)]
 fn count_equal(registers: &[u8; REGISTERS], value: u8) -> usize {
     let mut lanes = [0u8; LANES];
@@ -84,11 +89,13 @@ fn count_equal(registers: &[u8; REGISTERS], value: u8) -> usize {
     count.into()
 }
 
+/// Ertl's correction for registers that are still zero (Redis: hllSigma).
 fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
     }
-    let (mut y, mut z) = (1.0, x);
+    let mut y = 1.0;
+    let mut z = x;
     loop {
         x *= x;
         let last = z;
@@ -100,11 +107,13 @@ fn sigma(mut x: f64) -> f64 {
     }
 }
 
+/// Ertl's correction for saturated registers (Redis: hllTau).
 fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;
     }
-    let (mut y, mut z) = (1.0, 1.0 - x);
+    let mut y = 1.0;
+    let mut z = 1.0 - x;
     loop {
         x = x.sqrt();
         let last = z;

@@ -3,7 +3,7 @@
 
 use base::rng::Rng;
 
-use super::{Form, HEADER_BYTES, REGISTERS, add, dense, empty, estimate, form, make_dense};
+use super::{HEADER_BYTES, HllEncoding, REGISTERS, add, dense, empty, estimate, form, make_dense};
 
 /// How often all registers are written and read.
 const ROUNDS: usize = 100;
@@ -58,7 +58,7 @@ fn estimates_are_near(
         if n != checkpoint {
             continue;
         }
-        if n < sparse_bytes_max as u64 / 2 && form(&other) != Some(Form::Sparse) {
+        if n < sparse_bytes_max as u64 / 2 && form(&other) != Some(HllEncoding::Sparse) {
             return Err("TESTFAILED sparse encoding not used".into());
         }
         let estimates = (estimate(string), estimate(&other));

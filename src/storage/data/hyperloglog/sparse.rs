@@ -1,17 +1,18 @@
-//! The sparse form: runs of registers with the same value, in one or two bytes each. Used only by
-//! `hyperloglog`. Neighbouring runs are merged in the same cases as in Redis, so the same changes
-//! give the same bytes. Positions count from the start of the whole string, whose header ends at
-//! [`HEADER_BYTES`]. The runs of a forged string may cover fewer or more registers than exist.
+//! The sparse encoding: run-length encoded registers, with one or two bytes per run. Adjacent runs
+//! are merged in the same cases as in Redis, so that the same operations produce the same bytes.
+//!
+//! Offsets count from the start of the whole string, whose header ends at [`HEADER_BYTES`]. The
+//! runs of a forged string may cover too few or too many registers.
 
 use arrayvec::ArrayVec;
 use base::alloc::size_class;
 
 use super::{Corrupt, HEADER_BYTES};
 
-/// The first byte of a long run of zeros: `01xxxxxx xxxxxxxx`.
-const WIDE: u8 = 0x40;
-/// The byte of a run of a non-zero value: `1vvvvvxx`.
-const VALUE: u8 = 0x80;
+/// The XZERO opcode, a long run of zeros: `01xxxxxx xxxxxxxx`.
+const OP_XZERO: u8 = 0x40;
+/// The VAL opcode, a run of a non-zero value: `1vvvvvxx`.
+const OP_VAL: u8 = 0x80;
 /// The longest run of zeros in one byte (`00xxxxxx`).
 const ZEROS_MAX: usize = 64;
 /// The longest run of a non-zero value.
@@ -36,10 +37,10 @@ impl Run {
     /// as zero.
     fn read(bytes: &[u8]) -> Run {
         let first = bytes[0];
-        if first & VALUE != 0 {
+        if first & OP_VAL != 0 {
             let registers = usize::from(first & 3) + 1;
-            Run { value: (first >> 2 & 31) + 1, registers, bytes: 1 }
-        } else if first & WIDE != 0 {
+            Run { value: ((first >> 2) & 31) + 1, registers, bytes: 1 }
+        } else if first & OP_XZERO != 0 {
             let second = bytes.get(1).copied().unwrap_or(0);
             let registers = usize::from(u16::from_be_bytes([first & 0x3F, second])) + 1;
             Run { value: 0, registers, bytes: 2 }
@@ -62,7 +63,7 @@ pub fn runs(string: &[u8]) -> impl Iterator<Item = Run> {
 pub(super) fn push_zeros(out: &mut impl Extend<u8>, registers: usize) {
     let [high, low] = (registers as u16).wrapping_sub(1).to_be_bytes();
     if registers > ZEROS_MAX {
-        out.extend([high | WIDE, low]);
+        out.extend([high | OP_XZERO, low]);
     } else if registers > 0 {
         out.extend([low]);
     }
@@ -73,24 +74,26 @@ fn push_values(out: &mut impl Extend<u8>, value: u8, registers: usize) {
     if value == 0 {
         push_zeros(out, registers);
     } else if registers > 0 {
-        out.extend([VALUE | (value - 1) << 2 | (registers - 1) as u8]);
+        out.extend([OP_VAL | ((value - 1) << 2) | (registers - 1) as u8]);
     }
 }
 
 /// The position of a run, and the index of its first register.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct RunPosition {
     at: usize,
     first: usize,
 }
 
-const BEGIN: Place = Place { at: HEADER_BYTES, first: 0 };
+const BEGIN: RunPosition = RunPosition { at: HEADER_BYTES, first: 0 };
 
 /// The starting point for the next search, when registers are raised in ascending order.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hint {
-    from: Place,
-    before: Option<Place>,
+    /// The run at which the search begins.
+    from: RunPosition,
+    /// The run before `from`, at which merging may have to begin.
+    before: Option<RunPosition>,
 }
 
 impl Default for Hint {
@@ -120,20 +123,24 @@ pub(super) fn raise(
     bytes_max: usize,
 ) -> Result<Raised, Corrupt> {
     // The run that contains the register, the previous run, and the run before the previous run.
-    let (mut place, mut before, mut earlier) = (hint.from, hint.before, None);
+    let mut position = hint.from;
+    let mut before = hint.before;
+    let mut earlier = None;
     let run = loop {
-        let rest = string.get(place.at..).filter(|rest| !rest.is_empty()).ok_or(Corrupt)?;
+        let rest = string.get(position.at..).filter(|rest| !rest.is_empty()).ok_or(Corrupt)?;
         let run = Run::read(rest);
-        if index < place.first + run.registers {
+        if index < position.first + run.registers {
             break run;
         }
         earlier = before;
-        before = Some(place);
-        place = Place { at: place.at + run.bytes, first: place.first + run.registers };
+        before = Some(position);
+        position =
+            RunPosition { at: position.at + run.bytes, first: position.first + run.registers };
     };
-    if place.at + run.bytes > string.len() {
+    if position.at + run.bytes > string.len() {
         return Err(Corrupt);
     }
+
     let next = match (before, earlier) {
         (Some(from), Some(_)) => Hint { from, before: earlier },
         _ => Hint::default(),
@@ -145,18 +152,21 @@ pub(super) fn raise(
         }
         return Ok(Raised::No);
     }
-    let mut parts = ArrayVec::<u8, 5>::new();
-    push_values(&mut parts, run.value, index - place.first);
-    push_values(&mut parts, value, 1);
-    push_values(&mut parts, run.value, place.first + run.registers - 1 - index);
-    if parts.len() > run.bytes && string.len() + parts.len() - run.bytes > bytes_max {
+
+    // Split the run into the registers before `index`, the raised register, and those after it.
+    let mut new_runs = ArrayVec::<u8, 5>::new();
+    push_values(&mut new_runs, run.value, index - position.first);
+    push_values(&mut new_runs, value, 1);
+    push_values(&mut new_runs, run.value, position.first + run.registers - 1 - index);
+    if new_runs.len() > run.bytes && string.len() + new_runs.len() - run.bytes > bytes_max {
         return Ok(Raised::TooLong);
     }
-    if string.capacity() - string.len() < parts.len() {
-        string.reserve_exact(size_class(string.len() + parts.len()) - string.len());
+
+    if string.capacity() - string.len() < new_runs.len() {
+        string.reserve_exact(size_class(string.len() + new_runs.len()) - string.len());
     }
-    string.splice(place.at..place.at + run.bytes, parts);
-    join(string, before.unwrap_or(BEGIN).at);
+    string.splice(position.at..position.at + run.bytes, new_runs);
+    merge_runs(string, before.unwrap_or(BEGIN).at);
     // No run before `next.from` has changed.
     *hint = next;
     Ok(Raised::Yes)
@@ -164,7 +174,7 @@ pub(super) fn raise(
 
 /// Merges neighbouring runs of the same value if one run can hold them. Checks only the next few
 /// runs.
-fn join(string: &mut Vec<u8>, mut at: usize) {
+fn merge_runs(string: &mut Vec<u8>, mut at: usize) {
     for _ in 0..JOINED_RUNS_MAX {
         let Some(rest) = string.get(at..).filter(|rest| !rest.is_empty()) else { return };
         let run = Run::read(rest);
@@ -177,7 +187,7 @@ fn join(string: &mut Vec<u8>, mut at: usize) {
             {
                 string.remove(at);
                 let joined = run.registers + next.registers;
-                string[at] = VALUE | (run.value - 1) << 2 | (joined - 1) as u8;
+                string[at] = OP_VAL | ((run.value - 1) << 2) | (joined - 1) as u8;
             }
             _ => at += run.bytes,
         }

@@ -20,7 +20,7 @@ fn filled(elements: &[u64], sparse_bytes_max: usize) -> (Vec<u8>, Vec<u8>) {
         let changes = value > model[index];
         model[index] = value.max(model[index]);
         assert_eq!(add(&mut string, &bytes, sparse_bytes_max), Ok(changes));
-        let sparse = form(&string) == Some(Form::Sparse);
+        let sparse = form(&string) == Some(HllEncoding::Sparse);
         assert!(!sparse || string.len() <= sparse_bytes_max.max(empty().len()));
     }
     (model, string)
@@ -67,14 +67,14 @@ fn estimates_equal_those_of_redis() {
 #[test]
 fn headers_are_checked() {
     let mut string = empty();
-    assert_eq!((form(&string), estimate(&string)), (Some(Form::Sparse), Ok(0)));
+    assert_eq!((form(&string), estimate(&string)), (Some(HllEncoding::Sparse), Ok(0)));
     assert_eq!(form(&string[..15]), None);
-    string[FORM_AT] = 2;
+    string[ENCODING_OFFSET] = 2;
     assert_eq!(form(&string), None);
-    string[FORM_AT] = DENSE_FORM;
+    string[ENCODING_OFFSET] = DENSE_ENCODING;
     assert_eq!(form(&string), None);
     string.resize(DENSE_BYTES, 0);
-    assert_eq!(form(&string), Some(Form::Dense));
+    assert_eq!(form(&string), Some(HllEncoding::Dense));
     string[0] = b'h';
     assert_eq!(form(&string), None);
 }
@@ -155,7 +155,7 @@ proptest! {
         let (_, mut string) = filled(&elements, 3000);
         if dense {
             make_dense(&mut string).unwrap();
-        } else if form(&string) == Some(Form::Sparse) {
+        } else if form(&string) == Some(HllEncoding::Sparse) {
             string.truncate(HEADER_BYTES + cut.index(string.len() - HEADER_BYTES + 1));
         }
         for (at, byte) in forged {

@@ -1,4 +1,4 @@
-//! Read access to the bytes of a listpack. The bytes can have different owners.
+//! Read access to a listpack, shared by `Listpack` and `OpenListpack`.
 
 use ref_cast::{RefCastCustom, ref_cast_custom};
 
@@ -58,7 +58,7 @@ impl Entries {
     /// Returns the number of elements. The header can only contain numbers below 65535. If there
     /// are more elements, they are counted.
     pub fn len(&self) -> usize {
-        match self.announced() {
+        match self.header_count() {
             LEN_UNKNOWN => self.iter().count(),
             len => len.into(),
         }
@@ -78,13 +78,13 @@ impl Entries {
         self.before(self.end())
     }
 
-    /// Returns the cursor of the element at an index. Negative indexes count from the end: -1 is
-    /// the last element.
+    /// Returns the cursor of the element at an index, walking from the nearer end if the length is
+    /// known. Negative indexes count from the end, so -1 is the last element.
     pub fn get(&self, index: isize) -> Option<Cursor> {
-        let announced = self.announced();
+        let header_count = self.header_count();
         let Ok(forward) = usize::try_from(index) else {
             let back = index.unsigned_abs() - 1;
-            let from_front = match announced {
+            let from_front = match header_count {
                 LEN_UNKNOWN => None,
                 len => Some(usize::from(len).checked_sub(back + 1)?),
             };
@@ -93,8 +93,9 @@ impl Entries {
                 _ => (0..back).try_fold(self.last()?, |cursor, _| cursor.prev(self)),
             };
         };
-        if announced != LEN_UNKNOWN {
-            let back = usize::from(announced).checked_sub(forward.checked_add(1)?)?;
+
+        if header_count != LEN_UNKNOWN {
+            let back = usize::from(header_count).checked_sub(forward.checked_add(1)?)?;
             if back < forward {
                 return (0..back).try_fold(self.last()?, |cursor, _| cursor.prev(self));
             }
@@ -131,14 +132,15 @@ impl Entries {
         needle: Needle<'_>,
         skip: usize,
     ) -> Option<(usize, Cursor)> {
-        let (mut at, mut failed) = (from, 0);
+        let mut at = from;
+        let mut failed = 0;
         loop {
             let rest = &self.0[at.0..];
-            let (is, len) = needle.compare_short(rest).unwrap_or_else(|| {
+            let (is_match, len) = needle.compare_short(rest).unwrap_or_else(|| {
                 let (element, len) = entry::read(rest);
                 (needle.is(element), len)
             });
-            if is {
+            if is_match {
                 return Some((failed, at));
             }
             at = self.existing(at.0 + len)?.skip(self, skip)?;
@@ -183,7 +185,7 @@ impl Entries {
 
     /// Returns the number of elements according to the header.
     #[inline]
-    pub(super) fn announced(&self) -> u16 {
+    pub(super) fn header_count(&self) -> u16 {
         u16::from_le_bytes([self.0[4], self.0[5]])
     }
 }

@@ -1,5 +1,6 @@
-//! One entry of a listpack. An entry has three parts: the head (the encoding), the content, and the
-//! backlen. The backlen is the length of head and content. It allows reading backwards.
+//! The encoding of one listpack entry, which consists of a head (the encoding), the content, and
+//! the backlen. The backlen is the length of head and content, and makes it possible to read
+//! backwards.
 //!
 //! Used only by listpacks. Bytes from outside must be validated by [`checked_len`] before other
 //! functions read them.
@@ -11,11 +12,11 @@ use base::resp::{Arg, Blob};
 
 pub(super) const END: u8 = 0xff;
 
-/// The longest head: a kind and an integer of 64 bits.
+/// The longest head: an encoding byte and a 64-bit integer.
 const HEAD_BYTES_MAX: usize = 9;
 const BACKLEN_BYTES_MAX: usize = 5;
 
-/// First bytes that contain only the kind.
+/// First bytes that contain only the encoding.
 const STRING_32: u8 = 0xf0;
 const INT_16: u8 = 0xf1;
 const INT_24: u8 = 0xf2;
@@ -29,8 +30,8 @@ const STRING_12: u8 = 0xe0;
 /// The longest string whose length fits the first byte.
 const SHORT_MAX: usize = 0x3f;
 
-/// The kind of an entry, according to its first byte.
-enum Kind {
+/// The encoding of an entry, as given by its first byte.
+enum Encoding {
     /// An integer in the low bits of the first byte.
     Int7,
     /// An integer of 13 bits: five in the first byte, eight in the next one.
@@ -42,18 +43,18 @@ enum Kind {
     String(usize),
 }
 
-impl Kind {
-    fn of(first: u8) -> Option<Kind> {
+impl Encoding {
+    fn of(first: u8) -> Option<Encoding> {
         Some(match first {
-            0x00..0x80 => Kind::Int7,
-            STRING_6..INT_13 => Kind::String(1),
-            INT_13..STRING_12 => Kind::Int13,
-            STRING_12..STRING_32 => Kind::String(2),
-            STRING_32 => Kind::String(5),
-            INT_16 => Kind::Int(2),
-            INT_24 => Kind::Int(3),
-            INT_32 => Kind::Int(4),
-            INT_64 => Kind::Int(8),
+            0x00..0x80 => Encoding::Int7,
+            STRING_6..INT_13 => Encoding::String(1),
+            INT_13..STRING_12 => Encoding::Int13,
+            STRING_12..STRING_32 => Encoding::String(2),
+            STRING_32 => Encoding::String(5),
+            INT_16 => Encoding::Int(2),
+            INT_24 => Encoding::Int(3),
+            INT_32 => Encoding::Int(4),
+            INT_64 => Encoding::Int(8),
             _ => return None,
         })
     }
@@ -70,7 +71,7 @@ pub enum Element<'a> {
     Blob(&'a Blob),
 }
 
-/// A derived hash would spend two more rounds on the variant and the length.
+/// Implemented by hand, because the derived version would also hash the variant and the length.
 impl Hash for Element<'_> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         match *self {
@@ -127,7 +128,8 @@ impl<'a> Element<'a> {
         }
     }
 
-    /// Returns a form that is equal for equal bytes. An integer may also be stored as a string.
+    /// Returns a representation that compares equal whenever the bytes are equal. This is needed
+    /// because an integer may also be stored as a string.
     #[inline]
     pub fn canonical(self) -> Self {
         match self {
@@ -145,7 +147,7 @@ impl<'a> Element<'a> {
     }
 }
 
-/// Bytes to compare with many elements.
+/// A search term, preprocessed so that it can be compared quickly with many elements.
 #[derive(Clone, Copy, Debug)]
 pub struct Needle<'a> {
     bytes: &'a [u8],
@@ -171,12 +173,14 @@ impl<'a> Needle<'a> {
         if first & !SHORT_MAX as u8 != STRING_6 {
             return None;
         }
+
         let length = usize::from(first) & SHORT_MAX;
         // Most strings differ in length or in the last byte.
-        let is = first == self.head
+        let is_match = first == self.head
             && entries[length] == self.last
             && entries[1..=length] == *self.bytes;
-        Some((is, length + 2))
+        // The head and the backlen of a short string take one byte each.
+        Some((is_match, length + 2))
     }
 
     #[inline]
@@ -202,6 +206,7 @@ impl<'a> NewEntry<'a> {
         if let Some(n) = numbers::parse_i64(bytes) {
             return NewEntry::int(n);
         }
+
         let mut head = [0; HEAD_BYTES_MAX];
         let length = bytes.len();
         let head_len = if length < 1 << 6 {
@@ -227,6 +232,7 @@ impl<'a> NewEntry<'a> {
             head[1..=bytes].copy_from_slice(&low[..bytes]);
             1 + bytes
         };
+
         let head_len = if (0..1 << 7).contains(&n) {
             head[0] = low[0];
             1
@@ -250,11 +256,12 @@ impl<'a> NewEntry<'a> {
         body + backlen_len(body)
     }
 
-    /// Writes the entry to `place`, which must have the length of the entry.
-    pub fn write(&self, place: &mut [u8]) {
+    /// Writes the entry to `out`, which must have the length of the entry.
+    pub fn write(&self, out: &mut [u8]) {
         let body = self.head_len + self.contents.len();
-        let (head, rest) = place.split_at_mut(self.head_len);
+        let (head, rest) = out.split_at_mut(self.head_len);
         let (contents, backlen) = rest.split_at_mut(self.contents.len());
+
         // Most heads have one or two bytes. These cases avoid a call of `memcpy`.
         match head {
             [first] => *first = self.head[0],
@@ -281,11 +288,11 @@ fn backlen_len(body: usize) -> usize {
 
 /// Writes the length at the end of an entry. Each byte contains seven bits. The last byte contains
 /// the lowest bits. All bytes except the first have the highest bit set.
-fn write_backlen(place: &mut [u8], body: usize) {
+fn write_backlen(out: &mut [u8], body: usize) {
     let mut left = body;
-    let (first, others) = place.split_first_mut().expect("a length takes at least one byte");
+    let (first, others) = out.split_first_mut().expect("a length takes at least one byte");
     for byte in others.iter_mut().rev() {
-        *byte = left as u8 & 0x7f | 0x80;
+        *byte = (left as u8 & 0x7f) | 0x80;
         left >>= 7;
     }
     *first = left as u8;
@@ -306,11 +313,11 @@ pub(super) fn len_of_last(bytes: &[u8]) -> usize {
 /// Returns the length of the first entry in `bytes`, without its backlen. Returns `None` if the
 /// head is cut off or invalid.
 fn body_len(bytes: &[u8]) -> Option<usize> {
-    Some(match Kind::of(*bytes.first()?)? {
-        Kind::Int7 => 1,
-        Kind::Int13 => 2,
-        Kind::Int(size) => 1 + size,
-        Kind::String(head) => head + string_len(bytes.get(..head)?),
+    Some(match Encoding::of(*bytes.first()?)? {
+        Encoding::Int7 => 1,
+        Encoding::Int13 => 2,
+        Encoding::Int(size) => 1 + size,
+        Encoding::String(head) => head + string_len(bytes.get(..head)?),
     })
 }
 
@@ -319,7 +326,7 @@ fn body_len(bytes: &[u8]) -> Option<usize> {
 fn string_len(head: &[u8]) -> usize {
     match *head {
         [first] => usize::from(first & 0x3f),
-        [first, low] => usize::from(first & 0x0f) << 8 | usize::from(low),
+        [first, low] => (usize::from(first & 0x0f) << 8) | usize::from(low),
         [_, a, b, c, d] => u32::from_le_bytes([a, b, c, d]) as usize,
         _ => 0,
     }
@@ -357,6 +364,7 @@ pub(super) fn read(bytes: &[u8]) -> (Element<'_>, usize) {
 #[inline(always)]
 fn read_wide_int(bytes: &[u8]) -> (i64, usize) {
     match *bytes {
+        // The shifts drop the three encoding bits and extend the sign.
         [high @ INT_13..STRING_12, low, ..] => {
             ((i16::from_be_bytes([high, low]) << 3 >> 3).into(), 2)
         }

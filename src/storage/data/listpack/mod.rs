@@ -5,10 +5,10 @@
 //! total bytes (4) | number of elements (2), 65535 if unknown | entries | 0xff
 //! ```
 //!
-//! Small lists, hashes and sorted sets are listpacks, and so are many small sets. Long lists and
-//! streams use listpacks as nodes. A search takes time proportional to the length, so the owner
-//! limits the length. Reading does not check the bytes. So bytes from clients and files must be
-//! validated by [`Listpack::from_bytes`].
+//! Small lists, hashes and sorted sets are listpacks, as are many small sets, and long lists and
+//! streams use listpacks as their nodes. A search takes linear time, so the owner must limit the
+//! length. Reads trust the bytes, so data from clients and files must first be validated by
+//! [`Listpack::from_bytes`].
 
 mod entries;
 mod entry;
@@ -27,11 +27,12 @@ pub use open::{Edge, OpenListpack};
 use super::thin::{LISTPACK_MARK, ThinBytes, WORD};
 
 const HEADER_BYTES: usize = 6;
-/// This number in the header means that the elements must be counted.
+/// An element count with this value means that the elements have to be counted.
 const LEN_UNKNOWN: u16 = u16::MAX;
-/// The most bytes of a listpack (Redis: LISTPACK_MAX_SAFETY_SIZE).
+/// The maximum size of a listpack in bytes (Redis: LISTPACK_MAX_SAFETY_SIZE).
 const BYTES_MAX: usize = 1 << 30;
 
+/// The bytes are not a valid listpack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Invalid;
 
@@ -55,8 +56,8 @@ impl Listpack {
     /// Copies `bytes`, which must be a listpack in Redis's format. Checks all entries. Accepts an
     /// empty listpack.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, Invalid> {
-        let (len, announced) = Self::count_entries(bytes).ok_or(Invalid)?;
-        if announced != LEN_UNKNOWN && usize::from(announced) != len {
+        let (len, header_count) = Self::count_entries(bytes).ok_or(Invalid)?;
+        if header_count != LEN_UNKNOWN && usize::from(header_count) != len {
             return Err(Invalid);
         }
         if bytes.len() > ThinBytes::<LISTPACK_MARK>::LEN_MAX {
@@ -78,6 +79,7 @@ impl Listpack {
         if u32::from_le_bytes([a, b, c, d]) as usize != bytes.len() {
             return None;
         }
+
         let mut len = 0;
         while rest.first() != Some(&END) {
             rest = &rest[entry::checked_len(rest)?..];
@@ -111,21 +113,27 @@ impl Listpack {
     pub fn append(&mut self, write: impl Fn(&mut Appender<'_>)) {
         let mut sizes = Appender { room: &mut [], at: 0, count: 0 };
         write(&mut sizes);
-        let (bytes, end) = (sizes.at, self.end());
+
+        let bytes = sizes.at;
+        let end = self.end();
         self.bytes.resize_gap(end, 0, bytes);
         let mut entries =
             Appender { room: &mut self.bytes.tail_mut()[end - WORD..][..bytes], at: 0, count: 0 };
         write(&mut entries);
+
         let count = u16::try_from(entries.count);
-        self.announce(count.map_or(LEN_UNKNOWN, |count| self.announced().saturating_add(count)));
+        self.set_header_count(
+            count.map_or(LEN_UNKNOWN, |count| self.header_count().saturating_add(count)),
+        );
     }
 
     pub fn append_all(&mut self, other: &Listpack) {
-        let (end, entries) = (self.end(), &other.as_bytes()[HEADER_BYTES..other.end()]);
+        let end = self.end();
+        let entries = &other.as_bytes()[HEADER_BYTES..other.end()];
         self.bytes.resize_gap(end, 0, entries.len());
         self.bytes.tail_mut()[end - WORD..][..entries.len()].copy_from_slice(entries);
         // If the header cannot contain the number of elements, they are counted when needed.
-        self.announce(self.announced().saturating_add(other.announced()));
+        self.set_header_count(self.header_count().saturating_add(other.header_count()));
     }
 
     pub fn push_front(&mut self, element: &[u8]) {
@@ -159,17 +167,19 @@ impl Listpack {
 
     /// Removes at most `count` elements from the cursor on. Returns the cursor of the next element.
     pub fn remove(&mut self, cursor: Cursor, count: usize) -> Option<Cursor> {
-        let (mut end, mut removed) = (cursor.0, 0);
+        let mut end = cursor.0;
+        let mut removed = 0;
         while removed < count && self.as_bytes()[end] != END {
             end += self.entry_len(Cursor(end));
             removed += 1;
         }
-        let announced = match self.announced() {
+
+        let header_count = match self.header_count() {
             LEN_UNKNOWN => LEN_UNKNOWN,
             len => len - removed as u16,
         };
         self.bytes.resize_gap(cursor.0, end - cursor.0, 0);
-        self.announce(announced);
+        self.set_header_count(header_count);
         self.existing(cursor.0)
     }
 
@@ -178,12 +188,12 @@ impl Listpack {
         self.bytes.resize_gap(at, 0, entry.len());
         entry.write(&mut self.bytes.tail_mut()[at - WORD..][..entry.len()]);
         // An unknown element count stays unknown, as in Redis.
-        self.announce(self.announced().saturating_add(1));
+        self.set_header_count(self.header_count().saturating_add(1));
         Cursor(at)
     }
 
     /// Writes the number of elements to the header.
-    fn announce(&mut self, elements: u16) {
+    fn set_header_count(&mut self, elements: u16) {
         self.bytes.tail_mut()[..HEADER_BYTES - WORD].copy_from_slice(&elements.to_le_bytes());
     }
 }

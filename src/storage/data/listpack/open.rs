@@ -1,7 +1,6 @@
-//! A listpack that can have free room at both ends, so that most pushes and pops move no elements.
-//! Used by the first and the last node of long lists. The free room is at most about as large as
-//! the elements. For changes other than pushes and pops, the owner converts the listpack to a
-//! [`Listpack`].
+//! A listpack with spare capacity at both ends, so that most pushes and pops move no elements. It
+//! is used for the first and last nodes of long lists. The spare capacity is at most about the size
+//! of the elements. For any other change, the owner first converts it to a [`Listpack`].
 
 use base::alloc::{Mover, size_class, usable_size};
 
@@ -89,35 +88,37 @@ impl OpenListpack {
         if self.room(edge, before) < added {
             self.make_room(edge, added);
         }
-        let place = match edge {
+
+        let offset = match edge {
             Edge::Front => {
-                let elements = self.announced();
+                let elements = self.header_count();
                 self.start -= added as u32;
                 self.write_header(before + added, elements.saturating_add(1));
                 self.start as usize + HEADER_BYTES
             }
             Edge::Back => {
-                self.write_header(before + added, self.announced().saturating_add(1));
+                self.write_header(before + added, self.header_count().saturating_add(1));
                 let end = self.start as usize + before - 1;
                 self.buffer[end + added] = END;
                 end
             }
         };
-        entry.write(&mut self.buffer[place..place + added]);
+        entry.write(&mut self.buffer[offset..offset + added]);
     }
 
-    /// Calls `see` with the element at one end, and removes this element. Returns the result of
-    /// `see`. Returns `None` if the listpack is empty.
+    /// Calls `visit` with the element at one end, and removes this element. Returns the result of
+    /// `visit`. Returns `None` if the listpack is empty.
     #[inline]
-    pub fn pop<R>(&mut self, edge: Edge, see: impl FnOnce(Element<'_>) -> R) -> Option<R> {
+    pub fn pop<R>(&mut self, edge: Edge, visit: impl FnOnce(Element<'_>) -> R) -> Option<R> {
         let cursor = match edge {
             Edge::Front => self.first(),
             Edge::Back => self.last(),
         }?;
         let (element, removed) = entry::read(&self.as_bytes()[cursor.0..]);
-        let seen = see(element);
+        let result = visit(element);
+
         let left = self.bytes() - removed;
-        let elements = match self.announced() {
+        let elements = match self.header_count() {
             LEN_UNKNOWN => LEN_UNKNOWN,
             elements => elements - 1,
         };
@@ -126,10 +127,12 @@ impl OpenListpack {
             Edge::Back => self.buffer[self.start as usize + cursor.0] = END,
         }
         self.write_header(left, elements);
+
+        // Shrink the buffer once it is more than about half empty.
         if 2 * left + 2 * ROOM_BYTES_MIN < self.buffer.len() {
             self.rearrange(edge, left);
         }
-        Some(seen)
+        Some(result)
     }
 
     /// Returns the number of free bytes at one end.

@@ -1,4 +1,4 @@
-//! Tests listpacks against a model and against bytes of Redis, and the validation of damaged bytes.
+//! Tests listpacks against a model and against bytes of Redis, and the validation of corrupt bytes.
 
 use base::text::from_hex;
 use proptest::prelude::*;
@@ -89,11 +89,11 @@ fn more_elements_than_the_header_can_count() {
     for n in 0..65_534 {
         listpack.push_back(n.to_string().as_bytes());
     }
-    assert_eq!((listpack.announced(), listpack.len()), (65_534, 65_534));
+    assert_eq!((listpack.header_count(), listpack.len()), (65_534, 65_534));
     listpack.push_back(b"a");
-    assert_eq!((listpack.announced(), listpack.len()), (LEN_UNKNOWN, 65_535));
+    assert_eq!((listpack.header_count(), listpack.len()), (LEN_UNKNOWN, 65_535));
     listpack.push_back(b"b");
-    assert_eq!((listpack.announced(), listpack.len()), (LEN_UNKNOWN, 65_536));
+    assert_eq!((listpack.header_count(), listpack.len()), (LEN_UNKNOWN, 65_536));
     assert_eq!(listpack.get(-1), listpack.last());
     assert_eq!(listpack.get(65_535), listpack.last());
     assert_eq!((listpack.get(65_536), listpack.get(-65_537)), (None, None));
@@ -101,12 +101,12 @@ fn more_elements_than_the_header_can_count() {
     let mut open = OpenListpack::from(&listpack);
     for edge in [Edge::Front, Edge::Back] {
         open.push(edge, b"c");
-        assert_eq!((open.announced(), open.len()), (LEN_UNKNOWN, 65_537));
+        assert_eq!((open.header_count(), open.len()), (LEN_UNKNOWN, 65_537));
         open.pop(edge, |element| assert_eq!(element.to_vec(), b"c"));
     }
     assert_eq!(open.as_bytes(), listpack.as_bytes());
     listpack.remove(listpack.first().expect("many"), 10);
-    assert_eq!((listpack.announced(), listpack.len()), (LEN_UNKNOWN, 65_526));
+    assert_eq!((listpack.header_count(), listpack.len()), (LEN_UNKNOWN, 65_526));
     assert_eq!(Listpack::from_bytes(listpack.as_bytes()), Ok(listpack));
 }
 

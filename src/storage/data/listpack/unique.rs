@@ -1,6 +1,6 @@
-//! Checks a listpack for duplicate elements. Listpacks from clients and files need this check.
-//! Small listpacks are checked without allocations and without a keyed hash: with so few elements,
-//! deliberate collisions do no harm.
+//! Checks listpacks from clients and files for duplicate elements. Small listpacks are checked
+//! without allocating and without a keyed hash, because deliberate collisions do no harm with so
+//! few elements.
 
 use std::collections::HashSet;
 
@@ -28,9 +28,11 @@ impl Listpack {
         if !len.is_multiple_of(stride) {
             return false;
         }
+
         if len / stride <= SMALL_MAX {
             return are_unique(elements);
         }
+
         // The search ends at the first duplicate.
         let mut seen = HashSet::new();
         elements.all(|element| seen.insert(element))
@@ -39,6 +41,8 @@ impl Listpack {
 
 /// Whether at most `SMALL_MAX` elements are all different.
 fn are_unique<'a>(elements: impl Iterator<Item = Element<'a>>) -> bool {
+    // A small chained hash table on the stack. `chains` holds the index in `seen` of each chain's
+    // first element, and each element holds the index of the next.
     let mut seen = ArrayVec::<(Element<'a>, u8), SMALL_MAX>::new();
     let mut chains = [NONE; CHAINS];
     for element in elements {
@@ -50,6 +54,7 @@ fn are_unique<'a>(elements: impl Iterator<Item = Element<'a>>) -> bool {
             }
             next = *after;
         }
+
         // This cannot fail, because the caller passes at most `SMALL_MAX` elements.
         let number = seen.len() as u8;
         if seen.try_push((element, *chain)).is_err() {

@@ -8,8 +8,8 @@ use base::resp::Arg;
 use super::node::Node;
 use super::{Direction, Needle, Quicklist, has_room, new_node};
 
-/// The most nodes that are freed at once. More nodes are returned, so that the caller can free them
-/// in the background.
+/// The maximum number of nodes to free inline. If more are removed, they are returned so that the
+/// caller can free them in the background.
 const FREED_NODES_MAX: usize = 64;
 
 /// The side of the pivot on which an element is inserted.
@@ -45,14 +45,17 @@ impl Quicklist {
     ) {
         self.len += 1;
         let bytes = element.bytes();
-        let room = |node: &Node| has_room(node, self.limit, bytes.len(), large_bytes);
+        let fits_in = |node: &Node| has_room(node, self.limit, bytes.len(), large_bytes);
         let entries = self.nodes[at].entries();
         let index = offset + usize::from(side == Side::After);
-        if room(&self.nodes[at]) {
+        if fits_in(&self.nodes[at]) {
             self.nodes[at].insert(index, bytes);
-            return self.recompress(at);
+            self.recompress(at);
+            return;
         }
-        // The neighbouring node, if the new element would be at the edge of this node.
+
+        // `Some` if the new element would be at the edge of this node. The inner option is the
+        // index of the neighbour on that side, which need not exist.
         let beyond = match side {
             Side::Before if index == 0 => Some(at.checked_sub(1)),
             Side::After if index == entries => Some(Some(at + 1)),
@@ -60,7 +63,7 @@ impl Quicklist {
         };
         match beyond {
             Some(neighbour) => {
-                let open = neighbour.filter(|&n| self.nodes.get(n).is_some_and(room));
+                let open = neighbour.filter(|&n| self.nodes.get(n).is_some_and(fits_in));
                 match (open, side) {
                     (Some(neighbour), Side::Before) => {
                         let entries = self.nodes[neighbour].entries();
@@ -141,19 +144,22 @@ impl Quicklist {
     /// Removes at most `max` matching elements, starting at one end. Returns the number of removed
     /// elements.
     pub fn remove_equal(&mut self, needle: Needle<'_>, direction: Direction, max: usize) -> usize {
-        let (nodes, mut removed, mut emptied) = (self.nodes.len(), 0, 0);
+        let nodes = self.nodes.len();
+        let mut removed = 0;
+        let mut emptied = 0;
         for step in 0..nodes {
             if removed == max {
                 break;
             }
             let at = if direction == Direction::Forward { step } else { nodes - 1 - step };
-            let here = self.nodes[at].remove_equal(needle, direction, max - removed);
-            if here > 0 {
-                removed += here;
+            let count_in_node = self.nodes[at].remove_equal(needle, direction, max - removed);
+            if count_in_node > 0 {
+                removed += count_in_node;
                 emptied += usize::from(self.nodes[at].entries() == 0);
                 self.recompress(at);
             }
         }
+
         self.len -= removed;
         if emptied > 0 {
             self.nodes.retain(|node| node.entries() > 0);
@@ -168,26 +174,35 @@ impl Quicklist {
         if count == 0 {
             return None;
         }
+
         let (mut at, offset) = self.locate(start)?;
         let mut left = count.min(self.len - start);
         self.len -= left;
+
         let entries = self.nodes[at].entries();
+        // Trim the first node if the range covers only part of it.
         if offset > 0 || left < entries {
-            let here = left.min(entries - offset);
-            self.nodes[at].remove(offset, here);
+            let count_in_node = left.min(entries - offset);
+            self.nodes[at].remove(offset, count_in_node);
             self.recompress(at);
-            left -= here;
+            left -= count_in_node;
             at += 1;
         }
-        let (first, mut whole) = (at, 0);
-        while left > whole && self.nodes[at].entries() <= left - whole {
-            whole += self.nodes[at].entries();
+
+        // Find the nodes that lie entirely within the range, and count their elements.
+        let first = at;
+        let mut in_whole_nodes = 0;
+        while left > in_whole_nodes && self.nodes[at].entries() <= left - in_whole_nodes {
+            in_whole_nodes += self.nodes[at].entries();
             at += 1;
         }
-        if left > whole {
-            self.nodes[at].remove(0, left - whole);
+
+        // Trim the node in which the range ends.
+        if left > in_whole_nodes {
+            self.nodes[at].remove(0, left - in_whole_nodes);
             self.recompress(at);
         }
+
         let removed = self.nodes.drain(first..at);
         let removed: Option<VecDeque<Node>> =
             (removed.len() > FREED_NODES_MAX).then(|| removed.collect());
@@ -195,7 +210,7 @@ impl Quicklist {
             self.nodes_removed();
         }
         let Quicklist { limit, fill, depth, .. } = *self;
-        removed.map(|nodes| Box::new(Quicklist { nodes, len: whole, limit, fill, depth }))
+        removed.map(|nodes| Box::new(Quicklist { nodes, len: in_whole_nodes, limit, fill, depth }))
     }
 
     // ---- nodes
@@ -219,7 +234,7 @@ impl Quicklist {
         for near in at.saturating_sub(1)..(at + 2).min(self.nodes.len()) {
             self.recompress(near);
         }
-        self.fit_compression();
+        self.update_compression();
     }
 
     /// Merges small nodes around the node `center`. Returns the new index of this node (Redis:
@@ -250,6 +265,7 @@ impl Quicklist {
         {
             return false;
         }
+
         if let Some(right) = self.nodes.remove(at + 1) {
             self.nodes[at].append(right);
             self.recompress(at);

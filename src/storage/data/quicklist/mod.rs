@@ -1,6 +1,6 @@
-//! Quicklist: a long list as a sequence of nodes. Each node is a listpack of limited size, or one
-//! large element. The nodes at the ends are never compressed. The nodes in the middle can be.
-//! Access to both ends takes constant time. A search in the middle skips whole nodes.
+//! Quicklist: a long list stored as a deque of nodes, each of which is a size-limited listpack or a
+//! single large element. Nodes in the middle can be compressed, but those at the ends never are.
+//! Both ends are accessed in constant time, and a lookup by index skips whole nodes.
 //!
 //! Used by `value::list`, which stores short lists as plain listpacks. Reading does not change the
 //! list: a compressed node is decompressed to a copy. Nodes are never empty. The caller passes the
@@ -30,14 +30,14 @@ const COUNTED_BYTES_MAX: usize = 8192;
 const SIZES: [usize; 5] = [4096, 8192, 16_384, 32_768, 65_536];
 /// The assumed overhead of an entry in bytes (Redis: SIZE_ESTIMATE_OVERHEAD).
 const ENTRY_OVERHEAD_BYTES: usize = 8;
-/// The greatest effective number of elements per node (Redis: FILL_MAX).
+/// The upper limit for the number of elements per node (Redis: FILL_MAX).
 const FILL_MAX: i32 = (1 << 15) - 1;
-/// The greatest effective number of uncompressed nodes at each end (Redis: COMPRESS_MAX).
+/// The upper limit for the number of uncompressed nodes at each end (Redis: COMPRESS_MAX).
 const DEPTH_MAX: u32 = (1 << 16) - 1;
 /// The number of nodes that are sampled to estimate the memory of a list.
 const SAMPLES: usize = 1024;
 
-/// The number of nodes that are moved in one step.
+/// The number of nodes in one step of defragmentation.
 const RELOCATED_NODES: usize = 16;
 
 /// An element of at least this size has its own node, so that replies and other lists can share the
@@ -58,6 +58,7 @@ pub enum Direction {
     Backward,
 }
 
+/// The configuration that determines the node sizes and compression of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// list-max-listpack-size: the number of elements per node. A negative number selects one of
@@ -164,21 +165,24 @@ impl Quicklist {
             + sampled * self.nodes.len() / count
     }
 
-    /// Moves some nodes out of sparse pages, from the index `from` on. Returns the index of the
-    /// next node, or 0 after the last node.
+    /// Defragments some nodes, from the index `from` on. Returns the index of the next node, or 0
+    /// after the last node.
     pub fn relocate(&mut self, from: u64, mover: &mut Mover) -> u64 {
         if from == 0 {
             mover.queue(&mut self.nodes);
         }
+
         let len = self.nodes.len();
         let from = usize::try_from(from).map_or(len, |from| from.min(len));
         let end = len.min(from + RELOCATED_NODES);
-        self.nodes.range_mut(from..end).for_each(|node| node.relocate(mover));
+        for node in self.nodes.range_mut(from..end) {
+            node.relocate(mover);
+        }
         if end == len { 0 } else { end as u64 }
     }
 
-    /// Creates a second list that shares the nodes. A change of either list copies only the nodes
-    /// that it changes.
+    /// Creates a copy-on-write clone that shares the nodes. A change of either list copies only the
+    /// nodes that it changes.
     pub fn share(&mut self) -> Quicklist {
         Quicklist { nodes: self.nodes.iter_mut().map(Node::share).collect(), ..*self }
     }
@@ -200,7 +204,7 @@ impl Quicklist {
     fn push_node(&mut self, node: Node) {
         self.len += node.entries();
         self.insert_node(self.nodes.len(), node);
-        self.fit_compression();
+        self.update_compression();
     }
 
     /// Returns the number of bytes of the only node, if it is a listpack. Returns `None` for all
@@ -227,6 +231,7 @@ impl Quicklist {
     pub fn push(&mut self, end: End, element: Arg<'_>, large_bytes: usize) {
         let bytes = element.bytes();
         self.len += 1;
+
         let node = match end {
             End::Head => self.nodes.front_mut(),
             End::Tail => self.nodes.back_mut(),
@@ -238,21 +243,22 @@ impl Quicklist {
             _ => {
                 let at = if end == End::Head { 0 } else { self.nodes.len() };
                 self.insert_node(at, new_node(element, large_bytes));
-                self.fit_compression();
+                self.update_compression();
             }
         }
     }
 
-    /// Calls `see` with the element at one end, and removes this element. Returns the result of
-    /// `see`.
+    /// Calls `visit` with the element at one end, and removes this element. Returns the result of
+    /// `visit`.
     #[inline]
-    pub fn pop<R>(&mut self, end: End, see: impl FnOnce(Element<'_>) -> R) -> Option<R> {
+    pub fn pop<R>(&mut self, end: End, visit: impl FnOnce(Element<'_>) -> R) -> Option<R> {
         let node = match end {
             End::Head => self.nodes.front_mut(),
             End::Tail => self.nodes.back_mut(),
         }?;
         self.len -= 1;
-        let seen = node.pop(end, see);
+        let result = node.pop(end, visit);
+
         if node.entries() == 0 {
             match end {
                 End::Head => self.nodes.pop_front(),
@@ -260,7 +266,7 @@ impl Quicklist {
             };
             self.nodes_removed();
         }
-        seen
+        result
     }
 
     // ---- reading
@@ -278,6 +284,7 @@ impl Quicklist {
         if self.nodes[first].walk(offset, direction, visit) {
             return true;
         }
+
         match direction {
             Direction::Forward => {
                 self.nodes.range(first + 1..).any(|node| node.walk(0, direction, visit))
@@ -302,6 +309,7 @@ impl Quicklist {
         if index >= self.len {
             return None;
         }
+
         if index < self.len / 2 {
             let mut left = index;
             for (at, node) in self.nodes.iter().enumerate() {
@@ -338,28 +346,28 @@ impl Quicklist {
         if self.nodes.capacity() > 4 * self.nodes.len().max(8) {
             self.nodes.shrink_to(2 * self.nodes.len());
         }
-        self.fit_compression();
+        self.update_compression();
     }
 
     /// Updates the compression after nodes were added or removed. At each end, decompresses the
     /// outer `depth` nodes. Then compresses the first and the last of the remaining nodes.
     #[inline]
-    fn fit_compression(&mut self) {
+    fn update_compression(&mut self) {
         if self.depth > 0 {
-            self.fit_compression_to(self.depth);
+            self.update_compression_to(self.depth);
         }
     }
 
     #[cold]
-    fn fit_compression_to(&mut self, depth: usize) {
+    fn update_compression_to(&mut self, depth: usize) {
         let nodes = self.nodes.len();
         for at in 0..depth.min(nodes) {
-            self.nodes[at].inflate();
-            self.nodes[nodes - 1 - at].inflate();
+            self.nodes[at].decompress();
+            self.nodes[nodes - 1 - at].decompress();
         }
         if nodes > 2 * depth {
-            self.nodes[depth].deflate();
-            self.nodes[nodes - 1 - depth].deflate();
+            self.nodes[depth].compress();
+            self.nodes[nodes - 1 - depth].compress();
         }
     }
 
@@ -368,7 +376,7 @@ impl Quicklist {
     fn recompress(&mut self, at: usize) {
         let depth = self.depth;
         if depth > 0 && at >= depth && at + depth < self.nodes.len() {
-            self.nodes[at].deflate();
+            self.nodes[at].compress();
         }
     }
 }

@@ -14,6 +14,8 @@ const COMPRESSED_BYTES_MIN: usize = 48;
 /// Compression must save more bytes than this (Redis: MIN_COMPRESS_IMPROVE).
 const SAVED_BYTES_MIN: usize = 8;
 
+/// The storage of a node. As in Redis, a *packed* node is a listpack, and a *plain* node is a
+/// single large element.
 #[derive(Clone, Debug)]
 enum Body {
     Packed(Shareable<Listpack>),
@@ -27,7 +29,7 @@ enum Body {
     PlainLzf(Shareable<Box<[u8]>>),
 }
 
-/// Neighbouring elements of a list.
+/// A run of consecutive elements of a list.
 ///
 /// Invariant: `entries` is the number of elements, and `unpacked_bytes` is the size of a compressed
 /// body after decompression.
@@ -118,20 +120,26 @@ impl Node {
 
     pub(super) fn relocate(&mut self, mover: &mut Mover) {
         match &mut self.body {
-            Body::Packed(listpack) => _ = listpack.edit_alone().map(|it| it.relocate(mover)),
+            Body::Packed(listpack) => {
+                if let Some(listpack) = listpack.edit_alone() {
+                    listpack.relocate(mover);
+                }
+            }
             Body::Open(open) => {
                 mover.boxed(open);
                 open.relocate(mover);
             }
             Body::PackedLzf(bytes) | Body::PlainLzf(bytes) => {
-                _ = bytes.edit_alone().map(|it| mover.bytes(it));
+                if let Some(bytes) = bytes.edit_alone() {
+                    mover.bytes(bytes);
+                }
             }
             // Other owners may share the element.
             Body::Plain(_) => {}
         }
     }
 
-    /// Creates a second node with the same elements. Only a node with free room is copied.
+    /// Creates a copy-on-write clone. Only a `Body::Open` listpack is copied at once.
     pub(super) fn share(&mut self) -> Node {
         let body = match &mut self.body {
             Body::Packed(listpack) => Body::Packed(listpack.share()),
@@ -158,7 +166,7 @@ impl Node {
     }
 
     pub(super) fn into_listpack(mut self) -> Option<Listpack> {
-        self.inflate();
+        self.decompress();
         match self.body {
             Body::Packed(listpack) => Some(listpack.into_inner()),
             Body::Open(open) => Some(Listpack::from(&*open)),
@@ -169,33 +177,35 @@ impl Node {
     // ---- compression
 
     /// Compresses the node, if this saves enough memory.
-    pub(super) fn deflate(&mut self) {
+    pub(super) fn compress(&mut self) {
         let (raw, is_plain) = match &self.body {
             Body::Packed(listpack) => (listpack.as_bytes(), false),
             Body::Open(open) => (open.as_bytes(), false),
             Body::Plain(element) => (&element[..], true),
             Body::PackedLzf(_) | Body::PlainLzf(_) => return,
         };
+
         let mut packed = Vec::new();
         if raw.len() < COMPRESSED_BYTES_MIN
             || !lzf::compress(raw, &mut packed, raw.len() - SAVED_BYTES_MIN - 1)
         {
             return;
         }
+
         self.unpacked_bytes = raw.len() as u32;
         let packed = packed.into_boxed_slice().into();
         self.body = if is_plain { Body::PlainLzf(packed) } else { Body::PackedLzf(packed) };
     }
 
     /// Decompresses the node.
-    pub(super) fn inflate(&mut self) {
-        if let Some(body) = self.inflated() {
+    pub(super) fn decompress(&mut self) {
+        if let Some(body) = self.decompressed() {
             self.body = body;
         }
     }
 
     /// Returns the decompressed body. Returns `None` if the node is not compressed.
-    fn inflated(&self) -> Option<Body> {
+    fn decompressed(&self) -> Option<Body> {
         let unpack = |packed: &[u8]| {
             lzf::decompress(packed, self.unpacked_bytes.into())
                 .expect("the bytes were compressed by this node")
@@ -203,7 +213,7 @@ impl Node {
         match &self.body {
             Body::Packed(_) | Body::Open(_) | Body::Plain(_) => None,
             Body::PackedLzf(packed) => {
-                // `deflate` has compressed a valid listpack.
+                // `compress` has compressed a valid listpack.
                 Some(Body::Packed(Listpack::of_valid(&unpack(packed)).into()))
             }
             Body::PlainLzf(packed) => Some(Body::Plain(Blob::new(unpack(packed)))),
@@ -213,7 +223,7 @@ impl Node {
     // ---- reading
 
     /// Returns the elements of an uncompressed listpack. Returns `None` for other nodes.
-    fn entries_read(&self) -> Option<&Entries> {
+    fn as_entries(&self) -> Option<&Entries> {
         match &self.body {
             Body::Packed(listpack) => Some(listpack),
             Body::Open(open) => Some(open),
@@ -230,7 +240,7 @@ impl Node {
         direction: Direction,
         visit: &mut impl FnMut(Element<'_>) -> bool,
     ) -> bool {
-        match self.inflated() {
+        match self.decompressed() {
             None => walk_body(&self.body, from, direction, visit),
             Some(body) => walk_body(&body, from, direction, visit),
         }
@@ -238,10 +248,11 @@ impl Node {
 
     /// Returns the position of the first match.
     pub(super) fn position(&self, needle: Needle<'_>) -> Option<usize> {
-        if let Some(entries) = self.entries_read() {
+        if let Some(entries) = self.as_entries() {
             // Fast path: most nodes have no match.
             entries.first().and_then(|first| entries.find_needle(first, needle, 0))?;
         }
+
         let mut index = 0;
         let found = self.walk(0, Direction::Forward, &mut |element| {
             let found = needle.is(element);
@@ -262,16 +273,16 @@ impl Node {
         }
     }
 
-    /// Calls `see` with the element at one end, and removes this element. Returns the result of
-    /// `see`. The node may be empty afterwards.
+    /// Calls `visit` with the element at one end, and removes this element. Returns the result of
+    /// `visit`. The node may be empty afterwards.
     #[inline]
-    pub(super) fn pop<R>(&mut self, end: End, see: impl FnOnce(Element<'_>) -> R) -> Option<R> {
+    pub(super) fn pop<R>(&mut self, end: End, visit: impl FnOnce(Element<'_>) -> R) -> Option<R> {
         self.entries -= 1;
         if let Some(open) = self.make_open() {
-            return open.pop(edge(end), see);
+            return open.pop(edge(end), visit);
         }
         match &self.body {
-            Body::Plain(element) => Some(see(Element::Blob(element))),
+            Body::Plain(element) => Some(visit(Element::Blob(element))),
             _ => None,
         }
     }
@@ -286,7 +297,7 @@ impl Node {
     #[inline]
     fn make_open(&mut self) -> Option<&mut OpenListpack> {
         if !self.is_open() {
-            self.give_room();
+            self.convert_to_open();
         }
         match &mut self.body {
             Body::Open(open) => Some(open),
@@ -295,8 +306,8 @@ impl Node {
     }
 
     #[cold]
-    fn give_room(&mut self) {
-        self.inflate();
+    fn convert_to_open(&mut self) {
+        self.decompress();
         if let Body::Packed(listpack) = &self.body {
             self.body = Body::Open(Box::new(OpenListpack::from(&**listpack)));
         }
@@ -315,7 +326,7 @@ impl Node {
     /// node must not be a large element.
     #[inline]
     fn make_packed(&mut self) -> &mut Listpack {
-        self.inflate();
+        self.decompress();
         self.close();
         match &mut self.body {
             Body::Packed(listpack) => listpack.edit(),
@@ -480,6 +491,7 @@ pub fn remove_equal(
     let Some(head) = listpack.first().and_then(|at| listpack.find_needle(at, needle, 0)) else {
         return 0;
     };
+
     let mut removed = 0;
     let mut next = match direction {
         Direction::Forward => Some(head),
@@ -489,8 +501,10 @@ pub fn remove_equal(
         && let Some(from) = next
     {
         let Some(cursor) = seek(listpack, from, needle, direction) else { break };
+
         // Removes neighbouring matches together, so that the elements after them move only once.
-        let (mut edge, mut run) = (cursor, 1);
+        let mut edge = cursor;
+        let mut run = 1;
         while removed + run < max {
             let beyond = step(listpack, edge, direction);
             let Some(beyond) = beyond.filter(|&beyond| needle.is(listpack.at(beyond))) else {
@@ -499,6 +513,7 @@ pub fn remove_equal(
             edge = beyond;
             run += 1;
         }
+
         let first = edge.min(cursor);
         let before = first.prev(listpack);
         let after = listpack.remove(first, run);

@@ -1,6 +1,10 @@
 //! Inner nodes of the index. The children of an inner node are either all leaves or all inner
 //! nodes. On the way down, an insertion makes room in every full node, so it never has to go back
 //! up.
+//!
+//! A [`Cut`] is a position in the order, and its *prefix* is all items before it. A node's `width`
+//! is its number of children (or items, for a leaf), and its `len` the number of items below it.
+//! `bytes` is the index's running total of node memory.
 
 use std::ops::Range;
 
@@ -8,7 +12,7 @@ use arrayvec::ArrayVec;
 use base::alloc::Mover;
 
 use super::leaf::Leaf;
-use super::{Bytes, Cut, FANOUT, Item, Node, divide};
+use super::{Bytes, Cut, FANOUT, Item, Node, redistribute};
 
 /// A child, with the score and the count that the parent stores for it.
 struct Edge<N: Node> {
@@ -19,6 +23,7 @@ struct Edge<N: Node> {
     child: Child<N>,
 }
 
+/// A child node, with a copy of its first item for comparisons.
 struct Child<N: Node> {
     first: N::Item,
     node: Box<N>,
@@ -33,7 +38,8 @@ impl<N: Node> Edge<N> {
 
 /// The children of an inner node. None of them is empty.
 ///
-/// Scores and counts have their own arrays. So a search reads few cache lines, and only one child.
+/// Scores and counts are stored in separate arrays, so that a search reads few cache lines and only
+/// one child.
 ///
 /// Invariant: all three arrays have the same length.
 pub(super) struct Edges<N: Node> {
@@ -60,7 +66,8 @@ impl<N: Node> Edges<N> {
     }
 
     fn take(&mut self, at: usize) -> Edge<N> {
-        let (score, len) = (self.scores.remove(at), self.lens.remove(at));
+        let score = self.scores.remove(at);
+        let len = self.lens.remove(at);
         Edge { score, len, child: self.children.remove(at) }
     }
 
@@ -76,10 +83,10 @@ impl<N: Node> Edges<N> {
         }
     }
 
-    fn divide(&mut self, next: &mut Self, width: usize) {
-        divide(&mut self.scores, &mut next.scores, width);
-        divide(&mut self.lens, &mut next.lens, width);
-        divide(&mut self.children, &mut next.children, width);
+    fn redistribute(&mut self, next: &mut Self, width: usize) {
+        redistribute(&mut self.scores, &mut next.scores, width);
+        redistribute(&mut self.lens, &mut next.lens, width);
+        redistribute(&mut self.children, &mut next.children, width);
     }
 
     #[inline]
@@ -107,18 +114,19 @@ impl<N: Node> Edges<N> {
 
     /// Returns the number of children whose first item is in the prefix.
     #[inline]
-    fn begun(&self, cut: &Cut<impl Fn(N::Item) -> bool>) -> usize {
-        let (mut begun, mut left) = (0, self.width());
-        while left > 0 {
-            let middle = begun + left / 2;
+    fn children_before(&self, cut: &Cut<impl Fn(N::Item) -> bool>) -> usize {
+        let mut low = 0;
+        let mut size = self.width();
+        while size > 0 {
+            let middle = low + size / 2;
             if cut.is_after(self.scores[middle], self.children[middle].first) {
-                begun = middle + 1;
-                left -= left / 2 + 1;
+                low = middle + 1;
+                size -= size / 2 + 1;
             } else {
-                left /= 2;
+                size /= 2;
             }
         }
-        begun
+        low
     }
 
     fn len(&self) -> usize {
@@ -141,7 +149,7 @@ impl<N: Node> Edges<N> {
 
     #[inline]
     fn rank(&self, cut: &Cut<impl Fn(N::Item) -> bool>) -> usize {
-        let Some(at) = self.begun(cut).checked_sub(1) else { return 0 };
+        let Some(at) = self.children_before(cut).checked_sub(1) else { return 0 };
         let passed: usize = self.lens[..at].iter().sum();
         passed + self.children[at].node.rank(cut)
     }
@@ -159,27 +167,30 @@ impl<N: Node> Edges<N> {
 
     #[inline]
     fn insert(&mut self, item: N::Item, cut: &Cut<impl Fn(N::Item) -> bool>, bytes: &mut Bytes) {
-        let mut at = self.begun(cut).saturating_sub(1);
+        let mut at = self.children_before(cut).saturating_sub(1);
         if self.children[at].node.is_full() {
             self.make_room(at, cut, bytes);
-            at = self.begun(cut).saturating_sub(1);
+            at = self.children_before(cut).saturating_sub(1);
         }
         self.children[at].node.insert(item, cut, bytes);
         self.lens[at] += 1;
         self.refresh_first(at);
     }
 
-    /// Makes room in a full child: moves items to a neighbour, or splits the child. If the new item
-    /// comes at an end of the order, it goes to a nearly empty node. The other node stays nearly
-    /// full, because more items will probably come at the same end.
+    /// Makes room in a full child by moving items to a neighbour, or else by splitting it. If the
+    /// new item belongs at either end of the order, the split is uneven: more items will probably
+    /// arrive at the same end, so that node starts nearly empty and the other stays nearly full.
     fn make_room(&mut self, at: usize, cut: &Cut<impl Fn(N::Item) -> bool>, bytes: &mut Bytes) {
         let has_room = |child: &Child<N>| child.node.width() <= N::CAPACITY * 10 / 11;
         if at > 0 && has_room(&self.children[at - 1]) {
-            return self.share(at - 1);
+            self.balance_with_next(at - 1);
+            return;
         }
         if self.children.get(at + 1).is_some_and(has_room) {
-            return self.share(at);
+            self.balance_with_next(at);
+            return;
         }
+
         let last = self.children[at].node.last();
         let width = if cut.is_after(last.score(), last) && at + 1 == self.width() {
             N::CAPACITY - 2
@@ -188,6 +199,7 @@ impl<N: Node> Edges<N> {
         } else {
             N::CAPACITY / 2
         };
+
         let next = Box::new(self.children[at].node.split_off(width));
         *bytes += N::node_bytes();
         self.refresh(at);
@@ -195,10 +207,10 @@ impl<N: Node> Edges<N> {
     }
 
     /// Distributes the items evenly between the child at index `at` and the next child.
-    fn share(&mut self, at: usize) {
+    fn balance_with_next(&mut self, at: usize) {
         let Some([left, right]) = self.children[at..].first_chunk_mut::<2>() else { return };
         let width = (left.node.width() + right.node.width()) / 2;
-        left.node.divide(&mut right.node, width);
+        left.node.redistribute(&mut right.node, width);
         self.refresh(at);
         self.refresh(at + 1);
     }
@@ -209,7 +221,7 @@ impl<N: Node> Edges<N> {
         cut: &Cut<impl Fn(N::Item) -> bool>,
         bytes: &mut Bytes,
     ) -> Option<N::Item> {
-        let at = self.begun(cut).checked_sub(1)?;
+        let at = self.children_before(cut).checked_sub(1)?;
         let removed = self.children[at].node.remove(cut, bytes);
         self.lens[at] -= usize::from(removed.is_some());
         self.rebalance(at, bytes);
@@ -225,16 +237,19 @@ impl<N: Node> Edges<N> {
             *bytes -= N::node_bytes();
             return;
         }
+
         let is_sparse = child.node.is_sparse();
         self.refresh_first(at);
         if is_sparse && self.width() > 1 {
             let left = at.min(self.width() - 2);
             let together = self.children[left].node.width() + self.children[left + 1].node.width();
             if together > N::CAPACITY {
-                return self.share(left);
+                self.balance_with_next(left);
+                return;
             }
+
             let mut right = self.take(left + 1).child.node;
-            self.children[left].node.divide(&mut right, together);
+            self.children[left].node.redistribute(&mut right, together);
             self.refresh(left);
             *bytes -= N::node_bytes();
         }
@@ -246,7 +261,8 @@ impl<N: Node> Edges<N> {
         bytes: &mut Bytes,
         visit: &mut impl FnMut(N::Item),
     ) {
-        let (mut start, mut left) = (ranks.start, ranks.len());
+        let mut start = ranks.start;
+        let mut left = ranks.len();
         let mut at = 0;
         while left > 0 && at < self.width() {
             let len = self.lens[at];
@@ -255,6 +271,7 @@ impl<N: Node> Edges<N> {
                 at += 1;
                 continue;
             }
+
             let taken = left.min(len - start);
             self.children[at].node.remove_range(start..start + taken, bytes, visit);
             left -= taken;
@@ -270,6 +287,7 @@ impl<N: Node> Edges<N> {
                 }
             }
         }
+
         // The children on both sides of the removed range may have few items.
         for at in [at + 1, at, at.wrapping_sub(1)] {
             self.rebalance(at, bytes);
@@ -277,13 +295,14 @@ impl<N: Node> Edges<N> {
     }
 }
 
+/// An inner node, whose children are either leaves or inner nodes.
 pub(super) enum Inner<T: Item> {
     Leaves(Edges<Leaf<T>>),
     Inners(Edges<Inner<T>>),
 }
 
 /// The only child of a root. `Nothing` if the root has no child.
-pub(super) enum Only<T: Item> {
+pub(super) enum OnlyChild<T: Item> {
     Leaf(Box<Leaf<T>>),
     Inner(Box<Inner<T>>),
     Nothing,
@@ -309,13 +328,13 @@ impl<T: Item> Inner<T> {
     }
 
     /// Removes the only child and returns it. `None` if there are several children.
-    pub(super) fn take_only(&mut self) -> Option<Only<T>> {
+    pub(super) fn take_only(&mut self) -> Option<OnlyChild<T>> {
         if self.width() > 1 {
             return None;
         }
         Some(match self {
-            Inner::Leaves(edges) => edges.pop().map_or(Only::Nothing, Only::Leaf),
-            Inner::Inners(edges) => edges.pop().map_or(Only::Nothing, Only::Inner),
+            Inner::Leaves(edges) => edges.pop().map_or(OnlyChild::Nothing, OnlyChild::Leaf),
+            Inner::Inners(edges) => edges.pop().map_or(OnlyChild::Nothing, OnlyChild::Inner),
         })
     }
 }
@@ -373,10 +392,10 @@ impl<T: Item> Node for Inner<T> {
         }
     }
 
-    fn divide(&mut self, next: &mut Self, width: usize) {
+    fn redistribute(&mut self, next: &mut Self, width: usize) {
         match (self, next) {
-            (Inner::Leaves(left), Inner::Leaves(right)) => left.divide(right, width),
-            (Inner::Inners(left), Inner::Inners(right)) => left.divide(right, width),
+            (Inner::Leaves(left), Inner::Leaves(right)) => left.redistribute(right, width),
+            (Inner::Inners(left), Inner::Inners(right)) => left.redistribute(right, width),
             _ => unreachable!("neighbours have the same height"),
         }
     }

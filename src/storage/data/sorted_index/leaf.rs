@@ -1,20 +1,20 @@
-//! A leaf of the index: items in order.
+//! A leaf of the B+tree: items in order. The methods are described by the `Node` trait in `mod.rs`.
 
 use std::ops::Range;
 
 use arrayvec::ArrayVec;
 use base::alloc::Mover;
 
-use super::{Bytes, Cut, Item, LEAF_ITEMS, Node, divide};
+use super::{Bytes, Cut, Item, LEAF_ITEMS, Node, redistribute};
 
-/// Items in order, each with its score rounded to 32 bits. Rounding keeps the order. So a search
-/// reads only the items whose score equals the sought score after rounding.
+/// Items in order, each with its score rounded to `f32`. Rounding preserves the order, so a search
+/// needs to examine only the items whose rounded score equals that of the target.
 pub(super) struct Leaf<T: Item> {
     items: ArrayVec<T, LEAF_ITEMS>,
     scores: Scores,
 }
 
-/// Rounded scores. Unused places hold NaN.
+/// Rounded scores. Unused elements hold NaN.
 struct Scores([f32; LEAF_ITEMS + 1]);
 
 impl Scores {
@@ -24,8 +24,8 @@ impl Scores {
         Scores(all)
     }
 
-    /// Returns the range of places whose score equals `score`. Compares all places, because this
-    /// needs no branches. NaN is neither lower nor equal.
+    /// Returns the range of indexes whose score equals `score`. It compares all elements, which
+    /// needs no branches. The NaN padding is neither lower nor equal.
     #[inline]
     fn equal(&self, score: f32) -> Range<usize> {
         let count = |is: fn(f32, f32) -> bool| {
@@ -115,7 +115,9 @@ impl<T: Item> Node for Leaf<T> {
         visit: &mut impl FnMut(Self::Item),
     ) {
         self.scores.remove(ranks.clone());
-        self.items.drain(ranks).for_each(visit);
+        for item in self.items.drain(ranks) {
+            visit(item);
+        }
     }
 
     fn split_off(&mut self, at: usize) -> Self {
@@ -124,10 +126,11 @@ impl<T: Item> Node for Leaf<T> {
         Leaf { items: self.items.drain(at..).collect(), scores }
     }
 
-    fn divide(&mut self, next: &mut Self, width: usize) {
+    fn redistribute(&mut self, next: &mut Self, width: usize) {
         let [mine, theirs] = [&*self, &*next].map(|leaf| &leaf.scores.0[..leaf.items.len()]);
         let all: ArrayVec<f32, { 2 * LEAF_ITEMS }> = mine.iter().chain(theirs).copied().collect();
-        (self.scores, next.scores) = (Scores::of(&all[..width]), Scores::of(&all[width..]));
-        divide(&mut self.items, &mut next.items, width);
+        self.scores = Scores::of(&all[..width]);
+        next.scores = Scores::of(&all[width..]);
+        redistribute(&mut self.items, &mut next.items, width);
     }
 }

@@ -1,11 +1,11 @@
-//! The order of a large sorted set: a B+tree whose inner nodes store the number of items below each
-//! child. Finding the rank of an item, the item at a rank, or the first item of a range takes
-//! logarithmic time.
+//! An order-statistic B+tree, which takes the place of Redis's skiplist in large sorted sets. Inner
+//! nodes store the number of items below each child, so finding the rank of an item, the item at a
+//! rank, or the start of a range takes logarithmic time.
 //!
-//! Items are small `Copy` values. The owner defines their meaning. Inner nodes store the score of
-//! each child's first item. Leaves store the rounded score of each item. So a search reads only
-//! nodes, until it reaches items with the same score. Callers describe a position in the order by a
-//! [`Cut`].
+//! Items are small `Copy` values whose meaning is up to the owner. Inner nodes cache the score of
+//! each child's first item, and leaves cache the rounded score of each item, so a search does not
+//! dereference items until it reaches those with the same score. Callers describe a position in the
+//! order with a [`Cut`].
 //!
 //! Used by `value::scored` and by `deadlines`.
 
@@ -27,6 +27,7 @@ const LEAF_ITEMS: usize = 31;
 /// Children per inner node. An inner node takes 1024 bytes.
 const FANOUT: usize = 31;
 
+/// An item of a [`SortedIndex`].
 pub trait Item: Copy + PartialEq {
     /// Returns the score, by which items are ordered first. It must not be NaN, and must not change
     /// while the item is in an index.
@@ -52,7 +53,7 @@ impl<F> Cut<F> {
     where
         F: Fn(T) -> bool,
     {
-        score < self.score || score == self.score && (self.has)(item)
+        score < self.score || (score == self.score && (self.has)(item))
     }
 }
 
@@ -66,6 +67,7 @@ trait Node: Sized {
     /// The capacity: items or children.
     const CAPACITY: usize;
 
+    /// Returns the number of items in a leaf, or of children in an inner node.
     fn width(&self) -> usize;
     /// Returns the number of items in this node and in all nodes below it.
     fn len(&self) -> usize;
@@ -102,10 +104,10 @@ trait Node: Sized {
     fn split_off(&mut self, at: usize) -> Self;
     /// Moves items or children between two neighbours, so that `self` has `width` items or
     /// children.
-    fn divide(&mut self, next: &mut Self, width: usize);
+    fn redistribute(&mut self, next: &mut Self, width: usize);
 
-    /// Descends to the leaf that contains the item at `rank`. On the way, moves nodes out of sparse
-    /// pages. Returns the number of items from this rank to the end of the leaf.
+    /// Descends to the leaf that contains the item at `rank`. On the way, defragments the nodes.
+    /// Returns the number of items from this rank to the end of the leaf.
     fn relocate_below(&mut self, rank: usize, mover: &mut Mover) -> usize;
 
     fn is_full(&self) -> bool {
@@ -122,7 +124,11 @@ trait Node: Sized {
 }
 
 /// Moves elements between two neighbours, so that `left` has `width` elements.
-fn divide<T, const N: usize>(left: &mut ArrayVec<T, N>, right: &mut ArrayVec<T, N>, width: usize) {
+fn redistribute<T, const N: usize>(
+    left: &mut ArrayVec<T, N>,
+    right: &mut ArrayVec<T, N>,
+    width: usize,
+) {
     if left.len() > width {
         let mut moved: ArrayVec<T, N> = left.drain(width..).collect();
         moved.extend(right.drain(..));
@@ -223,8 +229,8 @@ impl<T: Item> SortedIndex<T> {
         }
     }
 
-    /// Moves the leaf that contains the item at `rank`, and the nodes above it, if they lie in
-    /// sparse pages. Returns the rank of the next leaf's first item, or 0 after the last leaf.
+    /// Defragments the leaf that contains the item at `rank`, and the nodes above it. Returns the
+    /// rank of the next leaf's first item, or 0 after the last leaf.
     pub fn relocate(&mut self, rank: usize, mover: &mut Mover) -> usize {
         let (passed, len) = match &mut self.root {
             Root::Leaf(leaf) => {
@@ -257,9 +263,9 @@ impl<T: Item> SortedIndex<T> {
             let Some(only) = inner.take_only() else { return };
             self.bytes -= Inner::<T>::node_bytes();
             self.root = match only {
-                edges::Only::Leaf(leaf) => Root::Leaf(leaf),
-                edges::Only::Inner(inner) => Root::Inner(inner),
-                edges::Only::Nothing => {
+                edges::OnlyChild::Leaf(leaf) => Root::Leaf(leaf),
+                edges::OnlyChild::Inner(inner) => Root::Inner(inner),
+                edges::OnlyChild::Nothing => {
                     self.bytes += Leaf::<T>::node_bytes();
                     Root::Leaf(Box::default())
                 }
@@ -295,9 +301,12 @@ impl<T: Item> Iterator for Iter<'_, T> {
                 let end = items.len().min(at + self.left.len());
                 self.front = &items[at..end];
                 self.left.start += self.front.len();
-                self.front.iter().for_each(|item| item.prefetch());
+                for item in self.front {
+                    item.prefetch();
+                }
             }
         }
+
         let (first, rest) = self.front.split_first()?;
         self.front = rest;
         Some(*first)
@@ -320,9 +329,12 @@ impl<T: Item> DoubleEndedIterator for Iter<'_, T> {
                 let begin = (at + 1).saturating_sub(self.left.len());
                 self.back = &items[begin..=at];
                 self.left.end -= self.back.len();
-                self.back.iter().rev().for_each(|item| item.prefetch());
+                for item in self.back.iter().rev() {
+                    item.prefetch();
+                }
             }
         }
+
         let (last, rest) = self.back.split_last()?;
         self.back = rest;
         Some(*last)

@@ -9,6 +9,7 @@ const TEXT_BYTES_MAX: usize = 41;
 /// An id as text, `ms-seq`.
 pub type IdText = ArrayVec<u8, TEXT_BYTES_MAX>;
 
+/// The id of a stream entry, written as `ms-seq`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Id {
     /// Usually the time at which the entry was added, in milliseconds since the Unix epoch.
@@ -53,7 +54,7 @@ impl Id {
         u128::from(self.ms) << 64 | u128::from(self.seq)
     }
 
-    /// Writes the id with `separator` between its halves. The form for clients uses `-`.
+    /// Formats the id with `separator` between its two parts. Clients see `-`.
     #[inline]
     pub fn joined_by(self, separator: u8) -> IdText {
         let mut text = IdText::new();
@@ -68,7 +69,7 @@ impl Id {
         text
     }
 
-    /// Returns the id in the form for clients.
+    /// Formats the id as `ms-seq`.
     #[inline]
     pub fn text(self) -> IdText {
         self.joined_by(b'-')

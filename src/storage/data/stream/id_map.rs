@@ -1,7 +1,8 @@
-//! A map that is ordered by ids. It is a sequence of chunks. Each chunk is a sorted array. If ids
-//! are added in ascending order, as in a stream, all chunks except the last are full. This takes
-//! half the memory of the standard library's tree. A search consists of two binary searches. A
-//! change moves only the entries of one chunk and, rarely, the sequence of chunks.
+//! An ordered map keyed by stream id, stored as a deque of chunks, each of which is a sorted array.
+//!
+//! When ids are inserted in ascending order, as in a stream, every chunk but the last is full, so
+//! the map needs half the memory of a `BTreeMap`. A lookup is two binary searches, and a change
+//! shifts only the entries of one chunk and, rarely, the deque.
 //!
 //! Used for the nodes of a stream and for the pending entries of groups. Chunks are never empty.
 
@@ -15,11 +16,11 @@ use crate::data::shareable::Shareable;
 
 const CHUNK_BYTES: usize = 2048;
 /// The initial capacity of a chunk, in entries.
-const ROOM_MIN: usize = 4;
+const CAPACITY_MIN: usize = 4;
 
 #[derive(Clone, Debug)]
 struct Chunk<V> {
-    /// The id of the last entry. So the search for a chunk reads no entries.
+    /// The id of the last entry, cached so that finding a chunk does not touch its entries.
     last: Id,
     entries: Shareable<Vec<(Id, V)>>,
 }
@@ -50,11 +51,12 @@ impl<V> Deref for Chunk<V> {
 
 /// The position of an entry: its chunk, and its index in the chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct Position {
     chunk: usize,
     index: usize,
 }
 
+/// An ordered map from stream IDs to values.
 #[derive(Clone, Debug)]
 pub struct IdMap<V> {
     chunks: VecDeque<Chunk<V>>,
@@ -94,62 +96,62 @@ impl<V: Clone> IdMap<V> {
     /// Returns the position of the first entry whose id is at least `id`. If there is none, returns
     /// the end position, which lies past the last chunk.
     #[inline]
-    fn lower_bound(&self, id: Id) -> Place {
+    fn lower_bound(&self, id: Id) -> Position {
         let chunk = self.chunks.partition_point(|chunk| chunk.last < id);
         let index = self
             .chunks
             .get(chunk)
             .map_or(0, |chunk| chunk.partition_point(|(other, _)| *other < id));
-        Place { chunk, index }
+        Position { chunk, index }
     }
 
     #[inline]
-    fn find(&self, id: Id) -> Option<Place> {
-        let place = self.lower_bound(id);
-        let found = self.chunks.get(place.chunk)?;
-        (found[place.index].0 == id).then_some(place)
+    fn find(&self, id: Id) -> Option<Position> {
+        let position = self.lower_bound(id);
+        let found = self.chunks.get(position.chunk)?;
+        (found[position.index].0 == id).then_some(position)
     }
 
     /// Returns the position of the last entry whose id is at most `id`.
-    fn find_upto(&self, id: Id) -> Option<Place> {
-        let place = self.lower_bound(id);
-        match self.chunks.get(place.chunk) {
-            Some(chunk) if chunk[place.index].0 == id => Some(place),
-            _ => self.before(place),
+    fn find_upto(&self, id: Id) -> Option<Position> {
+        let position = self.lower_bound(id);
+        match self.chunks.get(position.chunk) {
+            Some(chunk) if chunk[position.index].0 == id => Some(position),
+            _ => self.before(position),
         }
     }
 
-    fn before(&self, place: Place) -> Option<Place> {
-        match place.index.checked_sub(1) {
-            Some(index) => Some(Place { index, ..place }),
+    fn before(&self, position: Position) -> Option<Position> {
+        match position.index.checked_sub(1) {
+            Some(index) => Some(Position { index, ..position }),
             None => {
-                let chunk = place.chunk.checked_sub(1)?;
-                Some(Place { chunk, index: self.chunks[chunk].len() - 1 })
+                let chunk = position.chunk.checked_sub(1)?;
+                Some(Position { chunk, index: self.chunks[chunk].len() - 1 })
             }
         }
     }
 
     #[inline]
     pub fn get(&self, id: Id) -> Option<&V> {
-        self.find(id).map(|place| &self.chunks[place.chunk][place.index].1)
+        self.find(id).map(|position| &self.chunks[position.chunk][position.index].1)
     }
 
     /// Returns the last entry whose id is at most `id`.
     pub fn last_upto(&self, id: Id) -> Option<(Id, &V)> {
-        let place = self.find_upto(id)?;
-        let (id, value) = &self.chunks[place.chunk][place.index];
+        let position = self.find_upto(id)?;
+        let (id, value) = &self.chunks[position.chunk][position.index];
         Some((*id, value))
     }
 
     pub fn last_upto_mut(&mut self, id: Id) -> Option<(Id, &mut V)> {
-        let place = self.find_upto(id)?;
-        let (id, value) = &mut self.chunks[place.chunk].entries.edit()[place.index];
+        let position = self.find_upto(id)?;
+        let (id, value) = &mut self.chunks[position.chunk].entries.edit()[position.index];
         Some((*id, value))
     }
 
     pub fn iter(&self) -> Iter<'_, V> {
-        let back = Place { chunk: self.chunks.len(), index: 0 };
-        Iter { chunks: &self.chunks, front: Place { chunk: 0, index: 0 }, back }
+        let back = Position { chunk: self.chunks.len(), index: 0 };
+        Iter { chunks: &self.chunks, front: Position { chunk: 0, index: 0 }, back }
     }
 
     /// Iterates over the entries from an id on, from both ends.
@@ -168,14 +170,14 @@ impl<V: Clone> IdMap<V> {
 
     // ---- changing
 
-    /// Creates a second map that shares the chunks. A change of either map copies only the chunks
-    /// that it changes.
+    /// Creates a copy-on-write clone that shares the chunks. A change of either map copies only the
+    /// chunks that it changes.
     pub fn share(&mut self) -> Self {
         let share = |chunk: &mut Chunk<V>| Chunk { entries: chunk.entries.share(), ..*chunk };
         IdMap { chunks: self.chunks.iter_mut().map(share).collect(), len: self.len }
     }
 
-    /// Moves one chunk out of a sparse page, and passes its values to `relocate`. Returns the index
+    /// Defragments the chunk at index `at`, and passes its values to `relocate`. Returns the index
     /// of the next chunk, or 0 after the last chunk.
     pub fn relocate(
         &mut self,
@@ -186,37 +188,43 @@ impl<V: Clone> IdMap<V> {
         if at == 0 {
             mover.queue(&mut self.chunks);
         }
+
         let found = usize::try_from(at).ok().and_then(|at| self.chunks.get_mut(at));
         let Some(chunk) = found else { return 0 };
         if let Some(chunk) = chunk.entries.edit_alone() {
             mover.vec(chunk);
-            chunk.iter_mut().for_each(|(_, value)| relocate(value, mover));
+            for (_, value) in chunk.iter_mut() {
+                relocate(value, mover);
+            }
         }
         if at + 1 == self.chunks.len() as u64 { 0 } else { at + 1 }
     }
 
     /// Sets the value of an id. Returns the old value.
     pub fn insert(&mut self, id: Id, value: V) -> Option<V> {
-        const { assert!(Self::CHUNK_ENTRIES >= ROOM_MIN) };
-        let Place { mut chunk, mut index } = self.lower_bound(id);
+        const { assert!(Self::CHUNK_ENTRIES >= CAPACITY_MIN) };
+        let Position { mut chunk, mut index } = self.lower_bound(id);
         if let Some(found) = self.chunks.get_mut(chunk) {
             if found[index].0 == id {
                 return Some(std::mem::replace(&mut found.entries.edit()[index].1, value));
             }
+
             if found.len() >= Self::CHUNK_ENTRIES {
                 let upper = found.edit(|entries| entries.split_off(entries.len() / 2));
                 let lower = found.len();
                 self.chunks.insert(chunk + 1, Chunk::of(upper));
                 if index > lower {
-                    (chunk, index) = (chunk + 1, index - lower);
+                    chunk += 1;
+                    index -= lower;
                 }
             }
         } else {
             (chunk, index) = self.append_position();
         }
+
         self.chunks[chunk].edit(|found| {
             if found.len() == found.capacity() {
-                let wanted = (2 * found.len()).clamp(ROOM_MIN, Self::CHUNK_ENTRIES);
+                let wanted = (2 * found.len()).clamp(CAPACITY_MIN, Self::CHUNK_ENTRIES);
                 found.reserve_exact(wanted - found.len());
             }
             found.insert(index, (id, value));
@@ -228,7 +236,8 @@ impl<V: Clone> IdMap<V> {
     /// Returns the position after all entries, in a chunk that has room.
     fn append_position(&mut self) -> (usize, usize) {
         if self.chunks.back().is_none_or(|last| last.len() >= Self::CHUNK_ENTRIES) {
-            // Most consumers need only one chunk.
+            // Most maps, such as the pending entries of a consumer, need only one chunk, so
+            // allocate exactly one at first.
             self.chunks.reserve_exact(usize::from(self.chunks.is_empty()));
             self.chunks.push_back(Chunk::of(Vec::new()));
         }
@@ -237,35 +246,37 @@ impl<V: Clone> IdMap<V> {
     }
 
     pub fn remove(&mut self, id: Id) -> Option<V> {
-        let place = self.find(id)?;
-        Some(self.remove_at(place).1)
+        let position = self.find(id)?;
+        Some(self.remove_at(position).1)
     }
 
     pub fn pop_first(&mut self) -> Option<(Id, V)> {
-        (self.len > 0).then(|| self.remove_at(Place { chunk: 0, index: 0 }))
+        (self.len > 0).then(|| self.remove_at(Position { chunk: 0, index: 0 }))
     }
 
     pub fn pop_last(&mut self) -> Option<(Id, V)> {
-        let place = self.before(Place { chunk: self.chunks.len(), index: 0 })?;
-        Some(self.remove_at(place))
+        let position = self.before(Position { chunk: self.chunks.len(), index: 0 })?;
+        Some(self.remove_at(position))
     }
 
-    fn remove_at(&mut self, Place { chunk, index }: Place) -> (Id, V) {
+    fn remove_at(&mut self, Position { chunk, index }: Position) -> (Id, V) {
         let found = &mut self.chunks[chunk];
         let removed = found.edit(|entries| entries.remove(index));
         self.len -= 1;
+
         if found.is_empty() {
             self.chunks.remove(chunk);
         } else if found.len() < Self::CHUNK_ENTRIES / 4 {
-            self.join(chunk);
-            self.join(chunk.saturating_sub(1));
+            self.merge_with_next(chunk);
+            self.merge_with_next(chunk.saturating_sub(1));
         }
         removed
     }
 
     /// Merges a chunk with the next chunk, if both together fill at most half a chunk.
-    fn join(&mut self, chunk: usize) {
-        let [len, more] = [chunk, chunk + 1].map(|at| self.chunks.get(at).map_or(0, |it| it.len()));
+    fn merge_with_next(&mut self, chunk: usize) {
+        let [len, more] =
+            [chunk, chunk + 1].map(|at| self.chunks.get(at).map_or(0, |chunk| chunk.len()));
         if more > 0
             && len + more <= Self::CHUNK_ENTRIES / 2
             && let Some(mut behind) = self.chunks.remove(chunk + 1)
@@ -284,9 +295,9 @@ impl<V: Clone + PartialEq> PartialEq for IdMap<V> {
 pub struct Iter<'a, V> {
     chunks: &'a VecDeque<Chunk<V>>,
     /// The position of the next entry. At the end of the map, it lies past the last chunk.
-    front: Place,
+    front: Position,
     /// The position after the last entry that the iterator has not returned yet.
-    back: Place,
+    back: Position,
 }
 
 impl<'a, V> Iterator for Iter<'a, V> {
@@ -301,7 +312,7 @@ impl<'a, V> Iterator for Iter<'a, V> {
         let (id, value) = &chunk[self.front.index];
         self.front.index += 1;
         if self.front.index == chunk.len() {
-            self.front = Place { chunk: self.front.chunk + 1, index: 0 };
+            self.front = Position { chunk: self.front.chunk + 1, index: 0 };
         }
         Some((*id, value))
     }
@@ -314,7 +325,7 @@ impl<V> DoubleEndedIterator for Iter<'_, V> {
         }
         if self.back.index == 0 {
             let chunk = self.back.chunk - 1;
-            self.back = Place { chunk, index: self.chunks[chunk].len() };
+            self.back = Position { chunk, index: self.chunks[chunk].len() };
         }
         self.back.index -= 1;
         let (id, value) = &self.chunks[self.back.chunk][self.back.index];

@@ -1,5 +1,7 @@
-//! The entries of a stream, a [`Log`]. They are stored in nodes in the order of their ids. Each
-//! node is a listpack of entries. The last node is stored separately, so that XADD needs no search.
+//! The storage of a stream's entries, [`StreamLog`]. Entries are kept in id order in nodes, each of
+//! which is a listpack. A node is keyed by its *master id*, the id of the first entry that was
+//! added to it. The last node is stored separately, so that XADD needs no search; all others are
+//! *sealed*.
 //!
 //! Used by the stream value, which guarantees that ids ascend. Consumer groups and the counters of
 //! the stream are not stored here.
@@ -52,7 +54,7 @@ pub struct Trim {
     pub keep: Keep,
     /// Whether to remove only whole nodes (`~`).
     pub by_node: bool,
-    /// The most entries to remove, or 0 for no limit (LIMIT).
+    /// The maximum number of entries to remove, or 0 for no limit (LIMIT).
     pub limit: u64,
 }
 
@@ -62,17 +64,19 @@ pub struct Trim {
 /// entry that is not removed, so no master id is greater than the last id. Removed entries may be
 /// out of order, because XSETID can lower the last id of a stream.
 #[derive(Clone, Default)]
-pub struct Log {
-    /// All nodes except the last, by their master ids. The copy of a chunk shares its nodes.
+pub struct StreamLog {
+    /// All nodes except the last, by master id. They are in an `Arc` so that copying a chunk of the
+    /// map does not copy its listpacks.
     sealed: IdMap<Arc<Listpack>>,
     /// The heap memory of the sealed nodes in bytes.
     sealed_bytes: usize,
-    /// The nodes that the keys of `sealed` add to an empty radix tree.
+    /// The number of nodes that Redis's radix tree would need for `sealed`, without its root. Only
+    /// kept for XINFO STREAM (`shape.rs`).
     sealed_radix_nodes: usize,
     last: Option<(Id, Shareable<Listpack>)>,
 }
 
-impl Log {
+impl StreamLog {
     // ---- reading
 
     pub fn node_count(&self) -> usize {
@@ -82,8 +86,8 @@ impl Log {
     /// Returns the heap memory in bytes. Takes constant time.
     pub fn heap_bytes(&self) -> usize {
         let last = self.last.as_ref().map_or(0, |(_, listpack)| listpack.heap_bytes());
-        let counts = self.sealed.len() * size_class(size_of::<([usize; 2], Listpack)>());
-        self.sealed_bytes + counts + last + self.sealed.heap_bytes()
+        let arc_bytes = self.sealed.len() * size_class(size_of::<([usize; 2], Listpack)>());
+        self.sealed_bytes + arc_bytes + last + self.sealed.heap_bytes()
     }
 
     pub fn nodes(&self) -> Nodes<'_> {
@@ -141,14 +145,14 @@ impl Log {
 
     // ---- changing
 
-    /// Creates a second log that shares the nodes. A change of either log copies only the nodes
-    /// that it changes.
-    pub fn share(&mut self) -> Log {
+    /// Creates a copy-on-write clone that shares the nodes. A change of either log copies only the
+    /// nodes that it changes.
+    pub fn share(&mut self) -> StreamLog {
         let last = self.last.as_mut().map(|(master, listpack)| (*master, listpack.share()));
-        Log { sealed: self.sealed.share(), last, ..*self }
+        StreamLog { sealed: self.sealed.share(), last, ..*self }
     }
 
-    /// Moves some nodes out of sparse pages. The first call passes the cursor 0. Returns the next
+    /// Performs one step of defragmentation. The first call passes the cursor 0. Returns the next
     /// cursor, or 0 at the end.
     pub fn relocate(&mut self, at: u64, mover: &mut Mover) -> u64 {
         if at == 0
@@ -158,7 +162,9 @@ impl Log {
             last.relocate(mover);
         }
         self.sealed.relocate(at, mover, |node, mover| {
-            _ = Arc::get_mut(node).map(|listpack| listpack.relocate(mover));
+            if let Some(listpack) = Arc::get_mut(node) {
+                listpack.relocate(mover);
+            }
         })
     }
 
@@ -183,6 +189,7 @@ impl Log {
         if entries == 0 {
             return Ok(0);
         }
+
         if before.is_some_and(|before| before >= master) {
             return Err(Invalid);
         }
@@ -215,6 +222,7 @@ impl Log {
             }
             return removed;
         }
+
         let Some((master, listpack)) = self.sealed.last_upto_mut(id) else { return 0 };
         self.sealed_bytes -= listpack.heap_bytes();
         let removed = remove(Arc::make_mut(listpack), master);
@@ -235,7 +243,7 @@ impl Log {
         });
     }
 
-    /// Updates the figures after a node has left `sealed`.
+    /// Updates the counters after a node has left `sealed`.
     fn count_removed(&mut self, master: Id, listpack: &Listpack) {
         self.sealed_bytes -= listpack.heap_bytes();
         self.sealed_radix_nodes -= shape::nodes_for(master, &self.sealed);
@@ -253,7 +261,8 @@ impl Log {
             if trim.limit > 0 && removed + live > trim.limit {
                 break;
             }
-            let goes = match trim.keep {
+
+            let removes_whole_node = match trim.keep {
                 Keep::Newest(count) => left - live >= count,
                 // As in Redis, a removed entry can keep its node in an approximate trim.
                 Keep::From(id) if trim.by_node && first.last_id() >= Some(id) => false,
@@ -261,15 +270,18 @@ impl Log {
                     first.walk_back().next_upto(Id::MAX).is_none_or(|last| last.id < id)
                 }
             };
-            if !goes {
+            if !removes_whole_node {
                 if !trim.by_node {
                     removed += self.remove_in_node(first.master, |listpack, master| {
-                        let goes = |id, gone| (!trim.keep.ends_at(id, left - gone)).then_some(true);
-                        node::remove_some(listpack, master, goes)
+                        let should_remove = |id, removed_in_node| {
+                            (!trim.keep.ends_at(id, left - removed_in_node)).then_some(true)
+                        };
+                        node::remove_some(listpack, master, should_remove)
                     });
                 }
                 break;
             }
+
             self.remove_first_node();
             removed += live;
         }
@@ -283,28 +295,35 @@ impl Log {
         }
     }
 
-    /// Trims a stream with `length` entries, entry by entry. `goes` returns whether to remove an
-    /// entry, or `None` to stop. The trim also stops before a node that could exceed its limit.
-    /// Returns the number of removed entries.
+    /// Trims a stream with `length` entries, entry by entry. `should_remove` returns whether to
+    /// remove an entry, or `None` to stop. The trim also stops before a node that could exceed its
+    /// limit. Returns the number of removed entries.
     pub fn trim_each(
         &mut self,
         trim: Trim,
         length: u64,
-        mut goes: impl FnMut(Id) -> Option<bool>,
+        mut should_remove: impl FnMut(Id) -> Option<bool>,
     ) -> u64 {
-        let (mut removed, mut next) = (0, Some(Id::MIN));
+        let mut removed = 0;
+        let mut next = Some(Id::MIN);
         while let Some(from) = next
             && let Some(node) = self.nodes_from(from).find(|node| node.master >= from)
             && (trim.limit == 0 || removed + node.counts().live <= trim.limit)
         {
-            let (left, master) = (length - removed, node.master);
-            // As in Redis, the trim ends in the first node that it must not empty, even if `goes`
-            // has kept entries.
+            let left = length - removed;
+            let master = node.master;
+            // As in Redis, the trim ends in the first node that it must not empty, even if
+            // `should_remove` has kept entries.
             let is_last = matches!(trim.keep, Keep::Newest(n) if left - node.counts().live < n);
             next = if is_last { None } else { master.next() };
+
             removed += self.remove_in_node(master, |listpack, master| {
-                node::remove_some(listpack, master, |id, gone| {
-                    let verdict = if trim.keep.ends_at(id, left - gone) { None } else { goes(id) };
+                node::remove_some(listpack, master, |id, removed_in_node| {
+                    let verdict = if trim.keep.ends_at(id, left - removed_in_node) {
+                        None
+                    } else {
+                        should_remove(id)
+                    };
                     next = verdict.and(next);
                     verdict
                 })
@@ -314,6 +333,7 @@ impl Log {
     }
 }
 
+/// Iterates over the nodes of a stream in id order.
 pub struct Nodes<'a> {
     sealed: id_map::Iter<'a, Arc<Listpack>>,
     last: Option<Node<'a>>,

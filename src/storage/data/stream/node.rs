@@ -8,12 +8,12 @@
 //! flags | ms | seq | fields | field | value … | elements    any other entry
 //! ```
 //!
-//! The last element of an entry is the number of the entry's other elements. So entries can also be
-//! read backwards. The master entry ends with 0, which stops a backward read. A removed entry stays
-//! in the listpack and is only marked as removed.
+//! The last element of an entry counts its other elements, which makes it possible to read
+//! backwards. The master entry ends with 0, where a backward read stops. A removed entry stays in
+//! the listpack as a tombstone.
 //!
-//! Used only by `stream::Log`. Reading does not check the listpack of a [`Node`]: either this code
-//! has created it, or [`check`] has validated it.
+//! Used only by `stream::StreamLog`. Reading does not check the listpack of a [`Node`]: either this
+//! code has created it, or [`check`] has validated it.
 
 use super::Id;
 use crate::data::listpack::{Cursor, Element, Listpack};
@@ -28,17 +28,18 @@ const SAME_FIELDS: i64 = 1 << 1;
 /// the id.
 const HEAD_ELEMENTS: usize = 3;
 
-/// The limits up to which entries are added to the same node.
+/// The limits at which a node is full and a new one is started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The most bytes (stream-node-max-bytes), or 0 for no limit.
+    /// The maximum size in bytes (stream-node-max-bytes), or 0 for no limit.
     pub node_bytes: usize,
-    /// The most entries, including removed entries (stream-node-max-entries), or 0 for no limit.
+    /// The maximum number of entries, including removed ones (stream-node-max-entries), or 0 for no
+    /// limit.
     pub node_entries: usize,
 }
 
 impl Limits {
-    /// The greatest effective limit in bytes (Redis: STREAM_LISTPACK_MAX_SIZE).
+    /// The upper limit for `node_bytes` (Redis: STREAM_LISTPACK_MAX_SIZE).
     pub const NODE_BYTES_MAX: usize = 1 << 30;
 
     fn bytes_max(self) -> usize {
@@ -63,7 +64,7 @@ pub struct Node<'a> {
 
 /// The content of the master entry.
 #[derive(Clone, Copy)]
-pub(super) struct Master {
+pub(super) struct MasterEntry {
     pub live: u64,
     pub deleted: u64,
     fields: usize,
@@ -97,11 +98,11 @@ fn skip(listpack: &Listpack, at: Cursor, count: usize) -> Cursor {
 }
 
 #[inline]
-fn master_of(listpack: &Listpack) -> Master {
+fn master_of(listpack: &Listpack) -> MasterEntry {
     let live = first(listpack);
     let deleted = next(listpack, live);
     let fields = next(listpack, deleted);
-    Master {
+    MasterEntry {
         live: int_at(listpack, live) as u64,
         deleted: int_at(listpack, deleted) as u64,
         fields: int_at(listpack, fields) as usize,
@@ -109,9 +110,9 @@ fn master_of(listpack: &Listpack) -> Master {
     }
 }
 
-/// The position of an entry in its node.
+/// The decoded header of an entry, which may be a tombstone, and its position in the node.
 #[derive(Clone, Copy)]
-struct Slot {
+struct RawEntry {
     /// The cursor of the flags.
     at: Cursor,
     flags: i64,
@@ -121,7 +122,7 @@ struct Slot {
     body: Cursor,
 }
 
-impl Slot {
+impl RawEntry {
     fn same_fields(&self) -> bool {
         self.flags & SAME_FIELDS != 0
     }
@@ -140,18 +141,18 @@ impl Slot {
 impl<'a> Node<'a> {
     /// Returns the entry whose flags are at the cursor.
     #[inline]
-    fn slot(&self, at: Cursor, master_fields: usize) -> Slot {
+    fn raw_entry(&self, at: Cursor, master_fields: usize) -> RawEntry {
         let listpack = self.listpack;
         let flags = int_at(listpack, at);
         let ms = next(listpack, at);
         let seq = next(listpack, ms);
         let id = self.master.plus(int_at(listpack, ms), int_at(listpack, seq));
-        let behind = next(listpack, seq);
+        let after_id = next(listpack, seq);
         if flags & SAME_FIELDS != 0 {
-            return Slot { at, flags, id, fields: master_fields, body: behind };
+            return RawEntry { at, flags, id, fields: master_fields, body: after_id };
         }
-        let fields = int_at(listpack, behind) as usize;
-        Slot { at, flags, id, fields, body: next(listpack, behind) }
+        let fields = int_at(listpack, after_id) as usize;
+        RawEntry { at, flags, id, fields, body: next(listpack, after_id) }
     }
 
     /// Returns the cursor of an entry's flags. `end` is the entry's last element. Returns `None`
@@ -164,14 +165,14 @@ impl<'a> Node<'a> {
     }
 
     /// Returns the counters in the master entry.
-    pub(super) fn counts(&self) -> Master {
+    pub(super) fn counts(&self) -> MasterEntry {
         master_of(self.listpack)
     }
 
     /// Returns the id of the last entry, even if it is removed.
     pub(super) fn last_id(&self) -> Option<Id> {
         let at = self.start_of(self.listpack.last()?)?;
-        Some(self.slot(at, self.counts().fields).id)
+        Some(self.raw_entry(at, self.counts().fields).id)
     }
 
     /// Iterates over the entries in order.
@@ -191,26 +192,26 @@ impl<'a> Node<'a> {
 /// Iterates over the entries of a node in order. Skips removed entries.
 pub(super) struct Walk<'a> {
     node: Node<'a>,
-    master: Master,
+    master: MasterEntry,
     at: Option<Cursor>,
 }
 
 impl<'a> Walk<'a> {
     /// Returns the next entry, even if it is removed.
     #[inline]
-    fn next_slot(&mut self) -> Option<Slot> {
-        let slot = self.node.slot(self.at?, self.master.fields);
-        self.at = slot.end(self.node.listpack).next(self.node.listpack);
-        Some(slot)
+    fn next_raw_entry(&mut self) -> Option<RawEntry> {
+        let raw_entry = self.node.raw_entry(self.at?, self.master.fields);
+        self.at = raw_entry.end(self.node.listpack).next(self.node.listpack);
+        Some(raw_entry)
     }
 
     /// Returns the next entry that is not removed and whose id is at least `start`.
     #[inline]
     pub(super) fn next_from(&mut self, start: Id) -> Option<Entry<'a>> {
         loop {
-            let slot = self.next_slot()?;
-            if slot.id >= start && !slot.is_deleted() {
-                return Some(Entry::new(self.node, &self.master, slot));
+            let raw_entry = self.next_raw_entry()?;
+            if raw_entry.id >= start && !raw_entry.is_deleted() {
+                return Some(Entry::new(self.node, &self.master, raw_entry));
             }
         }
     }
@@ -219,7 +220,7 @@ impl<'a> Walk<'a> {
 /// Iterates over the entries of a node in reverse order. Skips removed entries.
 pub(super) struct WalkBack<'a> {
     node: Node<'a>,
-    master: Master,
+    master: MasterEntry,
     at: Option<Cursor>,
 }
 
@@ -227,15 +228,16 @@ impl<'a> WalkBack<'a> {
     /// Returns the next entry that is not removed and whose id is at most `end`.
     pub(super) fn next_upto(&mut self, end: Id) -> Option<Entry<'a>> {
         loop {
-            let slot = self.node.slot(self.at?, self.master.fields);
-            self.at = self.node.start_of(prev(self.node.listpack, slot.at));
-            if slot.id <= end && !slot.is_deleted() {
-                return Some(Entry::new(self.node, &self.master, slot));
+            let raw_entry = self.node.raw_entry(self.at?, self.master.fields);
+            self.at = self.node.start_of(prev(self.node.listpack, raw_entry.at));
+            if raw_entry.id <= end && !raw_entry.is_deleted() {
+                return Some(Entry::new(self.node, &self.master, raw_entry));
             }
         }
     }
 }
 
+/// A stream entry, borrowed from its node.
 #[derive(Clone, Copy)]
 pub struct Entry<'a> {
     pub id: Id,
@@ -247,13 +249,13 @@ pub struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    fn new(node: Node<'a>, master: &Master, slot: Slot) -> Self {
+    fn new(node: Node<'a>, master: &MasterEntry, raw_entry: RawEntry) -> Self {
         Entry {
-            id: slot.id,
+            id: raw_entry.id,
             listpack: node.listpack,
-            fields: slot.fields,
-            master_field: slot.same_fields().then_some(master.first_field),
-            body: slot.body,
+            fields: raw_entry.fields,
+            master_field: raw_entry.same_fields().then_some(master.first_field),
+            body: raw_entry.body,
         }
     }
 
@@ -273,6 +275,7 @@ impl<'a> Entry<'a> {
     }
 }
 
+/// Iterates over the field-value pairs of an entry.
 pub struct Fields<'a> {
     listpack: &'a Listpack,
     left: usize,
@@ -310,14 +313,17 @@ impl<'a> Iterator for Fields<'a> {
 pub(super) fn begin<'a>(parts: impl Parts<'a>) -> Listpack {
     let fields = parts.len() / 2;
     let mut listpack = Listpack::new();
-    listpack.append(|to| {
-        to.push_int(1);
-        to.push_int(0);
-        to.push_int(fields as i64);
-        parts.clone().step_by(2).for_each(|field| to.push(field));
-        to.push_int(0);
+    listpack.append(|appender| {
+        // The master entry: one live entry, none deleted, the field names, and the final 0.
+        appender.push_int(1);
+        appender.push_int(0);
+        appender.push_int(fields as i64);
+        for field in parts.clone().step_by(2) {
+            appender.push(field);
+        }
+        appender.push_int(0);
     });
-    append_slot(&mut listpack, (0, 0), parts, SAME_FIELDS);
+    append_entry(&mut listpack, (0, 0), parts, SAME_FIELDS);
     listpack
 }
 
@@ -339,44 +345,49 @@ pub(super) fn append<'a>(
     if limits.node_entries > 0 && master.live + master.deleted >= limits.node_entries as u64 {
         return false;
     }
+
     let listpack = listpack.edit();
     let same = has_fields(listpack, &master, parts.clone());
     let live = first(listpack);
     listpack.replace_int(live, master.live as i64 + 1);
-    append_slot(listpack, id.delta(master_id), parts, if same { SAME_FIELDS } else { 0 });
+    append_entry(listpack, id.delta(master_id), parts, if same { SAME_FIELDS } else { 0 });
     true
 }
 
 /// Whether the fields in `parts` equal the fields of the master entry, in the same order.
-fn has_fields<'a>(listpack: &Listpack, master: &Master, parts: impl Parts<'a>) -> bool {
+fn has_fields<'a>(listpack: &Listpack, master: &MasterEntry, parts: impl Parts<'a>) -> bool {
     if master.fields != parts.len() / 2 {
         return false;
     }
-    let theirs = listpack.iter_from(master.first_field);
-    parts.step_by(2).zip(theirs).all(|(mine, theirs)| match theirs {
-        Element::Bytes(bytes) => bytes == mine,
-        Element::Int(_) | Element::Blob(_) => theirs.eq_bytes(mine),
+    let master_fields = listpack.iter_from(master.first_field);
+    parts.step_by(2).zip(master_fields).all(|(field, master_field)| match master_field {
+        Element::Bytes(bytes) => bytes == field,
+        Element::Int(_) | Element::Blob(_) => master_field.eq_bytes(field),
     })
 }
 
-fn append_slot<'a>(
+fn append_entry<'a>(
     listpack: &mut Listpack,
     (ms, seq): (i64, i64),
     parts: impl Parts<'a>,
     flags: i64,
 ) {
     let fields = parts.len() / 2;
-    listpack.append(|to| {
-        to.push_int(flags);
-        to.push_int(ms);
-        to.push_int(seq);
+    listpack.append(|appender| {
+        appender.push_int(flags);
+        appender.push_int(ms);
+        appender.push_int(seq);
         if flags & SAME_FIELDS != 0 {
-            parts.clone().skip(1).step_by(2).for_each(|value| to.push(value));
-            to.push_int((HEAD_ELEMENTS + fields) as i64);
+            for value in parts.clone().skip(1).step_by(2) {
+                appender.push(value);
+            }
+            appender.push_int((HEAD_ELEMENTS + fields) as i64);
         } else {
-            to.push_int(fields as i64);
-            parts.clone().for_each(|part| to.push(part));
-            to.push_int((HEAD_ELEMENTS + 1 + 2 * fields) as i64);
+            appender.push_int(fields as i64);
+            for part in parts.clone() {
+                appender.push(part);
+            }
+            appender.push_int((HEAD_ELEMENTS + 1 + 2 * fields) as i64);
         }
     });
 }
@@ -394,40 +405,41 @@ pub(super) fn remove(listpack: &mut Listpack, master_id: Id, id: Id) -> bool {
     let node = Node { master: master_id, listpack };
     let mut walk = node.walk();
     let found = loop {
-        match walk.next_slot() {
-            Some(slot) if slot.is_deleted() || slot.id < id => {}
-            Some(slot) if slot.id == id => break slot,
+        match walk.next_raw_entry() {
+            Some(raw_entry) if raw_entry.is_deleted() || raw_entry.id < id => {}
+            Some(raw_entry) if raw_entry.id == id => break raw_entry,
             _ => return false,
         }
     };
+
     let master = walk.master;
     listpack.replace_int(found.at, found.flags | DELETED);
     set_counts(listpack, master.live - 1, master.deleted + 1);
     true
 }
 
-/// Marks entries as removed, starting with the first entry. `goes` gets the id of the next entry
-/// and the number of entries marked so far. It returns whether to mark the entry, or `None` to
-/// stop. Returns the number of marked entries.
+/// Marks entries as removed, starting with the first entry. `should_remove` gets the id of the next
+/// entry and the number of entries marked so far. It returns whether to mark the entry, or `None`
+/// to stop. Returns the number of marked entries.
 pub(super) fn remove_some(
     listpack: &mut Listpack,
     master_id: Id,
-    mut goes: impl FnMut(Id, u64) -> Option<bool>,
+    mut should_remove: impl FnMut(Id, u64) -> Option<bool>,
 ) -> u64 {
     let Walk { master, mut at, .. } = Node { master: master_id, listpack }.walk();
     let mut removed = 0;
     while let Some(here) = at {
-        let slot = Node { master: master_id, listpack }.slot(here, master.fields);
-        if !slot.is_deleted() {
-            let Some(goes) = goes(slot.id, removed) else { break };
-            if goes {
-                listpack.replace_int(slot.at, slot.flags | DELETED);
+        let raw_entry = Node { master: master_id, listpack }.raw_entry(here, master.fields);
+        if !raw_entry.is_deleted() {
+            let Some(should_remove) = should_remove(raw_entry.id, removed) else { break };
+            if should_remove {
+                listpack.replace_int(raw_entry.at, raw_entry.flags | DELETED);
                 removed += 1;
             }
         }
         // The change may have moved the end of the entry.
-        let slot = Node { master: master_id, listpack }.slot(here, master.fields);
-        at = slot.end(listpack).next(listpack);
+        let raw_entry = Node { master: master_id, listpack }.raw_entry(here, master.fields);
+        at = raw_entry.end(listpack).next(listpack);
     }
     set_counts(listpack, master.live - removed, master.deleted + removed);
     removed
@@ -443,17 +455,23 @@ pub(super) fn remove_some(
 pub(super) fn check(listpack: &Listpack, master_id: Id, before: Option<Id>) -> Option<u64> {
     let mut elements = listpack.iter();
     let mut count = || u64::try_from(elements.next()?.as_int()?).ok();
-    let (live, deleted, fields) = (count()?, count()?, count()?);
+    let live = count()?;
+    let deleted = count()?;
+    let fields = count()?;
     for _ in 0..fields {
         elements.next()?;
     }
     if elements.next()?.as_int()? != 0 {
         return None;
     }
-    let (mut seen, mut seen_deleted, mut last) = (0u64, 0u64, before.unwrap_or(Id::MIN));
+
+    let mut seen = 0u64;
+    let mut seen_deleted = 0u64;
+    let mut last = before.unwrap_or(Id::MIN);
     while let Some(flags) = elements.next() {
         let flags = flags.as_int()?;
-        let (ms, seq) = (elements.next()?.as_int()?, elements.next()?.as_int()?);
+        let ms = elements.next()?.as_int()?;
+        let seq = elements.next()?.as_int()?;
         let id = master_id.plus(ms, seq);
         if flags & DELETED == 0 {
             if id < master_id || id <= last {
@@ -461,23 +479,26 @@ pub(super) fn check(listpack: &Listpack, master_id: Id, before: Option<Id>) -> O
             }
             last = id;
         }
-        let (fields, skipped) = if flags & SAME_FIELDS != 0 {
+
+        let (fields, body_elements) = if flags & SAME_FIELDS != 0 {
             (fields, fields)
         } else {
             let fields = u64::try_from(elements.next()?.as_int()?).ok()?;
             (fields, fields.checked_mul(2)?.checked_add(1)?)
         };
-        let values = if flags & SAME_FIELDS != 0 { fields } else { skipped - 1 };
+        let values = if flags & SAME_FIELDS != 0 { fields } else { body_elements - 1 };
         for _ in 0..values {
             elements.next()?;
         }
+
         let size = u64::try_from(elements.next()?.as_int()?).ok()?;
-        if fields == 0 || size != skipped.checked_add(HEAD_ELEMENTS as u64)? {
+        if fields == 0 || size != body_elements.checked_add(HEAD_ELEMENTS as u64)? {
             return None;
         }
         seen += 1;
         seen_deleted += u64::from(flags & DELETED != 0);
     }
-    let whole = seen > 0 && live.checked_add(deleted)? == seen && seen_deleted == deleted;
-    whole.then_some(live)
+
+    let is_consistent = seen > 0 && live.checked_add(deleted)? == seen && seen_deleted == deleted;
+    is_consistent.then_some(live)
 }

@@ -1,4 +1,4 @@
-//! Tests [`Log`] against a model, and the validation of damaged nodes.
+//! Tests [`StreamLog`] against a model, and the validation of corrupt nodes.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::*;
 
 type Fields = Vec<Vec<u8>>;
 
-/// The expected content of a [`Log`].
+/// The expected content of a [`StreamLog`].
 #[derive(Default)]
 struct Model {
     entries: BTreeMap<Id, Fields>,
@@ -65,7 +65,7 @@ fn contents(entry: Entry<'_>) -> (Id, Fields) {
     (entry.id, entry.fields().flat_map(|(f, v)| [f.to_vec(), v.to_vec()]).collect())
 }
 
-fn apply(log: &mut Log, model: &mut Model, step: Step, limits: Limits) {
+fn apply(log: &mut StreamLog, model: &mut Model, step: Step, limits: Limits) {
     match step {
         Step::Append(ms, seq, fields) => {
             let last = model.last_id;
@@ -101,7 +101,7 @@ fn apply(log: &mut Log, model: &mut Model, step: Step, limits: Limits) {
 }
 
 /// Compares everything that can be read with the model.
-fn check(log: &Log, model: &Model) {
+fn check(log: &StreamLog, model: &Model) {
     let all: Vec<_> = model.entries.iter().map(|(id, fields)| (*id, fields.clone())).collect();
     assert_eq!(log.range(Id::MIN, Id::MAX).map(contents).collect::<Vec<_>>(), all);
     let back: Vec<_> = log.range_back(Id::MIN, Id::MAX).map(contents).collect();
@@ -112,7 +112,7 @@ fn check(log: &Log, model: &Model) {
     assert_eq!(log.sealed_bytes, sealed);
     assert_eq!(log.nodes().rev().count(), log.node_count());
     // A copy that is built from the nodes has the same entries.
-    let mut again = Log::default();
+    let mut again = StreamLog::default();
     let mut entries = 0;
     for node in log.nodes() {
         let copy = Listpack::from_bytes(node.listpack.as_bytes()).expect("a listpack");
@@ -123,7 +123,7 @@ fn check(log: &Log, model: &Model) {
     assert_eq!(again.radix_nodes(), log.radix_nodes());
 }
 
-fn check_range(log: &Log, model: &Model, start: Id, end: Id) {
+fn check_range(log: &StreamLog, model: &Model, start: Id, end: Id) {
     let expected: Vec<_> = if start <= end {
         model.entries.range(start..=end).map(|(id, _)| *id).collect()
     } else {
@@ -144,7 +144,7 @@ proptest! {
         node_bytes in prop::sample::select(vec![0, 1, 100, 4096]),
     ) {
         let limits = Limits { node_bytes, node_entries };
-        let (mut log, mut model) = (Log::default(), Model::default());
+        let (mut log, mut model) = (StreamLog::default(), Model::default());
         for step in steps {
             apply(&mut log, &mut model, step, limits);
         }
@@ -157,8 +157,8 @@ proptest! {
 
 const LIMITS: Limits = Limits { node_bytes: 4096, node_entries: 3 };
 
-fn log_of(ids: impl IntoIterator<Item = u64>) -> Log {
-    let mut log = Log::default();
+fn log_of(ids: impl IntoIterator<Item = u64>) -> StreamLog {
+    let mut log = StreamLog::default();
     for ms in ids {
         log.append(Id { ms, seq: 0 }, parts(&vec![b"f".to_vec(), b"v".to_vec()]), LIMITS);
     }
@@ -206,13 +206,14 @@ fn listpack_of(elements: &[&str]) -> Listpack {
 #[test]
 fn invalid_nodes_are_refused() {
     let good = ["1", "1", "1", "f", "0", "2", "0", "0", "v", "4", "3", "1", "0", "v", "4"];
-    let push =
-        |elements: &[&str]| Log::default().push_node(Id { ms: 5, seq: 5 }, listpack_of(elements));
+    let push = |elements: &[&str]| {
+        StreamLog::default().push_node(Id { ms: 5, seq: 5 }, listpack_of(elements))
+    };
     assert_eq!(push(&good), Ok(1));
     for length in 0..good.len() {
         assert_eq!(push(&good[..length]), Err(Invalid), "{length}");
     }
-    let damaged: [(usize, &str); 12] = [
+    let corrupt: [(usize, &str); 12] = [
         (0, "2"),
         (0, "-1"),
         (0, "x"),
@@ -226,7 +227,7 @@ fn invalid_nodes_are_refused() {
         (9, "5"),
         (14, "3"),
     ];
-    for (at, element) in damaged {
+    for (at, element) in corrupt {
         let mut elements = good;
         elements[at] = element;
         assert_eq!(push(&elements), Err(Invalid), "{at} {element}");
@@ -240,7 +241,7 @@ fn ids_must_ascend_except_for_removed_entries() {
         let entries =
             ["2", "0", "0", "v", "4", flags, delta, "0", "v", "4", "2", "5", "0", "v", "4"];
         let elements = [&[live, deleted, "1", "f", "0"], &entries[..]].concat();
-        let mut log = Log::default();
+        let mut log = StreamLog::default();
         log.push_node(Id { ms: 9, seq: 0 }, listpack_of(&elements)).map(|_| log)
     };
     assert!(push("3", "0", "2", "2").is_ok());
@@ -256,7 +257,7 @@ fn ids_must_ascend_except_for_removed_entries() {
 #[test]
 fn nodes_must_ascend() {
     let node = || listpack_of(&["1", "0", "1", "f", "0", "2", "0", "5", "v", "4"]);
-    let mut log = Log::default();
+    let mut log = StreamLog::default();
     assert!(log.push_node(Id { ms: 1, seq: 0 }, node()).is_ok());
     assert_eq!(log.push_node(Id { ms: 1, seq: 5 }, node()), Err(Invalid));
     assert!(log.push_node(Id { ms: 1, seq: 6 }, node()).is_ok());

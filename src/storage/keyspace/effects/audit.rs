@@ -1,17 +1,18 @@
-//! Checks that a command uses only the keys that were found for its request. Rights, cluster
-//! redirection, client-side caching and held replies all rely on these keys. `dispatch` opens a
-//! [`Scope`] around each handler, and the databases report each access.
+//! A debug check that a command only uses the keys declared for its request.
 //!
-//! Only builds with debug assertions check anything. A wrong access panics.
+//! ACL permissions, cluster redirection, client-side caching and replies that wait for durability
+//! all rely on the declared keys being complete. `dispatch` opens an [`AuditScope`] around each
+//! handler, and the databases report each access. An undeclared access panics. Without debug
+//! assertions, nothing is checked.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::hash::hash;
 
-/// The use of a key. The right to change a key includes the right to read it.
+/// How a key is accessed. Permission to change a key includes permission to read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Use {
+pub enum KeyAccess {
     Read,
     /// A change or a removal.
     Change,
@@ -19,55 +20,58 @@ pub enum Use {
 
 /// The keys that a command may use.
 #[derive(Debug)]
-pub struct Allowed {
+pub struct AllowedKeys {
     command: &'static str,
-    /// The hashes of the keys. Keys may be too large for a copy.
-    keys: BTreeMap<u64, Use>,
-    others: Option<Use>,
+    /// The declared keys, by hash, because a key may be too large to copy.
+    keys: BTreeMap<u64, KeyAccess>,
+    /// The access that is allowed to any key, declared or not.
+    others: Option<KeyAccess>,
     /// The hashes of those `keys` whose change has reached the journal.
     journaled: BTreeSet<u64>,
 }
 
 thread_local! {
     /// `None` while no handler runs.
-    static ALLOWED: RefCell<Option<Allowed>> = const { RefCell::new(None) };
+    static ALLOWED: RefCell<Option<AllowedKeys>> = const { RefCell::new(None) };
 }
 
-impl Allowed {
-    /// `others` is the use that the command may make of all keys.
-    pub fn new(command: &'static str, others: Option<Use>) -> Self {
-        Allowed { command, keys: BTreeMap::new(), others, journaled: BTreeSet::new() }
+impl AllowedKeys {
+    /// `others` is the access that the command is allowed to any key, declared or not.
+    pub fn new(command: &'static str, others: Option<KeyAccess>) -> Self {
+        AllowedKeys { command, keys: BTreeMap::new(), others, journaled: BTreeSet::new() }
     }
 
-    /// Adds a key. A key that is added twice keeps the greater right.
-    pub fn add(&mut self, key: &[u8], right: Use) {
-        let known = self.keys.entry(hash(key)).or_insert(right);
-        *known = right.max(*known);
+    /// Declares a key. A key that is added twice keeps the stronger access.
+    pub fn add(&mut self, key: &[u8], access: KeyAccess) {
+        let known = self.keys.entry(hash(key)).or_insert(access);
+        *known = access.max(*known);
     }
 }
 
-/// The time in which a limit applies. The previous limit applies again when the scope is dropped.
+/// A guard that sets which keys may be accessed. Dropping it restores the previous restriction.
 #[must_use]
-pub struct Scope(Option<Allowed>);
+pub struct AuditScope(Option<AllowedKeys>);
 
-impl Scope {
+impl AuditScope {
     /// Limits the accesses of this thread.
-    pub fn limited(allowed: Allowed) -> Self {
-        Scope(ALLOWED.replace(Some(allowed)))
+    pub fn limited(allowed: AllowedKeys) -> Self {
+        AuditScope(ALLOWED.replace(Some(allowed)))
     }
 
-    /// Lifts the limit for work of the node itself, such as eviction.
+    /// Lifts the restriction for the server's own work, such as eviction.
     pub fn unlimited() -> Self {
-        Scope(ALLOWED.take())
+        AuditScope(ALLOWED.take())
     }
 
-    /// Whether the journal has got a change of an allowed key in this scope.
+    /// Whether a change to this declared key has reached the journal within this scope.
     pub fn has_journaled(&self, key: &[u8]) -> bool {
-        ALLOWED.with_borrow(|it| it.as_ref().is_some_and(|it| it.journaled.contains(&hash(key))))
+        ALLOWED.with_borrow(|allowed| {
+            allowed.as_ref().is_some_and(|allowed| allowed.journaled.contains(&hash(key)))
+        })
     }
 }
 
-impl Drop for Scope {
+impl Drop for AuditScope {
     fn drop(&mut self) {
         ALLOWED.set(self.0.take());
     }
@@ -75,7 +79,7 @@ impl Drop for Scope {
 
 /// Reports the use of one key.
 #[inline(always)]
-pub(crate) fn key(key: &[u8], used: Use) {
+pub(crate) fn key(key: &[u8], used: KeyAccess) {
     if cfg!(debug_assertions) {
         check(Some(key), used);
     }
@@ -83,34 +87,38 @@ pub(crate) fn key(key: &[u8], used: Use) {
 
 /// Reports the use of keys without their names, for example by SCAN or FLUSHDB.
 #[inline(always)]
-pub(crate) fn any_key(used: Use) {
+pub(crate) fn any_key(used: KeyAccess) {
     if cfg!(debug_assertions) {
         check(None, used);
     }
 }
 
+/// Reports that a change to a key has reached the journal of changes (`journal.rs`).
 #[inline(always)]
 pub(crate) fn note_journaled(key: &[u8]) {
     if cfg!(debug_assertions) {
         ALLOWED.with_borrow_mut(|allowed| {
-            if let Some(Allowed { keys, journaled, .. }) = allowed {
-                journaled.extend(Some(hash(key)).filter(|hash| keys.contains_key(hash)));
+            if let Some(AllowedKeys { keys, journaled, .. }) = allowed
+                && keys.contains_key(&hash(key))
+            {
+                journaled.insert(hash(key));
             }
         });
     }
 }
 
-fn check(key: Option<&[u8]>, used: Use) {
+/// Panics if the running command may not access `key` in this way. `None` stands for unnamed keys.
+fn check(key: Option<&[u8]>, used: KeyAccess) {
     // The crash report reads keys, too.
     if std::thread::panicking() {
         return;
     }
     ALLOWED.with_borrow(|allowed| {
-        let Some(Allowed { command, keys, others, .. }) = allowed else { return };
-        let right = key.and_then(|key| keys.get(&hash(key)).copied()).max(*others);
+        let Some(AllowedKeys { command, keys, others, .. }) = allowed else { return };
+        let permitted = key.and_then(|key| keys.get(&hash(key)).copied()).max(*others);
         assert!(
-            right >= Some(used),
-            "{command} uses the key '{}' ({used:?}), but its request has the right {right:?}",
+            permitted >= Some(used),
+            "{command} uses the key '{}' ({used:?}), but its request permits {permitted:?}",
             key.unwrap_or(b"*").escape_ascii()
         );
     });

@@ -1,5 +1,5 @@
-//! Keyspace events that wait to be published. Only the classes that notify-keyspace-events names
-//! are kept. By default there are none.
+//! Keyspace notifications waiting to be published. Only the classes enabled by
+//! notify-keyspace-events are queued; by default there are none.
 
 use bitflags::bitflags;
 
@@ -29,7 +29,7 @@ bitflags! {
         const OVERWRITTEN = 1 << 15;
         /// The new value has another type than the replaced value.
         const TYPE_CHANGED = 1 << 16;
-        /// The arrays of Redis 8. No command has such events.
+        /// The array type of Redis 8. No command here emits this class.
         const ARRAY = 1 << 17;
         /// Publish the changed fields of a hash to `__subkeyspace@<db>__:<key>`.
         const SUBKEYSPACE = 1 << 18;
@@ -50,8 +50,9 @@ bitflags! {
     }
 }
 
+/// One notification, which may be published on several channels.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
+pub struct KeyspaceEvent {
     /// The event's name, such as `set` or `expired`.
     pub name: &'static str,
     pub db: usize,
@@ -60,32 +61,39 @@ pub struct Event {
     pub fields: Vec<Box<[u8]>>,
 }
 
-impl Event {
-    /// Calls `publish` with each channel of the enabled kinds, and with the message for the
-    /// channel.
+impl KeyspaceEvent {
+    /// Calls `publish(channel, message)` for each enabled channel type.
     pub fn messages(&self, enabled: EventClass, mut publish: impl FnMut(&[u8], &[u8])) {
-        let (name, key, mut digits) = (self.name.as_bytes(), &self.key[..], itoa::Buffer::new());
+        let name = self.name.as_bytes();
+        let key = &self.key[..];
+        let mut digits = itoa::Buffer::new();
         let db = digits.format(self.db).as_bytes();
+
+        // Publishes to `__<prefix>@<db>__:<subject>`, if this kind of channel is enabled.
         let mut send = |kind, prefix: &str, subject: &[&[u8]], message: &[u8]| {
             if enabled.contains(kind) {
                 let head = [b"__", prefix.as_bytes(), b"@", db, b"__:"];
                 let parts = head.iter().chain(subject).copied();
                 let mut channel = Vec::with_capacity(parts.clone().map(<[u8]>::len).sum());
-                parts.for_each(|part| channel.extend_from_slice(part));
+                for part in parts {
+                    channel.extend_from_slice(part);
+                }
                 publish(&channel, message);
             }
         };
+
         send(EventClass::KEYSPACE, "keyspace", &[key], name);
         send(EventClass::KEYEVENT, "keyevent", &[name], key);
         if self.fields.is_empty() {
             return;
         }
+
         let fields: Vec<_> = self.fields.iter().map(|field| with_length(field)).collect();
         let fields = &fields.join(&b',')[..];
         send(EventClass::SUBKEYSPACE, "subkeyspace", &[key], &[name, fields].join(&b'|'));
         let message = [&with_length(key), fields].join(&b'|');
         send(EventClass::SUBKEYEVENT, "subkeyevent", &[name], &message);
-        // With a line end in the key, a subscriber could not tell where the field begins.
+        // If the key contained a newline, a subscriber could not tell where the field begins.
         if !key.contains(&b'\n') {
             for field in &self.fields {
                 send(EventClass::SUBKEYSPACE_ITEM, "subkeyspaceitem", &[key, b"\n", field], name);
@@ -104,23 +112,25 @@ fn with_length(text: &[u8]) -> Vec<u8> {
 #[derive(Debug, Default)]
 pub(crate) struct Events {
     pub(crate) enabled: EventClass,
-    pub(crate) queue: Vec<Event>,
+    pub(crate) queue: Vec<KeyspaceEvent>,
 }
 
 impl Events {
     #[inline]
     pub(crate) fn notify(&mut self, class: EventClass, name: &'static str, db: usize, key: &[u8]) {
         if self.enabled.intersects(class) {
-            self.queue.push(Event { name, db, key: key.into(), fields: Vec::new() });
+            self.queue.push(KeyspaceEvent { name, db, key: key.into(), fields: Vec::new() });
         }
     }
 
+    /// Whether hash events are published on a channel that names the fields.
     #[inline]
     pub(crate) fn reports_fields(&self) -> bool {
         self.enabled.contains(EventClass::HASH)
             && self.enabled.intersects(EventClass::FIELD_CHANNELS)
     }
 
+    /// Queues a hash event. Its fields are copied only if a channel needs them.
     #[inline]
     pub(crate) fn notify_fields<'f>(
         &mut self,
@@ -132,7 +142,7 @@ impl Events {
         if self.enabled.contains(EventClass::HASH) {
             let fields =
                 if self.reports_fields() { fields.map(Box::from).collect() } else { vec![] };
-            self.queue.push(Event { name, db, key: key.into(), fields });
+            self.queue.push(KeyspaceEvent { name, db, key: key.into(), fields });
         }
     }
 }

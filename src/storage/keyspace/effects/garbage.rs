@@ -1,6 +1,6 @@
-//! Removed data that the event loop does not free itself, because that would take long or because a
-//! command demands it. The node sends this data to its helper thread. This module also keeps the
-//! lazyfree counters of INFO.
+//! Lazy freeing. Removed data becomes [`Garbage`] when freeing it would block the event loop for
+//! too long, or when a command such as UNLINK asks for that. The node hands the garbage to a
+//! background thread. This module also keeps the lazyfree counters of INFO.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -12,23 +12,25 @@ use crate::keyspace::tables::db::Tables;
 use crate::keyspace::tables::slot_table::SlotTable;
 use crate::value::{Record, Value};
 
+/// Whether removed data is freed synchronously or in the background.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Free {
-    /// Frees at once (DEL, FLUSHALL SYNC). Very large values still go to the helper thread, but
-    /// INFO does not count them.
+pub enum FreeMode {
+    /// Frees synchronously (DEL, FLUSHALL SYNC). Very large values still go to the background
+    /// thread, but INFO does not count them.
     #[default]
     Now,
-    /// Frees in the helper thread (UNLINK, FLUSHALL ASYNC). INFO counts the objects.
+    /// Frees in the background thread (UNLINK, FLUSHALL ASYNC). INFO counts the objects.
     Lazily,
 }
 
-impl Free {
+impl FreeMode {
     /// `Lazily` if a directive such as lazyfree-lazy-user-del is `yes`.
     pub fn lazily_if(lazy: bool) -> Self {
-        if lazy { Free::Lazily } else { Free::Now }
+        if lazy { FreeMode::Lazily } else { FreeMode::Now }
     }
 }
 
+/// What a piece of [`Garbage`] owns.
 enum Contents {
     Value(Value),
     Tables(Tables),
@@ -40,13 +42,14 @@ enum Contents {
 pub struct Garbage {
     /// `None` only during `drop`.
     contents: Option<Contents>,
-    size: Size,
+    size: GarbageSize,
     freed: Arc<Freed>,
 }
 
 /// The size of garbage, for INFO and eviction.
 #[derive(Clone, Copy, Default)]
-struct Size {
+struct GarbageSize {
+    /// The number of [`Garbage`] values.
     pieces: usize,
     /// The number of objects that INFO counts.
     objects: usize,
@@ -54,6 +57,7 @@ struct Size {
     bytes: usize,
 }
 
+/// Running totals of freed garbage, updated by the thread that drops it.
 #[derive(Default)]
 struct Freed {
     pieces: AtomicUsize,
@@ -78,6 +82,7 @@ impl Drop for Garbage {
             Some(Contents::Kept(kept)) => drop(kept),
             None => {}
         }
+
         alloc::publish_thread();
         self.freed.pieces.fetch_add(self.size.pieces, Relaxed);
         self.freed.objects.fetch_add(self.size.objects, Relaxed);
@@ -85,21 +90,24 @@ impl Drop for Garbage {
     }
 }
 
-/// Garbage that waits for the helper thread, and counters.
+/// Collects garbage until the node takes it, and tracks how much is still to be freed.
 #[derive(Default)]
-pub(crate) struct Bin {
+pub(crate) struct GarbageBin {
+    /// The garbage that the node has not taken yet.
     waiting: Vec<Garbage>,
-    discarded: Size,
+    /// Running totals of all garbage ever created. Subtracting `freed` gives what is pending.
+    discarded: GarbageSize,
     freed: Arc<Freed>,
     /// The value of `freed.objects` at the last reset of the statistics.
     freed_before: usize,
 }
 
-impl Bin {
+impl GarbageBin {
     pub(crate) fn take(&mut self) -> Vec<Garbage> {
         std::mem::take(&mut self.waiting)
     }
 
+    /// Whether any garbage has not been freed yet.
     pub(crate) fn is_pending(&self) -> bool {
         self.discarded.pieces > self.freed.pieces.load(Relaxed)
     }
@@ -124,15 +132,17 @@ impl Bin {
         self.freed_before = self.freed.objects.load(Relaxed);
     }
 
-    pub(crate) fn discard_record(&mut self, record: Record, free: Free) {
+    pub(crate) fn discard_record(&mut self, record: Record, free: FreeMode) {
         if let Some(value) = record.into_boxed() {
             self.discard_value(value, free);
         }
     }
 
-    pub(crate) fn discard_value(&mut self, value: Value, free: Free) {
+    /// Frees a value now, or queues it for the background thread if that is requested and
+    /// worthwhile, or if the value is very large.
+    pub(crate) fn discard_value(&mut self, value: Value, free: FreeMode) {
         let effort = value.free_effort();
-        let lazily = free == Free::Lazily && effort > LAZYFREE_THRESHOLD;
+        let lazily = free == FreeMode::Lazily && effort > LAZYFREE_THRESHOLD;
         let bytes = value.heap_bytes();
         if lazily || effort > FREE_NOW_EFFORT_MAX || bytes > FREE_NOW_BYTES_MAX {
             self.push(Contents::Value(value), usize::from(lazily), bytes);
@@ -145,17 +155,17 @@ impl Bin {
     }
 
     /// Wraps whole tables with `keys` keys, so that the caller can decide who frees them.
-    pub(crate) fn wrap_tables(&mut self, tables: Tables, keys: usize, free: Free) -> Garbage {
-        let objects = if free == Free::Lazily { keys } else { 0 };
+    pub(crate) fn wrap_tables(&mut self, tables: Tables, keys: usize, free: FreeMode) -> Garbage {
+        let objects = if free == FreeMode::Lazily { keys } else { 0 };
         self.wrap(Contents::Tables(tables), objects, 0)
     }
 
     /// Discards whole tables with `keys` keys.
-    pub(crate) fn discard_tables(&mut self, tables: Tables, keys: usize, free: Free) {
+    pub(crate) fn discard_tables(&mut self, tables: Tables, keys: usize, free: FreeMode) {
         if tables.is_empty() {
             return;
         }
-        let lazily = free == Free::Lazily;
+        let lazily = free == FreeMode::Lazily;
         let records = || tables.iter().flat_map(|table| table.iter());
         if lazily
             || keys > FREE_NOW_EFFORT_MAX
@@ -171,8 +181,9 @@ impl Bin {
         self.waiting.push(garbage);
     }
 
+    /// Creates garbage and counts it as pending until it is dropped.
     fn wrap(&mut self, contents: Contents, objects: usize, bytes: usize) -> Garbage {
-        let size = Size { pieces: 1, objects, bytes };
+        let size = GarbageSize { pieces: 1, objects, bytes };
         self.discarded.pieces += 1;
         self.discarded.objects += objects;
         self.discarded.bytes += bytes;

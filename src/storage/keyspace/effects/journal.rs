@@ -1,47 +1,48 @@
-//! The journal lists all changes of keys. Client-side caching and the indexes read it after each
-//! command. While nobody listens, a change costs one comparison.
+//! The journal records which keys have changed. Client-side caching and the search indexes read it
+//! after each command. Without listeners, a change costs a single comparison.
 //!
-//! The keyspace notices when a key is set, moved or removed. It cannot notice a change through a
-//! reference to a value, so the handler calls [`Keyspace::report_edit`]. Builds with debug
-//! assertions check that (`dispatch/audit.rs`).
+//! The keyspace notices by itself when a key is set, moved or removed. It cannot see an edit made
+//! through a mutable reference to a value, so the handler must call [`Keyspace::report_edit`].
+//! Builds with debug assertions check this (`dispatch/audit.rs`).
 
 use bitflags::bitflags;
 
-use super::audit::{self, Use};
+use super::audit::{self, KeyAccess};
 use super::events::EventClass;
 use crate::keyspace::{Key, Keyspace};
 
-/// The memory in bytes that each list of the journal keeps between commands.
+/// The capacity in bytes that each buffer of the journal retains between commands.
 const KEPT_BYTES: usize = 16 * 1024;
 
+/// Who has changed a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
+pub enum ChangeCause {
     /// The running command.
     Command,
     /// The server itself: expiry, eviction, or a slot that has moved away.
     Server,
 }
 
+/// An entry of the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum KeyChange {
     /// A key was created, changed or removed.
-    Key {
-        db: usize,
-        cause: Cause,
-    },
-    /// A database has lost all its keys. It may have got others.
-    Cleared {
-        db: usize,
-    },
+    Key { db: usize, cause: ChangeCause },
+    /// All keys of a database were removed, and possibly replaced by others.
+    Cleared { db: usize },
+    /// Two databases were swapped.
     Swapped(usize, usize),
-    /// Other slots are hidden now.
+    /// The set of hidden slots, which are stored here but not served, has changed.
     Hidden,
 }
 
 bitflags! {
+    /// The readers of the journal.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct Listeners: u8 {
+        /// Client-side caching (CLIENT TRACKING).
         const TRACKING = 1;
+        /// Search indexes.
         const INDEXES = 1 << 1;
     }
 }
@@ -51,22 +52,22 @@ pub type EventName = (EventClass, &'static str);
 
 /// Changes, oldest first. A key may appear several times.
 #[derive(Debug, Default)]
-pub struct Changes {
+pub struct KeyChanges {
     /// The bytes of all keys, without separators.
     keys: Vec<u8>,
-    /// Each change with the end of its key.
-    list: Vec<(Change, usize)>,
+    /// Each change with the end offset of its key in `keys`.
+    list: Vec<(KeyChange, usize)>,
 }
 
-impl Changes {
-    /// Each change with its key. Only [`Change::Key`] has one.
-    pub fn iter(&self) -> impl Iterator<Item = (Change, &[u8])> {
+impl KeyChanges {
+    /// Iterates over the changes and their keys. The key is empty except for [`KeyChange::Key`].
+    pub fn iter(&self) -> impl Iterator<Item = (KeyChange, &[u8])> {
         let starts = std::iter::once(0).chain(self.list.iter().map(|&(_, end)| end));
         starts.zip(&self.list).map(|(start, &(change, end))| (change, &self.keys[start..end]))
     }
 
     #[cold]
-    fn push(&mut self, change: Change, key: &[u8]) {
+    fn push(&mut self, change: KeyChange, key: &[u8]) {
         self.keys.extend_from_slice(key);
         self.list.push((change, self.keys.len()));
     }
@@ -75,14 +76,15 @@ impl Changes {
         self.keys.clear();
         self.list.clear();
         self.keys.shrink_to(KEPT_BYTES);
-        self.list.shrink_to(KEPT_BYTES / size_of::<(Change, usize)>());
+        self.list.shrink_to(KEPT_BYTES / size_of::<(KeyChange, usize)>());
     }
 }
 
+/// The changes since the last call of [`Keyspace::take_changes`], and who wants them.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
     listeners: Listeners,
-    changes: Changes,
+    changes: KeyChanges,
 }
 
 impl Journal {
@@ -92,9 +94,9 @@ impl Journal {
     }
 
     #[inline]
-    pub(crate) fn note_key(&mut self, db: usize, key: &[u8], cause: Cause) {
-        if cause == Cause::Command {
-            audit::key(key, Use::Change);
+    pub(crate) fn note_key(&mut self, db: usize, key: &[u8], cause: ChangeCause) {
+        if cause == ChangeCause::Command {
+            audit::key(key, KeyAccess::Change);
         }
         audit::note_journaled(key);
         if self.has_listeners() {
@@ -103,22 +105,23 @@ impl Journal {
     }
 
     #[cold]
-    fn push_key(&mut self, db: usize, key: &[u8], cause: Cause) {
-        self.changes.push(Change::Key { db, cause }, key);
+    fn push_key(&mut self, db: usize, key: &[u8], cause: ChangeCause) {
+        self.changes.push(KeyChange::Key { db, cause }, key);
     }
 
-    /// These changes are rare, so they need no listener. An index from a file listens only when its
-    /// scan begins, but must follow an earlier SWAPDB.
-    pub(crate) fn note(&mut self, change: Change) {
+    /// Records a database-level change. These are rare, so they are recorded even without a
+    /// listener: an index loaded from a file only starts listening when its backfill begins, but
+    /// must still follow an earlier SWAPDB.
+    pub(crate) fn note(&mut self, change: KeyChange) {
         self.changes.push(change, b"");
     }
 }
 
-/// What a handler calls after a change. `count` is the number of changes for the save points. A
-/// command that counts none is not propagated.
+/// Functions that a handler calls after a change. `count` is added to the dirty counter, which
+/// drives the save points. A command that adds nothing to it is not propagated.
 impl Keyspace {
-    /// Reports a value that was changed through a reference. Breaks watches, writes the journal,
-    /// and publishes the event.
+    /// Reports a value that was edited through a reference: invalidates watches, writes the
+    /// journal, and emits the event.
     #[inline]
     pub fn report_edit(&mut self, db: usize, key: &Key<'_>, event: Option<EventName>, count: u64) {
         self.signal_modified(db, key);
@@ -138,7 +141,8 @@ impl Keyspace {
         fields: impl Iterator<Item = &'f [u8]>,
         count: u64,
     ) {
-        // Only this event can give a database its first field with an expiry.
+        // Update the index of hashes with expiring fields. While it is empty, only `hexpire` can
+        // add to it, so other events skip the lookup.
         if event == "hexpire" || !self.dbs[db].field_expiries().is_empty() {
             self.note_fields(db, key);
         }
@@ -146,24 +150,24 @@ impl Keyspace {
         self.effects.events.notify_fields(event, db, key.bytes, fields);
     }
 
-    /// Reports a change that the keyspace has made itself, as in [`Keyspace::set`]. Publishes the
-    /// event.
+    /// Reports a change made by a keyspace method such as [`Keyspace::set`], which has already
+    /// handled watches and the journal. Emits the event.
     #[inline]
     pub fn report_change(&mut self, db: usize, key: &Key<'_>, event: EventName, count: u64) {
         self.notify(event.0, event.1, db, key);
         self.dirty += count;
     }
 
-    /// Redis: signalModifiedKey.
+    /// Invalidates the watches of an edited key and writes the journal (Redis: signalModifiedKey).
     #[inline]
     pub(in crate::keyspace) fn signal_modified(&mut self, db: usize, key: &Key<'_>) {
         if !self.effects.watched.is_empty() {
             let exists = self.dbs[db].get(key).is_some();
             self.effects.watched.touch(db, key.bytes, exists);
         }
-        self.effects.journal.note_key(db, key.bytes, Cause::Command);
+        self.effects.journal.note_key(db, key.bytes, ChangeCause::Command);
         self.effects.local.note(db, key.bytes);
-        self.stamp_change(db, key);
+        self.record_change_time(db, key);
     }
 }
 
@@ -180,11 +184,12 @@ impl Keyspace {
 
     /// Empties the journal. The caller must pass the result to all listeners, and then to
     /// [`Keyspace::recycle_changes`].
-    pub fn take_changes(&mut self) -> Changes {
+    pub fn take_changes(&mut self) -> KeyChanges {
         std::mem::take(&mut self.effects.journal.changes)
     }
 
-    pub fn recycle_changes(&mut self, mut taken: Changes) {
+    /// Gives the buffers back to the journal, so that their allocations are reused.
+    pub fn recycle_changes(&mut self, mut taken: KeyChanges) {
         assert!(!self.has_changes(), "listeners change no keys");
         taken.clear();
         self.effects.journal.changes = taken;

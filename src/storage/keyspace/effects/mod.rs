@@ -1,9 +1,9 @@
-//! The side effects of changed keys: statistics, events, broken watches, client-side caches,
-//! waiting clients, and memory to free. The keyspace adds them. The core takes them after each
-//! command.
+//! The side effects of changing keys: statistics, keyspace events, WATCH and client-side cache
+//! invalidation, waking blocked clients, and freeing memory. The keyspace collects them, and the
+//! node drains them after each command.
 //!
-//! Each kind of effect has its own type and file. `audit.rs` checks in debug builds that a command
-//! uses only the keys that it declares, and reports its changes.
+//! Each kind of effect has its own type and file. In debug builds, `audit.rs` checks that a command
+//! uses only the keys that it declares and that it reports its changes.
 
 pub mod audit;
 pub mod deletions;
@@ -15,15 +15,15 @@ pub mod watched;
 
 use self::deletions::Deletions;
 use self::events::{EventClass, Events};
-use self::garbage::{Bin, Free};
-use self::journal::{Cause, Journal};
+use self::garbage::{FreeMode, GarbageBin};
+use self::journal::{ChangeCause, Journal};
 use self::waiting::Waiting;
 use self::watched::Watched;
 use super::Key;
 use super::expiry::local::LocalKeys;
-use crate::value::{Record, Type};
+use crate::value::{Record, ValueType};
 
-/// Counters of INFO that the keyspace keeps.
+/// The INFO counters that the keyspace maintains.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct KeyspaceStats {
     /// Reads of existing keys.
@@ -54,11 +54,17 @@ pub struct KeyspaceStats {
 pub(super) struct Effects {
     pub(super) stats: KeyspaceStats,
     pub(super) events: Events,
+    /// The keys that clients WATCH.
     pub(super) watched: Watched,
+    /// The changed keys, for client-side caching and search indexes.
     pub(super) journal: Journal,
+    /// The keys that clients have written to a writable replica, which must expire them itself.
     pub(super) local: LocalKeys,
+    /// The clients that are blocked on keys.
     pub(super) waiting: Waiting,
-    pub(super) bin: Bin,
+    /// Removed data for the background thread to free.
+    pub(super) bin: GarbageBin,
+    /// The server's own removals, which must be propagated to replicas and the AOF.
     pub(super) deletions: Deletions,
     pub(super) lazy: LazyFree,
     pub(super) removals: RemovalTimer,
@@ -93,13 +99,13 @@ impl RemovalTimer {
     }
 }
 
-/// Whether the helper thread frees expired, evicted and overwritten values.
+/// Whether expired, evicted and overwritten values are freed lazily.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LazyFree {
-    pub expire: Free,
-    pub eviction: Free,
+    pub expire: FreeMode,
+    pub eviction: FreeMode,
     /// lazyfree-lazy-server-del: values that a command overwrites.
-    pub server_del: Free,
+    pub server_del: FreeMode,
 }
 
 impl Effects {
@@ -111,24 +117,24 @@ impl Effects {
             journal: Journal::default(),
             local: LocalKeys::default(),
             waiting: Waiting::new(databases),
-            bin: Bin::default(),
+            bin: GarbageBin::default(),
             deletions: Deletions::default(),
             lazy: LazyFree::default(),
             removals: RemovalTimer::default(),
         }
     }
 
-    /// Notes that the running command has changed a key. `exists` means that the key still exists
-    /// (Redis: signalModifiedKey).
+    /// Records that the running command has changed a key. `exists` says whether the key still
+    /// exists (Redis: signalModifiedKey).
     #[inline]
     pub(super) fn touch(&mut self, db: usize, key: &[u8], exists: bool) {
-        self.touch_by(Cause::Command, db, key, exists);
+        self.touch_by(ChangeCause::Command, db, key, exists);
         self.local.note(db, key);
     }
 
     /// Does the same as [`Effects::touch`] for a change with any cause.
     #[inline]
-    pub(super) fn touch_by(&mut self, cause: Cause, db: usize, key: &[u8], exists: bool) {
+    pub(super) fn touch_by(&mut self, cause: ChangeCause, db: usize, key: &[u8], exists: bool) {
         self.watched.touch(db, key, exists);
         self.journal.note_key(db, key, cause);
     }
@@ -136,26 +142,30 @@ impl Effects {
     /// Handles all side effects of an expired record that was removed.
     pub(super) fn expired(&mut self, db: usize, key: &Key<'_>, record: Record) {
         self.waiting.key_was(db, key.bytes, record.kind());
+
         let started_us = self.removals.start();
         self.bin.discard_record(record, self.lazy.expire);
         self.deletions.key(db, key.bytes, self.lazy.expire);
         let elapsed_us = self.removals.elapsed_us(started_us);
         let slowest = &mut self.removals.slowest;
         slowest.expired_us = slowest.expired_us.max(elapsed_us);
+
         self.events.notify(EventClass::EXPIRED, "expired", db, key.bytes);
-        self.touch_by(Cause::Server, db, key.bytes, false);
+        self.touch_by(ChangeCause::Server, db, key.bytes, false);
         self.stats.expired_keys += 1;
     }
 
     /// Handles all side effects of an evicted record that was removed.
     pub(super) fn evicted(&mut self, db: usize, key: &Key<'_>, record: Record) {
         self.waiting.key_was(db, key.bytes, record.kind());
+
         let started_us = self.removals.start();
         self.bin.discard_record(record, self.lazy.eviction);
         let elapsed_us = self.removals.elapsed_us(started_us);
         let slowest = &mut self.removals.slowest;
         slowest.evicted_us = slowest.evicted_us.max(elapsed_us);
-        self.touch_by(Cause::Server, db, key.bytes, false);
+
+        self.touch_by(ChangeCause::Server, db, key.bytes, false);
         self.deletions.key(db, key.bytes, self.lazy.eviction);
         self.events.notify(EventClass::EVICTED, "evicted", db, key.bytes);
         self.stats.evicted_keys += 1;
@@ -171,13 +181,13 @@ impl Effects {
         self.watched.touch(db, key.bytes, false);
     }
 
-    /// Handles a key that was overwritten, possibly with another type. Clients that wait for the
-    /// new type are woken. In Redis, they continue to wait although the key exists.
+    /// Handles a key that was overwritten, possibly with another type. Wakes clients that wait for
+    /// the new type, unlike Redis, where they stay blocked although the key exists.
     #[cold]
-    pub(super) fn retyped(&mut self, db: usize, key: &Key<'_>, was: Type, is: Type) {
-        self.waiting.key_was(db, key.bytes, was);
-        if was != is {
-            self.waiting.key_is(db, key.bytes, is);
+    pub(super) fn retyped(&mut self, db: usize, key: &Key<'_>, old: ValueType, new: ValueType) {
+        self.waiting.key_was(db, key.bytes, old);
+        if old != new {
+            self.waiting.key_is(db, key.bytes, new);
         }
     }
 }

@@ -1,7 +1,9 @@
-//! Tracks the clients that wait for keys, in order of arrival. Also tracks which keys have become
-//! ready for them. The keyspace reports every added or removed key. If no client waits, a report
-//! costs one comparison. `dispatch::blocked` takes the ready keys and runs the waiting commands
-//! again. This module uses no commands, timeouts or connections.
+//! Tracks clients that are blocked on keys (BLPOP, XREAD, ...), in order of arrival, and the keys
+//! that have become ready for them.
+//!
+//! The keyspace reports every added or removed key here, which costs a single comparison if no
+//! client is blocked. `dispatch::blocked` takes the ready keys and runs the blocked commands again.
+//! Commands, timeouts and connections are not this module's concern.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -10,11 +12,13 @@ use std::sync::Arc;
 use base::alloc::fitted_capacity;
 
 use crate::data::hashtable::{Entry, Map};
-use crate::value::Type;
+use crate::value::ValueType;
 
+/// Identifies a blocked client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct WaiterId(pub u64);
 
+/// What a blocked client is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitFor {
     List,
@@ -26,14 +30,14 @@ pub enum WaitFor {
     Group,
 }
 
-const KINDS: usize = 3;
+const TYPE_COUNT: usize = 3;
 
 impl WaitFor {
     #[inline]
-    fn kind(self) -> Kind {
+    fn kind(self) -> TypeIndex {
         match self {
-            WaitFor::List => Kind(0),
-            WaitFor::SortedSet => Kind(1),
+            WaitFor::List => LIST,
+            WaitFor::SortedSet => SORTED_SET,
             WaitFor::Stream | WaitFor::Group => STREAM,
         }
     }
@@ -41,18 +45,20 @@ impl WaitFor {
 
 /// A type that a client can wait for, as an index into arrays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Kind(usize);
+struct TypeIndex(usize);
 
-const STREAM: Kind = Kind(2);
+const LIST: TypeIndex = TypeIndex(0);
+const SORTED_SET: TypeIndex = TypeIndex(1);
+const STREAM: TypeIndex = TypeIndex(2);
 
-impl Kind {
+impl TypeIndex {
     #[inline]
-    fn of(kind: Type) -> Option<Self> {
+    fn of(kind: ValueType) -> Option<Self> {
         match kind {
-            Type::List => Some(Kind(0)),
-            Type::Zset => Some(Kind(1)),
-            Type::Stream => Some(STREAM),
-            Type::String | Type::Set | Type::Hash | Type::Extension(_) => None,
+            ValueType::List => Some(LIST),
+            ValueType::Zset => Some(SORTED_SET),
+            ValueType::Stream => Some(STREAM),
+            ValueType::String | ValueType::Set | ValueType::Hash | ValueType::Extension(_) => None,
         }
     }
 }
@@ -71,14 +77,16 @@ pub struct ReadyKey {
 /// The progress of serving the clients of a ready key. Clients that begin to wait meanwhile are
 /// skipped. This includes served clients that block again.
 #[derive(Clone, Copy, Debug)]
-pub struct Serving {
+pub struct WaiterCursor {
+    /// The lowest ticket that has not been served yet.
     from: Ticket,
+    /// The first ticket that was issued after serving began.
     until: Ticket,
 }
 
 /// An entry of a client in a queue.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct QueueEntry {
     client: WaiterId,
     wait_for: WaitFor,
 }
@@ -95,6 +103,7 @@ struct Queue {
     len: usize,
     /// The number of entries with `WaitFor::Group`.
     groups: usize,
+    /// Whether the key is in `Waiting::ready`, so that it is not queued twice.
     ready: bool,
 }
 
@@ -104,6 +113,7 @@ impl Entry for Queue {
     }
 }
 
+/// A blocked client and the keys that it waits for.
 #[derive(Debug)]
 struct Waiter {
     ticket: Ticket,
@@ -121,13 +131,14 @@ struct Waiter {
 pub(crate) struct Waiting {
     /// The index is the database.
     queues: Vec<Map<Queue>>,
-    /// The entries of all queues. Most queues have one entry, so a tree for each would waste
-    /// memory. The order by type spares skipping the clients that wait for other types.
-    places: BTreeMap<(QueueId, Kind, Ticket), Place>,
+    /// The entries of all queues, in one tree. Most queues have a single entry, so a tree per queue
+    /// would waste memory. Ordering by type avoids having to skip clients that wait for other
+    /// types.
+    queue_entries: BTreeMap<(QueueId, TypeIndex, Ticket), QueueEntry>,
     last_queue: QueueId,
     waiters: BTreeMap<WaiterId, Waiter>,
     /// The number of clients for each type.
-    counts: [usize; KINDS],
+    counts: [usize; TYPE_COUNT],
     /// The number of queues with a `WaitFor::Group` entry.
     group_queues: usize,
     /// The ready keys, oldest first.
@@ -139,10 +150,10 @@ impl Waiting {
     pub(crate) fn new(databases: usize) -> Self {
         Waiting {
             queues: (0..databases).map(|_| Map::default()).collect(),
-            places: BTreeMap::new(),
+            queue_entries: BTreeMap::new(),
             last_queue: QueueId(0),
             waiters: BTreeMap::new(),
-            counts: [0; KINDS],
+            counts: [0; TYPE_COUNT],
             group_queues: 0,
             ready: VecDeque::new(),
             next_ticket: Ticket(1),
@@ -165,17 +176,19 @@ impl Waiting {
         self.stop(client);
         let ticket = self.next_ticket;
         self.next_ticket.0 += 1;
+
         let mut distinct = Vec::with_capacity(keys.size_hint().0);
         for key in keys {
             let queue = self.queues[db].get_or_insert_with(key, || {
                 self.last_queue.0 += 1;
                 Queue { id: self.last_queue, key: key.into(), len: 0, groups: 0, ready: false }
             });
-            let place = Place { client, wait_for };
-            if self.places.insert((queue.id, wait_for.kind(), ticket), place).is_some() {
+            let entry = QueueEntry { client, wait_for };
+            if self.queue_entries.insert((queue.id, wait_for.kind(), ticket), entry).is_some() {
                 // The command has named this key twice.
                 continue;
             }
+
             if wait_for == WaitFor::Group {
                 queue.groups += 1;
                 self.group_queues += usize::from(queue.groups == 1);
@@ -183,6 +196,7 @@ impl Waiting {
             queue.len += 1;
             distinct.push(Arc::clone(&queue.key));
         }
+
         self.counts[wait_for.kind().0] += 1;
         self.waiters.insert(client, Waiter { ticket, wait_for, db, keys: distinct });
     }
@@ -195,7 +209,7 @@ impl Waiting {
         self.counts[wait_for.kind().0] -= 1;
         for key in keys {
             let queue = self.queues[db].get_mut(&key).expect("an awaited key has a queue");
-            self.places.remove(&(queue.id, wait_for.kind(), ticket));
+            self.queue_entries.remove(&(queue.id, wait_for.kind(), ticket));
             queue.len -= 1;
             if wait_for == WaitFor::Group {
                 queue.groups -= 1;
@@ -209,27 +223,29 @@ impl Waiting {
 
     /// Notes that a key of type `kind` was created or extended (Redis: signalKeyAsReady).
     #[inline]
-    pub(crate) fn key_is(&mut self, db: usize, key: &[u8], kind: Type) {
+    pub(crate) fn key_is(&mut self, db: usize, key: &[u8], kind: ValueType) {
         if !self.is_empty() {
-            self.note(db, key, kind, false);
+            self.mark_ready(db, key, kind, false);
         }
     }
 
     /// Notes that a key of type `kind` was removed (Redis: signalDeletedKeyAsReady).
     #[inline]
-    pub(crate) fn key_was(&mut self, db: usize, key: &[u8], kind: Type) {
+    pub(crate) fn key_was(&mut self, db: usize, key: &[u8], kind: ValueType) {
         if self.group_queues > 0 {
-            self.note(db, key, kind, true);
+            self.mark_ready(db, key, kind, true);
         }
     }
 
+    /// Queues a key as ready if clients may be waiting for this type. A key that was `removed` only
+    /// concerns XREADGROUP.
     #[cold]
-    fn note(&mut self, db: usize, key: &[u8], kind: Type, gone: bool) {
-        let awaited = Kind::of(kind).is_some_and(|kind| self.counts[kind.0] > 0);
+    fn mark_ready(&mut self, db: usize, key: &[u8], kind: ValueType, removed: bool) {
+        let awaited = TypeIndex::of(kind).is_some_and(|kind| self.counts[kind.0] > 0);
         if awaited
             && let Some(queue) = self.queues[db].get_mut(key)
             && !queue.ready
-            && (!gone || queue.groups > 0)
+            && (!removed || queue.groups > 0)
         {
             queue.ready = true;
             self.ready.push_back(ReadyKey { db, key: key.into() });
@@ -240,46 +256,49 @@ impl Waiting {
     fn entries(
         &self,
         queue: &Queue,
-        kind: Kind,
+        kind: TypeIndex,
         tickets: Range<Ticket>,
-    ) -> impl Iterator<Item = (Ticket, Place)> {
+    ) -> impl Iterator<Item = (Ticket, QueueEntry)> {
         let range = (queue.id, kind, tickets.start)..(queue.id, kind, tickets.end);
-        self.places.range(range).map(|(&(.., ticket), &place)| (ticket, place))
+        self.queue_entries.range(range).map(|(&(.., ticket), &entry)| (ticket, entry))
     }
 
     /// Returns the ticket of the client that has waited longest.
     fn first(&self, queue: &Queue) -> Option<Ticket> {
-        let first_of = |kind| self.entries(queue, Kind(kind), Ticket(0)..self.next_ticket).next();
-        (0..KINDS).filter_map(first_of).map(|(ticket, _)| ticket).min()
+        let first_of =
+            |kind| self.entries(queue, TypeIndex(kind), Ticket(0)..self.next_ticket).next();
+        (0..TYPE_COUNT).filter_map(first_of).map(|(ticket, _)| ticket).min()
     }
 
-    /// Must be called before a whole database is emptied or swapped. `look` returns the old and the
-    /// new type of a key.
+    /// Must be called before a whole database is emptied or swapped. `types_of` returns the old and
+    /// the new type of a key.
     pub(crate) fn replaced(
         &mut self,
         db: usize,
-        mut look: impl FnMut(&[u8]) -> (Option<Type>, Option<Type>),
+        mut types_of: impl FnMut(&[u8]) -> (Option<ValueType>, Option<ValueType>),
     ) {
         if self.is_empty() {
             return;
         }
-        let mut found = Vec::new();
+
+        let mut affected = Vec::new();
         for queue in self.queues[db].iter() {
-            let types = look(&queue.key);
+            let types = types_of(&queue.key);
             if types != (None, None) {
-                found.push(((self.first(queue), queue.id), Arc::clone(&queue.key), types));
+                affected.push(((self.first(queue), queue.id), Arc::clone(&queue.key), types));
             }
         }
+
         // The keys of the clients that have waited longest come first.
-        found.sort_unstable_by_key(|&(age, ..)| age);
-        for (_, key, (was, is)) in found {
-            if let Some(kind) = is {
-                self.note(db, &key, kind, false);
+        affected.sort_unstable_by_key(|&(age, ..)| age);
+        for (_, key, (old_type, new_type)) in affected {
+            if let Some(kind) = new_type {
+                self.mark_ready(db, &key, kind, false);
             }
-            if was != is
-                && let Some(kind) = was
+            if old_type != new_type
+                && let Some(kind) = old_type
             {
-                self.note(db, &key, kind, true);
+                self.mark_ready(db, &key, kind, true);
             }
         }
     }
@@ -290,33 +309,37 @@ impl Waiting {
     }
 
     /// Takes the key that became ready first. From now on it can become ready again.
-    pub(crate) fn take_ready(&mut self) -> Option<(ReadyKey, Serving)> {
+    pub(crate) fn take_ready(&mut self) -> Option<(ReadyKey, WaiterCursor)> {
         let ready = self.ready.pop_front()?;
         self.ready.shrink_to(fitted_capacity(self.ready.len(), self.ready.capacity()));
         if let Some(queue) = self.queues[ready.db].get_mut(&ready.key) {
             queue.ready = false;
         }
-        Some((ready, Serving { from: Ticket(0), until: self.next_ticket }))
+        Some((ready, WaiterCursor { from: Ticket(0), until: self.next_ticket }))
     }
 
-    /// Returns the next client to serve. `now` is the current type of the key.
+    /// Returns the next client to serve. `current_type` is `None` if the key no longer exists.
     pub(crate) fn next(
         &self,
         ready: &ReadyKey,
-        serving: &mut Serving,
-        now: Option<Type>,
+        cursor: &mut WaiterCursor,
+        current_type: Option<ValueType>,
     ) -> Option<WaiterId> {
-        let (queue, now) = (self.queues[ready.db].get(&ready.key)?, now.and_then(Kind::of));
-        let entries = |kind| self.entries(queue, kind, serving.from..serving.until);
-        let of_kind = now.and_then(|kind| entries(kind).next());
-        let of_group = if now == Some(STREAM) || queue.groups == 0 {
+        let queue = self.queues[ready.db].get(&ready.key)?;
+        let current = current_type.and_then(TypeIndex::of);
+        let entries = |kind| self.entries(queue, kind, cursor.from..cursor.until);
+
+        let of_kind = current.and_then(|kind| entries(kind).next());
+        // XREADGROUP is also woken when its stream is removed, so that it can fail.
+        let of_group = if current == Some(STREAM) || queue.groups == 0 {
             None
         } else {
-            entries(STREAM).find(|(_, place)| place.wait_for == WaitFor::Group)
+            entries(STREAM).find(|(_, entry)| entry.wait_for == WaitFor::Group)
         };
-        let (ticket, place) = of_kind.into_iter().chain(of_group).min_by_key(|it| it.0)?;
-        serving.from = Ticket(ticket.0 + 1);
-        Some(place.client)
+
+        let (ticket, entry) = of_kind.into_iter().chain(of_group).min_by_key(|entry| entry.0)?;
+        cursor.from = Ticket(ticket.0 + 1);
+        Some(entry.client)
     }
 
     /// Returns the number of keys with waiting clients, and how many of these keys have a

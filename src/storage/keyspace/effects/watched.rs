@@ -1,15 +1,17 @@
-//! WATCH: the watched keys of each client, and the clients whose transaction must fail. The
-//! keyspace reports every changed key. If no client watches keys, a report costs one comparison.
-//! Before EXEC, the keyspace checks for expired keys, too.
+//! WATCH: tracks the keys that each client watches, and which clients' transactions must fail.
+//!
+//! The keyspace reports every changed key here, which costs a single comparison if nothing is
+//! watched. Before EXEC, it also checks whether a watched key has expired.
 
 use std::collections::BTreeMap;
 
+/// Identifies a client that watches keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WatcherId(pub u64);
 
 /// The state of a key at the time of WATCH.
 #[derive(Clone, Copy, Debug)]
-struct Mark {
+struct Watch {
     /// Whether the key had already expired. If so, its removal does not count as a change.
     expired: bool,
 }
@@ -24,21 +26,25 @@ pub(crate) struct Replacement {
 }
 
 /// The clients that watch a key.
-type Marks = BTreeMap<WatcherId, Mark>;
+type Watches = BTreeMap<WatcherId, Watch>;
 
+/// The WATCH state of one client.
 #[derive(Debug, Default)]
 struct Watcher {
+    /// The watched keys with their databases. Empty once the watcher is dirty.
     keys: Vec<(usize, Box<[u8]>)>,
+    /// Whether a watched key has changed, so that EXEC must fail.
     dirty: bool,
 }
 
 /// All watched keys and their watchers.
 ///
-/// Invariant: `marks[db][key]` has an entry for a client exactly if `watchers[client].keys`
+/// Invariant: `watches[db][key]` has an entry for a client exactly if `watchers[client].keys`
 /// contains `(db, key)`. No inner map is empty.
 #[derive(Debug)]
 pub(crate) struct Watched {
-    marks: Vec<BTreeMap<Box<[u8]>, Marks>>,
+    /// For each database, the clients that watch each key.
+    watches: Vec<BTreeMap<Box<[u8]>, Watches>>,
     watchers: BTreeMap<WatcherId, Watcher>,
     /// The number of dirty watchers.
     dirty: usize,
@@ -46,7 +52,7 @@ pub(crate) struct Watched {
 
 impl Watched {
     pub(crate) fn new(databases: usize) -> Self {
-        Watched { marks: vec![BTreeMap::new(); databases], watchers: BTreeMap::new(), dirty: 0 }
+        Watched { watches: vec![BTreeMap::new(); databases], watchers: BTreeMap::new(), dirty: 0 }
     }
 
     #[inline]
@@ -60,11 +66,12 @@ impl Watched {
         if watcher.dirty {
             return;
         }
-        let marks = self.marks[db].entry(key.into()).or_default();
-        if marks.contains_key(&client) {
+
+        let watches = self.watches[db].entry(key.into()).or_default();
+        if watches.contains_key(&client) {
             return;
         }
-        marks.insert(client, Mark { expired });
+        watches.insert(client, Watch { expired });
         watcher.keys.push((db, key.into()));
     }
 
@@ -72,16 +79,16 @@ impl Watched {
     pub(crate) fn unwatch_all(&mut self, client: WatcherId) {
         if let Some(watcher) = self.watchers.remove(&client) {
             self.dirty -= usize::from(watcher.dirty);
-            self.forget_marks(client, &watcher.keys);
+            self.remove_watches(client, &watcher.keys);
         }
     }
 
-    fn forget_marks(&mut self, client: WatcherId, keys: &[(usize, Box<[u8]>)]) {
+    fn remove_watches(&mut self, client: WatcherId, keys: &[(usize, Box<[u8]>)]) {
         for (db, key) in keys {
-            if let Some(marks) = self.marks[*db].get_mut(key) {
-                marks.remove(&client);
-                if marks.is_empty() {
-                    self.marks[*db].remove(key);
+            if let Some(watches) = self.watches[*db].get_mut(key) {
+                watches.remove(&client);
+                if watches.is_empty() {
+                    self.watches[*db].remove(key);
                 }
             }
         }
@@ -96,8 +103,8 @@ impl Watched {
     pub(crate) fn fresh_keys(&self, client: WatcherId) -> impl Iterator<Item = (usize, &[u8])> {
         let keys = self.watchers.get(&client).map_or(&[][..], |watcher| &watcher.keys[..]);
         keys.iter().map(|(db, key)| (*db, &**key)).filter(move |(db, key)| {
-            let marks = self.marks[*db].get(*key);
-            marks.and_then(|marks| marks.get(&client)).is_some_and(|mark| !mark.expired)
+            let watches = self.watches[*db].get(*key);
+            watches.and_then(|watches| watches.get(&client)).is_some_and(|watch| !watch.expired)
         })
     }
 
@@ -110,39 +117,41 @@ impl Watched {
     #[inline]
     pub(crate) fn touch(&mut self, db: usize, key: &[u8], exists: bool) {
         if !self.watchers.is_empty() {
-            self.touch_marks(db, key, exists);
+            self.touch_watches(db, key, exists);
         }
     }
 
-    fn touch_marks(&mut self, db: usize, key: &[u8], exists: bool) {
-        let Some(marks) = self.marks[db].get_mut(key) else { return };
+    fn touch_watches(&mut self, db: usize, key: &[u8], exists: bool) {
+        let Some(watches) = self.watches[db].get_mut(key) else { return };
         let mut dirty = Vec::new();
-        for (client, mark) in marks {
-            if !mark.expired {
+        for (client, watch) in watches {
+            if !watch.expired {
                 dirty.push(*client);
             } else if !exists {
                 // The key had already expired when the client called WATCH. So its removal is not a
                 // change, but creating the key again is one.
-                mark.expired = false;
+                watch.expired = false;
             }
         }
         self.break_transactions(&dirty);
     }
 
-    /// Notes that a database is emptied or swapped (Redis: touchAllWatchedKeysInDb). `look` returns
-    /// the old and the new state of a key.
-    pub(crate) fn touch_all(&mut self, db: usize, mut look: impl FnMut(&[u8]) -> Replacement) {
+    /// Handles a database being emptied or swapped (Redis: touchAllWatchedKeysInDb). `state_of`
+    /// returns the old and the new state of a key.
+    pub(crate) fn touch_all(&mut self, db: usize, mut state_of: impl FnMut(&[u8]) -> Replacement) {
         let mut dirty = Vec::new();
-        for (key, marks) in &mut self.marks[db] {
-            let key = look(key);
+        for (key, watches) in &mut self.watches[db] {
+            let key = state_of(key);
             if !key.existed && !key.exists {
                 continue;
             }
-            for (client, mark) in marks {
-                match (mark.expired, key.exists) {
-                    (true, false) => mark.expired = false,
+            for (client, watch) in watches {
+                // Replacing one logically missing key (absent or expired) by another is not a
+                // change.
+                match (watch.expired, key.exists) {
+                    (true, false) => watch.expired = false,
                     (true, true) if key.expired => {}
-                    (false, true) if !key.existed && key.expired => mark.expired = true,
+                    (false, true) if !key.existed && key.expired => watch.expired = true,
                     _ => dirty.push(*client),
                 }
             }
@@ -150,8 +159,9 @@ impl Watched {
         self.break_transactions(&dirty);
     }
 
+    /// Returns the number of clients that still watch keys, and the number of watched keys.
     pub(crate) fn totals(&self) -> (usize, usize) {
-        (self.watchers.len() - self.dirty, self.marks.iter().map(BTreeMap::len).sum())
+        (self.watchers.len() - self.dirty, self.watches.iter().map(BTreeMap::len).sum())
     }
 
     /// Makes the transactions of these clients fail. Their watches are no longer needed.
@@ -161,7 +171,7 @@ impl Watched {
             self.dirty += usize::from(!watcher.dirty);
             watcher.dirty = true;
             let keys = std::mem::take(&mut watcher.keys);
-            self.forget_marks(*client, &keys);
+            self.remove_watches(*client, &keys);
         }
     }
 }
@@ -185,14 +195,14 @@ mod tests {
         assert!(!watched.is_dirty(A));
         watched.touch(0, b"k", true);
         assert!(watched.is_dirty(A) && !watched.is_dirty(B));
-        assert!(watched.marks[0].is_empty() && watched.count(A) == 0);
+        assert!(watched.watches[0].is_empty() && watched.count(A) == 0);
         watched.watch(A, 0, b"z", false);
         assert_eq!(watched.count(A), 0);
         assert_eq!(watched.totals(), (1, 1));
         watched.unwatch_all(A);
         assert_eq!(watched.totals(), (1, 1));
         watched.unwatch_all(B);
-        assert!(watched.is_empty() && watched.marks.iter().all(BTreeMap::is_empty));
+        assert!(watched.is_empty() && watched.watches.iter().all(BTreeMap::is_empty));
     }
 
     #[test]

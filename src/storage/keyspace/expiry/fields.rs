@@ -1,20 +1,22 @@
-//! The expiry of hash fields. Each database lists its hashes with fields that expire, ordered by
-//! their earliest field expiry. The databases update the list when records are added or removed.
-//! Commands report changed fields. Without fields that expire, the lists are empty and cost almost
-//! no time.
+//! Hash field expiry (HEXPIRE).
+//!
+//! Each database keeps an index of its hashes with expiring fields, ordered by their earliest field
+//! expiry. The database updates the index when records are added or removed; commands must report
+//! fields that they edit. If no field has an expiry, the index is empty and costs almost nothing.
 
 use base::limits::FIELDS_EXPIRED_PER_STEP;
 
 use crate::data::deadlines::Deadlines;
 use crate::keyspace::effects::events::EventClass;
-use crate::keyspace::effects::journal::Cause;
+use crate::keyspace::effects::journal::ChangeCause;
 use crate::keyspace::tables::slot_table::Probe;
 use crate::keyspace::{ExpireMode, Key, Keyspace, Slot};
 use crate::value::{Record, ValueRef};
 
-/// The hashes with fields that expire. A hint is the slot of a key, and the low bits of its hash.
+/// The hashes with expiring fields. Instead of a copy of the key, each entry stores a hint for
+/// finding it: its slot and the low bits of its hash.
 ///
-/// Invariant: each hash of the database is listed with its `Hash::listed_at`.
+/// Invariant: each hash in the database is indexed under its `Hash::listed_at`.
 pub(crate) type ExpiringHashes = Deadlines<(Slot, u32)>;
 
 /// Returns the earliest field expiry of a record.
@@ -61,22 +63,26 @@ impl Keyspace {
                 self.expire_fields_if_due(db, key);
             }
             if self.dbs[db].has_due_fields(key, self.now_ms) {
-                fields.for_each(|field| self.expire_field(db, key, field));
+                for field in fields {
+                    self.expire_field(db, key, field);
+                }
             }
         }
     }
 
+    /// Removes one field if it has expired, with all side effects.
     fn expire_field(&mut self, db: usize, key: &Key<'_>, field: &[u8]) {
         let clock = self.expiry_clock();
         let Some(mut record) = self.lookup_again(db, key) else { return };
         if !record.expire_field(field, clock) {
             return;
         }
+
         let emptied = matches!(record.value(), ValueRef::Hash(hash) if hash.is_empty());
         self.effects.deletions.fields(db, key.bytes, vec![field.into()]);
         self.effects.stats.expired_subkeys += 1;
         self.effects.events.notify_fields("hexpired", db, key.bytes, [field].into_iter());
-        self.effects.touch_by(Cause::Server, db, key.bytes, true);
+        self.effects.touch_by(ChangeCause::Server, db, key.bytes, true);
         if emptied {
             self.remove_emptied(db, key);
         }
@@ -84,12 +90,13 @@ impl Keyspace {
 
     /// Removes a hash whose last field has expired. The logged HDEL removes the key, too.
     fn remove_emptied(&mut self, db: usize, key: &Key<'_>) {
-        if let Some(record) = self.extract(db, key, Cause::Server) {
+        if let Some(record) = self.extract(db, key, ChangeCause::Server) {
             self.effects.bin.discard_record(record, self.effects.lazy.expire);
             self.effects.events.notify(EventClass::GENERIC, "del", db, key.bytes);
         }
     }
 
+    /// Removes one batch of expired fields, or all of them if [`Keyspace::logs_shown_expiry`].
     fn expire_fields_if_due(&mut self, db: usize, key: &Key<'_>) {
         while self.dbs[db].has_due_fields(key, self.now_ms) {
             let before = self.effects.stats.expired_subkeys;
@@ -113,18 +120,23 @@ impl Keyspace {
         let Keyspace { dbs, effects, snapshot, .. } = self;
         let mut record = match dbs[db].probe(key, now_ms, snapshot) {
             Probe::Live(record) => record,
-            Probe::Expired(removable) => return effects.expired(db, key, removable.remove()),
+            Probe::Expired(removable) => {
+                effects.expired(db, key, removable.remove());
+                return;
+            }
             Probe::Vacant => return,
         };
+
         let (due, emptied) = record.expire_fields(now_ms, FIELDS_EXPIRED_PER_STEP);
         if due.is_empty() {
             return;
         }
+
         effects.stats.expired_subkeys += due.len() as u64;
         effects.events.notify_fields("hexpired", db, key.bytes, due.iter().map(AsRef::as_ref));
         effects.deletions.fields(db, key.bytes, due);
-        effects.touch_by(Cause::Server, db, key.bytes, true);
-        self.stamp_change(db, key);
+        effects.touch_by(ChangeCause::Server, db, key.bytes, true);
+        self.record_change_time(db, key);
         if emptied {
             self.remove_emptied(db, key);
         }
@@ -137,18 +149,21 @@ impl Keyspace {
         db: usize,
         time_is_up: impl Fn() -> bool,
     ) -> bool {
-        let mut passed = 0;
-        while let Some(due) = self.dbs[db].field_expiries().get(passed)
+        // The number of index entries to pass over, because their slots are hidden.
+        let mut skipped = 0;
+        while let Some(due) = self.dbs[db].field_expiries().get(skipped)
             && due.at_ms < self.now_ms
         {
             let before = self.effects.stats.expired_subkeys;
             if self.is_hidden(due.hint.0) {
-                // The hash stays in the list. The next cycle tries it again.
-                passed += 1;
+                // This node does not serve the slot (`hidden.rs`), so the hash stays in the index.
+                // The next cycle tries it again.
+                skipped += 1;
             } else {
                 let name = self.dbs[db].listed_hash(due).key().to_vec();
                 self.expire_fields(db, &self.key(&name));
             }
+
             let stats = &mut self.effects.stats;
             stats.expired_subkeys_active += stats.expired_subkeys - before;
             if time_is_up() {

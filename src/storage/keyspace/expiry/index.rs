@@ -1,4 +1,5 @@
-//! Lists of keys that need work at a certain time. Used for streams and for a writable replica.
+//! A schedule of keys that need attention at a certain time. Used for the idempotent IDs of streams
+//! and for keys written to a writable replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -40,9 +41,9 @@ impl ExpiryIndex {
         }
     }
 
-    /// Returns the first entry after `passed`, if its time is over.
-    pub(crate) fn next_due(&self, passed: Option<&Entry>, now_ms: i64) -> Option<&Entry> {
-        let start = passed.map_or(Unbounded, Excluded);
+    /// Returns the first entry after `after` (or the very first), if it is due.
+    pub(crate) fn next_due(&self, after: Option<&Entry>, now_ms: i64) -> Option<&Entry> {
+        let start = after.map_or(Unbounded, Excluded);
         let next = self.order.range::<Entry, _>((start, Unbounded)).next();
         next.filter(|(at_ms, _)| *at_ms < now_ms)
     }

@@ -1,10 +1,11 @@
-//! The expiry of keys that clients write on a writable replica (Redis: slaveKeysWithExpire). A
-//! replica normally leaves expiry to its primary, but the primary does not know these keys. So the
-//! replica lists them by the next expiry of the key or of one of its fields.
+//! Expiry of keys that clients write to a writable replica (Redis: slaveKeysWithExpire).
+//!
+//! A replica normally leaves expiry to its primary, but the primary does not know these keys. The
+//! replica therefore schedules them itself, by the next expiry of the key or of one of its fields.
 
 use std::collections::BTreeSet;
 
-use base::io::budget::Slice;
+use base::io::budget::TimeSlice;
 use base::limits::EXPIRE_SLICE_US;
 
 use super::fields::next_expiry;
@@ -60,6 +61,7 @@ impl Keyspace {
         !(self.effects.local.written.is_empty() && self.effects.local.scheduled.is_empty())
     }
 
+    /// Whether [`Keyspace::expire_local_keys`] has work that it can do now.
     pub(in crate::keyspace) fn has_due_local_keys(&self) -> bool {
         let mut scheduled = self.effects.local.scheduled.iter();
         !self.snapshot.is_full() && scheduled.any(|keys| keys.next_due(None, self.now_ms).is_some())
@@ -73,15 +75,19 @@ impl Keyspace {
     /// Schedules the keys that were written since the last call. Returns their number.
     pub fn schedule_local_keys(&mut self) -> usize {
         let written = std::mem::take(&mut self.effects.local.written);
-        written.iter().for_each(|(db, name)| self.schedule(*db, name));
+        for (db, name) in &written {
+            self.schedule(*db, name);
+        }
         written.len()
     }
 
-    /// Lists a key with its next expiry. A key without an expiry leaves the list.
+    /// Schedules a key for its own expiry or that of its first field, whichever is earlier. A key
+    /// without any expiry is removed from the schedule.
     fn schedule(&mut self, db: usize, name: &[u8]) {
         let record = self.peek_stored(db, &self.key(name));
         let times = record.into_iter().flat_map(|record| [record.expire_at(), next_expiry(record)]);
         let next = times.flatten().min();
+
         let scheduled = &mut self.effects.local.scheduled;
         scheduled.resize_with(self.dbs.len(), ExpiryIndex::default);
         match next {
@@ -93,10 +99,12 @@ impl Keyspace {
     /// Removes scheduled keys and fields that have expired, for one slice of time. Visits at least
     /// `keys_min` keys, so that expiry keeps up with the writers. Returns whether keys are left.
     pub fn expire_local_keys(&mut self, keys_min: usize, clock_us: impl Fn() -> u64) -> bool {
+        // A removal may make the running snapshot copy the key, and it has no room for that.
         if self.snapshot.is_full() {
             return false;
         }
-        let slice = Slice::with_clock(clock_us, EXPIRE_SLICE_US);
+
+        let slice = TimeSlice::with_clock(clock_us, EXPIRE_SLICE_US);
         let mut visited = 0;
         for db in 0..self.effects.local.scheduled.len() {
             while let Some((_, name)) = self.effects.local.scheduled[db].next_due(None, self.now_ms)
@@ -111,9 +119,11 @@ impl Keyspace {
         false
     }
 
-    /// The primary may have changed the key since it was scheduled, so its record decides.
+    /// Expires a scheduled key or its fields. The record is checked again, because the primary may
+    /// have changed the key since it was scheduled.
     fn expire_local_key(&mut self, db: usize, name: &[u8]) {
-        let (key, now_ms) = (self.key(name), self.now_ms);
+        let key = self.key(name);
+        let now_ms = self.now_ms;
         let record = self.peek_stored(db, &key);
         if record.is_some_and(|record| record.is_expired(now_ms)) {
             if let Some(removable) = self.dbs[db].removable(&key, &mut self.snapshot) {
@@ -122,6 +132,7 @@ impl Keyspace {
         } else if record.and_then(next_expiry).is_some_and(|at_ms| at_ms < now_ms) {
             self.expire_fields(db, &key);
         }
+
         self.schedule(db, name);
     }
 }

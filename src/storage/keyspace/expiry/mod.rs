@@ -1,17 +1,21 @@
-//! The active expiry removes expired keys that no command looks up. It works in short slices, so
-//! the loop is not blocked when many keys expire at once. The core calls it in its cron and once
-//! per turn. The caller passes the clock for time limits.
+//! Active expiry removes expired keys that no command looks up (Redis: activeExpireCycle).
 //!
-//! Other things expire, too: the fields of hashes (`fields.rs`), the keys that clients write on a
-//! replica (`local.rs`), and the idempotent IDs of streams (`streams.rs`). The last two are
-//! scheduled in an `ExpiryIndex` (`index.rs`).
+//! It works in short time slices, so that the event loop is not blocked when many keys expire at
+//! once. As in Redis, there are two kinds of cycle. The cron starts a *slow cycle*, whose time
+//! budget is spent in slices over several event-loop iterations. If expired keys are still piling
+//! up after that, short *fast cycles* run between iterations. A cycle visits the databases in turn,
+//! and samples each in *rounds* until few of the sampled keys are expired.
+//!
+//! Three other things expire: hash fields (`fields.rs`), keys that clients write to a replica
+//! (`local.rs`), and the idempotent IDs of streams (`streams.rs`). The last two are scheduled in an
+//! `ExpiryIndex` (`index.rs`).
 
 pub(super) mod fields;
 mod index;
 pub(super) mod local;
 pub(super) mod streams;
 
-use base::io::budget::{Share, Slice};
+use base::io::budget::{TimeShare, TimeSlice};
 use base::limits::EXPIRE_SLICE_US;
 
 use super::tables::db::Db;
@@ -45,6 +49,7 @@ impl ExpireEffort {
         ExpireEffort(effort.clamp(1, 10))
     }
 
+    /// The effort above the minimum, from 0 to 9.
     fn extra(self) -> u64 {
         u64::from(self.0) - 1
     }
@@ -57,6 +62,7 @@ impl ExpireEffort {
         FAST_US + FAST_US / 4 * self.extra()
     }
 
+    /// The time budget of one slow cycle, of which there are `hz` per second.
     fn slow_us(self, hz: u32) -> u64 {
         let percent = SLOW_TIME_PERCENT + 2 * self.extra();
         (percent * 1_000_000 / u64::from(hz.max(1)) / 100).max(1)
@@ -71,10 +77,10 @@ impl ExpireEffort {
 #[derive(Debug, Default)]
 pub(super) struct Expirer {
     next_db: usize,
-    /// The time that the slow cycle still has in this period. 0 if it has ended.
+    /// The time budget left for the slow cycle in this period; 0 if the cycle has ended.
     slow_left_us: u64,
-    /// Lengthens the slices of the slow cycle while turns are long.
-    share: Share,
+    /// Lengthens the slices of the slow cycle while event-loop iterations are long.
+    share: TimeShare,
     /// Whether the last cycle ended at its time limit.
     time_capped: bool,
     /// The start of the last fast cycle on the monotonic clock.
@@ -85,6 +91,7 @@ pub(super) struct Expirer {
     ends: Vec<usize>,
 }
 
+/// What one pass over the databases has found.
 #[derive(Clone, Copy, Debug, Default)]
 struct CycleStats {
     sampled: usize,
@@ -109,9 +116,9 @@ impl Keyspace {
         self.slow_slice(effort, &clock_us)
     }
 
-    /// Continues the slow cycle. If it has ended, runs a fast cycle in two cases: the last cycle
-    /// reached its time limit, or many of the sampled keys were expired. Called once per turn of
-    /// the loop. Returns the same as [`Keyspace::expire_cycle`].
+    /// Continues the slow cycle. If that has ended, runs a fast cycle provided that the last cycle
+    /// reached its time limit or many of the sampled keys were expired. Called once per event-loop
+    /// iteration. Returns the same as [`Keyspace::expire_cycle`].
     pub fn expire_between_turns(
         &mut self,
         effort: ExpireEffort,
@@ -136,27 +143,31 @@ impl Keyspace {
             || stale_percent >= effort.acceptable_percent() as f64
     }
 
-    /// Whether the next turn has work for active expiry.
+    /// Whether active expiry has work for the next event-loop iteration.
     #[inline]
     pub fn has_expiry_work(&self) -> bool {
-        self.expirer.slow_left_us > 0 && self.expires_actively()
-            || self.has_local_keys() && self.has_due_local_keys()
+        (self.expirer.slow_left_us > 0 && self.expires_actively())
+            || (self.has_local_keys() && self.has_due_local_keys())
     }
 
+    /// Whether active expiry may remove keys. It pauses while a snapshot has no room, because a
+    /// removal may make the snapshot copy the key.
     fn expires_actively(&self) -> bool {
         self.expire_mode == ExpireMode::Remove && !self.snapshot.is_full()
     }
 
+    /// Runs one time slice of the slow cycle. Returns whether the cycle has more to do.
     fn slow_slice(&mut self, effort: ExpireEffort, clock_us: &impl Fn() -> u64) -> bool {
         let began_us = clock_us();
         let slice_us = self.expirer.share.next_slice_us(began_us).max(EXPIRE_SLICE_US);
         let limit_us = self.expirer.slow_left_us.min(slice_us);
-        let (tally, elapsed_us) = self.timed_cycle(effort, limit_us, clock_us);
+        let (cycle, elapsed_us) = self.timed_cycle(effort, limit_us, clock_us);
+
         let left_us = self.expirer.slow_left_us.saturating_sub(elapsed_us.max(1));
-        self.expirer.slow_left_us = if tally.time_is_up { left_us } else { 0 };
-        self.expirer.time_capped = tally.time_is_up;
-        if !tally.time_is_up {
-            self.expirer.share = Share::default();
+        self.expirer.slow_left_us = if cycle.time_is_up { left_us } else { 0 };
+        self.expirer.time_capped = cycle.time_is_up;
+        if !cycle.time_is_up {
+            self.expirer.share = TimeShare::default();
         } else if left_us == 0 {
             self.effects.stats.expired_time_cap_reached += 1;
         } else {
@@ -165,16 +176,18 @@ impl Keyspace {
         self.expirer.slow_left_us > 0
     }
 
+    /// Runs a fast cycle, unless the last one began less than twice its duration ago.
     fn fast_cycle(&mut self, effort: ExpireEffort, clock_us: &impl Fn() -> u64) {
         let now_us = clock_us();
         let pause_us = 2 * effort.fast_us();
         if self.expirer.last_fast_us.is_some_and(|last| now_us < last + pause_us) {
             return;
         }
+
         self.expirer.last_fast_us = Some(now_us);
-        let (tally, _) = self.timed_cycle(effort, effort.fast_us().min(EXPIRE_SLICE_US), clock_us);
-        self.expirer.time_capped = tally.time_is_up;
-        if tally.time_is_up {
+        let (cycle, _) = self.timed_cycle(effort, effort.fast_us().min(EXPIRE_SLICE_US), clock_us);
+        self.expirer.time_capped = cycle.time_is_up;
+        if cycle.time_is_up {
             self.effects.stats.expired_time_cap_reached += 1;
         }
     }
@@ -187,32 +200,38 @@ impl Keyspace {
         limit_us: u64,
         clock_us: &impl Fn() -> u64,
     ) -> (CycleStats, u64) {
-        let slice = Slice::with_clock(clock_us, limit_us);
-        let all = self.dbs.len();
-        let dbs = if self.expirer.time_capped { all } else { all.min(DBS_PER_CYCLE) };
-        let mut tally = CycleStats::default();
-        for _ in 0..dbs {
+        let slice = TimeSlice::with_clock(clock_us, limit_us);
+        let db_count = self.dbs.len();
+        let dbs_to_visit =
+            if self.expirer.time_capped { db_count } else { db_count.min(DBS_PER_CYCLE) };
+        let mut cycle = CycleStats::default();
+
+        for _ in 0..dbs_to_visit {
             // The next cycle begins with the next database, so that all databases get the same
             // share of time.
-            let db = self.expirer.next_db % all;
+            let db = self.expirer.next_db % db_count;
             self.expirer.next_db = db + 1;
             // Fields get half of the time, so that neither fields nor keys can use all of it.
-            let more = self.expire_fields_in_db(db, || slice.elapsed_us() >= limit_us / 2);
-            self.expire_in_db(db, effort, &mut tally, || slice.is_over());
-            tally.time_is_up |= more;
-            if tally.time_is_up {
+            let has_due_fields =
+                self.expire_fields_in_db(db, || slice.elapsed_us() >= limit_us / 2);
+            self.expire_in_db(db, effort, &mut cycle, || slice.is_over());
+            cycle.time_is_up |= has_due_fields;
+            if cycle.time_is_up {
                 break;
             }
         }
-        let share = match tally.sampled {
+
+        let share = match cycle.sampled {
             0 => 0.0,
-            sampled => tally.expired as f64 / sampled as f64,
+            sampled => cycle.expired as f64 / sampled as f64,
         };
+
         let elapsed_us = slice.elapsed_us();
         let stats = &mut self.effects.stats;
         stats.expire_cycle_us += elapsed_us;
+        // An exponential moving average, with the same weights as in Redis.
         stats.expired_stale_share = share * 0.05 + stats.expired_stale_share * 0.95;
-        (tally, elapsed_us)
+        (cycle, elapsed_us)
     }
 
     /// Repeats rounds in one database until few of the sampled keys are expired.
@@ -220,7 +239,7 @@ impl Keyspace {
         &mut self,
         db: usize,
         effort: ExpireEffort,
-        tally: &mut CycleStats,
+        cycle: &mut CycleStats,
         time_is_up: impl Fn() -> bool,
     ) {
         loop {
@@ -229,11 +248,12 @@ impl Keyspace {
                 self.dbs[db].avg_ttl = 0;
                 return;
             }
+
             let (sampled, expired) = self.expire_round(db, expiring.min(effort.keys_per_round()));
-            tally.sampled += sampled;
-            tally.expired += expired;
+            cycle.sampled += sampled;
+            cycle.expired += expired;
             if time_is_up() {
-                tally.time_is_up = true;
+                cycle.time_is_up = true;
                 return;
             }
             if sampled > 0 && expired * 100 / sampled <= effort.acceptable_percent() {
@@ -249,10 +269,12 @@ impl Keyspace {
         let Keyspace { dbs, expirer, .. } = self;
         let (sampled, ttl) = expirer.collect(&mut dbs[db], keys, now_ms);
         if let Some(average) = ttl {
+            // A moving average in which the new sample has a weight of 2%, as in Redis.
             let before = dbs[db].avg_ttl;
             let before = if before == 0 { average } else { before };
             dbs[db].avg_ttl = before / 50 * 49 + average / 50;
         }
+
         let expired = self.expirer.ends.len();
         let batch = std::mem::take(&mut self.expirer.batch);
         let ends = std::mem::take(&mut self.expirer.ends);
@@ -265,7 +287,8 @@ impl Keyspace {
                 self.effects.stats.expired_keys_active += 1;
             }
         }
-        (self.expirer.batch, self.expirer.ends) = (batch, ends);
+        self.expirer.batch = batch;
+        self.expirer.ends = ends;
         (sampled, expired)
     }
 
@@ -282,7 +305,10 @@ impl Expirer {
     fn collect(&mut self, db: &mut Db, keys: usize, now_ms: i64) -> (usize, Option<i64>) {
         self.batch.clear();
         self.ends.clear();
-        let (mut sampled, mut ttl_sum, mut ttl_samples) = (0, 0i64, 0);
+
+        let mut sampled = 0;
+        let mut ttl_sum = 0i64;
+        let mut ttl_samples = 0;
         for _ in 0..keys * BUCKETS_PER_KEY {
             db.visit_expiring(|record| {
                 sampled += 1;
@@ -295,6 +321,7 @@ impl Expirer {
                     ttl_samples += 1;
                 }
             });
+
             if sampled >= keys {
                 break;
             }

@@ -1,6 +1,10 @@
-//! Each database lists its streams that have state from Redis 8. The lists tell a snapshot which
-//! version it needs, and tell the cron which streams have idempotent IDs that expire. The databases
-//! update the lists when records are added or removed. Commands report changed streams.
+//! A per-database index of the streams that use Redis 8 features: idempotent XADD, which remembers
+//! message IDs for a while to detect duplicates, and pending entries that XNACK has *released* from
+//! their consumer.
+//!
+//! A snapshot consults it to choose its RDB version, and the cron to find idempotent IDs that
+//! expire. The database updates the index when records are added or removed; commands must report
+//! streams that they edit.
 
 use std::collections::BTreeSet;
 
@@ -13,9 +17,9 @@ use crate::value::{Record, ValueMut, ValueRef};
 
 #[derive(Debug, Default)]
 pub(crate) struct StreamIndex {
-    /// The streams with a state of idempotent XADD, by the next check of their records.
+    /// The streams with idempotent XADD state, ordered by when their IDs must next be checked.
     idempotent: ExpiryIndex,
-    /// The streams with released entries.
+    /// The streams with pending entries that were released by XNACK and have no consumer.
     released: BTreeSet<Box<[u8]>>,
 }
 
@@ -27,7 +31,10 @@ impl StreamIndex {
     /// Adds, updates or removes the entries of a record.
     pub(crate) fn note(&mut self, record: &Record) {
         let key = record.key();
-        let ValueRef::Stream(stream) = record.value() else { return self.forget(key) };
+        let ValueRef::Stream(stream) = record.value() else {
+            self.forget(key);
+            return;
+        };
         match stream.idempotency() {
             Some(state) => {
                 let at_ms = state.next_check_ms().and_then(|at_ms| i64::try_from(at_ms).ok());
@@ -35,6 +42,7 @@ impl StreamIndex {
             }
             None => self.idempotent.forget(key),
         }
+
         if !stream.has_released() {
             self.released.remove(key);
         } else if !self.released.contains(key) {
@@ -50,7 +58,7 @@ impl StreamIndex {
 
 impl Keyspace {
     /// Must be called after the state of idempotent XADD has changed, or entries were released.
-    pub fn note_stream(&mut self, db: usize, key: &Key<'_>) {
+    pub fn track_stream(&mut self, db: usize, key: &Key<'_>) {
         if let Some(mut record) = self.lookup_again(db, key) {
             record.update_lists();
         }
@@ -58,9 +66,9 @@ impl Keyspace {
 
     /// Must be called after pending entries of a stream were removed or given to a consumer.
     #[inline]
-    pub fn note_pending_entries(&mut self, db: usize, key: &Key<'_>) {
+    pub fn track_pending_entries(&mut self, db: usize, key: &Key<'_>) {
         if self.dbs[db].streams().released.contains(key.bytes) {
-            self.note_stream(db, key);
+            self.track_stream(db, key);
         }
     }
 
@@ -72,19 +80,20 @@ impl Keyspace {
         self.dbs.iter().any(|db| !db.streams().released.is_empty())
     }
 
-    /// Removes expired idempotent IDs until none is left or the time is up. Nothing is logged, so
-    /// replicas call this function, too.
+    /// Removes expired idempotent IDs until none is left or the time is up. These removals are not
+    /// propagated, so replicas call this function too.
     pub fn expire_idempotent_ids(&mut self, time_is_up: impl Fn() -> bool) {
         if self.snapshot.is_full() {
             return;
         }
+
         for db in 0..self.dbs.len() {
-            let mut passed = None;
+            let mut skipped = None;
             while let Some(due) =
-                self.dbs[db].streams().idempotent.next_due(passed.as_ref(), self.now_ms).cloned()
+                self.dbs[db].streams().idempotent.next_due(skipped.as_ref(), self.now_ms).cloned()
             {
                 if !self.expire_ids_of(db, &self.key(&due.1)) {
-                    passed = Some(due);
+                    skipped = Some(due);
                 }
                 if time_is_up() {
                     return;
@@ -93,10 +102,12 @@ impl Keyspace {
         }
     }
 
-    /// Returns false if the key is missing.
+    /// Removes some expired IDs of one stream and reschedules it. Returns false if the key is
+    /// missing.
     fn expire_ids_of(&mut self, db: usize, key: &Key<'_>) -> bool {
         let Keyspace { dbs, snapshot, now_ms, .. } = self;
-        // The key may have expired, but it is listed until it is removed.
+        // The key may have expired, but it stays in the index until it is removed. With the time
+        // `i64::MIN`, no key counts as expired.
         let Probe::Live(record) = dbs[db].probe(key, i64::MIN, snapshot) else { return false };
         if let Some(ValueMut::Stream(stream)) = record.into_boxed_mut() {
             stream.expire_idempotent_ids(*now_ms as u64, FIELDS_EXPIRED_PER_STEP);

@@ -1,52 +1,57 @@
-//! The frozen tables of a snapshot (`value/frozen.rs`). They are read one after the other, because
-//! a file needs the elements of a value without a gap. The queue follows a table that RENAME or
-//! MOVE gives another key. It takes over a table that leaves the keyspace.
+//! The queue of frozen tables that a snapshot still has to read. A *table* here is a large hash,
+//! set or sorted set. While it is *frozen*, it saves the old state of each element that changes, so
+//! that the snapshot can read it in steps (see `value/frozen.rs`). *Thawing* ends that.
+//!
+//! The tables are read one at a time, because an RDB file needs the elements of a value to be
+//! contiguous. The queue tracks a table when RENAME or MOVE gives it another key, and takes
+//! ownership of a table that is removed from the keyspace.
 //!
 //! Invariant: a table is frozen exactly while it is in the queue.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::{Head, Snapshotter, with_label};
-use crate::keyspace::effects::audit::Scope;
+use super::{Snapshotter, TableHeader, with_label};
+use crate::keyspace::effects::audit::AuditScope;
 use crate::keyspace::tables::slot_table::Probe;
 use crate::keyspace::{Key, Slot};
-use crate::value::frozen::{Charge, Meter};
+use crate::value::frozen::{MemoryCharge, MemoryMeter};
 use crate::value::{Value, ValueMut};
 
-/// A flush or a cancel visits all frozen tables at once. So only large tables may join a queue of
-/// this length.
+/// A flush or a cancellation visits all frozen tables at once. To bound that work, only large
+/// tables may join the queue once it has this length.
 const LONG_QUEUE: usize = 8192;
 
 /// Where a frozen table is now.
-enum Home {
-    /// The label of its database, and its key.
+enum TableLocation {
+    /// In the keyspace, under this key. The number is the *label* of its database: the index that
+    /// the database had when the snapshot began.
     Key(usize, Box<[u8]>),
     /// Between two keys, inside `Keyspace::move_key`.
     Moving,
-    Removed {
-        value: Value,
-        _charge: Charge,
-    },
+    /// No longer in the keyspace. The queue owns it, and its memory counts toward the snapshot.
+    Removed { value: Value, _charge: MemoryCharge },
 }
 
+/// A frozen table in the queue.
 struct Queued {
-    /// The label of the database that had the table when the snapshot began, and the beginning of
-    /// its record. `None` after the recorder has got them.
-    head: Option<(usize, Head)>,
-    home: Home,
+    /// The label of the database that held the table when the snapshot began, and the header of its
+    /// record. `None` once the recorder has received them.
+    header: Option<(usize, TableHeader)>,
+    location: TableLocation,
 }
 
+/// The frozen tables in the order in which they are read, with an index by key.
 #[derive(Default)]
 pub(crate) struct FrozenTables {
     queue: VecDeque<Queued>,
     /// The number of tables that have left the queue. A table's *ticket* is this plus its index.
     passed: usize,
-    /// The ticket for each [`Home::Key`].
+    /// The ticket for each [`TableLocation::Key`].
     tickets: BTreeMap<(usize, Box<[u8]>), usize>,
-    /// The ticket for [`Home::Moving`].
+    /// The ticket for [`TableLocation::Moving`].
     moving: Option<usize>,
-    /// The meter of the running snapshot.
-    pub(crate) meter: Meter,
+    /// Counts the memory that is retained for the running snapshot.
+    pub(crate) meter: MemoryMeter,
 }
 
 impl FrozenTables {
@@ -58,14 +63,14 @@ impl FrozenTables {
         self.queue.len() >= LONG_QUEUE
     }
 
-    pub(crate) fn push(&mut self, label: usize, head: Head) {
-        let home = Home::Key(label, head.key.clone());
-        self.tickets.insert((label, head.key.clone()), self.passed + self.queue.len());
-        self.queue.push_back(Queued { head: Some((label, head)), home });
+    pub(crate) fn push(&mut self, label: usize, header: TableHeader) {
+        let location = TableLocation::Key(label, header.key.clone());
+        self.tickets.insert((label, header.key.clone()), self.passed + self.queue.len());
+        self.queue.push_back(Queued { header: Some((label, header)), location });
     }
 
-    fn set_home(&mut self, ticket: usize, home: Home) {
-        self.queue[ticket - self.passed].home = home;
+    fn set_location(&mut self, ticket: usize, location: TableLocation) {
+        self.queue[ticket - self.passed].location = location;
     }
 
     /// Takes over the frozen table of a key that is removed or overwritten, unless the table moves
@@ -74,103 +79,114 @@ impl FrozenTables {
         if let Some(ticket) = self.tickets.remove(&(label, key.into())) {
             let value = take();
             let _charge = self.meter.charge(value.heap_bytes());
-            self.set_home(ticket, Home::Removed { value, _charge });
+            self.set_location(ticket, TableLocation::Removed { value, _charge });
         }
     }
 
-    /// Notes that the frozen table of this key, if there is one, begins to move.
+    /// Records that the frozen table of this key, if there is one, is about to move to another key.
     pub(crate) fn begin_move(&mut self, label: usize, key: &[u8]) {
         self.moving = self.tickets.remove(&(label, key.into()));
         if let Some(ticket) = self.moving {
-            self.set_home(ticket, Home::Moving);
+            self.set_location(ticket, TableLocation::Moving);
         }
     }
 
+    /// Records the new key of the table that `begin_move` has announced, if there is one.
     pub(crate) fn end_move(&mut self, label: usize, key: &[u8]) {
         if let Some(ticket) = self.moving.take() {
             self.tickets.insert((label, key.into()), ticket);
-            self.set_home(ticket, Home::Key(label, key.into()));
+            self.set_location(ticket, TableLocation::Key(label, key.into()));
         }
     }
 }
 
 impl Snapshotter<'_> {
-    /// Gives the recorder about `bytes` more of the first frozen table.
+    /// Passes about `bytes` more bytes of the first frozen table to the recorder.
     pub(super) fn read_frozen_table(&mut self, bytes: usize) {
         let Some(mut table) = self.snapshot.frozen.queue.pop_front() else { return };
-        let batch = self.table_at(&mut table.home).and_then(|value| value.read_frozen(bytes));
+        let batch = self.table_at(&mut table.location).and_then(|value| value.read_frozen(bytes));
         let batch = batch.expect("the queue follows each frozen table");
         let is_last = batch.is_last;
+
         let recorder = self.snapshot.recorder().expect("a cancel thaws all tables");
-        if let Some((label, head)) = table.head.take() {
-            recorder.begin_table(label, head);
+        if let Some((label, header)) = table.header.take() {
+            recorder.begin_table(label, header);
         }
         recorder.continue_table(batch);
-        match is_last {
-            true => self.thaw(table.home),
-            false => self.snapshot.frozen.queue.push_front(table),
+
+        if is_last {
+            self.thaw(table.location);
+        } else {
+            self.snapshot.frozen.queue.push_front(table);
         }
     }
 
-    /// Must be called before the recorder is dropped.
+    /// Thaws all tables without reading them. Must be called before the recorder is dropped.
     pub(super) fn thaw_tables(&mut self) {
-        if let Some(held) = self.snapshot.recorder().and_then(|it| it.cancel_table()) {
+        if let Some(held) = self.snapshot.recorder().and_then(|recorder| recorder.cancel_table()) {
             self.bin.discard_kept(held, 0);
         }
         while let Some(table) = self.snapshot.frozen.queue.pop_front() {
-            self.thaw(table.home);
+            self.thaw(table.location);
         }
     }
 
     /// Thaws the table that was taken from the front of the queue.
-    fn thaw(&mut self, mut home: Home) {
-        if let Some(frozen) = self.table_at(&mut home).and_then(ValueMut::thaw)
+    fn thaw(&mut self, mut location: TableLocation) {
+        if let Some(frozen) = self.table_at(&mut location).and_then(ValueMut::thaw)
             && let bytes @ 1.. = frozen.heap_bytes()
         {
             self.bin.discard_kept(frozen, bytes);
         }
+
         self.snapshot.frozen.passed += 1;
-        match home {
-            Home::Key(label, key) => _ = self.snapshot.frozen.tickets.remove(&(label, key)),
-            Home::Moving => unreachable!("nothing else happens during a move"),
-            Home::Removed { value, .. } => {
+        match location {
+            TableLocation::Key(label, key) => {
+                _ = self.snapshot.frozen.tickets.remove(&(label, key))
+            }
+            TableLocation::Moving => unreachable!("nothing else happens during a move"),
+            TableLocation::Removed { value, .. } => {
                 let bytes = value.heap_bytes();
                 self.bin.discard_kept(Box::new(value), bytes);
             }
         }
     }
 
-    fn table_at<'a>(&'a mut self, home: &'a mut Home) -> Option<ValueMut<'a>> {
-        let _own_work = Scope::unlimited();
-        match home {
-            Home::Key(label, name) => {
-                let (db, key) = (with_label(self.dbs, *label)?, Key::new(name, self.cluster));
+    /// Finds a frozen table, in the keyspace or in the queue.
+    fn table_at<'a>(&'a mut self, location: &'a mut TableLocation) -> Option<ValueMut<'a>> {
+        let _unaudited = AuditScope::unlimited();
+        match location {
+            TableLocation::Key(label, name) => {
+                let db = with_label(self.dbs, *label)?;
+                let key = Key::new(name, self.cluster);
                 // With the time `i64::MIN`, no key counts as expired.
                 match db.probe(&key, i64::MIN, self.snapshot) {
                     Probe::Live(record) => record.into_boxed_mut(),
                     Probe::Expired(_) | Probe::Vacant => None,
                 }
             }
-            Home::Moving => unreachable!("nothing else happens during a move"),
-            Home::Removed { value, .. } => Some(value.into()),
+            TableLocation::Moving => unreachable!("nothing else happens during a move"),
+            TableLocation::Removed { value, .. } => Some(value.into()),
         }
     }
 
     /// Takes over the frozen tables of a database, or of one of its slots, before all its keys are
     /// removed at once.
     pub(in crate::keyspace) fn adopt_frozen_tables(&mut self, db: usize, slot: Option<Slot>) {
-        let (_own_work, label) = (Scope::unlimited(), self.dbs[db].label());
+        let _unaudited = AuditScope::unlimited();
+        let label = self.dbs[db].label();
         for index in 0..self.snapshot.frozen.queue.len() {
-            let name = match &self.snapshot.frozen.queue[index].home {
-                Home::Key(at, name) if *at == label => name.clone(),
+            let name = match &self.snapshot.frozen.queue[index].location {
+                TableLocation::Key(at, name) if *at == label => name.clone(),
                 _ => continue,
             };
+
             let key = Key::new(&name, self.cluster);
             let key_slot = self.sharding.slot_of_db(db).unwrap_or(key.slot);
             if slot.is_none_or(|slot| slot == key_slot)
                 && let Probe::Live(mut record) = self.dbs[db].probe(&key, i64::MIN, self.snapshot)
             {
-                record.give_up();
+                record.keep_before_discard();
             }
         }
     }

@@ -1,27 +1,27 @@
-//! Snapshots: a [`Recorder`] receives all keys as they were at one point in time. It receives them
-//! in steps, while commands continue to run.
+//! Point-in-time snapshots without fork. A [`SnapshotRecorder`] receives every key as it was when
+//! the snapshot began, in small steps, while commands continue to run.
 //!
-//! A walk visits every bucket of every table. Before a record changes or leaves its table, the
-//! recorder gets the old record, unless the snapshot has it already. A mark in each record shows
-//! whether the snapshot has it. There are four marks. Each snapshot uses the next mark, so the
-//! marks need not be reset.
+//! A *walk* visits every bucket of every table. If a command is about to change or remove a record
+//! that the walk has not reached, the recorder gets the old record first. A two-bit *mark* in each
+//! record shows whether the snapshot already has it. Each snapshot uses the next of the four marks,
+//! so that they never need to be reset.
 //!
-//! Small values are copied. A large value is not: a write to it never waits, and saves only the
-//! part that it changes.
-//! - A large string, list or stream is *lent*. The recorder's thread reads the same memory. A write
-//!   copies the page of the string (`value/loan.rs`), or the node, that it changes.
-//! - A large hash, set or sorted set is *frozen* (`frozen.rs`), and later steps read it. A write
-//!   keeps the old state of the element that it changes. Sharing would not do here: scattered
-//!   writes would soon copy all buckets.
+//! Small values are simply copied. Large values are not, so that a write to one never has to wait
+//! and preserves only the part that it changes:
+//! - A large string, list or stream is *lent*: the recorder's thread reads the same memory, and a
+//!   write copies only the string page (`value/loan.rs`) or the node that it changes.
+//! - A large hash, set or sorted set is *frozen* (`frozen.rs`) and read by later steps. A write
+//!   preserves the old state of the element that it changes. Copy-on-write would not help here,
+//!   because scattered writes would soon copy all buckets.
 //!
-//! The walk copies a value of medium size, because that is the least work in total. A write treats
-//! it as large, because a client waits.
+//! A medium-sized value is copied by the walk, because that is the least work overall, but is
+//! treated as large by a write, because a client is waiting.
 //!
-//! A snapshot of some slots visits only their tables. Their records get the next mark, and a second
-//! walk gives them the current mark again. So the cost does not depend on the other slots.
+//! A snapshot of only some slots visits only their tables and gives their records the next mark. A
+//! second walk then restores the current mark, so the cost is independent of the other slots.
 //!
-//! SWAPDB changes the number of a database. So each database also has a label: its number when the
-//! snapshot began.
+//! Because SWAPDB changes the number of a database, each database also has a *label*: the number
+//! that it had when the snapshot began.
 
 mod frozen;
 
@@ -31,21 +31,21 @@ use base::slots::SlotSet;
 
 use self::frozen::FrozenTables;
 use super::access::Access;
-use super::effects::garbage::{Bin, Garbage};
+use super::effects::garbage::{Garbage, GarbageBin};
 use super::tables::db::Db;
 use super::tables::slot_table::Marked;
 use super::{Keyspace, Sharding, Slot};
 use crate::data::hashtable::SCAN_BATCH;
 use crate::value::Record;
-use crate::value::frozen::{Batch, Meter, Outline};
-use crate::value::record::{Lent, Mark};
+use crate::value::frozen::{FrozenBatch, MemoryMeter, TableOutline};
+use crate::value::record::{LentRecord, SnapshotMark};
 
-/// A step visits further buckets or slots only until it has met this many records.
+/// A step stops visiting further buckets or slots once it has seen this many records.
 const STEP_RECORDS: usize = 64;
 
 /// Which access data a snapshot contains. It depends on maxmemory-policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Accesses {
+pub enum AccessTracking {
     #[default]
     None,
     /// Idle times (LRU policies).
@@ -56,7 +56,7 @@ pub enum Accesses {
 
 /// The access data of a key in a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Used {
+pub enum AccessData {
     None,
     /// Seconds since the last access.
     Idle(u64),
@@ -64,20 +64,20 @@ pub enum Used {
     Frequency(u8),
 }
 
-/// How much data the recorder can take.
+/// The backpressure that the recorder applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Room {
+pub enum RecorderRoom {
+    /// The recorder can take more records.
     Free,
     /// The walk must pause.
     Scarce,
-    /// The walk must pause. Clients that want to change a key must wait if the key would be copied
-    /// for that.
+    /// The walk must pause, and so must writes that would cause a key to be copied.
     None,
 }
 
-/// Decides whether a value that could be lent or frozen is copied.
+/// The size class of a value, which decides whether it is copied rather than lent or frozen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Size {
+pub enum SizeClass {
     Small,
     /// The walk copies the value, but a write does not.
     Medium,
@@ -86,57 +86,59 @@ pub enum Size {
 
 /// The record of a frozen table, without its elements.
 #[derive(Clone, Debug)]
-pub struct Head {
+pub struct TableHeader {
     pub key: Box<[u8]>,
     pub expire_at: Option<i64>,
-    pub used: Used,
-    pub outline: Outline,
+    pub used: AccessData,
+    pub outline: TableOutline,
 }
 
 /// Receives each record of a snapshot once. `db` is the label of its database.
-pub trait Recorder: Send {
-    fn copy(&mut self, db: usize, record: &Record, used: Used);
+pub trait SnapshotRecorder: Send {
+    /// Copies a record, which may change as soon as the call returns.
+    fn copy(&mut self, db: usize, record: &Record, used: AccessData);
 
-    fn borrow(&mut self, db: usize, lent: Lent, used: Used);
+    /// Takes a record that shares its value's memory with the keyspace.
+    fn borrow(&mut self, db: usize, lent: LentRecord, used: AccessData);
 
-    /// Begins a frozen table. Until its last batch, other records may come, but no other table.
-    fn begin_table(&mut self, db: usize, head: Head);
+    /// Begins a frozen table. Other records may arrive before its last batch, but no other table.
+    fn begin_table(&mut self, db: usize, head: TableHeader);
 
-    fn continue_table(&mut self, batch: Batch);
+    fn continue_table(&mut self, batch: FrozenBatch);
 
-    /// Precedes a cancel. Returns the records that wait for the end of a table, so that another
-    /// thread frees them.
+    /// Called before the snapshot is cancelled. Returns the records that were held back until the
+    /// end of the current table, so that they can be freed in the background.
     fn cancel_table(&mut self) -> Option<Box<dyn Send>>;
 
     /// Takes tables that the keyspace has removed, and frees them.
-    fn adopt(&mut self, db: usize, remains: Remains);
+    fn adopt(&mut self, db: usize, tables: DetachedTables);
 
     /// How much data the recorder can take now.
-    fn room(&self) -> Room;
+    fn room(&self) -> RecorderRoom;
 
     /// Whether the recorder can take a batch now. Records that wait for the end of the table do not
     /// count.
     fn has_room_for_batch(&self) -> bool;
 
     /// Counts the memory that frozen tables and lent values keep for the recorder.
-    fn meter(&self) -> Meter;
+    fn meter(&self) -> MemoryMeter;
 
-    fn size(&self, record: &Record) -> Size;
+    fn size(&self, record: &Record) -> SizeClass;
 
-    /// Notes that all records were sent.
+    /// Called after the last record.
     fn end(&mut self);
 }
 
 /// Tables that were removed before the walk had visited all of their records.
-pub struct Remains {
+pub struct DetachedTables {
     tables: Garbage,
     access_reader: AccessReader,
-    mark: Mark,
+    mark: SnapshotMark,
 }
 
-impl Remains {
+impl DetachedTables {
     /// Visits the records that the snapshot does not have yet.
-    pub fn for_each(&self, mut visit: impl FnMut(&Record, Used)) {
+    pub fn for_each(&self, mut visit: impl FnMut(&Record, AccessData)) {
         let tables = self.tables.tables().iter();
         for record in tables.flat_map(|table| table.iter()) {
             if record.mark() != self.mark {
@@ -149,22 +151,23 @@ impl Remains {
 /// Computes the access data of records.
 #[derive(Clone, Debug)]
 struct AccessReader {
-    accesses: Accesses,
+    accesses: AccessTracking,
     access: Access,
 }
 
 impl AccessReader {
-    fn used(&self, record: &Record) -> Used {
+    fn used(&self, record: &Record) -> AccessData {
         match self.accesses {
-            Accesses::None => Used::None,
-            Accesses::Idle => Used::Idle(self.access.idle_ms(record) / 1000),
-            Accesses::Frequency => Used::Frequency(self.access.frequency(record)),
+            AccessTracking::None => AccessData::None,
+            AccessTracking::Idle => AccessData::Idle(self.access.idle_ms(record) / 1000),
+            AccessTracking::Frequency => AccessData::Frequency(self.access.frequency(record)),
         }
     }
 }
 
+/// The result of [`Snapshotter::step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum WalkProgress {
     /// The next step can follow at once.
     More,
     /// The next step must wait for the recorder.
@@ -176,11 +179,11 @@ pub enum Step {
 /// The walk of a snapshot over all tables.
 struct Walk {
     /// `None` if the snapshot was cancelled. Then the walk only sets marks.
-    recorder: Option<Box<dyn Recorder>>,
+    recorder: Option<Box<dyn SnapshotRecorder>>,
     /// `None` for a snapshot of all slots.
     slots: Option<Arc<SlotSet>>,
     /// The mark that the walk sets.
-    mark: Mark,
+    mark: SnapshotMark,
     access_reader: AccessReader,
     /// The label of the current database.
     db: usize,
@@ -195,12 +198,13 @@ struct Walk {
 pub(super) struct Snapshot {
     /// The mark of new records and of records that the snapshot has. After a complete walk, all
     /// records have it.
-    mark: Mark,
-    /// The number of walks in a row that were interrupted by the next snapshot. If the number is
-    /// not 0, some records still have the mark of an earlier snapshot.
+    mark: SnapshotMark,
+    /// The number of consecutive walks that were interrupted by the next snapshot. While it is not
+    /// 0, some records may still have the mark of an earlier snapshot.
     unfinished: u32,
+    /// `None` while no snapshot is running.
     walk: Option<Walk>,
-    /// Empty unless the walk has a recorder.
+    /// The frozen tables that are still to be read. Empty unless the walk has a recorder.
     pub(super) frozen: FrozenTables,
 }
 
@@ -213,25 +217,28 @@ impl Snapshot {
 
     /// The mark of new records in a slot.
     #[inline]
-    pub(super) fn mark(&self, slot: Slot) -> Mark {
+    pub(super) fn mark(&self, slot: Slot) -> SnapshotMark {
         if self.is_active() { self.walked_mark(slot).unwrap_or(self.mark) } else { self.mark }
     }
 
     /// The mark that the running walk sets in a slot.
     #[cold]
-    fn walked_mark(&self, slot: Slot) -> Option<Mark> {
+    fn walked_mark(&self, slot: Slot) -> Option<SnapshotMark> {
         let covers = |walk: &&Walk| walk.slots.as_ref().is_none_or(|slots| slots.contains(slot));
         self.walk.as_ref().filter(covers).map(|walk| walk.mark)
     }
 
-    /// Whether the running walk has yet to handle a record.
+    /// Whether the running walk still needs this record.
     pub(super) fn lacks(&self, record: &Record, slot: Slot) -> bool {
         self.walked_mark(slot).is_some_and(|mark| mark != record.mark())
     }
 
-    /// Whether a snapshot of only some slots runs, and has this slot.
+    /// Whether the running snapshot is restricted to a set of slots that includes this one.
     pub(super) fn is_limited_to(&self, slot: Slot) -> bool {
-        self.walk.as_ref().and_then(|walk| walk.slots.as_ref()).is_some_and(|it| it.contains(slot))
+        self.walk
+            .as_ref()
+            .and_then(|walk| walk.slots.as_ref())
+            .is_some_and(|slots| slots.contains(slot))
     }
 
     /// Sets the time from which idle times are computed.
@@ -245,7 +252,7 @@ impl Snapshot {
     #[inline]
     pub(super) fn is_full(&self) -> bool {
         let recorder = self.walk.as_ref().and_then(|walk| walk.recorder.as_ref());
-        recorder.is_some_and(|recorder| recorder.room() == Room::None)
+        recorder.is_some_and(|recorder| recorder.room() == RecorderRoom::None)
     }
 
     /// Whether a write would lend or freeze a record instead of copying it.
@@ -253,23 +260,25 @@ impl Snapshot {
         let recorder = self.walk.as_ref().and_then(|walk| walk.recorder.as_ref());
         record.can_avoid_copy()
             && recorder.is_some_and(|recorder| match recorder.size(record) {
-                Size::Small => false,
-                Size::Medium => !self.frozen.is_long(),
-                Size::Large => true,
+                SizeClass::Small => false,
+                SizeClass::Medium => !self.frozen.is_long(),
+                SizeClass::Large => true,
             })
     }
 
-    pub(super) fn recorder(&mut self) -> Option<&mut Box<dyn Recorder>> {
+    pub(super) fn recorder(&mut self) -> Option<&mut Box<dyn SnapshotRecorder>> {
         self.walk.as_mut()?.recorder.as_mut()
     }
 
-    /// Copies, lends or freezes a record. `label` is the label of its database. `is_leaving` is
-    /// true if the value is replaced or removed next. Never moves the record.
+    /// Preserves a record for the snapshot by copying, lending or freezing it. `label` is the label
+    /// of its database. `is_leaving` is true if the value is about to be replaced or removed. Never
+    /// moves the record.
     pub(super) fn keep(&mut self, label: usize, record: &mut Record, is_leaving: bool) {
         let avoids_copy = self.avoids_copy(record);
         let Some(Walk { recorder: Some(recorder), access_reader, .. }) = &mut self.walk else {
             return;
         };
+
         let used = access_reader.used(record);
         if !avoids_copy {
             recorder.copy(label, record, used);
@@ -278,30 +287,43 @@ impl Snapshot {
         } else {
             let outline = record.boxed_mut().and_then(|value| value.freeze(&self.frozen.meter));
             let outline = outline.expect("a large value can be lent or frozen");
-            let (key, expire_at) = (record.key().into(), record.expire_at());
-            self.frozen.push(label, Head { key, expire_at, used, outline });
+            let key = record.key().into();
+            let expire_at = record.expire_at();
+            self.frozen.push(label, TableHeader { key, expire_at, used, outline });
         }
     }
 
-    /// Gives the recorder the records that it lacks. Returns false if some are left for the next
-    /// step. Each pass prefetches for the next one, so that the cache misses overlap.
+    /// Passes the records that the snapshot still needs to the recorder. Returns false if some are
+    /// left for the next step. Each loop prefetches for the next one, so that cache misses overlap.
     fn visit(&mut self, mut records: Vec<Marked<'_>>) -> bool {
         let Some(walk) = &mut self.walk else { return true };
-        let (mark, label) = (walk.mark, walk.db);
+        let mark = walk.mark;
+        let label = walk.db;
         records.retain(|record| record.mark() != mark);
+        // After a cancellation, the walk only sets marks.
         let Some(recorder) = &mut walk.recorder else {
-            records.iter_mut().for_each(|record| record.set_mark(mark));
+            for record in &mut records {
+                record.set_mark(mark);
+            }
             return true;
         };
-        records.iter().for_each(|record| record.prefetch_value());
-        let (mut count, len) = (0, records.len());
+
+        for record in &records {
+            record.prefetch_value();
+        }
+
+        // Take as many records as fit into the byte budget of this step.
+        let len = records.len();
+        let mut count = 0;
         while count < len && walk.left > 0 {
             walk.left = walk.left.saturating_sub(records[count].prefetch_rest());
             count += 1;
         }
+
         for (index, record) in records[..count].iter_mut().enumerate() {
             record.set_mark(mark);
-            if record.can_avoid_copy() && recorder.size(record) == Size::Large {
+            if record.can_avoid_copy() && recorder.size(record) == SizeClass::Large {
+                // Lending or freezing a large value ends the step.
                 walk.left = 0;
                 record.keep(self, label);
                 return index + 1 == len;
@@ -314,17 +336,25 @@ impl Snapshot {
     /// Visits some buckets of the current database.
     fn walk_in(&mut self, db: &mut Db) {
         let Some(walk) = &self.walk else { return };
-        let (slots, mut cursor, mut met) = (walk.slots.clone(), walk.cursor, 0);
+        let slots = walk.slots.clone();
+        let mut cursor = walk.cursor;
+        let mut seen = 0;
         for _ in 0..SCAN_BATCH {
-            let mut has_all = true;
+            let mut is_complete = true;
             cursor = db.visit_buckets(slots.as_deref(), cursor, |records| {
-                met += records.len();
-                has_all = self.visit(records);
+                seen += records.len();
+                is_complete = self.visit(records);
             });
-            let (Some(walk), true) = (&mut self.walk, has_all) else { return };
+            // The cursor has not advanced, so the next step visits these buckets again and skips
+            // the records that are marked by then.
+            if !is_complete {
+                return;
+            }
+
+            let Some(walk) = &mut self.walk else { return };
             walk.cursor = cursor;
             walk.db += usize::from(cursor == 0);
-            if cursor == 0 || walk.left == 0 || met >= STEP_RECORDS {
+            if cursor == 0 || walk.left == 0 || seen >= STEP_RECORDS {
                 return;
             }
         }
@@ -340,16 +370,23 @@ impl Snapshot {
     /// Gives removed tables to the recorder, which frees them.
     pub(super) fn adopt(&mut self, label: usize, tables: Garbage) {
         if let Some(Walk { recorder: Some(recorder), access_reader, .. }) = &mut self.walk {
-            let (mark, access_reader) = (self.mark, access_reader.clone());
-            recorder.adopt(label, Remains { tables, access_reader, mark });
+            let mark = self.mark;
+            let access_reader = access_reader.clone();
+            recorder.adopt(label, DetachedTables { tables, access_reader, mark });
         }
     }
 
+    /// Completes the snapshot after the walk has passed the last database.
     fn end_walk(&mut self) {
         let Some(walk) = &mut self.walk else { return };
-        walk.recorder.iter_mut().for_each(|recorder| recorder.end());
+        if let Some(recorder) = &mut walk.recorder {
+            recorder.end();
+        }
+
         if walk.mark != self.mark {
-            return self.cancel();
+            // A snapshot of some slots still needs its second walk.
+            self.cancel();
+            return;
         }
         if walk.slots.is_none() {
             self.unfinished = 0;
@@ -357,12 +394,15 @@ impl Snapshot {
         self.walk = None;
     }
 
-    /// Drops the recorder. A walk over some slots begins again, to set the current mark.
+    /// Drops the recorder. A walk over only some slots restarts in order to restore the current
+    /// mark.
     fn cancel(&mut self) {
         if let Some(walk) = &mut self.walk {
             walk.recorder = None;
             if walk.mark != self.mark {
-                (walk.mark, walk.db, walk.cursor) = (self.mark, 0, 0);
+                walk.mark = self.mark;
+                walk.db = 0;
+                walk.cursor = 0;
             }
         }
     }
@@ -371,18 +411,19 @@ impl Snapshot {
 /// Finds the database that had the number `label` when the snapshot began. Only SWAPDB changes
 /// these numbers, so a search through all databases is rarely needed.
 fn with_label(dbs: &mut [Db], label: usize) -> Option<&mut Db> {
-    match dbs.get(label)?.label() == label {
-        true => dbs.get_mut(label),
-        false => dbs.iter_mut().find(|db| db.label() == label),
+    if dbs.get(label)?.label() == label {
+        dbs.get_mut(label)
+    } else {
+        dbs.iter_mut().find(|db| db.label() == label)
     }
 }
 
-/// Begins, continues and cancels snapshots. It borrows the tables that the walk reads, and the bin
-/// that frees what frozen tables have kept.
+/// Begins, advances and cancels snapshots. Borrows the tables that the walk reads, and the garbage
+/// bin that frees the old elements preserved by frozen tables.
 pub struct Snapshotter<'a> {
     snapshot: &'a mut Snapshot,
     dbs: &'a mut [Db],
-    bin: &'a mut Bin,
+    bin: &'a mut GarbageBin,
     access: &'a Access,
     cluster: bool,
     sharding: Sharding,
@@ -402,32 +443,38 @@ impl<'a> Snapshotter<'a> {
     }
 
     /// Begins a snapshot of the current keys. Cancels a running snapshot.
-    pub fn begin(&mut self, recorder: Box<dyn Recorder>, accesses: Accesses) {
+    pub fn begin(&mut self, recorder: Box<dyn SnapshotRecorder>, accesses: AccessTracking) {
         self.begin_walk(recorder, accesses, None);
     }
 
     /// Works like [`Snapshotter::begin`] for the keys of some slots. If their tables are
     /// removed as a whole, the snapshot is cancelled.
-    pub fn begin_slots(&mut self, recorder: Box<dyn Recorder>, slots: SlotSet) {
-        self.begin_walk(recorder, Accesses::None, Some(Arc::new(slots)));
+    pub fn begin_slots(&mut self, recorder: Box<dyn SnapshotRecorder>, slots: SlotSet) {
+        self.begin_walk(recorder, AccessTracking::None, Some(Arc::new(slots)));
     }
 
+    /// Starts a walk over `slots`, or over all slots if that is `None`, replacing any running walk.
     fn begin_walk(
         &mut self,
-        recorder: Box<dyn Recorder>,
-        accesses: Accesses,
+        recorder: Box<dyn SnapshotRecorder>,
+        accesses: AccessTracking,
         slots: Option<Arc<SlotSet>>,
     ) {
         self.thaw_tables();
         if let Some(walk) = &mut self.snapshot.walk {
             self.snapshot.unfinished += 1;
             if walk.slots.take().is_some() {
-                // Some records have the next mark, so this counts as a walk that has just begun.
+                // The interrupted walk covered only some slots, and has given some records the next
+                // mark. Treat it as a walk over all slots with that mark, starting from the
+                // beginning.
                 self.snapshot.mark = self.snapshot.mark.next();
-                (walk.mark, walk.db, walk.cursor) = (self.snapshot.mark, 0, 0);
+                walk.mark = self.snapshot.mark;
+                walk.db = 0;
+                walk.cursor = 0;
             }
         }
-        if self.snapshot.unfinished == Mark::COUNT - 1 {
+
+        if self.snapshot.unfinished == SnapshotMark::COUNT - 1 {
             // Marks are reused in a cycle. A record with an old mark could count as already copied.
             // So the old walk must first give the current mark to all records.
             self.cancel();
@@ -435,14 +482,19 @@ impl<'a> Snapshotter<'a> {
                 self.step(usize::MAX);
             }
         }
+
         let Snapshotter { snapshot, dbs, .. } = self;
         snapshot.frozen.meter = recorder.meter();
-        dbs.iter_mut().enumerate().for_each(|(index, db)| db.set_label(index));
+        for (index, db) in dbs.iter_mut().enumerate() {
+            db.set_label(index);
+        }
         let access_reader = AccessReader { accesses, access: self.access.clone() };
-        let (mark, recorder) = (snapshot.mark.next(), Some(recorder));
+        let mark = snapshot.mark.next();
+        let recorder = Some(recorder);
         if slots.is_none() {
             snapshot.mark = mark;
         }
+
         snapshot.walk =
             Some(Walk { recorder, slots, mark, access_reader, db: 0, cursor: 0, left: 0 });
     }
@@ -460,19 +512,24 @@ impl<'a> Snapshotter<'a> {
         }
     }
 
-    /// Gives the snapshot the next elements of a frozen table, or else the keys of the next few
-    /// hash table buckets. Stops early after about `bytes` bytes. Frozen tables come first, because
-    /// each write makes them keep more.
-    pub fn step(&mut self, bytes: usize) -> Step {
+    /// Advances the snapshot by about `bytes` bytes: the next elements of a frozen table if there
+    /// is one, and otherwise the keys in the next few buckets. Frozen tables come first, because
+    /// every write to them costs extra memory.
+    pub fn step(&mut self, bytes: usize) -> WalkProgress {
         let Snapshotter { dbs, snapshot, .. } = self;
-        let Some(walk) = &mut snapshot.walk else { return Step::Done };
-        let has_room = |recorder: &dyn Recorder| match snapshot.frozen.is_empty() {
-            true => recorder.room() == Room::Free,
-            false => recorder.has_room_for_batch(),
+        let Some(walk) = &mut snapshot.walk else { return WalkProgress::Done };
+
+        let has_room = |recorder: &dyn SnapshotRecorder| {
+            if snapshot.frozen.is_empty() {
+                recorder.room() == RecorderRoom::Free
+            } else {
+                recorder.has_room_for_batch()
+            }
         };
         if !walk.recorder.as_deref().is_none_or(has_room) {
-            return Step::Waits;
+            return WalkProgress::Waits;
         }
+
         walk.left = bytes;
         if !snapshot.frozen.is_empty() {
             self.read_frozen_table(bytes);
@@ -481,6 +538,6 @@ impl<'a> Snapshotter<'a> {
         } else {
             snapshot.end_walk();
         }
-        Step::More
+        WalkProgress::More
     }
 }

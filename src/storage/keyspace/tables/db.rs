@@ -1,7 +1,12 @@
-//! One database: its keys in one table per slot. A standalone node has one slot, a cluster node has
-//! 16,384. So the cost of counting, listing or deleting a slot depends only on the keys in it. The
-//! keyspace calls this module and adds all side effects. This module reads no clock, and knows no
-//! clients or events.
+//! One database, with one hash table per slot: a single one on a standalone node, and 16,384 in
+//! cluster mode. The cost of counting, listing or deleting a slot thus depends only on the keys in
+//! it.
+//!
+//! This is plain storage that knows nothing of clocks, clients or events. The keyspace adds all
+//! side effects.
+//!
+//! A *hidden* slot holds keys that are stored here but not served, because of a slot migration
+//! (`keyspace/hidden.rs`). Scans, counts and sampling skip it unless they say otherwise.
 
 use std::sync::Arc;
 
@@ -14,10 +19,10 @@ use base::slots::SlotSet;
 use super::slot_counts::SlotCounts;
 use super::slot_table::{Counts, Marked, Probe, Removable, SlotTable, TableKind};
 use crate::data::deadlines::Deadline;
-use crate::data::hashtable::Stats;
+use crate::data::hashtable::TableStats;
 use crate::data::prefetch::prefetch;
 use crate::keyspace::Key;
-use crate::keyspace::effects::audit::{self, Use};
+use crate::keyspace::effects::audit::{self, KeyAccess};
 use crate::keyspace::expiry::fields::{ExpiringHashes, next_expiry};
 use crate::keyspace::expiry::streams::StreamIndex;
 use crate::keyspace::snapshot::Snapshot;
@@ -30,26 +35,28 @@ const _: () = assert!(SLOTS.is_power_of_two());
 /// The tables of a database, in the order of the slots.
 pub(crate) type Tables = Vec<SlotTable>;
 
+/// One database: its tables, and the counts and indexes that span them.
 pub struct Db {
     /// The number of slots: 1 or `SLOTS`.
     slots: usize,
-    /// The slot of all keys, if the database is unsharded.
+    /// The slot of all keys, if the database is unsharded (`keyspace/sharding.rs`).
     only_slot: Option<Slot>,
     /// Empty until the first key arrives.
     tables: Tables,
     counts: Counts,
-    /// The hidden slots, for counts that are created later.
+    /// The hidden slots, remembered because `counts` is only set up when the first key arrives.
     hidden: Option<Arc<SlotSet>>,
     /// The moving average of the keys' time to live, in milliseconds (INFO: avg_ttl).
     pub(in crate::keyspace) avg_ttl: i64,
     expiry_walk: ExpiryWalk,
 }
 
-/// The slots that a cursor runs through.
+/// The slots that a cursor iterates over.
 #[derive(Clone, Copy)]
-enum Among<'a> {
+enum SlotFilter<'a> {
+    /// The slots that are not hidden and have entries in this kind of table.
     Visible(TableKind),
-    /// Visible and hidden slots: those of the set, or all.
+    /// Visible and hidden slots, optionally restricted to a set.
     Stored(Option<&'a SlotSet>),
 }
 
@@ -78,14 +85,14 @@ impl Db {
         }
     }
 
-    /// An empty database of the same kind.
+    /// Creates an empty database with the same slot layout.
     pub(crate) fn new_alike(&self) -> Db {
         Db::new(self.slots, self.only_slot)
     }
 
-    /// The key with the slot that it has in this database.
+    /// Returns the key with the slot that it has in this database.
     #[inline(always)]
-    fn place<'a>(&self, key: &Key<'a>) -> Key<'a> {
+    fn with_local_slot<'a>(&self, key: &Key<'a>) -> Key<'a> {
         Key { slot: self.only_slot.unwrap_or(key.slot), ..*key }
     }
 
@@ -117,7 +124,7 @@ impl Db {
             && self.get(key).and_then(next_expiry).is_some_and(|at_ms| at_ms < now_ms)
     }
 
-    /// Returns a hash that has this entry in [`Db::field_expiries`].
+    /// Returns the hash that an entry of [`Db::field_expiries`] refers to.
     pub(crate) fn listed_hash(&self, deadline: Deadline<(Slot, u32)>) -> &Record {
         let (slot, low_bits) = deadline.hint;
         let found = self.tables[slot.index()].listed_hash(low_bits, deadline.at_ms);
@@ -126,10 +133,12 @@ impl Db {
 
     #[inline]
     pub(crate) fn get(&self, key: &Key<'_>) -> Option<&Record> {
-        audit::key(key.bytes, Use::Read);
-        self.table(self.place(key).slot)?.get(key)
+        audit::key(key.bytes, KeyAccess::Read);
+        self.table(self.with_local_slot(key).slot)?.get(key)
     }
 
+    /// Looks up a key for a change or a removal. A key with an expiry before `now_ms` is reported
+    /// as expired.
     #[inline]
     pub(crate) fn probe<'t>(
         &'t mut self,
@@ -137,14 +146,15 @@ impl Db {
         now_ms: i64,
         snapshot: &'t mut Snapshot,
     ) -> Probe<'t> {
-        audit::key(key.bytes, Use::Read);
-        let key = &self.place(key);
+        audit::key(key.bytes, KeyAccess::Read);
+        let key = &self.with_local_slot(key);
         match self.tables.get_mut(key.slot.index()) {
             Some(table) => table.probe(key, now_ms, (&mut self.counts, snapshot)),
             None => Probe::Vacant,
         }
     }
 
+    /// Allocates the tables, unless they exist already.
     fn make_tables(&mut self) {
         if self.tables.is_empty() {
             self.tables.resize_with(self.slots, SlotTable::default);
@@ -185,9 +195,9 @@ impl Db {
         record: Record,
         snapshot: &mut Snapshot,
     ) -> Option<Record> {
-        audit::key(key.bytes, Use::Change);
+        audit::key(key.bytes, KeyAccess::Change);
         self.make_tables();
-        let key = &self.place(key);
+        let key = &self.with_local_slot(key);
         self.tables[key.slot.index()].insert(key, record, (&mut self.counts, snapshot))
     }
 
@@ -197,14 +207,14 @@ impl Db {
         key: &Key<'_>,
         snapshot: &'t mut Snapshot,
     ) -> Option<Removable<'t>> {
-        audit::key(key.bytes, Use::Read);
-        let key = &self.place(key);
+        audit::key(key.bytes, KeyAccess::Read);
+        let key = &self.with_local_slot(key);
         self.tables.get_mut(key.slot.index())?.removable(key, (&mut self.counts, snapshot))
     }
 
     /// Takes out all tables. The database is empty afterwards.
     pub(crate) fn take_tables(&mut self) -> Tables {
-        audit::any_key(Use::Change);
+        audit::any_key(KeyAccess::Change);
         let mut emptied = Db { hidden: self.hidden.take(), ..self.new_alike() };
         emptied.set_label(self.label());
         std::mem::replace(self, emptied).tables
@@ -222,7 +232,7 @@ impl Db {
 
     /// Takes out the table of a slot. The slot is empty afterwards.
     pub(crate) fn take_slot(&mut self, slot: Slot) -> Option<SlotTable> {
-        audit::any_key(Use::Change);
+        audit::any_key(KeyAccess::Change);
         let table = std::mem::take(self.tables.get_mut(slot.index())?);
         self.counts.keys.clear_slot(slot);
         self.counts.expires.clear_slot(slot);
@@ -231,14 +241,14 @@ impl Db {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Record> {
-        audit::any_key(Use::Read);
+        audit::any_key(KeyAccess::Read);
         let next = |from| self.counts.keys.next_used(from);
         let slots = std::iter::successors(next(Slot(0)), move |slot| next(Slot(slot.0 + 1)));
         slots.flat_map(|slot| self.tables[slot.index()].iter())
     }
 
     pub(crate) fn iter_slot(&self, slot: Slot) -> impl Iterator<Item = &Record> {
-        audit::any_key(Use::Read);
+        audit::any_key(KeyAccess::Read);
         self.table(slot).into_iter().flat_map(SlotTable::iter)
     }
 
@@ -251,16 +261,24 @@ impl Db {
         cursor: u64,
         visit: impl FnMut(&Record),
     ) -> u64 {
-        audit::any_key(Use::Read);
-        let Some((slot, position)) = self.place_of(Among::Visible(of), cursor) else { return 0 };
+        audit::any_key(KeyAccess::Read);
+        let Some((slot, position)) = self.split_cursor(SlotFilter::Visible(of), cursor) else {
+            return 0;
+        };
         let next = self.table(slot).map_or(0, |table| table.scan(of, position, visit));
-        self.cursor_of(Among::Visible(of), slot, next)
+        self.join_cursor(SlotFilter::Visible(of), slot, next)
     }
 
     /// Works like [`Db::scan_bucket`] for all keys, also in hidden slots.
     pub(crate) fn scan_stored_bucket(&self, cursor: u64, visit: impl FnMut(&Record)) -> u64 {
-        let Some((slot, position)) = self.place_of(Among::Stored(None), cursor) else { return 0 };
-        self.cursor_of(Among::Stored(None), slot, self.scan_slot_bucket(slot, position, visit))
+        let Some((slot, position)) = self.split_cursor(SlotFilter::Stored(None), cursor) else {
+            return 0;
+        };
+        self.join_cursor(
+            SlotFilter::Stored(None),
+            slot,
+            self.scan_slot_bucket(slot, position, visit),
+        )
     }
 
     /// Visits one bucket of the keys of a slot. Returns the next cursor in this slot, or 0.
@@ -270,14 +288,14 @@ impl Db {
         cursor: u64,
         visit: impl FnMut(&Record),
     ) -> u64 {
-        audit::any_key(Use::Read);
+        audit::any_key(KeyAccess::Read);
         self.table(slot).map_or(0, |table| table.scan(TableKind::Keys, cursor, visit))
     }
 
     /// Prefetches the memory that the next calls of [`Db::relocate_bucket`] read. Stops at the end
     /// of a slot.
     pub(crate) fn prefetch_visits(&self, cursor: u64) {
-        if let Some((slot, position)) = self.place_of(Among::Stored(None), cursor)
+        if let Some((slot, position)) = self.split_cursor(SlotFilter::Stored(None), cursor)
             && let Some(table) = self.table(slot)
         {
             table.prefetch_visits(position);
@@ -285,22 +303,24 @@ impl Db {
     }
 
     /// Visits some buckets of one slot like [`Db::scan_bucket`], in `slots` or in all slots, even
-    /// if they are hidden. `visit` may also set the marks of the records.
+    /// if they are hidden. `visit` may also set the snapshot marks of the records.
     pub(crate) fn visit_buckets(
         &mut self,
         slots: Option<&SlotSet>,
         cursor: u64,
         visit: impl FnOnce(Vec<Marked<'_>>),
     ) -> u64 {
-        let Some((slot, position)) = self.place_of(Among::Stored(slots), cursor) else { return 0 };
+        let Some((slot, position)) = self.split_cursor(SlotFilter::Stored(slots), cursor) else {
+            return 0;
+        };
         let table = self.tables.get_mut(slot.index());
         let (records, next) = table.map(|table| table.records_at(position)).unwrap_or_default();
         visit(records);
-        self.cursor_of(Among::Stored(slots), slot, next)
+        self.join_cursor(SlotFilter::Stored(slots), slot, next)
     }
 
-    /// Moves the memory of one bucket out of sparse pages: see [`SlotTable::relocate`]. Cursors are
-    /// those of [`Db::scan_bucket`].
+    /// Defragments one bucket: see [`SlotTable::relocate`]. Cursors are those of
+    /// [`Db::scan_bucket`].
     pub(crate) fn relocate_bucket(
         &mut self,
         of: TableKind,
@@ -308,41 +328,44 @@ impl Db {
         mover: &mut Mover,
         visit: impl FnMut(Marked<'_>, bool, &mut Mover),
     ) -> u64 {
-        let Some((slot, position)) = self.place_of(Among::Visible(of), cursor) else { return 0 };
+        let Some((slot, position)) = self.split_cursor(SlotFilter::Visible(of), cursor) else {
+            return 0;
+        };
         let table = self.tables.get_mut(slot.index());
         let next = table.map_or(0, |table| table.relocate(of, position, mover, visit));
-        self.cursor_of(Among::Visible(of), slot, next)
+        self.join_cursor(SlotFilter::Visible(of), slot, next)
     }
 
     /// The first slot with keys at or after `from`.
     #[inline]
-    fn next_slot(&self, among: Among<'_>, from: Slot) -> Option<Slot> {
+    fn next_slot(&self, filter: SlotFilter<'_>, from: Slot) -> Option<Slot> {
         let keys = &self.counts.keys;
-        match among {
-            Among::Visible(of) => self.counts.of(of).next_used(from),
-            Among::Stored(None) => keys.next_stored(from),
-            Among::Stored(Some(slots)) => {
+        match filter {
+            SlotFilter::Visible(of) => self.counts.of(of).next_used(from),
+            SlotFilter::Stored(None) => keys.next_stored(from),
+            SlotFilter::Stored(Some(slots)) => {
                 let after = |slot: &Slot| slots.next_from(Slot(slot.0 + 1));
-                std::iter::successors(slots.next_from(from), after).find(|&it| keys.in_slot(it) > 0)
+                std::iter::successors(slots.next_from(from), after)
+                    .find(|&slot| keys.in_slot(slot) > 0)
             }
         }
     }
 
     /// Splits a cursor into its slot and the cursor of that slot's table.
-    fn place_of(&self, among: Among<'_>, cursor: u64) -> Option<(Slot, u64)> {
+    fn split_cursor(&self, filter: SlotFilter<'_>, cursor: u64) -> Option<(Slot, u64)> {
         let slot_bits = self.slot_bits();
         let from = Slot((cursor & ((1 << slot_bits) - 1)) as u16);
-        let slot = self.next_slot(among, from)?;
+        let slot = self.next_slot(filter, from)?;
         Some((slot, if slot == from { cursor >> slot_bits } else { 0 }))
     }
 
     /// Builds a cursor from a slot and the cursor `next` of its table.
-    fn cursor_of(&self, among: Among<'_>, slot: Slot, next: u64) -> u64 {
+    fn join_cursor(&self, filter: SlotFilter<'_>, slot: Slot, next: u64) -> u64 {
         if next != 0 {
             return (next << self.slot_bits()) | u64::from(slot.0);
         }
         // After the end of a slot, the scan continues with the next slot.
-        self.next_slot(among, Slot(slot.0 + 1)).map_or(0, |slot| u64::from(slot.0))
+        self.next_slot(filter, Slot(slot.0 + 1)).map_or(0, |slot| u64::from(slot.0))
     }
 
     /// The number of low bits of a cursor that name its slot: 0 without cluster mode.
@@ -354,25 +377,27 @@ impl Db {
     pub(crate) fn visit_expiring(&mut self, visit: impl FnMut(&Record)) {
         let counts = &self.counts.expires;
         let walk = &mut self.expiry_walk;
+        // When this slot is finished, move on to the next one with expiring keys, wrapping around.
         if walk.left == 0 || counts.in_slot(walk.slot) == 0 || counts.is_hidden(walk.slot) {
             let next = counts.next_used(Slot(walk.slot.0 + 1));
             let Some(slot) = next.or_else(|| counts.next_used(Slot(0))) else { return };
             let left = self.tables[slot.index()].expiring_buckets();
             *walk = ExpiryWalk { slot, bucket: 0, left };
         }
+
         let ExpiryWalk { slot, bucket, .. } = *walk;
         walk.bucket += 1;
         walk.left -= 1;
         let table = &mut self.tables[slot.index()];
-        // A snapshot may have announced keys that have expired before the load. Their empty buckets
-        // would use up the time of each cycle.
+        // Loading a snapshot may have reserved room for keys that had already expired. Without
+        // shrinking, their empty buckets would use up the time of each cycle.
         table.shrink_step();
         table.scan(TableKind::Expires, bucket, visit);
     }
 
     /// Returns a random record. All records are equally likely.
     pub(crate) fn random(&self, of: TableKind, rng: &mut Rng) -> Option<&Record> {
-        audit::any_key(Use::Read);
+        audit::any_key(KeyAccess::Read);
         self.table(self.random_slot(of, rng)?)?.random(of, rng)
     }
 
@@ -408,7 +433,8 @@ impl Db {
         (total > 0).then(|| counts.slot_of_nth(rng.below(total) as usize))
     }
 
-    /// Like the next two, this misses in an unsharded database, so that all others pay nothing.
+    /// Prefetches the table of a key. This and the next two functions ignore `only_slot`. That
+    /// makes them useless in an unsharded database, but costs the other databases nothing.
     #[inline]
     pub(crate) fn prefetch_table(&self, key: &Key<'_>) {
         if let Some(table) = self.table(key.slot) {
@@ -430,8 +456,8 @@ impl Db {
         }
     }
 
-    /// Returns the figures of each slot's table.
-    pub(crate) fn shapes(&self, of: TableKind) -> impl Iterator<Item = Stats> {
+    /// Returns the statistics of each slot's table.
+    pub(crate) fn table_stats(&self, of: TableKind) -> impl Iterator<Item = TableStats> {
         self.tables.iter().map(move |table| table.stats(of))
     }
 
@@ -439,9 +465,10 @@ impl Db {
     /// count. The loop skips slots without keys, because their tables are empty.
     pub(crate) fn table_bytes(&self) -> [usize; 2] {
         let Counts { keys, expires, .. } = &self.counts;
-        // The list has two tables per slot.
-        let list = self.tables.capacity() * size_of::<SlotTable>() / 2;
-        let mut bytes = [list + keys.heap_bytes(), list + expires.heap_bytes()];
+        // Each `SlotTable` holds both tables, so half of the vector counts for each.
+        let vector_bytes = self.tables.capacity() * size_of::<SlotTable>() / 2;
+        let mut bytes = [vector_bytes + keys.heap_bytes(), vector_bytes + expires.heap_bytes()];
+
         let mut next = keys.next_stored(Slot(0));
         while let Some(slot) = next {
             let table = &self.tables[slot.index()];

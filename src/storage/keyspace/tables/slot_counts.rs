@@ -2,24 +2,28 @@
 
 use base::slots::Slot;
 
-const BLOCK: usize = 128;
+const SLOTS_PER_BLOCK: usize = 128;
 
-/// The bit in a count that marks a hidden slot.
+/// The bit in a count that marks a hidden slot, whose keys are stored here but not served.
 const HIDDEN: u32 = 1 << 31;
 
-/// The number of entries per slot and per block of slots. With both, a random entry is found
-/// without visiting all slots. Each insertion updates two counters. Blocks and the total leave out
-/// hidden slots, so scans, random choices and expiry never meet their entries.
+/// The number of entries per slot and per block of slots.
+///
+/// The two levels allow finding a random entry without visiting all slots, at the cost of updating
+/// two counters per insertion. The block counts and the total exclude hidden slots, so that scans,
+/// random sampling and expiry never see their entries.
 #[derive(Debug, Default)]
 pub(crate) struct SlotCounts {
     total: usize,
     hidden_total: usize,
     /// Empty if there is only one slot.
     per_slot: Box<[u32]>,
-    /// `per_block[b]` is the sum of the visible counts in `per_slot[b * BLOCK..][..BLOCK]`.
+    /// `per_block[b]` is the sum of the visible counts in `per_slot[b *
+    /// SLOTS_PER_BLOCK..][..SLOTS_PER_BLOCK]`.
     per_block: Box<[u32]>,
 }
 
+/// Returns a count from `per_slot`, or 0 if its slot is hidden.
 fn visible(count: u32) -> u32 {
     if count < HIDDEN { count } else { 0 }
 }
@@ -31,7 +35,7 @@ impl SlotCounts {
             total: 0,
             hidden_total: 0,
             per_slot: vec![0; slots].into(),
-            per_block: vec![0; slots.div_ceil(BLOCK)].into(),
+            per_block: vec![0; slots.div_ceil(SLOTS_PER_BLOCK)].into(),
         }
     }
 
@@ -55,6 +59,8 @@ impl SlotCounts {
 
     pub(crate) fn set_hidden(&mut self, slot: Slot, is_hidden: bool) {
         if is_hidden != self.is_hidden(slot) && !self.per_slot.is_empty() {
+            // Subtract the entries under the old state and add them under the new one, which moves
+            // them between the visible and the hidden totals.
             let count = self.in_slot(slot) as i32;
             self.add(slot, -count);
             self.per_slot[slot.index()] ^= HIDDEN;
@@ -80,7 +86,7 @@ impl SlotCounts {
                 self.hidden_total = self.hidden_total.wrapping_add_signed(entries as isize);
                 return;
             }
-            let block = &mut self.per_block[slot.index() / BLOCK];
+            let block = &mut self.per_block[slot.index() / SLOTS_PER_BLOCK];
             *block = block.wrapping_add_signed(entries);
         }
         self.total = self.total.wrapping_add_signed(entries as isize);
@@ -88,9 +94,10 @@ impl SlotCounts {
 
     /// Removes the entries of a slot from the counts.
     pub(crate) fn clear_slot(&mut self, slot: Slot) {
-        match self.per_slot.is_empty() {
-            true => self.total = 0,
-            false => self.add(slot, -(self.in_slot(slot) as i32)),
+        if self.per_slot.is_empty() {
+            self.total = 0;
+        } else {
+            self.add(slot, -(self.in_slot(slot) as i32));
         }
     }
 
@@ -98,15 +105,19 @@ impl SlotCounts {
     /// than `total()`.
     pub(crate) fn slot_of_nth(&self, n: usize) -> Slot {
         let mut left = n;
+        // Passes over `count` entries if the wanted one lies beyond them, and returns whether it
+        // did. Used first on whole blocks, and then on the slots of one block.
         let mut skip = |count: u32| {
-            let over = left >= count as usize;
-            left -= if over { count as usize } else { 0 };
-            over
+            let is_beyond = left >= count as usize;
+            left -= if is_beyond { count as usize } else { 0 };
+            is_beyond
         };
+
         let block = self.per_block.iter().position(|&count| !skip(count)).unwrap_or(0);
-        let slots = self.per_slot.iter().skip(block * BLOCK);
-        let within = slots.take(BLOCK).position(|&count| !skip(visible(count))).unwrap_or(0);
-        Slot((block * BLOCK + within) as u16)
+        let slots = self.per_slot.iter().skip(block * SLOTS_PER_BLOCK);
+        let within =
+            slots.take(SLOTS_PER_BLOCK).position(|&count| !skip(visible(count))).unwrap_or(0);
+        Slot((block * SLOTS_PER_BLOCK + within) as u16)
     }
 
     /// Works like [`SlotCounts::next_used`], but also returns hidden slots.
@@ -122,10 +133,11 @@ impl SlotCounts {
         if self.per_slot.is_empty() {
             return (from == Slot(0) && self.total > 0).then_some(from);
         }
+
         let mut at = from.index();
         while at < self.per_slot.len() {
-            if self.per_block[at / BLOCK] == 0 {
-                at = (at / BLOCK + 1) * BLOCK;
+            if self.per_block[at / SLOTS_PER_BLOCK] == 0 {
+                at = (at / SLOTS_PER_BLOCK + 1) * SLOTS_PER_BLOCK;
             } else if visible(self.per_slot[at]) == 0 {
                 at += 1;
             } else {
@@ -151,7 +163,9 @@ mod tests {
         let mut counts = SlotCounts::new(SLOTS);
         assert_eq!(counts.next_used(Slot(0)), None);
         let used = [3u16, 3, 127, 128, 128, 5000, 16383];
-        used.iter().for_each(|&slot| counts.increment(Slot(slot)));
+        for &slot in used.iter() {
+            counts.increment(Slot(slot));
+        }
         for (n, &slot) in used.iter().enumerate() {
             assert_eq!(counts.slot_of_nth(n), Slot(slot));
         }

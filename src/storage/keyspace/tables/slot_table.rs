@@ -1,7 +1,13 @@
-//! The keys of one slot: a table of records, and a table of the records that expire. The second
-//! table points to records that the first one owns. Only this file may move or drop a record in a
-//! table, so that both tables always agree. Only `db` looks up keys here. Handlers change a record
-//! through [`RecordMut`].
+//! The keys of one slot: a table of records, and a second table of those that have an expiry.
+//!
+//! The second table holds pointers (*aliases*) to records that the first one owns. To keep the two
+//! consistent, only this file may move or drop a record that is in a table. Lookups come only from
+//! `db`, and handlers change a record through [`RecordMut`].
+//!
+//! A change to a record also concerns the database's [`Counts`], and a running snapshot, which must
+//! get the old state first (`keyspace/snapshot/mod.rs`). So a lookup returns a handle that takes
+//! care of both: [`RecordMut`] to edit the record, or [`Removable`] to remove it. Snapshots and
+//! defragmentation visit records through the more restricted [`Marked`].
 
 #![allow(unsafe_code)]
 
@@ -15,14 +21,14 @@ use base::rng::Rng;
 use base::slots::Slot;
 
 use super::slot_counts::SlotCounts;
-use crate::data::hashtable::{Entry, Found, Iter, Lookup, Stats, Table};
+use crate::data::hashtable::{Entry, Found, Iter, Lookup, Table, TableStats};
 use crate::data::prefetch::prefetch;
 use crate::keyspace::Key;
 use crate::keyspace::expiry::fields::ExpiringHashes;
 use crate::keyspace::expiry::streams::StreamIndex;
 use crate::keyspace::snapshot::Snapshot;
-use crate::value::record::Mark;
-use crate::value::{NewValue, Record, Text, Type, Value, ValueMut, ValueRef};
+use crate::value::record::SnapshotMark;
+use crate::value::{NewValue, Record, Text, Value, ValueMut, ValueRef, ValueType};
 
 impl Entry for Record {
     #[inline]
@@ -70,13 +76,13 @@ impl Entry for Alias {
     }
 }
 
-/// What the lists of a database have about a record.
+/// How a record appears in the database's indexes of expiring hashes and of streams.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Listing {
     None,
-    /// A hash is listed with this time.
+    /// A hash that is indexed under this time, its earliest field expiry.
     Hash(i64),
-    /// A stream may be listed with its key.
+    /// A stream, which may be indexed under its key.
     Stream,
 }
 
@@ -96,13 +102,14 @@ impl Listing {
     }
 }
 
-/// This check runs for every changed record, and most records have other types.
+/// Whether a record has a type that the indexes track. This is a fast path, because it runs for
+/// every changed record and most records have other types.
 #[inline]
 fn is_listable(record: &Record) -> bool {
-    matches!(record.kind(), Type::Hash | Type::Stream)
+    matches!(record.kind(), ValueType::Hash | ValueType::Stream)
 }
 
-/// Counts of a database: its keys, the keys that expire, and the hashes with fields that expire.
+/// Per-database bookkeeping: key counts, and the indexes of expiring hashes and of streams.
 #[derive(Default)]
 pub(crate) struct Counts {
     pub(crate) keys: SlotCounts,
@@ -124,8 +131,8 @@ impl Counts {
         }
     }
 
-    /// Updates the lists of hashes and streams for a new or changed record. `old` is from before
-    /// the change. Never moves the record.
+    /// Updates the indexes of hashes and streams for a new or changed record. `old` is its listing
+    /// from before the change. Never moves the record.
     #[inline]
     fn note(&mut self, slot: Slot, hash: u64, old: Listing, record: &mut Record) {
         if old != Listing::None || is_listable(record) {
@@ -141,12 +148,12 @@ impl Counts {
             _ => None,
         };
         self.fields.change((slot, hash as u32), old_ms, new_ms);
-        if old == Listing::Stream || record.kind() == Type::Stream {
+        if old == Listing::Stream || record.kind() == ValueType::Stream {
             self.streams.note(record);
         }
     }
 
-    /// Removes a record from the lists of hashes and streams, before it leaves the database.
+    /// Removes a record from the indexes of hashes and streams, before it leaves the database.
     #[inline]
     fn forget(&mut self, slot: Slot, record: &Record) {
         match Listing::of(record) {
@@ -158,10 +165,12 @@ impl Counts {
         }
     }
 
-    /// Removes all records of a slot from the lists of hashes and streams.
+    /// Removes all records of a slot from the indexes of hashes and streams.
     pub(crate) fn forget_table(&mut self, slot: Slot, table: &SlotTable) {
         if !self.fields.is_empty() || !self.streams.is_empty() {
-            table.iter().for_each(|record| self.forget(slot, record));
+            for record in table.iter() {
+                self.forget(slot, record);
+            }
         }
     }
 
@@ -195,9 +204,11 @@ pub(crate) struct SlotTable {
 
 const _: () = assert!(size_of::<SlotTable>() == 64);
 
+/// The result of looking up a key.
 pub(crate) enum Probe<'t> {
     Live(RecordMut<'t>),
     Expired(Removable<'t>),
+    /// The key does not exist.
     Vacant,
 }
 
@@ -213,7 +224,8 @@ impl SlotTable {
         self.keys.get(key.hash, key.bytes)
     }
 
-    /// Finds a hash that is listed with this time, by the low bits of its key's hash.
+    /// Finds a hash value that is indexed under the expiry `at_ms`, given the low bits of its key's
+    /// hash code.
     pub(crate) fn listed_hash(&self, low_bits: u32, at_ms: i64) -> Option<&Record> {
         self.keys.bucket(low_bits).find(|record| {
             hash(record.key()) as u32 == low_bits && Listing::of(record) == Listing::Hash(at_ms)
@@ -231,11 +243,12 @@ impl SlotTable {
         let Lookup::Found(found) = self.keys.lookup(key.hash, key.bytes) else {
             return Probe::Vacant;
         };
-        let place = Place::new(key, &mut self.expires, bookkeeping);
+        let context = RecordContext::new(key, &mut self.expires, bookkeeping);
+
         if found.get().is_expired(now_ms) {
-            return Probe::Expired(Removable { found, place });
+            return Probe::Expired(Removable { found, context });
         }
-        Probe::Live(RecordMut { record: found.into_mut(), place })
+        Probe::Live(RecordMut { record: found.into_mut(), context })
     }
 
     /// Stores a record. Returns the old record of the key.
@@ -247,10 +260,12 @@ impl SlotTable {
     ) -> Option<Record> {
         let displaced = self.removable(key, (counts, snapshot)).map(Removable::remove);
         record.set_mark(snapshot.mark(key.slot));
+
         if record.has_expire() {
             self.expires.insert(key.hash, Alias::of(&record));
             counts.expires.increment(key.slot);
         }
+
         counts.note(key.slot, key.hash, Listing::None, &mut record);
         self.keys.insert(key.hash, record);
         counts.keys.increment(key.slot);
@@ -266,11 +281,11 @@ impl SlotTable {
         let Lookup::Found(found) = self.keys.lookup(key.hash, key.bytes) else {
             return None;
         };
-        let place = Place::new(key, &mut self.expires, bookkeeping);
-        Some(Removable { found, place })
+        let context = RecordContext::new(key, &mut self.expires, bookkeeping);
+        Some(Removable { found, context })
     }
 
-    /// Gives back a little of the room that `reserve` has made in vain.
+    /// Releases a little of the capacity that `reserve` allocated but that was never used.
     pub(crate) fn shrink_step(&mut self) {
         self.keys.shrink_step();
         self.expires.shrink_step();
@@ -300,6 +315,7 @@ impl SlotTable {
     /// Returns the prefetched records of some buckets, and the cursor of the next bucket.
     pub(crate) fn records_at(&mut self, cursor: u64) -> (Vec<Marked<'_>>, u64) {
         let (records, next) = self.keys.scan_many_mut(cursor);
+        // Records are not aligned to cache lines, so their first 64 bytes may span two.
         for record in &records {
             prefetch(record.address());
             prefetch(record.address().wrapping_add(63));
@@ -307,9 +323,9 @@ impl SlotTable {
         (records.into_iter().map(Marked).collect(), next)
     }
 
-    /// Moves the memory of one bucket out of sparse pages. Passes each record to `visit`, together
-    /// with whether the record has moved. `visit` may move the value, but not the record. Returns
-    /// the cursor of the next bucket.
+    /// Defragments one bucket. Passes each record to `visit`, together with whether the record has
+    /// moved. `visit` may move the value, but not the record. Returns the cursor of the next
+    /// bucket.
     pub(crate) fn relocate(
         &mut self,
         of: TableKind,
@@ -364,7 +380,7 @@ impl SlotTable {
         self.keys.prefetch_entry(hash);
     }
 
-    pub(crate) fn stats(&self, of: TableKind) -> Stats {
+    pub(crate) fn stats(&self, of: TableKind) -> TableStats {
         match of {
             TableKind::Keys => self.keys.stats(),
             TableKind::Expires => self.expires.stats(),
@@ -384,7 +400,7 @@ impl SlotTable {
 pub(crate) type Bookkeeping<'t> = (&'t mut Counts, &'t mut Snapshot);
 
 /// Everything outside a record that a change of the record may affect.
-struct Place<'t> {
+struct RecordContext<'t> {
     expires: &'t mut Table<Alias>,
     counts: &'t mut Counts,
     snapshot: &'t mut Snapshot,
@@ -392,18 +408,19 @@ struct Place<'t> {
     slot: Slot,
 }
 
-impl<'t> Place<'t> {
+impl<'t> RecordContext<'t> {
     #[inline]
     fn new(
         key: &Key<'_>,
         expires: &'t mut Table<Alias>,
         (counts, snapshot): Bookkeeping<'t>,
     ) -> Self {
-        Place { expires, counts, snapshot, hash: key.hash, slot: key.slot }
+        RecordContext { expires, counts, snapshot, hash: key.hash, slot: key.slot }
     }
 }
 
-/// A record in its table. Only its mark may change, and its value may move to other memory.
+/// A record in its table, with restricted access: only its snapshot mark may change, and its value
+/// may be relocated.
 pub(crate) struct Marked<'t>(&'t mut Record);
 
 impl Deref for Marked<'_> {
@@ -417,7 +434,7 @@ impl Deref for Marked<'_> {
 
 impl Marked<'_> {
     #[inline]
-    pub(crate) fn set_mark(&mut self, mark: Mark) {
+    pub(crate) fn set_mark(&mut self, mark: SnapshotMark) {
         self.0.set_mark(mark);
     }
 
@@ -426,7 +443,7 @@ impl Marked<'_> {
         snapshot.keep(label, self.0, false);
     }
 
-    /// Moves some allocations of the value: see [`Record::relocate_value`].
+    /// Defragments part of the value: see [`Record::relocate_value`].
     pub(crate) fn relocate_value(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
         self.0.relocate_value(cursor, mover)
     }
@@ -435,7 +452,7 @@ impl Marked<'_> {
 /// A record in its table. Everything except its key may change.
 pub struct RecordMut<'t> {
     record: &'t mut Record,
-    place: Place<'t>,
+    context: RecordContext<'t>,
 }
 
 impl Deref for RecordMut<'_> {
@@ -461,57 +478,61 @@ impl<'t> RecordMut<'t> {
 
     // ---- before a change
 
-    /// Gives the old record to the snapshot. Must be called before the value is edited or the
-    /// expiry changes.
+    /// Lets a running snapshot preserve the record. Must be called before the value is edited or
+    /// the expiry changes.
     #[inline]
     pub(in crate::keyspace) fn keep(&mut self) {
-        if self.place.snapshot.is_active() {
+        if self.context.snapshot.is_active() {
             self.keep_now(false);
         }
     }
 
+    /// The slow path of `keep`. `is_leaving` is true if the value is about to be replaced or
+    /// removed.
     #[cold]
     fn keep_now(&mut self, is_leaving: bool) {
         if !self.is_kept() {
-            self.record.set_mark(self.place.snapshot.mark(self.place.slot));
+            self.record.set_mark(self.context.snapshot.mark(self.context.slot));
             // This never moves the record, so its alias stays valid.
-            self.place.snapshot.keep(self.place.counts.label, self.record, is_leaving);
+            self.context.snapshot.keep(self.context.counts.label, self.record, is_leaving);
         }
     }
 
-    /// Must be called before the value is replaced or the record is removed. Does the same as
-    /// [`RecordMut::keep`]. The snapshot also takes a frozen table, and leaves an empty one.
+    /// Like [`RecordMut::keep`], but must be called before the value is replaced or the record is
+    /// removed. If the value is a frozen table (a large hash, set or sorted set that the snapshot
+    /// is still reading), the snapshot takes it over and leaves an empty one in the record.
     #[inline]
-    pub(in crate::keyspace) fn give_up(&mut self) {
-        if self.place.snapshot.is_active() {
-            self.give_up_now();
+    pub(in crate::keyspace) fn keep_before_discard(&mut self) {
+        if self.context.snapshot.is_active() {
+            self.keep_before_discard_now();
         }
     }
 
     #[cold]
-    fn give_up_now(&mut self) {
+    fn keep_before_discard_now(&mut self) {
         self.keep_now(true);
         if self.record.boxed_mut().is_some_and(ValueMut::is_frozen) {
-            let (label, key) = (self.place.counts.label, self.record.key().to_vec());
+            let label = self.context.counts.label;
+            let key = self.record.key().to_vec();
             let old = Listing::of(self.record);
-            self.place.snapshot.frozen.adopt(label, &key, || self.record.take_table());
-            self.place.counts.note(self.place.slot, self.place.hash, old, self.record);
+            self.context.snapshot.frozen.adopt(label, &key, || self.record.take_table());
+            self.context.counts.note(self.context.slot, self.context.hash, old, self.record);
         }
     }
 
-    /// Moves some allocations of the value: see [`Record::relocate_value`].
+    /// Defragments part of the value: see [`Record::relocate_value`].
     pub(in crate::keyspace) fn relocate_value(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
         self.record.relocate_value(cursor, mover)
     }
 
     /// Whether the snapshot already has the record, or does not need it.
     fn is_kept(&self) -> bool {
-        !self.place.snapshot.lacks(self.record, self.place.slot)
+        !self.context.snapshot.lacks(self.record, self.context.slot)
     }
 
     /// Whether a change would make the snapshot copy the record.
     pub(in crate::keyspace) fn needs_copy(&self) -> bool {
-        !self.is_kept() && !self.place.snapshot.avoids_copy(self.record)
+        !self.is_kept() && !self.context.snapshot.avoids_copy(self.record)
     }
 
     // ---- changes
@@ -519,7 +540,7 @@ impl<'t> RecordMut<'t> {
     /// Sets the value to the integer `n`. The expiry stays.
     #[inline]
     pub fn set_int(&mut self, n: i64) -> Option<Value> {
-        self.give_up();
+        self.keep_before_discard();
         if matches!(self.record.value(), ValueRef::Int(_)) {
             return self.record.set_int(n);
         }
@@ -581,10 +602,10 @@ impl<'t> RecordMut<'t> {
         }
     }
 
-    /// Updates the database's lists of hashes and streams.
+    /// Updates the database's indexes of hashes and streams.
     pub(in crate::keyspace) fn update_lists(&mut self) {
         let old = Listing::of(self.record);
-        self.place.counts.note(self.place.slot, self.place.hash, old, self.record);
+        self.context.counts.note(self.context.slot, self.context.hash, old, self.record);
     }
 
     /// Replaces the value and the expiry.
@@ -594,8 +615,8 @@ impl<'t> RecordMut<'t> {
         value: NewValue<'_>,
         expire_at: Option<i64>,
     ) -> Option<Value> {
-        self.give_up();
-        // Most strings replace one of similar length.
+        self.keep_before_discard();
+        // Fast path: a string usually replaces one of similar length, and fits in place.
         if let (NewValue::Bytes(bytes), None) = (&value, expire_at)
             && self.record.overwrite(bytes)
         {
@@ -612,15 +633,18 @@ impl<'t> RecordMut<'t> {
     /// Runs a change that may move the record, or add or remove its expiry. Updates the alias.
     #[inline]
     fn edit<R>(&mut self, change: impl FnOnce(&mut Record) -> R) -> R {
-        let Place { expires, counts, hash, slot, .. } = &mut self.place;
-        let (had, old) = (self.record.has_expire(), Listing::of(self.record));
+        let RecordContext { expires, counts, hash, slot, .. } = &mut self.context;
+        let had_expiry = self.record.has_expire();
+        let old = Listing::of(self.record);
         // The alias is found before the change, while it still points to the record.
-        let alias = had.then(|| Alias::find(expires, *hash, self.record));
+        let alias = had_expiry.then(|| Alias::find(expires, *hash, self.record));
+
         let result = change(self.record);
         if let Some(alias) = alias {
             *alias = Alias::of(self.record);
         }
-        match (had, self.record.has_expire()) {
+
+        match (had_expiry, self.record.has_expire()) {
             (true, false) => {
                 Alias::take(expires, *hash, self.record);
                 counts.expires.decrement(*slot);
@@ -639,7 +663,7 @@ impl<'t> RecordMut<'t> {
 /// A record in its table that can only be removed.
 pub(crate) struct Removable<'t> {
     found: Found<'t, Record>,
-    place: Place<'t>,
+    context: RecordContext<'t>,
 }
 
 impl Removable<'_> {
@@ -651,14 +675,16 @@ impl Removable<'_> {
         self.found.get().heap_bytes()
     }
 
-    /// The snapshot takes a frozen table. Then the returned record has an empty one.
+    /// Removes the record from its table. If a snapshot takes over its frozen table, the returned
+    /// record holds an empty one.
     pub(crate) fn remove(mut self) -> Record {
-        if self.place.snapshot.is_active() {
-            let Place { expires, counts, snapshot, hash, slot } = &mut self.place;
-            let place = Place { expires, counts, snapshot, hash: *hash, slot: *slot };
-            RecordMut { record: self.found.get_mut(), place }.give_up();
+        if self.context.snapshot.is_active() {
+            let RecordContext { expires, counts, snapshot, hash, slot } = &mut self.context;
+            let context = RecordContext { expires, counts, snapshot, hash: *hash, slot: *slot };
+            RecordMut { record: self.found.get_mut(), context }.keep_before_discard();
         }
-        let Place { expires, counts, hash, slot, .. } = self.place;
+
+        let RecordContext { expires, counts, hash, slot, .. } = self.context;
         let record = self.found.get();
         // The alias is removed first, while the record still exists.
         if record.has_expire() {

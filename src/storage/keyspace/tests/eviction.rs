@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use base::limits::FREE_NOW_BYTES_MAX;
 
 use super::*;
-use crate::keyspace::eviction::{Evicted, EvictionConfig, EvictionPolicy, EvictionScope};
+use crate::keyspace::eviction::{EvictionConfig, EvictionOutcome, EvictionPolicy, EvictionScope};
 
 const KEYS: usize = 2000;
 /// The memory of a key, with or without an expiry.
@@ -16,7 +16,7 @@ fn config(policy: EvictionPolicy) -> EvictionConfig {
     EvictionConfig { maxmemory: LIMIT, policy, samples: 10, tenacity: 100 }
 }
 
-fn evict(keyspace: &mut Keyspace, policy: EvictionPolicy, excess: usize) -> Evicted {
+fn evict(keyspace: &mut Keyspace, policy: EvictionPolicy, excess: usize) -> EvictionOutcome {
     keyspace.eviction().run(&config(policy), LIMIT + excess, || 0)
 }
 
@@ -46,9 +46,9 @@ fn touch(keyspace: &mut Keyspace, numbers: impl Iterator<Item = usize>) {
 fn nothing_is_evicted_below_the_limit_or_without_one() {
     let mut keyspace = filled(standalone());
     let policy = EvictionPolicy::Random(EvictionScope::AllKeys);
-    assert_eq!(keyspace.eviction().run(&config(policy), LIMIT, || 0), Evicted::Enough);
+    assert_eq!(keyspace.eviction().run(&config(policy), LIMIT, || 0), EvictionOutcome::Enough);
     let unlimited = EvictionConfig { maxmemory: 0, ..config(policy) };
-    assert_eq!(keyspace.eviction().run(&unlimited, LIMIT * 9, || 0), Evicted::Enough);
+    assert_eq!(keyspace.eviction().run(&unlimited, LIMIT * 9, || 0), EvictionOutcome::Enough);
     assert_eq!((keyspace.dbsize(0), keyspace.stats().evicted_keys), (KEYS, 0));
 }
 
@@ -60,7 +60,7 @@ fn the_least_recently_used_go_first() {
         touch(&mut keyspace, (0..KEYS).filter(|i| i % 4 < 2));
         assert_eq!(
             evict(&mut keyspace, EvictionPolicy::Lru(EvictionScope::AllKeys), 500 * KEY_BYTES),
-            Evicted::Enough
+            EvictionOutcome::Enough
         );
         let left = left(&keyspace);
         assert!((KEYS - 510..=KEYS - 480).contains(&left.len()), "{}", left.len());
@@ -93,7 +93,7 @@ fn volatile_policies_spare_keys_without_expiry() {
     ] {
         for keyspace in [standalone(), cluster()] {
             let mut keyspace = filled(keyspace);
-            assert_eq!(evict(&mut keyspace, policy, LIMIT), Evicted::Failed);
+            assert_eq!(evict(&mut keyspace, policy, LIMIT), EvictionOutcome::Failed);
             assert_eq!((keyspace.dbsize(0), keyspace.expires_len(0)), (KEYS / 2, 0));
         }
     }
@@ -116,16 +116,16 @@ fn random_eviction_takes_from_all_databases() {
     let key = keyspace.key(b"other");
     keyspace.set(1, &key, NewValue::Int(1), Expiry::None);
     let policy = EvictionPolicy::Random(EvictionScope::AllKeys);
-    assert_eq!(evict(&mut keyspace, policy, 200 * KEY_BYTES), Evicted::Enough);
+    assert_eq!(evict(&mut keyspace, policy, 200 * KEY_BYTES), EvictionOutcome::Enough);
     assert_eq!(keyspace.dbsize(1), 0);
-    assert_eq!(evict(&mut keyspace, policy, usize::MAX / 2), Evicted::Failed);
+    assert_eq!(evict(&mut keyspace, policy, usize::MAX / 2), EvictionOutcome::Failed);
     assert_eq!(keyspace.dbsize(0), 0);
 }
 
 #[test]
 fn eviction_fails_with_noeviction() {
     let mut keyspace = filled(standalone());
-    assert_eq!(evict(&mut keyspace, EvictionPolicy::NoEviction, 1), Evicted::Failed);
+    assert_eq!(evict(&mut keyspace, EvictionPolicy::NoEviction, 1), EvictionOutcome::Failed);
     assert_eq!(keyspace.dbsize(0), KEYS);
 }
 
@@ -140,11 +140,11 @@ fn a_call_takes_no_longer_than_tenacity_allows() {
         clock.get()
     };
     let result = keyspace.eviction().run(&impatient, LIMIT * 2, read);
-    assert_eq!((result, keyspace.stats().evicted_keys), (Evicted::StillRunning, 16));
+    assert_eq!((result, keyspace.stats().evicted_keys), (EvictionOutcome::StillRunning, 16));
     assert!(keyspace.stats().eviction_exceeded_since_us.is_some());
     let result = keyspace.eviction().run(&impatient, LIMIT, read);
     let stats = keyspace.stats();
-    assert_eq!((result, stats.eviction_exceeded_since_us), (Evicted::Enough, None));
+    assert_eq!((result, stats.eviction_exceeded_since_us), (EvictionOutcome::Enough, None));
     assert!(stats.eviction_exceeded_us > 0);
 }
 
@@ -158,14 +158,14 @@ fn memory_that_the_helper_will_free_counts_as_free() {
         NewValue::Owned(Value::String(vec![0; 2 * FREE_NOW_BYTES_MAX].into())),
         None,
     );
-    keyspace.remove(0, &key, Free::Now);
+    keyspace.remove(0, &key, FreeMode::Now);
     let policy = EvictionPolicy::Random(EvictionScope::AllKeys);
-    assert_eq!(evict(&mut keyspace, policy, 2 * FREE_NOW_BYTES_MAX), Evicted::Enough);
+    assert_eq!(evict(&mut keyspace, policy, 2 * FREE_NOW_BYTES_MAX), EvictionOutcome::Enough);
     assert_eq!(keyspace.stats().evicted_keys, 0);
-    keyspace.flush(None, Free::Lazily);
-    assert_eq!(evict(&mut keyspace, policy, 4 * FREE_NOW_BYTES_MAX), Evicted::StillRunning);
+    keyspace.flush(None, FreeMode::Lazily);
+    assert_eq!(evict(&mut keyspace, policy, 4 * FREE_NOW_BYTES_MAX), EvictionOutcome::StillRunning);
     keyspace.take_garbage().into_iter().for_each(drop);
-    assert_eq!(evict(&mut keyspace, policy, 4 * FREE_NOW_BYTES_MAX), Evicted::Failed);
+    assert_eq!(evict(&mut keyspace, policy, 4 * FREE_NOW_BYTES_MAX), EvictionOutcome::Failed);
 }
 
 #[test]
@@ -177,6 +177,6 @@ fn eviction_breaks_watches_and_reports() {
     keyspace.set_events(EventClass::EVICTED | EventClass::KEYEVENT);
     evict(&mut keyspace, EvictionPolicy::Lru(EvictionScope::AllKeys), 1);
     assert!(keyspace.is_watch_broken(client));
-    let event = Event { name: "evicted", db: 0, key: b"a"[..].into(), fields: vec![] };
+    let event = KeyspaceEvent { name: "evicted", db: 0, key: b"a"[..].into(), fields: vec![] };
     assert_eq!(keyspace.take_events(), vec![event]);
 }

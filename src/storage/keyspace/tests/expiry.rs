@@ -174,7 +174,7 @@ fn removals_of_expired_keys_are_timed_while_the_monitor_is_on() {
 #[test]
 fn keys_expire_in_a_table_that_was_made_for_many_more() {
     let mut keyspace = standalone();
-    keyspace.expect_keys(0, 50_000, 50_000);
+    keyspace.reserve_keys(0, 50_000, 50_000);
     let mut keyspace = filled(keyspace, 100, 100);
     keyspace.set_now(START_MS + 1000);
     let clock = Ticking::new(1);

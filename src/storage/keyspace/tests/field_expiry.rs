@@ -8,9 +8,9 @@ use super::model::stored;
 use super::snapshot::{ToThread, collect};
 use super::*;
 use crate::keyspace::expiry::ExpireEffort;
-use crate::keyspace::snapshot::{Accesses, Step};
-use crate::value::frozen::Meter;
-use crate::value::hash::Limits;
+use crate::keyspace::snapshot::{AccessTracking, WalkProgress};
+use crate::value::frozen::MemoryMeter;
+use crate::value::hash::HashLimits;
 use crate::value::{Hash, ValueMut};
 
 /// Creates a hash with `fields` fields. `expires_ms` is the expiry of each field, in milliseconds
@@ -19,7 +19,7 @@ fn hash_of(fields: usize, expires_ms: impl Fn(usize) -> Option<i64>) -> Value {
     let mut hash = Hash::new();
     for n in 0..fields {
         let name = format!("field:{n}");
-        hash.set(name.as_bytes(), b"v", Limits::DEFAULT);
+        hash.set(name.as_bytes(), b"v", HashLimits::DEFAULT);
         hash.set_expiry(name.as_bytes(), expires_ms(n).map(|ms| START_MS as i64 + ms));
     }
     Value::Hash(hash)
@@ -61,10 +61,10 @@ fn the_list_follows_the_keys() {
         }
         assert_eq!(keyspace.field_expiring_len(0), 5);
         let (a, b, c) = (keyspace.key(b"a"), keyspace.key(b"b"), keyspace.key(b"c"));
-        assert!(keyspace.remove(0, &a, Free::Now));
+        assert!(keyspace.remove(0, &a, FreeMode::Now));
         keyspace.set(0, &b, NewValue::Int(1), Expiry::None);
         assert_eq!(keyspace.field_expiring_len(0), 3);
-        assert_eq!(keyspace.move_key((0, &c), (0, &a)), Some(Type::Hash));
+        assert_eq!(keyspace.move_key((0, &c), (0, &a)), Some(ValueType::Hash));
         assert_eq!(keyspace.field_expiring_len(0), 3);
         let copy = keyspace.peek(0, &a).expect("it is there").duplicate(b"b");
         keyspace.insert_record(0, &b, copy);
@@ -72,13 +72,13 @@ fn the_list_follows_the_keys() {
         keyspace.set_expire(0, &a, Some(START_MS as i64 + 1));
         assert_eq!(keyspace.field_expiring_len(0), 4);
         if keyspace.is_cluster() {
-            keyspace.flush_slot(0, a.slot, Free::Now);
+            keyspace.flush_slot(0, a.slot, FreeMode::Now);
         } else {
             keyspace.set_now(START_MS + 2);
             assert!(keyspace.lookup_read(0, &a).is_none());
         }
         assert_eq!(keyspace.field_expiring_len(0), 3);
-        keyspace.flush(Some(0), Free::Now);
+        keyspace.flush(Some(0), FreeMode::Now);
         assert!(!keyspace.has_expiring_fields());
     }
 }
@@ -176,10 +176,12 @@ fn fields_expire_while_a_snapshot_needs_them() {
     insert(&mut keyspace, "large", hash_of(1000, |_| Some(1)));
     let expected = stored(keyspace.peek(0, &keyspace.key(b"large")).expect("it is there"));
     let (sender, parts) = channel();
-    keyspace.snapshotter().begin(Box::new(ToThread(sender, Meter::default())), Accesses::None);
+    keyspace
+        .snapshotter()
+        .begin(Box::new(ToThread(sender, MemoryMeter::default())), AccessTracking::None);
     keyspace.set_now(START_MS + 10);
     run_cron(&mut keyspace);
     assert_eq!(fields_of(&keyspace, "large"), None);
-    while keyspace.snapshotter().step(1000) != Step::Done {}
+    while keyspace.snapshotter().step(1000) != WalkProgress::Done {}
     assert_eq!(collect(parts), Some([((0, b"large".to_vec()), expected)].into()));
 }

@@ -5,22 +5,26 @@ use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, channel};
 
 use base::alloc::Mover;
-use base::io::budget::Slice;
+use base::io::budget::TimeSlice;
 use base::rng::Rng;
 use proptest::prelude::*;
 
 use super::snapshot::{Part, ToThread, Unfinished};
 use super::*;
-use crate::keyspace::snapshot::{Accesses, Step};
-use crate::value::frozen::Meter;
+use crate::keyspace::snapshot::{AccessTracking, WalkProgress};
+use crate::value::frozen::MemoryMeter;
 use crate::value::list::{Direction, End, Side};
-use crate::value::stream::{self, Group, Id, Keep, Message, Pending, References, Trim, Window};
+use crate::value::stream::{
+    self, ConsumerGroup, Id, IdempotencyWindow, Keep, MessageKey, PendingEntry, ReferencePolicy,
+    Trim,
+};
 use crate::value::{Hash, List, Set, Stream, Text, ValueMut, Zset, hash, list, set, zset};
 
 const KEYS: u64 = 7;
 const NAMES: u64 = 300;
-const HASH: hash::Limits = hash::Limits { entries: 0, value_bytes: 0 };
-const SET: set::Limits = set::Limits { intset_entries: 0, listpack_entries: 0, listpack_value: 0 };
+const HASH: hash::HashLimits = hash::HashLimits { entries: 0, value_bytes: 0 };
+const SET: set::SetLimits =
+    set::SetLimits { intset_entries: 0, listpack_entries: 0, listpack_value: 0 };
 const LIST: list::Limits = list::Limits { fill: 4, compress_depth: 2, large_bytes: 200 };
 const STREAM: stream::Limits = stream::Limits { node_bytes: 0, node_entries: 2 };
 const SCORES: [f64; 8] = [f64::NEG_INFINITY, -2.5, -1.0, -0.0, 0.0, 1.0, 1e300, f64::INFINITY];
@@ -64,7 +68,7 @@ fn edit_set(set: &mut Set, rng: &mut Rng, grows: bool) {
 
 fn edit_zset(zset: &mut Zset, rng: &mut Rng, grows: bool) {
     match rng.below(if grows { 1 } else { 4 }) {
-        0 | 1 => _ = zset.set(&name(rng), SCORES[rng.below(8) as usize], zset::Limits::NONE),
+        0 | 1 => _ = zset.set(&name(rng), SCORES[rng.below(8) as usize], zset::ZsetLimits::NONE),
         2 => _ = zset.remove(&name(rng)),
         _ => {
             let start = rng.below(zset.len() as u64) as usize;
@@ -91,26 +95,29 @@ fn edit_stream(stream: &mut Stream, rng: &mut Rng, grows: bool) {
     let last = stream.counters().last_id.ms;
     let (id, next) = (Id { ms: rng.below(last + 1), seq: 0 }, Id { ms: last + 1, seq: 0 });
     let (group, consumer) = ([rng.below(2) as u8], [rng.below(3) as u8]);
-    stream.create_group(&group, Group::new(Id::MIN, None));
+    stream.create_group(&group, ConsumerGroup::new(Id::MIN, None));
     let (members, ..) = stream.group_mut(&group).expect("it was created");
     match rng.below(if grows { 5 } else { 11 }) {
         0..3 => stream.append(next, [&b"field"[..], &name(rng)].into_iter(), STREAM),
         3 => {
             let owner = members.find_consumer(&consumer);
             let owner = owner.or_else(|| members.create_consumer(&consumer, 0)).expect("one");
-            members.set_pending(id, Pending::new(owner, 1, rng.below(9)));
+            members.set_pending(id, PendingEntry::new(owner, 1, rng.below(9)));
         }
         4 => {
-            let message = Message { producer: &consumer, idempotent_id: &name(rng) };
-            stream.idempotency_mut(Window::DEFAULT).record(message, id, 0);
+            let message = MessageKey { producer: &consumer, idempotent_id: &name(rng) };
+            stream.idempotency_mut(IdempotencyWindow::DEFAULT).record(message, id, 0);
         }
-        5 => members.set_pending(id, Pending::released(1)),
+        5 => members.set_pending(id, PendingEntry::released(1)),
         6 => _ = members.remove_pending(id),
         7 if rng.below(5) == 0 => _ = members.remove_consumer(&consumer),
         8 if rng.below(5) == 0 => _ = stream.remove_group(&group),
         9 => {
             let trim = Trim { keep: Keep::From(id), by_node: false, limit: 5 };
-            stream.trim(trim, [References::Keep, References::Delete][rng.below(2) as usize]);
+            stream.trim(
+                trim,
+                [ReferencePolicy::Keep, ReferencePolicy::Delete][rng.below(2) as usize],
+            );
         }
         _ => _ = stream.remove(&[id]),
     }
@@ -152,28 +159,30 @@ fn change(keyspace: &mut Keyspace, seed: u64) {
         return keyspace.insert(db, &key, NewValue::Owned(new_value(rng)), None);
     }
     match rng.below(60) {
-        0 => _ = keyspace.remove(db, &key, Free::Lazily),
+        0 => _ = keyspace.remove(db, &key, FreeMode::Lazily),
         1 => _ = keyspace.set(db, &key, NewValue::Owned(new_value(rng)), Expiry::None),
         2 => _ = keyspace.lookup_write(db, &key).expect("it exists").set_int(1),
         3..8 => _ = keyspace.move_key((db, &key), (other_db, &other)),
         8 => _ = keyspace.set_expire(db, &key, Some(START_MS as i64 + 1)),
         9 => _ = keyspace.set_expire(db, &key, Some(START_MS as i64 - 1)),
         10 => keyspace.swap(0, 1),
-        11 if rng.below(3) == 0 => _ = keyspace.flush(Some(db), Free::Now),
-        12 if keyspace.is_cluster() => _ = keyspace.flush_slot(db, key.slot, Free::Now),
-        13 => _ = keyspace.defragmenter().run_slice(Mover::of_everything(), Slice::begin(0), 1000),
+        11 if rng.below(3) == 0 => _ = keyspace.flush(Some(db), FreeMode::Now),
+        12 if keyspace.is_cluster() => _ = keyspace.flush_slot(db, key.slot, FreeMode::Now),
+        13 => {
+            _ = keyspace.defragmenter().run_slice(Mover::of_everything(), TimeSlice::begin(0), 1000)
+        }
         14 => {
             let copy = keyspace.peek(db, &key).expect("it exists").duplicate(other.bytes());
             keyspace.insert_record(other_db, &other, copy);
         }
-        _ if keyspace.peek(db, &key).is_some_and(|it| it.kind() == Type::String) => {
+        _ if keyspace.peek(db, &key).is_some_and(|it| it.kind() == ValueType::String) => {
             edit_string(keyspace.text_mut(db, &key).expect("a string"), rng);
         }
         _ => {
             let (times, grows) = ([1, 10, 300][rng.below(3) as usize], rng.below(3) == 0);
             let value = keyspace.lookup_write(db, &key).and_then(RecordMut::into_boxed_mut);
             if edit(value.expect("a collection"), rng, times, grows) {
-                keyspace.remove(db, &key, Free::Now);
+                keyspace.remove(db, &key, FreeMode::Now);
             }
             keyspace.note_fields(db, &key);
         }
@@ -211,9 +220,9 @@ fn received(parts: &Receiver<Part>) -> Records {
     found
 }
 
-fn begin(keyspace: &mut Keyspace, meter: &Meter) -> Receiver<Part> {
+fn begin(keyspace: &mut Keyspace, meter: &MemoryMeter) -> Receiver<Part> {
     let (sender, parts) = channel();
-    keyspace.snapshotter().begin(Box::new(ToThread(sender, meter.clone())), Accesses::None);
+    keyspace.snapshotter().begin(Box::new(ToThread(sender, meter.clone())), AccessTracking::None);
     parts
 }
 
@@ -221,13 +230,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 12, ..ProptestConfig::default() })]
     #[test]
     fn large_values_are_of_one_moment(cluster: bool, seed: u64) {
-        let (rng, meter) = (&mut Rng::seeded(seed), Meter::default());
+        let (rng, meter) = (&mut Rng::seeded(seed), MemoryMeter::default());
         let mut pair = [0, 1].map(|_| Keyspace::new(2, cluster));
-        pair.iter_mut().for_each(|keyspace| keyspace.set_now(START_MS));
+        for keyspace in pair.iter_mut() { keyspace.set_now(START_MS); }
         let change_both = |pair: &mut [Keyspace; 2], seed| {
-            pair.iter_mut().for_each(|keyspace| change(keyspace, seed));
+            for keyspace in pair.iter_mut() { change(keyspace, seed); }
         };
-        (0..20).for_each(|_| change_both(&mut pair, rng.next_u64()));
+        for _ in 0..20 { change_both(&mut pair, rng.next_u64()); }
         for _ in 0..3 {
             let (expected, parts) = (records(&pair[1]), begin(&mut pair[0], &meter));
             let changes = [10, 60, 60][rng.below(3) as usize];
@@ -242,7 +251,7 @@ proptest! {
                 // The next snapshot cancels this one.
                 1 => continue,
                 _ => {
-                    while pair[0].snapshotter().step(1000) != Step::Done {}
+                    while pair[0].snapshotter().step(1000) != WalkProgress::Done {}
                     assert_equal(&received(&parts), &expected);
                 }
             }
@@ -255,9 +264,12 @@ proptest! {
 
 #[test]
 fn a_frozen_table_keeps_only_the_elements_that_have_changed() {
-    let (mut keyspace, meter, mut queue) = (standalone(), Meter::default(), Zset::new());
-    let push = |queue: &mut Zset, n: u32| queue.set(&n.to_be_bytes(), n.into(), zset::Limits::NONE);
-    (0..1000).for_each(|n| _ = push(&mut queue, n));
+    let (mut keyspace, meter, mut queue) = (standalone(), MemoryMeter::default(), Zset::new());
+    let push =
+        |queue: &mut Zset, n: u32| queue.set(&n.to_be_bytes(), n.into(), zset::ZsetLimits::NONE);
+    for n in 0..1000 {
+        push(&mut queue, n);
+    }
     let key = keyspace.key(b"queue");
     keyspace.insert(0, &key, NewValue::Owned(Value::Zset(queue)), None);
     let (expected, parts) = (records(&keyspace), begin(&mut keyspace, &meter));
@@ -272,7 +284,7 @@ fn a_frozen_table_keeps_only_the_elements_that_have_changed() {
     }
     assert!((1..200).contains(&kept[0]), "{}", kept[0]);
     assert_eq!((kept[999], kept[3999]), (1000 * kept[0], 1000 * kept[0]));
-    while keyspace.snapshotter().step(1000) != Step::Done {}
+    while keyspace.snapshotter().step(1000) != WalkProgress::Done {}
     assert_equal(&received(&parts), &expected);
 }
 
@@ -284,14 +296,18 @@ fn the_walk_misses_no_key_of_a_table_that_grows_and_shrinks() {
         let (key, value) = (keyspace.key(name.as_bytes()), vec![7; rng.below(520) as usize]);
         match grows {
             true => _ = keyspace.set(0, &key, NewValue::Bytes(&value), Expiry::None),
-            false => _ = keyspace.remove(0, &key, Free::Now),
+            false => _ = keyspace.remove(0, &key, FreeMode::Now),
         }
     };
-    (0..1000).for_each(|_| change(&mut keyspace, true));
+    for _ in 0..1000 {
+        change(&mut keyspace, true);
+    }
     for grows in [true, false, false] {
-        let (expected, parts) = (records(&keyspace), begin(&mut keyspace, &Meter::default()));
-        while keyspace.snapshotter().step(10_000) != Step::Done {
-            (0..20).for_each(|_| change(&mut keyspace, grows));
+        let (expected, parts) = (records(&keyspace), begin(&mut keyspace, &MemoryMeter::default()));
+        while keyspace.snapshotter().step(10_000) != WalkProgress::Done {
+            for _ in 0..20 {
+                change(&mut keyspace, grows);
+            }
         }
         assert_equal(&received(&parts), &expected);
     }

@@ -10,7 +10,7 @@ mod snapshot;
 use base::limits::FREE_NOW_BYTES_MAX;
 
 use super::*;
-use crate::value::{Encoding, Type, Value, ValueRef};
+use crate::value::{Encoding, Value, ValueRef, ValueType};
 
 const START_MS: u64 = 1_000_000;
 
@@ -53,10 +53,10 @@ fn set_get_remove() {
     assert_eq!(get(&mut keyspace, "b"), None);
     let key = keyspace.key(b"a");
     assert_eq!(keyspace.peek(0, &key).map(Record::encoding), Some(Encoding::Int));
-    assert_eq!(keyspace.peek(0, &key).map(Record::kind), Some(Type::String));
+    assert_eq!(keyspace.peek(0, &key).map(Record::kind), Some(ValueType::String));
     assert!(!keyspace.exists(1, &key));
-    assert!(keyspace.remove(0, &key, Free::Now));
-    assert!(!keyspace.remove(0, &key, Free::Now));
+    assert!(keyspace.remove(0, &key, FreeMode::Now));
+    assert!(!keyspace.remove(0, &key, FreeMode::Now));
     assert_eq!((keyspace.stats().hits, keyspace.stats().misses, keyspace.dbsize(0)), (1, 1, 0));
 }
 
@@ -95,7 +95,7 @@ fn modes_of_expiry() {
     let key = standalone().key(b"a");
     let mut hidden = expired(ExpireMode::Hide);
     assert!(hidden.lookup_read(0, &key).is_none() && hidden.lookup_write(0, &key).is_none());
-    assert!(!hidden.remove(0, &key, Free::Now) && hidden.expire_if_needed(0, &key));
+    assert!(!hidden.remove(0, &key, FreeMode::Now) && hidden.expire_if_needed(0, &key));
     assert_eq!((hidden.dbsize(0), hidden.random_key(0)), (1, Some(b"a".to_vec())));
 
     let mut ignored = expired(ExpireMode::Ignore);
@@ -140,7 +140,7 @@ fn a_hidden_key_is_overwritten() {
         assert_eq!((keyspace.dbsize(0), keyspace.expires_len(0)), (1, 0));
         assert!(keyspace.is_watch_broken(client));
         assert_eq!(keyspace.stats().expired_keys, 0);
-        assert!(keyspace.remove(0, &key, Free::Now));
+        assert!(keyspace.remove(0, &key, FreeMode::Now));
         assert_eq!(keyspace.dbsize(0), 0);
     }
 }
@@ -164,7 +164,7 @@ fn lookups_can_leave_out_side_effects() {
     keyspace.lookup_read(0, &key);
     keyspace.lookup_read(0, &absent);
     assert_eq!((keyspace.stats().hits, keyspace.stats().misses), (1, 1));
-    let miss = Event { name: "keymiss", db: 0, key: b"b"[..].into(), fields: vec![] };
+    let miss = KeyspaceEvent { name: "keymiss", db: 0, key: b"b"[..].into(), fields: vec![] };
     assert_eq!((idle(&keyspace), keyspace.take_events()), (Some(0), vec![miss]));
 }
 
@@ -198,7 +198,7 @@ fn values_are_edited_in_place() {
     record.set_int(8);
     assert_eq!(record.into_ref().value(), ValueRef::Int(8));
     assert_eq!(keyspace.expires_len(0), 1);
-    assert!(keyspace.remove(0, &key, Free::Now));
+    assert!(keyspace.remove(0, &key, FreeMode::Now));
     assert_eq!((keyspace.expires_len(0), keyspace.text_mut(0, &key)), (0, None));
 }
 
@@ -208,19 +208,19 @@ fn watches_break_on_any_change() {
     let key = standalone().key(b"a");
     let changes: [fn(&mut Keyspace, &Key<'_>) -> bool; 8] = [
         |keyspace, key| keyspace.set(0, key, NewValue::Int(1), Expiry::Keep).is_some(),
-        |keyspace, key| keyspace.remove(0, key, Free::Now),
+        |keyspace, key| keyspace.remove(0, key, FreeMode::Now),
         |keyspace, key| keyspace.move_key((0, key), (1, key)).is_some(),
         |keyspace, key| keyspace.set_expire(0, key, None),
         |keyspace, key| {
             keyspace.signal_modified(0, key);
             true
         },
-        |keyspace, _| keyspace.flush(None, Free::Now) > 0,
+        |keyspace, _| keyspace.flush(None, FreeMode::Now) > 0,
         |keyspace, _| {
             keyspace.swap(0, 1);
             true
         },
-        |keyspace, key| keyspace.flush_slot(0, key.slot, Free::Now) > 0,
+        |keyspace, key| keyspace.flush_slot(0, key.slot, FreeMode::Now) > 0,
     ];
     for change in changes {
         let mut keyspace = standalone();
@@ -264,7 +264,7 @@ fn flush_and_swap_of_absent_keys_break_nothing() {
     let mut keyspace = standalone();
     let (client, key) = (WatcherId(9), keyspace.key(b"a"));
     keyspace.watch(0, &key, client);
-    keyspace.flush(Some(0), Free::Now);
+    keyspace.flush(Some(0), FreeMode::Now);
     keyspace.swap(0, 1);
     assert!(!keyspace.is_watch_broken(client));
     keyspace.set(1, &key, NewValue::Int(1), Expiry::None);
@@ -278,7 +278,7 @@ fn garbage_is_counted_until_it_is_freed() {
     for i in 0..1000 {
         set(&mut keyspace, &format!("key{i}"), "x", after(1000));
     }
-    assert_eq!(keyspace.flush(None, Free::Lazily), 1000);
+    assert_eq!(keyspace.flush(None, FreeMode::Lazily), 1000);
     assert_eq!((keyspace.lazyfree_pending_objects(), keyspace.lazyfreed_objects()), (1000, 0));
     let garbage = keyspace.take_garbage();
     std::thread::spawn(move || garbage.into_iter().for_each(drop)).join().unwrap();
@@ -286,12 +286,12 @@ fn garbage_is_counted_until_it_is_freed() {
     keyspace.reset_stats();
     assert_eq!(keyspace.lazyfreed_objects(), 0);
 
-    // The loop itself frees a few small keys. Huge keys go to the helper thread and are not
+    // The loop itself frees a few small keys. Huge keys go to the background and are not
     // counted.
     set(&mut keyspace, "small", "x", Expiry::None);
-    assert_eq!((keyspace.flush(Some(0), Free::Now), keyspace.take_garbage().len()), (1, 0));
+    assert_eq!((keyspace.flush(Some(0), FreeMode::Now), keyspace.take_garbage().len()), (1, 0));
     let key = keyspace.key(b"huge");
-    for free in [Free::Now, Free::Lazily] {
+    for free in [FreeMode::Now, FreeMode::Lazily] {
         keyspace.insert(
             0,
             &key,
@@ -306,7 +306,7 @@ fn garbage_is_counted_until_it_is_freed() {
         NewValue::Owned(Value::String(vec![0; FREE_NOW_BYTES_MAX + 1].into())),
         None,
     );
-    keyspace.flush(None, Free::Now);
+    keyspace.flush(None, FreeMode::Now);
     assert_eq!(keyspace.take_garbage().len(), 3);
     assert_eq!(keyspace.lazyfree_pending_objects(), 0);
 }
@@ -321,9 +321,9 @@ fn slots_of_a_cluster() {
     assert_eq!(slot, Slot::of_key(b"tag1"));
     assert_eq!((keyspace.count_in_slot(0, slot), keyspace.iter_slot(0, slot).count()), (167, 167));
     assert_eq!(keyspace.count_in_slot(0, Slot(0)), 0);
-    assert_eq!(keyspace.flush_slot(0, slot, Free::Now), 167);
+    assert_eq!(keyspace.flush_slot(0, slot, FreeMode::Now), 167);
     assert_eq!((keyspace.dbsize(0), keyspace.expires_len(0)), (333, 333));
-    assert_eq!(keyspace.flush_slot(0, slot, Free::Now), 0);
+    assert_eq!(keyspace.flush_slot(0, slot, FreeMode::Now), 0);
     assert_eq!(keyspace.iter(0).count(), 333);
 }
 
@@ -347,7 +347,7 @@ fn scans_cover_everything_in_bounded_steps() {
             // Added and removed keys must not hide the others from the scan.
             set(&mut keyspace, &format!("new{}", calls % 50), "x", Expiry::None);
             let key = keyspace.key(b"new7");
-            keyspace.remove(0, &key, Free::Now);
+            keyspace.remove(0, &key, FreeMode::Now);
             seen.retain(|key| !key.starts_with(b"new"));
             if cursor == 0 {
                 break;

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use base::alloc::Mover;
-use base::io::budget::Slice;
+use base::io::budget::TimeSlice;
 use proptest::prelude::*;
 
 use super::START_MS;
 use crate::keyspace::eviction::{EvictionConfig, EvictionPolicy, EvictionScope};
 use crate::keyspace::*;
-use crate::value::hash::Limits;
+use crate::value::hash::HashLimits;
 use crate::value::{Hash, Value, ValueMut, ValueRef};
 
 #[derive(Clone, Debug, PartialEq)]
@@ -160,7 +160,7 @@ impl Pair {
                 let bytes = name(key);
                 let expected = self.write(0, &bytes).is_some();
                 let key = self.keyspace.key(&bytes);
-                assert_eq!(self.keyspace.remove(0, &key, Free::Lazily), expected);
+                assert_eq!(self.keyspace.remove(0, &key, FreeMode::Lazily), expected);
                 if expected {
                     self.dbs[0].remove(&bytes);
                 }
@@ -198,18 +198,20 @@ impl Pair {
             }
             Op::ActiveExpire => {
                 let effort = expiry::ExpireEffort::new(10);
-                (0..3).for_each(|_| _ = self.keyspace.expire_cycle(effort, 10, || 0));
+                for _ in 0..3 {
+                    self.keyspace.expire_cycle(effort, 10, || 0);
+                }
             }
             Op::Evict => self.evict(),
             Op::Flush(true) => {
-                self.keyspace.flush(None, Free::Lazily);
+                self.keyspace.flush(None, FreeMode::Lazily);
                 self.dbs = Default::default();
             }
             Op::FlushSlot(key) if self.keyspace.is_cluster() => {
                 let slot = Slot::of_key(&name(key));
                 let before = self.dbs[0].len();
                 self.dbs[0].retain(|key, _| Slot::of_key(key) != slot);
-                let flushed = self.keyspace.flush_slot(0, slot, Free::Now);
+                let flushed = self.keyspace.flush_slot(0, slot, FreeMode::Now);
                 assert_eq!(flushed, before - self.dbs[0].len());
             }
             Op::Swap => {
@@ -219,7 +221,7 @@ impl Pair {
             Op::Defrag(elements_max) => {
                 self.keyspace.defragmenter().run_slice(
                     Mover::of_everything(),
-                    Slice::begin(0),
+                    TimeSlice::begin(0),
                     elements_max.into(),
                 );
             }
@@ -278,7 +280,7 @@ impl Pair {
             let mut hash = Hash::new();
             // Half of the hashes are tables.
             let entries = usize::from(field[0] % 2) * 100;
-            hash.set(field, b"v", Limits { entries, ..Limits::DEFAULT });
+            hash.set(field, b"v", HashLimits { entries, ..HashLimits::DEFAULT });
             hash.set_expiry(field, expire_at);
             self.keyspace.insert(0, &key, NewValue::Owned(Value::Hash(hash)), None);
             let content = Content::Fields([(field.to_vec(), expire_at)].into());
@@ -289,7 +291,7 @@ impl Pair {
             fields.insert(field.to_vec(), expire_at);
             let record = self.keyspace.lookup_again(0, &key).unwrap();
             let Some(ValueMut::Hash(hash)) = record.into_boxed_mut() else { panic!("a hash") };
-            hash.set(field, b"v", Limits::DEFAULT);
+            hash.set(field, b"v", HashLimits::DEFAULT);
             hash.set_expiry(field, expire_at);
             self.keyspace.note_fields(0, &key);
         }

@@ -9,40 +9,43 @@ use proptest::prelude::*;
 
 use super::model::{Op, Pair, Stored, some_op, stored};
 use super::*;
-use crate::keyspace::snapshot::{Accesses, Head, Recorder, Remains, Room, Size, Step, Used};
-use crate::value::frozen::{Batch, Item, Meter};
-use crate::value::record::Lent;
+use crate::keyspace::snapshot::{
+    AccessData, AccessTracking, DetachedTables, RecorderRoom, SizeClass, SnapshotRecorder,
+    TableHeader, WalkProgress,
+};
+use crate::value::frozen::{FrozenBatch, MemoryMeter, TableElement};
+use crate::value::record::LentRecord;
 use crate::value::{Hash, Set, Zset, hash, set, zset};
 
 type Keys = BTreeMap<(usize, Vec<u8>), Stored>;
 
 pub(super) enum Part {
-    Lent(usize, Lent),
+    Lent(usize, LentRecord),
     Record(usize, Record),
-    Head(usize, Head),
-    Batch(Batch),
-    Tables(usize, Remains),
+    Head(usize, TableHeader),
+    Batch(FrozenBatch),
+    Tables(usize, DetachedTables),
     End,
 }
 
 /// Sends all records to a thread. Values of more than about 300 bytes are medium or large.
-pub(super) struct ToThread(pub(super) Sender<Part>, pub(super) Meter);
+pub(super) struct ToThread(pub(super) Sender<Part>, pub(super) MemoryMeter);
 
-impl Recorder for ToThread {
-    fn copy(&mut self, db: usize, record: &Record, _: Used) {
+impl SnapshotRecorder for ToThread {
+    fn copy(&mut self, db: usize, record: &Record, _: AccessData) {
         // After a cancel, nobody may read the parts.
         let _ = self.0.send(Part::Record(db, record.duplicate(record.key())));
     }
 
-    fn borrow(&mut self, db: usize, lent: Lent, _: Used) {
+    fn borrow(&mut self, db: usize, lent: LentRecord, _: AccessData) {
         let _ = self.0.send(Part::Lent(db, lent));
     }
 
-    fn begin_table(&mut self, db: usize, head: Head) {
+    fn begin_table(&mut self, db: usize, head: TableHeader) {
         let _ = self.0.send(Part::Head(db, head));
     }
 
-    fn continue_table(&mut self, batch: Batch) {
+    fn continue_table(&mut self, batch: FrozenBatch) {
         let _ = self.0.send(Part::Batch(batch));
     }
 
@@ -50,19 +53,19 @@ impl Recorder for ToThread {
         None
     }
 
-    fn adopt(&mut self, db: usize, remains: Remains) {
+    fn adopt(&mut self, db: usize, remains: DetachedTables) {
         let _ = self.0.send(Part::Tables(db, remains));
     }
 
-    fn room(&self) -> Room {
-        Room::Free
+    fn room(&self) -> RecorderRoom {
+        RecorderRoom::Free
     }
 
     fn has_room_for_batch(&self) -> bool {
         true
     }
 
-    fn meter(&self) -> Meter {
+    fn meter(&self) -> MemoryMeter {
         self.1.clone()
     }
 
@@ -70,27 +73,27 @@ impl Recorder for ToThread {
         let _ = self.0.send(Part::End);
     }
 
-    fn size(&self, record: &Record) -> Size {
+    fn size(&self, record: &Record) -> SizeClass {
         match record.heap_bytes() {
-            ..=300 => Size::Small,
-            _ if record.key().ends_with(b"1") => Size::Medium,
-            _ => Size::Large,
+            ..=300 => SizeClass::Small,
+            _ if record.key().ends_with(b"1") => SizeClass::Medium,
+            _ => SizeClass::Large,
         }
     }
 }
 
 /// The table whose batches arrive.
 #[derive(Default)]
-pub(super) struct Unfinished(Option<(usize, Head, Vec<Batch>)>);
+pub(super) struct Unfinished(Option<(usize, TableHeader, Vec<FrozenBatch>)>);
 
 impl Unfinished {
     /// Gives `add` the records that end in this part.
     pub(super) fn take(&mut self, part: Part, mut add: impl FnMut(usize, &Record)) {
         match part {
-            Part::Record(db, record) | Part::Lent(db, Lent::Nodes { record, .. }) => {
+            Part::Record(db, record) | Part::Lent(db, LentRecord::Nodes { record, .. }) => {
                 add(db, &record)
             }
-            Part::Lent(db, Lent::String { key, expire_at, text }) => {
+            Part::Lent(db, LentRecord::String { key, expire_at, text }) => {
                 let mut buffer = Vec::new();
                 let value = NewValue::Raw(text.read(0..text.size(), &mut buffer));
                 add(db, &Record::new(&key, value, expire_at));
@@ -111,16 +114,17 @@ impl Unfinished {
 }
 
 /// No element may arrive twice, and the members of a sorted set must descend.
-fn table_of(head: &Head, batches: &[Batch]) -> Value {
+fn table_of(head: &TableHeader, batches: &[FrozenBatch]) -> Value {
     let (mut fields, mut members, mut scores) = (Hash::new(), Set::new(), Zset::new());
-    for item in batches.iter().flat_map(Batch::items) {
+    for item in batches.iter().flat_map(FrozenBatch::items) {
         assert!(match item {
-            Item::Field(name, value, expiry) => {
-                fields.set(name, value, hash::Limits::DEFAULT) && fields.set_expiry(name, expiry)
+            TableElement::Field(name, value, expiry) => {
+                fields.set(name, value, hash::HashLimits::DEFAULT)
+                    && fields.set_expiry(name, expiry)
             }
-            Item::Member(name) => members.add(name, set::Limits::DEFAULT),
-            Item::Scored(name, score) => {
-                scores.set(name, score, zset::Limits::NONE) == zset::Change::Added(score)
+            TableElement::Member(name) => members.add(name, set::SetLimits::DEFAULT),
+            TableElement::Scored(name, score) => {
+                scores.set(name, score, zset::ZsetLimits::NONE) == zset::ScoreChange::Added(score)
                     && scores.rank(name) == Some((0, score))
             }
         });
@@ -128,8 +132,8 @@ fn table_of(head: &Head, batches: &[Batch]) -> Value {
     assert_eq!(head.outline.len, fields.len() + members.len() + scores.len());
     assert_eq!(head.outline.next_expiry, fields.next_expiry());
     match head.outline.kind {
-        Type::Hash => Value::Hash(fields),
-        Type::Set => Value::Set(members),
+        ValueType::Hash => Value::Hash(fields),
+        ValueType::Set => Value::Set(members),
         _ => Value::Zset(scores),
     }
 }
@@ -194,10 +198,10 @@ impl Running {
         let (sender, parts) = channel();
         let thread = spawn(|| collect(parts));
         let (recorder, is_of_slots) =
-            (Box::new(ToThread(sender, Meter::default())), slots.is_some());
+            (Box::new(ToThread(sender, MemoryMeter::default())), slots.is_some());
         match slots {
             Some(slots) => pair.keyspace.snapshotter().begin_slots(recorder, slots),
-            None => pair.keyspace.snapshotter().begin(recorder, Accesses::None),
+            None => pair.keyspace.snapshotter().begin(recorder, AccessTracking::None),
         }
         Running { thread, expected, is_of_slots, saw_flush: false }
     }
@@ -227,29 +231,29 @@ proptest! {
             match act {
                 Act::Op(op) => {
                     let flushes = matches!(op, Op::Flush(_) | Op::FlushSlot(_));
-                    running.iter_mut().for_each(|snapshot| snapshot.saw_flush |= flushes);
+                    if let Some(snapshot) = &mut running { snapshot.saw_flush |= flushes; }
                     pair.apply(op);
                 }
                 Act::Steps(steps) => {
-                    steps.into_iter().for_each(|bytes| _ = pair.keyspace.snapshotter().step(bytes));
+                    for bytes in steps { pair.keyspace.snapshotter().step(bytes); }
                 }
                 Act::Begin(tags) => {
                     let slots = if cluster { tags.map(slots_of_tags) } else { None };
                     let given_up = running.replace(Running::begin(&mut pair, slots));
-                    given_up.into_iter().for_each(|snapshot| snapshot.end(false));
+                    if let Some(snapshot) = given_up { snapshot.end(false); }
                 }
                 Act::Cancel => {
                     pair.keyspace.snapshotter().cancel();
-                    running.take().into_iter().for_each(|snapshot| snapshot.end(false));
+                    if let Some(snapshot) = running.take() { snapshot.end(false); }
                 }
             }
-            if !pair.keyspace.is_in_snapshot() {
-                running.take().into_iter().for_each(|snapshot| snapshot.end(true));
+            if !pair.keyspace.is_in_snapshot() && let Some(snapshot) = running.take() {
+                snapshot.end(true);
             }
             pair.check();
         }
-        while pair.keyspace.snapshotter().step(1000) != Step::Done {}
-        running.into_iter().for_each(|snapshot| snapshot.end(true));
+        while pair.keyspace.snapshotter().step(1000) != WalkProgress::Done {}
+        if let Some(snapshot) = running { snapshot.end(true); }
         pair.check();
         prop_assert!(!pair.keyspace.is_in_snapshot());
     }

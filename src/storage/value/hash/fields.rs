@@ -1,23 +1,25 @@
-//! The fields of a hash that is a table, and the order in which they expire. Used only by `hash`.
+//! The table encoding of a hash: its fields, and the order in which they expire.
 
 use base::hash::hash;
 use base::resp::Arg;
 
 use crate::data::deadlines::{Deadline, Deadlines};
 use crate::data::hashtable::{Lookup, Table, position_of};
-use crate::value::Type;
-use crate::value::field::Field;
-use crate::value::frozen::{Batch, Freezable, Frozen, Outline};
+use crate::value::ValueType;
+use crate::value::field::HashField;
+use crate::value::frozen::{Freezable, Frozen, FrozenBatch, TableOutline};
 
 /// A table of fields, and the order in which they expire.
 ///
 /// Invariant: `order` contains exactly the fields that have an expiry, with this expiry.
 pub(super) struct Fields {
-    pub(super) table: Table<Field>,
+    pub(super) table: Table<HashField>,
     /// The memory of all fields in bytes.
     pub(super) bytes: usize,
-    /// The hint is the part of the hash value that selects a bucket.
+    /// The expiries in ascending order. Instead of the name of its field, an entry stores a *hint*:
+    /// the low bits of the name's hash code, which select the bucket to search.
     pub(super) order: Deadlines<u32>,
+    /// The old state of changed fields, while a snapshot is reading the hash (`value/frozen.rs`).
     frozen: Option<Box<Frozen>>,
 }
 
@@ -27,8 +29,8 @@ impl Fields {
     }
 
     /// Returns `None` if two fields have the same name. The fields must have no expiries.
-    pub(super) fn of_distinct(fields: Vec<Field>) -> Option<Self> {
-        let bytes = fields.iter().map(Field::heap_bytes).sum();
+    pub(super) fn of_distinct(fields: Vec<HashField>) -> Option<Self> {
+        let bytes = fields.iter().map(HashField::heap_bytes).sum();
         Some(Fields { table: Table::of_distinct(fields)?, bytes, ..Fields::new() })
     }
 
@@ -37,7 +39,7 @@ impl Fields {
     }
 
     #[inline]
-    pub(super) fn get(&self, field: &[u8]) -> Option<&Field> {
+    pub(super) fn get(&self, field: &[u8]) -> Option<&HashField> {
         self.table.get(hash(field), field)
     }
 
@@ -48,22 +50,23 @@ impl Fields {
     }
 
     /// Returns the field at a rank of `order`.
-    pub(super) fn expiring(&self, rank: usize) -> &Field {
+    pub(super) fn expiring(&self, rank: usize) -> &HashField {
         let deadline = self.order.get(rank).expect("the rank exists");
+        // Several fields may have the same time and hint. Give each of their ranks another field.
         self.find(deadline, self.order.count_upto(deadline) - 1 - rank)
     }
 
     /// Returns a field with this deadline, after `skipped` others with the same deadline.
-    fn find(&self, Deadline { at_ms, hint }: Deadline<u32>, skipped: usize) -> &Field {
+    fn find(&self, Deadline { at_ms, hint }: Deadline<u32>, skipped: usize) -> &HashField {
         let due = self.table.bucket(hint).filter(|field| field.expire_at() == Some(at_ms));
         let mut found = due.filter(|field| hash(field.field()) as u32 == hint);
         found.nth(skipped).expect("each deadline has a field")
     }
 
-    /// Sets a field. An existing expiry is removed, unless `keeps` is true. Returns whether the
-    /// field is new.
+    /// Sets a field. An existing expiry is removed, unless `keep_expiry` is true. Returns whether
+    /// the field is new.
     #[inline]
-    pub(super) fn set(&mut self, field: &[u8], value: Arg<'_>, keeps: bool) -> bool {
+    pub(super) fn set(&mut self, field: &[u8], value: Arg<'_>, keep_expiry: bool) -> bool {
         let hash = hash(field);
         match self.table.lookup(hash, field) {
             Lookup::Found(found) => {
@@ -71,21 +74,23 @@ impl Fields {
                 if let Some(frozen) = &mut self.frozen {
                     frozen.before_change(position_of(hash), (&*entry).into());
                 }
+
                 self.bytes -= entry.heap_bytes();
-                let dropped = if keeps { None } else { entry.expire_at() };
-                if dropped.is_some() {
+                let removed_expiry = if keep_expiry { None } else { entry.expire_at() };
+                if removed_expiry.is_some() {
                     entry.set_expire(None);
                 }
                 entry.set_value(value);
                 self.bytes += entry.heap_bytes();
-                self.order.change(hash as u32, dropped, None);
+                self.order.change(hash as u32, removed_expiry, None);
                 false
             }
             Lookup::Vacant(vacant) => {
                 if let Some(frozen) = &mut self.frozen {
                     frozen.before_insertion(position_of(hash), field);
                 }
-                let entry = Field::new(field, value);
+
+                let entry = HashField::new(field, value);
                 self.bytes += entry.heap_bytes();
                 vacant.insert(entry);
                 true
@@ -100,6 +105,7 @@ impl Fields {
         if let Some(frozen) = &mut self.frozen {
             frozen.before_change(position_of(hash), (&*entry).into());
         }
+
         let old = entry.expire_at();
         self.bytes -= entry.heap_bytes();
         entry.set_expire(expire_at);
@@ -123,7 +129,9 @@ impl Fields {
     pub(super) fn remove_due(&mut self, now_ms: i64, max: usize) -> Vec<Box<[u8]>> {
         let due = self.order.count_due(now_ms).min(max);
         let due: Vec<_> = (0..due).filter_map(|rank| self.order.get(rank)).collect();
-        due.iter().for_each(|deadline| self.table.prefetch_bucket(deadline.hint.into()));
+        for deadline in &due {
+            self.table.prefetch_bucket(deadline.hint.into());
+        }
         let remove = |deadline| {
             let name: Box<[u8]> = self.find(deadline, 0).field().into();
             self.remove(&name);
@@ -134,15 +142,19 @@ impl Fields {
 }
 
 impl Freezable for Fields {
-    fn outline(&self) -> Outline {
-        Outline { kind: Type::Hash, len: self.table.len(), next_expiry: self.next_expiry() }
+    fn outline(&self) -> TableOutline {
+        TableOutline {
+            kind: ValueType::Hash,
+            len: self.table.len(),
+            next_expiry: self.next_expiry(),
+        }
     }
 
     fn frozen(&mut self) -> &mut Option<Box<Frozen>> {
         &mut self.frozen
     }
 
-    fn read(&mut self, bytes: usize) -> Option<Batch> {
+    fn read(&mut self, bytes: usize) -> Option<FrozenBatch> {
         let frozen = self.frozen.as_mut()?;
         let current = self.table.descend_from(frozen.cursor().map_or(u64::MAX, |(at, _)| at));
         Some(frozen.read(current.map(|(position, field)| (position, field.into())), bytes))

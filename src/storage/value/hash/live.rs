@@ -1,30 +1,31 @@
-//! A hash without its expired fields, as clients see it. A lookup usually removes expired fields,
-//! so most hashes have none. Expired fields stay if this server is not allowed to remove them, or
-//! if more fields expire at once than one lookup removes. Used by the commands.
+//! A view of a hash without its expired fields, which is how clients see it.
+//!
+//! A lookup usually removes expired fields, so most hashes have none. They remain if this server is
+//! not allowed to remove them, or if more expire at once than one lookup removes.
 
 use std::collections::HashSet;
 
 use base::rng::Rng;
 
-use super::{Field, Fields, Hash, Repr};
+use super::{Fields, Hash, HashField, Repr};
 use crate::data::listpack::Element;
 
-/// A random try takes about as long as a walk over this many fields.
-const FIELDS_PER_TRY: usize = 8;
+/// One random draw costs about as much as iterating over this many fields.
+const FIELDS_PER_DRAW: usize = 8;
 
-/// A hash at a certain time.
+/// A view of a hash at a given time, without the fields that have expired by then.
 #[derive(Clone, Copy, Debug)]
-pub struct Live<'a> {
+pub struct LiveHash<'a> {
     hash: &'a Hash,
     /// The time of the view. `None` if no field has expired, so that expiry checks can be skipped.
     clock: Option<i64>,
 }
 
-impl<'a> Live<'a> {
+impl<'a> LiveHash<'a> {
     #[inline]
     pub fn new(hash: &'a Hash, now_ms: i64) -> Self {
         let due = hash.next_expiry().is_some_and(|at_ms| at_ms < now_ms);
-        Live { hash, clock: due.then_some(now_ms) }
+        LiveHash { hash, clock: due.then_some(now_ms) }
     }
 
     /// Returns the number of stored fields, including expired fields (HLEN).
@@ -54,7 +55,7 @@ impl<'a> Live<'a> {
             return self.hash.get(field);
         }
         let (value, expiry) = self.hash.entry(field)?;
-        self.admits(expiry).then_some(value)
+        self.is_live(expiry).then_some(value)
     }
 
     /// Whether the field exists and is not expired.
@@ -67,12 +68,12 @@ impl<'a> Live<'a> {
     /// if it has no expiry.
     pub fn expiry(self, field: &[u8]) -> Option<Option<i64>> {
         let (_, expiry) = self.hash.entry(field)?;
-        self.admits(expiry).then_some(expiry)
+        self.is_live(expiry).then_some(expiry)
     }
 
     /// Iterates over the fields that are not expired, with their values.
     pub fn iter(self) -> impl Iterator<Item = (Element<'a>, Element<'a>)> {
-        let live = self.hash.entries().filter(move |&(_, _, expiry)| self.admits(expiry));
+        let live = self.hash.entries().filter(move |&(_, _, expiry)| self.is_live(expiry));
         live.map(|(field, value, _)| (field, value))
     }
 
@@ -83,7 +84,7 @@ impl<'a> Live<'a> {
         mut visit: impl FnMut(Element<'a>, Element<'a>),
     ) -> u64 {
         self.hash.scan_entries(cursor, count, |(field, value, expiry)| {
-            if self.admits(expiry) {
+            if self.is_live(expiry) {
                 visit(field, value);
             }
         })
@@ -97,12 +98,15 @@ impl<'a> Live<'a> {
         mut visit: impl FnMut(Element<'a>, Element<'a>),
     ) {
         if self.clock.is_none() {
-            return self.hash.pick(rng, count, visit);
+            self.hash.pick(rng, count, visit);
+            return;
         }
+
         let len = self.len();
-        if let Some(fields) = self.table_for_tries(count) {
-            let picked = self.tries(fields, rng).take(count);
-            picked.for_each(|it| visit(Element::Bytes(it.field()), it.value().into()));
+        if let Some(fields) = self.table_for_sampling(count) {
+            for field in self.random_fields(fields, rng).take(count) {
+                visit(Element::Bytes(field.field()), field.value().into());
+            }
         } else if len > 0 {
             self.visit_at((0..count).map(|_| rng.below(len as u64) as usize), visit);
         }
@@ -116,32 +120,46 @@ impl<'a> Live<'a> {
         mut visit: impl FnMut(Element<'a>, Element<'a>),
     ) {
         if self.clock.is_none() {
-            return self.hash.sample(rng, count, visit);
+            self.hash.sample(rng, count, visit);
+            return;
         }
-        if let Some(fields) = self.table_for_tries(count) {
+
+        if let Some(fields) = self.table_for_sampling(count) {
             let mut seen = HashSet::with_capacity(count);
-            let new = self.tries(fields, rng).filter(|&it| seen.insert(std::ptr::from_ref(it)));
-            new.take(count).for_each(|it| visit(Element::Bytes(it.field()), it.value().into()));
+            let distinct = self
+                .random_fields(fields, rng)
+                .filter(|&field| seen.insert(std::ptr::from_ref(field)));
+            for field in distinct.take(count) {
+                visit(Element::Bytes(field.field()), field.value().into());
+            }
         } else {
             self.visit_at(rng.distinct_below(self.len(), count), visit);
         }
     }
 
-    /// Returns the table, if [`Live::tries`] finds `count` fields faster than [`Live::visit_at`].
-    fn table_for_tries(self, count: usize) -> Option<&'a Fields> {
+    /// Returns the table if rejection sampling ([`LiveHash::random_fields`]) finds `count` fields
+    /// faster than [`LiveHash::visit_at`].
+    fn table_for_sampling(self, count: usize) -> Option<&'a Fields> {
         let Repr::Table(fields) = self.hash.repr() else { return None };
         let len = self.len();
+        // `visit_at` has to walk the whole hash unless every field is in the expiry order. If it
+        // need not, random draws only pay off when most of them hit an unexpired field.
         let needs_walk = fields.order.len() < self.stored();
-        (count < len / FIELDS_PER_TRY && (needs_walk || len > self.stored() / 2)).then_some(fields)
+        let is_faster = count < len / FIELDS_PER_DRAW && (needs_walk || len > self.stored() / 2);
+        if is_faster { Some(fields) } else { None }
     }
 
-    /// Draws unexpired fields without end. The table must have such a field.
-    fn tries(self, fields: &'a Fields, rng: &mut Rng) -> impl Iterator<Item = &'a Field> {
+    /// Draws random unexpired fields endlessly. The table must contain at least one.
+    fn random_fields(
+        self,
+        fields: &'a Fields,
+        rng: &mut Rng,
+    ) -> impl Iterator<Item = &'a HashField> {
         std::iter::from_fn(|| fields.table.random(rng))
-            .filter(move |it| self.admits(it.expire_at()))
+            .filter(move |field| self.is_live(field.expire_at()))
     }
 
-    /// Visits the unexpired fields with these indexes, which must be below [`Live::len`].
+    /// Visits the unexpired fields with these indexes, which must be below [`LiveHash::len`].
     fn visit_at(
         self,
         indexes: impl IntoIterator<Item = usize>,
@@ -150,18 +168,23 @@ impl<'a> Live<'a> {
         if let Repr::Table(fields) = self.hash.repr()
             && fields.order.len() == self.stored()
         {
-            let found = indexes.into_iter().map(|index| fields.expiring(self.stored() - 1 - index));
-            return found.for_each(|it| visit(Element::Bytes(it.field()), it.value().into()));
+            // All fields are in the expiry order, and the unexpired ones are at its end.
+            for index in indexes {
+                let field = fields.expiring(self.stored() - 1 - index);
+                visit(Element::Bytes(field.field()), field.value().into());
+            }
+            return;
         }
-        let all: Vec<_> = self.iter().take(self.len()).collect();
+
+        let live_fields: Vec<_> = self.iter().take(self.len()).collect();
         for index in indexes {
-            let (field, value) = all[index];
+            let (field, value) = live_fields[index];
             visit(field, value);
         }
     }
 
     #[inline]
-    fn admits(self, expiry: Option<i64>) -> bool {
+    fn is_live(self, expiry: Option<i64>) -> bool {
         !matches!((self.clock, expiry), (Some(now_ms), Some(at_ms)) if at_ms < now_ms)
     }
 }

@@ -8,8 +8,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-const LIMITS: Limits = Limits { entries: 8, value_bytes: 12 };
-const ROOMY: Limits = Limits { entries: usize::MAX, value_bytes: 64 };
+const LIMITS: HashLimits = HashLimits { entries: 8, value_bytes: 12 };
+const ROOMY: HashLimits = HashLimits { entries: usize::MAX, value_bytes: 64 };
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -126,7 +126,7 @@ fn random_choices_are_fair() {
 #[test]
 fn builders_refuse_duplicates() {
     let build = |announced, pairs: &[(&[u8], &[u8])]| {
-        let mut builder = Builder::new(announced, LIMITS);
+        let mut builder = HashBuilder::new(announced, LIMITS);
         pairs.iter().try_for_each(|(field, value)| builder.push(field, value))?;
         builder.finish()
     };
@@ -186,7 +186,7 @@ fn some_op() -> impl Strategy<Value = Op> {
     ]
 }
 
-fn apply(hash: &mut Hash, model: &mut Model, op: Op, limits: Limits) {
+fn apply(hash: &mut Hash, model: &mut Model, op: Op, limits: HashLimits) {
     match op {
         Op::Set(field, value) => {
             let added = hash.set(&field, &value, limits);
@@ -248,7 +248,7 @@ fn some_expiry_op() -> impl Strategy<Value = ExpiryOp> {
     ]
 }
 
-fn apply_expiry(hash: &mut Hash, model: &mut Expiries, op: ExpiryOp, limits: Limits) {
+fn apply_expiry(hash: &mut Hash, model: &mut Expiries, op: ExpiryOp, limits: HashLimits) {
     let due = |model: &Expiries, now: i64| {
         model.values().filter(|(_, expiry)| expiry.is_some_and(|at| at < now)).count()
     };
@@ -295,7 +295,7 @@ fn apply_expiry(hash: &mut Hash, model: &mut Expiries, op: ExpiryOp, limits: Lim
     }
 }
 
-/// Checks every method of [`Live`] against the model.
+/// Checks every method of [`LiveHash`] against the model.
 fn check_live(hash: &Hash, model: &Expiries, now: i64) {
     let alive = |expiry: Option<i64>| expiry.is_none_or(|at| at >= now);
     let shown: Model = model
@@ -303,7 +303,7 @@ fn check_live(hash: &Hash, model: &Expiries, now: i64) {
         .filter(|(_, (_, expiry))| alive(*expiry))
         .map(|(field, (value, _))| (field.clone(), value.clone()))
         .collect();
-    let live = Live::new(hash, now);
+    let live = LiveHash::new(hash, now);
     let mut rng = Rng::seeded(5);
     assert_eq!((live.len(), live.stored(), live.is_empty()), {
         (shown.len(), model.len(), shown.is_empty())
@@ -346,14 +346,16 @@ fn random_choices_among_expired_fields_are_fair() {
             hash.set_expiry(format!("field:{n:08}").as_bytes(), expiry);
         }
         for draw in [4, 20] {
-            let (live, mut counts) = (Live::new(&hash, 5), HashMap::new());
+            let (live, mut counts) = (LiveHash::new(&hash, 5), HashMap::new());
             for _ in 0..2000 / draw {
                 let mut fields = Vec::new();
                 live.sample(&mut rng, draw, |field, _| fields.push(field.to_vec()));
                 assert_eq!(BTreeSet::from_iter(&fields).len(), draw);
                 live.pick(&mut rng, draw, |field, _| fields.push(field.to_vec()));
                 assert_eq!(fields.len(), 2 * draw);
-                fields.into_iter().for_each(|field| *counts.entry(field).or_insert(0) += 1);
+                for field in fields {
+                    *counts.entry(field).or_insert(0) += 1;
+                }
             }
             // Each field is expected 100 times. The standard deviation is 10.
             assert!(counts.iter().all(|(field, n)| live.contains(field) && (55..145).contains(n)));
@@ -389,7 +391,7 @@ fn an_expiry_needs_little_memory() {
     }
 }
 
-fn is_admitted(hash: &Hash, limits: Limits) -> bool {
+fn is_admitted(hash: &Hash, limits: HashLimits) -> bool {
     let long = |element: Element<'_>| element.len() > limits.value_bytes;
     hash.len() <= limits.entries && !hash.iter().any(|(field, value)| long(field) || long(value))
 }
@@ -411,7 +413,7 @@ proptest! {
             prop_assert_eq!(&contents(&hash), &model);
             prop_assert!(hash.encoding() == Encoding::Hashtable || is_admitted(&hash, limits));
             if let Repr::Table(fields) = hash.repr() {
-                let bytes: usize = fields.table.iter().map(Field::heap_bytes).sum();
+                let bytes: usize = fields.table.iter().map(HashField::heap_bytes).sum();
                 prop_assert_eq!(bytes, fields.bytes);
             }
         }

@@ -1,6 +1,8 @@
-//! A small hash with expiring fields. It is a listpack with three elements per field, as in Redis
-//! 7.4: field, value, expiry. The expiry is in milliseconds since the Unix epoch, or 0 for none.
-//! Fields are ordered by their expiry. Fields without an expiry come last. Used only by `hash`.
+//! The encoding of a small hash with expiring fields (`listpackex`).
+//!
+//! As in Redis 7.4, it is a listpack with three elements per field: field, value, expiry. The
+//! expiry is in milliseconds since the Unix epoch, or 0 for none. Fields are ordered by expiry, and
+//! those without one come last.
 
 use base::alloc::Mover;
 
@@ -14,6 +16,7 @@ const STRIDE: usize = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NotTriplets;
 
+/// A listpack of field, value and expiry for each field, ordered by expiry.
 #[derive(Clone)]
 pub(super) struct Triplets(Listpack);
 
@@ -23,17 +26,19 @@ impl Triplets {
     /// Converts a listpack of alternating fields and values. `expiries` names some of these fields,
     /// in the same order.
     pub(super) fn of_pairs(pairs: &Listpack, expiries: &[(Vec<u8>, i64)]) -> Self {
-        let (mut elements, mut expiries) = (pairs.iter(), expiries.iter().peekable());
-        let mut all = Vec::with_capacity(pairs.len() / 2);
+        let mut elements = pairs.iter();
+        let mut expiries = expiries.iter().peekable();
+        let mut entries = Vec::with_capacity(pairs.len() / 2);
         while let (Some(field), Some(value)) = (elements.next(), elements.next()) {
             let expiry = expiries.next_if(|(name, _)| field.eq_bytes(name));
-            all.push((field, value, expiry.map(|&(_, at_ms)| at_ms)));
+            entries.push((field, value, expiry.map(|&(_, at_ms)| at_ms)));
         }
         assert!(expiries.next().is_none(), "the expiries have the order of the fields");
-        all.sort_by_key(|&(_, _, expiry)| expiry.unwrap_or(i64::MAX));
+
+        entries.sort_by_key(|&(_, _, expiry)| expiry.unwrap_or(i64::MAX));
         let mut triplets = Listpack::new();
         triplets.append(|out| {
-            for &(field, value, expiry) in &all {
+            for &(field, value, expiry) in &entries {
                 for element in [field, value, Element::Int(expiry.unwrap_or(0))] {
                     match element {
                         Element::Int(n) => out.push_int(n),
@@ -55,6 +60,7 @@ impl Triplets {
         if !triplets.is_unique(STRIDE) {
             return Err(NotTriplets);
         }
+
         let mut last = 0;
         for expiry in triplets.iter().skip(STRIDE - 1).step_by(STRIDE) {
             // Fields without an expiry come last.
@@ -114,19 +120,18 @@ impl Triplets {
         self.at(self.0.first()?)?.1
     }
 
+    /// Inserts a field at its place in the order of expiry. The field must not exist yet.
     pub(super) fn add(&mut self, field: &[u8], value: &[u8], expire_at: Option<i64>) {
-        let behind = expire_at.and_then(|at_ms| self.first_after(at_ms));
+        let successor = expire_at.and_then(|at_ms| self.first_after(at_ms));
         let mut digits = itoa::Buffer::new();
         let expiry = digits.format(expire_at.unwrap_or(0)).as_bytes();
-        for element in [expiry, value, field] {
-            match behind {
-                // Inserts the three elements in reverse order, each before the previously inserted
-                // element.
-                Some(cursor) => _ = self.0.insert_before(cursor, element),
-                None => break,
+
+        if let Some(cursor) = successor {
+            // Insert in reverse order, because each element goes before the previous one.
+            for element in [expiry, value, field] {
+                self.0.insert_before(cursor, element);
             }
-        }
-        if behind.is_none() {
+        } else {
             for element in [field, value, expiry] {
                 self.0.push_back(element);
             }
@@ -136,10 +141,11 @@ impl Triplets {
     /// Returns the first field that expires after `at_ms` or has no expiry.
     fn first_after(&self, at_ms: i64) -> Option<Cursor> {
         let is_later = |expiry| expiry_of(self.0.at(expiry)).is_none_or(|later| later > at_ms);
-        // With one time to live for all fields, each new expiry is the latest.
+        // Fast path: if all fields get the same TTL, each new expiry is the latest.
         if !is_later(self.0.last()?) {
             return None;
         }
+
         let mut field = self.0.first()?;
         loop {
             let expiry = field.skip(&self.0, STRIDE - 1)?;
@@ -171,12 +177,15 @@ impl Triplets {
         due
     }
 
+    /// Whether the listpack can take a field and a value of `more` bytes together, plus an expiry.
     pub(super) fn would_fit(&self, more: usize) -> bool {
-        // An expiry takes at most eleven bytes.
-        self.0.would_fit(more + 16)
+        /// An upper bound for an encoded expiry, which takes at most eleven bytes.
+        const EXPIRY_BYTES_MAX: usize = 16;
+        self.0.would_fit(more + EXPIRY_BYTES_MAX)
     }
 }
 
+/// Decodes an expiry element, in which 0 means none.
 fn expiry_of(element: Element<'_>) -> Option<i64> {
     element.as_int().filter(|&at_ms| at_ms != 0)
 }

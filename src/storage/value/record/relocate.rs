@@ -1,5 +1,5 @@
-//! Moves records and their values out of sparse pages (activedefrag). Used by the tables of a slot,
-//! which also know the other pointers to a record.
+//! Active defragmentation of records: moves them and their values out of sparsely used memory
+//! pages. Only the slot tables call this, because only they know the other pointers to a record.
 
 use std::ptr;
 
@@ -8,7 +8,7 @@ use base::alloc::Mover;
 use super::{Record, allocate, dealloc};
 
 impl Record {
-    /// Whether [`Record::relocate`] must move the record, because it lies in a sparse page.
+    /// Whether [`Record::relocate`] must move the record, because its page is sparsely used.
     pub fn must_move(&self, mover: &mut Mover) -> bool {
         // SAFETY: the record owns an allocation with this layout.
         unsafe { mover.must_move(self.ptr.as_ptr(), self.shape().layout().size()) }
@@ -27,9 +27,9 @@ impl Record {
         self.ptr = moved;
     }
 
-    /// Moves some allocations of the value out of sparse pages. The first call passes the cursor 0.
-    /// Returns the next cursor, or 0 at the end. Any cursor is valid. Parts that another thread
-    /// reads stay. Never moves the record.
+    /// Defragments some allocations of the value, except for those that another thread is reading.
+    /// Pass the cursor 0 on the first call. Returns the next cursor, or 0 at the end. Any cursor is
+    /// valid. Never moves the record.
     pub fn relocate_value(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
         self.boxed_mut().map_or(0, |value| value.relocate(cursor, mover))
     }

@@ -1,10 +1,10 @@
-//! Records in snapshots: the mark that shows whether a snapshot has handled a record, and values
-//! that a snapshot does not copy at once. Used by `keyspace::snapshot` and by the tables of a slot.
+//! Snapshot support for records: the mark that shows whether a snapshot has handled a record, and
+//! lending a value to a snapshot instead of copying it. See `keyspace::snapshot`.
 
 use std::mem::take;
 
 use super::{MARK_MASK, MARK_SHIFT, Record};
-use crate::value::frozen::{Charge, Meter};
+use crate::value::frozen::{MemoryCharge, MemoryMeter};
 use crate::value::loan::Borrower;
 use crate::value::{Encoding, NewValue, Value, ValueMut};
 
@@ -12,33 +12,30 @@ use crate::value::{Encoding, NewValue, Value, ValueMut};
 /// that it saves. New records get the same mark, so that the snapshot skips them. There are only
 /// `COUNT` marks, so later snapshots use the same marks again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Mark(pub(super) u32);
+pub struct SnapshotMark(pub(super) u32);
 
-impl Mark {
-    pub fn next(self) -> Mark {
-        Mark((self.0 + 1) % Mark::COUNT)
+impl SnapshotMark {
+    pub fn next(self) -> SnapshotMark {
+        SnapshotMark((self.0 + 1) % SnapshotMark::COUNT)
     }
 
+    /// The number of different marks.
     pub const COUNT: u32 = (MARK_MASK >> MARK_SHIFT) + 1;
 }
 
 /// A record as it was at one moment. It shares the memory of its value with the keyspace.
-pub enum Lent {
-    String {
-        key: Box<[u8]>,
-        expire_at: Option<i64>,
-        text: Borrower,
-    },
-    /// A value in shared parts. The charge counts its memory, if the keyspace has given it up.
-    Nodes {
-        record: Record,
-        _charge: Charge,
-    },
+pub enum LentRecord {
+    /// A string, of which a write copies only the pages that it changes.
+    String { key: Box<[u8]>, expire_at: Option<i64>, text: Borrower },
+    /// A value whose nodes are shared. The charge accounts for its memory if the keyspace has
+    /// dropped the value.
+    Nodes { record: Record, _charge: MemoryCharge },
 }
 
 impl Record {
-    /// Whether a snapshot can take the value without a copy: it can be lent ([`Record::lend`])
-    /// or frozen (`frozen.rs`).
+    /// Whether a snapshot can take the value without a copy: it can be lent ([`Record::lend`]) or,
+    /// if it is a *table* (a large hash, set or sorted set), frozen and read in steps
+    /// (`value/frozen.rs`).
     #[inline]
     pub fn can_avoid_copy(&self) -> bool {
         use Encoding::{Hashtable, Quicklist, Raw, Skiplist, Stream};
@@ -46,13 +43,13 @@ impl Record {
             && matches!(self.encoding(), Raw | Quicklist | Stream | Hashtable | Skiplist)
     }
 
-    /// Lends a value. Returns `None` for a table or an inline value. `is_leaving` is true if
-    /// the caller drops the value next. Never moves the record.
-    pub fn lend(&mut self, meter: &Meter, is_leaving: bool) -> Option<Lent> {
+    /// Lends the value to a snapshot. Returns `None` for a table or an inline value. `is_leaving`
+    /// is true if the caller is about to drop the value. Never moves the record.
+    pub fn lend(&mut self, meter: &MemoryMeter, is_leaving: bool) -> Option<LentRecord> {
         let value = match self.boxed_mut()? {
             ValueMut::String(text) => {
                 let text = text.lend(meter);
-                return Some(Lent::String {
+                return Some(LentRecord::String {
                     key: self.key().into(),
                     expire_at: self.expire_at(),
                     text,
@@ -63,9 +60,10 @@ impl Record {
             ValueMut::Extension(value) => Value::Extension(value.share()),
             ValueMut::Set(_) | ValueMut::Hash(_) | ValueMut::Zset(_) => return None,
         };
+
         let _charge = meter.charge(if is_leaving { value.heap_bytes() } else { 0 });
         let record = Record::new(self.key(), NewValue::Owned(value), self.expire_at());
-        Some(Lent::Nodes { record, _charge })
+        Some(LentRecord::Nodes { record, _charge })
     }
 
     /// Takes out a hash, a set or a sorted set, and leaves an empty one. Never moves the record.

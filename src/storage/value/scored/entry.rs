@@ -1,13 +1,13 @@
-//! A member of a large sorted set with its score. Both are in one allocation, and the sorted set
-//! stores only pointers to it:
+//! A member of a large sorted set together with its score, in a single allocation that the table
+//! and the index point to. Sizes are in bytes:
 //!
 //! ```text
-//! score (8) | length (1) | long length (4, optional) | member
+//!   score (8) | length (1) | long length (4, optional) | member
 //! ```
 //!
-//! Sizes are rounded up to the allocator's size classes, so that the memory can be computed. A new
-//! score does not move the allocation, because a [`Handle`] also points to it. Only
-//! `Scores::relocate` replaces an entry, together with its handle. Used only by this folder.
+//! Allocations are rounded up to the allocator's size classes, so that their memory use can be
+//! computed from the length. Changing the score never moves the allocation, because a [`Handle`]
+//! also points to it. Only `Scores::relocate` replaces an entry, together with its handle.
 
 #![allow(unsafe_code)]
 
@@ -68,6 +68,7 @@ impl Scored {
         // SAFETY: the size of `layout` is at least that of the score.
         let ptr = NonNull::new(unsafe { alloc(layout) });
         let ptr = ptr.unwrap_or_else(|| handle_alloc_error(layout));
+
         let at = member_at(member.len());
         // SAFETY: the allocation is new, so `member` does not overlap it. It is aligned for the
         // score, and has room for all parts.
@@ -105,7 +106,7 @@ impl Scored {
         unsafe { self.handle().member() }
     }
 
-    /// Whether the entry lies in a sparse page and must be replaced by a copy.
+    /// Whether defragmentation must replace the entry with a copy.
     pub(super) fn must_move(&self, mover: &mut Mover) -> bool {
         // SAFETY: the entry owns an allocation of this size.
         unsafe { mover.must_move(self.ptr.as_ptr(), self.heap_bytes()) }
@@ -138,8 +139,8 @@ impl Drop for Scored {
     }
 }
 
-/// A pointer to the allocation of a [`Scored`]. Handles are used only in this folder, whose code
-/// guarantees that no handle outlives its entry.
+/// A non-owning pointer to the allocation of a [`Scored`]. Handles never leave the `scored` module,
+/// which guarantees that none outlives its entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(transparent)]
 pub(super) struct Handle {

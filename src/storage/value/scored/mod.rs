@@ -1,10 +1,9 @@
-//! The members of a large sorted set: a table that finds members by name, and an index that
-//! contains them in order. Both point to the same allocation per member (`entry`). Used by `zset`,
-//! which chooses the encoding.
+//! The large encoding of sorted sets: a hash table to find members by name, and an index that keeps
+//! them in order. Both point to the same allocation for each member (`entry.rs`).
 //!
-//! Safety depends on one rule: the index contains exactly one handle for each entry of the table. A
-//! handle is inserted after its entry was created. It is removed before the entry is removed from
-//! the table or gets another score. Scores are never NaN, because NaN has no place in the order.
+//! Memory safety depends on one rule: the index contains exactly one handle for each entry of the
+//! table. A handle is inserted after its entry is created, and removed before the entry leaves the
+//! table or gets another score. Scores are never NaN, because NaN cannot be ordered.
 
 #![allow(unsafe_code)]
 
@@ -21,14 +20,14 @@ use base::hash::hash;
 use base::rng::Rng;
 use entry::{Handle, Scored};
 
-use super::Type;
-use super::frozen::{Batch, Freezable, Frozen, Item, Outline};
-use crate::data::hashtable::{Lookup, Stats, Table};
+use super::ValueType;
+use super::frozen::{Freezable, Frozen, FrozenBatch, TableElement, TableOutline};
+use crate::data::hashtable::{Lookup, Table, TableStats};
 use crate::data::sorted_index::{self, Cut, SortedIndex};
 
 /// The result of setting a score.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Change {
+pub enum ScoreChange {
     /// The member is new. This is its score.
     Added(f64),
     /// The member had another score before. This is the new score.
@@ -57,19 +56,26 @@ fn unlink(index: &mut SortedIndex<Handle>, entry: &Scored) {
 pub struct Scores {
     table: Table<Scored>,
     index: SortedIndex<Handle>,
+    /// The heap memory of all entries.
     bytes: usize,
+    /// The old state of changed members, while a snapshot is reading the set (`value/frozen.rs`).
     frozen: Option<Box<Frozen>>,
 }
 
+/// The sign bit of an `f64`.
 const SIGN: u64 = 1 << 63;
 
-/// Returns the position of a member for [`Frozen`]. Positions have the order of their scores, so a
-/// file gets the members in order, and loads without sorting. Both zeros have the same position.
+/// Maps a score to its position for [`Frozen`], preserving the order, so that a file gets the
+/// members sorted and loads without sorting. 0.0 and -0.0 have the same position.
 fn position_of(score: f64) -> u64 {
+    // Adding 0.0 turns -0.0 into 0.0.
     let bits = (score + 0.0).to_bits();
+    // The bits of a positive float already sort as an integer, and setting the top bit puts them
+    // above all negative ones. Negative floats sort in reverse, so their bits are inverted.
     if bits & SIGN == 0 { bits | SIGN } else { !bits }
 }
 
+/// The inverse of [`position_of`].
 fn score_at(position: u64) -> f64 {
     f64::from_bits(if position & SIGN == 0 { !position } else { position & !SIGN })
 }
@@ -82,8 +88,8 @@ fn compare(score: f64, handle: Handle, key: (f64, &[u8])) -> Ordering {
     } else if score > key.0 {
         Ordering::Greater
     } else {
-        // SAFETY: `handle` belongs to an entry in the table of the [`Builder`], which does not
-        // change during this call.
+        // SAFETY: `handle` belongs to an entry in the table of the [`ScoresBuilder`], which does
+        // not change during this call.
         unsafe { handle.member() }.cmp(key.1)
     }
 }
@@ -137,7 +143,7 @@ impl Scores {
     }
 
     /// Returns statistics of the table. Takes time proportional to its size.
-    pub fn table_stats(&self) -> Stats {
+    pub fn table_stats(&self) -> TableStats {
         self.table.stats()
     }
 
@@ -153,17 +159,17 @@ impl Scores {
         Some((self.index.rank(before(score, member)), score))
     }
 
-    /// Returns the number of members with a lower score. If `is_counted` is true, members with
-    /// exactly this score are counted, too.
+    /// Returns the number of members with a lower score, or with a lower or equal one if
+    /// `inclusive` is set.
     #[inline]
-    pub fn rank_by_score(&self, score: f64, is_counted: bool) -> usize {
+    pub fn rank_by_score(&self, score: f64, inclusive: bool) -> usize {
         // Fast path: all members, or none.
-        if score == f64::INFINITY && is_counted {
+        if score == f64::INFINITY && inclusive {
             self.len()
-        } else if score == f64::NEG_INFINITY && !is_counted {
+        } else if score == f64::NEG_INFINITY && !inclusive {
             0
         } else {
-            self.index.rank(Cut { score, has: |_| is_counted })
+            self.index.rank(Cut { score, has: |_| inclusive })
         }
     }
 
@@ -210,49 +216,54 @@ impl Scores {
         &mut self,
         member: &[u8],
         decide: impl FnOnce(Option<f64>) -> Option<f64>,
-    ) -> Change {
+    ) -> ScoreChange {
         match self.table.lookup(hash(member), member) {
             Lookup::Found(found) => {
                 let entry = found.into_mut();
                 let old = entry.score();
-                let Some(score) = decide(Some(old)) else { return Change::Skipped };
+                let Some(score) = decide(Some(old)) else { return ScoreChange::Skipped };
                 assert!(!score.is_nan(), "the caller refuses NaN");
                 if score == old {
-                    return Change::Kept(score);
+                    return ScoreChange::Kept(score);
                 }
+
                 if let Some(frozen) = &mut self.frozen {
-                    frozen.before_removal(position_of(old), Item::Scored(member, old));
+                    frozen.before_removal(position_of(old), TableElement::Scored(member, old));
                     frozen.before_insertion(position_of(score), member);
                 }
+
                 unlink(&mut self.index, entry);
                 entry.set_score(score);
                 self.index.insert(entry.handle(), before(score, member));
-                Change::Updated(score)
+                ScoreChange::Updated(score)
             }
             Lookup::Vacant(vacant) => {
-                let Some(score) = decide(None) else { return Change::Skipped };
+                let Some(score) = decide(None) else { return ScoreChange::Skipped };
                 assert!(!score.is_nan(), "the caller refuses NaN");
+
                 if let Some(frozen) = &mut self.frozen {
                     frozen.before_insertion(position_of(score), member);
                 }
+
                 let entry = Scored::new(member, score);
                 let handle = entry.handle();
                 self.bytes += entry.heap_bytes();
                 vacant.insert(entry);
                 self.index.insert(handle, before(score, member));
-                Change::Added(score)
+                ScoreChange::Added(score)
             }
         }
     }
 
-    /// Moves some members, or a node of the index, out of sparse pages. The first call passes the
-    /// cursor 0. Returns the next cursor, or 0 at the end. Any cursor is valid.
+    /// Performs one step of defragmentation, on some members or on a node of the index. The first
+    /// call passes the cursor 0. Returns the next cursor, or 0 at the end. Any cursor is valid.
     pub fn relocate(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
         let Scores { table, index, .. } = self;
         if cursor & IN_INDEX != 0 {
             let rank = index.relocate((cursor & !IN_INDEX) as usize, mover);
             return if rank == 0 { 0 } else { IN_INDEX | rank as u64 };
         }
+
         let next = table.relocate(cursor, mover, |entry, mover| {
             if entry.must_move(mover) {
                 unlink(index, entry);
@@ -267,8 +278,9 @@ impl Scores {
         let Lookup::Found(found) = self.table.lookup(hash(member), member) else { return None };
         let score = found.get().score();
         if let Some(frozen) = &mut self.frozen {
-            frozen.before_removal(position_of(score), Item::Scored(member, score));
+            frozen.before_removal(position_of(score), TableElement::Scored(member, score));
         }
+
         unlink(&mut self.index, found.get());
         self.bytes -= found.remove().heap_bytes();
         Some(score)
@@ -279,9 +291,10 @@ impl Scores {
         let Scores { table, index, bytes, frozen } = self;
         if let Some(frozen) = frozen {
             for (member, score) in Iter(index.iter(ranks.clone())) {
-                frozen.before_removal(position_of(score), Item::Scored(member, score));
+                frozen.before_removal(position_of(score), TableElement::Scored(member, score));
             }
         }
+
         index.remove_range(ranks, |handle| {
             // SAFETY: the entry of `handle` exists until `table.remove` returns it. After that,
             // nothing uses `member`.
@@ -293,19 +306,19 @@ impl Scores {
 }
 
 impl Freezable for Scores {
-    fn outline(&self) -> Outline {
-        Outline { kind: Type::Zset, len: self.len(), next_expiry: None }
+    fn outline(&self) -> TableOutline {
+        TableOutline { kind: ValueType::Zset, len: self.len(), next_expiry: None }
     }
 
     fn frozen(&mut self) -> &mut Option<Box<Frozen>> {
         &mut self.frozen
     }
 
-    fn read(&mut self, bytes: usize) -> Option<Batch> {
+    fn read(&mut self, bytes: usize) -> Option<FrozenBatch> {
         let frozen = self.frozen.as_mut()?;
         let rank = |(position, member)| self.index.rank(before(score_at(position), member));
         let unread = Iter(self.index.iter(0..frozen.cursor().map_or(self.table.len(), rank)));
-        let item = |(member, score)| (position_of(score), Item::Scored(member, score));
+        let item = |(member, score)| (position_of(score), TableElement::Scored(member, score));
         Some(frozen.read(unread.rev().map(item), bytes))
     }
 }
@@ -318,7 +331,8 @@ impl Default for Scores {
 
 impl Clone for Scores {
     fn clone(&self) -> Self {
-        let (mut table, mut index) = (Table::with_capacity(self.len()), SortedIndex::new());
+        let mut table = Table::with_capacity(self.len());
+        let mut index = SortedIndex::new();
         for (member, score) in self.iter(0..self.len()) {
             let entry = Scored::new(member, score);
             index.push_back(entry.handle());
@@ -362,11 +376,12 @@ impl DoubleEndedIterator for Iter<'_> {
 
 impl ExactSizeIterator for Iter<'_> {}
 
-/// Collects members that should be distinct, such as those of a file. Faster than [`Builder::add`].
+/// Collects members that are expected to be distinct, such as those from a file. Faster than
+/// [`ScoresBuilder::add`].
 #[derive(Default)]
-pub struct Distinct(Vec<Scored>);
+pub struct DistinctMembers(Vec<Scored>);
 
-impl Distinct {
+impl DistinctMembers {
     /// # Panics
     /// If the score is NaN.
     pub fn push(&mut self, member: &[u8], score: f64) {
@@ -375,9 +390,11 @@ impl Distinct {
     }
 
     /// Returns `None` if a member was pushed twice.
-    pub fn into_builder(self) -> Option<Builder> {
-        let mut builder = Builder::default();
-        self.0.iter().for_each(|entry| builder.note(entry));
+    pub fn into_builder(self) -> Option<ScoresBuilder> {
+        let mut builder = ScoresBuilder::default();
+        for entry in &self.0 {
+            builder.register(entry);
+        }
         builder.table = Table::of_distinct(self.0)?;
         Some(builder)
     }
@@ -385,7 +402,7 @@ impl Distinct {
 
 /// Collects members in any order. Sorts them at the end.
 #[derive(Default)]
-pub struct Builder {
+pub struct ScoresBuilder {
     table: Table<Scored>,
     /// One for each entry of the table, in the order of arrival. Members from a file arrive in
     /// descending order, which the sort detects in one pass.
@@ -397,7 +414,7 @@ pub struct Builder {
     total: usize,
 }
 
-impl Builder {
+impl ScoresBuilder {
     /// Adds a member. `decide` gets the member's score from an earlier call, or `None` for a new
     /// member, and returns the new score.
     ///
@@ -414,13 +431,14 @@ impl Builder {
             entry.set_score(decide(Some(entry.score())));
             return;
         }
+
         let entry = Scored::new(member, decide(None));
-        self.note(&entry);
+        self.register(&entry);
         self.table.insert(hash, entry);
     }
 
-    /// The caller must put `entry` into the table, or drop the builder.
-    fn note(&mut self, entry: &Scored) {
+    /// Accounts for a new entry. The caller must then insert it into the table or drop the builder.
+    fn register(&mut self, entry: &Scored) {
         self.handles.push(entry.handle());
         self.bytes += entry.heap_bytes();
         self.longest = self.longest.max(entry.member().len());
@@ -444,8 +462,11 @@ impl Builder {
             let key = unsafe { b.member() };
             compare(sorted_index::Item::score(a), a, (sorted_index::Item::score(b), key))
         });
+
         let mut index = SortedIndex::new();
-        handles.into_iter().for_each(|handle| index.push_back(handle));
+        for handle in handles {
+            index.push_back(handle);
+        }
         Scores { table: self.table, index, bytes: self.bytes, frozen: None }
     }
 }

@@ -104,9 +104,9 @@ proptest! {
                 Step::Set(member, score) => {
                     let change = scores.update(&member, |_| Some(score));
                     let expected = match model.scores.get(&member) {
-                        None => Change::Added(score),
-                        Some(old) if *old == score => Change::Kept(score),
-                        Some(_) => Change::Updated(score),
+                        None => ScoreChange::Added(score),
+                        Some(old) if *old == score => ScoreChange::Kept(score),
+                        Some(_) => ScoreChange::Updated(score),
                     };
                     prop_assert_eq!(change, expected);
                     model.set(&member, score);
@@ -114,7 +114,7 @@ proptest! {
                 Step::Add(member, more) => {
                     let change = scores.update(&member, |old| old.map(|old| old + more));
                     match model.scores.get(&member) {
-                        None => prop_assert_eq!(change, Change::Skipped),
+                        None => prop_assert_eq!(change, ScoreChange::Skipped),
                         Some(old) => {
                             // Adding 0 to -0 gives 0.
                             let sum = old + more;
@@ -153,7 +153,7 @@ proptest! {
 
     #[test]
     fn builders_sort_members(members in prop::collection::vec((member(), score()), 0..300)) {
-        let (mut builder, mut model) = (Builder::default(), Model::default());
+        let (mut builder, mut model) = (ScoresBuilder::default(), Model::default());
         for (member, score) in &members {
             builder.add(member, |_| *score);
             model.set(member, *score);
@@ -189,7 +189,7 @@ fn positive_and_negative_zero_are_equal() {
     scores.update(b"b", |_| Some(0.0));
     scores.update(b"a", |_| Some(-0.0));
     scores.update(b"c", |_| Some(-0.0));
-    assert_eq!(scores.update(b"b", |_| Some(-0.0)), Change::Kept(0.0));
+    assert_eq!(scores.update(b"b", |_| Some(-0.0)), ScoreChange::Kept(0.0));
     let members: Vec<_> = scores.iter(0..3).map(|(member, _)| member).collect();
     assert_eq!(members, [b"a", b"b", b"c"]);
 }

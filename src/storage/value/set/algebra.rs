@@ -1,32 +1,39 @@
-//! Union, difference and intersection of sets. `None` stands for a missing set. References with the
-//! same address are treated as the same set. The encoding of the result depends on the order in
-//! which members are added, so this order is the same as in Redis.
+//! Union, difference and intersection of sets.
+//!
+//! `None` stands for a missing key, and references with the same address are treated as the same
+//! set. The encoding of a result depends on the order in which its members are added, so that order
+//! is the same as in Redis.
 
 use std::collections::HashSet;
 
-use super::{Limits, Member, Set};
+use super::{Member, Set, SetLimits};
 use crate::data::intset::Intset;
 use crate::data::listpack::{Element, Listpack};
 
-/// Returns each member once.
-pub fn union<'a>(sets: &[Option<&'a Set>], limits: Limits) -> Vec<Element<'a>> {
+/// Returns the distinct members of all sets.
+pub fn union<'a>(sets: &[Option<&'a Set>], limits: SetLimits) -> Vec<Element<'a>> {
     let lens = || sets.iter().flatten().map(|set| set.len());
+    // The sets may overlap, so reserve room for at most twice the largest one.
     let expected = lens().sum::<usize>().min(2 * lens().max().unwrap_or(0));
-    let (mut seen, mut members) = (HashSet::with_capacity(expected), Vec::with_capacity(expected));
+
+    let mut seen = HashSet::with_capacity(expected);
+    let mut members = Vec::with_capacity(expected);
     for set in sets.iter().flatten() {
         members.extend(set.iter().filter(|member| seen.insert(member.canonical())));
     }
+
     sort_leading_integers(&mut members, limits);
     members
 }
 
-pub fn stored_union(sets: &[Option<&Set>], limits: Limits) -> Set {
+/// Creates a set with the union of all sets.
+pub fn stored_union(sets: &[Option<&Set>], limits: SetLimits) -> Set {
     grown_from_intset(union(sets, limits), limits)
 }
 
-/// Redis adds members to an intset until the first other member comes, so these members are sorted.
-/// Returns false if they are too many for an intset.
-fn sort_leading_integers(members: &mut [Element<'_>], limits: Limits) -> bool {
+/// Sorts the integers at the start of `members`, because Redis collects them in an intset until the
+/// first non-integer arrives. Returns false if there are too many for an intset.
+fn sort_leading_integers(members: &mut [Element<'_>], limits: SetLimits) -> bool {
     let mut len = 0;
     while let Some(n) = members.get(len).and_then(Element::as_int) {
         if len == limits.intset_entries_max() {
@@ -40,7 +47,7 @@ fn sort_leading_integers(members: &mut [Element<'_>], limits: Limits) -> bool {
 }
 
 /// Creates the set that results from adding distinct members to an empty intset.
-fn grown_from_intset(mut members: Vec<Element<'_>>, limits: Limits) -> Set {
+fn grown_from_intset(mut members: Vec<Element<'_>>, limits: SetLimits) -> Set {
     if sort_leading_integers(&mut members, limits) {
         smallest_set(&members, limits)
     } else {
@@ -48,29 +55,36 @@ fn grown_from_intset(mut members: Vec<Element<'_>>, limits: Limits) -> Set {
     }
 }
 
-/// Creates a set of distinct members in one step. Single insertions would each search a listpack.
-fn smallest_set(members: &[Element<'_>], limits: Limits) -> Set {
+/// Creates a set of distinct members in its most compact encoding. Inserting them one by one would
+/// search the listpack each time.
+fn smallest_set(members: &[Element<'_>], limits: SetLimits) -> Set {
     let packed = intset_of(members, limits).or_else(|| listpack_of(members, limits));
     packed.unwrap_or_else(|| table_of(members))
 }
 
-fn intset_of(members: &[Element<'_>], limits: Limits) -> Option<Set> {
+/// Returns `None` if there are too many members, or if one is not an integer.
+fn intset_of(members: &[Element<'_>], limits: SetLimits) -> Option<Set> {
     if members.len() > limits.intset_entries_max() {
         return None;
     }
     let mut integers: Vec<i64> = members.iter().map(Element::as_int).collect::<Option<_>>()?;
     // In ascending order, an insertion never has to move other integers.
     integers.sort_unstable();
+
     let mut intset = Intset::new();
-    integers.into_iter().for_each(|n| _ = intset.insert(n));
+    for n in integers {
+        intset.insert(n);
+    }
     Some(Set::of_intset(intset))
 }
 
-fn listpack_of(members: &[Element<'_>], limits: Limits) -> Option<Set> {
+/// Returns `None` if the members exceed the limits of a listpack.
+fn listpack_of(members: &[Element<'_>], limits: SetLimits) -> Option<Set> {
     if members.len() > limits.listpack_entries {
         return None;
     }
-    let (mut listpack, mut digits) = (Listpack::new(), itoa::Buffer::new());
+    let mut listpack = Listpack::new();
+    let mut digits = itoa::Buffer::new();
     for member in members {
         let member = member.bytes(&mut digits);
         if member.len() > limits.listpack_value || !listpack.would_fit(member.len()) {
@@ -84,7 +98,7 @@ fn listpack_of(members: &[Element<'_>], limits: Limits) -> Option<Set> {
 fn table_of(members: &[Element<'_>]) -> Set {
     let mut digits = itoa::Buffer::new();
     let copies = members.iter().map(|member| Member::new(member.bytes(&mut digits))).collect();
-    // Only a source from `Set::from_repeating` has a member twice.
+    // Duplicates can only come from a source created by `Set::from_repeating`.
     Set::from_members(copies).unwrap_or_else(|_| {
         let mut seen = HashSet::new();
         let once = members.iter().filter(|member| seen.insert(member.canonical()));
@@ -93,23 +107,25 @@ fn table_of(members: &[Element<'_>]) -> Set {
 }
 
 /// Returns the members of the first set that are in no other set.
-pub fn difference(sets: &[Option<&Set>], limits: Limits) -> Set {
+pub fn difference(sets: &[Option<&Set>], limits: SetLimits) -> Set {
     let Some((Some(first), others)) = sets.split_first() else { return Set::new() };
     let mut others: Vec<&Set> = others.iter().copied().flatten().collect();
     if others.iter().any(|other| std::ptr::eq(*other, *first)) {
         return Set::new();
     }
+
     // Chooses one of two algorithms, as in Redis. The first looks up each member of the first set
     // in all others. The second removes the members of all others from a copy of the first set.
-    let asking = first.len().saturating_mul(1 + others.len()) / 2;
-    let removing = first.len() + others.iter().map(|set| set.len()).sum::<usize>();
-    if asking <= removing {
+    let lookup_cost = first.len().saturating_mul(1 + others.len()) / 2;
+    let removal_cost = first.len() + others.iter().map(|set| set.len()).sum::<usize>();
+    if lookup_cost <= removal_cost {
         // Large sets are checked first, because they are more likely to contain a member.
         others.sort_by_key(|set| std::cmp::Reverse(set.len()));
         let is_only_in_first =
             |member: &Element<'_>| !others.iter().any(|set| set.contains_element(*member));
         return grown_from_intset(first.iter().filter(is_only_in_first).collect(), limits);
     }
+
     let mut result = grown_from_intset(first.iter().collect(), limits);
     for other in others {
         if result.is_empty() {
@@ -137,7 +153,7 @@ pub fn intersection<'a>(mut sets: Vec<&'a Set>) -> impl Iterator<Item = Element<
 }
 
 /// Creates a set with the intersection of all sets. There must be at least one set.
-pub fn stored_intersection(sets: Vec<&Set>, limits: Limits) -> Set {
+pub fn stored_intersection(sets: Vec<&Set>, limits: SetLimits) -> Set {
     let smallest_is_intset = sets
         .iter()
         .min_by_key(|set| set.len())

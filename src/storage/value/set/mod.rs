@@ -1,7 +1,8 @@
-//! Sets. A set with few members is an intset if all members are integers, and a listpack if all
-//! members are short. All other sets are hash tables of [`Member`]s. The encoding changes in the
-//! same cases as in Redis. The caller passes the limits. Used by the commands and the persistence
-//! formats.
+//! Sets.
+//!
+//! A set with few members is an intset if all members are integers, or a listpack if all are short.
+//! Any other set is a hash table of [`Member`]s. The encoding changes in the same cases as in
+//! Redis, according to limits that the caller passes.
 
 pub mod algebra;
 mod random;
@@ -15,43 +16,47 @@ use base::alloc::Mover;
 use base::hash::hash;
 use base::numbers;
 
-use super::frozen::{Batch, Freezable, Frozen, Item, Outline};
+use super::frozen::{Freezable, Frozen, FrozenBatch, TableElement, TableOutline};
 use super::member::Member;
-use super::{Encoding, Type};
-use crate::data::hashtable::{self, Lookup, Stats, Table, position_of};
+use super::{Encoding, ValueType};
+use crate::data::hashtable::{self, Lookup, Table, TableStats, position_of};
 use crate::data::intset::{self, Intset};
 use crate::data::listpack::{self, Element, Listpack};
-use crate::data::thin::{Big, Either, Slim};
+use crate::data::thin::{Either, ThinBox, ThinEither};
 
 /// A scan visits at most this many buckets per requested member (Redis: maxiterations).
 const SCAN_BUCKETS_PER_MEMBER: usize = 10;
 
 /// The limits up to which a set is an intset or a listpack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
-    /// The most members of an intset (set-max-intset-entries).
+pub struct SetLimits {
+    /// The maximum number of members in an intset (set-max-intset-entries).
     pub intset_entries: usize,
-    /// The most members of a listpack (set-max-listpack-entries).
+    /// The maximum number of members in a listpack (set-max-listpack-entries).
     pub listpack_entries: usize,
-    /// The greatest length of a member of a listpack in bytes (set-max-listpack-value).
+    /// The maximum length of a member in a listpack, in bytes (set-max-listpack-value).
     pub listpack_value: usize,
 }
 
-impl Limits {
-    pub const DEFAULT: Limits =
-        Limits { intset_entries: 512, listpack_entries: 128, listpack_value: 64 };
+impl SetLimits {
+    pub const DEFAULT: SetLimits =
+        SetLimits { intset_entries: 512, listpack_entries: 128, listpack_value: 64 };
 
     fn intset_entries_max(self) -> usize {
         self.intset_entries.min(intset::ENTRIES_MAX)
     }
 }
 
+/// The input contains a member twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Duplicates;
+pub struct DuplicateMembers;
 
+/// A set value in any of its encodings. The nested `ThinEither`s are a three-way enum packed into
+/// one pointer. Most methods match on its unpacked form, `Repr`.
 #[derive(Clone)]
-pub struct Set(Slim<Slim<Intset, Listpack>, Big<Members>>);
+pub struct Set(ThinEither<ThinEither<Intset, Listpack>, ThinBox<Members>>);
 
+/// A borrowed view of a set's encoding. Generic so that it can hold `&` or `&mut` references.
 enum Repr<I, L, T> {
     Intset(I),
     Listpack(L),
@@ -66,7 +71,7 @@ impl Set {
 
     /// Creates an empty set for about `hint` members. `first` is the first member (Redis:
     /// setTypeCreate).
-    pub fn for_members(first: &[u8], hint: usize, limits: Limits) -> Self {
+    pub fn for_members(first: &[u8], hint: usize, limits: SetLimits) -> Self {
         if hint <= limits.intset_entries && numbers::is_canonical_int(first) {
             Set::new()
         } else if hint <= limits.listpack_entries {
@@ -77,15 +82,15 @@ impl Set {
     }
 
     fn of_intset(intset: Intset) -> Self {
-        Set(Slim::a(Slim::a(intset)))
+        Set(ThinEither::a(ThinEither::a(intset)))
     }
 
     fn of_listpack(listpack: Listpack) -> Self {
-        Set(Slim::a(Slim::b(listpack)))
+        Set(ThinEither::a(ThinEither::b(listpack)))
     }
 
     fn of_members(members: Members) -> Self {
-        Set(Slim::b(Big::from(members)))
+        Set(ThinEither::b(ThinBox::from(members)))
     }
 
     #[inline]
@@ -119,14 +124,14 @@ impl Set {
     }
 
     /// Creates a set that is a table.
-    pub fn from_members(members: Vec<Member>) -> Result<Self, Duplicates> {
+    pub fn from_members(members: Vec<Member>) -> Result<Self, DuplicateMembers> {
         let bytes = members.iter().map(Member::heap_bytes).sum();
-        let table = Table::of_distinct(members).ok_or(Duplicates)?;
+        let table = Table::of_distinct(members).ok_or(DuplicateMembers)?;
         Ok(Set::of_members(Members { table, bytes, frozen: None }))
     }
 
     /// Creates a set from an intset, in the encoding that the limits allow.
-    pub fn from_intset(intset: Intset, limits: Limits) -> Self {
+    pub fn from_intset(intset: Intset, limits: SetLimits) -> Self {
         let mut set = Set::of_intset(intset);
         if set.len() > limits.intset_entries {
             set.make_table();
@@ -135,20 +140,21 @@ impl Set {
     }
 
     /// Creates a set from a listpack, in the encoding that the limits allow.
-    pub fn from_listpack(listpack: Listpack, limits: Limits) -> Result<Self, Duplicates> {
+    pub fn from_listpack(listpack: Listpack, limits: SetLimits) -> Result<Self, DuplicateMembers> {
         if listpack.len() <= limits.listpack_entries {
             let unique = listpack.is_unique(1);
-            return if unique { Ok(Set::of_listpack(listpack)) } else { Err(Duplicates) };
+            return if unique { Ok(Set::of_listpack(listpack)) } else { Err(DuplicateMembers) };
         }
+
         let mut members = Members::new();
         let mut digits = itoa::Buffer::new();
         let unique = listpack.iter().all(|member| members.add(member.bytes(&mut digits)));
-        if unique { Ok(Set::of_members(members)) } else { Err(Duplicates) }
+        if unique { Ok(Set::of_members(members)) } else { Err(DuplicateMembers) }
     }
 
     /// Creates a set from a listpack that may contain duplicates. Redis accepts such listpacks. The
     /// duplicates disappear when the set becomes a table.
-    pub fn from_repeating(listpack: Listpack, limits: Limits) -> Self {
+    pub fn from_repeating(listpack: Listpack, limits: SetLimits) -> Self {
         let mut set = Set::of_listpack(listpack);
         if set.len() > limits.listpack_entries {
             set.make_table();
@@ -156,12 +162,12 @@ impl Set {
         set
     }
 
-    /// Moves some members out of sparse pages: see
-    /// [`ValueMut::relocate`](super::ValueMut::relocate).
+    /// Performs one step of defragmentation. See [`ValueMut::relocate`](super::ValueMut::relocate).
     pub fn relocate(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
         if let (0, Either::B(members)) = (cursor, self.0.get_mut()) {
             members.relocate(mover);
         }
+
         match self.repr_mut() {
             Repr::Intset(intset) => intset.relocate(mover),
             Repr::Listpack(listpack) => listpack.relocate(mover),
@@ -207,7 +213,7 @@ impl Set {
         match self.repr() {
             Repr::Intset(intset) => intset.heap_bytes(),
             Repr::Listpack(listpack) => listpack.heap_bytes(),
-            Repr::Table(members) => Big::<Members>::heap_bytes() + members.heap_bytes(),
+            Repr::Table(members) => ThinBox::<Members>::heap_bytes() + members.heap_bytes(),
         }
     }
 
@@ -246,7 +252,7 @@ impl Set {
 
     /// Returns statistics of the hash table. Takes time proportional to its size. Returns `None`
     /// for other encodings.
-    pub fn table_stats(&self) -> Option<Stats> {
+    pub fn table_stats(&self) -> Option<TableStats> {
         match self.repr() {
             Repr::Intset(_) | Repr::Listpack(_) => None,
             Repr::Table(members) => Some(members.table.stats()),
@@ -275,9 +281,9 @@ impl Set {
     /// order.
     pub fn iter(&self) -> Iter<'_> {
         Iter(match self.repr() {
-            Repr::Intset(intset) => Walk::Intset(intset, 0),
-            Repr::Listpack(listpack) => Walk::Listpack(listpack.iter()),
-            Repr::Table(members) => Walk::Table(members.table.iter()),
+            Repr::Intset(intset) => IterRepr::Intset(intset, 0),
+            Repr::Listpack(listpack) => IterRepr::Listpack(listpack.iter()),
+            Repr::Table(members) => IterRepr::Table(members.table.iter()),
         })
     }
 
@@ -285,15 +291,18 @@ impl Set {
     /// [`Table::scan`]. If the set is not a table, visits all members at once.
     pub fn scan<'a>(
         &'a self,
-        cursor: u64,
+        mut cursor: u64,
         count: usize,
         mut visit: impl FnMut(Element<'a>),
     ) -> u64 {
         let Repr::Table(members) = self.repr() else {
-            self.iter().for_each(visit);
+            for member in self.iter() {
+                visit(member);
+            }
             return 0;
         };
-        let (mut cursor, mut visited) = (cursor, 0);
+
+        let mut visited = 0;
         for _ in 0..count.saturating_mul(SCAN_BUCKETS_PER_MEMBER) {
             cursor = members.table.scan(cursor, |member| {
                 visited += 1;
@@ -308,6 +317,7 @@ impl Set {
 
     // ---- changing
 
+    /// Returns the table, so that a snapshot can freeze it. Returns `None` for other encodings.
     pub(super) fn table_mut(&mut self) -> Option<&mut dyn Freezable> {
         match self.repr_mut() {
             Repr::Intset(_) | Repr::Listpack(_) => None,
@@ -317,7 +327,7 @@ impl Set {
 
     /// Converts the set to a table, if its encoding does not allow `hint` members (Redis:
     /// setTypeMaybeConvert).
-    pub fn convert_for(&mut self, hint: usize, limits: Limits) {
+    pub fn convert_for(&mut self, hint: usize, limits: SetLimits) {
         let too_many = match self.repr() {
             Repr::Intset(_) => hint > limits.intset_entries,
             Repr::Listpack(_) => hint > limits.listpack_entries,
@@ -328,14 +338,15 @@ impl Set {
         }
     }
 
+    /// Adds a member, converting the encoding if necessary. Returns whether the member is new.
     #[inline]
-    pub fn add(&mut self, member: &[u8], limits: Limits) -> bool {
+    pub fn add(&mut self, member: &[u8], limits: SetLimits) -> bool {
         match self.repr_mut() {
             Repr::Table(members) => members.add(member),
             Repr::Intset(_) => match numbers::parse_i64(member) {
                 Some(n) => self.add_int(n, limits),
                 None => {
-                    self.leave_intset(member, limits);
+                    self.convert_intset_for(member, limits);
                     self.add(member, limits)
                 }
             },
@@ -356,14 +367,14 @@ impl Set {
     }
 
     /// Adds a member that comes from another set. Returns whether it is new.
-    pub fn add_element(&mut self, member: Element<'_>, limits: Limits) -> bool {
+    pub fn add_element(&mut self, member: Element<'_>, limits: SetLimits) -> bool {
         match (self.repr(), member) {
             (Repr::Intset(_), Element::Int(n)) => self.add_int(n, limits),
             _ => self.add(member.bytes(&mut itoa::Buffer::new()), limits),
         }
     }
 
-    fn add_int(&mut self, n: i64, limits: Limits) -> bool {
+    fn add_int(&mut self, n: i64, limits: SetLimits) -> bool {
         let Repr::Intset(intset) = self.repr_mut() else {
             return self.add(itoa::Buffer::new().format(n).as_bytes(), limits);
         };
@@ -375,17 +386,21 @@ impl Set {
     }
 
     /// Converts an intset to an encoding that can contain `member`, which is not an integer.
-    fn leave_intset(&mut self, member: &[u8], limits: Limits) {
+    fn convert_intset_for(&mut self, member: &[u8], limits: SetLimits) {
         let Repr::Intset(intset) = self.repr() else { return };
         let mut digits = itoa::Buffer::new();
-        let ends = [intset.min(), intset.max()].into_iter().flatten();
-        let longest = ends.map(|n| digits.format(n).len()).max().unwrap_or(0);
+        // The integer with the most digits is the smallest or the largest one.
+        let extremes = [intset.min(), intset.max()].into_iter().flatten();
+        let longest = extremes.map(|n| digits.format(n).len()).max().unwrap_or(0);
+
         if intset.len() < limits.listpack_entries
             && member.len().max(longest) <= limits.listpack_value
             && Listpack::new().would_fit(member.len() + intset.as_bytes().len() * 2)
         {
             let mut listpack = Listpack::new();
-            intset.iter().for_each(|n| listpack.push_back(digits.format(n).as_bytes()));
+            for n in intset.iter() {
+                listpack.push_back(digits.format(n).as_bytes());
+            }
             *self = Set::of_listpack(listpack);
         } else {
             self.make_table();
@@ -435,7 +450,9 @@ impl Set {
 /// The members of a set that is a table.
 struct Members {
     table: Table<Member>,
+    /// The heap memory of all members.
     bytes: usize,
+    /// The old state of changed members, while a snapshot is reading the set (`value/frozen.rs`).
     frozen: Option<Box<Frozen>>,
 }
 
@@ -469,7 +486,7 @@ impl Members {
         let hash = hash(member);
         let Some(removed) = self.table.remove(hash, member) else { return false };
         if let Some(frozen) = &mut self.frozen {
-            frozen.before_removal(position_of(hash), Item::Member(member));
+            frozen.before_removal(position_of(hash), TableElement::Member(member));
         }
         self.bytes -= removed.heap_bytes();
         true
@@ -477,18 +494,20 @@ impl Members {
 }
 
 impl Freezable for Members {
-    fn outline(&self) -> Outline {
-        Outline { kind: Type::Set, len: self.table.len(), next_expiry: None }
+    fn outline(&self) -> TableOutline {
+        TableOutline { kind: ValueType::Set, len: self.table.len(), next_expiry: None }
     }
 
     fn frozen(&mut self) -> &mut Option<Box<Frozen>> {
         &mut self.frozen
     }
 
-    fn read(&mut self, bytes: usize) -> Option<Batch> {
+    fn read(&mut self, bytes: usize) -> Option<FrozenBatch> {
         let frozen = self.frozen.as_mut()?;
         let current = self.table.descend_from(frozen.cursor().map_or(u64::MAX, |(at, _)| at));
-        Some(frozen.read(current.map(|(position, it)| (position, Item::Member(it.bytes()))), bytes))
+        let elements =
+            current.map(|(position, member)| (position, TableElement::Member(member.bytes())));
+        Some(frozen.read(elements, bytes))
     }
 }
 
@@ -502,9 +521,9 @@ impl Clone for Members {
     }
 }
 
-pub struct Iter<'a>(Walk<'a>);
+pub struct Iter<'a>(IterRepr<'a>);
 
-enum Walk<'a> {
+enum IterRepr<'a> {
     /// An intset, and the index of the next integer.
     Intset(&'a Intset, usize),
     Listpack(listpack::Iter<'a>),
@@ -517,12 +536,12 @@ impl<'a> Iterator for Iter<'a> {
     #[inline(always)]
     fn next(&mut self) -> Option<Element<'a>> {
         match &mut self.0 {
-            Walk::Intset(intset, index) => {
+            IterRepr::Intset(intset, index) => {
                 *index += 1;
                 intset.get(*index - 1).map(Element::Int)
             }
-            Walk::Listpack(elements) => elements.next(),
-            Walk::Table(members) => members.next().map(|member| Element::Bytes(member.bytes())),
+            IterRepr::Listpack(elements) => elements.next(),
+            IterRepr::Table(members) => members.next().map(|member| Element::Bytes(member.bytes())),
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Random choice and removal of members. All members have the same probability.
+//! Uniform random selection and removal of members, for SRANDMEMBER and SPOP.
 
 use base::rng::{Rng, SAMPLED_SHARE, Selection};
 
-use super::{Limits, Members, Repr, Set};
+use super::{Members, Repr, Set, SetLimits};
 use crate::data::listpack::{Element, Listpack};
 
 impl Set {
@@ -23,15 +23,22 @@ impl Set {
     /// set is empty.
     pub fn pick<'a>(&'a self, rng: &mut Rng, count: usize, mut visit: impl FnMut(Element<'a>)) {
         if let Repr::Table(members) = self.repr() {
-            return members.table.pick(rng, count, |member| visit(Element::Bytes(member.bytes())));
+            members.table.pick(rng, count, |member| visit(Element::Bytes(member.bytes())));
+            return;
         }
+
         if let (Repr::Listpack(listpack), 2..) = (self.repr(), count) {
-            let all: Vec<_> = listpack.iter().collect();
-            for _ in 0..if all.is_empty() { 0 } else { count } {
-                visit(all[rng.below(all.len() as u64) as usize]);
+            // Indexing a listpack takes linear time, so decode it once for several draws.
+            let decoded: Vec<_> = listpack.iter().collect();
+            if decoded.is_empty() {
+                return;
+            }
+            for _ in 0..count {
+                visit(decoded[rng.below(decoded.len() as u64) as usize]);
             }
             return;
         }
+
         for _ in 0..count {
             let Some(member) = self.random(rng) else { return };
             visit(member);
@@ -42,11 +49,17 @@ impl Set {
     pub fn sample<'a>(&'a self, rng: &mut Rng, count: usize, mut visit: impl FnMut(Element<'a>)) {
         match self.repr() {
             Repr::Table(members) => {
-                members.table.pick_distinct(rng, count, |it| visit(Element::Bytes(it.bytes())));
+                members
+                    .table
+                    .pick_distinct(rng, count, |member| visit(Element::Bytes(member.bytes())));
             }
+            // For a small share of the members, drawing indexes is faster than a pass over all.
             Repr::Intset(intset) if count < intset.len() / SAMPLED_SHARE => {
-                let indexes = rng.distinct_below(intset.len(), count);
-                indexes.filter_map(|index| intset.get(index)).map(Element::Int).for_each(visit);
+                for index in rng.distinct_below(intset.len(), count) {
+                    if let Some(n) = intset.get(index) {
+                        visit(Element::Int(n));
+                    }
+                }
             }
             _ => Selection::new(count, self.len()).visit(rng, self.iter(), visit),
         }
@@ -76,8 +89,12 @@ impl Set {
     /// these members.
     pub fn pop_many(&mut self, rng: &mut Rng, count: usize, mut visit: impl FnMut(Element<'_>)) {
         let Repr::Listpack(listpack) = self.repr() else {
-            return (0..count).for_each(|_| self.pop(rng, &mut visit));
+            for _ in 0..count {
+                self.pop(rng, &mut visit);
+            }
+            return;
         };
+
         // The remaining members are copied to a new listpack in one pass.
         let mut selection = Selection::new(count, listpack.len());
         let mut kept = Listpack::new();
@@ -93,7 +110,7 @@ impl Set {
     }
 
     /// Moves `count` random members to a new set (Redis: the third case of spopWithCountCommand).
-    pub fn split_off_random(&mut self, rng: &mut Rng, count: usize, limits: Limits) -> Set {
+    pub fn split_off_random(&mut self, rng: &mut Rng, count: usize, limits: SetLimits) -> Set {
         let mut split = match self.repr() {
             Repr::Intset(_) => Set::new(),
             Repr::Listpack(_) | Repr::Table(_) => Set::empty_listpack(),

@@ -8,11 +8,13 @@ use proptest::prelude::*;
 use super::*;
 
 /// Low limits, so that a few short members are enough to exceed them.
-const SMALL: Limits = Limits { intset_entries: 6, listpack_entries: 5, listpack_value: 4 };
+const SMALL: SetLimits = SetLimits { intset_entries: 6, listpack_entries: 5, listpack_value: 4 };
 
-fn set_of(members: &[&str], limits: Limits) -> Set {
+fn set_of(members: &[&str], limits: SetLimits) -> Set {
     let mut set = Set::for_members(members[0].as_bytes(), members.len(), limits);
-    members.iter().for_each(|member| _ = set.add(member.as_bytes(), limits));
+    for member in members.iter() {
+        set.add(member.as_bytes(), limits);
+    }
     set
 }
 
@@ -27,13 +29,15 @@ fn ordered(set: &Set) -> Vec<String> {
 /// Creates a set in the encoding that `kind` selects, if the members allow it.
 fn converted(members: &BTreeSet<Vec<u8>>, kind: u8) -> Set {
     let limits = match kind {
-        0 => Limits::DEFAULT,
-        1 => Limits { intset_entries: 0, ..Limits::DEFAULT },
-        _ => Limits { intset_entries: 0, listpack_entries: 0, listpack_value: 0 },
+        0 => SetLimits::DEFAULT,
+        1 => SetLimits { intset_entries: 0, ..SetLimits::DEFAULT },
+        _ => SetLimits { intset_entries: 0, listpack_entries: 0, listpack_value: 0 },
     };
     let first = members.first().map_or(&b"1"[..], |first| first);
     let mut set = Set::for_members(first, members.len().max(1), limits);
-    members.iter().for_each(|member| assert!(set.add(member, limits)));
+    for member in members.iter() {
+        assert!(set.add(member, limits));
+    }
     set
 }
 
@@ -105,7 +109,9 @@ fn stored_intersections_use_the_smallest_encoding() {
 #[test]
 fn results_have_a_repeated_member_once() {
     let mut listpack = Listpack::new();
-    [b"a", b"b", b"a"].iter().for_each(|member| listpack.push_back(*member));
+    for member in [b"a", b"b", b"a"].iter() {
+        listpack.push_back(*member);
+    }
     let set = Set::from_repeating(listpack, SMALL);
     assert_eq!(algebra::difference(&[Some(&set)], SMALL).len(), 2);
     assert_eq!(algebra::stored_intersection(vec![&set], SMALL).len(), 2);
@@ -124,16 +130,20 @@ fn differences_are_empty_if_the_first_set_is_missing_or_repeated() {
 fn limits_apply_to_sets_from_listpacks() {
     let listpack = |members: &[&str]| {
         let mut listpack = Listpack::new();
-        members.iter().for_each(|member| listpack.push_back(member.as_bytes()));
+        for member in members.iter() {
+            listpack.push_back(member.as_bytes());
+        }
         listpack
     };
     let set = |members| Set::from_listpack(listpack(members), SMALL).map(|set| set.encoding());
     assert_eq!(set(&["a", "b"]), Ok(Encoding::Listpack));
     assert_eq!(set(&["a", "b", "c", "d", "e", "f"]), Ok(Encoding::Hashtable));
-    assert_eq!(set(&["a", "b", "a"]), Err(Duplicates));
-    assert_eq!(set(&["a", "b", "c", "d", "e", "a"]), Err(Duplicates));
+    assert_eq!(set(&["a", "b", "a"]), Err(DuplicateMembers));
+    assert_eq!(set(&["a", "b", "c", "d", "e", "a"]), Err(DuplicateMembers));
     let mut intset = Intset::new();
-    (0..7).for_each(|n| _ = intset.insert(n));
+    for n in 0..7 {
+        intset.insert(n);
+    }
     assert_eq!(Set::from_intset(intset, SMALL).encoding(), Encoding::Hashtable);
 }
 
@@ -141,7 +151,7 @@ fn limits_apply_to_sets_from_listpacks() {
 fn memory_of_a_big_set() {
     let mut set = Set::new();
     for n in 0..10_000 {
-        set.add(format!("member:{n:07}").as_bytes(), Limits::DEFAULT);
+        set.add(format!("member:{n:07}").as_bytes(), SetLimits::DEFAULT);
     }
     assert_eq!(set.free_effort(), 10_000);
     assert!(set.heap_bytes() < 10_000 * 30, "{}", set.heap_bytes());
@@ -244,7 +254,7 @@ proptest! {
                     let count = count.min(set.len());
                     let split = set.split_off_random(&mut Rng::seeded(seed), count, SMALL);
                     prop_assert_eq!(split.len(), count);
-                    split.iter().for_each(|member| assert!(model.remove(&member.to_vec())));
+                    for member in split.iter() { assert!(model.remove(&member.to_vec())); }
                     prop_assert_eq!(contents(&set), model);
                     model = contents(&split);
                     set = split;

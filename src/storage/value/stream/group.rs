@@ -1,7 +1,8 @@
-//! Consumer groups. A group has a position in its stream, consumers, and pending entries. An entry
-//! is pending if it was delivered to a consumer and not acknowledged yet. The group stores the
-//! pending entries. Each consumer stores the ids of its own pending entries. Used by the stream and
-//! by the commands, which pass the time.
+//! Consumer groups.
+//!
+//! A group has a position in its stream, a set of consumers, and a pending entries list (PEL): the
+//! entries that were delivered to a consumer but not yet acknowledged. The group stores the pending
+//! entries, and each consumer stores the IDs of its own.
 //!
 //! A pending entry without a consumer is *released* (XNACK). The *claim order* is the order in
 //! which XREADGROUP with CLAIM takes pending entries: first the released ones in the order of their
@@ -13,18 +14,21 @@ use std::num::NonZeroU32;
 use base::alloc::{self, Mover};
 use slab::Slab;
 
-use super::{Counters, IdMap};
+use super::{IdMap, StreamCounters};
 use crate::data::stream::Id;
 
 /// The time of an event that has never happened.
 pub const NEVER: i64 = -1;
 
-/// The table of consumers is compacted when less than `1 / SPARSE_PART` of it is used.
-const SPARSE_PART: usize = 64;
-/// With more pending entries, giving consumers new IDs could stop the event loop for too long.
+/// The table of consumers is compacted when less than `1 / SPARSE_DIVISOR` of it is used.
+const SPARSE_DIVISOR: usize = 64;
+/// Compaction is skipped if the group has more pending entries than this. It changes consumer IDs,
+/// and updating more entries could block the event loop for too long.
 const RENUMBERED_PENDING_MAX: usize = 16_384;
 
-/// Identifies a consumer in its group, until any consumer of the group is removed.
+/// Identifies a consumer within its group. Only valid until any consumer of the group is removed.
+///
+/// Holds the slab index plus one, so that an `Option<ConsumerId>` needs no extra space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConsumerId(NonZeroU32);
 
@@ -38,6 +42,7 @@ impl ConsumerId {
     }
 }
 
+/// A named reader within a group.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Consumer {
     name: Box<[u8]>,
@@ -67,7 +72,7 @@ impl Consumer {
 
 /// A pending entry: it was delivered to a consumer and not acknowledged yet (Redis: streamNACK).
 #[derive(Clone, Copy, Debug)]
-pub struct Pending {
+pub struct PendingEntry {
     /// The consumer to which the entry was delivered. `None` if the entry is released.
     pub consumer: Option<ConsumerId>,
     /// The time of the last delivery, in milliseconds since the Unix epoch. 0 if the entry is
@@ -75,25 +80,26 @@ pub struct Pending {
     pub delivery_time: i64,
     /// The number of deliveries. At most [`super::COUNT_MAX`].
     pub delivery_count: u64,
-    /// Orders entries with the same time. The group sets it. It wraps around, which only changes
-    /// the order of a few entries.
-    turn: u32,
+    /// Breaks ties between entries with the same delivery time. Assigned by the group. It may wrap
+    /// around, which only changes the order of a few entries.
+    sequence: u32,
 }
 
-/// The place of an entry in the claim order: whether it has a consumer, its time, and its turn.
+/// The sort key of the claim order: whether the entry has a consumer, its delivery time, its
+/// sequence number, and its ID.
 type Rank = (bool, i64, u32, Id);
 
-impl Pending {
+impl PendingEntry {
     pub fn new(consumer: ConsumerId, delivery_time: i64, delivery_count: u64) -> Self {
-        Pending { consumer: Some(consumer), delivery_time, delivery_count, turn: 0 }
+        PendingEntry { consumer: Some(consumer), delivery_time, delivery_count, sequence: 0 }
     }
 
     pub fn released(delivery_count: u64) -> Self {
-        Pending { consumer: None, delivery_time: 0, delivery_count, turn: 0 }
+        PendingEntry { consumer: None, delivery_time: 0, delivery_count, sequence: 0 }
     }
 
     fn rank(&self, id: Id) -> Rank {
-        (self.consumer.is_some(), self.delivery_time, self.turn, id)
+        (self.consumer.is_some(), self.delivery_time, self.sequence, id)
     }
 }
 
@@ -102,39 +108,42 @@ impl Pending {
 /// Invariant: each pending entry is released, or belongs to exactly one existing consumer, which
 /// stores its id.
 #[derive(Clone)]
-pub struct Group {
+pub struct ConsumerGroup {
     /// The id of the last entry that was delivered to the group.
     pub last_id: Id,
     /// The number of entries that were delivered to the group. `None` if it is unknown. Never
     /// negative.
     pub entries_read: Option<i64>,
-    pending: IdMap<Pending>,
+    /// The PEL of the whole group.
+    pending: IdMap<PendingEntry>,
     consumers: Slab<Consumer>,
     by_name: BTreeMap<Box<[u8]>, ConsumerId>,
+    /// The number of entries in `pending` that have no consumer.
     released_len: usize,
-    next_turn: u32,
-    /// The ranks of all pending entries. `None` until a command needs them, because they double the
-    /// memory and the work for each pending entry.
+    /// The `sequence` for the next pending entry that is set.
+    next_sequence: u32,
+    /// The ranks of all pending entries. Built lazily, because maintaining them doubles the memory
+    /// and the work for each pending entry.
     claim_order: Option<BTreeSet<Rank>>,
 }
 
-impl Group {
+impl ConsumerGroup {
     /// Creates a group whose first entry will be the entry after `last_id`.
     pub fn new(last_id: Id, entries_read: Option<i64>) -> Self {
-        Group {
+        ConsumerGroup {
             last_id,
             entries_read,
             pending: IdMap::default(),
             consumers: Slab::new(),
             by_name: BTreeMap::new(),
             released_len: 0,
-            next_turn: 0,
+            next_sequence: 0,
             claim_order: None,
         }
     }
 
-    /// Moves one chunk of each list of pending entries out of sparse pages. Returns the index of
-    /// the next chunk, or 0 after the last one.
+    /// Performs one step of defragmentation: moves one chunk of each list of pending entries.
+    /// Returns the index of the next chunk, or 0 after the last one.
     pub(super) fn relocate(&mut self, chunk: u64, mover: &mut Mover) -> u64 {
         for (_, consumer) in &mut self.consumers {
             consumer.pending.relocate(chunk, mover, |_, _| {});
@@ -142,12 +151,19 @@ impl Group {
         self.pending.relocate(chunk, mover, |_, _| {})
     }
 
-    /// Creates a second group that shares the pending entries: see [`IdMap::share`].
-    pub(super) fn share(&mut self) -> Group {
-        let consumers = self.consumers.iter_mut().map(|(index, it)| {
-            (index, Consumer { name: it.name.clone(), pending: it.pending.share(), ..*it })
+    /// Creates a copy-on-write clone that shares the pending entries: see [`IdMap::share`].
+    pub(super) fn share(&mut self) -> ConsumerGroup {
+        let consumers = self.consumers.iter_mut().map(|(index, consumer)| {
+            (
+                index,
+                Consumer {
+                    name: consumer.name.clone(),
+                    pending: consumer.pending.share(),
+                    ..*consumer
+                },
+            )
         });
-        Group {
+        ConsumerGroup {
             consumers: consumers.collect(),
             pending: self.pending.share(),
             by_name: self.by_name.clone(),
@@ -198,14 +214,15 @@ impl Group {
 
     /// Removes a consumer and its pending entries. Returns the number of these entries.
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
-        let id = self.by_name.remove(name)?;
-        let consumer = self.consumers.remove(id.index());
+        let consumer_id = self.by_name.remove(name)?;
+        let consumer = self.consumers.remove(consumer_id.index());
         for (id, _) in consumer.pending.iter() {
             if let (Some(pending), Some(order)) = (self.pending.remove(id), &mut self.claim_order) {
                 order.remove(&pending.rank(id));
             }
         }
-        if self.consumers.len() < self.consumers.capacity() / SPARSE_PART
+
+        if self.consumers.len() < self.consumers.capacity() / SPARSE_DIVISOR
             && self.pending.len() <= RENUMBERED_PENDING_MAX
         {
             self.compact_consumers();
@@ -213,13 +230,14 @@ impl Group {
         Some(consumer.pending.len())
     }
 
+    /// Closes the holes in the slab, and updates all references to the consumers that move.
     fn compact_consumers(&mut self) {
         self.consumers.compact(|consumer, _, index| {
-            let moved = ConsumerId::at(index);
-            *self.by_name.get_mut(&consumer.name).expect("each consumer has its name") = moved;
+            let new_id = ConsumerId::at(index);
+            *self.by_name.get_mut(&consumer.name).expect("each consumer has its name") = new_id;
             for (id, _) in consumer.pending.iter() {
                 let pending = *self.pending.get(id).expect("the group has each pending entry");
-                self.pending.insert(id, Pending { consumer: Some(moved), ..pending });
+                self.pending.insert(id, PendingEntry { consumer: Some(new_id), ..pending });
             }
             true
         });
@@ -231,32 +249,35 @@ impl Group {
         self.pending.len()
     }
 
-    pub fn pending(&self, id: Id) -> Option<&Pending> {
+    pub fn pending(&self, id: Id) -> Option<&PendingEntry> {
         self.pending.get(id)
     }
 
-    /// Iterates over the pending entries from an id on, from both ends.
-    pub fn pending_from(&self, start: Id) -> impl DoubleEndedIterator<Item = (Id, &Pending)> {
+    /// Iterates over the pending entries whose ids are at least `start`.
+    pub fn pending_from(&self, start: Id) -> impl DoubleEndedIterator<Item = (Id, &PendingEntry)> {
         self.pending.iter_from(start)
     }
 
     /// Returns the name of the consumer of a pending entry. A released entry has an empty name.
-    pub fn owner(&self, pending: &Pending) -> &[u8] {
+    pub fn owner(&self, pending: &PendingEntry) -> &[u8] {
         pending.consumer.map_or(&[], |id| self.consumer(id).name())
     }
 
     /// Makes an entry pending for a consumer, or releases it. If it was pending for another
     /// consumer, that consumer loses it.
-    pub fn set_pending(&mut self, id: Id, pending: Pending) {
-        let pending = Pending { turn: self.next_turn, ..pending };
-        self.next_turn = self.next_turn.wrapping_add(1);
+    pub fn set_pending(&mut self, id: Id, pending: PendingEntry) {
+        let pending = PendingEntry { sequence: self.next_sequence, ..pending };
+        self.next_sequence = self.next_sequence.wrapping_add(1);
         let before = self.pending.insert(id, pending);
+
         if let Some(order) = &mut self.claim_order {
             if let Some(before) = before {
                 order.remove(&before.rank(id));
             }
             order.insert(pending.rank(id));
         }
+
+        // Move the entry from its previous owner to the new one, unless they are the same.
         match before {
             Some(before) if before.consumer == pending.consumer => return,
             Some(before) => self.disown(id, before.consumer),
@@ -278,6 +299,7 @@ impl Group {
         true
     }
 
+    /// Removes an entry from its consumer's list, or from the count of released entries.
     fn disown(&mut self, id: Id, owner: Option<ConsumerId>) {
         match owner {
             Some(consumer) => _ = self.consumer_mut(consumer).pending.remove(id),
@@ -291,10 +313,11 @@ impl Group {
 
     /// Returns the released entries with their delivery counts, in the order of their release.
     pub fn released(&self) -> Vec<(Id, u64)> {
-        let all = self.pending.iter().filter(|(_, pending)| pending.consumer.is_none());
-        let mut all: Vec<_> = all.take(self.released_len).collect();
-        all.sort_by_key(|(id, pending)| pending.rank(*id));
-        all.into_iter().map(|(id, pending)| (id, pending.delivery_count)).collect()
+        let released = self.pending.iter().filter(|(_, pending)| pending.consumer.is_none());
+        // `take` ends the scan at the last released entry.
+        let mut released: Vec<_> = released.take(self.released_len).collect();
+        released.sort_by_key(|(id, pending)| pending.rank(*id));
+        released.into_iter().map(|(id, pending)| (id, pending.delivery_count)).collect()
     }
 
     /// Iterates over the pending entries and their delivery times in the claim order. The first
@@ -312,10 +335,13 @@ impl Group {
 
     /// Updates the group after the delivery of a new entry. `counters` are the counters of the
     /// stream.
-    pub fn advance(&mut self, id: Id, counters: &Counters) {
+    pub fn advance(&mut self, id: Id, counters: &StreamCounters) {
         if id <= self.last_id {
             return;
         }
+
+        // As in Redis, the count is only incremented if no deleted entries lie ahead. Otherwise it
+        // is derived from the stream's counters, and may become unknown.
         match self.entries_read {
             Some(read) if !counters.has_deleted_from(id) => {
                 self.entries_read = Some(read.saturating_add(1));
@@ -328,7 +354,7 @@ impl Group {
 
     /// Returns the number of entries that were not delivered to the group yet. Returns `None` if it
     /// cannot be computed.
-    pub fn lag(&self, counters: &Counters) -> Option<i64> {
+    pub fn lag(&self, counters: &StreamCounters) -> Option<i64> {
         let added = counters.entries_added as i64;
         if added == 0 {
             return Some(0);
@@ -343,16 +369,18 @@ impl Group {
     /// Returns the approximate heap memory in bytes. The running time does not depend on the number
     /// of entries.
     pub fn heap_bytes(&self) -> usize {
+        // Each name is stored twice: in `by_name` and in its consumer. The 8 bytes allow for the
+        // tag of a slab entry.
         estimate_sum(self.by_name.keys().map(|name| 2 * alloc::usable_size(name.len())))
-            + leaves::<(Box<[u8]>, ConsumerId)>(self.by_name.len())
+            + btree_bytes::<(Box<[u8]>, ConsumerId)>(self.by_name.len())
             + alloc::usable_size(self.consumers.capacity() * (size_of::<Consumer>() + 8))
             + self.pending.heap_bytes()
-            + self.claim_order.as_ref().map_or(0, |order| leaves::<Rank>(order.len()))
-            + estimate_sum(self.consumers.iter().map(|(_, one)| one.pending.heap_bytes()))
+            + self.claim_order.as_ref().map_or(0, |order| btree_bytes::<Rank>(order.len()))
+            + estimate_sum(self.consumers.iter().map(|(_, consumer)| consumer.pending.heap_bytes()))
     }
 }
 
-/// Assumes that all sizes are like the first few, as MEMORY USAGE does in Valkey.
+/// Estimates the sum of `sizes` from the first few, as MEMORY USAGE does in Valkey.
 pub(super) fn estimate_sum(sizes: impl ExactSizeIterator<Item = usize>) -> usize {
     const SAMPLES: usize = 16;
     let count = sizes.len();
@@ -361,16 +389,19 @@ pub(super) fn estimate_sum(sizes: impl ExactSizeIterator<Item = usize>) -> usize
 
 /// Returns the approximate heap memory in bytes of a `BTreeMap` with `entries` entries that were
 /// added in ascending order.
-pub(super) fn leaves<Entry>(entries: usize) -> usize {
-    /// The room of a leaf, in entries.
-    const PLACES: usize = 11;
+pub(super) fn btree_bytes<Entry>(entries: usize) -> usize {
+    /// The capacity of a leaf, in entries.
+    const LEAF_CAPACITY: usize = 11;
     /// The number of entries that stay in a full leaf when it is split.
-    const TAKEN: usize = 6;
-    entries.div_ceil(TAKEN) * alloc::usable_size(PLACES * size_of::<Entry>() + 16)
+    const ENTRIES_AFTER_SPLIT: usize = 6;
+    /// The parent pointer, the index in the parent and the length.
+    const LEAF_HEADER_BYTES: usize = 16;
+    entries.div_ceil(ENTRIES_AFTER_SPLIT)
+        * alloc::usable_size(LEAF_CAPACITY * size_of::<Entry>() + LEAF_HEADER_BYTES)
 }
 
 /// Whether both groups have the same consumers with the same pending entries.
-impl PartialEq for Group {
+impl PartialEq for ConsumerGroup {
     fn eq(&self, other: &Self) -> bool {
         self.last_id == other.last_id
             && self.entries_read == other.entries_read

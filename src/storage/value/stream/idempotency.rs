@@ -1,9 +1,12 @@
-//! The state of idempotent XADD. A *producer* gives each message an *idempotent ID*. The stream
-//! records which entry the message has become. If the producer repeats the message, the record
-//! prevents a second entry.
+//! Deduplication for idempotent XADD.
 //!
-//! The age of a record is that of its entry's id. Each node removes old records by its own clock.
-//! The log does not depend on that, because it says which messages were duplicates.
+//! A *producer* gives each message an *idempotent ID*, and the stream keeps a *record* of which
+//! entry the message became. If the producer sends the message again, the record prevents a second
+//! entry.
+//!
+//! The age of a record is taken from the ID of its entry, and each node removes old records by its
+//! own clock. Replication does not depend on those clocks, because the log says which messages were
+//! duplicates.
 
 use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
@@ -12,27 +15,27 @@ use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use base::alloc;
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::group::leaves;
+use super::group::btree_bytes;
 use super::{COUNT_MAX, Id};
 use crate::data::shareable::Shareable;
 
-/// How long and how many idempotent IDs are recorded.
+/// For how long idempotent IDs are remembered, and how many of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Window {
-    /// From 1 to [`Window::DURATION_S_MAX`].
+pub struct IdempotencyWindow {
+    /// From 1 to [`IdempotencyWindow::DURATION_S_MAX`].
     pub duration_s: u64,
-    /// The most records of one producer. From 1 to [`Window::SIZE_MAX`].
+    /// The maximum number of records per producer. From 1 to [`IdempotencyWindow::SIZE_MAX`].
     pub size: u64,
 }
 
-impl Window {
-    pub const DEFAULT: Window = Window { duration_s: 100, size: 100 };
+impl IdempotencyWindow {
+    pub const DEFAULT: IdempotencyWindow = IdempotencyWindow { duration_s: 100, size: 100 };
     pub const DURATION_S_MAX: u64 = 86_400;
     pub const SIZE_MAX: u64 = 10_000;
 
     pub fn is_valid(self) -> bool {
-        (1..=Window::DURATION_S_MAX).contains(&self.duration_s)
-            && (1..=Window::SIZE_MAX).contains(&self.size)
+        (1..=IdempotencyWindow::DURATION_S_MAX).contains(&self.duration_s)
+            && (1..=IdempotencyWindow::SIZE_MAX).contains(&self.size)
     }
 
     /// The last millisecond in which the record of an entry is kept.
@@ -41,9 +44,9 @@ impl Window {
     }
 }
 
-/// The name of a message.
+/// Identifies a message for deduplication.
 #[derive(Clone, Copy, Debug)]
-pub struct Message<'a> {
+pub struct MessageKey<'a> {
     pub producer: &'a [u8],
     pub idempotent_id: &'a [u8],
 }
@@ -52,7 +55,9 @@ pub struct Message<'a> {
 /// pairs does not matter. The result is the same as in Redis, so that records from its snapshots
 /// are found.
 pub fn content_id<'a>(mut parts: impl Iterator<Item = &'a [u8]>) -> [u8; 16] {
-    let (mut low, mut high, mut xor) = (0u64, 0u64, 0u128);
+    let mut low = 0u64;
+    let mut high = 0u64;
+    let mut xor = 0u128;
     while let (Some(field), Some(value)) = (parts.next(), parts.next()) {
         let mut hasher = Xxh3Default::new();
         hasher.update(field);
@@ -63,9 +68,10 @@ pub fn content_id<'a>(mut parts: impl Iterator<Item = &'a [u8]>) -> [u8; 16] {
         high = high.wrapping_add((hash >> 64) as u64);
         xor ^= hash;
     }
+
     low ^= ((xor >> 64) as u64).rotate_left(1);
     high ^= (xor as u64).rotate_left(1);
-    (u128::from(high) << 64 | u128::from(low)).to_le_bytes()
+    ((u128::from(high) << 64) | u128::from(low)).to_le_bytes()
 }
 
 /// The records of one producer.
@@ -73,6 +79,7 @@ pub fn content_id<'a>(mut parts: impl Iterator<Item = &'a [u8]>) -> [u8; 16] {
 /// Invariant: `order` has the keys of `entries`, oldest first.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Producer {
+    /// Maps each idempotent ID to the ID of the stream entry that its message became.
     entries: BTreeMap<Box<[u8]>, Id>,
     order: VecDeque<Box<[u8]>>,
     /// The heap memory of the idempotent IDs in both collections.
@@ -89,6 +96,7 @@ impl Producer {
         self.records().next().map(|(_, entry)| entry)
     }
 
+    /// Adds the newest record, replacing any with the same idempotent ID.
     fn push(&mut self, name: &[u8], entry: Id) {
         if self.entries.insert(name.into(), entry).is_some() {
             self.order.retain(|other| **other != *name);
@@ -98,6 +106,7 @@ impl Producer {
         self.order.push_back(name.into());
     }
 
+    /// Removes the oldest record.
     fn pop(&mut self) {
         if let Some(name) = self.order.pop_front() {
             self.entries.remove(&name);
@@ -107,7 +116,7 @@ impl Producer {
 
     fn heap_bytes(&self) -> usize {
         let len = self.order.len();
-        self.text_bytes + leaves::<(Box<[u8]>, Id)>(len) + len * size_of::<Box<[u8]>>()
+        self.text_bytes + btree_bytes::<(Box<[u8]>, Id)>(len) + len * size_of::<Box<[u8]>>()
     }
 }
 
@@ -134,9 +143,10 @@ impl Totals {
 /// Invariant: each producer has a record, and exactly one item in `checks`.
 #[derive(Clone, Debug)]
 pub struct Idempotency {
-    window: Window,
+    window: IdempotencyWindow,
     producers: BTreeMap<Box<[u8]>, Shareable<Producer>>,
-    /// For each producer, the time after which its oldest record may have expired.
+    /// A min-heap with one item for each producer: the time after which its oldest record may have
+    /// expired, and its name.
     checks: BinaryHeap<Reverse<(u64, Box<[u8]>)>>,
     totals: Totals,
     /// The number of records that were ever added. At most [`COUNT_MAX`].
@@ -146,7 +156,7 @@ pub struct Idempotency {
 }
 
 impl Idempotency {
-    pub fn new(window: Window) -> Self {
+    pub fn new(window: IdempotencyWindow) -> Self {
         Idempotency {
             window,
             producers: BTreeMap::new(),
@@ -157,13 +167,14 @@ impl Idempotency {
         }
     }
 
-    /// Creates a second state that shares the records of each producer.
+    /// Creates a copy-on-write clone that shares the records of each producer.
     pub(super) fn share(&mut self) -> Self {
-        let producers = self.producers.iter_mut().map(|(name, it)| (name.clone(), it.share()));
+        let producers =
+            self.producers.iter_mut().map(|(name, producer)| (name.clone(), producer.share()));
         Idempotency { producers: producers.collect(), checks: self.checks.clone(), ..*self }
     }
 
-    pub fn window(&self) -> Window {
+    pub fn window(&self) -> IdempotencyWindow {
         self.window
     }
 
@@ -177,14 +188,15 @@ impl Idempotency {
     }
 
     /// Returns the entry that a message has become. The entry may have been deleted since.
-    pub fn find(&self, message: Message<'_>) -> Option<Id> {
+    pub fn find(&self, message: MessageKey<'_>) -> Option<Id> {
         self.producers.get(message.producer)?.entries.get(message.idempotent_id).copied()
     }
 
-    /// Records the entry of a message, and replaces an earlier record of the message. A full
-    /// producer loses its oldest record. A new producer stays at least until `kept_until_ms`.
-    pub fn record(&mut self, message: Message<'_>, entry: Id, kept_until_ms: u64) {
-        let Message { producer: name, idempotent_id } = message;
+    /// Records the entry that a message became, replacing any earlier record of that message. If
+    /// the producer's window is full, its oldest record is dropped. A new producer is kept at least
+    /// until `kept_until_ms`.
+    pub fn record(&mut self, message: MessageKey<'_>, entry: Id, kept_until_ms: u64) {
+        let MessageKey { producer: name, idempotent_id } = message;
         let producer = match self.producers.get_mut(name) {
             Some(producer) => producer,
             None => {
@@ -194,6 +206,7 @@ impl Idempotency {
                 self.producers.entry(name.into()).or_default()
             }
         };
+
         self.totals.edit(producer.edit(), |producer| {
             producer.push(idempotent_id, entry);
             if producer.order.len() as u64 > self.window.size {
@@ -220,6 +233,7 @@ impl Idempotency {
             if first.0.0 >= now_ms {
                 break;
             }
+
             let Reverse((check_ms, name)) = &mut *first;
             let producer = self.producers.get_mut(&name[..]).expect("each check has a producer");
             if producer.oldest().is_some_and(|entry| window.end_ms(entry) < now_ms) {
@@ -242,7 +256,7 @@ impl Idempotency {
     pub(super) fn heap_bytes(&self) -> usize {
         alloc::usable_size(size_of::<Self>())
             + self.totals.heap_bytes
-            + leaves::<(Box<[u8]>, Producer)>(self.producers.len())
+            + btree_bytes::<(Box<[u8]>, Producer)>(self.producers.len())
             + self.checks.capacity() * size_of::<(u64, Box<[u8]>)>()
     }
 }

@@ -1,5 +1,5 @@
-//! Streams: the entries, the counters of added and deleted entries, and the consumer groups. Used
-//! by the commands and the snapshot formats. They pass the time and the limits.
+//! Streams: their entries, the counters of added and deleted entries, consumer groups, and the
+//! state of idempotent XADD. Callers pass in the time and the limits.
 
 mod group;
 mod idempotency;
@@ -12,29 +12,30 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use base::alloc::{self, Mover};
-pub use group::{Consumer, ConsumerId, Group, NEVER, Pending};
-pub use idempotency::{Idempotency, Message, Window, content_id};
-pub use references::{Acknowledged, References, Trimmed};
+pub use group::{Consumer, ConsumerGroup, ConsumerId, NEVER, PendingEntry};
+pub use idempotency::{Idempotency, IdempotencyWindow, MessageKey, content_id};
+pub use references::{Acknowledged, ReferencePolicy, TrimOutcome};
 
 use crate::data::listpack::Listpack;
 use crate::data::stream::IdMap;
-pub use crate::data::stream::{Entry, Id, Invalid, Keep, Limits, Log, Parts, Trim};
+pub use crate::data::stream::{Entry, Id, Invalid, Keep, Limits, Parts, StreamLog, Trim};
 
 impl Limits {
     #[cfg(test)]
     pub const DEFAULT: Limits = Limits { node_bytes: 4096, node_entries: 100 };
 }
 
-/// The limit of the counters of entries and deliveries. The log sets the counters with commands,
-/// and commands take no greater number.
+/// The maximum of the entry and delivery counters. They are replicated as command arguments, and
+/// commands accept no greater number.
 pub const COUNT_MAX: u64 = i64::MAX as u64;
 
 /// [`Stream::relocate`] sets this cursor bit after it has visited all nodes. The other bits then
-/// select a group and a chunk of its pending entries.
+/// select a group (from bit 32 up) and a chunk of its pending entries (the low 32 bits).
 const IN_GROUPS: u64 = 1 << 63;
 
+/// The metadata of a stream that XINFO STREAM reports and RDB files store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counters {
+pub struct StreamCounters {
     pub length: u64,
     /// The id of the first entry, or 0-0 if the stream is empty.
     pub first_id: Id,
@@ -46,7 +47,7 @@ pub struct Counters {
     pub entries_added: u64,
 }
 
-impl Counters {
+impl StreamCounters {
     /// Whether an entry with an id of at least `start` may be missing, because it was deleted.
     /// Ignores deleted entries before the first remaining entry (Redis: streamRangeHasTombstones).
     pub fn has_deleted_from(&self, start: Id) -> bool {
@@ -63,11 +64,12 @@ impl Counters {
         if added == 0 {
             return Some(0);
         }
-        if id == self.last_id || self.length == 0 && id < self.last_id {
+        if id == self.last_id || (self.length == 0 && id < self.last_id) {
             return Some(added);
         }
-        let whole = self.max_deleted_id == Id::MIN || self.max_deleted_id < self.first_id;
-        if id > self.last_id || !whole || id > self.first_id {
+
+        let has_no_gaps = self.max_deleted_id == Id::MIN || self.max_deleted_id < self.first_id;
+        if id > self.last_id || !has_no_gaps || id > self.first_id {
             return None;
         }
         let before = added - self.length as i64;
@@ -92,10 +94,13 @@ pub enum NewId {
 /// of entries.
 #[derive(Clone, Default)]
 pub struct Stream {
-    log: Log,
-    counters: Counters,
-    groups: BTreeMap<Box<[u8]>, Group>,
-    /// `None` while the stream has the window of the directives, and has never had a record.
+    /// The entries.
+    log: StreamLog,
+    counters: StreamCounters,
+    groups: BTreeMap<Box<[u8]>, ConsumerGroup>,
+    /// The state of idempotent XADD (`idempotency.rs`): its *records* of recent messages, and the
+    /// *window* that limits their age and number. `None` while the stream uses the configured
+    /// default window and has never had a record.
     idempotency: Option<Box<Idempotency>>,
 }
 
@@ -107,12 +112,12 @@ impl Stream {
     // ---- reading
 
     #[inline]
-    pub fn log(&self) -> &Log {
+    pub fn log(&self) -> &StreamLog {
         &self.log
     }
 
     #[inline]
-    pub fn counters(&self) -> &Counters {
+    pub fn counters(&self) -> &StreamCounters {
         &self.counters
     }
 
@@ -126,14 +131,14 @@ impl Stream {
         self.counters.length == 0
     }
 
-    /// Returns about the heap memory in bytes, including the allocation of [`Stream`] itself.
+    /// Returns the approximate heap memory in bytes, including the allocation of [`Stream`] itself.
     pub fn heap_bytes(&self) -> usize {
         let groups = self.groups.iter();
         let groups =
             groups.map(|(name, group)| alloc::usable_size(name.len()) + group.heap_bytes());
         alloc::usable_size(size_of::<Stream>())
             + self.log.heap_bytes()
-            + group::leaves::<(Box<[u8]>, Group)>(self.groups.len())
+            + group::btree_bytes::<(Box<[u8]>, ConsumerGroup)>(self.groups.len())
             + group::estimate_sum(groups)
             + self.idempotency().map_or(0, Idempotency::heap_bytes)
     }
@@ -146,28 +151,34 @@ impl Stream {
         self.log.node_count() + self.groups.len() * pending + records
     }
 
-    /// Moves some nodes, or pending entries of one group, out of sparse pages: see
+    /// Performs one step of defragmentation, on some nodes or on pending entries of one group. See
     /// [`ValueMut::relocate`](super::ValueMut::relocate).
     pub fn relocate(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
         if cursor & IN_GROUPS == 0 {
             let next = self.log.relocate(cursor, mover);
             return if next == 0 { IN_GROUPS } else { next };
         }
-        let (number, chunk) = ((cursor & !IN_GROUPS) >> 32, cursor & u64::from(u32::MAX));
-        let Some(group) = self.groups.values_mut().nth(number as usize) else { return 0 };
+
+        let group_index = (cursor & !IN_GROUPS) >> 32;
+        let chunk = cursor & u64::from(u32::MAX);
+        let Some(group) = self.groups.values_mut().nth(group_index as usize) else { return 0 };
         match group.relocate(chunk, mover) {
-            0 => IN_GROUPS | (number + 1) << 32,
-            next => IN_GROUPS | number << 32 | next,
+            0 => IN_GROUPS | ((group_index + 1) << 32),
+            next => IN_GROUPS | (group_index << 32) | next,
         }
     }
 
-    /// Creates a second stream that shares the entries, the pending entries and the idempotent IDs.
-    /// A change of either stream copies only the parts that it changes.
+    /// Creates a copy-on-write clone that shares the entries, the pending entries and the
+    /// idempotent IDs. A change of either stream copies only the parts that it changes.
     pub fn share(&mut self) -> Stream {
         Stream {
             log: self.log.share(),
             counters: self.counters,
-            groups: self.groups.iter_mut().map(|(name, it)| (name.clone(), it.share())).collect(),
+            groups: self
+                .groups
+                .iter_mut()
+                .map(|(name, group)| (name.clone(), group.share()))
+                .collect(),
             idempotency: self.idempotency.as_mut().map(|state| Box::new(state.share())),
         }
     }
@@ -178,14 +189,14 @@ impl Stream {
     /// last id.
     pub fn new_id(&self, wanted: NewId, now_ms: u64) -> Option<Id> {
         let last = self.counters.last_id;
-        match wanted {
+        let id = match wanted {
             NewId::Auto if now_ms > last.ms => Some(Id { ms: now_ms, seq: 0 }),
             NewId::Auto => last.next(),
             NewId::At(ms) if ms == last.ms => Some(Id { ms, seq: last.seq.checked_add(1)? }),
             NewId::At(ms) => Some(Id { ms, seq: 0 }),
             NewId::Given(id) => Some(id),
-        }
-        .filter(|&id| id > last)
+        };
+        id.filter(|&id| id > last)
     }
 
     /// Appends an entry with an id from [`Stream::new_id`]. The entry must have at least one field,
@@ -204,7 +215,8 @@ impl Stream {
 
     /// Deletes the entries with these ids. Returns the number of deleted entries.
     pub fn remove(&mut self, ids: &[Id]) -> u64 {
-        let (mut removed, mut first_removed) = (0, false);
+        let mut removed = 0;
+        let mut first_removed = false;
         for &id in ids {
             if self.log.remove(id) {
                 removed += 1;
@@ -213,6 +225,7 @@ impl Stream {
                 self.counters.max_deleted_id = self.counters.max_deleted_id.max(id);
             }
         }
+
         if removed > 0 && (first_removed || self.counters.length == 0) {
             self.counters.first_id = self.log.first_id().unwrap_or(Id::MIN);
         }
@@ -234,22 +247,25 @@ impl Stream {
     }
 
     /// Returns the groups in the order of their names.
-    pub fn groups(&self) -> impl Iterator<Item = (&[u8], &Group)> {
+    pub fn groups(&self) -> impl Iterator<Item = (&[u8], &ConsumerGroup)> {
         self.groups.iter().map(|(name, group)| (&name[..], group))
     }
 
-    pub fn group(&self, name: &[u8]) -> Option<&Group> {
+    pub fn group(&self, name: &[u8]) -> Option<&ConsumerGroup> {
         self.groups.get(name)
     }
 
     /// Returns the group with this name for changes, together with the entries and the counters.
-    pub fn group_mut(&mut self, name: &[u8]) -> Option<(&mut Group, &Log, &Counters)> {
+    pub fn group_mut(
+        &mut self,
+        name: &[u8],
+    ) -> Option<(&mut ConsumerGroup, &StreamLog, &StreamCounters)> {
         let Stream { log, counters, groups, .. } = self;
         groups.get_mut(name).map(|group| (group, &*log, &*counters))
     }
 
     /// Adds a group. Returns false if a group with this name exists.
-    pub fn create_group(&mut self, name: &[u8], group: Group) -> bool {
+    pub fn create_group(&mut self, name: &[u8], group: ConsumerGroup) -> bool {
         let absent = !self.groups.contains_key(name);
         if absent {
             self.groups.insert(name.into(), group);
@@ -264,38 +280,45 @@ impl Stream {
         Some(Stream { groups: BTreeMap::from([removed]), ..Stream::default() })
     }
 
-    /// Whether a group has released entries.
+    /// Whether a group has pending entries without a consumer (XNACK).
     pub fn has_released(&self) -> bool {
         self.groups.values().any(|group| group.released_len() > 0)
     }
 
-    // ---- idempotent XADD. `configured` is the window of the directives.
+    // ---- idempotent XADD. `configured` is the default window from the server configuration.
 
     pub fn idempotency(&self) -> Option<&Idempotency> {
         self.idempotency.as_deref()
     }
 
     /// Returns the state for changes. From now on, the stream has a window of its own.
-    pub fn idempotency_mut(&mut self, configured: Window) -> &mut Idempotency {
+    pub fn idempotency_mut(&mut self, configured: IdempotencyWindow) -> &mut Idempotency {
         self.idempotency.get_or_insert_with(|| Box::new(Idempotency::new(configured)))
     }
 
-    pub fn window(&self, configured: Window) -> Window {
+    pub fn window(&self, configured: IdempotencyWindow) -> IdempotencyWindow {
         self.idempotency().map_or(configured, Idempotency::window)
     }
 
-    /// Replaces the state. A state that says nothing new is not stored, so that the stream keeps
-    /// the format of Redis 7.2.
-    pub fn set_idempotency(&mut self, state: Idempotency, configured: Window) {
-        self.idempotency = (state != Idempotency::new(configured)).then(|| Box::new(state));
+    /// Replaces the idempotency state. A state equal to the default is not stored, so that the
+    /// stream can still be saved in the format of Redis 7.2.
+    pub fn set_idempotency(&mut self, state: Idempotency, configured: IdempotencyWindow) {
+        self.idempotency =
+            if state == Idempotency::new(configured) { None } else { Some(Box::new(state)) };
     }
 
     /// Changes the window, and removes all records. Returns them inside a new stream, so that the
     /// caller can free them in the background.
-    pub fn set_window(&mut self, window: Window, configured: Window) -> Stream {
-        let (old, mut state) = (self.idempotency.take(), Idempotency::new(window));
+    pub fn set_window(
+        &mut self,
+        window: IdempotencyWindow,
+        configured: IdempotencyWindow,
+    ) -> Stream {
+        let old = self.idempotency.take();
+        let mut state = Idempotency::new(window);
         if let Some(old) = &old {
-            (state.added, state.duplicates) = (old.added, old.duplicates);
+            state.added = old.added;
+            state.duplicates = old.duplicates;
         }
         self.set_idempotency(state, configured);
         Stream { idempotency: old, ..Stream::default() }
@@ -311,12 +334,12 @@ impl Stream {
 
 /// Builds a stream from a file.
 #[derive(Default)]
-pub struct Builder {
+pub struct StreamBuilder {
     stream: Stream,
     entries: u64,
 }
 
-impl Builder {
+impl StreamBuilder {
     pub fn push_node(&mut self, master: Id, listpack: Listpack) -> Result<(), Invalid> {
         self.entries += self.stream.log.push_node(master, listpack)?;
         Ok(())
@@ -327,13 +350,14 @@ impl Builder {
         self.stream.log.first_id().unwrap_or(Id::MIN)
     }
 
-    /// Returns the stream. Returns an error if the length or the last id in `counters` contradicts
-    /// the entries. The other counters are corrected, because commands of Redis can spoil them.
-    pub fn finish(self, counters: Counters) -> Result<Stream, Invalid> {
+    /// Returns the stream, or an error if the length or the last ID in `counters` contradicts the
+    /// entries. The other counters are silently corrected, because commands in Redis can leave them
+    /// inconsistent.
+    pub fn finish(self, counters: StreamCounters) -> Result<Stream, Invalid> {
         let last_id = self.stream.log.last_id();
         let fit = last_id.is_none_or(|last_id| last_id <= counters.last_id);
         if fit && counters.length == self.entries {
-            let counters = Counters {
+            let counters = StreamCounters {
                 first_id: self.first_id(),
                 max_deleted_id: counters.max_deleted_id.min(counters.last_id),
                 entries_added: counters.entries_added.max(counters.length).min(COUNT_MAX),

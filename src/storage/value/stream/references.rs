@@ -1,15 +1,15 @@
-//! The removal of entries with regard to the consumer groups. A group *refers* to an entry if the
-//! entry is pending in the group, or if the group has not read the entry yet.
+//! Removing entries while taking consumer groups into account (KEEPREF, DELREF, ACKED). A group
+//! *refers* to an entry if the entry is pending in that group or has not been read by it yet.
 
 use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use super::{Group, Id, Stream, Trim};
+use super::{ConsumerGroup, Id, Stream, Trim};
 
-/// What the removal of an entry does about the groups that refer to the entry.
+/// How the removal of an entry treats the groups that refer to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum References {
+pub enum ReferencePolicy {
     /// KEEPREF: the entry stays pending.
     #[default]
     Keep,
@@ -22,20 +22,22 @@ pub enum References {
 /// The entries that a command has acknowledged, with the names of their groups.
 pub type Acknowledged = Vec<(Box<[u8]>, Vec<Id>)>;
 
-/// Merges the pending entries of all groups, for ids that ascend. So an id costs nothing for the
-/// groups in which it is not pending.
-struct Sweep<'g> {
+/// A k-way merge over the pending entries of all groups, queried with ascending IDs. An ID thus
+/// costs nothing for the groups in which it is not pending.
+struct PendingMerge<'g> {
     /// The groups with pending entries, each with its name and its acknowledged entries.
-    groups: Vec<(&'g [u8], &'g mut Group, Vec<Id>)>,
+    groups: Vec<(&'g [u8], &'g mut ConsumerGroup, Vec<Id>)>,
     /// Indexes of `groups`, each with a lower bound of the group's next pending entry.
     next: BinaryHeap<Reverse<(Id, usize)>>,
     /// The last id that all groups have read.
     read_by_all: Id,
 }
 
-impl<'g> Sweep<'g> {
-    fn new(all: &'g mut BTreeMap<Box<[u8]>, Group>) -> Self {
-        let (mut groups, mut next, mut read_by_all) = (Vec::new(), Vec::new(), Id::MAX);
+impl<'g> PendingMerge<'g> {
+    fn new(all: &'g mut BTreeMap<Box<[u8]>, ConsumerGroup>) -> Self {
+        let mut groups = Vec::new();
+        let mut next = Vec::new();
+        let mut read_by_all = Id::MAX;
         for (name, group) in all {
             read_by_all = read_by_all.min(group.last_id);
             if group.pending_len() > 0 {
@@ -43,7 +45,7 @@ impl<'g> Sweep<'g> {
                 groups.push((&**name, group, Vec::new()));
             }
         }
-        Sweep { groups, next: next.into(), read_by_all }
+        PendingMerge { groups, next: next.into(), read_by_all }
     }
 
     /// Returns the index of a group in which an entry is pending.
@@ -61,6 +63,7 @@ impl<'g> Sweep<'g> {
         None
     }
 
+    /// Acknowledges an entry in every group in which it is pending.
     fn acknowledge(&mut self, id: Id) {
         while let Some(index) = self.find_pending(id) {
             let (_, group, acknowledged) = &mut self.groups[index];
@@ -77,7 +80,7 @@ impl<'g> Sweep<'g> {
 
 /// The result of a trim.
 #[derive(Debug, Default)]
-pub struct Trimmed {
+pub struct TrimOutcome {
     pub removed: u64,
     /// The last removed entry, if an earlier entry has stayed.
     pub last_gap: Option<Id>,
@@ -87,53 +90,58 @@ pub struct Trimmed {
 impl Stream {
     /// Returns the ids to which a group refers, in ascending order. The entries need not exist.
     pub fn referenced(&mut self, mut ids: Vec<Id>) -> Vec<Id> {
-        let mut sweep = Sweep::new(&mut self.groups);
+        let mut merge = PendingMerge::new(&mut self.groups);
         ids.sort_unstable();
-        ids.retain(|&id| sweep.read_by_all < id || sweep.find_pending(id).is_some());
+        ids.retain(|&id| merge.read_by_all < id || merge.find_pending(id).is_some());
         ids
     }
 
     /// Acknowledges entries in all groups.
     pub fn acknowledge_everywhere(&mut self, mut ids: Vec<Id>) -> Acknowledged {
-        let mut sweep = Sweep::new(&mut self.groups);
+        let mut merge = PendingMerge::new(&mut self.groups);
         ids.sort_unstable();
-        ids.into_iter().for_each(|id| sweep.acknowledge(id));
-        sweep.into_acknowledged()
+        for id in ids {
+            merge.acknowledge(id);
+        }
+        merge.into_acknowledged()
     }
 
-    /// Trims the stream from the beginning. Only [`References::Keep`] removes whole nodes, so the
-    /// other kinds are exact up to the limit of the trim.
-    pub fn trim(&mut self, trim: Trim, references: References) -> Trimmed {
+    /// Trims the stream from the beginning. Only [`ReferencePolicy::Keep`] removes whole nodes at a
+    /// time; the other policies are exact, up to the limit of the trim.
+    pub fn trim(&mut self, trim: Trim, references: ReferencePolicy) -> TrimOutcome {
         let Stream { log, counters, groups, .. } = self;
-        let mut trimmed = Trimmed::default();
+        let mut trimmed = TrimOutcome::default();
+        // The callback of `trim_each` returns whether to remove an entry, or `None` to stop.
         trimmed.removed = match references {
-            References::Keep => log.trim(trim, counters.length),
+            ReferencePolicy::Keep => log.trim(trim, counters.length),
             // Most calls of XADD remove nothing, and must not look at each group.
             _ if trim.keep.ends_at(log.first_id().unwrap_or(Id::MAX), counters.length) => 0,
-            References::Delete => {
-                let mut sweep = Sweep::new(groups);
+            ReferencePolicy::Delete => {
+                let mut merge = PendingMerge::new(groups);
                 let removed = log.trim_each(trim, counters.length, |id| {
-                    sweep.acknowledge(id);
+                    merge.acknowledge(id);
                     Some(true)
                 });
-                trimmed.acknowledged = sweep.into_acknowledged();
+                trimmed.acknowledged = merge.into_acknowledged();
                 removed
             }
-            References::Respect => {
-                let (mut sweep, mut has_kept) = (Sweep::new(groups), false);
+            ReferencePolicy::Respect => {
+                let mut merge = PendingMerge::new(groups);
+                let mut has_kept = false;
                 log.trim_each(trim, counters.length, |id| {
-                    if sweep.read_by_all < id {
+                    if merge.read_by_all < id {
                         return None;
                     }
-                    let goes = sweep.find_pending(id).is_none();
-                    if goes && has_kept {
+                    let is_removed = merge.find_pending(id).is_none();
+                    if is_removed && has_kept {
                         trimmed.last_gap = Some(id);
                     }
-                    has_kept |= !goes;
-                    Some(goes)
+                    has_kept |= !is_removed;
+                    Some(is_removed)
                 })
             }
         };
+
         counters.length -= trimmed.removed;
         if trimmed.removed > 0 || counters.length == 0 {
             counters.first_id = log.first_id().unwrap_or(Id::MIN);

@@ -17,7 +17,9 @@ fn add(stream: &mut Stream, ms: u64) {
 
 fn stream_of(ids: impl IntoIterator<Item = u64>) -> Stream {
     let mut stream = Stream::new();
-    ids.into_iter().for_each(|ms| add(&mut stream, ms));
+    for ms in ids {
+        add(&mut stream, ms);
+    }
     stream
 }
 
@@ -46,10 +48,10 @@ fn counters_are_updated() {
     assert_eq!((counters.length, counters.first_id), (8, id(2, 0)));
     assert_eq!((counters.max_deleted_id, counters.last_id), (id(4, 0), id(10, 0)));
     let trim = Trim { keep: Keep::Newest(3), by_node: false, limit: 0 };
-    assert_eq!(stream.trim(trim, References::Keep).removed, 5);
+    assert_eq!(stream.trim(trim, ReferencePolicy::Keep).removed, 5);
     assert_eq!((stream.len(), stream.counters().first_id), (3, id(8, 0)));
     let trim = Trim { keep: Keep::Newest(0), by_node: false, limit: 0 };
-    assert_eq!(stream.trim(trim, References::Keep).removed, 3);
+    assert_eq!(stream.trim(trim, ReferencePolicy::Keep).removed, 3);
     assert_eq!((stream.is_empty(), stream.counters().first_id), (true, Id::MIN));
     assert_eq!((stream.counters().entries_added, stream.counters().last_id), (10, id(10, 0)));
 }
@@ -64,21 +66,21 @@ fn the_number_of_read_entries_is_computed_if_possible() {
     assert_eq!([1, 2].map(|ms| read(&stream, ms)), [Some(1), Some(2)]);
     stream.remove(&[id(4, 0)]);
     assert_eq!([1, 2, 5].map(|ms| read(&stream, ms)), [None, None, Some(5)]);
-    let mut group = Group::new(id(2, 0), Some(2));
+    let mut group = ConsumerGroup::new(id(2, 0), Some(2));
     assert_eq!(group.lag(stream.counters()), None);
     group.advance(id(5, 0), stream.counters());
     assert_eq!((group.entries_read, group.lag(stream.counters())), (Some(3), Some(2)));
-    let unknown = Group::new(id(5, 0), None);
+    let unknown = ConsumerGroup::new(id(5, 0), None);
     assert_eq!(unknown.lag(stream.counters()), Some(0));
-    assert_eq!(unknown.lag(&Counters::default()), Some(0));
+    assert_eq!(unknown.lag(&StreamCounters::default()), Some(0));
 }
 
 #[test]
 fn names_of_groups_are_unique() {
     let mut stream = stream_of([1]);
-    assert!(stream.create_group(b"g", Group::new(Id::MIN, None)));
-    assert!(!stream.create_group(b"g", Group::new(Id::MAX, None)));
-    assert!(stream.create_group(b"a", Group::new(Id::MAX, None)));
+    assert!(stream.create_group(b"g", ConsumerGroup::new(Id::MIN, None)));
+    assert!(!stream.create_group(b"g", ConsumerGroup::new(Id::MAX, None)));
+    assert!(stream.create_group(b"a", ConsumerGroup::new(Id::MAX, None)));
     assert!(stream.groups().map(|(name, _)| name).eq([b"a", b"g"]));
     let (group, log, _) = stream.group_mut(b"g").expect("the group was created");
     assert_eq!((group.last_id, log.node_count()), (Id::MIN, 1));
@@ -110,7 +112,7 @@ proptest! {
     #[test]
     fn pending_entries_have_one_owner(steps in prop::collection::vec(step(), 0..60)) {
         let names = [&b"a"[..], b"b", b"c", b"d"];
-        let mut group = Group::new(Id::MIN, None);
+        let mut group = ConsumerGroup::new(Id::MIN, None);
         let mut model: BTreeMap<Id, usize> = BTreeMap::new();
         for step in steps {
             match step {
@@ -118,7 +120,7 @@ proptest! {
                     let found = group.find_consumer(names[owner]);
                     let consumer = found.or_else(|| group.create_consumer(names[owner], 5));
                     let consumer = consumer.expect("found or created");
-                    let pending = Pending::new(consumer, 7, ms);
+                    let pending = PendingEntry::new(consumer, 7, ms);
                     group.set_pending(id(ms, 0), pending);
                     model.insert(id(ms, 0), owner);
                 }

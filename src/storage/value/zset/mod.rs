@@ -1,7 +1,8 @@
-//! Sorted sets. A small sorted set is a listpack of alternating members and scores, in order. A
-//! sorted set that exceeds the limits becomes a table with an index ([`Scores`]). OBJECT ENCODING
-//! calls it `skiplist`. The caller passes the limits. Used by the commands and the persistence
-//! formats.
+//! Sorted sets.
+//!
+//! A small sorted set is a listpack of alternating members and scores, in order. One that exceeds
+//! the limits passed by the caller becomes a hash table with a sorted index ([`Scores`]), which
+//! OBJECT ENCODING reports as `skiplist`.
 
 pub mod algebra;
 mod packed;
@@ -16,14 +17,14 @@ use std::ops::Range;
 
 use base::alloc::{self, Mover};
 use packed::Packed;
-pub use packed::{Invalid, Pairs};
+pub use packed::{InvalidZset, PackedPairs};
 pub use range::{LexRange, ScoreRange};
 
 use super::Encoding;
 use super::frozen::Freezable;
-pub use super::scored::Change;
+pub use super::scored::ScoreChange;
 use super::scored::{self, Scores};
-use crate::data::hashtable::Stats;
+use crate::data::hashtable::TableStats;
 use crate::data::listpack::{Element, Listpack};
 
 /// A scan visits at most this many buckets per requested member (Redis: maxiterations).
@@ -31,17 +32,17 @@ const SCAN_BUCKETS_PER_MEMBER: usize = 10;
 
 /// The limits up to which a sorted set is a listpack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
-    /// The most members (zset-max-listpack-entries).
+pub struct ZsetLimits {
+    /// The maximum number of members (zset-max-listpack-entries).
     pub entries: usize,
-    /// The greatest length of a member in bytes (zset-max-listpack-value).
+    /// The maximum length of a member in bytes (zset-max-listpack-value).
     pub value_bytes: usize,
 }
 
-impl Limits {
-    pub const DEFAULT: Limits = Limits { entries: 128, value_bytes: 64 };
+impl ZsetLimits {
+    pub const DEFAULT: ZsetLimits = ZsetLimits { entries: 128, value_bytes: 64 };
     /// Limits that force the table encoding. Unlike a listpack, a table keeps the sign of -0.
-    pub const NONE: Limits = Limits { entries: 0, value_bytes: 0 };
+    pub const NONE: ZsetLimits = ZsetLimits { entries: 0, value_bytes: 0 };
 }
 
 /// Members with scores, ordered by score. Members with the same score are ordered by their bytes.
@@ -50,7 +51,9 @@ pub struct Zset(Repr);
 
 #[derive(Clone)]
 enum Repr {
+    /// A listpack.
     Packed(Packed),
+    /// A hash table with a sorted index, called a *table* in this file.
     Scores(Box<Scores>),
 }
 
@@ -62,7 +65,7 @@ impl Zset {
 
     /// Creates an empty sorted set for `count` members. `first_len` is the length of the first
     /// member (Redis: zsetTypeCreate).
-    pub fn for_members(count: usize, first_len: usize, limits: Limits) -> Self {
+    pub fn for_members(count: usize, first_len: usize, limits: ZsetLimits) -> Self {
         if count <= limits.entries && first_len <= limits.value_bytes {
             Zset::new()
         } else {
@@ -71,27 +74,28 @@ impl Zset {
     }
 
     /// Creates a sorted set from a listpack of alternating members and scores, in order.
-    pub fn from_listpack(pairs: Listpack, limits: Limits) -> Result<Self, Invalid> {
+    pub fn from_listpack(pairs: Listpack, limits: ZsetLimits) -> Result<Self, InvalidZset> {
         let mut zset = Zset(Repr::Packed(Packed::from_listpack(pairs)?));
         zset.convert_for(zset.len(), limits);
         Ok(zset)
     }
 
     /// Creates a sorted set from the members of a builder. It is a listpack if the limits allow it.
-    pub fn from_members(members: scored::Builder, limits: Limits) -> Self {
+    pub fn from_members(members: scored::ScoresBuilder, limits: ZsetLimits) -> Self {
         let (longest, total) = members.member_bytes();
         let fits = members.len() <= limits.entries && longest <= limits.value_bytes;
         let scores = members.finish();
         if fits && Listpack::new().would_fit(total) {
             let mut packed = Packed::new();
-            scores.iter(0..scores.len()).for_each(|(member, score)| packed.push(member, score));
+            for (member, score) in scores.iter(0..scores.len()) {
+                packed.push(member, score);
+            }
             return Zset(Repr::Packed(packed));
         }
         Zset(Repr::Scores(Box::new(scores)))
     }
 
-    /// Moves some members out of sparse pages: see
-    /// [`ValueMut::relocate`](super::ValueMut::relocate).
+    /// Performs one step of defragmentation. See [`ValueMut::relocate`](super::ValueMut::relocate).
     pub fn relocate(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
         match &mut self.0 {
             Repr::Packed(packed) => {
@@ -175,7 +179,7 @@ impl Zset {
 
     /// Returns statistics of the hash table. Takes time proportional to its size. Returns `None`
     /// for a listpack.
-    pub fn table_stats(&self) -> Option<Stats> {
+    pub fn table_stats(&self) -> Option<TableStats> {
         match &self.0 {
             Repr::Packed(_) => None,
             Repr::Scores(scores) => Some(scores.table_stats()),
@@ -229,8 +233,8 @@ impl Zset {
     #[inline]
     pub fn range(&self, ranks: Range<usize>) -> Iter<'_> {
         Iter(match &self.0 {
-            Repr::Packed(packed) => Walk::Packed(packed.range(ranks)),
-            Repr::Scores(scores) => Walk::Scores(scores.iter(ranks)),
+            Repr::Packed(packed) => IterRepr::Packed(packed.range(ranks)),
+            Repr::Scores(scores) => IterRepr::Scores(scores.iter(ranks)),
         })
     }
 
@@ -238,7 +242,7 @@ impl Zset {
     #[inline]
     pub fn members(&self, ranks: Range<usize>) -> impl DoubleEndedIterator<Item = Element<'_>> {
         let mut range = self.range(ranks);
-        if let Walk::Packed(pairs) = &mut range.0 {
+        if let IterRepr::Packed(pairs) = &mut range.0 {
             pairs.parses_scores = false;
         }
         range.map(|(member, _)| member)
@@ -260,12 +264,13 @@ impl Zset {
     /// the sorted set is a listpack: callers then use [`Zset::listpack`].
     pub fn scan<'a>(
         &'a self,
-        cursor: u64,
+        mut cursor: u64,
         count: usize,
         mut visit: impl FnMut(&'a [u8], f64),
     ) -> u64 {
         let Repr::Scores(scores) = &self.0 else { return 0 };
-        let (mut cursor, mut visited) = (cursor, 0);
+
+        let mut visited = 0;
         for _ in 0..count.saturating_mul(SCAN_BUCKETS_PER_MEMBER) {
             cursor = scores.scan(cursor, |member, score| {
                 visited += 1;
@@ -280,6 +285,7 @@ impl Zset {
 
     // ---- changing
 
+    /// Returns the table, so that a snapshot can freeze it. Returns `None` for a listpack.
     pub(super) fn table_mut(&mut self) -> Option<&mut dyn Freezable> {
         match &mut self.0 {
             Repr::Packed(_) => None,
@@ -289,7 +295,7 @@ impl Zset {
 
     /// Converts a listpack to a table, if `more` members exceed the limit (Redis:
     /// zsetTypeMaybeConvert).
-    pub fn convert_for(&mut self, more: usize, limits: Limits) {
+    pub fn convert_for(&mut self, more: usize, limits: ZsetLimits) {
         if more > limits.entries {
             self.make_scores();
         }
@@ -301,23 +307,23 @@ impl Zset {
     pub fn update(
         &mut self,
         member: &[u8],
-        limits: Limits,
+        limits: ZsetLimits,
         decide: impl FnOnce(Option<f64>) -> Option<f64>,
-    ) -> Change {
+    ) -> ScoreChange {
         if let Repr::Packed(packed) = &mut self.0 {
             let at = packed.find(member);
             let old = at.map(|at| packed.score_at(at));
-            let Some(score) = decide(old) else { return Change::Skipped };
+            let Some(score) = decide(old) else { return ScoreChange::Skipped };
             match (at, old) {
-                (Some(_), Some(old)) if old == score => return Change::Kept(score),
+                (Some(_), Some(old)) if old == score => return ScoreChange::Kept(score),
                 (Some(at), _) => {
                     packed.remove(at);
                     packed.insert(member, score);
-                    return Change::Updated(score);
+                    return ScoreChange::Updated(score);
                 }
                 (None, _) if packed.admits(member, limits) => {
                     packed.insert(member, score);
-                    return Change::Added(score);
+                    return ScoreChange::Added(score);
                 }
                 (None, _) => {}
             }
@@ -326,7 +332,7 @@ impl Zset {
         self.make_scores().update(member, decide)
     }
 
-    pub fn set(&mut self, member: &[u8], score: f64, limits: Limits) -> Change {
+    pub fn set(&mut self, member: &[u8], score: f64, limits: ZsetLimits) -> ScoreChange {
         self.update(member, limits, |_| Some(score))
     }
 
@@ -355,7 +361,7 @@ impl Zset {
     #[inline]
     fn make_scores(&mut self) -> &mut Scores {
         if let Repr::Packed(packed) = &self.0 {
-            let mut members = scored::Builder::default();
+            let mut members = scored::ScoresBuilder::default();
             let mut digits = itoa::Buffer::new();
             for (member, score) in packed.range(0..packed.len()) {
                 members.add(member.bytes(&mut digits), |_| score);
@@ -370,10 +376,10 @@ impl Zset {
 }
 
 /// Iterates over members in order with their scores, from both ends.
-pub struct Iter<'a>(Walk<'a>);
+pub struct Iter<'a>(IterRepr<'a>);
 
-enum Walk<'a> {
-    Packed(Pairs<'a>),
+enum IterRepr<'a> {
+    Packed(PackedPairs<'a>),
     Scores(scored::Iter<'a>),
 }
 
@@ -383,8 +389,8 @@ impl<'a> Iterator for Iter<'a> {
     #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         match &mut self.0 {
-            Walk::Packed(pairs) => pairs.next(),
-            Walk::Scores(scores) => {
+            IterRepr::Packed(pairs) => pairs.next(),
+            IterRepr::Scores(scores) => {
                 let (member, score) = scores.next()?;
                 Some((Element::Bytes(member), score))
             }
@@ -393,8 +399,8 @@ impl<'a> Iterator for Iter<'a> {
 
     fn size_hint(&self) -> (usize, Option<usize>) {
         match &self.0 {
-            Walk::Packed(pairs) => pairs.size_hint(),
-            Walk::Scores(scores) => scores.size_hint(),
+            IterRepr::Packed(pairs) => pairs.size_hint(),
+            IterRepr::Scores(scores) => scores.size_hint(),
         }
     }
 }
@@ -403,8 +409,8 @@ impl DoubleEndedIterator for Iter<'_> {
     #[inline(always)]
     fn next_back(&mut self) -> Option<Self::Item> {
         match &mut self.0 {
-            Walk::Packed(pairs) => pairs.next_back(),
-            Walk::Scores(scores) => {
+            IterRepr::Packed(pairs) => pairs.next_back(),
+            IterRepr::Scores(scores) => {
                 let (member, score) = scores.next_back()?;
                 Some((Element::Bytes(member), score))
             }
@@ -423,7 +429,8 @@ impl Default for Zset {
 /// Whether both sorted sets have the same members with the same scores. The encoding may differ.
 impl PartialEq for Zset {
     fn eq(&self, other: &Self) -> bool {
-        let (mut mine, mut theirs) = (itoa::Buffer::new(), itoa::Buffer::new());
+        let mut mine = itoa::Buffer::new();
+        let mut theirs = itoa::Buffer::new();
         self.len() == other.len()
             && self.iter().zip(other.iter()).all(|((a, score), (b, other_score))| {
                 score == other_score && a.bytes(&mut mine) == b.bytes(&mut theirs)

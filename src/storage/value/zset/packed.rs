@@ -1,5 +1,5 @@
-//! The small encoding of sorted sets: a listpack of alternating members and scores, in order. The
-//! bytes are the same as in Redis. The sorted set limits the length.
+//! The small encoding of sorted sets: a listpack of alternating members and scores, in order,
+//! byte-compatible with Redis. The caller enforces the size limits.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -8,16 +8,17 @@ use arrayvec::ArrayVec;
 use base::alloc::Mover;
 use base::numbers;
 
-use super::{LexRange, Limits, ScoreRange};
+use super::{LexRange, ScoreRange, ZsetLimits};
 use crate::data::listpack::{Cursor, Element, Listpack, Needle};
 
-/// A search by score tests one of this many members, until it has passed its goal.
+/// A search by score tests only the last member of each block of this many, until it has found the
+/// right block.
 const BLOCK_MEMBERS: usize = 16;
 
 /// The listpack is not a valid sorted set: a member has no score or occurs twice, a score is not a
 /// number, or the order is wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Invalid;
+pub struct InvalidZset;
 
 /// A listpack of alternating members and scores.
 ///
@@ -37,8 +38,8 @@ fn score_of(element: Element<'_>) -> Option<f64> {
 /// Whether the first member with its score comes before the second one.
 fn precedes((a, a_score): (Element<'_>, f64), (b, b_score): (Element<'_>, f64)) -> bool {
     a_score < b_score
-        || a_score == b_score
-            && a.bytes(&mut itoa::Buffer::new()) < b.bytes(&mut itoa::Buffer::new())
+        || (a_score == b_score
+            && a.bytes(&mut itoa::Buffer::new()) < b.bytes(&mut itoa::Buffer::new()))
 }
 
 /// Appends a score in its stored form.
@@ -52,16 +53,17 @@ impl Packed {
         Packed(Listpack::new())
     }
 
-    pub(super) fn from_listpack(pairs: Listpack) -> Result<Self, Invalid> {
+    pub(super) fn from_listpack(pairs: Listpack) -> Result<Self, InvalidZset> {
         if !pairs.is_unique(2) {
-            return Err(Invalid);
+            return Err(InvalidZset);
         }
+
         let mut last: Option<(Element<'_>, f64)> = None;
         let mut elements = pairs.iter();
         while let (Some(member), Some(score)) = (elements.next(), elements.next()) {
-            let score = score_of(score).ok_or(Invalid)?;
+            let score = score_of(score).ok_or(InvalidZset)?;
             if last.is_some_and(|last| precedes((member, score), last)) {
-                return Err(Invalid);
+                return Err(InvalidZset);
             }
             last = Some((member, score));
         }
@@ -84,6 +86,7 @@ impl Packed {
         self.0.is_empty()
     }
 
+    /// Returns the cursor of a member. Skipping 1 element after each comparison ignores the scores.
     pub(super) fn find(&self, member: &[u8]) -> Option<Cursor> {
         self.0.find(member, 1)
     }
@@ -103,8 +106,10 @@ impl Packed {
     }
 
     /// Finds the first member at or after `from` for which `is_before` is false. Returns its
-    /// distance from `from`, and its cursor unless it is the end. To parse a score costs as much as
-    /// to skip several members, so only a few members of each block are tested.
+    /// distance from `from`, and its cursor unless it is the end.
+    ///
+    /// Parsing a score costs as much as skipping several members, so only a few members of each
+    /// block are tested.
     fn partition_point(
         &self,
         mut from: Option<Cursor>,
@@ -118,6 +123,7 @@ impl Packed {
             {
                 from = at.skip(&self.0, 2);
             }
+
             let Some((&last, others)) = block.split_last() else { return (passed, None) };
             if !is_before(last) {
                 let index = others.partition_point(|&at| is_before(at));
@@ -130,6 +136,7 @@ impl Packed {
     pub(super) fn ranks_by_score(&self, range: &ScoreRange) -> Range<usize> {
         let place = |at| range.place(self.score_at(at));
         let (start, first) = self.partition_point(self.0.first(), |at| place(at).is_lt());
+        // A range that includes +inf reaches to the end, so the second search is not needed.
         if range.place(f64::INFINITY).is_eq() {
             return start..self.len();
         }
@@ -150,9 +157,9 @@ impl Packed {
         start.unwrap_or(self.len())..self.len()
     }
 
-    pub(super) fn range(&self, ranks: Range<usize>) -> Pairs<'_> {
+    pub(super) fn range(&self, ranks: Range<usize>) -> PackedPairs<'_> {
         let at = |rank: usize| self.0.get(2 * rank as isize);
-        Pairs {
+        PackedPairs {
             packed: self,
             front: if ranks.is_empty() { None } else { at(ranks.start) },
             back: None,
@@ -162,7 +169,7 @@ impl Packed {
     }
 
     /// Whether the listpack stays within the limits if `member` is added.
-    pub(super) fn admits(&self, member: &[u8], limits: Limits) -> bool {
+    pub(super) fn admits(&self, member: &[u8], limits: ZsetLimits) -> bool {
         self.len() < limits.entries
             && member.len() <= limits.value_bytes
             && self.0.would_fit(member.len())
@@ -179,7 +186,10 @@ impl Packed {
         let (_, next) = self.partition_point(self.0.first(), |at| {
             precedes((self.0.at(at), self.score_at(at)), (Element::Bytes(member), score))
         });
-        let Some(next) = next else { return self.push(member, score) };
+        let Some(next) = next else {
+            self.push(member, score);
+            return;
+        };
         let at = self.0.insert_before(next, member);
         self.0.insert_after(at, &score_text(score));
     }
@@ -202,8 +212,9 @@ fn score_text(score: f64) -> Vec<u8> {
 }
 
 /// Iterates over members in order with their scores, from both ends.
-pub struct Pairs<'a> {
+pub struct PackedPairs<'a> {
     packed: &'a Packed,
+    /// The ranks that neither end has returned yet.
     left: Range<usize>,
     /// The cursor of the next member from the front.
     front: Option<Cursor>,
@@ -213,7 +224,7 @@ pub struct Pairs<'a> {
     pub(super) parses_scores: bool,
 }
 
-impl<'a> Pairs<'a> {
+impl<'a> PackedPairs<'a> {
     #[inline(always)]
     fn read(&self, member: Cursor) -> (Element<'a>, f64) {
         let score = if self.parses_scores { self.packed.score_at(member) } else { 0.0 };
@@ -221,7 +232,7 @@ impl<'a> Pairs<'a> {
     }
 }
 
-impl<'a> Iterator for Pairs<'a> {
+impl<'a> Iterator for PackedPairs<'a> {
     type Item = (Element<'a>, f64);
 
     #[inline(always)]
@@ -237,7 +248,7 @@ impl<'a> Iterator for Pairs<'a> {
     }
 }
 
-impl DoubleEndedIterator for Pairs<'_> {
+impl DoubleEndedIterator for PackedPairs<'_> {
     fn next_back(&mut self) -> Option<Self::Item> {
         let rank = self.left.next_back()?;
         let list = &self.packed.0;
@@ -247,4 +258,4 @@ impl DoubleEndedIterator for Pairs<'_> {
     }
 }
 
-impl ExactSizeIterator for Pairs<'_> {}
+impl ExactSizeIterator for PackedPairs<'_> {}

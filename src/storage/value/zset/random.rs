@@ -17,12 +17,14 @@ impl Zset {
         match &self.0 {
             Repr::Packed(packed) if count == 1 => {
                 let rank = rng.below(self.len() as u64) as usize;
-                packed.range(rank..rank + 1).for_each(|(member, score)| visit(member, score));
+                for (member, score) in packed.range(rank..rank + 1) {
+                    visit(member, score);
+                }
             }
             Repr::Packed(_) => {
-                let all: Vec<_> = self.iter().collect();
+                let decoded: Vec<_> = self.iter().collect();
                 for _ in 0..count {
-                    let (member, score) = all[rng.below(all.len() as u64) as usize];
+                    let (member, score) = decoded[rng.below(decoded.len() as u64) as usize];
                     visit(member, score);
                 }
             }

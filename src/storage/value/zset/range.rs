@@ -1,4 +1,4 @@
-//! Ranges of scores and of members, which commands get as arguments.
+//! Score ranges and lexicographical ranges, as passed to commands such as ZRANGE.
 
 use std::cmp::Ordering;
 
@@ -6,7 +6,7 @@ use base::numbers;
 
 /// The argument is not a valid end of a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NoBound;
+pub struct InvalidBound;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ScoreBound {
@@ -17,12 +17,12 @@ pub struct ScoreBound {
 
 impl ScoreBound {
     /// Parses a score. A `(` before it excludes the score itself (Redis: zslParseRange).
-    pub fn parse(arg: &[u8]) -> Result<Self, NoBound> {
+    pub fn parse(arg: &[u8]) -> Result<Self, InvalidBound> {
         let (open, text) = match arg {
             [b'(', rest @ ..] => (true, rest),
             _ => (false, arg),
         };
-        let score = numbers::strtod(text).ok_or(NoBound)?;
+        let score = numbers::strtod(text).ok_or(InvalidBound)?;
         Ok(ScoreBound { score, open })
     }
 }
@@ -41,16 +41,16 @@ impl ScoreRange {
         ScoreRange { min: bound(min), max: bound(max) }
     }
 
-    pub fn parse(min: &[u8], max: &[u8]) -> Result<Self, NoBound> {
+    pub fn parse(min: &[u8], max: &[u8]) -> Result<Self, InvalidBound> {
         Ok(ScoreRange { min: ScoreBound::parse(min)?, max: ScoreBound::parse(max)? })
     }
 
     /// Returns `Less`, `Equal` or `Greater` if a score is below, in or above the range.
     #[inline]
     pub fn place(&self, score: f64) -> Ordering {
-        if score < self.min.score || self.min.open && score == self.min.score {
+        if score < self.min.score || (self.min.open && score == self.min.score) {
             Ordering::Less
-        } else if score > self.max.score || self.max.open && score == self.max.score {
+        } else if score > self.max.score || (self.max.open && score == self.max.score) {
             Ordering::Greater
         } else {
             Ordering::Equal
@@ -73,13 +73,14 @@ pub enum LexBound<'a> {
 
 impl<'a> LexBound<'a> {
     /// Parses `-`, `+`, or a member after `[` or `(` (Redis: zslParseLexRangeItem).
-    pub fn parse(arg: &'a [u8]) -> Result<Self, NoBound> {
+    pub fn parse(arg: &'a [u8]) -> Result<Self, InvalidBound> {
         match arg {
+            // Redis parses these as C strings, so it ignores everything after a NUL byte.
             [b'-'] | [b'-', 0, ..] => Ok(LexBound::Lowest),
             [b'+'] | [b'+', 0, ..] => Ok(LexBound::Highest),
             [b'[', member @ ..] => Ok(LexBound::Closed(member)),
             [b'(', member @ ..] => Ok(LexBound::Open(member)),
-            _ => Err(NoBound),
+            _ => Err(InvalidBound),
         }
     }
 }
@@ -91,7 +92,7 @@ pub struct LexRange<'a> {
 }
 
 impl<'a> LexRange<'a> {
-    pub fn parse(min: &'a [u8], max: &'a [u8]) -> Result<Self, NoBound> {
+    pub fn parse(min: &'a [u8], max: &'a [u8]) -> Result<Self, InvalidBound> {
         Ok(LexRange { min: LexBound::parse(min)?, max: LexBound::parse(max)? })
     }
 
@@ -143,7 +144,7 @@ mod tests {
             assert_eq!(bound, Ok(ScoreBound { score, open }), "{text}");
         }
         for text in ["x", "nan", "(nan", "1 ", "((1", " ", "1.2.3", "inf1"] {
-            assert_eq!(ScoreBound::parse(text.as_bytes()), Err(NoBound), "{text}");
+            assert_eq!(ScoreBound::parse(text.as_bytes()), Err(InvalidBound), "{text}");
         }
     }
 

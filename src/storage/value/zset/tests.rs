@@ -5,14 +5,14 @@ use std::collections::HashMap;
 use base::rng::Rng;
 use proptest::prelude::*;
 
-use super::algebra::{Aggregate, Source};
+use super::algebra::{Aggregate, ZsetSource};
 use super::*;
 use crate::value::Set;
-use crate::value::set::Limits as SetLimits;
+use crate::value::set::SetLimits;
 
-const SMALL: Limits = Limits { entries: 8, value_bytes: 10 };
+const SMALL: ZsetLimits = ZsetLimits { entries: 8, value_bytes: 10 };
 
-fn of(pairs: &[(&str, f64)], limits: Limits) -> Zset {
+fn of(pairs: &[(&str, f64)], limits: ZsetLimits) -> Zset {
     let mut zset = Zset::new();
     for (member, score) in pairs {
         zset.set(member.as_bytes(), *score, limits);
@@ -39,7 +39,7 @@ fn encodings_follow_the_limits() {
     }
     assert_eq!(many.encoding(), Encoding::Skiplist);
     // Changing an existing member never changes the encoding, whatever the limits are.
-    let none = Limits { entries: 0, value_bytes: 0 };
+    let none = ZsetLimits { entries: 0, value_bytes: 0 };
     let mut zset = of(&[("a", 1.0)], SMALL);
     zset.set(b"a", 3.0, none);
     assert_eq!((zset.encoding(), zset.score(b"a")), (Encoding::Listpack, Some(3.0)));
@@ -53,7 +53,7 @@ fn encodings_follow_the_limits() {
 /// The expected listpack is from a Redis 7.2 server.
 #[test]
 fn listpacks_equal_those_of_redis() {
-    let zset = of(&[("b", 2.0), ("a", -0.0), ("c", 0.1), ("7", 1e300)], Limits::DEFAULT);
+    let zset = of(&[("b", 2.0), ("a", -0.0), ("c", 0.1), ("7", 1e300)], ZsetLimits::DEFAULT);
     let mut expected = vec![0; 6];
     expected.extend_from_slice(b"\x81a\x02\x00\x01\x81c\x02\x830.1\x04\x81b\x02\x02\x01\x07\x01");
     expected.extend_from_slice(b"\x861e+300\x07\xff");
@@ -62,7 +62,7 @@ fn listpacks_equal_those_of_redis() {
     expected[4] = 8;
     let listpack = zset.listpack().expect("a listpack");
     assert_eq!(listpack.as_bytes().escape_ascii().to_string(), expected.escape_ascii().to_string());
-    let again = Zset::from_listpack(listpack.clone(), Limits::DEFAULT).expect("valid");
+    let again = Zset::from_listpack(listpack.clone(), ZsetLimits::DEFAULT).expect("valid");
     assert_eq!(again, zset);
 }
 
@@ -81,8 +81,10 @@ fn invalid_listpacks_are_refused() {
     ];
     for (elements, valid) in cases {
         let mut listpack = Listpack::new();
-        elements.iter().for_each(|element| listpack.push_back(element.as_bytes()));
-        let result = Zset::from_listpack(listpack, Limits::DEFAULT);
+        for element in elements.iter() {
+            listpack.push_back(element.as_bytes());
+        }
+        let result = Zset::from_listpack(listpack, ZsetLimits::DEFAULT);
         assert_eq!(result.is_ok(), valid, "{elements:?}");
     }
 }
@@ -157,7 +159,7 @@ proptest! {
         limit in prop_oneof![Just(0usize), Just(12), Just(1000)],
         steps in prop::collection::vec(step(), 1..300),
     ) {
-        let limits = Limits { entries: limit, value_bytes: 12 };
+        let limits = ZsetLimits { entries: limit, value_bytes: 12 };
         let (mut zset, mut model) = (Zset::new(), Model::new());
         for step in steps {
             match step {
@@ -206,9 +208,9 @@ proptest! {
         (min, max) in ("[\\[(][a-d]{0,2}|-|\\+", "[\\[(][a-d]{0,2}|-|\\+"),
         entries in prop_oneof![Just(0usize), Just(100)],
     ) {
-        let limits = Limits { entries, value_bytes: 12 };
+        let limits = ZsetLimits { entries, value_bytes: 12 };
         let mut zset = Zset::new();
-        names.iter().rev().for_each(|name| _ = zset.set(name.as_bytes(), 0.0, limits));
+        for name in names.iter().rev() { zset.set(name.as_bytes(), 0.0, limits); }
         let range = LexRange::parse(min.as_bytes(), max.as_bytes()).unwrap();
         let inside = |name: &&String| range.place(name.as_bytes()).is_eq();
         let expected: Vec<_> =
@@ -226,7 +228,7 @@ proptest! {
         ),
         entries in prop_oneof![Just(0usize), Just(100)],
     ) {
-        let limits = Limits { entries, value_bytes: 12 };
+        let limits = ZsetLimits { entries, value_bytes: 12 };
         let mut zsets = Vec::new();
         let mut sets = Vec::new();
         for (members, _, _) in &inputs {
@@ -240,7 +242,8 @@ proptest! {
             sets.push(set);
         }
         let weighted: Vec<_> = inputs.iter().enumerate().map(|(at, (_, is_set, weight))| {
-            let source = if *is_set { Source::Set(&sets[at]) } else { Source::Zset(&zsets[at]) };
+            let source =
+                if *is_set { ZsetSource::Set(&sets[at]) } else { ZsetSource::Zset(&zsets[at]) };
             (source, f64::from(*weight))
         }).collect();
         let sources: Vec<_> = weighted.iter().map(|(source, _)| *source).collect();
@@ -276,12 +279,12 @@ proptest! {
 fn infinities_never_give_nan() {
     let a = of(&[("x", f64::INFINITY)], SMALL);
     let b = of(&[("x", f64::NEG_INFINITY)], SMALL);
-    let sources = [(Source::Zset(&a), 1.0), (Source::Zset(&b), 1.0)];
+    let sources = [(ZsetSource::Zset(&a), 1.0), (ZsetSource::Zset(&b), 1.0)];
     let score = |aggregate| algebra::union(&sources, aggregate, SMALL).score(b"x");
     assert_eq!(score(Aggregate::Sum), Some(0.0));
     assert_eq!(score(Aggregate::Min), Some(f64::NEG_INFINITY));
     assert_eq!(score(Aggregate::Max), Some(f64::INFINITY));
-    let zero = [(Source::Zset(&a), 0.0)];
+    let zero = [(ZsetSource::Zset(&a), 0.0)];
     assert_eq!(algebra::union(&zero, Aggregate::Sum, SMALL).score(b"x"), Some(0.0));
     assert_eq!(algebra::intersection(&zero, Aggregate::Sum, SMALL).score(b"x"), Some(0.0));
 }
@@ -290,7 +293,7 @@ fn infinities_never_give_nan() {
 fn random_choices_are_fair() {
     for entries in [0, 1000] {
         let mut zset = Zset::new();
-        let limits = Limits { entries, value_bytes: 64 };
+        let limits = ZsetLimits { entries, value_bytes: 64 };
         (0..100).for_each(|n: i32| _ = zset.set(n.to_string().as_bytes(), n.into(), limits));
         let mut rng = Rng::seeded(5);
         let mut counts = [0; 100];
@@ -300,7 +303,9 @@ fn random_choices_are_fair() {
             seen.sort_unstable();
             seen.dedup();
             assert_eq!(seen.len(), 10);
-            seen.into_iter().for_each(|n| counts[n] += 1);
+            for n in seen {
+                counts[n] += 1;
+            }
             zset.pick(&mut rng, 10, |_, score| counts[score as usize] += 1);
             zset.pick(&mut rng, 1, |_, score| counts[score as usize] += 1);
         }
@@ -313,7 +318,7 @@ fn random_choices_are_fair() {
 
 #[test]
 fn scans_find_all_members() {
-    let limits = Limits { entries: 0, value_bytes: 64 };
+    let limits = ZsetLimits { entries: 0, value_bytes: 64 };
     let mut zset = Zset::new();
     (0..1000).for_each(|n: i32| _ = zset.set(n.to_string().as_bytes(), n.into(), limits));
     let mut found = vec![false; 1000];

@@ -3,7 +3,9 @@
 use base::rng::Rng;
 
 use super::*;
-use crate::protocol::{Address, Cluster, Node, NodeFlags, NodeId, Settings, ShardId};
+use crate::protocol::{
+    Cluster, ClusterNode, ClusterSettings, NodeAddress, NodeFlags, NodeId, ShardId,
+};
 
 const MINE: Slot = Slot(1);
 const THEIRS: Slot = Slot(2);
@@ -11,25 +13,29 @@ const NOBODYS: Slot = Slot(3);
 const LEAVING: Slot = Slot(4);
 const COMING: Slot = Slot(5);
 
-const NONE: Census = Census { existing: false, missing: true, several: false, leaving: false };
-const ALL: Census = Census { existing: true, missing: false, several: false, leaving: false };
-const ALL_OF_MANY: Census = Census { several: true, ..ALL };
-const SOME: Census = Census { existing: true, missing: true, several: true, leaving: false };
-const NONE_OF_MANY: Census =
-    Census { existing: false, missing: true, several: true, leaving: false };
-const SAME_TWICE: Census =
-    Census { existing: false, missing: true, several: false, leaving: false };
+const NONE: KeyPresence =
+    KeyPresence { existing: false, missing: true, several: false, in_flight: false };
+const ALL: KeyPresence =
+    KeyPresence { existing: true, missing: false, several: false, in_flight: false };
+const ALL_OF_MANY: KeyPresence = KeyPresence { several: true, ..ALL };
+const SOME: KeyPresence =
+    KeyPresence { existing: true, missing: true, several: true, in_flight: false };
+const NONE_OF_MANY: KeyPresence =
+    KeyPresence { existing: false, missing: true, several: true, in_flight: false };
+const SAME_TWICE: KeyPresence =
+    KeyPresence { existing: false, missing: true, several: false, in_flight: false };
 
 /// This node, another primary, and slots in every state.
 fn cluster() -> (Cluster, NodeIndex) {
     let mut rng = Rng::seeded(1);
-    let mut cluster = Cluster::new(Settings::default(), Rng::seeded(2), 0);
-    let address = Address { ip: "10.0.0.2".into(), port: 7001, tls_port: 7101, bus_port: 17001 };
+    let mut cluster = Cluster::new(ClusterSettings::default(), Rng::seeded(2), 0);
+    let address =
+        NodeAddress { ip: "10.0.0.2".into(), port: 7001, tls_port: 7101, bus_port: 17001 };
     let (id, shard) = (NodeId::random(&mut rng), ShardId::random(&mut rng));
-    let other = Node::new(id, shard, NodeFlags::PRIMARY, address, 0);
+    let other = ClusterNode::new(id, shard, NodeFlags::PRIMARY, address, 0);
     let other = cluster.peers.nodes.insert(other).unwrap();
     let me = cluster.myself();
-    cluster.routing.state = State::Ok;
+    cluster.routing.state = ClusterState::Ok;
     cluster.set_owner([MINE.0, LEAVING.0], me);
     cluster.set_owner([THEIRS.0, COMING.0], other);
     cluster.open_slot(LEAVING, other);
@@ -37,29 +43,29 @@ fn cluster() -> (Cluster, NodeIndex) {
     (cluster, other)
 }
 
-fn route(cluster: &Cluster, slots: &[Slot], query: Query, census: Census) -> Route {
-    cluster.router().route(slots.iter().copied(), query, || census)
+fn route(cluster: &Cluster, slots: &[Slot], query: RouteRequest, presence: KeyPresence) -> Route {
+    cluster.router().route(slots.iter().copied(), query, || presence)
 }
 
-const READ: Query = Query {
+const READ: RouteRequest = RouteRequest {
     write: false,
     asking: false,
     readonly: false,
     shard_channels: false,
     moves_keys: false,
 };
-const WRITE: Query = Query { write: true, ..READ };
-const ASKING: Query = Query { asking: true, ..READ };
-const READONLY: Query = Query { readonly: true, ..READ };
-const CHANNELS: Query = Query { shard_channels: true, ..READ };
-const MIGRATE: Query = Query { moves_keys: true, ..WRITE };
+const WRITE: RouteRequest = RouteRequest { write: true, ..READ };
+const ASKING: RouteRequest = RouteRequest { asking: true, ..READ };
+const READONLY: RouteRequest = RouteRequest { readonly: true, ..READ };
+const CHANNELS: RouteRequest = RouteRequest { shard_channels: true, ..READ };
+const MIGRATE: RouteRequest = RouteRequest { moves_keys: true, ..WRITE };
 
 #[test]
 fn slots_decide_which_node_serves_a_request() {
     let (cluster, other) = cluster();
     let moved = |slot| Route::Moved { slot, node: other };
     let ask = Route::Ask { slot: LEAVING, node: other };
-    let cases: &[(&[Slot], Query, Census, Route)] = &[
+    let cases: &[(&[Slot], RouteRequest, KeyPresence, Route)] = &[
         // Requests without keys are served by every node.
         (&[], WRITE, NONE, Route::Here),
         // Slots that are not open. Existing keys and ASKING do not matter.
@@ -97,11 +103,11 @@ fn slots_decide_which_node_serves_a_request() {
         (&[COMING, COMING], READ, SOME, moved(COMING)),
         (&[COMING], MIGRATE, NONE, Route::Here),
         (&[COMING], CHANNELS, NONE, moved(COMING)),
-        (&[COMING], Query { asking: true, ..CHANNELS }, NONE, Route::Here),
+        (&[COMING], RouteRequest { asking: true, ..CHANNELS }, NONE, Route::Here),
     ];
-    for (slots, query, census, expected) in cases {
-        let found = route(&cluster, slots, *query, *census);
-        assert_eq!(found, *expected, "{slots:?} {query:?} {census:?}");
+    for (slots, query, presence, expected) in cases {
+        let found = route(&cluster, slots, *query, *presence);
+        assert_eq!(found, *expected, "{slots:?} {query:?} {presence:?}");
     }
 }
 
@@ -118,7 +124,7 @@ fn keys_are_counted_only_if_their_slot_is_open() {
 #[test]
 fn settings_decide_what_is_served_while_the_cluster_is_down() {
     let (mut cluster, other) = cluster();
-    cluster.routing.state = State::Fail;
+    cluster.routing.state = ClusterState::Fail;
     let down = |cluster: &Cluster, slot, query| route(cluster, &[slot], query, NONE);
     for query in [READ, WRITE, ASKING, READONLY, CHANNELS, MIGRATE] {
         for slot in [MINE, THEIRS, LEAVING, COMING] {
@@ -147,7 +153,7 @@ fn a_replica_serves_reads_of_its_primarys_slots_after_readonly() {
     assert_eq!(there(READ), moved);
     assert_eq!(there(READONLY), Route::Here);
     assert_eq!(there(CHANNELS), Route::Here);
-    assert_eq!(there(Query { readonly: true, ..WRITE }), moved);
+    assert_eq!(there(RouteRequest { readonly: true, ..WRITE }), moved);
 }
 
 #[test]
@@ -164,7 +170,7 @@ fn the_fast_check_agrees_with_the_full_decision() {
     cluster.remove_node(other);
     cluster.poll_slots(crate::protocol::tests::after(0));
     assert_eq!(yes(&cluster), [MINE.0, LEAVING.0, COMING.0]);
-    cluster.routing.state = State::Fail;
+    cluster.routing.state = ClusterState::Fail;
     assert!(yes(&cluster).is_empty());
 }
 
@@ -173,7 +179,7 @@ fn redirects_contain_the_preferred_endpoint() {
     let (mut cluster, other) = cluster();
     let words = |cluster: &Cluster, tls| {
         let route = Route::Moved { slot: THEIRS, node: other };
-        cluster.router().refusal(route, Viewer { tls, ipv6: false }).unwrap().to_string()
+        cluster.router().refusal(route, ClientTransport { tls, ipv6: false }).unwrap().to_string()
     };
     assert_eq!(words(&cluster, false), "MOVED 2 10.0.0.2:7001");
     assert_eq!(words(&cluster, true), "MOVED 2 10.0.0.2:7101");
@@ -183,8 +189,9 @@ fn redirects_contain_the_preferred_endpoint() {
     assert_eq!(words(&cluster, false), "MOVED 2 two.example:7001");
     cluster.settings.preferred_endpoint = EndpointType::Unknown;
     assert_eq!(words(&cluster, false), "MOVED 2 :7001");
-    let ask =
-        cluster.router().refusal(Route::Ask { slot: LEAVING, node: other }, Viewer::default());
+    let ask = cluster
+        .router()
+        .refusal(Route::Ask { slot: LEAVING, node: other }, ClientTransport::default());
     assert_eq!(ask.unwrap().to_string(), "ASK 4 :7001");
-    assert_eq!(cluster.router().refusal(Route::Here, Viewer::default()), None);
+    assert_eq!(cluster.router().refusal(Route::Here, ClientTransport::default()), None);
 }

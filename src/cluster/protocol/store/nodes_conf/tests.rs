@@ -1,12 +1,14 @@
-//! Tests of nodes.conf as text: files of Redis, older formats, damaged files, and random states
+//! Tests of nodes.conf as text: files of Redis, older formats, corrupt files, and random states
 //! that are written and read again.
 
-use consensus::shard::{Acks, Lists, Members, Proposal, Quorum, Term, Version, Voter};
+use consensus::shard::{
+    Acks, JointConfig, Membership, MembershipVersion, Quorum, QuorumProposal, Term, Voter,
+};
 use proptest::prelude::{ProptestConfig, TestCaseError, prop_assert_eq};
 use proptest::proptest;
 
 use super::*;
-use crate::protocol::{Cluster, Leaders, Settings};
+use crate::protocol::{Cluster, ClusterSettings, Leaders};
 
 const GOLDEN: [(&str, &str); 6] = [
     ("7.2 primary", include_str!("../../../../../tests/data/nodes_conf/redis-7.2-primary.conf")),
@@ -23,7 +25,7 @@ const B: &str = "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb";
 const C: &str = "cccccccccccccccccccccccccccccccccccccccc";
 
 fn read(text: impl AsRef<[u8]>) -> Result<Cluster, NodesConfError> {
-    Cluster::from_nodes_conf(text.as_ref(), Settings::default(), Rng::seeded(7), NOW_MS)
+    Cluster::from_nodes_conf(text.as_ref(), ClusterSettings::default(), Rng::seeded(7), NOW_MS)
 }
 
 fn loaded(text: &str) -> Cluster {
@@ -35,7 +37,7 @@ fn refused(text: &str) -> (usize, &'static str) {
     (error.line, error.reason)
 }
 
-fn node<'a>(cluster: &'a Cluster, id: &str) -> &'a Node {
+fn node<'a>(cluster: &'a Cluster, id: &str) -> &'a ClusterNode {
     &cluster.peers.nodes[cluster.peers.nodes.find(&NodeId::parse(id.as_bytes()).unwrap()).unwrap()]
 }
 
@@ -92,7 +94,7 @@ fn a_file_of_redis_is_read_completely() {
     assert_eq!(&*known.human_name, "node-one");
     assert_eq!(
         known.address,
-        Address { ip: "127.0.0.1".into(), port: 21_312, tls_port: 0, bus_port: 31_312 }
+        NodeAddress { ip: "127.0.0.1".into(), port: 21_312, tls_port: 0, bus_port: 31_312 }
     );
     assert_eq!((known.ping_sent_ms, known.pong_received_ms), (0, NOW_MS));
     let replica = cluster.nodes().replicas_of(me).next().unwrap();
@@ -242,7 +244,7 @@ fn too_many_slot_ranges_are_refused() {
 /// A random cluster with every kind of entry.
 fn some_cluster(seed: u64) -> Cluster {
     let mut rng = Rng::seeded(seed);
-    let settings = Settings { port: 7000, bus_port: 17_000, ..Settings::default() };
+    let settings = ClusterSettings { port: 7000, bus_port: 17_000, ..ClusterSettings::default() };
     let mut cluster = Cluster::new(settings, Rng::seeded(rng.next_u64()), NOW_MS);
     for _ in 0..rng.below(9) {
         add_node(&mut cluster, &mut rng);
@@ -273,14 +275,14 @@ fn some_cluster(seed: u64) -> Cluster {
 
 fn add_node(cluster: &mut Cluster, rng: &mut Rng) {
     let (id, shard) = (NodeId::random(rng), ShardId::random(rng));
-    let address = Address {
+    let address = NodeAddress {
         ip: ["", "10.1.2.3", "fe80::1"][rng.below(3) as usize].into(),
         port: rng.below(65_536) as u16,
         tls_port: rng.below(65_536) as u16,
         bus_port: rng.below(65_536) as u16,
     };
-    let mut node = Node::new(id, shard, NodeFlags::PRIMARY, address, NOW_MS);
-    // Only a damaged file has a greater epoch (`Bounds::OWN`).
+    let mut node = ClusterNode::new(id, shard, NodeFlags::PRIMARY, address, NOW_MS);
+    // Only a corrupt file has a greater epoch (`Bounds::OWN`).
     node.config_epoch = Epoch(rng.below(3 << 62) >> rng.below(64));
     node.hostname = ["", "a.b"][rng.below(2) as usize].into();
     node.human_name = ["", "näme", "a name"][rng.below(3) as usize].into();
@@ -315,18 +317,19 @@ fn terms_and_members_survive_a_restart() {
     let [a, b] = [A, B].map(|id| NodeId::parse(id.as_bytes()).unwrap());
     let (term, quorum) =
         (Term { epoch: 7, primary: a }, Quorum::new([a, b].into(), Acks::MAJORITY));
-    let version = Some(Version { term, number: 2 });
-    let members = Members { version, current: quorum.clone(), former: Vec::new(), is_voted: true };
-    let proposals = vec![Proposal { term: Term { epoch: 9, primary: b }, quorum }];
-    let lists = Lists { members, proposals };
-    let voter = Voter { voted: Some(term), lists: lists.clone() };
+    let version = Some(MembershipVersion { term, number: 2 });
+    let members =
+        Membership { version, current: quorum.clone(), former: Vec::new(), is_voted: true };
+    let proposals = vec![QuorumProposal { term: Term { epoch: 9, primary: b }, quorum }];
+    let config = JointConfig { members, proposals };
+    let voter = Voter { voted: Some(term), config: config.clone() };
     let record =
         ShardRecord { term: Some(term), voter, candidates: vec![Term { epoch: 9, primary: b }] };
     let records = [(cluster.me().shard, record)].into();
     cluster.leaders = Leaders::restore(Epoch(9), Epoch(0), records);
     cluster.with_role(|role, cx| {
         role.restart_protocol(
-            Saved { promised: Some(term), lists, departed: [b].into(), lease_ms: 750 },
+            SavedShard { promised: Some(term), config, departed: [b].into(), lease_ms: 750 },
             cx,
         )
     });

@@ -1,13 +1,13 @@
-//! Everything that can happen next. A message that no action delivers is lost.
+//! Enumerates everything that can happen next. A message that no action delivers is lost.
 
 use redis_rust_consensus::shard::{Ballot, Quorum};
 
 use super::Id;
-use super::bounds::Vouchers;
+use super::bounds::DurabilityMarkers;
 use super::electorate::Electorate;
 use super::log::Log;
 use super::node::{Event, Life, Message, Node};
-use super::world::{Action, Letter, State, World};
+use super::world::{Action, Envelope, State, World};
 use crate::shared::Shared;
 
 struct Choices<'a> {
@@ -16,18 +16,21 @@ struct Choices<'a> {
     actions: &'a mut Vec<Action>,
 }
 
-/// Replaces the contents of `actions`.
+/// Replaces the contents of `actions` with the actions that are possible in `state`.
 pub fn list(world: &mut World, state: &State, actions: &mut Vec<Action>) {
     actions.clear();
     let mut choices = Choices { world, state, actions };
     for node in &state.nodes[..choices.world.bounds.nodes().into()] {
         match node.life {
             Life::Running => choices.running(node),
-            Life::Left(epoch) => choices.stranger(node, epoch),
+            Life::Left(epoch) => choices.former_member(node, epoch),
             Life::Dead => choices.dead(node),
         }
     }
-    state.late.iter().flatten().for_each(|&letter| choices.deliver(letter));
+
+    for &envelope in state.late.iter().flatten() {
+        choices.deliver(envelope);
+    }
     if state.budget.ticks > 0 {
         actions.push(Action::Tick);
     }
@@ -43,18 +46,18 @@ impl Choices<'_> {
         nodes.filter(move |node| node.id != id && node.life == Life::Running)
     }
 
-    /// The message arrives now, or the network holds it.
-    fn send(&mut self, letter: Letter) {
-        self.deliver(letter);
-        self.hold(letter);
+    /// Adds the actions in which a message arrives now, and those in which the network delays it.
+    fn send(&mut self, envelope: Envelope) {
+        self.deliver(envelope);
+        self.hold(envelope);
     }
 
-    fn hold(&mut self, letter: Letter) {
+    fn hold(&mut self, envelope: Envelope) {
         let places = 0..self.world.bounds.late.into();
-        self.actions.extend(places.map(|place| Action::Hold(place, letter)));
+        self.actions.extend(places.map(|place| Action::Hold(place, envelope)));
     }
 
-    fn deliver(&mut self, Letter { message, to }: Letter) {
+    fn deliver(&mut self, Envelope { message, to }: Envelope) {
         if let Message::Ballot(ballot) = &*message {
             for voter in 0..self.world.bounds.voters() {
                 if !self.can_vote(voter, ballot) {
@@ -63,11 +66,12 @@ impl Choices<'_> {
                 self.actions.push(Action::Ask(voter, message));
                 let answer = self.world.verdict(self.state, voter, message).1;
                 if let Err(Some(message)) = answer {
-                    self.hold(Letter { message, to: 1 << ballot.term.primary });
+                    self.hold(Envelope { message, to: 1 << ballot.term.primary });
                 }
             }
             return;
         }
+
         for id in 0..self.world.bounds.nodes() {
             if to >> id & 1 == 1 && self.state.node(id).life == Life::Running {
                 self.actions.push(Action::At(id, Event::Receive(message, self.state.now.into())));
@@ -83,15 +87,17 @@ impl Choices<'_> {
         if bounds.is_in_shard(voter) {
             return voter < bounds.nodes() && self.state.node(voter).life == Life::Running;
         }
-        let has_voted = |it: u8| self.state.voters[it as usize].voted.is_some();
+
+        // With survivors, the outside voter is lost as soon as any node of the shard has voted.
+        let has_voted = |voter: u8| self.state.voters[voter as usize].voted.is_some();
         bounds.electorate != Electorate::Survivors
-            || !(0..bounds.voters()).any(|it| bounds.is_in_shard(it) && has_voted(it))
+            || !(0..bounds.voters()).any(|other| bounds.is_in_shard(other) && has_voted(other))
     }
 
     fn running(&mut self, node: &Node) {
         let (status, ballot) = self.world.outbox(self.state, node.id);
         if let Some(message) = status {
-            self.send(Letter { message, to: !(1 << node.id) });
+            self.send(Envelope { message, to: !(1 << node.id) });
         }
         if let Some(message) = ballot {
             self.collect_votes(node, message);
@@ -101,26 +107,28 @@ impl Choices<'_> {
                 self.add(node, Event::LearnTerm(record.term));
             }
         }
+
         if node.must_save() {
             self.add(node, Event::Save);
         }
         if node.is_loading() {
             self.add(node, Event::Load);
         } else if self.state.budget.terms > 0 {
-            self.stand(node);
+            self.campaign(node);
         }
         if node.shard.is_primary() {
             self.lead(node);
         } else if node.shard.may_follow() {
             self.follow(node);
         }
+
         self.fail(node);
-        if self.world.bounds.vouchers != Vouchers::None {
+        if self.world.bounds.markers != DurabilityMarkers::None {
             self.restore(node);
         }
     }
 
-    /// A node that is a voter asks itself first.
+    /// A candidate that is a voter itself asks itself first.
     fn collect_votes(&mut self, node: &Node, message: Shared<Message>) {
         let bounds = self.world.bounds;
         let Message::Ballot(ballot) = &*message else { unreachable!("not a ballot") };
@@ -129,16 +137,18 @@ impl Choices<'_> {
             && node.votes >> node.id & 1 == 0
             && self.world.verdict(self.state, node.id, message).1.is_ok()
         {
-            return self.actions.push(Action::Ask(node.id, message));
+            self.actions.push(Action::Ask(node.id, message));
+            return;
         }
-        self.send(Letter { message, to: 0 });
+
+        self.send(Envelope { message, to: 0 });
         let nodes = self.state.nodes[..bounds.nodes().into()].iter().map(|node| &**node);
         if bounds.electorate.elects(node, nodes) {
             self.add(node, Event::Win);
         }
     }
 
-    /// The quorums that `node` may want.
+    /// The quorums that `node` may propose.
     fn quorums(&self, node: &Node) -> Vec<Shared<Quorum<Id>>> {
         if self.state.budget.changes == 0 {
             return Vec::new();
@@ -147,17 +157,19 @@ impl Choices<'_> {
         quorums.filter(|quorum| quorum.is_empty() || quorum.members.contains(&node.id)).collect()
     }
 
-    /// Only the order of terms matters. So each candidacy has an epoch of its own, and the epochs
-    /// are used in any order. The odd epochs are left for nodes that return to the shard.
-    fn stand(&mut self, node: &Node) {
+    /// Only the order of terms matters, so each campaign gets its own epoch, and the epochs are
+    /// used in any order. Odd epochs are reserved for nodes that return to the shard.
+    fn campaign(&mut self, node: &Node) {
         let known = node.shard.saved().promised.max(node.shard.term());
         let known = known.map_or(0, |term| term.epoch);
-        let (quorums, now) = (self.quorums(node), self.state.now.into());
+        let quorums = self.quorums(node);
+        let now = self.state.now.into();
+
         for number in 1..=self.world.bounds.budget.terms {
             let epoch = self.world.first_epoch + 2 * u64::from(number);
             if epoch > known && self.state.epochs >> epoch & 1 == 0 {
                 for quorum in quorums.iter().copied().map(Some).chain([None]) {
-                    self.add(node, Event::Stand { epoch, quorum, now });
+                    self.add(node, Event::Campaign { epoch, quorum, now });
                 }
             }
         }
@@ -167,28 +179,36 @@ impl Choices<'_> {
         if node.is_loading() {
             return;
         }
-        let (members, writes) = (node.shard.members(), self.state.budget.writes);
+
+        let members = node.shard.members();
+        let writes = self.state.budget.writes;
         if writes > 0 && (members.is_empty() || self.world.is_serving(self.state, node)) {
             self.add(node, Event::Write(self.world.bounds.budget.writes - writes + 1));
         }
         if self.world.bounds.slow > 0 {
             self.add(node, Event::Confirm);
         }
+
         if members.former.is_empty() {
-            self.quorums(node).into_iter().for_each(|it| self.add(node, Event::Change(it)));
+            for quorum in self.quorums(node) {
+                self.add(node, Event::Change(quorum));
+            }
         } else {
             // The second step of a change does not depend on the wanted quorum.
             self.add(node, Event::Change(self.world.quorums[0]));
         }
     }
 
-    /// Bytes of a term may be on their way for any time, also after the term has ended.
+    /// Replicated data from a term can be delayed for any length of time, even past the end of the
+    /// term.
     fn follow(&mut self, node: &Node) {
         let Some(source) = self.state.history.record(node.shard.term()) else { return };
         if source.term.primary == node.id {
             return;
         }
-        let (is_slow, can_append) = (self.world.bounds.slow > 0, source.log.starts_with(node.log));
+
+        let is_slow = self.world.bounds.slow > 0;
+        let can_append = source.log.starts_with(node.log);
         if node.log != Log::default() && (!can_append || self.state.budget.syncs > 0) {
             self.add(node, Event::Flush { is_loading: false });
             if is_slow {
@@ -198,26 +218,28 @@ impl Choices<'_> {
         if !can_append {
             return;
         }
+
         for len in node.log.len() + 1..=source.log.len() {
             self.add(node, Event::Copy(source.log.prefix(len)));
         }
         if !node.shard.may_confirm() || node.is_loading() {
             return;
         }
-        if is_slow || node.owed < node.shard.position() && node.log != Log::default() {
+
+        if is_slow || node.acknowledged < node.shard.position() && node.log != Log::default() {
             self.add(node, Event::Confirm);
         }
-        if self.world.bounds.late > 0 && node.owed >= Some(node.log.position()) {
+        if self.world.bounds.late > 0 && node.acknowledged >= Some(node.log.position()) {
             let (primary, message) = self.world.confirmation(node);
-            self.hold(Letter { message, to: 1 << primary });
+            self.hold(Envelope { message, to: 1 << primary });
         }
     }
 
     fn fail(&mut self, node: &Node) {
         if self.state.budget.crashes > 0 {
-            // These logs include all that the node has ever had and confirmed.
+            // After a crash, the node may find any log that it has ever had and acknowledged.
             let logs = self.state.history.records.iter().flat_map(|record| record.log.prefixes());
-            let older = logs.filter(|log| Some(log.position()) <= node.owed);
+            let older = logs.filter(|log| Some(log.position()) <= node.acknowledged);
             let older = older.filter(|&log| !node.log.starts_with(log));
             for log in node.log.prefixes().chain(older) {
                 self.add(node, Event::Crash(log));
@@ -232,27 +254,31 @@ impl Choices<'_> {
     fn restore(&mut self, node: &Node) {
         let now = self.state.now.into();
         self.add(node, Event::LearnTime(now));
-        if self.state.budget.crashes == 0 || !node.shard.may_vouch() {
+        if self.state.budget.crashes == 0 || !node.shard.may_write_durability_marker() {
             return;
         }
+
         for log in node.log.prefixes() {
-            let is_covered = log == node.log || Some(log.position()) >= node.owed;
-            if is_covered || self.world.bounds.vouchers == Vouchers::False {
+            let is_covered = log == node.log || Some(log.position()) >= node.acknowledged;
+            if is_covered || self.world.bounds.markers == DurabilityMarkers::False {
                 self.add(node, Event::Restore(log, now));
             }
         }
     }
 
-    fn stranger(&mut self, node: &Node, epoch: u64) {
+    fn former_member(&mut self, node: &Node, epoch: u64) {
         for candidate in self.others(node.id) {
             let shard = &candidate.shard;
-            let is_asking = shard.is_candidate() && !shard.is_dirty();
-            let Some(term) = shard.saved().promised.filter(|_| is_asking) else { continue };
+            if !shard.is_candidate() || shard.is_dirty() {
+                continue;
+            }
+            let Some(term) = shard.saved().promised else { continue };
+
             if term.epoch > epoch && self.state.budget.returns > 0 {
                 self.add(node, Event::LearnEpoch(term.epoch));
             } else {
-                let message = self.world.messages.share(Message::Stranger(node.id, term));
-                self.send(Letter { message, to: 1 << candidate.id });
+                let message = self.world.messages.share(Message::FormerMember(node.id, term));
+                self.send(Envelope { message, to: 1 << candidate.id });
             }
         }
         if self.state.budget.returns > 0 {
@@ -261,6 +287,8 @@ impl Choices<'_> {
     }
 
     fn dead(&mut self, node: &Node) {
-        self.others(node.id).for_each(|other| self.add(&other, Event::Forget(node.id)));
+        for other in self.others(node.id) {
+            self.add(&other, Event::Forget(node.id));
+        }
     }
 }

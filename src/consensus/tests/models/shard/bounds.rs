@@ -1,31 +1,32 @@
-//! The limits of a search.
+//! The bounds within which the model checker explores.
 
 use redis_rust_consensus::shard::Acks;
 
 use super::electorate::{Electorate, OUTER_VOTER};
 use super::opening::Opening;
 
-/// How often each thing may happen in one run.
+/// How many times each kind of event may happen in one run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Budget {
-    /// Candidacies, whether they win or not.
+    /// Campaigns, whether or not they are won.
     pub terms: u8,
     pub writes: u8,
     pub crashes: u8,
-    /// New quorums, by the primary or in a candidate's demand.
+    /// New quorums, installed by the primary or proposed by a candidate.
     pub changes: u8,
-    /// Full synchronizations of a replica that could have appended. All others are not counted.
+    /// Full syncs of a replica that could have continued its log. Other full syncs are not counted.
     pub syncs: u8,
     /// Nodes that leave the shard or die.
     pub departures: u8,
-    /// Nodes that join the shard again after they have left.
+    /// Nodes that rejoin the shard after having left it.
     pub returns: u8,
-    /// A lease lasts for one tick. Without ticks there are no leases, and nobody waits for one.
+    /// Clock ticks. A lease lasts one tick. With no ticks there are no leases, and nobody waits for
+    /// one.
     pub ticks: u8,
 }
 
 impl Budget {
-    /// Whether this budget allows all that `other` allows.
+    /// Whether this budget allows everything that `other` allows.
     pub fn covers(self, other: Budget) -> bool {
         self.terms >= other.terms
             && self.writes >= other.writes
@@ -38,48 +39,51 @@ impl Budget {
     }
 }
 
-/// Which files a restarted member may find with the voucher of its last run.
+/// Which files a restarted member may find together with a durability marker from its previous run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Vouchers {
+pub enum DurabilityMarkers {
     #[default]
     None,
-    /// The files lack only writes that the member has not confirmed.
+    /// The files are only missing writes that the member has not acknowledged.
     True,
-    /// The files may lack any writes, as in an old copy of a volume. The search must fail.
+    /// The files may be missing any writes, as in an old copy of a volume. The check must then
+    /// fail.
     False,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bounds {
-    /// The members at the start. Node 0 is their primary. With 0, the list of members is empty.
+    /// The number of initial members, with node 0 as their primary. With 0, the shard does not
+    /// start in quorum mode.
     pub members: u8,
-    /// Nodes of the shard that are not members at the start.
+    /// The number of nodes in the shard that are not members initially.
     pub spares: u8,
     pub acks: u8,
-    /// A list may have this many members too few for the N that it wants.
+    /// A quorum may have up to this many members too few for its configured N.
     pub lacking: u8,
-    /// With 1, each list has the N of `min-replicas-to-ack majority`.
+    /// If 1, every quorum uses `min-replicas-to-ack majority`.
     pub majority: u8,
-    /// So many of the last nodes must not lead. Only the healing depends on that.
+    /// How many of the last nodes are not allowed to become the primary. This affects only the
+    /// liveness check.
     pub backups: u8,
     pub electorate: Electorate,
-    /// How many old messages the network holds at the same time: 0, 1 or 2.
+    /// How many delayed messages the network can hold at once: 0, 1 or 2.
     pub late: u8,
-    /// With 1, saving, loading and confirming are steps of their own.
+    /// If 1, saving, loading and acknowledging are separate steps.
     pub slow: u8,
-    pub vouchers: Vouchers,
+    pub markers: DurabilityMarkers,
     pub opening: Opening,
     pub budget: Budget,
 }
 
 impl Bounds {
-    /// `text` has words like `terms=2`. `acks` and `voters` are 1 without a word, all others are 0.
+    /// Parses words like `terms=2`. `acks` and `voters` default to 1, and everything else to 0.
     pub fn parse(text: &str) -> Bounds {
         let mut bounds = Bounds { acks: 1, ..Bounds::default() };
         for word in text.split_whitespace() {
             match word.split_once('=').expect("a bound is NAME=VALUE") {
-                ("vouchers", "true") => bounds.vouchers = Vouchers::True,
-                ("vouchers", "false") => bounds.vouchers = Vouchers::False,
+                ("markers", "true") => bounds.markers = DurabilityMarkers::True,
+                ("markers", "false") => bounds.markers = DurabilityMarkers::False,
                 ("opening", "replaced") => bounds.opening = Opening::Replaced,
                 ("opening", "outsider") => bounds.opening = Opening::Outsider,
                 ("opening", "emptied") => bounds.opening = Opening::Emptied,
@@ -95,6 +99,7 @@ impl Bounds {
                 (name, value) => *bounds.field(name) = value.parse().expect("not a number"),
             }
         }
+
         assert!(
             bounds.nodes() <= 4 && bounds.voters() <= 5 && bounds.late <= 2,
             "too large: {text}"
@@ -124,7 +129,7 @@ impl Bounds {
         matches!(self.electorate, Electorate::Group | Electorate::Minority)
     }
 
-    /// Whether a voter is the node of the shard with the same number.
+    /// Whether a voter is hosted by the shard's node with the same number.
     pub fn is_in_shard(&self, voter: u8) -> bool {
         !matches!(self.electorate, Electorate::Primaries(_)) && voter != OUTER_VOTER
     }

@@ -1,20 +1,23 @@
-//! A short log of marks and writes.
+//! A short log of no-op entries and writes, packed into one integer.
 
 use std::fmt::{self, Debug};
 
-use redis_rust_consensus::shard::{Position, Term};
+use redis_rust_consensus::shard::{ShardPosition, Term};
 
 use super::Id;
 
-const MARK: u8 = 0x80;
+const NOOP: u8 = 0x80;
 
-/// Each entry is one byte that is not 0, and one step of the offset. A write is its number. A mark
-/// has the bit `MARK`, five bits for the epoch and two for the primary.
+/// Each entry is one non-zero byte, and advances the offset by one. A write is stored as its
+/// number. A no-op entry has the `NOOP` bit, five bits for the epoch and two for the primary.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Log(u128);
 
 fn term_of(entry: u8) -> Option<Term<Id>> {
-    (entry >= MARK).then(|| Term { epoch: u64::from((entry - MARK) >> 2), primary: entry & 3 })
+    if entry < NOOP {
+        return None;
+    }
+    Some(Term { epoch: u64::from((entry - NOOP) >> 2), primary: entry & 3 })
 }
 
 impl Log {
@@ -27,16 +30,16 @@ impl Log {
         Log(self.0 | u128::from(number) << (8 * self.len()))
     }
 
-    pub fn with_mark(self, term: Term<Id>) -> Log {
+    pub fn with_noop(self, term: Term<Id>) -> Log {
         assert!(term.epoch < 32, "the bounds are too large for the log");
-        self.with_write(MARK | (term.epoch as u8) << 2 | term.primary)
+        self.with_write(NOOP | (term.epoch as u8) << 2 | term.primary)
     }
 
     pub fn prefix(self, len: u64) -> Log {
         Log(self.0 & ((1 << (8 * len)) - 1))
     }
 
-    /// From the empty log to the whole log.
+    /// All prefixes, from the empty log to the whole log.
     pub fn prefixes(self) -> impl Iterator<Item = Log> {
         (0..=self.len()).map(move |len| self.prefix(len))
     }
@@ -46,11 +49,11 @@ impl Log {
     }
 
     pub fn has_write(self) -> bool {
-        self.entries().any(|entry| entry < MARK)
+        self.entries().any(|entry| entry < NOOP)
     }
 
-    pub fn position(self) -> Position<Id> {
-        Position { term: self.entries().rev().find_map(term_of), offset: self.len() }
+    pub fn position(self) -> ShardPosition<Id> {
+        ShardPosition { term: self.entries().rev().find_map(term_of), offset: self.len() }
     }
 
     fn entries(self) -> impl DoubleEndedIterator<Item = u8> {
@@ -61,7 +64,7 @@ impl Log {
 impl Debug for Log {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = |entry| match term_of(entry) {
-            Some(term) => format!("mark{}", term.epoch),
+            Some(term) => format!("noop{}", term.epoch),
             None => format!("write{entry}"),
         };
         write!(f, "[{}]", self.entries().map(name).collect::<Vec<_>>().join(" "))

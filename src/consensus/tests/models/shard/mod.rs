@@ -1,60 +1,73 @@
-//! An exhaustive search over the real state machine of the shard protocol. The search tries all
-//! orders of messages, elections, writes and faults within some [bounds](bounds::Bounds).
-//! `history.rs` has the properties. `src/guide/testing.md` says how to run larger bounds.
+//! A model checker for the shard protocol. It runs the real state machine through every
+//! interleaving of messages, elections, writes and faults within given [bounds](bounds::Bounds).
+//! The safety properties are in `history.rs`, and the liveness check is in `healing.rs`.
+//! `src/guide/testing.md` explains how to run larger bounds.
 //!
-//! # What the search assumes
+//! # Assumptions
 //!
-//! - At most N members of each quorum of the newest primary lack their data. A member lacks its
-//!   data from a loss until it has copied the data from a primary. A member that has left or died
-//!   lacks its data. A dead member never returns.
-//! - No election is forced. All nodes have the same clock.
-//! - A message arrives at once or never, but for the `late` ones. These arrive at any time, and any
-//!   number of times. The bytes of a log may always be late.
-//! - In a group (`voters=group`), each node knows all nodes of the shard, and the shard stays the
-//!   only one. A node that loses its volume dies, and a spare stands for its new ID.
-//! - With `voters=survivors`, some running node has promised the newest term. A term that has gone
-//!   with its primary and its voters has had no effect, like one that was never won.
-//! - Two states with the same fingerprint of 64 bits are the same.
+//! - In each quorum of the newest primary, at most N members lack their data. A member lacks its
+//!   data from the moment it loses some until it has copied it from a primary again, and also after
+//!   it has left or died. A dead member never returns.
+//! - No election is forced, and all nodes share one clock.
+//! - A message arrives immediately or never, except for the `late` ones, which can arrive at any
+//!   time and any number of times. Replicated log data can always be late.
+//! - In a failover group (`voters=group`), every node knows all nodes of the shard, and there is
+//!   never another shard. A node that loses its volume dies, and a spare represents it under its
+//!   new ID.
+//! - With `voters=survivors`, some running node has promised the newest term. A term that has
+//!   vanished together with its primary and its voters has had no effect, just like one that was
+//!   never won.
+//! - Two states with the same 64-bit fingerprint are equal.
 //!
-//! Without `slow=1`, some steps are merged. A node saves and loads at once. A replica confirms what
-//! it copies, and answers the primary's status at once. A candidate that proposes no quorum wins
-//! with the vote of the only voter. Without `syncs`, replicas do not learn the commit point.
+//! Without `slow=1`, some steps are merged to keep the state space small. A node saves and loads
+//! instantly. A replica acknowledges what it copies, and replies to the primary's status
+//! immediately. A candidate that proposes no quorum wins as soon as the only voter has voted.
+//! Without `syncs`, replicas do not learn the commit point.
 
 mod actions;
 mod bounds;
+mod checker;
 mod electorate;
 mod healing;
 mod history;
 mod log;
 mod node;
 mod opening;
-mod search;
 mod world;
 
 use std::env;
 use std::time::Instant;
 
-use search::Search;
-use search::Sight::{self, CommittedWrite, Failover, JointChange, RecoveryByAll, VotedChange};
+use checker::CoverageGoal::{
+    self, CommittedWrite, Failover, JointChange, RecoveryByAll, VotedChange,
+};
+use checker::ModelChecker;
 
 type Id = u8;
 
-fn exhaust(bounds: &str, sights: &[Sight]) {
-    let (mut search, began) = (Search::new(bounds), Instant::now());
-    let states = search.exhaust();
-    println!("{bounds}: {states} states in {:.1?}, with {:?}", began.elapsed(), search.sights);
-    for sight in sights {
-        assert!(search.sights.contains(sight), "{bounds}: no state has {sight:?}");
+/// Explores all states within `bounds`, and checks that each of `goals` was reached.
+fn exhaust(bounds: &str, goals: &[CoverageGoal]) {
+    let mut checker = ModelChecker::new(bounds);
+    let began = Instant::now();
+    let states = checker.exhaust();
+    println!("{bounds}: {states} states in {:.1?}, with {:?}", began.elapsed(), checker.reached);
+
+    for goal in goals {
+        assert!(checker.reached.contains(goal), "{bounds}: no state has {goal:?}");
     }
 }
 
 fn walk(bounds: &str, walks: u64) {
-    let (mut search, began) = (Search::new(bounds), Instant::now());
-    (0..walks).for_each(|seed| search.walk(seed));
-    println!("{bounds}: {walks} walks in {:.1?}, with {:?}", began.elapsed(), search.sights);
+    let mut checker = ModelChecker::new(bounds);
+    let began = Instant::now();
+    for seed in 0..walks {
+        checker.walk(seed);
+    }
+    println!("{bounds}: {walks} walks in {:.1?}, with {:?}", began.elapsed(), checker.reached);
 }
 
-/// `BOUNDS` may have several bounds, separated by commas.
+/// Checks the bounds in the environment variable `BOUNDS`, which may list several, separated by
+/// commas.
 #[test]
 fn chosen_bounds() {
     let chosen = env::var("BOUNDS").unwrap_or("members=2 terms=2 writes=1 crashes=1".into());
@@ -82,27 +95,27 @@ fn three_members_fail_over() {
 
 #[test]
 fn members_restart_with_their_files() {
-    exhaust("members=2 vouchers=true terms=1 writes=1 crashes=2 ticks=1", &[Failover]);
-    exhaust("members=3 vouchers=true terms=1 crashes=1 ticks=1", &[]);
+    exhaust("members=2 markers=true terms=1 writes=1 crashes=2 ticks=1", &[Failover]);
+    exhaust("members=3 markers=true terms=1 crashes=1 ticks=1", &[]);
 }
 
 #[test]
 #[should_panic(expected = "a later primary lacks a committed entry")]
-fn a_false_voucher_loses_a_write() {
-    exhaust("members=3 vouchers=false terms=1 writes=1 crashes=1", &[]);
+fn a_false_durability_marker_loses_a_write() {
+    exhaust("members=3 markers=false terms=1 writes=1 crashes=1", &[]);
 }
 
 #[test]
 fn members_come_and_go() {
-    let sights = [Failover, JointChange, VotedChange];
-    exhaust("members=2 terms=1 writes=1 changes=1 departures=1", &sights);
+    let goals = [Failover, JointChange, VotedChange];
+    exhaust("members=2 terms=1 writes=1 changes=1 departures=1", &goals);
     exhaust("members=3 spares=1 writes=1 changes=1", &[CommittedWrite, JointChange]);
     exhaust("members=3 terms=1 writes=1 departures=1 returns=1", &[Failover]);
     exhaust("spares=2 terms=2 writes=1 changes=1", &[]);
 }
 
 #[test]
-fn a_list_wants_more_replicas_than_it_has() {
+fn a_quorum_wants_more_replicas_than_it_has() {
     exhaust("members=2 lacking=1 terms=1 writes=1 changes=1", &[JointChange, VotedChange]);
 }
 

@@ -1,10 +1,11 @@
-//! A node of the model: the real [`Shard`], a log and a disk. This file makes the calls that
-//! `cluster` and `replication` make in a real node.
+//! A node in the model: the real [`Shard`], plus a log and a disk. This file makes the calls that
+//! the cluster and replication code make in a real node.
 
 use std::fmt::{self, Debug};
 
 use redis_rust_consensus::shard::{
-    Ballot, Demand, Lists, Position, Quorum, Saved, Shard, Status, Term,
+    Ballot, CampaignOptions, JointConfig, MemberStatus, Quorum, SavedShard, Shard, ShardPosition,
+    Term,
 };
 
 use super::Id;
@@ -13,41 +14,41 @@ use crate::shared::Shared;
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub enum Message {
-    Status(Id, Status<Id>),
+    Status(Id, MemberStatus<Id>),
     Confirmation(Id, Term<Id>, u64),
-    Stranger(Id, Term<Id>),
+    FormerMember(Id, Term<Id>),
     Ballot(Ballot<Id>),
-    Refusal(Lists<Id>),
+    Refusal(JointConfig<Id>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
-    /// With the time of the arrival.
+    /// A message arrives at the given time.
     Receive(Shared<Message>, u64),
     LearnTerm(Term<Id>),
-    Stand {
+    Campaign {
         epoch: u64,
         quorum: Option<Shared<Quorum<Id>>>,
         now: u64,
     },
-    /// With the number of the voter.
+    /// The voter with this number has voted for the node.
     GetVote(u8),
     Win,
-    /// The node has voted for another one as a survivor.
+    /// The node has voted for another candidate in its role as a survivor.
     EndCandidacy,
     Write(u8),
     Change(Shared<Quorum<Id>>),
     /// The log grows to this prefix of the primary's log.
     Copy(Log),
-    /// A full synchronization begins.
+    /// A full sync starts.
     Flush {
         is_loading: bool,
     },
     Confirm,
     Save,
-    /// The process starts again, and finds this log.
+    /// The process restarts and finds this log.
     Crash(Log),
-    /// The process starts again at this time, and loads a log for which it has vouched.
+    /// The process restarts at this time, and loads a log for which it wrote a durability marker.
     Restore(Log, u64),
     LearnTime(u64),
     Load,
@@ -62,14 +63,14 @@ pub enum Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Life {
     Running,
-    /// With the greatest epoch that the node knows.
+    /// The node has left the shard. The value is the highest epoch that it knows.
     Left(u64),
     Dead,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 struct Disk {
-    saved: Saved<Id>,
+    saved: SavedShard<Id>,
     term: Option<Term<Id>>,
     is_primary: bool,
 }
@@ -83,18 +84,27 @@ pub struct Node {
     disk: Disk,
     /// One bit for each voter that has voted for this candidate.
     pub votes: u8,
-    /// The greatest position that the node has ever confirmed. Only the checker knows it.
-    pub owed: Option<Position<Id>>,
-    /// Whether the node has lost confirmed data, and has not copied it again.
+    /// The highest position that the node has ever acknowledged. Only the model checker knows this.
+    pub acknowledged: Option<ShardPosition<Id>>,
+    /// Whether the node has lost acknowledged data and has not copied it again.
     pub lacks_data: bool,
 }
 
 impl Node {
     pub fn new(id: Id) -> Node {
-        let mut shard = Shard::start(id, Saved::default(), None, false);
-        let (life, log, disk) = (Life::Running, Log::default(), Disk::default());
+        let mut shard = Shard::start(id, SavedShard::default(), None, false);
+        let log = Log::default();
         shard.set_position(Some(log.position()));
-        Node { id, life, shard, log, disk, votes: 0, owed: None, lacks_data: false }
+        Node {
+            id,
+            life: Life::Running,
+            shard,
+            log,
+            disk: Disk::default(),
+            votes: 0,
+            acknowledged: None,
+            lacks_data: false,
+        }
     }
 
     pub fn is_loading(&self) -> bool {
@@ -113,9 +123,9 @@ impl Node {
         match event {
             Event::Receive(message, now) => self.receive(&message, now),
             Event::LearnTerm(term) => self.shard.on_term(term),
-            Event::Stand { epoch, quorum, now } => {
+            Event::Campaign { epoch, quorum, now } => {
                 let quorum = quorum.map(|quorum| Quorum::clone(&quorum));
-                self.shard.stand(epoch, Demand { quorum, is_forced: false }, now);
+                self.shard.campaign(epoch, CampaignOptions { quorum, is_forced: false }, now);
                 self.votes = 0;
             }
             Event::GetVote(voter) => self.votes |= 1 << voter,
@@ -125,11 +135,13 @@ impl Node {
             Event::Change(wanted) => self.shard.change_members(&wanted),
             Event::Copy(log) => {
                 self.set_log(log);
-                self.lacks_data &= self.shard.position() < self.owed || !self.shard.may_confirm();
+                self.lacks_data &=
+                    self.shard.position() < self.acknowledged || !self.shard.may_confirm();
             }
             Event::Flush { is_loading } => {
                 self.lose(Log::default());
-                self.shard.set_position((!is_loading).then(|| self.log.position()));
+                let position = if is_loading { None } else { Some(self.log.position()) };
+                self.shard.set_position(position);
             }
             Event::Confirm => self.confirm(),
             Event::Save => self.save(),
@@ -147,7 +159,7 @@ impl Node {
             }
             Event::LearnEpoch(epoch) => self.life = Life::Left(epoch),
             Event::Join => self.join(),
-            Event::Die => self.start_empty(Life::Dead, Saved::default()),
+            Event::Die => self.start_empty(Life::Dead, SavedShard::default()),
             Event::Forget(node) => self.shard.on_departure(node),
         }
         if !self.shard.is_candidate() {
@@ -155,7 +167,7 @@ impl Node {
         }
     }
 
-    /// Does what waits only for the node's own disk.
+    /// Performs the steps that only wait for the node's own disk.
     pub fn settle(&mut self) {
         if self.is_loading() {
             self.apply(Event::Load);
@@ -174,8 +186,8 @@ impl Node {
             &Message::Confirmation(from, term, offset) => {
                 self.shard.on_confirmed(from, term, offset)
             }
-            &Message::Stranger(from, term) => self.shard.on_stranger(from, term),
-            Message::Refusal(lists) => self.shard.on_refusal(lists),
+            &Message::FormerMember(from, term) => self.shard.on_former_member(from, term),
+            Message::Refusal(config) => self.shard.on_refusal(config),
             Message::Ballot(_) => unreachable!("only voters get ballots"),
         }
     }
@@ -184,20 +196,23 @@ impl Node {
         self.shard.win();
         self.lacks_data = false;
         if !self.shard.members().is_empty() {
-            self.set_log(self.log.with_mark(self.shard.term().unwrap()));
+            self.set_log(self.log.with_noop(self.shard.term().unwrap()));
         }
     }
 
     fn confirm(&mut self) {
-        self.owed = self.owed.max(self.shard.position());
+        self.acknowledged = self.acknowledged.max(self.shard.position());
         if self.shard.is_primary() {
             self.shard.on_confirmed(self.id, self.shard.term().unwrap(), self.log.len());
         }
     }
 
     fn save(&mut self) {
-        let (saved, term) = (self.shard.saved().clone(), self.shard.term());
-        self.disk = Disk { saved, term, is_primary: self.shard.is_primary() };
+        self.disk = Disk {
+            saved: self.shard.saved().clone(),
+            term: self.shard.term(),
+            is_primary: self.shard.is_primary(),
+        };
         self.shard.on_saved();
     }
 
@@ -208,7 +223,7 @@ impl Node {
 
     fn lose(&mut self, rest: Log) {
         self.log = rest;
-        self.lacks_data |= Some(rest.position()) < self.owed;
+        self.lacks_data |= Some(rest.position()) < self.acknowledged;
     }
 
     fn restart(&mut self, log: Log) {
@@ -217,9 +232,10 @@ impl Node {
         self.lose(log);
     }
 
-    fn start_empty(&mut self, life: Life, saved: Saved<Id>) {
+    fn start_empty(&mut self, life: Life, saved: SavedShard<Id>) {
         self.disk = Disk { saved, ..Disk::default() };
-        (self.life, self.lacks_data) = (life, true);
+        self.life = life;
+        self.lacks_data = true;
         self.restart(Log::default());
     }
 
@@ -233,11 +249,13 @@ impl Debug for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shard = &self.shard;
         let epoch = |term: Option<Term<Id>>| term.map_or(0, |term| term.epoch);
-        let (term, promised) = (epoch(shard.term()), epoch(shard.saved().promised));
+        let term = epoch(shard.term());
+        let promised = epoch(shard.saved().promised);
         write!(f, "{}: {:?} {:?} term {term} promised {promised}", self.id, self.life, self.log)?;
-        for quorum in shard.saved().lists.electing() {
+        for quorum in shard.saved().config.electing() {
             write!(f, " {:?}/{}", quorum.members, quorum.acks)?;
         }
+
         let flags = [
             (shard.is_primary(), " primary"),
             (shard.is_candidate(), " candidate"),
@@ -245,6 +263,11 @@ impl Debug for Node {
             (shard.is_dirty(), " dirty"),
             (self.lacks_data, " lacks-data"),
         ];
-        flags.iter().filter(|flag| flag.0).try_for_each(|flag| f.write_str(flag.1))
+        for (is_set, name) in flags {
+            if is_set {
+                f.write_str(name)?;
+            }
+        }
+        Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! The first state of a search. Real events lead there. Some situations are too many steps away
-//! for a search, so they have openings of their own.
+//! The initial state of a check, which is built by running real events. Some situations are too
+//! many steps away for exhaustive exploration, so they have their own scripted *opening*.
 
 use std::ops::Range;
 
@@ -13,19 +13,19 @@ use crate::shared::Shared;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub enum Opening {
-    /// Node 0 is the primary. All members have its mark, and have granted it a lease.
+    /// Node 0 is the primary. All members have its no-op entry and have granted it a lease. The
+    /// other openings continue from here.
     #[default]
     Plain,
-    /// Then node 2 takes the place of node 1 in the list of two members.
+    /// Node 2 replaces node 1 in a quorum of two.
     Replaced,
-    /// Then node 2 wins an election, although it is not one of the two members.
+    /// Node 2 wins an election although it is not one of the two members.
     Outsider,
-    /// Then node 2 wins with the empty quorum. Only a voter's refusal tells node 1 about it.
+    /// Node 2 wins with the empty quorum. Node 1 learns of this only from a voter's refusal.
     Emptied,
-    /// Then node 3 takes the place of nodes 1 and 2. Node 2 knows nothing of this. Nodes 0 and 1
-    /// die.
+    /// Node 3 replaces nodes 1 and 2, without node 2 knowing. Nodes 0 and 1 then die.
     Moved,
-    /// Then node 2 becomes the third member, and later the only one. Node 3 knows nothing of this.
+    /// Node 2 becomes the third member and later the only one, without node 3 knowing.
     Grown,
 }
 
@@ -37,9 +37,10 @@ struct Script<'a> {
 pub fn first_state(world: &mut World) -> State {
     let bounds = world.bounds;
     let mut script = Script { state: world.empty_state(), world };
-    let first = (bounds.members > 0).then(|| script.quorum(0..bounds.members));
+    let first = if bounds.members > 0 { Some(script.quorum(0..bounds.members)) } else { None };
     script.elect(0, first, 0..0);
     script.spread(0, 1..bounds.members);
+
     match bounds.opening {
         Opening::Plain => {}
         Opening::Replaced => script.change_to(script.quorum([0, 2])),
@@ -52,6 +53,7 @@ pub fn first_state(world: &mut World) -> State {
             script.spread(2, 0..2);
         }
     }
+
     script.world.first_epoch = script.state.epochs.ilog2().into();
     State { budget: bounds.budget, ..script.state }
 }
@@ -82,12 +84,15 @@ impl Script<'_> {
         }
     }
 
-    /// The candidate asks these other nodes, and then the voters. In a group with members, only
-    /// these nodes vote.
+    /// The candidate collects promises from the nodes in `asked`, and then asks the voters. In a
+    /// group in quorum mode, only those nodes vote.
     fn elect(&mut self, id: Id, quorum: Option<Shared<Quorum<Id>>>, asked: Range<Id>) {
         let epoch = u64::from(self.state.epochs.checked_ilog2().unwrap_or(0)) + 2;
-        self.run(id, Event::Stand { epoch, quorum, now: 0 });
-        asked.clone().for_each(|other| self.talk(id, other));
+        self.run(id, Event::Campaign { epoch, quorum, now: 0 });
+        for other in asked.clone() {
+            self.talk(id, other);
+        }
+
         let ballot = self.world.outbox(&self.state, id).1.unwrap();
         let Message::Ballot(content) = &*ballot else { unreachable!("not a ballot") };
         let bounds = self.world.bounds;
@@ -98,6 +103,7 @@ impl Script<'_> {
                 self.act(Action::Ask(voter, ballot));
             }
         }
+
         if self.state.node(id).shard.is_candidate() {
             self.run(id, Event::Win);
         }
@@ -128,7 +134,8 @@ impl Script<'_> {
         self.spread(0, 3..4);
         self.run(0, Event::Change(wanted));
         self.spread(0, 3..4);
-        [1, 0].into_iter().for_each(|id| self.act(Action::At(id, Event::Die)));
+        self.act(Action::At(1, Event::Die));
+        self.act(Action::At(0, Event::Die));
     }
 
     fn grow(&mut self) {
@@ -139,7 +146,8 @@ impl Script<'_> {
         self.run(2, Event::Change(alone));
     }
 
-    /// Node 0 changes a list of two members. Of the other nodes, only node 2 hears of the end.
+    /// Node 0 changes a quorum of two. Of the other nodes, only node 2 hears that the change has
+    /// finished.
     fn change_to(&mut self, wanted: Shared<Quorum<Id>>) {
         self.spread(0, 2..self.world.bounds.nodes());
         self.run(0, Event::Change(wanted));

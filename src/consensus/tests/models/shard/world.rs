@@ -1,6 +1,8 @@
-//! The state of a whole shard, and what each action does to it.
+//! The state of a whole shard, and how each action changes it.
 
-use redis_rust_consensus::shard::{Acks, Claim, Quorum, Refusal, Status, Term, Voter};
+use redis_rust_consensus::shard::{
+    Acks, MemberStatus, Quorum, ReportedRole, Term, VoteRefusal, Voter,
+};
 
 use super::Id;
 use super::bounds::{Bounds, Budget};
@@ -14,45 +16,47 @@ pub struct State {
     pub nodes: [Shared<Node>; 4],
     pub voters: [Shared<Voter<Id>>; 5],
     pub history: Shared<History>,
-    pub late: [Option<Letter>; 2],
-    /// What is left.
+    pub late: [Option<Envelope>; 2],
+    /// The remaining budget.
     pub budget: Budget,
-    /// One bit for each epoch in which a candidate has stood.
+    /// One bit for each epoch in which a candidate has campaigned.
     pub epochs: u32,
     pub now: u8,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Letter {
+pub struct Envelope {
     pub message: Shared<Message>,
-    /// One bit for each node that the message can still reach. Voters get the ballots.
+    /// One bit for each node that the message can still reach. Unused for ballots, which go to the
+    /// voters.
     pub to: u8,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub enum Action {
     At(Id, Event),
-    /// A voter gets a ballot, and the candidate gets the answer.
+    /// A voter receives a ballot, and the candidate receives the answer.
     Ask(u8, Shared<Message>),
-    /// The network keeps a message in this place of [`State::late`].
-    Hold(usize, Letter),
+    /// The network delays a message, storing it at this index of [`State::late`].
+    Hold(usize, Envelope),
     Tick,
 }
 
 /// The status and the ballot of a node.
 type Outbox = (Option<Shared<Message>>, Option<Shared<Message>>);
-/// A voter, its node in a group, and a ballot.
+/// A voter, the node that hosts it if it is in the shard, and a ballot.
 type Question = (Shared<Voter<Id>>, Option<Shared<Node>>, Shared<Message>);
-/// The voter after a ballot, and its answer. The refusal of an old term has no message.
+/// The voter's state after a ballot, and its answer. Rejecting an old term produces no message.
 type Verdict = (Shared<Voter<Id>>, Result<(), Option<Shared<Message>>>);
 
-/// The real code runs once for each node state and event. The maps remember the results.
+/// Applies actions to states. The real code runs only once for each combination of node state and
+/// event; the maps memoize the results.
 #[derive(Default)]
 pub struct World {
     pub bounds: Bounds,
     /// The last epoch of the opening.
     pub first_epoch: u64,
-    /// All quorums of the nodes, and the empty one.
+    /// Every possible quorum of the nodes, starting with the empty one.
     pub quorums: Vec<Shared<Quorum<Id>>>,
     pub messages: Pool<Message>,
     nodes: Pool<Node>,
@@ -69,31 +73,32 @@ impl State {
         self.nodes[id as usize]
     }
 
-    /// Leaves out the budget.
+    /// A hash of everything but the budget.
     pub fn fingerprint(&self) -> u64 {
         let State { nodes, voters, history, late, budget: _, epochs, now } = self;
         fingerprint(&(nodes, voters, history, late, u64::from(*epochs) << 8 | u64::from(*now)))
     }
 
-    /// The assumption of the promise.
+    /// Whether the precondition of the durability guarantee holds.
     fn has_enough_data(&self) -> bool {
         self.history.quorums.iter().all(|quorum| {
             quorum.members.iter().filter(|&&id| self.node(id).lacks_data).count() <= quorum.acks
         })
     }
 
-    /// Whether the newest term has gone with its primary, and no running node has promised it.
+    /// Whether the newest term has vanished with its primary, because no running node has promised
+    /// it.
     fn has_unknown_term(&self) -> bool {
         let newest = self.history.records.iter().map(|record| record.term).max();
         let running = self.nodes.iter().filter(|node| node.life == Life::Running);
         running.map(|node| node.shard.saved().promised).all(|promised| promised < newest)
     }
 
-    /// `node` is the node before the event.
+    /// Charges an event to the budget. `node` is the node's state before the event.
     fn pay(&mut self, node: &Node, event: Event) {
         let budget = &mut self.budget;
         match event {
-            Event::Stand { epoch, quorum, .. } => {
+            Event::Campaign { epoch, quorum, .. } => {
                 self.epochs |= 1 << epoch;
                 budget.terms -= 1;
                 budget.changes -= u8::from(quorum.is_some());
@@ -118,7 +123,8 @@ impl World {
         let mut quorums = Vec::new();
         for bits in 0..1u8 << bounds.nodes() {
             let lacking = if bits == 0 { 0 } else { u32::from(bounds.lacking) };
-            let fixed = (0..bits.count_ones().max(1) + lacking).map(|it| Acks::fixed(it as usize));
+            let fixed =
+                (0..bits.count_ones().max(1) + lacking).map(|acks| Acks::fixed(acks as usize));
             let is_majority = bounds.majority > 0 && bits != 0;
             for acks in if is_majority { vec![Acks::MAJORITY] } else { fixed.collect() } {
                 let members = (0..bounds.nodes()).filter(|id| bits >> id & 1 == 1).collect();
@@ -141,15 +147,17 @@ impl World {
         }
     }
 
-    /// Without leases, a primary writes as soon as its mark is committed.
+    /// Whether a node accepts writes. Without leases, a primary does so as soon as its no-op entry
+    /// is committed.
     pub fn is_serving(&self, state: &State, node: &Node) -> bool {
         match self.bounds.lease_ticks() {
-            0 => node.shard.has_committed_mark(),
+            0 => node.shard.has_committed_noop(),
             _ => node.is_serving(state.now.into()),
         }
     }
 
-    /// `None` if nothing changes, or if too many members would lack their data.
+    /// Returns the next state, or `None` if nothing changes or if the action would violate an
+    /// assumption of the model.
     pub fn apply(&mut self, old: &State, action: Action) -> Result<Option<State>, Violation> {
         let mut state = *old;
         match action {
@@ -166,6 +174,7 @@ impl World {
                 if self.bounds.electorate == Electorate::Survivors && state.has_unknown_term() {
                     return Ok(None);
                 }
+
                 state.pay(&old.node(id), event);
                 if event == Event::Die
                     && self.bounds.is_in_shard(id)
@@ -174,18 +183,26 @@ impl World {
                     state.voters[id as usize] = self.voters.share(Voter::default());
                 }
                 if is_start {
-                    state.late.iter_mut().flatten().for_each(|letter| letter.to &= !(1 << id));
+                    // A message never reaches a process that started after it was sent.
+                    for envelope in state.late.iter_mut().flatten() {
+                        envelope.to &= !(1 << id);
+                    }
                 }
             }
             Action::Ask(voter, ballot) => self.ask(&mut state, voter, ballot)?,
-            Action::Hold(place, letter) => state.late[place] = Some(letter),
-            Action::Tick => (state.now, state.budget.ticks) = (old.now + 1, old.budget.ticks - 1),
+            Action::Hold(place, envelope) => state.late[place] = Some(envelope),
+            Action::Tick => {
+                state.now += 1;
+                state.budget.ticks -= 1;
+            }
         }
         Ok((state != *old).then_some(state))
     }
 
+    /// Applies an event to one node, followed by the steps that are merged with it.
     fn step(&mut self, state: &mut State, id: Id, event: Event) -> Result<(), Violation> {
-        let (old, is_fast) = (state.node(id), self.bounds.slow == 0);
+        let old = state.node(id);
+        let is_fast = self.bounds.slow == 0;
         let node = *self.steps.entry((old, event)).or_insert_with(|| {
             let mut node = Node::clone(&old);
             node.apply(event);
@@ -194,23 +211,27 @@ impl World {
             }
             if node == *old { old } else { self.nodes.share(node) }
         });
+
         state.nodes[id as usize] = node;
         if node != old && node.shard.is_primary() && !node.is_loading() {
             self.observe(state, node)?;
         }
+
         match event {
             Event::Copy(_) if is_fast && node.shard.may_confirm() => {
                 self.step(state, id, Event::Confirm)
             }
             Event::Receive(message, now) if is_fast && node != old => {
                 let Message::Status(from, status) = &*message else { return Ok(()) };
-                let is_request = matches!(status.role, Claim::Primary { .. })
+                let is_request = matches!(status.role, ReportedRole::Primary { .. })
                     && status.term == node.shard.saved().promised
                     && status.term == state.node(*from).shard.term()
                     && state.node(*from).shard.is_primary();
-                match self.outbox(state, id).0.filter(|_| is_request) {
-                    Some(reply) => self.step(state, *from, Event::Receive(reply, now)),
-                    None => Ok(()),
+                match self.outbox(state, id).0 {
+                    Some(reply) if is_request => {
+                        self.step(state, *from, Event::Receive(reply, now))
+                    }
+                    _ => Ok(()),
                 }
             }
             Event::Confirm if !node.shard.is_primary() => {
@@ -227,6 +248,7 @@ impl World {
             state.history = history;
             return Ok(());
         }
+
         let mut history = History::clone(&state.history);
         history.observe(&primary)?;
         state.history = self.histories.share(history);
@@ -234,16 +256,23 @@ impl World {
         Ok(())
     }
 
-    fn ask(&mut self, state: &mut State, voter: u8, it: Shared<Message>) -> Result<(), Violation> {
-        let Message::Ballot(ballot) = &*it else { unreachable!("voters get only ballots") };
-        let (next, answer) = self.verdict(state, voter, it);
+    fn ask(
+        &mut self,
+        state: &mut State,
+        voter: u8,
+        message: Shared<Message>,
+    ) -> Result<(), Violation> {
+        let Message::Ballot(ballot) = &*message else { unreachable!("voters get only ballots") };
+        let (next, answer) = self.verdict(state, voter, message);
         state.voters[voter as usize] = next;
+
         let id = ballot.term.primary;
         let is_survivor =
             self.bounds.is_in_shard(voter) && self.bounds.electorate == Electorate::Survivors;
         if answer.is_ok() && is_survivor && voter != id {
             self.step(state, voter, Event::EndCandidacy)?;
         }
+
         let node = state.node(id);
         match answer {
             Ok(()) if node.shard.saved().promised == Some(ballot.term) => {
@@ -251,11 +280,11 @@ impl World {
                 let Bounds { electorate, slow, .. } = self.bounds;
                 let is_plain = electorate == Electorate::Primaries(1)
                     && slow == 0
-                    && ballot.demand.quorum.is_none();
-                match is_plain && self.outbox(state, id).1.is_some() {
-                    true => self.step(state, id, Event::Win),
-                    false => Ok(()),
+                    && ballot.options.quorum.is_none();
+                if is_plain && self.outbox(state, id).1.is_some() {
+                    self.step(state, id, Event::Win)?;
                 }
+                Ok(())
             }
             Err(Some(refusal)) if node.life == Life::Running => {
                 self.step(state, id, Event::Receive(refusal, 0))
@@ -273,28 +302,35 @@ impl World {
             let answer =
                 electorate::vote(self.bounds.electorate, &mut voter, host.as_deref(), ballot);
             let answer = answer.map_err(|refusal| {
-                let lists = Message::Refusal(voter.lists.clone());
-                (refusal == Refusal::OldLists).then(|| self.messages.share(lists))
+                if refusal != VoteRefusal::OldConfig {
+                    return None;
+                }
+                Some(self.messages.share(Message::Refusal(voter.config.clone())))
             });
             (self.voters.share(voter), answer)
         })
     }
 
     pub fn outbox(&mut self, state: &State, id: Id) -> Outbox {
-        let (node, now) = (state.node(id), state.now.into());
+        let node = state.node(id);
+        let now = state.now.into();
         *self.outboxes.entry((node, state.now)).or_insert_with(|| {
             let mut status = node.shard.status(now, self.bounds.lease_ticks());
-            if let Some(Status { role: Claim::Primary { commit, .. }, .. }) = &mut status {
+            if let Some(MemberStatus { role: ReportedRole::Primary { commit, .. }, .. }) =
+                &mut status
+            {
                 // A replica needs the commit point only after it has dropped its data.
                 commit.take_if(|_| self.bounds.slow == 0 && self.bounds.budget.syncs == 0);
             }
-            let status = status.map(|it| Message::Status(id, it));
-            let ballot = node.shard.ballot(now).map(Message::Ballot);
-            (status.map(|it| self.messages.share(it)), ballot.map(|it| self.messages.share(it)))
+
+            let status = status.map(|status| self.messages.share(Message::Status(id, status)));
+            let ballot = node.shard.ballot(now);
+            let ballot = ballot.map(|ballot| self.messages.share(Message::Ballot(ballot)));
+            (status, ballot)
         })
     }
 
-    /// The primary of a replica, and the confirmation of the replica's whole log.
+    /// Returns a replica's primary, and the message that acknowledges the replica's whole log.
     pub fn confirmation(&mut self, node: &Node) -> (Id, Shared<Message>) {
         let term: Term<Id> = node.shard.term().unwrap();
         (term.primary, self.messages.share(Message::Confirmation(node.id, term, node.log.len())))

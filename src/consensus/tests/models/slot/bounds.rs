@@ -1,8 +1,9 @@
-//! What may happen in a search. `src/guide/testing.md` explains the words.
+//! The bounds within which the model checker explores. `src/guide/testing.md` explains their
+//! syntax.
 
 use super::Id;
 
-/// The cases by name. Each must hold.
+/// Named bounds, all of which must pass.
 pub const CASES: &[(&str, &str)] = &[
     ("members-2", "shards=2 members=all moves=2 faults=2 whole empty"),
     ("members-3", "shards=3 members=all moves=2 faults=1 whole"),
@@ -50,7 +51,7 @@ pub const CASES: &[(&str, &str)] = &[
     ("foreign-plain", "shards=3 foreign=2 moves=1 faults=1 whole keys"),
 ];
 
-/// The things that a search tries only if its bounds name them.
+/// Behavior that is explored only if the bounds name it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extra {
     Whole,
@@ -84,7 +85,7 @@ const EXTRAS: &[(&str, Extra)] = &[
     ("leftovers", Extra::Leftovers),
 ];
 
-/// How often each kind of step may still happen.
+/// How many more times each kind of step may happen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Budget {
     pub moves: u8,
@@ -98,7 +99,7 @@ pub struct Budget {
 pub struct Bounds {
     pub shards: Id,
     pub budget: Budget,
-    /// A bit for each shard with members.
+    /// One bit for each shard in quorum mode.
     members: u8,
     /// A bit for each shard whose first primary is foreign.
     foreign: u8,
@@ -107,7 +108,7 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    /// `text` is the name of a case, or has the form of its bounds.
+    /// `text` is either the name of a case, or bounds in the same syntax as in [`CASES`].
     pub fn parse(text: &str) -> Bounds {
         let case = CASES.iter().find(|(name, _)| *name == text);
         let mut bounds = Bounds::default();
@@ -116,12 +117,12 @@ impl Bounds {
                 Some((name, value)) => bounds.set(name, value),
                 None => {
                     let extra = EXTRAS.iter().find(|(name, _)| *name == word);
-                    bounds.extras |=
-                        1 << extra.unwrap_or_else(|| panic!("unknown: {word}")).1 as u8;
+                    let &(_, extra) = extra.unwrap_or_else(|| panic!("unknown: {word}"));
+                    bounds.extras |= 1 << extra as u8;
                 }
             }
         }
-        assert!((2..=3).contains(&bounds.shards), "a search has two or three shards");
+        assert!((2..=3).contains(&bounds.shards), "the model has two or three shards");
         bounds
     }
 

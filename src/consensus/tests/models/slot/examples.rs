@@ -1,18 +1,19 @@
-//! What the search cannot show, because all its slots move together: ranges, their cost, and
-//! answers that are withheld or refused.
+//! Example tests for what the model checker cannot show, because all of its slots move together:
+//! ranges, their cost, and answers that are withheld or refused.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use redis_rust_consensus::slot_map::{
-    Command, Context, Peer, Ranges, Reason, Refusal, Route, Saved, SlotMap, Slots, Span,
+    PeerShard, RangeMap, RefusalReason, SavedSlotMap, ShardRoute, SlotCommand, SlotMap,
+    SlotMapContext, SlotRefusal, SlotSpan, Slots,
 };
 
 use super::Id;
 use crate::shared::fingerprint;
 
 fn slots(first: u16, last: u16) -> Slots {
-    Span::new(first, last).unwrap().into()
+    SlotSpan::new(first, last).unwrap().into()
 }
 
 /// A primary of shard 0 or 1, whose entries are committed at once. Shard 2 has failed.
@@ -21,13 +22,13 @@ struct Primary {
     occupied: Slots,
     has_lease: bool,
     is_cluster_up: bool,
-    /// The number of slots in which the map has looked for keys.
+    /// The number of slots that the map has checked for keys.
     looks: Cell<usize>,
 }
 
 impl Primary {
     fn new(shard: Id) -> Primary {
-        let map = SlotMap::start(shard, &Saved::default());
+        let map = SlotMap::start(shard, &SavedSlotMap::default());
         let mut primary = Primary {
             map,
             occupied: Slots::default(),
@@ -39,13 +40,16 @@ impl Primary {
         primary
     }
 
-    fn call<R>(&mut self, call: impl FnOnce(&mut SlotMap<Id>, &Context<'_, Id>) -> R) -> R {
-        let occupied = |span: Span| {
+    fn call<R>(&mut self, call: impl FnOnce(&mut SlotMap<Id>, &SlotMapContext<'_, Id>) -> R) -> R {
+        let occupied = |span: SlotSpan| {
             self.looks.set(self.looks.get() + usize::from(span.last() - span.first()) + 1);
             self.occupied.within(&span.into())
         };
-        let cx = Context {
-            peers: &BTreeMap::from([(1 - self.map.shard(), Peer::Working), (2, Peer::Unavailable)]),
+        let cx = SlotMapContext {
+            peers: &BTreeMap::from([
+                (1 - self.map.shard(), PeerShard::Working),
+                (2, PeerShard::Unavailable),
+            ]),
             occupied: &occupied,
             has_lease: self.has_lease,
             is_cluster_up: self.is_cluster_up,
@@ -54,18 +58,22 @@ impl Primary {
             others_epoch: 0,
         };
         let result = call(&mut self.map, &cx);
-        self.map.take_output().entries.iter().for_each(|entry| self.map.on_commit(entry));
+
+        for entry in self.map.take_output().entries {
+            self.map.on_commit(&entry);
+        }
         self.map.check();
         result
     }
 
-    fn execute(&mut self, command: Command<Id>, slots: &Slots) -> Result<(), Refusal> {
+    fn execute(&mut self, command: SlotCommand<Id>, slots: &Slots) -> Result<(), SlotRefusal> {
         self.call(|map, cx| map.execute(command, slots, cx))
     }
 
     /// Asks the other primary all open questions, and acts on the answers.
     fn ask(&mut self, other: &mut Primary) {
-        let (me, peer) = (self.map.shard(), other.map.shard());
+        let me = self.map.shard();
+        let peer = other.map.shard();
         self.map.on_gossip(&other.map.gossip(&Slots::all()));
         if let Some(questions) = self.call(|map, cx| map.questions(&Slots::all(), cx)).get(&peer) {
             let answers = other.call(|map, cx| map.on_questions(me, questions, cx));
@@ -75,15 +83,16 @@ impl Primary {
         self.call(|map, cx| map.on_trimmed(&Slots::all(), cx));
     }
 
-    fn routed(&self, route: Route<Id>) -> Slots {
-        self.map.statuses(&Slots::all()).select(|it| it.route == route)
+    fn routed(&self, route: ShardRoute<Id>) -> Slots {
+        self.map.statuses(&Slots::all()).select(|status| status.route == route)
     }
 }
 
 /// The first primary serves all slots.
 fn cluster() -> (Primary, Primary) {
-    let (mut source, mut target) = (Primary::new(0), Primary::new(1));
-    source.execute(Command::AddSlots, &Slots::all()).unwrap();
+    let mut source = Primary::new(0);
+    let mut target = Primary::new(1);
+    source.execute(SlotCommand::AddSlots, &Slots::all()).unwrap();
     target.ask(&mut source);
     (source, target)
 }
@@ -94,28 +103,32 @@ fn ranges_behave_like_an_array() {
     let edges = [0, 1, 2, 3, 4, 5, 6, 16_381, 16_382, 16_383];
     let pick = |seed: (u32, u32), count: usize| fingerprint(&seed) as usize % count;
     for round in 0..200 {
-        let (mut ranges, mut array) = (Ranges::default(), [None; 10]);
+        let mut ranges = RangeMap::default();
+        let mut array = [None; 10];
         for step in (0..120).step_by(30) {
-            let mut change = Ranges::default();
+            let mut change = RangeMap::default();
             for at in (step..).step_by(3).take(1 + round as usize % 10) {
                 let first = pick((round, at), 10);
                 let (last, value) = (
                     9.min(first + pick((round, at + 1), 3)),
                     pick((round, at + 2), 2 + round as usize % 3 * 20),
                 );
-                change.set(Span::new(edges[first], edges[last]).unwrap(), value);
+                change.set(SlotSpan::new(edges[first], edges[last]).unwrap(), value);
                 array[first..=last].fill(Some(value));
             }
             ranges.set_all(&change);
             assert_eq!(edges.map(|slot| ranges.get(slot).copied()), array);
             assert_eq!(ranges.within(&change.select(|_| true)), change);
             let gaps = ranges.complement();
-            assert_eq!(edges.map(|slot| gaps.get(slot).is_some()), array.map(|it| it.is_none()));
-            let merged = Ranges::parse(ranges.iter().map(|(span, &value)| (span, value)));
+            assert_eq!(
+                edges.map(|slot| gaps.get(slot).is_some()),
+                array.map(|value| value.is_none())
+            );
+            let merged = RangeMap::parse(ranges.iter().map(|(span, &value)| (span, value)));
             assert_eq!(merged.as_ref(), Some(&ranges));
         }
     }
-    assert_eq!(Ranges::parse([(Span::ALL, 1), (Span::ALL, 2)]), None);
+    assert_eq!(RangeMap::parse([(SlotSpan::ALL, 1), (SlotSpan::ALL, 2)]), None);
 }
 
 #[test]
@@ -123,8 +136,8 @@ fn a_refusal_names_the_lowest_slot_and_changes_nothing() {
     let (mut source, _) = cluster();
     source.occupied = slots(70, 80);
     let before = source.map.clone();
-    let refusal = source.execute(Command::SetNode(1), &slots(0, 99));
-    assert_eq!(refusal, Err(Refusal { slot: 70, reason: Reason::HasKeys }));
+    let refusal = source.execute(SlotCommand::SetNode(1), &slots(0, 99));
+    assert_eq!(refusal, Err(SlotRefusal { slot: 70, reason: RefusalReason::HasKeys }));
     assert!(source.map.saved() == before.saved() && source.map.snapshot() == before.snapshot());
 }
 
@@ -132,39 +145,39 @@ fn a_refusal_names_the_lowest_slot_and_changes_nothing() {
 fn a_failed_atomic_move_returns_its_empty_slots_too() {
     let (mut source, mut target) = cluster();
     source.occupied = slots(10, 19);
-    source.execute(Command::Export(1), &slots(0, 99)).unwrap();
-    source.execute(Command::Give, &slots(0, 99)).unwrap();
+    source.execute(SlotCommand::Export(1), &slots(0, 99)).unwrap();
+    source.execute(SlotCommand::OfferTransfer, &slots(0, 99)).unwrap();
     target.ask(&mut source);
     source.ask(&mut target);
-    assert_eq!(source.routed(Route::Local), Slots::all());
-    assert_eq!(target.routed(Route::Local), Slots::default());
+    assert_eq!(source.routed(ShardRoute::Local), Slots::all());
+    assert_eq!(target.routed(ShardRoute::Local), Slots::default());
 }
 
 #[test]
 fn a_whole_move_needs_no_look_at_the_keys_of_the_source() {
     let (mut source, mut target) = cluster();
     let moved = slots(0, 4999);
-    source.execute(Command::Export(1), &moved).unwrap();
-    target.execute(Command::Import(0), &moved).unwrap();
-    source.execute(Command::Give, &moved).unwrap();
-    target.call(|map, cx| map.on_give(&moved, &source.map.gossip(&moved), cx));
-    assert_eq!(source.map.spared(), moved);
+    source.execute(SlotCommand::Export(1), &moved).unwrap();
+    target.execute(SlotCommand::Import(0), &moved).unwrap();
+    source.execute(SlotCommand::OfferTransfer, &moved).unwrap();
+    target.call(|map, cx| map.on_offer(&moved, &source.map.gossip(&moved), cx));
+    assert_eq!(source.map.offered_slots(), moved);
     source.ask(&mut target);
-    assert!(source.map.spared().is_empty() && target.map.has_stamp());
-    assert_eq!((target.routed(Route::Local), source.looks.get()), (moved, 0));
+    assert!(source.map.offered_slots().is_empty() && target.map.has_versioned_copy());
+    assert_eq!((target.routed(ShardRoute::Local), source.looks.get()), (moved, 0));
 }
 
 #[test]
 fn slots_that_move_one_by_one_form_one_range_again() {
     let (mut source, mut target) = cluster();
     for slot in (0..20).map(|slot| slots(slot, slot)) {
-        target.execute(Command::SetImporting(0), &slot).unwrap();
-        source.execute(Command::SetMigrating(1), &slot).unwrap();
-        source.execute(Command::SetNode(1), &slot).unwrap();
+        target.execute(SlotCommand::SetImporting(0), &slot).unwrap();
+        source.execute(SlotCommand::SetMigrating(1), &slot).unwrap();
+        source.execute(SlotCommand::SetNode(1), &slot).unwrap();
         target.ask(&mut source);
         source.ask(&mut target);
     }
-    assert_eq!(target.routed(Route::Local), slots(0, 19));
+    assert_eq!(target.routed(ShardRoute::Local), slots(0, 19));
     for map in [source.map, target.map] {
         assert_eq!(map.saved().map.versions.iter().count(), 2);
         assert_eq!(map.snapshot().records.iter().count(), 2);
@@ -172,25 +185,25 @@ fn slots_that_move_one_by_one_form_one_range_again() {
 }
 
 #[test]
-fn an_owner_refuses_a_demand_while_keys_are_left() {
+fn an_owner_refuses_a_transfer_request_while_keys_are_left() {
     let (mut source, mut target) = cluster();
     source.occupied = slots(1, 1);
-    target.execute(Command::SetImporting(0), &slots(0, 1)).unwrap();
-    let refusal = target.execute(Command::SetNode(1), &slots(0, 1));
-    assert_eq!(refusal, Err(Refusal { slot: 0, reason: Reason::AwaitsGive }));
-    let demands = target.call(|map, cx| map.demands(&slots(0, 1), cx));
-    let answers = source.call(|map, cx| map.on_questions(1, &demands[&0], cx));
+    target.execute(SlotCommand::SetImporting(0), &slots(0, 1)).unwrap();
+    let refusal = target.execute(SlotCommand::SetNode(1), &slots(0, 1));
+    assert_eq!(refusal, Err(SlotRefusal { slot: 0, reason: RefusalReason::AwaitsOffer }));
+    let transfer_requests = target.call(|map, cx| map.transfer_requests(&slots(0, 1), cx));
+    let answers = source.call(|map, cx| map.on_questions(1, &transfer_requests[&0], cx));
     assert_eq!(target.map.on_answers(0, &answers), slots(1, 1));
     target.ask(&mut source);
-    assert_eq!(target.execute(Command::SetNode(1), &slots(0, 0)), Ok(()));
-    assert_eq!(target.routed(Route::Local), slots(0, 0));
+    assert_eq!(target.execute(SlotCommand::SetNode(1), &slots(0, 0)), Ok(()));
+    assert_eq!(target.routed(ShardRoute::Local), slots(0, 0));
 }
 
 #[test]
 fn a_primary_without_a_lease_does_not_answer() {
     let (mut source, mut target) = cluster();
-    source.execute(Command::SetNode(1), &slots(7, 7)).unwrap();
-    for (has_lease, route) in [(false, Route::Waiting), (true, Route::Local)] {
+    source.execute(SlotCommand::SetNode(1), &slots(7, 7)).unwrap();
+    for (has_lease, route) in [(false, ShardRoute::Waiting), (true, ShardRoute::Local)] {
         source.has_lease = has_lease;
         target.ask(&mut source);
         assert_eq!(target.routed(route), slots(7, 7));
@@ -198,10 +211,10 @@ fn a_primary_without_a_lease_does_not_answer() {
 }
 
 #[test]
-fn a_search_skips_a_failed_shard_only_while_the_cluster_is_up() {
+fn recovery_skips_a_failed_shard_only_while_the_cluster_is_up() {
     let (mut source, mut target) = cluster();
-    source.execute(Command::SetNode(1), &slots(7, 7)).unwrap();
-    for (is_cluster_up, route) in [(false, Route::Waiting), (true, Route::Local)] {
+    source.execute(SlotCommand::SetNode(1), &slots(7, 7)).unwrap();
+    for (is_cluster_up, route) in [(false, ShardRoute::Waiting), (true, ShardRoute::Local)] {
         target.is_cluster_up = is_cluster_up;
         target.ask(&mut source);
         assert_eq!(target.routed(route), slots(7, 7));

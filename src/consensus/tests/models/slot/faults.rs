@@ -1,13 +1,13 @@
-//! Failovers, restarts, forces and lost shards.
+//! Failovers, restarts, forced assignments and lost shards.
 
-use redis_rust_consensus::slot_map::{Command, End, Keys, Leftovers};
+use redis_rust_consensus::slot_map::{CopyState, Leftovers, ShardEnd, SlotCommand};
 
 use super::Id;
 use super::bounds::{Bounds, Extra};
 use super::foreign::{new_epoch, note_new_epoch};
 use super::messages::Late;
-use super::node::{Event, Key, Log, News, only};
-use super::promises::{check_leftovers, note_fault};
+use super::node::{Announcement, Event, Key, Log, only};
+use super::properties::{check_leftovers, note_fault};
 use super::steps::{Stop, attempt};
 use super::world::{Link, REPLACED, Seat, State, World};
 use crate::shared::Shared;
@@ -15,11 +15,11 @@ use crate::shared::Shared;
 #[derive(Clone, Copy, Debug)]
 pub enum Fault {
     /// A replica with `log` and `map` wins. TAKEOVER is the case in which `map` is old.
-    FailOver { seat: Seat, log: Shared<Log>, map: News, runs_on: bool },
-    /// Some nodes without members restart at once, each from old data files.
+    FailOver { seat: Seat, log: Shared<Log>, map: Announcement, runs_on: bool },
+    /// Some nodes outside quorum mode restart simultaneously, each from outdated data files.
     Restart([Option<Shared<Log>>; 4]),
     /// A node with `map` wins. It has no log of this shard, but a stale key from its former shard.
-    Leftovers { seat: Seat, map: News, leftovers: Leftovers<Id> },
+    Leftovers { seat: Seat, map: Announcement, leftovers: Leftovers<Id> },
     /// SETSLOT NODE names the node itself.
     Force(Seat),
     /// All nodes of a shard are lost, and the others will forget them.
@@ -42,7 +42,8 @@ pub fn list(bounds: &Bounds, state: &State) -> Vec<Fault> {
         if bounds.allows(Extra::Leftovers) {
             add_leftovers(&mut faults, bounds, state, seat);
         }
-        if bounds.allows(Extra::Force) && node.known.is_some_and(|it| it.owner != node.shard) {
+        if bounds.allows(Extra::Force) && node.known.is_some_and(|known| known.owner != node.shard)
+        {
             faults.push(Fault::Force(seat));
         }
         let is_spare = !bounds.has_members(node.shard) || !may_have_newest_copy(state, seat);
@@ -56,7 +57,7 @@ pub fn list(bounds: &Bounds, state: &State) -> Vec<Fault> {
 /// Adds the ways in which a node from another shard becomes the primary at `seat`.
 fn add_leftovers(faults: &mut Vec<Fault>, bounds: &Bounds, state: &State, seat: Seat) {
     let has_members = bounds.has_members(seat as Id);
-    // Members elect a node without their log only while that log is empty.
+    // In quorum mode, a node without the shard's log can only win while that log is empty.
     if has_members && !is_unused(state, seat) {
         return;
     }
@@ -64,7 +65,7 @@ fn add_leftovers(faults: &mut Vec<Fault>, bounds: &Bounds, state: &State, seat: 
     let mut origins = vec![Leftovers::Abandoned];
     for (former, _) in state.leaders() {
         // With three shards, the slot may have left the former shard. The key is then importing,
-        // which ends the promise for members.
+        // which voids the guarantee of quorum mode.
         if former != seat && (!has_members || bounds.shards == 2) {
             origins.push(Leftovers::ReplicatedFrom(former as Id));
         }
@@ -79,7 +80,8 @@ fn add_leftovers(faults: &mut Vec<Fault>, bounds: &Bounds, state: &State, seat: 
 
 /// Whether the shard at `seat` has never had anything to do with the slot.
 fn is_unused(state: &State, seat: Seat) -> bool {
-    let is_named = |map: &News| only(&map.versions).is_some_and(|it| it.owner == seat as Id);
+    let is_named =
+        |map: &Announcement| only(&map.versions).is_some_and(|version| version.owner == seat as Id);
     let has_empty_log = state.logs[seat].iter().all(|log| log.record == Log::EMPTY.record);
     let is_target = state.leaders().any(|(_, node)| {
         node.log.record.migrating_to() == Some(seat as Id)
@@ -88,15 +90,17 @@ fn is_unused(state: &State, seat: Seat) -> bool {
     has_empty_log && !is_target && !state.sent.iter().any(is_named)
 }
 
-/// The promise for members needs the shard that has the newest stamp, and one that imports.
+/// Whether the guarantee of quorum mode may depend on this shard, because it has the newest
+/// versioned copy or is importing.
 pub fn may_have_newest_copy(state: &State, seat: Seat) -> bool {
-    let stamps = |seat: Seat| state.logs[seat].iter().map(|log| log.record.stamp());
-    let is_importing = |log: &Shared<Log>| matches!(log.record.keys, Keys::Importing { .. });
+    let versions = |seat: Seat| state.logs[seat].iter().map(|log| log.record.last_served_version());
+    let is_importing = |log: &Shared<Log>| matches!(log.record.keys, CopyState::Importing { .. });
     state.logs[seat].iter().any(is_importing)
-        || state.leaders().all(|(other, _)| stamps(other).min() <= stamps(seat).max())
+        || state.leaders().all(|(other, _)| versions(other).min() <= versions(seat).max())
 }
 
-/// A restarted primary with members must win again, which is a failover.
+/// Every combination of restarts outside quorum mode. In quorum mode, a restarted primary must win
+/// an election again, which is modeled as a failover.
 fn restarts(bounds: &Bounds, state: &State) -> Vec<Fault> {
     let mut groups = vec![[None; 4]];
     for (seat, node) in state.primaries().filter(|(_, node)| !bounds.has_members(node.shard)) {
@@ -119,12 +123,13 @@ pub fn perform(world: &mut World, state: &mut State, fault: Fault) -> Result<(),
         Fault::FailOver { seat, log, map, runs_on } => {
             vacate(world, state, seat, runs_on)?;
             let last = only(&map.versions).max(log.record.version);
-            let mut term = state.node(seat).term.max(last.map_or(0, |it| it.epoch)) + 1;
+            let mut term = state.node(seat).term.max(last.map_or(0, |last| last.epoch)) + 1;
             if world.bounds.is_mixed() {
                 let epoch = new_epoch(state).max(term as u8);
                 world.apply(state, seat, Event::SetEpoch(epoch))?;
                 term = epoch.into();
             }
+
             let nonce = nonce(&world.bounds, state);
             state.history.elections = 2.min(state.history.elections + 1);
             world.apply(state, seat, Event::Win { map, log, term, nonce })?;
@@ -140,7 +145,7 @@ pub fn perform(world: &mut World, state: &mut State, fault: Fault) -> Result<(),
             state.history.elections = 2;
             let win = |key| Event::WinWithLeftovers { map, key, leftovers, term };
 
-            // No promise relies on a leftover, so the fault excuses as much as one without it.
+            // No guarantee relies on a leftover, so this excuses as much as a fault without one.
             let mut without_key = *state;
             world.apply(&mut without_key, seat, win(Key::Absent))?;
             note_fault(&world.bounds, &mut without_key, seat as Id);
@@ -152,33 +157,37 @@ pub fn perform(world: &mut World, state: &mut State, fault: Fault) -> Result<(),
         Fault::Restart(logs) => restart(world, state, logs)?,
         Fault::Force(seat) => {
             world.apply(state, seat, Event::Disconnect)?;
-            attempt(world, state, seat, Event::Execute(Command::SetNode(seat as Id)))?;
+            attempt(world, state, seat, Event::Execute(SlotCommand::SetNode(seat as Id)))?;
         }
         Fault::Forget(seat) => {
             state.nodes[seat] = None;
-            world.end(state, seat, End::Forgotten);
+            world.end(state, seat, ShardEnd::Forgotten);
             note_fault(&world.bounds, state, seat as Id);
         }
     }
     Ok(())
 }
 
-/// Only a late message can reach a later process. Otherwise equal nonces keep the states few.
+/// Only a delayed message can reach a later process. Without those, using the same nonce everywhere
+/// keeps the state space small.
 fn nonce(bounds: &Bounds, state: &State) -> u8 {
     if bounds.allows(Extra::Late) { state.budget.faults + 1 } else { 0 }
 }
 
-/// Makes room for a new process at `seat`. The old process ends, or runs on with its connections.
+/// Makes room for a new process at `seat`. The old process either exits, or keeps running with its
+/// connections.
 fn vacate(world: &mut World, state: &mut State, seat: Seat, runs_on: bool) -> Result<(), Stop> {
     // The answer was true only for the log of the old process.
     let has_answered = matches!(state.late, Some(Late::Answer { from, .. }) if from == seat as Id);
     state.history.is_excused |= has_answered && !world.bounds.has_members(seat as Id);
-    let heir = if runs_on { Link::From(REPLACED) } else { Link::Closed };
+
+    let new_link = if runs_on { Link::From(REPLACED) } else { Link::Closed };
     for link in state.links.iter_mut().filter(|link| **link == Link::From(seat)) {
-        *link = heir;
+        *link = new_link;
     }
     if runs_on {
-        (state.nodes[REPLACED], state.links[REPLACED]) = (state.nodes[seat], state.links[seat]);
+        state.nodes[REPLACED] = state.nodes[seat];
+        state.links[REPLACED] = state.links[seat];
         if world.bounds.has_members(seat as Id) {
             world.apply(state, REPLACED, Event::LoseLease)?;
         }
@@ -200,6 +209,9 @@ fn restart(
         vacate(world, state, seat, false)?;
         world.apply(state, seat, Event::Restart { log, nonce: nonce(&world.bounds, state) })?;
     }
-    shards.into_iter().for_each(|shard| note_fault(&world.bounds, state, shard));
+
+    for shard in shards {
+        note_fault(&world.bounds, state, shard);
+    }
     Ok(())
 }

@@ -1,10 +1,10 @@
-//! Questions and answers on their way.
+//! The delivery of questions and answers.
 
-use redis_rust_consensus::slot_map::Answer;
+use redis_rust_consensus::slot_map::SlotAnswer;
 
 use super::Id;
 use super::node::{Answers, Event, Heartbeat, Questions, only};
-use super::promises::{Violation, has_copy};
+use super::properties::{Violation, has_copy};
 use super::world::{REPLACED, Seat, State, World};
 
 #[derive(Clone, Copy, Debug)]
@@ -14,7 +14,7 @@ pub struct Ask {
     pub has_other_keys: bool,
 }
 
-/// The one message of a history that is late. It may reach a later process.
+/// The one delayed message that a run may have. It can reach a process that started later.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Late {
     Question { from: Id, to: Id, questions: Questions },
@@ -28,15 +28,16 @@ fn questions(state: &State, ask: Ask) -> Questions {
     state.node(ask.from).questions[to].expect("the node has a question")
 }
 
-/// Returns `None` if the question has made a replaced primary step down.
+/// Delivers a question. Returns `None` if that has made a replaced primary step down.
 fn answer(world: &mut World, state: &mut State, ask: Ask) -> Result<Option<Answers>, Violation> {
-    let (from, questions) = (state.node(ask.from).shard, questions(state, ask));
+    let from = state.node(ask.from).shard;
+    let questions = questions(state, ask);
     let event = Event::Questions { from, questions, has_other_keys: ask.has_other_keys };
     let answers = world.apply(state, ask.to, event)?.answers;
     Ok(state.nodes[ask.to].and(answers))
 }
 
-/// The question and the answer arrive at once.
+/// Delivers a question and its answer immediately.
 pub fn ask(world: &mut World, state: &mut State, ask: Ask) -> Result<(), Violation> {
     let from = state.node(ask.to).shard;
     let Some(answers) = answer(world, state, ask)? else { return Ok(()) };
@@ -47,25 +48,28 @@ pub fn ask(world: &mut World, state: &mut State, ask: Ask) -> Result<(), Violati
     Ok(())
 }
 
-/// Whether the answer of a replaced primary of `shard` may lose the key.
+/// Whether an answer from a replaced primary of `shard` can cause the key to be lost.
 fn is_misleading(state: &State, asker: Seat, shard: Id, answers: Answers) -> bool {
     match only(&answers.body) {
-        Some(Answer::Found { stamp, wants_slot }) => {
-            let is_older = state.nodes[asker].is_some_and(|it| stamp < it.log.record.stamp());
+        Some(SlotAnswer::Found { last_served_version: served, wants_slot }) => {
+            let is_older = state.nodes[asker]
+                .is_some_and(|node| served < node.log.record.last_served_version());
             (!wants_slot || is_older) && state.has_key(shard.into())
         }
-        Some(Answer::Delete | Answer::Split) => !has_copy(state),
+        Some(SlotAnswer::Delete | SlotAnswer::Split) => !has_copy(state),
         _ => false,
     }
 }
 
 pub fn hold_question(state: &mut State, ask: Ask) {
-    let (from, to) = (state.node(ask.from).shard, state.node(ask.to).shard);
+    let from = state.node(ask.from).shard;
+    let to = state.node(ask.to).shard;
     state.late = Some(Late::Question { from, to, questions: questions(state, ask) });
 }
 
 pub fn hold_answer(world: &mut World, state: &mut State, ask: Ask) -> Result<(), Violation> {
-    let (from, to) = (state.node(ask.to).shard, state.node(ask.from).shard);
+    let from = state.node(ask.to).shard;
+    let to = state.node(ask.from).shard;
     state.late = answer(world, state, ask)?.map(|answers| Late::Answer { from, to, answers });
     state.history.is_excused |= ask.to == REPLACED && !world.bounds.has_members(from);
     Ok(())
@@ -90,7 +94,7 @@ pub fn deliver_late(world: &mut World, state: &mut State) -> Result<(), Violatio
     Ok(())
 }
 
-/// Hands a message to the newest primary of a shard, if the shard still has one.
+/// Delivers a message to the newest primary of a shard, if the shard still has one.
 fn deliver(
     world: &mut World,
     state: &mut State,

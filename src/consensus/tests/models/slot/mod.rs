@@ -1,35 +1,35 @@
-//! An exhaustive search over the real state machine of `src/consensus/slot_map`. The search tries
-//! all orders of moves, messages and faults within some [bounds](bounds::Bounds), for one slot with
-//! one watched key. `promises.rs` has the properties. `src/guide/testing.md` says how to run larger
-//! bounds.
+//! A model checker for `src/consensus/slot_map`. It runs the real state machine through every
+//! interleaving of migrations, messages and faults within given [bounds](bounds::Bounds), for one
+//! slot with one watched key. The properties are in `properties.rs`. `src/guide/testing.md`
+//! explains how to run larger bounds.
 //!
-//! This program needs only the standard library, so `rustc --test` builds it in seconds.
+//! # Assumptions
 //!
-//! # What the search assumes
-//!
-//! - A shard is its primary, and the logs that a successor may have. With members, that is the
-//!   committed log or a later one, and a replaced primary has no lease (see `tests/models/shard`).
-//!   Without members, it is any log that the shard ever had, and a replaced primary may run on.
-//! - There are no voters. A winner knows any one version that was ever announced. This covers each
-//!   set of voters, whatever they have forgotten.
-//! - An announced version reaches a node at any time, or never. A node acts on an answer at any
-//!   later time. A connection breaks at either end.
-//! - A question and its answer arrive at once, but for one `late` message.
-//! - A node saves nodes.conf at once. With `unsaved`, it saves only when it must.
+//! - A shard consists of its primary and the set of logs that a successor might have. In quorum
+//!   mode, these are the committed log and later ones, and a replaced primary has no lease (which
+//!   `tests/models/shard` checks). Otherwise they are all logs that the shard has ever had, and a
+//!   replaced primary may keep running.
+//! - There are no voters. Instead, a winner knows any one version that was ever announced, which
+//!   covers every set of voters, whatever they may have forgotten.
+//! - An announced version reaches a node at any time or never. A node may act on an answer at any
+//!   later time. A connection can break at either end.
+//! - A question and its answer arrive immediately, except for one `late` message.
+//! - A node saves nodes.conf immediately. With `unsaved`, it saves only when it must.
 //! - A winner knows the same shards as its predecessor.
-//! - Each new config epoch is greater than all others. Foreign nodes send no UPDATE.
-//! - With foreign nodes and after most commands, fewer promises hold: see `History` and its uses.
-//! - Two states with the same fingerprint of 64 bits are the same.
+//! - Every new config epoch is higher than all others. Foreign nodes send no UPDATE.
+//! - With foreign nodes, and after most operator commands, fewer guarantees hold; see `History` and
+//!   its uses.
+//! - Two states with the same 64-bit fingerprint are equal.
 
 mod bounds;
+mod checker;
 mod examples;
 mod faults;
 mod foreign;
 mod messages;
 mod node;
 mod operator;
-mod promises;
-mod search;
+mod properties;
 mod steps;
 mod tool;
 mod world;
@@ -38,39 +38,48 @@ use std::env;
 use std::time::Instant;
 
 use bounds::CASES;
-use search::Search;
+use checker::ModelChecker;
 
-/// Names a shard.
+/// Identifies a shard.
 type Id = u8;
 
 fn exhaust(bounds: &str) {
     let began = Instant::now();
-    let states = Search::new(bounds).exhaust();
+    let states = ModelChecker::new(bounds).exhaust();
     println!("| {bounds} | {states} states | {:.1} s |", began.elapsed().as_secs_f64());
 }
 
-/// `BOUNDS` is `all`, or has cases or bounds, separated by commas.
+/// Checks the environment variable `BOUNDS`, which is either `all` or a comma-separated list of
+/// case names or bounds.
 #[test]
 fn chosen_bounds() {
     match env::var("BOUNDS").as_deref().unwrap_or("plain-keys") {
-        "all" => CASES.iter().for_each(|(name, _)| exhaust(name)),
-        chosen => chosen.split(',').for_each(exhaust),
+        "all" => {
+            for (name, _) in CASES {
+                exhaust(name);
+            }
+        }
+        chosen => {
+            for bounds in chosen.split(',') {
+                exhaust(bounds);
+            }
+        }
     }
 }
 
 #[test]
-fn shards_with_members_lose_no_write() {
+fn shards_in_quorum_mode_lose_no_write() {
     exhaust("shards=2 members=all moves=2 faults=1 whole keys empty linger");
     exhaust("shards=2 members=all moves=1 faults=1 whole lazy late");
 }
 
 #[test]
-fn shards_without_members_keep_the_last_copy() {
+fn shards_outside_quorum_mode_keep_the_last_copy() {
     exhaust("plain-2");
 }
 
 #[test]
-fn shards_with_and_without_members_work_together() {
+fn shards_in_and_outside_quorum_mode_work_together() {
     exhaust("shards=2 members=1 moves=1 faults=1 whole keys");
 }
 

@@ -1,6 +1,8 @@
-//! What the rules, the network and the migrations do in one step.
+//! The steps that the rules, the network and migrations can take.
 
-use redis_rust_consensus::slot_map::{Command, End, Keys, Migration, Peer, Question, Route};
+use redis_rust_consensus::slot_map::{
+    CopyState, MigrationRole, PeerShard, ShardEnd, ShardRoute, SlotCommand, SlotQuestion,
+};
 
 use super::Id;
 use super::bounds::{Bounds, Extra};
@@ -8,38 +10,38 @@ use super::faults::{self, Fault};
 use super::foreign::{self, Mixed};
 use super::messages::{self, Ask};
 use super::node::{Event, Key, Node, only};
-use super::operator::{self, Order};
-use super::promises::{self, Violation};
+use super::operator::{self, OperatorAction};
+use super::properties::{self, Violation};
 use super::tool::{self, Repair};
 use super::world::{Link, REPLACED, Seat, State, World};
 
-/// The first seat names the node that acts.
+/// One transition of the model. The first seat is the node that acts.
 #[derive(Clone, Copy, Debug)]
 pub enum Step {
     At(Seat, Event),
     Commit(Seat),
     /// The replaced primary learns of its successor.
     Retire,
-    /// The question and the answer arrive at once. The node acts on the answer in a later step.
+    /// A question and its answer arrive immediately. The node acts on the answer in a later step.
     Ask(Ask),
-    /// The network holds a question back.
+    /// The network delays a question.
     HoldQuestion(Ask),
-    /// The network holds an answer back.
+    /// The network delays an answer.
     HoldAnswer(Ask),
     DeliverLate,
-    /// A search goes on without the shards that have not answered.
+    /// Ownership recovery continues without the shards that have not answered.
     Skip(Seat),
     /// All keys of an atomic migration arrive, and the source pauses writes.
     Copy(Seat, Seat),
     /// SETSLOT IMPORTING and SETSLOT MIGRATING.
     Open(Seat, Seat),
-    /// With members, the fence of MIGRATE makes this one step.
+    /// MIGRATE moves the key. In quorum mode, its fence makes this a single step.
     Migrate(Seat, Seat),
-    /// A client deletes the key, and SETSLOT NODE gives the slot away.
-    GiveEmptied(Seat, Seat),
+    /// A client deletes the key, and SETSLOT NODE offers the slot to another shard.
+    OfferEmptied(Seat, Seat),
     Join(Seat, Seat),
     Fault(Fault),
-    Order(Seat, Order),
+    OperatorAction(Seat, OperatorAction),
     Repair(Seat, Repair),
     Mixed(Mixed),
 }
@@ -56,10 +58,10 @@ impl From<Violation> for Stop {
     }
 }
 
-/// The steps that a state allows.
+/// The steps that are possible in a state.
 #[derive(Default)]
 pub struct Steps {
-    /// Each of these happens some time. A state is at rest if none of them changes it.
+    /// Steps that must eventually happen. A state is at rest if none of them changes it.
     pub due: Vec<Step>,
     pub optional: Vec<Step>,
 }
@@ -70,19 +72,22 @@ impl Steps {
         for seat in 0..4 {
             let Some(node) = state.nodes[seat] else { continue };
             steps.add_news(state, seat, &node);
-            if node.setting.has_lease {
+            if node.env.has_lease {
                 steps.due.push(Step::At(seat, Event::Advance));
             }
-            if node.is_primary && node.setting.has_lease {
+            if node.is_primary && node.env.has_lease {
                 steps.add_duties(bounds, state, seat);
                 steps.add_link_events(state, seat, &node);
                 steps.add_moves(bounds, state, seat);
             }
         }
+
         if state.budget.commands > 0 {
             for (seat, _) in state.leaders() {
-                let orders = operator::list(bounds, state, seat);
-                steps.optional.extend(orders.into_iter().map(|order| Step::Order(seat, order)));
+                let actions = operator::list(bounds, state, seat);
+                steps
+                    .optional
+                    .extend(actions.into_iter().map(|action| Step::OperatorAction(seat, action)));
             }
         }
         if state.budget.repairs > 0 {
@@ -94,6 +99,7 @@ impl Steps {
         if bounds.is_mixed() {
             foreign::add_steps(&mut steps, bounds, state);
         }
+
         if state.late.is_some_and(|late| late != messages::Late::Delivered) {
             steps.optional.push(Step::DeliverLate);
         }
@@ -110,16 +116,17 @@ impl Steps {
         for &news in state.sent.iter() {
             let version = only(&news.versions);
             if version > node.known {
-                // Heartbeats repeat only what some node still has.
+                // Heartbeats only repeat a version that some node still has.
                 let is_due = state.nodes.iter().flatten().any(|other| other.known == version);
                 let steps = if is_due { &mut self.due } else { &mut self.optional };
                 steps.push(Step::At(seat, Event::Hear(news)));
             }
         }
+
         let events = (0..3).filter_map(|shard| operator::news_about(state, seat, shard));
         self.due.extend(events.map(|event| Step::At(seat, event)));
         if node.has_view() {
-            let claimants = state.leaders().filter(|(it, other)| *it != seat && other.claims);
+            let claimants = state.leaders().filter(|(at, other)| *at != seat && other.claims);
             self.due.extend(claimants.map(|(_, other)| Step::At(seat, Event::Claim(other.shard))));
         }
     }
@@ -129,12 +136,14 @@ impl Steps {
         if !node.is_committed() {
             self.due.push(Step::Commit(from));
         }
-        if node.log.record.keys == Keys::Discarded && !node.is_arriving() {
+        if node.log.record.keys == CopyState::Discarded && !node.is_arriving() {
             self.due.push(Step::At(from, Event::Trim));
         }
-        if node.questions.iter().flatten().any(|it| only(&it.body) == Some(Question::Search)) {
+        let mut bodies = node.questions.iter().flatten().map(|questions| only(&questions.body));
+        if bodies.any(|question| question == Some(SlotQuestion::FindCopy)) {
             self.optional.push(Step::Skip(from));
         }
+
         for (to, peer) in state.primaries() {
             if node.questions[Seat::from(peer.shard)].is_some() {
                 let ask = Ask { from, to, has_other_keys: false };
@@ -151,19 +160,19 @@ impl Steps {
 
     fn add_link_events(&mut self, state: &State, seat: Seat, node: &Node) {
         let disconnect = Step::At(seat, Event::Disconnect);
-        if let Some(Migration::Export(to)) = node.migration {
+        if let Some(MigrationRole::Export(to)) = node.migration {
             if state.foreign[Seat::from(to)].is_some() && node.knows_as_foreign(to) {
                 self.due.push(disconnect);
             } else {
-                self.due.push(Step::At(seat, Event::Execute(Command::Give)));
+                self.due.push(Step::At(seat, Event::Execute(SlotCommand::OfferTransfer)));
                 self.optional.push(disconnect);
             }
         } else if node.is_arriving() {
             match state.links[seat] {
                 Link::Closed => self.due.push(disconnect),
                 Link::From(_) => self.optional.push(disconnect),
-                Link::Gave(give) => {
-                    self.due.push(Step::At(seat, Event::Give(give)));
+                Link::Offered(offer) => {
+                    self.due.push(Step::At(seat, Event::Offer(offer)));
                     self.optional.push(disconnect);
                 }
             }
@@ -172,25 +181,28 @@ impl Steps {
 
     fn add_moves(&mut self, bounds: &Bounds, state: &State, seat: Seat) {
         let node = state.node(seat);
-        if let Route::Migrating { to } = node.route
+        if let ShardRoute::Migrating { to } = node.route
             && !node.has_key()
         {
-            self.optional.push(Step::At(seat, Event::Execute(Command::SetNode(to))));
+            self.optional.push(Step::At(seat, Event::Execute(SlotCommand::SetNode(to))));
         }
-        let may_move = state.budget.moves > 0 && node.is_serving() && node.route == Route::Local;
+
+        let may_move =
+            state.budget.moves > 0 && node.is_serving() && node.route == ShardRoute::Local;
         let may_move =
             may_move && (bounds.budget.repairs == 0 || tool::nodes_agree(state, node.shard));
         let may_leave = bounds.allows(Extra::Leave) && may_leave(bounds, state, &node);
+
         for (to, peer) in state.primaries().filter(|(_, peer)| peer.shard != node.shard) {
-            let is_known = node.setting.peers.get(&peer.shard) == Some(&Peer::Working);
-            let is_ready = is_known && peer.is_committed() && peer.setting.has_lease;
+            let is_known = node.env.peers.get(&peer.shard) == Some(&PeerShard::Working);
+            let is_ready = is_known && peer.is_committed() && peer.env.has_lease;
             let mut add = |is_possible: bool, step| {
                 if is_ready && is_possible {
                     self.optional.push(step);
                 }
             };
-            let is_open = node.route == Route::Migrating { to: peer.shard }
-                && matches!(peer.route, Route::Importing { .. });
+            let is_open = node.route == ShardRoute::Migrating { to: peer.shard }
+                && matches!(peer.route, ShardRoute::Importing { .. });
             add(is_open && node.is_serving() && node.has_key(), Step::Migrate(seat, to));
             add(may_move && bounds.allows(Extra::Whole), Step::Copy(seat, to));
             add(
@@ -199,20 +211,20 @@ impl Steps {
             );
             add(
                 may_move && bounds.allows(Extra::Empty) && to != REPLACED,
-                Step::GiveEmptied(seat, to),
+                Step::OfferEmptied(seat, to),
             );
             add(may_leave, Step::Join(seat, to));
         }
     }
 }
 
-/// One shard may end, after a move has begun.
+/// At most one shard may dissolve, and only after a migration has started.
 fn may_leave(bounds: &Bounds, state: &State, node: &Node) -> bool {
     let is_calm = state.nodes[REPLACED].is_none() && state.ended == [None; 3];
     is_calm && state.budget.moves < bounds.budget.moves && !node.is_importing()
 }
 
-/// The checked state after a step.
+/// Performs a step, and returns the resulting state after checking it.
 pub fn take(world: &mut World, before: &State, step: Step) -> Result<State, Stop> {
     let mut state = *before;
     perform(world, &mut state, step)?;
@@ -220,7 +232,7 @@ pub fn take(world: &mut World, before: &State, step: Step) -> Result<State, Stop
         return Err(Stop::Impossible);
     }
     world.normalize(&mut state);
-    promises::check(world, &mut state)?;
+    properties::check(world, &mut state)?;
     Ok(state)
 }
 
@@ -233,36 +245,38 @@ fn perform(world: &mut World, state: &mut State, step: Step) -> Result<(), Stop>
         Step::HoldQuestion(ask) => messages::hold_question(state, ask),
         Step::HoldAnswer(ask) => messages::hold_answer(world, state, ask)?,
         Step::DeliverLate => messages::deliver_late(world, state)?,
-        Step::Order(seat, order) => operator::perform(world, state, seat, order)?,
+        Step::OperatorAction(seat, action) => operator::perform(world, state, seat, action)?,
         Step::Repair(seat, repair) => tool::perform(world, state, seat, repair)?,
         Step::Mixed(step) => foreign::perform(world, state, step)?,
         Step::Skip(seat) => skip(world, state, seat)?,
         Step::Copy(from, to) => copy(world, state, from, to)?,
         Step::Open(from, to) => {
             state.budget.moves -= 1;
-            execute(world, state, to, Command::SetImporting(state.node(from).shard))?;
-            execute(world, state, from, Command::SetMigrating(state.node(to).shard))?;
+            execute(world, state, to, SlotCommand::SetImporting(state.node(from).shard))?;
+            execute(world, state, from, SlotCommand::SetMigrating(state.node(to).shard))?;
         }
         Step::Migrate(from, to) => migrate(world, state, from, to)?,
-        Step::GiveEmptied(from, to) => {
+        Step::OfferEmptied(from, to) => {
             state.budget.moves -= 1;
             delete_key(world, state, from)?;
-            attempt(world, state, from, Event::Execute(Command::SetNode(to as Id)))?;
+            attempt(world, state, from, Event::Execute(SlotCommand::SetNode(to as Id)))?;
         }
         Step::Join(seat, other) => {
-            if state.node(seat).has_view() && state.node(seat).log.record.stamp().is_some() {
+            if state.node(seat).has_view()
+                && state.node(seat).log.record.last_served_version().is_some()
+            {
                 // DELSLOTS has given the slot up.
                 state.history.waive();
             }
             attempt(world, state, seat, Event::Join(state.node(other).shard))?;
-            world.end(state, seat, End::Dissolved);
+            world.end(state, seat, ShardEnd::Dissolved);
         }
         Step::Fault(fault) => faults::perform(world, state, fault)?,
     }
     Ok(())
 }
 
-/// Lets an event happen that the node may refuse.
+/// Applies an event that the node may refuse.
 pub fn attempt(world: &mut World, state: &mut State, seat: Seat, event: Event) -> Result<(), Stop> {
     if world.apply(state, seat, event)?.is_refused { Err(Stop::Impossible) } else { Ok(()) }
 }
@@ -272,7 +286,7 @@ pub fn execute(
     world: &mut World,
     state: &mut State,
     seat: Seat,
-    command: Command<Id>,
+    command: SlotCommand<Id>,
 ) -> Result<(), Stop> {
     attempt(world, state, seat, Event::Execute(command))?;
     Ok(world.commit(state, seat)?)
@@ -286,8 +300,8 @@ pub fn delete_key(world: &mut World, state: &mut State, seat: Seat) -> Result<()
 
 fn copy(world: &mut World, state: &mut State, from: Seat, to: Seat) -> Result<(), Stop> {
     state.budget.moves -= 1;
-    execute(world, state, from, Command::Export(state.node(to).shard))?;
-    execute(world, state, to, Command::Import(state.node(from).shard))?;
+    execute(world, state, from, SlotCommand::Export(state.node(to).shard))?;
+    execute(world, state, to, SlotCommand::Import(state.node(from).shard))?;
     state.links[to] = Link::From(from);
     Ok(world.write(state, to, state.node(from).log.key)?)
 }
@@ -295,7 +309,7 @@ fn copy(world: &mut World, state: &mut State, from: Seat, to: Seat) -> Result<()
 fn migrate(world: &mut World, state: &mut State, from: Seat, to: Seat) -> Result<(), Stop> {
     world.write(state, to, state.node(from).log.key)?;
     world.write(state, from, Key::Absent)?;
-    // Each write on a replaced primary may be lost.
+    // Any write on a replaced primary may be lost.
     state.history.is_excused |= to == REPLACED;
     Ok(())
 }
@@ -303,8 +317,8 @@ fn migrate(world: &mut World, state: &mut State, from: Seat, to: Seat) -> Result
 fn skip(world: &mut World, state: &mut State, seat: Seat) -> Result<(), Stop> {
     let node = state.node(seat);
     world.apply(state, seat, Event::AdvanceAlone)?;
-    let is_promised = world.bounds.has_members_everywhere() && state.history.is_strict;
-    if state.node(seat) != node && !is_promised {
+    let is_guaranteed = world.bounds.has_members_everywhere() && state.history.is_strict;
+    if state.node(seat) != node && !is_guaranteed {
         let mut skipped = state.leaders().filter(|&(other, _)| node.questions[other].is_some());
         state.history.is_excused |= skipped.any(|(_, other)| other.has_key());
     }

@@ -1,8 +1,8 @@
-//! The commands of `redis-cli --cluster fix` and `reshard`. The tool does not wait for gossip, and
-//! may be stopped and started again. So these commands come in any order. None of them gives data
-//! up, so the key must survive them all.
+//! The commands sent by `redis-cli --cluster fix` and `reshard`. The tool does not wait for gossip,
+//! and can be stopped and restarted, so these commands may arrive in any order. None of them gives
+//! up data, so the key must survive all of them.
 
-use redis_rust_consensus::slot_map::{Command, Route};
+use redis_rust_consensus::slot_map::{ShardRoute, SlotCommand};
 
 use super::Id;
 use super::node::Event;
@@ -13,27 +13,29 @@ use super::world::{Seat, State, World};
 pub enum Repair {
     /// DELSLOTS and ADDSLOTS in one transaction, on the node with the most keys.
     SetOwner,
-    Execute(Command<Id>),
+    Execute(SlotCommand<Id>),
 }
 
-/// Whether all nodes name the same owner. Otherwise the tool refuses to begin a reshard. A
-/// server advances in the turn in which it hears a version, so the tool never sees a node between.
+/// Whether all nodes name the same owner, without which the tool refuses to start resharding. A
+/// server advances in the same event-loop iteration in which it hears a version, so the tool never
+/// sees a node in between.
 pub fn nodes_agree(state: &State, owner: Id) -> bool {
     state.leaders().filter(|(_, node)| node.shard != owner).all(|(_, node)| {
-        let has_advanced = node.log.record.stamp().is_none() || node.questions != [None; 3];
-        node.route == Route::Remote(owner) && has_advanced
+        let has_advanced =
+            node.log.record.last_served_version().is_none() || node.questions != [None; 3];
+        node.route == ShardRoute::Remote(owner) && has_advanced
     })
 }
 
 pub fn list(state: &State, seat: Seat) -> Vec<Repair> {
     let node = state.node(seat);
-    let mut repairs = vec![Repair::SetOwner, Repair::Execute(Command::DelSlots)];
+    let mut repairs = vec![Repair::SetOwner, Repair::Execute(SlotCommand::DelSlots)];
     for (_, other) in state.leaders().filter(|&(other, _)| other != seat) {
-        let commands = [Command::SetNode(other.shard), Command::SetImporting(other.shard)];
+        let commands = [SlotCommand::SetNode(other.shard), SlotCommand::SetImporting(other.shard)];
         repairs.extend(commands.map(Repair::Execute));
-        let is_source = other.route == Route::Migrating { to: node.shard };
+        let is_source = other.route == ShardRoute::Migrating { to: node.shard };
         if is_source && other.is_serving() && !other.has_key() && node.is_importing() {
-            repairs.push(Repair::Execute(Command::Force));
+            repairs.push(Repair::Execute(SlotCommand::ForceAssign));
         }
     }
     repairs

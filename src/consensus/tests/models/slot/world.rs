@@ -3,23 +3,25 @@
 use std::hash::Hash;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use redis_rust_consensus::slot_map::{Command, End, Migration, Peer};
+use redis_rust_consensus::slot_map::{MigrationRole, PeerShard, ShardEnd, SlotCommand};
 
 use super::Id;
 use super::bounds::{Bounds, Budget, Extra};
 use super::foreign::{self, Foreign};
 use super::messages::Late;
-use super::node::{Effects, Event, Heartbeat, Key, Log, News, Node, Pools, Setting, only};
-use super::promises::{self, History, Violation};
+use super::node::{
+    Announcement, Effects, Environment, Event, Heartbeat, Key, Log, Node, Pools, only,
+};
+use super::properties::{self, History, Violation};
 use crate::shared::{Map, Pool, Shared, fingerprint};
 
-/// The place of a node. The primary of a shard has the shard's number.
+/// An index into [`State::nodes`]. The current primary of a shard sits at the shard's number.
 pub type Seat = usize;
 
-/// The seat of a primary that runs on after it was replaced.
+/// The seat of a primary that keeps running after it has been replaced.
 pub const REPLACED: Seat = 3;
 
-/// A set, in the order of the fingerprints.
+/// A set, stored as a list sorted by fingerprint.
 pub type Set<T> = Shared<Vec<Shared<T>>>;
 
 /// The target's end of the connection of an atomic migration.
@@ -27,8 +29,8 @@ pub type Set<T> = Shared<Vec<Shared<T>>>;
 pub enum Link {
     Closed,
     From(Seat),
-    /// The source has sent its give.
-    Gave(News),
+    /// The source has sent its offer.
+    Offered(Announcement),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -39,9 +41,9 @@ pub struct State {
     pub late: Option<Late>,
     /// The logs that the next primary of each shard may have.
     pub logs: [Set<Log>; 3],
-    pub ended: [Option<End>; 3],
-    /// All that was announced.
-    pub sent: Shared<Vec<News>>,
+    pub ended: [Option<ShardEnd>; 3],
+    /// Everything that has ever been announced.
+    pub sent: Shared<Vec<Announcement>>,
     pub budget: Budget,
     pub history: History,
 }
@@ -51,13 +53,13 @@ impl State {
         self.nodes[seat].expect("the seat has a node")
     }
 
-    /// Whether the newest primary of a shard has the key, whichever program it runs.
+    /// Whether the newest primary of a shard has the key, whether or not it is foreign.
     pub fn has_key(&self, seat: Seat) -> bool {
         self.nodes[seat].is_some_and(|node| node.has_key())
             || self.foreign[seat].is_some_and(|foreign| foreign.key != Key::Absent)
     }
 
-    /// The nodes that act as primaries, with a replaced one.
+    /// The nodes that act as primaries, including a replaced one.
     pub fn primaries(&self) -> impl Iterator<Item = (Seat, Shared<Node>)> + use<> {
         let nodes = self.nodes;
         (0..4).filter_map(move |seat| match nodes[seat] {
@@ -74,13 +76,14 @@ impl State {
 
 type Outcome = Result<(Shared<Node>, &'static Effects), Violation>;
 
-/// Runs the real code once for each pair of a node and an event, and remembers the outcome.
+/// Applies events to states. The real code runs only once for each combination of node and event,
+/// and the outcome is memoized.
 pub struct World {
     pub bounds: Bounds,
     pub pools: Pools,
     nodes: Pool<Node>,
     log_sets: Pool<Vec<Shared<Log>>>,
-    news_sets: Pool<Vec<News>>,
+    news_sets: Pool<Vec<Announcement>>,
     outcomes: Map<(Shared<Node>, Event), Outcome>,
     outdated: Map<Set<Log>, Set<Log>>,
     no_logs: Set<Log>,
@@ -88,13 +91,21 @@ pub struct World {
 
 impl World {
     pub fn new(bounds: Bounds) -> World {
-        let (pools, nodes, news_sets, outcomes, outdated) = Default::default();
         let mut log_sets = Pool::default();
         let no_logs = log_sets.share(Vec::new());
-        World { bounds, pools, nodes, log_sets, news_sets, outcomes, outdated, no_logs }
+        World {
+            bounds,
+            pools: Pools::default(),
+            nodes: Pool::default(),
+            log_sets,
+            news_sets: Pool::default(),
+            outcomes: Map::default(),
+            outdated: Map::default(),
+            no_logs,
+        }
     }
 
-    /// Shard 0 serves the slot with the key, and all nodes know that.
+    /// The initial state: shard 0 serves the slot and has the key, and all nodes know that.
     pub fn first_state(&mut self) -> Result<State, Violation> {
         let mut state = State {
             nodes: [None; 4],
@@ -107,15 +118,17 @@ impl World {
             budget: self.bounds.budget,
             history: History::new(&self.bounds),
         };
+
         for shard in 0..self.bounds.shards {
             if self.bounds.begins_foreign(shard) {
                 let own = Heartbeat { shard, config_epoch: shard + 1, claims: shard == 0 };
                 let key = if shard == 0 { Key::Fresh } else { Key::Absent };
                 state.foreign[Seat::from(shard)] = Some(Foreign::new(own, key));
             } else {
-                self.found(&mut state, shard);
+                self.start_shard(&mut state, shard);
             }
         }
+
         if state.nodes[0].is_some() {
             self.assign_first(&mut state)?;
         }
@@ -125,9 +138,10 @@ impl World {
     }
 
     fn assign_first(&mut self, state: &mut State) -> Result<(), Violation> {
-        self.apply(state, 0, Event::Execute(Command::AddSlots))?;
+        self.apply(state, 0, Event::Execute(SlotCommand::AddSlots))?;
         self.write(state, 0, Key::Fresh)?;
-        // The search begins long after the first write, so only a log that is lost lacks the key.
+
+        // The model starts long after the first write, so only a completely lost log lacks the key.
         let mut logs = vec![state.node(0).share_log(&mut self.pools)];
         if !self.bounds.has_members(0) {
             logs.push(self.pools.logs.share(Log::EMPTY));
@@ -138,7 +152,10 @@ impl World {
 
     fn introduce_owner(&mut self, state: &mut State) -> Result<(), Violation> {
         let heartbeat = foreign::heartbeat(state, 0).expect("shard 0 has a primary");
-        state.foreign[1..].iter_mut().flatten().for_each(|foreign| foreign.hear(heartbeat));
+        for foreign in state.foreign[1..].iter_mut().flatten() {
+            foreign.hear(heartbeat);
+        }
+
         for (seat, _) in state.primaries() {
             if let Some(owner) = state.foreign[0] {
                 self.apply(state, seat, Event::Meet(0, owner.as_peer()))?;
@@ -150,32 +167,34 @@ impl World {
         Ok(())
     }
 
-    /// Starts a primary without a map and without keys. It has yet to meet the foreign shards.
-    pub fn found(&mut self, state: &mut State, shard: Id) {
+    /// Starts a primary without a map and without keys, which has not met the foreign shards yet.
+    pub fn start_shard(&mut self, state: &mut State, shard: Id) {
         let is_native = |other: Id| match state.foreign[Seat::from(other)] {
             Some(_) => false,
             None => !self.bounds.begins_foreign(other) || state.nodes[Seat::from(other)].is_some(),
         };
         let others = (0..self.bounds.shards).filter(|&other| other != shard && is_native(other));
-        let setting = Setting {
-            peers: others.map(|other| (other, Peer::Working)).collect(),
+        let env = Environment {
+            peers: others.map(|other| (other, PeerShard::Working)).collect(),
             has_lease: true,
             knows_foreign_node: false,
             config_epoch: if self.bounds.is_mixed() { shard + 1 } else { 0 },
             is_lazy: self.bounds.allows(Extra::Lazy),
             saves_late: self.bounds.allows(Extra::Unsaved),
         };
-        let node = Node::new(shard, setting, &mut self.pools);
+
+        let node = Node::new(shard, env, &mut self.pools);
         let log = node.share_log(&mut self.pools);
         state.logs[Seat::from(shard)] = self.log_set(vec![log]);
         state.nodes[Seat::from(shard)] = Some(self.nodes.share(node));
     }
 
-    /// The node after an event. A failed assertion of the real code is a violation.
+    /// The node's state after an event. A failed assertion in the real code counts as a violation.
     pub fn outcome(&mut self, node: Shared<Node>, event: Event) -> Outcome {
         if let Some(&known) = self.outcomes.get(&(node, event)) {
             return known;
         }
+
         let mut next = (*node).clone();
         let outcome = match catch_unwind(AssertUnwindSafe(|| next.handle(event, &mut self.pools))) {
             Ok(effects) => Ok((self.nodes.share(next), &*Box::leak(Box::new(effects)))),
@@ -185,7 +204,7 @@ impl World {
         outcome
     }
 
-    /// Lets an event happen on a node, with all that follows at once.
+    /// Applies an event to a node, together with everything that follows from it immediately.
     pub fn apply(
         &mut self,
         state: &mut State,
@@ -197,12 +216,14 @@ impl World {
         if node == old && effects.logs.is_empty() {
             return Ok(effects);
         }
+
         state.nodes[seat] = Some(node);
-        promises::check_event(state, seat, &old, event)?;
+        properties::check_event(state, seat, &old, event)?;
         if seat == REPLACED && !node.is_primary {
             state.nodes[seat] = None;
             return Ok(effects);
         }
+
         if seat != REPLACED {
             self.extend_logs(state, seat, &effects.logs);
         }
@@ -222,21 +243,23 @@ impl World {
         }
     }
 
-    /// Without members, any log may win, so a later commit would show nothing new. With members,
-    /// the same holds for entries that change nothing for a successor.
+    /// Whether the commit can be merged with the event. Outside quorum mode any log may win, so
+    /// delaying the commit would reveal nothing new. In quorum mode, the same is true for entries
+    /// that make no difference to a successor.
     fn commits_at_once(&self, state: &State, seat: Seat) -> bool {
         let node = state.node(seat);
         let is_idle = || state.logs[seat].len() == 1 && node.log.record.version <= node.known;
         !self.bounds.has_members(node.shard) || seat != REPLACED && is_idle()
     }
 
-    fn announce(&mut self, state: &mut State, seat: Seat, news: News) {
+    fn announce(&mut self, state: &mut State, seat: Seat, news: Announcement) {
         state.sent = self.news_sets.share(sorted([&state.sent[..], &[news]].concat()));
-        // A source sends on the connection only the give with which it ends the export.
-        let keeper = only(&news.versions).and_then(|version| version.keeper());
+
+        // The only offer that a source sends on the connection is the one that ends its export.
+        let source = only(&news.versions).and_then(|version| version.migration_source());
         for link in &mut state.links {
-            if *link == Link::From(seat) && keeper.is_some() {
-                *link = Link::Gave(news);
+            if *link == Link::From(seat) && source.is_some() {
+                *link = Link::Offered(news);
             }
         }
     }
@@ -257,7 +280,7 @@ impl World {
         self.commit(state, seat)
     }
 
-    /// A client writes in the shard `writer`. All other copies of the key are stale from now on.
+    /// A client writes in shard `writer`, which makes all other copies of the key stale.
     pub fn outdate(&mut self, state: &mut State, writer: Option<Id>) -> Result<(), Violation> {
         for (seat, node) in state.primaries() {
             if Some(node.shard) != writer && node.log.key == Key::Fresh {
@@ -286,14 +309,16 @@ impl World {
     }
 
     /// Ends a shard.
-    pub fn end(&mut self, state: &mut State, seat: Seat, end: End) {
-        (state.ended[seat], state.logs[seat]) = (Some(end), self.no_logs);
+    pub fn end(&mut self, state: &mut State, seat: Seat, end: ShardEnd) {
+        state.ended[seat] = Some(end);
+        state.logs[seat] = self.no_logs;
         for foreign in state.foreign.iter_mut().flatten() {
             foreign.other.take_if(|owner| Seat::from(owner.shard) == seat);
         }
     }
 
-    /// Drops what can have no effect any more, so that equal situations are equal states.
+    /// Drops whatever can no longer have any effect, so that equivalent situations become equal
+    /// states.
     pub fn normalize(&mut self, state: &mut State) {
         for seat in 0..4 {
             if state.links[seat] != Link::Closed && !is_linked(state, seat) {
@@ -303,6 +328,7 @@ impl World {
         if state.budget.faults > 0 {
             return;
         }
+
         for shard in (0..3).filter(|&shard| !self.bounds.has_members(shard)) {
             state.logs[Seat::from(shard)] = self.no_logs;
         }
@@ -310,24 +336,25 @@ impl World {
             // A node without a map may still appear.
             return;
         }
+
         let oldest = state.nodes.iter().flatten().map(|node| node.known).min().flatten();
-        let is_news = |news: &News| only(&news.versions) > oldest;
+        let is_news = |news: &Announcement| only(&news.versions) > oldest;
         if !state.sent.iter().all(is_news) {
             state.sent = self.news_sets.share(state.sent.iter().copied().filter(is_news).collect());
         }
     }
 }
 
-/// Whether the import at `seat` may still get a give.
+/// Whether the import at `seat` may still receive an offer.
 fn is_linked(state: &State, seat: Seat) -> bool {
     let Some(target) = state.nodes[seat] else { return false };
-    let may_give = |source: Shared<Node>| {
-        source.migration == Some(Migration::Export(target.shard)) || !source.is_committed()
+    let may_offer = |source: Shared<Node>| {
+        source.migration == Some(MigrationRole::Export(target.shard)) || !source.is_committed()
     };
     match state.links[seat] {
         Link::Closed => false,
-        Link::From(source) => target.is_arriving() && state.nodes[source].is_some_and(may_give),
-        Link::Gave(_) => target.is_arriving(),
+        Link::From(source) => target.is_arriving() && state.nodes[source].is_some_and(may_offer),
+        Link::Offered(_) => target.is_arriving(),
     }
 }
 

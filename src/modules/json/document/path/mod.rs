@@ -1,29 +1,31 @@
-//! Paths: JSONPath (RFC 9535), and the legacy syntax of Redis, which lacks the `$`.
+//! JSON paths: JSONPath (RFC 9535) and the legacy Redis syntax, which has no leading `$`.
 //!
-//! As in Redis, a name after a dot may contain `-` and other signs, a dot may precede a bracket,
-//! a filter may use `=~`, and a comparison may use a query that could have several values.
+//! We accept the same extensions as Redis: a name after a dot may contain `-` and other
+//! punctuation, a dot may precede a bracket, a filter may use `=~`, and a comparison may use a
+//! non-singular query.
 //!
-//! - `parse`: from text to the types of this file. It limits the size and the nesting of a path.
-//! - `select`: finds the values. Work and results are limited in proportion to the document.
+//! - `parse`: turns text into the types of this file, and limits the size and nesting of a path.
+//! - `select`: evaluates a path, and limits work and results in proportion to the document's size.
 //! - `pattern`: regular expressions.
 
 mod parse;
 mod pattern;
 mod select;
 
-use self::pattern::{Pattern, Usage};
-use super::{Document, Error, Node, Place};
+use self::pattern::{Pattern, PatternUsage};
+use super::{Document, JsonError, JsonRef, Location};
 
 #[derive(Clone, Debug)]
-pub struct Path {
+pub struct JsonPath {
     segments: Vec<Segment>,
     is_legacy: bool,
+    /// Whether the work and the results of an evaluation are limited; see [`Self::without_limits`].
     is_limited: bool,
 }
 
 #[derive(Clone, Debug)]
 struct Segment {
-    /// Whether the selectors also apply to all values inside the value (`..`).
+    /// Whether the selectors also apply to all descendants of the value (`..`).
     descends: bool,
     selectors: Vec<Selector>,
 }
@@ -37,17 +39,18 @@ enum Selector {
     Filter(Box<Test>),
 }
 
+/// The logical expression of a filter selector (`?...`).
 #[derive(Clone, Debug)]
 enum Test {
     Any(Vec<Test>),
     All(Vec<Test>),
     Not(Box<Test>),
     Exists(Query),
-    /// Holds if the left operand has one of these relations to the right operand.
+    /// True if the left operand has one of these relations to the right operand.
     Compare(Operand, &'static [Relation], Operand),
     Matches(Operand, Pattern),
-    /// The second operand is a pattern in the document.
-    MatchesOperand(Operand, Operand, Usage),
+    /// Like `Matches`, but the pattern is the second operand, which comes from the document.
+    MatchesOperand(Operand, Operand, PatternUsage),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,14 +58,14 @@ enum Relation {
     Less,
     Equal,
     Greater,
-    /// Different, but without an order.
+    /// Unequal, and not ordered.
     Other,
 }
 
 #[derive(Clone, Debug)]
 enum Operand {
     Literal(Document),
-    /// The only value of the query. Nothing, if the query has none or several.
+    /// The single value that the query selects, or nothing if it selects none or several.
     Value(Query),
     Length(Box<Operand>),
     Count(Query),
@@ -76,23 +79,23 @@ struct Query {
     segments: Vec<Segment>,
 }
 
-impl Path {
-    pub fn parse(text: &[u8]) -> Result<Path, Error> {
+impl JsonPath {
+    pub fn parse(text: &[u8]) -> Result<JsonPath, JsonError> {
         let is_legacy = !matches!(text, [b'$'] | [b'$', b'.' | b'[' | ..=b' ', ..]);
         let segments = match text {
             b"$" | b"." => Vec::new(),
             _ => parse::segments(text, is_legacy)?,
         };
-        Ok(Path { segments, is_legacy, is_limited: true })
+        Ok(JsonPath { segments, is_legacy, is_limited: true })
     }
 
-    /// The limits depend on the encoding of a document. So a replica must not apply them to a path
-    /// that has succeeded on its primary.
-    pub fn without_limits(self) -> Path {
-        Path { is_limited: false, ..self }
+    /// Disables the work limits. They depend on how a document happens to be encoded, so a replica
+    /// must not apply them to a path that has already succeeded on its primary.
+    pub fn without_limits(self) -> JsonPath {
+        JsonPath { is_limited: false, ..self }
     }
 
-    /// Whether the path has the older syntax of Redis, without `$`. Its replies have other shapes.
+    /// Whether the path uses the legacy syntax without `$`, which changes the format of replies.
     pub fn is_legacy(&self) -> bool {
         self.is_legacy
     }
@@ -101,14 +104,15 @@ impl Path {
         self.segments.is_empty()
     }
 
-    /// Whether the path has only single names and indexes, and so at most one value.
+    /// Whether the path consists only of single names and indexes, so it selects at most one value.
     pub fn is_singular(&self) -> bool {
-        let is_single =
-            |it: &Segment| matches!(it.selectors[..], [Selector::Name(_) | Selector::Index(_)]);
+        let is_single = |segment: &Segment| {
+            matches!(segment.selectors[..], [Selector::Name(_) | Selector::Index(_)])
+        };
         self.segments.iter().all(|segment| !segment.descends && is_single(segment))
     }
 
-    /// The name with which the path ends.
+    /// Returns the member name that the last segment selects, if it selects exactly one name.
     pub fn last_name(&self) -> Option<&[u8]> {
         match &self.segments.last()?.selectors[..] {
             [Selector::Name(name)] => Some(name.as_bytes()),
@@ -117,40 +121,51 @@ impl Path {
     }
 
     /// Returns the values in the order of RFC 9535. A value may appear several times. The only
-    /// error is [`Error::TooCostly`].
-    pub fn select<'a>(&self, root: Node<'a>) -> Result<Vec<Node<'a>>, Error> {
+    /// error is [`JsonError::TooCostly`].
+    pub fn select<'a>(&self, root: JsonRef<'a>) -> Result<Vec<JsonRef<'a>>, JsonError> {
         self.select_counting(root).map(|(found, _)| found)
     }
 
     /// Returns the selected values, and the work in steps. Visiting a value costs about one step.
-    pub fn select_counting<'a>(&self, root: Node<'a>) -> Result<(Vec<Node<'a>>, usize), Error> {
+    pub fn select_counting<'a>(
+        &self,
+        root: JsonRef<'a>,
+    ) -> Result<(Vec<JsonRef<'a>>, usize), JsonError> {
         let mut found = Vec::new();
         let steps =
             select::each(&self.segments, root, self.is_limited, &mut |_, node| found.push(node))?;
         Ok((found, steps))
     }
 
-    /// Works like [`Path::select`], but returns each value once, and with its place.
-    pub fn places<'a>(&self, root: Node<'a>) -> Result<Vec<(Place, Node<'a>)>, Error> {
-        self.places_of(&self.segments, root)
+    /// Works like [`JsonPath::select`], but returns each value once, and with its location.
+    pub fn locations<'a>(
+        &self,
+        root: JsonRef<'a>,
+    ) -> Result<Vec<(Location, JsonRef<'a>)>, JsonError> {
+        self.locations_of(&self.segments, root)
     }
 
-    /// The places of the path without its last segment.
-    pub fn parents<'a>(&self, root: Node<'a>) -> Result<Vec<(Place, Node<'a>)>, Error> {
-        self.places_of(&self.segments[..self.segments.len().saturating_sub(1)], root)
+    /// Returns the locations that the path selects when its last segment is left out.
+    pub fn parents<'a>(
+        &self,
+        root: JsonRef<'a>,
+    ) -> Result<Vec<(Location, JsonRef<'a>)>, JsonError> {
+        self.locations_of(&self.segments[..self.segments.len().saturating_sub(1)], root)
     }
 
-    fn places_of<'a>(
+    fn locations_of<'a>(
         &self,
         segments: &[Segment],
-        root: Node<'a>,
-    ) -> Result<Vec<(Place, Node<'a>)>, Error> {
+        root: JsonRef<'a>,
+    ) -> Result<Vec<(Location, JsonRef<'a>)>, JsonError> {
         let may_repeat = segments.iter().any(|segment| segment.selectors.len() > 1)
             || segments.iter().filter(|segment| segment.descends).count() > 1;
-        let (mut found, mut seen) = (Vec::new(), std::collections::BTreeSet::new());
-        select::each(segments, root, self.is_limited, &mut |place, node| {
-            if !may_repeat || seen.insert(place.to_vec()) {
-                found.push((place.to_vec(), node));
+
+        let mut found = Vec::new();
+        let mut seen = std::collections::BTreeSet::new();
+        select::each(segments, root, self.is_limited, &mut |location, node| {
+            if !may_repeat || seen.insert(location.to_vec()) {
+                found.push((location.to_vec(), node));
             }
         })?;
         Ok(found)

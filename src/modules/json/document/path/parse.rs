@@ -1,17 +1,17 @@
-//! The grammar of paths, by recursive descent.
+//! A recursive descent parser for JSON paths.
 
 use base::numbers::parse_i64;
 
 use super::Relation::{self, Equal, Greater, Less, Other};
-use super::{Operand, Pattern, Query, Segment, Selector, Test, Usage};
+use super::{Operand, Pattern, PatternUsage, Query, Segment, Selector, Test};
 use crate::document::builder::Built;
-use crate::document::{Document, Error};
+use crate::document::{Document, JsonError};
 
-/// The most selectors and operands. A pattern counts as [`PATTERN_PARTS`].
+/// The maximum number of selectors and operands. A pattern counts as [`PATTERN_PARTS`].
 const PARTS_MAX: usize = 10_000;
 const PATTERN_PARTS: usize = 100;
-/// The most nested parentheses and functions. A filter counts as [`FILTER_LEVELS`], because a
-/// query in it may recurse over the whole document.
+/// The maximum nesting of parentheses and functions. A filter counts as [`FILTER_LEVELS`], because
+/// a query inside it may recurse over the whole document.
 const LEVELS_MAX: usize = 128;
 const FILTER_LEVELS: usize = 24;
 /// RFC 9535 allows only the integers that a double represents exactly.
@@ -28,15 +28,16 @@ const OPERATORS: [(&str, &[Relation]); 6] = [
 
 type Parsed<T> = Result<T, &'static str>;
 
-pub(super) fn segments(text: &[u8], is_legacy: bool) -> Result<Vec<Segment>, Error> {
+pub(super) fn segments(text: &[u8], is_legacy: bool) -> Result<Vec<Segment>, JsonError> {
     let rest = str::from_utf8(text)
-        .map_err(|error| Error::Path { at: error.valid_up_to(), reason: "expected UTF-8" })?;
+        .map_err(|error| JsonError::Path { at: error.valid_up_to(), reason: "expected UTF-8" })?;
     let mut parser = Parser { rest, parts: 0, levels: 0 };
     parser
         .path(is_legacy)
-        .map_err(|reason| Error::Path { at: text.len() - parser.rest.len(), reason })
+        .map_err(|reason| JsonError::Path { at: text.len() - parser.rest.len(), reason })
 }
 
+/// The unread text, and the counters for [`PARTS_MAX`] and [`LEVELS_MAX`].
 struct Parser<'a> {
     rest: &'a str,
     parts: usize,
@@ -63,15 +64,19 @@ impl<'a> Parser<'a> {
         Ok(segments)
     }
 
-    /// Parses what follows the dots, if there are any.
+    /// Parses one segment, after its leading dots (if any) have been consumed.
     fn segment(&mut self, descends: bool) -> Parsed<Segment> {
         if self.take("[") {
             let selectors = self.list(",", Self::selector)?;
-            return self.token("]").then_some(Segment { descends, selectors }).ok_or("expected ]");
+            if !self.token("]") {
+                return Err("expected ]");
+            }
+            return Ok(Segment { descends, selectors });
         }
+
         self.count(1)?;
         let is_in_name =
-            |c: char| c.is_ascii_alphanumeric() || c > ' ' && !".[]()*,?'\"=<>!&|".contains(c);
+            |c: char| c.is_ascii_alphanumeric() || (c > ' ' && !".[]()*,?'\"=<>!&|".contains(c));
         let selector = match self.take_while(is_in_name) {
             "" if self.take("*") => Selector::Wildcard,
             "" => return Err("expected a name"),
@@ -91,6 +96,7 @@ impl<'a> Parser<'a> {
         if let Some(name) = self.string()? {
             return Ok(Selector::Name(name));
         }
+
         let start = self.index()?;
         if !self.token(":") {
             return start.map(Selector::Index).ok_or("expected a selector");
@@ -112,10 +118,12 @@ impl<'a> Parser<'a> {
 
     // ---- filters
 
+    /// Parses a logical expression. `&&` binds more tightly than `||`.
     fn any(&mut self) -> Parsed<Test> {
         self.list("||", |parser| parser.list("&&", Self::test).map(Test::All)).map(Test::Any)
     }
 
+    /// Parses one operand of `&&`: a negation, a group, a match, a comparison or an existence test.
     fn test(&mut self) -> Parsed<Test> {
         self.count(1)?;
         if self.token("!") {
@@ -124,17 +132,20 @@ impl<'a> Parser<'a> {
         if self.token("(") {
             return self.enclosed(Self::any);
         }
-        for (name, usage) in [("match(", Usage::Match), ("search(", Usage::Search)] {
+
+        for (name, usage) in [("match(", PatternUsage::Match), ("search(", PatternUsage::Search)] {
             if self.token(name) {
                 let operands = self.enclosed(|parser| parser.list(",", Self::operand))?;
                 let [text, pattern] = operands.try_into().map_err(|_| "expected two arguments")?;
                 return self.matches(text, pattern, usage);
             }
         }
-        let (is_query, left) = (self.rest.starts_with(['@', '$']), self.operand()?);
+
+        let is_query = self.rest.starts_with(['@', '$']);
+        let left = self.operand()?;
         if self.token("=~") {
             let pattern = self.operand()?;
-            return self.matches(left, pattern, Usage::Operator);
+            return self.matches(left, pattern, PatternUsage::Operator);
         }
         match (OPERATORS.iter().find(|(sign, _)| self.token(sign)), left) {
             (Some((_, relations)), left) => Ok(Test::Compare(left, relations, self.operand()?)),
@@ -143,7 +154,8 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn matches(&mut self, text: Operand, pattern: Operand, usage: Usage) -> Parsed<Test> {
+    /// Builds a regular expression test. A literal pattern is compiled now, and any other on use.
+    fn matches(&mut self, text: Operand, pattern: Operand, usage: PatternUsage) -> Parsed<Test> {
         self.count(PATTERN_PARTS)?;
         if let Operand::Literal(literal) = &pattern
             && let Some(source) = literal.root().as_string()
@@ -188,7 +200,7 @@ impl<'a> Parser<'a> {
 
     // ---- strings
 
-    /// Returns `None` if no quote follows.
+    /// Parses a quoted string. Returns `None` if the input does not start with a quote.
     fn string(&mut self) -> Parsed<Option<String>> {
         let Some(quote @ ('"' | '\'')) = self.rest.chars().next() else { return Ok(None) };
         self.rest = &self.rest[1..];
@@ -223,7 +235,7 @@ impl<'a> Parser<'a> {
 
     fn code_unit(&mut self) -> Parsed<u16> {
         (0..4).try_fold(0, |unit, _| {
-            Ok(unit << 4 | self.character()?.to_digit(16).ok_or("invalid escape")? as u16)
+            Ok((unit << 4) | self.character()?.to_digit(16).ok_or("invalid escape")? as u16)
         })
     }
 
@@ -243,12 +255,13 @@ impl<'a> Parser<'a> {
         Ok(items)
     }
 
-    /// Parses what follows an opening parenthesis, and the closing one.
+    /// Parses the contents of parentheses and the closing `)`. The `(` is already consumed.
     fn enclosed<T>(&mut self, inner: fn(&mut Self) -> Parsed<T>) -> Parsed<T> {
         let parsed = self.nested(1, inner)?;
-        self.token(")").then_some(parsed).ok_or("expected )")
+        if self.token(")") { Ok(parsed) } else { Err("expected )") }
     }
 
+    /// Runs `inner` this many levels deeper. Fails if that exceeds the nesting limit.
     fn nested<T>(&mut self, levels: usize, inner: fn(&mut Self) -> Parsed<T>) -> Parsed<T> {
         self.levels += levels;
         let parsed = if self.levels > LEVELS_MAX { Err("nested too deeply") } else { inner(self) };
@@ -256,6 +269,7 @@ impl<'a> Parser<'a> {
         parsed
     }
 
+    /// Charges `parts` against the size limit of the path.
     fn count(&mut self, parts: usize) -> Parsed<()> {
         self.parts += parts;
         if self.parts > PARTS_MAX { Err("too many parts") } else { Ok(()) }
@@ -265,7 +279,7 @@ impl<'a> Parser<'a> {
         self.rest.trim_start_matches([' ', '\t', '\n', '\r'])
     }
 
-    /// Skips blanks, and then `word` if it follows.
+    /// Skips whitespace, then consumes `word` if it comes next.
     fn token(&mut self, word: &str) -> bool {
         self.rest = self.after_blanks();
         self.take(word)

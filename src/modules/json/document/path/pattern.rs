@@ -1,36 +1,38 @@
-//! The regular expressions of filters. Matching takes linear time.
+//! Regular expressions in path filters. Matching takes linear time.
 
 use std::sync::OnceLock;
 
 use regex_lite::{Regex, RegexBuilder};
 
-/// The limit for the source of a pattern, and for its compiled form.
+/// The size limit for both the source of a pattern and its compiled form.
 const BYTES_MAX: usize = 64 * 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Usage {
-    /// The function `match`: the whole string, in the syntax of RFC 9485.
+pub enum PatternUsage {
+    /// `match()`: the whole string must match. The syntax is that of RFC 9485.
     Match,
-    /// The function `search`: the same for any part of the string.
+    /// `search()`: like `Match`, but any substring may match.
     Search,
-    /// `=~`: any part of the string.
+    /// `=~`: any substring may match.
     Operator,
 }
 
 #[derive(Clone, Debug)]
 pub struct Pattern {
     regex: Regex,
-    /// A bound for the compiled size in KiB. The work for each byte of a text grows with it.
+    /// An upper bound of the compiled size in KiB. The work per byte of text is proportional to it.
     pub weight: usize,
 }
 
 impl Pattern {
     /// Returns `None` for a pattern that is invalid or too big, or has an unknown category.
-    pub fn new(source: &[u8], usage: Usage) -> Option<Pattern> {
+    pub fn new(source: &[u8], usage: PatternUsage) -> Option<Pattern> {
         let mut source = translate(str::from_utf8(source).ok()?, usage)?;
-        if usage == Usage::Match {
+        if usage == PatternUsage::Match {
             source = format!("^(?:{source})$");
         }
+
+        // `regex_lite` does not report the compiled size, so try increasing limits.
         [1, 4, 16, BYTES_MAX / 1024].into_iter().find_map(|weight| {
             let regex = RegexBuilder::new(&source).size_limit(weight * 1024).build().ok()?;
             Some(Pattern { regex, weight })
@@ -42,9 +44,11 @@ impl Pattern {
     }
 }
 
-/// Replaces what `regex_lite` lacks or understands in another way.
-fn translate(source: &str, usage: Usage) -> Option<String> {
-    let (mut out, mut rest, mut is_in_class) = (String::new(), source.chars(), false);
+/// Rewrites the constructs that `regex_lite` does not support or interprets differently.
+fn translate(source: &str, usage: PatternUsage) -> Option<String> {
+    let mut out = String::new();
+    let mut rest = source.chars();
+    let mut is_in_class = false;
     while let Some(next) = rest.next() {
         match next {
             _ if out.len() > BYTES_MAX => return None,
@@ -57,9 +61,9 @@ fn translate(source: &str, usage: Usage) -> Option<String> {
                 }
                 escaped => out.extend(['\\', escaped]),
             },
-            '.' if !is_in_class && usage != Usage::Operator => out.push_str(r"[^\n\r]"),
+            '.' if !is_in_class && usage != PatternUsage::Operator => out.push_str(r"[^\n\r]"),
             _ => {
-                is_in_class = next == '[' || is_in_class && next != ']';
+                is_in_class = next == '[' || (is_in_class && next != ']');
                 out.push(next);
             }
         }
@@ -67,8 +71,8 @@ fn translate(source: &str, usage: Usage) -> Option<String> {
     Some(out)
 }
 
-/// The ranges of the characters inside or outside of a Unicode category. Only categories with a
-/// similar property in the standard library are known.
+/// Returns the character ranges inside or outside a Unicode category, in character class syntax.
+/// Only categories with a similar predicate in the standard library are supported.
 fn category(name: &str, is_inside: bool) -> Option<&'static str> {
     static RANGES: [OnceLock<[String; 2]>; 6] = [const { OnceLock::new() }; 6];
     let (index, has): (_, fn(char) -> bool) = match name {
@@ -83,19 +87,23 @@ fn category(name: &str, is_inside: bool) -> Option<&'static str> {
     Some(&RANGES[index].get_or_init(|| ranges(has))[usize::from(is_inside)])
 }
 
-/// The ranges without a property, and those with it.
+/// Returns the ranges of characters for which `has` is false, and those for which it is true.
 fn ranges(has: fn(char) -> bool) -> [String; 2] {
     let mut ranges = [String::new(), String::new()];
     let mut add = |first: char, last: char| {
         ranges[usize::from(has(first))] +=
             &format!("{}-{}", first.escape_unicode(), last.escape_unicode());
     };
-    let (mut first, mut last, mut is_inside) = ('\0', '\0', has('\0'));
+
+    let mut first = '\0';
+    let mut last = '\0';
+    let mut is_inside = has('\0');
     // The higher planes have no characters of the known categories.
     for next in '\0'..'\u{40000}' {
         if has(next) != is_inside {
             add(first, last);
-            (first, is_inside) = (next, !is_inside);
+            first = next;
+            is_inside = !is_inside;
         }
         last = next;
     }

@@ -1,58 +1,65 @@
-//! Finds the values of a path, depth first. Each segment goes at least one level into the
-//! document, so the depth of the document limits the recursion.
+//! Evaluates a path depth-first. Each segment descends at least one level, so the depth of the
+//! document bounds the recursion.
 
 use std::cmp::Ordering;
 
-use super::{Operand, Pattern, Query, Relation, Segment, Selector, Test, Usage};
-use crate::document::{Container, DEPTH_MAX, Error, Node, Number, Place, View};
+use super::{Operand, Pattern, PatternUsage, Query, Relation, Segment, Selector, Test};
+use crate::document::{Container, DEPTH_MAX, JsonError, JsonRef, JsonView, Location, Number};
 
-/// The limits treat each document as if it were this much bigger.
+/// Added to the size of a document when computing its limits, so that small ones are not starved.
 const BYTES_GRANTED: usize = 64 * 1024;
-/// For each byte of the document. Visiting a value costs about one step.
+/// The work limit per byte of the document. Visiting a value costs about one step.
 const STEPS_PER_BYTE: usize = 16;
-/// For the values and their places. `$..*` repeats each byte once for each level.
+/// The limit on the size of the selected values and their locations, per byte of the document.
+/// `$..*` returns each byte once per nesting level.
 const RESULT_BYTES_PER_BYTE: usize = 2 * DEPTH_MAX;
-/// A step compares or hashes this many bytes.
+/// Comparing or hashing this many bytes costs one step.
 const BYTES_PER_STEP: usize = 16;
-/// For each unit of a pattern's weight.
+/// The cost of compiling a pattern, per unit of its weight.
 const COMPILE_STEPS: usize = 128;
+/// The weight charged for a pattern that fails to compile.
+const INVALID_PATTERN_WEIGHT: usize = 64;
 
 /// A limit was reached.
 struct Exhausted;
 
 type Walked<T = ()> = Result<T, Exhausted>;
-type Sink<'s, 'a> = &'s mut dyn FnMut(&[usize], Node<'a>) -> Walked;
+/// Receives each selected value with its location.
+type Sink<'s, 'a> = &'s mut dyn FnMut(&[usize], JsonRef<'a>) -> Walked;
 
 fn spend(left: &mut usize, amount: usize) -> Walked {
     *left = left.checked_sub(amount).ok_or(Exhausted)?;
     Ok(())
 }
 
-/// Passes each value with its place to `found`. Returns the number of steps.
+/// Calls `found` with each selected value and its location. Returns the number of steps used.
 pub(super) fn each<'a>(
     segments: &[Segment],
-    root: Node<'a>,
+    root: JsonRef<'a>,
     is_limited: bool,
-    found: &mut dyn FnMut(&[usize], Node<'a>),
-) -> Result<usize, Error> {
+    found: &mut dyn FnMut(&[usize], JsonRef<'a>),
+) -> Result<usize, JsonError> {
     let size = if is_limited { root.bytes() + BYTES_GRANTED } else { usize::MAX };
-    let (mut values_left, mut bytes_left) = (size, size.saturating_mul(RESULT_BYTES_PER_BYTE));
+    let mut values_left = size;
+    let mut bytes_left = size.saturating_mul(RESULT_BYTES_PER_BYTE);
     let steps_left = size.saturating_mul(STEPS_PER_BYTE);
-    let mut walk = Walk { root, place: Place::new(), steps_left, compiled: None };
-    let walked = walk.segments(segments, root, &mut |place, node| {
-        found(place, node);
-        spend(&mut values_left, 1).and(spend(&mut bytes_left, node.bytes() + size_of_val(place)))
+
+    let mut walk = Walk { root, location: Location::new(), steps_left, compiled: None };
+    let walked = walk.segments(segments, root, &mut |location, node| {
+        found(location, node);
+        spend(&mut values_left, 1).and(spend(&mut bytes_left, node.bytes() + size_of_val(location)))
     });
-    walked.map(|()| steps_left - walk.steps_left).map_err(|Exhausted| Error::TooCostly)
+    walked.map(|()| steps_left - walk.steps_left).map_err(|Exhausted| JsonError::TooCostly)
 }
 
+/// The state of one evaluation of a path.
 struct Walk<'a> {
-    root: Node<'a>,
-    /// The place of the current value. It has no meaning inside a filter.
-    place: Place,
+    root: JsonRef<'a>,
+    /// The location of the current value. It has no meaning inside a filter.
+    location: Location,
     steps_left: usize,
-    /// The last pattern from the document, with its source.
-    compiled: Option<(Vec<u8>, Usage, Option<Pattern>)>,
+    /// Caches the most recently compiled pattern that came from the document, with its source.
+    compiled: Option<(Vec<u8>, PatternUsage, Option<Pattern>)>,
 }
 
 /// The value of an operand.
@@ -61,14 +68,14 @@ enum Value<'a> {
     Nothing,
     Number(Number),
     String(&'a [u8]),
-    Other(Node<'a>),
+    Other(JsonRef<'a>),
 }
 
 impl<'a> Value<'a> {
-    fn of(node: Node<'a>) -> Self {
+    fn of(node: JsonRef<'a>) -> Self {
         match node.view() {
-            View::Number(number) => Value::Number(number),
-            View::String(text) => Value::String(text),
+            JsonView::Number(number) => Value::Number(number),
+            JsonView::String(text) => Value::String(text),
             _ => Value::Other(node),
         }
     }
@@ -83,10 +90,14 @@ impl<'a> Walk<'a> {
         spend(&mut self.steps_left, steps)
     }
 
-    fn segments(&mut self, segments: &[Segment], node: Node<'a>, sink: Sink<'_, 'a>) -> Walked {
+    /// Applies `segments` to `node`, and passes the selected values to `sink`.
+    fn segments(&mut self, segments: &[Segment], node: JsonRef<'a>, sink: Sink<'_, 'a>) -> Walked {
         self.spend(1)?;
-        let Some((segment, rest)) = segments.split_first() else { return sink(&self.place, node) };
+        let Some((segment, rest)) = segments.split_first() else {
+            return sink(&self.location, node);
+        };
         let Some(container) = node.container() else { return Ok(()) };
+
         for selector in &segment.selectors {
             self.spend(1)?;
             match (selector, node.as_array()) {
@@ -109,9 +120,12 @@ impl<'a> Walk<'a> {
                 _ => {}
             }
         }
+
         if segment.descends { self.children(segments, container, None, sink) } else { Ok(()) }
     }
 
+    /// Applies the segments `rest` to each entry of a container that passes `test`, if there is
+    /// one.
     fn children(
         &mut self,
         rest: &[Segment],
@@ -127,23 +141,26 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
+    /// Applies the segments `rest` to one entry, given with its position, if it exists.
     fn child(
         &mut self,
         rest: &[Segment],
-        found: Option<(usize, Node<'a>)>,
+        found: Option<(usize, JsonRef<'a>)>,
         sink: Sink<'_, 'a>,
     ) -> Walked {
         let Some((position, node)) = found else { return Ok(()) };
-        self.place.push(position);
+        self.location.push(position);
         let walked = self.segments(rest, node, sink);
-        self.place.pop();
+        self.location.pop();
         walked
     }
 
-    fn holds(&mut self, test: &Test, current: Node<'a>) -> Walked<bool> {
+    /// Evaluates a filter expression, in which `@` is `current`.
+    fn holds(&mut self, test: &Test, current: JsonRef<'a>) -> Walked<bool> {
         self.spend(1)?;
         match test {
             Test::Any(tests) | Test::All(tests) => {
+                // One true operand decides `||`, and one false operand decides `&&`.
                 let decisive = matches!(test, Test::Any(_));
                 for test in tests {
                     if self.holds(test, current)? == decisive {
@@ -155,34 +172,49 @@ impl<'a> Walk<'a> {
             Test::Not(test) => Ok(!self.holds(test, current)?),
             Test::Exists(query) => Ok(self.query(query, current)?.0 > 0),
             Test::Compare(left, relations, right) => {
-                let (left, right) = (self.value(left, current)?, self.value(right, current)?);
+                let left = self.value(left, current)?;
+                let right = self.value(right, current)?;
                 Ok(relations.contains(&self.relation(left, right)?))
             }
             Test::Matches(text, pattern) => {
                 matches(self.value(text, current)?, pattern, &mut self.steps_left)
             }
             Test::MatchesOperand(text, source, usage) => {
-                let (text, source) = (self.value(text, current)?, self.value(source, current)?);
+                let text = self.value(text, current)?;
+                let source = self.value(source, current)?;
                 self.matches_source(text, source, *usage)
             }
         }
     }
 
-    fn matches_source(&mut self, text: Value<'_>, source: Value<'_>, usage: Usage) -> Walked<bool> {
+    /// Matches `text` against a pattern from the document. An invalid pattern matches nothing.
+    fn matches_source(
+        &mut self,
+        text: Value<'_>,
+        source: Value<'_>,
+        usage: PatternUsage,
+    ) -> Walked<bool> {
         let Value::String(source) = source else { return Ok(false) };
         self.spend(source.len() / BYTES_PER_STEP)?;
         if self.compiled.as_ref().is_none_or(|last| last.0 != source || last.1 != usage) {
             let pattern = Pattern::new(source, usage);
-            self.spend(source.len() + COMPILE_STEPS * pattern.as_ref().map_or(64, |it| it.weight))?;
+            let weight = pattern.as_ref().map_or(INVALID_PATTERN_WEIGHT, |pattern| pattern.weight);
+            self.spend(source.len() + COMPILE_STEPS * weight)?;
             self.compiled = Some((source.to_vec(), usage, pattern));
         }
+
         let Some((_, _, Some(pattern))) = &self.compiled else { return Ok(false) };
         matches(text, pattern, &mut self.steps_left)
     }
 
-    /// Returns the number of values, and the last one.
-    fn query(&mut self, query: &Query, current: Node<'a>) -> Walked<(usize, Option<Node<'a>>)> {
-        let (mut found, start) = ((0, None), if query.is_relative { current } else { self.root });
+    /// Returns how many values `query` selects, and the last of them.
+    fn query(
+        &mut self,
+        query: &Query,
+        current: JsonRef<'a>,
+    ) -> Walked<(usize, Option<JsonRef<'a>>)> {
+        let start = if query.is_relative { current } else { self.root };
+        let mut found = (0, None);
         self.segments(&query.segments, start, &mut |_, node| {
             found = (found.0 + 1, Some(node));
             Ok(())
@@ -190,7 +222,7 @@ impl<'a> Walk<'a> {
         Ok(found)
     }
 
-    fn value<'v>(&mut self, operand: &'v Operand, current: Node<'a>) -> Walked<Value<'v>>
+    fn value<'v>(&mut self, operand: &'v Operand, current: JsonRef<'a>) -> Walked<Value<'v>>
     where
         'a: 'v,
     {
@@ -206,9 +238,9 @@ impl<'a> Walk<'a> {
                     self.spend(text.len() / BYTES_PER_STEP)?;
                     Value::count(String::from_utf8_lossy(text).chars().count())
                 }
-                Value::Other(node) => {
-                    node.container().map_or(Value::Nothing, |it| Value::count(it.len()))
-                }
+                Value::Other(node) => node
+                    .container()
+                    .map_or(Value::Nothing, |container| Value::count(container.len())),
                 Value::Nothing | Value::Number(_) => Value::Nothing,
             },
         })
@@ -250,12 +282,14 @@ fn slice(
     start: Option<i64>,
     end: Option<i64>,
     step: i64,
-) -> impl Iterator<Item = (usize, Node<'_>)> {
+) -> impl Iterator<Item = (usize, JsonRef<'_>)> {
     let len = array.len() as i64;
     let (first, last) = if step < 0 { (len - 1, -1) } else { (0, len) };
     let bound =
         |at: i64| (if at < 0 { at + len } else { at }).clamp(first.min(last), first.max(last));
-    let (start, end) = (start.map_or(first, bound), end.map_or(last, bound));
+    let start = start.map_or(first, bound);
+    let end = end.map_or(last, bound);
+
     let positions =
         (0..).map(move |n| start + n * step).take_while(move |at| (end - at) * step.signum() > 0);
     let mut following = array.entries_from(start.max(0) as usize).map(|(_, node)| node);

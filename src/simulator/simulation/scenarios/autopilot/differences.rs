@@ -1,14 +1,15 @@
-//! The autopilot warns as long as nodes are set up differently.
+//! The autopilot warns for as long as nodes are configured differently.
 
-use super::super::{PATIENCE, Scenario};
+use super::super::{MAX_WAIT, Scenario};
 use crate::simulation::for_each_seed;
 
 #[test]
 fn a_warning_lasts_as_long_as_the_nodes_differ() {
     for_each_seed(0..1, |seed| {
-        let scenario = Scenario::founded(seed, 3, 1, "");
-        let warnings = || scenario.inside(0, |it| it.core.autopilot_status().warnings);
+        let scenario = Scenario::bootstrapped(seed, 3, 1, "");
+        let warnings = || scenario.inside(0, |server| server.core.autopilot_status().warnings);
         assert_eq!(warnings(), [""; 0]);
+
         let library =
             r##"FUNCTION LOAD "#!lua name=a\nredis.register_function('a', function() end)""##;
         for (request, name, nodes) in [
@@ -20,11 +21,15 @@ fn a_warning_lasts_as_long_as_the_nodes_differ() {
             scenario.order(nodes[0], request);
             let start = format!("The nodes differ in {name}: ");
             let is_named = || matches!(&warnings()[..], [only] if only.starts_with(&start));
-            scenario.run_until(request, PATIENCE, is_named);
-            // No report depends on a password, so other passwords are no difference.
+            scenario.run_until(request, MAX_WAIT, is_named);
+
+            // Reports never depend on passwords, so a different password does not count as a
+            // difference.
             let request = request.replace(">secret", ">other");
-            nodes[1..].iter().for_each(|&node| scenario.order(node, &request));
-            scenario.run_until("the end of the warning", PATIENCE, || warnings().is_empty());
+            for &node in &nodes[1..] {
+                scenario.order(node, &request);
+            }
+            scenario.run_until("the end of the warning", MAX_WAIT, || warnings().is_empty());
         }
     });
 }

@@ -1,19 +1,20 @@
-//! Three nodes become many and then six. The shards end even, and few keys move. `NODES=30` in the
-//! environment chooses how many. `simulator::random` adds and removes nodes under faults.
+//! A cluster grows from three nodes to many and then shrinks to six. The shards must end up
+//! balanced with few keys moved. `NODES=30` in the environment sets the peak size.
+//! `simulation::random` covers adding and removing nodes under faults.
 
 use base::io::simulated;
 use base::slots::Slot;
-use cluster::State;
+use cluster::ClusterState;
 
 use super::directives;
-use crate::simulation::scenarios::{PATIENCE, Scenario, TIMEOUT};
+use crate::simulation::scenarios::{MAX_WAIT, Scenario, TIMEOUT};
 use crate::simulation::{for_each_seed, ms};
 
 const KEYS: usize = 3000;
 const FIRST: usize = 3;
 const LAST: usize = 6;
 
-/// What the seed decides.
+/// The layout of the cluster, chosen from the seed.
 #[derive(Clone, Copy, Debug)]
 struct Shape {
     replicas: usize,
@@ -34,7 +35,7 @@ impl Scenario {
         }
     }
 
-    /// No node has gone back from the state ok, not even for one turn.
+    /// Asserts that no node has left the `ok` state, even for one event-loop iteration.
     #[track_caller]
     fn assert_no_outage(&self) {
         for node in 0..self.count() {
@@ -43,20 +44,23 @@ impl Scenario {
         }
     }
 
-    /// Lets the cluster come to rest with `shards` shards, and checks its balance. Returns the
-    /// bytes of all finished moves, in keys.
+    /// Waits until the cluster has settled with `shards` shards, and checks that it is balanced.
+    /// Returns the total number of keys moved so far.
     fn check_rest(&self, shards: usize) -> usize {
         self.wait_until_settled(shards);
         self.run_for(4 * TIMEOUT);
         self.wait_until_settled(shards);
         self.assert_one_cluster();
         self.assert_even();
+
         let moved = self.moved_slots();
         self.run_for(5 * TIMEOUT);
         assert_eq!(self.moved_slots().len(), moved.len(), "slots move after the end");
+
         let mut keys = vec![0; base::limits::SLOTS];
-        (0..KEYS)
-            .for_each(|it| keys[usize::from(Slot::of_key(format!("key{it}").as_bytes()).0)] += 1);
+        for number in 0..KEYS {
+            keys[usize::from(Slot::of_key(format!("key{number}").as_bytes()).0)] += 1;
+        }
         moved.into_iter().map(|slot| keys[usize::from(slot)]).sum()
     }
 }
@@ -66,20 +70,24 @@ fn three_nodes_become_many_and_then_six() {
     let most: usize = std::env::var("NODES").map_or(9, |text| text.parse().expect("a number"));
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::new(seed, 0, "");
-        let (replicas, zones) = ([2, 2, 1][seed as usize % 3], [3, 0, 2][scenario.below(3)]);
+        let replicas = [2, 2, 1][seed as usize % 3];
+        let zones = [3, 0, 2][scenario.below(3)];
         let shape = Shape { replicas, acks: usize::from(seed % 4 != 3), zones };
         simulated::trace(format_args!("!! {shape:?}"));
         let shards = |nodes: usize| nodes / (1 + replicas);
+
         scenario.launch_in_zones(FIRST, shape);
         scenario.wait_until_settled(1);
         scenario.fill("key", KEYS);
-        // A replica in a shard without members needs a moment for the keys.
+        // Outside quorum mode, a replica needs a moment to receive the keys.
         scenario.run_for(TIMEOUT);
 
         scenario.launch_in_zones(most - FIRST, shape);
         scenario.check_rest(shards(most));
 
-        (LAST..most).for_each(|node| scenario.order(node, "CLUSTER LEAVE"));
+        for node in LAST..most {
+            scenario.order(node, "CLUSTER LEAVE");
+        }
         let moved = scenario.check_rest(shards(LAST));
         assert_eq!(scenario.members(), Vec::from_iter(0..LAST));
 
@@ -98,23 +106,28 @@ fn three_nodes_become_many_and_then_six() {
 fn a_new_cluster_stays_up() {
     for_each_seed(0..4, |seed| {
         let acks = format!("min-replicas-to-ack {}\n", seed % 2);
-        Scenario::founded(seed, 3, 1, &acks).assert_no_outage();
+        Scenario::bootstrapped(seed, 3, 1, &acks).assert_no_outage();
     });
 }
 
 #[test]
-fn founders_serve_at_once_however_long_they_have_waited() {
+fn bootstrap_nodes_serve_at_once_however_long_they_have_waited() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::new(seed, 0, "");
         for _ in 0..3 {
             scenario.run_for(ms(3000));
             scenario.launch(&directives(3, 0, 0));
         }
-        let has_founded = |node| !scenario.cluster(node, |it| it.is_new());
-        scenario.run_until("the founding", PATIENCE, || (0..3).all(has_founded));
+
+        let has_bootstrapped = |node| !scenario.cluster(node, |cluster| cluster.is_new());
+        scenario.run_until("the bootstrap", MAX_WAIT, || (0..3).all(has_bootstrapped));
         scenario.run_for(ms(200));
         for node in 0..3 {
-            assert_eq!(scenario.cluster(node, |it| it.routing().state()), State::Ok, "node {node}");
+            assert_eq!(
+                scenario.cluster(node, |cluster| cluster.routing().state()),
+                ClusterState::Ok,
+                "node {node}"
+            );
         }
     });
 }

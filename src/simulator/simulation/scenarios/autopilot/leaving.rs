@@ -1,16 +1,16 @@
-//! CLUSTER LEAVE comes to its end, and the node does no harm afterwards.
+//! CLUSTER LEAVE always completes, and a node that has left does no harm afterwards.
 
 use base::io::simulated::{self, Crash, HostId, Suspended};
 use base::slots::Slot;
 
 use super::SLOT;
-use crate::simulation::scenarios::{PATIENCE, QUORUM, Scenario, TIMEOUT};
+use crate::simulation::scenarios::{MAX_WAIT, QUORUM, Scenario, TIMEOUT};
 use crate::simulation::{NODES_CONF, address, for_each_seed, ms, operator};
 
 impl Scenario {
     fn leave(&self, node: HostId) {
         self.order(node, "CLUSTER LEAVE");
-        self.run_until("the leave", PATIENCE, || !self.members().contains(&node));
+        self.run_until("the leave", MAX_WAIT, || !self.members().contains(&node));
     }
 
     fn replica_of_slot(&self) -> HostId {
@@ -21,7 +21,7 @@ impl Scenario {
 #[test]
 fn a_node_that_has_left_follows_moves_and_failovers() {
     for_each_seed(0..1, |seed| {
-        let scenario = Scenario::founded(seed, 3, 1, "cluster-announce-client-port 7777");
+        let scenario = Scenario::bootstrapped(seed, 3, 1, "cluster-announce-client-port 7777");
         let leaver = scenario.owner(SLOT).unwrap();
         let assert_redirect = || {
             let owner = scenario.owner(SLOT).unwrap();
@@ -31,16 +31,19 @@ fn a_node_that_has_left_follows_moves_and_failovers() {
             let slots = scenario.call(leaver, "CLUSTER SLOTS").to_string();
             assert!(slots.contains(scenario.id(owner).as_str()), "{slots}");
         };
+
         scenario.leave(leaver);
         assert_redirect();
+
         scenario.wait_until_settled(2);
         for node in scenario.shard_of(SLOT).into_iter().take(2) {
             scenario.order(node, "CLUSTER LEAVE");
         }
         scenario.wait_until_settled(1);
         assert_redirect();
+
         scenario.stop(scenario.owner(SLOT).unwrap(), Crash::Kill);
-        scenario.run_until("the failover", PATIENCE, || scenario.owner(SLOT).is_some());
+        scenario.run_until("the failover", MAX_WAIT, || scenario.owner(SLOT).is_some());
         scenario.run_for(TIMEOUT);
         assert_redirect();
         assert_eq!(scenario.call(leaver, "CLUSTER SHARDS").elements().len(), 1);
@@ -51,33 +54,42 @@ fn a_node_that_has_left_follows_moves_and_failovers() {
 #[test]
 fn cluster_leave_outlasts_a_failover() {
     for_each_seed(0..2, |seed| {
-        let scenario = Scenario::founded(seed, 1, 3, "cluster-enabled no\nfailover-group shop");
+        let scenario =
+            Scenario::bootstrapped(seed, 1, 3, "cluster-enabled no\nfailover-group shop");
         let mut nodes = scenario.members();
         nodes.sort_by_key(|&node| !scenario.is_primary(node));
-        let (leaver, successor, slow) = (nodes[seed as usize % 2], nodes[2], nodes[3]);
+        let leaver = nodes[seed as usize % 2];
+        let successor = nodes[2];
+        let slow = nodes[3];
+
         // The command waits for the report of this node.
         simulated::suspend(slow, Suspended::All);
         scenario.begin(async move { _ = operator::order(leaver, "CLUSTER LEAVE").await.unwrap() });
         scenario.run_for(ms(10));
         scenario.order(successor, "CLUSTER FAILOVER");
-        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(successor));
+        scenario.run_until("the failover", MAX_WAIT, || scenario.is_primary(successor));
         scenario.run_for(ms(50));
+
         scenario.repair();
-        scenario.run_until("the leave", PATIENCE, || !scenario.members().contains(&leaver));
+        scenario.run_until("the leave", MAX_WAIT, || !scenario.members().contains(&leaver));
     });
 }
 
-/// A shard has lost its only replica, so it cannot commit a move. All free nodes are leaving.
+/// A shard has lost its only replica, so it cannot commit a migration. All nodes that could replace
+/// the replica are leaving.
 #[test]
 fn nodes_that_leave_help_a_shard_without_a_replica_to_end() {
     for_each_seed(0..1, |seed| {
-        let scenario = Scenario::founded(seed, 4, 1, QUORUM);
+        let scenario = Scenario::bootstrapped(seed, 4, 1, QUORUM);
         scenario.fill("key", 20);
-        let (primary, lost) = (scenario.owner(SLOT).unwrap(), scenario.replica_of_slot());
+        let primary = scenario.owner(SLOT).unwrap();
+        let lost = scenario.replica_of_slot();
+
         let forget = format!("CLUSTER FORGET {}", scenario.id(lost));
         scenario.stop(lost, Crash::Kill);
         scenario.order(primary, &forget);
         scenario.run_for(2 * TIMEOUT);
+
         for node in [primary].into_iter().chain(scenario.shard_of(Slot(16_383))) {
             scenario.order(node, "CLUSTER LEAVE");
         }
@@ -86,15 +98,17 @@ fn nodes_that_leave_help_a_shard_without_a_replica_to_end() {
     });
 }
 
-/// A failing disk keeps the nodes.conf from before the replica has changed its shard.
+/// Because of a failing disk, the replica still has the nodes.conf from before it changed shards.
 #[test]
 fn a_replica_that_restarts_with_a_forgotten_primary_gets_a_new_role() {
     for_each_seed(0..2, |seed| {
-        let scenario = Scenario::founded(seed, 2, 1, ["", QUORUM][seed as usize % 2]);
+        let scenario = Scenario::bootstrapped(seed, 2, 1, ["", QUORUM][seed as usize % 2]);
         let replica = scenario.replica_of_slot();
         let text = simulated::host(replica, |host| host.disk.read(NODES_CONF).unwrap().to_vec());
+
         scenario.leave(scenario.owner(SLOT).unwrap());
         scenario.wait_until_settled(1);
+
         scenario.stop(replica, Crash::Kill);
         simulated::host(replica, |host| host.disk.write(NODES_CONF, &text));
         scenario.start(replica);
@@ -106,19 +120,24 @@ fn a_replica_that_restarts_with_a_forgotten_primary_gets_a_new_role() {
 #[test]
 fn a_step_that_fails_is_a_lasting_warning_and_is_tried_less_often() {
     for_each_seed(0..1, |seed| {
-        let scenario = Scenario::founded(seed, 2, 0, "");
+        let scenario = Scenario::bootstrapped(seed, 2, 0, "");
         scenario.order(0, "CONFIG SET masterauth wrong");
         scenario.order(0, "CLUSTER LEAVE");
-        let warnings = || scenario.inside(1, |it| it.core.autopilot_status().warnings);
-        let warns = || warnings().iter().any(|it| it.contains("again") && it.contains("AUTH"));
-        scenario.run_until("the warning", PATIENCE, warns);
-        let tries = || scenario.inside(0, |it| it.core.migration.slots.jobs().count());
+
+        let warnings = || scenario.inside(1, |server| server.core.autopilot_status().warnings);
+        let warns = || {
+            warnings().iter().any(|warning| warning.contains("again") && warning.contains("AUTH"))
+        };
+        scenario.run_until("the warning", MAX_WAIT, warns);
+
+        let tries = || scenario.inside(0, |server| server.core.migration.slots.jobs().count());
         let before = tries();
         for _ in 0..100 {
             scenario.run_for(ms(250));
             assert!(warns(), "{}", scenario.statuses());
         }
         assert!((1..=4).contains(&(tries() - before)), "{} tries", tries() - before);
+
         scenario.order(0, "CONFIG SET masterauth \"\"");
         scenario.wait_until_settled(1);
         assert!(!warns());

@@ -1,23 +1,24 @@
-//! Clusters that get no command but CLUSTER LEAVE. All nodes have the seed `service`, whose
-//! addresses change like those of a headless service of Kubernetes.
+//! Clusters that are managed by the autopilot and get no command other than CLUSTER LEAVE. All
+//! nodes use the seed `service`, whose addresses change like those of a Kubernetes headless
+//! service.
 
 mod cases;
 mod differences;
 mod growth;
+mod health;
 mod identity;
 mod leaving;
 mod shared;
 mod silence;
-mod troubles;
 
 use std::collections::BTreeSet;
 
 use base::io::simulated::{self, HostId};
 use base::slots::Slot;
-use cluster::autopilot::Activity;
-use cluster::{Cluster, State};
+use cluster::autopilot::AutopilotActivity;
+use cluster::{Cluster, ClusterState};
 
-use super::{PATIENCE, Scenario};
+use super::{MAX_WAIT, Scenario};
 use crate::simulation::{Connection, address, ms};
 
 /// The key `{b}…` is in the first of three shards.
@@ -25,19 +26,22 @@ const SLOT: Slot = Slot(3300);
 /// The length of the values that [`Scenario::fill`] writes.
 const VALUE_BYTES: usize = 1000;
 
-fn directives(founders: usize, replicas: usize, acks: usize) -> String {
+fn directives(bootstrap_nodes: usize, replicas: usize, acks: usize) -> String {
     format!(
-        "cluster-seeds service\ncluster-bootstrap-nodes {founders}\n\
+        "cluster-seeds service\ncluster-bootstrap-nodes {bootstrap_nodes}\n\
          cluster-replicas-per-shard {replicas}\nmin-replicas-to-ack {acks}\n\
          repl-diskless-sync-delay 5\n"
     )
 }
 
 impl Scenario {
-    /// A cluster that its nodes have founded.
-    fn founded(seed: u64, shards: usize, replicas: usize, more: &str) -> Scenario {
-        let (scenario, nodes) = (Scenario::new(seed, 0, ""), shards * (1 + replicas));
-        (0..nodes).for_each(|_| _ = scenario.launch(&(directives(nodes, replicas, 0) + more)));
+    /// Starts nodes and waits until they have bootstrapped a cluster.
+    fn bootstrapped(seed: u64, shards: usize, replicas: usize, more: &str) -> Scenario {
+        let scenario = Scenario::new(seed, 0, "");
+        let nodes = shards * (1 + replicas);
+        for _ in 0..nodes {
+            scenario.launch(&(directives(nodes, replicas, 0) + more));
+        }
         scenario.wait_until_settled(shards);
         scenario
     }
@@ -69,12 +73,12 @@ impl Scenario {
     fn members(&self) -> Vec<HostId> {
         self.running()
             .into_iter()
-            .filter(|&it| !self.cluster(it, |it| it.peers().has_left_cluster()))
+            .filter(|&node| !self.cluster(node, |cluster| cluster.peers().has_left_cluster()))
             .collect()
     }
 
     fn primaries(&self) -> Vec<HostId> {
-        self.members().into_iter().filter(|&it| self.cluster(it, Cluster::has_slots)).collect()
+        self.members().into_iter().filter(|&node| self.cluster(node, Cluster::has_slots)).collect()
     }
 
     fn shard_of(&self, slot: Slot) -> Vec<HostId> {
@@ -83,8 +87,8 @@ impl Scenario {
         members
     }
 
-    fn activity(&self, node: HostId) -> Activity {
-        self.inside(node, |it| it.core.autopilot_status().activity)
+    fn activity(&self, node: HostId) -> AutopilotActivity {
+        self.inside(node, |server| server.core.autopilot_status().activity)
     }
 
     fn has_logged(&self, words: &str) -> bool {
@@ -95,7 +99,7 @@ impl Scenario {
         let ids = self
             .running()
             .into_iter()
-            .filter_map(|node| self.cluster(node, |it| it.peers().cluster_id()));
+            .filter_map(|node| self.cluster(node, |cluster| cluster.peers().cluster_id()));
         assert!(ids.collect::<BTreeSet<_>>().len() <= 1, "two clusters\n{}", self.views());
     }
 
@@ -106,20 +110,23 @@ impl Scenario {
             let is_complete =
                 cluster.nodes().len() == members.len() && cluster.routing().size() == shards;
             is_complete
-                && cluster.routing().state() == State::Ok
+                && cluster.routing().state() == ClusterState::Ok
                 && !cluster.peers().is_leaving_cluster()
         };
-        let has_copy = |node| {
-            self.is_primary(node) || self.inside(node, |it| !it.core.replication.lacks_primary())
+        let has_synced = |node| {
+            self.is_primary(node)
+                || self.inside(node, |server| !server.core.replication.lacks_primary())
         };
         members.iter().all(|&node| {
-            self.cluster(node, is_fine) && self.activity(node) == Activity::Idle && has_copy(node)
+            self.cluster(node, is_fine)
+                && self.activity(node) == AutopilotActivity::Idle
+                && has_synced(node)
         })
     }
 
     #[track_caller]
     fn wait_until_settled(&self, shards: usize) {
-        let deadline = simulated::now() + 4 * PATIENCE;
+        let deadline = simulated::now() + 4 * MAX_WAIT;
         let mut calm_steps = 0;
         while calm_steps < 12 {
             self.run_for(ms(200));
@@ -129,8 +136,9 @@ impl Scenario {
     }
 
     fn statuses(&self) -> String {
-        let status = |node| self.inside(node, |it| it.core.autopilot_status());
-        let lines = self.members().into_iter().map(|it| format!("node {it}: {:?}\n", status(it)));
+        let status = |node| self.inside(node, |server| server.core.autopilot_status());
+        let lines =
+            self.members().into_iter().map(|node| format!("node {node}: {:?}\n", status(node)));
         lines.collect::<String>() + &self.cluster(self.members()[0], Cluster::to_nodes_conf)
     }
 
@@ -138,12 +146,12 @@ impl Scenario {
     fn fill(&self, prefix: &str, count: usize) {
         let value = "v".repeat(VALUE_BYTES);
         for primary in self.primaries() {
-            let owns = |it: &Cluster, key: &str| {
-                it.slots().owner(Slot::of_key(key.as_bytes())) == Some(it.myself())
+            let owns = |cluster: &Cluster, key: &str| {
+                cluster.slots().owner(Slot::of_key(key.as_bytes())) == Some(cluster.myself())
             };
             let keys = (0..count).map(|number| format!("{prefix}{number}"));
             let keys: Vec<String> =
-                self.cluster(primary, |it| keys.filter(|key| owns(it, key)).collect());
+                self.cluster(primary, |cluster| keys.filter(|key| owns(cluster, key)).collect());
             if keys.is_empty() {
                 continue;
             }
@@ -165,7 +173,9 @@ impl Scenario {
     /// The bytes of the keys of each shard.
     fn sizes(&self) -> Vec<usize> {
         let size = |node| {
-            self.inside(node, |it| it.core.keyspace.iter(0).map(|it| it.total_bytes()).sum())
+            self.inside(node, |server| {
+                server.core.keyspace.iter(0).map(|record| record.total_bytes()).sum()
+            })
         };
         self.primaries().into_iter().map(size).collect()
     }
@@ -184,7 +194,7 @@ impl Scenario {
         for line in lines.filter(|line| line.starts_with("Node ")) {
             let ranges = line.split_once(" has taken the slots ").map_or("", |(_, ranges)| ranges);
             for (first, last) in
-                ranges.trim_end_matches('.').split(' ').filter_map(|it| it.split_once('-'))
+                ranges.trim_end_matches('.').split(' ').filter_map(|range| range.split_once('-'))
             {
                 slots.extend(first.parse::<u16>().unwrap()..=last.parse().unwrap());
             }

@@ -1,4 +1,4 @@
-//! Users, directives and libraries that are changed on the standalone port belong to the cluster.
+//! Users, directives and function libraries that are changed in proxy mode are cluster-wide items.
 
 use std::io;
 use std::net::SocketAddr;
@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use base::io::simulated::{self, Crash, HostId, Suspended};
 use base::slots::Slot;
 
-use crate::simulation::scenarios::{PATIENCE, QUORUM, Scenario, TIMEOUT};
+use crate::simulation::scenarios::{MAX_WAIT, QUORUM, Scenario, TIMEOUT};
 use crate::simulation::{Connection, Reply, address, for_each_seed, ms};
 
 const PORT: u16 = 6380;
@@ -28,7 +28,7 @@ impl Scenario {
     /// The configuration file of each node has the user `old`.
     fn sharing(seed: u64, shards: usize, replicas: usize, more: &str) -> Scenario {
         let more = format!("standalone-port {PORT}\nuser old on nopass +@all\n{more}\n");
-        Scenario::founded(seed, shards, replicas, &more)
+        Scenario::bootstrapped(seed, shards, replicas, &more)
     }
 
     fn writer(&self) -> HostId {
@@ -45,8 +45,8 @@ impl Scenario {
     }
 
     #[track_caller]
-    fn share_at(&self, entry: HostId, request: &str) {
-        let reply = self.block_on(send(entry, request.into())).unwrap().to_string();
+    fn share_at(&self, proxy_node: HostId, request: &str) {
+        let reply = self.block_on(send(proxy_node, request.into())).unwrap().to_string();
         assert!(!reply.starts_with('-'), "{reply}");
     }
 
@@ -57,16 +57,17 @@ impl Scenario {
     }
 
     fn has_user(&self, node: HostId, name: &str) -> bool {
-        self.inside(node, |it| it.core.acl.by_name(name.as_bytes()).is_some())
+        self.inside(node, |server| server.core.acl.by_name(name.as_bytes()).is_some())
     }
 
     fn isolate_from_all(&self, node: HostId) {
-        let others: Vec<HostId> = (0..self.count()).filter(|&it| it != node).collect();
+        let others: Vec<HostId> = (0..self.count()).filter(|&other| other != node).collect();
         self.cut(&[node], &others);
         self.cut(&others, &[node]);
     }
 
-    /// The users, one directive and the libraries, which must be equal on all nodes.
+    /// Asserts that all nodes have the same users, `maxmemory-samples` and libraries, and returns
+    /// them as text.
     #[track_caller]
     fn agreed_setup(&self) -> String {
         let requests = ["ACL LIST", "CONFIG GET maxmemory-samples", "FUNCTION LIST WITHCODE"];
@@ -89,33 +90,39 @@ fn items_outlive_all_nodes() {
             scenario.share(request);
             scenario.agreed_setup();
         }
+
         for (node, round) in scenario.members().into_iter().zip(10..) {
             let mut replicas = scenario.members();
             // A primary that has lost its only replica may refuse changes.
             let needed = if shards == 1 { Vec::new() } else { scenario.shard_of(Slot(0)) };
-            replicas.retain(|it| !scenario.is_primary(*it) && !needed.contains(it));
+            replicas.retain(|node| !scenario.is_primary(*node) && !needed.contains(node));
             let isolated = replicas[scenario.below(replicas.len())];
             scenario.isolate_from_all(isolated);
-            let entries =
-                Vec::from_iter(scenario.members().into_iter().filter(|&it| it != isolated));
-            let share =
-                |request: &str| scenario.share_at(entries[scenario.below(entries.len())], request);
+
+            let proxy_nodes =
+                Vec::from_iter(scenario.members().into_iter().filter(|&node| node != isolated));
+            let share = |request: &str| {
+                scenario.share_at(proxy_nodes[scenario.below(proxy_nodes.len())], request)
+            };
             share(&format!("ACL SETUSER app reset on nopass ~{round}"));
             share(&format!("CONFIG SET maxmemory-samples {round}"));
             share(&load("orders", &round.to_string()));
+
             scenario.grow(1);
             scenario.run_up_to(TIMEOUT);
             scenario.repair_network();
             scenario.wait_until_settled(shards);
+
             scenario.order(node, "CLUSTER LEAVE");
-            scenario.run_until("the leave", PATIENCE, || {
-                assert!(!scenario.members().iter().any(|&it| scenario.has_user(it, "old")));
+            scenario.run_until("the leave", MAX_WAIT, || {
+                assert!(!scenario.members().iter().any(|&node| scenario.has_user(node, "old")));
                 !scenario.members().contains(&node)
             });
             assert_eq!(scenario.call(node, "CLUSTER SHARED LIST"), Reply::Array(Vec::new()));
             scenario.stop(node, Crash::Kill);
             simulated::host(node, |host| host.is_in_service = false);
             scenario.wait_until_settled(shards);
+
             let setup = scenario.agreed_setup();
             let has = |words| setup.contains(&format!("{words}{round}"));
             assert!(["~", "samples ", "return "].into_iter().all(has), "{setup}");
@@ -124,7 +131,7 @@ fn items_outlive_all_nodes() {
     });
 }
 
-/// The nodes have no data files, so only the items bring the library back.
+/// The nodes have no data files, so only the cluster-wide items can restore the library.
 #[test]
 fn items_beat_the_configuration_after_a_power_loss_until_they_are_forgotten() {
     for_each_seed(0..1, |seed| {
@@ -133,22 +140,27 @@ fn items_beat_the_configuration_after_a_power_loss_until_they_are_forgotten() {
         scenario.share("CONFIG SET maxmemory-samples 7");
         scenario.share("ACL DELUSER old");
         let setup = scenario.agreed_setup();
-        (0..3).for_each(|node| scenario.stop(node, Crash::PowerLoss));
+
+        for node in 0..3 {
+            scenario.stop(node, Crash::PowerLoss);
+        }
         for node in 0..3 {
             scenario.start(node);
             assert!(!scenario.has_user(node, "old"));
         }
         scenario.wait_until_settled(3);
         assert_eq!(scenario.agreed_setup(), setup);
-        assert!(scenario.has_logged("The shared item user/old overrides"));
+        assert!(scenario.has_logged("The cluster-wide item user/old overrides"));
 
         scenario.share("CLUSTER SHARED FORGET user/old");
         scenario.restart(1);
         assert!(scenario.has_user(1, "old"));
+
         scenario.stop(1, Crash::Kill);
         simulated::host(1, |host| host.disk.write(FILE, b"1 {"));
         scenario.start(1);
-        assert!(!scenario.is_running(1) && scenario.has_logged("Cannot read the shared items"));
+        assert!(!scenario.is_running(1));
+        assert!(scenario.has_logged("Cannot read the cluster-wide settings"));
     });
 }
 
@@ -162,6 +174,7 @@ fn a_node_with_a_full_disk_is_named_and_saves_later() {
             let words = format!("{} cannot save", scenario.id(full));
             assert!(reply.contains("The change stands") && reply.contains(&words), "{reply}");
             scenario.agreed_setup();
+
             simulated::host(full, |host| host.disk.repair());
             scenario.run_for(2 * TIMEOUT);
             scenario.restart(full);
@@ -182,20 +195,23 @@ fn a_primary_that_is_cut_off_changes_nothing() {
     });
 }
 
-/// The primary dies when only its own file has a change. Its clock is an hour ahead.
+/// The primary dies when a change has reached only its own file. Its clock is an hour ahead.
 #[test]
 fn a_successor_beats_the_unfinished_change_of_its_predecessor() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::sharing(seed, 1, 2, &format!("{GROUP}\n{QUORUM}"));
         let former = scenario.writer();
         simulated::host(former, |host| host.clock_offset_us += 3_600_000_000);
+
         scenario.begin_sharing("ACL SETUSER old ~more");
         let is_saved = || simulated::host(former, |host| host.disk.read(FILE).is_some());
         assert!(simulated::run_until(simulated::now() + TIMEOUT, is_saved));
         scenario.stop(former, Crash::Kill);
-        scenario.run_until("a successor deletes the user", PATIENCE, || {
+
+        scenario.run_until("a successor deletes the user", MAX_WAIT, || {
             scenario.owner(Slot(0)).is_some() && scenario.try_share("ACL DELUSER old") == "1"
         });
+
         scenario.start(former);
         scenario.wait_until_settled(1);
         assert!(!scenario.agreed_setup().contains("user old"));
@@ -209,6 +225,7 @@ fn the_nodes_agree_after_a_crash_at_any_step_of_a_change() {
         let former = scenario.writer();
         scenario.crash_within(former, 40, scenario.any_crash());
         let reply = scenario.block_on(send(former, load("orders", "1")));
+
         scenario.run_for(4 * TIMEOUT);
         scenario.repair();
         scenario.wait_until_settled(1);
@@ -217,18 +234,22 @@ fn the_nodes_agree_after_a_crash_at_any_step_of_a_change() {
     });
 }
 
-/// The primary lacks an item, like a successor that was away. Then several clients come at once.
+/// The primary is missing an item, as a successor that was down would be. Then several clients make
+/// changes concurrently.
 #[test]
 fn a_change_builds_on_all_earlier_changes() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::sharing(seed, 3, 0, "");
         scenario.share("ACL SETUSER app ~first");
         let writer = scenario.writer();
-        scenario.inside(writer, |it| {
-            it.core.acl.delete_user(b"app");
-            *it.core.cluster.as_mut().unwrap().shared_mut() = Default::default();
+        scenario.inside(writer, |server| {
+            server.core.acl.delete_user(b"app");
+            *server.core.cluster.as_mut().unwrap().shared_mut() = Default::default();
         });
-        (0..5).for_each(|client| scenario.begin_sharing(&format!("ACL SETUSER app ~key{client}")));
+
+        for client in 0..5 {
+            scenario.begin_sharing(&format!("ACL SETUSER app ~key{client}"));
+        }
         scenario.wait_for_tasks();
         let setup = scenario.agreed_setup();
         assert!(setup.contains("~first") && setup.matches("~key").count() == 5, "{setup}");
@@ -243,6 +264,7 @@ fn a_client_that_goes_away_does_not_hold_up_other_changes() {
         scenario.begin_sharing("ACL SETUSER first");
         scenario.run_for(ms(100));
         scenario.order(scenario.writer(), "CLIENT KILL TYPE normal");
+
         scenario.repair();
         scenario.share("ACL SETUSER second");
         assert!(scenario.agreed_setup().contains("user first"));
@@ -253,18 +275,24 @@ fn a_client_that_goes_away_does_not_hold_up_other_changes() {
 fn a_new_node_gets_a_role_only_with_all_items() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::sharing(seed, 1, 2, GROUP);
-        // The user does not fit into the first message.
+        // Large libraries keep the user out of the first message.
         let long = format!("'{}'", "a".repeat(600_000));
-        ["first", "second"].into_iter().for_each(|name| scenario.share(&load(name, &long)));
+        for name in ["first", "second"] {
+            scenario.share(&load(name, &long));
+        }
         scenario.share("ACL DELUSER old");
+
         scenario.grow(1);
         let filter = |kind| scenario.order(3, &format!("DEBUG DROP-CLUSTER-PACKET-FILTER {kind}"));
-        // This is the kind of the packets that carry items. Orders have another kind.
+        // Drop the packet type that carries items. The planner's orders use a different type.
         filter(0x7272);
         scenario.run_for(3 * TIMEOUT);
-        assert!(scenario.cluster(3, |it| it.nodes().len() == 4 && it.me().is_primary()));
+        assert!(
+            scenario.cluster(3, |cluster| cluster.nodes().len() == 4 && cluster.me().is_primary())
+        );
+
         filter(-1);
-        scenario.run_until("the role", PATIENCE, || !scenario.is_primary(3));
+        scenario.run_until("the role", MAX_WAIT, || !scenario.is_primary(3));
         assert!(!scenario.has_user(3, "old"));
     });
 }
@@ -275,9 +303,10 @@ fn a_shared_min_replicas_to_ack_rises_and_falls() {
         let scenario = Scenario::sharing(seed, 1, 2, GROUP);
         for acks in ["2", "1"] {
             scenario.share(&format!("CONFIG SET min-replicas-to-ack {acks}"));
-            scenario.run_until("the new quorum", PATIENCE, || {
-                scenario
-                    .cluster(0, |it| it.role().shard().members().current.acks.to_string() == acks)
+            scenario.run_until("the new quorum", MAX_WAIT, || {
+                scenario.cluster(0, |cluster| {
+                    cluster.role().shard().members().current.acks.to_string() == acks
+                })
             });
         }
     });

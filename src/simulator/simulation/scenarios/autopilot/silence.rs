@@ -1,4 +1,5 @@
-//! Nodes that are slow, cut off or at another address have not lost their data.
+//! The autopilot must not assume that a node has lost its data merely because it is slow,
+//! unreachable or at a new address.
 
 use base::io::simulated::net::{self, Defect, Link};
 use base::io::simulated::{self, Crash, HostId};
@@ -6,7 +7,7 @@ use cluster::Cluster;
 use cluster::autopilot;
 
 use super::SLOT;
-use crate::simulation::scenarios::{PATIENCE, QUORUM, Scenario, TIMEOUT};
+use crate::simulation::scenarios::{MAX_WAIT, QUORUM, Scenario, TIMEOUT};
 use crate::simulation::{PORT, address, for_each_seed, ms};
 
 impl Scenario {
@@ -26,7 +27,7 @@ impl Scenario {
     }
 
     fn separate(&self, some: &[HostId]) {
-        let others: Vec<HostId> = (0..self.count()).filter(|it| !some.contains(it)).collect();
+        let others: Vec<HostId> = (0..self.count()).filter(|node| !some.contains(node)).collect();
         self.cut(some, &others);
         self.cut(&others, some);
     }
@@ -36,20 +37,23 @@ impl Scenario {
 fn a_shard_waits_for_a_replica_that_loads() {
     for_each_seed(0..2, |seed| {
         let shards = [1, 3][seed as usize % 2];
-        let scenario = Scenario::founded(seed, shards, 2, QUORUM);
+        let scenario = Scenario::bootstrapped(seed, shards, 2, QUORUM);
         let [primary, holder, behind] = scenario.three_nodes();
         scenario.fill("{b}old", 100);
         scenario.order(holder, "BGREWRITEAOF");
         scenario.write_without(primary, behind);
+
         scenario.stop(holder, Crash::Kill);
         scenario.lose_volume(primary);
         scenario
             .configure(holder, "key-load-delay 80000\nloading-process-events-interval-bytes 1024");
         scenario.start(holder);
         scenario.start(primary);
+
         scenario.run_for(6 * TIMEOUT);
         assert_eq!(scenario.call(holder, "INFO persistence").field("loading"), "1");
         assert!(!scenario.is_primary(behind));
+
         scenario.order(holder, "CONFIG SET key-load-delay 0");
         scenario.repair_network();
         scenario.wait_until_settled(shards);
@@ -57,34 +61,38 @@ fn a_shard_waits_for_a_replica_that_loads() {
     });
 }
 
-/// The nodes of the only shard vote about each other, but the spare is none of them.
+/// The nodes of the only shard vote on each other's failures, but the spare is not one of them.
 #[test]
 fn the_only_shard_forgets_a_dead_spare() {
     for_each_seed(0..1, |seed| {
-        let scenario = Scenario::founded(seed, 1, 2, "");
+        let scenario = Scenario::bootstrapped(seed, 1, 2, "");
         scenario.grow(1);
         scenario.wait_until_settled(1);
         assert!(scenario.is_primary(3) && !scenario.cluster(3, Cluster::has_slots));
+
         scenario.stop(3, Crash::Kill);
         scenario.wait_until_settled(1);
     });
 }
 
-/// While a replica is down, its shard elects another primary and then ends. The old primary leaves,
-/// and the new one becomes a spare.
+/// While a replica is down, its shard elects another primary and is then dissolved. The old primary
+/// leaves, and the new one becomes a spare.
 #[test]
 fn a_replica_gets_a_new_role_if_its_shard_has_ended_meanwhile() {
     for_each_seed(0..1, |seed| {
-        let scenario = Scenario::founded(seed, 2, 2, QUORUM);
+        let scenario = Scenario::bootstrapped(seed, 2, 2, QUORUM);
         let [primary, successor, absent] = scenario.three_nodes();
+
         scenario.stop(absent, Crash::Kill);
         scenario.order(successor, "CLUSTER FAILOVER");
-        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(successor));
+        scenario.run_until("the failover", MAX_WAIT, || scenario.is_primary(successor));
         scenario.run_for(TIMEOUT);
+
         scenario.order(primary, "CLUSTER LEAVE");
-        let has_left = || scenario.cluster(primary, |it| it.peers().has_left_cluster());
-        scenario.run_until("the end of the shard", PATIENCE, has_left);
+        let has_left = || scenario.cluster(primary, |cluster| cluster.peers().has_left_cluster());
+        scenario.run_until("the end of the shard", MAX_WAIT, has_left);
         scenario.wait_until_settled(1);
+
         scenario.start(absent);
         scenario.wait_until_settled(1);
     });
@@ -94,64 +102,78 @@ fn a_replica_gets_a_new_role_if_its_shard_has_ended_meanwhile() {
 #[test]
 fn a_primary_forgets_a_replica_that_has_never_reached_it() {
     for_each_seed(0..1, |seed| {
-        let scenario = Scenario::founded(seed, 2, 2, "");
+        let scenario = Scenario::bootstrapped(seed, 2, 2, "");
         scenario.grow(1);
         scenario.wait_until_settled(2);
-        let plans = |node| scenario.cluster(node, |it| autopilot::planner(it) == Some(it.myself()));
+
+        let plans = |node| {
+            scenario.cluster(node, |cluster| autopilot::planner(cluster) == Some(cluster.myself()))
+        };
         let primary = scenario.primaries().into_iter().find(|&node| !plans(node)).unwrap();
+
         scenario.cut(&[6], &[primary]);
         scenario.order(6, &format!("CLUSTER REPLICATE {}", scenario.id(primary)));
         scenario.run_for(TIMEOUT / 2);
         scenario.stop(6, Crash::PowerLoss);
         scenario.run_for(3 * TIMEOUT);
+
         scenario.repair_network();
         scenario.wait_until_settled(2);
     });
 }
 
-/// The two members with the writes are down, and a further node starts under their host name. The
-/// seed chooses whether the third member has this name, too.
+/// The two members that have the latest writes are down, and a new node starts under their host
+/// name. The seed decides whether the third member shares that name too.
 #[test]
 fn a_node_with_a_shared_host_name_answers_for_nobody() {
     for_each_seed(0..2, |seed| {
         let shared = "cluster-announce-hostname balancer";
-        let scenario = Scenario::founded(seed, 1, 2, &format!("{QUORUM}\n{shared}"));
+        let scenario = Scenario::bootstrapped(seed, 1, 2, &format!("{QUORUM}\n{shared}"));
         let [primary, holder, behind] = scenario.three_nodes();
         if seed % 2 == 1 {
             scenario.order(behind, "CONFIG SET cluster-announce-hostname other");
         }
+
         scenario.write_without(primary, behind);
-        [primary, holder].into_iter().for_each(|node| scenario.stop(node, Crash::PowerLoss));
+        for node in [primary, holder] {
+            scenario.stop(node, Crash::PowerLoss);
+        }
+
         scenario.run_for(3 * TIMEOUT);
         scenario.launch(&scenario.directives(0));
         scenario.run_for(5 * TIMEOUT);
+
         scenario.repair();
         scenario.wait_until_settled(1);
         assert_eq!(scenario.count_keys("{b}late"), 20);
     });
 }
 
-/// A primary leaves, so its shard ends. As soon as the shard has given its last slot away, a node
-/// is cut off for ten node timeouts: a replica of that shard, or else the primary of another one.
+/// A primary leaves, which dissolves its shard. As soon as the shard has given away its last slot,
+/// one node is isolated for ten node timeouts: a replica of that shard if it has any, otherwise the
+/// primary of another shard.
 #[test]
 fn a_node_that_has_missed_a_leave_does_not_undo_it() {
     for_each_seed(0..2, |seed| {
         let (shards, replicas, more) = [(2, 2, QUORUM), (4, 0, "")][seed as usize % 2];
-        let scenario = Scenario::founded(seed, shards, replicas, more);
+        let scenario = Scenario::bootstrapped(seed, shards, replicas, more);
         let leaver = scenario.owner(SLOT).unwrap();
         let nodes = if replicas > 0 { scenario.shard_of(SLOT) } else { scenario.primaries() };
         let absent = nodes.into_iter().rfind(|&node| node != leaver).unwrap();
+
         scenario.order(leaver, "CLUSTER LEAVE");
         let is_due = || match replicas {
             0 => !scenario.cluster(leaver, Cluster::has_slots),
-            _ => scenario.cluster(absent, |it| !it.slot_states().kept_slots().is_empty()),
+            _ => scenario.cluster(absent, |cluster| !cluster.slot_states().kept_slots().is_empty()),
         };
-        assert!(simulated::run_until(simulated::now() + PATIENCE, is_due));
+        assert!(simulated::run_until(simulated::now() + MAX_WAIT, is_due));
+
         scenario.separate(&[absent]);
         scenario.run_for(10 * TIMEOUT);
+
         scenario.repair_network();
         scenario.wait_until_settled(shards - 1);
-        assert!(scenario.cluster(leaver, |it| it.peers().has_left_cluster()));
+        assert!(scenario.cluster(leaver, |cluster| cluster.peers().has_left_cluster()));
     });
 }
 
@@ -159,13 +181,16 @@ fn a_node_that_has_missed_a_leave_does_not_undo_it() {
 #[test]
 fn a_library_does_not_keep_a_new_node_outside() {
     for_each_seed(0..1, |seed| {
-        let scenario = Scenario::founded(seed, 1, 2, QUORUM);
+        let scenario = Scenario::bootstrapped(seed, 1, 2, QUORUM);
         let [primary, ..] = scenario.three_nodes();
+
         scenario.lose_volume(primary);
         scenario.separate(&[primary]);
         scenario.start_and_load(primary);
+
         let library = "\"#!lua name=l\\nredis.register_function('f', function() end)\"";
         assert!(scenario.call(primary, &format!("FUNCTION LOAD {library}")).is_error());
+
         scenario.repair_network();
         scenario.wait_until_settled(1);
     });
@@ -175,23 +200,27 @@ fn a_library_does_not_keep_a_new_node_outside() {
 #[test]
 fn a_node_at_the_address_of_a_member_does_not_answer_for_it() {
     for_each_seed(0..2, |seed| {
-        // A name that all nodes share tells them apart no better than none.
+        // A host name that all nodes share identifies a node no better than having none.
         let hostname = ["''", "balancer"][seed as usize % 2];
         let more = format!("{QUORUM}\ncluster-announce-hostname {hostname}");
-        let scenario = Scenario::founded(seed, 3, 2, &more);
+        let scenario = Scenario::bootstrapped(seed, 3, 2, &more);
         let [primary, holder, behind] = scenario.three_nodes();
         scenario.write_without(primary, behind);
+
         let others =
-            (0..9).filter(|&it| !scenario.is_primary(it) && ![holder, behind].contains(&it));
+            (0..9).filter(|&node| !scenario.is_primary(node) && ![holder, behind].contains(&node));
         for (node, other) in [primary, holder].into_iter().zip(others.collect::<Vec<_>>()) {
-            let (ip, other_ip) = (address(node).ip(), address(other).ip());
+            let ip = address(node).ip();
+            let other_ip = address(other).ip();
             scenario.stop(node, Crash::PowerLoss);
             scenario.stop(other, Crash::Kill);
             net::set_ip(other, ip);
             net::set_ip(node, other_ip);
-            [node, other].into_iter().for_each(net::update_dns);
+            net::update_dns(node);
+            net::update_dns(other);
             scenario.start(other);
         }
+
         scenario.run_for(10 * TIMEOUT);
         scenario.repair();
         let repaired = simulated::now();
@@ -206,11 +235,15 @@ fn a_node_at_the_address_of_a_member_does_not_answer_for_it() {
 #[test]
 fn the_survivors_elect_the_member_with_the_writes() {
     for_each_seed(0..2, |seed| {
-        let scenario = Scenario::founded(seed, 3, 2, QUORUM);
+        let scenario = Scenario::bootstrapped(seed, 3, 2, QUORUM);
         let [primary, _, behind] = scenario.three_nodes();
         scenario.write_without(primary, behind);
+
         let lost = scenario.primaries();
-        lost.iter().for_each(|&node| scenario.lose_volume(node));
+        for &node in &lost {
+            scenario.lose_volume(node);
+        }
+
         scenario.repair();
         scenario.wait_until_settled(3);
         assert_eq!(scenario.count_keys("{b}late"), 20);
@@ -218,68 +251,90 @@ fn the_survivors_elect_the_member_with_the_writes() {
     });
 }
 
-/// The new shard is lost for good between give and take, so only the source has the keys.
+/// The new shard is lost for good between the transfer offer and its accept, so only the source has
+/// the keys.
 #[test]
-fn a_slot_that_is_lost_with_its_give_goes_to_its_keeper() {
+fn a_slot_offered_to_a_lost_shard_returns_to_the_migration_source() {
     for_each_seed(0..3, |seed| {
-        let scenario = Scenario::founded(seed, 3, 0, "");
+        let scenario = Scenario::bootstrapped(seed, 3, 0, "");
         let old = scenario.running();
-        old.iter().for_each(|&it| scenario.order(it, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1"));
+        for &node in &old {
+            scenario.order(node, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
+        }
+
         scenario.grow(1);
         let is_ready = |node: &HostId| {
             scenario.call(*node, "CLUSTER GETSLOTMIGRATIONS").to_string().contains("over-granted")
         };
-        scenario.run_until("a migration", PATIENCE, || old.iter().any(is_ready));
+        scenario.run_until("a migration", MAX_WAIT, || old.iter().any(is_ready));
         let source = old.iter().copied().find(is_ready).unwrap();
-        let count = || scenario.cluster(source, |it| it.slots().count_of(it.myself()));
+
+        let count =
+            || scenario.cluster(source, |cluster| cluster.slots().count_of(cluster.myself()));
         let before = count();
+
         scenario.separate(&[old.len()]);
         scenario.order(source, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
         scenario.run_for(10 * TIMEOUT);
         assert!(count() < before);
+
         scenario.call(old[seed as usize % 3], "CLUSTER AUTOPILOT REPLACE-LOST");
         scenario.run_until("the return", 2 * TIMEOUT, || count() == before);
     });
 }
 
 #[test]
-fn a_new_shard_that_is_cut_off_with_a_give_is_not_forgotten() {
+fn a_new_shard_that_is_cut_off_with_a_pending_offer_is_not_forgotten() {
     for_each_seed(0..2, |seed| {
         let replicas = [2, 0][seed as usize % 2];
-        let scenario = Scenario::founded(seed, 3, replicas, [QUORUM, ""][seed as usize % 2]);
-        let (old, planner) =
-            (scenario.running(), |it: &Cluster| autopilot::planner(it) == Some(it.myself()));
-        old.iter().for_each(|&it| scenario.order(it, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1"));
+        let scenario = Scenario::bootstrapped(seed, 3, replicas, [QUORUM, ""][seed as usize % 2]);
+        let old = scenario.running();
+        let planner = |cluster: &Cluster| autopilot::planner(cluster) == Some(cluster.myself());
+        for &node in &old {
+            scenario.order(node, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
+        }
+
         scenario.grow(1 + replicas);
         let is_ready = |node: &HostId| {
             let jobs = scenario.call(*node, "CLUSTER GETSLOTMIGRATIONS").to_string();
             jobs.contains("failover-granted") && !scenario.cluster(*node, planner)
         };
-        scenario.run_until("a migration", PATIENCE, || old.iter().any(is_ready));
+        scenario.run_until("a migration", MAX_WAIT, || old.iter().any(is_ready));
         let source = old.iter().copied().find(is_ready).unwrap();
+
         let new = Vec::from_iter(old.len()..scenario.count());
         scenario.cut(&new, &old);
         scenario.order(source, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
         let has_slots = || new.iter().any(|&node| scenario.cluster(node, Cluster::has_slots));
-        scenario.run_until("the target takes the slots", PATIENCE, has_slots);
+        scenario.run_until("the target takes the slots", MAX_WAIT, has_slots);
+
         scenario.cut(&old, &new);
         scenario.run_for(10 * TIMEOUT);
-        assert!(scenario.cluster(source, |it| it.moves().has_pending_moves()));
+        assert!(scenario.cluster(source, |cluster| cluster.moves().has_pending_moves()));
         assert_eq!(scenario.cluster(source, |cluster| cluster.nodes().len()), scenario.count());
+
         scenario.repair();
-        old.iter().for_each(|&it| scenario.order(it, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0"));
+        for &node in &old {
+            scenario.order(node, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
+        }
         scenario.wait_until_settled(4);
     });
 }
 
 #[test]
-fn a_silent_shard_with_members_is_not_replaced() {
+fn a_silent_shard_in_quorum_mode_is_not_replaced() {
     for_each_seed(0..1, |seed| {
-        let scenario =
-            Scenario::founded(seed, 3, 1, &format!("{QUORUM}\ncluster-replace-lost-shards yes"));
+        let scenario = Scenario::bootstrapped(
+            seed,
+            3,
+            1,
+            &format!("{QUORUM}\ncluster-replace-lost-shards yes"),
+        );
         scenario.fill("{b}", 10);
+
         scenario.separate(&scenario.shard_of(SLOT));
         scenario.run_for(10 * TIMEOUT);
+
         scenario.repair();
         scenario.wait_until_settled(3);
         assert_eq!(scenario.count_keys("{b}"), 10);
@@ -289,13 +344,16 @@ fn a_silent_shard_with_members_is_not_replaced() {
 #[test]
 fn a_forgotten_spare_joins_again_although_no_seed_names_it() {
     for_each_seed(0..1, |seed| {
-        let scenario = Scenario::founded(seed, 3, 1, "");
+        let scenario = Scenario::bootstrapped(seed, 3, 1, "");
         scenario.grow(1);
         scenario.wait_until_settled(3);
+
         simulated::host(6, |host| host.is_in_service = false);
         scenario.separate(&[6]);
-        scenario.run_until("the forgetting", PATIENCE, || scenario.has_logged("is forgotten"));
+        scenario
+            .run_until("the node is forgotten", MAX_WAIT, || scenario.has_logged("is forgotten"));
         scenario.run_for(5 * TIMEOUT);
+
         scenario.repair();
         scenario.wait_until_settled(3);
     });

@@ -1,4 +1,5 @@
-//! A primary returns after its successor has given away the last slot, and has left the shard.
+//! A former primary returns after its successor has given away the shard's last slot and joined
+//! another shard.
 
 use super::*;
 
@@ -6,37 +7,38 @@ impl Scenario {
     /// Adds a shard that imports the slot of the tag.
     fn add_shard_with_tag(&self, directives: &str) -> [HostId; 3] {
         let shard = self.add_shard(directives);
-        self.hold_give([slot_of(TAG).0; 2], shard[0]);
-        self.release_give();
+        self.hold_offer([slot_of(TAG).0; 2], shard[0]);
+        self.release_offer();
         self.wait_for_state(0, "success");
         shard
     }
 
-    /// Cuts off the primary of a shard and `companions` of its replicas, and returns that primary.
-    /// Its successor gives the slot of the tag to the first shard, which the rest of the shard
-    /// joins. So no heartbeat names the newer term.
+    /// Isolates the primary of a shard together with `companions` of its replicas, and returns that
+    /// primary. Its successor migrates the tag's slot to the first shard, which the remaining nodes
+    /// then join. As a result, no heartbeat mentions the newer term.
     fn dissolve_shard(&self, shard: [HostId; 3], companions: usize) -> HostId {
         let [target, replicas @ ..] = shard;
         self.run_for(ms(100));
         self.repair_network();
         self.isolate(&shard[..=companions]);
+
         let successor = || replicas.into_iter().find(|&node| self.is_primary(node));
-        self.run_until("the failover", PATIENCE, || successor().is_some());
+        self.run_until("the failover", MAX_WAIT, || successor().is_some());
         self.begin_migration(TAG, 0);
         self.wait_for_tasks();
-        self.run_until("the shard dissolves", PATIENCE, || successor().is_none());
+        self.run_until("the shard dissolves", MAX_WAIT, || successor().is_none());
         self.run_client(2 * TIMEOUT);
         target
     }
 
-    /// Gives the first shard a new node as its primary, which knows only the present terms.
+    /// Fails the first shard over to a newly added node, which knows only the current terms.
     fn fail_over_to_newcomer(&self, isolated: &[HostId]) -> HostId {
         let newcomer = self.add_replica(0, "");
         self.isolate(isolated);
-        self.run_until("the copy", PATIENCE, || self.keys_of_tag(newcomer) > 0);
+        self.run_until("the copy", MAX_WAIT, || self.keys_of_tag(newcomer) > 0);
         self.run_for(2 * TIMEOUT);
         self.order(newcomer, "CLUSTER FAILOVER");
-        self.run_until("the failover", PATIENCE, || self.is_primary(newcomer));
+        self.run_until("the failover", MAX_WAIT, || self.is_primary(newcomer));
         newcomer
     }
 }
@@ -58,16 +60,19 @@ fn a_greater_epoch_wins_no_slot_for_the_former_primary_of_a_dissolved_shard() {
         let directives = ["", QUORUM][seed as usize % 2];
         let scenario = Scenario::formed(seed, SHARDS, 2, directives);
         let former = scenario.dissolve_shard(scenario.add_shard_with_tag(directives), 0);
+
         scenario.order(former, "CONFIG SET cluster-allow-replica-migration no");
         for _ in 0..5 {
             scenario.inside(former, |node| node.core.cluster.as_mut().unwrap().take_new_epoch());
         }
+
         scenario.finish();
         assert_eq!(scenario.owner(slot_of(TAG)), Some(0));
+
         // It is an empty primary like any other now.
         if directives.is_empty() {
-            scenario.hold_give([slot_of(TAG).0; 2], former);
-            scenario.release_give();
+            scenario.hold_offer([slot_of(TAG).0; 2], former);
+            scenario.release_offer();
             scenario.finish();
             assert_eq!(scenario.owner(slot_of(TAG)), Some(former));
         }
@@ -79,10 +84,12 @@ fn the_former_primary_of_a_dissolved_shard_gives_up_its_slot_without_hearing_the
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 2, "");
         let former = scenario.dissolve_shard(scenario.add_shard_with_tag(""), 0);
+
         scenario.repair_network();
         scenario.cut(&[0], &[former]);
         scenario.cut(&[former], &[0]);
         scenario.run_for(2 * TIMEOUT);
+
         assert!(!scenario.would_claim_tag(former));
         scenario.finish();
     });
@@ -95,25 +102,37 @@ fn a_replica_of_a_dissolved_shard_finds_the_owner_without_its_primary() {
         let former = scenario.dissolve_shard(scenario.add_shard_with_tag(""), 1);
         scenario.stop(former, Crash::Kill);
         scenario.repair_network();
-        let owner = |it: &Cluster| it.slots().owner(slot_of(TAG)).map(|node| it.nodes()[node].id);
+
+        let owner = |cluster: &Cluster| {
+            cluster.slots().owner(slot_of(TAG)).map(|node| cluster.nodes()[node].id)
+        };
         scenario.run_for(4 * TIMEOUT);
         assert_eq!(scenario.cluster(former + 1, owner), Some(scenario.id(0)));
     });
 }
 
-/// As among nodes of another program, nobody knows the newer term. Its winner may be gone, too.
+/// As in a Redis cluster, no node knows the newer term. Its winner may be gone too.
 #[test]
 fn the_former_primary_of_a_dissolved_shard_gives_up_its_slot_when_all_have_forgotten_it() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 0, "");
         let former = scenario.dissolve_shard(scenario.add_shard_with_tag(""), 0);
+
         let others = Vec::from_iter((0..scenario.count()).filter(|&node| node != former));
         let forget = format!("CLUSTER FORGET {}", scenario.id(former));
-        others.iter().for_each(|&node| _ = scenario.call(node, &forget));
+        for &node in &others {
+            scenario.call(node, &forget);
+        }
         scenario.run_for(TIMEOUT);
-        others.iter().for_each(|&node| scenario.stop(node, Crash::Kill));
+
+        for &node in &others {
+            scenario.stop(node, Crash::Kill);
+        }
         let back = &others[..[others.len(), SHARDS][seed as usize % 2]];
-        back.iter().for_each(|&node| scenario.start_and_load(node));
+        for &node in back {
+            scenario.start_and_load(node);
+        }
+
         scenario.repair_network();
         scenario.meet(0, former);
         scenario.run_for(6 * TIMEOUT);
@@ -122,34 +141,38 @@ fn the_former_primary_of_a_dissolved_shard_gives_up_its_slot_when_all_have_forgo
     });
 }
 
-/// Like a node of another program, the owner cannot tell that the former primary is replaced.
+/// Like a Redis node, the owner cannot tell that the former primary has been replaced.
 #[test]
 fn the_former_primary_of_a_dissolved_shard_outbids_no_node_that_has_joined_later() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 2, "");
         let former = scenario.dissolve_shard(scenario.add_shard_with_tag(""), 0);
         let newcomer = scenario.fail_over_to_newcomer(&[former]);
+
         scenario.repair_network();
         let others = Vec::from_iter((0..newcomer).filter(|&node| node != former));
         scenario.cut(&others, &[former]);
         scenario.cut(&[former], &others);
         scenario.meet(former, newcomer);
         scenario.run_for(3 * TIMEOUT);
+
         scenario.finish();
         assert_eq!(scenario.owner(slot_of(TAG)), Some(newcomer));
     });
 }
 
 #[test]
-fn the_former_primary_of_a_dissolved_shard_takes_back_no_give_that_its_successor_has_ended() {
+fn the_former_primary_of_a_dissolved_shard_revokes_no_offer_that_its_successor_completed() {
     for_each_seed(0..4, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 0, "");
         let shard = scenario.add_shard_with_tag("cluster-migration-barrier 2");
         let companions = seed as usize % 2;
         scenario.run_for(4 * TIMEOUT);
-        scenario.give_to_isolated_shard(shard[0], &[1]);
+
+        scenario.offer_to_isolated_shard(shard[0], &[1]);
         scenario.stop(1, Crash::Kill);
         scenario.start_and_load(1);
+
         scenario.dissolve_shard(shard, companions);
         let newcomer = scenario.fail_over_to_newcomer(&shard[..=companions]);
         scenario.finish();
@@ -158,22 +181,28 @@ fn the_former_primary_of_a_dissolved_shard_takes_back_no_give_that_its_successor
 }
 
 #[test]
-fn the_former_primary_of_a_dissolved_shard_takes_back_no_give_to_a_forgotten_node() {
+fn the_former_primary_of_a_dissolved_shard_revokes_no_offer_to_a_forgotten_node() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 0, "");
         let target = scenario.add_host("");
         scenario.start_and_load(target);
         scenario.meet(target, 0);
         let shard = scenario.add_shard_with_tag("");
+
         scenario.run_for(4 * TIMEOUT);
-        scenario.give_to_isolated_shard(shard[0], &[target]);
+        scenario.offer_to_isolated_shard(shard[0], &[target]);
         scenario.run_for(ms(100));
         scenario.isolate(&shard[..1]);
+
         let forget = format!("CLUSTER FORGET {}", scenario.id(target));
         scenario.stop(target, Crash::Kill);
-        [0, 1, 2, shard[1], shard[2]].iter().for_each(|&node| _ = scenario.call(node, &forget));
+        for &node in &[0, 1, 2, shard[1], shard[2]] {
+            scenario.call(node, &forget);
+        }
+
         let former = scenario.dissolve_shard(shard, 0);
         let newcomer = scenario.fail_over_to_newcomer(&[former]);
+
         scenario.repair_network();
         scenario.run_for(6 * TIMEOUT);
         assert!(scenario.is_primary(newcomer) && scenario.keys_of_tag(newcomer) > 0);
@@ -181,8 +210,9 @@ fn the_former_primary_of_a_dissolved_shard_takes_back_no_give_to_a_forgotten_nod
     });
 }
 
-/// TAKEOVER hears no votes, so a replica that lacks the move undoes it. The target has no replica,
-/// or one that is cut off with it, or one that has failed long before.
+/// TAKEOVER does not collect votes, so a replica that has missed the migration undoes it. The
+/// target has either no replica, one that is isolated along with it, or one that failed long
+/// before.
 #[test]
 fn a_slot_has_one_owner_after_a_takeover_that_has_missed_its_move() {
     for_each_seed(0..6, |seed| {
@@ -192,19 +222,24 @@ fn a_slot_has_one_owner_after_a_takeover_that_has_missed_its_move() {
         let lagging = scenario.add_replica(0, "cluster-allow-replica-migration no");
         scenario.wait_for_agreement();
         scenario.converge();
+
         if seed % 3 == 2 {
             scenario.stop(4, Crash::Kill);
             scenario.run_for(4 * TIMEOUT);
         }
+
         scenario.isolate(&[lagging]);
         scenario.order_migration();
         scenario.wait_for_state(0, "success");
+
         scenario.isolate(&[1, 4][..=replicas]);
         scenario.stop(0, Crash::Kill);
         scenario.order(lagging, "CLUSTER FAILOVER TAKEOVER");
         scenario.run_for(3 * TIMEOUT);
+
         scenario.repair_network();
         scenario.run_for(6 * TIMEOUT);
+
         // The other replica of the source has the move. It may win an election before it hears of
         // the takeover.
         let is_undone = scenario.is_primary(lagging) || scenario.would_claim_tag(lagging);
@@ -219,11 +254,13 @@ fn a_slot_has_one_owner_after_a_takeover_that_has_missed_its_move() {
 fn a_source_can_be_reset_while_it_keeps_a_copy() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 1, "cluster-allow-replica-migration no");
-        scenario.hold_give(first_shard(), 1);
+
+        scenario.hold_offer(first_shard(), 1);
         scenario.cut_port(1, 1 + SHARDS, PORT);
-        scenario.release_give();
+        scenario.release_offer();
         scenario.wait_for_state(0, "success");
         assert!(scenario.keys_of_tag(0) > 0);
+
         scenario.order(0, "CLUSTER RESET SOFT");
         scenario.run_for(TIMEOUT);
         scenario.stop(0, Crash::Kill);

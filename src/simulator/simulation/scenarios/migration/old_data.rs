@@ -1,4 +1,4 @@
-//! Without members, a replica may take over although its data lacks a move.
+//! Outside quorum mode, a replica may take over even though its data predates a migration.
 
 use super::*;
 
@@ -27,54 +27,62 @@ fn slots_that_the_successor_of_the_target_lacks_return_to_the_source() {
         let scenario = Scenario::formed(seed, SHARDS, 1, "");
         migrate_while_the_replica_is_down(&scenario);
         replace_the_target(&scenario);
+
         match seed % 3 {
             1 => scenario.stop(0, Crash::Kill),
             2 => scenario.order(3, "CLUSTER FAILOVER TAKEOVER"),
             _ => {}
         }
+
         scenario.repair();
-        scenario.run_until("an owner", PATIENCE, || scenario.write(TAG));
+        scenario.run_until("an owner", MAX_WAIT, || scenario.write(TAG));
         scenario.wait_for_agreement();
     });
 }
 
-/// The target gives the slot to a third shard. Its successor's data has neither the slot nor the
-/// give, and the target gets that data. With some seeds, the source misses both failovers.
+/// The target transfers the slot to a third shard. Its successor's data contains neither the slot
+/// nor the transfer offer, and the target then syncs that data. With some seeds, the source misses
+/// both failovers.
 #[test]
 fn a_lost_slot_returns_although_the_target_is_the_primary_again() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 1, "");
         migrate_while_the_replica_is_down(&scenario);
         scenario.run_for(TIMEOUT);
-        scenario.give_to_isolated_shard(1, &[2, 2 + SHARDS]);
+
+        scenario.offer_to_isolated_shard(1, &[2, 2 + SHARDS]);
         scenario.run_for(ms(50));
         replace_the_target(&scenario);
         scenario.stop(2, Crash::Kill);
         scenario.repair_network();
+
         if seed % 2 == 1 {
             scenario.isolate(&[0, SHARDS]);
         }
         scenario.start_and_load(1);
-        scenario.run_until("the synchronization", PATIENCE, || {
+        scenario.run_until("the synchronization", MAX_WAIT, || {
             !scenario.is_primary(1) && scenario.keys_of_tag(1) == 0
         });
+
         scenario.order(1, "CLUSTER FAILOVER TAKEOVER");
         scenario.repair();
-        scenario.run_until("an owner", PATIENCE, || scenario.write(TAG));
+        scenario.run_until("an owner", MAX_WAIT, || scenario.write(TAG));
         scenario.wait_for_agreement();
     });
 }
 
-/// Its keys are copies from its former shard, and no part of an import.
+/// Its keys are left over from its former shard and are not part of an import.
 #[test]
 fn a_winner_that_has_never_synchronized_in_its_shard_opens_no_slot() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 1, "");
         let newcomer = SHARDS;
+
         scenario.cut_port(newcomer, 1, PORT);
         scenario.order(newcomer, &format!("CLUSTER REPLICATE {}", scenario.id(1)));
         scenario.run_for(TIMEOUT);
         assert!(scenario.keys_of_tag(newcomer) > 0);
+
         scenario.order(newcomer, "CLUSTER FAILOVER TAKEOVER");
         scenario.repair();
         scenario.wait_for_agreement();
@@ -92,10 +100,12 @@ fn a_winner_that_has_returned_to_its_shard_keeps_imported_keys() {
         scenario.open_slot();
         assert_eq!(scenario.migrate_keys(1, 500).to_string(), "OK");
         scenario.run_for(TIMEOUT);
+
         for primary in [2, 1] {
             scenario.cut_port(REPLICA, primary, PORT);
             scenario.order(REPLICA, &format!("CLUSTER REPLICATE {}", scenario.id(primary)));
         }
+
         scenario.stop(1, Crash::Kill);
         scenario.order(REPLICA, "CLUSTER FAILOVER TAKEOVER");
         scenario.run_for(TIMEOUT);

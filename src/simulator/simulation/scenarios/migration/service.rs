@@ -1,18 +1,20 @@
-//! A fault beside a move does not take the service away.
+//! A fault during a slot migration must not make the cluster unavailable.
 
 use super::*;
 
 #[test]
-fn a_given_slot_is_taken_although_the_bus_between_both_ends_is_cut() {
+fn an_offer_is_accepted_although_the_bus_between_both_ends_is_cut() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 1, ["", QUORUM][seed as usize % 2]);
         let slot = scenario.open_slot();
         assert_eq!(scenario.migrate_keys(1, 500).to_string(), "OK");
+
         scenario.cut_port(0, 1, BUS_PORT);
         scenario.order(0, &format!("CLUSTER SETSLOT {slot} NODE {}", scenario.id(1)));
-        scenario.run_until("the take", 3 * TIMEOUT, || scenario.would_claim_tag(1));
+
+        scenario.run_until("the transfer accept", 3 * TIMEOUT, || scenario.would_claim_tag(1));
         scenario.run_until("the release", 3 * TIMEOUT, || {
-            scenario.cluster(0, |it| it.slot_states().kept_slots().is_empty())
+            scenario.cluster(0, |cluster| cluster.slot_states().kept_slots().is_empty())
         });
         scenario.finish();
     });
@@ -28,9 +30,11 @@ fn both_ends_serve_reads_while_the_disk_of_the_target_is_full() {
             scenario.order(node, &format!("SET {key} value"));
             key
         });
+
         simulated::host(1, |host| host.disk.capacity = Some(host.disk.used_bytes()));
         scenario.order_migration();
         scenario.run_for(2 * TIMEOUT);
+
         for (node, key) in keys.into_iter().enumerate() {
             assert_eq!(scenario.call(node, &format!("GET {key}")).to_string(), "value");
         }
@@ -38,7 +42,7 @@ fn both_ends_serve_reads_while_the_disk_of_the_target_is_full() {
 }
 
 #[test]
-fn without_members_setslot_succeeds_beside_a_lagging_replica() {
+fn without_quorum_mode_setslot_succeeds_despite_a_lagging_replica() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 1, "");
         scenario.cut_port(0, SHARDS, PORT);
@@ -70,14 +74,17 @@ fn no_snapshot_waits_for_a_slow_migration() {
         let scenario = with_slow_migration(seed);
         let snapshots = || scenario.call(0, "INFO stats").field("total_forks").to_owned();
         let before = snapshots();
+
         match seed % 3 {
             0 => empty_replica(&scenario),
             1 => scenario.order(0, "BGSAVE SCHEDULE"),
             _ => scenario.order(0, "CONFIG SET appendonly yes"),
         }
+
         scenario.run_until("the next snapshot", 3 * TIMEOUT, || snapshots() != before);
         scenario.wait_for_write();
         assert_eq!(scenario.migration_field(0, "state"), "snapshotting");
+
         scenario.order(0, "CONFIG SET cluster-slot-migration-max-bandwidth 0");
         scenario.wait_for_state(0, "success");
         let keys: String = (0..30).map(|number| format!(" {{{TAG}}}large:{number}")).collect();

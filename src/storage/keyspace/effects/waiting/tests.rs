@@ -15,7 +15,7 @@ fn wait(waiting: &mut Waiting, client: WaiterId, keys: &[&str], wait_for: WaitFo
 }
 
 /// Returns the next ready key and the clients to serve. `now` is the current type of the key.
-fn served(waiting: &mut Waiting, now: Option<Type>) -> Option<(String, Vec<WaiterId>)> {
+fn served(waiting: &mut Waiting, now: Option<ValueType>) -> Option<(String, Vec<WaiterId>)> {
     let (ready, mut serving) = waiting.take_ready()?;
     let clients = std::iter::from_fn(|| waiting.next(&ready, &mut serving, now)).collect();
     Some((String::from_utf8(ready.key.to_vec()).unwrap(), clients))
@@ -24,26 +24,26 @@ fn served(waiting: &mut Waiting, now: Option<Type>) -> Option<(String, Vec<Waite
 #[test]
 fn keys_are_served_as_they_became_ready_and_clients_as_they_came() {
     let mut waiting = Waiting::new(2);
-    waiting.key_is(0, b"x", Type::List);
+    waiting.key_is(0, b"x", ValueType::List);
     assert!(!waiting.has_ready() && waiting.is_empty());
     wait(&mut waiting, B, &["x", "y"], WaitFor::List);
     wait(&mut waiting, A, &["y", "x", "y"], WaitFor::List);
     assert_eq!(waiting.keys(), (2, 0));
-    waiting.key_is(0, b"y", Type::List);
-    waiting.key_is(0, b"x", Type::List);
-    waiting.key_is(0, b"y", Type::List);
-    waiting.key_is(1, b"x", Type::List);
-    waiting.key_is(0, b"z", Type::List);
-    let list = Some(Type::List);
+    waiting.key_is(0, b"y", ValueType::List);
+    waiting.key_is(0, b"x", ValueType::List);
+    waiting.key_is(0, b"y", ValueType::List);
+    waiting.key_is(1, b"x", ValueType::List);
+    waiting.key_is(0, b"z", ValueType::List);
+    let list = Some(ValueType::List);
     assert_eq!(served(&mut waiting, list), Some(("y".into(), vec![B, A])));
     assert_eq!(served(&mut waiting, list), Some(("x".into(), vec![B, A])));
     assert_eq!(served(&mut waiting, list), None);
     // A key that was taken can become ready again.
-    waiting.key_is(0, b"y", Type::List);
+    waiting.key_is(0, b"y", ValueType::List);
     waiting.stop(B);
     assert_eq!(served(&mut waiting, list), Some(("y".into(), vec![A])));
     waiting.stop(A);
-    assert!(waiting.is_empty() && waiting.places.is_empty() && waiting.queues[0].is_empty());
+    assert!(waiting.is_empty() && waiting.queue_entries.is_empty() && waiting.queues[0].is_empty());
 }
 
 #[test]
@@ -54,11 +54,11 @@ fn memory_of_a_command_with_many_keys_is_freed() {
     wait(&mut waiting, B, &["7"], WaitFor::List);
     waiting.stop(A);
     assert_eq!(waiting.keys(), (1, 0));
-    waiting.key_is(0, b"7", Type::List);
-    waiting.key_is(0, b"8", Type::List);
+    waiting.key_is(0, b"7", ValueType::List);
+    waiting.key_is(0, b"8", ValueType::List);
     waiting.stop(B);
-    assert!(waiting.places.is_empty() && waiting.queues[0].heap_bytes() == 0);
-    assert_eq!(served(&mut waiting, Some(Type::List)), Some(("7".into(), vec![])));
+    assert!(waiting.queue_entries.is_empty() && waiting.queues[0].heap_bytes() == 0);
+    assert_eq!(served(&mut waiting, Some(ValueType::List)), Some(("7".into(), vec![])));
     assert!(!waiting.has_ready());
 }
 
@@ -66,16 +66,16 @@ fn memory_of_a_command_with_many_keys_is_freed() {
 fn only_keys_of_the_awaited_type_are_served() {
     let mut waiting = Waiting::new(1);
     wait(&mut waiting, A, &["k"], WaitFor::List);
-    waiting.key_is(0, b"k", Type::Zset);
-    waiting.key_is(0, b"k", Type::String);
+    waiting.key_is(0, b"k", ValueType::Zset);
+    waiting.key_is(0, b"k", ValueType::String);
     assert!(!waiting.has_ready());
     wait(&mut waiting, B, &["k"], WaitFor::SortedSet);
-    waiting.key_is(0, b"k", Type::Zset);
-    assert_eq!(served(&mut waiting, Some(Type::Zset)), Some(("k".into(), vec![B])));
-    waiting.key_is(0, b"k", Type::Zset);
+    waiting.key_is(0, b"k", ValueType::Zset);
+    assert_eq!(served(&mut waiting, Some(ValueType::Zset)), Some(("k".into(), vec![B])));
+    waiting.key_is(0, b"k", ValueType::Zset);
     // Before the client is served, the key may have changed its type or may have been removed.
-    assert_eq!(served(&mut waiting, Some(Type::List)), Some(("k".into(), vec![A])));
-    waiting.key_is(0, b"k", Type::List);
+    assert_eq!(served(&mut waiting, Some(ValueType::List)), Some(("k".into(), vec![A])));
+    waiting.key_is(0, b"k", ValueType::List);
     assert_eq!(served(&mut waiting, None), Some(("k".into(), vec![])));
 }
 
@@ -83,22 +83,22 @@ fn only_keys_of_the_awaited_type_are_served() {
 fn group_readers_are_woken_when_their_key_is_removed() {
     let mut waiting = Waiting::new(1);
     wait(&mut waiting, A, &["k"], WaitFor::Stream);
-    waiting.key_was(0, b"k", Type::Stream);
+    waiting.key_was(0, b"k", ValueType::Stream);
     assert!(!waiting.has_ready());
     wait(&mut waiting, B, &["k"], WaitFor::Group);
     wait(&mut waiting, C, &["k", "l", "k"], WaitFor::Group);
     assert_eq!(waiting.keys(), (2, 2));
-    waiting.key_was(0, b"k", Type::Stream);
+    waiting.key_was(0, b"k", ValueType::Stream);
     assert_eq!(served(&mut waiting, None), Some(("k".into(), vec![B, C])));
-    waiting.key_was(0, b"k", Type::Stream);
-    assert_eq!(served(&mut waiting, Some(Type::List)), Some(("k".into(), vec![B, C])));
-    waiting.key_is(0, b"k", Type::Stream);
-    assert_eq!(served(&mut waiting, Some(Type::Stream)), Some(("k".into(), vec![A, B, C])));
+    waiting.key_was(0, b"k", ValueType::Stream);
+    assert_eq!(served(&mut waiting, Some(ValueType::List)), Some(("k".into(), vec![B, C])));
+    waiting.key_is(0, b"k", ValueType::Stream);
+    assert_eq!(served(&mut waiting, Some(ValueType::Stream)), Some(("k".into(), vec![A, B, C])));
     waiting.stop(C);
     assert_eq!(waiting.keys(), (1, 1));
     waiting.stop(B);
     assert_eq!(waiting.keys(), (1, 0));
-    waiting.key_was(0, b"k", Type::Stream);
+    waiting.key_was(0, b"k", ValueType::Stream);
     assert!(!waiting.has_ready());
 }
 
@@ -107,14 +107,14 @@ fn clients_that_wait_again_are_served_the_next_time() {
     let mut waiting = Waiting::new(1);
     wait(&mut waiting, A, &["k"], WaitFor::Stream);
     wait(&mut waiting, B, &["k"], WaitFor::Stream);
-    waiting.key_is(0, b"k", Type::Stream);
+    waiting.key_is(0, b"k", ValueType::Stream);
     let (ready, mut serving) = waiting.take_ready().unwrap();
-    let stream = Some(Type::Stream);
+    let stream = Some(ValueType::Stream);
     assert_eq!(waiting.next(&ready, &mut serving, stream), Some(A));
     wait(&mut waiting, A, &["k"], WaitFor::Stream);
     assert_eq!(waiting.next(&ready, &mut serving, stream), Some(B));
     assert_eq!(waiting.next(&ready, &mut serving, stream), None);
-    waiting.key_is(0, b"k", Type::Stream);
+    waiting.key_is(0, b"k", ValueType::Stream);
     assert_eq!(served(&mut waiting, stream), Some(("k".into(), vec![B, A])));
 }
 
@@ -124,11 +124,11 @@ fn a_database_that_is_replaced() {
     wait(&mut waiting, B, &["gone", "b"], WaitFor::Group);
     wait(&mut waiting, A, &["a", "b", "other"], WaitFor::List);
     waiting.replaced(0, |key| match key {
-        b"a" | b"b" => (None, Some(Type::List)),
-        b"gone" => (Some(Type::Stream), None),
-        _ => (Some(Type::Set), None),
+        b"a" | b"b" => (None, Some(ValueType::List)),
+        b"gone" => (Some(ValueType::Stream), None),
+        _ => (Some(ValueType::Set), None),
     });
-    let list = Some(Type::List);
+    let list = Some(ValueType::List);
     // The keys of the client that has waited longest come first, in any order.
     let mut first = vec![served(&mut waiting, list), served(&mut waiting, list)];
     first.sort();
@@ -148,7 +148,7 @@ struct Model {
 }
 
 impl Model {
-    fn note(&mut self, db: usize, key: u8, kind: Type, gone: bool) {
+    fn note(&mut self, db: usize, key: u8, kind: ValueType, gone: bool) {
         let awaited = self.waiters.iter().any(|(.., wait_for)| concerns(*wait_for, Some(kind)));
         let known = self.at(db, key).any(|wait_for| !gone || wait_for == WaitFor::Group);
         if awaited && known && self.listed.insert((db, key)) {
@@ -169,11 +169,11 @@ impl Model {
 }
 
 /// Whether `now` is the type that the client waits for. False for a missing key.
-fn concerns(wait_for: WaitFor, now: Option<Type>) -> bool {
+fn concerns(wait_for: WaitFor, now: Option<ValueType>) -> bool {
     match wait_for {
-        WaitFor::List => now == Some(Type::List),
-        WaitFor::SortedSet => now == Some(Type::Zset),
-        WaitFor::Stream | WaitFor::Group => now == Some(Type::Stream),
+        WaitFor::List => now == Some(ValueType::List),
+        WaitFor::SortedSet => now == Some(ValueType::Zset),
+        WaitFor::Stream | WaitFor::Group => now == Some(ValueType::Stream),
     }
 }
 
@@ -181,10 +181,10 @@ fn concerns(wait_for: WaitFor, now: Option<Type>) -> bool {
 enum Step {
     Wait(u64, usize, Vec<u8>, WaitFor),
     Stop(u64),
-    Is(usize, u8, Type),
-    Was(usize, u8, Type),
+    Is(usize, u8, ValueType),
+    Was(usize, u8, ValueType),
     /// Serves the next ready key. Served clients stop waiting.
-    Serve(Option<Type>),
+    Serve(Option<ValueType>),
 }
 
 fn a_wait() -> impl Strategy<Value = WaitFor> {
@@ -192,8 +192,8 @@ fn a_wait() -> impl Strategy<Value = WaitFor> {
     prop::sample::select(vec![List, SortedSet, Stream, Group])
 }
 
-fn a_type() -> impl Strategy<Value = Type> {
-    prop::sample::select(Type::ALL.to_vec())
+fn a_type() -> impl Strategy<Value = ValueType> {
+    prop::sample::select(ValueType::ALL.to_vec())
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -250,7 +250,7 @@ proptest! {
                         met.push(client);
                     }
                     prop_assert_eq!(&met, &expected);
-                    met.into_iter().for_each(|client| model.stop(client));
+                    for client in met { model.stop(client); }
                 }
             }
             let keys = || (0..2usize).flat_map(|db| (0..4u8).map(move |key| (db, key)));

@@ -1,0 +1,136 @@
+//! Request handling for proxy mode, in which the standalone port makes a cluster or a failover
+//! group look like a single server. The transport between nodes is in [`crate::proxy`].
+//!
+//! - `scope` determines which slots a request needs. The proxy node and the upstream share it.
+//! - `routing` runs a client's request locally or adds it to the client's batch.
+//! - `split` builds the sub-requests for each kind of forwarded request.
+//! - `upstream` runs or refuses a request that has arrived over a link.
+//!
+//! The *proxy node* holds the client's connection, and the *upstream* is the primary that has the
+//! keys. A *link* is a connection between the two. A *batch* holds a client's forwarded requests,
+//! each as one or more *sub-requests*.
+
+mod routing;
+mod scope;
+mod split;
+mod upstream;
+
+use base::io::clock;
+use base::resp::{Args, Error};
+
+pub(super) use self::scope::check as check_scope;
+pub use self::scope::{Policy, single_shard_error, watch_slot};
+pub use self::split::{forward_info, forward_to, forward_unblock, gather};
+pub use self::upstream::{begin_node_batch, say_goodbye};
+use super::execute::{self, Outcome, Request};
+use super::{EventLoop, Registered, Table};
+use crate::clients::Client;
+use crate::clients::client::ClientFlags;
+use crate::core::Core;
+use crate::dispatch::Command;
+
+/// The equivalent of [`execute::process`] for proxy clients and for links from proxy nodes.
+#[inline(never)]
+pub fn process(
+    core: &mut Core,
+    client: &mut Client,
+    table: &'static Table,
+    event_loop: &mut dyn EventLoop,
+    request: &Request<'_>,
+) -> Outcome {
+    let is_link = client.is(ClientFlags::FORWARDED);
+    let handled = if is_link {
+        upstream::intercept(core, client, request)
+    } else {
+        routing::intercept(core, client, table, request)
+    };
+    if let Some(outcome) = handled {
+        return outcome;
+    }
+
+    let reply_start = upstream::output_end(client);
+    let outcome = execute::process(core, client, table, Some(event_loop), request);
+    if is_link {
+        upstream::check_overflow(core, client, reply_start);
+    } else if outcome == Outcome::Done {
+        routing::after_local_run(core, client, request);
+    }
+    outcome
+}
+
+/// Returns true if a request that belongs on another node is forwarded rather than redirected.
+/// Commands that change index definitions have no key to redirect by, so they are forwarded from
+/// the regular port too.
+#[inline]
+pub(super) fn is_forwarded(core: &Core, client: &Client, command: &Command) -> bool {
+    client.is_proxy_client()
+        || (command.policy == Policy::Definition
+            && core.keyspace.is_cluster()
+            && !client.is(ClientFlags::MULTI))
+}
+
+/// A request that was rejected by a gate, or that was unblocked with an error.
+#[derive(Clone, Copy)]
+pub(super) struct Refused<'a> {
+    pub entry: &'static Registered,
+    pub args: Args<'a>,
+    pub error: &'a Error,
+    /// Whether the request had been blocked. If so, `args` are those of the stored command.
+    pub has_waited: bool,
+}
+
+/// Arranges for a refused request to be retried, if its client is not cluster-aware and the error
+/// only means that this node cannot serve it right now. Returns false if the caller must reply with
+/// the error.
+#[cold]
+pub(super) fn pass_on(
+    core: &mut Core,
+    client: &mut Client,
+    table: &Table,
+    refused: Refused,
+) -> bool {
+    if !is_forwarded(core, client, refused.entry.command)
+        || !is_retryable_elsewhere(core, refused.error)
+    {
+        return false;
+    }
+
+    if client.is(ClientFlags::FORWARDED) {
+        upstream::refuse(core, client, refused);
+        return true;
+    }
+    routing::forward_refused(core, client, table, refused)
+}
+
+/// Returns true if another node, or this node at a later time, might not return `error`.
+fn is_retryable_elsewhere(core: &Core, error: &Error) -> bool {
+    match error.to_string().split(' ').next() {
+        Some("CROSSSLOT") => false,
+        Some("CLUSTERDOWN" | "LOADING" | "READONLY" | "MASTERDOWN") => true,
+        // Once this primary's lease has run out, the replicas may have elected another primary.
+        Some("NOREPLICAS") => {
+            core.cluster.as_ref().is_some_and(|cluster| !cluster.role().has_lease(clock::now_ms()))
+        }
+        _ => error.is_routing(),
+    }
+}
+
+/// Fails if this node and the node that selected `db` disagree about whether it is sharded, because
+/// they would then map its keys to different slots.
+pub fn check_sharding(core: &Core, db: usize, is_unsharded_there: bool) -> Result<(), Error> {
+    let keyspace = &core.keyspace;
+    if keyspace.is_cluster() && keyspace.sharding().is_unsharded(db) != is_unsharded_there {
+        return Err(Error::err("DB index is out of range, or cluster-databases differs"));
+    }
+    Ok(())
+}
+
+/// Fails if `db` is unsharded and the cluster has Redis or Valkey nodes, which could not hold it.
+pub fn check_nodes_for(core: &Core, db: usize) -> Result<(), Error> {
+    let is_mixed =
+        || core.cluster.as_ref().is_some_and(|cluster| cluster.nodes().need_redis_rules());
+    if core.keyspace.sharding().is_unsharded(db) && is_mixed() {
+        return Err(Error::err("Unsharded databases need a cluster without Redis or Valkey nodes"));
+    }
+    Ok(())
+}

@@ -1,0 +1,374 @@
+//! Turns a client request into the sub-requests of a batch.
+//!
+//! A *batch* holds one client's forwarded requests ([`crate::proxy`]). A request becomes one
+//! *sub-request* for each slot or node (*upstream*) that it involves, and a [`Join`] that says how
+//! to combine their replies. [`add`] does this for ordinary requests; the public functions at the
+//! end are for handlers that forward a request themselves.
+
+use std::collections::BTreeMap;
+
+use base::numbers::parse_i64;
+use base::resp::{Args, write_command};
+use base::slots::{Slot, SlotFinder};
+use cluster::NodeIndex;
+use scripting::digest;
+
+use super::scope::{ANY_SLOT, Policy, Scope};
+use crate::clients::client::{Awaited, Blocked, ClientFlags, Deadline};
+use crate::clients::{Client, ClientId};
+use crate::core::Core;
+use crate::core::group::sentinel_caller;
+use crate::dispatch::command::{Command, Flags};
+use crate::dispatch::execute::Request;
+use crate::dispatch::{Context, Table, scripts, transaction};
+use crate::proxy::{Batch, BatchMode, Join, Merge, ScanState, Target};
+
+/// The default COUNT of SCAN.
+const SCAN_COUNT: usize = 10;
+
+/// How a request is forwarded.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ForwardPlan {
+    /// Unchanged, to the owner of the slot.
+    Slot(Slot, BatchMode),
+    /// As one sub-request per slot, as for MGET.
+    Split,
+    /// As the individual commands of a transaction that spans several slots.
+    SplitTransaction,
+    /// To all primaries, such that the replies cover each slot exactly once.
+    AllSlots(Merge),
+    /// SCAN, starting at this slot.
+    Scan(Slot),
+    /// To all primaries or all nodes, skipping those that cannot answer.
+    Poll { merge: Merge, includes_replicas: bool },
+    /// WAIT or WAITAOF, to the nodes that have executed the client's writes.
+    Wait { is_on_disk: bool },
+}
+
+impl ForwardPlan {
+    #[inline]
+    pub fn mode(self) -> BatchMode {
+        match self {
+            ForwardPlan::Slot(_, mode) => mode,
+            ForwardPlan::Split | ForwardPlan::SplitTransaction => BatchMode::Pipeline,
+            ForwardPlan::AllSlots(_) => BatchMode::AllSlots,
+            ForwardPlan::Scan(_) => BatchMode::Single,
+            ForwardPlan::Poll { .. } => BatchMode::Poll,
+            ForwardPlan::Wait { is_on_disk } => BatchMode::Wait { is_on_disk },
+        }
+    }
+}
+
+/// Adds a request to the client's batch.
+#[inline]
+pub(super) fn add(
+    core: &mut Core,
+    client: &mut Client,
+    table: &Table,
+    request: &Request,
+    plan: ForwardPlan,
+) {
+    let command = request.command();
+    let args = request.args;
+    keep_script(core, command, args);
+
+    let (targets, join) = match plan {
+        ForwardPlan::Slot(slot, BatchMode::Transaction(_)) => {
+            return add_exec(core, client, table, args, slot);
+        }
+        ForwardPlan::Slot(slot, mode) => return add_to_slot(core, client, request, slot, mode),
+        ForwardPlan::SplitTransaction => return add_split_transaction(core, client, table),
+        ForwardPlan::Split => {
+            let batch = batch(core, client, BatchMode::Pipeline);
+            let (_, join) = add_split(batch, command, args);
+            return batch.add_client_request(join, client.reply.muted);
+        }
+        // This target is a placeholder, which each attempt replaces with the current slot owners.
+        ForwardPlan::AllSlots(merge) => (vec![Target::Slot(ANY_SLOT)], Join::Merge(merge)),
+        ForwardPlan::Scan(slot) => {
+            let scan = ScanState { request: args.to_owned(), count: scan_count(args) };
+            (vec![Target::Slot(slot)], Join::Scan(Box::new(scan)))
+        }
+        ForwardPlan::Poll { merge, includes_replicas } => {
+            (nodes(core, includes_replicas), Join::Merge(merge))
+        }
+        ForwardPlan::Wait { .. } => (core.proxy.begin_wait(client), Join::Merge(Merge::Min)),
+    };
+
+    let words: Vec<&[u8]> = args.iter_from(0).collect();
+    let fan_out = FanOut { words: &words, is_repeatable: is_repeatable(command, args), targets };
+    fan_out.add(core, client, plan.mode(), join);
+}
+
+/// Returns the client's batch, and blocks the client unless more requests can join the batch.
+#[inline]
+fn batch<'c>(core: &'c mut Core, client: &mut Client, mode: BatchMode) -> &'c mut Batch {
+    if mode != BatchMode::Pipeline {
+        if !client.is(ClientFlags::STANDALONE) {
+            core.proxy.note_own_ip(own_ip(client));
+        }
+        if !client.is_in_query() {
+            core.clients.set_blocked(client, Some(Blocked::Forwarded));
+        }
+    }
+    core.stats.forwarded_requests += 1;
+    core.proxy.batch(client, mode)
+}
+
+/// Returns the address for this node's link to itself. A Unix socket client provides none.
+fn own_ip(client: &Client) -> &str {
+    let ip = sentinel_caller(client).local_ip;
+    if ip.is_empty() || client.is(ClientFlags::UNIX_SOCKET) { "127.0.0.1" } else { ip }
+}
+
+/// Returns true if executing the command twice is harmless. XREAD with `$` does not qualify,
+/// because a second run would miss the entries added since the first.
+#[inline]
+fn is_repeatable(command: &Command, args: Args<'_>) -> bool {
+    let flags = command.flags;
+    let starts_now = flags.contains(Flags::BLOCKING) && args.iter_from(1).any(|arg| arg == b"$");
+    let changes = Flags::WRITE | Flags::MAY_REPLICATE | Flags::SHARES | Flags::MOVES_CURSOR;
+    !(flags.intersects(changes) || starts_now)
+}
+
+/// Caches the script of EVAL or SCRIPT LOAD on the proxy node. Clients expect a later EVALSHA to
+/// work with keys on any shard, so the proxy node must be able to send the script to upstreams that
+/// do not have it.
+#[inline]
+fn keep_script(core: &mut Core, command: &Command, args: Args<'_>) {
+    if command.flags.contains(Flags::RUNS_TEXT) {
+        scripts::define(core, args.at(1));
+    } else if command.policy == Policy::LoadsScript {
+        scripts::define(core, args.at(2));
+    }
+}
+
+/// Appends a request to the batch. `verbatim` is its original encoding, if that is available.
+#[inline]
+fn write(batch: &mut Batch, command: &Command, args: Args<'_>, verbatim: Option<&[u8]>) {
+    match verbatim {
+        Some(bytes) => batch.requests.extend_from_slice(bytes),
+        None => write_command(&mut batch.requests, args.iter_from(0)),
+    }
+    if command.flags.contains(Flags::RUNS_NAMED) {
+        batch.scripts.extend(digest::parse(args.at(1)));
+    }
+}
+
+/// Forwards a request unchanged to the owner of `slot`.
+#[inline]
+fn add_to_slot(
+    core: &mut Core,
+    client: &mut Client,
+    request: &Request<'_>,
+    slot: Slot,
+    mode: BatchMode,
+) {
+    let command = request.command();
+    let args = request.args;
+    let join = match command.policy {
+        Policy::Publish => Join::Count(core.clients.pubsub().count_receivers(args.at(1))),
+        _ => Join::Whole,
+    };
+
+    let continues_watch = mode == BatchMode::Watch && client.watched_slot.is_some();
+    if mode == BatchMode::Watch {
+        // A local watch cannot be moved to another node, so the EXEC will reply with null.
+        client.unwatch(&mut core.keyspace);
+        client.watched_slot = Some(slot);
+    }
+
+    let batch = batch(core, client, mode);
+    let start = batch.requests.len();
+    batch.continues_watch = continues_watch;
+    batch.is_query = command.policy == Policy::Query;
+    write(batch, command, args, request.verbatim);
+    batch.add_sub_request(Target::Slot(slot), start, is_repeatable(command, args));
+    batch.add_client_request(join, client.reply.muted);
+}
+
+/// Forwards the client's whole transaction as a single sub-request.
+fn add_exec(core: &mut Core, client: &mut Client, table: &Table, exec: Args<'_>, slot: Slot) {
+    let continues_watch = client.watched_slot.is_some();
+    let open = transaction::take(core, client);
+    let queue = || open.queue.iter().map(|(id, args)| (table.by_id(id).command, args));
+    for (command, args) in queue() {
+        keep_script(core, command, args);
+    }
+
+    let batch = batch(core, client, BatchMode::Transaction(queue().len()));
+    batch.continues_watch = continues_watch;
+    for (command, args) in queue() {
+        write(batch, command, args, None);
+    }
+    write_command(&mut batch.requests, exec.iter_from(0));
+
+    let only_reads = queue().all(|(command, _)| command.flags.contains(Flags::READONLY));
+    batch.add_sub_request(Target::Slot(slot), 0, only_reads);
+    batch.add_client_request(Join::Whole, client.reply.muted);
+}
+
+/// Whether a command can be split by slots. MSET needs a value for each key.
+pub(super) fn can_split(command: &Command, args: Args<'_>) -> bool {
+    matches!(command.policy, Policy::Split(_) | Policy::SplitElements)
+        && (keys_end(command, args) - 1).is_multiple_of(command.legacy_range.step as usize)
+}
+
+/// Returns the index after the last key. The key range of a splittable command is counted from the
+/// end, where -1 is the last argument. Every sub-request repeats the remaining arguments, such as
+/// the path of JSON.MGET.
+fn keys_end(command: &Command, args: Args<'_>) -> usize {
+    args.len() + 1 - command.legacy_range.last.unsigned_abs() as usize
+}
+
+/// Adds one sub-request per slot. Returns their number and how to join their replies.
+fn add_split(batch: &mut Batch, command: &Command, args: Args<'_>) -> (usize, Join) {
+    let step = command.legacy_range.step as usize;
+    let mut finder = SlotFinder::default();
+
+    // Group the keys by slot, remembering which sub-request each key went to.
+    let mut sub_requests = Vec::new();
+    let mut indexes = BTreeMap::new();
+    let mut order = Vec::with_capacity(args.len() / step);
+    for first in (1..keys_end(command, args)).step_by(step) {
+        let slot = finder.slot_of(args.at(first));
+        let index = *indexes.entry(slot).or_insert_with(|| {
+            sub_requests.push((slot, vec![args.at(0)]));
+            sub_requests.len() - 1
+        });
+        sub_requests[index].1.extend(args.iter_from(first).take(step));
+        order.push(index as u16);
+    }
+
+    for (slot, mut words) in sub_requests {
+        words.extend(args.iter_from(keys_end(command, args)));
+        let start = batch.requests.len();
+        write_command(&mut batch.requests, words.into_iter());
+        batch.add_sub_request(Target::Slot(slot), start, is_repeatable(command, args));
+    }
+
+    match command.policy {
+        Policy::Split(merge) => (indexes.len(), Join::Merge(merge)),
+        _ => (indexes.len(), Join::Keys(order)),
+    }
+}
+
+/// Forwards the commands of a cross-slot transaction individually, giving up atomicity.
+fn add_split_transaction(core: &mut Core, client: &mut Client, table: &Table) {
+    let open = transaction::take(core, client);
+    let queue = || open.queue.iter().map(|(id, args)| (table.by_id(id).command, args));
+    for (command, args) in queue() {
+        keep_script(core, command, args);
+    }
+    let scopes: Vec<_> =
+        queue().map(|(command, args)| Scope::of_command(core, client.db, command, args)).collect();
+
+    let batch = batch(core, client, BatchMode::Pipeline);
+    let mut joins = Vec::new();
+    let mut slot = ANY_SLOT;
+    for ((command, args), scope) in queue().zip(scopes) {
+        if scope == Scope::SeveralSlots {
+            joins.push(add_split(batch, command, args));
+            continue;
+        }
+
+        // A command without keys, such as PUBLISH, goes to the same slot as the previous one.
+        if let Scope::Slot(command_slot) = scope {
+            slot = command_slot;
+        }
+        let start = batch.requests.len();
+        write(batch, command, args, None);
+        batch.add_sub_request(Target::Slot(slot), start, is_repeatable(command, args));
+        joins.push((1, Join::Whole));
+    }
+    batch.add_client_request(Join::Array(joins), client.reply.muted);
+}
+
+/// Returns the value of the last COUNT option of SCAN, or the default.
+fn scan_count(args: Args<'_>) -> usize {
+    let at = (2..args.len()).step_by(2).rfind(|&at| args.at(at).eq_ignore_ascii_case(b"COUNT"));
+    at.and_then(|at| parse_i64(args.get(at + 1)?)?.try_into().ok()).unwrap_or(SCAN_COUNT)
+}
+
+/// Returns the primaries that own slots or, with `includes_replicas`, all nodes. Nodes that ignore
+/// this server's own bus messages are left out.
+fn nodes(core: &Core, includes_replicas: bool) -> Vec<Target> {
+    let cluster = core.cluster.as_deref().expect("the standalone port needs a cluster");
+    let compatible = cluster.nodes().iter().filter(|(_, node)| !node.ignores_messages());
+    let asked =
+        compatible.filter(|&(index, _)| includes_replicas || cluster.routing().owns_slots(index));
+    asked.map(|(index, _)| Target::Node(index)).collect()
+}
+
+/// The same request for several targets.
+struct FanOut<'a> {
+    words: &'a [&'a [u8]],
+    is_repeatable: bool,
+    /// If empty, the request goes to the owner of the client's database.
+    targets: Vec<Target>,
+}
+
+impl FanOut<'_> {
+    fn add(mut self, core: &mut Core, client: &mut Client, mode: BatchMode, join: Join) {
+        if self.targets.is_empty() {
+            self.targets
+                .push(Target::Slot(core.keyspace.slot_of_db(client.db).unwrap_or(ANY_SLOT)));
+        }
+
+        let batch = batch(core, client, mode);
+        write_command(&mut batch.requests, self.words.iter().copied());
+        for target in self.targets {
+            batch.add_sub_request(target, 0, self.is_repeatable);
+        }
+        batch.add_client_request(join, client.reply.muted);
+    }
+}
+
+/// Replies to INFO with `text`, followed by the summed `Keyspace` section of all primaries that
+/// answer.
+pub fn forward_info(ctx: &mut Context<'_>, text: String) {
+    let words = &[ctx.args.at(0), b"keyspace"];
+    let targets = nodes(ctx.core, false);
+    let fan_out = FanOut { words, is_repeatable: true, targets };
+    fan_out.add(ctx.core, ctx.client, BatchMode::Poll, Join::Info(text));
+}
+
+/// Fans the current query out to all shards. Its handler runs again once the replies cover each
+/// slot exactly once, or contain an error.
+pub fn gather(ctx: &mut Context<'_>) {
+    ctx.keep(ctx.args.to_owned(), Deadline::Never, Awaited::Query);
+    add_query(ctx, BatchMode::AllSlots, Target::Slot(ANY_SLOT), Join::Gather);
+}
+
+/// Forwards the current query to `node`, whose reply goes to the client.
+pub fn forward_to(ctx: &mut Context<'_>, node: NodeIndex) {
+    add_query(ctx, BatchMode::Poll, Target::Node(node), Join::Whole);
+}
+
+fn add_query(ctx: &mut Context<'_>, mode: BatchMode, target: Target, join: Join) {
+    let batch = batch(ctx.core, ctx.client, mode);
+    batch.is_query = true;
+    write(batch, ctx.command, ctx.args, None);
+    batch.add_sub_request(target, 0, is_repeatable(ctx.command, ctx.args));
+    batch.add_client_request(join, ctx.client.reply.muted);
+}
+
+/// Forwards CLIENT UNBLOCK to the upstream on which client `id` is blocked. Returns false if it is
+/// not blocked on an upstream.
+pub fn forward_unblock(ctx: &mut Context<'_>, id: ClientId) -> bool {
+    let may_forward = ctx.client.is(ClientFlags::STANDALONE) && ctx.is_alone();
+    let waits =
+        |client: &&Client| may_forward && matches!(client.blocked, Some(Blocked::OnUpstream));
+    let waiting = ctx.core.clients.by_id(id).filter(waits);
+    let Some((node, link)) = waiting.and_then(|client| ctx.core.proxy.retire_link_of(client))
+    else {
+        return false;
+    };
+
+    let link = link.to_string();
+    let mut words: Vec<_> = ctx.args.iter_from(0).collect();
+    words[2] = link.as_bytes();
+    let fan_out = FanOut { words: &words, is_repeatable: true, targets: vec![Target::Node(node)] };
+    fan_out.add(ctx.core, ctx.client, BatchMode::Poll, Join::Whole);
+    true
+}

@@ -1,0 +1,296 @@
+//! Proxy mode: forwards the requests that arrive on the standalone port.
+//!
+//! The node that holds a client's connection is the *proxy node*. It sends each request to the
+//! primary that has its keys, the *upstream*, and relays the reply unchanged. This module is the
+//! transport. `dispatch/proxy/` decides where a request goes, and implements the upstream's side.
+//!
+//! - A *batch* holds the requests that one client has pipelined. The client stays blocked until all
+//!   of them are answered. A batch also pauses while its client is not reading replies.
+//! - A request becomes one *sub-request*, or one for each slot or node that it involves.
+//! - A *per-node batch* holds the sub-requests of a batch that go to the same node.
+//! - A *link* is a connection to a node's client port. At the end of an event-loop iteration, an
+//!   idle link sends the per-node batches of all clients in one write. Sub-requests for the proxy
+//!   node itself also use a link.
+//!
+//! The upstream treats a link like any client: it holds a reply until the changes that it reveals
+//! are committed, and checks that its lease as the primary is still valid. A *refusal* is its
+//! answer to a request that it has not run, for example because the slot has moved. Five rules
+//! ensure that the proxy does not weaken those guarantees:
+//!
+//! 1. A write that may have been executed is never resent. If its link breaks, the client is
+//!    disconnected.
+//! 2. The upstream signals a refusal with a push message, never with an error reply, because a
+//!    script can write and then return `-MOVED`.
+//! 3. After one refusal, the upstream refuses the rest of the per-node batch, so that later
+//!    requests cannot overtake the refused one.
+//! 4. A client has at most one open batch, and a batch has at most one attempt in flight.
+//! 5. Failure detection is left to the cluster bus. An open link has no timeout; it is closed when
+//!    its node is flagged as failing. Refused sub-requests are retried whenever the slot table
+//!    changes and on every cron run, for up to two node timeouts.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `batch` | sub-requests, attempts and reply ordering, without I/O |
+//! | `join` | combining the replies to several sub-requests |
+//! | `links` | connection pools and their wait queues |
+//! | `traffic` | the event-loop steps that move data between batches and links |
+//! | `wire` | the format of CLIENT FORWARD and of refusals |
+//! | `sessions` | per-client state |
+//! | `feeds` | keyspace events from other nodes |
+
+mod batch;
+mod feeds;
+mod join;
+mod links;
+mod sessions;
+mod traffic;
+pub mod wire;
+
+use std::collections::BTreeMap;
+
+use base::io::net::{Connector, Event};
+use base::io::tls::Tls;
+use base::rng::Rng;
+use cluster::{Cluster, NodeFlags, NodeIndex};
+use scripting::Scripts;
+use storage::keyspace::Sharding;
+
+pub use self::batch::{Batch, BatchMode, Target};
+use self::feeds::Feeds;
+pub use self::join::{Join, Merge, ScanState};
+use self::links::Links;
+use self::sessions::{ClientHandle, Sessions};
+use self::wire::RoleIncarnation;
+use crate::acl::Acl;
+use crate::clients::client::ClientFlags;
+use crate::clients::{Client, ClientId};
+use crate::config::Config;
+
+/// The proxy stops forwarding a client's requests while it has more than this many bytes of unread
+/// replies, and an upstream cuts a per-node batch short at the same size. The limit is needed
+/// because forwarded replies are copies, whereas local replies can share memory with the value.
+pub const UNREAD_BYTES_MAX: usize = 1024 * 1024;
+
+/// The parts of the node that the proxy needs to read.
+pub struct ProxyEnv<'a> {
+    pub config: &'a Config,
+    pub cluster: &'a Cluster,
+    pub acl: &'a Acl,
+    pub scripts: &'a Scripts,
+    pub sharding: Sharding,
+    pub connector: &'a Connector,
+    pub tls: Option<&'a Tls>,
+    /// This node's `port` and `tls-port`.
+    pub ports: [u16; 2],
+    pub now_ms: u64,
+}
+
+/// The forwarding state of a proxy node.
+pub struct Proxy {
+    sessions: Sessions,
+    links: Links,
+    feeds: Feeds,
+    /// Clients whose next attempt starts at the end of this event-loop iteration.
+    due: Vec<ClientHandle>,
+    /// Clients whose next attempt waits for a slot table change or the next cron run.
+    refused: Vec<ClientHandle>,
+    /// Clients that must read their pending replies first, keyed by token.
+    draining: BTreeMap<usize, ClientHandle>,
+    /// Tokens of clients that have new output or have been unblocked.
+    served: Vec<usize>,
+    /// The results of finished [`Join::Gather`] requests.
+    gathered: Vec<(ClientId, Vec<Vec<u8>>)>,
+    /// The last seen version of the slot table, used to detect changes.
+    table_version: u64,
+    next_cron_ms: u64,
+    next_warning_ms: u64,
+    /// Scratch space for socket reads, kept to reuse the allocation.
+    read_buffer: Vec<u8>,
+    /// Scratch space for node lists. Empty between uses.
+    node_buffer: Vec<NodeIndex>,
+    /// This node's own incarnation, which it reports as an upstream.
+    role_incarnation: RoleIncarnation,
+    rng: Rng,
+}
+
+/// Returns true if the node is known, has completed its handshake, and is not flagged as failing.
+pub fn is_reachable(cluster: &Cluster, node: NodeIndex) -> bool {
+    let node = cluster.nodes().get(node);
+    node.is_some_and(|node| {
+        !(node.has_failed() || node.is(NodeFlags::PFAIL) || node.in_handshake())
+    })
+}
+
+impl Proxy {
+    pub fn new(seed: u64) -> Proxy {
+        let mut rng = Rng::seeded(seed);
+        Proxy {
+            sessions: Sessions::default(),
+            links: Links::default(),
+            feeds: Feeds::default(),
+            due: Vec::new(),
+            refused: Vec::new(),
+            draining: BTreeMap::new(),
+            served: Vec::new(),
+            gathered: Vec::new(),
+            table_version: 0,
+            next_cron_ms: 0,
+            next_warning_ms: 0,
+            read_buffer: Vec::new(),
+            node_buffer: Vec::new(),
+            role_incarnation: rng.next_u64() as RoleIncarnation,
+            rng,
+        }
+    }
+
+    pub fn role_incarnation(&self) -> RoleIncarnation {
+        self.role_incarnation
+    }
+
+    pub fn on_role_change(&mut self) {
+        self.role_incarnation = self.role_incarnation.wrapping_add(1);
+    }
+
+    /// The number of connections that this node has opened.
+    pub fn links(&self) -> usize {
+        self.links.len()
+    }
+
+    /// Returns true if a link is ready or an attempt is due, so that the event loop must not sleep.
+    #[inline]
+    pub fn has_work(&self) -> bool {
+        !(self.links.ready.is_empty() && self.due.is_empty())
+    }
+
+    pub fn on_event(&mut self, link: usize, event: &Event) {
+        self.links.on_event(link, event);
+    }
+
+    /// Records the local address on which a client reached this node, for use by the node's link to
+    /// itself. Must be called before the client's first batch.
+    pub fn note_own_ip(&mut self, local_ip: &str) {
+        if *self.links.own_ip != *local_ip {
+            self.links.own_ip = local_ip.into();
+        }
+    }
+
+    /// Returns false until the proxy is first used, so that the event loop can skip its steps.
+    #[inline]
+    pub fn is_used(&self) -> bool {
+        !self.links.own_ip.is_empty()
+    }
+
+    #[inline]
+    pub fn has_open_batch(&mut self, client: &Client) -> bool {
+        self.sessions.get(ClientHandle::of(client)).is_some_and(|session| session.batch.is_open())
+    }
+
+    /// Returns the client's batch, opening one if necessary. The caller must add a request to it.
+    /// The batch is sent at the end of the event-loop iteration.
+    #[inline]
+    pub fn batch(&mut self, client: &Client, mode: BatchMode) -> &mut Batch {
+        let batch = &mut self.sessions.of(client).batch;
+        if batch.is_open() {
+            assert!(mode == BatchMode::Pipeline && batch.mode == mode, "other requests go alone");
+        } else {
+            batch.mode = mode;
+            self.due.push(ClientHandle::of(client));
+        }
+        batch
+    }
+
+    /// Resumes a batch that was waiting for its client's output to be flushed.
+    pub fn on_drained(&mut self, token: usize) {
+        self.due.extend(self.draining.remove(&token));
+    }
+
+    /// Cancels a blocking command that has not been sent yet, because it would pop an element that
+    /// nobody receives.
+    #[cold]
+    pub fn on_peer_closed(&mut self, client: &mut Client) {
+        let batch = self.sessions.get(ClientHandle::of(client)).map(|session| &session.batch);
+        if batch.is_some_and(|batch| batch.is_open() && batch.mode == BatchMode::Blocking) {
+            client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
+        }
+    }
+
+    /// Records, for WAIT, a write that was executed directly on this node (`myself`).
+    pub fn note_local_write(&mut self, client: &Client, myself: NodeIndex) {
+        self.sessions.of(client).writes.note(myself, self.role_incarnation);
+    }
+
+    /// Returns the nodes that WAIT must ask.
+    pub fn begin_wait(&mut self, client: &Client) -> Vec<Target> {
+        self.sessions.of(client).writes.begin_wait()
+    }
+
+    /// For CLIENT UNBLOCK: returns the node on which `client` is blocked, and the link's client ID
+    /// on that node. The link is never reused, so that a late CLIENT UNBLOCK cannot hit another
+    /// client.
+    pub fn retire_link_of(&mut self, client: &Client) -> Option<(NodeIndex, u64)> {
+        let session = self.sessions.get(ClientHandle::of(client))?;
+        let id = session.links.iter().find(|&&id| Some(id) != session.watch)?;
+        let link = self.links.get(*id)?;
+        link.is_retired = true;
+        Some((link.node, link.remote_id))
+    }
+
+    /// Registers a subscriber to keyspace events. Returns true if it is new, in which case the
+    /// caller must block it. It is unblocked once the event feeds from all nodes are established.
+    pub fn await_feeds(&mut self, client: &Client) -> bool {
+        let is_new = self.feeds.subscribers.insert(client.id);
+        if is_new {
+            self.feeds.waiting.push(ClientHandle::of(client));
+            self.next_cron_ms = 0;
+        }
+        is_new
+    }
+
+    /// Releases the client's WATCH link and event feeds if its last command made them unnecessary.
+    pub fn follow_client(&mut self, client: &Client, now_ms: u64) {
+        if client.watched_slot.is_none() {
+            self.end_watch(ClientHandle::of(client), now_ms);
+        }
+        if !client.is(ClientFlags::PUBSUB) {
+            self.feeds.subscribers.remove(&client.id);
+        }
+    }
+
+    /// Returns the link that holds the client's WATCH, if any, to its pool.
+    fn end_watch(&mut self, handle: ClientHandle, now_ms: u64) {
+        if let Some(session) = self.sessions.get(handle)
+            && let Some(id) = session.watch.take()
+        {
+            session.links.retain(|&other| other != id);
+            self.links.release(id, now_ms);
+        }
+    }
+
+    /// Drops a client's pending requests and closes its exclusive links. Closing a link makes the
+    /// upstream cancel any blocking command on it.
+    pub fn forget(&mut self, client: &Client) {
+        self.feeds.subscribers.remove(&client.id);
+        if let Some(session) = self.sessions.remove(client.token) {
+            for id in session.links {
+                self.links.close(id);
+            }
+        }
+    }
+
+    /// Returns the token of a client that has new output or has been unblocked.
+    #[inline]
+    pub fn pop_served(&mut self) -> Option<usize> {
+        self.served.pop()
+    }
+
+    /// Returns the clients whose [`Join::Gather`] has finished, each with the encoded shard
+    /// replies.
+    pub fn take_gathered(&mut self) -> Vec<(ClientId, Vec<Vec<u8>>)> {
+        std::mem::take(&mut self.gathered)
+    }
+
+    /// Returns the keyspace events of other nodes, each as the push `[db, channel, message]`.
+    pub fn take_events(&mut self) -> Vec<Vec<u8>> {
+        std::mem::take(&mut self.feeds.events)
+    }
+}

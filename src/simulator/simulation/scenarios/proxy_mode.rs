@@ -1,0 +1,251 @@
+//! Proxy mode: cluster-unaware clients use `standalone-port` while primaries fail and slots move.
+//! `redis-tests/programs/forward_mutations.py` verifies that these tests fail if any rule of
+//! `proxy/` is removed.
+
+use std::collections::BTreeSet;
+
+use base::io::simulated::net::{self, Conditions, Link};
+use base::io::simulated::{self, Crash, HostId};
+use base::slots::Slot;
+
+use super::{MAX_WAIT, QUORUM, Scenario, TIMEOUT, slot_of};
+use crate::simulation::workload::{Client, History};
+use crate::simulation::{
+    Connection, PORT, Reply, STANDALONE_PORT, for_each_seed, healing, ms, sleep, standalone_address,
+};
+
+const SHARDS: usize = 3;
+/// The slot that holds database 1. It initially belongs to the second shard.
+const UNSHARDED: Slot = Slot(8192);
+
+async fn connect(proxy_node: HostId, db: usize) -> Connection {
+    let connection = Connection::open(standalone_address(proxy_node), MAX_WAIT).await;
+    connection.expect("the proxy node runs").select(db).await.expect("the database exists")
+}
+
+impl Scenario {
+    fn in_proxy_mode(seed: u64) -> Scenario {
+        Scenario::with_standalone_ports(seed, SHARDS, 1)
+    }
+
+    fn with_standalone_ports(seed: u64, shards: usize, replicas: usize) -> Scenario {
+        Scenario::formed(
+            seed,
+            shards,
+            replicas,
+            &format!("{QUORUM}\nstandalone-port {STANDALONE_PORT}"),
+        )
+    }
+
+    /// Begins clients that send pipelines without a pause, mostly to the first shard.
+    fn begin_pipelines(&self, count: usize, time: std::time::Duration) {
+        let end = simulated::now() + time;
+        for _ in 0..count {
+            let mut client = self.client().plain();
+            self.begin(async move {
+                while simulated::now() < end {
+                    client.send_pipeline("b").await;
+                    sleep(ms(20)).await;
+                }
+            });
+        }
+    }
+
+    fn begin_move(&self, slot: Slot, target: HostId) {
+        let request =
+            format!("CLUSTER MIGRATESLOTS SLOTSRANGE {0} {0} NODE {1}", slot.0, self.id(target));
+        self.order(self.owner(slot).expect("an owner"), &request);
+    }
+
+    fn migrate_atomically(&self, slot: Slot, target: HostId) {
+        self.begin_move(slot, target);
+        self.run_until("the move", MAX_WAIT, || self.owner(slot) == Some(target));
+        self.run_for(TIMEOUT / 2);
+    }
+}
+
+#[test]
+fn broken_links_do_not_duplicate_writes() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::in_proxy_mode(seed);
+        net::set_conditions(Conditions { delay: ms(5), ..Conditions::default() });
+        scenario.begin_pipelines(3, TIMEOUT);
+
+        while scenario.has_tasks() {
+            scenario.run_up_to(ms(200));
+            for from in [1, 2, 4, 5] {
+                net::reset(Link { from, to: 0, port: Some(PORT) });
+            }
+        }
+
+        scenario.finish();
+    });
+}
+
+/// Per-node batches arrive in small pieces, so a node may start serving a slot in the middle of
+/// one.
+#[test]
+fn pipelines_keep_their_order_while_the_owner_changes() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::in_proxy_mode(seed);
+        net::set_conditions(Conditions { delay: ms(5), segment_bytes: 200, ..<_>::default() });
+        scenario.begin_pipelines(3, 2 * TIMEOUT);
+
+        scenario.run_up_to(TIMEOUT / 4);
+        match seed % 3 {
+            0 => scenario.begin_reshard("b", SHARDS, [0, 1]),
+            1 => scenario.order(SHARDS, "CLUSTER FAILOVER"),
+            _ => scenario.begin_move(slot_of("b"), 1),
+        }
+
+        scenario.wait_for_tasks();
+        scenario.finish();
+    });
+}
+
+/// The upstream goes silent: no connection closes, and only the cluster bus detects the failure.
+#[test]
+fn a_read_outlasts_its_upstream_and_a_write_ends_with_it() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::with_standalone_ports(seed, 1, 2);
+        for (proxy_node, request) in [(1, "GET {b}key"), (2, "SET {b}other 1")] {
+            scenario.begin(async move {
+                let mut client = connect(proxy_node, 0).await;
+                client.call("SET {b}key 1").await.unwrap();
+                sleep(TIMEOUT).await;
+                let started = simulated::now();
+                let reply = client.call(request).await.map(|reply| reply.to_string());
+                assert_eq!(reply.ok().as_deref(), (proxy_node == 1).then_some("1"));
+                assert!(simulated::now() < started + 4 * TIMEOUT);
+            });
+        }
+
+        scenario.run_for(TIMEOUT / 2);
+        scenario.cut(&[0], &[1, 2]);
+        scenario.cut(&[1, 2], &[0]);
+        scenario.wait_for_tasks();
+    });
+}
+
+/// One worker starts on the slot's owner, and the others on proxy nodes.
+#[test]
+fn a_move_and_a_handover_close_no_client() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::with_standalone_ports(seed, 2, 2);
+        let end = simulated::now() + 3 * TIMEOUT;
+
+        for proxy_node in [1, 2, 4] {
+            for request in ["BRPOP high low 0", "XREAD BLOCK 0 STREAMS log $"] {
+                scenario.begin(async move {
+                    let reply = connect(proxy_node, 1).await.call(request).await.unwrap();
+                    assert!(reply.to_string().contains("job"), "{request}: {reply}");
+                });
+            }
+        }
+
+        scenario.begin(async move {
+            let mut client = connect(3, 1).await;
+            for count in (1..).take_while(|_| simulated::now() < end) {
+                let replies =
+                    client.pipeline(&["MULTI", "INCR a", "INCR b", "EXEC"]).await.unwrap();
+                assert_eq!(replies[3].to_string(), format!("[{count} {count}]"));
+                sleep(ms(10)).await;
+            }
+            client.pipeline(&["LPUSH low job job job", "XADD log * job 1"]).await.unwrap();
+        });
+
+        scenario.run_for(TIMEOUT / 2);
+        scenario.migrate_atomically(UNSHARDED, 0);
+        scenario.run_up_to(TIMEOUT / 2);
+        scenario.terminate(0);
+
+        scenario.wait_for_tasks();
+        assert!(matches!(scenario.owner(UNSHARDED), Some(2 | 4)));
+    });
+}
+
+#[test]
+fn an_unsharded_database_loses_no_write_if_its_move_breaks() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::in_proxy_mode(seed);
+        let history = History::default();
+        let client = |number| {
+            Client::new(number, scenario.new_rng(), scenario.running(), history.clone())
+                .plain()
+                .in_db(1)
+        };
+
+        scenario.begin(client(1).run(simulated::now() + 3 * TIMEOUT, ms(60)));
+        scenario.run_for(TIMEOUT);
+
+        scenario.begin_move(UNSHARDED, 2);
+        scenario.crash_within(1 + seed as usize % 2, 60, Crash::PowerLoss);
+        scenario.wait_for_tasks();
+        scenario.finish();
+
+        let mut reader = client(2);
+        let history = history.clone();
+        let findings =
+            scenario.block_on(async move { healing::check_history(&mut reader, &history).await });
+        assert!(findings.is_empty(), "{findings:#?}");
+    });
+}
+
+async fn scan_all(client: &mut Connection) -> BTreeSet<String> {
+    let mut keys = BTreeSet::new();
+    let mut cursor = "0".to_owned();
+    loop {
+        let reply = client.call(&format!("SCAN {cursor} COUNT 3")).await.unwrap();
+        keys.extend(reply.elements()[1].elements().iter().map(Reply::to_string));
+        cursor = reply.elements()[0].to_string();
+        if cursor == "0" {
+            return keys;
+        }
+    }
+}
+
+#[test]
+fn each_slot_counts_once_while_slots_move() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::in_proxy_mode(seed);
+        net::set_conditions(Conditions { delay: ms(8), ..Conditions::default() });
+        let pairs: String =
+            (0..12).map(|number| format!(" {{b}}{number} 1 other{number} 1")).collect();
+        let fill = ["FLUSHALL".into(), format!("MSET{pairs}")];
+        scenario.block_on(async move { connect(0, 0).await.pipeline(&fill).await.unwrap() });
+
+        let end = simulated::now() + 2 * TIMEOUT;
+        for proxy_node in 0..4 {
+            scenario.begin(async move {
+                let mut client = connect(proxy_node, 0).await;
+                while simulated::now() < end {
+                    match proxy_node {
+                        0 => assert_eq!(scan_all(&mut client).await.len(), 24),
+                        1 => assert_eq!(client.call("KEYS *").await.unwrap().elements().len(), 24),
+                        _ => assert_eq!(client.call("DBSIZE").await.unwrap(), Reply::Integer(24)),
+                    }
+                }
+            });
+        }
+
+        scenario.run_up_to(TIMEOUT / 4);
+        match seed % 2 {
+            0 => {
+                for target in [1, 2] {
+                    scenario.migrate_atomically(slot_of("b"), target);
+                }
+            }
+            _ => scenario.begin_reshard("b", SHARDS, [0, 1]),
+        }
+        scenario.wait_for_tasks();
+
+        scenario.begin_move(slot_of("b"), 0);
+        scenario.run_up_to(ms(200));
+        scenario.block_on(async {
+            let mut client = connect(5, 0).await;
+            assert_eq!(client.call("FLUSHALL").await.unwrap().to_string(), "OK");
+            sleep(TIMEOUT).await;
+            assert_eq!(client.call("KEYS *").await.unwrap().to_string(), "[]");
+        });
+    });
+}
