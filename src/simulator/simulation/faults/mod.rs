@@ -350,9 +350,15 @@ impl FaultInjector {
             return;
         };
         let limit = used.saturating_sub(rng.below(500) as usize).max(1);
-        let _ = order(node, &format!("CONFIG SET maxmemory {limit}")).await;
+        let reply = order(node, &format!("CONFIG SET maxmemory {limit}")).await;
         sleep(time).await;
         self.operator.insist(node, "CONFIG SET maxmemory 0").await;
+
+        // If the first request has timed out on a paused node, the node finds both requests when it
+        // resumes, and may execute them in either order.
+        if reply.is_err() {
+            self.operator.insist(node, "CONFIG SET maxmemory 0").await;
+        }
     }
 
     /// The simulator cannot abort an event-loop iteration, even after a crash. The script is
