@@ -38,7 +38,7 @@ pub fn acl_setuser(ctx: &mut Context<'_>) -> Result<(), Error> {
         return sharing::run(ctx, |ctx, reply| {
             let user = ctx.core.acl.changed_user(name, &rules, context).map_err(refusal)?;
             reply.ok();
-            Ok([sharing::of_user(ctx.core, name, Some(&user))?].into())
+            sharing::credentials::of_user(ctx.core, &user, &rules)
         });
     }
 
@@ -104,7 +104,7 @@ pub fn acl_deluser(ctx: &mut Context<'_>) -> Result<(), Error> {
 fn share_deletions(ctx: &mut Context<'_>, reply: &mut Reply) -> Result<sharing::ItemValues, Error> {
     let names: BTreeSet<&[u8]> = ctx.args.iter_from(2).filter(|name| !has_blanks(name)).collect();
     reply.int(names.iter().filter_map(|name| ctx.core.acl.by_name(name)).count() as i64);
-    names.into_iter().map(|name| sharing::of_user(ctx.core, name, None)).collect()
+    sharing::credentials::of_deleted_users(ctx.core, names)
 }
 
 /// ACL GETUSER username
@@ -334,6 +334,13 @@ fn check_file(ctx: &Context<'_>) -> Result<(), Error> {
 /// Clients of the default user are disconnected only if a subscription is no longer allowed.
 pub fn acl_load(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_file(ctx)?;
+    if ctx.client.is_proxy_client() {
+        // The files may differ, and nothing could undo the other nodes' loads if one is invalid.
+        return Err(Error::err(
+            "Each node has its own ACL file. Run ACL LOAD on the regular port of each node, or use \
+             ACL SETUSER and ACL DELUSER here, which change all nodes",
+        ));
+    }
 
     let context = permissions::rule_context(ctx.core, ctx.table);
     let Core { acl, config, cluster, .. } = &mut *ctx.core;
@@ -462,6 +469,7 @@ const ACL_SUBCOMMANDS: &[Command] = &[
         .complexity("O(N), N entries in the reply")
         .flags(&[ADMIN, NOSCRIPT, LOADING, STALE]),
     Command::new("acl|save", 2, acl_save)
+        .policy(Policy::AllNodes(Merge::AllSucceeded))
         .audited(Audit::ALL)
         .summary("Writes the users to the ACL file.")
         .since("6.0.0", Group::Server)

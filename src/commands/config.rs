@@ -1,13 +1,12 @@
 //! CONFIG: shows and changes directives at run time, and writes them to the configuration file. The
 //! node applies the effects of a change.
 //!
-//! In proxy mode, where a cluster acts as one server, CONFIG SET changes most directives on all
-//! nodes. It then publishes them as *cluster-wide items* through `sharing::run`.
+//! In proxy mode, where a cluster acts as one server, CONFIG SET changes a directive on all nodes
+//! or refuses. It publishes the directive as a *cluster-wide item* through `sharing::run`.
 
 use base::glob;
 use base::resp::{Args, Error};
 use base::text::strerror;
-use cluster::shared::{ItemKind, ItemText, ItemValue};
 use node::acl::{Acl, DEFAULT_USER};
 use node::config::{
     ConfigCaller, ConfigChange, Flags as DirectiveFlags, OPEN_BUS, SetError, lookup, sharable,
@@ -100,9 +99,12 @@ fn set_cluster_wide(
     pairs: &[(&[u8], &[u8])],
     caller: ConfigCaller,
 ) -> Result<(), Error> {
-    let is_local = |name| lookup(name).is_some() && sharable(name).is_none();
+    // An immutable directive gets the same error as on any port.
+    let not_local = DirectiveFlags::SHARABLE | DirectiveFlags::IMMUTABLE;
+    let is_local =
+        |name| lookup(name).is_some_and(|found| !found.directive.flags.intersects(not_local));
     if let Some((name, _)) = pairs.iter().find(|(name, _)| is_local(name)) {
-        let reason = "it belongs to one node, and other arguments to all nodes. Set it separately";
+        let reason = "it belongs to one node. Set it on the regular port of each node";
         return Err(refusal(SetError::refused(name, reason)));
     }
     sharing::run(ctx, |ctx, reply| {
@@ -111,13 +113,7 @@ fn set_cluster_wide(
         drop(config.set_many(pairs, caller).map_err(refusal)?);
         reply.ok();
         let directives = pairs.iter().filter_map(|(name, _)| sharable(name));
-        let values = directives.map(|directive| {
-            (
-                ItemKind::Directive.name(directive.name.as_bytes()),
-                ItemValue::Set(ItemText(directive.get(&config))),
-            )
-        });
-        Ok(values.collect())
+        sharing::credentials::of_directives(ctx.core, &config, &Vec::from_iter(directives))
     })
 }
 

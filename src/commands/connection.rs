@@ -3,7 +3,7 @@
 use base::resp::cursor::{parse_i32, parse_i64};
 use base::resp::{Error, Protocol};
 use cluster::entries::{EntrySource, is_entry};
-use node::acl::{DEFAULT_USER, DenialReason};
+use node::acl::{Credential, DEFAULT_USER, DenialReason, hash_of_password};
 use node::clients::client::ClientFlags;
 use node::dispatch::declare::*;
 use node::dispatch::{Context, proxy, transaction};
@@ -40,7 +40,7 @@ pub fn auth(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// returns an error.
 fn authenticate(ctx: &mut Context<'_>, user: &[u8], password: &[u8]) -> Result<(), Error> {
     if let Some(user) = ctx.core.acl.authenticate(user, password) {
-        ctx.client.authenticate_as(&ctx.core.acl, user);
+        ctx.client.log_in(&ctx.core.acl, user, Credential::Password(hash_of_password(password)));
         return Ok(());
     }
     ctx.core.log_denied(ctx.client, ctx.unit.actor, DenialReason::Auth, ctx.args.at(0), Some(user));

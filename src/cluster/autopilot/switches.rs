@@ -50,7 +50,12 @@ impl Switch {
 
     fn item(self, version: ItemVersion) -> Item {
         let text = if version.number % 2 == 1 { "on" } else { "off" };
-        Item { name: self.name(), version, value: ItemValue::Set(ItemText(text.into())) }
+        Item {
+            name: self.name(),
+            version,
+            value: ItemValue::Set(ItemText(text.into())),
+            generation: None,
+        }
     }
 }
 

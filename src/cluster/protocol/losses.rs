@@ -92,7 +92,7 @@ impl LossCause {
         let value = ItemValue::Set(ItemText(format::encode(&details)));
 
         log::warn!("This node {}. Acknowledged writes may be lost.", self.describe());
-        let item = Item { name, version: ItemVersion { epoch, number }, value };
+        let item = Item { name, version: ItemVersion { epoch, number }, value, generation: None };
         cluster.shared_mut().merge([item], now_ms);
     }
 }
@@ -139,6 +139,7 @@ impl PossibleLoss {
             name: item.name.clone(),
             version: ItemVersion { number: item.version.number + 1, ..item.version },
             value: ItemValue::Forgotten,
+            generation: None,
         };
         let open = items(cluster).filter(|item| item.value.text().is_some());
         let tombstones: Vec<Item> = open.map(tombstone).collect();

@@ -133,6 +133,13 @@ pub const MESSAGES: &[&str] = &[
         {"name":"text","version":{"epoch":#,"number":#},"value":"deleted"}]}}}"#,
     r#"{"shared":{"ask_receipt":{"nonce":7,"digest":0,"written":{"epoch":#,"number":#}}}}"#,
     r#"{"shared":{"receipt":{"nonce":7,"receipt":{"failed":"text"}}}}"#,
+    r#"{"shared":{"ask_items":{"digest":7,"known":[],
+        "horizon":{"version":{"epoch":#,"number":#},"origin":7}}}}"#,
+    r#"{"shared":{"items":{"digest":7,"is_complete":true,"survivors":[7],
+        "horizon":{"version":{"epoch":#,"number":#},"origin":7},"items":[
+        {"name":"user/a","version":{"epoch":#,"number":#},"value":"deleted","generation":7}]}}}"#,
+    r#"{"shared":{"ask_receipt":{"nonce":7,"digest":0,"written":null,"purpose":"collection"}}}"#,
+    r#"{"shared":{"receipt":{"nonce":7,"receipt":"done","collects":true}}}"#,
 ];
 
 /// The JSON of entries of the log, written like [`MESSAGES`].

@@ -10,6 +10,7 @@ use consensus::shard::Term;
 use super::peers::PacketTemplate;
 use crate::protocol::leaders::{HeldMessage, Vote};
 use crate::protocol::peers::OutgoingPacket;
+use crate::protocol::shared::{ItemContext, WRITER_SLOT};
 use crate::protocol::wire::message::BusMessage;
 use crate::protocol::wire::{HeaderExtra, MessageFlags, PacketBody, PacketHeader};
 use crate::protocol::{
@@ -24,6 +25,8 @@ impl Cluster {
     pub fn wake(&mut self, now_ms: u64) {
         self.role.note_wake(now_ms);
         self.routing.wake(now_ms, &self.peers.nodes, &self.settings);
+        let knows_owners = self.routing.size() > 0;
+        self.shared.wake(knows_owners, self.settings.node_timeout_ms, &self.peers, now_ms);
     }
 
     /// Call this if the timer clock may have stood still, as in a paused virtual machine. A primary
@@ -41,6 +44,17 @@ impl Cluster {
     /// Converts a reading of the timer clock to wall-clock time.
     pub fn unix_ms(&self, timer_ms: u64) -> u64 {
         self.peers.nodes.skew.to_unix_ms(timer_ms)
+    }
+
+    fn poll_shared(&mut self, now_ms: u64) {
+        let cx = ItemContext {
+            routing: &self.routing,
+            shard: self.role.shard(),
+            writer: self.slots().owner(WRITER_SLOT),
+            node_timeout_ms: self.settings.node_timeout_ms,
+            now_ms,
+        };
+        self.shared.poll(&mut self.peers, cx);
     }
 
     /// Runs the periodic work. Call this every 100 milliseconds (Redis: clusterCron).
@@ -125,7 +139,7 @@ impl Cluster {
             self.update_state(env.now_ms);
         }
         if self.shared.is_due() {
-            self.shared.poll(&mut self.peers);
+            self.poll_shared(env.now_ms);
         }
 
         if should_check {

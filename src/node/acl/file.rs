@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 
 use base::io::disk::{self, disk};
-use base::text::strerror;
+use base::text::{split_args, strerror};
 
 use super::user::User;
 use super::{Acl, DEFAULT_USER, RuleContext, RuleError, RulesError, UserId, has_blanks};
@@ -73,6 +73,38 @@ impl Acl {
         Ok(changed)
     }
 
+    /// The users that a restart or ACL LOAD could create. This reads the ACL file and the main
+    /// configuration file again, because both may have changed since the start.
+    pub fn names_in_files(&self, config: &Config) -> io::Result<Vec<Vec<u8>>> {
+        let read = |path: &Path| match disk().read(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            read => read,
+        };
+
+        let mut names = self.declared.clone();
+        if !config.aclfile.is_empty() {
+            for line in read(&config.path(&config.aclfile))?.split(|&byte| byte == b'\n') {
+                if let [b"user", name, ..] = words_of(line)[..] {
+                    names.push(name.to_vec());
+                }
+            }
+        }
+
+        // A pipe, such as /dev/stdin, must not be read again.
+        if let Some(path) = &config.startup.config_file
+            && disk().metadata(path).is_ok_and(|metadata| metadata.bytes > 0)
+        {
+            for words in read(path)?.split(|&byte| byte == b'\n').filter_map(split_args) {
+                if let [directive, name, ..] = &words[..]
+                    && directive.eq_ignore_ascii_case(b"user")
+                {
+                    names.push(name.clone());
+                }
+            }
+        }
+        Ok(names)
+    }
+
     /// ACL SAVE: writes all users to a file.
     pub fn save(&self, path: &Path) -> io::Result<()> {
         let mut text = Vec::new();
@@ -82,6 +114,10 @@ impl Acl {
         }
         disk::overwrite(path, &text)
     }
+}
+
+fn words_of(line: &[u8]) -> Vec<&[u8]> {
+    line.trim_ascii().split(|&byte| byte == b' ').map(<[u8]>::trim_ascii).collect()
 }
 
 /// Parses all users of a file. It continues after an error, so that all errors are reported.
@@ -95,7 +131,7 @@ fn parse(text: &[u8], file: &str, context: RuleContext<'_>) -> Result<Vec<User>,
         }
 
         let number = index + 1;
-        let words: Vec<&[u8]> = line.split(|b| *b == b' ').map(<[u8]>::trim_ascii).collect();
+        let words = words_of(line);
         let [b"user", name, rules @ ..] = words.as_slice() else {
             errors += &format!(
                 "{file}:{number} should start with user keyword followed by the username. "

@@ -72,6 +72,16 @@ impl UserId {
     pub const NOBODY: UserId = UserId(u32::MAX);
 }
 
+/// What a client has presented in order to authenticate.
+#[derive(Clone, Copy, Debug)]
+pub enum Credential {
+    /// Nothing, because the default user needed no password.
+    Anonymous,
+    /// The result of [`hash_of_password`].
+    Password([u8; 32]),
+    Certificate,
+}
+
 /// Why an ACL rule is invalid. `Display` gives the text for the error reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleError {
@@ -139,6 +149,8 @@ pub struct Acl {
     users: Slab<User>,
     ids: BTreeMap<Box<[u8]>, UserId>,
     pub log: AclLog,
+    /// The users that the configuration has defined at startup.
+    declared: Vec<Vec<u8>>,
     /// The result of [`Acl::fingerprint`], until a user changes.
     fingerprint: Option<u64>,
 }
@@ -150,6 +162,7 @@ impl Default for Acl {
             users: Slab::new(),
             ids: BTreeMap::new(),
             log: AclLog::default(),
+            declared: Vec::new(),
             fingerprint: None,
         };
         acl.put(User::new_unrestricted(DEFAULT_USER));
@@ -292,6 +305,7 @@ impl Acl {
         let mut user = User::new(name, context.all_channels);
         user.apply_all(rules, context)?;
         user.warn_if_disabled();
+        self.declared.push(name.to_vec());
         self.put(user);
         Ok(())
     }
@@ -330,6 +344,15 @@ impl Acl {
         let given = black_box(Hash::of(password));
         let (id, user) = self.by_name(name)?;
         user.accepts(&given).then_some(id)
+    }
+
+    /// Whether a client could authenticate as this user with `credential` now.
+    pub fn accepts(&self, id: UserId, credential: Credential) -> bool {
+        self.get(id).is_some_and(|user| match credential {
+            Credential::Anonymous => user.is_open(),
+            Credential::Password(hash) => user.accepts(&Hash(hash)),
+            Credential::Certificate => user.enabled,
+        })
     }
 
     /// Returns the user with this name, unless the user is disabled.

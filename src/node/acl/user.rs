@@ -127,7 +127,7 @@ impl User {
     }
 
     /// Replaces all passwords. With `None`, every password is accepted.
-    pub(super) fn set_passwords(&mut self, passwords: &[Option<&[u8]>]) {
+    pub(crate) fn set_passwords(&mut self, passwords: &[Option<&[u8]>]) {
         self.line.take();
         self.nopass = passwords.contains(&None);
         let needed = if self.nopass { &[] } else { passwords };

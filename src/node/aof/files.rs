@@ -93,6 +93,15 @@ impl AofFiles {
         manifest.parts().map(|part| files.path(&part.name)).collect()
     }
 
+    /// The paths of all existing parts, whether listed or not, followed by that of the manifest.
+    pub fn existing_paths(&self) -> Vec<PathBuf> {
+        let names = disk().list(&self.dir).unwrap_or_default();
+        let parts = names.iter().filter(|name| self.part_number(name.as_bytes()).is_some());
+        let others = [self.old_file.clone(), self.manifest_path()];
+        let paths = parts.map(|name| self.dir.join(name)).chain(others);
+        paths.filter(|path| disk().exists(path)).collect()
+    }
+
     /// Returns files with an empty manifest, without using the disk.
     pub fn unread(config: &Config) -> AofFiles {
         AofFiles {

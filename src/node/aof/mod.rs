@@ -85,6 +85,7 @@ pub use self::writer::{IncrFile, WriteError};
 use self::writer::{STALL_SECONDS, WriterStart};
 use crate::config::{AppendFsync, Config};
 use crate::module::DerivedIndexes;
+use crate::set_aside::{self, SetAsideReason};
 use crate::snapshot::{self, LoadOptions, Snapshots};
 
 /// The parts of the node that the AOF uses.
@@ -538,6 +539,21 @@ impl Aof {
             self.switch_off(env);
         }
         is_applied
+    }
+
+    /// Sets aside the files from before the AOF was disabled, so that a restart cannot load them.
+    /// Returns false if a writer still uses them.
+    pub fn remove_outdated_files(
+        &self,
+        config: &Config,
+        reclaimer: &Reclaimer,
+    ) -> std::io::Result<bool> {
+        if !self.leases.have_ended() {
+            return Ok(false);
+        }
+        let paths = AofFiles::unread(config).existing_paths();
+        set_aside::move_files(&paths, SetAsideReason::Diverged, config, reclaimer)?;
+        Ok(true)
     }
 
     /// Enables the AOF unless it is already on. Returns false if the first rewrite could neither be

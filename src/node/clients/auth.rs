@@ -3,23 +3,45 @@
 //! The `LOGGED_IN` flag records a successful authentication. `AUTHENTICATED` and `UNRESTRICTED` are
 //! derived from it and from the user, so that most requests need only a single flag test.
 
+use base::io::clock;
+
 use super::client::ClientFlags;
 use super::pubsub::{Pubsub, SubscriptionKind};
 use super::{Client, Clients, ClientsEnv, CloseReason};
-use crate::acl::{Access, Acl, UserId};
+use crate::acl::{Access, Acl, Credential, UserId};
 use crate::config::Config;
+
+/// A successful authentication. It is remembered in case the node's users were out of date.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Login {
+    user: UserId,
+    credential: Credential,
+    at_ms: u64,
+}
 
 impl Client {
     /// Gives the client the default user, as for a new connection.
     pub fn reset_user(&mut self, acl: &Acl) {
-        self.user = UserId::DEFAULT;
-        self.flags.set(ClientFlags::LOGGED_IN, acl.is_open());
+        self.log_in(acl, UserId::DEFAULT, Credential::Anonymous);
+        if !acl.is_open() {
+            self.log_out(acl);
+        }
+    }
+
+    /// Authenticates the client as `user`. The caller must have checked `credential`.
+    pub fn log_in(&mut self, acl: &Acl, user: UserId, credential: Credential) {
+        self.login = Some(Login { user, credential, at_ms: clock::now_ms() });
+        self.authenticate_as(acl, user);
+    }
+
+    fn log_out(&mut self, acl: &Acl) {
+        self.login = None;
+        self.flags -= ClientFlags::LOGGED_IN;
         self.compute_permissions(acl);
     }
 
-    /// Authenticates the client as `user`. The caller must have checked the password or
-    /// certificate.
-    pub fn authenticate_as(&mut self, acl: &Acl, user: UserId) {
+    /// Gives the client the permissions of `user`.
+    pub(super) fn authenticate_as(&mut self, acl: &Acl, user: UserId) {
         self.user = user;
         self.flags |= ClientFlags::LOGGED_IN;
         self.compute_permissions(acl);
@@ -100,6 +122,26 @@ impl Client {
 }
 
 impl Clients {
+    /// Takes back the logins since `since_ms` that the users in `changed` no longer accept. Call
+    /// [`Clients::on_users_changed`] afterwards.
+    pub fn revoke_logins(&mut self, acl: &Acl, changed: &[UserId], since_ms: u64) {
+        for client in self.slots.iter_mut().filter_map(|(_, slot)| slot.as_deref_mut()) {
+            let Some(Login { user, credential, at_ms }) = client.login else { continue };
+            let is_outgoing = client.is(ClientFlags::PRIMARY | ClientFlags::EXPORTER);
+            let is_valid = at_ms < since_ms || is_outgoing || acl.accepts(user, credential);
+            if is_valid || !changed.contains(&user) {
+                continue;
+            }
+
+            // An anonymous client stays connected, because its AUTH may be the next request.
+            client.log_out(acl);
+            let is_node = client.is(ClientFlags::FORWARDED | ClientFlags::IMPORTER);
+            if is_node || !matches!(credential, Credential::Anonymous) {
+                self.closed.push((client.id, CloseReason::PermissionsRevoked));
+            }
+        }
+    }
+
     /// Updates all clients after users have changed, and closes the clients of deleted users.
     ///
     /// The users in `narrowed` have lost permissions. Their clients are closed if they have a

@@ -13,6 +13,7 @@ use bitflags::bitflags;
 use storage::keyspace::watched::WatcherId;
 use storage::keyspace::{Key, Keyspace};
 
+use super::auth::Login;
 use super::held_messages::HeldMessages;
 use super::link::ProxyLink;
 use super::tracking::ClientTracking;
@@ -283,6 +284,8 @@ pub struct Client {
     pub flags: ClientFlags,
     /// The client's ACL user, which is the default user until the client authenticates.
     pub user: UserId,
+    /// How the client has authenticated. For a link, this describes the proxy node.
+    pub(super) login: Option<Login>,
     pub name: Option<Box<[u8]>>,
     pub lib_name: Option<Box<[u8]>>,
     pub lib_ver: Option<Box<[u8]>>,

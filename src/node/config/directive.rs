@@ -33,8 +33,8 @@ bitflags::bitflags! {
         const WITHOUT_EFFECT = 1 << 8;
         /// CONFIG GET shows the alias only for its exact name, not for patterns.
         const HIDDEN_ALIAS = 1 << 9;
-        /// In proxy mode, CONFIG SET changes the directive on all nodes. Never use this for a path,
-        /// an address, TLS or a secret, nor if the action concerns the process or can fail.
+        /// In proxy mode, CONFIG SET changes the directive on all nodes instead of refusing it.
+        /// Never use this for a path, an address, or anything that the cluster bus depends on.
         const SHARABLE = 1 << 10;
     }
 }

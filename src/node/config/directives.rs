@@ -205,7 +205,7 @@ directives! {
     /// File for the process id.
     pidfile: Option<Vec<u8>> = None => row("pidfile", text()).immutable();
     /// The least severe level that is logged.
-    loglevel: LogLevel = LogLevel::Notice => row("loglevel", ()).apply(Apply::Log);
+    loglevel: LogLevel = LogLevel::Notice => row("loglevel", ()).apply(Apply::Log).sharable();
     /// The format of lines in the [server log](logging.md).
     log_format: LogFormat = LogFormat::Legacy => row("log-format", ()).apply(Apply::Log);
     /// The format of timestamps in the [server log](logging.md).
@@ -288,7 +288,7 @@ directives! {
     /// Whether to delete snapshot files that were written only for replication.
     rdb_del_sync_files: bool = false => row("rdb-del-sync-files", ());
     /// Whether a snapshot is fsynced incrementally while it is written.
-    rdb_save_incremental_fsync: bool = true => row("rdb-save-incremental-fsync", ());
+    rdb_save_incremental_fsync: bool = true => row("rdb-save-incremental-fsync", ()).sharable();
     /// The directory for files with relative names.
     dir: Directory = Directory::default() =>
         row("dir", ()).flags(Flags::PROTECTED.union(Flags::DENY_LOADING)).apply(Apply::Dir);
@@ -307,10 +307,10 @@ directives! {
         row("replicaof", ()).alias("slaveof").immutable().words();
     /// User name for the primary.
     masteruser: Option<Vec<u8>> = None =>
-        row("masteruser", text()).alias("primaryuser").flags(Flags::SENSITIVE);
+        row("masteruser", text()).alias("primaryuser").flags(Flags::SENSITIVE).sharable();
     /// Password for the primary.
     masterauth: Option<Vec<u8>> = None =>
-        row("masterauth", Text::binary()).alias("primaryauth").flags(Flags::SENSITIVE);
+        row("masterauth", Text::binary()).alias("primaryauth").flags(Flags::SENSITIVE).sharable();
     /// Whether a replica answers requests while it has no link to its primary or is still loading.
     replica_serve_stale_data: bool = true =>
         row("replica-serve-stale-data", ()).alias("slave-serve-stale-data");
@@ -339,12 +339,13 @@ directives! {
     replica_priority: u32 = 100 =>
         row("replica-priority", plain(0, INT_MAX)).alias("slave-priority");
     /// Whether snapshots are sent directly to the sockets of replicas.
-    repl_diskless_sync: bool = true => row("repl-diskless-sync", ()).flags(Flags::DEBUG);
+    repl_diskless_sync: bool = true => row("repl-diskless-sync", ()).flags(Flags::DEBUG).sharable();
     /// Seconds to wait for more replicas before a diskless transfer starts.
-    repl_diskless_sync_delay: u32 = 5 => row("repl-diskless-sync-delay", plain(0, INT_MAX));
+    repl_diskless_sync_delay: u32 = 5 =>
+        row("repl-diskless-sync-delay", plain(0, INT_MAX)).sharable();
     /// The diskless transfer starts at once when this many replicas wait. 0 disables this.
     repl_diskless_sync_max_replicas: u32 = 0 =>
-        row("repl-diskless-sync-max-replicas", plain(0, INT_MAX));
+        row("repl-diskless-sync-max-replicas", plain(0, INT_MAX)).sharable();
     /// Whether a replica loads the snapshot directly from the socket.
     repl_diskless_load: ReplDisklessLoad = ReplDisklessLoad::Disabled =>
         row("repl-diskless-load", ()).flags(Flags::DEBUG.union(Flags::DENY_LOADING));
@@ -383,11 +384,12 @@ directives! {
     /// File that defines the users.
     aclfile: Vec<u8> = Vec::new() => row("aclfile", text()).immutable();
     /// Password of the default user.
-    requirepass: Password = Password::None => row("requirepass", ()).flags(Flags::SENSITIVE);
+    requirepass: Password = Password::None =>
+        row("requirepass", ()).flags(Flags::SENSITIVE).sharable();
     /// A second password that is accepted for the default user while you [rotate](security.md)
     /// `requirepass`. Use `none` if there was no password before.
     requirepass_old: Password = Password::None =>
-        row("requirepass-old", ()).flags(Flags::SENSITIVE).hidden();
+        row("requirepass-old", ()).flags(Flags::SENSITIVE).hidden().sharable();
     /// Channels that a new user may use.
     acl_pubsub_default: AclPubsubDefault = AclPubsubDefault::Resetchannels =>
         row("acl-pubsub-default", ()).sharable();
@@ -395,7 +397,8 @@ directives! {
     acllog_max_len: usize = 128 => row("acllog-max-len", plain(0, LONG_MAX)).sharable();
 
     /// Maximum number of connected clients.
-    maxclients: u32 = 10_000 => row("maxclients", plain(1, UINT_MAX)).apply(Apply::MaxClients);
+    maxclients: u32 = 10_000 =>
+        row("maxclients", plain(1, UINT_MAX)).apply(Apply::MaxClients).sharable();
     /// The memory limit, in bytes or as a percentage of the memory of the container or machine. 0
     /// means no limit.
     maxmemory: MaxMemory = MaxMemory::Bytes(0) =>
@@ -435,7 +438,8 @@ directives! {
     lazyfree_lazy_user_flush: bool = false =>
         row("lazyfree-lazy-user-flush", ()).flags(Flags::DEBUG).sharable();
     /// Whether a replica frees its old data in the background before it loads new data.
-    replica_lazy_flush: bool = false => row("replica-lazy-flush", ()).alias("slave-lazy-flush");
+    replica_lazy_flush: bool = false =>
+        row("replica-lazy-flush", ()).alias("slave-lazy-flush").sharable();
 
     /// Whether the process sets its score for the kernel's out-of-memory killer.
     oom_score_adj: OomScoreAdj = OomScoreAdj::No =>
@@ -461,7 +465,7 @@ directives! {
 
     /// Whether every write is logged to the AOF.
     appendonly: bool = false =>
-        row("appendonly", ()).flags(Flags::DENY_LOADING).apply(Apply::AppendOnly);
+        row("appendonly", ()).flags(Flags::DENY_LOADING).apply(Apply::AppendOnly).sharable();
     /// Base name of the AOF files.
     appendfilename: Vec<u8> = b"appendonly.aof".to_vec() =>
         row("appendfilename", Text::checked(checks::appendfilename)).immutable();
@@ -471,7 +475,7 @@ directives! {
     /// When the AOF is fsynced.
     appendfsync: AppendFsync = AppendFsync::Everysec => row("appendfsync", ()).sharable();
     /// Whether to skip fsyncs of the AOF during a save or a rewrite.
-    no_appendfsync_on_rewrite: bool = false => row("no-appendfsync-on-rewrite", ());
+    no_appendfsync_on_rewrite: bool = false => row("no-appendfsync-on-rewrite", ()).sharable();
     /// Growth in percent after which the AOF is rewritten. 0 means never.
     auto_aof_rewrite_percentage: u32 = 100 =>
         row("auto-aof-rewrite-percentage", plain(0, INT_MAX)).sharable();
@@ -479,7 +483,7 @@ directives! {
     auto_aof_rewrite_min_size: u64 = 64 << 20 =>
         row("auto-aof-rewrite-min-size", memory(0, LONG_MAX)).sharable();
     /// Whether an AOF with an incomplete last command is loaded.
-    aof_load_truncated: bool = true => row("aof-load-truncated", ());
+    aof_load_truncated: bool = true => row("aof-load-truncated", ()).sharable();
     /// The maximum size in bytes of a corrupt tail that is truncated automatically when the AOF is
     /// loaded.
     aof_load_corrupt_tail_max_size: u64 = 0 =>
@@ -490,17 +494,18 @@ directives! {
     /// [Persistence](persistence.md#rolling-back-to-edited-or-restored-files).
     force_local_data: Vec<u8> = Vec::new() => row("force-local-data", text()).hidden().immutable();
     /// Whether the base file of the AOF is in RDB format.
-    aof_use_rdb_preamble: bool = true => row("aof-use-rdb-preamble", ());
+    aof_use_rdb_preamble: bool = true => row("aof-use-rdb-preamble", ()).sharable();
     /// Whether the AOF contains timestamps.
-    aof_timestamp_enabled: bool = false => row("aof-timestamp-enabled", ());
+    aof_timestamp_enabled: bool = false => row("aof-timestamp-enabled", ()).sharable();
     /// Whether a rewritten AOF is fsynced incrementally while it is written.
-    aof_rewrite_incremental_fsync: bool = true => row("aof-rewrite-incremental-fsync", ());
+    aof_rewrite_incremental_fsync: bool = true =>
+        row("aof-rewrite-incremental-fsync", ()).sharable();
     /// Whether to keep obsolete AOF files.
     aof_disable_auto_gc: bool = false =>
         row("aof-disable-auto-gc", ()).hidden().apply(Apply::AofAutoGc);
 
     /// Seconds to wait for replicas before the process exits. 0 means no wait.
-    shutdown_timeout: u32 = 10 => row("shutdown-timeout", plain(0, INT_MAX));
+    shutdown_timeout: u32 = 10 => row("shutdown-timeout", plain(0, INT_MAX)).sharable();
     /// Options of the shutdown after SIGINT.
     shutdown_on_sigint: ShutdownFlags = ShutdownFlags::empty() =>
         row("shutdown-on-sigint", ()).words();
@@ -798,9 +803,9 @@ directives! {
         row("stream-node-max-entries", plain(0, LONG_MAX)).sharable();
     /// The number of seconds for which a [stream](streams.md) remembers the IDs of idempotent
     /// `XADD` calls. `XCFGSET` overrides it for one stream.
-    stream_idmp_duration: usize = 100 => row("stream-idmp-duration", plain(1, 86_400));
+    stream_idmp_duration: usize = 100 => row("stream-idmp-duration", plain(1, 86_400)).sharable();
     /// The maximum number of idempotent `XADD` IDs that a stream remembers for each producer.
-    stream_idmp_maxsize: usize = 100 => row("stream-idmp-maxsize", plain(1, 10_000));
+    stream_idmp_maxsize: usize = 100 => row("stream-idmp-maxsize", plain(1, 10_000)).sharable();
     /// Limits for the replies that a client has not read yet.
     client_output_buffer_limit: OutputLimits = OutputLimits::default() =>
         row("client-output-buffer-limit", ()).words().sharable();
@@ -823,33 +828,33 @@ directives! {
     /// queries fail. See [Starting without indexes](search.md#starting-without-indexes).
     build_indexes: bool = true => row("build-indexes", ()).hidden().immutable();
     /// How often background tasks run each second, from 1 to 500.
-    hz: u32 = 10 => row("hz", plain(0, INT_MAX)).apply(Apply::Hz);
+    hz: u32 = 10 => row("hz", plain(0, INT_MAX)).apply(Apply::Hz).sharable();
     /// Whether background tasks run more often when there are many clients.
-    dynamic_hz: bool = true => row("dynamic-hz", ());
+    dynamic_hz: bool = true => row("dynamic-hz", ()).sharable();
     /// Whether the allocator returns memory to the system in a background thread.
     jemalloc_bg_thread: bool = true =>
         row("jemalloc-bg-thread", ()).apply(Apply::JemallocBgThread);
     /// Whether keys and values move out of sparse pages, so that less memory is wasted.
     activedefrag: bool = false =>
-        row("activedefrag", ()).flags(Flags::DEBUG).apply(Apply::ActiveDefrag);
+        row("activedefrag", ()).flags(Flags::DEBUG).apply(Apply::ActiveDefrag).sharable();
     /// Defragmentation needs at least this number of wasted bytes.
     active_defrag_ignore_bytes: usize = 100 << 20 =>
-        row("active-defrag-ignore-bytes", memory(1, LONG_MAX));
+        row("active-defrag-ignore-bytes", memory(1, LONG_MAX)).sharable();
     /// Defragmentation needs at least this percentage of wasted memory.
     active_defrag_threshold_lower: u32 = 10 =>
-        row("active-defrag-threshold-lower", plain(0, 1000));
+        row("active-defrag-threshold-lower", plain(0, 1000)).sharable();
     /// The percentage of wasted memory at which defragmentation uses its maximum CPU time.
     active_defrag_threshold_upper: u32 = 100 =>
-        row("active-defrag-threshold-upper", plain(0, 1000));
+        row("active-defrag-threshold-upper", plain(0, 1000)).sharable();
     /// Minimum CPU time of defragmentation, in percent.
     active_defrag_cycle_min: u32 = 1 =>
-        row("active-defrag-cycle-min", plain(1, 99)).apply(Apply::DefragShare);
+        row("active-defrag-cycle-min", plain(1, 99)).apply(Apply::DefragShare).sharable();
     /// Maximum CPU time of defragmentation, in percent.
     active_defrag_cycle_max: u32 = 25 =>
-        row("active-defrag-cycle-max", plain(1, 99)).apply(Apply::DefragShare);
+        row("active-defrag-cycle-max", plain(1, 99)).apply(Apply::DefragShare).sharable();
     /// Defragmentation moves a value with at most this number of elements in one step.
     active_defrag_max_scan_fields: usize = 1000 =>
-        row("active-defrag-max-scan-fields", plain(1, LONG_MAX));
+        row("active-defrag-max-scan-fields", plain(1, LONG_MAX)).sharable();
 
     // The remaining directives tune something that this server does not have. A directive does not
     // belong here if data or security depends on it.
@@ -931,10 +936,10 @@ directives! {
     lazyexpire_nested_arbitrary_keys: bool = true =>
         row("lazyexpire-nested-arbitrary-keys", ()).hidden().without_effect();
     /// Whether tables are rehashed in idle time.
-    activerehashing: bool = true => row("activerehashing", ()).without_effect();
+    activerehashing: bool = true => row("activerehashing", ()).without_effect().sharable();
     /// Microseconds that one step of defragmentation takes.
     active_defrag_cycle_us: u32 = 500 =>
-        row("active-defrag-cycle-us", plain(0, 100_000)).without_effect();
+        row("active-defrag-cycle-us", plain(0, 100_000)).without_effect().sharable();
     /// Whether the memory is tested after a crash.
     crash_memcheck_enabled: bool = true => row("crash-memcheck-enabled", ()).without_effect();
     /// Whether the server runs additional assertions.

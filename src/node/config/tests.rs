@@ -722,12 +722,14 @@ fn flags_that_other_modules_rely_on() {
 #[test]
 fn a_sharable_directive_is_harmless_and_takes_its_own_text() {
     let unfit = Flags::IMMUTABLE | Flags::SENSITIVE | Flags::PROTECTED | Flags::DENY_LOADING;
+    // `dispatch/sharing/` has code for each of these.
+    let special = ["requirepass", "requirepass-old", "masteruser", "masterauth", "appendonly"];
     let mut config = Config::default();
     for directive in DIRECTIVES.iter().filter(|directive| directive.flags.contains(Flags::SHARABLE))
     {
         let (name, text) = (directive.name, directive.get(&config));
-        assert!(!directive.flags.intersects(unfit), "{name}");
-        assert!(directive.apply.is_none_or(|apply| apply.failure() == "unknown error"), "{name}");
+        assert!(!directive.flags.intersects(unfit) || special.contains(&name), "{name}");
+        assert!(!matches!(directive.apply, Some(Apply::Tls | Apply::Port | Apply::Bind)), "{name}");
         assert!(
             config.set_many(&[(name.as_bytes(), &text)], ConfigCaller::default()).is_ok(),
             "{name}"

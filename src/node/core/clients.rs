@@ -9,7 +9,7 @@ use storage::keyspace::Listeners;
 
 use super::access::configure_signing;
 use super::{Actor, Core, Task};
-use crate::acl::{AclLogEntry, DenialContext, DenialReason, UserId};
+use crate::acl::{AclLogEntry, Credential, DenialContext, DenialReason, UserId};
 use crate::clients::ClientId;
 use crate::clients::client::{Client, ClientFlags};
 use crate::clients::pubsub::{EventSource, KeyspaceEvents, SubscriptionKind};
@@ -223,7 +223,7 @@ impl Core {
     /// with several common names matches nobody, because the CA may have verified only one of them.
     pub fn authenticate_by_certificate(&mut self, client: &mut Client, names: &[Vec<u8>]) {
         if let Some(user) = self.user_of_certificate(names) {
-            client.authenticate_as(&self.acl, user);
+            client.log_in(&self.acl, user, Credential::Certificate);
         } else if !names.is_empty() {
             let names = names.join(&b' ');
             self.log_denied(
@@ -241,6 +241,14 @@ impl Core {
         let is_ambiguous =
             self.config.tls_auth_clients_user == TlsAuthClientsUser::CommonName && names.len() > 1;
         if is_ambiguous { None } else { names.iter().find_map(|name| self.acl.enabled(name)) }
+    }
+
+    /// Whether clients must wait until this node knows that its cluster-wide users are up to date.
+    /// It cannot find that out during a busy script, which a client must be able to kill.
+    #[inline]
+    pub fn awaits_users(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.shared().holds_clients())
+            && self.has_consistent_data()
     }
 
     /// Gives the default user the password from `requirepass`. As in Redis, connected clients stay

@@ -189,6 +189,7 @@ impl Core {
         let settings = cluster_settings(&self.config, self.ports);
         if let Some(cluster) = &mut self.cluster {
             cluster.configure(settings);
+            cluster.shared_mut().has_standalone_port = self.ports.has_standalone();
         }
         if let Some(autopilot) = &mut self.autopilot {
             autopilot.configure(autopilot_settings(&self.config));

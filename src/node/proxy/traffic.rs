@@ -489,6 +489,12 @@ impl Proxy {
             return;
         };
 
+        // A new password may have reached only one of the two nodes so far.
+        if env.cluster.shared().is_changing(env.now_ms) {
+            self.fail_waiting(node, FailureCause::NotRun, clients, env);
+            return;
+        }
+
         let message = format!(
             "A node refuses forwarded requests. Check masterauth and masteruser. It replies: {}",
             reply.trim_start_matches('-').replace('\r', " ")

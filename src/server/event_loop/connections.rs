@@ -1,7 +1,7 @@
 //! The table of all client connections, and the queue of those that are ready to be served. Closing
 //! a connection involves other subsystems too, so that is done in `clients.rs`.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::{Index, IndexMut};
 
 use base::alloc::fitted_capacity;
@@ -22,6 +22,8 @@ const SLOT_BYTES: usize = size_of::<Connection>() + 64;
 /// The connections of clients, indexed by the client's token.
 #[derive(Default)]
 pub struct Connections {
+    /// The connections that would be in `ready`, but wait because of [`Core::awaits_users`].
+    parked: BTreeSet<usize>,
     /// A connection's *token* is its index here, in the client table, and in poll events.
     open: Slab<Connection>,
     /// The tokens of the clients that the loop serves next.
@@ -97,6 +99,30 @@ impl Connections {
     }
 
     // ---- the ready queue
+
+    /// Takes the clients that would run requests out of `ready`. Running replication streams and
+    /// slot migrations go on.
+    #[cold]
+    pub fn park_clients(&mut self, core: &Core) {
+        let streams = ClientFlags::REPLICA | ClientFlags::IMPORTER;
+        self.ready.retain(|&token| {
+            let client = core.clients.get(token);
+            let waits =
+                client.is_some_and(|client| client.accepts_requests() && !client.is(streams));
+            if waits {
+                self.open[token].queued = false;
+                self.parked.insert(token);
+            }
+            !waits
+        });
+    }
+
+    #[inline]
+    pub fn unpark_clients(&mut self) {
+        while let Some(token) = self.parked.pop_first() {
+            self.enqueue(token);
+        }
+    }
 
     /// Adds a connection to `ready`, unless it is there already.
     #[inline]

@@ -58,6 +58,20 @@ impl<'a> Reconfiguration<'a> {
             );
         }
 
+        let outcome = self.apply_all(core, change).map_err(Error::err);
+        if sets_password && outcome.is_ok() {
+            core.apply_requirepass(None);
+        }
+        answer(core, client, outcome);
+        hold_reply_for_history(core, client);
+    }
+
+    /// Performs the reactions of a change, or reverts the change if one fails.
+    pub(super) fn apply_all(
+        &mut self,
+        core: &mut Core,
+        change: ConfigChange,
+    ) -> Result<(), SetError> {
         let failed =
             change.reactions.iter().find(|reaction| !self.apply(core, reaction.apply)).copied();
         let outcome = match failed {
@@ -70,17 +84,13 @@ impl<'a> Reconfiguration<'a> {
                 for reaction in reactions {
                     self.apply(core, reaction.apply);
                 }
-                Err(Error::err(SetError::refused(reaction.name, reason)))
+                Err(SetError::refused(reaction.name, reason))
             }
         };
 
-        if sets_password && outcome.is_ok() {
-            core.apply_requirepass(None);
-        }
         core.configure_keyspace();
         core.configure_cluster();
-        answer(core, client, outcome);
-        hold_reply_for_history(core, client);
+        outcome
     }
 
     /// Explains why a directive could not be applied. Call it before the change is undone.

@@ -108,7 +108,9 @@ impl Node {
         let saved = if config.has_bus() { Some(SavedState::load(&config)?) } else { None };
         let items = saved.as_ref().map(|saved| &saved.items);
         if let Some(items) = items {
-            apply::directives_at_start(items, &mut config);
+            apply::directives_at_start(items, &mut config, |change, config| {
+                process.as_ref().is_none_or(|process| process.apply(change, config))
+            });
         }
 
         let mut bound = listeners::bind_all(&config)?;

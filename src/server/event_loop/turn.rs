@@ -23,6 +23,7 @@ use scripting::KillReason;
 
 use super::aof::{self, with_aof};
 use super::durability::refuse_unconfirmed;
+use super::reconfigure::Reconfiguration;
 use super::{EventLoop, migration, shutdown};
 
 impl EventLoop {
@@ -215,9 +216,17 @@ impl EventLoop {
     /// Applies changed cluster-wide settings, and performs the cluster's pending actions, such as
     /// saving nodes.conf or changing the role.
     pub(super) fn apply_cluster_changes(&mut self, core: &mut Core) {
+        if self.bus.is_some() {
+            sharing::apply::poll(core, self.table, &mut |core, change| {
+                Reconfiguration::new(self).apply_all(core, change)
+            });
+        }
+
         if let Some(bus) = &mut self.bus {
-            sharing::apply::poll(core, self.table);
             bus.before_sleep(core);
+            if !core.awaits_users() {
+                self.connections.unpark_clients();
+            }
             if core.follow_group() {
                 // Clients whose replies are waiting for replicas must be disconnected too.
                 refuse_unconfirmed(core);
@@ -243,6 +252,10 @@ impl EventLoop {
     /// Serves the connections that are ready. All sockets are read before the first request runs,
     /// which makes better use of the CPU caches.
     fn serve_clients(&mut self, core: &mut Core) {
+        if core.awaits_users() {
+            self.connections.park_clients(core);
+        }
+
         let count = self.connections.ready().len();
         for index in 0..count {
             self.receive(core, self.connections.ready()[index]);

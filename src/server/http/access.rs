@@ -39,6 +39,10 @@ impl<'a> Visitor<'a> {
         request: &HttpRequest<'_>,
     ) -> Result<Self, HttpResponse> {
         check_client_port(core, peer)?;
+        if core.awaits_users() {
+            return Err(HttpResponse::text(503, "This node is updating its users. Try again.\n"));
+        }
+
         let user = match request.authorization {
             Some(header) => check_authorization(core, table, peer, header),
             None => {

@@ -94,7 +94,8 @@ fn locks_out_clients(core: &Core) -> bool {
 
 /// Whether other nodes may have newer cluster-wide settings (users, directives, libraries).
 fn lacks_items(core: &Core) -> bool {
-    core.cluster.as_ref().is_some_and(|cluster| cluster.shared().is_behind(cluster.nodes()))
+    core.awaits_users()
+        || core.cluster.as_ref().is_some_and(|cluster| cluster.shared().is_behind(cluster.nodes()))
 }
 
 /// Checks that clients would not be better off with the disk of another node. Returns `None` if the

@@ -15,7 +15,7 @@ pub fn shared_items(input: &[u8]) -> bool {
     assert_eq!(&read_file(&shared.to_file(node)).expect("a valid file").1, shared.items());
 
     let mut core = Bench::new().core;
-    apply::directives_at_start(shared.items(), &mut core.config);
+    apply::directives_at_start(shared.items(), &mut core.config, |_, _| true);
     for directive in all_directives().filter(|directive| !directive.flags.contains(Flags::SHARABLE))
     {
         assert_eq!(directive.get(&core.config), directive.get(&CONFIG), "{}", directive.name);
@@ -31,12 +31,15 @@ pub fn seeds() -> Seeds {
         ("directive/maxmemory-policy", r#"{"set":"allkeys-lru"}"#),
         ("directive/client-output-buffer-limit", r#"{"set":"normal 1mb 0 0"}"#),
         ("directive/masterauth", r#"{"set":"secret"}"#),
+        ("directive/dbfilename", r#"{"set":"other"}"#),
     ];
     let file = |(name, value)| {
         let node = "a".repeat(40);
         let version = r#"{"epoch":1,"number":2}"#;
-        let item = format!(r#"{{"name":"{name}","version":{version},"value":{value}}}"#);
-        format!(r#"1 {{"node":"{node}","items":[{item}]}}"#).into()
+        let item =
+            format!(r#"{{"name":"{name}","version":{version},"value":{value},"generation":2}}"#);
+        let horizon = format!(r#"{{"version":{version},"origin":7}}"#);
+        format!(r#"1 {{"node":"{node}","items":[{item}],"horizon":{horizon}}}"#).into()
     };
     items.map(file).into()
 }

@@ -96,6 +96,12 @@ impl Connection {
         Ok(Connection { stream, input: Vec::new(), timeout })
     }
 
+    /// Lets input wake the running task, instead of the one that has opened the connection.
+    pub fn move_to_this_task(&self) -> io::Result<()> {
+        let (_, registry, _) = Poll::open(Token(0))?;
+        self.stream.register(&registry, Token(1))
+    }
+
     /// Like [`Connection::open`], but fails if `to` belongs to a different deployment than the host
     /// `own`, as authentication would.
     pub async fn open_beside(own: HostId, to: SocketAddr, timeout: Duration) -> io::Result<Self> {

@@ -4,15 +4,16 @@
 //!
 //! An *item* is one cluster-wide user, directive, library or autopilot switch. Its *fingerprint* is
 //! a hash of it, and a node's *digest* is the sum of its fingerprints. *Receipts* confirm a change
-//! (`change.rs`).
+//! (`receipts.rs`).
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::change::{Receipt, ReceiptRequest};
-use super::item::ITEM_BYTES_MAX;
-use super::{EXPOSED, Item, SharedItems};
+use super::collection::Horizon;
+use super::item::{BESIDE_SURVIVORS_BYTES_MAX, ITEM_BYTES_MAX};
+use super::receipts::{Purpose, Receipt, ReceiptRequest};
+use super::{EXPOSED, Item, ItemVersion, SharedItems};
 use crate::protocol::wire::{Extension, message::BusMessage};
 use crate::protocol::{ClusterNode, Electorate, NodeFlags, NodeId, Nodes, Outbox, Peers};
 
@@ -22,7 +23,7 @@ const ANSWER_MS: u64 = 500;
 /// from every node.
 const REQUESTS_MAX: usize = 2;
 
-/// The messages about items. `digest` is that of the sender.
+/// The messages about items. `digest` and `horizon` are those of the sender.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ItemMessage {
@@ -30,18 +31,34 @@ pub enum ItemMessage {
     AskItems {
         digest: u64,
         known: BTreeSet<u64>,
+        /// `None` from the previous release.
+        #[serde(default)]
+        horizon: Option<Horizon>,
     },
-    /// The answer. Without `is_complete`, further items did not fit.
-    Items {
-        digest: u64,
-        items: Vec<Item>,
-        is_complete: bool,
-    },
+    /// The answer, or the unrequested items of a change.
+    Items(ItemBatch),
     AskReceipt(ReceiptRequest),
     Receipt {
         nonce: u64,
         receipt: Receipt,
+        /// False from the previous release, which does not collect tombstones.
+        #[serde(default)]
+        collects: bool,
     },
+}
+
+/// The content of [`ItemMessage::Items`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ItemBatch {
+    digest: u64,
+    items: Vec<Item>,
+    /// Whether the receiver now has all of the sender's items.
+    is_complete: bool,
+    #[serde(default)]
+    horizon: Horizon,
+    /// In a complete answer to a node with a lower horizon: see [`SharedItems::survivors`].
+    #[serde(default)]
+    survivors: Option<BTreeSet<u64>>,
 }
 
 impl ItemMessage {
@@ -58,9 +75,11 @@ pub(super) struct Peer {
     /// The node's last digest, or `None` if its release does not support items.
     digest: Option<u64>,
     /// The node's last digest from which this node has merged everything that it needs.
-    merged: Option<u64>,
+    pub(super) merged: Option<u64>,
     /// Until when this node waits for the answer to its request.
     awaited_until_ms: u64,
+    /// Whether the node's release has items, but neither a horizon nor shared passwords.
+    runs_previous_release: bool,
 }
 
 impl Peer {
@@ -89,11 +108,24 @@ impl SharedItems {
         !self.has_caught_up && (live_peers().any(has_news) || has_heard_nobody())
     }
 
-    /// A live node whose release does not support items, if there is one.
+    /// A live node whose release could never reach this node's digest, if there is one.
     pub fn outdated_node(&self, nodes: &Nodes) -> Option<NodeId> {
-        let mut outdated =
-            self.peers.iter().filter(|(_, peer)| peer.digest.is_none()).map(|(id, _)| *id);
-        outdated.find(|id| nodes.with_id(id).is_some_and(takes_part))
+        let has_collected = self.items.horizon().is_raised();
+        let outdated = self.peers.iter().filter(|(_, peer)| {
+            peer.digest.is_none() || (has_collected && peer.runs_previous_release)
+        });
+        outdated.map(|(id, _)| *id).find(|id| nodes.with_id(id).is_some_and(takes_part))
+    }
+
+    /// Whether a node is known to run a release that neither collects tombstones nor accepts
+    /// `masterauth` as an item.
+    pub fn runs_previous_release(&self, id: &NodeId) -> bool {
+        self.peers.get(id).is_some_and(|peer| peer.runs_previous_release)
+    }
+
+    /// Whether this node has all the items that another one has last advertised.
+    pub(super) fn has_items_of(&self, id: &NodeId) -> bool {
+        self.peers.get(id).is_some_and(|peer| !peer.has_news(self.digest))
     }
 
     pub(crate) fn on_heartbeat(
@@ -132,7 +164,8 @@ impl SharedItems {
         if requests < REQUESTS_MAX && !is_awaited(peer) && !peers.has_left_cluster() {
             peer.awaited_until_ms = now_ms + ANSWER_MS;
             let known = self.shown().map(|(_, fingerprint)| *fingerprint).collect();
-            ItemMessage::AskItems { digest: self.digest, known }.send(&from, peers);
+            let horizon = Some(self.shown_horizon());
+            ItemMessage::AskItems { digest: self.digest, known, horizon }.send(&from, peers);
         }
     }
 
@@ -150,13 +183,14 @@ impl SharedItems {
 
         self.is_due = true;
         let digest = match message {
-            ItemMessage::AskItems { digest, known } => {
-                self.items_beyond(&known).send(&from, peers);
+            ItemMessage::AskItems { digest, known, horizon } => {
+                self.peers.entry(from).or_default().runs_previous_release = horizon.is_none();
+                ItemMessage::Items(self.items_beyond(&known, horizon)).send(&from, peers);
                 digest
             }
-            ItemMessage::Items { digest, items, is_complete } => {
+            ItemMessage::Items(batch @ ItemBatch { digest, is_complete, .. }) => {
                 let before = self.digest;
-                let takes_all = self.merge(items, now_ms);
+                let takes_all = self.merge_batch(batch, now_ms);
                 if !takes_all && out.is_warning_due(now_ms) {
                     let reason = if self.is_exposed { EXPOSED } else { "they are too large" };
                     log::warn!("Ignoring cluster-wide items of node {from}: {reason}.");
@@ -178,37 +212,99 @@ impl SharedItems {
                     // The sender may be the one that lacks items.
                     peers.pong(&from, now_ms);
                 }
-                self.questions.insert(from, question);
+                if question.purpose == Purpose::Change {
+                    self.last_change_ms = Some(now_ms);
+                } else {
+                    self.peers.entry(from).or_default().runs_previous_release = false;
+                }
+                self.on_question(from, question);
                 question.digest
             }
-            ItemMessage::Receipt { nonce, receipt } => {
+            ItemMessage::Receipt { nonce, receipt, collects } => {
+                let new_peer = Peer { digest: Some(self.digest), ..Peer::default() };
+                self.peers.entry(from).or_insert(new_peer).runs_previous_release = !collects;
                 return self.on_receipt(from, nonce, receipt);
             }
         };
         self.on_digest(from, Some(digest), peers, now_ms);
     }
 
+    /// Merges the items of another node, and adopts its horizon if possible. Returns false if any
+    /// item had to be refused.
+    pub(super) fn merge_batch(&mut self, batch: ItemBatch, now_ms: u64) -> bool {
+        let ItemBatch { mut items, horizon, survivors, .. } = batch;
+        let own = self.items.horizon();
+        if horizon < own {
+            // The sender may have missed the deletion of these items.
+            items.retain(|item| !own.covers(item));
+        }
+        let takes_all = self.merge(items, now_ms);
+
+        if horizon > own && !self.is_exposed {
+            if own.origin == 0 || !horizon.is_raised() {
+                self.items.set_horizon(Horizon { origin: horizon.origin, ..own });
+                self.update_digest();
+                self.request_save();
+            }
+            if takes_all && let Some(survivors) = survivors {
+                self.adopt(horizon, &survivors, now_ms);
+            }
+        }
+        takes_all
+    }
+
     /// The answer to `AskItems`: the items whose fingerprints are not in `known`, as many as fit.
-    fn items_beyond(&self, known: &BTreeSet<u64>) -> ItemMessage {
+    pub(super) fn items_beyond(
+        &self,
+        known: &BTreeSet<u64>,
+        horizon: Option<Horizon>,
+    ) -> ItemBatch {
+        let unknown = self.shown().filter(|(_, fingerprint)| !known.contains(fingerprint));
+        let mut batch = self.batch_of(unknown.map(|(item, _)| item));
+
+        if batch.horizon.is_raised() && horizon.is_some_and(|horizon| horizon < batch.horizon) {
+            let bytes: usize = batch.items.iter().map(Item::bytes).sum();
+            batch.is_complete &= bytes <= BESIDE_SURVIVORS_BYTES_MAX;
+            if batch.is_complete {
+                batch.survivors = Some(self.survivors());
+            }
+        }
+        batch
+    }
+
+    /// Packs as many of the `offered` items as fit in a message.
+    fn batch_of<'a>(&self, offered: impl Iterator<Item = &'a Item>) -> ItemBatch {
         let mut items = Vec::new();
         let mut bytes = 0;
-        for (item, _) in self.shown().filter(|(_, fingerprint)| !known.contains(fingerprint)) {
+        for item in offered {
             bytes += item.bytes();
             if bytes > ITEM_BYTES_MAX {
                 break;
             }
             items.push(item.clone());
         }
-        ItemMessage::Items { digest: self.digest, items, is_complete: bytes <= ITEM_BYTES_MAX }
+
+        let is_complete = bytes <= ITEM_BYTES_MAX;
+        let horizon = self.shown_horizon();
+        ItemBatch { digest: self.digest, items, is_complete, horizon, survivors: None }
+    }
+
+    /// Sends the items that were just written, so that the nodes need not list all of theirs to ask
+    /// for them. That includes failing nodes, which may be back and serving clients.
+    pub(super) fn push_items(&self, version: ItemVersion, peers: &mut Peers) {
+        let written = self.unapplied().map(|(item, _)| item).filter(|item| item.version == version);
+        let batch = ItemBatch { is_complete: false, ..self.batch_of(written) };
+        let packet = peers.packet_of(&BusMessage::Shared(ItemMessage::Items(batch)));
+
+        let members = peers.nodes.iter().filter(|(_, node)| !node.in_handshake());
+        let links = Vec::from_iter(members.filter_map(|(index, _)| peers.link_for_messages(index)));
+        peers.send(links, packet);
     }
 
     /// Sets `has_caught_up` once this node has merged the items of a majority of the voters (the
     /// primaries with slots). Call this in the cron, if the cluster has voters.
     pub(crate) fn compare_with_voters(&mut self, electorate: &Electorate<'_>, nodes: &Nodes) {
-        let is_merged = |node| {
-            let peer = self.peers.get(&nodes[node].id);
-            node == nodes.myself() || peer.is_some_and(|peer| !peer.has_news(self.digest))
-        };
+        let is_merged = |node| node == nodes.myself() || self.has_items_of(&nodes[node].id);
         self.has_caught_up = self.has_caught_up || electorate.has_majority(is_merged);
     }
 
@@ -217,7 +313,7 @@ impl SharedItems {
         if self.peers.len() >= peers.nodes.len() {
             self.peers.retain(|id, _| peers.nodes.find(id).is_some());
         }
-        self.questions.retain(|id, _| peers.nodes.find(id).is_some());
+        self.questions.retain(|(id, _), _| peers.nodes.find(id).is_some());
 
         let wanted = self.peers.iter().filter(|(id, peer)| {
             peer.has_news(self.digest) && peers.nodes.with_id(id).is_some_and(takes_part)
@@ -226,6 +322,11 @@ impl SharedItems {
             self.ask_for_items(id, peers, now_ms);
         }
 
+        if let Some(doubt) = &mut self.catch_up.doubt {
+            // A node of the previous release remembers only one request of this node.
+            doubt.must_ask |= self.change.is_none();
+        }
+        self.ask_for_collection(peers);
         self.ask_for_receipts(peers);
         self.is_due = true;
     }

@@ -7,25 +7,42 @@ use std::fmt;
 
 use base::limits::BUS_PLAIN_PACKET_BYTES_MAX;
 use base::{bounds, format};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use xxhash_rust::xxh3::xxh3_64;
+
+use super::collection::Horizon;
 
 /// The limit for [`Item::bytes`], and for the items of one message together.
 pub(super) const ITEM_BYTES_MAX: usize = 1 << 20;
-/// Commands may not grow the items beyond this total, because every change rewrites their file.
-pub(super) const TABLE_BYTES_MAX: usize = 16 << 20;
+/// The limit for the items of a message that also lists the survivors of a collection.
+pub(super) const BESIDE_SURVIVORS_BYTES_MAX: usize = ITEM_BYTES_MAX / 4;
+/// How far commands may grow each group of items, so that no group can crowd out another. The
+/// limits are low because every change rewrites the file. [`Item::quota`] is the index.
+const QUOTAS: [(ItemKind, &str, usize); 5] = [
+    (ItemKind::User, "users", 8 << 20),
+    (ItemKind::Library, "function libraries", 8 << 20),
+    (ItemKind::Directive, "directives", 1 << 20),
+    (ItemKind::Switch, "autopilot switches", 1 << 20),
+    (ItemKind::Module(""), "index definitions", 4 << 20),
+];
+/// The limit for items from peers and files. It exceeds the sum of the quotas, because the changes
+/// of two primaries may have to be merged.
+const TABLE_BYTES_MAX: usize = 32 << 20;
 /// The overhead charged per item on top of its name and value, which bounds the number of items.
 const FIXED_BYTES: usize = 128;
 const SHOWN_BYTES_MAX: usize = 100;
 
 // In JSON, a byte takes up to 6 bytes, and a fingerprint up to 21.
 const _: () = assert!(7 * ITEM_BYTES_MAX < BUS_PLAIN_PACKET_BYTES_MAX);
-const _: () = assert!(2 * TABLE_BYTES_MAX / FIXED_BYTES * 22 < BUS_PLAIN_PACKET_BYTES_MAX);
+const _: () = assert!(
+    TABLE_BYTES_MAX / FIXED_BYTES * 22 + 7 * BESIDE_SURVIVORS_BYTES_MAX
+        < BUS_PLAIN_PACKET_BYTES_MAX
+);
 
 /// Arbitrary bytes. In JSON, each byte becomes the code point with the same number, so that ASCII
 /// stays readable.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(try_from = "String")]
 pub struct ItemText(pub Vec<u8>);
 
 impl TryFrom<String> for ItemText {
@@ -36,9 +53,12 @@ impl TryFrom<String> for ItemText {
     }
 }
 
-impl From<ItemText> for String {
-    fn from(text: ItemText) -> String {
-        text.0.into_iter().map(char::from).collect()
+impl Serialize for ItemText {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match str::from_utf8(&self.0) {
+            Ok(text) if text.is_ascii() => serializer.serialize_str(text),
+            _ => String::from_iter(self.0.iter().copied().map(char::from)).serialize(serializer),
+        }
     }
 }
 
@@ -119,6 +139,10 @@ pub struct Item {
     pub name: ItemText,
     pub version: ItemVersion,
     pub value: ItemValue,
+    /// Tells a user from a deleted one of the same name, for a node that has missed the deletion.
+    /// `None` for other items, and for a user that stems from the nodes' own files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generation: Option<u64>,
 }
 
 impl Item {
@@ -138,6 +162,22 @@ impl Item {
         self.value != ItemValue::Forgotten && !self.is(ItemKind::Switch)
     }
 
+    pub(super) fn is_tombstone(&self) -> bool {
+        self.value.text().is_none()
+    }
+
+    /// Whether a tombstone of this name may be dropped. There are only so many directives, and
+    /// switches are written without regard to the horizon.
+    pub(super) fn is_collectable(&self) -> bool {
+        !self.is(ItemKind::Switch) && !self.is(ItemKind::Directive)
+    }
+
+    /// The position of the item's group in [`QUOTAS`].
+    fn quota(&self) -> usize {
+        let position = QUOTAS.iter().position(|&(kind, ..)| self.is(kind));
+        position.expect("the last quota matches every name")
+    }
+
     /// The size that counts toward the limits.
     pub(super) fn bytes(&self) -> usize {
         FIXED_BYTES + self.name.0.len() + self.value.text().map_or(0, <[u8]>::len)
@@ -147,9 +187,16 @@ impl Item {
 /// The newest known version of each item.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Items {
-    /// Each item has its *fingerprint*: a hash of all its fields.
+    /// Each item has its *fingerprint*: a hash of its name, version and value.
     by_name: BTreeMap<ItemText, (Item, u64)>,
-    bytes: usize,
+    /// The size of each group of [`QUOTAS`].
+    bytes: [usize; QUOTAS.len()],
+    /// The size of the collectable tombstones above the horizon.
+    new_tombstone_bytes: usize,
+    fingerprint_sum: u64,
+    /// The greatest version of the horizon and the collectable items.
+    newest: ItemVersion,
+    horizon: Horizon,
 }
 
 impl Items {
@@ -179,23 +226,96 @@ impl Items {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.by_name.is_empty()
+        self.by_name.is_empty() && !self.horizon.is_raised()
     }
 
-    /// Whether there is room for these items, which have distinct names, to replace their older
-    /// versions. A table that already exceeds `bytes_max` may still shrink.
-    pub(super) fn has_room(&self, items: &[Item], bytes_max: usize) -> bool {
-        let added: usize = items.iter().map(Item::bytes).sum();
-        let freed: usize =
-            items.iter().filter_map(|item| self.get(&item.name.0)).map(Item::bytes).sum();
-        items.iter().all(|item| item.bytes() <= ITEM_BYTES_MAX)
-            && self.bytes + added <= bytes_max.max(self.bytes) + freed
+    /// Whether any item is about a user.
+    pub(super) fn has_users(&self) -> bool {
+        self.with_prefix(ItemKind::User.name(b"")).next().is_some()
     }
 
-    /// Like [`Items::has_room`], for an item from a peer or a file. The limit is higher, because
-    /// the changes of two primaries may have to be merged.
+    pub(super) fn new_tombstone_bytes(&self) -> usize {
+        self.new_tombstone_bytes
+    }
+
+    pub(super) fn newest(&self) -> ItemVersion {
+        self.newest
+    }
+
+    pub(super) fn horizon(&self) -> Horizon {
+        self.horizon
+    }
+
+    pub(super) fn set_horizon(&mut self, horizon: Horizon) {
+        self.horizon = horizon;
+        self.newest = self.newest.max(horizon.version);
+        self.new_tombstone_bytes = self.iter().map(|(item, _)| self.bytes_to_collect(item)).sum();
+    }
+
+    /// Gives the horizon an origin if it has none.
+    pub(super) fn choose_origin(&mut self) {
+        if self.horizon.origin == 0 {
+            self.horizon.origin = self.fingerprint_sum.max(1);
+        }
+    }
+
+    /// A hash of the items and the horizon. Until the first collection, the previous release
+    /// computes the same.
+    pub(super) fn digest(&self) -> u64 {
+        if !self.horizon.is_raised() {
+            return self.fingerprint_sum;
+        }
+        let Horizon { version: ItemVersion { epoch, number }, origin } = self.horizon;
+        self.fingerprint_sum.wrapping_add(xxh3_64(&format::encode(&(epoch, number, origin))))
+    }
+
+    fn bytes_to_collect(&self, item: &Item) -> usize {
+        let counts = item.is_tombstone() && item.is_collectable() && !self.horizon.covers(item);
+        if counts { item.bytes() } else { 0 }
+    }
+
+    /// The size of the known version of `item`.
+    fn replaced_bytes(&self, item: &Item) -> usize {
+        self.get(&item.name.0).map_or(0, Item::bytes)
+    }
+
+    /// Checks that a command may write these items, which have distinct names. A group that already
+    /// exceeds its quota may still shrink.
+    pub(super) fn check_quotas(&self, items: &[Item]) -> Result<(), String> {
+        let mut bytes = self.bytes;
+        for item in items {
+            if item.bytes() > ITEM_BYTES_MAX {
+                return Err(format!("A cluster-wide item has at most {} MB", ITEM_BYTES_MAX >> 20));
+            }
+            bytes[item.quota()] += item.bytes();
+            bytes[item.quota()] -= self.replaced_bytes(item);
+        }
+
+        let is_table_full = bytes.iter().sum::<usize>() > TABLE_BYTES_MAX;
+        for (index, (_, group, bytes_max)) in QUOTAS.into_iter().enumerate() {
+            if bytes[index] > self.bytes[index] && (bytes[index] > bytes_max || is_table_full) {
+                return Err(format!(
+                    "The cluster-wide {group} have at most {} MB. Deleted ones count until all \
+                     nodes know of the deletion, so start or forget any node that is down",
+                    bytes_max >> 20
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether there is room for an item from a peer or a file.
     pub(super) fn admits(&self, item: &Item) -> bool {
-        self.has_room(std::slice::from_ref(item), 2 * TABLE_BYTES_MAX)
+        let bytes = self.bytes.iter().sum::<usize>() + item.bytes();
+        item.bytes() <= ITEM_BYTES_MAX && bytes <= TABLE_BYTES_MAX + self.replaced_bytes(item)
+    }
+
+    pub(super) fn remove(&mut self, name: &ItemText) {
+        if let Some((item, fingerprint)) = self.by_name.remove(name) {
+            self.bytes[item.quota()] -= item.bytes();
+            self.new_tombstone_bytes -= self.bytes_to_collect(&item);
+            self.fingerprint_sum = self.fingerprint_sum.wrapping_sub(fingerprint);
+        }
     }
 
     /// Keeps `item` if it is newer than the known one. Returns whether it is.
@@ -205,10 +325,17 @@ impl Items {
             return false;
         }
 
-        self.bytes = self.bytes + item.bytes() - known.map_or(0, Item::bytes);
+        self.remove(&item.name);
+        self.bytes[item.quota()] += item.bytes();
+        self.new_tombstone_bytes += self.bytes_to_collect(&item);
+        if item.is_collectable() {
+            self.newest = self.newest.max(item.version);
+        }
+
         // A field that a later release adds must not change the fingerprint.
-        let Item { name, version: ItemVersion { epoch, number }, value } = &item;
+        let Item { name, version: ItemVersion { epoch, number }, value, .. } = &item;
         let fingerprint = xxh3_64(&format::encode(&(name, epoch, number, value)));
+        self.fingerprint_sum = self.fingerprint_sum.wrapping_add(fingerprint);
         self.by_name.insert(name.clone(), (item, fingerprint));
         true
     }

@@ -1,6 +1,6 @@
 //! The tests with several nodes are in `simulator/simulation/scenarios/autopilot/shared.rs`.
 
-use super::item::{ITEM_BYTES_MAX, TABLE_BYTES_MAX};
+use super::item::ITEM_BYTES_MAX;
 use super::*;
 use crate::protocol::tests::{after, bootstrapped, receive};
 use crate::protocol::wire::{Extension, Heartbeat, PacketBody};
@@ -10,6 +10,7 @@ fn user(name: &str, epoch: u64, number: u64, value: ItemValue) -> Item {
         name: ItemKind::User.name(name.as_bytes()),
         version: ItemVersion { epoch, number },
         value,
+        generation: None,
     }
 }
 
@@ -29,18 +30,83 @@ fn the_order_of_arrival_does_not_matter() {
     }
 }
 
+/// Writes and applies an item with the lowest possible version. Returns whether it fits.
+fn write(shared: &mut SharedItems, name: &str, value: ItemValue) -> bool {
+    let name = ItemText(name.into());
+    let written =
+        shared.write([(name.clone(), value)].into(), ItemVersion::default(), |_| false, 0);
+    shared.note_applied(&name, Ok(()));
+    shared.set_local_names(Some(BTreeSet::new()));
+    written.is_ok()
+}
+
+fn fetch(asker: &mut SharedItems, from: &SharedItems) {
+    let known = asker.shown().map(|(_, fingerprint)| *fingerprint).collect();
+    asker.merge_batch(from.items_beyond(&known, Some(asker.shown_horizon())), 0);
+}
+
+/// Lets two nodes exchange their items, and returns the names of those that are not deleted.
+fn converge(first: &mut SharedItems, second: &mut SharedItems) -> Vec<String> {
+    for _ in 0..2 {
+        fetch(first, second);
+        fetch(second, first);
+    }
+    assert_eq!(first.digest, second.digest);
+    let live = first.items.in_force().filter(|item| !item.is_tombstone());
+    live.map(|item| item.name.to_string()).collect()
+}
+
 #[test]
-fn sizes_are_limited_but_a_full_table_takes_a_deletion() {
-    let mut shared = SharedItems::default();
+fn a_full_group_takes_a_deletion_and_leaves_room_for_the_others() {
+    let shared = &mut SharedItems::default();
     assert!(!shared.merge([user("a", 0, 1, set(ITEM_BYTES_MAX))], 0) && shared.items.is_empty());
-    let mut write = |name: usize, value| {
-        shared
-            .write([(ItemText(vec![name as u8]), value)].into(), ItemVersion::default(), 0)
-            .is_ok()
-    };
-    let count = (0..99).take_while(|&name| write(name, set(ITEM_BYTES_MAX - 129))).count();
-    assert_eq!(count, TABLE_BYTES_MAX / ITEM_BYTES_MAX);
-    assert!(!write(99, set(1)) && write(0, ItemValue::Deleted) && write(99, set(1)));
+
+    for (kind, quota_mb) in [("library", 8), ("search", 4), ("user", 8), ("directive", 1)] {
+        let large = set(ITEM_BYTES_MAX - 140);
+        let fits = |number: &usize| write(shared, &format!("{kind}/{number}"), large.clone());
+        assert_eq!((0..99).take_while(fits).count(), quota_mb);
+    }
+    assert!(!write(shared, "user/new", set(1)));
+    assert!(write(shared, "user/0", ItemValue::Deleted) && write(shared, "user/new", set(1)));
+}
+
+#[test]
+fn a_horizon_deletes_exactly_the_items_whose_tombstones_are_gone() {
+    let [current, stale] = &mut <[SharedItems; 2]>::default();
+    for name in ["user/gone", "user/kept", "search/gone", "library/gone"] {
+        write(current, name, set(1));
+    }
+    converge(current, stale);
+
+    write(stale, "user/kept", set(2));
+    for name in ["user/gone", "search/gone", "library/gone"] {
+        write(current, name, ItemValue::Deleted);
+    }
+    current.collect();
+    assert_eq!(current.items.iter().count(), 2);
+
+    write(current, "user/later", set(1));
+    assert_eq!(converge(current, stale), ["user/kept", "user/later"]);
+}
+
+#[test]
+fn an_item_written_during_a_collection_survives_it() {
+    let [collector, writer] = &mut <[SharedItems; 2]>::default();
+    write(collector, "user/gone", ItemValue::Deleted);
+    converge(collector, writer);
+
+    write(writer, "search/new", set(1));
+    collector.collect();
+    assert_eq!(converge(collector, writer), ["search/new"]);
+}
+
+#[test]
+fn the_horizon_of_another_cluster_deletes_nothing() {
+    let [member, newcomer] = &mut <[SharedItems; 2]>::default();
+    write(member, "user/app", set(1));
+    write(newcomer, "user/other", ItemValue::Deleted);
+    newcomer.collect();
+    assert_eq!(converge(member, newcomer), ["user/app"]);
 }
 
 #[test]

@@ -5,11 +5,12 @@
 //! nodes share (`cluster::shared`). This file applies users and directives itself, and calls the
 //! code that handles the other two.
 
+use base::text::strerror;
 use cluster::shared::{Item, ItemKind, ItemValue, Items};
 
-use crate::acl::{DEFAULT_USER, RulesError, has_blanks};
-use crate::config::{self, Config, ConfigCaller, ConfigChange, OPEN_BUS};
-use crate::core::{Core, Task};
+use crate::acl::{DEFAULT_USER, RulesError, UserId, has_blanks};
+use crate::config::{self, Apply, Config, ConfigCaller, ConfigChange, OPEN_BUS, SetError};
+use crate::core::Core;
 use crate::dispatch::{Table, permissions};
 use crate::migration::libraries;
 
@@ -17,12 +18,28 @@ use crate::migration::libraries;
 /// the library through replication, and a primary may have to wait for a pause to end.
 const LIBRARY_MS: u64 = 1000;
 
-/// Applies the cluster-wide directives at startup, before anything reads the configuration.
-pub fn directives_at_start(items: &Items, config: &mut Config) {
+/// Performs the side effects of a changed directive, or reverts it.
+pub type Reconfigure<'a> = &'a mut dyn FnMut(&mut Core, ConfigChange) -> Result<(), SetError>;
+
+/// Applies the cluster-wide directives at startup. Only the process has read the configuration by
+/// then, and `update_process` returns whether it accepts a change.
+pub fn directives_at_start(
+    items: &Items,
+    config: &mut Config,
+    update_process: impl Fn(Apply, &Config) -> bool,
+) {
     for item in items.in_force() {
         let Some(name) = item.subject(ItemKind::Directive) else { continue };
-        match set_directive(config, name, &item.value) {
-            Ok(_) => log_override(item),
+        let outcome = set_directive(config, name, &item.value).and_then(|change| {
+            if change.reactions.iter().all(|reaction| update_process(reaction.apply, config)) {
+                return Ok(());
+            }
+            change.undo(config);
+            Err("the operating system refuses the value".into())
+        });
+
+        match outcome {
+            Ok(()) => log_override(item),
             Err(reason) => log::warn!("This node cannot apply {}: {reason}", item.name),
         }
     }
@@ -51,40 +68,104 @@ fn log_override(item: &Item) {
 /// Applies new items. Call this at the end of an event-loop iteration, before the cluster
 /// acknowledges them.
 #[inline]
-pub fn poll(core: &mut Core, table: &Table) {
+pub fn poll(core: &mut Core, table: &Table, reconfigure: Reconfigure<'_>) {
     crate::module::follow_shared_items(core);
     if core
         .cluster
         .as_ref()
         .is_some_and(|cluster| cluster.shared().is_due() || cluster.shared().has_unapplied())
     {
-        poll_now(core, table);
+        poll_now(core, table, reconfigure);
     }
 }
 
 /// Applies the pending items, and reports the outcome of each to the cluster.
 #[cold]
-fn poll_now(core: &mut Core, table: &Table) {
+fn poll_now(core: &mut Core, table: &Table, reconfigure: Reconfigure<'_>) {
     super::end_abandoned_change(core);
     core.load_shared_libraries();
+    report_users_in_files(core);
 
     let Some(cluster) = &core.cluster else { return };
     let is_next = |&(item, since_ms): &(&Item, u64)| {
         !libraries::differs(item, &core.scripts) || core.now.ms() >= since_ms + LIBRARY_MS
     };
     let items = cluster.shared().unapplied().filter(is_next).map(|(item, _)| item.clone());
+    let (users, others): (Vec<_>, Vec<_>) = items.partition(|item| item.is(ItemKind::User));
 
-    for item in items.collect::<Vec<_>>() {
-        let outcome = match (item.subject(ItemKind::User), item.subject(ItemKind::Directive)) {
+    if !users.is_empty() {
+        apply_users(core, table, &users);
+    }
+    for item in others {
+        let outcome = match item.subject(ItemKind::Directive) {
             _ if item.value == ItemValue::Forgotten => Ok(()),
-            (Some(name), _) => set_user(core, table, name, &item.value),
-            (_, Some(name)) => reconfigure(core, name, &item.value),
-            (None, None) => check_module_is_included(&item),
+            Some(name) => match prepare_directive(core, name, &item.value) {
+                Ok(true) => apply_directive(core, name, &item.value, reconfigure),
+                Ok(false) => continue,
+                Err(reason) => Err(reason),
+            },
+            None => check_module_is_included(&item),
         };
-        if let Some(cluster) = &mut core.cluster {
-            cluster.shared_mut().note_applied(&item.name, outcome);
+        note_applied(core, &item, outcome);
+    }
+}
+
+fn note_applied(core: &mut Core, item: &Item, outcome: Result<(), String>) {
+    if let Some(cluster) = &mut core.cluster {
+        cluster.shared_mut().note_applied(&item.name, outcome);
+    }
+}
+
+/// Tells the cluster which deleted users would come back without their tombstones.
+fn report_users_in_files(core: &mut Core) {
+    if let Some(cluster) = &mut core.cluster
+        && cluster.shared().wants_local_names()
+    {
+        let names = match core.acl.names_in_files(&core.config) {
+            Ok(users) => Some(users.iter().map(|user| ItemKind::User.name(user)).collect()),
+            Err(error) => {
+                let reason = strerror(&error);
+                log::warn!("Can't look for deleted users in the ACL or config file: {reason}");
+                None
+            }
+        };
+        cluster.shared_mut().set_local_names(names);
+    }
+}
+
+/// Applies the items of users, and closes the connections that have lost their right to exist.
+fn apply_users(core: &mut Core, table: &Table, items: &[Item]) {
+    let Some(shared) = core.cluster.as_deref().map(|cluster| cluster.shared()) else { return };
+    let in_doubt_since_ms = shared.in_doubt_since_ms();
+    let named = || items.iter().filter_map(|item| Some((item.subject(ItemKind::User)?, item)));
+
+    // Clients must learn of the deletions first, because a new user may reuse a deleted user's ID.
+    let mut has_deleted = false;
+    for (name, item) in named() {
+        if item.value == ItemValue::Deleted || shared.is_recreated(&item.name) {
+            has_deleted |= core.acl.delete_user(name);
         }
     }
+    if has_deleted {
+        core.users_changed(None, &[], false);
+    }
+
+    let mut changed = Vec::new();
+    let mut narrowed = Vec::new();
+    for (name, item) in named() {
+        let mut outcome = Ok(());
+        if item.value != ItemValue::Forgotten {
+            outcome = set_user(core, table, name, &item.value).map(|id| narrowed.extend(id));
+            changed.extend(core.acl.by_name(name).map(|(id, _)| id));
+        }
+        note_applied(core, item, outcome);
+    }
+
+    // As in Redis, a new password does not affect earlier logins. But these may have come after it.
+    if let Some(since_ms) = in_doubt_since_ms {
+        core.clients.revoke_logins(&core.acl, &changed, since_ms);
+    }
+    core.users_changed(None, &narrowed, false);
 }
 
 /// Reports an error for an index definition whose module is not in this build, so that the operator
@@ -99,8 +180,14 @@ fn check_module_is_included(item: &Item) -> Result<(), String> {
     Ok(())
 }
 
-/// Replaces a user with the rules in `value`, or deletes the user if `value` has none.
-fn set_user(core: &mut Core, table: &Table, name: &[u8], value: &ItemValue) -> Result<(), String> {
+/// Replaces a user with the rules in `value`, or deletes the user if `value` has none. Returns the
+/// user's ID if it has lost access to some channels.
+fn set_user(
+    core: &mut Core,
+    table: &Table,
+    name: &[u8],
+    value: &ItemValue,
+) -> Result<Option<UserId>, String> {
     let narrowed = match value.text() {
         _ if has_blanks(name) => return Err("the name has a space".into()),
         None if name == DEFAULT_USER => return Err("the default user cannot be removed".into()),
@@ -121,10 +208,7 @@ fn set_user(core: &mut Core, table: &Table, name: &[u8], value: &ItemValue) -> R
             )?
         }
     };
-
-    // Do this now rather than after all items, because a new user may reuse a deleted user's ID.
-    core.users_changed(None, narrowed.as_slice(), false);
-    Ok(())
+    Ok(narrowed)
 }
 
 /// Sets a directive in `config`, without its side effects. Fails unless it can be cluster-wide.
@@ -142,10 +226,31 @@ fn set_directive(
     }
 }
 
-/// Sets a directive on a running node, and schedules its side effects.
-fn reconfigure(core: &mut Core, name: &[u8], value: &ItemValue) -> Result<(), String> {
+/// Does what must precede saving the item of a directive. Returns whether it can be applied now.
+fn prepare_directive(core: &mut Core, name: &[u8], value: &ItemValue) -> Result<bool, String> {
+    if name != b"appendonly" {
+        return Ok(true);
+    }
+
+    // Once the item is saved, a restart prefers any AOF to the RDB file, however old it is.
+    let mut is_ready = !core.snapshots.is_loading_any() && !core.is_loading();
+    if value.text() == Some(b"yes") && !core.config.appendonly {
+        is_ready &= core
+            .aof
+            .remove_outdated_files(&core.config, &core.reclaimer)
+            .map_err(|error| format!("an old AOF is in the way: {}", strerror(&error)))?;
+    }
+    Ok(is_ready)
+}
+
+/// Sets a directive on a running node, with its side effects.
+fn apply_directive(
+    core: &mut Core,
+    name: &[u8],
+    value: &ItemValue,
+    reconfigure: Reconfigure<'_>,
+) -> Result<(), String> {
     let change = set_directive(&mut core.config, name, value)?;
     core.directives_set([name]);
-    core.tasks.push(Task::Reconfigure { client: None, change, sets_password: false });
-    Ok(())
+    reconfigure(core, change).map_err(|error| error.to_string())
 }

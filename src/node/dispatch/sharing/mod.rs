@@ -6,6 +6,7 @@
 //! there is nothing to undo if the change is refused.
 
 pub mod apply;
+pub mod credentials;
 
 use std::collections::BTreeMap;
 
@@ -13,19 +14,16 @@ use base::io::clock;
 use base::resp::{Args, Error, Reply};
 use base::slots::Slot;
 use cluster::Cluster;
-use cluster::shared::{ChangeProgress, EXPOSED, ItemKind, ItemText, ItemValue, ItemVersion};
+pub(super) use cluster::shared::WRITER_SLOT as SLOT;
+use cluster::shared::{ChangeProgress, EXPOSED, ItemText, ItemValue, ItemVersion};
 
 use super::Context;
 use super::command::{Command, Flags};
-use crate::acl::{DEFAULT_USER, User};
 use crate::clients::client::{Awaited, Deadline};
 use crate::clients::{Client, ClientId};
-use crate::config;
 use crate::core::Core;
 use crate::proxy::is_reachable;
 
-/// The primary of this slot makes all changes, which gives them a total order.
-pub(super) const SLOT: Slot = Slot(0);
 pub(super) const NOT_ALONE: &str =
     "This command changes all nodes, so it cannot be in a transaction";
 /// A command waits for two node timeouts plus this margin. By then, a node that does not respond
@@ -40,9 +38,6 @@ pub type ItemValues = BTreeMap<ItemText, ItemValue>;
 pub fn goes_to_cluster(command: &Command, args: Args<'_>) -> bool {
     command.flags.contains(Flags::SHARES)
         && match command.full_name {
-            "config|set" => {
-                args.iter_from(2).step_by(2).any(|name| config::sharable(name).is_some())
-            }
             "cluster|shared" => {
                 args.get(2).is_some_and(|word| word.eq_ignore_ascii_case(b"forget"))
             }
@@ -95,11 +90,14 @@ pub fn run_for_slot(
     {
         let mut reply = Reply { protocol: ctx.client.reply.protocol, ..Reply::default() };
         let values = plan(ctx, &mut reply)?;
-        let cluster = cluster_of(ctx.core)?;
+        let cluster = ctx.core.cluster.as_deref_mut().ok_or(Error::ClusterDisabled)?;
+        let has_user = |name: &[u8]| ctx.core.acl.by_name(name).is_some();
         let min_version =
             ItemVersion { epoch: cluster.leaders().current_epoch().0, number: unix_ms };
-        let version =
-            cluster.shared_mut().write(values, min_version, now_ms).map_err(Error::err)?;
+        let version = cluster
+            .shared_mut()
+            .write(values, min_version, has_user, now_ms)
+            .map_err(Error::err)?;
         let reply = reply.output.iter().flatten().copied().collect();
         cluster.spread_shared_change(change, version, reply);
     }
@@ -136,7 +134,7 @@ fn check_writer(cluster: &Cluster, slot: Slot) -> Result<(), Error> {
     } else if cluster.slots().owner(slot) != Some(cluster.myself()) {
         Err(refusal(format_args!("this node is not the primary of slot {}", slot.0)))
     } else if let Some(id) = cluster.shared().outdated_node(cluster.nodes()) {
-        Err(refusal(format_args!("node {id} runs a release without cluster-wide items")))
+        Err(refusal(format_args!("node {id} must be upgraded first")))
     } else {
         Ok(())
     }
@@ -169,43 +167,4 @@ pub(super) fn end_abandoned_change(core: &mut Core) {
     if kept.is_none_or(|kept| kept.awaited != Awaited::Shared) {
         shared.take_change(client);
     }
-}
-
-/// Returns the item that stores `user`, or deletes the user if that is `None`. Refuses changes that
-/// would lock the nodes out of each other, and secrets that an unauthenticated bus must not carry.
-pub fn of_user(
-    core: &Core,
-    name: &[u8],
-    user: Option<&User>,
-) -> Result<(ItemText, ItemValue), Error> {
-    let config = &core.config;
-    if config.has_open_bus() && user.is_some_and(User::is_guarded) {
-        return Err(refusal(EXPOSED));
-    }
-
-    // Is this the user as which the nodes authenticate to each other? That is `masteruser` if it is
-    // set together with `masterauth`, and the default user otherwise.
-    let password = config.masterauth.as_deref();
-    if name == password.and(config.masteruser.as_deref()).unwrap_or(DEFAULT_USER) {
-        // AUTH without a name fails if the default user needs no password.
-        let needs_password = password.is_some() && config.masteruser.is_none();
-        let can_authenticate = |user: &&User| {
-            user.accepts_password(password) && !(needs_password && user.lacks_password())
-        };
-        let Some(user) = user.filter(can_authenticate) else {
-            return Err(refusal("the nodes could not authenticate with masteruser and masterauth"));
-        };
-
-        let keeps_permissions =
-            core.acl.by_name(name).is_none_or(|(_, old)| user.has_same_permissions(old));
-        if !keeps_permissions && !user.is_unrestricted() {
-            let reason =
-                "the nodes authenticate as this user (masteruser), and need its permissions";
-            return Err(refusal(reason));
-        }
-    }
-
-    let value =
-        user.map_or(ItemValue::Deleted, |user| ItemValue::Set(ItemText(user.rules().to_vec())));
-    Ok((ItemKind::User.name(name), value))
 }

@@ -12,6 +12,8 @@ use crate::simulation::{Connection, Reply, address, for_each_seed, ms};
 const PORT: u16 = 6380;
 const GROUP: &str = "cluster-enabled no\nfailover-group shop";
 const FILE: &str = "/data/nodes.conf.shared";
+const SECRET: &str = "cluster-secret a-secret-of-all-nodes";
+const TOPOLOGIES: [(usize, usize, &str); 3] = [(1, 2, GROUP), (2, 1, ""), (3, 1, QUORUM)];
 
 async fn send(node: HostId, request: String) -> io::Result<Reply> {
     let to = SocketAddr::new(address(node).ip(), PORT);
@@ -56,6 +58,65 @@ impl Scenario {
         self.begin(async move { _ = reply.await });
     }
 
+    /// A cluster with the user `app`, and a replica without which changes are possible.
+    fn with_password(seed: u64) -> (Scenario, HostId) {
+        let (shards, replicas, more) = TOPOLOGIES[seed as usize % 3];
+        let scenario = Scenario::sharing(seed, shards, replicas, &format!("{more}\n{SECRET}"));
+        scenario.share("ACL SETUSER app on >leaked ~* +@all");
+        let shard = scenario.shard_of(Slot(16383));
+        let replica = shard.into_iter().find(|&node| !scenario.is_primary(node)).unwrap();
+        (scenario, replica)
+    }
+
+    /// Sends requests over one new connection to the standalone port, and joins their replies.
+    fn dialogue(&self, node: HostId, requests: &[&str]) -> String {
+        self.continue_dialogue(self.connect(node), requests).1
+    }
+
+    fn connect(&self, node: HostId) -> Connection {
+        let to = SocketAddr::new(address(node).ip(), PORT);
+        self.block_on(Connection::open(to, 10 * TIMEOUT)).unwrap()
+    }
+
+    fn continue_dialogue(&self, mut client: Connection, requests: &[&str]) -> (Connection, String) {
+        let requests = Vec::from_iter(requests.iter().map(ToString::to_string));
+        self.block_on(async move {
+            client.move_to_this_task().unwrap();
+            let text = match client.pipeline(&requests).await {
+                Ok(replies) => Vec::from_iter(replies.iter().map(Reply::to_string)).join(" "),
+                Err(error) if error.kind() == io::ErrorKind::TimedOut => panic!("{requests:?}"),
+                Err(_) => "closed".into(),
+            };
+            (client, text)
+        })
+    }
+
+    #[track_caller]
+    fn log_in(&self, node: HostId, credentials: &str) -> Connection {
+        let request = format!("AUTH {credentials}");
+        let (client, reply) = self.continue_dialogue(self.connect(node), &[&request]);
+        assert_eq!(reply, "OK");
+        client
+    }
+
+    fn whoami(&self, client: Connection) -> String {
+        self.continue_dialogue(client, &["ACL WHOAMI"]).1
+    }
+
+    fn has_item(&self, node: HostId, name: &str) -> bool {
+        self.cluster(node, |cluster| cluster.shared().items().get(name.as_bytes()).is_some())
+    }
+
+    /// Deletes so many users that a collection is urgent, and waits for it.
+    fn collect_tombstones(&self) {
+        let names = String::from_iter((0..300).map(|number| format!(" lease{number}")));
+        self.share(&format!("ACL DELUSER{names}"));
+        self.run_until("the collection", 5 * TIMEOUT, || {
+            !self.running().into_iter().any(|node| self.has_item(node, "user/lease0"))
+        });
+        self.run_for(2 * TIMEOUT);
+    }
+
     fn has_user(&self, node: HostId, name: &str) -> bool {
         self.inside(node, |server| server.core.acl.by_name(name.as_bytes()).is_some())
     }
@@ -83,8 +144,7 @@ impl Scenario {
 #[test]
 fn items_outlive_all_nodes() {
     for_each_seed(0..2, |seed| {
-        let (shards, replicas, more) =
-            [(1, 2, GROUP), (2, 1, ""), (3, 1, QUORUM)][seed as usize % 3];
+        let (shards, replicas, more) = TOPOLOGIES[seed as usize % 3];
         let scenario = Scenario::sharing(seed, shards, replicas, more);
         for request in ["ACL DELUSER old", &load("gone", "0"), "FUNCTION DELETE gone"] {
             scenario.share(request);
@@ -311,5 +371,167 @@ fn a_shared_min_replicas_to_ack_rises_and_falls() {
                 })
             });
         }
+    });
+}
+
+#[test]
+fn a_restarted_node_refuses_the_credentials_that_were_revoked_meanwhile() {
+    for_each_seed(0..2, |seed| {
+        let (scenario, away) = Scenario::with_password(seed);
+        for (change, attempt, error) in [
+            ("ACL SETUSER app resetpass >new", "AUTH app leaked", "-WRONGPASS"),
+            ("CONFIG SET requirepass first", "ACL WHOAMI", "-NOAUTH"),
+        ] {
+            scenario.stop(away, scenario.any_crash());
+            scenario.share(change);
+            scenario.start(away);
+            let reply = scenario.dialogue(away, &[attempt]);
+            assert!(reply.starts_with(error), "{reply}");
+            scenario.run_for(3 * TIMEOUT);
+        }
+    });
+}
+
+#[test]
+fn a_thawed_node_closes_the_connections_of_a_recreated_user() {
+    for_each_seed(0..2, |seed| {
+        let (scenario, away) = Scenario::with_password(seed);
+        scenario.share("ACL SETUSER kept on >first +@all");
+        let clients =
+            ["app leaked", "old any", "kept first"].map(|user| scenario.log_in(away, user));
+        scenario.run_for(TIMEOUT);
+
+        simulated::suspend(away, Suspended::All);
+        scenario.share("ACL DELUSER app old");
+        for user in ["app", "old", "kept"] {
+            scenario.share(&format!("ACL SETUSER {user} reset on >new +@all"));
+        }
+        scenario.repair();
+        assert_eq!(clients.map(|client| scenario.whoami(client)), ["closed", "closed", "kept"]);
+    });
+}
+
+#[test]
+fn a_node_that_was_cut_off_takes_back_the_logins_that_came_too_late() {
+    for_each_seed(0..2, |seed| {
+        let (scenario, away) = Scenario::with_password(seed);
+        let early = scenario.log_in(away, "app leaked");
+        scenario.isolate_from_all(away);
+        scenario.share("ACL SETUSER app resetpass >new");
+        scenario.share("ACL SETUSER old ~more");
+
+        let restarts = seed % 2 == 1;
+        if restarts {
+            scenario.restart(away);
+        }
+        let late = ["app leaked", "old any"].map(|user| scenario.log_in(away, user));
+        scenario.repair_network();
+        scenario.run_for(3 * TIMEOUT);
+        assert_eq!(late.map(|client| scenario.whoami(client)), ["closed", "old"]);
+        assert!(restarts || scenario.whoami(early) == "app");
+
+        // Now that the node is up to date, a new password spares the connections again.
+        let client = scenario.log_in(away, "app new");
+        scenario.share("ACL SETUSER app resetpass >newer");
+        assert_eq!(scenario.whoami(client), "app");
+    });
+}
+
+#[test]
+fn a_restart_of_all_nodes_delays_logins_only_until_the_nodes_are_connected() {
+    for_each_seed(0..1, |seed| {
+        let (scenario, _) = Scenario::with_password(seed);
+        for node in 0..scenario.count() {
+            scenario.stop(node, Crash::PowerLoss);
+        }
+        for node in 0..scenario.count() {
+            scenario.start(node);
+        }
+
+        let started = simulated::now();
+        for node in 0..scenario.count() {
+            scenario.log_in(node, "app leaked");
+        }
+        assert!(simulated::now() < started + TIMEOUT / 2);
+    });
+}
+
+#[test]
+fn no_file_brings_a_user_back_after_the_tombstones_are_collected() {
+    for_each_seed(0..2, |seed| {
+        let (scenario, away) = Scenario::with_password(seed);
+        scenario.share("ACL SETUSER kept");
+        scenario.configure(away, "user local on nopass");
+        scenario.restart(away);
+        scenario.run_for(3 * TIMEOUT);
+        let old_file = simulated::host(away, |host| host.disk.read(FILE).unwrap().to_vec());
+
+        scenario.share("ACL DELUSER app old local");
+        for _ in 0..2 {
+            scenario.collect_tombstones();
+        }
+        assert!(!scenario.has_item(away, "user/app"));
+        scenario.restart(away);
+        assert!(!scenario.has_user(away, "old") && !scenario.has_user(away, "local"));
+
+        scenario.stop(away, Crash::Kill);
+        simulated::host(away, |host| host.disk.write(FILE, &old_file));
+        scenario.start(away);
+        assert!(scenario.dialogue(away, &["AUTH app leaked"]).starts_with("-WRONGPASS"));
+        scenario.run_for(2 * TIMEOUT);
+        for node in scenario.running() {
+            let users = ["app", "old", "local", "kept"].map(|user| scenario.has_user(node, user));
+            assert_eq!(users, [false, false, false, true]);
+        }
+    });
+}
+
+#[test]
+fn forwarding_and_replication_follow_the_password_of_the_default_user() {
+    for_each_seed(0..2, |seed| {
+        let (scenario, replica) = Scenario::with_password(seed);
+        for (change, password) in [
+            ("CONFIG SET requirepass first timeout 900", "first"),
+            ("ACL SETUSER default resetpass >second", "second"),
+            ("CONFIG SET requirepass ''", "any"),
+        ] {
+            assert_eq!(scenario.dialogue(replica, &["AUTH app leaked", change]), "OK OK");
+            scenario.restart(replica);
+            scenario.run_until("replication", MAX_WAIT, || {
+                scenario.inside(replica, |server| !server.core.replication.lacks_primary())
+            });
+
+            let login = format!("AUTH default {password}");
+            for node in scenario.running() {
+                assert_eq!(scenario.dialogue(node, &[&login, "SET a 1", "SET b 2"]), "OK OK OK");
+                assert_eq!(scenario.call(node, "PING").is_error(), password != "any");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_shared_appendonly_never_makes_a_node_load_an_outdated_aof() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::sharing(seed, 3, 0, "appendonly yes");
+        let node = scenario.owner(Slot::of_key(b"key")).unwrap();
+        let value_after_crash = || {
+            scenario.stop(node, Crash::Kill);
+            scenario.start(node);
+            scenario.run_for(5 * TIMEOUT);
+            scenario.try_share("GET key")
+        };
+
+        for request in ["SET key outdated", "CONFIG SET appendonly no", "SET key saved"] {
+            scenario.share(request);
+        }
+        scenario.order(node, "SAVE");
+        // The crash comes before the end of the first rewrite.
+        scenario.order(node, "CONFIG SET rdb-key-save-delay 10000000");
+        scenario.share("CONFIG SET appendonly yes");
+        assert_eq!(value_after_crash(), "saved");
+
+        scenario.share("SET key appended");
+        assert_eq!(value_after_crash(), "appended");
     });
 }
