@@ -206,6 +206,7 @@ impl Cluster {
     }
 
     /// The addresses of all nodes, as client libraries expect them: `redis://127.0.0.1:7000`.
+    /// With `cluster-databases 0`, keys are available only at [`Cluster::standalone_urls`].
     pub fn urls(&self) -> Vec<String> {
         let addresses = self.nodes.iter().filter_map(|node| node.addresses().first());
         addresses.map(|address| format!("redis://{address}")).collect()
@@ -257,7 +258,7 @@ pub fn run(config: &Config) -> io::Result<()> {
     };
 
     let (primaries, replicas) = cluster.nodes().split_at(LOCAL_PRIMARIES);
-    io::stdout().write_all(banner(primaries, replicas).as_bytes())?;
+    io::stdout().write_all(banner(primaries, replicas, config).as_bytes())?;
 
     signals.forever().next();
     Ok(())
@@ -289,7 +290,7 @@ fn start_local(config: &Config, ports: LocalPorts) -> io::Result<Cluster> {
 }
 
 /// The text that tells the user how to connect to a local cluster.
-fn banner(primaries: &[Handle], replicas: &[Handle]) -> String {
+fn banner(primaries: &[Handle], replicas: &[Handle], config: &Config) -> String {
     let list_ports = |nodes: &[Handle]| {
         let ports = nodes.iter().map(|node| node.addresses()[0].port().to_string());
         ports.collect::<Vec<_>>().join(", ")
@@ -306,7 +307,10 @@ fn banner(primaries: &[Handle], replicas: &[Handle]) -> String {
     } else {
         format!(" -h {}", first.ip())
     };
-    text += &format!("  Cluster client:           redis-cli -c{host_option} -p {}\n", first.port());
+    if config.cluster_databases > 0 {
+        let port = first.port();
+        text += &format!("  Cluster client:           redis-cli -c{host_option} -p {port}\n");
+    }
 
     if let Some(address) = primaries.iter().chain(replicas).find_map(Handle::standalone_address) {
         text += &format!("  Any client (proxy mode):  redis://{address}\n");

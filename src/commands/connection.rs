@@ -197,7 +197,12 @@ pub fn select(ctx: &mut Context<'_>) -> Result<(), Error> {
     // agree with this one on whether the database is sharded. A client may select an unsharded
     // database only if the cluster has no Redis or Valkey nodes.
     if ctx.client.replays() {
-        proxy::check_sharding(ctx.core, db, ctx.args.at(0) == SELECT_UNSHARDED)?;
+        let is_unsharded_there = ctx.args.at(0) == SELECT_UNSHARDED;
+        if let Err(error) = proxy::check_sharding(ctx.core, db, is_unsharded_there)
+            && (is_unsharded_there || !ctx.converts_file())
+        {
+            return Err(error);
+        }
     } else {
         proxy::check_nodes_for(ctx.core, db)?;
     }

@@ -157,11 +157,16 @@ pub(super) fn move_(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// Parses the destination database of MOVE or COPY. Fails if the key would change its slot, which
 /// can happen in a cluster because all keys of an unsharded database share one slot.
-fn parse_db(ctx: &Context<'_>, arg: &[u8]) -> Result<usize, Error> {
+fn parse_db(ctx: &mut Context<'_>, arg: &[u8]) -> Result<usize, Error> {
     let index = usize::try_from(parse_i32(arg)?).ok();
     let db = index.filter(|&db| db < ctx.databases()).ok_or(Error::DbIndexOutOfRange)?;
     let slot = |db| ctx.core.keyspace.slot_of_db(db);
-    if slot(db) == slot(ctx.client.db) { Ok(db) } else { Err(Error::CrossSlot) }
+    if slot(db) == slot(ctx.client.db) || ctx.converts_file() {
+        return Ok(db);
+    }
+
+    let advice = "An unsharded database has a slot of its own. Copy the key with DUMP and RESTORE";
+    Err(Error::Custom(format!("{}. {advice}", Error::CrossSlot).into()))
 }
 
 /// Returns the argument index of the value of COPY's last DB option.

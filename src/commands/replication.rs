@@ -87,6 +87,11 @@ fn synchronize(
     if options.filter.is_some() && !options.takes_streams {
         return Err(Error::err("Filtered replica requires EOF capability"));
     }
+    // A Redis or Valkey node would put the keys of an unsharded database 0 into the slots of other
+    // shards, and lose them when it is promoted. It rejects the other databases by itself.
+    if !options.is_redis_rust && options.port != 0 {
+        node::dispatch::proxy::check_nodes_for(ctx.core, 0)?;
+    }
 
     ctx.core.tasks.push(Task::Sync { client: ctx.client.id, request });
     Ok(())

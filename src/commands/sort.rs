@@ -89,7 +89,7 @@ fn sort_ro_keys(args: Args<'_>, out: &mut Vec<KeyRef>) {
 }
 
 impl<'a> Options<'a> {
-    fn parse(ctx: &Context<'a>, may_store: bool) -> Result<Self, Error> {
+    fn parse(ctx: &mut Context<'a>, may_store: bool) -> Result<Self, Error> {
         let mut options = Options::default();
         let order = &mut options.order;
         for option in ctx.cursor(2).options(KEYWORDS) {
@@ -134,10 +134,15 @@ impl<'a> Options<'a> {
 /// Returns an error if BY or GET is not allowed. In a cluster, the pattern must have the hash tag
 /// of the sorted key before its `*`. These options can read any key, so the user must be allowed to
 /// read all keys.
-fn check_other_keys(ctx: &Context<'_>, option: &str, pattern: Pattern<'_>) -> Result<(), Error> {
+fn check_other_keys(
+    ctx: &mut Context<'_>,
+    option: &str,
+    pattern: Pattern<'_>,
+) -> Result<(), Error> {
     if ctx.core.keyspace.slot_of_db(ctx.client.db).is_none()
         && let Pattern::Key { prefix, .. } = pattern
         && Slot::of_prefix(prefix) != Some(ctx.slot_of(&ctx.key(1)))
+        && !ctx.converts_file()
     {
         return Err(Error::err(format_args!(
             "{option} option of SORT denied in Cluster mode when keys formed by the pattern may be \

@@ -15,3 +15,4 @@ mod replicas;
 mod search;
 mod shared;
 mod slot_stats;
+mod unsharded;

@@ -161,7 +161,7 @@ pub fn cluster_setslot(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// nodes.
 fn check_movable_by_keys(ctx: &Context<'_>, slot: Slot) -> Result<(), Error> {
     let keyspace = &ctx.core.keyspace;
-    let mut unsharded = keyspace.ordinary_databases()..keyspace.databases();
+    let mut unsharded = keyspace.sharded_databases()..keyspace.databases();
     match unsharded.find(|&db| keyspace.count_in_slot(db, slot) > 0) {
         Some(db) => Err(Error::err(format_args!(
             "Slot {} has the unsharded database {db}. Move it with CLUSTER MIGRATESLOTS",

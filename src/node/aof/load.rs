@@ -169,6 +169,23 @@ pub struct LoadedFiles {
     pub reload: Option<AofReload>,
 }
 
+impl LoadedFiles {
+    /// Atomically replaces all parts with a base of the loaded data, blocking the event loop.
+    pub fn rewrite(&mut self, env: &mut AofEnv<'_>) -> io::Result<()> {
+        self.files.make_directory()?;
+        self.files.finish_upgrade()?;
+        self.files.forget_checksums();
+        self.checksum = super::write_only_base(&mut self.files, env)?;
+        if !env.config.aof_disable_auto_gc {
+            self.files.remove_history();
+        }
+
+        self.position = None;
+        self.needs_seal = false;
+        Ok(())
+    }
+}
+
 impl AofLoad {
     /// Fails if a part is missing.
     pub(super) fn begin(

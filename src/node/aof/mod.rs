@@ -503,11 +503,7 @@ impl Aof {
         files.finish_upgrade()?;
 
         if files.manifest().is_empty() {
-            let (snapshots, snapshot_env) = env.for_snapshot();
-            let (base, crc32c) = snapshots.write_base(snapshot_env)?;
-            checksum.replace_base(crc32c);
-            let name = files.replace_base(&base, env.base_format(), 0, None)?;
-            log::info!("Creating AOF base file {name} on server start");
+            checksum = write_only_base(&mut files, env)?;
         }
 
         let is_new = files.manifest().incr_files().is_empty();
@@ -740,6 +736,18 @@ impl Aof {
             writer.drop_unwritable();
         }
     }
+}
+
+/// Makes the current data the only part of the AOF, and returns its checksum.
+fn write_only_base(files: &mut AofFiles, env: &mut AofEnv<'_>) -> io::Result<Checksum> {
+    let (snapshots, snapshot_env) = env.for_snapshot();
+    let (base, crc32c) = snapshots.write_base(snapshot_env)?;
+    let name = files.replace_base(&base, env.base_format(), 0, None)?;
+    log::info!("Creating AOF base file {name} on server start");
+
+    let mut checksum = Checksum::default();
+    checksum.replace_base(crc32c);
+    Ok(checksum)
 }
 
 /// The number of bytes at the start of a file that identify its format.

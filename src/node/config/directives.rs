@@ -578,9 +578,10 @@ directives! {
     /// `no`, unauthenticated clients can run every Sentinel command except `SENTINEL FAILOVER`.
     sentinel_require_auth: bool = true =>
         row("sentinel-require-auth", ()).apply(Apply::SentinelLogin).hidden();
-    /// The number of sharded databases in [cluster mode](cluster.md). All nodes must have the same
-    /// value.
-    cluster_databases: u32 = 1 => row("cluster-databases", plain(1, INT_MAX)).immutable().hidden();
+    /// The number of sharded databases in [cluster mode](cluster.md). The others are
+    /// [unsharded](proxy-mode.md#sharded-and-unsharded-databases). With 0, keys are available only
+    /// on `standalone-port`. All nodes must have the same value.
+    cluster_databases: u32 = 1 => row("cluster-databases", plain(0, INT_MAX)).immutable().hidden();
     /// File for the state of the cluster.
     cluster_config_file: Vec<u8> = b"nodes.conf".to_vec() =>
         row("cluster-config-file", text()).immutable();

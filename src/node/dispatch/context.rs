@@ -64,6 +64,12 @@ impl<'a> Context<'a> {
         }
     }
 
+    /// Call this before refusing what only a standalone server allows. Returns true if the command
+    /// must run nevertheless, because a new cluster node is loading the AOF of such a server.
+    pub fn converts_file(&mut self) -> bool {
+        self.client.must_obey() && self.core.keyspace.conversion.request()
+    }
+
     /// Whether the client sees a cluster without numbered databases, as in Redis.
     pub fn is_in_plain_cluster(&self) -> bool {
         self.core.keyspace.is_cluster() && self.databases() == 1

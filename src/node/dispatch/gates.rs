@@ -26,7 +26,7 @@ use storage::keyspace::{ExpireMode, Key};
 use super::command::{Command, Flags};
 use super::context::CallEnv;
 use super::execute::Request;
-use super::proxy::{check_scope, is_forwarded};
+use super::proxy::{Policy, check_scope, is_forwarded};
 use super::registry::{Registered, Table};
 use super::{due_keys, group, keyspec, permissions, saving, scripts};
 use crate::clients::Client;
@@ -64,7 +64,7 @@ pub fn admit(
     check_user(core, client, actor, entry, request)?;
 
     if let Some(cluster) = core.cluster.as_deref()
-        && !is_served_here(core, cluster, client.db, entry, request)
+        && !is_served_here(core, cluster, client, entry, request)
     {
         if is_forwarded(core, client, entry.command)
             && let Err(error) = check_scope(core, cluster, client, env, entry.command, args)
@@ -176,13 +176,14 @@ pub(super) fn check_form(
 fn is_served_here(
     core: &Core,
     cluster: &Cluster,
-    db: usize,
+    client: &Client,
     entry: &Registered,
     request: &Request<'_>,
 ) -> bool {
     let serves = |(_, key): &(usize, Key<'_>)| {
         entry.command.is_routed_by_one_key()
-            && cluster.routing().serves(core.keyspace.slot_of(db, key))
+            && (!core.keyspace.sharding().is_unsharded(client.db) || client.is_proxy_client())
+            && cluster.routing().serves(core.keyspace.slot_of(client.db, key))
     };
     request.key.as_ref().is_some_and(serves)
 }
@@ -582,6 +583,10 @@ impl ClusterGate<'_> {
     #[inline]
     fn check(&self, client: &Client, entry: &Registered, args: Args<'_>) -> Result<(), Error> {
         let command = entry.command;
+        if self.core.keyspace.sharding().is_unsharded(client.db) && !client.is_proxy_client() {
+            check_unsharded_on_regular_port(client, command, args)?;
+        }
+
         if command.is_routed() || command.flags.contains(Flags::RUNS_QUEUE) {
             self.check_all(client, entry, args)
         } else if command.flags.contains(Flags::READONLY) {
@@ -612,7 +617,7 @@ impl ClusterGate<'_> {
             return self.check_import(client, entry.command, args);
         }
         // `check_scope` has already routed the request by its database's slot.
-        if self.core.keyspace.sharding().is_unsharded(client.db) {
+        if self.core.keyspace.sharding().is_unsharded(client.db) && client.is_proxy_client() {
             return Ok(());
         }
 
@@ -724,6 +729,25 @@ impl ClusterGate<'_> {
         destination.is_some_and(|destination| destination != db)
             || (command.is_routed() && command.flags.contains(Flags::TOUCHES_ARBITRARY_KEYS))
     }
+}
+
+/// With `cluster-databases 0`, clients of the regular port start in an unsharded database. They
+/// cannot be redirected to its keys, because they compute slots from key names. Shard channels and
+/// commands about this node alone, such as DBSIZE, work as usual.
+#[cold]
+fn check_unsharded_on_regular_port(
+    client: &Client,
+    command: &Command,
+    args: Args<'_>,
+) -> Result<(), Error> {
+    let has_keys = !command.is_routed_by_channels() && routed_keys(command, args).next().is_some();
+    if (has_keys || command.policy == Policy::Query) && !client.replays() {
+        return Err(Error::err(
+            "Database 0 is unsharded (cluster-databases 0). Connect to the standalone-port, with a \
+             client that is not in cluster mode",
+        ));
+    }
+    Ok(())
 }
 
 /// Iterates over the arguments that decide a request's slot: its keys or shard channels.

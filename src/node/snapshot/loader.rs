@@ -75,6 +75,8 @@ pub enum LoadError {
     },
     /// This database is unsharded in the snapshot, and sharded on this node.
     Unsharded(usize),
+    /// This database is unsharded on this node, but not in the snapshot.
+    Sharded(usize),
     /// A function library cannot be loaded, for this reason.
     Function(String),
     /// The definition of an index cannot be loaded, for this reason.
@@ -100,6 +102,11 @@ impl fmt::Display for LoadError {
                 f,
                 "Database {db} is unsharded in the data file, so cluster-databases must not be \
                  above {db}"
+            ),
+            LoadError::Sharded(db) => write!(
+                f,
+                "Database {db} is unsharded on this node, but not in the data file. Set \
+                 cluster-databases above {db}, or import the file with --cluster restore"
             ),
             LoadError::Function(message) => write!(f, "Failed creating the library: {message}"),
             LoadError::Index(message) => write!(f, "Failed creating an index: {message}"),
@@ -210,8 +217,9 @@ pub struct SnapshotLoader<R> {
 pub(super) fn check_db(db: u64, file: Sharding, keyspace: &Keyspace) -> Result<usize, LoadError> {
     match usize::try_from(db).unwrap_or(usize::MAX) {
         db if keyspace.can_hold(db, file) => Ok(db),
-        db if db < keyspace.ordinary_databases() => Err(LoadError::Unsharded(db)),
-        _ => Err(LoadError::Database { databases: keyspace.ordinary_databases() }),
+        db if db < keyspace.sharded_databases() => Err(LoadError::Unsharded(db)),
+        db if db < keyspace.databases() => Err(LoadError::Sharded(db)),
+        _ => Err(LoadError::Database { databases: keyspace.databases() }),
     }
 }
 
@@ -264,8 +272,22 @@ impl<R: Read> SnapshotLoader<R> {
         self.origin_db
     }
 
-    /// Returns the position of the snapshot once, as soon as it is known.
-    pub(super) fn take_origin(&mut self) -> Option<SnapshotOrigin> {
+    /// Returns the position of the snapshot once, as soon as the header has been read.
+    ///
+    /// A partial sync continues without a SELECT, so it would not reveal that the primary shards
+    /// the selected database differently. Such a snapshot therefore has no position.
+    pub(super) fn take_origin(
+        &mut self,
+        is_last: bool,
+        keyspace: &Keyspace,
+    ) -> Option<SnapshotOrigin> {
+        let has_header = is_last || self.keys > 0;
+        if !has_header
+            || (keyspace.is_cluster() && !keyspace.can_hold(self.origin_db, self.sharding))
+        {
+            return None;
+        }
+
         let position =
             LogPosition { id: self.origin_id.clone()?, offset: self.origin_offset.take()? };
         Some((position, self.origin_db))
@@ -302,6 +324,16 @@ impl<R: Read> SnapshotLoader<R> {
         }
     }
 
+    fn select(&mut self, db: u64, keyspace: &mut Keyspace) -> Result<(), LoadError> {
+        // The file of a cluster node is never converted, because it may have hidden keys.
+        let is_standalone = self.sharding == Sharding::default();
+        self.db = match check_db(db, self.sharding, keyspace) {
+            Err(LoadError::Sharded(db)) if is_standalone && keyspace.conversion.request() => db,
+            checked => checked?,
+        };
+        Ok(())
+    }
+
     /// Reads and applies the next item.
     fn load_item(
         &mut self,
@@ -330,7 +362,7 @@ impl<R: Read> SnapshotLoader<R> {
                 }
                 delay(env.config.key_load_delay, self.keys);
             }
-            Ok(RdbItem::Database(db)) => self.db = check_db(db, self.sharding, env.keyspace)?,
+            Ok(RdbItem::Database(db)) => self.select(db, env.keyspace)?,
             Ok(RdbItem::Aux { name, value }) => {
                 self.sharding = sharding_in(name, value).unwrap_or(self.sharding);
                 if let Some(omitted) = crate::module::omitted_owner_of_field(name) {

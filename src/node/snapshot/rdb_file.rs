@@ -101,7 +101,7 @@ impl Snapshots {
             log::info!("DB loaded from disk: {:.3} seconds", watch.elapsed_us() as f64 / 1e6);
         }
         Ok(FileSlice {
-            origin: loader.take_origin(),
+            origin: loader.take_origin(is_last, env.keyspace),
             shard_entries: if is_last { loader.take_shard_entries() } else { Vec::new() },
             expired: loader.take_expired(),
             is_last,

@@ -19,7 +19,7 @@ use node::durability::LoadedFrom;
 use node::recovery;
 use node::replication::Replication;
 use node::snapshot::{FileSlice, LoadOptions, remove_leftovers};
-use storage::keyspace::FreeMode;
+use storage::keyspace::{Conversion, FreeMode};
 
 use super::EventLoop;
 use super::aof::with_aof;
@@ -32,6 +32,13 @@ impl EventLoop {
     pub(super) fn begin_load(&mut self, core: &mut Core) -> io::Result<()> {
         if !core.config.build_indexes {
             log::warn!("Search indexes are not built, and queries fail ('build-indexes no').");
+        }
+
+        if let Some(cluster) = &core.cluster
+            && cluster.nodes().len() == 1
+            && cluster.slots().assigned() == 0
+        {
+            core.keyspace.conversion = Conversion::Allowed;
         }
 
         let opened = recovery::begin(core).and_then(|policy| self.open_files(core, policy));
@@ -90,6 +97,11 @@ impl EventLoop {
 
         if core.config.appendonly || core.config.startup.keeps_snapshots {
             remove_leftovers(&core.config);
+        }
+        if end_conversion(core) && !save(core, None) {
+            return Err(io::Error::other(
+                "Can't save the RDB file in the format of a cluster node",
+            ));
         }
         if core.config.appendonly {
             with_aof(core, &self.waker, Aof::create)?;
@@ -247,6 +259,9 @@ impl EventLoop {
                 return Ok(());
             }
 
+            if end_conversion(core) {
+                with_aof(core, &self.waker, |_, env| loaded.rewrite(env))?;
+            }
             if let Some(cluster) = &mut core.cluster {
                 cluster.note_loaded_offset(loaded.offset);
             }
@@ -272,6 +287,15 @@ impl EventLoop {
         answer(core, Some(client), Ok(()));
         Ok(())
     }
+}
+
+/// Call this after the load at startup. Returns whether the loaded files must be rewritten.
+fn end_conversion(core: &mut Core) -> bool {
+    let conversion = std::mem::replace(&mut core.keyspace.conversion, Conversion::Forbidden);
+    if conversion == Conversion::Needed {
+        log::info!("Converting the data files of a standalone server for cluster mode");
+    }
+    conversion == Conversion::Needed
 }
 
 /// Applies the side effects of one slice of an RDB load. Returns whether the load is complete.

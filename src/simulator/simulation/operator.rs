@@ -2,8 +2,10 @@
 //! can be stale.
 
 use std::io;
+use std::time::Duration;
 
 use base::io::simulated::{self, HostId};
+use base::limits::SLOTS;
 use base::rng::Rng;
 use base::slots::Slot;
 
@@ -155,6 +157,17 @@ pub async fn scale(nodes: &Nodes, rng: &mut Rng, node: HostId, anchor: u16) -> i
         _ => return Err(io::ErrorKind::NotFound.into()),
     };
     order(node, &request).await
+}
+
+/// Until the simulated time `end`, sends the slot of an unsharded database 0 to random shards.
+pub async fn keep_moving_slot_0(nodes: Nodes, mut rng: Rng, interval: Duration, end: Duration) {
+    while simulated::now() < end {
+        let anchor = rng.below(SLOTS as u64) as u16;
+        if let Ok(target) = owner(&nodes, &mut rng, anchor).await {
+            let _ = order(target.node, "CLUSTER MIGRATION IMPORT 0 0").await;
+        }
+        sleep(interval).await;
+    }
 }
 
 /// Returns whether the slot had arrived before this attempt.

@@ -123,6 +123,8 @@ pub struct Plan {
     /// The longest pause of a client between two operations.
     pub client_pause: Duration,
     pub surroundings: PlatformPlan,
+    /// Whether the nodes have `cluster-databases 0`, so that all clients need the standalone port.
+    pub is_unsharded: bool,
     network: Conditions,
     /// Whether a shard that has given its last slot away stays, and does not join the new owner.
     keeps_empty_shard: bool,
@@ -219,6 +221,7 @@ impl Plan {
             fault_interval: timeout * pick(rng, &[1, 2, 3]),
             client_pause: ms(pick(rng, &[50, 100, 200])),
             surroundings,
+            is_unsharded: false,
             network,
             keeps_empty_shard: faults.contains(&Fault::Scale) && rng.below(3) > 0,
             acks: if topology.has_quorum() { pick(rng, &["1", "majority"]) } else { "0" },
@@ -287,6 +290,9 @@ impl Plan {
         lines.extend(self.autopilot.map(|autopilot| autopilot.directives(self.topology, node)));
         if self.backup == Some(node) {
             lines.push("replica-priority 0".into());
+        }
+        if self.is_unsharded {
+            lines.push("cluster-databases 0".into());
         }
         if self.keeps_empty_shard {
             lines.push("cluster-allow-replica-migration no".into());

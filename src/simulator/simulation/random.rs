@@ -21,13 +21,17 @@ use super::plan::{Plan, Topology, pick};
 use super::platform::Platform;
 use super::searches::Searches;
 use super::workload::{Client, History};
-use super::{Nodes, Simulation, for_each_seed, healing, losses, ms, service, sleep, spawn};
+use super::{
+    Nodes, Simulation, for_each_seed, healing, losses, ms, operator, service, sleep, spawn,
+};
 
 /// How long clients run and faults are injected, in node timeouts.
 const RUN_TIMEOUTS: u32 = 20;
 /// How long faults are injected while the cluster bootstraps, in node timeouts.
 const BOOTSTRAP_TIMEOUTS: u32 = 3;
 const CLIENTS: u64 = 3;
+/// The last of this many seeds gives a cluster `cluster-databases 0`.
+const UNSHARDED_EVERY: u64 = 7;
 
 /// The result of a run.
 struct Report {
@@ -52,7 +56,12 @@ struct Run {
 fn run(topology: Topology, wanted: &[Fault], seed: u64) -> Report {
     let _simulation = Simulation::new(seed);
     let mut rng = Rng::seeded(!seed);
-    let plan = Rc::new(Plan::new(topology, wanted, &mut rng));
+    let mut plan = Plan::new(topology, wanted, &mut rng);
+    // Without the autopilot, the operator finds the first shard by slot 0, so that cannot move.
+    plan.is_unsharded = seed % UNSHARDED_EVERY == UNSHARDED_EVERY - 1
+        && plan.autopilot.is_some()
+        && !topology.is_group();
+    let plan = Rc::new(plan);
     let history = History::default();
     let checker = Rc::new(InvariantChecker::new(Rc::clone(&plan)));
     let nodes = Nodes::checked(0, &checker);
@@ -92,9 +101,10 @@ impl Run {
 
     fn client(&mut self, number: u64) -> Client {
         let seeds = 0..if self.plan.topology.is_cluster() { self.nodes.count() } else { 1 };
-        Client::new(number, self.new_rng(), seeds.collect(), self.history.clone())
+        let client = Client::new(number, self.new_rng(), seeds.collect(), self.history.clone())
             .in_group(self.plan.topology.is_group())
-            .with_tags(self.plan.tags())
+            .with_tags(self.plan.tags());
+        if self.plan.is_unsharded { client.plain() } else { client }
     }
 
     fn client_of_second_db(&mut self, number: u64) -> Client {
@@ -158,6 +168,10 @@ impl Run {
         if has_cluster {
             spawn(self.client_of_second_db(1).run(end, 2 * pause));
         }
+        if self.plan.is_unsharded {
+            let interval = self.plan.fault_interval;
+            spawn(operator::keep_moving_slot_0(self.nodes.clone(), self.new_rng(), interval, end));
+        }
 
         if self.plan.topology.is_group() {
             let mut sentinels = Vec::from_iter(0..self.nodes.count());
@@ -199,7 +213,8 @@ impl Run {
         reader: &mut Client,
     ) -> Result<(), Finding> {
         healing::heal(&self.nodes, faults, reader).await?;
-        if self.plan.topology.is_cluster() {
+        // The check writes a key to each shard, which needs a sharded database.
+        if self.plan.topology.is_cluster() && !self.plan.is_unsharded {
             service::check(&self.nodes, &self.plan, faults, &mut self.rng).await?;
             if let Some(applications) = &self.applications {
                 applications.check(2 * self.plan.timeout)?;
@@ -255,6 +270,14 @@ fn migrations() {
     for_each_seed(1..3, |seed| {
         let topology = if seed % 4 == 1 { Topology::Cluster } else { Topology::Quorum };
         check(topology, &[Fault::Migration; 2], seed);
+    });
+}
+
+/// Database 0 is unsharded, and moves from shard to shard.
+#[test]
+fn unsharded() {
+    for_each_seed(0..1, |seed| {
+        check(Topology::Quorum, &[Fault::Kill], (seed + 1) * UNSHARDED_EVERY - 1)
     });
 }
 

@@ -59,7 +59,7 @@ use events::{EventClass, KeyspaceEvent};
 use eviction::{Eviction, EvictionPolicy};
 use journal::ChangeCause;
 pub use journal::Listeners;
-pub use sharding::Sharding;
+pub use sharding::{Conversion, Sharding};
 use snapshot::{Snapshot, Snapshotter};
 use tables::db::Db;
 pub use tables::slot_table::RecordMut;
@@ -176,6 +176,7 @@ pub struct Keyspace {
     slot_flushes: BTreeMap<Slot, u64>,
     /// Changes since the last save (Redis: server.dirty), mostly counted by command handlers.
     pub dirty: u64,
+    pub conversion: Conversion,
 }
 
 impl Keyspace {
@@ -207,6 +208,7 @@ impl Keyspace {
             flushes: 0,
             slot_flushes: BTreeMap::new(),
             dirty: 0,
+            conversion: Conversion::Forbidden,
         }
     }
 
@@ -240,9 +242,13 @@ impl Keyspace {
         self.sharding
     }
 
-    /// Returns the number of databases visible on the regular client port, which excludes the
-    /// unsharded ones.
+    /// Returns the number of databases that can be selected on the regular client port: the sharded
+    /// ones, or else database 0, in which every connection starts.
     pub fn ordinary_databases(&self) -> usize {
+        self.sharded_databases().max(1)
+    }
+
+    pub fn sharded_databases(&self) -> usize {
         self.sharding.count_sharded(self.dbs.len())
     }
 

@@ -51,6 +51,30 @@ impl Sharding {
     }
 }
 
+/// Whether the data files that are being loaded may be those of a standalone server, which knows
+/// nothing of unsharded databases.
+///
+/// Giving keys other slots than they had is safe only before the node has slots or peers. Later,
+/// they would land in the slots of other shards, where no client finds them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Conversion {
+    Forbidden,
+    Allowed,
+    /// The files must be rewritten before the node joins a cluster, or it could not restart.
+    Needed,
+}
+
+impl Conversion {
+    /// Call this for contents that only a standalone server can have written. Returns whether they
+    /// may be loaded.
+    pub fn request(&mut self) -> bool {
+        if *self == Conversion::Allowed {
+            *self = Conversion::Needed;
+        }
+        *self == Conversion::Needed
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

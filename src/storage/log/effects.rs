@@ -136,7 +136,10 @@ impl UnitEffects {
     /// The size of the commands, without a SELECT before the first command.
     pub(super) fn command_bytes(&self) -> usize {
         let first = self.shared.first().map_or(&self.bytes, |(before, _)| before);
-        let select = first.strip_prefix(b"*2\r\n$6\r\nSELECT\r\n");
+        let select = first.strip_prefix(b"*2\r\n$6\r\n").and_then(|name| {
+            let rest = name.strip_prefix(b"SELECT").or(name.strip_prefix(SELECT_UNSHARDED))?;
+            rest.strip_prefix(b"\r\n")
+        });
         // Skip the two lines of the database number: its length and its digits.
         let after_select = select.and_then(|index| index.splitn(3, |&byte| byte == b'\n').last());
         self.len() - after_select.map_or(0, |rest| first.len() - rest.len())

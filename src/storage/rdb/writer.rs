@@ -253,7 +253,7 @@ impl<P: PartSink> PartCollector<P> {
         let out = &mut self.piece.bytes;
         write_file_header(out, options, file_version(keyspace, options.form));
         if keyspace.is_cluster() {
-            write_aux(out, SHARDING_FIELD, keyspace.ordinary_databases().to_string().as_bytes());
+            write_aux(out, SHARDING_FIELD, keyspace.sharded_databases().to_string().as_bytes());
         }
 
         for text in &extras.functions {

@@ -353,6 +353,12 @@ impl Export {
         match self {
             Export::Queued => {
                 summary.check(env)?;
+                // Every server accepts database 0, but Valkey would spread its keys over all slots.
+                if env.keyspace.slot_of_db(0).is_some_and(|slot| summary.slots.contains(slot))
+                    && env.cluster.nodes().lacks_transfer_offers(&summary.target)
+                {
+                    return fail("The target cannot hold the unsharded database 0");
+                }
                 if env.cluster.slot_states().has_in_shard(&summary.slots) {
                     *self = Export::Connecting(handshake::begin(summary, env)?);
                     return self.poll(summary, first_key, bandwidth, env);
