@@ -512,6 +512,7 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[BITMAP])
         .keys(&[KeySpec::key(1, &[RO, ACCESS])]),
     Command::new("setbit", 4, setbit)
+        .footprint(Footprint::Bit)
         .summary("Sets or clears one bit of a string, and returns its old value.")
         .syntax("key offset value:integer")
         .since("2.2.0", Group::Bitmap)

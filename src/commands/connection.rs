@@ -205,6 +205,14 @@ pub fn select(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
     } else {
         proxy::check_nodes_for(ctx.core, db)?;
+
+        // Whether this node also has the other database is a matter of chance.
+        let slot = |db| ctx.core.keyspace.slot_of_db(db);
+        if ctx.is_in_script() && slot(db) != slot(ctx.client.db) {
+            let message =
+                "CROSSSLOT A script cannot leave an unsharded database. Keep all its keys in one";
+            return Err(Error::Custom(message.into()));
+        }
     }
 
     ctx.client.db = db;

@@ -599,6 +599,7 @@ pub(super) fn geosearchstore(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 pub const COMMANDS: &[Command] = &[
     Command::new("geoadd", -5, geoadd)
+        .footprint(Footprint::Elements)
         .summary("Adds members with their positions to a geospatial index.")
         .syntax("key [NX | XX]:condition@6.2.0 [CH:change]@6.2.0 <longitude latitude member>...")
         .since("3.2.0", Group::Geo)

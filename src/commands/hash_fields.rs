@@ -404,6 +404,7 @@ fn set_fields(ctx: &mut Context<'_>, options: &FieldOptions) -> Result<(), Error
 
 pub const COMMANDS: &[Command] = &[
     Command::new("hexpire", -6, hexpire)
+        .footprint(Footprint::Elements)
         .summary("Sets the expiry of hash fields, in seconds from now.")
         .syntax(
             "key seconds [NX | XX | GT | LT]:condition \
@@ -415,6 +416,7 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[HASH])
         .keys(&[KeySpec::key(1, &[RW, UPDATE])]),
     Command::new("hexpireat", -6, hexpireat)
+        .footprint(Footprint::Elements)
         .summary("Sets the expiry of hash fields, as a Unix time in seconds.")
         .syntax(
             "key unix-time-seconds:unix-time [NX | XX | GT | LT]:condition \
@@ -434,6 +436,7 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[HASH])
         .keys(&[KeySpec::key(1, &[RO, ACCESS])]),
     Command::new("hgetdel", -5, hgetdel)
+        .footprint(Footprint::Elements)
         .summary("Returns the values of hash fields, and deletes the fields.")
         .syntax("key FIELDS <numfields:integer field...>:fields")
         .since("8.0.0", Group::Hash)
@@ -442,6 +445,7 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[HASH])
         .keys(&[KeySpec::key(1, &[RW, ACCESS, DELETE])]),
     Command::new("hgetex", -5, hgetex)
+        .footprint(Footprint::Elements)
         .summary("Returns the values of hash fields, and sets or removes their expiry.")
         .syntax(
             "key [EX seconds | PX milliseconds | EXAT unix-time-seconds:unix-time | PXAT \
@@ -454,6 +458,7 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[HASH])
         .keys(&[KeySpec::key(1, &[RW, ACCESS, UPDATE])]),
     Command::new("hpersist", -5, hpersist)
+        .footprint(Footprint::Elements)
         .summary("Removes the expiry of hash fields.")
         .syntax("key FIELDS <numfields:integer field...>:fields")
         .since("7.4.0", Group::Hash)
@@ -462,6 +467,7 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[HASH])
         .keys(&[KeySpec::key(1, &[RW, UPDATE])]),
     Command::new("hpexpire", -6, hpexpire)
+        .footprint(Footprint::Elements)
         .summary("Sets the expiry of hash fields, in milliseconds from now.")
         .syntax(
             "key milliseconds [NX | XX | GT | LT]:condition \
@@ -473,6 +479,7 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[HASH])
         .keys(&[KeySpec::key(1, &[RW, UPDATE])]),
     Command::new("hpexpireat", -6, hpexpireat)
+        .footprint(Footprint::Elements)
         .summary("Sets the expiry of hash fields, as a Unix time in milliseconds.")
         .syntax(
             "key unix-time-milliseconds:unix-time [NX | XX | GT | LT]:condition FIELDS \
@@ -500,6 +507,7 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[HASH])
         .keys(&[KeySpec::key(1, &[RO, ACCESS])]),
     Command::new("hsetex", -6, hsetex)
+        .footprint(Footprint::Elements)
         .summary("Sets hash fields and their expiry.")
         .syntax(
             "key [NX | XX]:key-condition [FNX | FXX]:fields-condition \

@@ -412,6 +412,7 @@ pub(super) fn hrandfield(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 pub const COMMANDS: &[Command] = &[
     Command::new("hdel", -3, hdel)
+        .footprint(Footprint::Elements)
         .summary("Deletes fields of a hash. Deletes the hash if no field is left.")
         .syntax("key field...")
         .since("2.0.0", Group::Hash)
@@ -448,6 +449,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::key(1, &[RO, ACCESS])])
         .tips(&["nondeterministic_output_order"]),
     Command::new("hincrby", 4, hincrby)
+        .footprint(Footprint::Elements)
         .summary("Adds a number to the integer value of a field.")
         .syntax("key field increment")
         .since("2.0.0", Group::Hash)
@@ -457,6 +459,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::key(1, &[RW, ACCESS, UPDATE])])
         .element(2),
     Command::new("hincrbyfloat", 4, hincrbyfloat)
+        .footprint(Footprint::Elements)
         .summary("Adds a floating point number to the value of a field.")
         .syntax("key field increment:double")
         .since("2.6.0", Group::Hash)
@@ -492,6 +495,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::key(1, &[RO, ACCESS])])
         .element(2),
     Command::new("hmset", -4, hmset)
+        .footprint(Footprint::Elements)
         .summary("Sets several fields of a hash.")
         .syntax("key <field value>...")
         .since("2.0.0", Group::Hash)
@@ -520,6 +524,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::key(1, &[RO, ACCESS])])
         .tips(&["nondeterministic_output"]),
     Command::new("hset", -4, hset)
+        .footprint(Footprint::Elements)
         .summary("Sets fields of a hash. Creates the hash if the key is missing.")
         .syntax("key <field value>...")
         .since("2.0.0", Group::Hash)
@@ -529,6 +534,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::key(1, &[RW, UPDATE])])
         .element(2),
     Command::new("hsetnx", 4, hsetnx)
+        .footprint(Footprint::Elements)
         .summary("Sets a field of a hash if the field does not exist.")
         .syntax("key field value")
         .since("2.0.0", Group::Hash)

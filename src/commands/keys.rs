@@ -296,6 +296,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::range(1, -1, 1, &[RO])])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
     Command::new("expire", -3, expire)
+        .footprint(Footprint::Lifetime)
         .summary("Sets the expiry of a key, in seconds from now.")
         .syntax("key seconds [NX | XX | GT | LT]:condition@7.0.0")
         .since("1.0.0", Group::Generic)
@@ -304,6 +305,7 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[KEYSPACE])
         .keys(&[KeySpec::key(1, &[RW, UPDATE])]),
     Command::new("expireat", -3, expireat)
+        .footprint(Footprint::Deadline { unit_ms: 1000 })
         .summary("Sets the expiry of a key, as a Unix time in seconds.")
         .syntax("key unix-time-seconds [NX | XX | GT | LT]:condition@7.0.0")
         .since("1.2.0", Group::Generic)
@@ -342,6 +344,7 @@ pub const COMMANDS: &[Command] = &[
         .since("2.2.3", Group::Generic)
         .complexity("Depends on the subcommand"),
     Command::new("persist", 2, persist)
+        .footprint(Footprint::Persistence)
         .summary("Removes the expiry of a key.")
         .syntax("key")
         .since("2.2.0", Group::Generic)
@@ -350,6 +353,7 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[KEYSPACE])
         .keys(&[KeySpec::key(1, &[RW, UPDATE])]),
     Command::new("pexpire", -3, pexpire)
+        .footprint(Footprint::Lifetime)
         .summary("Sets the expiry of a key, in milliseconds from now.")
         .syntax("key milliseconds [NX | XX | GT | LT]:condition@7.0.0")
         .since("2.6.0", Group::Generic)
@@ -358,6 +362,7 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[KEYSPACE])
         .keys(&[KeySpec::key(1, &[RW, UPDATE])]),
     Command::new("pexpireat", -3, pexpireat)
+        .footprint(Footprint::Deadline { unit_ms: 1 })
         .summary("Sets the expiry of a key, as a Unix time in milliseconds.")
         .syntax("key unix-time-milliseconds [NX | XX | GT | LT]:condition@7.0.0")
         .since("2.6.0", Group::Generic)

@@ -392,6 +392,7 @@ pub(super) fn srandmember(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 pub const COMMANDS: &[Command] = &[
     Command::new("sadd", -3, sadd)
+        .footprint(Footprint::Elements)
         .summary("Adds members to a set. Creates the set if the key is missing.")
         .syntax("key member...")
         .since("1.0.0", Group::Set)
@@ -478,6 +479,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::key(1, &[RO, ACCESS])])
         .element(2),
     Command::new("smove", 4, smove)
+        .footprint(Footprint::Elements)
         .summary("Moves a member from one set to another.")
         .syntax("source destination member")
         .since("1.0.0", Group::Set)
@@ -487,6 +489,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::key(1, &[RW, ACCESS, DELETE]), KeySpec::key(2, &[RW, INSERT])])
         .element(3),
     Command::new("spop", -2, spop)
+        .footprint(Footprint::Replied)
         .summary("Removes random members of a set and returns them.")
         .syntax("key [count]@3.2.0")
         .since("1.0.0", Group::Set)
@@ -505,6 +508,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::key(1, &[RO, ACCESS])])
         .tips(&["nondeterministic_output"]),
     Command::new("srem", -3, srem)
+        .footprint(Footprint::Elements)
         .summary("Removes members of a set. Deletes the set if no member is left.")
         .syntax("key member...")
         .since("1.0.0", Group::Set)

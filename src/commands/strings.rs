@@ -684,6 +684,7 @@ pub(super) fn strlen(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 pub const COMMANDS: &[Command] = &[
     Command::new("append", 3, append)
+        .footprint(Footprint::Tail)
         .summary("Appends bytes to a string. Creates the string if the key is missing.")
         .syntax("key value")
         .since("2.0.0", Group::String)
@@ -909,6 +910,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::key(1, &[OW, INSERT])])
         .deprecated("2.6.12", "`SET` with `NX`"),
     Command::new("setrange", 4, setrange)
+        .footprint(Footprint::Bytes)
         .summary("Overwrites a part of a string. Adds zero bytes if the string is too short.")
         .syntax("key offset value")
         .since("2.2.0", Group::String)

@@ -254,6 +254,7 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[SORTEDSET])
         .keys(&[KeySpec::counted(1, &[RW, ACCESS, DELETE])]),
     Command::new("zpopmax", -2, zpopmax)
+        .footprint(Footprint::Highest)
         .summary("Removes and returns the members with the highest scores.")
         .syntax("key [count]")
         .since("5.0.0", Group::SortedSet)
@@ -262,6 +263,7 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[SORTEDSET])
         .keys(&[KeySpec::key(1, &[RW, ACCESS, DELETE])]),
     Command::new("zpopmin", -2, zpopmin)
+        .footprint(Footprint::Lowest)
         .summary("Removes and returns the members with the lowest scores.")
         .syntax("key [count]")
         .since("5.0.0", Group::SortedSet)

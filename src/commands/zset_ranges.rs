@@ -9,14 +9,13 @@ use node::core::value_limits::of_zsets as limits;
 use node::dispatch::Context;
 use node::dispatch::declare::*;
 use storage::keyspace::events::EventClass;
-use storage::value::zset::{LexRange, ScoreRange, ZsetLimits};
+use storage::value::zset::{LexRange, ScoreRange, ZsetLimits, ranks_between};
 use storage::value::{Value, Zset};
 
 use super::computed::{self, Computed};
 use super::sets::reply_member;
 use super::zsets::{
-    begin_members, parse_members, parse_scores, propagate_ranks, ranks_between, read_zset,
-    reply_scored,
+    begin_members, parse_members, parse_scores, propagate_ranks, read_zset, reply_scored,
 };
 
 /// The kind of a range: by rank, score or member.

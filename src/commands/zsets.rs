@@ -14,7 +14,7 @@ use storage::data::listpack::{Element, Listpack};
 use storage::keyspace::events::EventClass;
 use storage::keyspace::{FreeMode, Key, Keyspace, RecordMut};
 use storage::value::zset::range::InvalidBound;
-use storage::value::zset::{LexRange, ScoreChange, ScoreRange};
+use storage::value::zset::{LexRange, ScoreChange, ScoreRange, ranks_between};
 use storage::value::{NewValue, Value, ValueType, Zset};
 
 use super::scan::{ElementOptions, parse_cursor};
@@ -78,16 +78,6 @@ pub(super) fn parse_scores(min: &[u8], max: &[u8]) -> Result<ScoreRange, Error> 
 pub(super) fn parse_members<'a>(min: &'a [u8], max: &'a [u8]) -> Result<LexRange<'a>, Error> {
     let message = "min or max not valid string range item";
     LexRange::parse(min, max).map_err(|InvalidBound| Error::err(message))
-}
-
-/// Returns the existing ranks from `start` to `end`, both included. Negative ranks count from the
-/// end.
-pub(super) fn ranks_between(start: i64, end: i64, len: usize) -> Range<usize> {
-    let len = len as i64;
-    let from_end = |rank: i64| if rank < 0 { rank.saturating_add(len) } else { rank };
-    let start = from_end(start).max(0);
-    let end = from_end(end).min(len - 1);
-    if start > end { 0..0 } else { start as usize..end as usize + 1 }
 }
 
 /// Reports the key as changed, counts `count` changes, and sends the keyspace event. If `is_empty`
@@ -589,6 +579,7 @@ fn reply_pairs(reply: &mut Reply, pairs: &Listpack, options: ElementOptions<'_>)
 
 pub const COMMANDS: &[Command] = &[
     Command::new("zadd", -4, zadd)
+        .footprint(Footprint::Elements)
         .summary("Adds members to a sorted set, or changes their scores.")
         .syntax(
             "key [NX | XX]:condition@3.0.2 [GT | LT]:comparison@6.2.0 [CH:change]@3.0.2 \
@@ -617,6 +608,7 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[SORTEDSET])
         .keys(&[KeySpec::key(1, &[RO, ACCESS])]),
     Command::new("zincrby", 4, zincrby)
+        .footprint(Footprint::Elements)
         .summary("Adds a number to the score of a member.")
         .syntax("key increment member")
         .since("1.2.0", Group::SortedSet)
@@ -654,6 +646,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::key(1, &[RO, ACCESS])])
         .element(2),
     Command::new("zrem", -3, zrem)
+        .footprint(Footprint::Elements)
         .summary("Removes members of a sorted set. Deletes the sorted set if no member is left.")
         .syntax("key member...")
         .since("1.2.0", Group::SortedSet)
@@ -663,6 +656,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::key(1, &[RW, DELETE])])
         .element(2),
     Command::new("zremrangebylex", 4, zremrangebylex)
+        .footprint(Footprint::LexRange)
         .summary(
             "Removes the members in a lexicographical range. All members must have the same score.",
         )
@@ -673,6 +667,7 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[SORTEDSET])
         .keys(&[KeySpec::key(1, &[RW, DELETE])]),
     Command::new("zremrangebyrank", 4, zremrangebyrank)
+        .footprint(Footprint::Ranks)
         .summary("Removes a range of members by rank.")
         .syntax("key start stop")
         .since("2.0.0", Group::SortedSet)
@@ -681,6 +676,7 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[SORTEDSET])
         .keys(&[KeySpec::key(1, &[RW, DELETE])]),
     Command::new("zremrangebyscore", 4, zremrangebyscore)
+        .footprint(Footprint::Scores)
         .summary("Removes the members with scores in a range.")
         .syntax("key min:double max:double")
         .since("1.2.0", Group::SortedSet)

@@ -12,6 +12,7 @@ mod proxy_mode;
 mod pubsub;
 mod redirect;
 mod replicas;
+mod script_rollback;
 mod search;
 mod shared;
 mod slot_stats;

@@ -12,6 +12,7 @@ use super::audit_log::{self, Audit};
 use super::context::Context;
 use super::keyspec::{self, KeyRange, KeyRef, KeySpec};
 use super::proxy::Policy;
+use super::undo::Footprint;
 use crate::module;
 
 /// Runs a command. A handler parses all arguments before it changes data or replies. So if it
@@ -357,6 +358,7 @@ pub struct Command {
     pub tips: &'static [&'static str],
     /// How proxy mode routes the command.
     pub policy: Policy,
+    pub footprint: Footprint,
     /// The version of Redis that introduced the command.
     pub since: &'static str,
     /// The family that COMMAND DOCS names.
@@ -396,6 +398,7 @@ impl Command {
             declared_reach: None,
             tips: &[],
             policy: Policy::ByKeys,
+            footprint: Footprint::Value,
             since: "1.0.0",
             group: Group::Generic,
             summary: "",
@@ -471,6 +474,11 @@ impl Command {
 
     pub const fn tips(mut self, tips: &'static [&'static str]) -> Self {
         self.tips = tips;
+        self
+    }
+
+    pub const fn footprint(mut self, footprint: Footprint) -> Self {
+        self.footprint = footprint;
         self
     }
 

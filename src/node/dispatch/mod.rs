@@ -13,6 +13,7 @@ pub mod audit_log;
 pub mod blocked;
 mod budget;
 pub mod command;
+mod confinement;
 pub mod context;
 pub mod debugging;
 pub mod declare;
@@ -35,6 +36,7 @@ pub mod scripts;
 pub mod sharing;
 pub mod syntax;
 pub mod transaction;
+mod undo;
 
 pub use command::Command;
 pub use context::{Context, EventLoop};

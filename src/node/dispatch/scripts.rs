@@ -22,12 +22,14 @@ use scripting::{
 use storage::log::Targets;
 
 use super::command::Flags;
+use super::confinement::Confinement;
 use super::context::{CallEnv, Context, EventLoop};
 use super::execute::{self, Request};
 use super::gates::{PRIMARY_DOWN, admit, busy, refuses_stale_data};
 use super::overlay::Overlay;
 use super::permissions;
 use super::registry::Registered;
+use super::undo::Footprint;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::{Client, ClientId};
 use crate::core::unit::ScriptLimits;
@@ -106,9 +108,12 @@ pub(super) fn run_with_host(
     let mut result = take_result_buffer(core, &client.reply);
     let saved = CallerState::save(core, client);
     let write_limit = WriteLimit::new();
-    let mut host = ScriptHost { core, client, env, saved, write_limit, name: job.name, args };
+    let confinement = Confinement::of(core, client, job.slot);
+    let mut host =
+        ScriptHost { core, client, env, saved, write_limit, confinement, name: job.name, args };
 
     let finished = start(&mut host, &mut result);
+    let finished = host.end_confinement(finished);
     let ScriptHost { core, client, env, saved, .. } = host;
     saved.restore(core, client);
     env.unit.actor = actor;
@@ -339,6 +344,7 @@ pub(super) struct ScriptHost<'a> {
     /// The client's own state, which is set aside while the script runs.
     saved: CallerState,
     write_limit: WriteLimit,
+    confinement: Option<Confinement>,
     /// The SHA-1 of the script, or the name of the function.
     name: &'a [u8],
     /// The request that runs the script.
@@ -372,6 +378,9 @@ impl Host for ScriptHost<'_> {
     }
 
     fn tick(&mut self) -> Tick {
+        if self.confinement.as_ref().is_some_and(|confinement| confinement.abort.is_some()) {
+            return Tick::Kill("Script aborted");
+        }
         self.core.memory.poll_in_script(&self.core.config, &mut self.core.stats.system.allocator);
 
         let threshold_ms = busy_threshold_ms(self.core);
@@ -408,15 +417,24 @@ impl ScriptHost<'_> {
         args: Args<'_>,
         reply: &mut Output,
     ) -> Result<(), Refusal> {
-        let ScriptHost { core, client, env, .. } = self;
+        let ScriptHost { core, client, env, confinement, .. } = self;
         let mut request = Request::unresolved(args);
         request.resolve(None, core, env.table);
         let Some(entry) = request.entry else {
             return Err(self.refuse(None, "Unknown Redis command called from script".into()));
         };
 
+        if let Some(confinement) = confinement
+            && let Err(error) = confinement.check(core, entry.command, args)
+        {
+            return Err(self.refuse(Some(entry), refusal_message(&error)));
+        }
+
         let env = &mut CallEnv { event_loop: None, ..env.reborrow() };
         if let Err(error) = admit(core, client, env, entry, &request) {
+            if let Some(confinement) = confinement {
+                confinement.note_refusal(&error);
+            }
             core.health.note_error(&error, core.now.ms());
             return Err(self.refuse(Some(entry), refusal_message(&error)));
         }
@@ -426,6 +444,12 @@ impl ScriptHost<'_> {
             && !client.must_obey()
         {
             return Err(self.refuse(Some(entry), refusal_message(&Error::OutOfMemory)));
+        }
+
+        if let Some(confinement) = confinement
+            && let Err(error) = confinement.prepare(core, client.db, entry.command, args)
+        {
+            return Err(self.refuse(Some(entry), refusal_message(&error)));
         }
 
         if let Some(overlay) = overlay {
@@ -443,7 +467,27 @@ impl ScriptHost<'_> {
             client.reply.muted = false;
             return Err(self.refuse(None, NO_MEMORY.into()));
         }
+        if let (Some(confinement), Footprint::Replied) = (confinement, entry.command.footprint) {
+            confinement.undo.note_replied(client.db, args.at(1), reply);
+        }
         Ok(())
+    }
+
+    /// Returns the result of the script. If it was aborted, rolls it back and returns the reason.
+    #[inline]
+    fn end_confinement(&mut self, finished: Finished) -> Finished {
+        let Some(Confinement { undo, abort, .. }) = self.confinement.take() else {
+            return finished;
+        };
+        let Some(error) = abort else {
+            undo.commit(self.core);
+            return finished;
+        };
+
+        self.env.unit.targets = Targets::all();
+        undo.roll_back(self.core, self.client, &mut self.env);
+        let place = finished.err().and_then(|failure| failure.place);
+        Err(ScriptFailure { line: error.to_string().into_bytes(), place, counted: true })
     }
 
     /// Serves other clients during a busy script, and ends the script if it has been killed.

@@ -125,6 +125,17 @@ pub fn check_sharding(core: &Core, db: usize, is_unsharded_there: bool) -> Resul
     Ok(())
 }
 
+/// The end of a CROSSSLOT error, which says how to get a database without that restriction.
+pub(super) fn unsharded_advice(core: &Core) -> String {
+    const DIRECTIVE: &str = "create the cluster with cluster-databases 0";
+    let first = core.keyspace.sharded_databases();
+    if first < core.keyspace.databases() {
+        format!("select an unsharded database ({first} or above), or {DIRECTIVE}")
+    } else {
+        DIRECTIVE.to_owned()
+    }
+}
+
 /// Fails if `db` is unsharded and the cluster has Redis or Valkey nodes, which could not hold it.
 pub fn check_nodes_for(core: &Core, db: usize) -> Result<(), Error> {
     let is_mixed =

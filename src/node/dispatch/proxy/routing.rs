@@ -216,7 +216,7 @@ fn plan_by_scope(
         _ if split::can_split(command, args) => ForwardPlan::Split,
         _ if can_split_transaction(core, client, table) => ForwardPlan::SplitTransaction,
         (Policy::Split(_), _) => return Err(Error::WrongArity(command.full_name.into())),
-        _ => return Err(cross_slot(core)),
+        _ => return Err(cross_slot(core, client)),
     }))
 }
 
@@ -256,9 +256,12 @@ fn can_split_transaction(core: &Core, client: &Client, table: &Table) -> bool {
 }
 
 /// Returns the CROSSSLOT error, with advice on how to avoid it.
-fn cross_slot(core: &Core) -> Error {
-    let first = core.keyspace.ordinary_databases();
-    let way_out = format!("Use hash tags, or an unsharded database ({first} or above)");
+fn cross_slot(core: &Core, client: &Client) -> Error {
+    let mut way_out = format!("Use hash tags, or {}", super::unsharded_advice(core));
+    let could_split = client.transaction.is_some() && client.watched_slot.is_none();
+    if could_split && !core.config.standalone_split_transactions {
+        way_out += ". If the transaction need not be atomic, set standalone-split-transactions yes";
+    }
     Error::Custom(format!("{}. {way_out}", Error::CrossSlot).into())
 }
 

@@ -45,6 +45,16 @@ impl ZsetLimits {
     pub const NONE: ZsetLimits = ZsetLimits { entries: 0, value_bytes: 0 };
 }
 
+/// Returns the existing ranks from `start` to `end`, both included. Negative ranks count from the
+/// end.
+pub fn ranks_between(start: i64, end: i64, len: usize) -> Range<usize> {
+    let len = len as i64;
+    let from_end = |rank: i64| if rank < 0 { rank.saturating_add(len) } else { rank };
+    let start = from_end(start).max(0);
+    let end = from_end(end).min(len - 1);
+    if start > end { 0..0 } else { start as usize..end as usize + 1 }
+}
+
 /// Members with scores, ordered by score. Members with the same score are ordered by their bytes.
 #[derive(Clone)]
 pub struct Zset(Repr);

@@ -1,0 +1,380 @@
+//! An undo log, with which the writes of a script can be rolled back (`confinement.rs`).
+//!
+//! Before a command changes a key, the log saves what is needed to restore it. A small value is
+//! copied, and a large list, stream or module value shares its parts with a copy-on-write clone. Of
+//! a large string, hash, set or sorted set, only the command's [`Footprint`] is saved, so that a
+//! cheap command stays cheap.
+//!
+//! A rollback consists of further writes in the same execution unit. Replicas, the AOF, snapshots,
+//! indexes and client-side caches therefore follow it like any other change.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use base::numbers::{parse_i64, write_double};
+use base::resp::{Args, Error, Output, OwnedArgs};
+use storage::keyspace::events::EventClass;
+use storage::keyspace::{FreeMode, Key};
+use storage::rdb::{WriteOptions, dump};
+use storage::value::zset::{LexRange, ScoreRange, ranks_between};
+use storage::value::{NewValue, Record, Value, ValueMut, ValueRef, Zset};
+
+use super::command::Command;
+use super::context::CallEnv;
+use super::execute::{self, Request};
+use super::keyspec::{KeySearch, keys_of};
+use super::{permissions, saving};
+use crate::acl::Access;
+use crate::clients::Client;
+use crate::core::Core;
+use crate::snapshot::file_dialect;
+
+/// A value up to this size is copied, which is faster than looking up its elements.
+const SMALL_BYTES_MAX: usize = 1024;
+
+/// The part of a value that a write command can change. Any command may also change the key's
+/// expiry, and delete a collection by removing its last element.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Footprint {
+    /// Anything. This is always correct, but slow for a large value.
+    Value,
+    /// Nothing: the command only removes the expiry.
+    Persistence,
+    /// Nothing, if the TTL that follows the key is positive.
+    Lifetime,
+    /// Nothing, if the Unix time that follows the key is in the future.
+    Deadline {
+        unit_ms: u16,
+    },
+    /// The fields or members that are among the arguments.
+    Elements,
+    /// The members of a set that the reply lists.
+    Replied,
+    /// The members of a sorted set between the two bounds after the key.
+    Ranks,
+    Scores,
+    LexRange,
+    /// The members at one end of a sorted set. Their count may follow the key.
+    Lowest,
+    Highest,
+    /// The bit of a string whose offset follows the key.
+    Bit,
+    /// The bytes of a string whose offset and new contents follow the key.
+    Bytes,
+    /// What comes after the end of a string.
+    Tail,
+}
+
+/// The state of an element before its first change. `None` and `false` mean that it did not exist.
+enum OldElement {
+    /// The value and the expiry.
+    Field(Option<(Vec<u8>, Option<i64>)>),
+    Member(bool),
+    Score(Option<f64>),
+}
+
+/// The parts of a large value that commands have changed.
+#[derive(Default)]
+struct OldParts {
+    expire_at: Option<i64>,
+    elements: BTreeMap<Vec<u8>, OldElement>,
+    /// The original length, if the value is a string.
+    string_len: Option<usize>,
+    /// The overwritten bytes of a string with their offsets, oldest first.
+    patches: Vec<(usize, Vec<u8>)>,
+}
+
+enum OldValue {
+    Missing,
+    Copy(Record),
+}
+
+/// How to restore one key: first its `value`, and then the `parts` that had changed before that
+/// was saved.
+#[derive(Default)]
+struct OldKey {
+    value: Option<OldValue>,
+    parts: Option<Box<OldParts>>,
+}
+
+/// The changed keys, by database and name.
+#[derive(Default)]
+pub(super) struct UndoLog(BTreeMap<(usize, Vec<u8>), OldKey>);
+
+impl UndoLog {
+    /// Call this before a write command. Fails if there is not enough memory for a copy.
+    pub fn before_write(
+        &mut self,
+        core: &mut Core,
+        db: usize,
+        command: &Command,
+        args: Args<'_>,
+    ) -> Result<(), Error> {
+        let destination = command.destination_db.and_then(|find_db| args.get(find_db(args)?));
+        let destination = destination.and_then(|index| saving::existing_db(core, index));
+
+        let mut keys = Vec::new();
+        // A request with invalid arguments has no keys.
+        let _ = keys_of(command, args, KeySearch::Keys, &mut keys);
+        for key in keys.iter().filter(|key| permissions::access(key.flags).contains(Access::WRITE))
+        {
+            let key = core.keyspace.key(args.at(key.index));
+            for db in std::iter::once(db).chain(destination) {
+                let old = self.0.entry((db, key.bytes().to_vec())).or_default();
+                if old.value.is_some() {
+                    continue;
+                }
+
+                let Some(record) = core.keyspace.peek(db, &key) else {
+                    old.value = Some(OldValue::Missing);
+                    continue;
+                };
+                if record.heap_bytes() <= SMALL_BYTES_MAX {
+                    old.value = Some(OldValue::Copy(record.duplicate(key.bytes())));
+                    continue;
+                }
+
+                let parts = old.parts.get_or_insert_with(|| Box::new(OldParts::of(record)));
+                let now_ms = core.now.unix_ms() as i64;
+                if parts.save(record.value(), command.footprint, args, now_ms).is_none() {
+                    old.value = Some(OldValue::Copy(copy_large(core, db, &key)?));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Call this after a command with the footprint [`Footprint::Replied`].
+    pub fn note_replied(&mut self, db: usize, key: &[u8], reply: &Output) {
+        let Some(OldKey { value: None, parts: Some(parts) }) = self.0.get_mut(&(db, key.to_vec()))
+        else {
+            return;
+        };
+
+        let bytes = Vec::from_iter(reply.iter()).concat();
+        let mut rest = &bytes[..];
+        while let Some(end) = rest.iter().position(|&byte| byte == b'\r') {
+            let bulk_len = rest[..end].strip_prefix(b"$").and_then(parse_index);
+            rest = &rest[end + 2..];
+            if let Some(len) = bulk_len {
+                parts.elements.entry(rest[..len].to_vec()).or_insert(OldElement::Member(true));
+                rest = &rest[len + 2..];
+            }
+        }
+    }
+
+    /// Keeps the changes. Large copies are freed in the background.
+    pub fn commit(self, core: &mut Core) {
+        for old in self.0.into_values() {
+            if let Some(OldValue::Copy(record)) = old.value
+                && let Some(value) = record.into_boxed()
+            {
+                core.keyspace.discard(value);
+            }
+        }
+    }
+
+    /// Restores all keys. This changes the client's database and discards its output, so the caller
+    /// must have set both aside.
+    pub fn roll_back(self, core: &mut Core, client: &mut Client, env: &mut CallEnv<'_>) {
+        for ((db, name), old) in self.0 {
+            client.db = db;
+            let key = core.keyspace.key(&name);
+            let mut rollback = Rollback { core, client, env: env.reborrow(), key };
+            match old.value {
+                Some(OldValue::Missing) => rollback.run(b"UNLINK", &[]),
+                Some(OldValue::Copy(record)) => rollback.restore_record(record),
+                None => {}
+            }
+            if let Some(parts) = old.parts {
+                rollback.restore_parts(&parts);
+            }
+        }
+    }
+}
+
+impl OldParts {
+    fn of(record: &Record) -> OldParts {
+        let string_len =
+            if let ValueRef::String(text) = record.value() { Some(text.len()) } else { None };
+        OldParts { expire_at: record.expire_at(), string_len, ..OldParts::default() }
+    }
+
+    /// Saves the footprint of a request. Returns `None` if the whole value must be saved instead.
+    fn save(
+        &mut self,
+        value: ValueRef<'_>,
+        footprint: Footprint,
+        args: Args<'_>,
+        now_ms: i64,
+    ) -> Option<()> {
+        match (footprint, value) {
+            (Footprint::Persistence | Footprint::Replied | Footprint::Tail, _) => {}
+            (Footprint::Lifetime, _) if parse_i64(args.at(2))? > 0 => {}
+            (Footprint::Deadline { unit_ms }, _)
+                if parse_i64(args.at(2))?.saturating_mul(unit_ms.into()) > now_ms => {}
+            (Footprint::Elements, _) => {
+                for name in args.iter_from(2) {
+                    self.elements.entry(name.to_vec()).or_insert(OldElement::of(value, name)?);
+                }
+            }
+            (Footprint::Bit, ValueRef::String(text)) => {
+                self.save_bytes(text, parse_index(args.at(2))? / 8, 1)
+            }
+            (Footprint::Bytes, ValueRef::String(text)) => {
+                self.save_bytes(text, parse_index(args.at(2))?, args.at(3).len());
+            }
+            (_, ValueRef::Zset(zset)) => {
+                for (member, score) in zset.range(removed_ranks(zset, footprint, args)?) {
+                    self.elements.entry(member.to_vec()).or_insert(OldElement::Score(Some(score)));
+                }
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    fn save_bytes(&mut self, text: &[u8], offset: usize, len: usize) {
+        if let Some(rest) = text.get(offset..) {
+            self.patches.push((offset, rest[..len.min(rest.len())].to_vec()));
+        }
+    }
+}
+
+impl OldElement {
+    fn of(value: ValueRef<'_>, name: &[u8]) -> Option<OldElement> {
+        Some(match value {
+            ValueRef::Hash(hash) => {
+                OldElement::Field(hash.entry(name).map(|(value, expiry)| (value.to_vec(), expiry)))
+            }
+            ValueRef::Set(set) => OldElement::Member(set.contains(name)),
+            ValueRef::Zset(zset) => OldElement::Score(zset.score(name)),
+            _ => return None,
+        })
+    }
+}
+
+fn parse_index(text: &[u8]) -> Option<usize> {
+    usize::try_from(parse_i64(text)?).ok()
+}
+
+fn removed_ranks(zset: &Zset, footprint: Footprint, args: Args<'_>) -> Option<Range<usize>> {
+    let len = zset.len();
+    let count = || Some(args.get(2).map_or(Some(1), parse_index)?.min(len));
+    Some(match footprint {
+        Footprint::Ranks => ranks_between(parse_i64(args.at(2))?, parse_i64(args.at(3))?, len),
+        Footprint::Scores => zset.ranks_by_score(&ScoreRange::parse(args.at(2), args.at(3)).ok()?),
+        Footprint::LexRange => zset.ranks_by_member(&LexRange::parse(args.at(2), args.at(3)).ok()?),
+        Footprint::Lowest => 0..count()?,
+        Footprint::Highest => len - count()?..len,
+        _ => return None,
+    })
+}
+
+/// Copies an existing key, sharing its parts if its type allows that.
+fn copy_large(core: &mut Core, db: usize, key: &Key<'_>) -> Result<Record, Error> {
+    let room_bytes = core.room_bytes(false);
+    let record = core.keyspace.lookup_again(db, key).expect("the key exists");
+    if !matches!(record.value(), ValueRef::List(_) | ValueRef::Stream(_) | ValueRef::Extension(_)) {
+        if record.heap_bytes() > room_bytes {
+            return Err(Error::OutOfMemory);
+        }
+        return Ok(record.duplicate(key.bytes()));
+    }
+
+    let expire_at = record.expire_at();
+    let lru = record.lru();
+    let value = match record.into_boxed_mut() {
+        Some(ValueMut::List(list)) => Value::List(list.share()),
+        Some(ValueMut::Stream(stream)) => Value::Stream(Box::new(stream.share())),
+        Some(ValueMut::Extension(value)) => Value::Extension(value.share()),
+        _ => unreachable!("the other types have been copied"),
+    };
+    let mut copy = Record::new(key.bytes(), NewValue::Owned(value), expire_at);
+    copy.set_lru(lru);
+    Ok(copy)
+}
+
+/// Restores one key in the client's database.
+struct Rollback<'a> {
+    core: &'a mut Core,
+    client: &'a mut Client,
+    env: CallEnv<'a>,
+    key: Key<'a>,
+}
+
+impl Rollback<'_> {
+    /// Runs a command on the key. It skips the gates, because a rollback must not fail.
+    fn run(&mut self, name: &[u8], rest: &[&[u8]]) {
+        let words = [name, self.key.bytes()].into_iter().chain(rest.iter().copied());
+        let words = OwnedArgs::from_parts(words);
+        let mut request = Request::unresolved(words.args());
+        request.resolve_logged(self.core, self.env.table);
+
+        let entry = request.entry.expect("a built-in command");
+        execute::call_nested(self.core, self.client, &mut self.env, entry, &request);
+        self.client.reply.output.reset();
+    }
+
+    /// Does what RESTORE would do, but without its limits on the size of a value.
+    fn restore_record(&mut self, record: Record) {
+        let Rollback { core, client, key, .. } = self;
+        core.keyspace.remove(client.db, key, FreeMode::Lazily);
+        core.propagate_deletions();
+
+        if core.log.is_wanted() {
+            let mut payload = Vec::new();
+            let options = WriteOptions { compress: false };
+            dump::write(&mut payload, record.value(), options, file_dialect(&core.config));
+            let at = record.expire_at().unwrap_or(0).to_string();
+            let words =
+                [&b"RESTORE"[..], key.bytes(), at.as_bytes(), &payload, b"REPLACE", b"ABSTTL"];
+            core.log.push(client.db, words.into_iter());
+        }
+
+        core.keyspace.insert_record(client.db, key, record);
+        core.keyspace.report_change(client.db, key, (EventClass::GENERIC, "restore"), 1);
+    }
+
+    fn restore_parts(&mut self, parts: &OldParts) {
+        for (name, old) in &parts.elements {
+            self.restore_element(name, old);
+        }
+
+        if let Some(len) = parts.string_len
+            && let Some(record) = self.core.keyspace.peek(self.client.db, &self.key)
+            && let ValueRef::String(text) = record.value()
+        {
+            let mut text = text.to_vec();
+            for (offset, bytes) in parts.patches.iter().rev() {
+                text[*offset..][..bytes.len()].copy_from_slice(bytes);
+            }
+            self.run(b"SET", &[&text[..len]]);
+        }
+
+        match parts.expire_at {
+            Some(at_ms) => self.run(b"PEXPIREAT", &[at_ms.to_string().as_bytes()]),
+            None => self.run(b"PERSIST", &[]),
+        }
+    }
+
+    fn restore_element(&mut self, name: &[u8], old: &OldElement) {
+        match old {
+            OldElement::Field(None) => self.run(b"HDEL", &[name]),
+            OldElement::Field(Some((value, expiry))) => {
+                self.run(b"HSET", &[name, value]);
+                if let Some(at_ms) = expiry {
+                    self.run(b"HPEXPIREAT", &[at_ms.to_string().as_bytes(), b"FIELDS", b"1", name]);
+                }
+            }
+            OldElement::Member(false) => self.run(b"SREM", &[name]),
+            OldElement::Member(true) => self.run(b"SADD", &[name]),
+            OldElement::Score(None) => self.run(b"ZREM", &[name]),
+            OldElement::Score(Some(score)) => {
+                let mut text = Vec::new();
+                write_double(&mut text, *score);
+                self.run(b"ZADD", &[&text, name]);
+            }
+        }
+    }
+}
