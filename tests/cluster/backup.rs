@@ -26,8 +26,10 @@ const BACKUP_RIGHTS: &str =
 /// Returns all that the client has printed.
 pub fn run(mode: &str, port: u16, path: &Path, options: &str) -> Result<String, String> {
     let address = loopback(port).to_string();
-    let mut args =
-        vec!["--cluster", mode, &address, path.to_str().unwrap(), "--cluster-wait", "20"];
+    let mut args = vec!["--cluster", mode, &address, path.to_str().unwrap()];
+    if mode == "backup" && !options.contains("--cluster-wait") {
+        args.extend(["--cluster-wait", "20"]);
+    }
     args.extend(options.split_whitespace());
     match cli(0, &args) {
         (0, out, error) => Ok(error + &out),
@@ -407,4 +409,84 @@ fn users_and_directives_are_restored_only_on_request() {
     assert_eq!((state(&mut target), target.run("FCALL one 0").int()), (before, 1));
     restore("--cluster-users --cluster-directives").unwrap();
     assert_eq!(state(&mut target), state(&mut source));
+}
+
+/// A backup with a library, and with keys in the databases 0 and 1.
+fn backup_of_two_databases() -> tempfile::TempDir {
+    let source = debug_node();
+    source.connect().call(&["FUNCTION", "LOAD", LIBRARY]);
+    source.connect().expect(&[
+        ("FT.CREATE index SCHEMA title TEXT", "OK"),
+        ("RPUSH job:todo a b", "(integer) 2"),
+        ("SET job:count 2 PXAT 9999999999999", "OK"),
+        ("SET page saved", "OK"),
+        ("SELECT 1", "OK"),
+        ("SET other 1", "OK"),
+    ]);
+
+    let folder = tempdir().unwrap();
+    run("backup", source.address().port(), folder.path(), "").unwrap();
+    folder
+}
+
+#[test]
+fn a_restore_maps_databases_selects_keys_and_merges() {
+    let folder = backup_of_two_databases();
+    let cluster = start_shards(2, &[]);
+    let mut client = Client::connect(standalone(&cluster));
+    let restore = |options: &str| {
+        let options = format!("--cluster-db-map 0:1,1:0 {options}");
+        run("restore", standalone(&cluster).port(), folder.path(), &options).unwrap()
+    };
+
+    restore("");
+    client.expect(&[("KEYS *", r#"["other"]"#), ("SELECT 1", "OK"), ("DBSIZE", "(integer) 3")]);
+    assert_eq!(client.run("FT._LIST").texts(), ["index"]);
+
+    client.call(&["FUNCTION", "LOAD", "REPLACE", &LIBRARY.replace("return 1", "return 2")]);
+    client.expect(&[
+        ("LPOP job:todo", "\"a\""),
+        ("DEL job:count", "(integer) 1"),
+        ("MSET page new own 1", "OK"),
+    ]);
+    let report = restore("--cluster-merge keep");
+    assert!(report.contains("keys: 1,") && report.contains("kept: 3"), "{report}");
+    client.expect(&[
+        ("LLEN job:todo", "(integer) 1"),
+        ("PEXPIRETIME job:count", "(integer) 9999999999999"),
+    ]);
+
+    assert!(restore("--cluster-merge replace --cluster-pattern job:*").contains("keys: 2,"));
+    client.expect(&[
+        ("LRANGE job:todo 0 -1", r#"["a", "b"]"#),
+        ("MGET page own", r#"["new", "1"]"#),
+        ("FCALL one 0", "(integer) 2"),
+    ]);
+}
+
+#[test]
+fn options_without_an_effect_are_refused() {
+    let folder = backup_of_two_databases();
+    let target = debug_node();
+    let port = target.address().port();
+    for (mode, options, words) in [
+        ("restore", "-n 1", "--cluster-db-map"),
+        ("restore", "-p 1", "does not apply"),
+        ("restore", "--cluster-keep 1", "does not apply"),
+        ("restore", "--insecure", "needs --tls"),
+        ("restore", "--cluster-merge keep --cluster-merge replace", "twice"),
+        ("restore", "--cluster-db-map 0", "Invalid database mapping"),
+        ("restore", "--cluster-db-map 5:6", "has only"),
+        ("restore", "--cluster-db-map 0:1", "Two databases"),
+        ("restore", "--cluster-db-map 1:16", "out of range"),
+        ("restore", "--cluster-db-map 1:none --cluster-pattern other", "no key"),
+        ("backup", "-n 0", "all databases"),
+        ("backup", "--cluster-pattern a", "does not apply"),
+    ] {
+        assert_fails(run(mode, port, folder.path(), options), words);
+    }
+
+    let file = folder.path().join("shard-0.rdb");
+    assert_fails(run("restore", port, &file, "--cluster-users"), "no users");
+    target.connect().expect(&[("DBSIZE", "(integer) 0")]);
 }

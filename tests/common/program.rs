@@ -74,7 +74,11 @@ fn answers(program: &Process) -> bool {
 /// Runs our `redis-cli`. Returns the exit code, standard output and standard error.
 pub fn cli(port: u16, args: &[&str]) -> (i32, String, String) {
     let mut command = Command::new(binary());
-    command.arg0("redis-cli").args(["-p", &port.to_string()]).args(args).env_clear();
+    // With --cluster, the address is among the arguments.
+    if !args.contains(&"--cluster") {
+        command.args(["-p", &port.to_string()]);
+    }
+    command.arg0("redis-cli").args(args).env_clear();
     let out = command.stdin(Stdio::null()).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (out.status.code().unwrap(), text(out.stdout), text(out.stderr))

@@ -47,8 +47,11 @@ standard input, one on each line.
     --cluster-keep COUNT     add a backup to DIR, and keep only the newest ones
     --cluster-wait SECONDS   how long to keep retrying (default: 600)
   --cluster restore HOST:PORT DIR | FILE ...
-                       restore a backup, or RDB files, to an empty standalone-port
-                       or server:
+                       restore a backup, or RDB files, to a standalone-port or server:
+    --cluster-db-map FROM:TO[,...]   renumber databases (FROM:none leaves one out)
+    --cluster-pattern PATTERN        restore only the keys that match (repeatable)
+    --cluster-merge keep|replace     allow a target with keys, and keep or replace
+                                     those that the backup has too
     --cluster-users, --cluster-directives   also restore these cluster-wide settings
 
 This is the client in redis-rust. For the rest of --cluster, for --scan, --pipe
@@ -104,9 +107,11 @@ impl CliRequest {
     pub(super) fn parse(name: &str, mut args: &[Vec<u8>]) -> Result<CliRequest, String> {
         let mut options = CliOptions::new(if name.contains("valkey") { "Valkey" } else { "Redis" });
         let mut job = None;
+        let mut given = Vec::new();
         while let Some((option, rest)) = args.split_first()
             && option.starts_with(b"-")
         {
+            given.push(String::from_utf8_lossy(option).into_owned());
             args = match (&*String::from_utf8_lossy(option), rest) {
                 ("--help", _) | ("-h", []) => {
                     return Ok(CliRequest::Print(format!("Usage: {name} {USAGE}")));
@@ -126,6 +131,7 @@ impl CliRequest {
             };
         }
 
+        options.check_effective(job.as_ref(), &given)?;
         if options.probes {
             return match args {
                 [] => Ok(CliRequest::Probe(Box::new(options))),
@@ -143,6 +149,9 @@ impl CliRequest {
         options.password = options.password.or_else(|| inherited().map(OsStringExt::into_vec));
         match (job, args) {
             (None, _) => Ok(CliRequest::Send(Box::new(options), args.to_vec())),
+            (Some(_), _) if options.user.is_some() && options.password.is_none() => {
+                Err("Option --user needs a password.".to_owned())
+            }
             (Some(job), []) => Ok(CliRequest::Backup(Box::new(options), job)),
             (Some(_), _) => Err("Option --cluster takes no command.".to_owned()),
         }
@@ -195,6 +204,47 @@ impl CliOptions {
         };
         self.set_uri(&format!("redis://{}", String::from_utf8_lossy(&words[1])))?;
         Ok(job)
+    }
+
+    /// Refuses the `given` options that a backup or a restore would ignore, since it would then
+    /// use other data or another server than the user expects.
+    fn check_effective(&self, job: Option<&BackupJob>, given: &[String]) -> Result<(), String> {
+        let Some(job) = job else {
+            let stray = given.iter().find(|option| option.starts_with("--cluster-"));
+            return stray.map_or(Ok(()), |option| Err(format!("Option {option} needs --cluster.")));
+        };
+
+        if self.db != "0" || given.iter().any(|option| option == "-n") {
+            return Err("Option --cluster takes no database number. A backup has all databases, \
+                        and a restore chooses them with --cluster-db-map."
+                .to_owned());
+        }
+
+        for (index, option) in given.iter().enumerate() {
+            let has_effect = match option.as_str() {
+                "--cluster" | "-a" | "--pass" | "--user" | "--no-auth-warning" | "-t" | "-e" => {
+                    true
+                }
+                "--tls" | "--cacert" | "--cacertdir" | "--cert" | "--key" | "--sni"
+                | "--insecure" => {
+                    if !self.uses_tls {
+                        return Err(format!("Option {option} needs --tls."));
+                    }
+                    true
+                }
+                "--cluster-keep" | "--cluster-wait" => matches!(job, BackupJob::Save(_)),
+                other => other.starts_with("--cluster-") && matches!(job, BackupJob::Restore(_)),
+            };
+            if !has_effect {
+                return Err(format!("Option {option} does not apply to --cluster {}.", job.name()));
+            }
+
+            let accumulates = matches!(option.as_str(), "--cluster-db-map" | "--cluster-pattern");
+            if !accumulates && given[..index].contains(option) {
+                return Err(format!("Option {option} is given twice."));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the options for an internal connection to another node, such as for a backup.
@@ -254,6 +304,9 @@ impl CliOptions {
             "-i" => self.interval = seconds(text, "interval")?,
             "--cluster-keep" => self.backup.keep = Some(number(text, "number of backups")?),
             "--cluster-wait" => self.backup.wait = Some(seconds(text, "time to wait")?),
+            "--cluster-db-map" => self.backup.selection.add_mappings(text)?,
+            "--cluster-pattern" => self.backup.selection.patterns.push(value.to_vec()),
+            "--cluster-merge" => self.backup.merge = Some(text.parse()?),
             "--cacert" => self.tls.files.ca_file = path(),
             "--cacertdir" => self.tls.files.ca_directory = path(),
             "--cert" => self.tls.files.client.certificate = path(),

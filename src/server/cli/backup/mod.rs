@@ -11,6 +11,7 @@
 //! | `save.rs` | finds the primaries, downloads their snapshots, and retries on failure |
 //! | `point_in_time.rs` | starts all snapshots within one write pause |
 //! | `restore.rs` | validates the files and the target, and sends the keys as commands |
+//! | `selection.rs` | which keys a restore writes, and into which databases |
 //! | `snapshot.rs` | reads a snapshot file, skipping keys of slots that the shard did not serve |
 //! | `manifest.rs`, `directory.rs` | the files of one backup, and a series of backups |
 //! | `connection.rs` | sends commands and classifies their errors |
@@ -21,6 +22,7 @@ pub mod manifest;
 mod point_in_time;
 mod restore;
 mod save;
+mod selection;
 mod snapshot;
 
 use std::fmt::Display;
@@ -28,6 +30,7 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use self::selection::{MergePolicy, Selection};
 use super::options::CliOptions;
 
 pub(super) enum BackupJob {
@@ -43,6 +46,9 @@ pub(super) struct BackupSettings {
     pub(super) wait: Option<Duration>,
     pub(super) restores_users: bool,
     pub(super) restores_directives: bool,
+    pub(super) selection: Selection,
+    /// `None` if the target must be empty.
+    pub(super) merge: Option<MergePolicy>,
 }
 
 /// A failure, with a message for the user.
@@ -74,11 +80,19 @@ fn at<E: Display>(path: &Path) -> impl Fn(E) -> BackupError {
 }
 
 impl BackupJob {
+    pub(super) fn name(&self) -> &'static str {
+        match self {
+            BackupJob::Save(_) => "backup",
+            BackupJob::Restore(_) => "restore",
+        }
+    }
+
     /// Returns a report, or why the job has failed.
     pub(super) fn run(&self, options: &CliOptions) -> std::result::Result<String, String> {
-        let (name, ended) = match self {
-            BackupJob::Save(directory) => ("backup", save::run(options, directory)),
-            BackupJob::Restore(paths) => ("restore", restore::run(options, paths)),
+        let name = self.name();
+        let ended = match self {
+            BackupJob::Save(directory) => save::run(options, directory),
+            BackupJob::Restore(paths) => restore::run(options, paths),
         };
         ended.map_err(|error| format!("The {name} has failed: {}", error.message()))
     }

@@ -4,23 +4,27 @@
 //! `Backup::write` then reads the files again, and sends the libraries, the indexes and the keys.
 //! Finally it compares the target's key count with a `Tally` of the keys that were sent, and
 //! restores the cluster-wide directives and users if asked to.
+//!
+//! A *merge* writes into a target that has keys, and perhaps clients. It sends each key as a single
+//! RESTORE, so that nobody sees half a value, and a failure leaves either the old or the new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use base::io::clock;
-use base::resp::OwnedArgs;
+use base::resp::{OwnedArgs, write_command};
 use base::slots::SlotSet;
 use storage::keyspace::Sharding;
 use storage::log::write_select;
-use storage::rdb::{RdbOutput, commands};
+use storage::rdb::{RdbDialect, RdbOutput, WriteOptions, commands, dump};
 use storage::value::ValueRef;
 use storage::value::record::{Record, RecordView};
 
 use super::connection::NodeConnection;
 use super::manifest::{SharedItem, SharedItemKind};
+use super::selection::{MergePolicy, Selection};
 use super::snapshot::{self, SnapshotContent};
-use super::{BackupError, Result, at, directory};
+use super::{BackupError, BackupSettings, Result, at, directory};
 use crate::cli::options::CliOptions;
 
 /// The client reads the replies when it has queued this many bytes.
@@ -31,7 +35,11 @@ const CLOCK_SKEW_MS: u64 = 60_000;
 pub(super) fn run(options: &CliOptions, paths: &[PathBuf]) -> Result<String> {
     let (backup, mut target) =
         check(options, paths).map_err(|error| error.with("Nothing was written."))?;
-    let advice = "The target may contain part of the backup. Run FLUSHALL, and restore again.";
+    let advice = if options.backup.merge.is_some() {
+        "The target may contain part of the backup. Each key is either unchanged or complete."
+    } else {
+        "The target may contain part of the backup. Run FLUSHALL, and restore again."
+    };
     backup.write(&mut target, options).map_err(|error| error.with(advice))
 }
 
@@ -39,22 +47,30 @@ pub(super) fn run(options: &CliOptions, paths: &[PathBuf]) -> Result<String> {
 fn check(options: &CliOptions, paths: &[PathBuf]) -> Result<(Backup, NodeConnection)> {
     // Reading the backup may take minutes, so check the target both before and after.
     open_target(options)?;
-    let backup = Backup::read(paths)?;
+    let mut backup = Backup::read(paths, &options.backup)?;
     let mut target = open_target(options)?;
 
     for db in &backup.databases {
         let selected = target.ask(&format!("SELECT {db}"));
-        selected.map_err(|error| error.with(&format!("The backup has keys in database {db}.")))?;
+        selected.map_err(|error| error.with(&format!("The restore needs database {db}.")))?;
         for (_, list_command) in backup.index_lists.iter().filter(|(list_db, _)| list_db == db) {
-            if !target.ask(list_command)?.items().is_empty() {
+            if target.ask(list_command)?.items().is_empty() {
+                continue;
+            }
+            if backup.merge.is_none() {
                 return Err(target.fatal(format_args!("The target has indexes in database {db}")));
             }
+
+            backup.definitions.retain(|(index_db, ..), _| index_db != db);
+            backup.omissions.insert(format!(
+                "The indexes for database {db} were left out, because it has its own."
+            ));
         }
     }
     Ok((backup, target))
 }
 
-/// Connects to the target, which must be empty and must accept keys of any slot.
+/// Connects to the target, which must accept keys of any slot. Except in a merge, it must be empty.
 fn open_target(options: &CliOptions) -> Result<NodeConnection> {
     let mut target = NodeConnection::first(options)?;
     if target.is_cluster()? {
@@ -65,13 +81,21 @@ fn open_target(options: &CliOptions) -> Result<NodeConnection> {
     // DBSIZE fails while the node is still loading, whereas INFO would answer.
     target.ask("DBSIZE")?;
     match target.ask("INFO keyspace")?.text().lines().find(|line| line.starts_with("db")) {
-        Some(line) => Err(target.fatal(format_args!("The target is not empty: {line}"))),
-        None => Ok(target),
+        Some(line) if options.backup.merge.is_none() => {
+            let error = target.fatal(format_args!("The target is not empty: {line}"));
+            Err(error
+                .with("To add to its keys, use --cluster-merge keep or --cluster-merge replace."))
+        }
+        _ => Ok(target),
     }
 }
 
-/// A backup whose files have been read completely without an error.
+/// A backup whose files have been read completely without an error. Its database numbers are those
+/// of the target.
+#[derive(Default)]
 struct Backup {
+    selection: Selection,
+    merge: Option<MergePolicy>,
     /// The snapshot files.
     paths: Vec<PathBuf>,
     /// The cluster-wide users, directives and libraries from the manifest.
@@ -79,54 +103,82 @@ struct Backup {
     /// The source code of the function libraries in the snapshots, without duplicates.
     libraries: Vec<Vec<u8>>,
     /// The commands that create each index definition, by its database, rank and name.
-    definitions: BTreeMap<(usize, u8, Vec<u8>), Vec<OwnedArgs>>,
+    definitions: BTreeMap<(u64, u8, Vec<u8>), Vec<OwnedArgs>>,
     /// The databases with definitions, each with the command that lists the target's indexes.
     index_lists: BTreeSet<(u64, &'static str)>,
-    /// The names of indexes that Redis or Valkey has saved, which cannot be restored.
-    lost_indexes: BTreeSet<String>,
+    /// The lines of the report about what is not restored.
+    omissions: BTreeSet<String>,
     /// The databases that have keys or indexes.
     databases: BTreeSet<u64>,
 }
 
 impl Backup {
-    fn read(paths: &[PathBuf]) -> Result<Backup> {
+    fn read(paths: &[PathBuf], settings: &BackupSettings) -> Result<Backup> {
         let (paths, items) = match paths {
             [directory] if directory.is_dir() => directory::verify(directory)?,
+            _ if settings.restores_users || settings.restores_directives => {
+                let why = "RDB files have no users or directives. Name the directory of a backup";
+                return Err(BackupError::Fatal(why.to_owned()));
+            }
             files => (files.to_vec(), Vec::new()),
         };
 
-        let mut libraries = Vec::new();
-        let mut databases = BTreeSet::new();
+        let selection = &settings.selection;
+        let mut backup = Backup {
+            selection: selection.clone(),
+            merge: settings.merge,
+            items,
+            ..Backup::default()
+        };
+        let mut present = BTreeSet::new();
+        let mut selected = BTreeSet::new();
         let mut occupied = SlotSet::default();
-        let mut definitions = BTreeMap::new();
-        let mut index_lists = BTreeSet::new();
-        let mut lost_indexes = BTreeSet::new();
         for path in &paths {
             let earlier = occupied.clone();
             snapshot::read(path, &mut |content| {
                 match content {
+                    SnapshotContent::Library(_) | SnapshotContent::Definition(..)
+                        if !selection.patterns.is_empty() =>
+                    {
+                        let line = "Libraries and indexes were left out because of the pattern.";
+                        backup.omissions.insert(line.to_owned());
+                    }
                     SnapshotContent::Library(code)
-                        if libraries.iter().any(|known| known == code) => {}
-                    SnapshotContent::Library(code) => libraries.push(code.to_vec()),
-                    SnapshotContent::ForeignIndexes(names) => lost_indexes.extend(names),
+                        if backup.libraries.iter().any(|known| known == code) => {}
+                    SnapshotContent::Library(code) => backup.libraries.push(code.to_vec()),
+                    SnapshotContent::ForeignIndexes(names) => {
+                        backup.omissions.extend(names.iter().map(|name| {
+                            format!(
+                                "The index {name} of another server was left out. See FT.CREATE."
+                            )
+                        }));
+                    }
                     SnapshotContent::Definition(saved, list_command) => {
-                        databases.insert(saved.db as u64);
-                        index_lists.insert((saved.db as u64, list_command));
-                        definitions.insert((saved.db, saved.rank, saved.name), saved.commands);
+                        present.insert(saved.db as u64);
+                        if let Some(db) = selection.target_of(saved.db as u64) {
+                            selected.insert(saved.db as u64);
+                            backup.index_lists.insert((db, list_command));
+                            backup.definitions.insert((db, saved.rank, saved.name), saved.commands);
+                        }
                     }
                     // Restoring two copies of a key would merge their elements.
                     SnapshotContent::Key { slot, .. } if earlier.contains(slot) => {
                         return Err(at(path)(format!("Two files have keys of slot {}", slot.0)));
                     }
-                    SnapshotContent::Key { db, slot, .. } => {
-                        databases.insert(db);
+                    SnapshotContent::Key { db, slot, entry } => {
+                        present.insert(db);
                         occupied.insert(slot);
+                        if selection.target_of_key(db, entry.key).is_some() {
+                            selected.insert(db);
+                        }
                     }
                 }
                 Ok(())
             })?;
         }
-        Ok(Backup { paths, items, libraries, definitions, index_lists, lost_indexes, databases })
+
+        let databases = selection.targets(&present, &selected).map_err(BackupError::Fatal)?;
+        Ok(Backup { paths, databases, ..backup })
     }
 
     /// Yields the name and value of each cluster-wide item of this kind.
@@ -139,23 +191,21 @@ impl Backup {
 
     /// Writes the whole backup to the target, and returns the report for the user.
     fn write(&self, target: &mut NodeConnection, options: &CliOptions) -> Result<String> {
-        // If the shards had different versions of a library, the cluster-wide one wins.
-        let shared = self.items_of(SharedItemKind::Library).filter_map(|(_, code)| code);
-        for code in self.libraries.iter().map(Vec::as_slice).chain(shared) {
-            target.call(&[b"FUNCTION", b"LOAD", b"REPLACE", code])?;
-        }
-
+        let libraries =
+            if self.selection.patterns.is_empty() { self.write_libraries(target)? } else { 0 };
         self.write_definitions(target)?;
         let tally = self.write_keys(target)?;
         self.check_count(target, &tally)?;
 
         let keys = tally.outliving(0);
         let expired = tally.expired;
-        let libraries = self.libraries.len();
         let mut report =
             format!("Restored (keys: {keys}, already expired: {expired}, libraries: {libraries}).");
-        for name in &self.lost_indexes {
-            report += &format!("\nThe index {name} of another server was left out. See FT.CREATE.");
+        if self.merge == Some(MergePolicy::Keep) {
+            report += &format!("\nExisting keys that were kept: {}.", tally.kept);
+        }
+        for line in &self.omissions {
+            report += &format!("\n{line}");
         }
 
         if options.backup.restores_directives {
@@ -171,6 +221,29 @@ impl Backup {
         Ok(report)
     }
 
+    /// Loads the function libraries, and returns their number. If the shards had different versions
+    /// of a library, the cluster-wide one wins.
+    fn write_libraries(&self, target: &mut NodeConnection) -> Result<usize> {
+        let shared = self.items_of(SharedItemKind::Library).filter_map(|(_, code)| code);
+        let saved = self.libraries.iter().map(Vec::as_slice);
+        if self.merge != Some(MergePolicy::Keep) {
+            for code in saved.chain(shared) {
+                target.call(&[b"FUNCTION", b"LOAD", b"REPLACE", code])?;
+            }
+            return Ok(self.libraries.len());
+        }
+
+        let mut loaded = 0;
+        for code in shared.chain(saved) {
+            match target.call(&[b"FUNCTION", b"LOAD", code]) {
+                Ok(_) => loaded += 1,
+                Err(error) if error.message().ends_with("' already exists") => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(loaded)
+    }
+
     /// Creates the search indexes. They must exist before the keys are written, because an index
     /// may have SKIPINITIALSCAN.
     fn write_definitions(&self, target: &mut NodeConnection) -> Result<()> {
@@ -183,39 +256,65 @@ impl Backup {
         Ok(())
     }
 
-    /// Sends all keys that have not expired, as pipelined commands.
-    fn write_keys(&self, target: &mut NodeConnection) -> Result<Tally> {
-        let mut pipeline = Pipeline { target, batch: Vec::new(), commands: 0, failure: None };
-        let mut tally = Tally { started_ms: clock::unix_ms(), expired: 0, by_lifetime: [0; 65] };
+    /// Reads the files, and lets `send` add commands for each selected key to a pipeline.
+    fn send_for_keys(
+        &self,
+        target: &mut NodeConnection,
+        mut send: impl FnMut(&mut Pipeline<'_>, RecordView<'_>),
+    ) -> Result<ReplyCounts> {
+        let counts = ReplyCounts::default();
+        let mut pipeline =
+            Pipeline { target, batch: Vec::new(), commands: 0, counts, failure: None };
         let mut selected = None;
 
         for path in &self.paths {
             snapshot::read(path, &mut |content| {
                 let SnapshotContent::Key { db, entry, .. } = content else { return Ok(()) };
-                let record = Record::new(entry.key, entry.value, None);
-                let view = RecordView { expire_at: entry.expire_at, ..record.view() };
-                if tally.admit(view) {
-                    if selected.replace(db) != Some(db) {
-                        write_select(pipeline.bytes(), db as usize, Sharding::default());
-                        pipeline.end_element();
-                    }
-                    commands::write_record(&mut pipeline, view);
+                let Some(db) = self.selection.target_of_key(db, entry.key) else { return Ok(()) };
+                if selected.replace(db) != Some(db) {
+                    write_select(pipeline.bytes(), db as usize, Sharding::default());
+                    pipeline.end_element();
                 }
+
+                let record = Record::new(entry.key, entry.value, None);
+                send(&mut pipeline, RecordView { expire_at: entry.expire_at, ..record.view() });
                 pipeline.failure.take().map_or(Ok(()), Err)
             })?;
         }
 
         pipeline.flush();
-        pipeline.failure.map_or(Ok(tally), Err)
+        pipeline.failure.map_or(Ok(pipeline.counts), Err)
+    }
+
+    /// Sends the selected keys that have not expired.
+    fn write_keys(&self, target: &mut NodeConnection) -> Result<Tally> {
+        let mut tally =
+            Tally { started_ms: clock::unix_ms(), expired: 0, kept: 0, by_lifetime: [0; 65] };
+        let counts = self.send_for_keys(target, |pipeline, record| {
+            if tally.admit(record) {
+                match self.merge {
+                    Some(policy) => pipeline.restore(record, policy),
+                    None => commands::write_record(pipeline, record),
+                }
+            }
+        })?;
+        Ok(Tally { kept: counts.busy_keys, ..tally })
     }
 
     /// Verifies the number of keys, because a target can evict keys or lose them in a failover
     /// without replying with an error.
     fn check_count(&self, target: &mut NodeConnection, tally: &Tally) -> Result<()> {
         let mut found = 0u64;
-        for db in &self.databases {
-            target.ask(&format!("SELECT {db}"))?;
-            found = found.saturating_add(target.ask("DBSIZE")?.text().parse().unwrap_or(0));
+        if self.merge.is_some() {
+            let counts = self.send_for_keys(target, |pipeline, record| {
+                pipeline.command(&[b"EXISTS", record.key])
+            })?;
+            found = counts.ones;
+        } else {
+            for db in &self.databases {
+                target.ask(&format!("SELECT {db}"))?;
+                found = found.saturating_add(target.ask("DBSIZE")?.text().parse().unwrap_or(0));
+            }
         }
 
         let elapsed_ms = clock::unix_ms().saturating_sub(tally.started_ms);
@@ -264,6 +363,8 @@ struct Tally {
     started_ms: u64,
     /// The number of keys that were skipped because they had already expired.
     expired: u64,
+    /// The number of keys in `by_lifetime` for which the target has kept its own value and expiry.
+    kept: u64,
     /// The index is the number of bits in the lifetime, in milliseconds from `started_ms`.
     by_lifetime: [u64; 65],
 }
@@ -288,7 +389,7 @@ impl Tally {
 
     /// Returns a lower bound on the number of keys that still exist after `elapsed_ms`.
     fn outliving(&self, elapsed_ms: u64) -> u64 {
-        self.by_lifetime[bits(elapsed_ms) + 1..].iter().sum()
+        self.by_lifetime[bits(elapsed_ms) + 1..].iter().sum::<u64>().saturating_sub(self.kept)
     }
 }
 
@@ -297,22 +398,58 @@ fn bits(number: u64) -> usize {
     (u64::BITS - number.leading_zeros()) as usize
 }
 
+/// How often a pipeline has received certain replies.
+#[derive(Default)]
+struct ReplyCounts {
+    /// The integer 1.
+    ones: u64,
+    /// The error with which RESTORE refuses to replace a key.
+    busy_keys: u64,
+}
+
 /// Sends commands in batches, even within one large value. Each [`RdbOutput`] element is a command.
 struct Pipeline<'a> {
     target: &'a mut NodeConnection,
     batch: Vec<u8>,
     /// The number of commands in `batch`.
     commands: usize,
+    counts: ReplyCounts,
     /// No batch is sent after a failure.
     failure: Option<BackupError>,
 }
 
 impl Pipeline<'_> {
+    fn command(&mut self, words: &[&[u8]]) {
+        write_command(&mut self.batch, words.iter().copied());
+        self.end_element();
+    }
+
+    fn restore(&mut self, record: RecordView<'_>, policy: MergePolicy) {
+        let mut payload = Vec::new();
+        dump::write(&mut payload, record.value, WriteOptions { compress: true }, RdbDialect::Redis);
+
+        let at = record.expire_at.unwrap_or(0).to_string();
+        let mut words = vec![&b"RESTORE"[..], record.key, at.as_bytes(), &payload, b"ABSTTL"];
+        if policy == MergePolicy::Replace {
+            words.push(b"REPLACE");
+        }
+        self.command(&words);
+    }
+
+    fn receive(&mut self) -> Result<()> {
+        match self.target.receive() {
+            Ok(reply) => self.counts.ones += u64::from(reply.text() == "1"),
+            Err(error) if error.message().contains(": BUSYKEY ") => self.counts.busy_keys += 1,
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
     /// Sends the batch, and reads its replies up to the first error.
     fn flush(&mut self) {
         if self.failure.is_none() {
             self.target.link.outgoing.output().append(&mut self.batch);
-            self.failure = (0..self.commands).find_map(|_| self.target.receive().err());
+            self.failure = (0..self.commands).find_map(|_| self.receive().err());
         }
         self.batch.clear();
         self.commands = 0;
