@@ -6,6 +6,7 @@ mod idle;
 mod migration;
 mod restart;
 mod search;
+mod transactions;
 mod writes;
 
 use bench::Measures;
@@ -17,6 +18,7 @@ fn main() -> std::process::ExitCode {
         writes::SUBCOMMAND,
         migration::SUBCOMMAND,
         forwarding::SUBCOMMAND,
+        transactions::SUBCOMMAND,
         search::SUBCOMMAND,
     ];
     bench::main("cluster", Measures::Servers, &subcommands)

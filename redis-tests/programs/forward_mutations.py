@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Disables each of the five rules of src/node/proxy in turn. Some simulator seed must fail for each.
+"""Disables each rule of src/node/proxy in turn. Some simulator seed must fail for each.
 
     forward_mutations.py [NAME...]
 """
@@ -14,9 +14,9 @@ SEEDS = range(40)
 
 # A name, a scenario, a file, an expression, and its replacement.
 MUTATIONS = [
-    ("1-repeats-writes", "broken_links", "proxy/batch.rs",
-     "unanswered.any(|sub| !sub.is_repeatable)", "false"),
-    ("2-trusts-error-texts", "pipelines_keep", "proxy/batch.rs", "Refusal::parse(&reply)",
+    ("1-repeats-writes", "broken_links", "proxy/batch/receive.rs",
+     "unanswered.any(|sub| !sub.traits.is_repeatable)", "false"),
+    ("2-trusts-error-texts", "pipelines_keep", "proxy/batch/receive.rs", "Refusal::parse(&reply)",
      'Refusal::parse(&reply).or(reply.starts_with(b"-MOVED").then_some(Refusal::Behind))'),
     ("3-runs-the-rest", "pipelines_keep", "dispatch/proxy/upstream.rs",
      "link.verdict = «BatchVerdict::Refused»", "BatchVerdict::Runs"),
@@ -26,6 +26,23 @@ MUTATIONS = [
      "&& !matches!(decide(core, client, table, request), Ok(Step::RunHere))"),
     ("5-ignores-the-bus", "a_read_outlasts", "proxy/traffic.rs",
      "self.links.lost_nodes(env)", "Vec::new()"),
+    ("5-keeps-dead-links", "dropped_links", "proxy/links.rs", "if «was_connecting» &&", "false"),
+    ("5-always-waits", "requests_for_a_lost", "proxy/batch/receive.rs",
+     "outages.is_lasting(slot, env.cluster, env.now_ms)", "false"),
+    ("5-retries-for-nobody", "a_request_is_not", "proxy/mod.rs",
+     "session.is_abandoned = «true»", "false"),
+    ("polls-have-no-deadline", "a_silent_node", "proxy/failures.rs",
+     "deadline_ms <= env.now_ms", "false"),
+    ("feeds-are-not-merged", "listeners_miss", "proxy/feeds/order.rs",
+     "if «self.is_awaited(position)»", "false"),
+    ("publishers-run-concurrently", "listeners_miss", "proxy/batch/send.rs",
+     "earlier_publishers.add(node)", "true"),
+    ("gaps-close-nobody", "listeners_miss", "clients/feeds.rs",
+     "self.close_standalone_subscribers(reason)", "()"),
+    ("invalidations-are-not-repeated", "listeners_miss", "proxy/traffic.rs",
+     "!early.is_empty()", "false"),
+    ("caches-ignore-slot-moves", "listeners_miss", "core/clients.rs",
+     "self.clients.tracking().lags_behind(cluster)", "false"),
 ]
 
 

@@ -62,6 +62,8 @@ pub fn client_kill(ctx: &mut Context<'_>) -> Result<(), Error> {
     for &id in &killed {
         if id == ctx.client.id {
             ctx.client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
+        } else if ctx.client.link.as_ref().is_some_and(|link| link.client == Some(id)) {
+            proxy::close_after_batch(ctx.core, id);
         } else {
             ctx.core.tasks.push(Task::Close(id));
         }
@@ -324,7 +326,6 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
         .summary("Chooses whether the keys of the next command are tracked.")
         .syntax("<YES | NO>:mode")
         .since("6.0.0", Group::Connection)
-        .policy(Policy::Refused)
         .complexity("O(1)")
         .flags(&[NOSCRIPT, LOADING, STALE, ALLOW_BUSY])
         .categories(&[CONNECTION]),
@@ -398,6 +399,7 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
              not-capa] | [NOT-IP not-ip]>:new-format...>:filter",
         )
         .since("2.4.0", Group::Connection)
+        .policy(Policy::Everywhere(NodeSet::All, Merge::Killed))
         .complexity("O(N) for N clients")
         .flags(&[ADMIN, NOSCRIPT, LOADING, STALE])
         .categories(&[CONNECTION]),
@@ -415,6 +417,7 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
              not-ip]",
         )
         .since("2.4.0", Group::Connection)
+        .policy(Policy::Everywhere(NodeSet::Running, Merge::Text))
         .complexity("O(N) for N clients")
         .flags(&[ADMIN, NOSCRIPT, LOADING, STALE])
         .categories(&[CONNECTION])
@@ -438,7 +441,7 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
         .summary("Delays the commands of all clients for a given time.")
         .syntax("timeout:integer [WRITE | ALL]:mode@6.2.0")
         .since("3.0.0", Group::Connection)
-        .policy(Policy::AllPrimaries(Merge::AllSucceeded))
+        .policy(Policy::Everywhere(NodeSet::Primaries, Merge::AllSucceeded))
         .complexity("O(1)")
         .flags(&[ADMIN, NOSCRIPT, LOADING, STALE])
         .categories(&[CONNECTION]),
@@ -472,7 +475,6 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
              [NOLOOP]",
         )
         .since("6.0.0", Group::Connection)
-        .policy(Policy::Refused)
         .complexity("O(1), with BCAST O(N) for N prefixes")
         .flags(&[NOSCRIPT, LOADING, STALE])
         .categories(&[CONNECTION]),
@@ -493,7 +495,7 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
         .audited(Audit::ALL)
         .summary("Ends a pause that CLIENT PAUSE started.")
         .since("6.2.0", Group::Connection)
-        .policy(Policy::AllPrimaries(Merge::AllSucceeded))
+        .policy(Policy::Everywhere(NodeSet::Running, Merge::AllSucceeded))
         .complexity("O(N) for N delayed clients")
         .flags(&[ADMIN, NOSCRIPT, LOADING, STALE])
         .categories(&[CONNECTION]),

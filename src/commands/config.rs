@@ -257,6 +257,7 @@ const CONFIG_SUBCOMMANDS: &[Command] = &[
         .audited(Audit::ALL)
         .summary("Sets the counters of INFO to zero.")
         .since("2.0.0", Group::Server)
+        .policy(Policy::Everywhere(NodeSet::Running, Merge::AllSucceeded))
         .complexity("O(1)")
         .flags(&[ADMIN, NOSCRIPT, LOADING, STALE])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
@@ -264,6 +265,7 @@ const CONFIG_SUBCOMMANDS: &[Command] = &[
         .audited(Audit::ALL)
         .summary("Writes the current directives to the configuration file.")
         .since("2.8.0", Group::Server)
+        .policy(Policy::Everywhere(NodeSet::All, Merge::AllSucceeded))
         .complexity("O(1)")
         .flags(&[ADMIN, NOSCRIPT, LOADING, STALE])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),

@@ -190,6 +190,7 @@ const MEMORY_SUBCOMMANDS: &[Command] = &[
     Command::new("memory|purge", 2, memory_purge)
         .summary("Asks the allocator to release unused memory.")
         .since("4.0.0", Group::Server)
+        .policy(Policy::Everywhere(NodeSet::Running, Merge::AllSucceeded))
         .complexity("Depends on the allocator")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .flags(&[LOADING]),

@@ -104,17 +104,20 @@ pub const COMMANDS: &[Command] = &[
     Command::new("bgrewriteaof", 1, bgrewriteaof)
         .summary("Rewrites the append-only file in the background.")
         .since("1.0.0", Group::Server)
+        .policy(Policy::Everywhere(NodeSet::WithData, Merge::AllSucceeded))
         .complexity("O(1)")
         .flags(&[ADMIN, NOSCRIPT, NO_ASYNC_LOADING]),
     Command::new("bgsave", -1, bgsave)
         .summary("Saves all keys to disk in the background.")
         .syntax("[SCHEDULE@3.2.2 | CANCEL@8.1.0]:operation")
         .since("1.0.0", Group::Server)
+        .policy(Policy::Everywhere(NodeSet::WithData, Merge::AllSucceeded))
         .complexity("O(1)")
         .flags(&[ADMIN, NOSCRIPT, NO_ASYNC_LOADING]),
     Command::new("lastsave", 1, lastsave)
         .summary("Returns the Unix time of the last successful save.")
         .since("1.0.0", Group::Server)
+        .policy(Policy::Everywhere(NodeSet::Running, Merge::Min))
         .complexity("O(1)")
         .flags(&[LOADING, STALE, FAST])
         .categories(&[Categories::ADMIN, DANGEROUS])
@@ -122,6 +125,7 @@ pub const COMMANDS: &[Command] = &[
     Command::new("save", 1, save)
         .summary("Saves all keys to disk. All clients wait until the save ends.")
         .since("1.0.0", Group::Server)
+        .policy(Policy::Everywhere(NodeSet::WithData, Merge::AllSucceeded))
         .complexity("O(N) for N keys of all databases")
         .flags(&[ADMIN, NOSCRIPT, NO_ASYNC_LOADING, NO_MULTI]),
 ];

@@ -3,7 +3,7 @@
 
 use base::resp::{Error, command_bytes};
 use base::slots::Slot;
-use node::clients::pubsub::SubscriptionKind;
+use node::clients::pubsub::{Publication, SubscriptionKind};
 use node::dispatch::Context;
 use node::dispatch::declare::*;
 use node::observe::slot_stats::SlotCost;
@@ -103,12 +103,17 @@ pub fn spublish(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// Publishes a message. Replies with the number of receivers on this node. As in Redis, receivers
-/// on other nodes are not counted.
+/// on other nodes are not counted, except that proxy mode counts those on all standalone ports.
 fn publish_to(ctx: &mut Context<'_>, sharded: bool) -> Result<(), Error> {
     let channel = ctx.args.at(1);
     let message = ctx.args.at(2);
+    let publication = Publication { sharded, channel, message };
     let receivers = ctx.core.with_clients(|clients, env| {
-        clients.publish(env, Some(ctx.client), sharded, channel, message)
+        // The primary has sent a replicated message on its own feeds.
+        if !ctx.client.must_obey() {
+            clients.feed_message(env, publication, ctx.client.waits_for_turn);
+        }
+        clients.publish(env, Some(ctx.client), publication)
     });
 
     if sharded && ctx.core.config.counts_slots() {
@@ -127,7 +132,12 @@ fn publish_to(ctx: &mut Context<'_>, sharded: bool) -> Result<(), Error> {
         ctx.propagate_to_replicas(0);
     }
 
-    ctx.client.reply.int(receivers as i64);
+    let standalone_receivers = if ctx.client.is_proxy_client() {
+        ctx.core.clients.feeds.receivers(sharded, channel)
+    } else {
+        ctx.core.clients.interests.receivers(sharded, channel)
+    };
+    ctx.client.reply.int((receivers as i64).saturating_add_unsigned(standalone_receivers));
     Ok(())
 }
 
@@ -149,7 +159,7 @@ fn list_channels(ctx: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), Er
     let reply = &mut ctx.client.reply;
     let list = reply.array_deferred();
     let mut count = 0;
-    for name in ctx.core.clients.pubsub().names(kind, ctx.args.get(2)) {
+    for name in ctx.core.clients.topics(kind, ctx.args.get(2)) {
         reply.bulk(name);
         count += 1;
     }
@@ -172,13 +182,21 @@ fn count_subscribers(ctx: &mut Context<'_>, kind: SubscriptionKind) -> Result<()
     reply.array((ctx.args.len() - 2) * 2);
     for name in ctx.args.iter_from(2) {
         reply.bulk(name);
-        reply.int(ctx.core.clients.pubsub().receivers(kind, name) as i64);
+        reply.int(ctx.core.clients.topic_subscribers(kind, name) as i64);
     }
     Ok(())
 }
 
 pub fn pubsub_numpat(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.client.reply.int(ctx.core.clients.pubsub().len(SubscriptionKind::Pattern) as i64);
+    let clients = &ctx.core.clients;
+    let count = if ctx.client.is_proxy_client() {
+        let mut patterns = clients.feeds.patterns();
+        patterns.extend(clients.topics(SubscriptionKind::Pattern, None));
+        patterns.len()
+    } else {
+        clients.topic_count(SubscriptionKind::Pattern)
+    };
+    ctx.client.reply.int(count as i64);
     Ok(())
 }
 
@@ -230,12 +248,14 @@ const PUBSUB_SUBCOMMANDS: &[Command] = &[
         .summary("Lists the shard channels that have subscribers.")
         .syntax("[pattern]")
         .since("7.0.0", Group::PubSub)
+        .policy(Policy::AllNodes(Merge::Union))
         .complexity("O(N) for N shard channels with subscribers")
         .flags(&[PUBSUB, LOADING, STALE]),
     Command::new("pubsub|shardnumsub", -2, pubsub_shardnumsub)
         .summary("Counts the subscribers of shard channels.")
         .syntax("[shardchannel...]")
         .since("7.0.0", Group::PubSub)
+        .policy(Policy::AllNodes(Merge::Sum))
         .complexity("O(N) for N given shard channels")
         .flags(&[PUBSUB, LOADING, STALE]),
 ];
@@ -271,7 +291,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Sends a message to a shard channel.")
         .syntax("shardchannel message")
         .since("7.0.0", Group::PubSub)
-        .policy(Policy::Refused)
+        .policy(Policy::Publish)
         .complexity("O(N) for N subscribers of the shard channel")
         .flags(&[PUBSUB, LOADING, STALE, FAST, MAY_REPLICATE])
         .channels(Channels::Publish)
@@ -280,7 +300,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Subscribes to shard channels.")
         .syntax("shardchannel...")
         .since("7.0.0", Group::PubSub)
-        .policy(Policy::Refused)
+        .policy(Policy::ProxyNode)
         .complexity("O(N) for N given shard channels")
         .flags(&[PUBSUB, NOSCRIPT, LOADING, STALE, SUBSCRIBER])
         .channels(Channels::Subscribe)
@@ -296,7 +316,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Unsubscribes from shard channels.")
         .syntax("[shardchannel...]")
         .since("7.0.0", Group::PubSub)
-        .policy(Policy::Refused)
+        .policy(Policy::ProxyNode)
         .complexity("O(N) for N removed subscriptions")
         .flags(&[PUBSUB, NOSCRIPT, LOADING, STALE, SUBSCRIBER])
         .channels(Channels::Unsubscribe)

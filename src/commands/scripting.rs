@@ -259,7 +259,7 @@ const SCRIPT: &[Command] = &[
         .summary("Deletes all cached scripts.")
         .syntax("[ASYNC | SYNC]:flush-type@6.2.0")
         .since("2.6.0", Group::Scripting)
-        .policy(Policy::AllNodes(Merge::AllSucceeded))
+        .policy(Policy::Everywhere(NodeSet::Running, Merge::AllSucceeded))
         .complexity("O(N) for N cached scripts")
         .flags(&[NOSCRIPT])
         .categories(&[SCRIPTING])

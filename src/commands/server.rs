@@ -104,15 +104,10 @@ pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
         ctx.core.memory.update_peak(ctx.core.now.unix_s());
     }
 
-    // In proxy mode the cluster acts as one server, so the keyspace section needs the other nodes.
     if ctx.client.is(ClientFlags::STANDALONE)
         && ctx.is_alone()
-        && sections.contains(Sections::KEYSPACE)
+        && proxy::forward_info(ctx, sections)
     {
-        proxy::forward_info(
-            ctx,
-            info::text(ctx.core, sections - Sections::KEYSPACE, Some(ctx.client)),
-        );
         return Ok(());
     }
 
@@ -270,6 +265,7 @@ pub const COMMANDS: &[Command] = &[
              [FAILOVER]@9.0.0 [ABORT]@7.0.0",
         )
         .since("1.0.0", Group::Server)
+        .policy(Policy::Refused)
         .complexity("O(N) with a save, N keys of all databases. O(1) without a save")
         .flags(&[ADMIN, NOSCRIPT, LOADING, STALE, NO_MULTI, ALLOW_BUSY]),
     Command::new("swapdb", 3, swapdb)

@@ -21,8 +21,18 @@ struct Options<'a> {
     noloop: bool,
 }
 
+/// Behind a load balancer, the target of REDIRECT may exist, but on another node.
+fn unknown_redirect(client: &Client) -> Error {
+    let advice = if client.is_proxy_client() {
+        " on this node. Connect both clients to the same node, or use RESP3 without REDIRECT"
+    } else {
+        ""
+    };
+    Error::err(format_args!("The client ID you want redirect to does not exist{advice}"))
+}
+
 impl<'a> Options<'a> {
-    fn parse(mut args: Cursor<'a>, is_connected: impl Fn(ClientId) -> bool) -> Result<Self, Error> {
+    fn parse(mut args: Cursor<'a>, ctx: &Context<'_>) -> Result<Self, Error> {
         let mut options = Options::default();
         while args.remaining() > 0 {
             match () {
@@ -33,10 +43,8 @@ impl<'a> Options<'a> {
                         ));
                     }
                     let id = ClientId(args.required_i64()? as u64);
-                    if !is_connected(id) {
-                        return Err(Error::err(
-                            "The client ID you want redirect to does not exist",
-                        ));
+                    if ctx.core.clients.token_of(id).is_none() {
+                        return Err(unknown_redirect(ctx.client));
                     }
                     options.redirect = Some(id);
                 }
@@ -146,8 +154,7 @@ fn overlapping(prefix: &[u8], which: &str, other: &[u8]) -> Error {
 /// CLIENT TRACKING ON | OFF [REDIRECT client-id] [PREFIX prefix [PREFIX prefix …]] [BCAST] [OPTIN]
 /// [OPTOUT] [NOLOOP]
 pub fn client_tracking(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let clients = &ctx.core.clients;
-    let options = Options::parse(ctx.cursor(3), |id| clients.token_of(id).is_some())?;
+    let options = Options::parse(ctx.cursor(3), ctx)?;
     let status = ctx.args.at(2);
     if status.eq_ignore_ascii_case(b"on") {
         let settings = ClientTracking {
@@ -155,6 +162,7 @@ pub fn client_tracking(ctx: &mut Context<'_>) -> Result<(), Error> {
             redirect: options.redirect,
             redirect_broken: false,
             noloop: options.noloop,
+            early: None,
         };
         ctx.core.clients.enable_tracking(ctx.client, &mut ctx.core.keyspace, settings);
     } else if status.eq_ignore_ascii_case(b"off") {

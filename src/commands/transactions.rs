@@ -82,6 +82,7 @@ pub const COMMANDS: &[Command] = &[
     Command::new("multi", 1, multi)
         .summary("Starts a transaction.")
         .since("1.2.0", Group::Transactions)
+        .policy(Policy::Multi)
         .complexity("O(1)")
         .flags(&[NOSCRIPT, LOADING, STALE, FAST, ALLOW_BUSY, RUNS_IN_MULTI])
         .categories(&[TRANSACTION]),

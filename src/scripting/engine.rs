@@ -54,8 +54,17 @@ pub struct Script {
     /// The flags in the script's header.
     pub flags: ScriptFlags,
     pub text: Box<[u8]>,
+    /// See [`mentions_publish`].
+    pub mentions_publish: bool,
     /// The value of `Engine::uses` at the last use of the script.
     last_use: Cell<u64>,
+}
+
+/// Whether Lua source contains the name of PUBLISH or SPUBLISH. Proxy mode keeps such scripts in
+/// order with the other messages of their client, and runs the rest on all shards concurrently.
+pub fn mentions_publish(text: &[u8]) -> bool {
+    const NAME: &[u8] = b"publish";
+    text.windows(NAME.len()).any(|window| window.eq_ignore_ascii_case(NAME))
 }
 
 /// Maps the SHA-1 of a script to its index in `Engine::scripts`.
@@ -259,7 +268,13 @@ impl Engine {
         let index = self.scripts.vacant_key();
         self.interpreter.compile(&text[code_at..], SCRIPT_NAME, index).map_err(failed)?;
 
-        self.scripts.insert(Script { name, flags, text: text.into(), last_use: Cell::new(0) });
+        self.scripts.insert(Script {
+            name,
+            flags,
+            text: text.into(),
+            mentions_publish: mentions_publish(text),
+            last_use: Cell::new(0),
+        });
         self.scripts_bytes += text.len() + name.len();
         self.by_sha.get_or_insert_with(&name, || ScriptIndexEntry { name, index });
         Ok(index)

@@ -41,7 +41,7 @@ mod structs;
 mod tests;
 mod to_reply;
 
-pub use engine::{Engine, EngineKind, RedisVersion, Script};
+pub use engine::{Engine, EngineKind, RedisVersion, Script, mentions_publish};
 pub use header::ScriptFlags;
 pub use host::{Host, Refusal, Tick};
 pub use raise::NO_MEMORY;

@@ -64,6 +64,7 @@ impl Drop for Callback {
 pub struct Library {
     /// The whole text, with the header.
     pub text: Vec<u8>,
+    mentions_publish: bool,
     pub functions: BTreeMap<Vec<u8>, Function>,
 }
 
@@ -210,7 +211,11 @@ impl Libraries {
             return Err("No functions registered".into());
         }
 
-        let library = Library { text: text.to_vec(), functions };
+        let library = Library {
+            text: text.to_vec(),
+            mentions_publish: crate::mentions_publish(text),
+            functions,
+        };
         let old = set.unlink(&name);
         if let Some(duplicate) = set.find_duplicate(&library) {
             let message = format!("Function {} already exists", lossy_string(duplicate));
@@ -335,6 +340,12 @@ impl Libraries {
     pub fn function(&self, name: &[u8]) -> Option<(&[u8], &Function)> {
         let (owner, name) = self.set.owners.get(&name.to_ascii_lowercase())?;
         Some((name, self.set.libraries.get(owner)?.functions.get(name)?))
+    }
+
+    /// Returns [`crate::mentions_publish`] for the library of a function, if the function exists.
+    pub fn mentions_publish(&self, function: &[u8]) -> Option<bool> {
+        let (owner, _) = self.set.owners.get(&function.to_ascii_lowercase())?;
+        Some(self.set.libraries.get(owner)?.mentions_publish)
     }
 
     /// Calls a function, and writes its result to `reply`.

@@ -50,7 +50,7 @@ fn a_cluster_looks_like_one_server() {
             ("RENAME a b", "(error) CROSSSLOT"),
             ("EVAL \"return redis.call('dbsize')\" 0", "(error) ERR 'dbsize' would see only one"),
             ("CLUSTER SLOTS", "(error) ERR This instance has cluster support disabled"),
-            ("CLIENT TRACKING ON", "(error) ERR 'client|tracking' is not available"),
+            ("REPLICAOF NO ONE", "(error) ERR 'replicaof' is not available"),
         ],
     );
     let fields = ["redis_mode", "cluster_enabled", "db0"].map(|name| field(&mut client, name));
@@ -344,4 +344,154 @@ fn a_flush_that_one_shard_refuses_runs_once_on_the_others() {
     assert!(plain(&entry).run("FLUSHALL").error().starts_with("ERR Only some shards"));
     let calls = entry.connect().info("commandstats", "cmdstat_flushall").unwrap();
     assert!(calls.starts_with("calls=1,"), "{calls}");
+}
+
+#[test]
+fn pipelined_transactions_keep_their_errors_apart() {
+    let [entry, owner] = pair(&[]);
+    owner.connect().run("ACL SETUSER app on nopass ~* +@all -del -multi");
+    entry.connect().run("ACL SETUSER app on nopass ~* +@all");
+
+    let mut dialogue = vec![("AUTH app x", "OK"), ("SET a 0", "OK")];
+    for (queued, end) in [
+        (("GET a", "QUEUED"), ("EXEC", r#"[(integer) 1, "1"]"#)),
+        (("DEL a", "QUEUED"), ("EXEC", "(error) EXECABORT Transaction discarded because of: NO")),
+        (("LPOP a", "QUEUED"), ("EXEC", "[(integer) 2, (error) WRONGTYPE")),
+        (("GET", "(error) ERR wrong number"), ("EXEC", "(error) EXECABORT")),
+        (("MULTI", "(error) ERR MULTI calls can not"), ("EXEC", "[(integer) 3]")),
+        (("GET a", "QUEUED"), ("DISCARD", "OK")),
+        (("SPUBLISH b 1", "(error) NOPERM"), ("EXEC", "(error) EXECABORT")),
+        (("GET b", "QUEUED"), ("EXEC", "(error) CROSSSLOT")),
+    ] {
+        dialogue.extend([("GET d", "(nil)"), ("MULTI", "OK"), ("INCR a", "QUEUED"), queued, end]);
+    }
+    dialogue.push(("GET a", "\"3\""));
+    pipeline(&mut plain(&entry), &dialogue);
+}
+
+#[test]
+fn messages_reach_and_count_the_subscribers_of_all_nodes() {
+    let [entry, owner] = pair(&[]);
+    let mut subscribers = [plain(&entry), plain(&owner)];
+    for subscriber in &mut subscribers {
+        subscriber.run("PSUBSCRIBE n*");
+        subscriber.run("SSUBSCRIBE a b");
+        subscriber.read();
+    }
+    let mut cluster_client = owner.connect();
+    cluster_client.run("SSUBSCRIBE a");
+
+    pipeline(
+        &mut plain(&owner),
+        &[
+            ("PUBLISH news 1", "(integer) 2"),
+            ("SPUBLISH a 2", "(integer) 2"),
+            ("EVAL \"return redis.call('spublish', 'b', 3)\" 1 a", "(integer) 2"),
+            ("PUBSUB SHARDNUMSUB a", r#"["a", (integer) 3]"#),
+            ("PUBSUB NUMPAT", "(integer) 1"),
+        ],
+    );
+    owner.connect().expect(&[("PUBLISH news 4", "(integer) 1")]);
+    assert_eq!(cluster_client.read().texts(), ["smessage", "a", "2"]);
+    for subscriber in &mut subscribers {
+        for expected in ["1", "2", "3", "4"] {
+            assert_eq!(subscriber.read().texts().last().unwrap(), expected);
+        }
+    }
+
+    subscribers[1].run("PUNSUBSCRIBE");
+    plain(&entry).expect(&[("PUBLISH news 5", "(integer) 1")]);
+    owner.connect().run("CLIENT KILL NAME forwarding-link");
+    assert!(subscribers[1].is_closed());
+}
+
+#[test]
+fn a_cache_is_told_of_changes_on_any_node() {
+    let [entry, owner] = pair(&[]);
+    let mut writer = plain(&owner);
+    let invalidated = |client: &mut Client| loop {
+        // A flush is allowed at any time.
+        let keys = client.read().items().last().unwrap().to_string();
+        if keys != "(nil)" {
+            return keys;
+        }
+    };
+
+    // In each mode, only the key with the suffix 2 is reported.
+    for tag in ["{a}", "{b}"] {
+        for (mode, requests) in [
+            ("", &["GET #2"][..]),
+            ("", &["EVAL \"return redis.call('get', KEYS[2])\" 2 #1 #2"]),
+            ("NOLOOP", &["MGET #1 #2", "SET #1 own"]),
+            ("OPTIN", &["CLIENT CACHING YES", "GET #2", "GET #1"]),
+            ("OPTOUT", &["CLIENT CACHING NO", "GET #1", "MULTI", "GET #2", "EXEC"]),
+            ("BCAST PREFIX #2", &[]),
+        ] {
+            let mut receiver = plain(&entry);
+            let id = receiver.run("CLIENT ID").int();
+            receiver.run("SUBSCRIBE __redis__:invalidate");
+            let mut reader = plain(&entry);
+            let tracking = format!("CLIENT TRACKING ON REDIRECT {id} {mode}").replace('#', tag);
+            reader.expect(&[(tracking.trim_end(), "OK")]);
+
+            let requests: Vec<_> = requests.iter().map(|line| line.replace('#', tag)).collect();
+            pipeline(&mut reader, &requests.iter().map(|line| (&line[..], "")).collect::<Vec<_>>());
+            writer.run(&format!("MSET {tag}1 new {tag}2 new"));
+            assert_eq!(invalidated(&mut receiver), format!("[\"{tag}2\"]"), "{mode} {requests:?}");
+        }
+    }
+
+    // The invalidation by a client's own write precedes the reply to its next request.
+    let mut reader = plain(&entry).resp3();
+    reader.expect(&[("CLIENT TRACKING ON", "OK"), ("GET a", "(nil)"), ("SET a 1", "OK")]);
+    assert!(reader.ask("PING").contains("invalidate"));
+}
+
+#[test]
+fn clients_are_listed_unblocked_and_killed_on_all_nodes() {
+    let [entry, owner] = pair(&[]);
+    let mut admin = plain(&entry);
+    let mut workers = [plain(&entry), plain(&owner)];
+    for worker in &mut workers {
+        worker.run("CLIENT SETNAME worker");
+        let unblock = format!("CLIENT UNBLOCK {}", worker.run("CLIENT ID").int());
+        for request in ["BLPOP a 0", "BLPOP b 0"] {
+            worker.send_line(request);
+            wait_until("the end of the wait", || admin.run(&unblock).int() == 1);
+            assert_eq!(worker.read().to_string(), "(nil array)");
+        }
+    }
+
+    let list = admin.ask("CLIENT LIST");
+    assert!(
+        list.matches("name=worker").count() == 2 && !list.contains("forwarding-link"),
+        "{list}"
+    );
+    let mut other = plain(&owner);
+    let by_id = format!("CLIENT KILL ID {}", other.run("CLIENT ID").int());
+    admin.expect(&[
+        (&by_id, "(integer) 1"),
+        ("CLIENT KILL 10.0.0.1:5", "(error) ERR No such client"),
+        ("CLIENT SETNAME worker", "OK"),
+        ("CLIENT KILL NAME worker", "(integer) 2"),
+        ("CLIENT KILL NAME worker SKIPME no", "(integer) 1"),
+    ]);
+    assert!(other.is_closed() && admin.is_closed() && workers.iter_mut().all(Client::is_closed));
+}
+
+#[test]
+fn a_save_succeeds_only_if_it_does_on_all_nodes() {
+    let [entry, mut owner] = pair(&[]);
+    let mut admin = plain(&entry);
+    admin.expect(&[("SET a 1", "OK")]);
+    assert_eq!(field(&mut admin, "rdb_changes_since_last_save"), "1");
+    admin.expect(&[("SAVE", "OK")]);
+    assert!([&entry, &owner].iter().all(|member| member.directory().join("dump.rdb").exists()));
+
+    owner.stop();
+    let partial = "(error) ERR Only 1 of 2 nodes";
+    pipeline(
+        &mut admin,
+        &[("SAVE", partial), ("CLIENT KILL NAME x", partial), ("SHUTDOWN", "(error)")],
+    );
 }

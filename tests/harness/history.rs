@@ -31,6 +31,8 @@ pub enum Anomaly {
     Phantom,
     /// Two writes of one pipeline to one key have changed places.
     Reordered,
+    /// A connected subscriber has missed a message, or a client-side cache an invalidation.
+    MissedNotification,
     /// A replica or the files of a node differ from the primary, after the faults have ended.
     CopiesDiffer,
     /// A shard takes no writes or has no replicas in sync, long after the faults have ended.

@@ -76,6 +76,14 @@ impl Outgoing {
         self.connecting().is_some_and(Connecting::is_resolving)
     }
 
+    /// Returns the connection once it is established.
+    pub fn established(&self) -> Option<&Established> {
+        match &self.state {
+            State::Connecting(_) => None,
+            State::Open(established) => Some(established),
+        }
+    }
+
     /// Queues a request.
     pub fn request(&mut self, args: &[&[u8]]) {
         write_command(self.output(), args.iter().copied());

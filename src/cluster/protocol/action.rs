@@ -153,6 +153,8 @@ pub enum ClusterAction {
         sharded: bool,
         channel: Box<[u8]>,
         message: Box<[u8]>,
+        /// Whether the sender runs Redis or Valkey.
+        is_foreign: bool,
     },
 }
 

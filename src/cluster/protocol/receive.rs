@@ -230,7 +230,13 @@ impl Arrival<'_> {
             PacketBody::Publish { sharded, channel, message } => {
                 let channel = channel.into();
                 let message = message.into();
-                cluster.out.actions.push(ClusterAction::Deliver { sharded, channel, message });
+                let is_foreign = cluster.nodes()[sender].ignores_messages();
+                cluster.out.actions.push(ClusterAction::Deliver {
+                    sharded,
+                    channel,
+                    message,
+                    is_foreign,
+                });
             }
             PacketBody::AuthRequest => {
                 cluster.with_role(|role, cx| role.note_rival_election(header, env.now_ms, cx));

@@ -303,9 +303,12 @@ impl Cluster {
     /// Sends a message to all nodes, or only to the nodes of this shard if it is `sharded` (Redis:
     /// clusterPropagatePublish). The message is encoded once for all receivers.
     pub fn publish(&mut self, sharded: bool, channel: &[u8], message: &[u8]) {
-        let shard = self.me().shard;
+        // In proxy mode, a shard channel's messages can also be published outside of its shard.
+        let owner = self.slots().owner(base::slots::Slot::of_key(channel)).unwrap_or(self.myself());
+        let shards = [self.me().shard, self.nodes()[owner].shard];
+
         let body = PacketBody::Publish { sharded, channel, message };
-        let links = self.peers.links_to(|node| !sharded || node.shard == shard);
+        let links = self.peers.links_to(|node| !sharded || shards.contains(&node.shard));
         if !links.is_empty() {
             self.peers.send_now(links, &self.header(), &body);
         }

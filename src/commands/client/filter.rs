@@ -124,11 +124,19 @@ impl<'a> ClientFilter<'a> {
             None => core.clients.in_order(Some(caller)).collect(),
         };
 
+        // In proxy mode, the cluster acts as one server, which has no connections between nodes.
+        let caller_id = caller.link.as_ref().and_then(|link| link.client).unwrap_or(caller.id);
+        if caller.is_proxy_client() {
+            let replication = ClientFlags::PRIMARY | ClientFlags::REPLICA;
+            let migration = ClientFlags::IMPORTER | ClientFlags::EXPORTER;
+            clients.retain(|client| !client.is(ClientFlags::FORWARDED | replication | migration));
+        }
+
         clients.retain(|client| {
             let passes =
                 |(name, test): &(Name, Test<'_>)| test.holds(core, client) != name.is_negated;
             let is_skipped =
-                (self.skips_caller && client.id == caller.id) || self.excluded.contains(&client.id);
+                (self.skips_caller && client.id == caller_id) || self.excluded.contains(&client.id);
             !is_skipped && self.tests.iter().all(passes)
         });
         clients

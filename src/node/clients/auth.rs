@@ -165,8 +165,8 @@ impl Clients {
             if client.is(ClientFlags::FORWARDED) {
                 return client.renew_link(acl, env.config);
             }
-            let is_sentinel = client.is(ClientFlags::SENTINEL);
-            let pubsub = if is_sentinel { &self.sentinel_pubsub } else { &self.pubsub };
+            let pubsub =
+                client.by_port(&self.pubsub, &self.sentinel_pubsub, &self.standalone_pubsub);
             client.refresh_permissions(acl)
                 && (!narrowed.contains(&client.user)
                     || (client.may_keep_subscriptions(acl, pubsub)

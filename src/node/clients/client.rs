@@ -22,7 +22,8 @@ use crate::acl::UserId;
 /// The memory of one watched key in bytes, without the key's name.
 const WATCHED_KEY_BYTES: usize = 64;
 
-/// The ID of a client. It is never reused while the process runs. The first client has ID 1.
+/// The ID of a client. It is never reused while the process runs. The first client has ID 1,
+/// unless the node has a standalone port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ClientId(pub u64);
 
@@ -310,6 +311,8 @@ pub struct Client {
     pub link: Option<Box<ProxyLink>>,
     /// On the standalone port and on a link: the slot of the watched keys.
     pub watched_slot: Option<Slot>,
+    /// Whether the output is held back until all nodes know what the client listens to.
+    pub awaits_feeds: bool,
     /// The memory of forwarded requests, and of their replies that are not in the output yet.
     pub forwarded_bytes: usize,
     pub query: QueryBufferStats,
@@ -358,6 +361,17 @@ impl Client {
     #[inline]
     pub fn is_proxy_client(&self) -> bool {
         self.is(ClientFlags::STANDALONE | ClientFlags::FORWARDED)
+    }
+
+    /// Returns the argument that belongs to the client's port.
+    pub(super) fn by_port<T>(&self, regular: T, sentinel: T, standalone: T) -> T {
+        if self.is(ClientFlags::SENTINEL) {
+            sentinel
+        } else if self.is(ClientFlags::STANDALONE) {
+            standalone
+        } else {
+            regular
+        }
     }
 
     /// Creates a client that is not authenticated.

@@ -12,6 +12,7 @@ use base::limits::{
 use base::resp::Overflow;
 
 use super::client::{Blocked, ClientFlags};
+use super::link::BatchVerdict;
 use super::{Client, Clients, ClientsEnv, CloseReason};
 use crate::config::{Config, OutputClass, OutputLimit};
 
@@ -63,12 +64,15 @@ impl Client {
     /// Whether the output exceeds the limit of the client's class. As in Redis, the reply buffer
     /// does not count.
     pub(super) fn exceeds_class_limit(&mut self, env: &ClientsEnv<'_>) -> bool {
-        // A link from a proxy node carries the replies of many clients, and that node enforces the
-        // limit on each of them.
-        if self.is(ClientFlags::FORWARDED) && !self.reply.is_subscriber {
-            return false;
-        }
-        let limit = env.config.client_output_buffer_limit[self.output_class()];
+        let class = match &self.link {
+            // A feed serves all subscribers of a node, so one subscriber's limit would be too low.
+            Some(link) if matches!(link.verdict, BatchVerdict::Feed) => OutputClass::Replica,
+            // Any other link carries the replies of many clients, and the proxy node enforces the
+            // limit on each of them.
+            Some(_) => return false,
+            None => self.output_class(),
+        };
+        let limit = env.config.client_output_buffer_limit[class];
         let unsent = self.reply.output.sealed_bytes() + self.pushes.len();
         self.exceeds(limit, unsent as u64, env.now.seconds())
     }

@@ -5,8 +5,8 @@
 
 use base::resp::Error;
 
-use super::Client;
 use super::client::ClientFlags;
+use super::{Client, ClientId};
 use crate::acl::{Acl, UserId};
 use crate::config::Config;
 
@@ -17,6 +17,8 @@ pub struct ProxyLink {
     node_user: UserId,
     /// The address of the client whose requests are running.
     address: String,
+    /// That client's ID, if its requests depend on it.
+    pub client: Option<ClientId>,
     pub verdict: BatchVerdict,
     /// The digest of the slots that the proxy node expects this node to serve.
     pub slots: Option<i64>,
@@ -34,6 +36,8 @@ pub enum BatchVerdict {
     Refused,
     /// They fail with this error.
     Denied(Error),
+    /// The link has become a feed ([`super::feeds`]), whose requests are not commands.
+    Feed,
 }
 
 impl Client {
@@ -59,6 +63,7 @@ impl Client {
             Box::new(ProxyLink {
                 node_user,
                 address: String::new(),
+                client: None,
                 verdict: BatchVerdict::Runs,
                 slots: None,
                 has_scripts: false,

@@ -15,6 +15,7 @@
 //! | `limits` | `client-output-buffer-limit`, `maxmemory-clients`, `timeout`, buffer sizes |
 //! | `auth` | a client's user, and what happens when users change |
 //! | `link` | a connection from a proxy node, which acts on behalf of that node's clients |
+//! | `feeds`, `interests` | messages and invalidations for the standalone ports of all nodes |
 //! | `preauth` | the memory budget for unauthenticated connections |
 //! | `pause` | CLIENT PAUSE, and pauses for a failover or a shutdown |
 //! | `pubsub`, `tracking` | subscriptions and messages; client-side caching |
@@ -24,7 +25,9 @@
 mod auth;
 pub mod client;
 mod describe;
+pub mod feeds;
 pub mod held_messages;
+pub mod interests;
 pub mod limits;
 pub mod link;
 pub mod pause;
@@ -39,15 +42,18 @@ use std::sync::Arc;
 use base::io::clock::Now;
 use base::limits::{REPLY_CHUNK_BYTES, WAITING_PUSHES_BYTES_MAX};
 use base::resp::ReplyLimits;
+use base::rng::Rng;
 use slab::Slab;
 use storage::keyspace::Keyspace;
 use storage::keyspace::waiting::WaiterId;
 
 use self::client::{Blocked, ClientFlags, Deadline, Transaction};
 pub use self::client::{Client, ClientId};
+use self::feeds::OutgoingFeeds;
+use self::interests::Interests;
 use self::pause::Pause;
 use self::preauth::PreAuthBudget;
-use self::pubsub::Pubsub;
+use self::pubsub::{Pubsub, SubscriptionKind};
 use self::tracking::Tracking;
 use crate::acl::Acl;
 use crate::config::Config;
@@ -56,6 +62,9 @@ use crate::config::Config;
 const VISITED_PER_RUN_MIN: usize = 5;
 /// Up to this number of clients, [`Clients::memory`] measures all of them.
 const MEASURED_MAX: usize = 32;
+/// On a node with a standalone port, the client IDs start at a random number in this range. It is so
+/// wide that the IDs of two processes practically never meet, and JavaScript can still count in it.
+const CLUSTER_WIDE_IDS: std::ops::Range<u64> = 1 << 44..1 << 49;
 
 /// The parts of the node that operations on clients need to read.
 #[derive(Clone, Copy)]
@@ -76,6 +85,8 @@ pub enum CloseReason {
     Evicted,
     /// The client's user was deleted or has lost permissions.
     PermissionsRevoked,
+    /// The client is a subscriber on the standalone port, and may have missed messages.
+    MissedMessages,
 }
 
 /// A list of clients whose output is flushed at the end of the event-loop iteration.
@@ -111,13 +122,16 @@ pub struct Clients {
     /// The clients that must be closed, until [`Clients::take_closed`] is called.
     closed: Vec<(ClientId, CloseReason)>,
     monitors: Vec<ClientId>,
-    /// The tokens of the links from proxy nodes that get all keyspace events.
-    feeds: Vec<u32>,
+    pub feeds: OutgoingFeeds,
+    /// What the clients of this node's standalone port listen to.
+    pub interests: Interests,
     /// The deadlines of waiting commands.
     deadlines: BTreeSet<(u64, ClientId)>,
     pubsub: Pubsub,
     /// The subscriptions on `sentinel-port`. No message passes between the two.
     sentinel_pubsub: Pubsub,
+    /// The subscriptions on `standalone-port`, which get their messages from feeds.
+    standalone_pubsub: Pubsub,
     tracking: Tracking,
     pause: Pause,
     preauth: PreAuthBudget,
@@ -136,6 +150,21 @@ pub struct Clients {
 
 /// The table of clients.
 impl Clients {
+    pub fn new(rng: &mut Rng) -> Clients {
+        let mut clients = Clients::default();
+        clients.feeds.position.run = rng.next_u64().max(1);
+        clients
+    }
+
+    /// Makes the IDs of all later clients unique in the cluster, so that CLIENT KILL and client-side
+    /// caching can name a client on any node.
+    pub fn use_cluster_wide_ids(&mut self, rng: &mut Rng) {
+        if self.last_id < CLUSTER_WIDE_IDS.start {
+            let width = CLUSTER_WIDE_IDS.end - CLUSTER_WIDE_IDS.start;
+            self.last_id = CLUSTER_WIDE_IDS.start + rng.below(width);
+        }
+    }
+
     /// Adds a new client and returns its token.
     pub fn add(&mut self, now_ms: u64) -> usize {
         self.last_id += 1;
@@ -172,7 +201,7 @@ impl Clients {
             client.flags -= ClientFlags::MONITOR;
             self.monitors.retain(|id| *id != client.id);
         }
-        self.feeds.retain(|&token| token as usize != client.token);
+        self.end_feed(client);
         self.unsubscribe_all(client);
         self.disable_tracking(client, keyspace);
     }
@@ -273,7 +302,9 @@ impl Clients {
 
     /// Number of clients with a subscription, on all ports.
     pub fn subscribers(&self) -> usize {
-        self.pubsub.subscribers() + self.sentinel_pubsub.subscribers()
+        self.pubsub.subscribers()
+            + self.sentinel_pubsub.subscribers()
+            + self.standalone_pubsub.subscribers()
     }
 
     /// Returns the clients that must be closed.
@@ -301,6 +332,32 @@ impl Clients {
 
     pub fn pubsub(&self) -> &Pubsub {
         &self.pubsub
+    }
+
+    /// Iterates over the channels or patterns with subscribers on the regular or standalone port.
+    /// If `pattern` is given, the name must match it.
+    pub fn topics<'a>(
+        &'a self,
+        kind: SubscriptionKind,
+        pattern: Option<&'a [u8]>,
+    ) -> impl Iterator<Item = &'a [u8]> {
+        let standalone = self.standalone_pubsub.names(kind, pattern);
+        let only_standalone = standalone.filter(move |name| self.pubsub.receivers(kind, name) == 0);
+        self.pubsub.names(kind, pattern).chain(only_standalone)
+    }
+
+    /// The number of [`Clients::topics`]. It takes constant time unless both ports have many.
+    pub fn topic_count(&self, kind: SubscriptionKind) -> usize {
+        let mut ports = [&self.pubsub, &self.standalone_pubsub];
+        ports.sort_by_key(|pubsub| pubsub.len(kind));
+        let [fewer, more] = ports;
+        more.len(kind)
+            + fewer.names(kind, None).filter(|name| more.receivers(kind, name) == 0).count()
+    }
+
+    /// The number of subscribers to a channel on the regular and the standalone port.
+    pub fn topic_subscribers(&self, kind: SubscriptionKind, name: &[u8]) -> usize {
+        self.pubsub.receivers(kind, name) + self.standalone_pubsub.receivers(kind, name)
     }
 
     #[inline]
@@ -381,18 +438,6 @@ impl Clients {
         if self.write_lists[list as usize].is_empty() {
             self.write_lists[list as usize] = emptied;
         }
-    }
-
-    /// Starts sending all keyspace events to a proxy link, which gets a subscriber's output limits.
-    pub fn start_feed(&mut self, client: &mut Client) {
-        if !self.feeds.contains(&(client.token as u32)) {
-            self.feeds.push(client.token as u32);
-        }
-        client.reply.is_subscriber = true;
-    }
-
-    pub fn has_feeds(&self) -> bool {
-        !self.feeds.is_empty()
     }
 
     pub fn start_monitor(&mut self, client: &mut Client) {

@@ -4,7 +4,6 @@
 //! meanwhile, so it must be passed separately. [`Clients`] only reports which clients must be
 //! closed; [`Core::with_clients`] turns those reports into [`Task`]s for the event loop.
 
-use base::resp::Encoded;
 use storage::keyspace::Listeners;
 
 use super::access::configure_signing;
@@ -12,7 +11,7 @@ use super::{Actor, Core, Task};
 use crate::acl::{AclLogEntry, Credential, DenialContext, DenialReason, UserId};
 use crate::clients::ClientId;
 use crate::clients::client::{Client, ClientFlags};
-use crate::clients::pubsub::{EventSource, KeyspaceEvents, SubscriptionKind};
+use crate::clients::pubsub::{KeyspaceEvents, SubscriptionKind};
 use crate::clients::{Clients, ClientsEnv, CloseReason};
 use crate::config::TlsAuthClientsUser;
 use crate::proxy::{Proxy, ProxyEnv};
@@ -43,8 +42,8 @@ impl Core {
         result
     }
 
-    /// Runs one of the proxy's event-loop steps, and publishes the keyspace events that have
-    /// arrived.
+    /// Runs one of the proxy's event-loop steps, and passes on the messages and invalidations that
+    /// have arrived.
     pub fn forward(&mut self, step: fn(&mut Proxy, &mut Clients, &ProxyEnv<'_>)) {
         let env = ProxyEnv {
             config: &self.config,
@@ -62,8 +61,11 @@ impl Core {
         for (client, replies) in self.proxy.take_gathered() {
             self.gathered.add(client, replies);
         }
-        for event in self.proxy.take_events() {
-            self.with_clients(|clients, env| clients.publish_fed(env, Encoded(&event)));
+        for (client, early) in self.proxy.take_early_invalidations() {
+            self.with_clients(|clients, env| clients.repeat_invalidations(env, client, &early));
+        }
+        for delivery in self.proxy.take_deliveries() {
+            self.with_clients(|clients, env| clients.deliver_from_feed(env, &delivery));
         }
     }
 
@@ -74,6 +76,7 @@ impl Core {
                 CloseReason::OutputLimit => self.stats.output_limit_disconnections += 1,
                 CloseReason::Evicted => self.stats.evicted_clients += 1,
                 CloseReason::PermissionsRevoked => {}
+                CloseReason::MissedMessages => self.stats.missed_message_disconnections += 1,
             }
             self.tasks.push(Task::Close(id));
         }
@@ -184,17 +187,19 @@ impl Core {
         let mut events = self.keyspace.take_events();
         self.indexes.follow(&changes, &self.keyspace, self.config.build_indexes);
 
+        let is_primary = !self.is_replica();
+        if is_primary {
+            self.clients.feeds.count_events(events.len());
+        }
         let pubsub = self.clients.pubsub();
         if pubsub.len(SubscriptionKind::Channel) + pubsub.len(SubscriptionKind::Pattern) == 0
-            && !self.clients.has_feeds()
+            && self.clients.feeds.is_empty()
         {
             events.clear();
         }
         // The events are held until the changes of this event-loop iteration are committed.
         let turn = if events.is_empty() { 0 } else { self.durability.turn_for_message() };
-        let source =
-            if self.is_replica() { EventSource::ThisReplica } else { EventSource::ThisPrimary };
-        let events = KeyspaceEvents { list: &events, turn, source };
+        let events = KeyspaceEvents { list: &events, turn, is_primary };
         self.with_clients(|clients, env| clients.announce_changes(env, running, &changes, events));
 
         self.keyspace.recycle_changes(changes);
@@ -208,6 +213,13 @@ impl Core {
         self.announce_changes(None);
         if self.clients.tracking().has_broadcasts() {
             self.with_clients(Clients::broadcast_invalidations);
+        }
+
+        if let Some(cluster) = self.cluster.as_deref()
+            && self.clients.tracking().lags_behind(cluster)
+        {
+            self.clients.follow_routing(clients_env!(self), cluster);
+            self.schedule_closes();
         }
     }
 

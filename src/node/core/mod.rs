@@ -172,10 +172,10 @@ impl Core {
             executable: String::new(),
             command_names,
         };
-        let clients = Clients::default();
+        let mut rng = Rng::from_entropy();
+        let clients = Clients::new(&mut rng);
         let scripts = Scripts::new(config.redis_version);
         let memory = Memory::new(clients.reply_limits().clone(), scripts.limits.clone());
-        let mut rng = Rng::from_entropy();
 
         let mut core = Core {
             acl: Acl::default(),

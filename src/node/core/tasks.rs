@@ -14,6 +14,8 @@ use crate::replication::PsyncRequest;
 pub enum Task {
     /// Closes a client immediately. Replies that were not sent yet are lost.
     Close(ClientId),
+    /// Lets a connection fail if its peer's host stops acknowledging packets for this long.
+    SetDeliveryTimeout(ClientId, std::time::Duration),
     /// Frees the unused buffers of all clients, because memory is short.
     FreeEmptyBuffers,
     /// Applies changed directives and replies OK. If this fails, reverts the change and replies

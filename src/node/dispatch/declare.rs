@@ -8,7 +8,7 @@ pub use super::command::{Channels, Command, DbReach, Group};
 pub use super::find_keys;
 use super::keyspec::KeyFlags;
 pub use super::keyspec::{KeyRef, KeySpec};
-pub use super::proxy::Policy;
+pub use super::proxy::{NodeSet, Policy};
 pub use super::undo::Footprint;
 pub use crate::proxy::Merge;
 

@@ -486,7 +486,7 @@ fn check_script(
     }
 
     let keeps_slot = core.config.cluster_enabled && !limits.cross_slot && !client.must_obey();
-    if keeps_slot && entry.command.is_routed() {
+    if keeps_slot && entry.command.is_routed() && !has_no_slot(client, entry.command) {
         let first = keyspec::routed(entry.command, args).next();
         let sharding = core.keyspace.sharding();
         if let Some(slot) = first.map(|index| sharding.slot_of(client.db, args.at(index)))
@@ -587,7 +587,9 @@ impl ClusterGate<'_> {
             check_unsharded_on_regular_port(client, command, args)?;
         }
 
-        if command.is_routed() || command.flags.contains(Flags::RUNS_QUEUE) {
+        if has_no_slot(client, command) {
+            Ok(())
+        } else if command.is_routed() || command.flags.contains(Flags::RUNS_QUEUE) {
             self.check_all(client, entry, args)
         } else if command.flags.contains(Flags::READONLY) {
             self.check_keyless_read()
@@ -672,7 +674,8 @@ impl ClusterGate<'_> {
     /// Iterates over the commands that the client has queued since MULTI.
     fn queue<'a>(&'a self, client: &'a Client) -> impl Iterator<Item = (&'a Command, Args<'a>)> {
         let queue = client.transaction.iter().flat_map(|open| open.queue.iter());
-        queue.map(|(id, args)| (self.table.by_id(id).command, args))
+        let queue = queue.map(|(id, args)| (self.table.by_id(id).command, args));
+        queue.filter(|(command, _)| !has_no_slot(client, command))
     }
 
     /// Like [`ClusterGate::count`], for a single command.
@@ -748,6 +751,12 @@ fn check_unsharded_on_regular_port(
         ));
     }
     Ok(())
+}
+
+/// In proxy mode, shard channels belong to no slot, as on a standalone server.
+#[inline]
+fn has_no_slot(client: &Client, command: &Command) -> bool {
+    client.is_proxy_client() && command.is_routed_by_channels()
 }
 
 /// Iterates over the arguments that decide a request's slot: its keys or shard channels.

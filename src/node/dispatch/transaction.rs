@@ -24,6 +24,12 @@ pub fn begin(core: &mut Core, client: &mut Client) {
 
 /// Adds a command to the open transaction, and replies QUEUED.
 pub(super) fn queue(core: &Core, client: &mut Client, entry: &Registered, args: Args<'_>) {
+    push(core, client, entry, args);
+    client.reply.simple("QUEUED");
+}
+
+/// Like [`queue`], without the reply.
+pub(super) fn push(core: &Core, client: &mut Client, entry: &Registered, args: Args<'_>) {
     let flags = flags_of(core, client, entry, args);
     let db = selected_db(core, entry.command, args);
     let Some(open) = client.transaction.as_mut() else { return };
@@ -33,7 +39,6 @@ pub(super) fn queue(core: &Core, client: &mut Client, entry: &Registered, args: 
         open.flags |= flags.bits();
         open.queue.push(entry.id, args);
     }
-    client.reply.simple("QUEUED");
 }
 
 /// Ends a transaction without running it. Its keys are no longer watched.
@@ -86,7 +91,7 @@ pub fn run(ctx: &mut Context<'_>, open: Box<Transaction>) {
 }
 
 /// Keeps the allocation of a finished transaction for the next MULTI, unless it is large.
-fn keep_as_spare(core: &mut Core, ended: Box<Transaction>) {
+pub(super) fn keep_as_spare(core: &mut Core, ended: Box<Transaction>) {
     if ended.queue.heap_bytes() <= SPARE_BYTES_MAX {
         core.clients.recycle_transaction(ended);
     }

@@ -8,7 +8,8 @@
 //! In a cluster or failover group, the autopilot broadcasts these issues and merges them with those
 //! of the other nodes (`cluster::autopilot::HealthIssues`). A standalone server keeps its own list.
 //!
-//! Clients and strangers can cause some outcomes, so outcomes never affect readiness or elections.
+//! Clients and strangers can cause some outcomes, so an outcome alone never affects readiness or
+//! elections.
 
 mod disk_space;
 mod recurrence;
@@ -133,9 +134,8 @@ pub fn is_disk_space_low(core: &Core) -> bool {
 /// Samples the conditions that may come and go, such as memory usage near a threshold.
 fn observe(core: &mut Core, now_ms: u64) {
     let is_paused = matches!(core.clients.pause().strictest(), Some((PauseBy::Command, ..)));
-    let node_timeout_ms = core.cluster.as_ref().map(|cluster| cluster.settings().node_timeout_ms);
     let lacks_owner =
-        node_timeout_ms.is_some_and(|timeout_ms| core.proxy.poll_failures(timeout_ms, now_ms));
+        core.cluster.as_deref().is_some_and(|cluster| core.proxy.check_health(cluster, now_ms));
 
     let failed = core.certificates.take_failures();
     core.health.handshake_failures.clients += failed.clients;

@@ -103,6 +103,10 @@ impl Handshake {
         self.connection.connecting().is_some()
     }
 
+    pub fn established(&self) -> Option<&Established> {
+        self.connection.established()
+    }
+
     pub fn is_resolving(&self) -> bool {
         self.connection.is_resolving()
     }

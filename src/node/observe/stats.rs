@@ -95,6 +95,8 @@ pub struct Stats {
     pub unexpected_errors: u64,
     /// Number of requests that the proxy has forwarded.
     pub forwarded_requests: u64,
+    /// Subscribers on the standalone port that were closed, because they may have missed messages.
+    pub missed_message_disconnections: u64,
     pub net_repl_input_bytes: u64,
     pub net_output_bytes: u64,
     pub reads_processed: u64,

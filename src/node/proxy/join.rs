@@ -4,11 +4,13 @@
 //! into one *sub-request* for each of them. Their replies stay RESP-encoded, and are parsed only as
 //! far as is needed to combine them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use base::resp::{Encoded, OwnedArgs, Reply};
 use base::rng::Rng;
 use base::slots::Slot;
+
+use super::info;
 
 /// How to combine the replies of several nodes. The variants correspond to the `response_policy`
 /// command tip. Except with `OneSucceeded`, an error from any node becomes the reply.
@@ -27,6 +29,10 @@ pub enum Merge {
     Union,
     /// One of the string replies, chosen at random.
     Random,
+    /// The lines of all text replies.
+    Text,
+    /// CLIENT KILL: `Sum` for its form with filters, and `OneSucceeded` for that with an address.
+    Killed,
 }
 
 /// How to build the reply to a client request from the replies to its sub-requests.
@@ -37,9 +43,11 @@ pub enum Join {
     Merge(Merge),
     /// MGET: holds, for each key, the index of the sub-request that has it.
     Keys(Vec<u16>),
-    /// PUBLISH: the number of subscribers on this node, which replaces the reply.
-    Count(usize),
-    /// INFO: this text, followed by the sum of all nodes' `Keyspace` sections.
+    /// There is no sub-request, because the proxy node has this reply already.
+    Fixed(&'static [u8]),
+    /// Like `Merge`, but a failure on only some nodes is reported as such. Holds the nodes' names.
+    Everywhere(Merge, Vec<String>),
+    /// INFO: the proxy node's own text, with the totals of the primaries (`info.rs`).
     Info(String),
     /// SCAN: each sub-request continues where the previous one ended.
     Scan(Box<ScanState>),
@@ -75,7 +83,13 @@ impl Join {
         let error = replies.iter().find(|reply| reply.error().is_some());
         match (self, error) {
             (Join::Gather, _) => unreachable!("the batch keeps these replies"),
-            (Join::Info(text), _) => out.verbatim("txt", with_keyspace(text, replies).as_bytes()),
+            (Join::Info(text), _) => out.verbatim("txt", info::combine(text, replies).as_bytes()),
+            (Join::Fixed(reply), _) => out.raw(reply),
+            (Join::Everywhere(merge, names), _) => match partial_failure(*merge, names, replies) {
+                Some(error) => out.error_line(&error),
+                None => Join::Merge(*merge).write(replies, rng, out),
+            },
+            (Join::Merge(Merge::Killed), Some(_)) => Merge::OneSucceeded.write(replies, rng, out),
             (Join::Array(commands), _) => {
                 out.array(commands.len());
                 let mut rest = replies;
@@ -90,7 +104,6 @@ impl Join {
             }
             (_, Some(error)) => out.raw(error.0),
             (Join::Whole, None) => out.raw(replies[0].0),
-            (Join::Count(count), None) => out.int(*count as i64),
             (Join::Keys(sub_requests), None) => {
                 let mut values: Vec<_> = replies.iter().map(|reply| reply.elements()).collect();
                 out.array(sub_requests.len());
@@ -121,7 +134,7 @@ impl Merge {
                     |reply: &Encoded<'_>| reply.error().map(|text| text.starts_with(b"NOTBUSY"));
                 write_or_null(each_reply.min_by_key(rank), out);
             }
-            Merge::Sum => fold(replies, i64::saturating_add, out),
+            Merge::Sum | Merge::Killed => fold(replies, i64::saturating_add, out),
             Merge::Min => fold(replies, i64::min, out),
             Merge::Concatenate => {
                 out.array(each_reply.clone().map(|reply| reply.body().0).sum());
@@ -136,6 +149,10 @@ impl Merge {
                     out.raw(element.0);
                 }
             }
+            Merge::Text => {
+                let texts: Vec<&[u8]> = each_reply.filter_map(text_of).collect();
+                out.verbatim("txt", &texts.concat());
+            }
             Merge::Random => {
                 let found: Vec<_> = each_reply.filter(|reply| reply.string().is_some()).collect();
                 let index = rng.below(found.len().max(1) as u64) as usize;
@@ -143,6 +160,30 @@ impl Merge {
             }
         }
     }
+}
+
+/// Returns the error for a command that has failed on some nodes, but not in the same way on all.
+fn partial_failure(merge: Merge, names: &[String], replies: &[Encoded<'_>]) -> Option<Vec<u8>> {
+    // Only one node can have the client with a given address.
+    let has_killed = merge == Merge::Killed && replies.contains(&Encoded(b"+OK\r\n"));
+    if has_killed || replies.iter().all(|reply| *reply == replies[0]) {
+        return None;
+    }
+
+    let errors = names.iter().zip(replies).filter_map(|(name, reply)| Some((name, reply.error()?)));
+    let errors: Vec<_> = errors.filter(|(_, error)| *error != b"ERR No such client").collect();
+    let (name, error) = errors.first()?;
+    let total = replies.len();
+    let done = total - errors.len();
+    let summary =
+        format!("ERR Only {done} of {total} nodes have completed the command. On {name}: ");
+    Some([summary.as_bytes(), error].concat())
+}
+
+/// The contents of a bulk string, or of a verbatim string without its format.
+pub(super) fn text_of(reply: Encoded<'_>) -> Option<&[u8]> {
+    let text = reply.string()?;
+    if reply.0.starts_with(b"=") { text.get(b"txt:".len()..) } else { Some(text) }
 }
 
 fn write_or_null(reply: Option<Encoded<'_>>, out: &mut Reply) {
@@ -175,48 +216,6 @@ fn fold(replies: &[Encoded<'_>], combine: fn(i64, i64) -> i64, out: &mut Reply) 
     }
 }
 
-/// Appends a `Keyspace` section to `text` that sums the nodes' lines, which look like
-/// `db0:keys=5,expires=1,avg_ttl=70`.
-fn with_keyspace(text: &str, replies: &[Encoded<'_>]) -> String {
-    let mut dbs: BTreeMap<usize, Vec<(&str, f64)>> = BTreeMap::new();
-    let texts = replies.iter().filter_map(|reply| str::from_utf8(reply.string()?).ok());
-    for (db, fields) in texts.flat_map(str::lines).filter_map(parse_db_line) {
-        let sums = dbs.entry(db).or_default();
-        let weight = expiring(&fields);
-        for (name, value) in fields {
-            let value = if name == AVERAGE { value * weight } else { value };
-            match sums.iter_mut().find(|(known, _)| *known == name) {
-                Some((_, sum)) => *sum += value,
-                None => sums.push((name, value)),
-            }
-        }
-    }
-
-    let mut text = [text, if text.is_empty() { "" } else { "\r\n" }, "# Keyspace\r\n"].concat();
-    for (db, sums) in dbs {
-        let divisor = |name| if name == AVERAGE { expiring(&sums).max(1.0) } else { 1.0 };
-        let fields = sums.iter().map(|&(name, sum)| format!("{name}={:.0}", sum / divisor(name)));
-        text += &format!("db{db}:{}\r\n", fields.collect::<Vec<_>>().join(","));
-    }
-    text
-}
-
-/// The only field that is not a count. It is averaged, weighted by the number of keys with a TTL.
-const AVERAGE: &str = "avg_ttl";
-
-/// Returns the number of keys with a TTL, from the fields of a `Keyspace` line.
-fn expiring(fields: &[(&str, f64)]) -> f64 {
-    fields.iter().find(|(name, _)| *name == "expires").map_or(0.0, |(_, count)| *count)
-}
-
-/// Parses a line of the `Keyspace` section into the database number and its numeric fields.
-fn parse_db_line(line: &str) -> Option<(usize, Vec<(&str, f64)>)> {
-    let (db, fields) = line.strip_prefix("db")?.split_once(':')?;
-    let fields = fields.split(',').filter_map(|field| field.split_once('='));
-    let fields = fields.filter_map(|(name, value)| Some((name, value.parse().ok()?)));
-    Some((db.parse().ok()?, fields.collect()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -247,7 +246,7 @@ mod tests {
         }
         assert_eq!(joined(Join::Keys(vec![1, 0, 1]), &["*1 :2", "*2 :1 $-1"]), "*3 :1 :2 $-1");
         let lines = ["$31 db1:keys=5,expires=3,avg_ttl=10", "$31 db1:keys=2,expires=1,avg_ttl=50"];
-        let info = joined(Join::Info(String::new()), &[lines[0], "-BUSY", lines[1]]);
-        assert!(info.ends_with("Keyspace db1:keys=7,expires=4,avg_ttl=20"), "{info}");
+        let info = joined(Join::Info("# Keyspace\r\n".into()), &[lines[0], "-BUSY", lines[1]]);
+        assert!(info.contains("Keyspace db1:keys=7,expires=4,avg_ttl=20"), "{info}");
     }
 }

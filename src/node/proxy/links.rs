@@ -3,7 +3,7 @@
 //! A *link* is such a connection. It is first opened (connect, authenticate, CLIENT FORWARD), and
 //! then waits idle in its node's [`Pool`]. [`Links::assign`] hands it out either as a *shared*
 //! link, which carries the requests of several clients, or as an *exclusive* one, for a single
-//! client or a feed of keyspace events. [`Links::release`] returns it once all replies have
+//! client or a feed ([`super::feeds`]). [`Links::release`] returns it once all replies have
 //! arrived.
 //!
 //! The *upstream* is the node at the other end, and a *per-node batch* holds the requests of one
@@ -11,6 +11,7 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
+use std::io::ErrorKind;
 
 use base::io::net::{Event, PollSource, ReadOutcome, Socket, WriteOutcome};
 use base::limits::{READ_BYTES_PER_TURN, REPLY_CHUNK_BYTES, WRITE_BYTES_PER_TURN};
@@ -20,7 +21,7 @@ use slab::Slab;
 
 use super::batch::NodeBatch;
 use super::wire::{ForwardHeader, HeaderAck};
-use super::{ClientHandle, ProxyEnv, is_reachable};
+use super::{ClientHandle, ProxyEnv, delivery_timeout, is_reachable};
 use crate::acl::DEFAULT_USER;
 use crate::migration::handshake::{self, Handshake, HandshakeFailure};
 
@@ -40,7 +41,7 @@ pub(super) enum LinkUse {
     Shared,
     /// Reserved for one client.
     Exclusive(ClientHandle),
-    /// Keyspace events.
+    /// Messages, keyspace events and invalidations.
     Feed,
 }
 
@@ -62,6 +63,8 @@ pub(super) struct Link {
     scanner: Scanner,
     /// The bytes received so far of an incomplete reply.
     pub partial_reply: Vec<u8>,
+    /// Whether the connection has failed because its packets were not acknowledged.
+    pub has_timed_out: bool,
     /// When the link was last assigned or released.
     since_ms: u64,
 }
@@ -78,7 +81,10 @@ impl Link {
         }
         input.reserve(READ_BYTES_PER_TURN);
         match self.socket.read(input, READ_BYTES_PER_TURN) {
-            ReadOutcome::Closed(_) => Err(Broken),
+            ReadOutcome::Closed(error) => {
+                self.has_timed_out = error == Some(ErrorKind::TimedOut);
+                Err(Broken)
+            }
             ReadOutcome::Bytes(_) | ReadOutcome::Nothing => Ok(()),
         }
     }
@@ -116,6 +122,9 @@ impl Link {
             self.output.clear();
             self.output.shrink_to(2 * REPLY_CHUNK_BYTES);
             self.sent = 0;
+        } else if self.sent > self.output.len() / 2 {
+            // A busy feed may never be drained.
+            self.output.drain(..std::mem::take(&mut self.sent));
         }
         outcome == WriteOutcome::Budget
     }
@@ -153,6 +162,11 @@ impl Pool {
     /// Returns true if batches are queued because all shared links are awaiting replies.
     pub fn is_stuck(&self) -> bool {
         self.shared == SHARED_MAX && !self.shared_queue.is_empty()
+    }
+
+    /// Whether a request that may share a link can be sent without a new connection.
+    pub fn has_shared_links(&self) -> bool {
+        self.idle.len() + self.shared > 0
     }
 
     /// Empties both wait queues and returns their contents. Every client is returned as
@@ -206,6 +220,10 @@ impl Links {
             shared_queue: VecDeque::new(),
             exclusive_queue: VecDeque::new(),
         })
+    }
+
+    pub fn existing_pool(&self, node: NodeIndex) -> Option<&Pool> {
+        self.pools.get(&node)
     }
 
     fn pool_of_link(&mut self, node: NodeIndex) -> &mut Pool {
@@ -290,7 +308,16 @@ impl Links {
     pub fn open_missing(&mut self, node: NodeIndex, env: &ProxyEnv<'_>) {
         let pool = self.pool_of_link(node);
         let wanted = OPENING_MAX.min(pool.exclusive_queue.len() + usize::from(pool.can_share()));
-        if wanted <= pool.opening || !is_reachable(env.cluster, node) {
+        self.open(node, wanted, env);
+    }
+
+    /// Ensures that at least `wanted` connections to `node` are being opened.
+    pub fn open(&mut self, node: NodeIndex, wanted: usize, env: &ProxyEnv<'_>) {
+        if !is_reachable(env.cluster, node) {
+            return;
+        }
+        let pool = self.pool(node, env);
+        if wanted <= pool.opening {
             return;
         }
 
@@ -319,21 +346,29 @@ impl Links {
         Handshake::begin(connection, check, env.config, header)
     }
 
-    /// Advances the handshake of a link that is being opened. On failure, the link is removed.
+    /// Advances the handshake of a link that is being opened. Returns its node if it has just
+    /// finished. On failure, the link is removed.
     pub fn poll_opening(
         &mut self,
         id: LinkId,
-        now_ms: u64,
-    ) -> Result<(), (NodeIndex, HandshakeFailure)> {
+        env: &ProxyEnv<'_>,
+    ) -> Result<Option<NodeIndex>, (NodeIndex, HandshakeFailure)> {
         let Some(Connection::Opening { node, handshake, .. }) = self.all.get_mut(id) else {
-            return Ok(());
+            return Ok(None);
         };
         let node = *node;
-        let Some(polled) = handshake.poll().transpose() else {
+        let was_connecting = handshake.is_connecting();
+        let polled = handshake.poll().transpose();
+        if was_connecting && let Some(established) = handshake.established() {
+            // After an error, the cluster bus still detects a dead node.
+            let _ = established.socket.stream().set_delivery_timeout(delivery_timeout(env.cluster));
+        }
+
+        let Some(polled) = polled else {
             if handshake.is_resolving() {
                 self.resolving.push(id);
             }
-            return Ok(());
+            return Ok(None);
         };
 
         self.pool_of_link(node).opening -= 1;
@@ -352,13 +387,21 @@ impl Links {
             socket: handshake.finish().0.socket,
             scanner: Scanner::default(),
             partial_reply: Vec::new(),
-            since_ms: now_ms,
+            has_timed_out: false,
+            since_ms: env.now_ms,
         };
 
         let reused = self.all.insert(Connection::Open(Box::new(link)));
         assert_eq!(reused, id, "the socket keeps its token");
         self.pool_of_link(node).idle.push(id);
-        Ok(())
+        Ok(Some(node))
+    }
+
+    /// Closes the idle links to `node`.
+    pub fn close_idle(&mut self, node: NodeIndex) {
+        for id in std::mem::take(&mut self.pool_of_link(node).idle) {
+            self.all.remove(id);
+        }
     }
 
     /// Closes the links that have been idle or connecting for too long, and returns the nodes of
@@ -377,7 +420,7 @@ impl Links {
             }
         }
 
-        let timeout_ms = env.cluster.settings().node_timeout_ms;
+        let timeout_ms = delivery_timeout(env.cluster).as_millis() as u64;
         let timed_out = |(id, connection): (LinkId, &Connection)| match *connection {
             Connection::Opening { node, since_ms, ref handshake }
                 if handshake.is_connecting() && is_older(since_ms, timeout_ms) =>
@@ -403,8 +446,7 @@ impl Links {
         })
     }
 
-    /// Returns the nodes that the cluster bus reports as failing, restarted or forgotten. Open
-    /// links have no timeout of their own (rule 5 in [`crate::proxy`]).
+    /// Returns the nodes that the cluster bus reports as failing, restarted or forgotten.
     pub fn lost_nodes(&mut self, env: &ProxyEnv<'_>) -> Vec<NodeIndex> {
         let is_lost = |index, pool: &mut Pool| {
             let Some(node) = env.cluster.nodes().get(index) else { return true };

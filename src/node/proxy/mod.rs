@@ -24,45 +24,58 @@
 //! 3. After one refusal, the upstream refuses the rest of the per-node batch, so that later
 //!    requests cannot overtake the refused one.
 //! 4. A client has at most one open batch, and a batch has at most one attempt in flight.
-//! 5. Failure detection is left to the cluster bus. An open link has no timeout; it is closed when
-//!    its node is flagged as failing. Refused sub-requests are retried whenever the slot table
-//!    changes and on every cron run, for up to two node timeouts.
+//! 5. A slow reply is no failure. A link is closed when the cluster bus flags its node, or when TCP
+//!    gets no acknowledgement for half the node timeout. Refused sub-requests are retried whenever
+//!    the slot table changes and on every cron run, until their client has gone or their slot has
+//!    been unserved for two node timeouts.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `batch` | sub-requests, attempts and reply ordering, without I/O |
-//! | `join` | combining the replies to several sub-requests |
+//! | `join`, `info` | combining the replies to several sub-requests |
 //! | `links` | connection pools and their wait queues |
 //! | `traffic` | the event-loop steps that move data between batches and links |
 //! | `wire` | the format of CLIENT FORWARD and of refusals |
 //! | `sessions` | per-client state |
-//! | `feeds` | keyspace events from other nodes |
+//! | `failures` | what happens when a link breaks, cannot be opened, or misses a deadline |
+//! | `paths`, `outages` | which nodes cannot be reached, and since when slots are unserved |
+//! | `feeds` | messages, keyspace events and invalidations from all nodes |
 
 mod batch;
-mod feeds;
+mod failures;
+pub mod feeds;
+mod info;
 mod join;
 mod links;
+mod outages;
+mod paths;
 mod sessions;
 mod traffic;
 pub mod wire;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use base::io::net::{Connector, Event};
 use base::io::tls::Tls;
 use base::rng::Rng;
+use base::slots::Slot;
 use cluster::{Cluster, NodeFlags, NodeIndex};
 use scripting::Scripts;
 use storage::keyspace::Sharding;
 
-pub use self::batch::{Batch, BatchMode, Target};
-use self::feeds::Feeds;
+pub use self::batch::{Batch, BatchMode, PollRule, RequestTraits, Target};
+use self::feeds::wire::FeedPosition;
+use self::feeds::{Delivery, Feeds};
 pub use self::join::{Join, Merge, ScanState};
 use self::links::Links;
+use self::outages::Outages;
+pub use self::paths::Paths;
 use self::sessions::{ClientHandle, Sessions};
 use self::wire::RoleIncarnation;
 use crate::acl::Acl;
 use crate::clients::client::ClientFlags;
+use crate::clients::tracking::EarlyInvalidations;
 use crate::clients::{Client, ClientId};
 use crate::config::Config;
 
@@ -70,6 +83,11 @@ use crate::config::Config;
 /// replies, and an upstream cuts a per-node batch short at the same size. The limit is needed
 /// because forwarded replies are copies, whereas local replies can share memory with the value.
 pub const UNREAD_BYTES_MAX: usize = 1024 * 1024;
+
+/// How long a request that merely informs or asks all nodes waits for a slow one.
+const ALL_NODES_WAIT_MS: u64 = 750;
+/// The shortest [`delivery_timeout`]. It leaves TCP the time for a retransmission.
+const DELIVERY_TIMEOUT_MS_MIN: u64 = 500;
 
 /// The parts of the node that the proxy needs to read.
 pub struct ProxyEnv<'a> {
@@ -90,6 +108,14 @@ pub struct Proxy {
     sessions: Sessions,
     links: Links,
     feeds: Feeds,
+    paths: Paths,
+    outages: Outages,
+    /// The deadlines of brief polls, earliest first. Some of them have finished already.
+    deadlines: VecDeque<(u64, ClientHandle)>,
+    /// Invalidations that must be repeated, because replies have followed them.
+    early_invalidations: Vec<(ClientId, EarlyInvalidations)>,
+    /// The number of links that have timed out, or have broken with requests on them.
+    broken_links: u64,
     /// Clients whose next attempt starts at the end of this event-loop iteration.
     due: Vec<ClientHandle>,
     /// Clients whose next attempt waits for a slot table change or the next cron run.
@@ -104,7 +130,7 @@ pub struct Proxy {
     table_version: u64,
     next_cron_ms: u64,
     next_warning_ms: u64,
-    /// Whether a request has failed to reach its upstream since [`Proxy::poll_failures`].
+    /// Whether a request has failed to reach its upstream since [`Proxy::check_health`].
     has_failed: bool,
     /// Scratch space for socket reads, kept to reuse the allocation.
     read_buffer: Vec<u8>,
@@ -123,6 +149,20 @@ pub fn is_reachable(cluster: &Cluster, node: NodeIndex) -> bool {
     })
 }
 
+/// Returns how long the packets of a link may remain unacknowledged. It is half the node timeout, so
+/// that a request can detect a dead link and still succeed on a new one within that timeout.
+pub fn delivery_timeout(cluster: &Cluster) -> Duration {
+    Duration::from_millis((cluster.settings().node_timeout_ms / 2).max(DELIVERY_TIMEOUT_MS_MIN))
+}
+
+/// Names a node in the log and in errors.
+pub fn node_name(cluster: &Cluster, node: NodeIndex) -> String {
+    let Some(node) = cluster.nodes().get(node) else { return "a removed node".into() };
+    let address = &node.address;
+    let port = if address.port != 0 { address.port } else { address.tls_port };
+    format!("node {}:{port}", address.ip)
+}
+
 impl Proxy {
     pub fn new(seed: u64) -> Proxy {
         let mut rng = Rng::seeded(seed);
@@ -130,6 +170,11 @@ impl Proxy {
             sessions: Sessions::default(),
             links: Links::default(),
             feeds: Feeds::default(),
+            paths: Paths::default(),
+            outages: Outages::default(),
+            deadlines: VecDeque::new(),
+            early_invalidations: Vec::new(),
+            broken_links: 0,
             due: Vec::new(),
             refused: Vec::new(),
             draining: BTreeMap::new(),
@@ -159,10 +204,43 @@ impl Proxy {
         self.links.len()
     }
 
-    /// Whether a request has failed to reach its upstream since the last call, or has been waiting
-    /// for its reply for over `timeout_ms`. Requests that may block do not count as waiting.
-    pub fn poll_failures(&mut self, timeout_ms: u64, now_ms: u64) -> bool {
-        std::mem::take(&mut self.has_failed) || self.links.has_overdue(timeout_ms, now_ms)
+    pub fn broken_links(&self) -> u64 {
+        self.broken_links
+    }
+
+    pub fn paths(&self) -> &Paths {
+        &self.paths
+    }
+
+    /// Updates the outage clocks and logs failing paths. Call this every 100 milliseconds.
+    ///
+    /// Returns true if an owner is unreachable, if a request has failed to reach its upstream since
+    /// the last call, or if one that cannot block has been waiting for over a node timeout.
+    pub fn check_health(&mut self, cluster: &Cluster, now_ms: u64) -> bool {
+        self.paths.report(cluster, now_ms);
+        self.outages.observe(cluster, &self.paths, now_ms);
+
+        std::mem::take(&mut self.has_failed)
+            || self.paths.unreachable_owner(cluster).is_some()
+            || self.links.has_overdue(cluster.settings().node_timeout_ms, now_ms)
+    }
+
+    /// Returns the node that runs PUBLISH for sharded databases: the working primary with the lowest
+    /// slot. All nodes usually agree on it, so all subscribers see the messages in the same order.
+    pub fn publisher(&self, cluster: &Cluster) -> NodeIndex {
+        let works = |&node: &NodeIndex| {
+            is_reachable(cluster, node)
+                && !cluster.nodes()[node].ignores_messages()
+                && !self.paths.is_down(node)
+        };
+        if let Some(owner) = cluster.slots().owner(Slot(0)).filter(works) {
+            return owner;
+        }
+
+        let first_slot = |node| cluster.slots().owned_by(node)?.next_from(Slot(0));
+        let working = cluster.nodes().iter().map(|(node, _)| node).filter(works);
+        let lowest = working.filter_map(|node| Some((first_slot(node)?, node))).min();
+        lowest.map_or(cluster.myself(), |(_, node)| node)
     }
 
     /// Returns true if a link is ready or an attempt is due, so that the event loop must not sleep.
@@ -203,6 +281,7 @@ impl Proxy {
             assert!(mode == BatchMode::Pipeline && batch.mode == mode, "other requests go alone");
         } else {
             batch.mode = mode;
+            batch.is_cached = client.remembers_keys();
             self.due.push(ClientHandle::of(client));
         }
         batch
@@ -213,14 +292,19 @@ impl Proxy {
         self.due.extend(self.draining.remove(&token));
     }
 
-    /// Cancels a blocking command that has not been sent yet, because it would pop an element that
-    /// nobody receives.
+    /// Stops retrying for a client that may have given up and sent its request again elsewhere. Also
+    /// cancels a blocking command, because it would pop an element that nobody receives.
     #[cold]
     pub fn on_peer_closed(&mut self, client: &mut Client) {
-        let batch = self.sessions.get(ClientHandle::of(client)).map(|session| &session.batch);
-        if batch.is_some_and(|batch| batch.is_open() && batch.mode == BatchMode::Blocking) {
+        let Some(session) = self.sessions.get(ClientHandle::of(client)) else { return };
+        session.is_abandoned = true;
+        if session.batch.is_open() && session.batch.mode == BatchMode::Blocking {
             client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
         }
+    }
+
+    pub fn close_after_batch(&mut self, client: &Client) {
+        self.sessions.of(client).batch.closes_client = true;
     }
 
     /// Records, for WAIT, a write that was executed directly on this node (`myself`).
@@ -244,24 +328,43 @@ impl Proxy {
         Some((link.node, link.remote_id))
     }
 
-    /// Registers a subscriber to keyspace events. Returns true if it is new, in which case the
-    /// caller must block it. It is unblocked once the event feeds from all nodes are established.
-    pub fn await_feeds(&mut self, client: &Client) -> bool {
-        let is_new = self.feeds.subscribers.insert(client.id);
-        if is_new {
-            self.feeds.waiting.push(ClientHandle::of(client));
-            self.next_cron_ms = 0;
-        }
-        is_new
+    /// Holds back the client's output and its next requests until all nodes know the interests of
+    /// this node's clients. `is_filtered` says that it has asked for events or key prefixes.
+    pub fn await_feeds(&mut self, client: &mut Client, is_filtered: bool) {
+        client.awaits_feeds = true;
+        let sync = self.feeds.add_waiter(ClientHandle::of(client), is_filtered);
+
+        let session = self.sessions.of(client);
+        session.tracking_sync = client.tracking.as_ref().and(session.tracking_sync.or(Some(sync)));
     }
 
-    /// Releases the client's WATCH link and event feeds if its last command made them unnecessary.
+    /// Whether some subscriptions have not reached all nodes yet.
+    #[inline]
+    pub fn has_pending_subscriptions(&self) -> bool {
+        self.feeds.has_waiters()
+    }
+
+    /// Lets a publisher wait for the pending subscriptions, because many libraries do not wait for
+    /// their confirmation. Returns false if there are none, or if the request has waited already.
+    pub fn await_subscribers(&mut self, client: &mut Client) -> bool {
+        let session = self.sessions.of(client);
+        let must_wait = !session.has_awaited_subscribers && self.feeds.has_waiters();
+        session.has_awaited_subscribers = must_wait;
+        if must_wait {
+            self.await_feeds(client, false);
+        }
+        must_wait
+    }
+
+    /// The end of the client's last published message.
+    pub fn published(&mut self, client: &Client) -> &mut Option<FeedPosition> {
+        &mut self.sessions.of(client).published
+    }
+
+    /// Releases the client's WATCH link if its last command made it unnecessary.
     pub fn follow_client(&mut self, client: &Client, now_ms: u64) {
         if client.watched_slot.is_none() {
             self.end_watch(ClientHandle::of(client), now_ms);
-        }
-        if !client.is(ClientFlags::PUBSUB) {
-            self.feeds.subscribers.remove(&client.id);
         }
     }
 
@@ -278,7 +381,6 @@ impl Proxy {
     /// Drops a client's pending requests and closes its exclusive links. Closing a link makes the
     /// upstream cancel any blocking command on it.
     pub fn forget(&mut self, client: &Client) {
-        self.feeds.subscribers.remove(&client.id);
         if let Some(session) = self.sessions.remove(client.token) {
             for id in session.links {
                 self.links.close(id);
@@ -298,8 +400,12 @@ impl Proxy {
         std::mem::take(&mut self.gathered)
     }
 
-    /// Returns the keyspace events of other nodes, each as the push `[db, channel, message]`.
-    pub fn take_events(&mut self) -> Vec<Vec<u8>> {
-        std::mem::take(&mut self.feeds.events)
+    /// Returns what has arrived for subscribers and tracking clients.
+    pub fn take_deliveries(&mut self) -> Vec<Delivery> {
+        std::mem::take(&mut self.feeds.deliveries)
+    }
+
+    pub fn take_early_invalidations(&mut self) -> Vec<(ClientId, EarlyInvalidations)> {
+        std::mem::take(&mut self.early_invalidations)
     }
 }

@@ -6,6 +6,7 @@
 use cluster::NodeIndex;
 
 use super::batch::{Batch, Target};
+use super::feeds::wire::FeedPosition;
 use super::links::LinkId;
 use super::wire::RoleIncarnation;
 use crate::clients::{Client, ClientId};
@@ -34,6 +35,14 @@ pub(super) struct Session {
     /// The exclusive link that holds the client's WATCH.
     pub watch: Option<LinkId>,
     pub writes: Writes,
+    /// The end of the client's last published message.
+    pub published: Option<FeedPosition>,
+    /// The sync with which the other nodes have learned that the client tracks keys.
+    pub tracking_sync: Option<u64>,
+    /// Whether the client's next request has already waited for other clients' subscriptions.
+    pub has_awaited_subscribers: bool,
+    /// Whether the client has closed its connection, or at least its sending side.
+    pub is_abandoned: bool,
 }
 
 /// The nodes that have executed a client's writes, and that WAIT must therefore ask.

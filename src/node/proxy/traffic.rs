@@ -9,62 +9,33 @@
 
 use std::borrow::Cow;
 
-use base::resp::Protocol;
 use cluster::NodeIndex;
 
-use super::batch::{AttemptOutcome, BatchMode};
-use super::links::{Broken, LinkId, LinkUse};
-use super::wire::{ForwardHeader, ForwardOptions, GOODBYE, HeaderAck};
-use super::{ClientHandle, Proxy, ProxyEnv, UNREAD_BYTES_MAX};
-use crate::acl::DEFAULT_USER;
+use super::batch::{AttemptOutcome, BatchMode, PollRule, ReplyEffect, Routes, Target};
+use super::failures::{FailureCause, LinkEnd};
+use super::feeds::Delivery;
+use super::feeds::wire::FeedRecord;
+use super::links::{Broken, LinkId, LinkUse, Pool};
+use super::paths::PathFailure;
+use super::wire::{GOODBYE, HeaderAck};
+use super::{ALL_NODES_WAIT_MS, ClientHandle, Proxy, ProxyEnv, UNREAD_BYTES_MAX, is_reachable};
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::{Client, Clients};
-use crate::migration::handshake::HandshakeFailure;
 
 /// The minimum interval between two runs of [`Proxy::cron`], unless the slot table changes.
 const CRON_MS: u64 = 90;
-/// The minimum interval between warnings about rejected links.
-const WARNING_MS: u64 = 10_000;
 /// No more per-node batches are added to a shared link once it has this many bytes to send.
 const BATCH_BYTES: usize = 256 * 1024;
 
-/// How a link was closed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum LinkEnd {
-    /// The unanswered requests may have been executed.
-    Broken,
-    /// The upstream shut down cleanly and did not execute the unanswered requests.
-    Goodbye,
-}
-
-impl From<Broken> for LinkEnd {
-    fn from(Broken: Broken) -> LinkEnd {
-        LinkEnd::Broken
-    }
-}
-
-/// Why a per-node batch ended without its replies.
-#[derive(Clone, Copy)]
-enum FailureCause<'a> {
-    /// The requests may have been executed.
-    InDoubt,
-    /// The requests were certainly not executed, so they can be resent.
-    NotRun,
-    /// The node has reached `maxclients`.
-    Full,
-    /// The node rejected the link. The sub-requests fail with this error.
-    Denied(&'a str),
-}
-
 /// Returns the client for a handle. The client must have an open batch.
 #[inline]
-fn client_of(clients: &mut Clients, handle: ClientHandle) -> &mut Client {
+pub(super) fn client_of(clients: &mut Clients, handle: ClientHandle) -> &mut Client {
     clients.get_mut(handle.token).expect("a client with an open batch is not running a command")
 }
 
 /// Returns true if the client will get no more replies. Its ACL user may no longer exist.
 #[inline]
-fn is_closing(client: &Client) -> bool {
+pub(super) fn is_closing(client: &Client) -> bool {
     let closes = client.is(ClientFlags::CLOSE_AFTER_REPLY | ClientFlags::CLOSE_ASAP);
     closes || !client.is(ClientFlags::AUTHENTICATED) || client.reply.overflow.is_some()
 }
@@ -75,9 +46,13 @@ impl Proxy {
     pub fn send(&mut self, clients: &mut Clients, env: &ProxyEnv<'_>) {
         let version = env.cluster.slots().version();
         let has_new_table = std::mem::replace(&mut self.table_version, version) != version;
-        if has_new_table || env.now_ms >= self.next_cron_ms {
+        let is_cron_due = has_new_table || env.now_ms >= self.next_cron_ms;
+        if is_cron_due {
             self.next_cron_ms = env.now_ms + CRON_MS;
             self.cron(has_new_table, clients, env);
+        }
+        if is_cron_due || self.feeds.has_waiters() || clients.interests.has_changes() {
+            self.update_feeds(clients, env);
         }
 
         let mut due = std::mem::take(&mut self.due);
@@ -99,12 +74,29 @@ impl Proxy {
             self.send_to(node, clients, env);
         }
         self.node_buffer = nodes;
+    }
 
-        if !self.feeds.waiting.is_empty() && self.feeds.are_ready(env.now_ms) {
-            for handle in std::mem::take(&mut self.feeds.waiting) {
-                clients.set_blocked_by_id(handle.id, None);
-                self.served.push(handle.token);
+    /// Sends the changed interests, and blocks or releases the clients that wait for that.
+    fn update_feeds(&mut self, clients: &mut Clients, env: &ProxyEnv<'_>) {
+        for handle in self.feeds.new_waiters() {
+            if clients.by_id(handle.id).is_some_and(|client| client.blocked.is_none()) {
+                clients.set_blocked_at(handle.token, Some(Blocked::Forwarded));
             }
+        }
+        self.feeds.update(&mut clients.interests, &mut self.links, &self.paths, env);
+
+        for handle in self.feeds.release_waiters(env.now_ms) {
+            let Some(client) = clients.by_id_mut(handle.id) else { continue };
+            if !std::mem::take(&mut client.awaits_feeds) {
+                continue;
+            }
+            if client.is(ClientFlags::PUBSUB) || client.tracking.is_some() {
+                self.feeds.on_confirmation(client.is(ClientFlags::PUBSUB));
+            }
+            if matches!(client.blocked, Some(Blocked::Forwarded)) {
+                clients.set_blocked_at(handle.token, None);
+            }
+            self.served.push(handle.token);
         }
     }
 
@@ -119,6 +111,9 @@ impl Proxy {
         }
 
         let mut nodes = self.links.close_old(env);
+        for &node in &nodes {
+            self.paths.on_failure(node, PathFailure::TimedOut, env.now_ms);
+        }
         for (node, pool) in self.links.pools() {
             let mut is_connected = |handle| self.sessions.get(handle).is_some();
             pool.shared_queue.retain(|&handle| is_connected(handle));
@@ -134,7 +129,11 @@ impl Proxy {
             self.fail_waiting(node, FailureCause::NotRun, clients, env);
         }
 
-        self.feeds.update(&mut self.links, env);
+        self.end_late_polls(clients, env);
+        for node in self.paths.take_due_probes(env.now_ms) {
+            self.links.open(node, 1, env);
+        }
+
         self.due.append(&mut self.refused);
         self.due.extend(std::mem::take(&mut self.draining).into_values());
     }
@@ -143,8 +142,18 @@ impl Proxy {
     /// read its pending replies.
     fn begin_attempt(&mut self, handle: ClientHandle, clients: &mut Clients, env: &ProxyEnv<'_>) {
         let Some(session) = self.sessions.get(handle) else { return };
+        if session.is_abandoned && session.batch.is_retrying() {
+            self.close_client(handle, clients);
+            return;
+        }
+
         let client = client_of(clients, handle);
         client.forwarded_bytes = session.batch.heap_bytes();
+        if let Some(tracking) = &mut client.tracking
+            && session.batch.has_reads
+        {
+            tracking.early.get_or_insert_default();
+        }
 
         // A client that is running a query is already blocked by that command.
         if !client.is_in_query() {
@@ -159,9 +168,9 @@ impl Proxy {
         clients.recount(env.config, handle.token);
 
         let watch = if session.batch.continues_watch { session.watch } else { None };
-        let watcher = watch.and_then(|id| self.links.get(id)).map(|link| link.node);
+        let needs_own_link = session.batch.needs_own_link();
+        self.route(handle, watch, env);
         let nodes = &mut self.node_buffer;
-        session.batch.route(env.cluster, watcher, nodes);
         if nodes.is_empty() {
             self.end_attempt(handle, clients, env);
             return;
@@ -177,12 +186,49 @@ impl Proxy {
 
         for node in nodes.drain(..) {
             let pool = self.links.pool(node, env);
-            if session.batch.needs_own_link() {
+            if needs_own_link {
                 pool.exclusive_queue.push_back(LinkUse::Exclusive(handle));
             } else {
                 pool.shared_queue.push_back(handle);
             }
         }
+    }
+
+    /// Routes a client's batch, and lists the chosen nodes in `node_buffer`. `watch` is the link that
+    /// the batch must use.
+    fn route(&mut self, handle: ClientHandle, watch: Option<LinkId>, env: &ProxyEnv<'_>) {
+        let cluster = env.cluster;
+        let watcher = watch.and_then(|id| self.links.get(id)).map(|link| link.node);
+        let publishes = self.sessions.get(handle).is_some_and(|session| session.batch.publishes);
+        let publisher = if publishes { Some(self.publisher(cluster)) } else { None };
+
+        let Some(session) = self.sessions.get(handle) else { return };
+        let batch = &mut session.batch;
+        let is_brief = batch.mode == BatchMode::Poll(PollRule::Brief);
+        if is_brief {
+            let deadline_ms = env.now_ms + ALL_NODES_WAIT_MS;
+            batch.deadline_ms = Some(deadline_ms);
+            self.deadlines.push_back((deadline_ms, handle));
+        }
+
+        let may_share = !batch.needs_own_link();
+        let tracking_sync = if batch.has_reads { session.tracking_sync } else { None };
+        let is_usable = |node| {
+            // The probe finds out when such a path works again, so no request has to wait for that.
+            let would_hang = match self.paths.failure(node) {
+                Some(PathFailure::Slow) => is_brief,
+                Some(PathFailure::TimedOut) => {
+                    let has_links =
+                        self.links.existing_pool(node).is_some_and(Pool::has_shared_links);
+                    watcher.is_none() && !(may_share && has_links)
+                }
+                _ => false,
+            };
+            let can_invalidate = tracking_sync.is_none_or(|sync| self.feeds.has_synced(node, sync));
+            is_reachable(cluster, node) && !would_hang && can_invalidate
+        };
+        let routes = Routes { cluster, watcher, publisher, is_usable: &is_usable };
+        batch.route(&routes, &mut self.node_buffer);
     }
 
     /// Assigns waiting work to the idle links of `node`, and opens more links if needed.
@@ -197,17 +243,7 @@ impl Proxy {
                         self.write_node_batch(id, handle, clients, env);
                     }
                 }
-                LinkUse::Feed => {
-                    let link = self.links.get(id).expect("an assigned link is open");
-                    let header = ForwardHeader {
-                        user: DEFAULT_USER,
-                        protocol: Protocol::Resp3,
-                        options: ForwardOptions::EVENTS,
-                        ..ForwardHeader::default()
-                    };
-                    header.write(&mut link.output);
-                    self.feeds.on_link(node, id);
-                }
+                LinkUse::Feed => self.feeds.start(id, &clients.interests, &mut self.links, env),
                 LinkUse::Idle => unreachable!("a link is never assigned to be idle"),
             }
 
@@ -230,13 +266,19 @@ impl Proxy {
     ) {
         let Some(session) = self.sessions.get(handle) else { return };
         let client = client_of(clients, handle);
-        if is_closing(client) {
+        if is_closing(client) || (session.is_abandoned && session.batch.is_retrying()) {
             self.close_client(handle, clients);
             return;
         }
 
         let link = self.links.get(id).expect("an assigned link is open");
-        let node_batch = session.batch.write_node_batch(link.node, client, env, &mut link.output);
+        let node_batch = session.batch.write_node_batch(
+            link.node,
+            client,
+            session.published,
+            env,
+            &mut link.output,
+        );
         link.node_batches.push_back((handle, node_batch));
         if link.usage != LinkUse::Shared && session.watch != Some(id) {
             session.links.push(id);
@@ -265,12 +307,14 @@ impl Proxy {
         let count = links.ready.len();
         for index in 0..count {
             let id = self.links.ready[index];
-            if let Err((node, failure)) = self.links.poll_opening(id, env.now_ms) {
-                self.on_failure(node, &failure, clients, env);
+            match self.links.poll_opening(id, env) {
+                Ok(None) => {}
+                Ok(Some(node)) => self.paths.on_link_opened(node, env.cluster),
+                Err((node, failure)) => self.on_failure(node, &failure, clients, env),
             }
             match self.read_link(id, &mut input, clients, env) {
                 Ok(()) => self.links.flush(id),
-                Err(end) => self.close_link(id, end, clients, env),
+                Err(end) => self.on_link_ended(id, end, clients, env),
             }
         }
 
@@ -295,7 +339,12 @@ impl Proxy {
         {
             match link.usage {
                 _ if *reply == *GOODBYE => return Err(LinkEnd::Goodbye),
-                LinkUse::Feed => self.feeds.on_reply(link.node, reply.into_owned()),
+                LinkUse::Feed => {
+                    self.feeds.on_reply(link.node, reply.into_owned(), &clients.interests, env)?
+                }
+                _ if matches!(FeedRecord::parse(&reply), Some(FeedRecord::Invalidate { .. })) => {
+                    self.feeds.deliveries.push(Delivery::Record(reply.into_owned()));
+                }
                 _ => self.on_reply(id, reply, clients, env)?,
             }
         }
@@ -307,7 +356,7 @@ impl Proxy {
     fn charge_unfinished(&mut self, id: LinkId, clients: &mut Clients) -> Result<(), LinkEnd> {
         let Some(link) = self.links.get(id) else { return Ok(()) };
         let Some(&(handle, _)) = link.node_batches.front() else {
-            // No reply is outstanding, so only a feed's events or the start of `GOODBYE` may
+            // No reply is outstanding, so only a feed's records or the start of `GOODBYE` may
             // arrive.
             let is_expected =
                 link.partial_reply.len() < GOODBYE.len() || link.usage == LinkUse::Feed;
@@ -349,15 +398,34 @@ impl Proxy {
             return Ok(());
         };
 
-        if let Some(session) = self.sessions.get(*handle)
+        if node_batch.has_trailer && node_batch.missing == 0 {
+            let position = HeaderAck::parse_push(&reply).ok_or(Broken)?.position;
+            if node_batch.has_published
+                && let Some(session) = self.sessions.get(*handle)
+            {
+                session.published = position;
+            }
+        } else if let Some(session) = self.sessions.get(*handle)
             && let client = client_of(clients, *handle)
             && !is_closing(client)
         {
             if session.batch.mode == BatchMode::Watch && reply.starts_with(b"+") {
                 session.watch = Some(id);
             }
-            if session.batch.on_reply(node_batch, reply, env.cluster, &mut client.reply) {
-                session.writes.note(node_batch.node, role_incarnation);
+            let node = node_batch.node;
+            match session.batch.on_reply(node_batch, reply, env.cluster, &mut client.reply) {
+                ReplyEffect::Answered { target, is_write } => {
+                    if let Target::Slot(slot) | Target::Asked(slot, _) = target {
+                        self.outages.on_reply(slot, node);
+                    }
+                    if is_write && target != Target::Publisher {
+                        session.writes.note(node, role_incarnation);
+                    }
+                }
+                ReplyEffect::Refused(Target::Slot(slot)) => {
+                    self.outages.on_refusal(slot, node, env.now_ms)
+                }
+                ReplyEffect::Refused(_) | ReplyEffect::None => {}
             }
         }
 
@@ -389,14 +457,30 @@ impl Proxy {
     }
 
     /// Ends a client's attempt, and then schedules a retry, unblocks the client or closes it.
-    fn end_attempt(&mut self, handle: ClientHandle, clients: &mut Clients, env: &ProxyEnv<'_>) {
+    pub(super) fn end_attempt(
+        &mut self,
+        handle: ClientHandle,
+        clients: &mut Clients,
+        env: &ProxyEnv<'_>,
+    ) {
         let batch = &mut self.sessions.get(handle).expect("an attempt has a client").batch;
         let client = client_of(clients, handle);
         let outcome = if is_closing(client) {
             AttemptOutcome::CloseClient
         } else {
-            batch.end_attempt(env, &mut self.rng, &mut client.reply)
+            batch.end_attempt(env, &self.outages, &mut self.rng, &mut client.reply)
         };
+
+        if let Some(tracking) = &mut client.tracking
+            && outcome != AttemptOutcome::RetryLater
+        {
+            let early =
+                if batch.is_open() { tracking.early.clone() } else { tracking.early.take() };
+            if let Some(early) = early.filter(|early| !early.is_empty()) {
+                self.early_invalidations.push((handle.id, early));
+            }
+        }
+        let outcome = if batch.closes_client { AttemptOutcome::CloseClient } else { outcome };
 
         self.has_failed |= batch.is_stuck(env.now_ms);
         match outcome {
@@ -433,127 +517,5 @@ impl Proxy {
         self.forget(client);
         clients.set_blocked_at(handle.token, None);
         self.served.push(handle.token);
-    }
-}
-
-/// Failures.
-impl Proxy {
-    /// Closes a link, and fails the per-node batches that were awaiting replies on it.
-    fn close_link(
-        &mut self,
-        id: LinkId,
-        link_end: LinkEnd,
-        clients: &mut Clients,
-        env: &ProxyEnv<'_>,
-    ) {
-        // The link may already have been closed together with its client.
-        if !self.links.contains(id) {
-            return;
-        }
-        let Some(link) = self.links.close(id) else { return };
-
-        if let LinkUse::Exclusive(handle) = link.usage
-            && let Some(session) = self.sessions.get(handle)
-        {
-            session.links.retain(|&other| other != id);
-            session.watch.take_if(|watch| *watch == id);
-        }
-        if link.usage == LinkUse::Feed {
-            self.feeds.on_lost(link.node);
-        }
-
-        let cause =
-            if link_end == LinkEnd::Goodbye { FailureCause::NotRun } else { FailureCause::InDoubt };
-        for (handle, _) in link.node_batches {
-            self.fail_node_batch(handle, link.node, cause, clients, env);
-        }
-    }
-
-    /// Handles a link that could not be opened. Retrying cannot fix an authentication failure, so
-    /// that is reported to the clients immediately.
-    fn on_failure(
-        &mut self,
-        node: NodeIndex,
-        failure: &HandshakeFailure,
-        clients: &mut Clients,
-        env: &ProxyEnv<'_>,
-    ) {
-        let (HandshakeFailure::Login(reply) | HandshakeFailure::Last(reply)) = failure else {
-            log::debug!("Can't open a link for the standalone port: {failure:?}");
-            let is_full = matches!(
-                failure,
-                HandshakeFailure::Identity(reply) if reply.contains("max number of clients")
-            );
-            let cause = if is_full { FailureCause::Full } else { FailureCause::NotRun };
-            self.fail_waiting(node, cause, clients, env);
-            return;
-        };
-
-        // A new password may have reached only one of the two nodes so far.
-        if env.cluster.shared().is_changing(env.now_ms) {
-            self.fail_waiting(node, FailureCause::NotRun, clients, env);
-            return;
-        }
-
-        let message = format!(
-            "A node refuses forwarded requests. Check masterauth and masteruser. It replies: {}",
-            reply.trim_start_matches('-').replace('\r', " ")
-        );
-
-        if env.now_ms >= self.next_warning_ms {
-            self.next_warning_ms = env.now_ms + WARNING_MS;
-            log::warn!("{message}");
-        }
-        self.fail_waiting(node, FailureCause::Denied(&format!("ERR {message}")), clients, env);
-    }
-
-    /// Fails everything that is queued for a link to `node`.
-    fn fail_waiting(
-        &mut self,
-        node: NodeIndex,
-        cause: FailureCause,
-        clients: &mut Clients,
-        env: &ProxyEnv<'_>,
-    ) {
-        for usage in self.links.pool(node, env).take_waiting() {
-            match usage {
-                LinkUse::Exclusive(handle) => {
-                    self.fail_node_batch(handle, node, cause, clients, env)
-                }
-                _ => self.feeds.on_lost(node),
-            }
-        }
-    }
-
-    /// Ends a client's per-node batch for `node` without its remaining replies.
-    fn fail_node_batch(
-        &mut self,
-        handle: ClientHandle,
-        node: NodeIndex,
-        cause: FailureCause<'_>,
-        clients: &mut Clients,
-        env: &ProxyEnv<'_>,
-    ) {
-        let Some(session) = self.sessions.get(handle) else { return };
-        let batch = &mut session.batch;
-        let client = client_of(clients, handle);
-
-        // A poll also goes to replicas, and succeeds without those that do not answer.
-        self.has_failed |= batch.mode != BatchMode::Poll;
-        match cause {
-            FailureCause::InDoubt => batch.on_broken_link(node),
-            FailureCause::Denied(error) if !is_closing(client) => {
-                batch.deny(node, error, &mut client.reply)
-            }
-            FailureCause::Full => {
-                batch.note_error("ERR max number of clients reached on the node that has the data");
-                batch.take_back(node);
-            }
-            FailureCause::Denied(_) | FailureCause::NotRun => batch.take_back(node),
-        }
-
-        if batch.end_node_batch() {
-            self.end_attempt(handle, clients, env);
-        }
     }
 }

@@ -5,11 +5,16 @@
 //! a *header* that says on whose behalf they run:
 //!
 //! ```text
-//! proxy:    CLIENT FORWARD user db protocol address [OPTION ...] [SLOTS digest] [SCRIPTS text ...]
+//! proxy:    CLIENT FORWARD user db protocol address [OPTION ...] [SLOTS digest] [ID client]
+//!               [AFTER run records] [SCRIPTS text ...]
 //! upstream: +incarnation client-id (wrapped in a one-element push, except for the first header)
 //! proxy:    the requests of one per-node batch
 //! upstream: for each request, either its reply or the push [kind, detail]
 //! ```
+//!
+//! A header without an address acts for nobody, and its reply ends with the upstream's
+//! [`FeedPosition`]. Such a header opens a link. As a *trailer*, it also follows a per-node batch
+//! that may publish, or whose replies may be followed by invalidations.
 
 use arrayvec::ArrayVec;
 use base::numbers::parse_i64;
@@ -18,21 +23,31 @@ use base::slots::SlotSet;
 use bitflags::bitflags;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::feeds::wire::{FeedPosition, parse_number};
+use crate::clients::ClientId;
+
 bitflags! {
     /// The options of a [`ForwardHeader`]. The flag names are the keywords used on the wire.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    pub struct ForwardOptions: u8 {
+    pub struct ForwardOptions: u16 {
         /// `ASKING`, `MULTI` and `NOTOUCH` act like the corresponding commands, but produce no
         /// reply and bypass the user's permissions.
         const ASKING = 1;
+        /// Only nodes that do not pipeline transactions send this, during a rolling upgrade.
         const MULTI = 1 << 1;
         const NOTOUCH = 1 << 2;
         /// Keep the link's watched keys instead of resetting them.
         const WATCHING = 1 << 3;
         /// The proxy node considers the database unsharded.
         const UNSHARDED = 1 << 4;
-        /// From now on, the upstream pushes each keyspace event as `[db, channel, message]`.
-        const EVENTS = 1 << 5;
+        /// The link becomes a feed ([`super::feeds`]).
+        const FEED = 1 << 5;
+        /// The client uses CLIENT TRACKING.
+        const TRACKING = 1 << 6;
+        /// With `TRACKING`: the client caches the keys that these requests read.
+        const CACHING = 1 << 7;
+        /// With `TRACKING`: the client wants no invalidations for its own writes.
+        const NOLOOP = 1 << 8;
     }
 }
 
@@ -47,6 +62,10 @@ pub struct ForwardHeader<'a> {
     pub options: ForwardOptions,
     /// For an all-slots fan-out: the [`digest`] of the slots that the upstream must be serving.
     pub slots: Option<i64>,
+    /// The client's ID, for client-side caching and for commands that can skip their caller.
+    pub client: Option<ClientId>,
+    /// The end of the client's earlier messages, which its next ones must follow.
+    pub after: Option<FeedPosition>,
     /// The sources of the scripts that the requests refer to, as far as the proxy node has them. If
     /// this is `None`, the upstream refuses a request for a script that it does not have.
     pub scripts: Option<Vec<&'a [u8]>>,
@@ -61,12 +80,20 @@ impl<'a> ForwardHeader<'a> {
     pub fn write(&self, out: &mut Vec<u8>) {
         let mut db = itoa::Buffer::new();
         let mut slots = itoa::Buffer::new();
+        let [mut id, mut run, mut records] = [itoa::Buffer::new(); 3];
         let protocol: &[u8] = if self.protocol == Protocol::Resp3 { b"3" } else { b"2" };
-        let mut words = ArrayVec::<&[u8], 16>::new();
+        let mut words = ArrayVec::<&[u8], 24>::new();
         words.extend([self.user, db.format(self.db).as_bytes(), protocol, self.address.as_bytes()]);
         words.extend(self.options.iter_names().map(|(name, _)| name.as_bytes()));
         if let Some(digest) = self.slots {
             words.extend([b"SLOTS", slots.format(digest).as_bytes()]);
+        }
+        if let Some(client) = self.client {
+            words.extend([b"ID", id.format(client.0).as_bytes()]);
+        }
+        if let Some(after) = self.after {
+            words.push(b"AFTER");
+            words.extend([run.format(after.run), records.format(after.records)].map(str::as_bytes));
         }
         if self.scripts.is_some() {
             words.push(b"SCRIPTS");
@@ -104,6 +131,8 @@ impl<'a> ForwardHeader<'a> {
         while let Some(word) = words.next() {
             match word {
                 b"SLOTS" => header.slots = Some(parse_i64(words.next()?)?),
+                b"ID" => header.client = Some(ClientId(parse_number(words.next()?)?)),
+                b"AFTER" => header.after = Some(FeedPosition::parse(words.next()?, words.next()?)?),
                 b"SCRIPTS" => header.scripts = Some(words.by_ref().collect()),
                 name => header.options |= ForwardOptions::from_name(str::from_utf8(name).ok()?)?,
             }
@@ -124,6 +153,8 @@ pub struct HeaderAck {
     pub role_incarnation: RoleIncarnation,
     /// The link's client ID on the upstream.
     pub client: u64,
+    /// Present in the reply to a header without an address.
+    pub position: Option<FeedPosition>,
 }
 
 impl HeaderAck {
@@ -135,19 +166,25 @@ impl HeaderAck {
         HeaderAck::parse(reply.strip_prefix(HeaderAck::PUSH)?)
     }
 
-    /// Writes the line `+incarnation client-id`, without the push wrapper.
+    /// Writes the line `+incarnation client-id [run records]`, without the push wrapper.
     pub fn write(self, out: &mut Vec<u8>) {
         out.push(b'+');
         out.extend_from_slice(itoa::Buffer::new().format(self.role_incarnation).as_bytes());
-        write_header(out, b' ', self.client as i64);
+        let position = self.position.into_iter().flat_map(|at| [at.run, at.records]);
+        for number in std::iter::once(self.client).chain(position) {
+            out.push(b' ');
+            out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+        }
+        out.extend_from_slice(b"\r\n");
     }
 
     pub fn parse(line: &[u8]) -> Option<HeaderAck> {
         let mut numbers = line.strip_prefix(b"+")?.trim_ascii_end().split(|&byte| byte == b' ');
-        let mut next = || parse_i64(numbers.next()?);
+        let mut next = || parse_number(numbers.next()?);
         Some(HeaderAck {
             role_incarnation: next()?.try_into().ok()?,
-            client: next()?.try_into().ok()?,
+            client: next()?,
+            position: next().zip(next()).map(|(run, records)| FeedPosition { run, records }),
         })
     }
 }
@@ -216,6 +253,10 @@ impl<'a> Refusal<'a> {
     }
 }
 
+/// Begins a transaction on a link. The upstream accepts it without any check and despite
+/// `rename-command`, because the queued commands would otherwise run one by one.
+pub const MULTI: &[u8] = b"MULTI";
+
 /// Sent instead of the next reply by an upstream that is shutting down cleanly. It guarantees that
 /// none of the unanswered requests was executed.
 pub const GOODBYE: &[u8] = b">1\r\n$7\r\ngoodbye\r\n";
@@ -228,6 +269,7 @@ mod tests {
 
     #[test]
     fn what_is_written_is_read_back() {
+        let position = Some(FeedPosition { run: u64::MAX, records: 3 });
         let full = ForwardHeader {
             user: b"app",
             db: 12,
@@ -235,6 +277,8 @@ mod tests {
             address: "[::1]:5",
             options: ForwardOptions::all(),
             slots: Some(-7),
+            client: Some(ClientId(9)),
+            after: position,
             scripts: Some(vec![b"SLOTS", b""]),
         };
         for header in [ForwardHeader::default(), full] {
@@ -244,7 +288,7 @@ mod tests {
             let args = OwnedArgs::from_parts(words.into_iter());
             assert_eq!(ForwardHeader::parse(args.args()), Some(header));
         }
-        let ack = HeaderAck { role_incarnation: RoleIncarnation::MAX, client: 7 };
+        let ack = HeaderAck { role_incarnation: RoleIncarnation::MAX, client: 7, position };
         let mut line = Vec::new();
         ack.write(&mut line);
         assert_eq!(HeaderAck::parse(&line), Some(ack));

@@ -47,6 +47,7 @@ use cluster::wire::{DecodeError, MessageKind, frame_len};
 use cluster::{Cluster, ClusterAction, LinkId, MigrationId, SaveUrgency};
 use node::clients::pause::{PauseBy, PauseMode};
 use node::clients::preauth::PreAuth;
+use node::clients::pubsub::Publication;
 use node::config::{ClusterSaveBehavior, ReplicaOf};
 use node::core::{Core, Lifecycle, Task, report};
 use node::replication::NewRole;
@@ -586,9 +587,14 @@ impl Bus {
             ClusterAction::DropSlotChannels(slot) => {
                 core.with_clients(|clients, env| clients.drop_slot_channels(env, slot))
             }
-            ClusterAction::Deliver { sharded, channel, message } => {
+            ClusterAction::Deliver { sharded, channel, message, is_foreign } => {
+                let publication = Publication { sharded, channel: &channel, message: &message };
                 core.with_clients(|clients, env| {
-                    clients.publish(env, None, sharded, &channel, &message)
+                    clients.publish(env, None, publication);
+                    // Our own nodes send their messages to the standalone port over feeds.
+                    if is_foreign {
+                        clients.publish_to_standalone_port(env, publication, None);
+                    }
                 });
             }
         }

@@ -3,12 +3,14 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::{Index, IndexMut};
+use std::time::Duration;
 
 use base::alloc::fitted_capacity;
 use base::io::net::{Established, Registry, Token};
 use base::io::tuning::{SocketBytes, socket_bytes};
 use base::limits::QUERY_SHRINK_BYTES;
 use node::clients::Client;
+use node::clients::ClientId;
 use node::clients::client::ClientFlags;
 use node::clients::limits::BufferFit;
 use node::core::Core;
@@ -47,6 +49,14 @@ impl IndexMut<usize> for Connections {
 }
 
 impl Connections {
+    /// See [`base::io::net::Transport::set_delivery_timeout`].
+    pub(super) fn set_delivery_timeout(&self, core: &Core, id: ClientId, timeout: Duration) {
+        if let Some(token) = core.clients.token_of(id) {
+            // After an error, the connection still works, but a dead peer is detected later.
+            let _ = self[token].socket.stream().set_delivery_timeout(timeout);
+        }
+    }
+
     #[inline]
     pub fn get(&self, token: usize) -> Option<&Connection> {
         self.open.get(token)

@@ -269,6 +269,10 @@ pub fn publish(listeners: &[Listener], core: &mut Core) {
     core.ports.client = plain.as_ref().map_or(0, |listening| listening.port);
     core.ports.tls = tls.as_ref().map_or(0, |listening| listening.port);
     core.identity.listeners = [plain, unix, tls].into_iter().flatten().collect();
+
+    if core.ports.has_standalone() {
+        core.clients.use_cluster_wide_ids(&mut core.rng);
+    }
 }
 
 /// Formats an address in the syntax of `bind`, where `*` means all addresses.

@@ -68,10 +68,7 @@ impl EventLoop {
                 }
             }
             ReplicationAction::SetDeliveryTimeout(id, timeout) => {
-                if let Some(token) = core.clients.token_of(id) {
-                    // After an error, `repl-timeout` still ends a dead link.
-                    let _ = self.connections[token].socket.stream().set_delivery_timeout(timeout);
-                }
+                self.connections.set_delivery_timeout(core, id, timeout)
             }
             ReplicationAction::SendToPrimary(bytes) => send_to_primary(core, &bytes),
             ReplicationAction::ServePrimary => primary_link::resume(core, &mut self.connections),

@@ -128,7 +128,9 @@ impl EventLoop {
                 self.serve_target(core, token);
                 return;
             }
-            if matches!(client.blocked, Some(Blocked::Draining)) {
+            // A proxy node would take a link whose receive buffer stays full for dead.
+            let is_paused_link = client.is(ClientFlags::FORWARDED) && client.is_postponed();
+            if is_paused_link || matches!(client.blocked, Some(Blocked::Draining)) {
                 self.keep_input(core, token);
                 return;
             }
@@ -534,7 +536,9 @@ impl EventLoop {
     /// Writes the output of a client, except for held replies and messages (`durability/mod.rs`).
     pub(super) fn flush(&mut self, core: &mut Core, token: usize) {
         let Some(client) = core.clients.get_mut(token) else { return };
-        if let bytes @ 1.. = core.durability.sendable_bytes(client) {
+        if !client.awaits_feeds
+            && let bytes @ 1.. = core.durability.sendable_bytes(client)
+        {
             self.write_output(core, token, bytes.min(WRITE_BYTES_PER_TURN));
         }
     }

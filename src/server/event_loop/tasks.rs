@@ -47,6 +47,9 @@ impl EventLoop {
     fn run_task(&mut self, core: &mut Core, task: Task) {
         match task {
             Task::Close(id) => self.close_by_id(core, id),
+            Task::SetDeliveryTimeout(id, timeout) => {
+                self.connections.set_delivery_timeout(core, id, timeout)
+            }
             Task::FreeEmptyBuffers => self.connections.free_empty_buffers(core),
             Task::Reconfigure { client, change, sets_password } => {
                 Reconfiguration::new(self).run(core, client, change, sets_password);

@@ -15,7 +15,7 @@
 use std::fmt::Write as _;
 
 use base::io::clock;
-use cluster::autopilot::AutopilotActivity;
+use cluster::autopilot::{AutopilotActivity, HealthIssueKind};
 use cluster::{Cluster, ClusterNode, ClusterState, DiskHealth, NodeFlags, PrimaryStatus};
 use node::core::Core;
 
@@ -36,6 +36,7 @@ pub fn readiness(core: &Core) -> HttpResponse {
             .then(|| ("config", Err("other nodes may have newer cluster-wide settings".into()))),
         core.scripts.busy().map(|_| ("script", Err("a busy script blocks all commands".into()))),
         disk(core).map(|result| ("disk", result)),
+        forwarding(core).map(|result| ("forwarding", result)),
         locks_out_clients(core).then(|| {
             ("tls", Err("no client can connect, because a certificate is invalid".into()))
         }),
@@ -132,6 +133,28 @@ fn has_better_disk(cluster: &Cluster, own: DiskHealth) -> bool {
     cluster.nodes().iter().any(|(index, node)| {
         let has_data = cluster.routing().owns_slots(node.replica_of.unwrap_or(index));
         has_data && !node.is(NodeFlags::FAILING) && node.health().disk() < own
+    })
+}
+
+/// Checks that the standalone port can reach the owners of all slots. Returns `None` if it can.
+///
+/// If most nodes have the problem, its cause is probably the owner, and clients would gain nothing
+/// by moving. So the node waits for its health issue, by which time the others have reported theirs.
+fn forwarding(core: &Core) -> Option<Result<String, String>> {
+    let cluster = core.cluster.as_deref()?;
+    let problem = core.proxy.paths().unreachable_owner(cluster)?;
+
+    let issues = core.autopilot.as_ref()?.health_issues().iter();
+    let issues = issues.filter(|issue| issue.kind == HealthIssueKind::OwnerUnreachable);
+    let affected: Vec<_> = issues.filter_map(|issue| issue.node).collect();
+    let running = cluster.nodes().values().filter(|node| !node.is(NodeFlags::FAILING)).count();
+
+    Some(if !core.ports.has_standalone() || !affected.contains(&cluster.me().id) {
+        Ok(problem)
+    } else if 2 * affected.len() > running {
+        Ok(format!("{problem}, but most nodes have such a problem"))
+    } else {
+        Err(problem)
     })
 }
 

@@ -1,4 +1,4 @@
-//! A RESP2 client on a simulated socket.
+//! A client on a simulated socket. It treats the maps and pushes of RESP3 as arrays.
 
 use std::fmt;
 use std::io::{self, ErrorKind, IoSlice};
@@ -36,8 +36,9 @@ impl Reply {
             (b'+', _) => Reply::Text(line),
             (b'-', _) => Reply::Error(line),
             (b':', Ok(number)) => Reply::Integer(number),
-            (b'$' | b'*', Ok(-1)) => Reply::Nil,
-            (b'*', Ok(count)) => {
+            (b'$' | b'*', Ok(-1)) | (b'_', _) => Reply::Nil,
+            (b'*' | b'>' | b'%', Ok(count)) => {
+                let count = if kind == b'%' { 2 * count } else { count };
                 Reply::Array((0..count).map(|_| Reply::parse(input)).collect::<Option<_>>()?)
             }
             (b'$', Ok(length)) => {
@@ -142,31 +143,45 @@ impl Connection {
         Ok(self.exchange(Vec::new(), 1).await?.remove(0))
     }
 
+    /// Returns a message if one has arrived.
+    pub fn poll(&mut self) -> io::Result<Option<Reply>> {
+        self.next_reply(&mut Vec::new())
+    }
+
     async fn exchange(&mut self, mut output: Vec<u8>, count: usize) -> io::Result<Vec<Reply>> {
         let mut replies = Vec::new();
         within(self.timeout, || {
-            loop {
-                let mut rest = &self.input[..];
-                if let Some(reply) = Reply::parse(&mut rest) {
-                    self.input.drain(..self.input.len() - rest.len());
-                    replies.push(reply);
-                    if replies.len() == count {
-                        return Ok(Some(std::mem::take(&mut replies)));
-                    }
-                } else if !self.transfer(&mut output)? {
-                    return Ok(None);
+            while let Some(reply) = self.next_reply(&mut output)? {
+                replies.push(reply);
+                if replies.len() == count {
+                    return Ok(Some(std::mem::take(&mut replies)));
                 }
             }
+            Ok(None)
         })
         .await
     }
 
-    /// Writes and reads once. Returns whether input has arrived.
-    fn transfer(&mut self, output: &mut Vec<u8>) -> io::Result<bool> {
-        if !output.is_empty() {
-            // The read reports a broken connection.
-            output.drain(..self.stream.write(&[IoSlice::new(output)]).unwrap_or(0));
+    fn next_reply(&mut self, output: &mut Vec<u8>) -> io::Result<Option<Reply>> {
+        loop {
+            if !output.is_empty() {
+                // The read reports a broken connection.
+                output.drain(..self.stream.write(&[IoSlice::new(output)]).unwrap_or(0));
+            }
+
+            let mut rest = &self.input[..];
+            if let Some(reply) = Reply::parse(&mut rest) {
+                self.input.drain(..self.input.len() - rest.len());
+                return Ok(Some(reply));
+            }
+            if !self.read()? {
+                return Ok(None);
+            }
         }
+    }
+
+    /// Reads once. Returns whether input has arrived.
+    fn read(&mut self) -> io::Result<bool> {
         self.input.reserve(4096);
         match self.stream.read(&mut self.input, usize::MAX) {
             Ok(0) => Err(ErrorKind::UnexpectedEof.into()),

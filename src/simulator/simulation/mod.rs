@@ -34,6 +34,7 @@ mod group;
 mod healing;
 mod history;
 mod invariants;
+mod listeners;
 mod losses;
 mod operator;
 mod plan;

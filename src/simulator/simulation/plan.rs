@@ -255,6 +255,7 @@ impl Plan {
             Anomaly::BrokenIsolation
             | Anomaly::Phantom
             | Anomaly::Reordered
+            | Anomaly::MissedNotification
             | Anomaly::CopiesDiffer
             | Anomaly::NotHealed
             | Anomaly::NoService

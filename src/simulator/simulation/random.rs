@@ -17,6 +17,7 @@ use super::applications::Applications;
 use super::faults::{Fault, FaultInjector};
 use super::history::{Anomaly, Finding, Outcome};
 use super::invariants::InvariantChecker;
+use super::listeners::Listeners;
 use super::plan::{Plan, Topology, pick};
 use super::platform::Platform;
 use super::searches::Searches;
@@ -135,12 +136,13 @@ impl Run {
 
         let end = simulated::now() + plan.timeout * RUN_TIMEOUTS;
         self.start_clients(end);
+        let listeners = self.start_listeners(end);
         spawn(Rc::clone(&platform).run_neighbor(self.new_rng(), end));
         faults.run(self.new_rng(), end).await;
         // The last operations of the clients end.
         sleep(ms(3000)).await;
 
-        let healed = self.heal(&faults, &mut reader).await;
+        let healed = self.heal(&faults, &mut reader, listeners.as_deref()).await;
         let mut findings = Vec::from_iter(healed.err());
         findings.extend(healing::check_history(&mut reader, &self.history).await);
         if let Some(began) = faults.absence_began.get() {
@@ -206,13 +208,34 @@ impl Run {
         }
     }
 
+    /// Starts subscribers and client-side caches, if there is a standalone port.
+    fn start_listeners(&mut self, end: Duration) -> Option<Rc<Listeners>> {
+        if !self.plan.topology.is_cluster() {
+            return None;
+        }
+
+        let db = self.rng.below(2) as usize;
+        let listeners =
+            Listeners::start(&self.nodes, db, 4 * self.plan.client_pause, &mut self.rng);
+        listeners.begin_writer(end, self.new_rng());
+        Some(listeners)
+    }
+
     /// Lets the nodes heal, checks their service during a single fault, and lets them heal again.
     async fn heal(
         &mut self,
         faults: &Rc<FaultInjector>,
         reader: &mut Client,
+        listeners: Option<&Listeners>,
     ) -> Result<(), Finding> {
         healing::heal(&self.nodes, faults, reader).await?;
+        if let Some(listeners) = listeners {
+            for finding in listeners.verify(3 * self.plan.timeout).await {
+                self.checker.report(finding);
+            }
+            listeners.stop();
+        }
+
         // The check writes a key to each shard, which needs a sharded database.
         if self.plan.topology.is_cluster() && !self.plan.is_unsharded {
             service::check(&self.nodes, &self.plan, faults, &mut self.rng).await?;

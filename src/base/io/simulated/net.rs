@@ -135,6 +135,17 @@ pub fn reset(link: Link) {
     });
 }
 
+/// Loses all further segments of the connections that use a link, in both directions, as a firewall
+/// does that has forgotten them. New connections work.
+pub fn drop_silently(link: Link) {
+    with(|state| {
+        let network = &mut state.network;
+        let ends = network.ends.keys().filter(|&&id| link.includes(network.link_to(id)));
+        let connections: Vec<u64> = ends.map(|id| id.connection).collect();
+        network.dropped.extend(connections);
+    });
+}
+
 /// Begins to record the bytes that processes write to sockets, and forgets the earlier ones.
 pub fn start_tap() {
     with(|state| state.network.tap = Some(Vec::new()));
@@ -158,6 +169,8 @@ pub(super) struct Network {
     hosts: BTreeMap<IpAddr, HostId>,
     /// The defects from one host to another.
     defects: BTreeMap<(HostId, HostId), Vec<(Link, Defect)>>,
+    /// The connections that [`drop_silently`] has hit.
+    dropped: BTreeSet<u64>,
     /// Both ends of a connection stay until both are closed.
     ends: BTreeMap<EndId, End>,
     /// The keys of `ends`, for each host.
@@ -350,7 +363,8 @@ impl WorldState {
         let ip = self.network.ends[&id].address.ip();
         let server = self.network.ends[&EndId { is_server: true, ..id }].host;
         let is_blocked = link.from != link.to && self.hosts[&server].blocked_port == link.port;
-        is_cut || is_blocked || !host.has_power() || host.ip != ip
+        let is_dropped = self.network.dropped.contains(&id.connection);
+        is_cut || is_dropped || is_blocked || !host.has_power() || host.ip != ip
     }
 
     /// Checks whether the peer of a watched end still answers, and plans the next check.

@@ -4,13 +4,12 @@
 //!
 //! All messages go through an [`Outbox`]. A message that reveals a change is *held* until that
 //! change is committed ([`crate::durability`]); a `turn` is the number of the event-loop iteration
-//! that made it. A *feed* is a connection on which another node receives this node's keyspace
-//! events, for its clients of the standalone port (*proxy clients*).
+//! that made it. Subscribers on the standalone port get all messages through *feeds*
+//! ([`crate::clients::feeds`]), even those that are published on their own node.
 
 use base::glob;
 use base::limits::{SHARED_OVERFLOW_BYTES_MIN, SHARED_PUSH_BYTES_MIN};
-use base::numbers::parse_i64;
-use base::resp::{Encoded, Protocol, Reply, encode_push};
+use base::resp::{Protocol, Reply, encode_push};
 use base::slots::Slot;
 use bytes::Bytes;
 use storage::keyspace::events::KeyspaceEvent;
@@ -47,11 +46,12 @@ impl<'a> PushMessage<'a> {
 }
 
 /// A message and its channel.
-struct Publication<'a> {
+#[derive(Clone, Copy)]
+pub struct Publication<'a> {
     /// Whether the channel is a shard channel.
-    sharded: bool,
-    channel: &'a [u8],
-    message: &'a [u8],
+    pub sharded: bool,
+    pub channel: &'a [u8],
+    pub message: &'a [u8],
 }
 
 /// Keyspace events of this node.
@@ -60,26 +60,19 @@ pub struct KeyspaceEvents<'a> {
     pub list: &'a [KeyspaceEvent],
     /// The events are held until the changes of this event-loop iteration are committed.
     pub turn: u64,
-    pub source: EventSource,
+    /// Only a primary reports changes to the standalone ports, whose clients see all nodes.
+    pub is_primary: bool,
 }
 
-/// The origin of a keyspace event.
-#[derive(Clone, Copy)]
-struct EventOrigin {
-    /// Only users of this database get the event.
-    db: usize,
-    /// The event is held until the changes of this event-loop iteration are committed.
+/// Which subscribers get a message, and when.
+#[derive(Clone, Copy, Default)]
+struct Audience {
+    /// Whether the message is for the standalone port rather than the regular one.
+    is_standalone: bool,
+    /// For a keyspace event: only users of this database get it.
+    db: Option<usize>,
+    /// The message is held until the changes of this event-loop iteration are committed.
     turn: u64,
-    source: EventSource,
-}
-
-/// The node on which an event happened. A proxy client gets the events of all primaries, while any
-/// other client gets only those of the node that it is connected to.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum EventSource {
-    ThisPrimary,
-    ThisReplica,
-    OtherPrimary,
 }
 
 /// The possible receivers of messages. This borrows only some fields of [`Clients`], so that the
@@ -98,33 +91,27 @@ struct Outbox<'a> {
 
 impl Outbox<'_> {
     /// Sends a message to the clients with these tokens. Returns their number, including those that
-    /// a keyspace `event` is withheld from.
+    /// may not see the keyspace events of `event_db`.
     fn send_to_all(
         &mut self,
         receivers: &[u32],
         parts: &[&[u8]],
-        event: Option<EventOrigin>,
+        event_db: Option<usize>,
     ) -> usize {
         let mut push = PushMessage::new(parts);
         for token in receivers.iter().map(|&token| token as usize) {
-            if event.is_none_or(|event| self.gets_event(token, event)) {
+            if event_db.is_none_or(|db| self.may_use_db(token, db)) {
                 self.send(token, &mut push);
             }
         }
         receivers.len()
     }
 
-    /// Whether a subscriber may see a keyspace event, given its source and its database.
-    fn gets_event(&self, token: usize, event: EventOrigin) -> bool {
+    fn may_use_db(&self, token: usize, db: usize) -> bool {
         let in_table = self.slots.get(token).and_then(Option::as_deref);
-        in_table.or(self.running.as_deref()).is_some_and(|client| {
-            let ignored_source = if client.is_proxy_client() {
-                EventSource::ThisReplica
-            } else {
-                EventSource::OtherPrimary
-            };
-            event.source != ignored_source && client.may_use_db(self.env.acl, event.db)
-        })
+        in_table
+            .or(self.running.as_deref())
+            .is_some_and(|client| client.may_use_db(self.env.acl, db))
     }
 
     /// Appends a message to a client's output, or defers it if the client is running a command.
@@ -183,7 +170,7 @@ impl Client {
 
     /// Appends a push message to the output, even after CLIENT REPLY OFF.
     #[inline]
-    fn push(&mut self, encoded: &Bytes) {
+    pub(in crate::clients) fn push(&mut self, encoded: &Bytes) {
         let output = &mut self.reply.output;
         output.ensure_tail();
         // A large message is shared between its receivers rather than copied. The threshold is
@@ -204,16 +191,19 @@ impl Client {
 impl Clients {
     /// The subscriptions of the client's port.
     pub(in crate::clients) fn pubsub_of(&self, client: &Client) -> &Pubsub {
-        if client.is(ClientFlags::SENTINEL) { &self.sentinel_pubsub } else { &self.pubsub }
+        client.by_port(&self.pubsub, &self.sentinel_pubsub, &self.standalone_pubsub)
     }
 
     fn pubsub_mut(&mut self, client: &Client) -> &mut Pubsub {
-        if client.is(ClientFlags::SENTINEL) { &mut self.sentinel_pubsub } else { &mut self.pubsub }
+        client.by_port(&mut self.pubsub, &mut self.sentinel_pubsub, &mut self.standalone_pubsub)
     }
 
     /// Returns the client's number of subscriptions, for the reply.
     pub fn subscribe(&mut self, client: &mut Client, kind: SubscriptionKind, name: &[u8]) -> usize {
-        self.pubsub_mut(client).subscribe(client.token, kind, name);
+        let is_new = self.pubsub_mut(client).subscribe(client.token, kind, name);
+        if is_new && client.is(ClientFlags::STANDALONE) {
+            self.interests.add(kind.into(), name);
+        }
         self.count_subscriptions(client).in_replies(kind)
     }
 
@@ -224,7 +214,10 @@ impl Clients {
         kind: SubscriptionKind,
         name: &[u8],
     ) -> usize {
-        self.pubsub_mut(client).unsubscribe(client.token, kind, name);
+        let existed = self.pubsub_mut(client).unsubscribe(client.token, kind, name);
+        if existed && client.is(ClientFlags::STANDALONE) {
+            self.interests.remove(kind.into(), name);
+        }
         self.count_subscriptions(client).in_replies(kind)
     }
 
@@ -235,11 +228,19 @@ impl Clients {
         kind: SubscriptionKind,
     ) -> (Option<Name>, usize) {
         let name = self.pubsub_mut(client).unsubscribe_any(client.token, kind);
+        if let Some(name) = &name
+            && client.is(ClientFlags::STANDALONE)
+        {
+            self.interests.remove(kind.into(), name);
+        }
         (name, self.count_subscriptions(client).in_replies(kind))
     }
 
     pub(in crate::clients) fn unsubscribe_all(&mut self, client: &mut Client) {
         if client.is(ClientFlags::PUBSUB) {
+            for (kind, name) in self.standalone_pubsub.subscriptions(client.token) {
+                self.interests.remove(kind.into(), name);
+            }
             self.pubsub_mut(client).forget(client.token);
             self.count_subscriptions(client);
         }
@@ -270,18 +271,26 @@ impl Clients {
         }
     }
 
-    /// Sends a message to the subscribers of a channel and of matching patterns. Returns the number
-    /// of receivers (Redis: pubsubPublishMessage). If the reply of the running client waits for the
-    /// commit point, the message waits, too.
+    /// Sends a message to the regular port's subscribers of a channel and of matching patterns.
+    /// Returns the number of receivers (Redis: pubsubPublishMessage). If the reply of the running
+    /// client waits for the commit point, the message waits, too.
     pub fn publish(
         &mut self,
         env: &ClientsEnv<'_>,
         running: Option<&mut Client>,
-        sharded: bool,
-        channel: &[u8],
-        message: &[u8],
+        publication: Publication<'_>,
     ) -> usize {
-        self.publish_from(None, env, running, Publication { sharded, channel, message })
+        self.publish_to(Audience::default(), env, running, publication)
+    }
+
+    /// Like `publish`, for the standalone port. `db` is the database of a keyspace event.
+    pub fn publish_to_standalone_port(
+        &mut self,
+        env: &ClientsEnv<'_>,
+        publication: Publication<'_>,
+        db: Option<usize>,
+    ) {
+        self.publish_to(Audience { is_standalone: true, db, turn: 0 }, env, None, publication);
     }
 
     /// Sends an event to the subscribers on `sentinel-port`. Its text depends on the receiver.
@@ -309,16 +318,16 @@ impl Clients {
         }
     }
 
-    /// Like `publish`, but the message may be a keyspace event.
-    fn publish_from(
+    fn publish_to(
         &mut self,
-        event: Option<EventOrigin>,
+        audience: Audience,
         env: &ClientsEnv<'_>,
         running: Option<&mut Client>,
         Publication { sharded, channel, message }: Publication<'_>,
     ) -> usize {
-        let (mut outbox, pubsub) = self.outbox(env, running);
-        outbox.after_turn = outbox.after_turn.max(event.map_or(0, |event| event.turn));
+        let (mut outbox, [regular, standalone]) = self.outbox(env, running);
+        let pubsub = if audience.is_standalone { standalone } else { regular };
+        outbox.after_turn = outbox.after_turn.max(audience.turn);
 
         let (kind, word): (_, &[u8]) = if sharded {
             (SubscriptionKind::Shard, b"smessage")
@@ -326,13 +335,13 @@ impl Clients {
             (SubscriptionKind::Channel, b"message")
         };
         let receivers = pubsub.kinds[kind as usize].receivers(channel);
-        let mut count = outbox.send_to_all(receivers, &[word, channel, message], event);
+        let mut count = outbox.send_to_all(receivers, &[word, channel, message], audience.db);
 
         // Patterns never match shard channels.
         let matching = || pubsub.matching(channel).take(if sharded { 0 } else { usize::MAX });
         for topic in matching() {
             let parts = [&b"pmessage"[..], &topic.name, channel, message];
-            count += outbox.send_to_all(&topic.receivers, &parts, event);
+            count += outbox.send_to_all(&topic.receivers, &parts, audience.db);
         }
 
         // Collect the receivers whose memory must be recounted for `maxmemory-clients`.
@@ -365,7 +374,7 @@ impl Clients {
 
         let before = deferred(&running);
         if self.tracking.is_in_use() {
-            self.invalidate_modified(env, &mut running, changes);
+            self.invalidate_modified(env, &mut running, changes, events.is_primary);
         }
         let invalidations = deferred(&running) - before;
 
@@ -381,43 +390,17 @@ impl Clients {
         &mut self,
         env: &ClientsEnv<'_>,
         mut running: Option<&mut Client>,
-        KeyspaceEvents { list, turn, source }: KeyspaceEvents<'_>,
+        KeyspaceEvents { list, turn, is_primary }: KeyspaceEvents<'_>,
     ) {
         for event in list {
-            let origin = EventOrigin { db: event.db, turn, source };
+            let audience = Audience { is_standalone: false, db: Some(event.db), turn };
             event.messages(env.config.notify_keyspace_events, |channel, message| {
                 let publication = Publication { sharded: false, channel, message };
-                self.publish_from(Some(origin), env, running.as_deref_mut(), publication);
-                if source == EventSource::ThisPrimary && self.has_feeds() {
-                    self.feed(env, origin, channel, message);
+                self.publish_to(audience, env, running.as_deref_mut(), publication);
+                if is_primary {
+                    self.feed_event(env, event.db, publication, turn);
                 }
             });
-        }
-    }
-
-    /// Sends an event to the proxy nodes that have subscribers to keyspace events.
-    fn feed(&mut self, env: &ClientsEnv<'_>, origin: EventOrigin, channel: &[u8], message: &[u8]) {
-        let feeds = std::mem::take(&mut self.feeds);
-        let mut db = itoa::Buffer::new();
-        let (mut outbox, _) = self.outbox(env, None);
-        outbox.after_turn = origin.turn;
-        outbox.send_to_all(&feeds, &[db.format(origin.db).as_bytes(), channel, message], None);
-        let overfull = outbox.overfull;
-        self.feeds = feeds;
-
-        for token in overfull {
-            self.check_output_limits(env, token);
-        }
-    }
-
-    /// Publishes an event that another primary has sent over a feed.
-    pub fn publish_fed(&mut self, env: &ClientsEnv<'_>, push: Encoded<'_>) {
-        let mut parts = push.elements().filter_map(Encoded::string);
-        if let [Some(db), Some(channel), Some(message)] = std::array::from_fn(|_| parts.next())
-            && let Some(Ok(db)) = parse_i64(db).map(usize::try_from)
-        {
-            let origin = Some(EventOrigin { db, turn: 0, source: EventSource::OtherPrimary });
-            self.publish_from(origin, env, None, Publication { sharded: false, channel, message });
         }
     }
 
@@ -437,13 +420,13 @@ impl Clients {
         self.recount(env.config, token);
     }
 
-    /// Splits `self` into the receivers and the subscriptions. Messages wait for the same commit as
-    /// the reply of the running client.
+    /// Splits `self` into the receivers, and the subscriptions of the regular and the standalone
+    /// port. Messages wait for the same commit as the reply of the running client.
     fn outbox<'a>(
         &'a mut self,
         env: &'a ClientsEnv<'a>,
         running: Option<&'a mut Client>,
-    ) -> (Outbox<'a>, &'a Pubsub) {
+    ) -> (Outbox<'a>, [&'a Pubsub; 2]) {
         let outbox = Outbox {
             env,
             slots: &mut self.slots,
@@ -452,17 +435,11 @@ impl Clients {
             running,
             overfull: Vec::new(),
         };
-        (outbox, &self.pubsub)
+        (outbox, [&self.pubsub, &self.standalone_pubsub])
     }
 }
 
 impl Pubsub {
-    /// The number of messages that PUBLISH to a channel sends on this node.
-    pub fn count_receivers(&self, channel: &[u8]) -> usize {
-        let by_pattern: usize = self.matching(channel).map(|topic| topic.receivers.len()).sum();
-        self.receivers(SubscriptionKind::Channel, channel) + by_pattern
-    }
-
     /// Iterates over the patterns that match a channel.
     fn matching<'a>(&'a self, channel: &'a [u8]) -> impl Iterator<Item = &'a Topic> {
         let patterns = &self.kinds[SubscriptionKind::Pattern as usize];

@@ -13,7 +13,7 @@ use base::alloc::fitted_capacity;
 use base::glob;
 use base::slots::Slot;
 pub(super) use deliver::PushMessage;
-pub use deliver::{EventSource, KeyspaceEvents};
+pub use deliver::{KeyspaceEvents, Publication};
 use storage::data::hashtable::{Entry, Map};
 
 /// The kinds of subscriptions.

@@ -60,6 +60,10 @@ impl Prefixes {
     /// through the sorted prefixes and skips ranges that cannot match, so it takes few steps even
     /// if there are many prefixes.
     pub(super) fn note(&mut self, key: &[u8], by: Option<ClientId>) {
+        if self.is_empty() {
+            return;
+        }
+
         let mut up_to: Bound<&[u8]> = Included(key);
         while let Some((prefix, group)) =
             self.groups.range_mut::<[u8], _>((Unbounded, up_to)).next_back()

@@ -10,15 +10,17 @@ use super::FREED_PER_RUN;
 use super::broadcast::ChangedKeys;
 use crate::acl::Access;
 use crate::clients::client::ClientFlags;
+use crate::clients::feeds::OutgoingFeed;
 use crate::clients::pubsub::PushMessage;
 use crate::clients::{Client, ClientId, Clients, ClientsEnv};
+use crate::proxy::feeds::wire::FeedRecord;
 
 /// The channel for RESP2 clients.
-const CHANNEL: &[u8] = b"__redis__:invalidate";
+pub(in crate::clients) const INVALIDATION_CHANNEL: &[u8] = b"__redis__:invalidate";
 
 /// The changed keys in a message.
 #[derive(Clone, Copy, Debug)]
-enum Changed<'a> {
+pub(super) enum Changed<'a> {
     Key(&'a [u8]),
     Keys(&'a [&'a [u8]]),
     /// All keys. With REDIRECT, this message always uses the protocol version of the receiver.
@@ -28,13 +30,13 @@ enum Changed<'a> {
 
 /// An invalidation message. It is encoded when the first receiver of each protocol version needs
 /// it.
-struct Notice<'a> {
+pub(super) struct Notice<'a> {
     changed: Changed<'a>,
     encoded: [Option<Bytes>; 2],
 }
 
 impl<'a> Notice<'a> {
-    fn new(changed: Changed<'a>) -> Self {
+    pub(super) fn new(changed: Changed<'a>) -> Self {
         Notice { changed, encoded: [None, None] }
     }
 
@@ -55,7 +57,7 @@ fn encode(protocol: Protocol, changed: Changed<'_>) -> Bytes {
         Protocol::Resp2 => {
             reply.push(3);
             reply.bulk(b"message");
-            reply.bulk(CHANNEL);
+            reply.bulk(INVALIDATION_CHANNEL);
         }
     }
 
@@ -76,7 +78,7 @@ fn encode(protocol: Protocol, changed: Changed<'_>) -> Bytes {
 }
 
 /// The client whose command runs, if any. This client is taken out of the client list.
-type RunningClient<'r, 'c> = &'r mut Option<&'c mut Client>;
+pub(super) type RunningClient<'r, 'c> = &'r mut Option<&'c mut Client>;
 
 impl Clients {
     /// Sends invalidation messages for keys that the running client or the node has changed.
@@ -85,18 +87,25 @@ impl Clients {
         env: &ClientsEnv<'_>,
         running: RunningClient<'_, '_>,
         changes: &KeyChanges,
+        is_primary: bool,
     ) {
-        let changed_by = running.as_ref().map(|client| client.id);
+        let changed_by = running.as_ref().map(|client| client.reader_id());
         for (change, key) in changes.iter() {
             // As in Redis, keys with the same name in different databases are the same key.
             let KeyChange::Key { cause, .. } = change else { continue };
-            if !self.tracking.prefixes.is_empty() {
-                let by = if cause == ChangeCause::Command { changed_by } else { None };
-                self.tracking.prefixes.note(key, by);
+            let by = if cause == ChangeCause::Command { changed_by } else { None };
+            self.tracking.prefixes.note(key, by);
+            if is_primary {
+                self.tracking.standalone_prefixes.note(key, by);
+                self.tracking.feed_prefixes.note(key, by);
             }
             self.invalidate(env, running, key);
         }
         if changes.iter().any(|(change, _)| matches!(change, KeyChange::Cleared { .. })) {
+            // A replica has tracked keys for other nodes only if it has been a primary.
+            if is_primary || !self.tracking.table.is_empty() {
+                self.feed(env, FeedRecord::Flush, 0, OutgoingFeed::has_readers);
+            }
             self.invalidate_all(env, running);
         }
     }
@@ -114,6 +123,10 @@ impl Clients {
         let mut notice = Notice::new(Changed::Key(key));
 
         for reader in readers.drain(..) {
+            if self.invalidate_remotely(env, running, reader, key) {
+                continue;
+            }
+
             let client = self.find_client(running, reader);
             let Some(settings) = client.and_then(|client| client.tracking.as_ref()) else {
                 continue;
@@ -131,7 +144,7 @@ impl Clients {
     /// trackingInvalidateKeysOnFlush).
     fn invalidate_all(&mut self, env: &ClientsEnv<'_>, running: RunningClient<'_, '_>) {
         let clients = self.in_order(running.as_deref());
-        let tracking = clients.filter(|client| client.tracking.is_some());
+        let tracking = clients.filter(|client| client.tracking.is_some() && client.link.is_none());
         let ids: Vec<ClientId> = tracking.map(|client| client.id).collect();
         let mut notice = Notice::new(Changed::All);
         for id in ids {
@@ -148,7 +161,11 @@ impl Clients {
     /// Sends the invalidation messages for prefixes, with all matching keys that have changed in
     /// this event-loop iteration (Redis: `trackingBroadcastInvalidationMessages`).
     pub fn broadcast_invalidations(&mut self, env: &ClientsEnv<'_>) {
-        for (clients, keys) in self.tracking.prefixes.take_changed() {
+        self.feed_changed_keys(env);
+
+        let mut changed = self.tracking.prefixes.take_changed();
+        changed.extend(self.tracking.standalone_prefixes.take_changed());
+        for (clients, keys) in changed {
             let all_keys: Vec<&[u8]> = keys.keys().map(|key| &**key).collect();
             let mut common_notice = Notice::new(Changed::Keys(&all_keys));
             for id in clients {
@@ -202,13 +219,18 @@ impl Clients {
     /// Sends an invalidation message to a client, or to its REDIRECT target. If either of them may
     /// not see the key names, the message invalidates all keys instead, so that the cache still
     /// keeps no stale value.
-    fn send_notice(
+    pub(super) fn send_notice(
         &mut self,
         env: &ClientsEnv<'_>,
         running: RunningClient<'_, '_>,
         id: ClientId,
         notice: &mut Notice<'_>,
     ) {
+        let settings = self.by_id_mut(id).and_then(|client| client.tracking.as_mut());
+        if let Some(early) = settings.and_then(|settings| settings.early.as_mut()) {
+            early.add(notice.changed);
+        }
+
         let Some(client) = self.find_client(running, id) else { return };
         let Some(settings) = &client.tracking else { return };
         let redirect = settings.redirect;

@@ -4,11 +4,12 @@
 //! A client tracks either the keys that it has read (`table`) or all keys with certain prefixes
 //! (`broadcast`). The keyspace records which keys have changed. Messages are sent after the command
 //! or at the end of the event-loop iteration, and the client that sent the command gets its message
-//! after the reply.
+//! after the reply. `proxied` has the additional rules for the standalone port.
 
 mod broadcast;
 mod bucket;
 mod invalidation;
+mod proxied;
 mod table;
 
 use std::collections::BTreeSet;
@@ -17,9 +18,14 @@ use base::CommandId;
 use base::limits::TRACKING_LONG_KEY_BYTES_MAX;
 use base::rng::Rng;
 use broadcast::Prefixes;
+pub(super) use invalidation::INVALIDATION_CHANNEL;
+use proxied::CachedRouting;
+pub use proxied::EarlyInvalidations;
 use storage::keyspace::{Keyspace, Listeners};
 use table::TrackingTable;
 
+use super::client::ClientFlags;
+use super::interests::InterestKind;
 use super::{Client, ClientId, Clients, ClientsEnv};
 
 /// Number of keys that one run removes from a table with too many keys. If several runs in a row
@@ -38,6 +44,8 @@ pub struct ClientTracking {
     /// Whether the client gets no messages about its own changes.
     pub noloop: bool,
     pub mode: TrackingMode,
+    /// `Some` while a read of the client is being forwarded.
+    pub early: Option<EarlyInvalidations>,
 }
 
 /// For which keys a client gets invalidation messages.
@@ -124,7 +132,15 @@ impl ClientTracking {
 #[derive(Default)]
 pub struct Tracking {
     table: TrackingTable,
+    /// The prefixes of clients on the regular port, which see the changes on this node.
     prefixes: Prefixes,
+    /// The prefixes of clients on the standalone port, which see the changes on all primaries.
+    standalone_prefixes: Prefixes,
+    /// The prefixes that other nodes have asked for, under the client IDs of their feeds.
+    feed_prefixes: Prefixes,
+    /// Whether a client on the standalone port of another node uses tracking.
+    pub(super) has_remote_readers: bool,
+    routing: CachedRouting,
     clients: usize,
     /// Number of runs in a row after which the table still had too many keys.
     overruns: usize,
@@ -153,18 +169,20 @@ impl Tracking {
 
     /// Number of prefixes (INFO: tracking_total_prefixes).
     pub fn prefixes(&self) -> usize {
-        self.prefixes.len()
+        self.prefixes.len() + self.standalone_prefixes.len()
     }
 
     /// Whether the keyspace must collect changed keys.
     pub fn is_in_use(&self) -> bool {
-        self.clients > 0 || !self.table.is_empty()
+        self.clients > 0 || self.has_remote_readers || !self.table.is_empty()
     }
 
     /// Whether keys with a tracked prefix have changed in this event-loop iteration.
     #[inline]
     pub fn has_broadcasts(&self) -> bool {
         self.prefixes.has_changed()
+            || self.standalone_prefixes.has_changed()
+            || self.feed_prefixes.has_changed()
     }
 }
 
@@ -177,12 +195,24 @@ impl Clients {
         keyspace: &mut Keyspace,
         mut settings: ClientTracking,
     ) {
+        let is_standalone = client.is(ClientFlags::STANDALONE);
+        let old_mode = client.tracking.take().map(|old| old.mode);
         if let TrackingMode::Broadcast(prefixes) = &settings.mode {
             for prefix in prefixes {
-                self.tracking.prefixes.add(prefix, client.id);
+                if !is_standalone {
+                    self.tracking.prefixes.add(prefix, client.id);
+                } else if !matches!(&old_mode, Some(TrackingMode::Broadcast(old)) if old.contains(prefix))
+                {
+                    self.tracking.standalone_prefixes.add(prefix, client.id);
+                    self.interests.add(InterestKind::Prefix, prefix);
+                }
             }
         }
-        match client.tracking.take().map(|old| old.mode) {
+
+        if is_standalone && old_mode.is_none() {
+            self.interests.add(InterestKind::Reader, &client.id.0.to_be_bytes());
+        }
+        match old_mode {
             None => self.tracking.clients += 1,
             Some(old) => settings.mode.inherit(old),
         }
@@ -195,10 +225,20 @@ impl Clients {
     /// table until they change.
     pub fn disable_tracking(&mut self, client: &mut Client, keyspace: &mut Keyspace) {
         let Some(settings) = client.tracking.take() else { return };
+        let is_standalone = client.is(ClientFlags::STANDALONE);
         if let TrackingMode::Broadcast(prefixes) = &settings.mode {
             for prefix in prefixes {
-                self.tracking.prefixes.remove(prefix, client.id);
+                if is_standalone {
+                    self.tracking.standalone_prefixes.remove(prefix, client.id);
+                    self.interests.remove(InterestKind::Prefix, prefix);
+                } else {
+                    self.tracking.prefixes.remove(prefix, client.id);
+                }
             }
+        }
+
+        if is_standalone {
+            self.interests.remove(InterestKind::Reader, &client.id.0.to_be_bytes());
         }
         self.tracking.clients -= 1;
         client.tracking_bytes = 0;
@@ -207,8 +247,8 @@ impl Clients {
 
     /// Records that a client has read a key.
     pub fn remember_key(&mut self, client: &Client, key: &[u8]) {
-        let is_connected = |id| self.tokens.contains_key(&id);
-        self.tracking.table.remember(key, client.id, is_connected);
+        let is_connected = |id| self.tokens.contains_key(&id) || self.feeds.has_reader(id);
+        self.tracking.table.remember(key, client.reader_id(), is_connected);
     }
 
     /// Removes keys from the table if there are more than tracking-table-max-keys, or if long names

@@ -13,9 +13,9 @@ use crate::observe::rates::Rate;
 pub(super) fn stats(core: &Core, _: &Totals, fields: &mut Fields) {
     traffic(core, fields);
     keys(core, fields);
-    fields.add("pubsub_channels", core.clients.pubsub().len(SubscriptionKind::Channel));
-    fields.add("pubsub_patterns", core.clients.pubsub().len(SubscriptionKind::Pattern));
-    fields.add("pubsubshard_channels", core.clients.pubsub().len(SubscriptionKind::Shard));
+    fields.add("pubsub_channels", core.clients.topic_count(SubscriptionKind::Channel));
+    fields.add("pubsub_patterns", core.clients.topic_count(SubscriptionKind::Pattern));
+    fields.add("pubsubshard_channels", core.clients.topic_count(SubscriptionKind::Shard));
     fields.add("latest_fork_usec", 0);
     fields.add("total_forks", core.snapshots.stats().forks);
     fields.add("migrate_cached_sockets", core.migration.kept());
@@ -28,6 +28,9 @@ pub(super) fn stats(core: &Core, _: &Totals, fields: &mut Fields) {
     if core.ports.has_standalone() {
         fields.add("total_forwarded_requests", core.stats.forwarded_requests);
         fields.add("forwarding_links", core.proxy.links());
+        fields.add("forwarding_links_broken", core.proxy.broken_links());
+        fields.add("forwarding_paths_failing", core.proxy.paths().failing_count());
+        fields.add("missed_message_disconnections", core.stats.missed_message_disconnections);
     }
 
     fields.add("unexpected_error_replies", core.stats.unexpected_errors);

@@ -4,12 +4,14 @@
 //! - `scope` determines which slots a request needs. The proxy node and the upstream share it.
 //! - `routing` runs a client's request locally or adds it to the client's batch.
 //! - `split` builds the sub-requests for each kind of forwarded request.
+//! - `publishing` recognizes the requests whose messages must stay in order.
 //! - `upstream` runs or refuses a request that has arrived over a link.
 //!
 //! The *proxy node* holds the client's connection, and the *upstream* is the primary that has the
 //! keys. A *link* is a connection between the two. A *batch* holds a client's forwarded requests,
 //! each as one or more *sub-requests*.
 
+mod publishing;
 mod routing;
 mod scope;
 mod split;
@@ -19,8 +21,8 @@ use base::io::clock;
 use base::resp::{Args, Error};
 
 pub(super) use self::scope::check as check_scope;
-pub use self::scope::{Policy, single_shard_error, watch_slot};
-pub use self::split::{forward_info, forward_to, forward_unblock, gather};
+pub use self::scope::{NodeSet, Policy, single_shard_error, watch_slot};
+pub use self::split::{close_after_batch, forward_info, forward_to, forward_unblock, gather};
 pub use self::upstream::{begin_node_batch, say_goodbye};
 use super::execute::{self, Request, RequestOutcome};
 use super::{EventLoop, Registered, Table};
@@ -39,6 +41,7 @@ pub fn process(
     request: &Request<'_>,
 ) -> RequestOutcome {
     let is_link = client.is(ClientFlags::FORWARDED);
+    let before = routing::FeedCounters::of(core);
     let handled = if is_link {
         upstream::intercept(core, client, request)
     } else {
@@ -53,7 +56,7 @@ pub fn process(
     if is_link {
         upstream::check_overflow(core, client, reply_start);
     } else if outcome == RequestOutcome::Done {
-        routing::after_local_run(core, client, request);
+        routing::after_local_run(core, client, request, before);
     }
     outcome
 }

@@ -8,19 +8,21 @@
 //! Before forwarding, the proxy node checks only that the request is well-formed and that the user
 //! has permission. The upstream checks everything else, such as its memory limit and pauses.
 
-use base::glob;
 use base::resp::{Args, Error};
 
 use super::Refused;
-use super::scope::{ANY_SLOT, Policy, Scope, single_shard_error};
+use super::publishing::request_publishes;
+use super::scope::{ANY_SLOT, NodeSet, Policy, Scope, single_shard_error};
 use super::split::{self, ForwardPlan};
 use crate::clients::Client;
 use crate::clients::client::{Blocked, ClientFlags};
+use crate::clients::interests::InterestsVersion;
 use crate::core::{Actor, Core};
 use crate::dispatch::command::{Channels, Command, Flags, Group};
 use crate::dispatch::execute::{self, Request, RequestOutcome};
 use crate::dispatch::{Registered, Table, gates, permissions, sharing, transaction};
-use crate::proxy::{BatchMode, Merge};
+use crate::proxy::feeds::wire::FeedPosition;
+use crate::proxy::{BatchMode, Join, Merge, PollRule};
 
 /// Forwards, queues or rejects a request. Returns `None` if it should instead run on this node,
 /// like a request on the regular port.
@@ -36,12 +38,26 @@ pub(super) fn intercept(
     }
 
     let entry = request.entry?;
+    if client.awaits_feeds && !changes_subscriptions(entry.command) {
+        return Some(postpone(core, client));
+    }
+
     client.last_command = Some(entry.id);
-    match check(core, client, entry, request).and_then(|()| decide(core, client, table, request)) {
-        Ok(Step::RunHere) if awaits_feeds(core, client, entry.command, request.args) => {
-            return Some(postpone(core, client));
+    let step =
+        check(core, client, entry, request).and_then(|()| decide(core, client, table, request));
+    let publishes = matches!(step, Ok(Step::RunHere | Step::Forward(_)))
+        && request_publishes(core, client, table, request);
+    if publishes && core.proxy.await_subscribers(client) {
+        return Some(postpone(core, client));
+    }
+
+    match step {
+        Ok(Step::RunHere) => {
+            if publishes && let Some(position) = *core.proxy.published(client) {
+                core.with_clients(|clients, env| clients.order_messages_after(env, position));
+            }
+            return None;
         }
-        Ok(Step::RunHere) => return None,
         Ok(Step::Queue) => transaction::queue(core, client, entry, request.args),
         Ok(Step::Forward(plan)) => split::add(core, client, table, request, plan),
         Ok(Step::Fail(error)) => {
@@ -70,15 +86,57 @@ fn join_batch(
     request: &Request,
 ) -> RequestOutcome {
     if let Some(entry) = request.entry
-        && entry.command.arity_fits(request.args.len())
+        && gates::check_form(core, client, Actor::Client, entry, request.args).is_ok()
         && permissions::permits(core, client, entry, request)
-        && let Ok(Some(plan)) = plan(core, client, table, request)
-        && plan.mode() == BatchMode::Pipeline
+        && try_join(core, client, table, request)
     {
-        split::add(core, client, table, request, plan);
+        client.last_command = Some(entry.id);
         return RequestOutcome::Done;
     }
     postpone(core, client)
+}
+
+/// Returns false, without changing anything, if a permitted request cannot join the open batch.
+#[inline]
+fn try_join(core: &mut Core, client: &mut Client, table: &Table, request: &Request) -> bool {
+    let command = request.command();
+    let in_transaction = client.is(ClientFlags::MULTI);
+    let reply_later = |core: &mut Core, client: &Client, reply| {
+        let batch = core.proxy.batch(client, BatchMode::Pipeline);
+        batch.add_client_request(Join::Fixed(reply), client.reply.muted);
+    };
+
+    if command.policy == Policy::Multi && !in_transaction {
+        transaction::begin(core, client);
+        reply_later(core, client, b"+OK\r\n");
+        return true;
+    }
+    if in_transaction && !command.flags.contains(Flags::RUNS_QUEUE) {
+        let is_queued = !command.flags.contains(Flags::RUNS_IN_MULTI)
+            && check_queued(core, client, command, request.args).is_ok();
+        if is_queued && let Some(entry) = request.entry {
+            transaction::push(core, client, entry, request.args);
+            reply_later(core, client, b"+QUEUED\r\n");
+        }
+        return is_queued;
+    }
+
+    let Ok(Some(plan)) = plan(core, client, table, request) else { return false };
+    let batch = core.proxy.batch(client, BatchMode::Pipeline);
+    let fits = plan.mode() == BatchMode::Pipeline && batch.is_cached == client.remembers_keys();
+    let overtakes_subscribers = !batch.publishes
+        && core.proxy.has_pending_subscriptions()
+        && request_publishes(core, client, table, request);
+    if !fits || overtakes_subscribers {
+        return false;
+    }
+
+    split::add(core, client, table, request, plan);
+    true
+}
+
+fn changes_subscriptions(command: &Command) -> bool {
+    !matches!(command.channels, Channels::None | Channels::Publish)
 }
 
 /// Blocks the client until the proxy unblocks it. The request is then parsed again.
@@ -126,17 +184,22 @@ fn decide(core: &Core, client: &Client, table: &Table, request: &Request) -> Res
     }
 
     let serves = |slot| core.cluster.as_ref().is_some_and(|cluster| cluster.routing().serves(slot));
+    let is_publisher = |cluster| core.proxy.publisher(cluster) == cluster.myself();
     // If the client's WATCH was forwarded, later WATCH and EXEC commands must follow it, even if
     // this node now serves the slot.
     let watches_elsewhere = || client.watched_slot.is_some() && !client.watches_keys();
     Ok(match plan(core, client, table, request) {
         Ok(None) => Step::RunHere,
-        Ok(Some(plan @ ForwardPlan::Slot(_, BatchMode::Watch | BatchMode::Transaction(_))))
+        Ok(Some(plan @ ForwardPlan::Slot(_, BatchMode::Watch | BatchMode::WatchedExec)))
             if watches_elsewhere() =>
         {
             Step::Forward(plan)
         }
         Ok(Some(ForwardPlan::Slot(slot, _))) if serves(slot) => Step::RunHere,
+        Ok(Some(ForwardPlan::AnySlot(_))) if serves(ANY_SLOT) => Step::RunHere,
+        Ok(Some(ForwardPlan::Publish)) if core.cluster.as_deref().is_some_and(is_publisher) => {
+            Step::RunHere
+        }
         Ok(Some(plan)) => Step::Forward(plan),
         Err(error) => Step::Fail(error),
     })
@@ -148,8 +211,11 @@ fn check_queued(core: &Core, client: &Client, command: &Command, args: Args) -> 
     let flags = command.flags;
     let changes_connection = (command.group == Group::Connection
         && flags.intersects(Flags::NOSCRIPT | Flags::SELECTS_DB))
-        || !matches!(command.channels, Channels::None | Channels::Publish);
-    let needs_all_nodes = matches!(command.policy, Policy::AllNodes(_) | Policy::AllPrimaries(_));
+        || changes_subscriptions(command);
+    let needs_all_nodes = matches!(
+        command.policy,
+        Policy::AllNodes(_) | Policy::AllPrimaries(_) | Policy::Everywhere(..)
+    );
 
     if command.policy == Policy::Refused {
         Err(refused(command))
@@ -199,18 +265,21 @@ fn plan_by_scope(
     let mode = mode_of(client, command);
     Ok(Some(match (command.policy, Scope::of_request(core, client, table, command, args)) {
         (Policy::Refused, _) => return Err(refused(command)),
-        (Policy::AllNodes(merge), _) => ForwardPlan::Poll { merge, includes_replicas: true },
+        (Policy::AllNodes(merge), _) => ForwardPlan::Poll(NodeSet::All, PollRule::Brief, merge),
         (Policy::LoadsScript, _) => {
-            ForwardPlan::Poll { merge: Merge::AllSucceeded, includes_replicas: true }
+            ForwardPlan::Poll(NodeSet::All, PollRule::Brief, Merge::OneSucceeded)
         }
-        (Policy::AllPrimaries(merge), _) => ForwardPlan::Poll { merge, includes_replicas: false },
+        (Policy::AllPrimaries(merge), _) => {
+            ForwardPlan::Poll(NodeSet::Primaries, PollRule::Patient, merge)
+        }
+        (Policy::Everywhere(nodes, merge), _) => {
+            ForwardPlan::Poll(nodes, PollRule::Complete, merge)
+        }
         (Policy::Wait { is_on_disk }, _) => ForwardPlan::Wait { is_on_disk },
         (_, Scope::Node) => return Ok(None),
         (_, Scope::Slot(slot)) => ForwardPlan::Slot(slot, mode),
-        (_, Scope::AnySlot) if mode == BatchMode::Pipeline => {
-            ForwardPlan::Slot(ANY_SLOT, BatchMode::Single)
-        }
-        (_, Scope::AnySlot) => ForwardPlan::Slot(ANY_SLOT, mode),
+        (Policy::Publish, Scope::AnySlot) => ForwardPlan::Publish,
+        (_, Scope::AnySlot) => ForwardPlan::AnySlot(mode),
         (Policy::AllSlots(merge), _) => ForwardPlan::AllSlots(merge),
         (Policy::Scan, Scope::Database(Some(slot))) => ForwardPlan::Scan(slot),
         _ if split::can_split(command, args) => ForwardPlan::Split,
@@ -224,7 +293,8 @@ fn plan_by_scope(
 #[inline]
 fn mode_of(client: &Client, command: &Command) -> BatchMode {
     match &client.transaction {
-        Some(open) => BatchMode::Transaction(open.queue.iter().len()),
+        Some(_) if client.watched_slot.is_some() => BatchMode::WatchedExec,
+        Some(_) => BatchMode::Pipeline,
         None if command.policy == Policy::Watch => BatchMode::Watch,
         None if command.flags.contains(Flags::BLOCKING) => BatchMode::Blocking,
         None if matches!(command.policy, Policy::Query | Policy::Definition) => BatchMode::Slow,
@@ -244,9 +314,10 @@ fn can_split_transaction(core: &Core, client: &Client, table: &Table) -> bool {
         match Scope::of_command(core, client.db, command, args) {
             _ if command.flags.intersects(Flags::BLOCKING | Flags::MOVES_KEYS) => false,
             Scope::Slot(_) => command.is_routed(),
-            Scope::Node => command.policy == Policy::Publish || command.group == Group::Connection,
+            Scope::Node => command.group == Group::Connection,
             Scope::SeveralSlots => split::can_split(command, args),
-            Scope::AnySlot | Scope::Database(_) => false,
+            Scope::AnySlot => command.policy == Policy::Publish,
+            Scope::Database(_) => false,
         }
     };
 
@@ -265,29 +336,41 @@ fn cross_slot(core: &Core, client: &Client) -> Error {
     Error::Custom(format!("{}. {way_out}", Error::CrossSlot).into())
 }
 
-/// Returns true if the client is starting to subscribe to keyspace events, and must therefore wait
-/// for the *feeds*, the links on which the other nodes send their events.
-fn awaits_feeds(core: &mut Core, client: &Client, command: &Command, args: Args<'_>) -> bool {
-    const PREFIXES: [&[u8]; 2] = [b"__key", b"__subkey"];
-    let has_events = |name: &[u8]| PREFIXES.iter().any(|prefix| name.starts_with(prefix));
-    let may_have_events = |pattern: &[u8]| {
-        let literal = glob::literal_prefix(pattern);
-        has_events(literal) || PREFIXES.iter().any(|prefix| prefix.starts_with(literal))
-    };
+/// Shows whether a request has published, or has changed what its client listens to.
+#[derive(Clone, Copy)]
+pub(super) struct FeedCounters {
+    position: FeedPosition,
+    interests: InterestsVersion,
+}
 
-    let wants_events = match command.channels {
-        Channels::Subscribe => args.iter_from(1).any(has_events),
-        Channels::SubscribePatterns => args.iter_from(1).any(may_have_events),
-        Channels::None | Channels::Publish | Channels::Unsubscribe => false,
-    };
-    wants_events && core.proxy.await_feeds(client)
+impl FeedCounters {
+    #[inline]
+    pub fn of(core: &Core) -> FeedCounters {
+        FeedCounters {
+            position: core.clients.feeds.position(),
+            interests: core.clients.interests.version(),
+        }
+    }
 }
 
 /// Updates the proxy's per-client state after a request has been executed on this node.
-pub(super) fn after_local_run(core: &mut Core, client: &mut Client, request: &Request<'_>) {
+pub(super) fn after_local_run(
+    core: &mut Core,
+    client: &mut Client,
+    request: &Request<'_>,
+    before: FeedCounters,
+) {
     let (Some(entry), Some(cluster)) = (request.entry, &core.cluster) else { return };
     if core.proxy.has_open_batch(client) {
         return;
+    }
+
+    let after = FeedCounters::of(core);
+    if after.position != before.position {
+        *core.proxy.published(client) = Some(after.position);
+    }
+    if after.interests != before.interests {
+        core.proxy.await_feeds(client, after.interests.filters != before.interests.filters);
     }
 
     let may_write = Flags::WRITE | Flags::RUNS_SCRIPT | Flags::RUNS_QUEUE;
@@ -307,6 +390,8 @@ pub(super) fn forward_refused(
     let request = Request::of_command(core, entry, args);
     let (slot, mode) = match plan(core, client, table, &request) {
         Ok(Some(ForwardPlan::Slot(slot, mode))) => (slot, mode),
+        Ok(Some(ForwardPlan::AnySlot(mode))) => (ANY_SLOT, mode),
+        Ok(Some(ForwardPlan::Publish)) => (ANY_SLOT, BatchMode::Pipeline),
         // Any node that is serving can coordinate the fan-out.
         Ok(None) if entry.command.policy == Policy::Query => (ANY_SLOT, BatchMode::Slow),
         _ => return false,

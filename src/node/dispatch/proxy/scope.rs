@@ -32,18 +32,27 @@ pub enum Policy {
     SplitElements,
     /// The command must cover each slot of the database exactly once.
     AllSlots(Merge),
+    /// Goes to the primaries that can be reached.
     AllPrimaries(Merge),
+    /// Goes to the nodes that answer promptly.
     AllNodes(Merge),
+    /// An administrative command, which succeeds only if it does on each of these nodes.
+    Everywhere(NodeSet, Merge),
+    /// The command runs on the proxy node, although the regular port routes it by its arguments.
+    ProxyNode,
     /// SCRIPT LOAD: like `AllNodes`, and the proxy node also caches the script.
     LoadsScript,
     /// The command has no keys, but needs a serving primary.
     AnyPrimary,
     /// SCAN: goes to the owner of the slot that the cursor names.
     Scan,
+    Multi,
     Watch,
     Wait {
         is_on_disk: bool,
     },
+    /// Runs on the owner of an unsharded database, in order with its writes, and otherwise on
+    /// [`crate::proxy::Proxy::publisher`].
     Publish,
     /// The command reads an index. In a sharded database, its handler fans out to all shards.
     Query,
@@ -52,6 +61,18 @@ pub enum Policy {
     /// The command is unavailable, because it would reveal that there are several nodes, or would
     /// silently do only part of its job.
     Refused,
+}
+
+/// The nodes that a command is sent to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeSet {
+    All,
+    /// All but those that the cluster has declared failed.
+    Running,
+    /// The primaries that own slots.
+    Primaries,
+    /// Both `Running` and `Primaries`, so that no key is left out.
+    WithData,
 }
 
 /// The slots that a request needs.
@@ -91,9 +112,8 @@ impl Scope {
                 let cursor = parse_cursor(args.at(1)).unwrap_or(0);
                 Scope::Database(Some(Slot((cursor % SLOTS as u64) as u16)))
             }
-            // In a failover group, messages are delivered through the primary's replication stream.
-            Policy::Publish if core.group().is_some() => Scope::AnySlot,
-            Policy::AnyPrimary => Scope::AnySlot,
+            Policy::ProxyNode => return Scope::Node,
+            Policy::Publish | Policy::AnyPrimary => Scope::AnySlot,
             Policy::Query => Scope::Node,
             Policy::Definition => Scope::Slot(sharing::SLOT),
             _ if command.is_routed() && only_slot.is_none() => {
@@ -174,7 +194,7 @@ pub fn check(
 
     let slot = match Scope::of_request(core, client, env.table, command, args) {
         Scope::Node | Scope::SeveralSlots => return Ok(()),
-        Scope::AnySlot if is_nested => return Ok(()),
+        Scope::AnySlot if is_nested || command.policy == Policy::Publish => return Ok(()),
         Scope::AnySlot => ANY_SLOT,
         Scope::Database(_) if is_nested => return Err(single_shard_error(command)),
         Scope::Database(None) => return check_all_slots(cluster, client),

@@ -13,15 +13,20 @@ use base::slots::{Slot, SlotFinder};
 use cluster::NodeIndex;
 use scripting::digest;
 
-use super::scope::{ANY_SLOT, Policy, Scope};
-use crate::clients::client::{Awaited, Blocked, ClientFlags, Deadline};
+use super::publishing::{command_publishes, request_publishes};
+use super::scope::{ANY_SLOT, NodeSet, Policy, Scope};
+use crate::clients::client::{Awaited, Blocked, ClientFlags, Deadline, Transaction};
 use crate::clients::{Client, ClientId};
 use crate::core::Core;
 use crate::core::group::sentinel_caller;
+use crate::core::info::{self, Sections};
 use crate::dispatch::command::{Command, Flags};
 use crate::dispatch::execute::Request;
 use crate::dispatch::{Context, Table, scripts, transaction};
-use crate::proxy::{Batch, BatchMode, Join, Merge, ScanState, Target};
+use crate::proxy::wire::MULTI;
+use crate::proxy::{
+    Batch, BatchMode, Join, Merge, PollRule, RequestTraits, ScanState, Target, node_name,
+};
 
 /// The default COUNT of SCAN.
 const SCAN_COUNT: usize = 10;
@@ -31,6 +36,10 @@ const SCAN_COUNT: usize = 10;
 pub(super) enum ForwardPlan {
     /// Unchanged, to the owner of the slot.
     Slot(Slot, BatchMode),
+    /// Like `Slot`, for a request without keys in a sharded database.
+    AnySlot(BatchMode),
+    /// PUBLISH or SPUBLISH in a sharded database.
+    Publish,
     /// As one sub-request per slot, as for MGET.
     Split,
     /// As the individual commands of a transaction that spans several slots.
@@ -39,8 +48,8 @@ pub(super) enum ForwardPlan {
     AllSlots(Merge),
     /// SCAN, starting at this slot.
     Scan(Slot),
-    /// To all primaries or all nodes, skipping those that cannot answer.
-    Poll { merge: Merge, includes_replicas: bool },
+    /// To each of these nodes.
+    Poll(NodeSet, PollRule, Merge),
     /// WAIT or WAITAOF, to the nodes that have executed the client's writes.
     Wait { is_on_disk: bool },
 }
@@ -49,11 +58,13 @@ impl ForwardPlan {
     #[inline]
     pub fn mode(self) -> BatchMode {
         match self {
-            ForwardPlan::Slot(_, mode) => mode,
-            ForwardPlan::Split | ForwardPlan::SplitTransaction => BatchMode::Pipeline,
+            ForwardPlan::Slot(_, mode) | ForwardPlan::AnySlot(mode) => mode,
+            ForwardPlan::Publish | ForwardPlan::Split | ForwardPlan::SplitTransaction => {
+                BatchMode::Pipeline
+            }
             ForwardPlan::AllSlots(_) => BatchMode::AllSlots,
             ForwardPlan::Scan(_) => BatchMode::Single,
-            ForwardPlan::Poll { .. } => BatchMode::Poll,
+            ForwardPlan::Poll(_, rule, _) => BatchMode::Poll(rule),
             ForwardPlan::Wait { is_on_disk } => BatchMode::Wait { is_on_disk },
         }
     }
@@ -73,10 +84,9 @@ pub(super) fn add(
     keep_script(core, command, args);
 
     let (targets, join) = match plan {
-        ForwardPlan::Slot(slot, BatchMode::Transaction(_)) => {
-            return add_exec(core, client, table, args, slot);
+        ForwardPlan::Slot(..) | ForwardPlan::AnySlot(_) | ForwardPlan::Publish => {
+            return add_whole(core, client, table, request, plan);
         }
-        ForwardPlan::Slot(slot, mode) => return add_to_slot(core, client, request, slot, mode),
         ForwardPlan::SplitTransaction => return add_split_transaction(core, client, table),
         ForwardPlan::Split => {
             let batch = batch(core, client, BatchMode::Pipeline);
@@ -89,8 +99,16 @@ pub(super) fn add(
             let scan = ScanState { request: args.to_owned(), count: scan_count(args) };
             (vec![Target::Slot(slot)], Join::Scan(Box::new(scan)))
         }
-        ForwardPlan::Poll { merge, includes_replicas } => {
-            (nodes(core, includes_replicas), Join::Merge(merge))
+        ForwardPlan::Poll(set, rule, merge) => {
+            let nodes = nodes(core, set);
+            let join = match core.cluster.as_deref() {
+                Some(cluster) if rule == PollRule::Complete => Join::Everywhere(
+                    merge,
+                    nodes.iter().map(|&node| node_name(cluster, node)).collect(),
+                ),
+                _ => Join::Merge(merge),
+            };
+            (nodes.into_iter().map(Target::Node).collect(), join)
         }
         ForwardPlan::Wait { .. } => (core.proxy.begin_wait(client), Join::Merge(Merge::Min)),
     };
@@ -131,6 +149,12 @@ fn is_repeatable(command: &Command, args: Args<'_>) -> bool {
     !(flags.intersects(changes) || starts_now)
 }
 
+/// The traits of a single command that has keys and does not publish.
+#[inline]
+fn traits_of(command: &Command, args: Args<'_>) -> RequestTraits {
+    RequestTraits { is_repeatable: is_repeatable(command, args), ..RequestTraits::default() }
+}
+
 /// Caches the script of EVAL or SCRIPT LOAD on the proxy node. Clients expect a later EVALSHA to
 /// work with keys on any shard, so the proxy node must be able to send the script to upstreams that
 /// do not have it.
@@ -150,62 +174,76 @@ fn write(batch: &mut Batch, command: &Command, args: Args<'_>, verbatim: Option<
         Some(bytes) => batch.requests.extend_from_slice(bytes),
         None => write_command(&mut batch.requests, args.iter_from(0)),
     }
+    batch.has_reads |= command.flags.intersects(Flags::READONLY | Flags::RUNS_SCRIPT);
     if command.flags.contains(Flags::RUNS_NAMED) {
         batch.scripts.extend(digest::parse(args.at(1)));
     }
 }
 
-/// Forwards a request unchanged to the owner of `slot`.
+/// Forwards a request unchanged to one node. For EXEC, that includes the whole transaction.
 #[inline]
-fn add_to_slot(
+fn add_whole(
     core: &mut Core,
     client: &mut Client,
+    table: &Table,
     request: &Request<'_>,
-    slot: Slot,
-    mode: BatchMode,
+    plan: ForwardPlan,
 ) {
     let command = request.command();
-    let args = request.args;
-    let join = match command.policy {
-        Policy::Publish => Join::Count(core.clients.pubsub().count_receivers(args.at(1))),
-        _ => Join::Whole,
+    let mode = plan.mode();
+    let target = match plan {
+        ForwardPlan::Slot(slot, _) => Target::Slot(slot),
+        ForwardPlan::Publish => Target::Publisher,
+        _ => Target::Slot(ANY_SLOT),
+    };
+    let mut traits = RequestTraits {
+        publishes: request_publishes(core, client, table, request),
+        is_keyless: !matches!(plan, ForwardPlan::Slot(..)),
+        ..traits_of(command, request.args)
     };
 
-    let continues_watch = mode == BatchMode::Watch && client.watched_slot.is_some();
-    if mode == BatchMode::Watch {
+    let continues_watch =
+        matches!(mode, BatchMode::Watch | BatchMode::WatchedExec) && client.watched_slot.is_some();
+    if let ForwardPlan::Slot(slot, BatchMode::Watch) = plan {
         // A local watch cannot be moved to another node, so the EXEC will reply with null.
         client.unwatch(&mut core.keyspace);
         client.watched_slot = Some(slot);
     }
+    let open = if client.is(ClientFlags::MULTI) {
+        Some(take_transaction(core, client, table))
+    } else {
+        None
+    };
 
     let batch = batch(core, client, mode);
     let start = batch.requests.len();
     batch.continues_watch = continues_watch;
     batch.is_query = command.policy == Policy::Query;
-    write(batch, command, args, request.verbatim);
-    batch.add_sub_request(Target::Slot(slot), start, is_repeatable(command, args));
-    batch.add_client_request(join, client.reply.muted);
+    if let Some(open) = &open {
+        write_command(&mut batch.requests, [MULTI].into_iter());
+        for (id, args) in open.queue.iter() {
+            let queued = table.by_id(id).command;
+            write(batch, queued, args, None);
+            traits.is_repeatable &= queued.flags.contains(Flags::READONLY);
+        }
+        traits.queue_replies = 1 + open.queue.iter().len();
+    }
+    write(batch, command, request.args, request.verbatim);
+    batch.add_sub_request(target, start, traits);
+    batch.add_client_request(Join::Whole, client.reply.muted);
+
+    if let Some(ended) = open {
+        transaction::keep_as_spare(core, ended);
+    }
 }
 
-/// Forwards the client's whole transaction as a single sub-request.
-fn add_exec(core: &mut Core, client: &mut Client, table: &Table, exec: Args<'_>, slot: Slot) {
-    let continues_watch = client.watched_slot.is_some();
+/// Ends the client's transaction in order to forward it, and caches its scripts.
+fn take_transaction(core: &mut Core, client: &mut Client, table: &Table) -> Box<Transaction> {
     let open = transaction::take(core, client);
-    let queue = || open.queue.iter().map(|(id, args)| (table.by_id(id).command, args));
-    for (command, args) in queue() {
-        keep_script(core, command, args);
+    for (id, args) in open.queue.iter() {
+        keep_script(core, table.by_id(id).command, args);
     }
-
-    let batch = batch(core, client, BatchMode::Transaction(queue().len()));
-    batch.continues_watch = continues_watch;
-    for (command, args) in queue() {
-        write(batch, command, args, None);
-    }
-    write_command(&mut batch.requests, exec.iter_from(0));
-
-    let only_reads = queue().all(|(command, _)| command.flags.contains(Flags::READONLY));
-    batch.add_sub_request(Target::Slot(slot), 0, only_reads);
-    batch.add_client_request(Join::Whole, client.reply.muted);
+    open
 }
 
 /// Whether a command can be split by slots. MSET needs a value for each key.
@@ -240,11 +278,12 @@ fn add_split(batch: &mut Batch, command: &Command, args: Args<'_>) -> (usize, Jo
         order.push(index as u16);
     }
 
+    batch.has_reads |= command.flags.contains(Flags::READONLY);
     for (slot, mut words) in sub_requests {
         words.extend(args.iter_from(keys_end(command, args)));
         let start = batch.requests.len();
         write_command(&mut batch.requests, words.into_iter());
-        batch.add_sub_request(Target::Slot(slot), start, is_repeatable(command, args));
+        batch.add_sub_request(Target::Slot(slot), start, traits_of(command, args));
     }
 
     match command.policy {
@@ -255,18 +294,23 @@ fn add_split(batch: &mut Batch, command: &Command, args: Args<'_>) -> (usize, Jo
 
 /// Forwards the commands of a cross-slot transaction individually, giving up atomicity.
 fn add_split_transaction(core: &mut Core, client: &mut Client, table: &Table) {
-    let open = transaction::take(core, client);
-    let queue = || open.queue.iter().map(|(id, args)| (table.by_id(id).command, args));
-    for (command, args) in queue() {
-        keep_script(core, command, args);
+    let open = take_transaction(core, client, table);
+    let mut queue = Vec::new();
+    for (id, args) in open.queue.iter() {
+        let command = table.by_id(id).command;
+        let scope = Scope::of_command(core, client.db, command, args);
+        let traits = RequestTraits {
+            publishes: command_publishes(core, command, args),
+            is_keyless: scope == Scope::AnySlot,
+            ..traits_of(command, args)
+        };
+        queue.push((command, args, scope, traits));
     }
-    let scopes: Vec<_> =
-        queue().map(|(command, args)| Scope::of_command(core, client.db, command, args)).collect();
 
     let batch = batch(core, client, BatchMode::Pipeline);
     let mut joins = Vec::new();
     let mut slot = ANY_SLOT;
-    for ((command, args), scope) in queue().zip(scopes) {
+    for (command, args, scope, traits) in queue {
         if scope == Scope::SeveralSlots {
             joins.push(add_split(batch, command, args));
             continue;
@@ -278,7 +322,7 @@ fn add_split_transaction(core: &mut Core, client: &mut Client, table: &Table) {
         }
         let start = batch.requests.len();
         write(batch, command, args, None);
-        batch.add_sub_request(Target::Slot(slot), start, is_repeatable(command, args));
+        batch.add_sub_request(Target::Slot(slot), start, traits);
         joins.push((1, Join::Whole));
     }
     batch.add_client_request(Join::Array(joins), client.reply.muted);
@@ -290,14 +334,23 @@ fn scan_count(args: Args<'_>) -> usize {
     at.and_then(|at| parse_i64(args.get(at + 1)?)?.try_into().ok()).unwrap_or(SCAN_COUNT)
 }
 
-/// Returns the primaries that own slots or, with `includes_replicas`, all nodes. Nodes that ignore
-/// this server's own bus messages are left out.
-fn nodes(core: &Core, includes_replicas: bool) -> Vec<Target> {
+/// Returns the nodes of a set. Redis and Valkey nodes are left out, because they accept no links.
+fn nodes(core: &Core, set: NodeSet) -> Vec<NodeIndex> {
     let cluster = core.cluster.as_deref().expect("the standalone port needs a cluster");
-    let compatible = cluster.nodes().iter().filter(|(_, node)| !node.ignores_messages());
-    let asked =
-        compatible.filter(|&(index, _)| includes_replicas || cluster.routing().owns_slots(index));
-    asked.map(|(index, _)| Target::Node(index)).collect()
+    let mut nodes = Vec::new();
+    for (index, node) in cluster.nodes().iter() {
+        let owns_slots = cluster.routing().owns_slots(index);
+        let is_in_set = match set {
+            NodeSet::All => true,
+            NodeSet::Running => !node.has_failed(),
+            NodeSet::Primaries => owns_slots,
+            NodeSet::WithData => owns_slots || !node.has_failed(),
+        };
+        if is_in_set && !node.in_handshake() && !node.ignores_messages() {
+            nodes.push(index);
+        }
+    }
+    nodes
 }
 
 /// The same request for several targets.
@@ -317,20 +370,44 @@ impl FanOut<'_> {
 
         let batch = batch(core, client, mode);
         write_command(&mut batch.requests, self.words.iter().copied());
+        let traits =
+            RequestTraits { is_repeatable: self.is_repeatable, ..RequestTraits::default() };
         for target in self.targets {
-            batch.add_sub_request(target, 0, self.is_repeatable);
+            batch.add_sub_request(target, 0, traits);
         }
         batch.add_client_request(join, client.reply.muted);
     }
 }
 
-/// Replies to INFO with `text`, followed by the summed `Keyspace` section of all primaries that
-/// answer.
-pub fn forward_info(ctx: &mut Context<'_>, text: String) {
-    let words = &[ctx.args.at(0), b"keyspace"];
-    let targets = nodes(ctx.core, false);
-    let fan_out = FanOut { words, is_repeatable: true, targets };
-    fan_out.add(ctx.core, ctx.client, BatchMode::Poll, Join::Info(text));
+/// Replies to INFO with the totals of all primaries. Returns false if no section has any.
+pub fn forward_info(ctx: &mut Context<'_>, sections: Sections) -> bool {
+    let mut words = vec![ctx.args.at(0)];
+    for (section, name) in [
+        (Sections::MEMORY, "memory"),
+        (Sections::PERSISTENCE, "persistence"),
+        (Sections::STATS, "stats"),
+        (Sections::KEYSPACE, "keyspace"),
+    ] {
+        if sections.contains(section) {
+            words.push(name.as_bytes());
+        }
+    }
+    if words.len() == 1 {
+        return false;
+    }
+
+    let join = Join::Info(info::text(ctx.core, sections, Some(ctx.client)));
+    let targets = nodes(ctx.core, NodeSet::Primaries).into_iter().map(Target::Node).collect();
+    let fan_out = FanOut { words: &words, is_repeatable: true, targets };
+    fan_out.add(ctx.core, ctx.client, BatchMode::Poll(PollRule::Brief), join);
+    true
+}
+
+/// Disconnects a client whose own CLIENT KILL has selected it, once it has the reply.
+pub fn close_after_batch(core: &mut Core, id: ClientId) {
+    if let Some(client) = core.clients.by_id(id) {
+        core.proxy.close_after_batch(client);
+    }
 }
 
 /// Fans the current query out to all shards. Its handler runs again once the replies cover each
@@ -342,33 +419,38 @@ pub fn gather(ctx: &mut Context<'_>) {
 
 /// Forwards the current query to `node`, whose reply goes to the client.
 pub fn forward_to(ctx: &mut Context<'_>, node: NodeIndex) {
-    add_query(ctx, BatchMode::Poll, Target::Node(node), Join::Whole);
+    add_query(ctx, BatchMode::Poll(PollRule::Patient), Target::Node(node), Join::Whole);
 }
 
 fn add_query(ctx: &mut Context<'_>, mode: BatchMode, target: Target, join: Join) {
     let batch = batch(ctx.core, ctx.client, mode);
     batch.is_query = true;
     write(batch, ctx.command, ctx.args, None);
-    batch.add_sub_request(target, 0, is_repeatable(ctx.command, ctx.args));
+    batch.add_sub_request(target, 0, traits_of(ctx.command, ctx.args));
     batch.add_client_request(join, ctx.client.reply.muted);
 }
 
-/// Forwards CLIENT UNBLOCK to the upstream on which client `id` is blocked. Returns false if it is
-/// not blocked on an upstream.
+/// Forwards CLIENT UNBLOCK to the upstream on which client `id` is blocked, or to all nodes if that
+/// client is not connected to this one. Returns false if the command must run here.
 pub fn forward_unblock(ctx: &mut Context<'_>, id: ClientId) -> bool {
-    let may_forward = ctx.client.is(ClientFlags::STANDALONE) && ctx.is_alone();
-    let waits =
-        |client: &&Client| may_forward && matches!(client.blocked, Some(Blocked::OnUpstream));
-    let waiting = ctx.core.clients.by_id(id).filter(waits);
-    let Some((node, link)) = waiting.and_then(|client| ctx.core.proxy.retire_link_of(client))
-    else {
+    if !ctx.client.is_proxy_client() || !ctx.is_alone() {
         return false;
+    }
+
+    let (nodes, remote_id) = match ctx.core.clients.by_id(id) {
+        Some(client) if matches!(client.blocked, Some(Blocked::OnUpstream)) => {
+            let Some((node, link)) = ctx.core.proxy.retire_link_of(client) else { return false };
+            (vec![node], link)
+        }
+        None if ctx.client.is(ClientFlags::STANDALONE) => (nodes(ctx.core, NodeSet::Running), id.0),
+        _ => return false,
     };
 
-    let link = link.to_string();
+    let remote_id = (remote_id as i64).to_string();
     let mut words: Vec<_> = ctx.args.iter_from(0).collect();
-    words[2] = link.as_bytes();
-    let fan_out = FanOut { words: &words, is_repeatable: true, targets: vec![Target::Node(node)] };
-    fan_out.add(ctx.core, ctx.client, BatchMode::Poll, Join::Whole);
+    words[2] = remote_id.as_bytes();
+    let targets = nodes.into_iter().map(Target::Node).collect();
+    let fan_out = FanOut { words: &words, is_repeatable: true, targets };
+    fan_out.add(ctx.core, ctx.client, BatchMode::Poll(PollRule::Patient), Join::Merge(Merge::Sum));
     true
 }

@@ -16,12 +16,15 @@ use crate::acl::{DenialReason, UserId};
 use crate::clients::Client;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::link::BatchVerdict;
-use crate::core::{Actor, Core};
+use crate::clients::tracking::{ClientTracking, TrackingMode};
+use crate::core::{Actor, Core, Task};
 use crate::dispatch::command::Flags;
 use crate::dispatch::execute::{self, Request, RequestOutcome};
 use crate::dispatch::{scripts, transaction};
-use crate::proxy::UNREAD_BYTES_MAX;
-use crate::proxy::wire::{ForwardHeader, ForwardOptions, GOODBYE, HeaderAck, Refusal};
+use crate::proxy::feeds::wire::FeedRequest;
+use crate::proxy::wire::{ForwardHeader, ForwardOptions, GOODBYE, HeaderAck, MULTI, Refusal};
+use crate::proxy::{UNREAD_BYTES_MAX, delivery_timeout};
+use storage::keyspace::Listeners;
 
 /// Handles headers and refusals. Returns `None` if the request should be executed normally.
 #[inline]
@@ -30,15 +33,25 @@ pub(super) fn intercept(
     client: &mut Client,
     request: &Request,
 ) -> Option<RequestOutcome> {
+    let link = client.link.as_ref().expect("a client with this flag is a link");
+    let is_feed = matches!(link.verdict, BatchVerdict::Feed);
+
     // Flush first, because unsent replies would count against the next client's output limits.
-    if client.reply.output.pending() > REPLY_BYTES_PER_TURN / 2 {
+    if !is_feed && client.reply.output.pending() > REPLY_BYTES_PER_TURN / 2 {
         core.clients.set_blocked(client, Some(Blocked::Draining));
         return Some(RequestOutcome::Postponed);
     }
 
     let flags = request.entry.map_or(Flags::empty(), |entry| entry.command.flags);
-    let link = client.link.as_ref().expect("a client with this flag is a link");
     match &link.verdict {
+        BatchVerdict::Feed => match FeedRequest::parse(request.args) {
+            Some(feed_request) => {
+                core.clients.on_feed_request(client, feed_request);
+                core.keyspace
+                    .set_listening(Listeners::TRACKING, core.clients.tracking().is_in_use());
+            }
+            None => client.flags |= ClientFlags::CLOSE_ASAP,
+        },
         _ if flags.contains(Flags::BEGINS_NODE_BATCH) => {
             if let Err(error) = begin_node_batch(core, client, request.args) {
                 execute::reply_error(core, client, &error);
@@ -51,6 +64,10 @@ pub(super) fn intercept(
             if output_end(client) > link.output_max && !client.is(ClientFlags::MULTI) =>
         {
             refuse_node_batch(core, client, Refusal::Behind);
+        }
+        BatchVerdict::Runs if request.args.at(0) == MULTI => {
+            transaction::begin(core, client);
+            client.reply.ok();
         }
         BatchVerdict::Runs if flags.contains(Flags::RUNS_NAMED) && !link.has_scripts => {
             let name = digest::parse(request.args.get(1)?)?;
@@ -79,8 +96,15 @@ pub fn begin_node_batch(core: &mut Core, client: &mut Client, args: Args<'_>) ->
 
     if client.is(ClientFlags::FORWARDED) {
         client.reply.output.tail().extend_from_slice(HeaderAck::PUSH);
+    } else if let Some(cluster) = &core.cluster {
+        // Otherwise a blocking command on a dead link would go on to pop an element for nobody.
+        core.tasks.push(Task::SetDeliveryTimeout(client.id, delivery_timeout(cluster)));
     }
-    let ack = HeaderAck { role_incarnation: core.proxy.role_incarnation(), client: client.id.0 };
+    let ack = HeaderAck {
+        role_incarnation: core.proxy.role_incarnation(),
+        client: client.id.0,
+        position: header.address.is_empty().then_some(core.clients.feeds.position()),
+    };
     ack.write(client.reply.output.tail());
 
     let user = check_header(core, &header);
@@ -88,8 +112,13 @@ pub fn begin_node_batch(core: &mut Core, client: &mut Client, args: Args<'_>) ->
     client.db = if user.is_ok() { header.db } else { 0 };
     let link = client.act_as(&core.acl, user, header.address);
     link.slots = header.slots;
+    link.client = header.client;
     link.has_scripts = header.scripts.is_some();
     link.output_max = output_start + UNREAD_BYTES_MAX as u64;
+    if has(ForwardOptions::FEED) {
+        link.verdict = BatchVerdict::Feed;
+        core.clients.start_feed(client);
+    }
 
     client.reply.protocol = header.protocol;
     client.flags.set(ClientFlags::ASKING, has(ForwardOptions::ASKING));
@@ -103,10 +132,27 @@ pub fn begin_node_batch(core: &mut Core, client: &mut Client, args: Args<'_>) ->
     if has(ForwardOptions::MULTI) {
         transaction::begin(core, client);
     }
-    if has(ForwardOptions::EVENTS) {
-        core.clients.start_feed(client);
+    if let Some(position) = header.after {
+        core.with_clients(|clients, env| clients.order_messages_after(env, position));
     }
+    set_tracking(core, client, header.options);
     Ok(())
+}
+
+/// Lets a link track keys on behalf of its current client.
+fn set_tracking(core: &mut Core, link: &mut Client, options: ForwardOptions) {
+    core.clients.disable_tracking(link, &mut core.keyspace);
+    if !options.contains(ForwardOptions::TRACKING) {
+        return;
+    }
+
+    let is_cached = options.contains(ForwardOptions::CACHING);
+    let settings = ClientTracking {
+        mode: if is_cached { TrackingMode::Read } else { TrackingMode::OptIn { caching: None } },
+        noloop: options.contains(ForwardOptions::NOLOOP),
+        ..ClientTracking::default()
+    };
+    core.clients.enable_tracking(link, &mut core.keyspace, settings);
 }
 
 /// Checks that the client may become a link. Because a link can impersonate any user, no ACL rule

@@ -80,7 +80,12 @@ fn open_target(options: &CliOptions) -> Result<NodeConnection> {
 
     // DBSIZE fails while the node is still loading, whereas INFO would answer.
     target.ask("DBSIZE")?;
-    match target.ask("INFO keyspace")?.text().lines().find(|line| line.starts_with("db")) {
+    let keyspace = target.ask("INFO keyspace")?;
+    if keyspace.text().contains("missing_primaries:") {
+        return Err(target.fatal("Some primaries of the target do not answer."));
+    }
+
+    match keyspace.text().lines().find(|line| line.starts_with("db")) {
         Some(line) if options.backup.merge.is_none() => {
             let error = target.fatal(format_args!("The target is not empty: {line}"));
             Err(error

@@ -82,7 +82,10 @@ fn messages_go_to_all_nodes_or_to_the_shard() {
             let channel = b"news".as_slice().into();
             let message = b"text".as_slice().into();
             let delivered = sim.actions_for(to, sim.inbound(to, 0), packet);
-            assert_eq!(delivered, [ClusterAction::Deliver { sharded, channel, message }]);
+            assert_eq!(
+                delivered,
+                [ClusterAction::Deliver { sharded, channel, message, is_foreign: false }]
+            );
             encodings.push(packet.as_ptr());
         }
         assert!(encodings.iter().all(|&each| each == encodings[0]), "one encoding for all");

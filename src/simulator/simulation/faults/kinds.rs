@@ -58,6 +58,8 @@ pub enum Fault {
     Firewall,
     SlowLink,
     ResetLink,
+    /// A firewall forgets the connections to client ports, and silently drops their packets.
+    DropConnections,
     /// The name of the node leads to another node, perhaps of the neighbor.
     WrongDns,
     /// BGSAVE or BGREWRITEAOF.
@@ -99,8 +101,17 @@ const MACHINE: &[Fault] = &[
     EndlessScript,
     Save,
 ];
-const NETWORK: &[Fault] =
-    &[Isolation, PartialIsolation, Partition, CutLink, CutLink, Firewall, SlowLink, ResetLink];
+const NETWORK: &[Fault] = &[
+    Isolation,
+    PartialIsolation,
+    Partition,
+    CutLink,
+    CutLink,
+    Firewall,
+    SlowLink,
+    ResetLink,
+    DropConnections,
+];
 
 /// The work of an operator in a cluster or group.
 fn work(topology: Topology, has_seeds: bool) -> &'static [Fault] {

@@ -298,6 +298,11 @@ impl FaultInjector {
                     net::reset(link);
                 }
             }
+            DropConnections => {
+                for link in self.links(Isolation, node, rng) {
+                    net::drop_silently(Link { port: Some(PORT), ..link });
+                }
+            }
             WrongDns => {
                 let ip = self.platform.any_address(rng);
                 simulated::trace(format_args!("!! the name of node {node} leads to {ip}"));

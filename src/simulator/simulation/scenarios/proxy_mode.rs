@@ -3,12 +3,16 @@
 //! `proxy/` is removed.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
 
-use base::io::simulated::net::{self, Conditions, Link};
-use base::io::simulated::{self, Crash, HostId};
+use base::io::simulated::net::{self, Conditions, Defect, Link};
+use base::io::simulated::{self, Crash, HostId, Suspended};
 use base::slots::Slot;
+use server::http::health::readiness;
 
 use super::{MAX_WAIT, QUORUM, Scenario, TIMEOUT, slot_of};
+use crate::simulation::listeners::Listeners;
 use crate::simulation::workload::{Client, History};
 use crate::simulation::{
     Connection, PORT, Reply, STANDALONE_PORT, for_each_seed, healing, ms, sleep, standalone_address,
@@ -38,7 +42,7 @@ impl Scenario {
     }
 
     /// Begins clients that send pipelines without a pause, mostly to the first shard.
-    fn begin_pipelines(&self, count: usize, time: std::time::Duration) {
+    fn begin_pipelines(&self, count: usize, time: Duration) {
         let end = simulated::now() + time;
         for _ in 0..count {
             let mut client = self.client().plain();
@@ -103,7 +107,7 @@ fn pipelines_keep_their_order_while_the_owner_changes() {
     });
 }
 
-/// The upstream goes silent: no connection closes, and only the cluster bus detects the failure.
+/// The upstream freezes: its kernel still answers, so only the cluster bus detects the failure.
 #[test]
 fn a_read_outlasts_its_upstream_and_a_write_ends_with_it() {
     for_each_seed(0..1, |seed| {
@@ -121,8 +125,7 @@ fn a_read_outlasts_its_upstream_and_a_write_ends_with_it() {
         }
 
         scenario.run_for(TIMEOUT / 2);
-        scenario.cut(&[0], &[1, 2]);
-        scenario.cut(&[1, 2], &[0]);
+        simulated::suspend(0, Suspended::All);
         scenario.wait_for_tasks();
     });
 }
@@ -247,5 +250,192 @@ fn each_slot_counts_once_while_slots_move() {
             sleep(TIMEOUT).await;
             assert_eq!(client.call("KEYS *").await.unwrap().to_string(), "[]");
         });
+    });
+}
+
+/// Lets a firewall forget all connections to client ports that lead from one node to another.
+fn drop_links(from: HostId, to: HostId) {
+    simulated::trace(format_args!("!! the connections from node {from} to {to} are dropped"));
+    net::drop_silently(Link { from, to, port: Some(PORT) });
+}
+
+/// Sends a request on a new connection. Returns the reply and the time that it took.
+fn timed(scenario: &Scenario, proxy_node: HostId, request: &'static str) -> (Reply, Duration) {
+    scenario.block_on(async move {
+        let mut client = connect(proxy_node, 0).await;
+        let started = simulated::now();
+        (client.call(request).await.unwrap(), simulated::now() - started)
+    })
+}
+
+fn without_replicas(seed: u64) -> Scenario {
+    let directives = format!("standalone-port {STANDALONE_PORT}\ncluster-require-full-coverage no");
+    Scenario::formed(seed, SHARDS, 0, &directives)
+}
+
+#[test]
+fn dropped_links_delay_a_request_for_less_than_a_node_timeout() {
+    for_each_seed(0..1, |seed| {
+        let scenario = without_replicas(seed);
+        scenario.begin_pipelines(6, TIMEOUT / 4);
+        scenario.wait_for_tasks();
+        timed(&scenario, 1, "SET {b}key 1");
+        scenario
+            .begin(async { assert!(connect(1, 0).await.call("BRPOP {b}jobs 0").await.is_err()) });
+        scenario.run_for(TIMEOUT / 4);
+
+        drop_links(1, 0);
+        let (reply, time) = timed(&scenario, 1, "GET {b}key");
+        assert!(reply.to_string() == "1" && time < TIMEOUT, "{reply} after {time:?}");
+        assert!(scenario.has_logged("has timed out"));
+
+        // The owner has noticed too, so the lost worker takes no job.
+        scenario.wait_for_tasks();
+        scenario.run_for(TIMEOUT / 2);
+        timed(&scenario, 1, "LPUSH {b}jobs job");
+        assert_eq!(timed(&scenario, 1, "LLEN {b}jobs").0, Reply::Integer(1));
+    });
+}
+
+#[test]
+fn requests_for_a_lost_shard_fail_at_once() {
+    for_each_seed(0..1, |seed| {
+        let scenario = without_replicas(seed);
+        scenario.stop(0, Crash::PowerLoss);
+        scenario.run_for(5 * TIMEOUT);
+
+        for request in ["GET b", "SET f 1", "MGET a b", "DBSIZE", "BRPOP b 0", "BGSAVE"] {
+            let (reply, time) = timed(&scenario, 1, request);
+            assert!(reply.is_error() && time < TIMEOUT / 10, "{request}: {reply} after {time:?}");
+        }
+        for request in ["GET a", "PUBLISH news 1", "SUBSCRIBE news", "CLIENT LIST"] {
+            let (reply, time) = timed(&scenario, 1, request);
+            assert!(!reply.is_error() && time < TIMEOUT / 10, "{request}: {reply} after {time:?}");
+        }
+
+        scenario.start(0);
+        scenario.converge();
+        assert_eq!(timed(&scenario, 1, "GET b").0, Reply::Nil);
+    });
+}
+
+#[test]
+fn a_blocked_path_makes_its_node_unready_unless_most_nodes_have_one() {
+    for_each_seed(0..1, |seed| {
+        let scenario = without_replicas(seed);
+        let is_ready =
+            |node| scenario.inside(node, |server| readiness(&server.core).status() == 200);
+        let block = |from| {
+            net::impair(Link { from, to: 0, port: Some(PORT) }, Defect::Cut);
+            assert!(timed(&scenario, from, "GET b").0.is_error());
+        };
+
+        block(1);
+        scenario.run_until("an unready node", MAX_WAIT, || !is_ready(1));
+        assert!(scenario.has_logged("connection attempts time out"));
+        assert!(timed(&scenario, 1, "GET f").1 < TIMEOUT / 10);
+
+        block(2);
+        scenario.run_until("ready nodes", MAX_WAIT, || is_ready(1) && is_ready(2));
+
+        // No request is needed to find out that the path works again.
+        net::repair_all();
+        scenario.run_for(2 * TIMEOUT);
+        assert_eq!(scenario.call(1, "INFO").field("forwarding_paths_failing"), "0");
+    });
+}
+
+#[test]
+fn a_silent_node_delays_only_the_first_request_to_all_nodes() {
+    for_each_seed(0..1, |seed| {
+        let scenario = without_replicas(seed);
+        scenario.order(0, "CLIENT PAUSE 20000 ALL");
+
+        let (info, time) = timed(&scenario, 1, "INFO");
+        assert!(info.field("missing_primaries") == "1" && time < ms(1000), "{time:?}");
+        for request in ["INFO", "SCRIPT LOAD 'return 1'", "PUBSUB CHANNELS"] {
+            let (reply, time) = timed(&scenario, 1, request);
+            assert!(!reply.is_error() && time < ms(100), "{request}: {reply} after {time:?}");
+        }
+
+        scenario.run_for(ms(21_000));
+        assert_eq!(timed(&scenario, 1, "INFO").0.field("missing_primaries"), "");
+    });
+}
+
+#[test]
+fn a_request_is_not_retried_for_a_client_that_has_gone() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::with_standalone_ports(seed, 1, 2);
+        scenario.stop(0, Crash::Kill);
+        scenario.run_for(TIMEOUT / 2);
+        scenario.block_on(async {
+            for _ in 0..3 {
+                let mut client = Connection::open(standalone_address(1), ms(100)).await.unwrap();
+                assert!(client.call("INCR attempts").await.is_err());
+            }
+        });
+
+        scenario.run_for(5 * TIMEOUT);
+        assert_eq!(timed(&scenario, 1, "GET attempts").0, Reply::Nil);
+    });
+}
+
+#[test]
+fn transactions_scripts_and_messages_share_their_round_trips() {
+    for_each_seed(0..1, |seed| {
+        const DELAY: Duration = ms(20);
+        let scenario = without_replicas(seed);
+        net::set_conditions(Conditions { delay: DELAY, ..Conditions::default() });
+        let step = ["MULTI", "INCR a", "EXEC", "INCR b", "PUBLISH news 1", "EVAL 'return 1' 0"];
+
+        for db in [0, 1] {
+            scenario.block_on(async move {
+                let mut client = connect(2, db).await;
+                let started = simulated::now();
+                let replies = client.pipeline(&step.repeat(100)).await.unwrap();
+                assert_eq!(
+                    Reply::Array(replies[594..].into()).to_string(),
+                    "[OK QUEUED [100] 100 0 1]"
+                );
+                assert!(simulated::now() - started < 30 * DELAY);
+            });
+        }
+    });
+}
+
+/// Each round has one event, after which all caches and subscribers must be up to date.
+#[test]
+fn listeners_miss_nothing_unnoticed() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::with_standalone_ports(seed, 2, 2);
+        net::set_conditions(Conditions { delay: ms(15), ..Conditions::default() });
+        let db = seed as usize % 2;
+        let slot = [slot_of("b"), UNSHARDED][db];
+        let listeners = Listeners::start(&scenario.nodes, db, ms(20), &mut scenario.new_rng());
+        let owner = || scenario.owner(slot).expect("an owner");
+        let round = |settling, event: &dyn Fn()| {
+            for _ in 0..2 {
+                listeners.begin_writer(simulated::now() + TIMEOUT, scenario.new_rng());
+            }
+            scenario.run_up_to(TIMEOUT / 2);
+            event();
+            let listeners = Rc::clone(&listeners);
+            let findings = scenario.block_on(async move { listeners.verify(settling).await });
+            assert!(findings.is_empty(), "{findings:#?}");
+        };
+
+        round(TIMEOUT / 4, &|| {});
+        round(TIMEOUT / 4, &|| scenario.migrate_atomically(slot, 1 - owner()));
+        round(TIMEOUT, &|| scenario.order(owner() + 2, "CLUSTER FAILOVER"));
+        assert_eq!(listeners.disconnections.get(), 0);
+        assert!(listeners.verified.get() > 100);
+
+        round(TIMEOUT, &|| {
+            for from in (0..scenario.count()).filter(|&node| node % 2 != owner() % 2) {
+                drop_links(from, owner());
+            }
+        });
+        round(4 * TIMEOUT, &|| scenario.stop(owner(), scenario.any_crash()));
     });
 }

@@ -94,7 +94,7 @@ impl Scenario {
         self.inside(node, |server| server.core.autopilot_status().activity)
     }
 
-    fn has_logged(&self, words: &str) -> bool {
+    pub(in crate::simulation::scenarios) fn has_logged(&self, words: &str) -> bool {
         (0..self.count()).any(|node| self.server_log(node).iter().any(|line| line.contains(words)))
     }
 
