@@ -325,8 +325,12 @@ impl Nodes {
             let old = std::mem::replace(&mut host.disk, backup.without_open_files());
             host.disk.repair();
             host.disk.generation = host.disk.generation.max(old.generation) + 1;
-            if let Some(text) = old.read(NODES_CONF) {
-                host.disk.write(NODES_CONF, text);
+
+            // The second copy goes along, because the original may have flipped bits.
+            for path in [NODES_CONF.to_owned(), format!("{NODES_CONF}.copy")] {
+                if let Some(text) = old.read(&path) {
+                    host.disk.write(&path, text);
+                }
             }
         });
     }
