@@ -3,14 +3,18 @@
 //!
 //! The caches of Django and Rails use database 0. Celery, RQ, Sidekiq and BullMQ use database 1,
 //! while its slot moves and its primary is killed. Each job that a library has accepted must run.
+//! A second cluster has `cluster-databases 0`, and does the same to libraries on the default URL.
 //!
 //! The producer and the worker of a queue append job numbers to the files `NAME.accepted`,
 //! `NAME.begun` and `NAME.done`. A job does not finish while the file `hold` exists.
 //!
 //! As with a single server, a kill can destroy the reply that carries a worker's next job. Only
-//! BullMQ is sure to find such a job again soon. The test therefore kills twice. The first time,
+//! some libraries find such a job again soon. The test therefore kills twice. The first time,
 //! each worker is inside a job while further jobs pile up, and no job may be lost. The second time,
-//! jobs are flowing, and each library except BullMQ may lose that one job.
+//! jobs are flowing, and each of the other libraries may lose that one job.
+//!
+//! A *listener* tests messages or cache invalidations in rounds, and appends each successful round
+//! to `NAME.done`. It is never restarted, and must complete more rounds after each fault.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -32,20 +36,56 @@ const NODES: usize = 9;
 const DIRECTIVES: &str = "--appendonly yes --standalone-split-transactions yes \
     --cluster-enabled yes --cluster-node-timeout 3000 --min-replicas-to-ack 1 \
     --cluster-replicas-per-shard 2";
-const CACHE_DATABASE: u8 = 0;
-const QUEUE_DATABASE: u8 = 1;
-/// The slot that holds all keys of the queues' database.
-const QUEUE_SLOT: i64 = 8192;
+const MIDDLE_SLOT: i64 = 8192;
 const LAST_SLOT: i64 = 16_383;
 const JOBS_PER_STEP: usize = 20;
+const ROUNDS_PER_STEP: usize = 5;
 /// BullMQ needs up to 90 seconds to find a job that no worker has received.
 const STEP_TIMEOUT: Duration = Duration::from_secs(150);
 const CACHE_TIMEOUT: Duration = Duration::from_secs(120);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The name and the command of each cache test. In all commands, `@` stands for [`SCRIPT_DIR`].
-const CACHES: [(&str, &str); 2] =
-    [("Django", "python3 @/django_cache.py"), ("Rails", "ruby @/rails_cache.rb")];
+/// A cluster and its applications. In all commands, `@` stands for [`SCRIPT_DIR`].
+struct Suite {
+    /// `cluster-databases`
+    sharded_databases: u8,
+    /// The end of the URL for queues and listeners.
+    url_path: &'static str,
+    /// The slot that holds all keys of their database.
+    slot: i64,
+    /// A slot of the shard to which the applications connect.
+    proxy_slot: i64,
+    /// The name and the command of each cache test, which runs once in database 0.
+    caches: &'static [(&'static str, &'static str)],
+    queues: &'static [JobQueue],
+    listeners: &'static [(&'static str, &'static str)],
+}
+
+const SUITES: [Suite; 2] = [
+    Suite {
+        sharded_databases: 0,
+        url_path: "",
+        slot: 0,
+        proxy_slot: MIDDLE_SLOT,
+        caches: &[],
+        queues: &DEFAULT_URL_QUEUES,
+        listeners: &[
+            ("channels", "python3 @/channel_layer.py"),
+            ("socket.io", "node @/socket_io.js"),
+            ("redis-py", "python3 @/client_cache.py"),
+            ("node-redis", "node @/client_cache.js"),
+        ],
+    },
+    Suite {
+        sharded_databases: 1,
+        url_path: "/1",
+        slot: MIDDLE_SLOT,
+        proxy_slot: 0,
+        caches: &[("Django", "python3 @/django_cache.py"), ("Rails", "ruby @/rails_cache.rb")],
+        queues: &DATABASE_1_QUEUES,
+        listeners: &[],
+    },
+];
 
 struct JobQueue {
     name: &'static str,
@@ -55,7 +95,34 @@ struct JobQueue {
     redelivers: bool,
 }
 
-const QUEUES: [JobQueue; 4] = [
+const DEFAULT_URL_QUEUES: [JobQueue; 4] = [
+    JobQueue {
+        name: "dramatiq",
+        producer: "python3 @/dramatiq_jobs.py",
+        worker: "env dramatiq_queue_prefetch=1 python3 -m dramatiq dramatiq_jobs -p 1 -t 1",
+        redelivers: false,
+    },
+    JobQueue {
+        name: "arq",
+        producer: "python3 @/arq_jobs.py produce",
+        worker: "python3 @/arq_jobs.py work",
+        redelivers: false,
+    },
+    JobQueue {
+        name: "bull",
+        producer: "node @/jobs.js bull produce",
+        worker: "node @/jobs.js bull work",
+        redelivers: true,
+    },
+    JobQueue {
+        name: "laravel",
+        producer: "php @/jobs.php produce",
+        worker: "php @/jobs.php work",
+        redelivers: true,
+    },
+];
+
+const DATABASE_1_QUEUES: [JobQueue; 4] = [
     JobQueue {
         name: "celery",
         producer: "python3 @/jobs.py celery",
@@ -76,8 +143,8 @@ const QUEUES: [JobQueue; 4] = [
     },
     JobQueue {
         name: "bullmq",
-        producer: "node @/jobs.js produce",
-        worker: "node @/jobs.js work",
+        producer: "node @/jobs.js bullmq produce",
+        worker: "node @/jobs.js bullmq work",
         redelivers: true,
     },
 ];
@@ -92,16 +159,19 @@ fn read_jobs(dir: &Path, queue: &str, state: &str) -> Result<Vec<u64>> {
 }
 
 struct Deployment<'a> {
+    suite: &'a Suite,
     dir: &'a Path,
     workers: BTreeMap<&'static str, ChildProcess>,
     nodes: Vec<Server>,
     standalone_ports: Vec<u16>,
     /// The node to which all applications connect.
     proxy: usize,
+    /// A replica of `proxy`, through which the listeners send.
+    other_proxy: usize,
 }
 
 impl<'a> Deployment<'a> {
-    fn start(binary: &Path, dir: &'a Path) -> Result<Deployment<'a>> {
+    fn start(binary: &Path, dir: &'a Path, suite: &'a Suite) -> Result<Deployment<'a>> {
         let mut nodes: Vec<_> = (0..NODES).map(|_| Server::on_loopback(binary, dir)).collect();
         let standalone_ports: Vec<_> = (0..NODES).map(|_| free_port()).collect();
         let seeds = address_list(&nodes);
@@ -110,15 +180,23 @@ impl<'a> Deployment<'a> {
             node.reply_timeout = REPLY_TIMEOUT;
             node.add_directives(&format!(
                 "{DIRECTIVES} --standalone-port {port} --cluster-bootstrap-nodes {NODES} \
-                 --cluster-seeds {seeds}"
+                 --cluster-seeds {seeds} --cluster-databases {}",
+                suite.sharded_databases
             ));
             node.start()?;
         }
 
         let workers = BTreeMap::new();
-        let mut deployment = Deployment { dir, workers, nodes, standalone_ports, proxy: 0 };
+        let mut deployment =
+            Deployment { suite, dir, workers, nodes, standalone_ports, proxy: 0, other_proxy: 0 };
         deployment.wait_until_healthy()?;
-        deployment.proxy = deployment.owner(0)?;
+        deployment.proxy = deployment.owner(suite.proxy_slot)?;
+
+        let port = deployment.nodes[deployment.proxy].address.port().to_string();
+        let follows = |node: &Server| {
+            node.info("replication").is_ok_and(|info| info.get("master_port") == port)
+        };
+        deployment.other_proxy = deployment.nodes.iter().position(follows).context("no replica")?;
         Ok(deployment)
     }
 
@@ -154,15 +232,16 @@ impl<'a> Deployment<'a> {
         bail!("slot {slot} has no owner")
     }
 
-    fn spawn(&self, name: &str, command_line: &str, database: u8) -> Result<ChildProcess> {
-        let url = format!("redis://127.0.0.1:{}/{database}", self.standalone_ports[self.proxy]);
+    fn spawn(&self, name: &str, command_line: &str, url_path: &str) -> Result<ChildProcess> {
+        let [url, other_url] = [self.proxy, self.other_proxy]
+            .map(|node| format!("redis://127.0.0.1:{}{url_path}", self.standalone_ports[node]));
         let python_path = format!("{SCRIPT_DIR}:{}", env::var("PYTHONPATH").unwrap_or_default());
         let words: Vec<_> =
             command_line.split(' ').map(|word| word.replace('@', SCRIPT_DIR)).collect();
 
         let mut command = child_command(&words[0]);
         command.args(&words[1..]).current_dir(self.dir);
-        command.env("REDIS_URL", &url).env("RQ_REDIS_URL", &url);
+        command.env("REDIS_URL", &url).env("RQ_REDIS_URL", &url).env("OTHER_REDIS_URL", other_url);
         command.env("PYTHONPATH", python_path).env("PYTHONDONTWRITEBYTECODE", "1");
         log_to(&mut command, &self.dir.join(format!("{name}.log")))?;
         ChildProcess::spawn(&mut command)
@@ -170,7 +249,7 @@ impl<'a> Deployment<'a> {
 
     /// Starts each worker that is not running, as systemd or Kubernetes would.
     fn supervise_workers(&mut self) -> Result<()> {
-        for queue in &QUEUES {
+        for queue in self.suite.queues {
             if let Some(worker) = self.workers.get_mut(queue.name) {
                 if worker.exit_status().is_none() {
                     continue;
@@ -178,7 +257,7 @@ impl<'a> Deployment<'a> {
                 println!("the worker of {} has exited, and is restarted", queue.name);
             }
 
-            let worker = self.spawn(queue.name, queue.worker, QUEUE_DATABASE)?;
+            let worker = self.spawn(queue.name, queue.worker, self.suite.url_path)?;
             self.workers.insert(queue.name, worker);
         }
         Ok(())
@@ -186,7 +265,7 @@ impl<'a> Deployment<'a> {
 
     /// Waits until `check` succeeds for each queue, and keeps the workers running meanwhile.
     fn wait_for_queues(&mut self, check: impl Fn(&str) -> Result<()>) -> Result<()> {
-        for queue in &QUEUES {
+        for queue in self.suite.queues {
             let result = retry(STEP_TIMEOUT, || {
                 self.supervise_workers()?;
                 check(queue.name)
@@ -199,7 +278,7 @@ impl<'a> Deployment<'a> {
     fn wait_for_more_jobs(&mut self, state: &str) -> Result<()> {
         let dir = self.dir;
         let mut goals = BTreeMap::new();
-        for queue in &QUEUES {
+        for queue in self.suite.queues {
             goals.insert(queue.name, read_jobs(dir, queue.name, state)?.len() + JOBS_PER_STEP);
         }
 
@@ -212,23 +291,34 @@ impl<'a> Deployment<'a> {
         })
     }
 
+    fn wait_for_listeners(&self) -> Result<()> {
+        for (name, _) in self.suite.listeners {
+            let goal = read_jobs(self.dir, name, "done")?.len() + ROUNDS_PER_STEP;
+            retry(STEP_TIMEOUT, || {
+                ensure!(read_jobs(self.dir, name, "done")?.len() >= goal, "{name} has stopped");
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
     fn move_queue_slot(&self, target: usize) -> Result<()> {
         let target_id = self.nodes[target].node_id()?;
         let command =
-            format!("CLUSTER MIGRATESLOTS SLOTSRANGE {QUEUE_SLOT} {QUEUE_SLOT} NODE {target_id}");
-        retry(STEP_TIMEOUT, || self.nodes[self.owner(QUEUE_SLOT)?].query(&command))?;
+            format!("CLUSTER MIGRATESLOTS SLOTSRANGE {0} {0} NODE {target_id}", self.suite.slot);
+        retry(STEP_TIMEOUT, || self.nodes[self.owner(self.suite.slot)?].query(&command))?;
 
         retry(STEP_TIMEOUT, || {
-            ensure!(self.owner(QUEUE_SLOT)? == target, "the slot has not moved");
+            ensure!(self.owner(self.suite.slot)? == target, "the slot has not moved");
             Ok(())
         })
     }
 
     fn kill_queue_primary(&mut self) -> Result<()> {
-        let victim = self.owner(QUEUE_SLOT)?;
+        let victim = self.owner(self.suite.slot)?;
         self.nodes[victim].kill();
         retry(STEP_TIMEOUT, || {
-            ensure!(self.owner(QUEUE_SLOT)? != victim, "no replica takes over");
+            ensure!(self.owner(self.suite.slot)? != victim, "no replica takes over");
             Ok(())
         })?;
 
@@ -240,7 +330,7 @@ impl<'a> Deployment<'a> {
     fn check_jobs(&mut self, allowed_losses: impl Fn(&JobQueue) -> usize) -> Result<()> {
         let dir = self.dir;
         let mut accepted = BTreeMap::new();
-        for queue in &QUEUES {
+        for queue in self.suite.queues {
             accepted.insert(queue.name, read_jobs(dir, queue.name, "accepted")?);
         }
 
@@ -251,7 +341,7 @@ impl<'a> Deployment<'a> {
             Ok(())
         })?;
 
-        for queue in &QUEUES {
+        for queue in self.suite.queues {
             let name = queue.name;
             retry(STEP_TIMEOUT, || {
                 let done = read_jobs(dir, name, "done")?;
@@ -264,12 +354,15 @@ impl<'a> Deployment<'a> {
                 Ok(())
             })?;
         }
+        for (name, _) in self.suite.listeners {
+            println!("{name}: {} rounds", read_jobs(dir, name, "done")?.len());
+        }
         Ok(())
     }
 
     fn test_caches(&self) -> Result<()> {
-        for (name, command) in CACHES {
-            let status = self.spawn(name, command, CACHE_DATABASE)?.wait(CACHE_TIMEOUT);
+        for &(name, command) in self.suite.caches {
+            let status = self.spawn(name, command, "/0")?.wait(CACHE_TIMEOUT);
             ensure!(status.context(name)?.success(), "the cache of {name} fails");
             println!("the cache of {name} works");
         }
@@ -278,16 +371,21 @@ impl<'a> Deployment<'a> {
 
     fn test_queues(&mut self) -> Result<()> {
         let dir = self.dir;
-        let mut producers = Vec::new();
-        for queue in &QUEUES {
+        let mut programs = Vec::new();
+        for queue in self.suite.queues {
             let name = format!("{}-producer", queue.name);
-            producers.push(self.spawn(&name, queue.producer, QUEUE_DATABASE)?);
+            programs.push(self.spawn(&name, queue.producer, self.suite.url_path)?);
+        }
+        for (name, command) in self.suite.listeners {
+            programs.push(self.spawn(name, command, self.suite.url_path)?);
         }
         self.wait_for_more_jobs("done")?;
+        self.wait_for_listeners()?;
 
         for target in [self.proxy, self.owner(LAST_SLOT)?] {
             self.move_queue_slot(target)?;
             self.wait_for_more_jobs("done")?;
+            self.wait_for_listeners()?;
         }
 
         let hold_file = dir.join("hold");
@@ -304,9 +402,11 @@ impl<'a> Deployment<'a> {
         fs::remove_file(hold_file)?;
         println!("after two migrations and a kill:");
         self.check_jobs(|_| 0)?;
+        self.wait_for_listeners()?;
 
         self.kill_queue_primary()?;
         self.wait_for_more_jobs("done")?;
+        self.wait_for_listeners()?;
         println!("after a kill while jobs flow:");
         self.check_jobs(|queue| if queue.redelivers { 0 } else { 1 })
     }
@@ -316,9 +416,13 @@ impl<'a> Deployment<'a> {
 pub fn run() -> Result<()> {
     let binary = Arguments::parse("SERVER", &[]).binary(0);
 
-    with_scratch_dir("applications", |dir| {
-        let mut deployment = Deployment::start(&binary, dir)?;
-        deployment.test_caches()?;
-        deployment.test_queues()
-    })
+    for suite in &SUITES {
+        println!("with cluster-databases {}:", suite.sharded_databases);
+        with_scratch_dir("applications", |dir| {
+            let mut deployment = Deployment::start(&binary, dir, suite)?;
+            deployment.test_caches()?;
+            deployment.test_queues()
+        })?;
+    }
+    Ok(())
 }

@@ -8,23 +8,10 @@ import traceback
 import celery
 import redis
 import rq
+from progress import job, note
 
 URL = os.environ["REDIS_URL"]
 app = celery.Celery(broker=URL)
-
-
-def note(file, number):
-    with open(file, "a") as out:
-        print(number, file=out)
-
-
-def job(name, number):
-    note(f"{name}.begun", number)
-    while os.path.exists("hold"):
-        time.sleep(0.05)
-    note(f"{name}.done", number)
-
-
 task = app.task(job, name="job")
 
 
