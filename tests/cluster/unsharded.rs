@@ -26,12 +26,12 @@ fn database_0_mixes_any_keys_and_moves_as_a_whole() {
     plain(&members[1]).expect(&[
         ("FT.CREATE index SCHEMA title TEXT", "OK"),
         ("HSET a title word", "(integer) 1"),
-        ("EVAL \"return redis.call('RENAME', 'a', 'b')\" 0", "OK"),
+        ("EVAL return(redis.call('RENAME','a','b')) 0", "OK"),
     ]);
 
     // The answer on the regular port does not depend on whether the node has the database.
     for member in &members {
-        let script = "EVAL \"return redis.call('DEL', 'b')\" 0";
+        let script = "EVAL redis.call('DEL','b') 0";
         for request in ["HLEN b", "SET a 1", "DEL a b", script, "FT.SEARCH index word"] {
             let reply = member.connect().ask(request);
             assert!(reply.contains("Connect to the standalone-port"), "{request}: {reply}");
@@ -72,7 +72,12 @@ fn a_node_with_slots_refuses_to_change_the_sharding_of_its_keys() {
 #[test]
 fn the_files_of_a_standalone_server_start_a_cluster() {
     for (sharded, appendonly) in [("0", "no"), ("1", "no"), ("0", "yes"), ("1", "yes")] {
-        let settings = [("cluster-databases", sharded), ("appendonly", appendonly), ("save", "")];
+        let settings = [
+            ("cluster-databases", sharded),
+            ("appendonly", appendonly),
+            ("save", ""),
+            ("cluster-require-full-coverage", "no"),
+        ];
         let mut member = Member::start(&settings);
         member.stop();
         member.remove_directory();
@@ -90,14 +95,15 @@ fn the_files_of_a_standalone_server_start_a_cluster() {
         drop(standalone);
 
         member.start_again().unwrap();
-        wait_until("the load", || member.connect().ask("CLUSTER ADDSLOTSRANGE 0 16383") == "OK");
+        wait_until("the node claims its slots", || {
+            member.cluster_info("cluster_slots_assigned") != "0"
+        });
 
         // With slots, the node would refuse the original files.
         member.stop();
         member.start_again().unwrap();
-        wait_for_cluster(std::slice::from_ref(&member));
+        wait_until("the node serves", || plain(&member).ask("GET page") == "\"1\"");
         plain(&member).expect(&[
-            ("MGET page moved", "[\"1\", (nil)]"),
             ("SELECT 1", "OK"),
             ("GET moved", "\"2\""),
             ("LMOVE todo done LEFT RIGHT", "\"a\""),

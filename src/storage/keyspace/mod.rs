@@ -28,6 +28,7 @@ mod effects;
 pub mod eviction;
 pub mod expiry;
 mod hidden;
+mod key;
 mod sharding;
 pub mod snapshot;
 mod tables;
@@ -59,6 +60,7 @@ use events::{EventClass, KeyspaceEvent};
 use eviction::{Eviction, EvictionPolicy};
 use journal::ChangeCause;
 pub use journal::Listeners;
+pub use key::Key;
 pub use sharding::{Conversion, Sharding};
 use snapshot::{Snapshot, Snapshotter};
 use tables::db::Db;
@@ -69,34 +71,6 @@ use watched::WatcherId;
 pub use whole::DetachedDatabases;
 
 use crate::value::{NewValue, Record, Text, Value, ValueType};
-
-/// A key name with its precomputed hash and slot.
-#[derive(Clone, Copy, Debug)]
-pub struct Key<'a> {
-    bytes: &'a [u8],
-    hash: u64,
-    /// The slot that the key would have in a sharded database. The keys of a pipeline are hashed
-    /// before any SELECT in it has run, so use [`Keyspace::slot_of`] to get the real slot.
-    slot: Slot,
-}
-
-impl<'a> Key<'a> {
-    #[inline]
-    fn new(bytes: &'a [u8], cluster: bool) -> Self {
-        let slot = if cluster { Slot::of_key(bytes) } else { Slot(0) };
-        Key { bytes, hash: hash(bytes), slot }
-    }
-
-    #[inline]
-    pub fn bytes(&self) -> &'a [u8] {
-        self.bytes
-    }
-
-    #[inline]
-    pub fn hash(&self) -> u64 {
-        self.hash
-    }
-}
 
 bitflags! {
     /// Side effects that a lookup must not have.

@@ -52,7 +52,8 @@ fn check(options: &CliOptions, paths: &[PathBuf]) -> Result<(Backup, NodeConnect
 
     for db in &backup.databases {
         let selected = target.ask(&format!("SELECT {db}"));
-        selected.map_err(|error| error.with(&format!("The restore needs database {db}.")))?;
+        selected
+            .map_err(|error| error.with(&format!("The restore puts keys in database {db}.")))?;
         for (_, list_command) in backup.index_lists.iter().filter(|(list_db, _)| list_db == db) {
             if target.ask(list_command)?.items().is_empty() {
                 continue;
