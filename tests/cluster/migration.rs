@@ -106,6 +106,17 @@ fn all_types_of_all_databases_move_with_their_changes_and_survive_a_restart() {
 }
 
 #[test]
+fn keys_that_were_saved_during_their_import_need_another_save() {
+    let [target, source] = pair(&[]);
+    source.connect().expect(&[("MSET {foo}a 1 {foo}b 2", "OK")]);
+    begin_and_hold(&source, &target);
+    target.connect().expect(&[("SAVE", "OK")]);
+
+    finish(&source, &target);
+    wait_until("the keys are unsaved", || target.info("rdb_changes_since_last_save") == "2");
+}
+
+#[test]
 fn the_target_accepts_keys_as_commands_that_its_clients_cannot_call() {
     let disabled = ["HMSET \"\"", "PEXPIREAT \"\"", "SELECT \"\""];
     let [target, source] = pair(&disabled.map(|line| ("rename-command", line)));

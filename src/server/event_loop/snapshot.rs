@@ -80,6 +80,7 @@ impl EventLoop {
     /// Starts a save if a save point is due or one was requested, and records whether another
     /// subsystem is waiting to take a snapshot.
     pub(super) fn snapshot_cron(&mut self, core: &mut Core) {
+        core.keyspace.mark_revealed_keys_dirty();
         let due =
             core.snapshots.due_save_point(&core.config, core.keyspace.dirty, core.now.seconds());
         if let Some(point) = due

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use base::slots::SlotSet;
+use base::slots::{SlotKeys, SlotSet};
 
 use super::effects::journal::{ChangeCause, KeyChange};
 use super::tables::slot_table::TableKind;
@@ -21,12 +21,25 @@ impl Keyspace {
     pub fn set_hidden(&mut self, slots: SlotSet) {
         let hidden = (!slots.is_empty()).then(|| Arc::new(slots));
         if hidden != self.hidden {
+            let was_hidden = self.hidden.iter().flat_map(|slots| slots.iter());
+            let revealed = was_hidden
+                .filter(|&slot| !hidden.as_ref().is_some_and(|slots| slots.contains(slot)));
+            self.revealed_keys += revealed.map(|slot| self.keys_in_slot(slot) as u64).sum::<u64>();
+
             for db in &mut self.dbs {
                 db.set_hidden(hidden.clone());
             }
             self.hidden = hidden;
             self.effects.journal.note(KeyChange::Hidden);
         }
+    }
+
+    /// Counts the keys that have become visible as unsaved changes. A snapshot from before may have
+    /// them, but a restart would delete them as the remains of an unfinished import.
+    ///
+    /// Call this outside of commands, because a command that increases `dirty` is propagated.
+    pub fn mark_revealed_keys_dirty(&mut self) {
+        self.dirty += std::mem::take(&mut self.revealed_keys);
     }
 
     pub fn is_hidden(&self, slot: Slot) -> bool {

@@ -144,6 +144,8 @@ pub struct Keyspace {
     rng: Rng,
     /// The slots that are stored here but not served (`hidden.rs`). `None` if there are none.
     hidden: Option<Arc<SlotSet>>,
+    /// See [`Keyspace::mark_revealed_keys_dirty`].
+    revealed_keys: u64,
     /// Counts flushes and swaps that affect all slots. See [`Keyspace::flushes`].
     flushes: u64,
     /// Counts flushes of unsharded databases (`sharding.rs`), each of which affects only one slot.
@@ -179,6 +181,7 @@ impl Keyspace {
             evictor: eviction::Evictor::default(),
             rng: Rng::from_entropy(),
             hidden: None,
+            revealed_keys: 0,
             flushes: 0,
             slot_flushes: BTreeMap::new(),
             dirty: 0,
