@@ -39,7 +39,11 @@ fn change(
     let is_cluster = ctx.core.keyspace.is_cluster();
     if is_cluster && ctx.client.must_obey() {
         // The command is being replayed from a rewritten AOF. Ignore it, because the cluster-wide
-        // items are more recent.
+        // items are more recent. A new node has no items, so its AOF is from a standalone server.
+        if ctx.core.keyspace.conversion != storage::keyspace::Conversion::Forbidden {
+            let name = ctx.command.full_name;
+            log::warn!("Ignoring {name} in the AOF. Define the index again in the cluster.");
+        }
         ctx.client.reply.ok();
         return Ok(());
     }
