@@ -32,7 +32,8 @@ impl Filter {
     ) -> Result<bool, OverBudget> {
         for layer in self.layers.iter().rev() {
             let bits = layer.leading_bits(hash);
-            budget.spend(times * (2 + bits))?;
+            // Each bit needs a 64-bit division, which takes more than one unit.
+            budget.spend(times * (2 + bits + bits / 2))?;
             if bits == layer.shape.hashes as usize {
                 return Ok(true);
             }

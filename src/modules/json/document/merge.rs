@@ -9,6 +9,8 @@ use super::{Change, Document, EditBatch, JsonError, JsonRef, Location, builder};
 
 /// The cost of merging one member, without its lookup.
 const MEMBER_UNITS: usize = 20;
+/// The cost of checking that no other target has added a member, without its location.
+const DEDUPLICATION_UNITS: usize = 100;
 /// The memory of the edit for one member, without its location.
 const EDIT_BYTES: usize = 160;
 
@@ -33,7 +35,10 @@ impl<'v> MergePatch<'v> {
         // Like any value in a request, the patch may be applied once, whatever its size.
         budget.allow_for_data(self.whole.bytes());
 
-        let mut plan = Plan { edits: EditBatch::default(), added: BTreeSet::new(), budget };
+        let may_nest = targets.windows(2).any(|pair| pair[0].0.len() != pair[1].0.len());
+        let added = if may_nest { Some(BTreeSet::new()) } else { None };
+
+        let mut plan = Plan { edits: EditBatch::default(), added, budget };
         for (location, target) in targets {
             plan.merge(location, target, self.whole, self.without_nulls.root())?;
         }
@@ -51,12 +56,19 @@ fn without_nulls(patch: JsonRef<'_>) -> Document {
 /// The edits collected so far, over all targets.
 struct Plan<'v, 'b> {
     edits: EditBatch<'v>,
-    /// If one target is inside another, both may add the same name to an object.
-    added: BTreeSet<(Location, &'v [u8])>,
+    /// If one target is inside another, both may add the same name to an object. `None` if all
+    /// targets are at the same depth.
+    added: Option<BTreeSet<(Location, &'v [u8])>>,
     budget: &'b mut Budget,
 }
 
 impl<'v> Plan<'v, '_> {
+    fn is_first_to_add(&mut self, location: &Location, name: &'v [u8]) -> Result<bool, JsonError> {
+        let Some(added) = &mut self.added else { return Ok(true) };
+        self.budget.spend(DEDUPLICATION_UNITS + 2 * location.len())?;
+        Ok(added.insert((location.clone(), name)))
+    }
+
     /// Plans the merge of `patch` into `target`. `fresh` is `patch` without its nulls.
     fn merge(
         &mut self,
@@ -84,7 +96,7 @@ impl<'v> Plan<'v, '_> {
                     self.merge([&location[..], &[at]].concat(), old, value, fresh)?
                 }
                 (Some((at, _)), None) => self.edits.push_inside(&location, at, Change::Remove(1)),
-                (None, Some(fresh)) if self.added.insert((location.clone(), name)) => {
+                (None, Some(fresh)) if self.is_first_to_add(&location, name)? => {
                     self.edits.push_inside(&location, end, Change::Add(name, fresh));
                 }
                 (None, _) => {}

@@ -64,12 +64,12 @@ fn fixed<const LEN: usize>(bytes: &[u8]) -> [u8; LEN] {
 
 impl<'a> PackedItem<'a> {
     /// Takes an item from the front of `bytes`.
-    #[inline]
+    #[inline(always)]
     pub fn read(bytes: &mut &'a [u8]) -> Self {
         PackedItem::read_body(take(bytes, 1)[0], bytes)
     }
 
-    #[inline]
+    #[inline(always)]
     fn read_body(tag: u8, bytes: &mut &'a [u8]) -> Self {
         let len =
             implied_len(tag).unwrap_or_else(|| u16::from_le_bytes(fixed(take(bytes, 2))).into());
@@ -215,7 +215,7 @@ impl Entries<'_> {
 impl<'a> Iterator for Entries<'a> {
     type Item = (&'a [u8], PackedItem<'a>);
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         let rest = &mut self.rest;
         if rest.is_empty() {

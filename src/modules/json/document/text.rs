@@ -9,10 +9,12 @@ use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::builder::{self, Built, ContainerBuilder, FLOATS_MAX, PACKED_BYTES_MAX};
-use super::cost::VISIT_UNITS;
 use super::packed::{self, ARRAY, OBJECT};
 use super::values::Borrowed;
 use super::{Document, JsonError, JsonRef, JsonView, Number};
+
+/// The cost of visiting and printing a value, without the bytes of its text.
+const PRINT_UNITS: usize = 4;
 
 impl Document {
     /// Parses JSON text. If an object repeats a name, the member gets the position of the first
@@ -202,7 +204,7 @@ impl<'a> JsonPrinter<'a> {
     }
 
     pub fn value(&mut self, node: JsonRef<'_>) {
-        if !self.charge(VISIT_UNITS + node.view_units(), 0) {
+        if !self.charge(PRINT_UNITS + node.view_units(), 0) {
             return;
         }
 

@@ -19,6 +19,8 @@ const MATCHED_BYTES_PER_UNIT: usize = 80;
 /// Searching this many bytes of the ranges of a category costs one unit for each byte of a
 /// character. The ranges are sorted, so an ASCII character does not get past the first few.
 const RANGE_BYTES_PER_UNIT: usize = 384;
+/// The cost of advancing by one byte of the text, whichever states are active.
+const STEP_UNITS: usize = 4;
 /// The cost of starting a match.
 const MATCH_UNITS: usize = 10;
 
@@ -35,7 +37,7 @@ pub enum PatternUsage {
 #[derive(Clone, Debug)]
 pub struct Pattern {
     regex: Regex,
-    /// The cost of each byte of a text.
+    /// The cost of the active states for each byte of a text.
     byte_units: usize,
     /// The extra cost of each byte that is not ASCII.
     range_units: usize,
@@ -82,7 +84,7 @@ impl Pattern {
     }
 
     pub fn matches(&self, text: &[u8], budget: &mut Budget) -> Result<bool, OverBudget> {
-        budget.spend(MATCH_UNITS + (text.len() + 1) * self.byte_units)?;
+        budget.spend(MATCH_UNITS + (text.len() + 1) * (STEP_UNITS + self.byte_units))?;
         if self.range_units > 0 {
             budget.spend(text.iter().filter(|byte| !byte.is_ascii()).count() * self.range_units)?;
         }

@@ -85,7 +85,25 @@ impl<'a> Walk<'a, '_> {
             }
         }
 
-        if segment.descends { self.children(segments, container, None, sink) } else { Ok(()) }
+        if segment.descends { self.descend(segments, container, sink) } else { Ok(()) }
+    }
+
+    /// Applies `segments` again one level deeper. Most values are scalars, in which there is
+    /// nothing to select, so they are skipped without a call.
+    fn descend(
+        &mut self,
+        segments: &[Segment],
+        container: Container<'a>,
+        sink: Sink<'_, 'a>,
+    ) -> Walked {
+        for (position, node) in container.iter().enumerate() {
+            if node.container().is_some() {
+                self.child(segments, Some((position, node)), sink)?;
+            } else {
+                self.budget.spend(VISIT_UNITS)?;
+            }
+        }
+        Ok(())
     }
 
     /// Applies the segments `rest` to each entry of a container that passes `test`, if there is
