@@ -478,3 +478,29 @@ fn keys_move_out_of_sparse_pages() {
     wait_until("the walk has ended", || number(&mut client, "active_defrag_running") == 0);
     assert!(number(&mut client, "total_active_defrag_time") > 0);
 }
+
+/// The AOF ends with FLUSHALL, so keys can only move while it is loaded.
+#[cfg(feature = "jemalloc")]
+#[test]
+fn keys_move_out_of_sparse_pages_while_the_aof_is_loaded() {
+    let value = "x".repeat(500);
+    let pairs: String = (0..14_000).map(|key| format!(" {key} {value}")).collect();
+    let removed: String =
+        (0..14_000).filter(|key| key % 7 != 0).map(|key| format!(" {key}")).collect();
+    let mut aof = String::new();
+    for line in
+        format!("MSET{pairs}\nDEL{removed}\n{}FLUSHALL", "DEBUG SLEEP 0.001\n".repeat(500)).lines()
+    {
+        aof += &format!("*{}\r\n", line.split(' ').count());
+        aof.extend(line.split(' ').map(|word| format!("${}\r\n{word}\r\n", word.len())));
+    }
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("appendonly.aof"), aof).unwrap();
+
+    let options = "--appendonly yes --enable-debug-command yes --hz 500 --activedefrag yes \
+                   --active-defrag-ignore-bytes 4mb --active-defrag-cycle-min 25";
+    let node = common::program::Program::start(dir.path(), &Vec::from_iter(options.split(' ')));
+    let mut client = node.connect();
+    wait_until("the load has ended", || field(&mut client, "loading") == "0");
+    assert_ne!(field(&mut client, "active_defrag_key_hits"), "0");
+}

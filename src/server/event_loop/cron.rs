@@ -180,6 +180,12 @@ impl EventLoop {
 
         aof::cron(core, &self.waker, &self.cron);
         primary_link::resume(core, &mut self.connections);
+        if core.config.activedefrag && core.is_loading() {
+            // An AOF replays hours of deletions in seconds. Its long slices also slow down the
+            // cron, so the check below could miss the whole load.
+            self.process.sample_system(core, &self.cron);
+            core.memory.plan_defrag(&core.config, &core.stats.system.allocator);
+        }
         if self.cron.every(Duration::from_secs(1)) {
             core.memory.plan_defrag(&core.config, &core.stats.system.allocator);
             self.primary_link_cron(core);
