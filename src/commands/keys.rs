@@ -210,7 +210,7 @@ pub(super) fn copy(ctx: &mut Context<'_>) -> Result<(), Error> {
         let record = record.duplicate(to.bytes());
         let old_type = keyspace.peek(to_db, &to).map(Record::kind);
         let new_type = record.kind();
-        keyspace.insert_record(to_db, &to, record);
+        keyspace.insert_record(from_db, to_db, &to, record);
         keyspace.report_change(to_db, &to, (EventClass::GENERIC, "copy_to"), 1);
         keyspace.notify_overwrite(to_db, &to, old_type, new_type);
     } else if replace {

@@ -52,8 +52,9 @@ pub(super) fn object_idletime(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// OBJECT REFCOUNT key
 pub(super) fn object_refcount(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let db = ctx.client.db;
     let found = with_record(ctx, |core, record| match record.value() {
-        ValueRef::Int(n) if SHARED_INTEGERS.contains(&n) && shares_integers(core) => {
+        ValueRef::Int(n) if SHARED_INTEGERS.contains(&n) && shares_integers(core, db) => {
             SHARED_REFCOUNT
         }
         _ => 1,
@@ -103,14 +104,14 @@ fn reply_found(ctx: &mut Context<'_>, found: Option<i64>) {
 /// Whether records count accesses (LFU). Otherwise they store the time of the last access.
 fn tracks_frequency(ctx: &Context<'_>) -> bool {
     use MaxmemoryPolicy::{AllkeysLfu, VolatileLfu};
-    matches!(ctx.core.config.maxmemory_policy, AllkeysLfu | VolatileLfu)
+    matches!(ctx.core.config.maxmemory_policy_of(ctx.client.db), AllkeysLfu | VolatileLfu)
 }
 
 /// Whether Redis would share integers between keys. Redis does not share them if `maxmemory` is set
 /// and the eviction policy is LRU or LFU.
-fn shares_integers(core: &Core) -> bool {
+fn shares_integers(core: &Core, db: usize) -> bool {
     use MaxmemoryPolicy::{AllkeysLfu, AllkeysLru, VolatileLfu, VolatileLru};
-    let policy = core.config.maxmemory_policy;
+    let policy = core.config.maxmemory_policy_of(db);
     let tracks = matches!(policy, AllkeysLfu | AllkeysLru | VolatileLfu | VolatileLru);
     !core.config.maxmemory.is_set() || !tracks
 }

@@ -11,6 +11,7 @@ mod command_logs;
 mod connections;
 mod crash;
 mod embedding;
+mod eviction;
 mod health;
 mod http;
 mod https;

@@ -85,7 +85,7 @@ impl ServiceIssue {
                 "keeps its old TLS certificates, and rejects the new files",
             ),
             Self::NearMaxmemory => {
-                (Kind::MemoryLow, "uses over 90% of maxmemory, and has no keys to evict")
+                (Kind::MemoryLow, "uses over 90% of maxmemory, and has too few keys to evict")
             }
             Self::NearMemoryLimit => {
                 (Kind::MemoryLow, "uses over 90% of the memory of its container or machine")

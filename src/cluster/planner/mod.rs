@@ -174,7 +174,7 @@ pub struct SlotUse {
 /// The memory of a node, as `maxmemory` counts it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Footprint {
-    /// The keys that `maxmemory-policy` never evicts.
+    /// The keys that their eviction policy never evicts.
     #[serde(deserialize_with = "bounds::amount")]
     pub lasting_bytes: u64,
     /// The other keys.

@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::directive::Source;
 use super::setting::SettingError;
-use super::{Apply, Config, Directive, Flags, FoundDirective, all_directives, lookup};
+use super::{Apply, Config, Directive, Flags, FoundDirective, all_directives, db_policies, lookup};
 
 /// The circumstances of a CONFIG SET, which determine the directives that it may change.
 #[derive(Clone, Copy, Debug, Default)]
@@ -145,6 +145,9 @@ impl Config {
         self.normalize();
         if super::acks::lacks_members(self) {
             return Err(SetError::refused("min-replicas-to-ack", super::acks::NO_MEMBERS));
+        }
+        if db_policies::names_missing_db(self) {
+            return Err(SetError::refused(db_policies::NAME, db_policies::NO_SUCH_DB));
         }
         if self.violates_bus_protection() {
             let name = "cluster-bus-port-protected-mode";

@@ -67,7 +67,7 @@ fn quoted_words<C: Choice>() -> String {
 }
 
 /// The error for an unknown word, which lists the accepted ones.
-fn one_of<C: Choice>() -> SettingError {
+pub(super) fn one_of<C: Choice>() -> SettingError {
     let words: Vec<&str> = C::WORDS.iter().map(|(word, _)| *word).collect();
     Cow::Owned(format!("argument(s) must be one of the following: {}", words.join(", ")))
 }

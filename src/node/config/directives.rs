@@ -23,6 +23,7 @@ use super::choices::{
     TlsAuthClients, TlsAuthClientsUser,
 };
 use super::cluster_name::ClusterName;
+use super::db_policies::{self, DbPolicies};
 use super::directive::{Apply, Directive, Flags, Row, row, set_field};
 use super::directory::Directory;
 use super::password::Password;
@@ -411,6 +412,10 @@ directives! {
     /// Which keys are evicted when the memory is full.
     maxmemory_policy: MaxmemoryPolicy = MaxmemoryPolicy::Noeviction =>
         row("maxmemory-policy", ()).sharable();
+    /// Overrides `maxmemory-policy` for single databases, as in `0 allkeys-lru 2 volatile-ttl`. See
+    /// [Eviction policy per database](proxy-mode.md#eviction-policy-per-database).
+    maxmemory_db_policy: DbPolicies = DbPolicies::new() =>
+        row(db_policies::NAME, ()).words().sharable();
     /// Number of keys to compare for each eviction.
     maxmemory_samples: u32 = 5 => row("maxmemory-samples", plain(1, INT_MAX)).sharable();
     /// How long one round of eviction may take, from 0 to 100.

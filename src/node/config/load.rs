@@ -152,6 +152,9 @@ impl Config {
         if let Some(conflict) = self.seeds_conflict() {
             return Err(LoadError::without_line(conflict));
         }
+        if super::db_policies::names_missing_db(self) {
+            return Err(LoadError::without_line(super::db_policies::NO_SUCH_DB));
+        }
         if self.violates_bus_protection() {
             return Err(LoadError::without_line(super::access::UNPROTECTED_BUS));
         }

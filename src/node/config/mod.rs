@@ -13,6 +13,7 @@ mod change;
 mod checks;
 mod choices;
 mod cluster_name;
+mod db_policies;
 mod directive;
 mod directives;
 mod directory;

@@ -7,15 +7,12 @@
 use base::io::budget::TimeSlice;
 use base::io::clock;
 use base::limits::EXPIRE_SLICE_US;
-use storage::keyspace::eviction::EvictionPolicy;
 use storage::keyspace::expiry::ExpireEffort;
-use storage::keyspace::{AccessMode, FreeMode, LazyFree};
+use storage::keyspace::{FreeMode, LazyFree, LfuSettings};
 
 use super::Core;
 use crate::clients::pause::PauseMode;
-use crate::config::Config;
-use crate::config::MaxmemoryPolicy::{AllkeysLrm, VolatileLrm};
-use crate::memory::eviction_policy;
+use crate::memory::eviction_policies;
 use crate::snapshot::{SnapshotEnv, Snapshots};
 
 /// With dynamic-hz, the rate of the cron doubles until each run visits at most this number of
@@ -39,7 +36,9 @@ impl Core {
     /// Applies the configuration to the keyspace. Call this at the start and after each CONFIG SET.
     pub fn configure_keyspace(&mut self) {
         let config = &self.config;
-        self.keyspace.set_access_mode(access_mode(config));
+        let lfu =
+            LfuSettings { log_factor: config.lfu_log_factor, decay_minutes: config.lfu_decay_time };
+        self.keyspace.set_eviction_policies(eviction_policies(config), lfu);
         self.keyspace.set_events(config.notify_keyspace_events);
         self.keyspace.set_lazy_free(LazyFree {
             expire: FreeMode::lazily_if(config.lazyfree_lazy_expire),
@@ -152,17 +151,5 @@ impl Core {
                 slowest.evicted_us / 1000,
             );
         }
-    }
-}
-
-/// Returns what the keyspace must record about each access for the eviction policy.
-fn access_mode(config: &Config) -> AccessMode {
-    match eviction_policy(config.maxmemory_policy) {
-        EvictionPolicy::Lfu(_) => AccessMode::Lfu {
-            log_factor: config.lfu_log_factor,
-            decay_minutes: config.lfu_decay_time,
-        },
-        _ if matches!(config.maxmemory_policy, AllkeysLrm | VolatileLrm) => AccessMode::Lrm,
-        _ => AccessMode::Lru,
     }
 }

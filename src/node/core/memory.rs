@@ -7,14 +7,14 @@
 use base::alloc;
 use base::limits::DEBUGGER_EXTRA_BYTES_MIN;
 use cluster::planner::Footprint;
-use storage::keyspace::eviction::{EvictionOutcome, EvictionScope};
+use storage::keyspace::eviction::EvictionOutcome;
 
 use super::clients::clients_env;
 use super::{Core, Task};
 use crate::clients::Client;
 use crate::clients::client::ClientFlags;
 use crate::config::MaxMemory;
-use crate::memory::{DbOverhead, MemoryBudget, MemoryUsage, counted_bytes, eviction_policy};
+use crate::memory::{DbOverhead, MemoryBudget, MemoryUsage, counted_bytes};
 
 /// A SCRIPT DEBUG YES session may use `maxmemory / DEBUGGER_PART` bytes on top of `maxmemory`.
 const DEBUGGER_PART: usize = 16;
@@ -106,17 +106,27 @@ impl Core {
 
     /// Whether memory is above `maxmemory`, and no key may be evicted.
     pub fn is_out_of_memory(&self) -> bool {
-        self.exceeds_maxmemory()
-            && !self.keyspace.can_evict(eviction_policy(self.config.maxmemory_policy))
+        self.exceeds_maxmemory() && self.keyspace.evictable().is_empty()
     }
 
-    /// Whether memory is close to `maxmemory` or above it, and no key may be evicted.
+    /// Whether memory is close to `maxmemory` or above it, and eviction cannot change that.
     pub fn is_near_maxmemory(&self) -> bool {
         let limit = self.memory.limits().evict_bytes;
-        limit > 0
-            && counted_bytes(&self.keyspace, self.uncounted_bytes())
-                > limit - limit / LOW_MEMORY_PART
-            && !self.keyspace.can_evict(eviction_policy(self.config.maxmemory_policy))
+        if limit == 0 {
+            return false;
+        }
+
+        let used = counted_bytes(&self.keyspace, self.uncounted_bytes());
+        let excess = used.saturating_sub(limit - limit / LOW_MEMORY_PART);
+        let evictable = self.keyspace.evictable();
+
+        // A cache next to a growing `noeviction` database has some keys until writes fail, which
+        // is too late for a warning. A sample can be far off, so two estimates must agree.
+        let is_crowded_out = || {
+            evictable.estimated_protected_bytes() > limit / 2
+                && evictable.estimated_bytes() < excess
+        };
+        excess > 0 && (evictable.is_empty() || is_crowded_out())
     }
 
     /// Whether the process is close to being OOM-killed. A percentage in `maxmemory` prevents that,
@@ -148,10 +158,9 @@ impl Core {
             return process_room;
         }
 
-        // The next request evicts keys to make up for the new value. A `volatile-` policy cannot be
-        // relied on for that, because the size of the keys with a TTL is not known.
-        let scope = eviction_policy(self.config.maxmemory_policy).scope();
-        let can_evict = matches!(scope, Some(EvictionScope::AllKeys)) && !self.config.import_mode;
+        // The next request evicts keys to make up for the new value. If only some keys may be
+        // evicted, we cannot rely on that, because their size is not known.
+        let can_evict = self.keyspace.evictable().is_everything() && !self.config.import_mode;
         let leaving =
             if can_evict || is_flushing { limit.saturating_add(pending) } else { pending };
         let used =
@@ -171,9 +180,8 @@ impl Core {
     }
 
     /// Breaks down the memory that counts toward `maxmemory`, for the planner that balances the
-    /// slots. The keys use `key_bytes`, of which the fraction `expiring` belongs to keys with a
-    /// TTL.
-    pub(super) fn footprint(&self, key_bytes: u64, expiring: f64) -> Footprint {
+    /// slots. The keys use `key_bytes`, of which the fraction `evictable` may be evicted.
+    pub(super) fn footprint(&self, key_bytes: u64, evictable: f64) -> Footprint {
         let limits = self.memory.limits();
         let used = counted_bytes(&self.keyspace, self.uncounted_bytes()) as u64;
         let with_overhead = used + limits.maxmemory_bytes.saturating_sub(limits.evict_bytes as u64);
@@ -181,11 +189,7 @@ impl Core {
         // Include fragmentation, because the same keys would fragment another node just as much.
         let with_fragmentation =
             key_bytes as f64 * (1.0 + limits.gap_bytes as f64 / used.max(1) as f64);
-        let evictable = match eviction_policy(self.config.maxmemory_policy).scope() {
-            None => 0.0,
-            Some(EvictionScope::Volatile) => with_fragmentation * expiring,
-            Some(EvictionScope::AllKeys) => with_fragmentation,
-        };
+        let evictable = with_fragmentation * evictable;
 
         Footprint {
             lasting_bytes: (with_fragmentation - evictable) as u64,

@@ -83,6 +83,10 @@ fn config_summary(core: &mut Core) -> ConfigSummary {
         let value = core.config.get(name).expect("the directive exists");
         setup.add(name, value.escape_ascii());
     }
+    // This value has spaces, and can be too long for a report.
+    let mut db_policies = Digest::new();
+    db_policies.update(&core.config.get("maxmemory-db-policy").expect("the directive exists"));
+    setup.add("maxmemory-db-policy", format_args!("{:08x}", db_policies.checksum() as u32));
     setup.add("users", format_args!("{:08x}", core.acl.fingerprint() as u32));
 
     let Some(cluster) = core.cluster.as_deref() else { return setup };
@@ -129,7 +133,7 @@ fn measure(core: &mut Core, age_ms: u64, is_urgent: bool) -> Option<SlotMeasurem
     let arrivals = core.migration.slots.jobs().filter(has_arrived);
     Some(SlotMeasurement {
         slots,
-        footprint: core.footprint(key_bytes, usage.expiring_fraction()),
+        footprint: core.footprint(key_bytes, usage.evictable_fraction()),
         biggest_key: usage.biggest_key().map(printable_key),
         hottest_key: usage.hottest_keys().next().map(printable_key),
         arrivals: arrivals.map(|job| (job.summary.source, job.summary.slots.clone())).collect(),

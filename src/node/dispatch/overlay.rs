@@ -122,7 +122,7 @@ impl Overlay {
         self.copied_bytes += bytes;
         let copies = &mut self.core.keyspace;
         for (db, record) in records {
-            copies.insert_record(db, &copies.key(record.key()), record.duplicate(record.key()));
+            copies.insert_record(db, db, &copies.key(record.key()), record.duplicate(record.key()));
         }
         Ok(())
     }

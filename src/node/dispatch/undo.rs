@@ -332,7 +332,7 @@ impl Rollback<'_> {
             core.log.push(client.db, words.into_iter());
         }
 
-        core.keyspace.insert_record(client.db, key, record);
+        core.keyspace.insert_record(client.db, client.db, key, record);
         core.keyspace.report_change(client.db, key, (EventClass::GENERIC, "restore"), 1);
     }
 

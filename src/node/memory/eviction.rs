@@ -11,7 +11,8 @@
 use base::alloc;
 use base::io::clock;
 use storage::keyspace::Keyspace;
-use storage::keyspace::eviction::{EvictionConfig, EvictionOutcome, EvictionPolicy, EvictionScope};
+use storage::keyspace::eviction::{EvictionConfig, EvictionOutcome};
+use storage::keyspace::policy::{EvictionOrder, EvictionPolicies, EvictionPolicy, EvictionScope};
 
 use super::{Memory, MemoryPressure};
 use crate::clients::limits::{ClientSizeFn, Victims};
@@ -52,11 +53,7 @@ impl Memory {
             maxmemory: self.limits.evict_bytes,
             // With `import-mode`, a sync tool is copying data to this node, and expects every key
             // that it has written to stay.
-            policy: if config.import_mode && config.replicaof.is_none() {
-                EvictionPolicy::NoEviction
-            } else {
-                eviction_policy(config.maxmemory_policy)
-            },
+            keeps_all_keys: config.import_mode && config.replicaof.is_none(),
             samples: config.maxmemory_samples as usize,
             tenacity: config.maxmemory_eviction_tenacity,
         };
@@ -174,21 +171,25 @@ fn backlog_bytes(client: &Client) -> usize {
     if client.evictable_bytes() == 0 { 0 } else { waiting + client.socket_bytes }
 }
 
-/// Translates `maxmemory-policy` into the keyspace's eviction policy.
-pub fn eviction_policy(configured: MaxmemoryPolicy) -> EvictionPolicy {
-    match configured {
-        MaxmemoryPolicy::Noeviction => EvictionPolicy::NoEviction,
-        // With LRM, the access time of a record is the time of its last change.
-        MaxmemoryPolicy::AllkeysLru | MaxmemoryPolicy::AllkeysLrm => {
-            EvictionPolicy::Lru(EvictionScope::AllKeys)
-        }
-        MaxmemoryPolicy::AllkeysLfu => EvictionPolicy::Lfu(EvictionScope::AllKeys),
-        MaxmemoryPolicy::AllkeysRandom => EvictionPolicy::Random(EvictionScope::AllKeys),
-        MaxmemoryPolicy::VolatileLru | MaxmemoryPolicy::VolatileLrm => {
-            EvictionPolicy::Lru(EvictionScope::Volatile)
-        }
-        MaxmemoryPolicy::VolatileLfu => EvictionPolicy::Lfu(EvictionScope::Volatile),
-        MaxmemoryPolicy::VolatileRandom => EvictionPolicy::Random(EvictionScope::Volatile),
-        MaxmemoryPolicy::VolatileTtl => EvictionPolicy::VolatileTtl,
-    }
+/// Translates `maxmemory-policy` and `maxmemory-db-policy` for the keyspace.
+pub fn eviction_policies(config: &Config) -> EvictionPolicies {
+    let overrides = config.maxmemory_db_policy.iter().map(|(&db, &policy)| (db, translate(policy)));
+    EvictionPolicies::new(translate(config.maxmemory_policy), overrides)
+}
+
+fn translate(configured: MaxmemoryPolicy) -> EvictionPolicy {
+    use EvictionScope::{AllKeys, Volatile};
+    let (scope, order) = match configured {
+        MaxmemoryPolicy::Noeviction => return EvictionPolicy::NoEviction,
+        MaxmemoryPolicy::AllkeysLru => (AllKeys, EvictionOrder::Lru),
+        MaxmemoryPolicy::AllkeysLrm => (AllKeys, EvictionOrder::Lrm),
+        MaxmemoryPolicy::AllkeysLfu => (AllKeys, EvictionOrder::Lfu),
+        MaxmemoryPolicy::AllkeysRandom => (AllKeys, EvictionOrder::Random),
+        MaxmemoryPolicy::VolatileLru => (Volatile, EvictionOrder::Lru),
+        MaxmemoryPolicy::VolatileLrm => (Volatile, EvictionOrder::Lrm),
+        MaxmemoryPolicy::VolatileLfu => (Volatile, EvictionOrder::Lfu),
+        MaxmemoryPolicy::VolatileRandom => (Volatile, EvictionOrder::Random),
+        MaxmemoryPolicy::VolatileTtl => (Volatile, EvictionOrder::Ttl),
+    };
+    EvictionPolicy::Evict(scope, order)
 }

@@ -33,7 +33,7 @@ use base::alloc::{self, AllocatorStats};
 use base::resp::ReplyLimits;
 
 use self::defrag::Defrag;
-pub use self::eviction::{counted_bytes, eviction_policy};
+pub use self::eviction::{counted_bytes, eviction_policies};
 use self::limits::RESERVE_DIVISOR;
 pub use self::limits::{MemoryBudget, MemoryLimits, MemoryPressure};
 use self::sockets::Sockets;

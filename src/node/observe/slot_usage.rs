@@ -74,8 +74,8 @@ pub struct SlotUsage {
     position: Option<Position>,
     /// [`VISITS_MAX`], except in tests.
     visits_max: u64,
-    /// The bytes of the visited keys with an expiry.
-    expiring_bytes: u64,
+    /// The bytes of the visited keys that may be evicted.
+    evictable_bytes: u64,
     /// The name and the size in bytes of the biggest visited key.
     biggest: Option<(Name, u64)>,
     /// For each command sampled in this step: the slot and name of its first key, and its indexing
@@ -102,7 +102,7 @@ impl SlotUsage {
             sums: vec![Sum::default(); SLOTS],
             position: Some(Position::default()),
             visits_max: VISITS_MAX,
-            expiring_bytes: 0,
+            evictable_bytes: 0,
             biggest: None,
             samples: Vec::new(),
             commands,
@@ -180,7 +180,8 @@ impl SlotUsage {
             sum.keys += 1;
             sum.bytes += bytes;
             sum.biggest_bytes = sum.biggest_bytes.max(bytes);
-            self.expiring_bytes += if record.has_expire() { bytes } else { 0 };
+            self.evictable_bytes +=
+                if keyspace.evictable().contains(db, record) { bytes } else { 0 };
             if self.biggest.as_ref().is_none_or(|(_, biggest_bytes)| bytes > *biggest_bytes) {
                 self.biggest = Some((name(record.key()), bytes));
             }
@@ -246,9 +247,9 @@ impl SlotUsage {
         estimates.into_iter().map(complete).collect()
     }
 
-    /// The fraction of the bytes that belongs to keys with an expiry.
-    pub fn expiring_fraction(&self) -> f64 {
-        self.expiring_bytes as f64 / self.total(|sum| sum.bytes).max(1) as f64
+    /// The fraction of the bytes that belongs to keys that may be evicted.
+    pub fn evictable_fraction(&self) -> f64 {
+        self.evictable_bytes as f64 / self.total(|sum| sum.bytes).max(1) as f64
     }
 
     fn per_second(&self, commands: u64) -> u64 {

@@ -491,7 +491,7 @@ fn load_key(
     if replaces {
         keyspace.remove(db, &key, FreeMode::Now);
     }
-    let lru = keyspace.lru_of(entry.idle_seconds, entry.frequency);
+    let lru = keyspace.lru_of(db, entry.idle_seconds, entry.frequency);
     if !keyspace.load(db, &key, entry.value, entry.expire_at, lru) {
         return Err(LoadError::Duplicate { key: entry.key.to_vec(), db });
     }
@@ -553,7 +553,7 @@ fn log_end(checksum: FileChecksum, progress: &LoadProgress, empty: u64) {
 
 #[cfg(test)]
 mod tests {
-    use storage::keyspace::AccessMode;
+    use storage::keyspace::LfuSettings;
 
     use super::super::tests::Bench;
     use super::*;
@@ -624,7 +624,9 @@ mod tests {
     #[test]
     fn access_data_is_loaded_if_it_fits_the_policy() {
         let mut counting = Bench::new(Config::default(), NOW_MS);
-        counting.keyspace.set_access_mode(AccessMode::Lfu { log_factor: 10, decay_minutes: 1 });
+        let config = Config::default().set("maxmemory-policy", "allkeys-lfu").unwrap();
+        let policies = crate::memory::eviction_policies(&config);
+        counting.keyspace.set_eviction_policies(policies, LfuSettings::default());
         load(&mut counting, LFU).unwrap();
         let frequency = |bench: &Bench, key: &[u8]| {
             let key = bench.keyspace.key(key);

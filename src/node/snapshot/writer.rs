@@ -35,7 +35,7 @@ use base::text::strerror;
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
 use storage::keyspace::Keyspace;
-use storage::keyspace::snapshot::{self as walk, AccessTracking, RecorderRoom, SnapshotRecorder};
+use storage::keyspace::snapshot::{self as walk, RecorderRoom, SnapshotRecorder};
 use storage::rdb::writer::{
     FileExtras, FileFormat, FileOptions, FilePart, FileWriter, PartCollector, PartSink,
 };
@@ -45,7 +45,6 @@ use super::{
     EndedSnapshot, SnapshotContents, SnapshotEnv, SnapshotOrigin, SnapshotOutcome, SnapshotPaths,
     SnapshotProgress, SnapshotPurpose, file_dialect,
 };
-use crate::config::MaxmemoryPolicy;
 use crate::config::version::{REDIS_VERSION, VERSION};
 
 /// A stream's worker starts no new part while this many pieces are queued, so that only a large
@@ -212,9 +211,7 @@ impl SnapshotJob {
         match extent {
             Extent::Slots(slots) => keyspace.snapshotter().begin_slots(Box::new(collector), slots),
             Extent::All(_) if options.has_keys => {
-                keyspace
-                    .snapshotter()
-                    .begin(Box::new(collector), accesses(config.maxmemory_policy));
+                keyspace.snapshotter().begin(Box::new(collector));
             }
             Extent::All(_) => collector.end(),
         }
@@ -415,22 +412,6 @@ fn file_options(
             _ => Vec::new(),
         },
         divisor: config.snapshot_limits_divisor as usize,
-    }
-}
-
-/// Whether the snapshot stores each key's idle time or access frequency, as the eviction policy
-/// needs.
-fn accesses(policy: MaxmemoryPolicy) -> AccessTracking {
-    match policy {
-        MaxmemoryPolicy::AllkeysLru
-        | MaxmemoryPolicy::VolatileLru
-        | MaxmemoryPolicy::AllkeysLrm
-        | MaxmemoryPolicy::VolatileLrm => AccessTracking::Idle,
-        MaxmemoryPolicy::AllkeysLfu | MaxmemoryPolicy::VolatileLfu => AccessTracking::Frequency,
-        MaxmemoryPolicy::AllkeysRandom
-        | MaxmemoryPolicy::VolatileRandom
-        | MaxmemoryPolicy::VolatileTtl
-        | MaxmemoryPolicy::Noeviction => AccessTracking::None,
     }
 }
 

@@ -80,6 +80,7 @@ impl<'a> Reconfiguration<'a> {
                 let reason = self.failure(core, reaction.apply);
                 let reactions = change.reactions.clone();
                 change.undo(&mut core.config);
+                core.configure_keyspace();
                 // Reapply the old values. Failures are only logged.
                 for reaction in reactions {
                     self.apply(core, reaction.apply);

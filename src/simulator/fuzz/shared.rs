@@ -28,6 +28,7 @@ pub fn seeds() -> Seeds {
         ("user/app", r#"{"set":"on nopass ~a\u00ff* resetchannels -@all +get (~b &* +set)"}"#),
         ("user/old", r#""deleted""#),
         ("user/default", r#""forgotten""#),
+        ("directive/maxmemory-db-policy", r#"{"set":"0 allkeys-lfu 1 noeviction"}"#),
         ("directive/maxmemory-policy", r#"{"set":"allkeys-lru"}"#),
         ("directive/client-output-buffer-limit", r#"{"set":"normal 1mb 0 0"}"#),
         ("directive/masterauth", r#"{"set":"secret"}"#),

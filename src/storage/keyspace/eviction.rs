@@ -3,6 +3,10 @@
 //! Eviction runs before commands and at the end of each event-loop iteration, with a time limit on
 //! each call. As in Redis, it approximates the policy by sampling keys into a small pool of
 //! candidates. With `noeviction`, nothing is evicted.
+//!
+//! Each database has its own policy (`policy.rs`). Databases with the same [`EvictionOrder`] share
+//! a pool, so their keys compete directly. An idle time cannot be compared with a frequency or a
+//! TTL, so each eviction first draws an order, weighted by the number of keys that it may evict.
 
 use base::io::budget::TimeSlice;
 use base::rng::Rng;
@@ -10,10 +14,11 @@ use base::slots::SlotSet;
 
 use super::access::Access;
 use super::effects::Effects;
+use super::policy::{EvictionOrder, EvictionPolicies, EvictionPolicy, EvictionScope};
 use super::snapshot::Snapshot;
 use super::tables::db::Db;
 use super::tables::slot_table::TableKind;
-use super::{Key, Keyspace};
+use super::{Key, Keyspace, Sharding};
 use crate::value::Record;
 
 /// The number of candidates that are kept between calls (Redis: EVPOOL_SIZE).
@@ -22,53 +27,76 @@ const POOL_SIZE: usize = 16;
 const KEYS_PER_TIME_CHECK: usize = 16;
 /// If this many sampling rounds find no candidate that still exists, a random key is evicted.
 const SAMPLING_ROUNDS: usize = 16;
+/// The number of keys from which the size of a database is estimated.
+const SIZE_SAMPLES: usize = 64;
 
-/// Which keys may be evicted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EvictionScope {
-    AllKeys,
-    /// Keys with an expiry.
-    Volatile,
+/// Tells which keys the policies allow to be evicted. Hidden keys are left out.
+#[derive(Clone, Copy)]
+pub struct EvictableKeys<'a> {
+    pub(super) dbs: &'a [Db],
+    pub(super) policies: &'a EvictionPolicies,
 }
 
-/// maxmemory-policy: the order in which keys are evicted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum EvictionPolicy {
-    /// `noeviction`: nothing is evicted.
-    #[default]
-    NoEviction,
-    /// The least recently used key is evicted first.
-    Lru(EvictionScope),
-    /// The least frequently used key is evicted first.
-    Lfu(EvictionScope),
-    Random(EvictionScope),
-    /// `volatile-ttl`: the key that expires next is evicted first.
-    VolatileTtl,
-}
-
-impl EvictionPolicy {
-    /// `None` if no key may be evicted.
-    pub fn scope(self) -> Option<EvictionScope> {
-        match self {
-            EvictionPolicy::NoEviction => None,
-            EvictionPolicy::Lru(scope)
-            | EvictionPolicy::Lfu(scope)
-            | EvictionPolicy::Random(scope) => Some(scope),
-            EvictionPolicy::VolatileTtl => Some(EvictionScope::Volatile),
-        }
+impl EvictableKeys<'_> {
+    pub fn contains(self, db: usize, record: &Record) -> bool {
+        self.policies.of(db).may_evict(record)
     }
 
-    /// Whether the policy allows the eviction of any key of these databases.
-    pub(super) fn has_victims(self, dbs: &[Db]) -> bool {
-        self.victim_table().is_some_and(|of| dbs.iter().any(|db| db.counts(of).total() > 0))
+    pub fn is_empty(self) -> bool {
+        self.counts().iter().all(|&count| count == 0)
     }
 
-    /// Returns the table from which victims are drawn.
-    fn victim_table(self) -> Option<TableKind> {
-        self.scope().map(|scope| match scope {
-            EvictionScope::AllKeys => TableKind::Keys,
-            EvictionScope::Volatile => TableKind::Expires,
+    /// Whether every database with keys has an `allkeys-` policy.
+    pub fn is_everything(self) -> bool {
+        let is_allkeys = |policy: EvictionPolicy| policy.scope() == Some(EvictionScope::AllKeys);
+        self.policies.common(is_allkeys).unwrap_or_else(|| {
+            self.dbs.iter().enumerate().all(|(index, db)| {
+                is_allkeys(self.policies.of(index)) || db.counts(TableKind::Keys).total() == 0
+            })
         })
+    }
+
+    /// Estimates the memory of the evictable keys. Rare large keys are likely to be missed.
+    pub fn estimated_bytes(self) -> usize {
+        self.estimate(EvictionPolicy::victim_table)
+    }
+
+    /// Estimates the memory of the databases with `noeviction` in the same way.
+    pub fn estimated_protected_bytes(self) -> usize {
+        self.estimate(|policy| match policy {
+            EvictionPolicy::NoEviction => Some(TableKind::Keys),
+            EvictionPolicy::Evict(..) => None,
+        })
+    }
+
+    fn estimate(self, table_of: fn(EvictionPolicy) -> Option<TableKind>) -> usize {
+        // With a fixed seed, the estimate only changes if the keys do.
+        let mut rng = Rng::seeded(0);
+        let mut total = 0usize;
+        for (index, db) in self.dbs.iter().enumerate() {
+            let Some(of) = table_of(self.policies.of(index)) else { continue };
+            let count = db.counts(of).total();
+            let mut sampled = 0;
+            let mut bytes = 0;
+            db.sample(of, &mut rng, SIZE_SAMPLES, |record| {
+                sampled += 1;
+                bytes += record.total_bytes();
+            });
+            total = total.saturating_add((bytes / sampled.max(1)).saturating_mul(count));
+        }
+        total
+    }
+
+    /// Returns the number of evictable keys for each [`EvictionOrder`].
+    fn counts(self) -> [usize; EvictionOrder::ALL.len()] {
+        let mut counts = [0; EvictionOrder::ALL.len()];
+        for (index, db) in self.dbs.iter().enumerate() {
+            let policy = self.policies.of(index);
+            if let (Some(order), Some(of)) = (policy.order(), policy.victim_table()) {
+                counts[order as usize] += db.counts(of).total();
+            }
+        }
+        counts
     }
 }
 
@@ -77,7 +105,8 @@ impl EvictionPolicy {
 pub struct EvictionConfig {
     /// The limit for used memory in bytes. 0 means no limit.
     pub maxmemory: usize,
-    pub policy: EvictionPolicy,
+    /// Whether all databases are treated as if they had `noeviction`.
+    pub keeps_all_keys: bool,
     /// maxmemory-samples: the number of keys that are compared for each eviction.
     pub samples: usize,
     /// maxmemory-eviction-tenacity, 0 to 100: a greater value allows more time per call.
@@ -105,11 +134,13 @@ struct Candidate {
     key: Box<[u8]>,
 }
 
-/// The eviction state that persists between calls.
+/// The eviction state that persists between calls, for each [`EvictionOrder`].
+pub(super) type Evictors = [Evictor; EvictionOrder::ALL.len()];
+
 #[derive(Debug, Default)]
 pub(super) struct Evictor {
     /// At most `POOL_SIZE` candidates in ascending order of their scores. Their keys may have been
-    /// removed since.
+    /// removed since, and the policies of their databases may have changed.
     pool: Vec<Candidate>,
     /// The round-robin position of `Eviction::random_victim`.
     next_db: usize,
@@ -127,7 +158,7 @@ fn time_limit_us(tenacity: u32) -> Option<u64> {
 
 /// Runs eviction. Borrows the parts of the keyspace needed to choose and remove keys.
 pub struct Eviction<'a> {
-    evictor: &'a mut Evictor,
+    evictors: &'a mut Evictors,
     dbs: &'a mut [Db],
     effects: &'a mut Effects,
     snapshot: &'a mut Snapshot,
@@ -136,13 +167,14 @@ pub struct Eviction<'a> {
     /// The slots that are stored here but not served (`hidden.rs`). Their keys are never evicted.
     hidden: Option<&'a SlotSet>,
     cluster: bool,
+    sharding: &'a Sharding,
 }
 
 impl<'a> Eviction<'a> {
     #[inline]
     pub(super) fn new(keyspace: &'a mut Keyspace) -> Self {
         Eviction {
-            evictor: &mut keyspace.evictor,
+            evictors: &mut keyspace.evictors,
             dbs: &mut keyspace.dbs,
             effects: &mut keyspace.effects,
             snapshot: &mut keyspace.snapshot,
@@ -150,6 +182,7 @@ impl<'a> Eviction<'a> {
             rng: &mut keyspace.rng,
             hidden: keyspace.hidden.as_deref(),
             cluster: keyspace.cluster,
+            sharding: &keyspace.sharding,
         }
     }
 
@@ -239,40 +272,77 @@ impl<'a> Eviction<'a> {
 
     /// Returns the database and the name of the next key to evict.
     fn choose_victim(&mut self, config: &EvictionConfig) -> Option<(usize, Box<[u8]>)> {
-        let of = config.policy.victim_table()?;
-        if !config.policy.has_victims(self.dbs) {
+        if config.keeps_all_keys {
             return None;
         }
 
-        if !matches!(config.policy, EvictionPolicy::Random(_)) {
+        let order = self.choose_order()?;
+        if order != EvictionOrder::Random {
             for _ in 0..SAMPLING_ROUNDS {
-                self.fill_pool(config, of);
-                if let Some(best) = self.best_of_pool(of) {
+                self.fill_pool(order, config.samples);
+                if let Some(best) = self.best_of_pool(order) {
                     return Some(best);
                 }
             }
         }
-        self.random_victim(of)
+        self.random_victim(order)
     }
 
-    /// Samples keys from every database that has any in the table `of`.
-    fn fill_pool(&mut self, config: &EvictionConfig, of: TableKind) {
-        let Eviction { dbs, evictor, access, rng, .. } = self;
-        for (index, db) in dbs.iter().enumerate() {
-            if db.counts(of).total() > 0 {
-                evictor.sample(config, db, index, access, rng);
+    /// Returns the order that applies to a random evictable key, or `None` if there is no such key.
+    fn choose_order(&mut self) -> Option<EvictionOrder> {
+        let policies = self.access.policies();
+        if let Some(order) = policies.common(EvictionPolicy::order) {
+            let has_victims = |&order: &EvictionOrder| {
+                (0..self.dbs.len()).any(|db| self.victim_table(db, order).is_some())
+            };
+            return order.filter(has_victims);
+        }
+
+        let counts = EvictableKeys { dbs: self.dbs, policies }.counts();
+        let total: usize = counts.iter().sum();
+        let mut position = self.rng.below(total.max(1) as u64) as usize;
+        for order in EvictionOrder::ALL {
+            match position.checked_sub(counts[order as usize]) {
+                Some(rest) => position = rest,
+                None => return Some(order),
             }
+        }
+        None
+    }
+
+    /// Returns the table with the evictable keys of a database, if it has any and uses `order`.
+    fn victim_table(&self, db: usize, order: EvictionOrder) -> Option<TableKind> {
+        let keys = &self.dbs[db];
+        if keys.counts(TableKind::Keys).total() == 0 {
+            return None;
+        }
+
+        let policy = self.access.policies().of(db);
+        let of = policy.victim_table()?;
+        if policy.order() == Some(order) && keys.counts(of).total() > 0 { Some(of) } else { None }
+    }
+
+    /// Offers some random keys of every database that uses `order` to the pool of that order.
+    fn fill_pool(&mut self, order: EvictionOrder, samples: usize) {
+        for db in 0..self.dbs.len() {
+            let Some(of) = self.victim_table(db, order) else { continue };
+            let evictor = &mut self.evictors[order as usize];
+            self.dbs[db].sample(of, self.rng, samples, |record| {
+                evictor.offer(score(order, record, self.access), db, record.key());
+            });
         }
     }
 
-    /// Removes and returns the best candidate whose key still exists.
-    fn best_of_pool(&mut self, of: TableKind) -> Option<(usize, Box<[u8]>)> {
-        while let Some(Candidate { db, key, .. }) = self.evictor.pool.pop() {
+    /// Removes and returns the best candidate that may still be evicted.
+    fn best_of_pool(&mut self, order: EvictionOrder) -> Option<(usize, Box<[u8]>)> {
+        while let Some(Candidate { db, key, .. }) = self.evictors[order as usize].pool.pop() {
             let name = Key::new(&key, self.cluster);
-            let stored = self.dbs.get(db).and_then(|keys| keys.get(&name));
-            if let Some(record) = stored
-                && !self.hidden.is_some_and(|hidden| hidden.contains(name.slot))
-                && (of == TableKind::Keys || record.has_expire())
+            let slot = self.sharding.slot_of_db(db).unwrap_or(name.slot);
+            let policy = self.access.policies().of(db);
+            if let Some(record) = self.dbs[db].get(&name)
+                && !self.hidden.is_some_and(|hidden| hidden.contains(slot))
+                && policy.order() == Some(order)
+                && policy.may_evict(record)
             {
                 return Some((db, key));
             }
@@ -280,13 +350,16 @@ impl<'a> Eviction<'a> {
         None
     }
 
-    /// Returns a random key. Visits the databases round-robin, skipping empty ones.
-    fn random_victim(&mut self, of: TableKind) -> Option<(usize, Box<[u8]>)> {
+    /// Returns a random key. Visits the databases that use `order` round-robin.
+    fn random_victim(&mut self, order: EvictionOrder) -> Option<(usize, Box<[u8]>)> {
         let db_count = self.dbs.len();
         for _ in 0..db_count {
-            self.evictor.next_db = (self.evictor.next_db + 1) % db_count;
-            let db = self.evictor.next_db;
-            if let Some(record) = self.dbs[db].random(of, self.rng) {
+            let evictor = &mut self.evictors[order as usize];
+            evictor.next_db = (evictor.next_db + 1) % db_count;
+            let db = evictor.next_db;
+            if let Some(of) = self.victim_table(db, order)
+                && let Some(record) = self.dbs[db].random(of, self.rng)
+            {
                 return Some((db, record.key().into()));
             }
         }
@@ -295,21 +368,6 @@ impl<'a> Eviction<'a> {
 }
 
 impl Evictor {
-    /// Offers some random keys of `db` to the pool. `index` is the number of that database.
-    fn sample(
-        &mut self,
-        config: &EvictionConfig,
-        db: &Db,
-        index: usize,
-        access: &Access,
-        rng: &mut Rng,
-    ) {
-        let Some(of) = config.policy.victim_table() else { return };
-        db.sample(of, rng, config.samples, |record| {
-            self.offer(score(config.policy, record, access), index, record.key());
-        });
-    }
-
     /// Adds a candidate if the pool has room or if its score is above the lowest one.
     fn offer(&mut self, score: u64, db: usize, key: &[u8]) {
         let at = self.pool.partition_point(|candidate| candidate.score < score);
@@ -330,15 +388,15 @@ impl Evictor {
 }
 
 /// Rates a record. The higher the score, the sooner it is evicted.
-fn score(policy: EvictionPolicy, record: &Record, access: &Access) -> u64 {
-    match policy {
-        EvictionPolicy::Lru(_) => access.idle_ms(record),
-        EvictionPolicy::Lfu(_) => u64::from(u8::MAX) - u64::from(access.frequency(record)),
-        EvictionPolicy::VolatileTtl => {
+fn score(order: EvictionOrder, record: &Record, access: &Access) -> u64 {
+    match order {
+        EvictionOrder::Lru | EvictionOrder::Lrm => access.idle_ms(record),
+        EvictionOrder::Lfu => u64::from(u8::MAX) - u64::from(access.frequency(record)),
+        EvictionOrder::Ttl => {
             // Maps the expiry to an unsigned number, preserving the order. The earliest expiry gets
             // the highest score.
             u64::MAX - record.expire_at().unwrap_or(i64::MAX).cast_unsigned().wrapping_add(1 << 63)
         }
-        EvictionPolicy::NoEviction | EvictionPolicy::Random(_) => 0,
+        EvictionOrder::Random => 0,
     }
 }

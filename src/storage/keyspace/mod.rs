@@ -29,6 +29,7 @@ pub mod eviction;
 pub mod expiry;
 mod hidden;
 mod key;
+pub mod policy;
 mod sharding;
 pub mod snapshot;
 mod tables;
@@ -42,7 +43,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use access::Access;
-pub use access::AccessMode;
+pub use access::LfuSettings;
 use base::hash::hash;
 use base::limits::SLOTS;
 use base::resp::Blob;
@@ -57,10 +58,12 @@ pub use effects::garbage::{FreeMode, Garbage};
 pub use effects::{KeyspaceStats, LazyFree, SlowestRemovals};
 pub use effects::{audit, deletions, events, journal, waiting, watched};
 use events::{EventClass, KeyspaceEvent};
-use eviction::{Eviction, EvictionPolicy};
+use eviction::{EvictableKeys, Eviction};
+pub use expiry::mode::ExpireMode;
 use journal::ChangeCause;
 pub use journal::Listeners;
 pub use key::Key;
+use policy::EvictionPolicies;
 pub use sharding::{Conversion, Sharding};
 use snapshot::{Snapshot, Snapshotter};
 use tables::db::Db;
@@ -84,34 +87,6 @@ bitflags! {
         const NONOTIFY = 1 << 2;
         /// Hide an expired key, but do not remove it.
         const NOEXPIRE = 1 << 3;
-    }
-}
-
-/// How lookups treat expired keys.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ExpireMode {
-    /// Reads and writes remove them.
-    #[default]
-    Remove,
-    /// They are hidden but not removed. Used while clients are paused. Also used on a read-only
-    /// replica, because its primary removes the keys.
-    Hide,
-    /// Reads hide them, writes remove them. Used on a writable replica.
-    RemoveOnWrite,
-    /// Reads hide them, writes remove them, and nothing else removes them. Used in `import-mode`.
-    Import,
-    /// They count as normal keys. Used while loading, and for commands from the primary.
-    Ignore,
-    /// They count as normal keys until their deletion is in the log, which this node is not allowed
-    /// to write at the moment. Replaces `Hide` if writes need a quorum (`min-replicas-to-ack`).
-    Await,
-}
-
-impl ExpireMode {
-    /// Whether a write removes an expired key.
-    #[inline]
-    fn removes_on_write(self) -> bool {
-        matches!(self, ExpireMode::Remove | ExpireMode::RemoveOnWrite | ExpireMode::Import)
     }
 }
 
@@ -140,7 +115,7 @@ pub struct Keyspace {
     snapshot: Snapshot,
     defrag: Defrag,
     expirer: expiry::Expirer,
-    evictor: eviction::Evictor,
+    evictors: eviction::Evictors,
     rng: Rng,
     /// The slots that are stored here but not served (`hidden.rs`). `None` if there are none.
     hidden: Option<Arc<SlotSet>>,
@@ -178,7 +153,7 @@ impl Keyspace {
             snapshot: Snapshot::default(),
             defrag: Defrag::default(),
             expirer: expiry::Expirer::default(),
-            evictor: eviction::Evictor::default(),
+            evictors: eviction::Evictors::default(),
             rng: Rng::from_entropy(),
             hidden: None,
             revealed_keys: 0,
@@ -201,7 +176,7 @@ impl Keyspace {
         self.now_ms = now_ms as i64;
         self.access.set_now(self.now_ms);
         if self.snapshot.is_active() {
-            self.snapshot.set_clock(&self.access);
+            self.snapshot.set_clock(self.now_ms);
         }
     }
 
@@ -284,10 +259,9 @@ impl Keyspace {
         self.logs_shown_expiry = logs;
     }
 
-    /// Sets whether each record holds an LRU time or an LFU counter. Both use the same access bits
-    /// of a record. As in Redis, existing records are not converted.
-    pub fn set_access_mode(&mut self, mode: AccessMode) {
-        self.access.mode = mode;
+    /// LRU times and LFU counters share the same bits. As in Redis, records are not converted.
+    pub fn set_eviction_policies(&mut self, policies: EvictionPolicies, lfu: LfuSettings) {
+        self.access.configure(policies, lfu);
     }
 
     /// Sets whether lookups update access times. False for CLIENT NO-TOUCH.
@@ -360,7 +334,7 @@ impl Keyspace {
         match dbs[db].probe(key, clock, snapshot) {
             Probe::Live(mut record) => {
                 if !flags.contains(Lookup::NOTOUCH) {
-                    access.touch(&mut record, rng);
+                    access.touch(db, &mut record, rng);
                 }
                 if !flags.contains(Lookup::NOSTATS) {
                     effects.stats.hits += 1;
@@ -393,7 +367,7 @@ impl Keyspace {
         let Keyspace { dbs, effects, access, rng, snapshot, .. } = self;
         match dbs[db].probe(key, clock, snapshot) {
             Probe::Live(mut record) => {
-                access.touch(&mut record, rng);
+                access.touch(db, &mut record, rng);
                 return Some(record);
             }
             Probe::Expired(removable) => {
@@ -481,7 +455,7 @@ impl Keyspace {
                     Expiry::None => None,
                     Expiry::At(ms) => Some(ms),
                 };
-                access.touch_changed(&mut record, rng);
+                access.touch_changed(db, &mut record, rng);
 
                 let old_type = record.kind();
                 if !effects.waiting.is_empty() {
@@ -520,15 +494,15 @@ impl Keyspace {
         expire_at: Option<i64>,
     ) {
         let mut record = Record::new(key.bytes, value, expire_at);
-        record.set_lru(self.access.fresh());
+        record.set_lru(self.access.fresh(db));
         self.store(db, key, record);
     }
 
-    /// Stores a record with its own expiry and access time. The record's key must be `key`.
-    /// Discards an existing record. Reports the event `new`, and reports the key as changed. Used
-    /// by COPY.
-    pub fn insert_record(&mut self, db: usize, key: &Key<'_>, record: Record) {
+    /// Stores a record from database `from` in `db`, replacing any other. Its key must be `key`.
+    /// Reports the event `new`, and reports the key as changed. Used by COPY.
+    pub fn insert_record(&mut self, from: usize, db: usize, key: &Key<'_>, mut record: Record) {
         debug_assert_eq!(key.bytes, record.key());
+        self.access.transfer(&mut record, from, db);
         self.store(db, key, record);
         self.record_change_time(db, key);
     }
@@ -571,10 +545,10 @@ impl Keyspace {
 
     /// Returns the access bits for a loaded record. Without usable data in the file, returns the
     /// access bits of a new record.
-    pub fn lru_of(&self, idle_seconds: Option<u64>, frequency: Option<u8>) -> u32 {
-        let idle = idle_seconds.and_then(|seconds| self.access.of_idle(seconds));
-        let lfu = frequency.and_then(|counter| self.access.of_frequency(counter));
-        lfu.or(idle).unwrap_or(self.access.fresh())
+    pub fn lru_of(&self, db: usize, idle_seconds: Option<u64>, frequency: Option<u8>) -> u32 {
+        let idle = idle_seconds.and_then(|seconds| self.access.of_idle(db, seconds));
+        let lfu = frequency.and_then(|counter| self.access.of_frequency(db, counter));
+        lfu.or(idle).unwrap_or(self.access.fresh(db))
     }
 
     /// Removes a key. Returns whether it existed and had not expired. Reports the key as changed.
@@ -615,7 +589,7 @@ impl Keyspace {
         let kind = record.kind();
         let record =
             if record.key() == to_key.bytes { record } else { record.renamed(to_key.bytes) };
-        self.insert_record(to_db, to_key, record);
+        self.insert_record(from_db, to_db, to_key, record);
         self.snapshot.frozen.end_move(self.dbs[to_db].label(), to_key.bytes);
 
         Some(kind)
@@ -673,8 +647,8 @@ impl Keyspace {
     /// Stores the modification time in the record if an LRM eviction policy needs it.
     #[inline]
     fn record_change_time(&mut self, db: usize, key: &Key<'_>) {
-        if self.access.mode == AccessMode::Lrm {
-            self.set_lru(db, key, Some(self.access.fresh()));
+        if self.access.tracks_changes(db) {
+            self.set_lru(db, key, Some(self.access.fresh(db)));
         }
     }
 
@@ -883,12 +857,12 @@ impl Keyspace {
 
     /// Sets the last access of a key to `seconds` ago (RESTORE). Does nothing in LFU mode.
     pub fn set_idle(&mut self, db: usize, key: &Key<'_>, seconds: u64) {
-        self.set_lru(db, key, self.access.of_idle(seconds));
+        self.set_lru(db, key, self.access.of_idle(db, seconds));
     }
 
     /// Sets the LFU counter of a key (RESTORE). Does nothing in LRU mode.
     pub fn set_frequency(&mut self, db: usize, key: &Key<'_>, counter: u8) {
-        self.set_lru(db, key, self.access.of_frequency(counter));
+        self.set_lru(db, key, self.access.of_frequency(db, counter));
     }
 
     fn set_lru(&mut self, db: usize, key: &Key<'_>, lru: Option<u32>) {
@@ -933,9 +907,8 @@ impl Keyspace {
         Eviction::new(self)
     }
 
-    /// Whether `policy` allows the eviction of any key.
-    pub fn can_evict(&self, policy: EvictionPolicy) -> bool {
-        policy.has_victims(&self.dbs)
+    pub fn evictable(&self) -> EvictableKeys<'_> {
+        EvictableKeys { dbs: &self.dbs, policies: self.access.policies() }
     }
 
     pub fn defragmenter(&mut self) -> Defragmenter<'_> {

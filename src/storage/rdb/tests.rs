@@ -14,8 +14,9 @@ use super::writer::{
     FileExtras, FileFormat, FileOptions, FilePart, FileWriter, PartCollector, PartSink,
 };
 use super::{CorruptData, RdbDialect, ReadLimits, opcode};
-use crate::keyspace::snapshot::{AccessTracking, RecorderRoom, WalkProgress};
-use crate::keyspace::{AccessMode, Keyspace};
+use crate::keyspace::policy::{EvictionOrder, EvictionPolicies, EvictionPolicy, EvictionScope};
+use crate::keyspace::snapshot::{RecorderRoom, WalkProgress};
+use crate::keyspace::{Keyspace, LfuSettings};
 use crate::value::frozen::MemoryMeter;
 use crate::value::{Hash, NewValue, Record, Set, Value, Zset, hash, set, zset};
 
@@ -177,11 +178,10 @@ fn write_to<W: io::Write>(
     keyspace: &mut Keyspace,
     options: &FileOptions,
     extras: FileExtras,
-    accesses: AccessTracking,
 ) -> io::Result<W> {
     let (sender, parts) = channel();
     let collector = PartCollector::begin(keyspace, options, extras, sender);
-    keyspace.snapshotter().begin(Box::new(collector), accesses);
+    keyspace.snapshotter().begin(Box::new(collector));
     while keyspace.snapshotter().step(1000) == WalkProgress::More {}
     let mut writer = FileWriter::new(&mut file, options);
     for part in parts {
@@ -190,9 +190,13 @@ fn write_to<W: io::Write>(
     Ok(file)
 }
 
-fn written(keyspace: &mut Keyspace, options: &FileOptions, accesses: AccessTracking) -> Vec<u8> {
-    write_to(Vec::new(), keyspace, options, FileExtras::default(), accesses)
-        .expect("memory takes everything")
+fn evict_by(keyspace: &mut Keyspace, order: EvictionOrder) {
+    let policy = EvictionPolicy::Evict(EvictionScope::AllKeys, order);
+    keyspace.set_eviction_policies(EvictionPolicies::new(policy, []), LfuSettings::default());
+}
+
+fn written(keyspace: &mut Keyspace, options: &FileOptions) -> Vec<u8> {
+    write_to(Vec::new(), keyspace, options, FileExtras::default()).expect("memory takes everything")
 }
 
 #[test]
@@ -200,8 +204,7 @@ fn our_files_are_like_those_of_redis() {
     let libraries = [b"#!lua name=x\nreturn 1".to_vec()];
     let extras = FileExtras { functions: libraries.to_vec(), ..FileExtras::default() };
     let mut keyspace = keyspace(&expected());
-    let file =
-        write_to(Vec::new(), &mut keyspace, &options(), extras, AccessTracking::None).unwrap();
+    let file = write_to(Vec::new(), &mut keyspace, &options(), extras).unwrap();
     let contents = read(&file[..], true).unwrap();
     assert_eq!(contents.keys, expected());
     assert_eq!(contents.functions, libraries);
@@ -219,17 +222,17 @@ fn our_files_are_like_those_of_redis() {
 fn one_key_byte_by_byte() {
     let keys = Keys::from([((3, b"k".to_vec()), (b"v".to_vec(), Some(0x0102)))]);
     let mut keyspace = keyspace(&keys);
-    let lfu = AccessMode::Lfu { log_factor: 10, decay_minutes: 1 };
-    keyspace.set_access_mode(lfu);
+    evict_by(&mut keyspace, EvictionOrder::Lfu);
     let key = keyspace.key(b"k");
     keyspace.set_expire_mode(crate::keyspace::ExpireMode::Ignore);
     keyspace.set_frequency(3, &key, 200);
     let no_checksum = FileOptions { checksum: false, ..options() };
-    let file = written(&mut keyspace, &no_checksum, AccessTracking::Frequency);
+    let file = written(&mut keyspace, &no_checksum);
     let tail =
         b"\xfe\x03\xfb\x01\x01\xfc\x02\x01\0\0\0\0\0\0\xf9\xc8\0\x01k\x01v\xff\0\0\0\0\0\0\0\0";
     assert!(file.ends_with(tail), "{:x?}", &file[file.len() - tail.len()..]);
-    let idle = written(&mut keyspace, &options(), AccessTracking::Idle);
+    evict_by(&mut keyspace, EvictionOrder::Lru);
+    let idle = written(&mut keyspace, &options());
     assert_eq!(read(&idle[..], true).unwrap().idle, 1);
 }
 
@@ -253,13 +256,9 @@ fn frozen_tables_have_the_encodings_of_copied_tables() {
         let mut keyspace = keyspace(&Keys::new());
         keyspace.insert(0, &keyspace.key(b"k"), NewValue::Owned(value.clone()), Some(7_000_000));
         let form = FileFormat::Rdb { is_base: false, dialect };
-        let [copied, frozen] = [1, 1000].map(|divisor| {
-            written(
-                &mut keyspace,
-                &FileOptions { form, divisor, ..options() },
-                AccessTracking::Idle,
-            )
-        });
+        evict_by(&mut keyspace, EvictionOrder::Lru);
+        let [copied, frozen] = [1, 1000]
+            .map(|divisor| written(&mut keyspace, &FileOptions { form, divisor, ..options() }));
         // Only a sorted set has a fixed order.
         assert!(
             copied.len() == frozen.len() && (copied == frozen) == matches!(value, Value::Zset(_))
@@ -287,7 +286,7 @@ fn a_write_copies_no_value_of_medium_size() {
         keyspace.snapshotter().cancel();
         keyspace.insert(0, &key, NewValue::Owned(value), None);
         let collector = PartCollector::begin(&keyspace, &options(), FileExtras::default(), sender);
-        keyspace.snapshotter().begin(Box::new(collector), AccessTracking::None);
+        keyspace.snapshotter().begin(Box::new(collector));
         assert_eq!(keyspace.write_needs_copy(0, &key), is_copied);
     }
 }
@@ -299,10 +298,10 @@ fn writes_to_a_lent_string_do_not_reach_the_file() {
         for form in [options().form, FileFormat::Commands { stamp_s: None }] {
             let options = FileOptions { form, compress: false, ..options() };
             let (mut keyspace, (sender, parts)) = (keyspace(&keys), channel());
-            let expected = written(&mut keyspace, &options, AccessTracking::None);
+            let expected = written(&mut keyspace, &options);
             let collector =
                 PartCollector::begin(&keyspace, &options, FileExtras::default(), sender);
-            keyspace.snapshotter().begin(Box::new(collector), AccessTracking::None);
+            keyspace.snapshotter().begin(Box::new(collector));
             let text = keyspace.text_mut(0, &keyspace.key(b"k")).unwrap();
             for at in [0, len / 2, len - 20] {
                 text.part_mut(at..at + 5000).fill(1);
@@ -322,7 +321,7 @@ fn writes_to_a_lent_string_do_not_reach_the_file() {
 
 #[test]
 fn an_empty_node_has_a_file_too() {
-    let file = written(&mut Keyspace::new(16, false), &options(), AccessTracking::None);
+    let file = written(&mut Keyspace::new(16, false), &options());
     let contents = read(&file[..], true).unwrap();
     assert!(contents.keys.is_empty() && contents.checksum == Some(FileChecksum::Right));
 }
@@ -338,13 +337,7 @@ fn a_full_disk_is_an_error() {
             Ok(())
         }
     }
-    let full = write_to(
-        Full,
-        &mut keyspace(&expected()),
-        &options(),
-        FileExtras::default(),
-        AccessTracking::None,
-    );
+    let full = write_to(Full, &mut keyspace(&expected()), &options(), FileExtras::default());
     assert_eq!(full.err().map(|error| error.kind()), Some(ErrorKind::StorageFull));
 }
 
@@ -559,9 +552,10 @@ proptest! {
 
     #[test]
     fn round_trip(keys in arbitrary_keys(), compress: bool, checksum: bool, idle: bool) {
-        let accesses = if idle { AccessTracking::Idle } else { AccessTracking::None };
+        let mut keyspace = keyspace(&keys);
+        evict_by(&mut keyspace, if idle { EvictionOrder::Lru } else { EvictionOrder::Random });
         let options = FileOptions { compress, checksum, ..options() };
-        let file = written(&mut keyspace(&keys), &options, accesses);
+        let file = written(&mut keyspace, &options);
         let drip = Drip { bytes: &file, piece: 999, calls: 0, error: None };
         let contents = read(drip, true).unwrap();
         prop_assert_eq!(contents.idle, if idle { keys.len() } else { 0 });

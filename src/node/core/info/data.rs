@@ -5,7 +5,7 @@ use base::numbers::bytes_to_human;
 
 use super::Totals;
 use crate::aof::AofStatus;
-use crate::config::Choice;
+use crate::config::{Choice, Config};
 use crate::core::Core;
 use crate::observe::fields::FieldValue::{self, Decimal};
 use crate::observe::fields::Fields;
@@ -15,7 +15,7 @@ pub(super) fn memory(core: &Core, totals: &Totals, fields: &mut Fields) {
     used(core, totals, fields);
     scripts(core, fields);
     fields.add_size("maxmemory", core.memory.limits().maxmemory_bytes);
-    fields.add("maxmemory_policy", core.config.maxmemory_policy.word());
+    eviction_policies(&core.config, totals, fields);
     fragmentation(core, fields);
 
     let log_bytes = core.log_bytes();
@@ -38,6 +38,19 @@ pub(super) fn memory(core: &Core, totals: &Totals, fields: &mut Fields) {
     fields.add("active_defrag_running", core.memory.defrag().percent());
     fields.add("lazyfree_pending_objects", core.keyspace.lazyfree_pending_objects());
     fields.add("lazyfreed_objects", core.keyspace.lazyfreed_objects());
+}
+
+/// Job queues read `maxmemory_policy` to check that their keys are safe, so a client sees the
+/// policy of its own database.
+fn eviction_policies(config: &Config, totals: &Totals, fields: &mut Fields) {
+    let policy = totals.db.map_or(config.maxmemory_policy, |db| config.maxmemory_policy_of(db));
+    fields.add("maxmemory_policy", policy.word());
+
+    if !config.maxmemory_db_policy.is_empty() {
+        let overrides = config.maxmemory_db_policy.iter();
+        let overrides = overrides.map(|(db, policy)| format!("db{db}={}", policy.word()));
+        fields.add("maxmemory_db_policy", Vec::from_iter(overrides).join(","));
+    }
 }
 
 /// Adds the `used_memory` and `allocator` totals.

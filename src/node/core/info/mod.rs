@@ -61,6 +61,8 @@ struct Totals {
     sentinel_port: Option<u16>,
     /// The calling client's port, if it is a standalone port.
     standalone_port: Option<u16>,
+    /// The database that the calling client has selected.
+    db: Option<usize>,
 }
 
 /// A section with its title, which is also its name in the arguments of INFO, and the function that
@@ -131,7 +133,8 @@ pub fn text(core: &Core, sections: Sections, running: Option<&Client>) -> String
     let sentinel_port = sentinel.map(|client| core.ports.sentinel[index(client)]);
     let standalone = running.filter(|client| client.is_proxy_client());
     let standalone_port = standalone.map(|client| core.ports.standalone[index(client)]);
-    let mut totals = Totals { sentinel_port, standalone_port, ..Totals::default() };
+    let db = running.map(|client| client.db);
+    let mut totals = Totals { sentinel_port, standalone_port, db, ..Totals::default() };
     if sections.contains(Sections::MEMORY) {
         totals.usage = usage_with_dbs(core, running);
     }

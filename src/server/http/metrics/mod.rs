@@ -167,7 +167,7 @@ fn certificates(core: &Core, sheet: &mut MetricsText) {
 
 /// The properties of the node, as labels.
 fn instance(fields: &Fields, sheet: &mut MetricsText) {
-    const LABELS: [&str; 11] = [
+    const LABELS: [&str; 12] = [
         "role",
         "redis_version",
         "redis_rust_version",
@@ -175,6 +175,7 @@ fn instance(fields: &Fields, sheet: &mut MetricsText) {
         "redis_mode",
         "os",
         "maxmemory_policy",
+        "maxmemory_db_policy",
         "run_id",
         "master_replid",
         "tcp_port",

@@ -13,6 +13,7 @@
 pub(super) mod fields;
 mod index;
 pub(super) mod local;
+pub(super) mod mode;
 pub(super) mod streams;
 
 use base::io::budget::{TimeShare, TimeSlice};

@@ -32,6 +32,7 @@ use base::slots::SlotSet;
 use self::frozen::FrozenTables;
 use super::access::Access;
 use super::effects::garbage::{Garbage, GarbageBin};
+use super::policy::EvictionOrder;
 use super::tables::db::Db;
 use super::tables::slot_table::Marked;
 use super::{Keyspace, Sharding, Slot};
@@ -42,17 +43,6 @@ use crate::value::record::{LentRecord, SnapshotMark};
 
 /// A step stops visiting further buckets or slots once it has seen this many records.
 const STEP_RECORDS: usize = 64;
-
-/// Which access data a snapshot contains. It depends on maxmemory-policy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum AccessTracking {
-    #[default]
-    None,
-    /// Idle times (LRU policies).
-    Idle,
-    /// Access frequencies (LFU policies).
-    Frequency,
-}
 
 /// The access data of a key in a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,6 +122,7 @@ pub trait SnapshotRecorder: Send {
 /// Tables that were removed before the walk had visited all of their records.
 pub struct DetachedTables {
     tables: Garbage,
+    label: usize,
     access_reader: AccessReader,
     mark: SnapshotMark,
 }
@@ -142,25 +133,26 @@ impl DetachedTables {
         let tables = self.tables.tables().iter();
         for record in tables.flat_map(|table| table.iter()) {
             if record.mark() != self.mark {
-                visit(record, self.access_reader.used(record));
+                visit(record, self.access_reader.used(self.label, record));
             }
         }
     }
 }
 
-/// Computes the access data of records.
+/// Computes the access data that a record needs under the eviction policy that its database had
+/// when the snapshot began. `None` if the snapshot contains no access data.
 #[derive(Clone, Debug)]
-struct AccessReader {
-    accesses: AccessTracking,
-    access: Access,
-}
+struct AccessReader(Option<Access>);
 
 impl AccessReader {
-    fn used(&self, record: &Record) -> AccessData {
-        match self.accesses {
-            AccessTracking::None => AccessData::None,
-            AccessTracking::Idle => AccessData::Idle(self.access.idle_ms(record) / 1000),
-            AccessTracking::Frequency => AccessData::Frequency(self.access.frequency(record)),
+    fn used(&self, label: usize, record: &Record) -> AccessData {
+        let Some(access) = &self.0 else { return AccessData::None };
+        match access.policies().of(label).order() {
+            Some(EvictionOrder::Lru | EvictionOrder::Lrm) => {
+                AccessData::Idle(access.idle_ms(record) / 1000)
+            }
+            Some(EvictionOrder::Lfu) => AccessData::Frequency(access.frequency(record)),
+            Some(EvictionOrder::Ttl | EvictionOrder::Random) | None => AccessData::None,
         }
     }
 }
@@ -242,9 +234,9 @@ impl Snapshot {
     }
 
     /// Sets the time from which idle times are computed.
-    pub(super) fn set_clock(&mut self, access: &Access) {
-        if let Some(walk) = &mut self.walk {
-            walk.access_reader.access = access.clone();
+    pub(super) fn set_clock(&mut self, now_ms: i64) {
+        if let Some(Walk { access_reader: AccessReader(Some(access)), .. }) = &mut self.walk {
+            access.set_now(now_ms);
         }
     }
 
@@ -279,7 +271,7 @@ impl Snapshot {
             return;
         };
 
-        let used = access_reader.used(record);
+        let used = access_reader.used(label, record);
         if !avoids_copy {
             recorder.copy(label, record, used);
         } else if let Some(lent) = record.lend(&self.frozen.meter, is_leaving) {
@@ -328,7 +320,7 @@ impl Snapshot {
                 record.keep(self, label);
                 return index + 1 == len;
             }
-            recorder.copy(label, record, walk.access_reader.used(record));
+            recorder.copy(label, record, walk.access_reader.used(label, record));
         }
         count == len
     }
@@ -372,7 +364,7 @@ impl Snapshot {
         if let Some(Walk { recorder: Some(recorder), access_reader, .. }) = &mut self.walk {
             let mark = self.mark;
             let access_reader = access_reader.clone();
-            recorder.adopt(label, DetachedTables { tables, access_reader, mark });
+            recorder.adopt(label, DetachedTables { tables, label, access_reader, mark });
         }
     }
 
@@ -443,21 +435,21 @@ impl<'a> Snapshotter<'a> {
     }
 
     /// Begins a snapshot of the current keys. Cancels a running snapshot.
-    pub fn begin(&mut self, recorder: Box<dyn SnapshotRecorder>, accesses: AccessTracking) {
-        self.begin_walk(recorder, accesses, None);
+    pub fn begin(&mut self, recorder: Box<dyn SnapshotRecorder>) {
+        self.begin_walk(recorder, AccessReader(Some(self.access.clone())), None);
     }
 
     /// Works like [`Snapshotter::begin`] for the keys of some slots. If their tables are
     /// removed as a whole, the snapshot is cancelled.
     pub fn begin_slots(&mut self, recorder: Box<dyn SnapshotRecorder>, slots: SlotSet) {
-        self.begin_walk(recorder, AccessTracking::None, Some(Arc::new(slots)));
+        self.begin_walk(recorder, AccessReader(None), Some(Arc::new(slots)));
     }
 
     /// Starts a walk over `slots`, or over all slots if that is `None`, replacing any running walk.
     fn begin_walk(
         &mut self,
         recorder: Box<dyn SnapshotRecorder>,
-        accesses: AccessTracking,
+        access_reader: AccessReader,
         slots: Option<Arc<SlotSet>>,
     ) {
         self.thaw_tables();
@@ -488,7 +480,6 @@ impl<'a> Snapshotter<'a> {
         for (index, db) in dbs.iter_mut().enumerate() {
             db.set_label(index);
         }
-        let access_reader = AccessReader { accesses, access: self.access.clone() };
         let mark = snapshot.mark.next();
         let recorder = Some(recorder);
         if slots.is_none() {

@@ -5,19 +5,35 @@ use std::collections::BTreeSet;
 use base::limits::FREE_NOW_BYTES_MAX;
 
 use super::*;
-use crate::keyspace::eviction::{EvictionConfig, EvictionOutcome, EvictionPolicy, EvictionScope};
+use crate::keyspace::eviction::{EvictionConfig, EvictionOutcome};
+use crate::keyspace::policy::EvictionOrder::{Lfu, Lrm, Lru, Random, Ttl};
+use crate::keyspace::policy::EvictionPolicy::{self, Evict, NoEviction};
+use crate::keyspace::policy::EvictionScope::{AllKeys, Volatile};
 
 const KEYS: usize = 2000;
 /// The memory of a key, with or without an expiry.
 const KEY_BYTES: usize = 80;
 const LIMIT: usize = 1 << 20;
+const CONFIG: EvictionConfig =
+    EvictionConfig { maxmemory: LIMIT, keeps_all_keys: false, samples: 10, tenacity: 100 };
 
-fn config(policy: EvictionPolicy) -> EvictionConfig {
-    EvictionConfig { maxmemory: LIMIT, policy, samples: 10, tenacity: 100 }
+/// Sets the policies of database 0 and of the other databases.
+fn configure(keyspace: &mut Keyspace, [first, rest]: [EvictionPolicy; 2]) {
+    let lfu = LfuSettings { log_factor: 1, decay_minutes: 1 };
+    keyspace.set_eviction_policies(EvictionPolicies::new(rest, [(0, first)]), lfu);
+}
+
+fn evict_mixed(
+    keyspace: &mut Keyspace,
+    policies: [EvictionPolicy; 2],
+    excess: usize,
+) -> EvictionOutcome {
+    configure(keyspace, policies);
+    keyspace.eviction().run(&CONFIG, LIMIT + excess, || 0)
 }
 
 fn evict(keyspace: &mut Keyspace, policy: EvictionPolicy, excess: usize) -> EvictionOutcome {
-    keyspace.eviction().run(&config(policy), LIMIT + excess, || 0)
+    evict_mixed(keyspace, [policy; 2], excess)
 }
 
 /// Creates keys of [`KEY_BYTES`] bytes each. Keys with an even number expire. The higher the
@@ -45,9 +61,9 @@ fn touch(keyspace: &mut Keyspace, numbers: impl Iterator<Item = usize>) {
 #[test]
 fn nothing_is_evicted_below_the_limit_or_without_one() {
     let mut keyspace = filled(standalone());
-    let policy = EvictionPolicy::Random(EvictionScope::AllKeys);
-    assert_eq!(keyspace.eviction().run(&config(policy), LIMIT, || 0), EvictionOutcome::Enough);
-    let unlimited = EvictionConfig { maxmemory: 0, ..config(policy) };
+    configure(&mut keyspace, [Evict(AllKeys, Random); 2]);
+    assert_eq!(keyspace.eviction().run(&CONFIG, LIMIT, || 0), EvictionOutcome::Enough);
+    let unlimited = EvictionConfig { maxmemory: 0, ..CONFIG };
     assert_eq!(keyspace.eviction().run(&unlimited, LIMIT * 9, || 0), EvictionOutcome::Enough);
     assert_eq!((keyspace.dbsize(0), keyspace.stats().evicted_keys), (KEYS, 0));
 }
@@ -59,7 +75,7 @@ fn the_least_recently_used_go_first() {
         keyspace.set_now(START_MS + 60_000);
         touch(&mut keyspace, (0..KEYS).filter(|i| i % 4 < 2));
         assert_eq!(
-            evict(&mut keyspace, EvictionPolicy::Lru(EvictionScope::AllKeys), 500 * KEY_BYTES),
+            evict(&mut keyspace, Evict(AllKeys, Lru), 500 * KEY_BYTES),
             EvictionOutcome::Enough
         );
         let left = left(&keyspace);
@@ -73,24 +89,21 @@ fn the_least_recently_used_go_first() {
 #[test]
 fn the_least_frequently_used_go_first() {
     let mut keyspace = standalone();
-    keyspace.set_access_mode(AccessMode::Lfu { log_factor: 1, decay_minutes: 1 });
+    configure(&mut keyspace, [Evict(AllKeys, Lfu); 2]);
     let mut keyspace = filled(keyspace);
     for _ in 0..40 {
         touch(&mut keyspace, 0..KEYS / 2);
     }
-    evict(&mut keyspace, EvictionPolicy::Lfu(EvictionScope::AllKeys), 500 * KEY_BYTES);
+    evict(&mut keyspace, Evict(AllKeys, Lfu), 500 * KEY_BYTES);
     let often = left(&keyspace).iter().filter(|&&i| i < KEYS / 2).count();
     assert!(often >= KEYS / 2 - 10, "{often}");
 }
 
 #[test]
 fn volatile_policies_spare_keys_without_expiry() {
-    for policy in [
-        EvictionPolicy::Lru(EvictionScope::Volatile),
-        EvictionPolicy::Lfu(EvictionScope::Volatile),
-        EvictionPolicy::Random(EvictionScope::Volatile),
-        EvictionPolicy::VolatileTtl,
-    ] {
+    for policy in
+        [Evict(Volatile, Lru), Evict(Volatile, Lfu), Evict(Volatile, Random), Evict(Volatile, Ttl)]
+    {
         for keyspace in [standalone(), cluster()] {
             let mut keyspace = filled(keyspace);
             assert_eq!(evict(&mut keyspace, policy, LIMIT), EvictionOutcome::Failed);
@@ -102,7 +115,7 @@ fn volatile_policies_spare_keys_without_expiry() {
 #[test]
 fn keys_that_expire_next_are_evicted_first() {
     let mut keyspace = filled(standalone());
-    evict(&mut keyspace, EvictionPolicy::VolatileTtl, 250 * KEY_BYTES);
+    evict(&mut keyspace, Evict(Volatile, Ttl), 250 * KEY_BYTES);
     let left = left(&keyspace);
     let gone: Vec<usize> = (0..KEYS).filter(|i| !left.contains(i)).collect();
     assert!(gone.len() > 200 && gone.iter().all(|i| i % 2 == 0));
@@ -115,7 +128,7 @@ fn random_eviction_takes_from_all_databases() {
     let mut keyspace = filled(standalone());
     let key = keyspace.key(b"other");
     keyspace.set(1, &key, NewValue::Int(1), Expiry::None);
-    let policy = EvictionPolicy::Random(EvictionScope::AllKeys);
+    let policy = Evict(AllKeys, Random);
     assert_eq!(evict(&mut keyspace, policy, 200 * KEY_BYTES), EvictionOutcome::Enough);
     assert_eq!(keyspace.dbsize(1), 0);
     assert_eq!(evict(&mut keyspace, policy, usize::MAX / 2), EvictionOutcome::Failed);
@@ -125,15 +138,15 @@ fn random_eviction_takes_from_all_databases() {
 #[test]
 fn eviction_fails_with_noeviction() {
     let mut keyspace = filled(standalone());
-    assert_eq!(evict(&mut keyspace, EvictionPolicy::NoEviction, 1), EvictionOutcome::Failed);
+    assert_eq!(evict(&mut keyspace, NoEviction, 1), EvictionOutcome::Failed);
     assert_eq!(keyspace.dbsize(0), KEYS);
 }
 
 #[test]
 fn a_call_takes_no_longer_than_tenacity_allows() {
     let mut keyspace = filled(standalone());
-    let policy = EvictionPolicy::Lru(EvictionScope::AllKeys);
-    let impatient = EvictionConfig { tenacity: 0, ..config(policy) };
+    configure(&mut keyspace, [Evict(AllKeys, Lru); 2]);
+    let impatient = EvictionConfig { tenacity: 0, ..CONFIG };
     let clock = std::cell::Cell::new(0);
     let read = || {
         clock.set(clock.get() + 10);
@@ -159,7 +172,7 @@ fn memory_that_the_helper_will_free_counts_as_free() {
         None,
     );
     keyspace.remove(0, &key, FreeMode::Now);
-    let policy = EvictionPolicy::Random(EvictionScope::AllKeys);
+    let policy = Evict(AllKeys, Random);
     assert_eq!(evict(&mut keyspace, policy, 2 * FREE_NOW_BYTES_MAX), EvictionOutcome::Enough);
     assert_eq!(keyspace.stats().evicted_keys, 0);
     keyspace.flush(None, FreeMode::Lazily);
@@ -175,8 +188,59 @@ fn eviction_breaks_watches_and_reports() {
     let (client, key) = (WatcherId(1), keyspace.key(b"a"));
     keyspace.watch(0, &key, client);
     keyspace.set_events(EventClass::EVICTED | EventClass::KEYEVENT);
-    evict(&mut keyspace, EvictionPolicy::Lru(EvictionScope::AllKeys), 1);
+    evict(&mut keyspace, Evict(AllKeys, Lru), 1);
     assert!(keyspace.is_watch_broken(client));
     let event = KeyspaceEvent { name: "evicted", db: 0, key: b"a"[..].into(), fields: vec![] };
     assert_eq!(keyspace.take_events(), vec![event]);
+}
+
+fn fill_db_1(keyspace: &mut Keyspace, count: usize) {
+    for name in (0..count).map(|number| format!("key{number:04}")) {
+        let key = keyspace.key(name.as_bytes());
+        keyspace.set(1, &key, NewValue::Bytes(&[b'x'; 50]), after(500_000));
+    }
+}
+
+#[test]
+fn a_database_is_protected_even_if_its_keys_are_already_candidates() {
+    for order in [Lru, Lrm, Lfu, Ttl, Random] {
+        let mut keyspace = standalone();
+        let policy = Evict(Volatile, order);
+        fill_db_1(&mut keyspace, 100);
+        evict(&mut keyspace, policy, 1);
+
+        let mut keyspace = filled(keyspace);
+        assert_eq!(
+            evict_mixed(&mut keyspace, [policy, NoEviction], LIMIT),
+            EvictionOutcome::Failed
+        );
+        assert_eq!([keyspace.dbsize(0), keyspace.dbsize(1)], [KEYS / 2, 99], "{order:?}");
+        assert!(keyspace.evictable().is_empty());
+    }
+}
+
+#[test]
+fn databases_with_different_orders_lose_the_same_share_of_their_keys() {
+    for order in [Lrm, Lfu, Ttl, Random] {
+        let policies = [Evict(AllKeys, Lru), Evict(Volatile, order)];
+        let mut keyspace = filled(standalone());
+        configure(&mut keyspace, policies);
+        fill_db_1(&mut keyspace, KEYS / 2);
+        keyspace.set_now(START_MS + 60_000);
+        touch(&mut keyspace, 0..KEYS / 4);
+
+        evict_mixed(&mut keyspace, policies, KEYS * 3 / 4 * KEY_BYTES);
+        assert!((400..600).contains(&keyspace.dbsize(1)), "{order:?}: {}", keyspace.dbsize(1));
+        assert!(left(&keyspace).range(..KEYS / 4).count() >= KEYS / 4 - 20);
+    }
+}
+
+#[test]
+fn databases_with_the_same_order_compete_key_by_key() {
+    let mut keyspace = filled(standalone());
+    keyspace.set_now(START_MS + 60_000);
+    fill_db_1(&mut keyspace, KEYS);
+
+    evict_mixed(&mut keyspace, [Evict(AllKeys, Lru), Evict(Volatile, Lru)], 500 * KEY_BYTES);
+    assert!(keyspace.dbsize(0) < KEYS - 450 && keyspace.dbsize(1) > KEYS - 10);
 }

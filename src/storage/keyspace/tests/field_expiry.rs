@@ -8,7 +8,7 @@ use super::model::stored;
 use super::snapshot::{ToThread, collect};
 use super::*;
 use crate::keyspace::expiry::ExpireEffort;
-use crate::keyspace::snapshot::{AccessTracking, WalkProgress};
+use crate::keyspace::snapshot::WalkProgress;
 use crate::value::frozen::MemoryMeter;
 use crate::value::hash::HashLimits;
 use crate::value::{Hash, ValueMut};
@@ -67,7 +67,7 @@ fn the_list_follows_the_keys() {
         assert_eq!(keyspace.move_key((0, &c), (0, &a)), Some(ValueType::Hash));
         assert_eq!(keyspace.field_expiring_len(0), 3);
         let copy = keyspace.peek(0, &a).expect("it is there").duplicate(b"b");
-        keyspace.insert_record(0, &b, copy);
+        keyspace.insert_record(0, 0, &b, copy);
         assert_eq!(keyspace.field_expiring_len(0), 4);
         keyspace.set_expire(0, &a, Some(START_MS as i64 + 1));
         assert_eq!(keyspace.field_expiring_len(0), 4);
@@ -176,9 +176,7 @@ fn fields_expire_while_a_snapshot_needs_them() {
     insert(&mut keyspace, "large", hash_of(1000, |_| Some(1)));
     let expected = stored(keyspace.peek(0, &keyspace.key(b"large")).expect("it is there"));
     let (sender, parts) = channel();
-    keyspace
-        .snapshotter()
-        .begin(Box::new(ToThread(sender, MemoryMeter::default())), AccessTracking::None);
+    keyspace.snapshotter().begin(Box::new(ToThread(sender, MemoryMeter::default())));
     keyspace.set_now(START_MS + 10);
     run_cron(&mut keyspace);
     assert_eq!(fields_of(&keyspace, "large"), None);

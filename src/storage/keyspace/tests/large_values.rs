@@ -11,7 +11,7 @@ use proptest::prelude::*;
 
 use super::snapshot::{Part, ToThread, Unfinished};
 use super::*;
-use crate::keyspace::snapshot::{AccessTracking, WalkProgress};
+use crate::keyspace::snapshot::WalkProgress;
 use crate::value::frozen::MemoryMeter;
 use crate::value::list::{Direction, End, Side};
 use crate::value::stream::{
@@ -173,7 +173,7 @@ fn change(keyspace: &mut Keyspace, seed: u64) {
         }
         14 => {
             let copy = keyspace.peek(db, &key).expect("it exists").duplicate(other.bytes());
-            keyspace.insert_record(other_db, &other, copy);
+            keyspace.insert_record(db, other_db, &other, copy);
         }
         _ if keyspace.peek(db, &key).is_some_and(|it| it.kind() == ValueType::String) => {
             edit_string(keyspace.text_mut(db, &key).expect("a string"), rng);
@@ -222,7 +222,7 @@ fn received(parts: &Receiver<Part>) -> Records {
 
 fn begin(keyspace: &mut Keyspace, meter: &MemoryMeter) -> Receiver<Part> {
     let (sender, parts) = channel();
-    keyspace.snapshotter().begin(Box::new(ToThread(sender, meter.clone())), AccessTracking::None);
+    keyspace.snapshotter().begin(Box::new(ToThread(sender, meter.clone())));
     parts
 }
 

@@ -124,7 +124,7 @@ fn a_hidden_key_is_overwritten() {
         |keyspace, key| assert!(keyspace.set(0, key, NewValue::Int(2), Expiry::Keep).is_none()),
         |keyspace, key| {
             let record = Record::new(key.bytes(), NewValue::Int(2), None);
-            keyspace.insert_record(0, key, record);
+            keyspace.insert_record(0, 0, key, record);
         },
     ];
     for write in writes {

@@ -8,7 +8,8 @@ use base::io::budget::TimeSlice;
 use proptest::prelude::*;
 
 use super::START_MS;
-use crate::keyspace::eviction::{EvictionConfig, EvictionPolicy, EvictionScope};
+use crate::keyspace::eviction::EvictionConfig;
+use crate::keyspace::policy::{EvictionOrder, EvictionPolicy, EvictionScope};
 use crate::keyspace::*;
 use crate::value::hash::HashLimits;
 use crate::value::{Hash, Value, ValueMut, ValueRef};
@@ -331,14 +332,17 @@ impl Pair {
         let copy = self.keyspace.lookup_read(0, &from).map(|record| record.duplicate(to));
         assert_eq!(copy.as_ref().map(stored), expected);
         if let (Some(copy), Some(expected)) = (copy, expected) {
-            self.keyspace.insert_record(0, &to_key, copy);
+            self.keyspace.insert_record(0, 0, &to_key, copy);
             self.dbs[0].insert(to.to_vec(), expected);
         }
     }
 
     fn evict(&mut self) {
-        let policy = EvictionPolicy::Lru(EvictionScope::AllKeys);
-        let config = EvictionConfig { maxmemory: 1, policy, samples: 5, tenacity: 0 };
+        let policy = EvictionPolicy::Evict(EvictionScope::AllKeys, EvictionOrder::Lru);
+        self.keyspace
+            .set_eviction_policies(EvictionPolicies::new(policy, []), LfuSettings::default());
+        let config =
+            EvictionConfig { maxmemory: 1, keeps_all_keys: false, samples: 5, tenacity: 0 };
         let before = self.dbs.each_ref().map(BTreeMap::len).iter().sum::<usize>();
         // Garbage counts as free memory, so it would prevent the eviction.
         drop(self.keyspace.take_garbage());

@@ -10,8 +10,8 @@ use proptest::prelude::*;
 use super::model::{Op, Pair, Stored, some_op, stored};
 use super::*;
 use crate::keyspace::snapshot::{
-    AccessData, AccessTracking, DetachedTables, RecorderRoom, SizeClass, SnapshotRecorder,
-    TableHeader, WalkProgress,
+    AccessData, DetachedTables, RecorderRoom, SizeClass, SnapshotRecorder, TableHeader,
+    WalkProgress,
 };
 use crate::value::frozen::{FrozenBatch, MemoryMeter, TableElement};
 use crate::value::record::LentRecord;
@@ -201,7 +201,7 @@ impl Running {
             (Box::new(ToThread(sender, MemoryMeter::default())), slots.is_some());
         match slots {
             Some(slots) => pair.keyspace.snapshotter().begin_slots(recorder, slots),
-            None => pair.keyspace.snapshotter().begin(recorder, AccessTracking::None),
+            None => pair.keyspace.snapshotter().begin(recorder),
         }
         Running { thread, expected, is_of_slots, saw_flush: false }
     }

@@ -14,6 +14,11 @@ fn a_warning_lasts_as_long_as_the_nodes_differ() {
             r##"FUNCTION LOAD "#!lua name=a\nredis.register_function('a', function() end)""##;
         for (request, name, nodes) in [
             ("CONFIG SET maxmemory-policy allkeys-lru", "maxmemory-policy", scenario.members()),
+            (
+                "CONFIG SET maxmemory-db-policy '1 noeviction'",
+                "maxmemory-db-policy",
+                scenario.members(),
+            ),
             ("ACL SETUSER shop on >secret +get ~*", "users", scenario.members()),
             ("ACL SETUSER shop +set", "users", scenario.members()),
             (library, "functions", scenario.primaries()),

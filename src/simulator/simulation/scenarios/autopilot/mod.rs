@@ -5,6 +5,7 @@
 mod availability;
 mod cases;
 mod differences;
+mod eviction;
 mod growth;
 mod health;
 mod identity;
