@@ -42,6 +42,9 @@ use crate::snapshot::{SnapshotContents, Snapshots};
 /// until it has caught up, because a replica reports less regularly while it loads its snapshot.
 const INACTIVE_MS_MAX: u64 = 3000;
 const INACTIVE_WHILE_SYNCING_MS_MAX: u64 = 8000;
+/// A streamed snapshot counts as progress only in steps of this size. A slow snapshot trickles out
+/// in pieces so small that the kernel of a stopped replica would accept them for hours.
+const STREAM_PROGRESS_BYTES: usize = 64 << 10;
 
 /// The options that a client sets with REPLCONF.
 #[derive(Clone, Debug, Default)]
@@ -129,6 +132,10 @@ pub struct ReplicaSession {
     pub(super) first_gap_bytes: Option<u64>,
     /// When the replica last accepted bytes or had nothing left to accept.
     pub(super) sent_ms: u64,
+    /// Like `sent_ms`, but subject to [`STREAM_PROGRESS_BYTES`].
+    progress_ms: u64,
+    /// The bytes that were sent after `progress_ms`.
+    bytes_since_progress: usize,
 }
 
 /// The replica's connection must be closed. The reason has already been logged.
@@ -167,6 +174,8 @@ impl ReplicaSession {
             has_caught_up: false,
             first_gap_bytes: None,
             sent_ms: now_ms,
+            progress_ms: now_ms,
+            bytes_since_progress: 0,
         }
     }
 
@@ -249,7 +258,8 @@ impl ReplicaSession {
     pub(super) fn makes_progress(&self, now_ms: u64) -> bool {
         let silence_ms_max =
             if self.has_caught_up { INACTIVE_MS_MAX } else { INACTIVE_WHILE_SYNCING_MS_MAX };
-        let last_ms = if self.has_loaded { self.sent_ms } else { self.sent_ms.max(self.heard_ms) };
+        let last_ms =
+            if self.has_loaded { self.progress_ms } else { self.progress_ms.max(self.heard_ms) };
         now_ms.abs_diff(last_ms) < silence_ms_max
     }
 
@@ -337,6 +347,7 @@ impl ReplicaSession {
                 self.has_caught_up = true;
             }
             self.sent_ms = now_ms;
+            self.progress_ms = now_ms;
             return Ok(false);
         }
 
@@ -613,9 +624,15 @@ impl Replication {
     }
 
     /// Notes that the replica's socket has accepted bytes, which resets its timeout for reading.
-    pub fn on_sent(&mut self, client: ClientId, now_ms: u64) {
-        if let Some(session) = self.session_mut(client) {
-            session.sent_ms = now_ms;
+    pub fn on_sent(&mut self, client: ClientId, bytes: usize, now_ms: u64) {
+        let Some(session) = self.session_mut(client) else { return };
+        session.sent_ms = now_ms;
+
+        session.bytes_since_progress += bytes;
+        let is_stream = matches!(session.state, SessionState::SendingStream { .. });
+        if !is_stream || session.bytes_since_progress >= STREAM_PROGRESS_BYTES {
+            session.progress_ms = now_ms;
+            session.bytes_since_progress = 0;
         }
     }
 

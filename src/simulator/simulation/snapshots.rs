@@ -220,3 +220,24 @@ fn the_target_of_a_migration_has_each_change_once() {
         assert_eq!(run.data(1), expected);
     });
 }
+
+/// The kernel of a stopped replica keeps accepting the few bytes of a slow snapshot.
+#[test]
+fn a_slow_stream_does_not_exempt_a_stopped_replica_from_its_output_limit() {
+    let simulation = Simulation::new(0);
+    let directives = "repl-diskless-sync-delay 0\nrdb-key-save-delay 500000\n\
+                      snapshot-limits-divisor 16384\nrepl-backlog-size 16kb\n\
+                      client-output-buffer-limit replica 16kb 0 0";
+    for _ in 0..2 {
+        simulation.start_and_load(simulation.add(directives));
+    }
+    simulation.call(0, "DEBUG POPULATE 200 key 1000");
+    simulation.call(1, &format!("REPLICAOF host-0 {PORT}"));
+    let has = |name, value| simulation.call(0, "INFO").field(name) == value;
+    simulation.run_until("the snapshot begins", ms(5000), || has("rdb_bgsave_in_progress", "1"));
+
+    simulated::suspend(1, simulated::Suspended::All);
+    simulation.call(0, &format!("SET new {}", "x".repeat(20_000)));
+    simulation.run_for(ms(12_000));
+    assert!(has("connected_slaves", "0"));
+}
