@@ -40,7 +40,15 @@ pub(super) fn run(options: &CliOptions, paths: &[PathBuf]) -> Result<String> {
     } else {
         "The target may contain part of the backup. Run FLUSHALL, and restore again."
     };
-    backup.write(&mut target, options).map_err(|error| error.with(advice))
+    let report = backup.write(&mut target).map_err(|error| error.with(advice))?;
+
+    // A backup has only the hashes of passwords, so it cannot give the nodes their `masterauth`.
+    let advice = "All keys were restored. If the backup has another password for the nodes, first \
+                  set it on the target, for example with CONFIG SET requirepass. Then repeat the \
+                  restore with --cluster-merge keep.";
+    let omissions =
+        backup.write_settings(&mut target, options).map_err(|error| error.with(advice))?;
+    Ok(report + &omissions)
 }
 
 /// Validates the backup and the target, without writing anything.
@@ -195,8 +203,8 @@ impl Backup {
         })
     }
 
-    /// Writes the whole backup to the target, and returns the report for the user.
-    fn write(&self, target: &mut NodeConnection, options: &CliOptions) -> Result<String> {
+    /// Writes the libraries, indexes and keys, and returns the report for the user.
+    fn write(&self, target: &mut NodeConnection) -> Result<String> {
         let libraries =
             if self.selection.patterns.is_empty() { self.write_libraries(target)? } else { 0 };
         self.write_definitions(target)?;
@@ -213,7 +221,12 @@ impl Backup {
         for line in &self.omissions {
             report += &format!("\n{line}");
         }
+        Ok(report)
+    }
 
+    /// Writes the directives and users if that was requested, and returns further lines of the report.
+    fn write_settings(&self, target: &mut NodeConnection, options: &CliOptions) -> Result<String> {
+        let mut report = String::new();
         if options.backup.restores_directives {
             self.write_directives(target)?;
         } else if self.items_of(SharedItemKind::Directive).next().is_some() {
