@@ -75,6 +75,7 @@ pub fn set_directives(ctx: &mut Context<'_>, pairs: &[(&[u8], &[u8])]) -> Result
         return set_cluster_wide(ctx, pairs, caller);
     }
 
+    check_old_password(ctx.core, pairs)?;
     let change = ctx.core.config.set_many(pairs, caller).map_err(refusal)?;
     if let Some(warning) = ctx.core.config.oom_score_adj_values.warning()
         && change.before().oom_score_adj_values != ctx.core.config.oom_score_adj_values
@@ -108,6 +109,8 @@ fn set_cluster_wide(
         return Err(refusal(SetError::refused(name, reason)));
     }
     sharing::run(ctx, |ctx, reply| {
+        check_old_password(ctx.core, pairs)?;
+
         // Validate on a copy. This node's configuration changes only when the items are applied.
         let mut config = ctx.core.config.clone();
         drop(config.set_many(pairs, caller).map_err(refusal)?);
@@ -115,6 +118,22 @@ fn set_cluster_wide(
         let directives = pairs.iter().filter_map(|(name, _)| sharable(name));
         sharing::credentials::of_directives(ctx.core, &config, &Vec::from_iter(directives))
     })
+}
+
+/// Changing `requirepass-old` rebuilds the default user's passwords from both directives. If ACL
+/// rules have replaced `requirepass`, that would bring back a revoked password, or remove all.
+fn check_old_password(core: &Core, pairs: &[(&[u8], &[u8])]) -> Result<(), Error> {
+    let find =
+        |wanted: &str| pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted.as_bytes()));
+    if let Some((name, value)) = find("requirepass-old")
+        && core.config.get("requirepass-old").as_deref() != Some(*value)
+        && find("requirepass").is_none()
+        && !core.acl.has_default_passwords(&core.config)
+    {
+        let reason = "ACL rules have changed the default user's passwords. Set requirepass too";
+        return Err(refusal(SetError::refused(name, reason)));
+    }
+    Ok(())
 }
 
 /// Whether the changed directives would protect the client port with a password but leave the

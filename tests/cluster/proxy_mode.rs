@@ -495,3 +495,14 @@ fn a_save_succeeds_only_if_it_does_on_all_nodes() {
         &[("SAVE", partial), ("CLIENT KILL NAME x", partial), ("SHUTDOWN", "(error)")],
     );
 }
+
+#[test]
+fn an_old_password_does_not_undo_acl_rules() {
+    let [entry, owner] = pair(&[("cluster-secret", "0123456789abcdef")]);
+    plain(&entry).expect(&[("ACL SETUSER default resetpass >new", "OK")]);
+    for mut admin in [plain(&entry), owner.connect()] {
+        admin.expect(&[("AUTH new", "OK")]);
+        assert!(admin.run("CONFIG SET requirepass-old old").error().contains("ACL rules"));
+        assert!(plain(&owner).run("GET a").error().starts_with("NOAUTH"));
+    }
+}

@@ -328,6 +328,17 @@ impl Acl {
         self.users[UserId::DEFAULT.0 as usize].set_passwords(&config.accepted_passwords());
     }
 
+    /// Whether the default user still has the passwords of `config`, rather than those of ACL rules.
+    pub fn has_default_passwords(&self, config: &Config) -> bool {
+        let default = &self.users[UserId::DEFAULT.0 as usize];
+        let passwords = config.accepted_passwords();
+        if passwords.contains(&None) {
+            default.lacks_password()
+        } else {
+            default.has_only_passwords(&passwords)
+        }
+    }
+
     /// Returns the hashes of the passwords that authenticate this user, or `None` if it needs no
     /// password.
     pub fn password_hashes(&self, name: &[u8]) -> Option<Vec<[u8; 32]>> {
