@@ -465,6 +465,7 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[BITMAP])
         .keys(&[KeySpec::key(1, &[RO, ACCESS])]),
     Command::new("bitfield", -2, bitfield)
+        .footprint(Footprint::BitFields)
         .summary("Reads and writes integers of any width within a string.")
         .syntax(
             "key [<GET <encoding offset>:get-block | <[OVERFLOW <WRAP | SAT \

@@ -44,6 +44,8 @@ const WRITES: &[&str] = &[
     "LMOVE {k}list {k}other LEFT RIGHT; LSET {k}list 1 x; LTRIM {k}list 0 2",
     "XADD {k}stream MAXLEN 2 * a b; XREADGROUP GROUP group me STREAMS {k}stream >",
     "SETBIT {k}text 8 1; SETRANGE {k}text 1 xyz; APPEND {k}text end; SETBIT {k}text 99999 1",
+    "XREADGROUP GROUP group me STREAMS {k}stream >",
+    "BITFIELD {k}text SET i64 3 -1 OVERFLOW SAT INCRBY u16 #9 7 SET u8 99999 1",
     "JSON.SET {k}json $[0] true; JSON.ARRPOP {k}json",
     "MOVE {k}hash 1; COPY {k}set {k}copy DB 1; SELECT 1; HDEL {k}hash e1; SET {k}text 1",
 ];

@@ -19,7 +19,7 @@ use storage::rdb::{WriteOptions, dump};
 use storage::value::zset::{LexRange, ScoreRange, ranks_between};
 use storage::value::{NewValue, Record, Value, ValueMut, ValueRef, Zset};
 
-use super::command::Command;
+use super::command::{Command, Flags};
 use super::context::CallEnv;
 use super::execute::{self, Request};
 use super::keyspec::{KeySearch, keys_of};
@@ -31,6 +31,8 @@ use crate::snapshot::file_dialect;
 
 /// A value up to this size is copied, which is faster than looking up its elements.
 const SMALL_BYTES_MAX: usize = 1024;
+/// The number of bytes that an unaligned 64-bit integer touches.
+const BIT_FIELD_BYTES_MAX: usize = 9;
 
 /// The part of a value that a write command can change. Any command may also change the key's
 /// expiry, and delete a collection by removing its last element.
@@ -59,6 +61,8 @@ pub enum Footprint {
     Highest,
     /// The bit of a string whose offset follows the key.
     Bit,
+    /// The integers within a string that SET and INCRBY operations name.
+    BitFields,
     /// The bytes of a string whose offset and new contents follow the key.
     Bytes,
     /// What comes after the end of a string.
@@ -116,8 +120,11 @@ impl UndoLog {
         let mut keys = Vec::new();
         // A request with invalid arguments has no keys.
         let _ = keys_of(command, args, KeySearch::Keys, &mut keys);
-        for key in keys.iter().filter(|key| permissions::access(key.flags).contains(Access::WRITE))
-        {
+        if !command.flags.contains(Flags::EDITS_READ_KEYS) {
+            keys.retain(|key| permissions::access(key.flags).contains(Access::WRITE));
+        }
+
+        for key in &keys {
             let key = core.keyspace.key(args.at(key.index));
             for db in std::iter::once(db).chain(destination) {
                 let old = self.0.entry((db, key.bytes().to_vec())).or_default();
@@ -221,6 +228,15 @@ impl OldParts {
             (Footprint::Bit, ValueRef::String(text)) => {
                 self.save_bytes(text, parse_index(args.at(2))? / 8, 1)
             }
+            (Footprint::BitFields, ValueRef::String(text)) => {
+                for at in 2..args.len() {
+                    let word = args.at(at);
+                    if word.eq_ignore_ascii_case(b"SET") || word.eq_ignore_ascii_case(b"INCRBY") {
+                        let bit = bit_field_offset(args.get(at + 1)?, args.get(at + 2)?)?;
+                        self.save_bytes(text, bit / 8, BIT_FIELD_BYTES_MAX);
+                    }
+                }
+            }
             (Footprint::Bytes, ValueRef::String(text)) => {
                 self.save_bytes(text, parse_index(args.at(2))?, args.at(3).len());
             }
@@ -256,6 +272,14 @@ impl OldElement {
 
 fn parse_index(text: &[u8]) -> Option<usize> {
     usize::try_from(parse_i64(text)?).ok()
+}
+
+/// Returns the first bit of a field of BITFIELD. An offset with `#` counts in fields of that type.
+fn bit_field_offset(encoding: &[u8], offset: &[u8]) -> Option<usize> {
+    match offset.strip_prefix(b"#") {
+        Some(index) => parse_index(index)?.checked_mul(parse_index(encoding.get(1..)?)?),
+        None => parse_index(offset),
+    }
 }
 
 fn removed_ranks(zset: &Zset, footprint: Footprint, args: Args<'_>) -> Option<Range<usize>> {
