@@ -506,3 +506,15 @@ fn an_old_password_does_not_undo_acl_rules() {
         assert!(plain(&owner).run("GET a").error().starts_with("NOAUTH"));
     }
 }
+
+#[test]
+fn a_client_gets_its_own_messages_only_while_it_is_subscribed() {
+    let [entry, _owner] = pair(&[]);
+    let mut client = plain(&entry).resp3();
+    let requests = "PUBLISH c early\r\nSUBSCRIBE c\r\nPUBLISH c wanted\r\nUNSUBSCRIBE c\r\n";
+    for _ in 0..5 {
+        client.send_raw(requests.as_bytes());
+        let replies: String = (0..5).map(|_| client.read().to_string()).collect();
+        assert!(replies.contains("wanted") && !replies.contains("early"), "{replies}");
+    }
+}

@@ -31,6 +31,8 @@ const SHARED_MAX: usize = 4;
 const OPENING_MAX: usize = 16;
 /// Idle links beyond [`SHARED_MAX`] are closed after this time.
 const IDLE_MS: u64 = 2000;
+/// More output than this may not fit into the upstream's receive buffer.
+const BULK_BYTES: usize = 64 * 1024;
 
 pub(super) type LinkId = usize;
 
@@ -65,6 +67,8 @@ pub(super) struct Link {
     pub partial_reply: Vec<u8>,
     /// Whether the connection has failed because its packets were not acknowledged.
     pub has_timed_out: bool,
+    /// The argument of [`delivery_timeout`] that the socket was last configured with.
+    is_bulk: bool,
     /// When the link was last assigned or released.
     since_ms: u64,
 }
@@ -73,6 +77,16 @@ pub(super) struct Link {
 pub(super) struct Broken;
 
 impl Link {
+    /// Chooses the delivery timeout for the pending output.
+    pub fn fit_timeout(&mut self, env: &ProxyEnv<'_>) {
+        let is_bulk = self.output.len() > BULK_BYTES;
+        if std::mem::replace(&mut self.is_bulk, is_bulk) != is_bulk {
+            // After an error, the previous timeout stays in effect.
+            let _ =
+                self.socket.stream().set_delivery_timeout(delivery_timeout(env.cluster, is_bulk));
+        }
+    }
+
     /// Replaces `input` with the next bytes from the socket.
     pub fn read(&mut self, input: &mut Vec<u8>) -> Result<(), Broken> {
         input.clear();
@@ -361,7 +375,10 @@ impl Links {
         let polled = handshake.poll().transpose();
         if was_connecting && let Some(established) = handshake.established() {
             // After an error, the cluster bus still detects a dead node.
-            let _ = established.socket.stream().set_delivery_timeout(delivery_timeout(env.cluster));
+            let _ = established
+                .socket
+                .stream()
+                .set_delivery_timeout(delivery_timeout(env.cluster, false));
         }
 
         let Some(polled) = polled else {
@@ -388,6 +405,7 @@ impl Links {
             scanner: Scanner::default(),
             partial_reply: Vec::new(),
             has_timed_out: false,
+            is_bulk: false,
             since_ms: env.now_ms,
         };
 
@@ -420,7 +438,7 @@ impl Links {
             }
         }
 
-        let timeout_ms = delivery_timeout(env.cluster).as_millis() as u64;
+        let timeout_ms = delivery_timeout(env.cluster, false).as_millis() as u64;
         let timed_out = |(id, connection): (LinkId, &Connection)| match *connection {
             Connection::Opening { node, since_ms, ref handshake }
                 if handshake.is_connecting() && is_older(since_ms, timeout_ms) =>

@@ -151,8 +151,13 @@ pub fn is_reachable(cluster: &Cluster, node: NodeIndex) -> bool {
 
 /// Returns how long the packets of a link may remain unacknowledged. It is half the node timeout, so
 /// that a request can detect a dead link and still succeed on a new one within that timeout.
-pub fn delivery_timeout(cluster: &Cluster) -> Duration {
-    Duration::from_millis((cluster.settings().node_timeout_ms / 2).max(DELIVERY_TIMEOUT_MS_MIN))
+///
+/// A link also times out if it fills the receive buffer of a node that is merely stalled. One that
+/// `is_bulk` enough to do so gets the whole node timeout, like the cluster bus.
+pub fn delivery_timeout(cluster: &Cluster, is_bulk: bool) -> Duration {
+    let node_timeout_ms = cluster.settings().node_timeout_ms;
+    let timeout_ms = if is_bulk { node_timeout_ms } else { node_timeout_ms / 2 };
+    Duration::from_millis(timeout_ms.max(DELIVERY_TIMEOUT_MS_MIN))
 }
 
 /// Names a node in the log and in errors.
@@ -350,6 +355,18 @@ impl Proxy {
         let session = self.sessions.of(client);
         let must_wait = !session.has_awaited_subscribers && self.feeds.has_waiters();
         session.has_awaited_subscribers = must_wait;
+        if must_wait {
+            self.await_feeds(client, false);
+        }
+        must_wait
+    }
+
+    /// Lets a client wait until its own messages have arrived, so that they meet the subscriptions
+    /// that it had when it published them. Returns false if they have.
+    pub fn await_own_messages(&mut self, client: &mut Client) -> bool {
+        let session = self.sessions.of(client);
+        let must_wait =
+            std::mem::replace(&mut session.delivered, session.published) != session.published;
         if must_wait {
             self.await_feeds(client, false);
         }

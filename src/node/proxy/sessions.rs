@@ -37,6 +37,8 @@ pub(super) struct Session {
     pub writes: Writes,
     /// The end of the client's last published message.
     pub published: Option<FeedPosition>,
+    /// The value of `published` when the client last waited for the feeds.
+    pub delivered: Option<FeedPosition>,
     /// The sync with which the other nodes have learned that the client tracks keys.
     pub tracking_sync: Option<u64>,
     /// Whether the client's next request has already waited for other clients' subscriptions.

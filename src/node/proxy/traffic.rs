@@ -280,6 +280,7 @@ impl Proxy {
             &mut link.output,
         );
         link.node_batches.push_back((handle, node_batch));
+        link.fit_timeout(env);
         if link.usage != LinkUse::Shared && session.watch != Some(id) {
             session.links.push(id);
         }

@@ -38,7 +38,12 @@ pub(super) fn intercept(
     }
 
     let entry = request.entry?;
-    if client.awaits_feeds && !changes_subscriptions(entry.command) {
+    let must_wait = if changes_subscriptions(entry.command) {
+        core.proxy.await_own_messages(client)
+    } else {
+        client.awaits_feeds
+    };
+    if must_wait {
         return Some(postpone(core, client));
     }
 

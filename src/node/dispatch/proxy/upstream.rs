@@ -94,11 +94,16 @@ pub fn begin_node_batch(core: &mut Core, client: &mut Client, args: Args<'_>) ->
         transaction::discard(core, client);
     }
 
+    // Without a timeout, a blocking command on a dead link would pop an element for nobody.
+    let is_feed = has(ForwardOptions::FEED);
+    if let Some(cluster) = &core.cluster
+        && (is_feed || !client.is(ClientFlags::FORWARDED))
+    {
+        core.tasks.push(Task::SetDeliveryTimeout(client.id, delivery_timeout(cluster, is_feed)));
+    }
+
     if client.is(ClientFlags::FORWARDED) {
         client.reply.output.tail().extend_from_slice(HeaderAck::PUSH);
-    } else if let Some(cluster) = &core.cluster {
-        // Otherwise a blocking command on a dead link would go on to pop an element for nobody.
-        core.tasks.push(Task::SetDeliveryTimeout(client.id, delivery_timeout(cluster)));
     }
     let ack = HeaderAck {
         role_incarnation: core.proxy.role_incarnation(),
@@ -115,7 +120,7 @@ pub fn begin_node_batch(core: &mut Core, client: &mut Client, args: Args<'_>) ->
     link.client = header.client;
     link.has_scripts = header.scripts.is_some();
     link.output_max = output_start + UNREAD_BYTES_MAX as u64;
-    if has(ForwardOptions::FEED) {
+    if is_feed {
         link.verdict = BatchVerdict::Feed;
         core.clients.start_feed(client);
     }

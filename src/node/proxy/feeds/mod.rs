@@ -19,7 +19,7 @@ pub mod wire;
 
 use std::collections::BTreeMap;
 
-use cluster::{ClusterState, NodeIndex};
+use cluster::{ClusterState, Epoch, NodeIndex};
 
 use self::order::MessageOrder;
 use self::wire::{FeedPosition, FeedRecord, FeedRequest};
@@ -132,6 +132,10 @@ pub(super) struct Feeds {
     has_listeners: bool,
     /// Whether a subscriber has got its confirmation since the last gap.
     has_subscribers: bool,
+    /// No election up to this epoch can have been won by a node whose feed was missing.
+    covered_epoch: Epoch,
+    /// Since when the winner of the next epoch has been unknown.
+    unknown_winner_since_ms: Option<u64>,
 }
 
 /// Waiting for syncs.
@@ -199,6 +203,7 @@ impl Feeds {
         if env.now_ms < self.needed_until_ms {
             self.open_missing(links, env);
             self.detect_gaps(paths, env);
+            self.detect_unseen_primaries(env);
         } else {
             self.close_all(links);
         }
@@ -404,6 +409,41 @@ impl Feeds {
 
         if let Some(node) = missing {
             self.report_gap(node, "could not be reached", env);
+        }
+    }
+
+    /// Reports a gap if a node without a feed may have been a primary in between:
+    ///
+    /// 1. This node stalls while it believes that node A has failed.
+    /// 2. A restarts, wins an election, publishes, and fails again.
+    /// 3. This node wakes up. The only trace of A's term is its epoch.
+    fn detect_unseen_primaries(&mut self, env: &ProxyEnv<'_>) {
+        let current = env.cluster.leaders().current_epoch();
+        let is_complete =
+            self.unknown_winner_since_ms.is_none() && self.feeds.values().all(Feed::is_open);
+        if is_complete || !self.has_listeners {
+            self.covered_epoch = current;
+        }
+
+        let is_won_by_source = |epoch| {
+            let mut winners =
+                env.cluster.nodes().iter().filter(|(_, node)| node.config_epoch == epoch);
+            winners.any(|(node, _)| self.feeds.get(&node).is_some_and(Feed::is_open))
+        };
+        while self.covered_epoch < current && is_won_by_source(Epoch(self.covered_epoch.0 + 1)) {
+            self.covered_epoch.0 += 1;
+        }
+        if self.covered_epoch >= current {
+            self.unknown_winner_since_ms = None;
+            return;
+        }
+
+        // The election may still be running.
+        let since_ms = *self.unknown_winner_since_ms.get_or_insert(env.now_ms);
+        if since_ms + env.cluster.settings().node_timeout_ms <= env.now_ms {
+            self.covered_epoch = current;
+            self.has_subscribers = false;
+            self.deliveries.push(Delivery::Gap("the winner of an election is unknown".into()));
         }
     }
 

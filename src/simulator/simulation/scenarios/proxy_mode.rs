@@ -3,6 +3,7 @@
 //! `proxy/` is removed.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -437,5 +438,35 @@ fn listeners_miss_nothing_unnoticed() {
             }
         });
         round(4 * TIMEOUT, &|| scenario.stop(owner(), scenario.any_crash()));
+    });
+}
+
+#[test]
+fn a_subscriber_is_closed_if_its_node_has_missed_a_whole_term() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::with_standalone_ports(seed, 1, 4);
+        scenario.stop(1, Crash::Kill);
+        scenario.run_for(2 * TIMEOUT);
+        scenario.begin(async {
+            let mut subscriber = connect(2, 0).await;
+            subscriber.call("SUBSCRIBE news").await.unwrap();
+            assert_ne!(subscriber.receive().await.unwrap_err().kind(), ErrorKind::TimedOut);
+        });
+        scenario.run_for(TIMEOUT / 4);
+
+        // Node 2 keeps its feeds, but hears nothing of node 1 until that has failed again.
+        simulated::suspend(2, Suspended::All);
+        scenario.cut(&[1], &[2]);
+        scenario.start(1);
+        for primary in [1, 0] {
+            scenario.run_for(3 * TIMEOUT);
+            scenario.order(primary, "CLUSTER FAILOVER TAKEOVER");
+            scenario.run_for(TIMEOUT);
+            scenario.order(1, "PUBLISH news lost");
+        }
+        scenario.stop(1, Crash::Kill);
+
+        simulated::suspend(2, Suspended::Nothing);
+        scenario.wait_for_tasks();
     });
 }
