@@ -328,7 +328,8 @@ impl Acl {
         self.users[UserId::DEFAULT.0 as usize].set_passwords(&config.accepted_passwords());
     }
 
-    /// Whether the default user still has the passwords of `config`, rather than those of ACL rules.
+    /// Whether the default user still has the passwords of `config`, rather than those of ACL
+    /// rules.
     pub fn has_default_passwords(&self, config: &Config) -> bool {
         let default = &self.users[UserId::DEFAULT.0 as usize];
         let passwords = config.accepted_passwords();

@@ -62,8 +62,9 @@ use crate::config::Config;
 const VISITED_PER_RUN_MIN: usize = 5;
 /// Up to this number of clients, [`Clients::memory`] measures all of them.
 const MEASURED_MAX: usize = 32;
-/// On a node with a standalone port, the client IDs start at a random number in this range. It is so
-/// wide that the IDs of two processes practically never meet, and JavaScript can still count in it.
+/// On a node with a standalone port, the client IDs start at a random number in this range. It is
+/// so wide that the IDs of two processes practically never meet, and JavaScript can still count in
+/// it.
 const CLUSTER_WIDE_IDS: std::ops::Range<u64> = 1 << 44..1 << 49;
 
 /// The parts of the node that operations on clients need to read.
@@ -156,8 +157,8 @@ impl Clients {
         clients
     }
 
-    /// Makes the IDs of all later clients unique in the cluster, so that CLIENT KILL and client-side
-    /// caching can name a client on any node.
+    /// Makes the IDs of all later clients unique in the cluster, so that CLIENT KILL and
+    /// client-side caching can name a client on any node.
     pub fn use_cluster_wide_ids(&mut self, rng: &mut Rng) {
         if self.last_id < CLUSTER_WIDE_IDS.start {
             let width = CLUSTER_WIDE_IDS.end - CLUSTER_WIDE_IDS.start;

@@ -1,5 +1,5 @@
-//! Handles links that break, cannot be opened or miss a deadline. Each case ends the per-node batches
-//! concerned, whose batches then decide whether to retry. See [`crate::proxy`].
+//! Handles links that break, cannot be opened or miss a deadline. Each case ends the per-node
+//! batches concerned, whose batches then decide whether to retry. See [`crate::proxy`].
 
 use std::io::ErrorKind;
 

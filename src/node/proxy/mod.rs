@@ -149,8 +149,8 @@ pub fn is_reachable(cluster: &Cluster, node: NodeIndex) -> bool {
     })
 }
 
-/// Returns how long the packets of a link may remain unacknowledged. It is half the node timeout, so
-/// that a request can detect a dead link and still succeed on a new one within that timeout.
+/// Returns how long the packets of a link may remain unacknowledged. It is half the node timeout,
+/// so that a request can detect a dead link and still succeed on a new one within that timeout.
 ///
 /// A link also times out if it fills the receive buffer of a node that is merely stalled. One that
 /// `is_bulk` enough to do so gets the whole node timeout, like the cluster bus.
@@ -230,8 +230,9 @@ impl Proxy {
             || self.links.has_overdue(cluster.settings().node_timeout_ms, now_ms)
     }
 
-    /// Returns the node that runs PUBLISH for sharded databases: the working primary with the lowest
-    /// slot. All nodes usually agree on it, so all subscribers see the messages in the same order.
+    /// Returns the node that runs PUBLISH for sharded databases: the working primary with the
+    /// lowest slot. All nodes usually agree on it, so all subscribers see the messages in the same
+    /// order.
     pub fn publisher(&self, cluster: &Cluster) -> NodeIndex {
         let works = |&node: &NodeIndex| {
             is_reachable(cluster, node)
@@ -297,8 +298,8 @@ impl Proxy {
         self.due.extend(self.draining.remove(&token));
     }
 
-    /// Stops retrying for a client that may have given up and sent its request again elsewhere. Also
-    /// cancels a blocking command, because it would pop an element that nobody receives.
+    /// Stops retrying for a client that may have given up and sent its request again elsewhere.
+    /// Also cancels a blocking command, because it would pop an element that nobody receives.
     #[cold]
     pub fn on_peer_closed(&mut self, client: &mut Client) {
         let Some(session) = self.sessions.get(ClientHandle::of(client)) else { return };

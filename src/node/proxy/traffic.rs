@@ -194,8 +194,8 @@ impl Proxy {
         }
     }
 
-    /// Routes a client's batch, and lists the chosen nodes in `node_buffer`. `watch` is the link that
-    /// the batch must use.
+    /// Routes a client's batch, and lists the chosen nodes in `node_buffer`. `watch` is the link
+    /// that the batch must use.
     fn route(&mut self, handle: ClientHandle, watch: Option<LinkId>, env: &ProxyEnv<'_>) {
         let cluster = env.cluster;
         let watcher = watch.and_then(|id| self.links.get(id)).map(|link| link.node);

@@ -139,7 +139,8 @@ fn has_better_disk(cluster: &Cluster, own: DiskHealth) -> bool {
 /// Checks that the standalone port can reach the owners of all slots. Returns `None` if it can.
 ///
 /// If most nodes have the problem, its cause is probably the owner, and clients would gain nothing
-/// by moving. So the node waits for its health issue, by which time the others have reported theirs.
+/// by moving. So the node waits for its health issue, by which time the others have reported
+/// theirs.
 fn forwarding(core: &Core) -> Option<Result<String, String>> {
     let cluster = core.cluster.as_deref()?;
     let problem = core.proxy.paths().unreachable_owner(cluster)?;

@@ -197,12 +197,16 @@ impl Clients {
     ) {
         let is_standalone = client.is(ClientFlags::STANDALONE);
         let old_mode = client.tracking.take().map(|old| old.mode);
+        let had_prefix = |prefix: &[u8]| match &old_mode {
+            Some(TrackingMode::Broadcast(old)) => old.contains(prefix),
+            _ => false,
+        };
+
         if let TrackingMode::Broadcast(prefixes) = &settings.mode {
             for prefix in prefixes {
                 if !is_standalone {
                     self.tracking.prefixes.add(prefix, client.id);
-                } else if !matches!(&old_mode, Some(TrackingMode::Broadcast(old)) if old.contains(prefix))
-                {
+                } else if !had_prefix(prefix) {
                     self.tracking.standalone_prefixes.add(prefix, client.id);
                     self.interests.add(InterestKind::Prefix, prefix);
                 }

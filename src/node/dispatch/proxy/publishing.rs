@@ -2,7 +2,8 @@
 //!
 //! One client's messages must stay in order, so such requests never run on two nodes at the same
 //! time ([`crate::proxy::feeds`]). Treating every script like that would cost a round trip for each
-//! one in a pipeline. A script therefore counts only if its source or an argument names the command.
+//! one in a pipeline. A script therefore counts only if its source or an argument names the
+//! command.
 
 use base::resp::Args;
 use scripting::{digest, mentions_publish};

@@ -11,8 +11,8 @@
 //! 2. A *gap* is a period in which a source may have sent something that did not arrive. After a
 //!    gap, subscribers are disconnected and caches are flushed, as if a single server had failed.
 //! 3. Each publisher's messages are delivered in order ([`order`]).
-//! 4. A tracking client reads only from nodes whose feed is open, so that every cached key is either
-//!    invalidated by its source or flushed by a gap.
+//! 4. A tracking client reads only from nodes whose feed is open, so that every cached key is
+//!    either invalidated by its source or flushed by a gap.
 
 mod order;
 pub mod wire;
@@ -33,8 +33,8 @@ use crate::clients::interests::{InterestKind, Interests};
 
 /// The interval between syncs on an idle node. They keep the known positions recent.
 const SYNC_INTERVAL_MS: u64 = 1000;
-/// A source counts as active until it has answered this many further syncs. The first of them may be
-/// sent while it is still a primary.
+/// A source counts as active until it has answered this many further syncs. The first of them may
+/// be sent while it is still a primary.
 const ACTIVE_SYNCS: u64 = 2;
 /// The pause after a feed could not be opened.
 const RETRY_MS: u64 = 100;
@@ -351,8 +351,8 @@ impl Feeds {
         self.order.open(start, &mut self.deliveries);
     }
 
-    /// Handles a feed that has ended or could not be opened. `is_complete` means that the source has
-    /// shut down after sending all its records.
+    /// Handles a feed that has ended or could not be opened. `is_complete` means that the source
+    /// has shut down after sending all its records.
     pub fn on_lost(&mut self, node: NodeIndex, is_complete: bool, env: &ProxyEnv<'_>) {
         let Some(feed) = self.feeds.get_mut(&node) else { return };
         let was_open = feed.is_open();

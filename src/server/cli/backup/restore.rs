@@ -224,7 +224,8 @@ impl Backup {
         Ok(report)
     }
 
-    /// Writes the directives and users if that was requested, and returns further lines of the report.
+    /// Writes the directives and users if that was requested, and returns further lines of the
+    /// report.
     fn write_settings(&self, target: &mut NodeConnection, options: &CliOptions) -> Result<String> {
         let mut report = String::new();
         if options.backup.restores_directives {

@@ -298,11 +298,7 @@ impl FaultInjector {
                     net::reset(link);
                 }
             }
-            DropConnections => {
-                for link in self.links(Isolation, node, rng) {
-                    net::drop_silently(Link { port: Some(PORT), ..link });
-                }
-            }
+            DropConnections => drop_client_connections(self.links(Isolation, node, rng)),
             WrongDns => {
                 let ip = self.platform.any_address(rng);
                 simulated::trace(format_args!("!! the name of node {node} leads to {ip}"));
@@ -519,4 +515,10 @@ fn describe(links: &[Link]) -> String {
         None => "",
     };
     pairs.join(" ") + only
+}
+
+fn drop_client_connections(links: impl IntoIterator<Item = Link>) {
+    for link in links {
+        net::drop_silently(Link { port: Some(PORT), ..link });
+    }
 }
