@@ -18,7 +18,9 @@ pub fn replies(mut input: &[u8]) -> bool {
             assert_eq!(FeedRecord::parse(&record.encode()), Some(record));
         }
         let words: Vec<_> = Encoded(reply).elements().filter_map(Encoded::string).collect();
-        let _ = FeedRequest::parse(OwnedArgs::from_parts(words.into_iter()).args());
+        if !words.is_empty() {
+            let _ = FeedRequest::parse(OwnedArgs::from_parts(words.into_iter()).args());
+        }
 
         if Refusal::parse(reply).is_none() {
             replies.push(Encoded(reply));
