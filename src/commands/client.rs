@@ -77,6 +77,16 @@ pub fn client_kill(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Fails if a command that runs on all nodes could find a different client with this ID on each.
+fn check_cluster_wide(id: ClientId) -> Result<(), Error> {
+    if id.is_cluster_wide() {
+        return Ok(());
+    }
+    Err(Error::err(
+        "This client ID is not unique in the cluster. Use the regular port of the client's node",
+    ))
+}
+
 /// CLIENT SETNAME connection-name
 pub fn client_setname(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.name = check_name(ctx.args.at(2))?;
@@ -243,6 +253,10 @@ pub fn client_unblock(ctx: &mut Context<'_>) -> Result<(), Error> {
     };
 
     let id = ClientId(parse_i64(ctx.args.at(2))? as u64);
+    // A link also carries this command for a single node, to unblock another link.
+    if ctx.client.is(ClientFlags::STANDALONE) {
+        check_cluster_wide(id)?;
+    }
     if proxy::forward_unblock(ctx, id) {
         return Ok(());
     }

@@ -468,6 +468,7 @@ fn clients_are_listed_unblocked_and_killed_on_all_nodes() {
         "{list}"
     );
     let mut other = plain(&owner);
+    assert!(admin.run("CLIENT KILL ID 6").error().contains("not unique"));
     let by_id = format!("CLIENT KILL ID {}", other.run("CLIENT ID").int());
     admin.expect(&[
         (&by_id, "(integer) 1"),

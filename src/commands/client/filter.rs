@@ -12,7 +12,7 @@ use node::config::OutputClass;
 use node::core::Core;
 use node::dispatch::Context;
 
-use super::parse_switch;
+use super::{check_cluster_wide, parse_switch};
 
 /// The letters that FLAGS accepts. No client of this server has `u`, `i` or `E`.
 const FLAG_LETTERS: &[u8] = b"OSMPxbtRBdcuAUreTIiEN";
@@ -105,6 +105,12 @@ impl<'a> ClientFilter<'a> {
                     filter.excluded.extend(ids);
                 }
                 _ => filter.set(name, Test::parse(name, value, ctx.core)?),
+            }
+        }
+
+        if purpose == FilterPurpose::Kill && ctx.client.is_proxy_client() {
+            for &id in filter.ids.iter().flatten() {
+                check_cluster_wide(id)?;
             }
         }
         Ok(filter)

@@ -27,6 +27,13 @@ const WATCHED_KEY_BYTES: usize = 64;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ClientId(pub u64);
 
+impl ClientId {
+    /// Whether the ID comes from a node with a standalone port, so that no other node has it too.
+    pub fn is_cluster_wide(self) -> bool {
+        self.0 >= super::CLUSTER_WIDE_IDS.start
+    }
+}
+
 bitflags! {
     /// Properties of a client, for the gates and CLIENT LIST.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
