@@ -137,16 +137,21 @@ test "guide: a group takes over from Redis with Sentinel while an application co
 
 test "guide: a backup of a cluster is restored into the cluster and into one server" ours {
     set dir [new_dir]
-    lassign [guide_commands backup] link save series restore files
+    lassign [guide_commands backup] link save series restore select merge files
     set standalone [free_port]
     with_cluster 1 [list standalone-port $standalone] {
-        [node 0] SET hello world
+        foreach key {hello celery user:1} { [node 0] SET $key world }
         set names [list {$PWD/target/release/redis-rust} [file normalize $::binary] \
             7000 [[node 0] port] 6380 $standalone]
         assert_match "*Saved backup *Saved backups/*" [run_guide $dir $names $link$save$series]
         [node 0] FLUSHALL
         run_guide $dir $names $restore
         assert_equal world [[node 0] GET hello]
+
+        [node 0] FLUSHALL
+        run_guide $dir $names $select$merge
+        assert_equal user:1 [ask_once $standalone KEYS *]
+        assert_equal celery [ask_once $standalone -n 1 KEYS *]
     }
     set server [start_peer ours]
     run_guide $dir [list 6379 [$server port]] $files

@@ -140,6 +140,7 @@ fn refused_writes_unreachable_owners_and_a_filling_disk_are_seen() {
         simulated::host(0, |host| host.disk.capacity = Some(host.disk.used_bytes() + 1));
         expect(&scenario, "disk_space_low", &format!("{owner} is running out of disk space"));
         simulated::host(0, |host| host.disk.repair());
+        scenario.order(1, "CONFIG SET masterauth ''");
         expect_end(&scenario, "");
     });
 }
