@@ -16,6 +16,7 @@
 //! | `pages.rs` | a sparse copy-on-write array |
 //! | `links.rs` | the adjacency lists, which are all that searches and snapshots need |
 //! | `search.rs` | an incremental graph search |
+//! | `visited.rs` | the nodes that a search has seen |
 //! | `graph.rs` | insertion and removal |
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
@@ -27,6 +28,7 @@ mod graph;
 mod links;
 mod pages;
 mod search;
+mod visited;
 
 pub use code::{QuantizedVector, Quantizer};
 pub use distance::{BLOCK_BYTES, ExactVector, Metric, dot_bytes, sum};

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::mem::take;
 
+use super::visited::VisitedSet;
 use super::{LAYERS_MAX, Links, NodeId};
 
 /// Limits `ef` in the upper layers, because the descent through them cannot be interrupted.
@@ -64,9 +65,7 @@ pub struct GraphSearch {
     best: BinaryHeap<Near>,
     /// The nodes whose links have not been followed yet.
     frontier: BinaryHeap<Reverse<Near>>,
-    /// A bitmap of visited nodes. Nodes beyond its end were added during the search and are
-    /// skipped.
-    seen: Vec<u64>,
+    seen: VisitedSet,
     /// The nodes visited above layer 0. All of them serve as entry points for each lower layer.
     upper: Vec<Near>,
     /// Reusable buffers for the unvisited neighbours of a node, and for their distances.
@@ -105,7 +104,7 @@ impl GraphSearch {
             inside: Vec::new(),
             best: BinaryHeap::with_capacity(ef.min(INITIAL_CAPACITY)),
             frontier: BinaryHeap::with_capacity(INITIAL_CAPACITY),
-            seen: vec![0; links.end().div_ceil(64) as usize],
+            seen: VisitedSet::new(links.end()),
             upper: Vec::with_capacity(INITIAL_CAPACITY),
             batch: Vec::new(),
             distances: Vec::new(),
@@ -153,6 +152,25 @@ impl GraphSearch {
         }
     }
 
+    /// Returns the node whose links the next step follows, or `None` at the end of the search.
+    pub fn next_node(&self) -> Option<NodeId> {
+        let Reverse(nearest) = self.frontier.peek()?;
+        if nearest.distance() > self.horizon { None } else { Some(nearest.node()) }
+    }
+
+    /// Makes [`Self::next_node`] a possible result. Call it at most once before each step.
+    ///
+    /// This is for costly filters. Their target accepts nothing, and the caller tests only the next
+    /// node. A complete search follows the links of all its results, so it finds the same ones as
+    /// with [`SearchTarget::accepts`], which is asked about several times as many nodes.
+    pub fn accept_next_node(&mut self) {
+        if let Some(&Reverse(nearest)) = self.frontier.peek()
+            && nearest.distance() <= self.horizon
+        {
+            self.keep(nearest);
+        }
+    }
+
     /// Follows the links of one node. Returns the number of computed distances, or `None` at the
     /// end of the search.
     pub fn step(&mut self, links: &Links, target: &impl SearchTarget) -> Option<usize> {
@@ -170,20 +188,10 @@ impl GraphSearch {
     /// number.
     fn visit(&mut self, target: &impl SearchTarget, nodes: &[NodeId]) -> usize {
         self.batch.resize(self.batch.len().max(nodes.len()), 0);
-        let batch = &mut self.batch[..];
-        let seen = &mut self.seen[..];
-        let mut count = 0;
-        for &node in nodes {
-            // This is branchless, because a branch on the bit would often be mispredicted.
-            if let Some(word) = seen.get_mut(node as usize / 64) {
-                batch[count] = node;
-                count += ((!*word >> (node % 64)) & 1) as usize;
-                *word |= 1 << (node % 64);
-            }
-        }
+        let count = self.seen.add_all(nodes, &mut self.batch);
 
         self.distances.clear();
-        target.measure(&batch[..count], &mut self.distances);
+        target.measure(&self.batch[..count], &mut self.distances);
         for at in 0..count {
             let near = Near::new(self.distances[at], self.batch[at]);
             if self.layer > 0 {

@@ -62,7 +62,7 @@ fn search(index: &VectorIndex) {
         [VectorSearch::nearest(index, 1, Some(1)), VectorSearch::within(index, 1.0, None)]
     {
         let mut steps = (0..1000).map(|_| WorkBudget::new(1000));
-        let found = steps.find_map(|mut step| walk.advance(index, &query_vector, None, &mut step));
+        let found = steps.find_map(|mut step| walk.candidates(index, &query_vector, &mut step));
         assert!(found.expect("the walk ends").is_subset(index.docs()));
     }
 }

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `selection.rs` | deciding which documents match |
 //! | `ranking.rs`, `best.rs` | counting the matches and finding the top ones |
+//! | `nearest.rs` | finding the nearest matches of a KNN query |
 //! | `search.rs`, `rows.rs` | FT.SEARCH and the format of its results |
 //! | `aggregation.rs` | FT.AGGREGATE and FT.CURSOR READ, which feed the matches to a pipeline |
 //! | `tally.rs` | sums over all shards, used by `info.rs` and `terms.rs` |
@@ -15,6 +16,7 @@
 pub mod aggregation;
 mod best;
 pub mod info;
+mod nearest;
 mod ranking;
 mod rows;
 pub mod search;

@@ -11,13 +11,13 @@ use roaring::bitmap::IntoIter;
 
 use super::IndexView;
 use super::best::{Hit, Rank, TieBreaker, TopHits};
+use super::nearest::NearestSearch;
 use super::selection::{LOOKUP_UNITS, Selection};
 use crate::index::{IndexLayout, Property, ValueForm};
-use crate::query::{HybridPolicy, Scorer};
+use crate::query::Scorer;
 use crate::schema::text::fold;
 use crate::schema::{Field, FieldFlags, FieldType};
 use crate::value::Value;
-use crate::vectors::VectorSearch;
 use crate::work::WorkBudget;
 use crate::{DocId, DocSet};
 
@@ -112,10 +112,6 @@ impl SortOrder {
 enum Stage {
     /// Computing the candidates from the inverted index.
     Planning,
-    /// KNN only: verifying these candidates, so that the graph search gets an exact filter.
-    Filtering(IntoIter),
-    /// KNN only: searching the HNSW graph for the nearest documents that pass the filter.
-    SearchingGraph(Box<VectorSearch>),
     /// Ranking these candidates, and then the documents that have changed.
     Visiting(IntoIter),
 }
@@ -127,6 +123,8 @@ pub struct Ranking {
     pub order: SortOrder,
     /// The number of top hits that the caller needs.
     wanted: usize,
+    /// Does all the work of a KNN query, which uses only `best` and `top_score` of what follows.
+    nearest: Option<Box<NearestSearch>>,
     stage: Stage,
     /// The verified matches, plus the candidates that have not been verified yet.
     matches: DocSet,
@@ -147,6 +145,7 @@ impl Ranking {
             selection.knn().map_or(order, |nth| SortOrder::ascending(SortKey::Distance(nth)));
         let wanted = selection.query().knn.as_ref().map_or(wanted, |knn| knn.k);
         Ranking {
+            nearest: selection.knn().map(|_| Box::new(NearestSearch::new())),
             selection,
             order,
             wanted,
@@ -164,12 +163,13 @@ impl Ranking {
     }
 
     pub fn heap_bytes(&self) -> usize {
-        self.best.heap_bytes() + 2 * self.matches.serialized_size()
+        let nearest = self.nearest.as_ref().map_or(0, |nearest| nearest.heap_bytes());
+        self.best.heap_bytes() + nearest + 2 * self.matches.serialized_size()
     }
 
-    /// Returns the number of matches. For KNN, this is not limited to `k`.
+    /// Returns the number of matches. For KNN, this is the number of hits.
     pub fn count(&self) -> usize {
-        self.matches.len() as usize
+        if self.nearest.is_some() { self.hits().len() } else { self.matches.len() as usize }
     }
 
     pub fn hits(&self) -> impl ExactSizeIterator<Item = (&Rank, &Hit)> {
@@ -191,6 +191,14 @@ impl Ranking {
     /// Continues the work, and returns true when the result is complete. If more documents change
     /// after that, another call brings the result up to date.
     pub fn advance(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) -> bool {
+        if let Some(nearest) = &mut self.nearest {
+            let is_complete = nearest.advance(&mut self.selection, &mut self.best, view, budget);
+            if is_complete && self.selection.query().scorer == Scorer::Bm25StdNorm {
+                self.top_score = self.hits().map(|(_, hit)| hit.score).fold(0.0, f64::max);
+            }
+            return is_complete;
+        }
+
         self.changed |= view.changed;
         self.is_exact &= self.changed.is_empty();
 
@@ -207,16 +215,6 @@ impl Ranking {
                 }
                 _ if budget.is_spent() => return false,
                 Stage::Planning => self.plan(view, budget),
-                Stage::Filtering(queue) => match queue.next() {
-                    Some(id) => {
-                        self.match_and_score(view, id, budget);
-                    }
-                    None => {
-                        self.is_exact = self.changed.is_empty();
-                        self.stage = self.begin_ranking(view);
-                    }
-                },
-                Stage::SearchingGraph(_) => self.search_graph(view, budget),
                 Stage::Visiting(_) => self.visit_some(view, budget),
             }
         }
@@ -226,30 +224,13 @@ impl Ranking {
         let Some(candidates) = self.selection.plan(view, budget) else { return };
         self.matches = candidates.docs;
         self.is_exact = candidates.is_exact && self.changed.is_empty();
-
-        let Some(knn) = &self.selection.query().knn else {
-            self.stage = self.begin_ranking(view);
-            return;
-        };
-        self.matches &= view.index.vectors.of(knn.field).docs();
-        let unverified = if candidates.is_exact { DocSet::new() } else { self.matches.clone() };
-        self.stage = Stage::Filtering(unverified.into_iter());
+        self.stage = self.begin_ranking(view);
     }
 
-    /// Returns the stage that chooses or visits the documents to rank.
+    /// Returns the stage that visits the documents to rank.
     fn begin_ranking(&self, view: IndexView<'_>) -> Stage {
-        match &self.selection.query().knn {
-            Some(knn) if knn.policy != Some(HybridPolicy::Exact) => {
-                let vectors = view.index.vectors.of(knn.field);
-                Stage::SearchingGraph(
-                    VectorSearch::nearest(vectors, self.best.capacity(), knn.ef_runtime).into(),
-                )
-            }
-            _ => {
-                let candidates = self.first_matches(view).unwrap_or_else(|| self.matches.clone());
-                Stage::Visiting(candidates.into_iter())
-            }
-        }
+        let candidates = self.first_matches(view).unwrap_or_else(|| self.matches.clone());
+        Stage::Visiting(candidates.into_iter())
     }
 
     /// A shortcut for queries in which all matches have the same score, so that only the
@@ -270,21 +251,6 @@ impl Ranking {
         let ids = view.index.documents.in_order_of_keys().take(FIRST_KEYS_MAX.min(self.count()));
         let first: DocSet = ids.filter(|&id| self.matches.contains(id)).take(count).collect();
         if first.len() == count as u64 { Some(first) } else { None }
-    }
-
-    fn search_graph(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) {
-        let (Stage::SearchingGraph(search), Some(target)) =
-            (&mut self.stage, self.selection.targets.last())
-        else {
-            unreachable!("only KNN queries search the graph")
-        };
-
-        let vectors = view.index.vectors.of(target.field);
-        let accepts_all = self.matches.len() == vectors.docs().len() && self.is_exact;
-        let filter = if accepts_all { None } else { Some(&self.matches) };
-        if let Some(candidates) = search.advance(vectors, &target.query_vector, filter, budget) {
-            self.stage = Stage::Visiting(candidates.into_iter());
-        }
     }
 
     /// Verifies and ranks candidates, and then changed documents, until the budget is spent.
@@ -328,19 +294,6 @@ impl Ranking {
     }
 
     fn offer(&mut self, view: IndexView<'_>, hit: Hit, budget: &mut WorkBudget) {
-        // The exact distance requires reading the key, so first try to reject the hit by a lower
-        // bound.
-        if let Some(nth) = self.selection.knn() {
-            match self.selection.targets[nth].lower_bound(view, hit.id, budget) {
-                None => {
-                    self.matches.remove(hit.id);
-                    return;
-                }
-                Some(bound) if self.best.excludes(&Value::Number(bound)) => return,
-                Some(_) => {}
-            }
-        }
-
         let value = self.order.value(&self.selection, view, hit, budget);
         if !self.best.excludes(&value) {
             budget.spend(20);

@@ -142,12 +142,7 @@ impl Selection {
             let range_search = self
                 .range_search
                 .get_or_insert_with(|| VectorSearch::within(vectors, range.radius, range.epsilon));
-            self.in_ranges.push(range_search.advance(
-                vectors,
-                &target.query_vector,
-                None,
-                budget,
-            )?);
+            self.in_ranges.push(range_search.candidates(vectors, &target.query_vector, budget)?);
             self.range_search = None;
         }
 

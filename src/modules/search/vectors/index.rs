@@ -83,6 +83,10 @@ impl VectorIndex {
             + self.live_graph().map_or(0, LiveGraph::heap_bytes)
     }
 
+    pub fn has_graph(&self) -> bool {
+        self.live_graph().is_some()
+    }
+
     pub(super) fn live_graph(&self) -> Option<&LiveGraph> {
         if let Stage::Live(live_graph) = &self.stage { Some(live_graph) } else { None }
     }

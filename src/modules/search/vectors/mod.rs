@@ -37,7 +37,7 @@ mod tests;
 pub use builder::HnswBuilder;
 pub use index::VectorIndex;
 pub use query_vector::QueryVector;
-pub use search::VectorSearch;
+pub use search::{SearchProgress, VectorSearch};
 pub use spec::{InfoValue, VectorSpec};
 #[cfg(any(test, feature = "testing"))]
 pub use {nodes::fingerprint, snapshot::seed as checksum_seed};

@@ -213,10 +213,11 @@ impl MultiMap {
         }
     }
 
-    pub fn intersects(&self, key: u32, other: &RoaringBitmap) -> bool {
+    /// Returns the lowest member that is at least `from`.
+    pub fn first_from(&self, key: u32, from: u32) -> Option<u32> {
         match self.single.get(key) {
-            Some(&member) => other.contains(member),
-            None => self.multiple.get(&key).is_some_and(|set| !set.is_disjoint(other)),
+            Some(&member) => Some(member).filter(|&member| member >= from),
+            None => self.multiple.get(&key)?.range(from..).next(),
         }
     }
 

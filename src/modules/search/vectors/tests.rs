@@ -96,14 +96,20 @@ impl Field {
         query_vector: &QueryVector,
         filter: Option<&DocSet>,
     ) -> DocSet {
-        loop {
-            if let Some(found) =
-                search.advance(&self.index, query_vector, filter, &mut WorkBudget::new(1))
-            {
-                assert!(found.iter().all(|id| self.blobs.contains_key(&id)));
-                return found;
-            }
+        if let Some(filter) = filter {
+            search.set_selectivity(filter.len() as f64 / self.blobs.len() as f64);
         }
+
+        let found = loop {
+            match search.advance(&self.index, query_vector, &mut WorkBudget::new(1)) {
+                SearchProgress::Paused => {}
+                SearchProgress::Test(id) => search.answer(id, filter.unwrap().contains(id)),
+                SearchProgress::Found(found) => break found,
+                SearchProgress::Scan => break self.index.docs().clone(),
+            }
+        };
+        assert!(found.iter().all(|id| self.blobs.contains_key(&id)));
+        filter.map_or(found.clone(), |filter| found & filter)
     }
 
     fn nearest(&self, blob: &[u8], filter: Option<&DocSet>) -> DocSet {
