@@ -109,3 +109,33 @@ fn a_backup_has_the_definitions() {
     backup::run("restore", others[1].standalone_address().port(), &folder, "").unwrap();
     assert_eq!(compare_both_dbs(&others[2]), counts);
 }
+
+#[test]
+fn hybrid_ranks_are_those_among_all_shards() {
+    let members = start_cluster(2, SETTINGS);
+    // Database 0 is sharded, and database 1 is on a single node.
+    let mut clients = ["0", "1"].map(|db| plain(&members[0], db));
+    for client in &mut clients {
+        create_indexes(client);
+        for n in 10..50 {
+            let text = "tea ".repeat(n % 7) + &"cup ".repeat(n % 5);
+            let vector = char::from(b'a' + (n * 7 % 26) as u8);
+            let request = format!("HSET d{n} n {n} g g{} t '{text}' v {vector}", n % 3);
+            dialogue(client, &[(&request, "4")]);
+        }
+    }
+
+    for rest in [
+        "",
+        "KNN 2 K 3 COMBINE RRF 2 WINDOW 5 LOAD *",
+        "RANGE 2 RADIUS 50 FILTER @g:{g1} YIELD_SCORE_AS near COMBINE LINEAR 0 LIMIT 2 30",
+        "GROUPBY 1 @g REDUCE SUM 1 @__score AS sum SORTBY 1 @g",
+    ] {
+        let request =
+            format!("FT.HYBRID hash SEARCH tea|cup SCORER DISMAX VSIM @v $v {rest} PARAMS 2 v k");
+        let [sharded, whole] =
+            clients.each_mut().map(|client| common::search::say(client, &request));
+        assert!(whole.items()[1].int() > 2, "{whole}");
+        assert_eq!(sharded.items()[..4], whole.items()[..4], "{request}");
+    }
+}

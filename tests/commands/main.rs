@@ -22,6 +22,7 @@ mod pubsub;
 mod sandbox;
 mod scripting;
 mod search;
+mod search_hybrid;
 mod search_knn;
 mod sets;
 mod sort;

@@ -372,3 +372,32 @@ fn a_costly_path_is_an_error() {
         ],
     );
 }
+
+#[test]
+fn svs_vamana_is_served_by_hnsw_and_reports_its_parameters() {
+    let (_node, mut client) = library(&[]);
+    let create = |options: &str| {
+        let count = 4 + options.split(' ').count();
+        format!(
+            "FT.CREATE svs SCHEMA v VECTOR SVS-VAMANA {count} DIM 2 DISTANCE_METRIC L2 {options}"
+        )
+    };
+    let knn = "FT.SEARCH svs '*=>[KNN 1 @v $v SEARCH_WINDOW_SIZE 9 USE_SEARCH_HISTORY ON]' \
+               PARAMS 2 v abcd NOCONTENT";
+    let info = "algorithm, SVS-VAMANA, data_type, FLOAT16, dim, 2, distance_metric, L2, \
+                graph_max_degree, 41, construction_window_size, 200, search_window_size, 10, \
+                epsilon, 0.01, compression, LeanVec4x8, training_threshold, 10240, reduce, 1]";
+    dialogue(
+        &mut client,
+        &[
+            (&create("TYPE INT8"), "(error) Bad arguments for vector similarity SVS-VAMANA"),
+            (&create("TYPE FLOAT16 M 4"), "(error) Bad arguments"),
+            (&create("TYPE FLOAT16 COMPRESSION LVQ8 REDUCE 1"), "(error) Bad arguments"),
+            (&create("TYPE FLOAT16 GRAPH_MAX_DEGREE 41 COMPRESSION leanvec4x8 REDUCE 1"), "OK"),
+            ("HSET near v abce", "1"),
+            ("HSET far v 0000", "1"),
+            (knn, "[1, near]"),
+            ("FT.INFO svs", info),
+        ],
+    );
+}

@@ -60,6 +60,12 @@ pub fn seeds() -> Seeds {
          WITHCURSOR;COUNT;1",
         "FT.AGGREGATE;h;@g:{x};APPLY;geodistance(@p,1,2)+parsetime('1999','%Y');AS;a;\
          APPLY;case(1,matched_terms(),dayofyear(@n));AS;b;LIMIT;0;1",
+        "FT.HYBRID;h;SEARCH;dog;SCORER;BM25STD.NORM;YIELD_SCORE_AS;a;VSIM;@v;$v;KNN;2;K;2;FILTER;3;\
+         @n:[0 9];POLICY;ADHOC;COMBINE;LINEAR;4;ALPHA;1;BETA;2;LOAD;1;@t;SORTBY;1;@a;\
+         PARAMS;2;v;abce",
+        "FT.HYBRID;j;SEARCH;run;VSIM;@v;$v;RANGE;2;RADIUS;9;COMBINE;RRF;2;WINDOW;3;PARAMS;2;v;0000",
+        "FT.CREATE;i;SCHEMA;v;VECTOR;SVS-VAMANA;10;TYPE;FLOAT16;DIM;2;DISTANCE_METRIC;IP;\
+         COMPRESSION;LeanVec4x8;REDUCE;1\nFT.INFO;i",
         "FT.CREATE;i;PREFIX;1;a;FILTER;@n>0;LANGUAGE;german;SCORE_FIELD;n;STOPWORDS;1;x;SCHEMA;\
          t;AS;u;TEXT;WEIGHT;2;g;TAG;SEPARATOR;.\nFT.ALTER;i;SCHEMA;ADD;p;GEO\nFT.INFO;i\n\
          FT.SEARCH;i;run\nFT.DROPINDEX;i;DD",

@@ -86,6 +86,21 @@ impl Steps {
         Ok(true)
     }
 
+    pub fn has_load(&self) -> bool {
+        self.loads_all || self.list.iter().any(|step| matches!(step, Step::Load(_)))
+    }
+
+    /// Makes the result one page of the rows: it has `default_count` rows unless a step limits it,
+    /// and its total counts the rows beyond the limit too.
+    pub fn paginate(&mut self, default_count: usize) {
+        let is_limit =
+            |step: &Step| matches!(step, Step::Limit { .. } | Step::Sort { max: Some(_), .. });
+        if !self.list.iter().any(is_limit) {
+            self.list.push(Step::Limit { offset: 0, count: default_count });
+        }
+        self.counts_all = true;
+    }
+
     /// Fails for a bad expression, and for an unknown property or parameter.
     pub fn compile(
         &self,

@@ -175,6 +175,10 @@ pub const COMMANDS: &[Command] = &[
         .summary("Shows how a query is parsed, as a list of lines.")
         .syntax("index:string query [option...]")
         .complexity("O(1)"),
+    query("ft.hybrid", -7, queries::hybrid)
+        .summary("Combines the results of a text query and a vector query into one ranking.")
+        .syntax("index:string SEARCH query VSIM field vector [option...]")
+        .complexity("O(N) for N matching documents"),
     query("ft.info", 2, queries::info)
         .summary("Returns the definition and the statistics of an index.")
         .syntax("index:string")

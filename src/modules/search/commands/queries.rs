@@ -41,6 +41,10 @@ pub fn aggregate(ctx: &mut Context<'_>) -> Result<(), Error> {
     run(ctx, tasks::aggregation::begin)
 }
 
+pub fn hybrid(ctx: &mut Context<'_>) -> Result<(), Error> {
+    run(ctx, tasks::hybrid::begin)
+}
+
 pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
     run(ctx, info::begin)
 }

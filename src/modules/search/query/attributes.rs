@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::budget::Budget;
 use base::numbers::parse_i64;
 use base::resp::Error;
 
@@ -11,6 +12,7 @@ use super::{HybridPolicy, Knn, Proximity, QueryNode, VectorRange};
 use crate::schema::FieldType;
 use crate::schema::arguments::{error, keyword, parse_count, parse_up_to, shown};
 use crate::schema::text::unescape;
+use crate::vectors::VectorSpec;
 
 /// A query vector is kept in several forms, which take at most this much memory per element.
 const VECTOR_BYTES_PER_DIMENSION: usize = 32;
@@ -71,8 +73,7 @@ impl<'a> Parser<'a> {
         let field_name = self.field_name()?;
         let (field, blob) = self.vector(&field_name)?;
 
-        let name = [b"__", &field_name[..], b"_score"].concat();
-        let mut knn = Knn { field, k, blob, name, ef_runtime: None, policy: None };
+        let mut knn = Knn::new(field, &field_name, k, blob);
         while !self.scanner.take("]") {
             self.charge_clause()?;
             let name = self.scanner.word()?;
@@ -101,15 +102,7 @@ impl<'a> Parser<'a> {
         };
 
         let blob = self.scanner.param()?;
-        let size = blob.len();
-        let expected = spec.blob_bytes();
-        if size != expected {
-            return Err(error(format_args!(
-                "Error parsing vector similarity query: query vector blob size ({size}) does not \
-                 match index's expected size ({expected})."
-            )));
-        }
-        self.charge(0, spec.dimensions * VECTOR_BYTES_PER_DIMENSION)?;
+        check_query_vector(spec, blob, self.budget)?;
         Ok((field, blob.clone()))
     }
 
@@ -124,6 +117,36 @@ impl<'a> Parser<'a> {
             }
         }
         Ok(())
+    }
+}
+
+/// Fails if a query vector does not fit its field, or if the budget has no memory for it.
+pub fn check_query_vector(
+    spec: &VectorSpec,
+    blob: &[u8],
+    budget: &mut Budget,
+) -> Result<(), Error> {
+    let size = blob.len();
+    let expected = spec.blob_bytes();
+    if size != expected {
+        return Err(error(format_args!(
+            "Error parsing vector similarity query: query vector blob size ({size}) does not \
+             match index's expected size ({expected})."
+        )));
+    }
+    Ok(budget.hold(spec.dimensions * VECTOR_BYTES_PER_DIMENSION)?)
+}
+
+impl Knn {
+    /// Creates a clause that has no options.
+    pub fn new(field: usize, field_name: &[u8], k: usize, blob: Arc<[u8]>) -> Knn {
+        let name = [b"__", field_name, b"_score"].concat();
+        Knn { field, k, blob, name, ef_runtime: None, policy: None }
+    }
+
+    /// Applies an option such as EF_RUNTIME. Fails if its name or its value is invalid.
+    pub fn set_option(&mut self, name: &str, value: &[u8]) -> Result<(), Error> {
+        Attribute { name: name.into(), value }.apply_to_knn(self)
     }
 }
 
@@ -143,7 +166,7 @@ impl Attribute<'_> {
     fn apply_to_knn(&self, knn: &mut Knn) -> Result<(), Error> {
         match &keyword(&self.name)[..] {
             "AS" | "YIELD_DISTANCE_AS" => knn.name = unescape(self.value),
-            "EF_RUNTIME" => {
+            "EF_RUNTIME" | "SEARCH_WINDOW_SIZE" => {
                 let count = parse_count(self.value).filter(|&count| count > 0);
                 knn.ef_runtime = Some(self.required(count)?);
             }
@@ -153,7 +176,13 @@ impl Attribute<'_> {
                 _ => return Err(self.invalid()),
             },
             // These tune algorithms that are specific to Redis. We validate and ignore them.
-            "BATCH_SIZE" | "SHARD_K_RATIO" | "EPSILON" => _ = self.number()?,
+            "BATCH_SIZE" | "SHARD_K_RATIO" | "EPSILON" | "SEARCH_BUFFER_CAPACITY" => {
+                self.number()?;
+            }
+            "USE_SEARCH_HISTORY" => match &keyword(self.value)[..] {
+                "ON" | "OFF" | "AUTO" => {}
+                _ => return Err(self.invalid()),
+            },
             _ => return Err(self.unknown()),
         }
         Ok(())

@@ -27,6 +27,7 @@ pub mod tests;
 use std::ops::Bound;
 use std::sync::Arc;
 
+pub use attributes::check_query_vector;
 pub use options::{QueryOptions, Scorer};
 pub use pattern::Pattern;
 use storage::data::geohash::Point;

@@ -100,6 +100,7 @@ impl Field {
                     match value {
                         InfoValue::Text(text) => reply.simple(text),
                         InfoValue::Number(number) => reply.int(number),
+                        InfoValue::Fraction(number) => reply.double(number),
                     }
                 }
             }

@@ -28,7 +28,7 @@ use crate::value::Value;
 use crate::work::WorkBudget;
 use crate::{DocId, DocSet};
 
-const SCORE: &[u8] = b"__score";
+pub(super) const SCORE: &[u8] = b"__score";
 /// The default COUNT of a cursor, as in Redis.
 const BATCH_ROWS: usize = 1000;
 /// The default MAXIDLE of a cursor, as in Redis. It is also the maximum.
@@ -60,18 +60,9 @@ pub fn begin(
 
     let pipeline = compile(&steps, &selection, has_scores, &common, &setup, budget)?;
 
-    let is_array = common.query.dialect >= 3 && layout.definition.key_type == KeyType::Json;
-    let reader = RowReader {
-        inputs: pipeline
-            .inputs()
-            .iter()
-            .map(|input| InputSource::new(input, &selection, layout, budget))
-            .collect::<Result<_, _>>()?,
-        form: if is_array { ValueForm::Array } else { ValueForm::Typed },
-        loads_all: pipeline.loads_all(),
-        ranking: Ranking::new(selection, SortOrder::ascending(SortKey::Score), usize::MAX),
-        stage: Stage::Planning(DocSet::new()),
-    };
+    let ranking = Ranking::new(selection, SortOrder::ascending(SortKey::Score), usize::MAX);
+    let inputs = pipeline.inputs().iter();
+    let reader = RowReader::new(ranking, inputs, pipeline.loads_all(), &common, layout, budget)?;
 
     let (pipeline, cursor) = match setup.role {
         QueryRole::Standalone => (pipeline, cursor),
@@ -294,10 +285,10 @@ enum Stage {
 }
 
 /// Turns each matching document into an input row.
-struct RowReader {
+pub(super) struct RowReader {
     /// The ranking is computed only for KNN queries and for normalized scores. All other queries
     /// use just its selection.
-    ranking: Ranking,
+    pub ranking: Ranking,
     stage: Stage,
     inputs: Vec<InputSource>,
     form: ValueForm,
@@ -305,6 +296,27 @@ struct RowReader {
 }
 
 impl RowReader {
+    /// `loads_all` is set for `LOAD *`.
+    pub fn new<'a>(
+        ranking: Ranking,
+        inputs: impl Iterator<Item = &'a aggregate::PipelineInput>,
+        loads_all: bool,
+        common: &CommonOptions,
+        layout: &IndexLayout,
+        budget: &mut WorkBudget,
+    ) -> Result<RowReader, OverBudget> {
+        let is_array = common.query.dialect >= 3 && layout.definition.key_type == KeyType::Json;
+        Ok(RowReader {
+            inputs: inputs
+                .map(|input| InputSource::new(input, &ranking.selection, layout, budget))
+                .collect::<Result<_, _>>()?,
+            form: if is_array { ValueForm::Array } else { ValueForm::Typed },
+            loads_all,
+            ranking,
+            stage: Stage::Planning(DocSet::new()),
+        })
+    }
+
     /// Continues computing the candidates, a superset of the matches. Returns true once they are
     /// known.
     fn plan(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) -> bool {
@@ -354,7 +366,12 @@ impl RowReader {
     }
 
     /// Loads the pipeline's inputs from a matching document.
-    fn read(&self, view: IndexView<'_>, hit: Hit, budget: &mut WorkBudget) -> Result<Row, Error> {
+    pub fn read(
+        &self,
+        view: IndexView<'_>,
+        hit: Hit,
+        budget: &mut WorkBudget,
+    ) -> Result<Row, Error> {
         let mut row = Row::new(Vec::with_capacity(self.inputs.len()));
         // Created on first use, because some inputs do not need a lookup of the key.
         let mut source = None;

@@ -11,10 +11,12 @@
 //! | `nearest.rs` | finding the nearest matches of a KNN query |
 //! | `search.rs`, `rows.rs` | FT.SEARCH and the format of its results |
 //! | `aggregation.rs` | FT.AGGREGATE and FT.CURSOR READ, which feed the matches to a pipeline |
+//! | `hybrid/` | FT.HYBRID, which fuses two rankings and feeds them to a pipeline |
 //! | `tally.rs` | sums over all shards, used by `info.rs` and `terms.rs` |
 
 pub mod aggregation;
 mod best;
+pub mod hybrid;
 pub mod info;
 mod nearest;
 mod ranking;

@@ -32,7 +32,7 @@ const DEFAULT_PAGE: Range<usize> = 0..10;
 /// The estimated size of an [`EncodedRow`] and its map entry, excluding its text.
 const ROW_OVERHEAD_BYTES: usize = 160;
 /// The extra budget that a step gets for each row that had to be dropped.
-const UNITS_PER_DROPPED_ROW: usize = 5000;
+pub(super) const UNITS_PER_DROPPED_ROW: usize = 5000;
 
 /// The parsed arguments of FT.SEARCH.
 struct Request<'a> {

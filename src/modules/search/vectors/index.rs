@@ -11,7 +11,6 @@ use hnsw::{Links, NodeId};
 use super::live_graph::LiveGraph;
 use super::nodes::{MultiMap, NodeTable, StoredVector, fingerprint};
 use super::snapshot::{GraphLoader, GraphSnapshot};
-use super::spec::Algorithm;
 use super::{HnswBuilder, NodeSet, VectorSpec};
 use crate::work::WorkBudget;
 use crate::{DocId, DocSet};
@@ -170,7 +169,7 @@ impl VectorIndex {
     }
 
     fn needs_graph(&self) -> bool {
-        self.spec.algorithm == Algorithm::Hnsw && self.regular.len() >= GRAPH_NODES_MIN
+        self.spec.has_graph() && self.regular.len() >= GRAPH_NODES_MIN
     }
 
     /// Returns the number of unfinished insertions and removals. It is 0 while a graph is loading.
@@ -233,7 +232,7 @@ impl VectorIndex {
     /// Loads the next chunk of a [`GraphSnapshot`]. All chunks must be loaded before the first call
     /// of [`Self::set`]. After an error, the index behaves as if no chunk had been loaded.
     pub fn load_chunk(&mut self, chunk: &[u8]) -> Result<(), Error> {
-        if self.nodes.end() == 0 && self.spec.algorithm == Algorithm::Hnsw {
+        if self.nodes.end() == 0 && self.spec.has_graph() {
             self.stage = Stage::Loading(Box::default());
         }
 

@@ -6,7 +6,9 @@ use base::numbers::{parse_f64, parse_i64};
 use base::resp::{Cursor, Error};
 use hnsw::{DIMENSIONS_MAX, ElementType, GraphParams, Metric};
 
-const ALGORITHMS: [(&str, Algorithm); 2] = [("FLAT", Algorithm::Flat), ("HNSW", Algorithm::Hnsw)];
+const ALGORITHMS: [(&str, Algorithm); 3] =
+    [("FLAT", Algorithm::Flat), ("HNSW", Algorithm::Hnsw), ("SVS-VAMANA", Algorithm::SvsVamana)];
+const COMPRESSIONS: [&str; 6] = ["LVQ8", "LVQ4", "LVQ4x4", "LVQ4x8", "LeanVec4x8", "LeanVec8x8"];
 const METRICS: [(&str, Metric); 3] =
     [("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
 const ELEMENTS: [(&str, ElementType); 6] = [
@@ -21,6 +23,10 @@ const MANDATORY: [&str; 3] = ["TYPE", "DIM", "DISTANCE_METRIC"];
 const M_MAX: usize = 512;
 const EF_CONSTRUCTION_MAX: usize = 4096;
 const EF_RUNTIME_MAX: usize = 1_000_000;
+/// The default and the bounds of TRAINING_THRESHOLD, as in Redis.
+const TRAINING_DEFAULT: usize = 10 * 1024;
+const TRAINING_MIN: usize = 1024;
+const TRAINING_MAX: usize = 100 * 1024;
 const UNKNOWN: &str = "Unknown argument";
 const NO_NUMBER: &str = "Could not convert argument to expected type";
 const OUT_OF_BOUNDS: &str = "Value is outside acceptable bounds";
@@ -29,6 +35,18 @@ const OUT_OF_BOUNDS: &str = "Value is outside acceptable bounds";
 pub enum Algorithm {
     Flat,
     Hnsw,
+    /// Served by an HNSW graph, to whose parameters those of Vamana are translated.
+    SvsVamana,
+}
+
+/// The parameters of SVS-VAMANA that have no exact counterpart in HNSW. They are kept for FT.INFO,
+/// from which client libraries rebuild the schema. Vectors are always quantized to 8 bits.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct VamanaParams {
+    graph_max_degree: Option<usize>,
+    compression: Option<&'static str>,
+    training_threshold: Option<usize>,
+    reduce: Option<usize>,
 }
 
 /// The parameters of a VECTOR field. Each of its vectors is a *blob* of `dimensions` little-endian
@@ -45,6 +63,7 @@ pub struct VectorSpec {
     pub ef_runtime: usize,
     /// The default for VECTOR_RANGE.
     pub epsilon: f64,
+    pub vamana: VamanaParams,
 }
 
 /// A value in the reply of FT.INFO.
@@ -52,10 +71,11 @@ pub struct VectorSpec {
 pub enum InfoValue {
     Text(&'static str),
     Number(i64),
+    Fraction(f64),
 }
 
 impl VectorSpec {
-    /// Parses `FLAT|HNSW count name value ...`, where `count` is the number of words after it.
+    /// Parses `algorithm count name value ...`, where `count` is the number of words after it.
     pub fn parse(cursor: &mut Cursor<'_>) -> Result<VectorSpec, Error> {
         let algorithm = choice(&ALGORITHMS, cursor.next().unwrap_or_default())
             .map_err(|reason| bad("algorithm", reason))?;
@@ -82,6 +102,7 @@ impl VectorSpec {
             ef_construction: 200,
             ef_runtime: 10,
             epsilon: 0.01,
+            vamana: VamanaParams::default(),
         };
         let kind = name_of(&ALGORITHMS, algorithm);
         let mut missing = MANDATORY.to_vec();
@@ -93,6 +114,7 @@ impl VectorSpec {
         }
 
         match missing.first() {
+            None if algorithm == Algorithm::SvsVamana => spec.check_vamana().map(|()| spec),
             None => Ok(spec),
             Some(name) => Err(error(format!(
                 "Missing mandatory parameter: cannot create {kind} index without specifying \
@@ -109,16 +131,60 @@ impl VectorSpec {
             // Validated for compatibility, but unused.
             "INITIAL_CAP" | "BLOCK_SIZE" => _ = integer(value, 0, usize::MAX)?,
             _ if self.algorithm == Algorithm::Flat => return Err(UNKNOWN),
-            "M" => self.m = integer(value, 1, M_MAX)?,
-            "EF_CONSTRUCTION" => self.ef_construction = integer(value, 1, EF_CONSTRUCTION_MAX)?,
-            "EF_RUNTIME" => self.ef_runtime = integer(value, 1, EF_RUNTIME_MAX)?,
             "EPSILON" => match parse_f64(value).ok_or(NO_NUMBER)? {
                 epsilon @ 0.0..=f64::MAX => self.epsilon = epsilon,
                 _ => return Err(OUT_OF_BOUNDS),
             },
+            _ if self.algorithm == Algorithm::SvsVamana => self.set_vamana(name, value)?,
+            "M" => self.m = integer(value, 1, M_MAX)?,
+            "EF_CONSTRUCTION" => self.ef_construction = integer(value, 1, EF_CONSTRUCTION_MAX)?,
+            "EF_RUNTIME" => self.ef_runtime = integer(value, 1, EF_RUNTIME_MAX)?,
             _ => return Err(UNKNOWN),
         }
         Ok(())
+    }
+
+    fn set_vamana(&mut self, name: &str, value: &[u8]) -> Result<(), &'static str> {
+        match name {
+            "GRAPH_MAX_DEGREE" => {
+                // The bottom layer of an HNSW graph has 2 * M links per node.
+                let degree = integer(value, 1, 2 * M_MAX)?;
+                self.vamana.graph_max_degree = Some(degree);
+                self.m = degree.div_ceil(2);
+            }
+            "CONSTRUCTION_WINDOW_SIZE" => {
+                self.ef_construction = integer(value, 1, EF_CONSTRUCTION_MAX)?;
+            }
+            "SEARCH_WINDOW_SIZE" => self.ef_runtime = integer(value, 1, EF_RUNTIME_MAX)?,
+            "COMPRESSION" => {
+                self.vamana.compression =
+                    Some(choice(&COMPRESSIONS.map(|name| (name, name)), value)?);
+            }
+            "TRAINING_THRESHOLD" => {
+                self.vamana.training_threshold = Some(integer(value, TRAINING_MIN, TRAINING_MAX)?);
+            }
+            "REDUCE" => self.vamana.reduce = Some(integer(value, 1, DIMENSIONS_MAX)?),
+            _ => return Err(UNKNOWN),
+        }
+        Ok(())
+    }
+
+    /// Refuses the combinations of parameters that Redis does not allow either.
+    fn check_vamana(&self) -> Result<(), Error> {
+        let VamanaParams { compression, training_threshold, reduce, .. } = self.vamana;
+        let is_lean = compression.is_some_and(|name| name.starts_with("LeanVec"));
+        let reason = if !matches!(self.element, ElementType::F16 | ElementType::F32) {
+            "TYPE must be FLOAT16 or FLOAT32"
+        } else if training_threshold.is_some() && compression.is_none() {
+            "TRAINING_THRESHOLD requires COMPRESSION"
+        } else if reduce.is_some() && !is_lean {
+            "REDUCE requires a LeanVec COMPRESSION"
+        } else if reduce.is_some_and(|reduced| reduced > self.dimensions) {
+            "REDUCE must not exceed DIM"
+        } else {
+            return Ok(());
+        };
+        Err(bad("SVS-VAMANA index", reason))
     }
 
     /// The pairs that follow `type VECTOR` in FT.INFO.
@@ -133,6 +199,29 @@ impl VectorSpec {
             pairs.push(("M", InfoValue::Number(self.m as i64)));
             pairs.push(("ef_construction", InfoValue::Number(self.ef_construction as i64)));
         }
+        if self.algorithm == Algorithm::SvsVamana {
+            pairs.extend(self.vamana_info());
+        }
+        pairs
+    }
+
+    fn vamana_info(&self) -> Vec<(&'static str, InfoValue)> {
+        let number = |number: usize| InfoValue::Number(number as i64);
+        let VamanaParams { graph_max_degree, compression, training_threshold, reduce } =
+            self.vamana;
+
+        let mut pairs = vec![
+            ("graph_max_degree", number(graph_max_degree.unwrap_or(2 * self.m))),
+            ("construction_window_size", number(self.ef_construction)),
+            ("search_window_size", number(self.ef_runtime)),
+            ("epsilon", InfoValue::Fraction(self.epsilon)),
+        ];
+        if let Some(compression) = compression {
+            let threshold = training_threshold.unwrap_or(TRAINING_DEFAULT);
+            pairs.push(("compression", InfoValue::Text(compression)));
+            pairs.push(("training_threshold", number(threshold)));
+        }
+        pairs.extend(reduce.map(|reduced| ("reduce", number(reduced))));
         pairs
     }
 
@@ -143,7 +232,7 @@ impl VectorSpec {
     }
 
     pub fn has_graph(&self) -> bool {
-        self.algorithm == Algorithm::Hnsw
+        self.algorithm != Algorithm::Flat
     }
 
     pub fn blob_bytes(&self) -> usize {
