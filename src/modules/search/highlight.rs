@@ -154,14 +154,15 @@ impl Summary {
     /// Returns the byte ranges of the fragments with the most matches. If there are no matches,
     /// returns the start of the text.
     fn fragments(&self, text: &[u8], matches: &[Range<usize>]) -> Vec<Range<usize>> {
+        // In a script without spaces, each character counts as a word.
+        let mut words = text::tokens(text).map(|token| token.range.start..token.own_end);
         if matches.is_empty() {
-            let first_omitted =
-                text::words(text).nth(self.context_words.saturating_mul(self.fragments));
+            let first_omitted = words.nth(self.context_words.saturating_mul(self.fragments));
             let head = first_omitted.map_or(text, |word| text[..word.start].trim_ascii_end());
             return Vec::from_iter(Some(0..head.len()));
         }
 
-        let words = Vec::from_iter(text::words(text));
+        let words = Vec::from_iter(words);
         let words_per_side = self.context_words / 2;
         let mut fragments = Vec::new();
         // The index of the first word after the last fragment. Fragments never overlap.
@@ -171,6 +172,10 @@ impl Summary {
             if nth >= end {
                 let first = nth.saturating_sub(words_per_side).max(end);
                 end = words.len().min(nth + words_per_side + 1);
+
+                // A match may span several characters, and must not be cut.
+                let last = &matches[matches.partition_point(|m| m.start < words[end - 1].end) - 1];
+                end = end.max(words.partition_point(|word| word.start < last.end));
                 fragments.push(words[first].start..words[end - 1].end);
             }
         }
@@ -200,6 +205,10 @@ mod tests {
     use crate::schema::tests::{definition, with_cursor};
 
     fn show(options: &str, sought: &str) -> Option<String> {
+        show_in("Dogs bark, the old dog runs far.", options, sought)
+    }
+
+    fn show_in(text: &str, options: &str, sought: &str) -> Option<String> {
         let definition = definition("SCHEMA t TEXT u TEXT");
         let mut highlighter = Highlighter::default();
         with_cursor(options, |cursor| while highlighter.parse_option(cursor).unwrap() {});
@@ -207,7 +216,7 @@ mod tests {
         let query = query(&definition, sought, "").unwrap();
         let budget = &mut WorkBudget::new(0);
         let matcher = Matcher::new(query, &Postings::new(&definition), false, budget).unwrap();
-        let text = b"Dogs bark, the old dog runs far.";
+        let text = text.as_bytes();
         let shown = highlighter.apply(&matcher, &definition, 0, text, budget).unwrap();
         shown.map(|text| String::from_utf8(text).unwrap())
     }
@@ -220,5 +229,13 @@ mod tests {
         assert_eq!(best.unwrap(), "old <b>dog</b> <b>runs</b>... ");
         assert_eq!(show("SUMMARIZE LEN 1", "cat").unwrap(), "Dogs bark, the");
         assert_eq!(show("HIGHLIGHT FIELDS 1 u", "dog"), None);
+    }
+
+    #[test]
+    fn bigrams_are_marked_as_whole_words() {
+        let show = |options, sought| show_in("用“Redis”数据库作缓存。", options, sought).unwrap();
+        assert_eq!(show("HIGHLIGHT TAGS [ ]", "redis 数据库 缓"), "用“[Redis]”[数据库]作[缓]存。");
+        assert_eq!(show("HIGHLIGHT TAGS [ ] SUMMARIZE LEN 0", "数据库"), "[数据库]... ");
+        assert_eq!(show("SUMMARIZE LEN 2", "作"), "库作缓... ");
     }
 }

@@ -15,7 +15,8 @@ const WORD_UNITS: usize = 15;
 
 impl Matcher {
     /// Returns the byte ranges of the matching words in a value of a TEXT field, in ascending
-    /// order. The words of a phrase also match where they occur outside of that phrase.
+    /// order. The words of a phrase also match where they occur outside of that phrase. Bigrams that
+    /// overlap are merged into one range.
     pub fn matching_words(
         &self,
         definition: &IndexDefinition,
@@ -30,15 +31,30 @@ impl Matcher {
         }
 
         budget.try_spend(text.len() / 2)?;
-        let mut matches = Vec::new();
-        for word in text::words(text) {
-            let term = text::term_of(&text[word.clone()]);
-            if !definition.stop_words.contains(&term)
-                && query_terms.contains(&term, self.query.language, budget)
-            {
-                matches.push(word);
-            }
+        let mut matches: Vec<Range<usize>> = Vec::new();
+        let mut buffer = Vec::new();
+        for token in text::tokens(text) {
             budget.try_spend(WORD_UNITS)?;
+            let term = text::term_in(&text[token.range.clone()], &mut buffer);
+            if term.is_empty()
+                || definition.stop_words.contains(term)
+                || !query_terms.contains(term, self.query.language, budget)
+            {
+                continue;
+            }
+
+            // A search for one character matches the bigrams that start with it.
+            let mut range = token.range;
+            if token.kind == text::TokenKind::Bigram && !query_terms.terms.contains(term) {
+                let first = text::term_in(&text[range.start..token.own_end], &mut buffer);
+                if query_terms.contains(first, self.query.language, budget) {
+                    range.end = token.own_end;
+                }
+            }
+            match matches.last_mut() {
+                Some(last) if last.end > range.start => last.end = range.end,
+                _ => matches.push(range),
+            }
         }
         Ok(matches)
     }

@@ -174,12 +174,11 @@ impl Tokenizer<'_> {
             if text.is_empty() && flags.contains(FieldFlags::INDEXEMPTY) {
                 values.push(self.occurrence(b"", field));
             }
-            for word in text::words(text) {
-                let term = text::term_of(&text[word]);
-                if !self.definition.stop_words.contains(&term) {
-                    values.push(self.occurrence(&term, field));
+            text::for_each_term(text, |term| {
+                if !self.definition.stop_words.contains(term) {
+                    values.push(self.occurrence(term, field));
                 }
-            }
+            });
         }
     }
 

@@ -8,7 +8,8 @@
 //! |---|---|
 //! | `options.rs` | the command arguments that affect the query |
 //! | `scanner.rs` | tokens and parameters |
-//! | `parser.rs` | operators and words |
+//! | `parser.rs` | operators |
+//! | `words.rs` | words, phrases and patterns |
 //! | `filters.rs` | TAG, NUMERIC and GEO conditions |
 //! | `attributes.rs` | vector clauses, and everything that follows `=>` |
 //! | `pattern.rs` | wildcards and fuzzy matching |
@@ -23,6 +24,7 @@ mod pattern;
 mod scanner;
 #[cfg(test)]
 pub mod tests;
+mod words;
 
 use std::ops::Bound;
 use std::sync::Arc;

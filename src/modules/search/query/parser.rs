@@ -1,4 +1,4 @@
-//! A recursive-descent parser for the operators and words of a query.
+//! A recursive-descent parser for the operators of a query.
 //!
 //! | dialect | precedence, from highest to lowest |
 //! |---|---|
@@ -8,10 +8,11 @@
 use base::budget::Budget;
 use base::resp::Error;
 
-use super::scanner::Scanner;
-use super::{FieldFilter, FieldScope, Pattern, Proximity, Query, QueryNode, QueryOptions, Word};
+use super::scanner::{Scanner, word_length};
+use super::words::Matching;
+use super::{FieldFilter, FieldScope, Pattern, Proximity, Query, QueryNode, QueryOptions};
 use crate::schema::arguments::error;
-use crate::schema::text::{self, fold, word_length};
+use crate::schema::text::{escape, unescape};
 use crate::schema::{FieldFlags, IndexDefinition};
 
 /// The maximum nesting depth. Real queries can be deep, because the query builders of client
@@ -35,6 +36,8 @@ pub(super) struct Parser<'a> {
     default_scope: FieldScope,
     /// Set while parsing the operand of `@field:`.
     field_scope: Option<FieldScope>,
+    /// Set while parsing the operand of an odd number of `-` operators.
+    pub is_negated: bool,
     depth: usize,
     pub budget: &'a mut Budget,
 }
@@ -64,6 +67,7 @@ impl Query {
             query: Query { scorer: options.scorer(), language, ..Query::default() },
             default_scope,
             field_scope: None,
+            is_negated: false,
             depth: 0,
             budget,
         };
@@ -141,7 +145,7 @@ impl Parser<'_> {
         }
 
         let node = match self.scanner.skip_separators() {
-            [b'-', ..] => self.unary(QueryNode::Not),
+            [b'-', ..] => self.negation(),
             [b'~', ..] => self.unary(QueryNode::Optional),
             [b'(', ..] => self.group(),
             [b'@', ..] => self.field_clause(),
@@ -149,6 +153,13 @@ impl Parser<'_> {
         }?;
         self.depth -= 1;
         self.with_attributes(node)
+    }
+
+    fn negation(&mut self) -> Parsed {
+        self.is_negated = !self.is_negated;
+        let node = self.unary(QueryNode::Not);
+        self.is_negated = !self.is_negated;
+        node
     }
 
     fn unary(&mut self, operator: fn(Box<QueryNode>) -> QueryNode) -> Parsed {
@@ -241,26 +252,30 @@ impl Parser<'_> {
             return self.fuzzy();
         }
         if let Some(wildcard) = self.scanner.wildcard()? {
-            return self.pattern(Pattern::wildcard(&fold(wildcard))?);
+            return self.wildcard(wildcard);
         }
 
         let star_before = self.scanner.take_adjacent("*");
         let quoted = self.scanner.quoted();
-        let word = match quoted {
-            Some(content) => text::unescape(content),
-            None => self.scanner.word_or_param()?,
+        let text = match quoted {
+            Some(content) => content.into(),
+            None => self.scanner.text_or_param()?,
         };
         let star_after = self.scanner.take_adjacent("*");
 
-        if star_before || star_after {
-            self.pattern(Pattern::affix(star_before, &fold(&word), star_after)?)
-        } else if word.is_empty() {
-            self.check_indexes_empty(self.scope())?;
-            self.word(b"", false)
-        } else if let Some(content) = quoted {
-            self.phrase(content)
-        } else {
-            self.word_with_synonyms(&fold(&word))
+        let affix = Matching::Affix { star_before, star_after };
+        match (star_before || star_after, quoted) {
+            (true, _) if text.is_empty() => {
+                self.pattern(Pattern::affix(star_before, b"", star_after)?)
+            }
+            (true, Some(content)) => self.all_of(&escape(&unescape(content)), affix),
+            (true, None) => self.all_of(&text, affix),
+            (false, _) if text.is_empty() => {
+                self.check_indexes_empty(self.scope())?;
+                self.word(b"", false)
+            }
+            (false, Some(content)) => self.phrase(content),
+            (false, None) => self.bare_word(&text),
         }
     }
 
@@ -272,58 +287,17 @@ impl Parser<'_> {
         while distance < DISTANCE_MAX && self.scanner.take("%") {
             distance += 1;
         }
-        let word = self.scanner.word_or_param()?;
+        let text = self.scanner.text_or_param()?;
         for _ in 0..distance {
             self.scanner.expect("%")?;
         }
-        self.pattern(Pattern::fuzzy(&fold(&word), distance)?)
-    }
-
-    fn pattern(&mut self, pattern: Pattern) -> Parsed {
-        self.charge_clause()?;
-        self.query.patterns.push((pattern, self.scope().clone()));
-        Ok(Some(QueryNode::Pattern(self.query.patterns.len() - 1)))
-    }
-
-    fn phrase(&mut self, content: &[u8]) -> Parsed {
-        let mut operands = Vec::new();
-        for word in text::words(content) {
-            operands.extend(self.word(&text::term_of(&content[word]), false)?);
+        if text.is_empty() {
+            return self.pattern(Pattern::fuzzy(b"", distance)?);
         }
-        Ok(intersection(operands, Proximity { slop: Some(0), in_order: true }))
+        self.all_of(&text, Matching::Fuzzy(distance))
     }
 
-    fn word_with_synonyms(&mut self, term: &[u8]) -> Parsed {
-        if self.options.is_verbatim {
-            return self.word(term, false);
-        }
-        let mut operands = Vec::from_iter(self.word(term, true)?);
-        for synonym in self.definition.synonyms.of(term, self.budget)? {
-            operands.extend(self.word(synonym, false)?);
-        }
-        Ok(union(operands))
-    }
-
-    /// Adds one word to the query, unless it is a stop word. If `is_stemmed` is set, the word also
-    /// matches other terms with the same stem.
-    fn word(&mut self, term: &[u8], is_stemmed: bool) -> Parsed {
-        self.charge_clause()?;
-        self.budget.hold(2 * term.len())?;
-        if !self.options.keeps_stop_words && self.definition.stop_words.contains(term) {
-            return Ok(None);
-        }
-
-        let stem = if is_stemmed {
-            self.budget.spend(text::STEM_UNITS)?;
-            Some(self.query.language.stem(term).unwrap_or_else(|| term.into()))
-        } else {
-            None
-        };
-        self.query.words.push(Word { term: term.into(), stem, scope: self.scope().clone() });
-        Ok(Some(QueryNode::Word(self.query.words.len() - 1)))
-    }
-
-    fn scope(&self) -> &FieldScope {
+    pub fn scope(&self) -> &FieldScope {
         self.field_scope.as_ref().unwrap_or(&self.default_scope)
     }
 
@@ -389,10 +363,13 @@ fn is_at_term(mut ahead: Scanner<'_>) -> bool {
     }
 }
 
-fn union(mut operands: Vec<QueryNode>) -> Option<QueryNode> {
+pub(super) fn union(mut operands: Vec<QueryNode>) -> Option<QueryNode> {
     if operands.len() > 1 { Some(QueryNode::Or(operands)) } else { operands.pop() }
 }
 
-fn intersection(mut operands: Vec<QueryNode>, proximity: Proximity) -> Option<QueryNode> {
+pub(super) fn intersection(
+    mut operands: Vec<QueryNode>,
+    proximity: Proximity,
+) -> Option<QueryNode> {
     if operands.len() > 1 { Some(QueryNode::And(operands, proximity)) } else { operands.pop() }
 }

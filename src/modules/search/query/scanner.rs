@@ -3,13 +3,14 @@
 //! There is no separate tokenizing pass. The parser asks for the kind of token that it expects,
 //! because the same bytes mean different things in words, tags and numbers.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use base::resp::Error;
 
 use super::QueryOptions;
 use crate::schema::arguments::{error, shown};
-use crate::schema::text::{is_word_byte, unescape, word_length};
+use crate::schema::text::{escape, first_char, is_word_byte, unescape};
 
 /// A position in the query text. It is `Copy`, so looking ahead is done on a copy.
 #[derive(Clone, Copy)]
@@ -46,6 +47,7 @@ impl<'a> Scanner<'a> {
     pub fn skip_separators(&mut self) -> &'a [u8] {
         loop {
             match self.rest() {
+                rest if wide_space_length(rest) > 0 => self.offset += wide_space_length(rest),
                 [] | [b'=', b'>', ..] | [b'\\', _, ..] => break,
                 [b'\'', ..] if self.is_at_single_quote() => break,
                 [byte, ..] if is_word_byte(*byte) || b"\"$%()*-:;@[]{|}~".contains(byte) => break,
@@ -145,6 +147,26 @@ impl<'a> Scanner<'a> {
         if self.rest().starts_with(b"$") { Ok(self.param()?.to_vec()) } else { self.word() }
     }
 
+    /// Consumes a word to search for, and returns it with its backslashes. A hyphen within it is
+    /// not a negation. The value of a parameter is escaped, because Redis takes it as one term.
+    pub fn text_or_param(&mut self) -> Result<Cow<'a, [u8]>, Error> {
+        if self.rest().starts_with(b"$") {
+            return Ok(escape(self.param()?).into());
+        }
+
+        let mut length = word_length(self.rest());
+        if length == 0 {
+            return Err(self.syntax_error());
+        }
+        while let [b'-', after @ ..] = &self.rest()[length..] {
+            match word_length(after) {
+                0 => break,
+                more => length += 1 + more,
+            }
+        }
+        Ok(self.advance(length).into())
+    }
+
     /// Consumes a number, a name or a parameter within brackets or braces.
     pub fn argument(&mut self) -> Result<&'a [u8], Error> {
         if self.skip_blanks().starts_with(b"$") {
@@ -184,4 +206,25 @@ impl<'a> Scanner<'a> {
     pub fn error_near(&self, problem: &str, near: &[u8]) -> Error {
         error(format_args!("{problem} at offset {} near {}", self.offset, shown(near)))
     }
+}
+
+/// Returns the length of the word or name at the start of `text`, which may be 0. A backslash
+/// escapes the next byte, making it part of the word. Beyond ASCII, only whitespace ends it.
+pub fn word_length(text: &[u8]) -> usize {
+    let mut rest = text;
+    loop {
+        rest = match rest {
+            [byte, after @ ..] if is_word_byte(*byte) && wide_space_length(rest) == 0 => after,
+            [b'\\', _, after @ ..] => after,
+            _ => return text.len() - rest.len(),
+        };
+    }
+}
+
+/// Returns the length of the first character if it is whitespace beyond ASCII, and otherwise 0.
+fn wide_space_length(text: &[u8]) -> usize {
+    if text.first().is_none_or(u8::is_ascii) {
+        return 0;
+    }
+    first_char(text).filter(|character| character.is_whitespace()).map_or(0, char::len_utf8)
 }

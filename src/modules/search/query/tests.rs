@@ -51,6 +51,15 @@ fn queries_equal_their_plain_forms() {
         (1, "@c:(@n:[1 2])", "@n:[1 2]"),
         (2, "(~@t:(x | the) AND @c:{y})", "~@t:x @c:{y}"),
         (2, "john's 'x of y'", "john s \"x y\""),
+        (2, "@t:covid-19 -x-y -z", "@t:(covid 19) -(x y) (-z)"),
+        (2, "*x-y-z* x-(y)", "(*x \"y\" z*) (x) -y"),
+        (2, "“l’hôtel” — -x\u{3000}y", "(l hôtel) -x y"),
+        (2, "$w x\\-y", "x\\-y $w"),
+        (2, "数据库 数据库* *数据库 w'*数据库*'", "\"数据库\" \"数据库\" \"数据库\" \"数据库\""),
+        (2, "北京，上海", "北京 上海"),
+        (2, "什么是Redis\\?", "什么 | 么是 | redis"),
+        (2, "如何学习编程", "如何|何学|学习|习编|编程"),
+        (2, "-如何学习编程", "-\"如何学习编程\""),
         (2, "@c:{ New York | $w | z\\  }", "@c:{\"z \"|x\\-y|new\\ york}"),
         (2, "@c:{*oo*} *$b", "@c:{w'*oo*'} w'*abcd'"),
         (2, "@n:[(-$k +inf] @n!=1e3", "@n > -3 -@n:[1000]"),
@@ -95,8 +104,7 @@ fn bad_queries_are_refused() {
     }
 }
 
-const PIECES: &str =
-    "x, ,é,(,),|,-,~,*,%,\\,\",',w',@t:,@c:{,},@n:[,],1,$,$b,=>,{$slop:,[KNN 1 @v,@n<";
+const PIECES: &str = "x, ,é,猫,猫狗？,—,\u{3000},(,),|,-,~,*,%,\\,\",',w',@t:,@c:{,},@n:[,],1,$,$b,=>,{$slop:,[KNN 1 @v,@n<";
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]

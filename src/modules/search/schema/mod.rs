@@ -8,7 +8,8 @@
 //! | `parse.rs` | parsing FT.CREATE and FT.ALTER |
 //! | `arguments.rs` | argument helpers, which queries use too |
 //! | `info.rs` | the parts of FT.INFO that describe the definition |
-//! | `text.rs` | tokenization, case folding, stop words, stemming and synonyms |
+//! | `text.rs` | terms, stop words, stemming and synonyms |
+//! | `tokenizer.rs` | word boundaries, bigrams and Unicode normalization |
 
 pub mod arguments;
 mod info;
@@ -16,6 +17,7 @@ mod parse;
 #[cfg(test)]
 pub mod tests;
 pub mod text;
+mod tokenizer;
 
 use std::sync::Arc;
 

@@ -21,7 +21,7 @@ fn bad_definitions_are_refused() {
         ("SCHEMA", "missing"),
         ("PREFIX 9999999999999 a", "Bad arguments for PREFIX"),
         ("SCORE 2 SCHEMA a TEXT", "Invalid score"),
-        ("LANGUAGE chinese SCHEMA a TEXT", "not supported"),
+        ("LANGUAGE klingon SCHEMA a TEXT", "Invalid language"),
         ("SCHEMA a NUMERIC NOSTEM", "does not have a type"),
         ("SCHEMA a TEXT WEIGHT -1", "Bad arguments for WEIGHT"),
         ("SCHEMA a TEXT b AS a TAG", "Duplicate"),
@@ -54,10 +54,7 @@ fn info_has_a_shape_for_each_protocol() {
 }
 
 #[test]
-fn text_becomes_terms() {
-    let text = "Foo-bar_1,\nÄRGER a\\.B \\".as_bytes();
-    let terms = Vec::from_iter(text::words(text).map(|word| text::term_of(&text[word])));
-    assert_eq!(terms, ["foo", "bar_1", "ärger", "a.b"].map(str::as_bytes));
+fn folding_keeps_invalid_bytes() {
     assert_eq!(&text::fold(b"A\xffB")[..], b"a\xffb");
 }
 

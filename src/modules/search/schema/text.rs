@@ -1,69 +1,70 @@
-//! Turns text into terms. A term is a word that has been unescaped and converted to lower case.
-//! Documents and queries are tokenized by the same rules, and need not be valid UTF-8.
+//! Turns text into terms. A term is a token that has been unescaped and normalized (see
+//! `tokenizer.rs`). Documents and queries are tokenized by the same rules, and need not be valid
+//! UTF-8.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Range, RangeInclusive};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use base::budget::{Budget, OverBudget};
 use base::resp::Error;
 use frostem::{Algorithm, Stemmer};
 
-use super::arguments::{error, keyword};
+use super::arguments::error;
+pub use super::tokenizer::{
+    Token, TokenKind, escape, first_char, is_ideograph, is_word_byte, normalize, term_in, tokens,
+    unescape,
+};
+
+/// Increase this whenever the terms or the stems of some text may change, which includes a new
+/// version of the stemmers and a change to the list of languages.
+const TOKENIZER_REVISION: u8 = 1;
+/// Identifies the rules by which text becomes terms and stems. Postings that were saved under
+/// another version must be discarded. Besides [`TOKENIZER_REVISION`], it covers the Unicode version
+/// of each table that we use, so it changes by itself when a crate or the toolchain updates those.
+pub const TOKENIZER_VERSION: u64 = {
+    const fn packed(major: u64, minor: u64) -> u64 {
+        major * 16 + minor
+    }
+    let case = char::UNICODE_VERSION;
+    let forms = unicode_normalization::UNICODE_VERSION;
+    let categories = unicode_properties::UNICODE_VERSION;
+    let graphemes = unicode_segmentation::UNICODE_VERSION;
+
+    ((TOKENIZER_REVISION as u64) << 48)
+        | (packed(case.0 as u64, case.1 as u64) << 36)
+        | (packed(forms.0 as u64, forms.1 as u64) << 24)
+        | (packed(categories.0, categories.1) << 12)
+        | packed(graphemes.0, graphemes.1)
+};
 
 /// Only terms of these lengths are stemmed. The minimum is the default of Redis's MINSTEMLEN.
 const STEMMED_BYTES: RangeInclusive<usize> = 4..=128;
 /// The cost of [`Language::stem`] in work units.
 pub const STEM_UNITS: usize = 40;
 
-pub fn is_word_byte(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
-}
-
-/// Returns the length of the word at the start of `text`, which may be 0. A backslash escapes the
-/// next byte, making it part of the word.
-pub fn word_length(text: &[u8]) -> usize {
-    let mut rest = text;
-    loop {
-        rest = match rest {
-            [byte, after @ ..] if is_word_byte(*byte) => after,
-            [b'\\', _, after @ ..] => after,
-            _ => return text.len() - rest.len(),
-        };
-    }
-}
-
-/// Iterates over the byte ranges of the words in `text`.
-pub fn words(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
-    let mut next = 0;
-    std::iter::from_fn(move || {
-        while next < text.len() {
-            let word = next..next + word_length(&text[next..]);
-            next = word.end + 1;
-            if !word.is_empty() {
-                return Some(word);
-            }
+/// Calls `visit` with each term of a text, in order. Each term takes one position, and none is
+/// empty. Stop words are included. Allocates at most one buffer, for the terms that differ from
+/// their text.
+#[inline]
+pub fn for_each_term(text: &[u8], mut visit: impl FnMut(&[u8])) {
+    let mut buffer = Vec::new();
+    for token in tokens(text) {
+        let term = term_in(&text[token.range], &mut buffer);
+        if !term.is_empty() {
+            visit(term);
         }
-        None
-    })
-}
-
-/// Unescapes a word and converts it to lower case.
-pub fn term_of(word: &[u8]) -> Cow<'_, [u8]> {
-    if word.contains(&b'\\') { fold(&unescape(word)).into_owned().into() } else { fold(word) }
-}
-
-pub fn unescape(text: &[u8]) -> Vec<u8> {
-    let mut plain = Vec::with_capacity(text.len());
-    let mut bytes = text.iter().copied();
-    while let Some(byte) = bytes.next() {
-        plain.push(if byte == b'\\' { bytes.next().unwrap_or(byte) } else { byte });
     }
-    plain
 }
 
-/// Converts text to lower case by the Unicode rules. Invalid UTF-8 is copied unchanged.
+/// Unescapes and normalizes the text of a token.
+pub fn term_of(token: &[u8]) -> Vec<u8> {
+    term_in(token, &mut Vec::new()).to_vec()
+}
+
+/// Converts a tag or a sort key to lower case by the Unicode rules. Unlike terms, these are not
+/// normalized. Invalid UTF-8 is copied unchanged.
 pub fn fold(text: &[u8]) -> Cow<'_, [u8]> {
     if text.is_ascii() {
         let has_capitals = text.iter().any(u8::is_ascii_uppercase);
@@ -78,7 +79,16 @@ pub fn fold(text: &[u8]) -> Cow<'_, [u8]> {
     folded.into()
 }
 
-/// An index into [`Algorithm::all`]. It depends on the build, so it must never be persisted.
+/// The languages that have no stemmer of their own, each with the one that it uses instead. Chinese
+/// text often includes English words.
+const OTHER_LANGUAGES: [(&str, Option<Algorithm>); 3] = [
+    ("chinese", Some(Algorithm::English)),
+    ("malay", Some(Algorithm::Indonesian)),
+    ("tagalog", None),
+];
+
+/// An index into [`Algorithm::all`], followed by [`OTHER_LANGUAGES`]. It may only be persisted
+/// together with [`TOKENIZER_VERSION`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Language(pub(crate) u8);
 
@@ -93,7 +103,7 @@ impl Default for Language {
 
 impl Language {
     pub fn all() -> impl Iterator<Item = Language> {
-        (0..Algorithm::all().len() as u8).map(Language)
+        (0..(Algorithm::all().len() + OTHER_LANGUAGES.len()) as u8).map(Language)
     }
 
     /// Finds a language by its English name, ignoring case.
@@ -102,14 +112,19 @@ impl Language {
     }
 
     pub fn parse(name: &[u8]) -> Result<Language, Error> {
-        Language::named(name).ok_or_else(|| match &keyword(name)[..] {
-            "CHINESE" => error("The language Chinese is not supported"),
-            _ => error("Invalid language"),
-        })
+        Language::named(name).ok_or_else(|| error("Invalid language"))
     }
 
     pub fn name(self) -> &'static str {
-        Algorithm::all()[usize::from(self.0)].name()
+        self.name_and_stemmer().0
+    }
+
+    fn name_and_stemmer(self) -> (&'static str, Option<Algorithm>) {
+        let index = usize::from(self.0);
+        match Algorithm::all().get(index) {
+            Some(&algorithm) => (algorithm.name(), Some(algorithm)),
+            None => OTHER_LANGUAGES[index - Algorithm::all().len()],
+        }
     }
 
     pub fn bit(self) -> Languages {
@@ -123,7 +138,7 @@ impl Language {
         }
 
         let term = str::from_utf8(term).ok()?;
-        let stem = Stemmer::new(Algorithm::all()[usize::from(self.0)]).stem(term);
+        let stem = Stemmer::new(self.name_and_stemmer().1?).stem(term);
         if stem == term || stem.is_empty() {
             return None;
         }
@@ -141,7 +156,7 @@ pub enum StopWords {
 
 impl StopWords {
     pub fn of(words: &[&[u8]]) -> StopWords {
-        StopWords::Own(words.iter().map(|word| fold(word).into_owned()).collect())
+        StopWords::Own(words.iter().map(|word| normalize(word)).collect())
     }
 
     #[rustfmt::skip]
@@ -180,7 +195,7 @@ impl Synonyms {
         });
 
         for word in words {
-            let term: Arc<[u8]> = fold(word).into();
+            let term: Arc<[u8]> = normalize(word).into();
             if self.groups[position].1.insert(term.clone()) {
                 self.groups_by_term.entry(term).or_default().push(position);
             }

@@ -17,6 +17,7 @@ use crate::postings::TermDictionary;
 use crate::query::{Pattern, Query};
 use crate::schema::FieldType;
 use crate::schema::arguments::{count, error, shown, value};
+use crate::schema::text::{TokenKind, normalize, tokens};
 use crate::work::WorkBudget;
 
 /// The maximum DISTANCE of FT.SPELLCHECK, as in Redis.
@@ -141,16 +142,21 @@ pub fn begin_spell_check(
         let entry = CatalogName::new(setup.index.name.db, catalog::CatalogKind::Dictionary, name);
         let missing = || error(format_args!("Dict does not exist: {}", shown(name)));
         budget.add_data(setup.catalog.text(&entry).map_or(0, <[u8]>::len));
-        let terms =
-            setup.catalog.words(&entry).ok_or_else(missing)?.into_iter().map(<[u8]>::to_vec);
-        if includes { included.extend(terms) } else { skipped.extend(terms) }
+        let terms = setup.catalog.words(&entry).ok_or_else(missing)?.into_iter();
+        if includes {
+            included.extend(terms.map(<[u8]>::to_vec));
+        } else {
+            skipped.extend(terms.map(normalize));
+        }
     }
 
     // Check each distinct word that is not excluded. Its position is the prefix of its sums.
     let mut words = Vec::new();
     let definition = &setup.index.layout().definition;
     for word in Query::parse(text, &common.query, definition, &mut budget.limit)?.words {
-        if skipped.insert(word.term.clone()) {
+        // A bigram is not a word, so it cannot be misspelled.
+        let is_word = tokens(&word.term).all(|token| token.kind == TokenKind::Word);
+        if is_word && skipped.insert(word.term.clone()) {
             let pattern = Pattern::fuzzy(&word.term, distance as u8)?;
             let prefix = format!("{} ", words.len()).into();
             words.push((word.term, TermCounter { pattern, prefix, scan: TermScan::default() }));
