@@ -2,7 +2,7 @@
 //!
 //! We accept the same extensions as Redis: a name after a dot may contain `-` and other
 //! punctuation, a dot may precede a bracket, a filter may use `=~`, and a comparison may use a
-//! non-singular query.
+//! non-singular query, in which case one of its values must satisfy it.
 //!
 //! - `parse`: turns text into the types of this file, and limits the nesting of a path.
 //! - `select`: evaluates a path.
@@ -72,6 +72,9 @@ enum Relation {
 #[derive(Clone, Debug)]
 enum Operand {
     Literal(Document),
+    /// A bare query. A test holds if it does for any selected value, or for nothing if there is
+    /// none.
+    Each(Query),
     /// The single value that the query selects, or nothing if it selects none or several.
     Value(Query),
     Length(Box<Operand>),

@@ -148,7 +148,6 @@ impl<'a> Parser<'a> {
             }
         }
 
-        let is_query = self.rest.starts_with(['@', '$']);
         let left = self.operand()?;
         if self.token("=~") {
             let pattern = self.operand()?;
@@ -156,7 +155,7 @@ impl<'a> Parser<'a> {
         }
         match (OPERATORS.iter().find(|(sign, _)| self.token(sign)), left) {
             (Some((_, relations)), left) => Ok(Test::Compare(left, relations, self.operand()?)),
-            (None, Operand::Value(query)) if is_query => Ok(Test::Exists(query)),
+            (None, Operand::Each(query)) => Ok(Test::Exists(query)),
             (None, _) => Err("expected a comparison"),
         }
     }
@@ -182,7 +181,7 @@ impl<'a> Parser<'a> {
         } else if self.token("value(") {
             self.enclosed(Self::query).map(Operand::Value)
         } else if self.rest.starts_with(['@', '$']) {
-            self.query().map(Operand::Value)
+            self.query().map(Operand::Each)
         } else {
             self.literal().map(Operand::Literal)
         }

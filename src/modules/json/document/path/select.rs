@@ -56,6 +56,20 @@ impl<'a> Value<'a> {
     fn count(count: usize) -> Self {
         Value::Number(Number::Int(count as i128))
     }
+
+    fn length(self, budget: &mut Budget) -> Walked<Self> {
+        Ok(match self {
+            Value::String(text) => {
+                budget.spend(VISIT_UNITS + 2 * text.len() / BYTES_PER_UNIT)?;
+                Value::count(String::from_utf8_lossy(text).chars().count())
+            }
+            Value::Other(node) => match node.container() {
+                Some(container) => Value::count(container.len_within(budget)?),
+                None => Value::Nothing,
+            },
+            Value::Nothing | Value::Number(_) => Value::Nothing,
+        })
+    }
 }
 
 impl<'a> Walk<'a, '_> {
@@ -201,20 +215,85 @@ impl<'a> Walk<'a, '_> {
             }
             Test::Not(test) => Ok(!self.holds(test, current)?),
             Test::Exists(query) => Ok(self.query(query, current)?.0 > 0),
-            Test::Compare(left, relations, right) => {
-                let left = self.value(left, current)?;
-                let right = self.value(right, current)?;
-                Ok(relations.contains(&self.relation(left, right)?))
-            }
+            Test::Compare(left, relations, right) => self.any(left, current, &mut |walk, left| {
+                walk.any(right, current, &mut |walk, right| {
+                    Ok(relations.contains(&walk.relation(left, right)?))
+                })
+            }),
             Test::Matches(text, pattern) => {
-                matches(self.value(text, current)?, pattern, self.budget)
+                self.any(text, current, &mut |walk, text| matches(text, pattern, walk.budget))
             }
+            // The patterns are the outer loop, so that each is compiled once.
             Test::MatchesOperand(text, source, usage) => {
-                let text = self.value(text, current)?;
-                let source = self.value(source, current)?;
-                self.matches_source(text, source, *usage)
+                self.any(source, current, &mut |walk, source| {
+                    walk.any(text, current, &mut |walk, text| {
+                        walk.matches_source(text, source, *usage)
+                    })
+                })
             }
         }
+    }
+
+    /// Returns true if `test` holds for one of the values of an operand.
+    fn any<'v>(
+        &mut self,
+        operand: &'v Operand,
+        current: JsonRef<'a>,
+        test: &mut dyn FnMut(&mut Self, Value<'v>) -> Walked<bool>,
+    ) -> Walked<bool>
+    where
+        'a: 'v,
+    {
+        let query = match operand {
+            Operand::Each(query) => query,
+            Operand::Length(inner) => {
+                return self.any(inner, current, &mut |walk, value| {
+                    let length = value.length(walk.budget)?;
+                    test(walk, length)
+                });
+            }
+            Operand::Literal(literal) => {
+                let value = Value::of(literal.root(), self.budget)?;
+                return test(self, value);
+            }
+            Operand::Value(query) => {
+                let value = match self.query(query, current)? {
+                    (1, Some(node)) => Value::of(node, self.budget)?,
+                    _ => Value::Nothing,
+                };
+                return test(self, value);
+            }
+            Operand::Count(query) => {
+                let count = self.query(query, current)?.0;
+                return test(self, Value::count(count));
+            }
+        };
+
+        // Most queries select one value, which needs no allocation.
+        let mut first = None;
+        let mut others = Vec::new();
+        let start = if query.is_relative { current } else { self.root };
+        self.segments(&query.segments, start, &mut |_, node, budget| {
+            if first.is_none() {
+                first = Some(node);
+            } else {
+                budget.hold(size_of_val(&node))?;
+                others.push(node);
+            }
+            Ok(())
+        })?;
+        let Some(first) = first else { return test(self, Value::Nothing) };
+
+        let mut holds = false;
+        for &node in [first].iter().chain(&others) {
+            let value = Value::of(node, self.budget)?;
+            holds = test(self, value)?;
+            if holds {
+                break;
+            }
+        }
+        self.budget.release(size_of_val(&others[..]));
+        Ok(holds)
     }
 
     /// Matches `text` against a pattern from the document. An invalid pattern matches nothing.
@@ -251,31 +330,6 @@ impl<'a> Walk<'a, '_> {
             Ok(())
         })?;
         Ok(found)
-    }
-
-    fn value<'v>(&mut self, operand: &'v Operand, current: JsonRef<'a>) -> Walked<Value<'v>>
-    where
-        'a: 'v,
-    {
-        Ok(match operand {
-            Operand::Literal(literal) => Value::of(literal.root(), self.budget)?,
-            Operand::Value(query) => match self.query(query, current)? {
-                (1, Some(node)) => Value::of(node, self.budget)?,
-                _ => Value::Nothing,
-            },
-            Operand::Count(query) => Value::count(self.query(query, current)?.0),
-            Operand::Length(operand) => match self.value(operand, current)? {
-                Value::String(text) => {
-                    self.budget.spend(VISIT_UNITS + 2 * text.len() / BYTES_PER_UNIT)?;
-                    Value::count(String::from_utf8_lossy(text).chars().count())
-                }
-                Value::Other(node) => match node.container() {
-                    Some(container) => Value::count(container.len_within(self.budget)?),
-                    None => Value::Nothing,
-                },
-                Value::Nothing | Value::Number(_) => Value::Nothing,
-            },
-        })
     }
 
     fn relation(&mut self, left: Value<'_>, right: Value<'_>) -> Walked<Relation> {
