@@ -75,6 +75,58 @@ fn the_shapes_of_replies() {
 }
 
 #[test]
+fn text_is_found_in_any_script() {
+    let node = Node::configured(&[]);
+    dialogue(
+        &mut node.connect(),
+        &[
+            ("FT.CREATE i LANGUAGE chinese STOPWORDS 1 为什么 SCHEMA t TEXT", "OK"),
+            ("HSET a t 我们使用Redis数据库作为缓存。", "1"),
+            ("HSET b t '数据很多，据库 “covid-19” 计算机'", "1"),
+            ("HSET c t 'covid ฉันชอบกินข้าวผัด 데이터베이스는'", "1"),
+            ("FT.SEARCH i 数据库 NOCONTENT", "[1, a]"),
+            ("FT.SEARCH i '我 用 库 存 为什么' NOCONTENT", "[1, a]"),
+            ("FT.SEARCH i '\"用redis数\"' NOCONTENT", "[1, a]"),
+            ("FT.SEARCH i %数剧库作% NOCONTENT", "[1, a]"),
+            ("FT.SEARCH i $w NOCONTENT PARAMS 2 w 缓存 DIALECT 2", "[1, a]"),
+            ("FT.SEARCH i @t:(哪个数据库适合作为缓存？) NOCONTENT", "[2, a, b]"),
+            ("FT.SEARCH i covid-19 NOCONTENT", "[1, b]"),
+            ("FT.SEARCH i 'ข้าว 데이터베이스' NOCONTENT", "[1, c]"),
+            ("FT.SYNUPDATE i g 电脑 计算机", "OK"),
+            ("FT.SEARCH i 电脑 HIGHLIGHT", "<b>计算机</b>"),
+            ("FT.SPELLCHECK i '数剧 REDİZ'", "[[TERM, rediz, [[0.3333333333333333, redis]]]]"),
+        ],
+    );
+}
+
+#[test]
+fn phonetic_fields_match_words_that_sound_alike() {
+    let node = Node::configured(&[]);
+    dialogue(
+        &mut node.connect(),
+        &[
+            ("FT.CREATE i SCHEMA name TEXT PHONETIC dm:de", "(error) Matcher Format"),
+            ("FT.CREATE i SCHEMA name TEXT NOSTEM PHONETIC dm:en city TEXT", "OK"),
+            ("FT.INFO i", "WEIGHT, 1, PHONETIC, dm:en, NOSTEM"),
+            ("HSET a name John", "1"),
+            ("HSET b name Jon", "1"),
+            ("HSET c name run city John", "2"),
+            ("FT.SEARCH i jon NOCONTENT", "[2, b, a]"),
+            ("FT.SEARCH i jon LIMIT 0 0", "[2]"),
+            ("FT.SEARCH i -jon NOCONTENT", "[1, c]"),
+            ("FT.SEARCH i running NOCONTENT", "[0]"),
+            ("FT.SEARCH i jon NOCONTENT VERBATIM", "[1, b]"),
+            ("FT.SEARCH i '(jon)=>{$phonetic:false}' NOCONTENT", "[1, b]"),
+            ("FT.SEARCH i '@city:jon=>{$phonetic:true}'", "(error) field does not support"),
+            ("FT.SEARCH i jean HIGHLIGHT", "<b>John</b>"),
+            ("FT.SPELLCHECK i jon", "[]"),
+            ("DEL a b c", "3"),
+            ("FT.SEARCH i jon", "[0]"),
+        ],
+    );
+}
+
+#[test]
 fn definitions_change_and_end() {
     let (_node, mut client) = library(&[]);
     dialogue(

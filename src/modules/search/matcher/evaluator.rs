@@ -13,6 +13,7 @@ use super::Matcher;
 use super::proximity::{self, Windows};
 use crate::postings::{ForwardRecord, Postings, RecordHeader, TermId, unpack_number};
 use crate::query::{FieldFilter, Proximity, QueryNode};
+use crate::schema::Language;
 use crate::work::WorkBudget;
 
 /// An optional output parameter. If present, a matching node merges the positions of its words into
@@ -133,7 +134,8 @@ impl Evaluator<'_> {
 
             self.budget.spend(4 + 2 * forms.others.len());
             let language = if field.is_stemmed { self.header.language.bit() } else { 0 };
-            forms.search(&section, language, |term, found| {
+            // The scope of a phonetic code has only PHONETIC fields.
+            forms.search(&section, language | Language::PHONETIC.bit(), |term, found| {
                 self.budget.spend(1 + found.len() / 4);
                 let sum = if Some(term) == forms.literal { &mut literal } else { &mut other_forms };
                 *sum.get_or_insert(0.0) += found.len() as f64 * field.weight;

@@ -7,7 +7,7 @@ use base::budget::OverBudget;
 
 use super::Matcher;
 use crate::query::{Pattern, Query, QueryNode};
-use crate::schema::{FieldFlags, IndexDefinition, text};
+use crate::schema::{FieldFlags, IndexDefinition, Language, text};
 use crate::work::WorkBudget;
 
 /// The cost of collecting one clause of the query, and of looking up one word of the text.
@@ -66,6 +66,7 @@ impl Matcher {
 struct QueryTerms<'a> {
     terms: BTreeSet<&'a [u8]>,
     stems: BTreeSet<&'a [u8]>,
+    phonetic_codes: BTreeSet<&'a [u8]>,
     patterns: Vec<&'a Pattern>,
 }
 
@@ -75,8 +76,13 @@ impl<'a> QueryTerms<'a> {
         let mut visited = 1;
         match node {
             QueryNode::Word(nth) if query.words[*nth].scope.contains(field) => {
-                self.terms.insert(&query.words[*nth].term);
-                self.stems.extend(query.words[*nth].stem.as_deref());
+                let word = &query.words[*nth];
+                if word.is_phonetic() {
+                    self.phonetic_codes.insert(&word.term);
+                } else {
+                    self.terms.insert(&word.term);
+                    self.stems.extend(word.stem.as_deref());
+                }
             }
             QueryNode::Pattern(nth) if query.patterns[*nth].1.contains(field) => {
                 self.patterns.push(&query.patterns[*nth].0);
@@ -94,7 +100,7 @@ impl<'a> QueryTerms<'a> {
         visited
     }
 
-    fn contains(&self, term: &[u8], language: text::Language, budget: &mut WorkBudget) -> bool {
+    fn contains(&self, term: &[u8], language: Language, budget: &mut WorkBudget) -> bool {
         if self.terms.contains(term)
             || self.stems.contains(term)
             || self.patterns.iter().any(|pattern| pattern.matches(term, budget))
@@ -102,8 +108,11 @@ impl<'a> QueryTerms<'a> {
             return true;
         }
 
-        !self.stems.is_empty()
-            && budget.try_spend(text::STEM_UNITS).is_ok()
-            && language.stem(term).is_some_and(|stem| self.stems.contains(&stem[..]))
+        let by_language = [(language, &self.stems), (Language::PHONETIC, &self.phonetic_codes)];
+        by_language.into_iter().any(|(language, stems)| {
+            !stems.is_empty()
+                && budget.try_spend(text::STEM_UNITS).is_ok()
+                && language.stem(term).is_some_and(|stem| stems.contains(&stem[..]))
+        })
     }
 }

@@ -34,7 +34,7 @@ use scoring::Scoring;
 
 use crate::postings::{FieldSection, Postings, TermDictionary, TermId};
 use crate::query::{Query, Word};
-use crate::schema::text::Languages;
+use crate::schema::text::{Language, Languages};
 use crate::work::WorkBudget;
 use crate::{DocId, DocSet};
 
@@ -195,7 +195,7 @@ impl WordForms {
         self.others.clear();
         let Some(stem) = &word.stem else { return };
 
-        self.others.extend(terms.find(stem).map(|id| (id, Languages::MAX)));
+        self.others.extend(terms.find(stem).map(|id| (id, !Language::PHONETIC.bit())));
         self.others.extend(terms.forms(stem).map(|(id, language)| (id, language.bit())));
         self.others.retain(|&(id, _)| Some(id) != self.literal);
 

@@ -102,6 +102,7 @@ enum Values {
 pub struct TextField {
     pub weight: f64,
     pub is_stemmed: bool,
+    pub is_phonetic: bool,
 }
 
 /// Sums over all records.
@@ -323,7 +324,9 @@ impl Column {
         let is_stemmed = !field.flags.contains(FieldFlags::NOSTEM);
         let values = match field.kind {
             _ if field.flags.contains(FieldFlags::NOINDEX) => Values::Unindexed,
-            FieldType::Text { weight } => Values::Text(TextField { weight, is_stemmed }),
+            FieldType::Text { weight, phonetic } => {
+                Values::Text(TextField { weight, is_stemmed, is_phonetic: phonetic.is_some() })
+            }
             FieldType::Tag { .. } => Values::Tags(Box::default()),
             FieldType::Numeric => Values::Numbers(NumericIndex::default()),
             FieldType::Geo => Values::Geo(NumericIndex::default()),

@@ -188,6 +188,9 @@ impl Tokenizer<'_> {
         if field.is_stemmed {
             self.terms.add_stem(id, self.language);
         }
+        if field.is_phonetic {
+            self.terms.add_stem(id, Language::PHONETIC);
+        }
         self.position = self.position.saturating_add(1);
         (u64::from(id) << 32) | u64::from(self.position)
     }

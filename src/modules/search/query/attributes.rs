@@ -32,6 +32,7 @@ impl<'a> Parser<'a> {
         for attribute in attributes {
             match (&keyword(&attribute.name)[..], &mut node) {
                 ("WEIGHT", _) => weight = Some(attribute.number()?),
+                ("PHONETIC", node) => self.set_phonetic(node, attribute.boolean()?)?,
                 ("EPSILON", QueryNode::VectorRange(nth)) => {
                     self.query.ranges[*nth].epsilon = Some(attribute.number()?);
                 }
@@ -156,8 +157,6 @@ impl Attribute<'_> {
         match &keyword(&self.name)[..] {
             "SLOP" => proximity.slop = self.required(parse_i64(self.value))?.try_into().ok(),
             "INORDER" => proximity.in_order = self.boolean()?,
-            "PHONETIC" if self.boolean()? => return Err(error("PHONETIC is not supported")),
-            "PHONETIC" => {}
             _ => return Err(self.unknown()),
         }
         Ok(())

@@ -84,6 +84,10 @@ impl<'a> Writer<'a> {
     fn word(&mut self, word: &Word) {
         let scope = self.scope(&word.scope);
         let term = shown(&word.term);
+        if word.is_phonetic() {
+            self.line(&format!("{scope}{term}(phonetic)"));
+            return;
+        }
         let Some(stem) = &word.stem else {
             self.line(&format!("{scope}\"{term}\""));
             return;

@@ -34,7 +34,7 @@ pub use options::{QueryOptions, Scorer};
 pub use pattern::Pattern;
 use storage::data::geohash::Point;
 
-use crate::schema::Language;
+use crate::schema::{Language, phonetic};
 
 #[derive(Clone, Debug, Default)]
 pub struct Query {
@@ -112,6 +112,15 @@ pub struct Word {
     /// `None` if only the exact term matches, and not its other inflected forms.
     pub stem: Option<Vec<u8>>,
     pub scope: FieldScope,
+}
+
+impl Word {
+    /// Returns true if both `term` and `stem` are a phonetic code. No document has such a term, so
+    /// the word only matches its forms in [`Language::PHONETIC`]. Its scope has only PHONETIC
+    /// fields.
+    pub fn is_phonetic(&self) -> bool {
+        self.term.starts_with(phonetic::CODE_PREFIX)
+    }
 }
 
 /// The TEXT fields in which a word or a pattern is searched for.

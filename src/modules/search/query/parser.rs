@@ -34,6 +34,8 @@ pub(super) struct Parser<'a> {
     pub query: Query,
     /// The fields given by INFIELDS, or all fields.
     default_scope: FieldScope,
+    /// The positions of the PHONETIC fields.
+    pub phonetic_fields: Vec<usize>,
     /// Set while parsing the operand of `@field:`.
     field_scope: Option<FieldScope>,
     /// Set while parsing the operand of an odd number of `-` operators.
@@ -60,12 +62,15 @@ impl Query {
                 names.iter().filter_map(|name| definition.field_named(name)).collect(),
             ),
         };
+        let fields = 0..definition.fields.len();
+        let phonetic_fields = fields.filter(|&nth| definition.fields[nth].kind.is_phonetic());
         let mut parser = Parser {
             scanner: Scanner::new(text, options),
             options,
             definition,
             query: Query { scorer: options.scorer(), language, ..Query::default() },
             default_scope,
+            phonetic_fields: phonetic_fields.collect(),
             field_scope: None,
             is_negated: false,
             depth: 0,

@@ -10,7 +10,9 @@
 use base::resp::Error;
 
 use super::parser::{Parsed, Parser, intersection, union};
-use super::{Pattern, Proximity, QueryNode, Word};
+use super::{FieldScope, Pattern, Proximity, QueryNode, Word};
+use crate::schema::arguments::error;
+use crate::schema::phonetic;
 use crate::schema::text::{self, Token, TokenKind, escape, term_of, unescape};
 
 const PHRASE: Proximity = Proximity { slop: Some(0), in_order: true };
@@ -27,7 +29,7 @@ const WORD_LENGTH: usize = 6;
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Matching {
     Exact,
-    /// Words also match their synonyms and their other forms.
+    /// Words also match their synonyms, their other forms, and words that sound like them.
     Expanded,
     /// There is a `*` before the first token, or after the last one.
     Affix {
@@ -168,6 +170,9 @@ impl Parser<'_> {
         match (kind, matching) {
             (TokenKind::Word, Matching::Expanded) => {
                 let mut operands = Vec::from_iter(self.word(term, true)?);
+                if !operands.is_empty() {
+                    operands.extend(self.sound_of(term)?);
+                }
                 operands.extend(self.synonyms(term)?);
                 Ok(union(operands))
             }
@@ -189,6 +194,50 @@ impl Parser<'_> {
             nodes.extend(self.phrase(&escape(synonym))?);
         }
         Ok(nodes)
+    }
+
+    /// Builds the node for the terms that sound like `term`, if a PHONETIC field is in scope.
+    fn sound_of(&mut self, term: &[u8]) -> Parsed {
+        self.budget.spend(self.phonetic_fields.len())?;
+        let in_scope = self.phonetic_fields.iter().filter(|&&field| self.scope().contains(field));
+        let fields = Vec::from_iter(in_scope.copied());
+        if fields.is_empty() {
+            return Ok(None);
+        }
+
+        self.charge_clause()?;
+        self.charge(text::STEM_UNITS + term.len(), size_of_val(&fields[..]))?;
+        let Some(code) = phonetic::code(term) else { return Ok(None) };
+        let word = Word { term: code.clone(), stem: Some(code), scope: FieldScope::of(fields) };
+        self.query.words.push(word);
+        Ok(Some(QueryNode::Word(self.query.words.len() - 1)))
+    }
+
+    /// Applies the `$phonetic` attribute. Words match by sound wherever they can, so enabling it
+    /// only checks that they can.
+    pub(super) fn set_phonetic(&mut self, node: &mut QueryNode, is_on: bool) -> Result<(), Error> {
+        self.budget.spend(1 + self.phonetic_fields.len())?;
+        match node {
+            QueryNode::Word(nth) => {
+                let word = &self.query.words[*nth];
+                if is_on && !self.phonetic_fields.iter().any(|&field| word.scope.contains(field)) {
+                    return Err(error("field does not support phonetics"));
+                }
+                if !is_on && word.is_phonetic() {
+                    *node = QueryNode::Nothing;
+                }
+            }
+            QueryNode::And(operands, _) | QueryNode::Or(operands) => {
+                for operand in operands {
+                    self.set_phonetic(operand, is_on)?;
+                }
+            }
+            QueryNode::Not(operand)
+            | QueryNode::Optional(operand)
+            | QueryNode::Weighted(operand, _) => self.set_phonetic(operand, is_on)?,
+            _ => {}
+        }
+        Ok(())
     }
 
     pub(super) fn pattern(&mut self, pattern: Pattern) -> Parsed {

@@ -74,6 +74,7 @@ impl Field {
     fn write_info(&self, reply: &mut Reply) {
         // Every field has an identifier, an attribute name and a type.
         let pairs = 3 + match &self.kind {
+            FieldType::Text { phonetic: Some(_), .. } => 2,
             FieldType::Text { .. } | FieldType::Tag { .. } => 1,
             FieldType::Numeric | FieldType::Geo => 0,
             FieldType::Vector(spec) => spec.info().len(),
@@ -88,9 +89,12 @@ impl Field {
         write_pair(reply, "attribute", &self.name);
         write_pair(reply, "type", self.kind.keyword().as_bytes());
         match &self.kind {
-            FieldType::Text { weight } => {
+            FieldType::Text { weight, phonetic } => {
                 reply.simple("WEIGHT");
                 reply.double(*weight);
+                if let Some(matcher) = phonetic {
+                    write_pair(reply, "PHONETIC", matcher.as_bytes());
+                }
             }
             FieldType::Tag { separator } => write_pair(reply, "SEPARATOR", separator.as_slice()),
             FieldType::Numeric | FieldType::Geo => {}

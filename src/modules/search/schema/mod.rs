@@ -10,10 +10,12 @@
 //! | `info.rs` | the parts of FT.INFO that describe the definition |
 //! | `text.rs` | terms, stop words, stemming and synonyms |
 //! | `tokenizer.rs` | word boundaries, bigrams and Unicode normalization |
+//! | `phonetic.rs` | the codes of words that sound alike |
 
 pub mod arguments;
 mod info;
 mod parse;
+pub mod phonetic;
 #[cfg(test)]
 pub mod tests;
 pub mod text;
@@ -93,14 +95,24 @@ pub struct Field {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum FieldType {
-    Text { weight: f64 },
-    Tag { separator: Option<u8> },
+    /// `phonetic` is the name of the PHONETIC matcher.
+    Text {
+        weight: f64,
+        phonetic: Option<&'static str>,
+    },
+    Tag {
+        separator: Option<u8>,
+    },
     Numeric,
     Geo,
     Vector(VectorSpec),
 }
 
 impl FieldType {
+    pub fn is_phonetic(&self) -> bool {
+        matches!(self, FieldType::Text { phonetic: Some(_), .. })
+    }
+
     pub fn keyword(&self) -> &'static str {
         match self {
             FieldType::Text { .. } => "TEXT",

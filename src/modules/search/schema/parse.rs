@@ -88,7 +88,7 @@ impl Field {
             return Err(error(format_args!("Field `{}` does not have a type", shown(name))));
         };
         let kind = match &keyword(kind)[..] {
-            "TEXT" => FieldType::Text { weight: 1.0 },
+            "TEXT" => FieldType::Text { weight: 1.0, phonetic: None },
             "TAG" => FieldType::Tag { separator: (on == KeyType::Hash).then_some(b',') },
             "NUMERIC" => FieldType::Numeric,
             "GEO" => FieldType::Geo,
@@ -121,11 +121,13 @@ impl Field {
 
         match (option, &mut self.kind) {
             ("WEIGHT" | "SEPARATOR" | "PHONETIC", _) if is_name => return Ok(false),
-            ("WEIGHT", FieldType::Text { weight }) => {
+            ("WEIGHT", FieldType::Text { weight, .. }) => {
                 let number = parse_up_to(value(&mut ahead, option)?, WEIGHT_MAX);
                 *weight = number.ok_or_else(|| bad_value(option))?;
             }
-            ("PHONETIC", FieldType::Text { .. }) => return Err(error("PHONETIC is not supported")),
+            ("PHONETIC", FieldType::Text { phonetic, .. }) => {
+                *phonetic = Some(parse_phonetic_matcher(&mut ahead)?);
+            }
             ("SEPARATOR", FieldType::Tag { separator }) => match value(&mut ahead, option)? {
                 // FT.INFO shows a missing separator as an empty string, and RedisVL sends that
                 // back.
@@ -142,6 +144,18 @@ impl Field {
         *cursor = ahead;
         Ok(true)
     }
+}
+
+fn parse_phonetic_matcher(cursor: &mut Cursor<'_>) -> Result<&'static str, Error> {
+    let name = cursor.next().ok_or_else(|| error("PHONETIC requires an argument"))?;
+    let matchers = ["dm:en", "dm:fr", "dm:pt", "dm:es"];
+    matchers.into_iter().find(|matcher| matcher.as_bytes() == name).ok_or_else(|| {
+        error(
+            "Matcher Format: <2 chars algorithm>:<2 chars language>. Support algorithms: double \
+             metaphone (dm). Supported languages: English (en), French (fr), Portuguese (pt) and \
+             Spanish (es)",
+        )
+    })
 }
 
 fn allowed_flags(kind: &FieldType) -> FieldFlags {

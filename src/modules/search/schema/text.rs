@@ -12,6 +12,7 @@ use base::resp::Error;
 use frostem::{Algorithm, Stemmer};
 
 use super::arguments::error;
+use super::phonetic;
 pub use super::tokenizer::{
     Token, TokenKind, escape, first_char, is_ideograph, is_word_byte, normalize, term_in, tokens,
     unescape,
@@ -41,6 +42,9 @@ pub const TOKENIZER_VERSION: u64 = {
 
 /// Only terms of these lengths are stemmed. The minimum is the default of Redis's MINSTEMLEN.
 const STEMMED_BYTES: RangeInclusive<usize> = 4..=128;
+/// Only terms of these lengths are found by their sound. The minimum is the default of Redis's
+/// MINPHONETICTERMLEN.
+const PHONETIC_BYTES: RangeInclusive<usize> = 3..=128;
 /// The cost of [`Language::stem`] in work units.
 pub const STEM_UNITS: usize = 40;
 
@@ -102,13 +106,22 @@ impl Default for Language {
 }
 
 impl Language {
+    /// A pseudo-language in which the stem of a term is its phonetic code. The terms of PHONETIC
+    /// fields are also stemmed in this language. No document or query has it.
+    pub const PHONETIC: Language = Language(Languages::BITS as u8 - 1);
+
+    /// Iterates over all languages, including [`Self::PHONETIC`].
     pub fn all() -> impl Iterator<Item = Language> {
+        Language::natural().chain([Language::PHONETIC])
+    }
+
+    fn natural() -> impl Iterator<Item = Language> {
         (0..(Algorithm::all().len() + OTHER_LANGUAGES.len()) as u8).map(Language)
     }
 
-    /// Finds a language by its English name, ignoring case.
+    /// Finds a natural language by its English name, ignoring case.
     pub fn named(name: &[u8]) -> Option<Language> {
-        Language::all().find(|language| name.eq_ignore_ascii_case(language.name().as_bytes()))
+        Language::natural().find(|language| name.eq_ignore_ascii_case(language.name().as_bytes()))
     }
 
     pub fn parse(name: &[u8]) -> Result<Language, Error> {
@@ -123,6 +136,7 @@ impl Language {
         let index = usize::from(self.0);
         match Algorithm::all().get(index) {
             Some(&algorithm) => (algorithm.name(), Some(algorithm)),
+            None if self == Language::PHONETIC => ("phonetic", None),
             None => OTHER_LANGUAGES[index - Algorithm::all().len()],
         }
     }
@@ -133,6 +147,9 @@ impl Language {
 
     /// Returns the stem of a term, or `None` if the term cannot be stemmed or is its own stem.
     pub fn stem(self, term: &[u8]) -> Option<Vec<u8>> {
+        if self == Language::PHONETIC {
+            return if PHONETIC_BYTES.contains(&term.len()) { phonetic::code(term) } else { None };
+        }
         if !STEMMED_BYTES.contains(&term.len()) {
             return None;
         }

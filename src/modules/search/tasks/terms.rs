@@ -156,7 +156,7 @@ pub fn begin_spell_check(
     for word in Query::parse(text, &common.query, definition, &mut budget.limit)?.words {
         // A bigram is not a word, so it cannot be misspelled.
         let is_word = tokens(&word.term).all(|token| token.kind == TokenKind::Word);
-        if is_word && skipped.insert(word.term.clone()) {
+        if is_word && !word.is_phonetic() && skipped.insert(word.term.clone()) {
             let pattern = Pattern::fuzzy(&word.term, distance as u8)?;
             let prefix = format!("{} ", words.len()).into();
             words.push((word.term, TermCounter { pattern, prefix, scan: TermScan::default() }));
