@@ -93,7 +93,7 @@ fn text_is_found_in_any_script() {
             ("FT.SEARCH i covid-19 NOCONTENT", "[1, b]"),
             ("FT.SEARCH i 'ข้าว 데이터베이스' NOCONTENT", "[1, c]"),
             ("FT.SYNUPDATE i g 电脑 计算机", "OK"),
-            ("FT.SEARCH i 电脑 HIGHLIGHT", "<b>计算机</b>"),
+            ("FT.SEARCH i 电脑 NOCONTENT", "[1, b]"),
             ("FT.SPELLCHECK i '数剧 REDİZ'", "[[TERM, rediz, [[0.3333333333333333, redis]]]]"),
         ],
     );

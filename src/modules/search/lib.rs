@@ -54,6 +54,7 @@ pub mod work;
 pub use indexes::Indexes;
 use node::module::{IndexHooks, Module};
 use queries::{ParkedCommand, Queries, QueryJob};
+pub use schema::text::TOKENIZER_VERSION;
 pub use state::SearchAccess;
 
 /// The commands, directives and hooks that this module registers with a node.

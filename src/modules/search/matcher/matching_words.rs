@@ -15,8 +15,8 @@ const WORD_UNITS: usize = 15;
 
 impl Matcher {
     /// Returns the byte ranges of the matching words in a value of a TEXT field, in ascending
-    /// order. The words of a phrase also match where they occur outside of that phrase. Bigrams that
-    /// overlap are merged into one range.
+    /// order. The words of a phrase also match where they occur outside of that phrase. Bigrams
+    /// that overlap are merged into one range.
     pub fn matching_words(
         &self,
         definition: &IndexDefinition,

@@ -104,7 +104,8 @@ fn bad_queries_are_refused() {
     }
 }
 
-const PIECES: &str = "x, ,é,猫,猫狗？,—,\u{3000},(,),|,-,~,*,%,\\,\",',w',@t:,@c:{,},@n:[,],1,$,$b,=>,{$slop:,[KNN 1 @v,@n<";
+const PIECES: &str = "x, ,é,猫,猫狗？,—,\u{3000},\
+    (,),|,-,~,*,%,\\,\",',w',@t:,@c:{,},@n:[,],1,$,$b,=>,{$slop:,[KNN 1 @v,@n<";
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]

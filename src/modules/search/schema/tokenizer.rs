@@ -411,7 +411,8 @@ mod tests {
         #[test]
         fn composed_and_decomposed_text_have_the_same_terms(text in MIXED) {
             let text = text.replace('\\', "");
-            prop_assert_eq!(terms(String::from_iter(text.nfd())), terms(String::from_iter(text.nfc())));
+            let composed = terms(String::from_iter(text.nfc()));
+            prop_assert_eq!(terms(String::from_iter(text.nfd())), composed);
         }
 
         #[test]
