@@ -75,7 +75,11 @@ pub struct Budget {
     units_max: usize,
     /// The value of `spent` at which the limits are checked next. It is at most `units_max`.
     next_check: usize,
+    /// How many more units the work could have cost. See [`Budget::spend_up_to`].
+    spared: usize,
     held: usize,
+    /// The greatest value that `held` had before a release.
+    held_peak: usize,
     bytes_max: usize,
     meter: Meter,
     /// The `used_memory` at which a measured budget ends, whatever is left of it. 0 means no limit.
@@ -91,7 +95,9 @@ impl Budget {
             spent: 0,
             units_max: units,
             next_check: units.min(MEASURE_INTERVAL_UNITS),
+            spared: 0,
             held: 0,
+            held_peak: 0,
             bytes_max: bytes,
             meter: Meter::Off,
             used_memory_max: 0,
@@ -133,6 +139,20 @@ impl Budget {
         if self.spent < self.next_check { Ok(()) } else { self.check_limits(0) }
     }
 
+    /// Charges time that depends on data which the work only passes over, and which could raise the
+    /// charge to `units_max`.
+    #[inline]
+    pub fn spend_up_to(&mut self, units: usize, units_max: usize) -> Result<(), OverBudget> {
+        self.spared = self.spared.saturating_add(units_max - units);
+        self.spend(units)
+    }
+
+    /// Returns the most units and bytes that the work so far could have needed, whatever the data
+    /// that it has passed over.
+    pub fn worst_case(&self) -> (usize, usize) {
+        (self.spent.saturating_add(self.spared), self.held.max(self.held_peak))
+    }
+
     /// Charges memory that is about to be allocated, and the time to fill it.
     #[inline]
     pub fn hold(&mut self, bytes: usize) -> Result<(), OverBudget> {
@@ -147,6 +167,7 @@ impl Budget {
     /// Takes back memory that was charged by [`Budget::hold`] and has been freed.
     #[inline]
     pub fn release(&mut self, bytes: usize) {
+        self.held_peak = self.held_peak.max(self.held);
         self.held = self.held.saturating_sub(bytes);
     }
 

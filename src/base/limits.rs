@@ -53,6 +53,9 @@ pub const CLIENT_IDLE_MS: u64 = 2000;
 pub const PIPELINE_BATCH: usize = 16;
 /// Maximum number of requests of one client that run in one event-loop iteration.
 pub const REQUESTS_PER_TURN: usize = 1024;
+/// Once the requests of one client have caused this much indexing, in the units of a `Budget`, its
+/// remaining requests wait for the next iteration.
+pub const INDEXING_UNITS_PER_TURN: u64 = 200_000;
 /// Maximum bytes written to one client in one event-loop iteration (Redis:
 /// NET_MAX_WRITES_PER_EVENT).
 pub const WRITE_BYTES_PER_TURN: usize = 1024 * 1024;

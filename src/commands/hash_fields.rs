@@ -97,7 +97,7 @@ impl<'a> FieldChanges<'a> {
         for (event, fields) in events.into_iter().filter(|(_, fields)| !fields.is_empty()) {
             // All changes are counted with the first event.
             let count = std::mem::take(&mut changes) as u64;
-            keyspace.report_hash_edit(db, &key, event, fields.into_iter(), count);
+            keyspace.report_hash_edit(db, &key, event, fields.iter().copied(), count);
         }
         if emptied {
             keyspace.notify(EventClass::GENERIC, "del", db, &key);

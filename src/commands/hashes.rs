@@ -78,7 +78,7 @@ fn changed<'f>(
     ctx: &mut Context<'_>,
     event: &'static str,
     count: usize,
-    fields: impl Iterator<Item = &'f [u8]>,
+    fields: impl Iterator<Item = &'f [u8]> + Clone,
 ) {
     let key = ctx.key(1);
     let db = ctx.client.db;
@@ -231,7 +231,7 @@ pub(super) fn hdel(ctx: &mut Context<'_>) -> Result<(), Error> {
         keyspace.remove(db, &key, FreeMode::Now);
     }
     if deleted > 0 {
-        changed(ctx, "hdel", deleted, names.into_iter());
+        changed(ctx, "hdel", deleted, names.iter().copied());
     }
     if emptied {
         ctx.core.keyspace.notify(EventClass::GENERIC, "del", db, &key);

@@ -24,6 +24,7 @@ mod scripting;
 mod search;
 mod search_hybrid;
 mod search_knn;
+mod search_writes;
 mod sets;
 mod sort;
 mod stream_blocking;

@@ -6,7 +6,7 @@ use std::mem::take;
 use base::budget::Budget;
 use base::resp::{Cursor, Error};
 use node::dispatch::Context;
-use node::module::values::{changed, of_record, store, write};
+use node::module::values::{changed_at, of_record, store, write};
 use storage::keyspace::{FreeMode, Key};
 
 use super::{PathArg, check_args_max, no_key, open};
@@ -66,17 +66,46 @@ fn check(
     if growth > room_bytes { Err(Error::OutOfMemory) } else { Ok(growth) }
 }
 
-/// Validates and applies `edits`. Returns whether there were any.
-pub fn apply(
-    edits: EditBatch<'_>,
-    document: &mut Document,
+/// Applies one batch of edits to a stored document, and reports where it has changed.
+pub struct Editor {
+    /// See [`room_for`].
     room_bytes: usize,
-    budget: &mut Budget,
-) -> Result<bool, Error> {
-    let has_edits = !edits.is_empty();
-    check(&edits, document.root(), room_bytes, budget)?;
-    edits.apply(document);
-    Ok(has_edits)
+    has_indexes: bool,
+    /// Empty if the whole document counts as changed.
+    changed_paths: Vec<Vec<u8>>,
+}
+
+impl Editor {
+    pub fn new(ctx: &Context<'_>, room_bytes: usize) -> Editor {
+        let has_indexes = ctx.core.keyspace.has_indexes();
+        Editor { room_bytes, has_indexes, changed_paths: Vec::new() }
+    }
+
+    /// Validates and applies `edits`. Returns whether there were any.
+    pub fn apply(
+        &mut self,
+        edits: EditBatch<'_>,
+        document: &mut Document,
+        budget: &mut Budget,
+    ) -> Result<bool, Error> {
+        let has_edits = !edits.is_empty();
+        check(&edits, document.root(), self.room_bytes, budget)?;
+        self.apply_checked(edits, document);
+        Ok(has_edits)
+    }
+
+    fn apply_checked(&mut self, edits: EditBatch<'_>, document: &mut Document) {
+        if self.has_indexes {
+            assert!(self.changed_paths.is_empty(), "an editor applies one batch");
+            self.changed_paths = edits.changed_paths(document.root());
+        }
+        edits.apply(document);
+    }
+
+    /// Reports the change of the key, and emits the keyspace event.
+    pub fn report(self, ctx: &mut Context<'_>, key: &Key<'_>, event: &'static str) {
+        changed_at(ctx, key, event, &self.changed_paths);
+    }
 }
 
 /// JSON.SET key path value [NX | XX] [FPHA type]
@@ -84,7 +113,7 @@ pub fn set(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let budget = &mut ctx.budget();
     let path = PathArg::at(ctx, 2, budget)?.path;
-    let room_bytes = room_for(ctx, &path);
+    let mut editor = Editor::new(ctx, room_for(ctx, &path));
     let (condition, precision) = parse_options(ctx.cursor(4))?;
     let mut value = Document::parse(ctx.args.at(3))?;
     if let Some(precision) = precision {
@@ -102,7 +131,7 @@ pub fn set(ctx: &mut Context<'_>) -> Result<(), Error> {
             Some(document) => {
                 let root = open(document, budget);
                 let edits = plan_set(root, &path, value.root(), condition, budget)?;
-                apply(edits, document, room_bytes, budget)?
+                editor.apply(edits, document, budget)?
             }
             None if condition == Condition::IfPresent => false,
             None => return Err(not_at_root()),
@@ -110,7 +139,7 @@ pub fn set(ctx: &mut Context<'_>) -> Result<(), Error> {
     };
 
     if is_set {
-        changed(ctx, &key, "json.set");
+        editor.report(ctx, &key, "json.set");
         ctx.client.reply.ok();
     } else {
         ctx.client.reply.null();
@@ -235,17 +264,19 @@ pub fn mset(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
 
     for (key, ..) in &triples {
+        let mut editor = Editor::new(ctx, usize::MAX);
         match staged.remove(key.bytes()) {
             Some(Staged { document: Some(mut document), edits }) => {
                 edits.apply(&mut document);
                 store(ctx, key, Box::new(document));
             }
             Some(Staged { edits, .. }) if !edits.is_empty() => {
-                edits.apply(write(&mut ctx.core.keyspace, ctx.client.db, key)?.ok_or_else(no_key)?);
+                let document = write(&mut ctx.core.keyspace, ctx.client.db, key)?;
+                editor.apply_checked(edits, document.ok_or_else(no_key)?);
             }
             _ => continue,
         }
-        changed(ctx, key, "json.mset");
+        editor.report(ctx, key, "json.mset");
     }
     ctx.client.reply.ok();
     Ok(())
@@ -256,7 +287,7 @@ pub fn merge(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let budget = &mut ctx.budget();
     let path = PathArg::at(ctx, 2, budget)?.path;
-    let room_bytes = room_for(ctx, &path);
+    let mut editor = Editor::new(ctx, room_for(ctx, &path));
     let value = Document::parse(ctx.args.at(3))?;
 
     match write::<Document>(&mut ctx.core.keyspace, ctx.client.db, &key)? {
@@ -267,18 +298,18 @@ pub fn merge(ctx: &mut Context<'_>) -> Result<(), Error> {
             if matches.is_empty() {
                 let edits =
                     plan_set(document.root(), &path, value.root(), Condition::Always, budget)?;
-                if !apply(edits, document, room_bytes, budget)? {
+                if !editor.apply(edits, document, budget)? {
                     ctx.client.reply.null();
                     return Ok(());
                 }
             } else {
                 let patch = MergePatch::new(value.root());
-                apply(patch.edits(matches, budget)?, document, room_bytes, budget)?;
+                editor.apply(patch.edits(matches, budget)?, document, budget)?;
             }
         }
     }
 
-    changed(ctx, &key, "json.merge");
+    editor.report(ctx, &key, "json.merge");
     ctx.client.reply.ok();
     Ok(())
 }
@@ -290,6 +321,7 @@ pub fn del(ctx: &mut Context<'_>) -> Result<(), Error> {
     let budget = &mut ctx.budget();
     let path = PathArg::at(ctx, 2, budget)?.path;
     let db = ctx.client.db;
+    let mut editor = Editor::new(ctx, usize::MAX);
 
     let count = if path.is_root() {
         let free = FreeMode::lazily_if(ctx.core.config.lazyfree_lazy_user_del);
@@ -297,14 +329,14 @@ pub fn del(ctx: &mut Context<'_>) -> Result<(), Error> {
     } else {
         match write(&mut ctx.core.keyspace, db, &key)? {
             Some(document) => {
-                change_outermost(document, &path, budget, |_| Some(Change::Remove(1)))?
+                change_outermost(&mut editor, document, &path, budget, |_| Some(Change::Remove(1)))?
             }
             None => 0,
         }
     };
 
     if count > 0 {
-        changed(ctx, &key, "json.del");
+        editor.report(ctx, &key, "json.del");
     }
     ctx.client.reply.int(count);
     Ok(())
@@ -316,9 +348,10 @@ pub fn clear(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let budget = &mut ctx.budget();
     let path = PathArg::at(ctx, 2, budget)?.path;
+    let mut editor = Editor::new(ctx, usize::MAX);
 
     let document = write(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(no_key)?;
-    let count = change_outermost(document, &path, budget, |node| match node.view() {
+    let count = change_outermost(&mut editor, document, &path, budget, |node| match node.view() {
         JsonView::Array(array) if !array.is_empty() => Some(Change::Replace(JsonRef::EMPTY_ARRAY)),
         JsonView::Object(object) if !object.is_empty() => {
             Some(Change::Replace(JsonRef::EMPTY_OBJECT))
@@ -330,7 +363,7 @@ pub fn clear(ctx: &mut Context<'_>) -> Result<(), Error> {
     })?;
 
     if count > 0 {
-        changed(ctx, &key, "json.clear");
+        editor.report(ctx, &key, "json.clear");
     }
     ctx.client.reply.int(count);
     Ok(())
@@ -338,6 +371,7 @@ pub fn clear(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// Changes the matches that are not inside another match. Returns the number of changes.
 fn change_outermost(
+    editor: &mut Editor,
     document: &mut Document,
     path: &JsonPath,
     budget: &mut Budget,
@@ -356,5 +390,5 @@ fn change_outermost(
             count += 1;
         }
     }
-    apply(edits, document, usize::MAX, budget).map(|_| count)
+    editor.apply(edits, document, budget).map(|_| count)
 }

@@ -7,9 +7,9 @@ use base::budget::Budget;
 use base::resp::cursor::parse_i64;
 use base::resp::{Error, Protocol, Reply};
 use node::dispatch::Context;
-use node::module::values::{changed, write};
+use node::module::values::write;
 
-use super::set::{apply, room_for};
+use super::set::{Editor, room_for};
 use super::{PathArg, check_args_max, from_start, no_key, open, reply_number, wrong_type};
 use crate::document::{
     Change, Document, EditBatch, JsonPrinter, JsonRef, JsonView, Location, Number,
@@ -55,7 +55,7 @@ fn edit(
     plan: Plan<'_, '_>,
 ) -> Result<Vec<Outcome>, Error> {
     let key = ctx.key(1);
-    let room_bytes = room_for(ctx, &target.path);
+    let mut editor = Editor::new(ctx, room_for(ctx, &target.path));
     let mut edits = EditBatch::default();
     let document: &mut Document =
         write(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(no_key)?;
@@ -64,8 +64,8 @@ fn edit(
         .map(|(location, node)| plan(&mut edits, location, node, budget))
         .collect::<Result<_, _>>()?;
 
-    if apply(edits, document, room_bytes, budget)? {
-        changed(ctx, &key, ctx.command.full_name);
+    if editor.apply(edits, document, budget)? {
+        editor.report(ctx, &key, ctx.command.full_name);
     }
     Ok(outcomes)
 }

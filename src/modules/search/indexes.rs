@@ -15,10 +15,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use arrayvec::ArrayVec;
 use base::budget::ALLOWANCE_PER_DATA_BYTE;
 use base::resp::Error;
 use storage::keyspace::Keyspace;
-use storage::keyspace::journal::{KeyChange, KeyChanges};
+use storage::keyspace::journal::{ChangedPart, KeyChange, KeyChanges};
 
 use super::catalog::{Catalog, CatalogKind, CatalogName};
 use super::index::{Index, IndexLayout, IndexSerial};
@@ -31,7 +32,9 @@ const BUILDER_POLL_INTERVAL: Duration = Duration::from_millis(3);
 const BUCKET_UNITS: usize = 100;
 /// The indexing that one command, or one bucket of a backfill, does before it defers its other
 /// keys.
-const IMMEDIATE_UNITS: usize = 1_000_000;
+const IMMEDIATE_UNITS: usize = 300_000;
+/// A key with more consecutive journal entries than this is read as a whole.
+const PARTS_MAX: usize = 4;
 
 /// Large objects that are waiting to be freed on a background thread.
 pub type Garbage = Vec<Box<dyn Send>>;
@@ -224,41 +227,68 @@ impl Indexes {
 
 /// Applying key changes.
 impl Indexes {
-    /// Applies a batch of journal entries to the affected indexes. Without `builds_indexes`, they
-    /// stay empty, and wait for a backfill that never runs.
-    pub fn follow(&mut self, changes: &KeyChanges, keyspace: &Keyspace, builds_indexes: bool) {
+    /// Applies a batch of journal entries to the affected indexes, and returns the cost. Without
+    /// `builds_indexes`, they stay empty, and wait for a backfill that never runs.
+    pub fn follow(
+        &mut self,
+        changes: &KeyChanges,
+        keyspace: &Keyspace,
+        builds_indexes: bool,
+    ) -> usize {
         if self.catalog.is_empty() {
-            return;
+            return 0;
         }
         #[cfg(debug_assertions)]
         let _any_key = storage::keyspace::audit::AuditScope::unlimited();
 
         let budget = &mut WorkBudget::new(IMMEDIATE_UNITS);
-        let mut last_key = None;
-        for (change, key) in changes.iter() {
+        let mut entries = changes.unindexed().peekable();
+        while let Some((change, key, part)) = entries.next() {
             match change {
                 KeyChange::Key { .. } if !builds_indexes => {}
-                // A key is indexed from its current value, so consecutive changes need only one
-                // read.
-                KeyChange::Key { db, .. } if last_key.replace((db, key)) == Some((db, key)) => {}
-                KeyChange::Key { db, .. } => self.follow_key(db, key, keyspace, budget),
+                KeyChange::Key { db, .. } => {
+                    // A key is indexed from its current value, so consecutive changes need only one
+                    // read.
+                    let mut parts = ArrayVec::<_, PARTS_MAX>::new();
+                    parts.push(part);
+                    while let Some((.., part)) = entries.next_if(|&(next, next_key, _)| {
+                        matches!(next, KeyChange::Key { db: next_db, .. } if next_db == db)
+                            && next_key == key
+                    }) {
+                        if parts.try_push(part).is_err() {
+                            parts[0] = ChangedPart::Whole;
+                        }
+                    }
+                    self.follow_key(db, key, &parts, keyspace, budget);
+                }
                 KeyChange::Cleared { db } => self.rebuild(db),
                 KeyChange::Swapped(first, second) => self.swap(first, second),
                 KeyChange::Hidden => self.begin_on_all(Index::begin_sweep),
             }
         }
+        budget.limit.spent()
     }
 
-    fn follow_key(&mut self, db: usize, key: &[u8], keyspace: &Keyspace, budget: &mut WorkBudget) {
+    fn follow_key(
+        &mut self,
+        db: usize,
+        key: &[u8],
+        parts: &[ChangedPart<'_>],
+        keyspace: &Keyspace,
+        budget: &mut WorkBudget,
+    ) {
         for serial in self.by_prefix.of_key(db, key) {
             let index = self.all.get_mut(&serial).expect("a listed index exists");
+            if index.follow_unindexed_change(key, parts, keyspace, budget) {
+                continue;
+            }
             if budget.is_spent() {
                 index.defer(key);
                 self.incomplete.insert(serial);
                 continue;
             }
 
-            index.follow_key(key, keyspace, budget);
+            index.follow_change(key, keyspace, budget);
             if index.vectors.backlog() > 0 {
                 self.with_vector_backlog.insert(serial);
                 self.is_behind |= index.vectors.is_behind();
@@ -379,8 +409,7 @@ impl Indexes {
             self.backfill_bucket(self.all[&serial].name.db, keyspace, budget);
         }
 
-        let index = self.edit(serial);
-        let is_complete = index.read_deferred(keyspace, budget) && index.sweep(keyspace, budget);
+        let is_complete = self.edit(serial).catch_up(keyspace, budget);
         if is_complete {
             self.incomplete.remove(&serial);
         }

@@ -24,7 +24,7 @@
 //! | `tasks/`, `queries.rs` | resumable query commands, and their state while they are paused |
 //! | `saving.rs` | definitions and HNSW graphs in RDB files |
 //! | `state.rs`, `shared_items.rs`, `metrics.rs` | the interface to the node and the cluster |
-//! | `commands/`, `scheduling.rs` | the command handlers, and time slicing |
+//! | `commands/`, `scheduling.rs`, `pacing.rs` | the command handlers, and time slicing |
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
 
@@ -38,6 +38,7 @@ pub mod index;
 mod indexes;
 mod matcher;
 mod metrics;
+mod pacing;
 mod postings;
 mod queries;
 mod query;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::index::{Index, IndexSerial};
 use super::indexes::Garbage;
+use super::pacing::Pacing;
 use super::tasks::QueryTask;
 use super::work::WorkBudget;
 use super::{DocSet, Indexes};
@@ -25,6 +26,8 @@ pub struct QueryJob {
     /// The [`Index::epoch`] when the task started; the task must restart if that changes. `None` if
     /// the task only merges the results of shards, and so does not depend on the local index.
     pub epoch: Option<u64>,
+    /// Whether the task must restart once the fields that FT.ALTER has added are backfilled.
+    pub awaits_new_fields: bool,
     /// The documents that have changed since the last step of the task.
     pub changed: DocSet,
     /// When the current command started, on the monotonic clock.
@@ -83,6 +86,7 @@ pub struct Queries {
     job_bytes: usize,
     /// The time spent on queries in the current phase of the event-loop iteration.
     pub spent_us: u64,
+    pub pacing: Pacing,
     pub garbage: Garbage,
 }
 

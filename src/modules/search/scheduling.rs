@@ -9,7 +9,8 @@
 //!
 //! A time slice consists of *steps*, each of which is bounded by a [`WorkBudget`]. A *turn* is one
 //! event-loop iteration. Backfills (indexing existing keys) and sweeps (finding the documents in
-//! slots that are hidden from clients) get their own slices in [`poll`].
+//! slots that are hidden from clients) get their own slices in [`poll`]. Between their slices,
+//! queries may have to rest for the sake of other clients (`pacing.rs`).
 
 use std::time::Duration;
 
@@ -98,18 +99,16 @@ pub fn poll(core: &mut Core, table: &'static Table) -> bool {
 
     core.update_indexes(None);
 
-    // Resume the paused queries in round-robin order, each at most once.
-    let slice = TimeSlice::begin(turn_us(core));
-    for _ in 0..core.search().queries.waiting() {
-        let Some(id) = core.search_mut().queries.next_client() else { break };
-        core.search_mut().queries.spent_us = 0;
-        core.laps.pause();
-        blocked::wake(core, table, ClientId(id));
-        if slice.is_over() {
-            break;
-        }
+    let commands = core.stats.commands_processed;
+    let queries = &mut core.search_mut().queries;
+    queries.pacing.end_requests(commands, queries.waiting(), clock::monotonic_us);
+    if !queries.pacing.is_resting() {
+        resume_queries(core, table);
     }
-    core.search_mut().queries.spent_us = 0;
+    let commands = core.stats.commands_processed;
+    let queries = &mut core.search_mut().queries;
+    queries.pacing.end_turn(commands, clock::monotonic_us);
+    queries.spent_us = 0;
 
     // Continue backfills and sweeps.
     if core.search().indexes.is_incomplete() && may_backfill(core) {
@@ -132,6 +131,20 @@ pub fn poll(core: &mut Core, table: &'static Table) -> bool {
     indexes.poll_builder()
 }
 
+/// Resumes the paused queries in round-robin order, each at most once.
+fn resume_queries(core: &mut Core, table: &'static Table) {
+    let slice = TimeSlice::begin(turn_us(core));
+    for _ in 0..core.search().queries.waiting() {
+        let Some(id) = core.search_mut().queries.next_client() else { break };
+        core.search_mut().queries.spent_us = 0;
+        core.laps.pause();
+        blocked::wake(core, table, ClientId(id));
+        if slice.is_over() {
+            break;
+        }
+    }
+}
+
 fn may_backfill(core: &Core) -> bool {
     core.config.build_indexes && !core.is_loading() && !is_memory_exhausted(core)
 }
@@ -139,8 +152,10 @@ fn may_backfill(core: &Core) -> bool {
 /// Returns how long the event loop may sleep before [`poll`] must run again.
 pub fn sleep_limit(core: &Core) -> Duration {
     let SearchState { indexes, queries } = core.search();
-    if queries.has_work() || (indexes.is_incomplete() && may_backfill(core)) {
+    if indexes.is_incomplete() && may_backfill(core) {
         Duration::ZERO
+    } else if queries.has_work() {
+        queries.pacing.rest_left(clock::monotonic_us)
     } else {
         indexes.builder_poll_interval()
     }
@@ -167,15 +182,21 @@ pub fn in_slice<T>(
     ctx: &mut Context<'_>,
     step: &mut dyn FnMut(&mut Context<'_>, &mut WorkBudget) -> Option<T>,
 ) -> Option<T> {
+    ctx.core.search_mut().queries.pacing.count_query();
     if ctx.may_block() && ctx.core.search().queries.spent_us >= turn_us(ctx.core) {
         return None;
     }
 
-    let slice = TimeSlice::begin(slice_us(ctx.core));
+    // During a rest, a new query still gets one step, which is enough for most of them.
+    let is_resting = ctx.core.search().queries.pacing.is_resting();
+    let slice = TimeSlice::begin(if is_resting { 0 } else { slice_us(ctx.core) });
     loop {
         let result = step(ctx, &mut step_budget(ctx.core));
         if result.is_some() || (ctx.may_block() && slice.is_over()) {
-            ctx.core.search_mut().queries.spent_us += slice.elapsed_us();
+            let elapsed_us = slice.elapsed_us();
+            let queries = &mut ctx.core.search_mut().queries;
+            queries.spent_us += elapsed_us;
+            queries.pacing.charge(elapsed_us);
             return result;
         }
     }
@@ -208,6 +229,22 @@ pub fn catch_up(
     Ok(indexes.complete(serial, keyspace, budget) && indexes.edit(serial).expire(keyspace, budget))
 }
 
+/// Like [`catch_up`], but does not wait for new fields that the job does not use.
+fn catch_up_for(
+    ctx: &mut Context<'_>,
+    job: &QueryJob,
+    budget: &mut WorkBudget,
+) -> Result<bool, Error> {
+    let SearchState { indexes, .. } = ctx.core.indexes.get_mut();
+    let index = indexes.edit(job.serial);
+    if job.awaits_new_fields || !index.is_extending() {
+        return catch_up(ctx, job.serial, budget);
+    }
+
+    let keyspace = &mut ctx.core.keyspace;
+    Ok(index.catch_up(keyspace, budget) && index.expire(keyspace, budget))
+}
+
 /// Runs a job for one time slice. Fails if the task fails or exceeds its time or memory limit.
 pub fn advance(ctx: &mut Context<'_>, job: &mut QueryJob) -> Result<SliceOutcome, Error> {
     let mut run_step = |ctx: &mut Context<'_>, budget: &mut WorkBudget| match step(ctx, job, budget)
@@ -225,7 +262,7 @@ fn step(
     budget: &mut WorkBudget,
 ) -> Result<SliceOutcome, Error> {
     // A coordinator only merges the results of shards, so it does not wait for its local index.
-    let is_ready = if job.epoch.is_some() { catch_up(ctx, job.serial, budget) } else { Ok(true) };
+    let is_ready = if job.epoch.is_some() { catch_up_for(ctx, job, budget) } else { Ok(true) };
 
     if !ctx.may_block() {
         // Other clients wait for this work too.
@@ -241,7 +278,7 @@ fn step(
     if must_be_ready && !is_ready? {
         return Ok(SliceOutcome::Paused);
     }
-    if !job.is_valid_for(index) {
+    if job.awaits_new_fields || !job.is_valid_for(index) {
         return Ok(SliceOutcome::Outdated);
     }
 

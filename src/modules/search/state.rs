@@ -36,8 +36,8 @@ impl SearchAccess for Core {
 }
 
 impl DerivedIndex for SearchState {
-    fn follow(&mut self, changes: &KeyChanges, keyspace: &Keyspace, builds_indexes: bool) {
-        self.indexes.follow(changes, keyspace, builds_indexes);
+    fn follow(&mut self, changes: &KeyChanges, keyspace: &Keyspace, builds_indexes: bool) -> usize {
+        self.indexes.follow(changes, keyspace, builds_indexes)
     }
 
     fn restart_backfill(&mut self) {

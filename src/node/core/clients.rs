@@ -183,9 +183,9 @@ impl Core {
 
     #[cold]
     fn announce_changes_now(&mut self, running: Option<&mut Client>) {
+        self.indexes.follow(&mut self.keyspace, &self.config);
         let changes = self.keyspace.take_changes();
         let mut events = self.keyspace.take_events();
-        self.indexes.follow(&changes, &self.keyspace, self.config.build_indexes);
 
         let is_primary = !self.is_replica();
         if is_primary {

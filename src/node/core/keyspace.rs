@@ -77,7 +77,9 @@ impl Core {
         if self.expires_actively() {
             let effort = ExpireEffort::new(self.config.active_expire_effort as u8);
             self.run_own_unit("expire-cycle", None, |core| {
-                core.keyspace.expire_cycle(effort, core.hz(), clock::monotonic_us)
+                let hz = core.hz();
+                let index = &mut core.indexes.follower(&core.config);
+                core.keyspace.expire_cycle(effort, hz, clock::monotonic_us, index)
             });
         }
     }
@@ -112,7 +114,8 @@ impl Core {
         let effort = ExpireEffort::new(self.config.active_expire_effort as u8);
         if self.keyspace.is_expiry_behind(effort) && self.expires_actively() {
             self.run_own_unit("expire-cycle", None, |core| {
-                core.keyspace.expire_between_turns(effort, clock::monotonic_us)
+                let index = &mut core.indexes.follower(&core.config);
+                core.keyspace.expire_between_turns(effort, clock::monotonic_us, index)
             });
         }
         if self.keyspace.has_local_keys() {
@@ -126,7 +129,8 @@ impl Core {
         let written = self.keyspace.schedule_local_keys();
         if self.expires_actively() && !self.snapshots.is_loading_any() {
             self.run_own_unit("expire-cycle", None, |core| {
-                core.keyspace.expire_local_keys(written, clock::monotonic_us)
+                let index = &mut core.indexes.follower(&core.config);
+                core.keyspace.expire_local_keys(written, clock::monotonic_us, index)
             });
         }
     }

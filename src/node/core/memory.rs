@@ -56,7 +56,8 @@ impl Core {
         let uncounted = self.uncounted_bytes();
         let evicted_before = self.keyspace.stats().evicted_keys;
         let outcome = self.run_own_unit("eviction-cycle", running, |core| {
-            core.memory.evict_keys(&core.config, &mut core.keyspace, uncounted)
+            let index = &mut core.indexes.follower(&core.config);
+            core.memory.evict_keys(&core.config, &mut core.keyspace, uncounted, index)
         });
         if self.keyspace.stats().evicted_keys != evicted_before {
             self.replication.note_own_change();

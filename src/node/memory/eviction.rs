@@ -12,6 +12,7 @@ use base::alloc;
 use base::io::clock;
 use storage::keyspace::Keyspace;
 use storage::keyspace::eviction::{EvictionConfig, EvictionOutcome};
+use storage::keyspace::journal::IndexBatch;
 use storage::keyspace::policy::{EvictionOrder, EvictionPolicies, EvictionPolicy, EvictionScope};
 
 use super::{Memory, MemoryPressure};
@@ -48,6 +49,7 @@ impl Memory {
         config: &Config,
         keyspace: &mut Keyspace,
         uncounted_bytes: usize,
+        index: IndexBatch<'_>,
     ) -> EvictionOutcome {
         let settings = EvictionConfig {
             maxmemory: self.limits.evict_bytes,
@@ -59,7 +61,11 @@ impl Memory {
         };
 
         let used = counted_bytes(keyspace, uncounted_bytes);
-        let outcome = keyspace.eviction().run(&settings, used, clock::monotonic_us);
+        let mut outcome = keyspace.eviction().run(&settings, used, clock::monotonic_us);
+        if outcome == EvictionOutcome::StillRunning && keyspace.has_indexes() {
+            outcome = evict_indexed_keys(&settings, keyspace, uncounted_bytes, index);
+        }
+
         self.is_evicting = outcome == EvictionOutcome::StillRunning;
         if self.limits.pressure == MemoryPressure::Full { EvictionOutcome::Failed } else { outcome }
     }
@@ -130,6 +136,31 @@ impl Memory {
     ) -> usize {
         let backlog: usize = clients.in_order(running).map(size).sum();
         backlog.saturating_sub((self.limits.maxmemory_bytes / BACKLOG_DIVISOR) as usize)
+    }
+}
+
+/// Continues an eviction batch by batch, and updates the indexes in between.
+#[cold]
+fn evict_indexed_keys(
+    settings: &EvictionConfig,
+    keyspace: &mut Keyspace,
+    uncounted_bytes: usize,
+    index: IndexBatch<'_>,
+) -> EvictionOutcome {
+    let slice = settings.time_slice(clock::monotonic_us);
+    loop {
+        index(keyspace);
+        if slice.is_over() {
+            return EvictionOutcome::StillRunning;
+        }
+
+        let evicted_before = keyspace.stats().evicted_keys;
+        let used = counted_bytes(keyspace, uncounted_bytes);
+        let outcome = keyspace.eviction().run(settings, used, clock::monotonic_us);
+        let has_evicted = keyspace.stats().evicted_keys != evicted_before;
+        if outcome != EvictionOutcome::StillRunning || !has_evicted {
+            return outcome;
+        }
     }
 }
 

@@ -200,9 +200,15 @@ mod tests {
         let mut pages = AllocatorStats { active: 95 << 30, ..AllocatorStats::default() };
         let budget = MemoryBudget { limit_bytes: 100 << 30, ..MemoryBudget::default() };
         memory.on_sample(&config, &pages, Some(budget));
-        assert_eq!(memory.evict_keys(&config, &mut keyspace, 0), EvictionOutcome::Failed);
+        assert_eq!(
+            memory.evict_keys(&config, &mut keyspace, 0, &mut |_| {}),
+            EvictionOutcome::Failed
+        );
         assert_eq!(memory.defrag().percent() > 0, alloc::FINDS_SPARSE_SLABS);
         memory.refresh(&config, &mut pages);
-        assert_eq!(memory.evict_keys(&config, &mut keyspace, 0), EvictionOutcome::Enough);
+        assert_eq!(
+            memory.evict_keys(&config, &mut keyspace, 0, &mut |_| {}),
+            EvictionOutcome::Enough
+        );
     }
 }

@@ -18,6 +18,7 @@ use storage::keyspace::journal::KeyChanges;
 use storage::rdb::writer::FileExtras;
 
 use crate::clients::{Client, ClientId};
+use crate::config::Config;
 use crate::core::Core;
 use crate::dispatch::execute::Request;
 use crate::dispatch::{Context, Table, sharing};
@@ -27,12 +28,13 @@ use crate::observe::prometheus::MetricsText;
 pub trait DerivedIndex: Any + Send {
     // ---- following the keys
 
-    /// Applies the changes of a command. It runs before the next command, so that a query sees
-    /// every acknowledged write. The node may skip this call while no index is defined.
+    /// Applies [`KeyChanges::unindexed`], and returns the cost in the units of a `Budget`. It runs
+    /// before the next command, so that a query sees every acknowledged write. The node may skip
+    /// this call while no index is defined.
     ///
     /// Without `builds_indexes` (the directive `build-indexes`), it must not read any key, and only
     /// keeps the definitions in step with their databases.
-    fn follow(&mut self, changes: &KeyChanges, keyspace: &Keyspace, builds_indexes: bool);
+    fn follow(&mut self, changes: &KeyChanges, keyspace: &Keyspace, builds_indexes: bool) -> usize;
 
     /// Starts a new backfill, because keys are about to arrive that the journal does not list.
     fn restart_backfill(&mut self);
@@ -152,12 +154,14 @@ pub struct DerivedIndexes {
     all: Vec<(&'static IndexHooks, Box<dyn DerivedIndex>)>,
     /// Whether any index is behind. It is cached because the gates ask before every command.
     is_behind: bool,
+    /// See [`DerivedIndexes::spent_units`].
+    spent_units: u64,
 }
 
 impl Default for DerivedIndexes {
     fn default() -> Self {
         let all = index_hooks().map(|hooks| (hooks, (hooks.create)())).collect();
-        DerivedIndexes { all, is_behind: false }
+        DerivedIndexes { all, is_behind: false, spent_units: 0 }
     }
 }
 
@@ -201,16 +205,27 @@ impl DerivedIndexes {
         self.is_behind = is_behind;
     }
 
-    pub(crate) fn follow(
-        &mut self,
-        changes: &KeyChanges,
-        keyspace: &Keyspace,
-        builds_indexes: bool,
-    ) {
-        for index in self.iter_mut() {
-            index.follow(changes, keyspace, builds_indexes);
-        }
-        self.update_is_behind();
+    /// Returns the total cost of following the journal so far, in the units of a `Budget`. The
+    /// event loop charges its growth to the client that it is serving.
+    #[inline]
+    pub fn spent_units(&self) -> u64 {
+        self.spent_units
+    }
+
+    /// Applies the entries of the journal that the indexes have not read yet.
+    pub(crate) fn follow(&mut self, keyspace: &mut Keyspace, config: &Config) {
+        keyspace.index_changes(|changes, keyspace| {
+            for (_, index) in &mut self.all {
+                self.spent_units += index.follow(changes, keyspace, config.build_indexes) as u64;
+            }
+            self.update_is_behind();
+        });
+    }
+
+    /// Returns a function that runs [`DerivedIndexes::follow`].
+    #[inline]
+    pub(crate) fn follower(&mut self, config: &Config) -> impl FnMut(&mut Keyspace) {
+        |keyspace| self.follow(keyspace, config)
     }
 
     pub(crate) fn exchange(&mut self, others: &mut DerivedIndexes) {

@@ -47,3 +47,9 @@ pub fn store(ctx: &mut Context<'_>, key: &Key<'_>, value: Box<dyn Extension>) {
 pub fn changed(ctx: &mut Context<'_>, key: &Key<'_>, event: &'static str) {
     ctx.core.keyspace.report_edit(ctx.client.db, key, Some((EventClass::MODULE, event)), 1);
 }
+
+/// Works like [`changed`] if nothing but `paths` has changed, in the notation of the module. No
+/// paths stand for the whole value.
+pub fn changed_at(ctx: &mut Context<'_>, key: &Key<'_>, event: &'static str, paths: &[Vec<u8>]) {
+    ctx.core.keyspace.report_path_edit(ctx.client.db, key, (EventClass::MODULE, event), paths);
+}

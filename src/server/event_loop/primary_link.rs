@@ -8,7 +8,9 @@
 use arrayvec::ArrayVec;
 use base::io::clock;
 use base::io::net::ReadOutcome;
-use base::limits::{PIPELINE_BATCH, READ_BYTES_PER_TURN, REQUESTS_PER_TURN};
+use base::limits::{
+    INDEXING_UNITS_PER_TURN, PIPELINE_BATCH, READ_BYTES_PER_TURN, REQUESTS_PER_TURN,
+};
 use base::numbers::parse_i64;
 use base::resp::Args;
 use base::resp::request::RequestBatch;
@@ -170,6 +172,7 @@ impl EventLoop {
         let mut rest = &input[..];
         let mut count = 0;
         let mut wants_ack = false;
+        let indexing_max = core.indexes.spent_units() + INDEXING_UNITS_PER_TURN;
         let stop = loop {
             if let Err(stop) =
                 self.run_primary_batch(core, token, &mut rest, &mut batch, &mut wants_ack)
@@ -177,7 +180,7 @@ impl EventLoop {
                 break stop;
             }
             count += batch.len();
-            if count >= REQUESTS_PER_TURN {
+            if count >= REQUESTS_PER_TURN || core.indexes.spent_units() >= indexing_max {
                 break Stop::Yield;
             }
         };

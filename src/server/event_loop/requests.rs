@@ -15,9 +15,9 @@
 use arrayvec::ArrayVec;
 use base::io::net::{ReadOutcome, WriteOutcome};
 use base::limits::{
-    PIPELINE_BATCH, READ_BYTES_PER_TURN, REPLY_BYTES_PER_TURN, REQUESTS_PER_TURN,
-    THROTTLED_WRITE_BYTES, UNAUTHENTICATED_QUERY_BYTES_MAX, WAITING_PUSHES_TURNS_MAX,
-    WRITE_BYTES_PER_TURN,
+    INDEXING_UNITS_PER_TURN, PIPELINE_BATCH, READ_BYTES_PER_TURN, REPLY_BYTES_PER_TURN,
+    REQUESTS_PER_TURN, THROTTLED_WRITE_BYTES, UNAUTHENTICATED_QUERY_BYTES_MAX,
+    WAITING_PUSHES_TURNS_MAX, WRITE_BYTES_PER_TURN,
 };
 use base::redact;
 use base::resp::ProtocolError;
@@ -236,6 +236,7 @@ impl EventLoop {
         let unsent_bytes =
             core.clients.get(token).map_or(0, |client| client.reply.output.pending());
         let output_max = unsent_bytes + REPLY_BYTES_PER_TURN;
+        let indexing_max = core.indexes.spent_units() + INDEXING_UNITS_PER_TURN;
 
         let stop = loop {
             let input = &buffer[consumed..];
@@ -248,6 +249,7 @@ impl EventLoop {
             match stop {
                 Some(stop) => break stop,
                 None if request_count >= REQUESTS_PER_TURN => break Stop::Yield,
+                None if core.indexes.spent_units() >= indexing_max => break Stop::Yield,
                 None => {}
             }
         };

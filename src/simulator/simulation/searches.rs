@@ -194,8 +194,12 @@ fn compare_indexes(core: &Core) -> Result<(), String> {
         let document = |id| {
             (index.documents.get(id).expect("a key").key.to_vec(), index.postings.number(0, id))
         };
-        let indexed: BTreeMap<_, _> = index.postings.all().iter().map(document).collect();
-        let scanned = scan(core, index);
+        let mut indexed: BTreeMap<_, _> = index.postings.all().iter().map(document).collect();
+        let mut scanned = scan(core, index);
+        for key in index.unread_keys() {
+            indexed.remove(key);
+            scanned.remove(key);
+        }
         if indexed != scanned {
             return Err(format!("{:?} has {indexed:?}, but the keys are {scanned:?}", index.name));
         }

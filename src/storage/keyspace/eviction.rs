@@ -156,6 +156,13 @@ fn time_limit_us(tenacity: u32) -> Option<u64> {
     }
 }
 
+impl EvictionConfig {
+    /// Begins the time that one call may take.
+    pub fn time_slice<C: Fn() -> u64>(&self, clock_us: C) -> TimeSlice<C> {
+        TimeSlice::with_clock(clock_us, time_limit_us(self.tenacity).unwrap_or(u64::MAX))
+    }
+}
+
 /// Runs eviction. Borrows the parts of the keyspace needed to choose and remove keys.
 pub struct Eviction<'a> {
     evictors: &'a mut Evictors,
@@ -189,6 +196,9 @@ impl<'a> Eviction<'a> {
     /// Evicts keys until `used_memory` (in bytes) is below the limit, or until the time limit given
     /// by `config.tenacity` is reached. The caller must already have subtracted memory that does
     /// not count, such as replica output buffers. `clock_us` reads the monotonic clock.
+    ///
+    /// If indexes read the journal, this stops after one batch of keys, because removing their
+    /// documents takes time and frees memory too.
     #[inline]
     pub fn run(
         self,
@@ -242,8 +252,7 @@ impl<'a> Eviction<'a> {
             return EvictionOutcome::Enough;
         }
 
-        let slice =
-            TimeSlice::with_clock(clock_us, time_limit_us(config.tenacity).unwrap_or(u64::MAX));
+        let slice = config.time_slice(clock_us);
         let mut freed = 0;
         let mut keys = 0usize;
         while freed < excess {
@@ -253,6 +262,12 @@ impl<'a> Eviction<'a> {
                 None => return EvictionOutcome::Failed,
             }
             keys += 1;
+            if keys.is_multiple_of(KEYS_PER_TIME_CHECK)
+                && freed < excess
+                && self.effects.journal.has_indexes()
+            {
+                return EvictionOutcome::StillRunning;
+            }
             if keys.is_multiple_of(KEYS_PER_TIME_CHECK) && slice.is_over() {
                 return EvictionOutcome::StillRunning;
             }

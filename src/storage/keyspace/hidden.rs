@@ -42,6 +42,11 @@ impl Keyspace {
         self.dirty += std::mem::take(&mut self.revealed_keys);
     }
 
+    #[inline]
+    pub fn has_hidden_slots(&self) -> bool {
+        self.hidden.is_some()
+    }
+
     pub fn is_hidden(&self, slot: Slot) -> bool {
         self.hidden.as_ref().is_some_and(|hidden| hidden.contains(slot))
     }

@@ -60,8 +60,8 @@ pub use effects::{audit, deletions, events, journal, waiting, watched};
 use events::{EventClass, KeyspaceEvent};
 use eviction::{EvictableKeys, Eviction};
 pub use expiry::mode::ExpireMode;
-use journal::ChangeCause;
 pub use journal::Listeners;
+use journal::{ChangeCause, PartKind};
 pub use key::Key;
 use policy::EvictionPolicies;
 pub use sharding::{Conversion, Sharding};
@@ -620,6 +620,7 @@ impl Keyspace {
         record.set_expire(expire_at);
         self.record_change_time(db, key);
         self.effects.touch(db, key.bytes, true);
+        self.effects.journal.narrow(PartKind::Expiry, std::iter::empty());
         true
     }
 
@@ -658,10 +659,10 @@ impl Keyspace {
         self.effects.events.notify(class, name, db, key.bytes);
     }
 
-    /// Whether events carry hash field names, so that [`Keyspace::report_hash_edit`] needs them.
+    /// Whether [`Keyspace::report_hash_edit`] needs the field names, for events or for indexes.
     #[inline]
     pub fn reports_fields(&self) -> bool {
-        self.effects.events.reports_fields()
+        self.effects.events.reports_fields() || self.has_indexes()
     }
 
     /// Emits `overwritten` and, if applicable, `type_changed` after a value was replaced.

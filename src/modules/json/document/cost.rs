@@ -134,7 +134,8 @@ impl<'a> Container<'a> {
     ) -> Result<Option<(usize, JsonRef<'a>)>, OverBudget> {
         let found = self.search(name);
         let skipped = found.map_or_else(|len| len, |(position, _)| position);
-        budget.spend(skip_units(skipped) + name.len() / BYTES_PER_UNIT)?;
+        budget.spend(name.len() / BYTES_PER_UNIT)?;
+        budget.spend_up_to(skip_units(skipped), ENTRIES_MAX)?;
         Ok(found.ok())
     }
 

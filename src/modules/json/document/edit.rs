@@ -14,7 +14,7 @@ use super::builder::{Built, ContainerBuilder, ENTRIES_MAX, PACKED_BYTES_MAX};
 use super::packed::PackedItem;
 use super::tree::{Run, RunContent, Tree};
 use super::values::{Document, JsonRef, Owned};
-use super::{DEPTH_MAX, JsonError, Number};
+use super::{ChangedPath, DEPTH_MAX, JsonError, Number};
 
 /// The cost of rebuilding a container, without its entries.
 const PASS_UNITS: usize = 20;
@@ -96,6 +96,21 @@ impl<'v> EditBatch<'v> {
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Returns the [`ChangedPath`] of each edit to `root`. Returns none, which stands for the whole
+    /// document, if there are so many that an index would gain little from reading them.
+    pub fn changed_paths(&self, root: JsonRef<'_>) -> Vec<Vec<u8>> {
+        const PATHS_MAX: usize = 64;
+
+        if self.0.len() > PATHS_MAX {
+            return Vec::new();
+        }
+        let path_of = |edit: &Edit<'_>| {
+            let new_name = if let Change::Add(name, _) = edit.change { name } else { b"" };
+            ChangedPath::encode(root, &edit.location, new_name)
+        };
+        self.0.iter().map(path_of).collect()
     }
 
     /// Fails if the document would be nested too deeply, or if the copies of the new values exceed

@@ -159,8 +159,20 @@ fn new_job(
     budget.limit.allow(0, BYTES_PER_INDEX_BYTE * index_bytes);
     budget.begin_request(ctx.budget().units_left(), ctx.may_block());
 
+    let awaits_new_fields = epoch.is_some()
+        && task.awaits_backfill()
+        && index_of(ctx.core, serial).needs_new_fields(ctx.args, task.reads_all_text());
     let began_ms = clock::now_ms();
-    Ok(QueryJob { task, serial, epoch, changed: DocSet::new(), began_ms, request_bytes, budget })
+    Ok(QueryJob {
+        task,
+        serial,
+        epoch,
+        awaits_new_fields,
+        changed: DocSet::new(),
+        began_ms,
+        request_bytes,
+        budget,
+    })
 }
 
 /// Resumes a paused job, after checking that the name still refers to the same index and that the

@@ -4,13 +4,17 @@
 //! budget. The budget is therefore not configurable, never measures memory, and depends only on the
 //! definition and on the content of the document. In particular, it does not depend on encodings,
 //! on other documents or indexes, or on the command that wrote the key.
+//!
+//! The budget grows with the whole document, and finding a JSON member costs more if others precede
+//! it. So a write outside the schema can change the verdict, unless the document has a [`Margin`].
 
-use base::budget::Budget;
+use base::budget::{ALLOWANCE_PER_DATA_BYTE, Budget};
 use base::resp::Error;
 
-use super::source::Blobs;
+use super::source::{Blobs, Locator};
 use super::{DocumentSource, IndexLayout};
-use crate::postings::DocumentContent;
+use crate::postings::{DocumentContent, FieldValue};
+use crate::schema::FieldType;
 use crate::schema::arguments::error;
 
 /// The fixed part of a document's budget.
@@ -21,7 +25,79 @@ const FIRST_COUNT_BYTES: usize = 256 << 10;
 const COUNT_FACTOR: usize = 16;
 
 /// The values of a document that has passed the FILTER.
-pub(super) type Extracted<'a> = (DocumentContent<'a>, Vec<Blobs<'a>>);
+pub(super) struct Extracted<'a> {
+    pub content: DocumentContent<'a>,
+    pub vectors: Vec<Blobs<'a>>,
+    /// `None` if a change outside the schema could take the document over its budget.
+    pub margin: Option<Margin>,
+}
+
+/// What is certain to be left of the budget of a document, as long as the values that the
+/// definition reads stay the same.
+#[derive(Clone, Copy)]
+pub(super) struct Margin {
+    units: usize,
+    bytes: usize,
+}
+
+impl Margin {
+    const OF_NOTHING: Margin = Margin { units: DOCUMENT_UNITS, bytes: DOCUMENT_BYTES };
+
+    /// Returns what is left after the work in `budget`, which has read values of `value_bytes`.
+    pub fn after(self, budget: &Budget, value_bytes: usize) -> Option<Margin> {
+        let allowance = value_bytes.saturating_mul(ALLOWANCE_PER_DATA_BYTE);
+        let (units, bytes) = budget.worst_case();
+        Some(Margin {
+            units: self.units.saturating_add(allowance).checked_sub(units)?,
+            bytes: self.bytes.saturating_add(allowance).checked_sub(bytes)?,
+        })
+    }
+}
+
+/// Returns a lower bound on what a value adds to [`DocumentSource::content_bytes`].
+fn value_bytes(value: &FieldValue<'_>) -> usize {
+    const VALUE_BYTES: usize = 4;
+
+    match value {
+        // This text may stand for a JSON boolean.
+        FieldValue::Text(text) if !matches!(&**text, b"true" | b"false") => {
+            VALUE_BYTES + text.len()
+        }
+        _ => VALUE_BYTES,
+    }
+}
+
+/// Returns a lower bound on the size of any document that has these values. Fields may overlap, so
+/// only the largest one counts.
+fn least_bytes(
+    layout: &IndexLayout,
+    content: &DocumentContent<'_>,
+    vectors: &[Blobs<'_>],
+) -> usize {
+    let is_disjoint = |field: usize| match &layout.locators[field] {
+        Locator::Path(path) => path.selects_disjoint_values(),
+        _ => true,
+    };
+
+    let mut largest = 0;
+    for values in content.values.chunk_by(|a, b| a.0 == b.0) {
+        if is_disjoint(values[0].0) {
+            largest = largest.max(values.iter().map(|(_, value)| value_bytes(value)).sum());
+        }
+    }
+
+    let fields = layout.definition.fields.iter().enumerate();
+    let dimensions = fields.filter_map(|(position, field)| match &field.kind {
+        FieldType::Vector(spec) => Some((position, spec.dimensions)),
+        _ => None,
+    });
+    for ((field, dimensions), blobs) in dimensions.zip(vectors) {
+        if is_disjoint(field) {
+            largest = largest.max(blobs.len() * dimensions);
+        }
+    }
+    largest
+}
 
 /// Returns `None` if the FILTER rejects the document, and an error if it cannot be indexed. Adds
 /// the cost, including that of indexing the values, to `units`.
@@ -49,7 +125,11 @@ pub(super) fn extract<'a>(
         *units += budget.spent();
 
         if budget.check().is_ok() {
-            return extracted;
+            return Ok(extracted?.map(|(content, vectors)| {
+                let margin =
+                    Margin::OF_NOTHING.after(&budget, least_bytes(layout, &content, &vectors));
+                Extracted { content, vectors, margin }
+            }));
         }
         if bytes < count_limit {
             return Err(error("The document exceeds its indexing budget"));

@@ -1,11 +1,12 @@
 //! The compiled form of an index definition, with its JSON paths and its FILTER expression parsed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::budget::{Budget, OverBudget};
 use base::resp::{Cursor, Error};
-use json::document::JsonPath;
+use json::document::{ChangedPath, JsonPath};
+use storage::keyspace::journal::ChangedPart;
 
 use super::source::{DocumentSource, Locator, Property, ValueForm};
 use crate::catalog::{self, CatalogName};
@@ -32,6 +33,11 @@ pub struct IndexLayout {
     pub payload: Option<Property>,
     /// The FILTER expression and the properties that it reads.
     filter: Option<(Expression, Vec<Property>)>,
+    /// The positions of the fields to which the FILTER, LANGUAGE_FIELD and SCORE_FIELD refer.
+    pub(super) option_fields: BTreeSet<usize>,
+    /// All hash fields, or all JSON paths, that indexing reads.
+    read_fields: BTreeSet<Arc<[u8]>>,
+    read_paths: Vec<Arc<JsonPath>>,
     /// True if the definition was too expensive to compile. No client can create such an index, but
     /// a file or a primary of an earlier release may have one. It must not stop the node, so it is
     /// kept, and all of its documents fail to be indexed.
@@ -64,6 +70,9 @@ impl IndexLayout {
             score: None,
             payload: None,
             filter: None,
+            option_fields: BTreeSet::new(),
+            read_fields: BTreeSet::new(),
+            read_paths: Vec::new(),
             is_over_budget: false,
         };
 
@@ -94,7 +103,36 @@ impl IndexLayout {
         if let Some(text) = &self.definition.filter {
             self.filter = Some(self.parse_filter(text, budget)?);
         }
+        self.list_inputs();
         Ok(())
+    }
+
+    /// Collects what indexing reads from a key. The payload is not part of that, because queries
+    /// read it from the key.
+    fn list_inputs(&mut self) {
+        let filter_inputs = self.filter.iter().flat_map(|(_, inputs)| inputs);
+        let options = filter_inputs.chain(&self.language).chain(&self.score);
+        self.option_fields = options.clone().filter_map(|property| property.field).collect();
+
+        for locator in options.map(|property| &property.locator).chain(&self.locators) {
+            match locator {
+                Locator::Field(name) => _ = self.read_fields.insert(name.clone()),
+                Locator::Path(path) => self.read_paths.push(path.clone()),
+                Locator::Nothing | Locator::Key => {}
+            }
+        }
+    }
+
+    /// Returns false if indexing reads nothing from this part of a key.
+    pub(super) fn reads(&self, part: ChangedPart<'_>) -> bool {
+        match part {
+            ChangedPart::Whole => true,
+            ChangedPart::Expiry => false,
+            ChangedPart::Fields(mut names) => names.any(|name| self.read_fields.contains(name)),
+            ChangedPart::Paths(mut paths) => paths.any(|changed| {
+                self.read_paths.iter().any(|path| path.is_affected_by(ChangedPath(changed)))
+            }),
+        }
     }
 
     fn parse_filter(
@@ -155,13 +193,13 @@ impl IndexLayout {
             _ if key_type == KeyType::Json && !name.starts_with(b"$") => Locator::Nothing,
             _ => locator(key_type, name, budget).unwrap_or(Locator::Nothing),
         };
-        budget.check().map(|()| Property { locator, is_numeric: false })
+        budget.check().map(|()| Property { locator, is_numeric: false, field: None })
     }
 
     /// Returns the property of the field at this position in the schema.
     pub fn field_property(&self, field: usize) -> Property {
         let is_numeric = self.definition.fields[field].kind == FieldType::Numeric;
-        Property { locator: self.locators[field].clone(), is_numeric }
+        Property { locator: self.locators[field].clone(), is_numeric, field: Some(field) }
     }
 
     /// Returns true if there is no FILTER or the document satisfies it. Any other error during

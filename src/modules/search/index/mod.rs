@@ -7,23 +7,27 @@
 //! Invariant: once the backfill, the deferred keys, the sweep and [`Index::expire`] have all
 //! finished, the index contains exactly the keys that a reader can see, with their current values.
 //! Every kind of update goes through `read_key`, which reads the key again and so does not need to
-//! know what changed.
+//! know what changed. `changes.rs` has the cases in which that read can be saved.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `layout.rs` | the compiled definition |
 //! | `source.rs` | reading values from a hash or a JSON document |
 //! | `extraction.rs` | the budget of a document |
+//! | `changes.rs` | changes that need no immediate read of the whole key |
+//! | `extension.rs` | answering queries while the fields of FT.ALTER are backfilled |
 //! | `documents.rs` | the mapping between keys and document IDs |
 //! | `vector_fields.rs` | the vector indexes, and backpressure on their writers |
 
+mod changes;
 mod documents;
+mod extension;
 mod extraction;
 mod layout;
 mod source;
 mod vector_fields;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use base::resp::Error;
@@ -31,6 +35,7 @@ use storage::keyspace::Keyspace;
 use storage::value::{Record, ValueRef};
 
 use self::documents::{Documents, NEVER};
+use self::extension::SchemaExtension;
 use self::extraction::{Extracted, extract};
 pub use self::layout::IndexLayout;
 pub use self::source::{DocumentSource, Property, ValueForm};
@@ -69,6 +74,13 @@ pub struct Index {
     is_backfilling: bool,
     /// The changed keys that have not been read yet.
     deferred: BTreeSet<Box<[u8]>>,
+    /// The hidden keys that were written last and have not been read yet, oldest first.
+    arriving: VecDeque<Box<[u8]>>,
+    /// The documents that stay as they are, whatever happens to the parts of their keys that the
+    /// definition does not read.
+    stable: DocSet,
+    /// Set while the backfill only adds new fields to documents that are otherwise complete.
+    extension: Option<SchemaExtension>,
     /// The next document to check during a sweep, which updates `hidden` after slots have been
     /// hidden or revealed. `None` if no sweep is pending.
     sweep: Option<DocId>,
@@ -115,6 +127,9 @@ impl Index {
             hidden: DocSet::new(),
             is_backfilling: true,
             deferred: BTreeSet::new(),
+            arriving: VecDeque::new(),
+            stable: DocSet::new(),
+            extension: None,
             sweep: None,
             expired: ExpiredKeys::default(),
             version: 0,
@@ -132,7 +147,7 @@ impl Index {
         if layout.definition.fields.len() > self.layout.definition.fields.len() {
             self.postings.grow(&layout.definition);
             self.vectors.grow(&layout.definition);
-            self.begin_backfill();
+            self.begin_extension(&layout);
         }
         self.layout = layout.into();
         self.epoch += 1;
@@ -204,7 +219,7 @@ impl Index {
 /// Indexing individual keys.
 impl Index {
     /// Reindexes a changed key that has one of the prefixes of this index.
-    pub(super) fn follow_key(&mut self, key: &[u8], keyspace: &Keyspace, budget: &mut WorkBudget) {
+    fn follow_key(&mut self, key: &[u8], keyspace: &Keyspace, budget: &mut WorkBudget) {
         let backlog = self.vectors.backlog();
         self.read_key(key, keyspace, AS_STORED, budget);
         self.vectors.charge(backlog);
@@ -225,8 +240,13 @@ impl Index {
         self.deferred.insert(key.into());
     }
 
+    /// Continues with the deferred keys and the sweep. Returns true when both have finished.
+    pub fn catch_up(&mut self, keyspace: &Keyspace, budget: &mut WorkBudget) -> bool {
+        self.read_deferred(keyspace, budget) && self.sweep(keyspace, budget)
+    }
+
     /// Continues indexing the deferred keys. Returns true when none are left.
-    pub(super) fn read_deferred(&mut self, keyspace: &Keyspace, budget: &mut WorkBudget) -> bool {
+    fn read_deferred(&mut self, keyspace: &Keyspace, budget: &mut WorkBudget) -> bool {
         while !budget.is_spent()
             && let Some(key) = self.deferred.pop_first()
         {
@@ -278,16 +298,25 @@ impl Index {
             self.hidden.insert(id);
         }
         self.documents.set_deadline(id, next_deadline(record, clock_ms));
-        if let Err(error) = extracted.and_then(|extracted| self.index_fields(id, extracted)) {
+        // A document from which expired fields are left out differs from the stored key.
+        if clock_ms == AS_STORED && extracted.as_ref().is_ok_and(|read| read.margin.is_some()) {
+            self.stable.insert(id);
+        } else {
+            self.stable.remove(id);
+        }
+
+        if let Err(error) = extracted.and_then(|extracted| self.index_fields(id, &extracted))
+            && !source.is_some_and(|source| self.keep_old_fields(id, source, budget))
+        {
             self.failures.count += 1;
             self.failures.last = Some((key.into(), error));
             self.remove(id);
         }
     }
 
-    fn index_fields(&mut self, id: DocId, (content, vectors): Extracted<'_>) -> Result<(), Error> {
-        self.postings.set(&self.layout.definition, id, &content)?;
-        self.vectors.set(id, &vectors);
+    fn index_fields(&mut self, id: DocId, extracted: &Extracted<'_>) -> Result<(), Error> {
+        self.postings.set(&self.layout.definition, id, &extracted.content)?;
+        self.vectors.set(id, &extracted.vectors);
         self.note_change(id);
         Ok(())
     }
@@ -299,6 +328,7 @@ impl Index {
             vectors.remove(id);
         }
         self.hidden.remove(id);
+        self.stable.remove(id);
         self.note_change(id);
     }
 
@@ -319,12 +349,18 @@ impl Index {
 impl Index {
     pub(super) fn begin_backfill(&mut self) {
         self.is_backfilling = true;
+        self.stable.clear();
+        self.extension = None;
     }
 
     /// Marks the backfill as finished. SKIPINITIALSCAN calls this before the backfill has started.
     pub fn end_backfill(&mut self) {
         self.is_backfilling = false;
-        self.epoch += 1;
+        match self.extension.take() {
+            // Queries on the old fields go on, and see these keys leave like any others.
+            Some(mut extension) => self.deferred.append(&mut extension.rejected),
+            None => self.epoch += 1,
+        }
         for vectors in self.vectors.iter_mut() {
             vectors.end_load();
         }
@@ -332,6 +368,7 @@ impl Index {
 
     pub(super) fn begin_sweep(&mut self) {
         self.sweep = Some(0);
+        self.deferred.extend(self.arriving.drain(..));
     }
 
     pub fn is_backfilling(&self) -> bool {
@@ -339,7 +376,7 @@ impl Index {
     }
 
     /// Continues checking which documents are in hidden slots. Returns true when it has finished.
-    pub(super) fn sweep(&mut self, keyspace: &Keyspace, budget: &mut WorkBudget) -> bool {
+    fn sweep(&mut self, keyspace: &Keyspace, budget: &mut WorkBudget) -> bool {
         while !budget.is_spent()
             && let Some(first) = self.sweep
         {

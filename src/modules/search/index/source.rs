@@ -52,6 +52,8 @@ pub(super) enum Locator {
 pub struct Property {
     pub(super) locator: Locator,
     pub(super) is_numeric: bool,
+    /// The position in the schema, if the property is a field.
+    pub(super) field: Option<usize>,
 }
 
 /// How [`DocumentSource::load`] represents a value. If a JSON path matches several values, `Text`

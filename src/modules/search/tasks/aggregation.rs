@@ -188,6 +188,10 @@ impl QueryTask for Aggregation {
         input + self.pipeline.heap_bytes() + self.rows.output.pending()
     }
 
+    fn reads_all_text(&self) -> bool {
+        self.reader.ranking.selection.reads_all_text()
+    }
+
     fn timeout_ms(&self) -> Option<u64> {
         self.timeout_ms
     }

@@ -69,6 +69,11 @@ pub trait QueryTask: Send {
         true
     }
 
+    /// Returns false if the result cannot depend on a TEXT field that the request does not name.
+    fn reads_all_text(&self) -> bool {
+        true
+    }
+
     /// Returns the cursor if the request has WITHCURSOR. Such a task continues after each reply.
     fn cursor(&mut self) -> Option<&mut CursorState> {
         None

@@ -231,6 +231,10 @@ impl QueryTask for Search {
         self.ranking.heap_bytes() + self.rows.bytes + shard_results
     }
 
+    fn reads_all_text(&self) -> bool {
+        self.ranking.selection.reads_all_text()
+    }
+
     fn timeout_ms(&self) -> Option<u64> {
         self.timeout_ms
     }

@@ -10,7 +10,7 @@ use base::resp::Error;
 use super::IndexView;
 use crate::index::Index;
 use crate::matcher::{Candidates, Matcher};
-use crate::query::Query;
+use crate::query::{FieldScope, Query, Scorer};
 use crate::value::Value;
 use crate::vectors::{QueryVector, VectorSearch};
 use crate::work::WorkBudget;
@@ -111,6 +111,17 @@ impl Selection {
 
     pub fn query(&self) -> &Query {
         self.matcher.query()
+    }
+
+    /// Returns false if neither the matches nor their scores depend on the TEXT fields that the
+    /// query does not name. The length of a document and the frequency of a term include them all.
+    pub fn reads_all_text(&self) -> bool {
+        let Query { words, patterns, scorer, .. } = self.query();
+        let scores_text =
+            !words.is_empty() || matches!(scorer, Scorer::TfIdf | Scorer::TfIdfDocNorm);
+        (self.has_scores && scores_text)
+            || !patterns.is_empty()
+            || words.iter().any(|word| matches!(word.scope, FieldScope::All))
     }
 
     /// Returns the position of the KNN clause in [`Self::targets`].

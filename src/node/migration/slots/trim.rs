@@ -75,6 +75,8 @@ impl SlotMigrations {
                 env.log.push(db, args.into_iter());
             }
 
+            env.indexes.follow(env.keyspace, env.config);
+
             position = (slot, next_cursor);
             if slice.is_over() {
                 self.trim.position = Some(position);

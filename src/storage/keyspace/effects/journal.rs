@@ -4,6 +4,9 @@
 //! The keyspace notices by itself when a key is set, moved or removed. It cannot see an edit made
 //! through a mutable reference to a value, so the handler must call [`Keyspace::report_edit`].
 //! Builds with debug assertions check this (`dispatch/audit.rs`).
+//!
+//! An entry stands for the whole key, unless the code that reports it names a [`ChangedPart`].
+//! Leaving that out therefore only costs time, whereas naming too little makes an index stale.
 
 use bitflags::bitflags;
 
@@ -47,36 +50,117 @@ bitflags! {
     }
 }
 
+/// What background work calls after each batch of deletions, so that the indexes follow within its
+/// time slice.
+pub type IndexBatch<'a> = &'a mut dyn FnMut(&mut Keyspace);
+
 /// The class and the name of a keyspace event.
 pub type EventName = (EventClass, &'static str);
+
+/// What has changed within a key.
+#[derive(Clone, Copy, Debug)]
+pub enum ChangedPart<'a> {
+    /// Anything may have changed, including the existence and the type of the key.
+    Whole,
+    /// Only the expiry of the key.
+    Expiry,
+    /// Only these fields of a hash, or their expiries.
+    Fields(PartNames<'a>),
+    /// Only these parts of a module value, in a notation that the module defines.
+    Paths(PartNames<'a>),
+}
+
+/// A [`ChangedPart`] without its names.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::keyspace) enum PartKind {
+    Whole,
+    Expiry,
+    Fields,
+    Paths,
+}
+
+/// Iterates over byte strings, each of which is stored after its length.
+#[derive(Clone, Copy, Debug)]
+pub struct PartNames<'a>(&'a [u8]);
+
+impl<'a> Iterator for PartNames<'a> {
+    type Item = &'a [u8];
+
+    #[inline]
+    fn next(&mut self) -> Option<&'a [u8]> {
+        let (len, rest) = self.0.split_first_chunk()?;
+        let (name, rest) = rest.split_at(usize::from_ne_bytes(*len));
+        self.0 = rest;
+        Some(name)
+    }
+}
+
+#[derive(Debug)]
+struct Entry {
+    change: KeyChange,
+    part: PartKind,
+    /// In [`KeyChanges::bytes`], the key is at `start..key_end`, and the names of the parts follow
+    /// up to `end`.
+    start: usize,
+    key_end: usize,
+    end: usize,
+}
 
 /// Changes, oldest first. A key may appear several times.
 #[derive(Debug, Default)]
 pub struct KeyChanges {
-    /// The bytes of all keys, without separators.
-    keys: Vec<u8>,
-    /// Each change with the end offset of its key in `keys`.
-    list: Vec<(KeyChange, usize)>,
+    bytes: Vec<u8>,
+    list: Vec<Entry>,
+    /// The number of entries that the indexes have read.
+    indexed: usize,
 }
 
 impl KeyChanges {
     /// Iterates over the changes and their keys. The key is empty except for [`KeyChange::Key`].
     pub fn iter(&self) -> impl Iterator<Item = (KeyChange, &[u8])> {
-        let starts = std::iter::once(0).chain(self.list.iter().map(|&(_, end)| end));
-        starts.zip(&self.list).map(|(start, &(change, end))| (change, &self.keys[start..end]))
+        self.list.iter().map(|entry| (entry.change, &self.bytes[entry.start..entry.key_end]))
+    }
+
+    /// Like [`KeyChanges::iter`], for the changes that the indexes have not read yet.
+    #[inline]
+    pub fn unindexed(&self) -> impl ExactSizeIterator<Item = (KeyChange, &[u8], ChangedPart<'_>)> {
+        self.list[self.indexed..].iter().map(|entry| {
+            let names = PartNames(&self.bytes[entry.key_end..entry.end]);
+            let part = match entry.part {
+                PartKind::Expiry => ChangedPart::Expiry,
+                PartKind::Fields if !names.0.is_empty() => ChangedPart::Fields(names),
+                PartKind::Paths if !names.0.is_empty() => ChangedPart::Paths(names),
+                PartKind::Whole | PartKind::Fields | PartKind::Paths => ChangedPart::Whole,
+            };
+            (entry.change, &self.bytes[entry.start..entry.key_end], part)
+        })
     }
 
     #[cold]
     fn push(&mut self, change: KeyChange, key: &[u8]) {
-        self.keys.extend_from_slice(key);
-        self.list.push((change, self.keys.len()));
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(key);
+        let end = self.bytes.len();
+        self.list.push(Entry { change, part: PartKind::Whole, start, key_end: end, end });
+    }
+
+    #[cold]
+    fn narrow_last<'n>(&mut self, part: PartKind, names: impl Iterator<Item = &'n [u8]>) {
+        for name in names {
+            self.bytes.extend_from_slice(&name.len().to_ne_bytes());
+            self.bytes.extend_from_slice(name);
+        }
+        let entry = self.list.last_mut().expect("the change has just been recorded");
+        entry.part = part;
+        entry.end = self.bytes.len();
     }
 
     fn clear(&mut self) {
-        self.keys.clear();
+        self.bytes.clear();
         self.list.clear();
-        self.keys.shrink_to(KEPT_BYTES);
-        self.list.shrink_to(KEPT_BYTES / size_of::<(KeyChange, usize)>());
+        self.indexed = 0;
+        self.bytes.shrink_to(KEPT_BYTES);
+        self.list.shrink_to(KEPT_BYTES / size_of::<Entry>());
     }
 }
 
@@ -91,6 +175,23 @@ impl Journal {
     #[inline]
     pub(crate) fn has_listeners(&self) -> bool {
         !self.listeners.is_empty()
+    }
+
+    #[inline]
+    pub(crate) fn has_indexes(&self) -> bool {
+        self.listeners.contains(Listeners::INDEXES)
+    }
+
+    /// Limits the change of a key that has just been recorded to one part.
+    #[inline]
+    pub(in crate::keyspace) fn narrow<'n>(
+        &mut self,
+        part: PartKind,
+        names: impl Iterator<Item = &'n [u8]>,
+    ) {
+        if self.has_indexes() {
+            self.changes.narrow_last(part, names);
+        }
     }
 
     #[inline]
@@ -131,14 +232,29 @@ impl Keyspace {
         self.dirty += count;
     }
 
+    /// Works like [`Keyspace::report_edit`] for a module value in which nothing but `paths` has
+    /// changed. No paths stand for the whole value.
+    #[inline]
+    pub fn report_path_edit(
+        &mut self,
+        db: usize,
+        key: &Key<'_>,
+        event: EventName,
+        paths: &[Vec<u8>],
+    ) {
+        self.report_edit(db, key, Some(event), 1);
+        self.effects.journal.narrow(PartKind::Paths, paths.iter().map(Vec::as_slice));
+    }
+
     /// Works like [`Keyspace::report_edit`] for a hash. `fields` are those that the event concerns.
+    /// The events of a command must together name every field that it has changed.
     #[inline]
     pub fn report_hash_edit<'f>(
         &mut self,
         db: usize,
         key: &Key<'_>,
         event: &'static str,
-        fields: impl Iterator<Item = &'f [u8]>,
+        fields: impl Iterator<Item = &'f [u8]> + Clone,
         count: u64,
     ) {
         // Update the index of hashes with expiring fields. While it is empty, only `hexpire` can
@@ -147,6 +263,7 @@ impl Keyspace {
             self.note_fields(db, key);
         }
         self.report_edit(db, key, None, count);
+        self.effects.journal.narrow(PartKind::Fields, fields.clone());
         self.effects.events.notify_fields(event, db, key.bytes, fields);
     }
 
@@ -177,13 +294,31 @@ impl Keyspace {
         self.effects.journal.listeners.set(listener, listens);
     }
 
+    /// Whether any index reads the journal. Only then is it useful to name the changed parts.
+    #[inline]
+    pub fn has_indexes(&self) -> bool {
+        self.effects.journal.has_indexes()
+    }
+
+    /// Lets the indexes read [`KeyChanges::unindexed`], if there are any. The entries stay in the
+    /// journal for the other listeners.
+    #[inline]
+    pub fn index_changes(&mut self, follow: impl FnOnce(&KeyChanges, &Keyspace)) {
+        let changes = &self.effects.journal.changes;
+        if changes.indexed < changes.list.len() {
+            follow(changes, self);
+            let changes = &mut self.effects.journal.changes;
+            changes.indexed = changes.list.len();
+        }
+    }
+
     #[inline]
     pub fn has_changes(&self) -> bool {
         !self.effects.journal.changes.list.is_empty()
     }
 
-    /// Empties the journal. The caller must pass the result to all listeners, and then to
-    /// [`Keyspace::recycle_changes`].
+    /// Empties the journal, after [`Keyspace::index_changes`]. The caller must pass the result to
+    /// the other listeners, and then to [`Keyspace::recycle_changes`].
     pub fn take_changes(&mut self) -> KeyChanges {
         std::mem::take(&mut self.effects.journal.changes)
     }

@@ -8,7 +8,7 @@ use base::limits::FIELDS_EXPIRED_PER_STEP;
 
 use crate::data::deadlines::Deadlines;
 use crate::keyspace::effects::events::EventClass;
-use crate::keyspace::effects::journal::ChangeCause;
+use crate::keyspace::effects::journal::{ChangeCause, IndexBatch, PartKind};
 use crate::keyspace::tables::slot_table::Probe;
 use crate::keyspace::{ExpireMode, Key, Keyspace, Slot};
 use crate::value::{Record, ValueRef};
@@ -134,8 +134,9 @@ impl Keyspace {
 
         effects.stats.expired_subkeys += due.len() as u64;
         effects.events.notify_fields("hexpired", db, key.bytes, due.iter().map(AsRef::as_ref));
-        effects.deletions.fields(db, key.bytes, due);
         effects.touch_by(ChangeCause::Server, db, key.bytes, true);
+        effects.journal.narrow(PartKind::Fields, due.iter().map(AsRef::as_ref));
+        effects.deletions.fields(db, key.bytes, due);
         self.record_change_time(db, key);
         if emptied {
             self.remove_emptied(db, key);
@@ -148,6 +149,7 @@ impl Keyspace {
         &mut self,
         db: usize,
         time_is_up: impl Fn() -> bool,
+        index: IndexBatch<'_>,
     ) -> bool {
         // The number of index entries to pass over, because their slots are hidden.
         let mut skipped = 0;
@@ -162,6 +164,7 @@ impl Keyspace {
             } else {
                 let name = self.dbs[db].listed_hash(due).key().to_vec();
                 self.expire_fields(db, &self.key(&name));
+                index(self);
             }
 
             let stats = &mut self.effects.stats;

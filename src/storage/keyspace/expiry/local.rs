@@ -11,6 +11,7 @@ use base::limits::EXPIRE_SLICE_US;
 use super::fields::next_expiry;
 use super::index::ExpiryIndex;
 use crate::keyspace::Keyspace;
+use crate::keyspace::journal::IndexBatch;
 
 /// The keys that clients have written on a writable replica.
 #[derive(Debug, Default)]
@@ -98,7 +99,12 @@ impl Keyspace {
 
     /// Removes scheduled keys and fields that have expired, for one slice of time. Visits at least
     /// `keys_min` keys, so that expiry keeps up with the writers. Returns whether keys are left.
-    pub fn expire_local_keys(&mut self, keys_min: usize, clock_us: impl Fn() -> u64) -> bool {
+    pub fn expire_local_keys(
+        &mut self,
+        keys_min: usize,
+        clock_us: impl Fn() -> u64,
+        index: IndexBatch<'_>,
+    ) -> bool {
         // A removal may make the running snapshot copy the key, and it has no room for that.
         if self.snapshot.is_full() {
             return false;
@@ -113,6 +119,7 @@ impl Keyspace {
                     return true;
                 }
                 self.expire_local_key(db, &name.clone());
+                index(self);
                 visited += 1;
             }
         }

@@ -19,6 +19,7 @@ pub(super) mod streams;
 use base::io::budget::{TimeShare, TimeSlice};
 use base::limits::EXPIRE_SLICE_US;
 
+use super::journal::IndexBatch;
 use super::tables::db::Db;
 use super::{ExpireMode, Keyspace};
 
@@ -109,12 +110,13 @@ impl Keyspace {
         effort: ExpireEffort,
         hz: u32,
         clock_us: impl Fn() -> u64,
+        index: IndexBatch<'_>,
     ) -> bool {
         if !self.expires_actively() {
             return false;
         }
         self.expirer.slow_left_us = effort.slow_us(hz);
-        self.slow_slice(effort, &clock_us)
+        self.slow_slice(effort, &clock_us, index)
     }
 
     /// Continues the slow cycle. If that has ended, runs a fast cycle provided that the last cycle
@@ -124,14 +126,15 @@ impl Keyspace {
         &mut self,
         effort: ExpireEffort,
         clock_us: impl Fn() -> u64,
+        index: IndexBatch<'_>,
     ) -> bool {
         if !self.expires_actively() || !self.is_expiry_behind(effort) {
             return false;
         }
         if self.expirer.slow_left_us > 0 {
-            return self.slow_slice(effort, &clock_us);
+            return self.slow_slice(effort, &clock_us, index);
         }
-        self.fast_cycle(effort, &clock_us);
+        self.fast_cycle(effort, &clock_us, index);
         false
     }
 
@@ -158,11 +161,16 @@ impl Keyspace {
     }
 
     /// Runs one time slice of the slow cycle. Returns whether the cycle has more to do.
-    fn slow_slice(&mut self, effort: ExpireEffort, clock_us: &impl Fn() -> u64) -> bool {
+    fn slow_slice(
+        &mut self,
+        effort: ExpireEffort,
+        clock_us: &impl Fn() -> u64,
+        index: IndexBatch<'_>,
+    ) -> bool {
         let began_us = clock_us();
         let slice_us = self.expirer.share.next_slice_us(began_us).max(EXPIRE_SLICE_US);
         let limit_us = self.expirer.slow_left_us.min(slice_us);
-        let (cycle, elapsed_us) = self.timed_cycle(effort, limit_us, clock_us);
+        let (cycle, elapsed_us) = self.timed_cycle(effort, limit_us, clock_us, index);
 
         let left_us = self.expirer.slow_left_us.saturating_sub(elapsed_us.max(1));
         self.expirer.slow_left_us = if cycle.time_is_up { left_us } else { 0 };
@@ -178,7 +186,12 @@ impl Keyspace {
     }
 
     /// Runs a fast cycle, unless the last one began less than twice its duration ago.
-    fn fast_cycle(&mut self, effort: ExpireEffort, clock_us: &impl Fn() -> u64) {
+    fn fast_cycle(
+        &mut self,
+        effort: ExpireEffort,
+        clock_us: &impl Fn() -> u64,
+        index: IndexBatch<'_>,
+    ) {
         let now_us = clock_us();
         let pause_us = 2 * effort.fast_us();
         if self.expirer.last_fast_us.is_some_and(|last| now_us < last + pause_us) {
@@ -186,7 +199,8 @@ impl Keyspace {
         }
 
         self.expirer.last_fast_us = Some(now_us);
-        let (cycle, _) = self.timed_cycle(effort, effort.fast_us().min(EXPIRE_SLICE_US), clock_us);
+        let (cycle, _) =
+            self.timed_cycle(effort, effort.fast_us().min(EXPIRE_SLICE_US), clock_us, index);
         self.expirer.time_capped = cycle.time_is_up;
         if cycle.time_is_up {
             self.effects.stats.expired_time_cap_reached += 1;
@@ -200,6 +214,7 @@ impl Keyspace {
         effort: ExpireEffort,
         limit_us: u64,
         clock_us: &impl Fn() -> u64,
+        index: IndexBatch<'_>,
     ) -> (CycleStats, u64) {
         let slice = TimeSlice::with_clock(clock_us, limit_us);
         let db_count = self.dbs.len();
@@ -214,8 +229,8 @@ impl Keyspace {
             self.expirer.next_db = db + 1;
             // Fields get half of the time, so that neither fields nor keys can use all of it.
             let has_due_fields =
-                self.expire_fields_in_db(db, || slice.elapsed_us() >= limit_us / 2);
-            self.expire_in_db(db, effort, &mut cycle, || slice.is_over());
+                self.expire_fields_in_db(db, || slice.elapsed_us() >= limit_us / 2, index);
+            self.expire_in_db(db, effort, &mut cycle, || slice.is_over(), index);
             cycle.time_is_up |= has_due_fields;
             if cycle.time_is_up {
                 break;
@@ -242,6 +257,7 @@ impl Keyspace {
         effort: ExpireEffort,
         cycle: &mut CycleStats,
         time_is_up: impl Fn() -> bool,
+        index: IndexBatch<'_>,
     ) {
         loop {
             let expiring = self.expires_len(db);
@@ -253,6 +269,7 @@ impl Keyspace {
             let (sampled, expired) = self.expire_round(db, expiring.min(effort.keys_per_round()));
             cycle.sampled += sampled;
             cycle.expired += expired;
+            index(self);
             if time_is_up() {
                 cycle.time_is_up = true;
                 return;

@@ -47,8 +47,8 @@ fn run_until_gone(keyspace: &mut Keyspace, left: usize, clock: &Ticking) -> usiz
         slices += 1;
         let started = clock.now_us.get();
         let more = match first {
-            true => keyspace.expire_cycle(effort, 10, || clock.read()),
-            false => keyspace.expire_between_turns(effort, || clock.read()),
+            true => keyspace.expire_cycle(effort, 10, || clock.read(), &mut |_| {}),
+            false => keyspace.expire_between_turns(effort, || clock.read(), &mut |_| {}),
         };
         let took = clock.now_us.get() - started;
         assert!(took <= EXPIRE_SLICE_US + 6 * clock.step_us, "{took}");
@@ -78,9 +78,9 @@ fn expiry_keeps_its_share_of_long_turns() {
     for turn in 0..turns {
         clock.now_us.set(clock.now_us.get() + turn_us);
         if turn % 4 == 0 {
-            keyspace.expire_cycle(effort, 10, || clock.read());
+            keyspace.expire_cycle(effort, 10, || clock.read(), &mut |_| {});
         }
-        keyspace.expire_between_turns(effort, || clock.read());
+        keyspace.expire_between_turns(effort, || clock.read(), &mut |_| {});
     }
     let percent = 100 - 100 * turns * turn_us / clock.now_us.get();
     assert!((12..=25).contains(&percent), "{percent}");
@@ -104,14 +104,24 @@ fn all_expired_keys_go_and_no_others() {
 }
 
 #[test]
+fn indexing_counts_toward_the_slice() {
+    let mut keyspace = filled(standalone(), 1000, 0);
+    keyspace.set_now(START_MS + 101);
+    let clock = Ticking::new(0);
+    let index = &mut |_: &mut Keyspace| clock.now_us.set(clock.read() + EXPIRE_SLICE_US);
+    assert!(keyspace.expire_cycle(ExpireEffort::new(EFFORT), 10, || clock.read(), index));
+    assert!((1..100).contains(&keyspace.stats().expired_keys));
+}
+
+#[test]
 fn a_period_uses_only_its_share_of_time() {
     let mut keyspace = filled(standalone(), 100_000, 0);
     keyspace.set_now(START_MS + 101);
     let clock = Ticking::new(100);
     let effort = ExpireEffort::new(EFFORT);
-    let mut more = keyspace.expire_cycle(effort, 10, || clock.read());
+    let mut more = keyspace.expire_cycle(effort, 10, || clock.read(), &mut |_| {});
     while more {
-        more = keyspace.expire_between_turns(effort, || clock.read());
+        more = keyspace.expire_between_turns(effort, || clock.read(), &mut |_| {});
     }
     // The slow cycle gets a quarter of a period, which lasts a tenth of a second.
     let used = keyspace.stats().expire_cycle_us;
@@ -119,10 +129,10 @@ fn a_period_uses_only_its_share_of_time() {
     assert_eq!(keyspace.stats().expired_time_cap_reached, 1);
     // Then each turn may run a fast cycle, but not two in a row.
     let before = keyspace.dbsize(0);
-    assert!(!keyspace.expire_between_turns(effort, || clock.read()));
+    assert!(!keyspace.expire_between_turns(effort, || clock.read(), &mut |_| {}));
     let after_one = keyspace.dbsize(0);
     assert!(after_one < before);
-    assert!(!keyspace.expire_between_turns(effort, || clock.read()));
+    assert!(!keyspace.expire_between_turns(effort, || clock.read(), &mut |_| {}));
     assert_eq!(keyspace.dbsize(0), after_one);
 }
 
@@ -131,9 +141,9 @@ fn nothing_to_do_costs_nothing() {
     let clock = Ticking::new(1);
     let mut keyspace = filled(standalone(), 0, 1000);
     let effort = ExpireEffort::new(EFFORT);
-    assert!(!keyspace.expire_cycle(effort, 10, || clock.read()));
+    assert!(!keyspace.expire_cycle(effort, 10, || clock.read(), &mut |_| {}));
     let used = clock.now_us.get();
-    assert!(!keyspace.expire_between_turns(effort, || clock.read()));
+    assert!(!keyspace.expire_between_turns(effort, || clock.read(), &mut |_| {}));
     assert_eq!((clock.now_us.get(), keyspace.dbsize(0)), (used, 2000));
 }
 
@@ -144,10 +154,10 @@ fn active_expiry_never_runs_on_replicas() {
     let mut keyspace = filled(standalone(), 100, 0);
     keyspace.set_now(START_MS + 101);
     keyspace.set_expire_mode(ExpireMode::Hide);
-    keyspace.expire_cycle(effort, 10, || clock.read());
+    keyspace.expire_cycle(effort, 10, || clock.read(), &mut |_| {});
     assert_eq!(keyspace.dbsize(0), 100);
     keyspace.set_expire_mode(ExpireMode::Remove);
-    keyspace.expire_cycle(effort, 10, || clock.read());
+    keyspace.expire_cycle(effort, 10, || clock.read(), &mut |_| {});
     assert_eq!((keyspace.dbsize(0), keyspace.avg_ttl_ms(0)), (0, 0));
 }
 
@@ -179,7 +189,7 @@ fn keys_expire_in_a_table_that_was_made_for_many_more() {
     keyspace.set_now(START_MS + 1000);
     let clock = Ticking::new(1);
     for _ in 0..200 {
-        keyspace.expire_cycle(ExpireEffort::new(EFFORT), 10, || clock.read());
+        keyspace.expire_cycle(ExpireEffort::new(EFFORT), 10, || clock.read(), &mut |_| {});
     }
     assert_eq!(keyspace.expires_len(0), 100);
 }

@@ -40,9 +40,9 @@ fn fields_of(keyspace: &Keyspace, name: &str) -> Option<usize> {
 
 fn run_cron(keyspace: &mut Keyspace) {
     let effort = ExpireEffort::new(1);
-    let mut more = keyspace.expire_cycle(effort, 10, || 0);
+    let mut more = keyspace.expire_cycle(effort, 10, || 0, &mut |_| {});
     while more {
-        more = keyspace.expire_between_turns(effort, || 0);
+        more = keyspace.expire_between_turns(effort, || 0, &mut |_| {});
     }
 }
 

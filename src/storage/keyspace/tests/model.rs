@@ -200,7 +200,7 @@ impl Pair {
             Op::ActiveExpire => {
                 let effort = expiry::ExpireEffort::new(10);
                 for _ in 0..3 {
-                    self.keyspace.expire_cycle(effort, 10, || 0);
+                    self.keyspace.expire_cycle(effort, 10, || 0, &mut |_| {});
                 }
             }
             Op::Evict => self.evict(),

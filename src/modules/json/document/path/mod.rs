@@ -7,9 +7,11 @@
 //! - `parse`: turns text into the types of this file, and limits the nesting of a path.
 //! - `select`: evaluates a path.
 //! - `pattern`: regular expressions.
+//! - `changes`: tells whether an edit affects a path.
 //!
 //! Parsing and evaluation charge a [`Budget`], to which the caller has added the document.
 
+mod changes;
 mod parse;
 mod pattern;
 mod select;
@@ -18,6 +20,7 @@ use std::collections::BTreeSet;
 
 use base::budget::{Budget, OverBudget};
 
+pub use self::changes::ChangedPath;
 use self::pattern::{Pattern, PatternUsage};
 use super::{Document, JsonError, JsonRef, Location};
 
@@ -28,6 +31,8 @@ const LOCATION_UNITS: usize = 12;
 pub struct JsonPath {
     segments: Vec<Segment>,
     is_legacy: bool,
+    /// Whether a filter may contain a path that starts at the root.
+    may_return_to_root: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -96,7 +101,9 @@ impl JsonPath {
             b"$" | b"." => Vec::new(),
             _ => parse::segments(text, is_legacy, budget)?,
         };
-        Ok(JsonPath { segments, is_legacy })
+        let may_return_to_root =
+            text.iter().skip_while(|&&byte| byte != b'?').any(|&byte| byte == b'$');
+        Ok(JsonPath { segments, is_legacy, may_return_to_root })
     }
 
     /// Whether the path uses the legacy syntax without `$`, which changes the format of replies.
