@@ -47,6 +47,16 @@ impl Member {
         self.handle().standalone_address().expect("a standalone port")
     }
 
+    /// The value of a Prometheus metric without labels. The node needs the setting `http-port 0`.
+    pub fn metric(&self, name: &str) -> u64 {
+        let address = self.handle().http_address().expect("an address for HTTP");
+        let stream = std::net::TcpStream::connect(address).expect("a connection");
+        let (_, metrics) = crate::tls::http_get(stream, "/metrics");
+        let lines = metrics.lines().filter(|line| !line.starts_with('#'));
+        let mut values = lines.filter_map(|line| line.split_once(&format!("{name} ")));
+        values.next().expect(name).1.parse().expect("an integer")
+    }
+
     /// The configuration of the node.
     pub fn config(&self) -> Config {
         let config = Config::default().port(0).standalone_port(0).bind(["127.0.0.1"]);
@@ -54,6 +64,7 @@ impl Member {
         let usual = ("cluster-node-timeout".to_string(), NODE_TIMEOUT_MS.to_string());
         for (name, value) in [&usual].into_iter().chain(&self.settings) {
             config = match name.as_str() {
+                "http-port" => config.http_port(value.parse().expect("a port")),
                 "rename-command" => config.lines(format!("{name} {value}")).expect("a valid line"),
                 _ => config.set(name, value).expect("a directive"),
             };

@@ -136,6 +136,8 @@ pub enum ClusterAction {
     SendLibraries(NodeId),
     /// Load the function libraries of another shard, and call `note_libraries_copied`.
     CopyLibraries(super::LibraryTexts),
+    /// Renew or free the cursors that this node keeps for another node's queries.
+    ShardCursors(super::CursorNotice),
     /// Set the data files aside, because keys are about to be deleted that may exist nowhere else.
     SetFilesAside,
     /// Delete the keys of a slot, because this replica has left its shard.

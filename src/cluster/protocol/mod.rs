@@ -123,7 +123,7 @@ pub use self::slot_states::{
 pub use self::start::BootstrapNode;
 use self::store::{ChangeCount, Counted};
 pub use self::store::{NodesConfError, SaveUrgency, Store};
-pub use self::wire::message::Fence;
+pub use self::wire::message::{CursorNotice, Fence};
 
 /// How complete and how recent this node's dataset is, as reported by replication.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

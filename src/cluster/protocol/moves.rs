@@ -212,6 +212,16 @@ impl Cluster {
         self.libraries.note_libraries_copied(&self.peers.nodes, &self.routing)
     }
 
+    /// Sends a notice to all other nodes that own slots. It may be lost.
+    pub fn send_cursor_notice(&mut self, notice: super::CursorNotice) {
+        let message = super::wire::message::BusMessage::ShardCursors(notice);
+        let is_receiver = |&node: &_| node != self.myself() && self.slots().count_of(node) > 0;
+        let nodes = self.nodes().iter().map(|(node, _)| node);
+        for node in nodes.filter(is_receiver).collect::<Vec<_>>() {
+            self.peers.send_message(node, &message);
+        }
+    }
+
     /// Starts the first phase of a client's change to cluster-wide items. `nonce` must be a fresh
     /// random number.
     pub fn begin_shared_change(&mut self, client: u64, nonce: u64) {

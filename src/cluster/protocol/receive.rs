@@ -563,6 +563,9 @@ impl Arrival<'_> {
                 cluster.libraries.on_libraries(texts, cluster.has_slots(), &mut cluster.out)
             }
             BusMessage::Shared(message) => self.on_shared(message, cluster),
+            BusMessage::ShardCursors(notice) => {
+                cluster.out.actions.push(ClusterAction::ShardCursors(notice))
+            }
         }
     }
 

@@ -124,6 +124,7 @@ pub const MESSAGES: &[&str] = &[
     r#"{"no_export":{"id":"@","reason":"text"}}"#,
     r#"{"client_port":{"is_open":false}}"#,
     r#"{"take_over_if_faster":{}}"#,
+    r#"{"shard_cursors":{"open":[7],"closed":[7,8]}}"#,
     r#"{"ask_libraries":{}}"#,
     r#"{"libraries":{"texts":[[[97],[98]]]}}"#,
     r#"{"shared":{"ask_items":{"digest":7,"known":[7,8]}}}"#,

@@ -23,6 +23,7 @@ pub fn write(state: &SearchState, keyspace: &Keyspace, shows_names: bool, sheet:
         ("search_memory_bytes", "Estimated memory of all indexes", bytes),
         ("search_waiting_queries", "Queries waiting for their next time slice", queries.waiting()),
         ("search_cursors", "Open cursors", queries.cursor_count()),
+        ("search_shard_cursors", "Cursors kept for coordinators", queries.shard_cursor_count()),
         (
             "search_query_memory_bytes",
             "Memory of waiting queries and cursors",

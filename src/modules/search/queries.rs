@@ -1,10 +1,13 @@
 //! Holds the queries that outlive a single call of their command handler: paused queries, which
-//! wait for their next time slice, and cursors.
+//! wait for their next time slice or for the shards, and cursors. A *shard cursor* is a job that a
+//! shard keeps between two rounds of a coordinator; see [`node::module::scatter_gather`].
 //!
 //! To *park* a command is to store its state under its client's ID until it is executed again; see
 //! `scheduling.rs`.
 
 use std::collections::{BTreeMap, VecDeque};
+
+use cluster::CursorNotice;
 
 use super::index::{Index, IndexSerial};
 use super::indexes::Garbage;
@@ -17,6 +20,38 @@ use super::{DocSet, Indexes};
 const SMALL_JOB_BYTES: usize = 256 * 1024;
 /// The fixed overhead that is added to the memory estimate of each job, in bytes.
 const JOB_BYTES: usize = 4096;
+
+/// How often a coordinator renews its shard cursors.
+const RENEWAL_INTERVAL_MS: u64 = 1000;
+/// A shard keeps a cursor for at least this long after each renewal.
+pub const LEASE_MS_MIN: u64 = 4 * RENEWAL_INTERVAL_MS;
+
+/// How a coordinator gets the results of the shards. If one way fails before the client has seen
+/// any row, the command starts again with a later one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Strategy {
+    /// In as many rounds as the task wants.
+    #[default]
+    Rounds,
+    /// The same, after a shard cursor was lost.
+    RoundsAgain,
+    /// After the statistics, each shard sends its whole result, so that there is nothing to lose.
+    WholeResults,
+    /// In one round without a message, because a shard runs an older release.
+    WithoutMessages,
+}
+
+/// What a coordinator's job remembers between its rounds.
+#[derive(Clone, Copy)]
+pub struct Coordination {
+    pub strategy: Strategy,
+    /// The definition of the index for which the request was parsed.
+    pub fingerprint: i64,
+    /// Whether the replies to the current round are whole results, for a new task.
+    pub awaits_whole_results: bool,
+    /// Whether the current round only continues the work of an earlier one.
+    pub awaits_next_batch: bool,
+}
 
 /// A query task, together with the state that its handler needs to resume it.
 pub struct QueryJob {
@@ -36,6 +71,8 @@ pub struct QueryJob {
     pub request_bytes: usize,
     /// Measures the memory of the task while it runs, and is suspended in between.
     pub budget: WorkBudget,
+    /// Set if the task can start rounds.
+    pub coordination: Option<Coordination>,
 }
 
 impl QueryJob {
@@ -47,6 +84,11 @@ impl QueryJob {
 
     pub fn estimated_bytes(&self) -> usize {
         self.request_bytes + self.task.heap_bytes()
+    }
+
+    /// Returns the ID of the cursors that the shards may be keeping for this job.
+    pub fn remote_cursor(&self) -> Option<u64> {
+        self.coordination.and(self.task.shard_cursor())
     }
 
     /// Returns false if the index has changed in a way that invalidates the work done so far.
@@ -73,6 +115,14 @@ impl ParkedCommand {
     }
 }
 
+struct ShardCursor {
+    job: QueryJob,
+    /// When the coordinator last used or renewed the cursor, on the monotonic clock.
+    renewed_ms: u64,
+    /// How long the cursor is kept after that.
+    lease_ms: u64,
+}
+
 /// All paused queries and open cursors of a node.
 #[derive(Default)]
 pub struct Queries {
@@ -82,7 +132,13 @@ pub struct Queries {
     queue: VecDeque<u64>,
     /// The job and the expiry time (monotonic milliseconds) of each cursor, by cursor ID.
     cursors: BTreeMap<u64, (QueryJob, u64)>,
-    /// The estimated memory of the jobs in `parked` and `cursors`.
+    /// The jobs that this node keeps for coordinators, by the random IDs that those have chosen.
+    shard_cursors: BTreeMap<u64, ShardCursor>,
+    /// The shard cursors of discarded jobs, until the shards are told.
+    closed_cursors: Vec<u64>,
+    /// When the shard cursors of this node's jobs must be renewed, on the monotonic clock.
+    next_renewal_ms: u64,
+    /// The estimated memory of the jobs in `parked`, `cursors` and `shard_cursors`.
     job_bytes: usize,
     /// The time spent on queries in the current phase of the event-loop iteration.
     pub spent_us: u64,
@@ -93,7 +149,7 @@ pub struct Queries {
 impl Queries {
     #[inline]
     pub fn has_work(&self) -> bool {
-        !self.queue.is_empty()
+        !self.queue.is_empty() || !self.closed_cursors.is_empty()
     }
 
     pub fn waiting(&self) -> usize {
@@ -107,9 +163,14 @@ impl Queries {
     }
 
     pub fn park(&mut self, client: u64, parked: ParkedCommand) {
+        self.park_for_round(client, parked);
+        self.queue.push_back(client);
+    }
+
+    /// Parks a command without giving it time slices. It runs again when the shards have replied.
+    pub fn park_for_round(&mut self, client: u64, parked: ParkedCommand) {
         self.job_bytes += parked.heap_bytes();
         assert!(self.parked.insert(client, parked).is_none(), "a handler takes what it has parked");
-        self.queue.push_back(client);
     }
 
     /// Dequeues the next client whose command should be resumed.
@@ -133,6 +194,7 @@ impl Queries {
 
     /// Drops a job, or queues it to be freed in the background if it is large.
     pub fn discard(&mut self, job: QueryJob) {
+        self.closed_cursors.extend(job.remote_cursor());
         if job.heap_bytes() > SMALL_JOB_BYTES {
             self.garbage.push(Box::new(job));
         }
@@ -190,6 +252,77 @@ impl Queries {
         for (_, (job, _)) in self.cursors.extract_if(.., is_expired).collect::<Vec<_>>() {
             self.job_bytes -= job.heap_bytes();
             self.discard(job);
+        }
+
+        let is_abandoned = |cursor: &ShardCursor| {
+            now_ms > cursor.renewed_ms + cursor.lease_ms || indexes.get(cursor.job.serial).is_none()
+        };
+        let abandoned = self.shard_cursors.iter().filter(|(_, cursor)| is_abandoned(cursor));
+        for id in abandoned.map(|(&id, _)| id).collect::<Vec<_>>() {
+            self.drop_shard_cursor(id);
+        }
+    }
+}
+
+/// Shard cursors.
+impl Queries {
+    pub fn shard_cursor_count(&self) -> usize {
+        self.shard_cursors.len()
+    }
+
+    pub fn shard_cursor(&self, id: u64) -> Option<&QueryJob> {
+        self.shard_cursors.get(&id).map(|cursor| &cursor.job)
+    }
+
+    /// Stores a job for its coordinator, which must renew it within `lease_ms`.
+    pub fn keep_shard_cursor(&mut self, id: u64, job: QueryJob, now_ms: u64, lease_ms: u64) {
+        // The coordinator repeats a request whose reply is lost.
+        self.drop_shard_cursor(id);
+        self.job_bytes += job.heap_bytes();
+        self.shard_cursors.insert(id, ShardCursor { job, renewed_ms: now_ms, lease_ms });
+    }
+
+    pub fn take_shard_cursor(&mut self, id: u64) -> Option<QueryJob> {
+        let job = self.shard_cursors.remove(&id)?.job;
+        self.job_bytes -= job.heap_bytes();
+        Some(job)
+    }
+
+    fn drop_shard_cursor(&mut self, id: u64) {
+        if let Some(job) = self.take_shard_cursor(id) {
+            self.discard(job);
+        }
+    }
+
+    pub fn on_cursor_notice(&mut self, notice: &CursorNotice, now_ms: u64) {
+        for id in &notice.open {
+            if let Some(cursor) = self.shard_cursors.get_mut(id) {
+                cursor.renewed_ms = now_ms;
+            }
+        }
+        for &id in &notice.closed {
+            self.drop_shard_cursor(id);
+        }
+    }
+
+    /// Returns what this node must now tell the shards about the cursors of its jobs, if anything.
+    pub fn take_cursor_notice(&mut self, now_ms: u64) -> Option<CursorNotice> {
+        let mut open = Vec::new();
+        if now_ms >= self.next_renewal_ms {
+            self.next_renewal_ms = now_ms + RENEWAL_INTERVAL_MS;
+            for parked in self.parked.values() {
+                if let ParkedCommand::Job(job) = parked {
+                    open.extend(job.remote_cursor());
+                }
+            }
+            open.extend(self.cursors.values().filter_map(|(job, _)| job.remote_cursor()));
+        }
+
+        let closed = std::mem::take(&mut self.closed_cursors);
+        if open.is_empty() && closed.is_empty() {
+            None
+        } else {
+            Some(CursorNotice { open, closed })
         }
     }
 }

@@ -110,6 +110,11 @@ pub fn poll(core: &mut Core, table: &'static Table) -> bool {
     queries.pacing.end_turn(commands, clock::monotonic_us);
     queries.spent_us = 0;
 
+    let now_ms = core.now.ms();
+    if let Some(notice) = core.search_mut().queries.take_cursor_notice(now_ms) {
+        core.send_cursor_notice(notice);
+    }
+
     // Continue backfills and sweeps.
     if core.search().indexes.is_incomplete() && may_backfill(core) {
         let slice = TimeSlice::begin(turn_us(core));
@@ -300,7 +305,7 @@ fn step(
 }
 
 /// Fails if a job has exceeded its timeout, or needs too much memory.
-fn check_limits(ctx: &Context<'_>, job: &QueryJob) -> Result<(), Error> {
+pub fn check_limits(ctx: &Context<'_>, job: &QueryJob) -> Result<(), Error> {
     let default_timeout_ms = directives::TIMEOUT_MS.value(&ctx.core.config) as u64;
     let has_exceeded = |limit_ms: u64| {
         let elapsed_ms = clock::now_ms().saturating_sub(job.began_ms);

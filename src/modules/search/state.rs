@@ -3,6 +3,7 @@
 use std::any::Any;
 
 use base::resp::Error;
+use cluster::CursorNotice;
 use node::clients::ClientId;
 use node::core::Core;
 use node::module::{Definition, DerivedIndex};
@@ -92,6 +93,10 @@ impl DerivedIndex for SearchState {
 
     fn forget_client(&mut self, client: ClientId) {
         self.queries.forget(client.0);
+    }
+
+    fn on_cursor_notice(&mut self, notice: &CursorNotice, now_ms: u64) {
+        self.queries.on_cursor_notice(notice, now_ms);
     }
 
     fn cron(&mut self, now_ms: u64) {

@@ -167,10 +167,7 @@ impl Value {
                 out.push(DOUBLE);
                 out.extend_from_slice(&number.to_be_bytes());
             }
-            Value::Text(text) => {
-                encode_header(out, TEXT, text.len());
-                out.extend_from_slice(text);
-            }
+            Value::Text(text) => encode_bytes(text, out),
             Value::List(items) => {
                 encode_header(out, LIST, items.len());
                 for item in items.iter() {
@@ -193,6 +190,29 @@ impl Value {
     pub fn decode(input: &mut &[u8]) -> Option<Value> {
         decode_within(input, DEPTH_MAX)
     }
+}
+
+/// Appends a count in the format of [`Value::encode`].
+pub fn encode_count(count: usize, out: &mut Vec<u8>) {
+    Value::Number(count as f64).encode(out);
+}
+
+/// Consumes a number from the front of `input`, and saturates it to the range of a count.
+pub fn decode_count(input: &mut &[u8]) -> Option<usize> {
+    if let Value::Number(number) = Value::decode(input)? { Some(number as usize) } else { None }
+}
+
+/// Appends what [`Value::encode`] appends for a text, without copying it to a value first.
+pub fn encode_bytes(bytes: &[u8], out: &mut Vec<u8>) {
+    encode_header(out, TEXT, bytes.len());
+    out.extend_from_slice(bytes);
+}
+
+/// Consumes a text from the front of `input`, without copying it.
+pub fn decode_bytes<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
+    input.split_off_first().filter(|&&kind| kind == TEXT)?;
+    let length = decode_natural(input)?;
+    input.split_off(..length)
 }
 
 impl From<bool> for Value {

@@ -163,6 +163,21 @@ impl Core {
         }
     }
 
+    /// Sends a notice about cursors to all primaries, including this node.
+    pub fn send_cursor_notice(&mut self, notice: cluster::CursorNotice) {
+        self.on_cursor_notice(&notice);
+        if let Some(cluster) = &mut self.cluster {
+            cluster.send_cursor_notice(notice);
+        }
+    }
+
+    /// Renews and frees the cursors that this node keeps for a coordinator.
+    pub fn on_cursor_notice(&mut self, notice: &cluster::CursorNotice) {
+        for index in self.indexes.iter_mut() {
+            index.on_cursor_notice(notice, self.now.ms());
+        }
+    }
+
     /// Brings the derived indexes up to date with all definitions and changes so far. A handler
     /// that reads or defines an index begins with this.
     pub fn update_indexes(&mut self, running: Option<&mut Client>) {

@@ -12,6 +12,7 @@ use std::any::Any;
 use std::time::Duration;
 
 use base::resp::{Error, OwnedArgs};
+use cluster::CursorNotice;
 use cluster::shared::{ItemText, ItemValue};
 use storage::keyspace::Keyspace;
 use storage::keyspace::journal::KeyChanges;
@@ -84,6 +85,10 @@ pub trait DerivedIndex: Any + Send {
 
     /// Drops the state of a paused command that will not run again.
     fn forget_client(&mut self, client: ClientId);
+
+    /// Renews and frees the cursors that this node keeps for a coordinator
+    /// ([`super::scatter_gather`]). `now_ms` is on the monotonic clock.
+    fn on_cursor_notice(&mut self, _notice: &CursorNotice, _now_ms: u64) {}
 
     /// Periodic work, such as the expiry of cursors. `now_ms` is on the monotonic clock.
     fn cron(&mut self, now_ms: u64);

@@ -7,15 +7,31 @@
 //! 2. On each primary ([`Context::is_shard`]), the same handler computes a partial result. It
 //!    replies with [`Context::begin_part`] followed by one bulk string.
 //! 3. The handler runs again on the coordinator, and merges the results that [`parts_of`] extracts.
+//!
+//! These steps are one *round*. Instead of replying to the client, the handler can start another
+//! round, and tell the shards what it wants in a *message* ([`Context::shard_message`]). Each round
+//! covers the slots exactly once, but slots can move and primaries can change between two rounds.
+//!
+//! A shard may keep a *cursor* for later rounds. The coordinator cannot free that with a round,
+//! because its client may be gone. It therefore sends a [`cluster::CursorNotice`] on the bus: at
+//! once for a cursor that it has finished with, and periodically for those that it still needs. A
+//! shard frees a cursor that is not renewed, so a lost notice or a dead coordinator leaks nothing.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use base::resp::{Encoded, Error};
+use base::resp::{Args, Encoded, Error};
 use bytes::Bytes;
 
 use crate::clients::ClientId;
 use crate::core::Core;
 use crate::dispatch::{Context, Table, blocked, proxy};
+
+/// The option that carries a message, after the client's arguments. A shard that cannot read the
+/// message names this option in its error, as do the releases that do not know the option.
+const MESSAGE_OPTION: &str = "_COORDINATOR";
+
+/// Identifies a shard during a query, by the digest of its slots. It changes if a slot moves.
+pub type SlotsDigest = i64;
 
 /// The encoded replies of all shards, for commands that have not run again yet.
 #[derive(Default)]
@@ -74,10 +90,46 @@ pub fn corrupt_shard_reply() -> Error {
     Error::err("A shard has sent results that this node cannot read")
 }
 
-impl Context<'_> {
+/// The error for a message that a shard cannot decode, or does not expect.
+pub fn unreadable_message() -> Error {
+    Error::err(format_args!("This node cannot read the {MESSAGE_OPTION} option"))
+}
+
+/// Returns true if a shard has rejected the message, as happens during a rolling upgrade. It still
+/// understands a fan-out without a message.
+pub fn is_message_rejected(replies: &[Vec<u8>]) -> bool {
+    let mut errors = replies.iter().filter_map(|reply| Encoded(reply).error());
+    errors.any(|error| String::from_utf8_lossy(error).contains(MESSAGE_OPTION))
+}
+
+/// Returns the message at the end of a request, which has a command and an index name before it.
+fn message_in(args: Args<'_>) -> Option<&[u8]> {
+    let has_message = args.len() >= 4 && args.at(args.len() - 2) == MESSAGE_OPTION.as_bytes();
+    if has_message { Some(args.at(args.len() - 1)) } else { None }
+}
+
+impl<'a> Context<'a> {
     /// Returns true if this request is part of a coordinator's fan-out.
     pub fn is_shard(&self) -> bool {
-        self.client.link.as_ref().is_some_and(|link| link.slots.is_some())
+        self.shard_slots().is_some()
+    }
+
+    /// On a shard, returns the digest of the slots for which it answers.
+    pub fn shard_slots(&self) -> Option<SlotsDigest> {
+        self.client.link.as_ref()?.slots
+    }
+
+    /// On a shard, returns the message of the coordinator, if it has sent one.
+    pub fn shard_message(&self) -> Option<&'a [u8]> {
+        if self.is_shard() { message_in(self.args) } else { None }
+    }
+
+    /// Returns the request as the client has sent it, without the message of the coordinator.
+    pub fn client_args(&self) -> Args<'a> {
+        match self.shard_message() {
+            Some(_) => self.args.take(self.args.len() - 2),
+            None => self.args,
+        }
     }
 
     /// Returns true if this node must coordinate a fan-out of the request to all shards.
@@ -88,11 +140,21 @@ impl Context<'_> {
     /// Sends the request to all shards and blocks the command until they have replied. The handler
     /// then runs again and gets the replies from [`Gathered::take`]. Fails in a transaction or a
     /// script, which cannot block.
-    pub fn fan_out(&mut self) -> Result<(), Error> {
+    ///
+    /// Only a command with a variable number of arguments can have a `message`.
+    pub fn fan_out(&mut self, message: Option<&[u8]>) -> Result<(), Error> {
         if !self.may_block() {
             return Err(proxy::single_shard_error(self.command));
         }
-        proxy::gather(self);
+        // The shards trust messages, so a client must not be able to supply one.
+        if message_in(self.args).is_some() {
+            return Err(Error::Syntax);
+        }
+
+        match message {
+            Some(message) => proxy::gather(self, &[MESSAGE_OPTION.as_bytes(), message]),
+            None => proxy::gather(self, &[]),
+        }
         Ok(())
     }
 

@@ -581,6 +581,7 @@ impl Bus {
             }
             ClusterAction::SendLibraries(to) => core.send_libraries(to),
             ClusterAction::CopyLibraries(texts) => core.copy_libraries(&texts),
+            ClusterAction::ShardCursors(notice) => core.on_cursor_notice(&notice),
             ClusterAction::SetFilesAside => core.set_files_aside(),
             ClusterAction::DropData => core.drop_data(),
             ClusterAction::DropSlotKeys(slot) => core.drop_slot_keys(slot),

@@ -131,6 +131,16 @@ pub enum BusMessage {
     },
     /// A message about cluster-wide users, directives and libraries (`shared/`).
     Shared(crate::protocol::shared::ItemMessage),
+    ShardCursors(CursorNotice),
+}
+
+/// Tells the primaries what has become of the cursors that they keep for the sender's queries.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CursorNotice {
+    /// The IDs of cursors that the sender still needs.
+    pub open: Vec<u64>,
+    /// The IDs of cursors that can be freed.
+    pub closed: Vec<u64>,
 }
 
 /// Questions of the primary of `shard` about slots.

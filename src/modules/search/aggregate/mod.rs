@@ -12,6 +12,7 @@
 //! - Sorting is stable. The order of groups depends only on their keys.
 //! - If a merger gets the rows of the shards one shard after another, its result equals that of a
 //!   single pipeline over the documents in that order, except for random samples and rounding.
+//!   Interleaving the shards changes only what depends on the order of the documents.
 //!
 //! | file | contents |
 //! |---|---|
@@ -38,6 +39,7 @@ use std::sync::Arc;
 use base::resp::Error;
 pub use pipeline::{Pipeline, PipelinePoll};
 pub use row::Row;
+pub use sorter::RowOrder;
 pub use steps::Steps;
 
 use super::expression::Params;

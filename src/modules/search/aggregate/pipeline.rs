@@ -10,7 +10,7 @@ use base::budget::OverBudget;
 use base::resp::{Error, Reply};
 
 use super::grouper::Grouper;
-use super::sorter::Sorter;
+use super::sorter::{RowOrder, Sorter};
 use super::{PipelineInput, PropertyName, Row, malformed_row};
 use crate::expression::{Expression, MATCHED_TERMS};
 use crate::value::Value;
@@ -76,7 +76,11 @@ enum Role {
     Shard {
         sent: usize,
     },
-    Merger,
+    /// With `is_sorted`, the caller supplies the total and the order; see
+    /// [`Pipeline::expect_sorted_input`].
+    Merger {
+        is_sorted: bool,
+    },
 }
 
 /// A compiled FT.AGGREGATE request. Dropping it takes time proportional to its
@@ -131,7 +135,24 @@ impl Pipeline {
             Some(PipelineStage::Group(grouper)) => grouper.merge_partial_groups(),
             _ => self.stages.insert(0, PipelineStage::Receive),
         }
-        Pipeline { role: Role::Merger, ..self }
+        Pipeline { role: Role::Merger { is_sorted: false }, ..self }
+    }
+
+    /// If a new merger starts with a SORTBY, removes that stage and returns its order. The shards
+    /// have sorted their rows, so the caller can merge them without buffering them all. It must
+    /// then leave out the trailers, and report the totals of the shards to [`Self::add_to_total`].
+    pub fn expect_sorted_input(&mut self) -> Option<RowOrder> {
+        let [PipelineStage::Receive, PipelineStage::Sort(sorter), ..] = &self.stages[..] else {
+            return None;
+        };
+        let (order, take) = sorter.order(self.layout.width)?;
+        self.stages[1] = PipelineStage::Limit { skip: 0, take, counts_all: false };
+        self.role = Role::Merger { is_sorted: true };
+        Some(order)
+    }
+
+    pub fn add_to_total(&mut self, rows: usize) {
+        self.total = self.total.saturating_add(rows);
     }
 
     /// Returns the index of the first stage that needs the rows of all shards. It runs in both
@@ -156,17 +177,20 @@ impl Pipeline {
     /// Adds one input row. Call this only at the start or after [`PipelinePoll::NeedsInput`].
     pub fn push(&mut self, mut row: Row) {
         assert!(self.feed == Feed::Input && self.in_flight.is_none(), "no input is needed");
-        debug_assert!(self.role == Role::Merger || row.values.len() == self.layout.inputs.len());
+        let is_merger = matches!(self.role, Role::Merger { .. });
+        debug_assert!(is_merger || row.values.len() == self.layout.inputs.len());
 
         // Move the inputs to their columns, leaving gaps for the results of APPLY.
-        if self.role != Role::Merger && row.values.len() < self.layout.width {
+        if !is_merger && row.values.len() < self.layout.width {
             row.values.resize(self.layout.width, Value::Missing);
             for (input, &column) in self.layout.input_columns.iter().enumerate().rev() {
                 row.values.swap(input, column);
             }
         }
 
-        self.total = self.total.saturating_add(1);
+        if self.role != (Role::Merger { is_sorted: true }) {
+            self.add_to_total(1);
+        }
         self.row_bytes = row.heap_bytes();
         self.in_flight = Some((row, 0));
     }

@@ -15,6 +15,24 @@ pub struct SortKey {
     pub descending: bool,
 }
 
+/// The order in which a SORTBY stage emits its rows.
+pub struct RowOrder {
+    keys: Arc<[SortKey]>,
+    /// The number of columns of a row.
+    width: usize,
+}
+
+impl RowOrder {
+    /// Returns true if the row has the expected columns, as [`Self::compare`] requires.
+    pub fn applies_to(&self, row: &Row) -> bool {
+        row.values.len() == self.width
+    }
+
+    pub fn compare(&self, a: &Row, b: &Row) -> Ordering {
+        order(&self.keys, a, b)
+    }
+}
+
 pub struct Sorter {
     keys: Arc<[SortKey]>,
     /// The maximum number of rows. Beyond that, the worst row is dropped.
@@ -46,6 +64,15 @@ impl Sorter {
             sets_total: true,
             ..Sorter::new(vec![SortKey { column, descending: false }], keep)
         }
+    }
+
+    /// Returns the order for rows of `width` columns, and the number of rows that the stage keeps.
+    /// Returns `None` for the stage of a KNN query, which does more than sorting.
+    pub fn order(&self, width: usize) -> Option<(RowOrder, usize)> {
+        if self.sets_total {
+            return None;
+        }
+        Some((RowOrder { keys: self.keys.clone(), width }, self.keep))
     }
 
     pub fn add(&mut self, row: Row, budget: &mut WorkBudget) {

@@ -215,7 +215,7 @@ fn delete_documents(ctx: &mut Context<'_>) -> Result<bool, Error> {
         _ => {}
     }
     if ctx.is_coordinator() {
-        return ctx.fan_out().map(|()| false);
+        return ctx.fan_out(None).map(|()| false);
     }
 
     let outcome =

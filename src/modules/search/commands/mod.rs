@@ -6,6 +6,7 @@
 mod definitions;
 mod documents;
 mod queries;
+mod rounds;
 mod settings;
 
 use base::resp::Error;

@@ -4,23 +4,22 @@
 //! A *job* is a task with the state needed to resume it. If it does not finish within its time
 //! slice, the job is parked and the same command is executed again later, so every handler first
 //! looks for a parked job. In a sharded database, the client's node is the *coordinator*: it fans
-//! the request out to the shards, and is executed again to merge their replies.
+//! the request out to the shards, and is executed again to merge their replies (`rounds.rs`).
 
 use base::io::clock;
 use base::numbers::parse_u64;
-use base::resp::Error;
+use base::resp::{Cursor, Error};
 use cluster::{NodeId, NodeIndex};
 use node::acl::Access;
 use node::clients::client::ClientFlags;
 use node::core::Core;
 use node::dispatch::{Context, proxy};
-use node::module::scatter_gather::parts_of;
 
-use super::{find_index, index_of, missing_index};
+use super::{find_index, index_of, rounds};
 use crate::index::IndexSerial;
 use crate::scheduling::{self, SliceOutcome, kept_query_bytes, query_bytes_max};
 use crate::schema::arguments::{count, error};
-use crate::tasks::{self, IndexView, QueryRole, ShardResults, TaskConstructor, TaskSetup, info};
+use crate::tasks::{self, IndexView, QueryRole, TaskConstructor, TaskSetup, info};
 use crate::work::WorkBudget;
 use crate::{DocSet, ParkedCommand, QueryJob};
 use crate::{SearchAccess, directives};
@@ -80,33 +79,24 @@ fn explanation(ctx: &mut Context<'_>) -> Result<String, Error> {
 
 /// Starts or resumes a task on the index named by the first argument.
 fn run(ctx: &mut Context<'_>, begin: TaskConstructor) -> Result<(), Error> {
-    if let Some(replies) = ctx.core.gathered.take(ctx.client.id) {
-        // All shards have replied, so merge their results. The command has already waited, so like
-        // a paused job, it gets a fresh time slice.
-        ctx.core.search_mut().queries.spent_us = 0;
-
-        let serial = find_index(ctx, 1, Access::READ);
-        let local_index = ctx.core.search().indexes.find(ctx.client.db, ctx.args.at(1));
-        let shard_results = parts_of(
-            replies,
-            local_index.map(|index| index.layout().fingerprint),
-            missing_index(ctx, 1),
-        )?;
-        let job =
-            new_job(ctx, serial?, begin, QueryRole::Coordinator(ShardResults(shard_results)))?;
-        return run_slice(ctx, job, Some(begin));
-    }
-
     match ctx.core.search_mut().queries.take(ctx.client.id.0) {
         ParkedCommand::Job(job) => resume(ctx, *job, Some(begin)),
-        ParkedCommand::Nothing | ParkedCommand::Deletion(_) => start(ctx, begin, clock::now_ms()),
+        ParkedCommand::Nothing | ParkedCommand::Deletion(_) => {
+            match ctx.core.gathered.take(ctx.client.id) {
+                Some(replies) => rounds::start_after_asking(ctx, begin, replies),
+                None => start(ctx, begin, clock::now_ms()),
+            }
+        }
     }
 }
 
 /// Fans the request out to the shards, or starts a local job. The timeout counts from `began_ms`.
 fn start(ctx: &mut Context<'_>, begin: TaskConstructor, began_ms: u64) -> Result<(), Error> {
     if ctx.is_coordinator() {
-        return ctx.fan_out();
+        return rounds::start(ctx, begin);
+    }
+    if let Some(message) = ctx.shard_message() {
+        return rounds::serve(ctx, message, Some(begin), began_ms);
     }
 
     let role = if ctx.is_shard() { QueryRole::Shard } else { QueryRole::Standalone };
@@ -129,7 +119,7 @@ fn setup<'c>(ctx: &'c mut Context<'_>, serial: IndexSerial, role: QueryRole) -> 
     }
 }
 
-fn new_job(
+pub(super) fn new_job(
     ctx: &mut Context<'_>,
     serial: IndexSerial,
     begin: TaskConstructor,
@@ -149,7 +139,7 @@ fn new_job(
 
     // Parsing does not depend on the documents, so they enlarge the budget only afterwards.
     let mut budget = WorkBudget::within(ctx.budget());
-    let task = begin(ctx.cursor(2), setup(ctx, serial, role), &mut budget)?;
+    let task = begin(Cursor::new(ctx.client_args(), 2), setup(ctx, serial, role), &mut budget)?;
     budget.limit.suspend();
     let argument_bytes: usize = ctx.args.iter_from(2).map(<[u8]>::len).sum();
     let request_bytes =
@@ -161,7 +151,7 @@ fn new_job(
 
     let awaits_new_fields = epoch.is_some()
         && task.awaits_backfill()
-        && index_of(ctx.core, serial).needs_new_fields(ctx.args, task.reads_all_text());
+        && index_of(ctx.core, serial).needs_new_fields(ctx.client_args(), task.reads_all_text());
     let began_ms = clock::now_ms();
     Ok(QueryJob {
         task,
@@ -172,7 +162,13 @@ fn new_job(
         began_ms,
         request_bytes,
         budget,
+        coordination: None,
     })
+}
+
+/// Returns the position of the index name. `begin` is `None` for FT.CURSOR READ.
+pub(super) fn name_position(begin: Option<TaskConstructor>) -> usize {
+    if begin.is_some() { 1 } else { 2 }
 }
 
 /// Resumes a paused job, after checking that the name still refers to the same index and that the
@@ -185,8 +181,11 @@ fn resume(
     job: QueryJob,
     begin: Option<TaskConstructor>,
 ) -> Result<(), Error> {
-    let name_position = if begin.is_some() { 1 } else { 2 };
-    match find_index(ctx, name_position, Access::READ) {
+    if let Some(replies) = ctx.core.gathered.take(ctx.client.id) {
+        return rounds::end_round(ctx, job, begin, replies);
+    }
+
+    match find_index(ctx, name_position(begin), Access::READ) {
         Ok(serial) if serial == job.serial => run_slice(ctx, job, begin),
         Ok(_) => restart_or_fail(ctx, job, Ok(begin)),
         Err(error) => restart_or_fail(ctx, job, Err(error)),
@@ -194,13 +193,16 @@ fn resume(
 }
 
 /// Runs a job for one time slice, and then replies, pauses or restarts it.
-fn run_slice(
+pub(super) fn run_slice(
     ctx: &mut Context<'_>,
     mut job: QueryJob,
     begin: Option<TaskConstructor>,
 ) -> Result<(), Error> {
     match scheduling::advance(ctx, &mut job) {
-        Ok(SliceOutcome::Done) => return reply(ctx, job),
+        Ok(SliceOutcome::Done) => match job.coordination.and_then(|_| job.task.next_round()) {
+            Some(round) => return rounds::begin_round(ctx, job, &round),
+            None => return reply(ctx, job),
+        },
         Ok(SliceOutcome::Paused) => scheduling::pause(ctx, ParkedCommand::Job(job.into())),
         Ok(SliceOutcome::Outdated) => return restart_or_fail(ctx, job, Ok(begin)),
         Err(error) => return restart_or_fail(ctx, job, Err(error)),
@@ -210,7 +212,7 @@ fn run_slice(
 
 /// Discards a job and starts it again with the constructor in `next`. Fails if `next` is an error
 /// or has no constructor.
-fn restart_or_fail(
+pub(super) fn restart_or_fail(
     ctx: &mut Context<'_>,
     job: QueryJob,
     next: Result<Option<TaskConstructor>, Error>,
@@ -225,18 +227,13 @@ fn restart_or_fail(
 /// Writes the reply of a finished job, and keeps the job as a cursor if it has more rows.
 fn reply(ctx: &mut Context<'_>, mut job: QueryJob) -> Result<(), Error> {
     let is_shard = ctx.is_shard();
-    if job.task.cursor().is_some_and(|cursor| !cursor.has_ended)
-        && let Err(error) = scheduling::check_memory(ctx, &job)
-    {
+    if let Err(error) = prepare_to_keep(ctx, &mut job) {
         return restart_or_fail(ctx, job, Err(error));
     }
 
     if is_shard {
         ctx.begin_part(index_of(ctx.core, job.serial).layout().fingerprint);
-    } else if let Some(cursor) = job.task.cursor() {
-        if cursor.id == 0 && !cursor.has_ended {
-            cursor.id = new_cursor_id(ctx.core, job.serial)?;
-        }
+    } else if job.task.cursor().is_some() {
         ctx.client.reply.array(2);
     }
 
@@ -260,11 +257,30 @@ fn reply(ctx: &mut Context<'_>, mut job: QueryJob) -> Result<(), Error> {
             return Ok(());
         }
     }
-    ctx.core.search_mut().queries.discard(job);
+    match job.task.shard_cursor() {
+        Some(id) if is_shard => rounds::keep_shard_cursor(ctx.core, id, job),
+        _ => ctx.core.search_mut().queries.discard(job),
+    }
     Ok(())
 }
 
 // ---- cursors
+
+/// If the job will outlive its reply, checks that there is room for it, and assigns a cursor ID.
+fn prepare_to_keep(ctx: &mut Context<'_>, job: &mut QueryJob) -> Result<(), Error> {
+    let is_shard_cursor = ctx.is_shard() && job.task.shard_cursor().is_some();
+    if is_shard_cursor || job.task.cursor().is_some_and(|cursor| !cursor.has_ended) {
+        scheduling::check_memory(ctx, job)?;
+    }
+
+    if let Some(cursor) = job.task.cursor()
+        && cursor.id == 0
+        && !cursor.has_ended
+    {
+        cursor.id = new_cursor_id(ctx.core, job.serial)?;
+    }
+    Ok(())
+}
 
 /// Returns the bits by which a cursor ID identifies this node: a hash of the node ID.
 fn node_bits(id: &NodeId) -> u64 {
@@ -319,6 +335,13 @@ fn take_cursor(ctx: &mut Context<'_>, missing: &str) -> Result<Option<QueryJob>,
 pub fn cursor_read(ctx: &mut Context<'_>) -> Result<(), Error> {
     if let ParkedCommand::Job(job) = ctx.core.search_mut().queries.take(ctx.client.id.0) {
         return resume(ctx, *job, None);
+    }
+    if let Some(message) = ctx.shard_message() {
+        return rounds::serve(ctx, message, None, clock::now_ms());
+    }
+    // The rows may have to come from the shards. Failing now leaves the cursor intact.
+    if ctx.is_coordinator() && !ctx.may_block() {
+        return Err(proxy::single_shard_error(ctx.command));
     }
 
     let mut args = ctx.cursor(4);

@@ -201,9 +201,9 @@ impl Evaluator<'_> {
     /// Scores the terms that match a pattern. `hits` has the weighted frequency of each term, once
     /// per field in which it occurs.
     fn pattern_score(&mut self, mut hits: Vec<(TermId, f64)>) -> Option<f64> {
-        let Some(scoring) = &self.matcher.scoring else {
+        if self.matcher.scoring.is_none() {
             return if hits.is_empty() { None } else { Some(0.0) };
-        };
+        }
         let terms = self.postings.terms();
         self.budget.spend(30 * hits.len());
 
@@ -211,8 +211,8 @@ impl Evaluator<'_> {
         hits.sort_by_key(|&(term, _)| terms.term(term).text());
         let mut total = None;
         for same_term in hits.chunk_by(|a, b| a.0 == b.0) {
-            let (term, _) = same_term[0];
-            let idf = scoring.idf(terms.term(term).docs.len());
+            let term = terms.term(same_term[0].0);
+            let idf = self.matcher.pattern_idf(term.text(), term.docs.len());
             let frequency = same_term.iter().map(|&(_, frequency)| frequency).sum();
             total = Some(self.add_to_union(total, self.term_score(frequency, idf)));
         }

@@ -12,6 +12,7 @@
 //! | `evaluator.rs` | evaluation of a query on one forward record |
 //! | `proximity.rs` | phrases, SLOP and INORDER |
 //! | `scoring.rs` | the scoring formulas |
+//! | `statistics.rs` | the inputs of these formulas, summed over all shards |
 //! | `matching_words.rs` | the words that HIGHLIGHT marks |
 
 mod evaluator;
@@ -20,6 +21,7 @@ mod plan;
 mod proximity;
 mod scan;
 mod scoring;
+mod statistics;
 #[cfg(test)]
 mod tests;
 
@@ -31,6 +33,7 @@ use plan::{PlanProgress, Planner};
 use roaring::RoaringBitmap;
 pub use scan::TermScan;
 use scoring::Scoring;
+pub use statistics::{Statistics, StatisticsCounter, StatisticsMerger};
 
 use crate::postings::{FieldSection, Postings, TermDictionary, TermId};
 use crate::query::{Query, Word};
@@ -48,6 +51,8 @@ const FORM_UNITS: usize = 15;
 pub struct Matcher {
     query: Query,
     scoring: Option<Scoring>,
+    /// On a shard, the statistics of the whole cluster.
+    statistics: Option<Statistics>,
     /// The matching terms for each entry of [`Query::words`].
     forms: Vec<WordForms>,
     /// The version of the term dictionary in which `forms` was looked up.
@@ -112,6 +117,7 @@ impl Matcher {
         Ok(Matcher {
             query,
             scoring,
+            statistics: None,
             forms,
             version,
             expansions,

@@ -29,6 +29,18 @@ impl Scoring {
         }
     }
 
+    /// Replaces the statistics of the local index with those of `docs` documents whose lengths add
+    /// up to `total_length`.
+    pub fn set_totals(&mut self, docs: usize, total_length: f64) {
+        self.docs = docs.max(1);
+        self.mean_length = positive_or_one(total_length / self.docs as f64);
+    }
+
+    /// Returns true if the score of a document depends on the other documents.
+    pub fn uses_statistics(&self) -> bool {
+        self.has_text && !matches!(self.scorer, Scorer::DisMax | Scorer::DocScore | Scorer::Hamming)
+    }
+
     /// Returns true if the score decreases as the matching words get farther apart.
     pub fn has_distance_penalty(&self) -> bool {
         matches!(self.scorer, Scorer::TfIdf | Scorer::TfIdfDocNorm | Scorer::Bm25)

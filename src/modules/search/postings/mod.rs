@@ -292,6 +292,17 @@ impl Postings {
         self.totals.length as f64 / LENGTH_SCALE / self.all.len().max(1) as f64
     }
 
+    /// Returns the sum of [`Self::length_of`] over all documents.
+    pub fn total_length(&self) -> f64 {
+        self.totals.length as f64 / LENGTH_SCALE
+    }
+
+    /// Returns the length of a document, rounded so that sums of lengths are exact.
+    pub fn length_of(&self, id: DocId) -> f64 {
+        let length = self.record(id).map_or(0.0, |record| record.header().length);
+        (f64::from(length) * LENGTH_SCALE).trunc() / LENGTH_SCALE
+    }
+
     /// Returns the default score, if all documents have it.
     pub fn common_score(&self) -> Option<f32> {
         (self.totals.custom_scores == 0).then_some(self.default_score)

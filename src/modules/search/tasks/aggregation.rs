@@ -1,5 +1,6 @@
 //! FT.AGGREGATE: feeds the matching documents to a [`Pipeline`]. The partial result of a shard is
-//! the sequence of encoded rows that its half of the pipeline produces.
+//! the sequence of encoded rows that its half of the pipeline produces. It sends them in batches
+//! (`batches.rs`), unless the coordinator asks for all at once.
 //!
 //! A row cannot be taken back out of a group, so unlike FT.SEARCH, this task does not revisit
 //! changed documents. It reads each document once, in whatever state it is at that step. The
@@ -10,12 +11,14 @@ use base::budget::OverBudget;
 use base::resp::{Cursor, Error, Protocol, Reply};
 use roaring::bitmap::IntoIter;
 
+use super::batches::{BatchMerger, BatchSender, MergedRow};
 use super::best::Hit;
 use super::ranking::{Ranking, SortKey, SortOrder};
+use super::rounds::{Round, Shard, ShardRequest};
 use super::selection::{LOOKUP_UNITS, Selection};
 use super::{
-    CommonOptions, CursorState, IndexView, NO_VALUES, QueryRole, QueryTask, TaskSetup,
-    write_results,
+    CommonOptions, CursorState, IndexView, NO_VALUES, QueryRole, QueryTask, ShardResults,
+    TaskSetup, corrupt_shard_reply, write_results,
 };
 use crate::aggregate::{self, Pipeline, PipelinePoll, Row, Steps};
 use crate::expression::MATCHED_TERMS;
@@ -77,6 +80,9 @@ pub fn begin(
         timeout_ms: common.timeout_ms,
         rows: Reply { protocol: setup.protocol, ..Reply::default() },
         row_count: 0,
+        sender: None,
+        merger: None,
+        seed: setup.seed,
     }))
 }
 
@@ -137,6 +143,11 @@ struct Aggregation {
     /// The encoded rows of the next reply.
     rows: Reply,
     row_count: usize,
+    /// Set on a shard that sends batches.
+    sender: Option<BatchSender>,
+    /// Set on a coordinator that reads batches, instead of the results in `role`.
+    merger: Option<BatchMerger>,
+    seed: u64,
 }
 
 impl QueryTask for Aggregation {
@@ -149,7 +160,7 @@ impl QueryTask for Aggregation {
             self.rows.protocol = cursor.protocol;
         }
 
-        while self.cursor.as_ref().is_none_or(|cursor| self.row_count < cursor.rows_max) {
+        while !self.is_reply_full() && !self.merger.as_ref().is_some_and(BatchMerger::needs_round) {
             if budget.is_spent() {
                 return Ok(false);
             }
@@ -161,6 +172,9 @@ impl QueryTask for Aggregation {
                     if let Some(cursor) = &mut self.cursor {
                         cursor.has_ended = true;
                     }
+                    if let Some(sender) = &mut self.sender {
+                        sender.has_ended = true;
+                    }
                     break;
                 }
             }
@@ -170,8 +184,16 @@ impl QueryTask for Aggregation {
 
     fn reply(&mut self, _: IndexView<'_>, out: &mut Reply) {
         if matches!(self.role, QueryRole::Shard) {
-            out.bulk_owned(std::mem::take(self.rows.output.tail()));
+            let mut part = std::mem::take(self.rows.output.tail());
+            if let Some(sender) = &mut self.sender {
+                sender.end_batch(self.pipeline.total(), &mut part);
+            }
+            self.row_count = 0;
+            out.bulk_owned(part);
             return;
+        }
+        if let Some(merger) = &mut self.merger {
+            merger.end_request();
         }
 
         let size = (std::mem::take(&mut self.row_count), 1);
@@ -185,7 +207,8 @@ impl QueryTask for Aggregation {
             QueryRole::Coordinator(shard_results) => shard_results.heap_bytes(),
             QueryRole::Standalone | QueryRole::Shard => self.reader.ranking.heap_bytes(),
         };
-        input + self.pipeline.heap_bytes() + self.rows.output.pending()
+        let batches = self.merger.as_ref().map_or(0, BatchMerger::heap_bytes);
+        input + batches + self.pipeline.heap_bytes() + self.rows.output.pending()
     }
 
     fn reads_all_text(&self) -> bool {
@@ -199,15 +222,56 @@ impl QueryTask for Aggregation {
     fn cursor(&mut self) -> Option<&mut CursorState> {
         self.cursor.as_mut()
     }
+
+    fn ranking(&mut self) -> Option<&mut Ranking> {
+        Some(&mut self.reader.ranking)
+    }
+
+    fn next_round(&mut self) -> Option<Round> {
+        let merger = self.merger.get_or_insert_with(|| {
+            BatchMerger::new(self.seed, self.pipeline.expect_sorted_input())
+        });
+        merger.next_request(self.cursor.as_ref().map(|cursor| cursor.rows_max)).map(Round::of)
+    }
+
+    fn receive(&mut self, results: ShardResults) -> Result<(), Error> {
+        let merger = self.merger.as_mut().ok_or_else(corrupt_shard_reply)?;
+        merger.receive(results, &mut self.pipeline)
+    }
+
+    fn serve(&mut self, request: ShardRequest, shard: Shard) -> Result<(), Error> {
+        BatchSender::serve(&mut self.sender, request, shard)
+    }
+
+    fn shard_cursor(&self) -> Option<u64> {
+        match &self.sender {
+            Some(sender) => sender.cursor(),
+            None => self.merger.as_ref()?.cursor(),
+        }
+    }
 }
 
 impl Aggregation {
+    fn is_reply_full(&self) -> bool {
+        match &self.sender {
+            Some(sender) => sender.is_full(self.row_count, self.rows.output.pending()),
+            None => self.cursor.as_ref().is_some_and(|cursor| self.row_count >= cursor.rows_max),
+        }
+    }
+
     /// Gives the pipeline its next input row, or ends its input. If the next candidate does not
     /// match, it does neither, and the pipeline asks again.
     fn feed(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) -> Result<(), Error> {
         budget.begin_item(0);
         let row = match &mut self.role {
-            QueryRole::Coordinator(shard_results) => shard_results.next(Row::decode)?,
+            QueryRole::Coordinator(shard_results) => match &mut self.merger {
+                None => shard_results.next(Row::decode)?,
+                Some(merger) => match merger.next(budget)? {
+                    MergedRow::Row(row) => Some(row),
+                    MergedRow::End => None,
+                    MergedRow::Unknown => return Ok(()),
+                },
+            },
             QueryRole::Standalone | QueryRole::Shard => match self.reader.next_candidate() {
                 None => None,
                 Some(id) => match self.reader.match_and_score(view, id, budget) {
@@ -326,8 +390,9 @@ impl RowReader {
     fn plan(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) -> bool {
         let Stage::Planning(changed) = &mut self.stage else { return true };
         let selection = &mut self.ranking.selection;
-        let needs_ranking =
-            selection.knn().is_some() || selection.query().scorer == Scorer::Bm25StdNorm;
+        let needs_top_score = selection.query().scorer == Scorer::Bm25StdNorm
+            && selection.matcher.top_score().is_none();
+        let needs_ranking = selection.knn().is_some() || needs_top_score;
         let (docs, is_exact): (DocSet, bool) = if needs_ranking {
             if !self.ranking.advance(view, budget) {
                 return false;

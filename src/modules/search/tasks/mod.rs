@@ -4,6 +4,11 @@
 //! fans the request out to all shards, and each shard replies with its encoded partial result. The
 //! coordinator then runs the same request again, with these results as its input.
 //!
+//! That is all that a task needs to support. It can opt in to two things on top of that:
+//!
+//! - [`QueryTask::ranking`] makes the shards score with the statistics of the whole cluster.
+//! - [`QueryTask::next_round`] lets one task talk to the shards several times.
+//!
 //! | file | contents |
 //! |---|---|
 //! | `selection.rs` | deciding which documents match |
@@ -12,15 +17,22 @@
 //! | `search.rs`, `rows.rs` | FT.SEARCH and the format of its results |
 //! | `aggregation.rs` | FT.AGGREGATE and FT.CURSOR READ, which feed the matches to a pipeline |
 //! | `hybrid/` | FT.HYBRID, which fuses two rankings and feeds them to a pipeline |
+//! | `rounds.rs` | the messages from a coordinator to the shards |
+//! | `scores.rs` | the rounds that collect the statistics for scores |
+//! | `pages.rs`, `batches.rs` | the rounds of FT.SEARCH, and those of FT.AGGREGATE |
 //! | `tally.rs` | sums over all shards, used by `info.rs` and `terms.rs` |
 
 pub mod aggregation;
+mod batches;
 mod best;
 pub mod hybrid;
 pub mod info;
 mod nearest;
+mod pages;
 mod ranking;
+pub mod rounds;
 mod rows;
+pub mod scores;
 pub mod search;
 mod selection;
 mod tally;
@@ -32,8 +44,11 @@ use std::sync::Arc;
 use base::resp::{Cursor, Error, Protocol, Reply};
 use bytes::{Buf, Bytes};
 pub use node::module::scatter_gather::corrupt_shard_reply;
+use node::module::scatter_gather::unreadable_message;
 use storage::keyspace::Keyspace;
 
+use self::ranking::Ranking;
+use self::rounds::{Round, Shard, ShardRequest};
 use super::catalog::Catalog;
 use super::index::{DocumentSource, Index, IndexSerial};
 use super::query::QueryOptions;
@@ -78,6 +93,41 @@ pub trait QueryTask: Send {
     fn cursor(&mut self) -> Option<&mut CursorState> {
         None
     }
+
+    /// Returns the ranking whose scores must not depend on the shard. If it needs any statistics,
+    /// they are collected first (`scores.rs`), and each shard's ranking has them before it runs.
+    ///
+    /// To ask this, the coordinator creates the task once without any results of the shards.
+    fn ranking(&mut self) -> Option<&mut Ranking> {
+        None
+    }
+
+    /// On the coordinator, returns what the task wants from the shards next. This is called on a
+    /// task that was created without results, and then whenever [`Self::advance`] returns true.
+    /// Once it returns `None`, the task replies.
+    ///
+    /// If the first call returns `None`, the shards just run the request, and a new task gets their
+    /// results in [`QueryRole::Coordinator`]. Every task must support that, because it is all that
+    /// the shards of an older release can do.
+    fn next_round(&mut self) -> Option<Round> {
+        None
+    }
+
+    /// On the coordinator, accepts the reply of each shard to [`Self::next_round`].
+    fn receive(&mut self, _results: ShardResults) -> Result<(), Error> {
+        Err(corrupt_shard_reply())
+    }
+
+    /// On a shard, accepts what the coordinator wants, before [`Self::advance`] works on it.
+    fn serve(&mut self, _request: ShardRequest, _shard: Shard) -> Result<(), Error> {
+        Err(unreadable_message())
+    }
+
+    /// Returns the ID under which a shard must keep this task after its reply. On the coordinator,
+    /// returns the ID under which the shards may be keeping theirs.
+    fn shard_cursor(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// The state of an FT.AGGREGATE cursor.
@@ -115,6 +165,7 @@ pub enum QueryRole {
 }
 
 /// The unread bytes of each shard's partial result.
+#[derive(Default)]
 pub struct ShardResults(pub VecDeque<Bytes>);
 
 impl ShardResults {

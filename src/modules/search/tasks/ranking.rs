@@ -185,7 +185,9 @@ impl Ranking {
     /// 1.
     pub fn shown_score(&self, score: f64) -> f64 {
         let is_relative = self.selection.query().scorer == Scorer::Bm25StdNorm;
-        if is_relative && self.top_score > 0.0 { score / self.top_score } else { score }
+        let top_score = self.selection.matcher.top_score().unwrap_or(self.top_score);
+        // A document may have exceeded the top score since that was determined.
+        if is_relative && top_score > 0.0 { (score / top_score).min(1.0) } else { score }
     }
 
     /// Continues the work, and returns true when the result is complete. If more documents change

@@ -3,9 +3,7 @@
 //! The task first ranks the matches, and then encodes the rows that can appear on the requested
 //! page. Both take many steps, so an encoded row is dropped again if its document changes.
 //!
-//! The partial result of a shard is a sequence of [`Value`]s. It starts with the shard's number of
-//! matches. Each row follows as four values: its key, the value by which it was ranked, the value
-//! by which the reply is sorted (these two differ only for KNN), and its RESP encoding.
+//! `pages.rs` describes what a shard sends, and how the coordinator merges that.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,19 +11,22 @@ use std::sync::Arc;
 
 use base::budget::Budget;
 use base::resp::{Cursor, Error, Reply};
+use node::module::scatter_gather::{SlotsDigest, unreadable_message};
 
-use super::best::{Hit, Rank, TieBreaker};
+use super::best::{Hit, Rank};
+use super::pages::{self, PageMerger};
 use super::ranking::{Ranking, SortKey, SortOrder};
+use super::rounds::{PageRequest, Round, Shard, ShardRequest, encode_word};
 use super::rows::{ResultRow, RowFormat, RowOptions};
 use super::selection::Selection;
 use super::{
-    CommonOptions, IndexView, QueryRole, QueryTask, ShardResults, TaskSetup, decode_text,
+    CommonOptions, IndexView, QueryRole, QueryTask, ShardResults, TaskSetup, corrupt_shard_reply,
     write_results,
 };
 use crate::DocId;
 use crate::query::Query;
 use crate::schema::arguments::{count, error, list, shown, value};
-use crate::value::Value;
+use crate::value::{Value, encode_count};
 use crate::work::WorkBudget;
 
 const DEFAULT_PAGE: Range<usize> = 0..10;
@@ -128,22 +129,46 @@ pub fn begin(
         (None, _) => SortOrder::ascending(SortKey::Score),
     };
 
+    let format = RowFormat::new(row, common.query.dialect, sorted_by, &selection, layout, budget)?;
+    let ranking = Ranking::new(selection, order.clone(), page.end);
+
+    // The ranking is already the final order only on a single node, and without KNN.
+    let is_final = matches!(setup.role, QueryRole::Standalone) && ranking.selection.knn().is_none();
+    let skipped = if is_final { page.start } else { 0 };
+    let role = match setup.role {
+        QueryRole::Standalone => Role::Standalone,
+        QueryRole::Shard => Role::Shard(None),
+        QueryRole::Coordinator(results) => {
+            Role::Coordinator(PageMerger::new(&ranking, &order, page.clone(), results)?.into())
+        }
+    };
+
     Ok(Box::new(Search {
-        format: RowFormat::new(row, common.query.dialect, sorted_by, &selection, layout, budget)?,
-        ranking: Ranking::new(selection, order.clone(), page.end),
+        ranking,
         order,
+        format,
         page,
+        window: skipped..usize::MAX,
+        bytes_max: usize::MAX,
         timeout_ms: common.timeout_ms,
-        role: setup.role,
+        role,
         scratch: Reply { protocol: setup.protocol, ..Reply::default() },
         rows: EncodedRows::default(),
     }))
+}
+
+enum Role {
+    Standalone,
+    /// With the digest of its slots, if it answers a [`PageRequest`].
+    Shard(Option<SlotsDigest>),
+    Coordinator(Box<PageMerger>),
 }
 
 /// A result row in RESP, together with the value by which the reply is sorted.
 #[derive(Clone)]
 struct EncodedRow {
     sort_key: Value,
+    /// Empty if a shard sends only the sort key.
     text: Arc<[u8]>,
 }
 
@@ -153,17 +178,12 @@ struct EncodedRows {
     local: BTreeMap<DocId, EncodedRow>,
     /// The hits that still have to be encoded.
     pending: Vec<Hit>,
-    /// On the coordinator, the best rows that have been read from the shards so far.
-    merged: BTreeMap<Rank, EncodedRow>,
-    /// On the coordinator, the sum of the shards' match counts.
-    merged_count: usize,
     /// The number of rows that were dropped because their documents changed.
     dropped: usize,
     bytes: usize,
 }
 
-/// The running task. On the coordinator, `ranking` never runs, and only supplies the order and the
-/// number of rows to keep.
+/// The running task. On the coordinator, `ranking` never runs.
 struct Search {
     ranking: Ranking,
     /// The order of the reply. For KNN, this can differ from the ranking, which is always by
@@ -171,8 +191,12 @@ struct Search {
     order: SortOrder,
     format: RowFormat,
     page: Range<usize>,
+    /// The positions in the ranking whose rows are encoded.
+    window: Range<usize>,
+    /// Once the encoded rows have this size, further ones get only their sort key.
+    bytes_max: usize,
     timeout_ms: Option<u64>,
-    role: QueryRole,
+    role: Role,
     /// A reusable buffer in which one row is encoded.
     scratch: Reply,
     rows: EncodedRows,
@@ -180,8 +204,8 @@ struct Search {
 
 impl QueryTask for Search {
     fn advance(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) -> Result<bool, Error> {
-        if let QueryRole::Coordinator(shard_results) = &mut self.role {
-            return self.rows.merge(shard_results, &self.ranking, budget);
+        if let Role::Coordinator(merger) = &mut self.role {
+            return merger.advance(budget);
         }
 
         for row in view.changed.iter().filter_map(|id| self.rows.local.remove(&id)) {
@@ -195,6 +219,7 @@ impl QueryTask for Search {
 
         let lacks_row = |hit: &Hit| !self.rows.local.contains_key(&hit.id);
         self.rows.pending = self.needed_hits().map(|(_, hit)| *hit).filter(lacks_row).collect();
+        self.rows.pending.reverse();
         // Writers could invalidate rows faster than we can encode them. Every dropped row therefore
         // increases the budget, which guarantees that the query terminates.
         budget.add(UNITS_PER_DROPPED_ROW * self.rows.dropped);
@@ -202,33 +227,18 @@ impl QueryTask for Search {
     }
 
     fn reply(&mut self, view: IndexView<'_>, out: &mut Reply) {
-        let local = self.needed_hits().map(|(rank, hit)| (rank, &self.rows.local[&hit.id]));
-        match self.role {
-            QueryRole::Standalone => self.write_page(local.collect(), self.ranking.count(), out),
-            QueryRole::Coordinator(_) => {
-                self.write_page(self.rows.merged.iter().collect(), self.rows.merged_count, out)
-            }
-            QueryRole::Shard => {
-                let mut part = Vec::with_capacity(self.rows.bytes);
-                Value::Number(self.ranking.count() as f64).encode(&mut part);
-                for ((rank, row), (_, hit)) in local.zip(self.needed_hits()) {
-                    Value::Text(view.key(hit.id).clone()).encode(&mut part);
-                    rank.value.encode(&mut part);
-                    row.sort_key.encode(&mut part);
-                    Value::Text(row.text.clone()).encode(&mut part);
-                }
-                out.bulk_owned(part);
-            }
+        match &self.role {
+            Role::Standalone => self.write_page(out),
+            Role::Shard(slots) => out.bulk_owned(self.encode_part(*slots, view)),
+            Role::Coordinator(merger) => merger.write_page(self.format.width(), out),
         }
     }
 
     fn heap_bytes(&self) -> usize {
-        let shard_results = if let QueryRole::Coordinator(shard_results) = &self.role {
-            shard_results.heap_bytes()
-        } else {
-            0
-        };
-        self.ranking.heap_bytes() + self.rows.bytes + shard_results
+        match &self.role {
+            Role::Coordinator(merger) => merger.heap_bytes(),
+            Role::Standalone | Role::Shard(_) => self.ranking.heap_bytes() + self.rows.bytes,
+        }
     }
 
     fn reads_all_text(&self) -> bool {
@@ -238,6 +248,41 @@ impl QueryTask for Search {
     fn timeout_ms(&self) -> Option<u64> {
         self.timeout_ms
     }
+
+    fn ranking(&mut self) -> Option<&mut Ranking> {
+        Some(&mut self.ranking)
+    }
+
+    fn next_round(&mut self) -> Option<Round> {
+        let Role::Coordinator(merger) = &mut self.role else { return None };
+        Some(Round::of(ShardRequest::Page(merger.next_request()?)))
+    }
+
+    fn receive(&mut self, results: ShardResults) -> Result<(), Error> {
+        let Role::Coordinator(merger) = &mut self.role else { return Err(corrupt_shard_reply()) };
+        merger.receive(results)
+    }
+
+    fn serve(&mut self, request: ShardRequest, shard: Shard) -> Result<(), Error> {
+        let ShardRequest::Page(request) = request else { return Err(unreadable_message()) };
+        self.role = Role::Shard(Some(shard.slots));
+
+        match request {
+            PageRequest::First { bytes_max } => self.bytes_max = bytes_max,
+            PageRequest::Keys(keys) => self.ranking.selection.keys = Some(keys),
+            PageRequest::Windows(mut windows) => {
+                self.window = windows.remove(&shard.slots).unwrap_or_default();
+            }
+        }
+
+        // Only KNN has sort keys that the ranking does not supply.
+        if self.has_knn() {
+            self.window = 0..usize::MAX;
+        } else if self.bytes_max == 0 {
+            self.window = 0..0;
+        }
+        Ok(())
+    }
 }
 
 impl Search {
@@ -245,18 +290,8 @@ impl Search {
         self.ranking.selection.knn().is_some()
     }
 
-    /// Returns the number of leading hits that cannot be on the page. We know this only if the
-    /// ranking is already the final order, which is not the case on a shard or for KNN.
-    fn skipped(&self) -> usize {
-        if matches!(self.role, QueryRole::Standalone) && !self.has_knn() {
-            self.page.start
-        } else {
-            0
-        }
-    }
-
     fn needed_hits(&self) -> impl Iterator<Item = (&Rank, &Hit)> {
-        self.ranking.hits().skip(self.skipped())
+        self.ranking.hits().skip(self.window.start).take(self.window.len())
     }
 
     /// Encodes pending hits until the budget is spent, and returns true if none are left. The
@@ -281,6 +316,12 @@ impl Search {
             };
 
             let hit = Hit { id, score: self.ranking.shown_score(hit.score) };
+            if self.rows.bytes >= self.bytes_max {
+                self.rows.bytes += ROW_OVERHEAD_BYTES;
+                self.rows.local.insert(id, EncodedRow { sort_key, text: Arc::default() });
+                continue;
+            }
+
             let shown_sort_key =
                 if matches!(self.order.key, SortKey::Score) { &Value::Missing } else { &sort_key };
             self.format.write(
@@ -298,64 +339,40 @@ impl Search {
         Ok(self.rows.pending.is_empty())
     }
 
-    /// Writes the requested page of `rows`, which are in the order of the ranking. For KNN, they
-    /// are first sorted into the order of the reply, and the total is their number instead of
-    /// `matches`.
-    fn write_page(&self, mut rows: Vec<(&Rank, &EncodedRow)>, matches: usize, out: &mut Reply) {
-        let mut total = matches;
+    /// Writes the requested page. For KNN, the rows are first sorted into the order of the reply,
+    /// and the total is their number.
+    fn write_page(&self, out: &mut Reply) {
+        let mut rows: Vec<_> =
+            self.needed_hits().map(|(_, hit)| &self.rows.local[&hit.id]).collect();
+        let mut total = self.ranking.count();
         if self.has_knn() {
             total = rows.len();
-            rows.sort_by(|(_, a), (_, b)| a.sort_key.order(&b.sort_key, self.order.is_descending));
+            rows.sort_by(|a, b| a.sort_key.order(&b.sort_key, self.order.is_descending));
         }
 
-        let page = rows.iter().skip(self.page.start - self.skipped()).take(self.page.len());
+        let page = rows.iter().skip(self.page.start - self.window.start).take(self.page.len());
         write_results(out, total, (page.len(), self.format.width()), &mut |out| {
-            for (_, row) in page.clone() {
+            for row in page.clone() {
                 out.raw(&row.text);
             }
         });
     }
-}
 
-impl EncodedRows {
-    /// Merges the results of the shards until the budget is spent. Returns true when all are read.
-    fn merge(
-        &mut self,
-        shard_results: &mut ShardResults,
-        ranking: &Ranking,
-        budget: &mut WorkBudget,
-    ) -> Result<bool, Error> {
-        while !budget.is_spent() {
-            let Some(bytes) = shard_results.next(|input| self.merge_next(input, ranking))? else {
-                return Ok(true);
+    /// Returns the partial result of a shard.
+    fn encode_part(&self, slots: Option<SlotsDigest>, view: IndexView<'_>) -> Vec<u8> {
+        let mut part = Vec::with_capacity(self.rows.bytes);
+        if let Some(slots) = slots {
+            encode_word(slots as u64, &mut part);
+        }
+        encode_count(self.ranking.count(), &mut part);
+
+        for (rank, hit) in self.ranking.hits() {
+            let (sort_key, text) = match self.rows.local.get(&hit.id) {
+                Some(row) => (&row.sort_key, &row.text[..]),
+                None => (&Value::Missing, &[][..]),
             };
-            budget.begin_item(bytes);
-            budget.spend(50 + bytes / 32);
+            pages::encode_row(view.key(hit.id), &rank.value, sort_key, text, &mut part);
         }
-        Ok(false)
-    }
-
-    /// Merges one row or one match count. Returns the length of the row's text, or `None` if the
-    /// input is corrupt.
-    fn merge_next(&mut self, input: &mut &[u8], ranking: &Ranking) -> Option<usize> {
-        let key = match Value::decode(input)? {
-            Value::Text(key) => key,
-            Value::Number(count) => {
-                self.merged_count = self.merged_count.checked_add(count as usize)?;
-                return Some(0);
-            }
-            _ => return None,
-        };
-
-        let rank = ranking.order.rank(Value::decode(input)?, TieBreaker::Key(key));
-        let row = EncodedRow { sort_key: Value::decode(input)?, text: decode_text(input)? };
-        let length = row.text.len();
-
-        self.bytes += ROW_OVERHEAD_BYTES + length;
-        self.merged.insert(rank, row);
-        if self.merged.len() > ranking.wanted() {
-            self.bytes -= ROW_OVERHEAD_BYTES + self.merged.pop_last()?.1.text.len();
-        }
-        Some(length)
+        part
     }
 }

@@ -411,23 +411,31 @@ pub fn close_after_batch(core: &mut Core, id: ClientId) {
 }
 
 /// Fans the current query out to all shards. Its handler runs again once the replies cover each
-/// slot exactly once, or contain an error.
-pub fn gather(ctx: &mut Context<'_>) {
+/// slot exactly once, or contain an error. The shards get `extra_args` after the client's own.
+///
+/// Unless the request is a write, it is resent if a link breaks. That includes the read of a
+/// cursor, because a shard notices if it gets that twice.
+pub fn gather(ctx: &mut Context<'_>, extra_args: &[&[u8]]) {
     ctx.keep(ctx.args.to_owned(), Deadline::Never, Awaited::Query);
-    add_query(ctx, BatchMode::AllSlots, Target::Slot(ANY_SLOT), Join::Gather);
+
+    let mut words: Vec<&[u8]> = ctx.args.iter_from(0).collect();
+    words.extend(extra_args);
+    let batch = batch(ctx.core, ctx.client, BatchMode::AllSlots);
+    batch.is_query = true;
+    batch.has_reads = ctx.command.flags.contains(Flags::READONLY);
+    write_command(&mut batch.requests, words.into_iter());
+    let traits = RequestTraits { is_repeatable: batch.has_reads, ..RequestTraits::default() };
+    batch.add_sub_request(Target::Slot(ANY_SLOT), 0, traits);
+    batch.add_client_request(Join::Gather, ctx.client.reply.muted);
 }
 
 /// Forwards the current query to `node`, whose reply goes to the client.
 pub fn forward_to(ctx: &mut Context<'_>, node: NodeIndex) {
-    add_query(ctx, BatchMode::Poll(PollRule::Patient), Target::Node(node), Join::Whole);
-}
-
-fn add_query(ctx: &mut Context<'_>, mode: BatchMode, target: Target, join: Join) {
-    let batch = batch(ctx.core, ctx.client, mode);
+    let batch = batch(ctx.core, ctx.client, BatchMode::Poll(PollRule::Patient));
     batch.is_query = true;
     write(batch, ctx.command, ctx.args, None);
-    batch.add_sub_request(target, 0, traits_of(ctx.command, ctx.args));
-    batch.add_client_request(join, ctx.client.reply.muted);
+    batch.add_sub_request(Target::Node(node), 0, traits_of(ctx.command, ctx.args));
+    batch.add_client_request(Join::Whole, ctx.client.reply.muted);
 }
 
 /// Forwards CLIENT UNBLOCK to the upstream on which client `id` is blocked, or to all nodes if that

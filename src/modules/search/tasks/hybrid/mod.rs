@@ -225,6 +225,10 @@ impl QueryTask for Hybrid {
     fn timeout_ms(&self) -> Option<u64> {
         self.timeout_ms
     }
+
+    fn ranking(&mut self) -> Option<&mut Ranking> {
+        Some(&mut self.local.text.ranking)
+    }
 }
 
 impl Hybrid {
