@@ -8,6 +8,7 @@ mod databases;
 mod group;
 mod handover;
 mod migration;
+mod module_migration;
 mod proxy_mode;
 mod pubsub;
 mod redirect;

@@ -87,6 +87,12 @@ impl GraphParams {
     }
 }
 
+/// The links in one layer between a node and the nodes with lower IDs. Both lists are sorted.
+pub struct EarlierLinks {
+    pub targets: Vec<NodeId>,
+    pub sources: Vec<NodeId>,
+}
+
 /// A mutable HNSW graph.
 #[derive(Clone)]
 pub struct Graph {
@@ -175,6 +181,63 @@ impl Graph {
             let nearby = Vec::from_iter(candidates.into_iter().map(Near::node));
             self.keep_reachable(space, layer, node, &nearby, &mut Effort::new());
         }
+    }
+
+    /// Returns the links between `node` and the nodes with lower IDs, for each of its layers.
+    /// Passing them to [`Graph::insert_linked`] in the order of the IDs copies the graph.
+    pub fn earlier_links(&self, node: NodeId) -> Vec<EarlierLinks> {
+        let sorted_earlier = |mut nodes: Vec<NodeId>| {
+            nodes.retain(|&other| other < node);
+            nodes.sort_unstable();
+            nodes
+        };
+        let of_layer = |layer| EarlierLinks {
+            targets: sorted_earlier(self.links.of(layer, node).to_vec()),
+            sources: sorted_earlier(self.sources(layer, node).collect()),
+        };
+        (0..self.links.height(node)).map(of_layer).collect()
+    }
+
+    /// Adds a node with the given links, without measuring any distance. Returns false, and changes
+    /// nothing, if the links do not fit this graph or would make a list longer than `links_max`.
+    pub fn insert_linked(
+        &mut self,
+        node: NodeId,
+        layers: &[EarlierLinks],
+        links_max: usize,
+    ) -> bool {
+        assert!(!self.links.contains(0, node));
+        let fits = |(layer, EarlierLinks { targets, sources }): (usize, &EarlierLinks)| {
+            let are_nodes = |list: &[NodeId]| {
+                list.is_sorted_by(|a, b| a < b)
+                    && list.iter().all(|&other| self.links.contains(layer, other))
+            };
+            are_nodes(targets)
+                && are_nodes(sources)
+                && targets.len() <= links_max
+                && sources.iter().all(|&source| self.links.of(layer, source).len() < links_max)
+        };
+        if !(1..=LAYERS_MAX).contains(&layers.len()) || !layers.iter().enumerate().all(fits) {
+            return false;
+        }
+
+        for (layer, EarlierLinks { targets, sources }) in layers.iter().enumerate() {
+            self.links.set(layer, node, Some(targets));
+            for &target in targets {
+                if sources.binary_search(&target).is_err() {
+                    self.one_way.insert(layer, node, target);
+                }
+            }
+
+            for &source in sources {
+                let list = [self.links.of(layer, source), &[node]].concat();
+                self.links.set(layer, source, Some(&list));
+                if targets.binary_search(&source).is_err() {
+                    self.one_way.insert(layer, source, node);
+                }
+            }
+        }
+        true
     }
 
     /// Removes a node and reconnects its neighbours to each other. The node's vector is not needed.

@@ -33,7 +33,7 @@ mod visited;
 pub use code::{QuantizedVector, Quantizer};
 pub use distance::{BLOCK_BYTES, ExactVector, Metric, dot_bytes, sum};
 pub use element::ElementType;
-pub use graph::{Graph, GraphParams, VectorSpace};
+pub use graph::{EarlierLinks, Graph, GraphParams, VectorSpace};
 pub use links::{LAYERS_MAX, Links};
 pub use pages::PagedArray;
 pub use search::{GraphSearch, SearchTarget};

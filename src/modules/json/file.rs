@@ -59,6 +59,15 @@ fn read_tree(fields: &mut dyn ModuleFields, text: &mut Vec<u8>, levels_left: usi
 /// Emits the commands that recreate a document. A large value is created empty and then filled in
 /// by further commands, to keep each command within about `bytes_max`.
 pub fn rewrite(root: JsonRef<'_>, key: &[u8], bytes_max: usize, out: &mut dyn FnMut(&[&[u8]])) {
+    // Most documents fit into one command, which then has the same text as a snapshot.
+    if root.bytes() <= bytes_max {
+        let text = root.to_text();
+        if text.len() <= bytes_max {
+            out(&[b"JSON.SET", key, b"$", &text]);
+            return;
+        }
+    }
+
     // The text of a value can be seven times as long as the value.
     Rewrite { key, piece_bytes: bytes_max / 8, path: b"$".to_vec(), out }.value(root);
 }

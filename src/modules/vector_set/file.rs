@@ -20,13 +20,12 @@ use std::ops::Bound;
 use hnsw::{LAYERS_MAX, Links, NodeId};
 use storage::value::extension::{ModuleField, ModuleFields};
 
-use super::set::{Element, Elements, M_RANGE, SetSettings, VectorSet};
+use super::links;
+use super::set::{Element, Elements, LINKS_PER_M_MAX, M_RANGE, SetSettings, VectorSet};
 use super::vector::{DIMENSIONS_MAX, Projection, Quantization, VectorFormat};
 
 const HAS_PROJECTION: u64 = 1;
 const HAS_ATTRIBUTES: u64 = 2;
-/// Loaded link lists are truncated to M times this, because validating a list takes quadratic time.
-const LINKS_PER_M_MAX: usize = 4;
 
 pub fn save(set: &VectorSet, out: &mut dyn FnMut(ModuleField<'_>)) {
     save_header(set, out);
@@ -188,13 +187,14 @@ impl LinksById {
 }
 
 /// Emits one VADD per element. Quantization and projection are irreversible, so the commands use
-/// the options STORED and MATRIX, which are our own extensions.
+/// the options STORED and MATRIX, which are our own extensions. MATRIX is the projection in the
+/// command that creates the set, and the links of the element in all others (`links.rs`).
 pub fn rewrite(set: &VectorSet, key: &[u8], out: &mut dyn FnMut(&[&[u8]])) {
     let SetSettings { format, m, projection } = set.settings();
     let inputs = projection.as_ref().map_or(format.dimensions, |projection| projection.inputs);
     let [dimensions, inputs, m] = [format.dimensions, inputs, *m].map(|number| number.to_string());
     // A non-standard matrix is sent once, with the command that creates the set.
-    let mut custom_projection = projection.as_ref().filter(|projection| {
+    let custom_projection = projection.as_ref().filter(|projection| {
         **projection != Projection::standard(projection.inputs, format.dimensions)
     });
 
@@ -209,9 +209,19 @@ pub fn rewrite(set: &VectorSet, key: &[u8], out: &mut dyn FnMut(&[&[u8]])) {
         if !attributes.is_empty() {
             args.extend([b"SETATTR", attributes]);
         }
-        if let Some(projection) = custom_projection.take() {
-            args.extend([b"MATRIX", &*projection.matrix]);
+
+        // The first element is added twice, because its layers matter although it has no links yet.
+        if node == 0 {
+            match custom_projection {
+                Some(projection) => out(&[&args[..], &[b"MATRIX", &projection.matrix]].concat()),
+                None => out(&args),
+            }
         }
-        out(&args);
+        if set.settings().m <= links::M_MAX {
+            let links = links::encode(&set.graph().earlier_links(node));
+            out(&[&args[..], &[b"MATRIX", &links]].concat());
+        } else if node > 0 {
+            out(&args);
+        }
     }
 }

@@ -4,7 +4,7 @@
 //! - `vector`: quantization, distances, and the projection for REDUCE.
 //! - `set`: the elements and their graph. `order` keeps them sorted by name.
 //! - `similar`: the VSIM search. `filter` evaluates its expressions against `attributes`.
-//! - `file`: RDB serialization and AOF rewriting.
+//! - `file`: RDB serialization and AOF rewriting. `links` puts the graph into the commands.
 //! - `table`: the command declarations. The handlers are in `read` and `write`.
 //!
 //! Invariants:
@@ -19,6 +19,7 @@
 mod attributes;
 mod file;
 mod filter;
+mod links;
 mod order;
 mod read;
 mod set;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use base::alloc::usable_size;
 use base::rng::Rng;
-use hnsw::{Graph, GraphParams, Links, NodeId, PagedArray, VectorSpace};
+use hnsw::{EarlierLinks, Graph, GraphParams, Links, NodeId, PagedArray, VectorSpace};
 use storage::data::prefetch::prefetch;
 
 use super::order::{NameOrder, OrderPosition};
@@ -14,6 +14,9 @@ use super::vector::{Projection, Vector, VectorFormat};
 
 pub const M_RANGE: RangeInclusive<usize> = 4..=4096;
 pub const EF_CONSTRUCTION: usize = 200;
+/// Link lists from outside have at most M times this many entries, because validating a list takes
+/// quadratic time.
+pub const LINKS_PER_M_MAX: usize = 4;
 /// Beyond this length, the CPU's hardware prefetcher detects the sequential read by itself.
 const PREFETCH_BYTES_MAX: usize = 256;
 const CACHE_LINE_BYTES: usize = 64;
@@ -278,6 +281,35 @@ impl VectorSet {
             self.link(node, ef);
         }
         false
+    }
+
+    /// Works like [`VectorSet::add`], but uses `links` for the last element if they fit the graph.
+    pub fn add_linked(
+        &mut self,
+        name: &[u8],
+        vector: Vector<'_>,
+        attributes: Option<&[u8]>,
+        ef: usize,
+        links: &[EarlierLinks],
+    ) -> bool {
+        let element = Element { name, vector, attributes: attributes.unwrap_or_default() };
+        let pushed = self.elements.push(element);
+        let node = match pushed {
+            Some(node) => node,
+            None if self.len() == 1 => {
+                self.elements.update(0, Some(vector), attributes);
+                self.graph.remove(&self.elements, 0);
+                0
+            }
+            None => return self.add(name, vector, attributes, ef),
+        };
+
+        if self.graph.insert_linked(node, links, self.settings.m * LINKS_PER_M_MAX) {
+            self.insertions += 1;
+        } else {
+            self.link(node, ef);
+        }
+        pushed.is_some()
     }
 
     /// Inserts an element into the graph, choosing its links from `ef` candidates.

@@ -8,11 +8,11 @@ use base::rng::Rng;
 use proptest::prelude::*;
 use storage::value::extension::{ModuleField, ModuleFields};
 
-use super::file;
 use super::filter::FilterExpression;
 use super::set::{SetSettings, VectorSet};
 use super::similar::SimilarityQuery;
 use super::vector::{Projection, Quantization, Vector, VectorFormat};
+use super::{file, links};
 
 #[derive(Clone, Debug, PartialEq)]
 enum Saved {
@@ -90,6 +90,40 @@ proptest! {
             assert_eq!(saved(&clone), fields);
             assert_eq!(saved(&file::load(&mut SavedFields(fields.iter())).unwrap()), fields);
         }
+    }
+}
+
+/// Copies a set element by element, with `corrupt` applied to the encoded links.
+fn copy_with_links(set: &VectorSet, mut corrupt: impl FnMut(&mut Vec<u8>)) -> VectorSet {
+    let mut copy = VectorSet::new(set.settings().clone());
+    for node in set.elements().nodes() {
+        let element = set.elements().at(node);
+        let mut bytes = links::encode(&set.graph().earlier_links(node));
+        corrupt(&mut bytes);
+        let links = links::decode(&bytes).unwrap_or_default();
+        assert!(copy.add_linked(element.name, element.vector, None, 8, &links));
+    }
+    copy
+}
+
+#[test]
+fn links_copy_the_graph_and_corrupt_ones_leave_it_valid() {
+    let mut set = filled(Quantization::Byte, 80);
+    set.remove(&0_u64.to_be_bytes());
+    let all_links = |set: &VectorSet| {
+        let encode = |node| links::encode(&set.graph().earlier_links(node));
+        Vec::from_iter(set.elements().nodes().map(encode))
+    };
+    assert_eq!(all_links(&copy_with_links(&set, |_| {})), all_links(&set));
+
+    let mut rng = Rng::seeded(1);
+    let mut copy = copy_with_links(&set, |bytes| {
+        let position = rng.below(bytes.len() as u64) as usize;
+        bytes[position] = rng.below(4) as u8;
+    });
+    assert!(file::load(&mut SavedFields(saved(&copy).iter())).is_some());
+    for n in 1..80_u64 {
+        assert!(copy.remove(&n.to_be_bytes()));
     }
 }
 

@@ -7,6 +7,7 @@ use node::dispatch::Context;
 use node::module::values::{store, write};
 use storage::keyspace::{FreeMode, Key};
 
+use super::links;
 use super::set::{EF_CONSTRUCTION, M_RANGE, SetSettings, VectorSet};
 use super::vector::{Projection, Quantization, Vector, VectorFormat};
 use super::{EF_RANGE, VECTOR, invalid, parse_count, parse_dimensions, parse_numbers};
@@ -54,7 +55,7 @@ struct Addition<'a> {
     ef: usize,
     m: usize,
     attributes: Option<&'a [u8]>,
-    /// The projection for a new set.
+    /// The projection for a new set, or the links of the element in an existing one.
     matrix: Option<&'a [u8]>,
 }
 
@@ -154,13 +155,21 @@ impl<'a> Addition<'a> {
                 format.check(bytes).ok_or_else(|| invalid(VECTOR))?.0.into()
             }
         };
-        Ok(set.add(self.name, Vector(&vector), self.attributes, self.ef))
+
+        let vector = Vector(&vector);
+        Ok(match self.matrix.filter(|_| self.m <= links::M_MAX).and_then(links::decode) {
+            Some(links) => set.add_linked(self.name, vector, self.attributes, self.ef, &links),
+            None => set.add(self.name, vector, self.attributes, self.ef),
+        })
     }
 }
 
 pub fn add(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let addition = Addition::parse(ctx.cursor(2))?;
+    if let Some(links) = addition.matrix.filter(|matrix| links::is_encoding(matrix)) {
+        ctx.budget().spend(links.len() * links::UNITS_PER_BYTE)?;
+    }
 
     let is_new = match write(&mut ctx.core.keyspace, ctx.client.db, &key)? {
         Some(set) => addition.apply(set)?,

@@ -217,6 +217,7 @@ const VECTOR_SET: Traffic = Traffic {
         "VADD k VALUES 3 1 0 -1 new",
         "VADD k FP32 aaa?bbb?ccc? a",
         "VADD k REDUCE 2 STORED 6 aaa?bbb?xy new",
+        "VADD k VALUES 3 1 0 1 linked MATRIX links1\x01\0\0\0\0\0\0\0\x01\0\0\0\x01\0\0\0",
         "VSETATTR k a {}",
         "VREM k c",
     ],
