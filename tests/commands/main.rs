@@ -22,6 +22,7 @@ mod pubsub;
 mod sandbox;
 mod scripting;
 mod search;
+mod search_columns;
 mod search_hybrid;
 mod search_knn;
 mod search_writes;

@@ -328,7 +328,7 @@ fn an_index_counts_as_memory_until_its_keys_are_gone() {
     let number = common::number;
     let empty = number(&mut client, "used_memory");
     client.load_lines(5000, |n| format!("HSET book:{n} title a{n},b{n},c{n} year {n}")).unwrap();
-    assert!(number(&mut client, "used_memory") > empty + 2_000_000);
+    assert!(number(&mut client, "used_memory") > empty + 900_000);
     client.load_lines(5000, |n| format!("DEL book:{n}")).unwrap();
     wait_until("free memory", || number(&mut client, "used_memory") < empty + 400_000);
 }

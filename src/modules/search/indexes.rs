@@ -300,9 +300,9 @@ impl Indexes {
     fn rebuild(&mut self, db: usize) {
         for name in self.catalog.names(db, CatalogKind::Index).cloned().collect::<Vec<_>>() {
             let mut index = self.take(&name).expect("each entry has its index");
-            // Keep an index that has no documents: it may have just been loaded along with the new
-            // keys, and would lose its saved graph.
-            if index.documents.len() > 0 {
+            // Keep an index that has not read any key: it may have just been loaded along with the
+            // new keys, and would lose its saved postings and graphs.
+            if index.has_confirmed_documents() {
                 let empty = Box::new(Index::new(name, index.layout().clone()));
                 self.garbage.push(index);
                 index = empty;

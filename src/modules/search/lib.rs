@@ -31,6 +31,7 @@
 mod aggregate;
 pub mod catalog;
 mod commands;
+mod compact;
 pub mod directives;
 mod expression;
 mod highlight;

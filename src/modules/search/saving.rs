@@ -3,10 +3,11 @@
 //! | field | value (a RESP array of strings) |
 //! |---|---|
 //! | `search-entry` | the encoded name of a catalog entry, and its text |
+//! | `search-postings` | the index name, and a chunk of its documents and postings |
 //! | `search-graph` | the index name, the ordinal of one of its VECTOR fields, and a graph chunk |
 //!
-//! Postings are not saved; they are rebuilt from the keys after loading. An HNSW graph is expensive
-//! to build, so it is rebuilt only if the saved one is missing or corrupt.
+//! Postings and HNSW graphs are expensive to build, so they are rebuilt from the keys only if the
+//! saved ones are missing or unusable.
 
 use base::numbers::parse_u64;
 use base::resp::{Error, write_command};
@@ -18,6 +19,7 @@ use super::catalog::{CatalogName, take_words};
 use super::index::IndexLayout;
 
 const ENTRY: &str = "search-entry";
+const POSTINGS: &str = "search-postings";
 const GRAPH: &str = "search-graph";
 
 fn encode(words: &[&[u8]]) -> Vec<u8> {
@@ -26,7 +28,7 @@ fn encode(words: &[&[u8]]) -> Vec<u8> {
     value
 }
 
-/// Adds the catalog and a snapshot of each HNSW graph to `extras`. The graphs are serialized
+/// Adds the catalog and a snapshot of each index to `extras`. The postings and graphs are serialized
 /// lazily, one chunk at a time, as the file is written.
 pub fn save(indexes: &Indexes, extras: &mut FileExtras) {
     let entries: Vec<_> =
@@ -36,6 +38,13 @@ pub fn save(indexes: &Indexes, extras: &mut FileExtras) {
     extras.fields.push(Box::new(fields));
 
     for index in indexes.iter() {
+        if let Some(chunks) = index.snapshot() {
+            let name = index.name.encode();
+            extras
+                .fields
+                .push(Box::new(chunks.map(move |chunk| (POSTINGS, encode(&[&name, &chunk])))));
+        }
+
         for (ordinal, vectors) in index.vectors.iter().enumerate() {
             let Some(mut snapshot) = vectors.snapshot() else { continue };
             let name = index.name.encode();
@@ -72,9 +81,22 @@ pub fn read_definition(field: &[u8], value: &[u8]) -> Option<Result<SavedDefinit
 }
 
 /// Loads one AUX field, ignoring those that belong to other modules. An invalid definition is an
-/// error, whereas an unusable graph is only logged, because it can be rebuilt.
-pub fn load(indexes: &mut Indexes, field: &[u8], value: &[u8]) -> Result<(), Error> {
-    if field == GRAPH.as_bytes() && load_chunk(indexes, value).is_none() {
+/// error, whereas unusable postings and graphs are only logged, because they can be rebuilt.
+///
+/// Without `builds_indexes`, the postings are skipped, because they may be what does not fit into
+/// memory.
+pub fn load(
+    indexes: &mut Indexes,
+    field: &[u8],
+    value: &[u8],
+    builds_indexes: bool,
+) -> Result<(), Error> {
+    if field == POSTINGS.as_bytes() && builds_indexes && load_postings(indexes, value).is_none() {
+        log::warn!(
+            "The saved postings of an index are unusable or outdated. They will be rebuilt."
+        );
+    }
+    if field == GRAPH.as_bytes() && load_graph(indexes, value).is_none() {
         log::warn!("A chunk of a saved HNSW graph is unusable. The graph will be rebuilt.");
     }
 
@@ -84,7 +106,14 @@ pub fn load(indexes: &mut Indexes, field: &[u8], value: &[u8]) -> Result<(), Err
     }
 }
 
-fn load_chunk(indexes: &mut Indexes, mut value: &[u8]) -> Option<()> {
+fn load_postings(indexes: &mut Indexes, mut value: &[u8]) -> Option<()> {
+    let [name, chunk] = take_words(&mut value)?[..] else { return None };
+    let name = CatalogName::parse(name)?;
+    let serial = indexes.find(name.db, &name.bytes)?.serial;
+    indexes.edit(serial).load_chunk(chunk).then_some(())
+}
+
+fn load_graph(indexes: &mut Indexes, mut value: &[u8]) -> Option<()> {
     let [name, ordinal, chunk] = take_words(&mut value)?[..] else { return None };
     let name = CatalogName::parse(name)?;
     let serial = indexes.find(name.db, &name.bytes)?.serial;

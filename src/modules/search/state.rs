@@ -75,8 +75,13 @@ impl DerivedIndex for SearchState {
         saving::save(&self.indexes, extras);
     }
 
-    fn load(&mut self, field: &[u8], value: &[u8]) -> Result<Option<usize>, Error> {
-        saving::load(&mut self.indexes, field, value)?;
+    fn load(
+        &mut self,
+        field: &[u8],
+        value: &[u8],
+        builds_indexes: bool,
+    ) -> Result<Option<usize>, Error> {
+        saving::load(&mut self.indexes, field, value, builds_indexes)?;
         Ok(self.indexes.catalog().last_db())
     }
 

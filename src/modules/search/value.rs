@@ -7,6 +7,8 @@ use std::sync::Arc;
 use base::numbers;
 use base::resp::Reply;
 
+use crate::compact::varint;
+
 /// The number of significant digits with which a reply shows a non-integer.
 const DIGITS: usize = 12;
 /// The maximum nesting depth of lists that [`Value::decode`] accepts.
@@ -266,25 +268,13 @@ fn ordered_bits(number: f64) -> u64 {
 }
 
 /// Appends a type tag, and then `natural` in LEB128.
-fn encode_header(out: &mut Vec<u8>, kind: u8, mut natural: usize) {
+fn encode_header(out: &mut Vec<u8>, kind: u8, natural: usize) {
     out.push(kind);
-    while natural >= 0x80 {
-        out.push(natural as u8 | 0x80);
-        natural >>= 7;
-    }
-    out.push(natural as u8);
+    varint::write(out, natural as u64);
 }
 
 fn decode_natural(input: &mut &[u8]) -> Option<usize> {
-    let mut natural = 0;
-    for shift in (0..usize::BITS).step_by(7) {
-        let byte = *input.split_off_first()?;
-        natural |= usize::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(natural);
-        }
-    }
-    None
+    varint::read_as(input)
 }
 
 /// Like [`Value::decode`], with at most `depth` further levels of lists.

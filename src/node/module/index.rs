@@ -67,12 +67,17 @@ pub trait DerivedIndex: Any + Send {
     fn save(&self, extras: &mut FileExtras);
 
     /// Takes an AUX field of a snapshot, and ignores fields that are not its own. Returns the
-    /// highest database that has a definition now.
+    /// highest database that has a definition now. `builds_indexes` is the directive of that name.
     ///
     /// # Errors
     ///
     /// Fails if the field holds an invalid definition.
-    fn load(&mut self, field: &[u8], value: &[u8]) -> Result<Option<usize>, Error>;
+    fn load(
+        &mut self,
+        field: &[u8],
+        value: &[u8],
+        builds_indexes: bool,
+    ) -> Result<Option<usize>, Error>;
 
     /// Swaps the indexes with those of `other`, which has the same type. Queries stay. A replica
     /// does this around each slice of a full sync during which it still serves its old data.

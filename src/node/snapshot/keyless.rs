@@ -15,6 +15,8 @@ pub(super) struct LoadTarget {
     pub replaces: bool,
     /// The number of databases.
     pub databases: usize,
+    /// The directive `build-indexes`.
+    pub builds_indexes: bool,
 }
 
 /// One kind of such data: the function libraries, or the definitions of search indexes.
@@ -89,7 +91,7 @@ impl Keyless for DerivedIndexes {
         let RdbItem::Aux { name, value } = item else { return Ok(()) };
 
         for index in self.iter_mut() {
-            let loaded = index.load(name, value);
+            let loaded = index.load(name, value, target.builds_indexes);
             let last_db = loaded.map_err(|error| LoadError::Index(error.to_string()))?;
             if last_db.is_some_and(|db| db >= target.databases) {
                 return Err(LoadError::Database { databases: target.databases });

@@ -421,7 +421,11 @@ fn load_keyless(
     replaces: bool,
     env: &mut SnapshotEnv<'_>,
 ) -> Result<(), LoadError> {
-    let target = super::keyless::LoadTarget { replaces, databases: env.keyspace.databases() };
+    let target = super::keyless::LoadTarget {
+        replaces,
+        databases: env.keyspace.databases(),
+        builds_indexes: env.config.build_indexes,
+    };
     env.keyless().into_iter().try_for_each(|data| data.load(item, target))
 }
 

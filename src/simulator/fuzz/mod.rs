@@ -14,6 +14,7 @@ mod certificates;
 mod forger;
 mod graphs;
 mod lua;
+mod postings;
 mod rdb;
 mod replies;
 mod requests;
@@ -81,6 +82,7 @@ targets! {
     amplified::modules from amplified::seeds,
     search::search from search::seeds,
     graphs::graphs from graphs::seeds,
+    postings::postings from postings::seeds,
     certificates::certificates from Vec::new,
     lua::cjson from lua::cjson_seeds,
     lua::cmsgpack from lua::cmsgpack_seeds,

@@ -46,6 +46,16 @@ enum Mode {
     MergesPartial,
 }
 
+/// The columns of its input rows that a GROUPBY reads.
+pub struct GroupColumns {
+    /// The values by which it groups.
+    pub keys: Vec<usize>,
+    /// The values that its reducers read.
+    pub arguments: Vec<usize>,
+    /// The number of reducers.
+    pub reducers: usize,
+}
+
 /// The state of one GROUPBY. [`Self::add`] collects the groups, and [`Self::pop`] then emits them.
 pub struct Grouper {
     /// The columns of the GROUPBY values in an input row.
@@ -108,15 +118,7 @@ impl Grouper {
             self.encode_next_key(row)
         };
 
-        let hash = hash(&self.key);
-        let group = match self.table.get_mut(hash, &self.key) {
-            Some(group) => group,
-            None => {
-                self.insert_group(hash);
-                self.table.get_mut(hash, &self.key).expect("the group was inserted")
-            }
-        };
-
+        let group = find_group(&mut self.table, &self.key, &self.reducers, &mut self.context);
         for (number, (reducer, state)) in self.reducers.iter().zip(&mut group.states).enumerate() {
             if self.mode == Mode::MergesPartial {
                 for part in row[self.columns.len() + number].items() {
@@ -129,10 +131,61 @@ impl Grouper {
             }
         }
 
+        self.charge_lookup(budget);
+        Ok(has_more)
+    }
+
+    /// Returns the columns that the stage reads.
+    pub fn columns(&self) -> GroupColumns {
+        let mut arguments = Vec::new();
+        for reducer in &self.reducers {
+            arguments.extend(reducer.columns());
+        }
+        arguments.sort_unstable();
+        arguments.dedup();
+        GroupColumns { keys: self.columns.clone(), arguments, reducers: self.reducers.len() }
+    }
+
+    /// Adds `count` rows that have the GROUPBY values of `row`, and no lists. `load_arguments` must
+    /// put the values that the reducers read from the `n`th of them into `row`.
+    pub fn add_all(
+        &mut self,
+        row: &mut [Value],
+        count: usize,
+        mut load_arguments: impl FnMut(usize, &mut [Value]),
+        budget: &mut WorkBudget,
+    ) {
+        assert!(self.mode != Mode::MergesPartial);
+        self.key.clear();
+        let has_more = self.encode_next_key(row);
+        assert!(!has_more, "the row has no lists");
+
+        let group = find_group(&mut self.table, &self.key, &self.reducers, &mut self.context);
+        let mut reading = Vec::new();
+        for (reducer, state) in self.reducers.iter().zip(&mut group.states) {
+            if reducer.column.is_some() {
+                reading.push((reducer, state));
+            } else {
+                state.count_rows(count);
+            }
+        }
+
+        if !reading.is_empty() {
+            for nth in 0..count {
+                load_arguments(nth, row);
+                for (reducer, state) in &mut reading {
+                    reducer.add(state, row, &mut self.context);
+                }
+            }
+        }
+        self.charge_lookup(budget);
+    }
+
+    /// Charges the lookup of the current key, and the work of the reducers.
+    fn charge_lookup(&mut self, budget: &mut WorkBudget) {
         // A larger table misses the CPU caches more often, so the estimated cost grows with it.
         let lookup_units = 14 + (self.table.len() >> 10).min(40) + self.key.len() / BYTES_PER_UNIT;
         budget.spend(lookup_units + self.columns.len() + std::mem::take(&mut self.context.units));
-        Ok(has_more)
     }
 
     /// Encodes the key for the next combination of list items, and advances `positions` like an
@@ -148,13 +201,6 @@ impl Grouper {
             }
         }
         !carry
-    }
-
-    fn insert_group(&mut self, hash: u64) {
-        let states: Box<[ReducerState]> = self.reducers.iter().map(Reducer::new_state).collect();
-        self.context.bytes += group_bytes(&self.key, &self.reducers);
-        self.context.units += 30 + 4 * states.len();
-        self.table.insert(hash, Box::new(Group { key: self.key[..].into(), states }));
     }
 
     /// Returns the number of groups on the first call, which becomes the total of the pipeline, and
@@ -209,6 +255,23 @@ impl Grouper {
     pub fn heap_bytes(&self) -> usize {
         self.context.bytes
     }
+}
+
+/// Returns the group with this key, which is created if necessary.
+fn find_group<'t>(
+    table: &'t mut Table<Box<Group>>,
+    key: &[u8],
+    reducers: &[Reducer],
+    context: &mut ReducerContext,
+) -> &'t mut Group {
+    let hash = hash(key);
+    if table.get(hash, key).is_none() {
+        let states: Box<[ReducerState]> = reducers.iter().map(Reducer::new_state).collect();
+        context.bytes += group_bytes(key, reducers);
+        context.units += 30 + 4 * states.len();
+        table.insert(hash, Box::new(Group { key: key.into(), states }));
+    }
+    table.get_mut(hash, key).expect("the group exists")
 }
 
 /// Estimates the memory of a group, including its entry in the table or the tree.

@@ -37,6 +37,7 @@ mod tests;
 use std::sync::Arc;
 
 use base::resp::Error;
+pub use grouper::GroupColumns;
 pub use pipeline::{Pipeline, PipelinePoll};
 pub use row::Row;
 pub use sorter::RowOrder;

@@ -9,7 +9,7 @@
 use base::budget::OverBudget;
 use base::resp::{Error, Reply};
 
-use super::grouper::Grouper;
+use super::grouper::{GroupColumns, Grouper};
 use super::sorter::{RowOrder, Sorter};
 use super::{PipelineInput, PropertyName, Row, malformed_row};
 use crate::expression::{Expression, MATCHED_TERMS};
@@ -193,6 +193,36 @@ impl Pipeline {
         }
         self.row_bytes = row.heap_bytes();
         self.in_flight = Some((row, 0));
+    }
+
+    /// Returns the columns of the first stage, if that is a GROUPBY over documents. Each of them is
+    /// then also the position of an input.
+    pub fn leading_group(&self) -> Option<GroupColumns> {
+        match self.stages.first() {
+            Some(PipelineStage::Group(grouper)) if !matches!(self.role, Role::Merger { .. }) => {
+                Some(grouper.columns())
+            }
+            _ => None,
+        }
+    }
+
+    /// Like [`Self::push`] for `count` rows that belong to the same group of the
+    /// [`Self::leading_group`]. See [`Grouper::add_all`].
+    pub fn push_group(
+        &mut self,
+        row: &mut [Value],
+        count: usize,
+        load_arguments: impl FnMut(usize, &mut [Value]),
+        budget: &mut WorkBudget,
+    ) -> Result<(), OverBudget> {
+        assert!(self.feed == Feed::Input && self.in_flight.is_none(), "no input is needed");
+        let Some(PipelineStage::Group(grouper)) = self.stages.first_mut() else {
+            unreachable!("the pipeline starts with a GROUPBY")
+        };
+
+        grouper.add_all(row, count, load_arguments, budget);
+        self.add_to_total(count);
+        budget.limit.check()
     }
 
     pub fn end_input(&mut self) {

@@ -99,6 +99,11 @@ impl Reducer {
         }
     }
 
+    /// Iterates over the columns that the reducer reads.
+    pub fn columns(&self) -> impl Iterator<Item = usize> {
+        self.column.into_iter().chain(self.by.map(|by| by.column))
+    }
+
     /// Returns the memory of [`Self::new_state`].
     pub fn state_bytes(&self) -> usize {
         use ReduceFunction::{CountDistinct, CountDistinctish, Quantile, RandomSample, ToList};
@@ -126,8 +131,7 @@ impl Reducer {
         context.units += 1;
         match (self.column, state) {
             (Some(column), state) => self.add_value(state, &row[column], row, context),
-            (None, ReducerState::Number(count)) => *count += 1.0,
-            (None, _) => unreachable!("only COUNT has no column"),
+            (None, state) => state.count_rows(1),
         }
     }
 
@@ -263,6 +267,13 @@ impl Reducer {
 }
 
 impl ReducerState {
+    /// Adds rows to the state of a reducer that reads no column.
+    #[inline]
+    pub fn count_rows(&mut self, rows: usize) {
+        let ReducerState::Number(count) = self else { unreachable!("only COUNT has no column") };
+        *count += rows as f64;
+    }
+
     pub fn is_consumed(&self) -> bool {
         matches!(self, ReducerState::Consumed)
     }

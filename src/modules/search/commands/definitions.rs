@@ -247,7 +247,7 @@ fn delete_some(
 
     let index = index_of(ctx.core, serial);
     let ids = (index.postings.all() - index.hidden()).into_iter().take(KEYS_PER_STEP);
-    let names: Vec<_> = ids.filter_map(|id| Some(index.documents.get(id)?.key.clone())).collect();
+    let names: Vec<_> = ids.filter_map(|id| Some(index.documents.get(id)?.key.to_vec())).collect();
     for name in &names {
         let key = ctx.core.keyspace.key(name);
         let db = ctx.client.db;

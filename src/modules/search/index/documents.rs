@@ -1,101 +1,136 @@
 //! The document table of an index: maps keys to document IDs and back, and tracks when they expire.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::slots::Slot;
 
-use crate::postings::DenseMap;
-use crate::{DocId, DocSet};
+use crate::DocId;
+use crate::compact::{Column, Position, SortedPairs, StringTable, varint};
 
-/// The estimated size of an entry of `by_key`, excluding the key itself.
-const KEY_BYTES: usize = 56;
-const DEADLINE_BYTES: usize = 24;
 /// The deadline of a document in which nothing expires.
 pub(super) const NEVER: i64 = i64::MAX;
 
-pub struct Document {
-    pub key: Arc<[u8]>,
+pub struct Document<'a> {
+    pub key: &'a [u8],
     /// The value of the index's change counter (`Index::version`) when the document was added.
     pub since: u64,
-    /// The hash slot of the key.
+    /// The hash slot of the key, which applies if its database is sharded.
     pub(super) slot: Slot,
-    /// The next time at which the key or one of its hash fields expires, in Unix milliseconds.
-    deadline_ms: i64,
 }
 
-#[derive(Default)]
+/// A clone is cheap, and shares its memory with the original until that changes.
+#[derive(Clone, Default)]
 pub struct Documents {
-    by_id: DenseMap<Document>,
-    by_key: BTreeMap<Arc<[u8]>, DocId>,
-    by_deadline: BTreeSet<(i64, DocId)>,
-    /// IDs that can be reused. Together with the IDs in use, they form a contiguous range from 0.
-    free_ids: DocSet,
-    /// The total length of all keys.
-    key_bytes: usize,
+    /// The payload of a key has two varints: [`Document::slot`] and [`Document::since`].
+    keys: StringTable,
+    /// The next time at which a key or one of its hash fields expires, as a [`deadline_key`].
+    deadlines: Column,
+    /// Pairs of such a deadline and its document.
+    by_deadline: SortedPairs,
+}
+
+/// Maps a time in Unix milliseconds to an unsigned integer with the same order.
+fn deadline_key(unix_ms: i64) -> u64 {
+    unix_ms.abs_diff(i64::MIN)
+}
+
+fn payload_of(key: &[u8], since: u64) -> Vec<u8> {
+    [varint::encode(Slot::of_key(key).0.into()).as_slice(), &varint::encode(since)].concat()
 }
 
 impl Documents {
     pub fn len(&self) -> usize {
-        self.by_key.len()
+        self.keys.len()
     }
 
     pub fn heap_bytes(&self) -> usize {
-        self.by_id.heap_bytes() + self.by_deadline.len() * DEADLINE_BYTES + self.key_bytes()
+        self.key_bytes() + self.deadlines.heap_bytes() + self.by_deadline.heap_bytes()
     }
 
-    /// Returns the part of [`Self::heap_bytes`] that maps keys to IDs.
+    /// Returns the part of [`Self::heap_bytes`] that maps keys to IDs and back.
     pub fn key_bytes(&self) -> usize {
-        self.len() * KEY_BYTES + self.key_bytes
+        self.keys.heap_bytes()
     }
 
-    pub fn get(&self, id: DocId) -> Option<&Document> {
-        self.by_id.get(id)
+    #[inline]
+    pub fn get(&self, id: DocId) -> Option<Document<'_>> {
+        let (key, mut payload) = self.keys.get(id)?;
+        let slot = Slot(varint::read_as(&mut payload)?);
+        Some(Document { key, slot, since: varint::read(&mut payload)? })
     }
 
     pub fn find(&self, key: &[u8]) -> Option<DocId> {
-        self.by_key.get(key).copied()
+        self.keys.find(key)
     }
 
     pub fn in_order_of_keys(&self) -> impl Iterator<Item = DocId> {
-        self.by_key.values().copied()
+        self.keys.order().iter_from(Position::default()).map(|(_, id)| id as DocId)
     }
 
     /// Returns a key that expires, or has a field that expires, before `clock_ms`.
     pub(super) fn due_key(&self, clock_ms: i64) -> Option<Arc<[u8]>> {
-        let &(_, id) = self.by_deadline.first().filter(|(at_ms, _)| *at_ms < clock_ms)?;
-        Some(self.get(id)?.key.clone())
+        let (deadline, id) = self.by_deadline.get(Position::default())?;
+        if deadline >= deadline_key(clock_ms) {
+            return None;
+        }
+        Some(self.get(id as DocId)?.key.into())
     }
 
-    /// Adds a key that is not in the table. It gets the lowest free ID, so that the pages for high
-    /// IDs empty out and can be freed.
-    pub(super) fn add(&mut self, key: &[u8], slot: Slot, since: u64) -> DocId {
-        let id = self.free_ids.min().unwrap_or(self.len() as DocId);
-        self.free_ids.remove(id);
-
-        let key = Arc::<[u8]>::from(key);
-        self.key_bytes += key.len();
-        self.by_key.insert(key.clone(), id);
-        self.by_id.insert(id, Document { key, since, slot, deadline_ms: NEVER });
-        id
+    /// Adds a key that is not in the table. It gets the lowest free ID.
+    pub(super) fn add(&mut self, key: &[u8], since: u64) -> DocId {
+        self.keys.insert(key, &payload_of(key, since))
     }
 
     pub(super) fn set_deadline(&mut self, id: DocId, deadline_ms: i64) {
-        let document = self.by_id.get_mut(id).expect("the document exists");
-        if document.deadline_ms != deadline_ms {
-            self.by_deadline.remove(&(document.deadline_ms, id));
-            if deadline_ms != NEVER {
-                self.by_deadline.insert((deadline_ms, id));
-            }
-            document.deadline_ms = deadline_ms;
+        let new = if deadline_ms == NEVER { None } else { Some(deadline_key(deadline_ms)) };
+        let old = self.deadlines.get(id);
+        if new == old {
+            return;
         }
+
+        if let Some(old) = old {
+            self.by_deadline.discard((old, id.into()));
+        }
+        if let Some(new) = new {
+            self.by_deadline.add((new, id.into()));
+        }
+        self.deadlines.set(id, new);
     }
 
     pub(super) fn remove(&mut self, id: DocId) {
         self.set_deadline(id, NEVER);
-        let Document { key, .. } = self.by_id.remove(id).expect("the document exists");
-        self.by_key.remove(&key);
-        self.key_bytes -= key.len();
-        self.free_ids.insert(id);
+        self.keys.remove(id);
+    }
+}
+
+/// Snapshots, with the conventions of `postings/saving.rs`. Deadlines are not saved, because each
+/// key is read again after loading.
+impl Documents {
+    /// An item is a document ID and its key.
+    pub(super) fn save_key(&self, position: u32, out: &mut Vec<u8>) -> Option<u32> {
+        let id = self.keys.next_id(position)?;
+        varint::write(out, id.into());
+        varint::write_bytes(out, self.get(id)?.key);
+        Some(id + 1)
+    }
+
+    pub(super) fn load_key(&mut self, input: &mut &[u8]) -> Option<DocId> {
+        let id = varint::read_as(input)?;
+        let key = varint::read_bytes(input)?;
+        self.keys.load_string(id, key, &payload_of(key, 0))?;
+        Some(id)
+    }
+
+    /// An item is a bucket of the order of the keys.
+    pub(super) fn save_order(&self, position: u32, out: &mut Vec<u8>) -> Option<u32> {
+        self.keys.order().save_bucket(position, out)
+    }
+
+    pub(super) fn load_order(&mut self, input: &mut &[u8]) -> Option<()> {
+        self.keys.load_order(input)
+    }
+
+    pub(super) fn is_loaded(&self) -> bool {
+        self.keys.is_loaded()
     }
 }

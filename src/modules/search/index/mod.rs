@@ -17,13 +17,17 @@
 //! | `changes.rs` | changes that need no immediate read of the whole key |
 //! | `extension.rs` | answering queries while the fields of FT.ALTER are backfilled |
 //! | `documents.rs` | the mapping between keys and document IDs |
+//! | `snapshot.rs` | saving and loading the documents and the postings |
 //! | `vector_fields.rs` | the vector indexes, and backpressure on their writers |
 
 mod changes;
 mod documents;
+#[cfg(any(test, feature = "testing"))]
+pub mod exercise;
 mod extension;
 mod extraction;
 mod layout;
+mod snapshot;
 mod source;
 mod vector_fields;
 
@@ -38,6 +42,8 @@ use self::documents::{Documents, NEVER};
 use self::extension::SchemaExtension;
 use self::extraction::{Extracted, extract};
 pub use self::layout::IndexLayout;
+pub use self::snapshot::IndexSnapshot;
+use self::snapshot::{IndexLoader, LoadOutcome};
 pub use self::source::{DocumentSource, Property, ValueForm};
 use self::vector_fields::VectorFields;
 use super::catalog::CatalogName;
@@ -81,6 +87,9 @@ pub struct Index {
     stable: DocSet,
     /// Set while the backfill only adds new fields to documents that are otherwise complete.
     extension: Option<SchemaExtension>,
+    /// The documents from a snapshot that have not been compared with their keys yet.
+    unconfirmed: DocSet,
+    loader: IndexLoader,
     /// The next document to check during a sweep, which updates `hidden` after slots have been
     /// hidden or revealed. `None` if no sweep is pending.
     sweep: Option<DocId>,
@@ -130,6 +139,8 @@ impl Index {
             arriving: VecDeque::new(),
             stable: DocSet::new(),
             extension: None,
+            unconfirmed: DocSet::new(),
+            loader: IndexLoader::default(),
             sweep: None,
             expired: ExpiredKeys::default(),
             version: 0,
@@ -182,6 +193,7 @@ impl Index {
         self.documents.heap_bytes()
             + postings.inverted_bytes
             + postings.forward_bytes
+            + postings.column_bytes
             + vector_bytes
     }
 
@@ -189,7 +201,7 @@ impl Index {
     /// it leaves out the overhead of the structures, so it is about the size of the indexed values.
     pub fn data_bytes(&self) -> usize {
         let vector_bytes: usize = self.vectors.iter().map(VectorIndex::heap_bytes).sum();
-        self.documents.len() * KEY_BYTES + self.postings.record_bytes() + vector_bytes / 8
+        self.documents.len() * KEY_BYTES + self.postings.data_bytes() + vector_bytes / 8
     }
 
     /// Returns the average memory per document if the key is indexed, and 0 otherwise.
@@ -211,7 +223,7 @@ impl Index {
     /// Looks up the current contents of a document in the keyspace.
     pub fn source<'k>(&self, id: DocId, keyspace: &'k Keyspace) -> Option<DocumentSource<'k>> {
         let record =
-            keyspace.peek_stored(self.name.db, &keyspace.key(&self.documents.get(id)?.key))?;
+            keyspace.peek_stored(self.name.db, &keyspace.key(self.documents.get(id)?.key))?;
         DocumentSource::new(record, self.layout.definition.key_type, keyspace.field_clock())
     }
 }
@@ -252,7 +264,16 @@ impl Index {
         {
             self.follow_key(&key, keyspace, budget);
         }
-        self.deferred.is_empty()
+
+        // The backfill has not found the keys of these documents, so they were not in the file or
+        // had expired.
+        while !budget.is_spent()
+            && let Some(id) = self.unconfirmed.min()
+        {
+            let key = self.documents.get(id).expect("the document exists").key.to_vec();
+            self.follow_key(&key, keyspace, budget);
+        }
+        self.deferred.is_empty() && self.unconfirmed.is_empty()
     }
 
     /// Adds, updates or removes a document so that it reflects the key at the time `clock_ms`.
@@ -272,8 +293,7 @@ impl Index {
         let source = record.and_then(|record| DocumentSource::new(record, key_type, clock_ms));
 
         // Replacing or removing a document visits each of its old values.
-        let old_bytes =
-            existing_id.and_then(|id| self.postings.record(id)).map_or(0, |old| old.bytes());
+        let old_bytes = existing_id.map_or(0, |id| self.postings.record(id).data_bytes());
         let mut units = KEY_UNITS + old_bytes;
         let extracted =
             source.and_then(|source| extract(source, &self.layout, &mut units).transpose());
@@ -283,6 +303,7 @@ impl Index {
         self.expired.keys.remove(key);
         if let Some(id) = existing_id {
             self.set_hidden(id, keyspace.is_hidden(slot));
+            self.unconfirmed.remove(id);
         }
 
         let (Some(record), Some(extracted)) = (record, extracted) else {
@@ -293,7 +314,7 @@ impl Index {
             return;
         };
 
-        let id = existing_id.unwrap_or_else(|| self.documents.add(key, slot, self.version + 1));
+        let id = existing_id.unwrap_or_else(|| self.documents.add(key, self.version + 1));
         if keyspace.is_hidden(slot) {
             self.hidden.insert(id);
         }
@@ -345,6 +366,40 @@ impl Index {
     }
 }
 
+/// Snapshots.
+impl Index {
+    /// Returns a copy of the documents and the postings for a snapshot, unless there are none.
+    pub fn snapshot(&self) -> Option<IndexSnapshot> {
+        let is_empty = self.documents.len() == 0;
+        (!is_empty).then(|| IndexSnapshot::new(&self.layout, &self.postings, &self.documents))
+    }
+
+    /// Takes the next chunk of an [`IndexSnapshot`], and adopts its contents after the last one.
+    /// Returns false if the snapshot turns out to be unusable. An index that already has documents
+    /// ignores the chunk.
+    pub fn load_chunk(&mut self, chunk: &[u8]) -> bool {
+        if self.documents.len() > 0 || !self.is_backfilling {
+            return true;
+        }
+
+        match self.loader.read(&self.layout, chunk) {
+            LoadOutcome::Pending => {}
+            LoadOutcome::Rejected => return false,
+            LoadOutcome::Complete(contents) => {
+                (self.postings, self.documents) = *contents;
+                self.unconfirmed = self.postings.all().clone();
+                self.epoch += 1;
+            }
+        }
+        true
+    }
+
+    /// Returns true if some document has been read from its key, rather than from a snapshot.
+    pub(super) fn has_confirmed_documents(&self) -> bool {
+        self.documents.len() as u64 > self.unconfirmed.len()
+    }
+}
+
 /// Incremental work: backfill, sweep and expiry.
 impl Index {
     pub(super) fn begin_backfill(&mut self) {
@@ -361,6 +416,7 @@ impl Index {
             Some(mut extension) => self.deferred.append(&mut extension.rejected),
             None => self.epoch += 1,
         }
+        self.loader = IndexLoader::default();
         for vectors in self.vectors.iter_mut() {
             vectors.end_load();
         }
@@ -388,8 +444,10 @@ impl Index {
     /// Checks the next batch of documents, starting at the ID `first`.
     fn sweep_from(&mut self, first: DocId, keyspace: &Keyspace, budget: &mut WorkBudget) {
         let ids: Vec<DocId> = self.postings.all().range(first..).take(SWEEP_BATCH).collect();
+        let slot_of_db = keyspace.slot_of_db(self.name.db);
         for &id in &ids {
-            let slot = self.documents.get(id).expect("postings have only documents").slot;
+            let document = self.documents.get(id).expect("postings have only documents");
+            let slot = slot_of_db.unwrap_or(document.slot);
             self.set_hidden(id, keyspace.is_hidden(slot));
         }
         self.sweep = ids.last().map(|last| last + 1);

@@ -184,6 +184,7 @@ impl<'a> DocumentSource<'a> {
         let fields = &layout.definition.fields;
         let mut values = Vec::with_capacity(fields.len());
         let mut vectors = Vec::new();
+        let mut composite_fields = Vec::new();
         for (at, (field, locator)) in fields.iter().zip(&layout.locators).enumerate() {
             budget.spend(LOAD_UNITS)?;
             if let FieldType::Vector(spec) = &field.kind {
@@ -192,8 +193,10 @@ impl<'a> DocumentSource<'a> {
                     values.push((at, FieldValue::Present));
                 }
                 vectors.push(blobs);
-            } else {
-                self.read_field(field, locator, budget, &mut |input| values.push((at, input)))?;
+            } else if self
+                .read_field(field, locator, budget, &mut |input| values.push((at, input)))?
+            {
+                composite_fields.push(at);
             }
         }
 
@@ -211,17 +214,18 @@ impl<'a> DocumentSource<'a> {
             .filter(|score| score.is_finite())
             .unwrap_or(layout.definition.score);
         let language = text(&layout.language)?.and_then(|name| Language::named(&name));
-        Ok((DocumentContent { score, language, values }, vectors))
+        Ok((DocumentContent { score, language, values, composite_fields }, vectors))
     }
 
     /// Passes each value of a non-vector field to `add`. A JSON array yields one value per element.
+    /// Returns true if the field is one of the [`DocumentContent::composite_fields`].
     fn read_field(
         self,
         field: &Field,
         locator: &Locator,
         budget: &mut Budget,
         add: &mut dyn FnMut(FieldValue<'a>),
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let mut add = |value: Option<FieldValue<'a>>, budget: &mut Budget| {
             budget.spend(VALUE_UNITS)?;
             if let Some(value) = value {
@@ -234,9 +238,16 @@ impl<'a> DocumentSource<'a> {
         match (locator, self.body) {
             (Locator::Field(name), Body::Hash(hash)) => {
                 add(hash.get(name).map(|value| FieldValue::Text(bytes_of(value))), budget)?;
+                Ok(false)
             }
             (Locator::Path(path), Body::Json(root)) => {
-                for node in path.select(root, budget)? {
+                let nodes = path.select(root, budget)?;
+                let is_composite = match nodes[..] {
+                    [] => false,
+                    [node] => !matches!(node.view(), JsonView::String(_) | JsonView::Number(_)),
+                    _ => true,
+                };
+                for node in nodes {
                     match node.as_array() {
                         Some(array) if array.is_empty() => add(Some(FieldValue::Present), budget)?,
                         Some(array) => {
@@ -247,10 +258,10 @@ impl<'a> DocumentSource<'a> {
                         None => add(read_scalar(node, field)?, budget)?,
                     }
                 }
+                Ok(is_composite)
             }
             _ => unreachable!("the locator of a field fits the type of the index"),
         }
-        Ok(())
     }
 
     /// Returns the vectors of an indexed document in the VECTOR field at position `field`. The

@@ -1,54 +1,78 @@
-//! Evaluates a query on the forward record of one document.
+//! Evaluates a query on the forward index of one document. This is the definition of what matches
+//! and how it scores: the planner and the batch scorer must agree with it.
 //!
 //! The methods that evaluate a query node return its score if the document matches it, and `None`
 //! otherwise.
 //!
-//! A *forward record* lists the values of a document, with one *section* for each field. The
-//! *forms* of a query word are the word itself and the other terms with the same stem. The
-//! evaluation of a document never pauses, but it gives up if the request exceeds its budget.
+//! A *forward record* lists the words of a document, with one *section* for each field. The *forms*
+//! of a query word are the word itself and the other terms with the same stem. The evaluation of a
+//! document never pauses, but it gives up if the request exceeds its budget.
 
-use std::ops::RangeBounds;
-
-use super::Matcher;
+use super::forms::Form;
 use super::proximity::{self, Windows};
-use crate::postings::{ForwardRecord, Postings, RecordHeader, TermId, unpack_number};
-use crate::query::{FieldFilter, Proximity, QueryNode};
-use crate::schema::Language;
+use super::scoring::Scoring;
+use super::{Matcher, scan};
+use crate::DocId;
+use crate::postings::{Postings, TermId};
+use crate::query::{FieldFilter, FieldScope, Proximity, QueryNode};
 use crate::work::WorkBudget;
+
+/// Searching this many bytes of a record for a term costs one unit.
+const SEARCHED_BYTES_PER_UNIT: usize = 32;
+
+/// Tells whether a document satisfies the VECTOR_RANGE clause with the given number.
+pub type RangeTest<'a> = &'a mut dyn FnMut(usize, DocId, &mut WorkBudget) -> bool;
 
 /// An optional output parameter. If present, a matching node merges the positions of its words into
 /// this sorted list, so that an enclosing intersection can check their proximity.
 type Positions<'p> = Option<&'p mut Vec<u32>>;
 
 pub struct Evaluator<'a> {
-    pub matcher: &'a Matcher,
-    pub postings: &'a Postings,
-    pub record: ForwardRecord<'a>,
-    pub header: RecordHeader,
-    pub budget: &'a mut WorkBudget,
-    /// Tells whether the document satisfies the VECTOR_RANGE clause with the given number.
-    pub in_range: &'a mut dyn FnMut(usize, &mut WorkBudget) -> bool,
+    matcher: &'a Matcher,
+    /// `None` if only the match is of interest. All scores are then 0.
+    scoring: Option<&'a Scoring>,
+    postings: &'a Postings,
+    id: DocId,
+    length_norm: f64,
+    budget: &'a mut WorkBudget,
+    in_range: RangeTest<'a>,
 }
 
-impl Evaluator<'_> {
+impl<'a> Evaluator<'a> {
+    /// The document must exist.
+    #[inline]
+    pub fn new(
+        matcher: &'a Matcher,
+        scoring: Option<&'a Scoring>,
+        postings: &'a Postings,
+        id: DocId,
+        budget: &'a mut WorkBudget,
+        in_range: RangeTest<'a>,
+    ) -> Self {
+        let length_norm = scoring.map_or(0.0, |scoring| scoring.length_norm(postings.length(id)));
+        Evaluator { matcher, scoring, postings, id, length_norm, budget, in_range }
+    }
+
     pub fn score(&mut self) -> Option<f64> {
         let root = &self.matcher.query.root;
         let mut score = self.node(root, None)?;
-        let Some(scoring) = &self.matcher.scoring else { return Some(0.0) };
+        let Some(scoring) = self.scoring else { return Some(0.0) };
         if scoring.has_distance_penalty() {
             score /= self.squared_distances(root).sqrt().max(1.0);
         }
-        Some(scoring.document_score(score, &self.header))
+        Some(scoring.document_score(score, self.postings, self.id))
     }
 
-    fn node(&mut self, node: &QueryNode, positions: Positions<'_>) -> Option<f64> {
+    pub fn node(&mut self, node: &QueryNode, positions: Positions<'_>) -> Option<f64> {
         self.budget.try_spend(1).ok()?;
         match node {
             QueryNode::All => Some(0.0),
             QueryNode::Nothing => None,
             QueryNode::Word(nth) => self.word(*nth, positions),
             QueryNode::Pattern(nth) => self.pattern(*nth, positions),
-            QueryNode::VectorRange(nth) => (self.in_range)(*nth, self.budget).then_some(0.0),
+            QueryNode::VectorRange(nth) => {
+                (self.in_range)(*nth, self.id, self.budget).then_some(0.0)
+            }
             QueryNode::Field(field, filter) => self.matches_filter(*field, filter).then_some(0.0),
             QueryNode::And(operands, proximity) => {
                 self.intersection(operands, *proximity, positions)
@@ -110,7 +134,7 @@ impl Evaluator<'_> {
             total = Some(self.add_to_union(total, score));
 
             // The remaining operands could only add to the score and the positions.
-            if self.matcher.scoring.is_none() && positions.is_none() {
+            if self.scoring.is_none() && positions.is_none() {
                 break;
             }
         }
@@ -121,28 +145,16 @@ impl Evaluator<'_> {
         let forms = &self.matcher.forms[nth];
         let scope = &self.matcher.query.words[nth].scope;
 
-        // Sum the weighted frequencies of the word itself and of its other forms separately,
-        // because they have different inverse document frequencies.
-        let mut literal = None;
+        // The word itself and its other forms have different inverse document frequencies.
+        let literal = forms.literal.and_then(|form| self.frequency(form, scope, &mut positions));
+        if literal.is_some() && self.scoring.is_none() && positions.is_none() {
+            return Some(0.0);
+        }
         let mut other_forms = None;
-        for section in self.record.sections() {
-            self.budget.spend(2);
-            let Some(field) = self.postings.text_field(section.field) else { continue };
-            if !scope.contains(section.field) {
-                continue;
+        for &form in &forms.others {
+            if let Some(frequency) = self.frequency(form, scope, &mut positions) {
+                *other_forms.get_or_insert(0.0) += frequency;
             }
-
-            self.budget.spend(4 + 2 * forms.others.len());
-            let language = if field.is_stemmed { self.header.language.bit() } else { 0 };
-            // The scope of a phonetic code has only PHONETIC fields.
-            forms.search(&section, language | Language::PHONETIC.bit(), |term, found| {
-                self.budget.spend(1 + found.len() / 4);
-                let sum = if Some(term) == forms.literal { &mut literal } else { &mut other_forms };
-                *sum.get_or_insert(0.0) += found.len() as f64 * field.weight;
-                if let Some(positions) = &mut positions {
-                    positions.extend(found.map(|index| section.position(index)));
-                }
-            });
         }
 
         let literal = literal.map(|frequency| self.term_score(frequency, forms.literal_idf));
@@ -156,28 +168,57 @@ impl Evaluator<'_> {
         Some(score)
     }
 
+    /// Returns the weighted number of occurrences of a form, or `None` if there are none. Appends
+    /// their positions without sorting them.
+    fn frequency(
+        &mut self,
+        form: Form,
+        scope: &FieldScope,
+        positions: &mut Positions<'_>,
+    ) -> Option<f64> {
+        let language = self.postings.language(self.id);
+        let mut frequency = None;
+        let mut base: u32 = 0;
+        let mut sections = self.postings.texts(self.id).peekable();
+        while let Some((section, field)) = sections.next() {
+            self.budget.spend(4 + section.bytes() / SEARCHED_BYTES_PER_UNIT);
+            if scope.contains(field.position) && form.matches_in(field, language) {
+                let output = positions.as_deref_mut().map(|positions| (base, positions));
+                let count = section.find(form.term, output);
+                self.budget.spend(count as usize);
+                if count > 0 {
+                    *frequency.get_or_insert(0.0) += f64::from(count) * field.weight;
+                }
+            }
+
+            if positions.is_some() && sections.peek().is_some() {
+                base = base.saturating_add(section.span());
+            }
+        }
+        frequency
+    }
+
     fn pattern(&mut self, nth: usize, mut positions: Positions<'_>) -> Option<f64> {
         let scope = &self.matcher.query.patterns[nth].1;
         let mut hits = Vec::new();
-        for section in self.record.sections() {
-            self.budget.spend(2);
-            let Some(field) = self.postings.text_field(section.field) else { continue };
-            if !scope.contains(section.field) {
-                continue;
-            }
-
-            self.budget.spend(4 + 4 * section.len());
-            // The terms of a section are sorted, so the occurrences of a term are adjacent.
-            let mut previous = None;
-            for term in section.terms() {
-                let is_first = previous.replace(term) != Some(term);
-                if is_first && self.term_matches_pattern(nth, term) {
-                    let found = section.occurrences(term);
-                    hits.push((term, found.len() as f64 * field.weight));
-                    if let Some(positions) = &mut positions {
-                        positions.extend(found.map(|index| section.position(index)));
+        let mut base: u32 = 0;
+        for (section, field) in self.postings.texts(self.id) {
+            self.budget.spend(4 + section.bytes());
+            if scope.contains(field.position) {
+                for (term, position) in section.words(base) {
+                    if !self.term_matches_pattern(nth, term) {
+                        continue;
                     }
+                    match &mut positions {
+                        Some(positions) => positions.push(position),
+                        None if self.scoring.is_none() => return Some(0.0),
+                        None => {}
+                    }
+                    hits.push((term, field.ordinal));
                 }
+            }
+            if positions.is_some() {
+                base = base.saturating_add(section.span());
             }
         }
 
@@ -193,56 +234,68 @@ impl Evaluator<'_> {
             Some(known) if known.version == terms.version() => known.terms.contains(term),
             _ => {
                 let (pattern, _) = &self.matcher.query.patterns[nth_pattern];
-                pattern.matches(terms.term(term).text(), self.budget)
+                pattern.matches(terms.term(term).text, self.budget)
             }
         }
     }
 
-    /// Scores the terms that match a pattern. `hits` has the weighted frequency of each term, once
-    /// per field in which it occurs.
-    fn pattern_score(&mut self, mut hits: Vec<(TermId, f64)>) -> Option<f64> {
-        if self.matcher.scoring.is_none() {
+    /// Scores the terms that match a pattern. `hits` has the term and the ordinal of the field for
+    /// each occurrence.
+    fn pattern_score(&mut self, mut hits: Vec<(TermId, usize)>) -> Option<f64> {
+        if self.scoring.is_none() {
             return if hits.is_empty() { None } else { Some(0.0) };
         }
-        let terms = self.postings.terms();
-        self.budget.spend(30 * hits.len());
+
+        self.budget.spend(4 * hits.len());
+        hits.sort_unstable();
+        let mut frequencies = Vec::new();
+        for same_term in hits.chunk_by(|a, b| a.0 == b.0) {
+            let mut frequency = 0.0;
+            for same_field in same_term.chunk_by(|a, b| a == b) {
+                let weight = self.postings.text_fields()[same_field[0].1].weight;
+                frequency += same_field.len() as f64 * weight;
+            }
+            frequencies.push((self.postings.terms().term(same_term[0].0), frequency));
+        }
 
         // Sort by text, so that the floating-point sum does not depend on the term IDs.
-        hits.sort_by_key(|&(term, _)| terms.term(term).text());
+        self.budget.spend(30 * frequencies.len());
+        frequencies.sort_by_key(|(term, _)| term.text);
         let mut total = None;
-        for same_term in hits.chunk_by(|a, b| a.0 == b.0) {
-            let term = terms.term(same_term[0].0);
-            let idf = self.matcher.pattern_idf(term.text(), term.docs.len());
-            let frequency = same_term.iter().map(|&(_, frequency)| frequency).sum();
+        for (term, frequency) in frequencies {
+            let idf = self.matcher.pattern_idf(term.text, term.docs.len());
             total = Some(self.add_to_union(total, self.term_score(frequency, idf)));
         }
         total
     }
 
-    fn matches_filter(&mut self, field: usize, filter: &FieldFilter) -> bool {
-        self.budget.spend(1 + field / 2);
-        let Some(section) = self.record.section(field) else {
-            return matches!(filter, FieldFilter::Missing);
-        };
+    fn matches_filter(&mut self, position: usize, filter: &FieldFilter) -> bool {
+        let Evaluator { postings, id, .. } = *self;
+        let field = postings.field(position);
+        let budget = &mut *self.budget;
+        budget.spend(2);
 
-        let mut values = section.values();
         match filter {
-            FieldFilter::Missing => false,
+            FieldFilter::Missing => !field.present().is_some_and(|present| present.contains(id)),
             FieldFilter::Numbers(interval) => {
-                self.budget.spend(section.len());
-                values.any(|value| interval.contains(&unpack_number(value)))
+                let keys = scan::number_keys(*interval);
+                postings.has_value(position, id, |key| {
+                    budget.spend(1);
+                    keys.contains(&key)
+                })
             }
-            FieldFilter::Area(circle) => {
-                self.budget.spend(10 * section.len());
-                values.any(|geohash| circle.contains(geohash))
-            }
+            FieldFilter::Area(circle) => postings.has_value(position, id, |geohash| {
+                budget.spend(10);
+                circle.contains(geohash)
+            }),
             FieldFilter::Tags { exact, patterns } => {
-                self.budget.spend((10 + 4 * (exact.len() + 1).ilog2() as usize) * section.len());
-                let tags = self.postings.tag_dictionary(field).expect("the parser checks fields");
-                values.map(|id| tags.term(id as TermId).text()).any(|tag| {
-                    self.budget.has_failed()
+                let tags = field.tags().expect("the parser checks fields");
+                let lookup_units = 4 + 4 * (exact.len() + 1).ilog2() as usize;
+                postings.has_value(position, id, |tag| {
+                    let tag = tags.term(tag as TermId).text;
+                    budget.try_spend(lookup_units).is_err()
                         || exact.binary_search_by_key(&tag, Vec::as_slice).is_ok()
-                        || patterns.iter().any(|pattern| pattern.matches(tag, self.budget))
+                        || patterns.iter().any(|pattern| pattern.matches(tag, budget))
                 })
             }
         }
@@ -251,11 +304,7 @@ impl Evaluator<'_> {
     /// Sums the squares of the minimum distances between consecutive operands of the top-level
     /// intersection. Some scorers use this to penalize matches whose words are far apart.
     fn squared_distances(&mut self, root: &QueryNode) -> f64 {
-        let operands = match root {
-            QueryNode::And(operands, _) => operands,
-            QueryNode::Weighted(operand, _) => return self.squared_distances(operand),
-            _ => return 0.0,
-        };
+        let QueryNode::And(operands, _) = root.unweighted() else { return 0.0 };
 
         let mut sum = 0.0;
         let mut previous = Vec::new();
@@ -272,11 +321,11 @@ impl Evaluator<'_> {
     }
 
     fn term_score(&self, frequency: f64, idf: f64) -> f64 {
-        self.matcher.scoring.map_or(0.0, |scoring| scoring.term_score(frequency, idf, &self.header))
+        self.scoring.map_or(0.0, |scoring| scoring.term_score(frequency, idf, self.length_norm))
     }
 
     fn add_to_union(&self, total: Option<f64>, score: f64) -> f64 {
-        self.matcher.scoring.map_or(0.0, |scoring| scoring.union_score(total.unwrap_or(0.0), score))
+        self.scoring.map_or(0.0, |scoring| scoring.union_score(total.unwrap_or(0.0), score))
     }
 
     fn sort_and_dedup(&mut self, positions: Positions<'_>) {

@@ -5,6 +5,7 @@ use std::ops::{Bound, Range};
 
 use storage::data::geohash::{Outline, Shape};
 
+use super::fuzzy::{LevenshteinAutomaton, Verdict};
 use crate::postings::{TermDictionary, TermId, number_key};
 use crate::query::{Circle, Interval, Pattern};
 use crate::work::WorkBudget;
@@ -31,23 +32,46 @@ impl TermScan {
         budget: &mut WorkBudget,
         found: &mut dyn FnMut(TermId) -> usize,
     ) -> bool {
+        let texts = terms.texts();
         let prefix = pattern.prefix();
-        let rest = terms.iter_from(prefix.max(&self.next));
+        let mut automaton = LevenshteinAutomaton::of(pattern);
+        let mut position = texts.lower_bound(prefix.max(&self.next));
         budget.spend(50);
 
-        let candidates = rest.take_while(|(text, _)| text.starts_with(prefix));
-        for (nth, (text, id)) in candidates.enumerate() {
-            if nth == Self::STEP_TERMS || (nth > 0 && budget.is_spent()) {
+        let mut visited = 0;
+        while let Some((id, text)) = texts.at(position).filter(|(_, text)| text.starts_with(prefix))
+        {
+            if visited == Self::STEP_TERMS || (visited > 0 && budget.is_spent()) {
                 self.next = text.into();
                 return false;
             }
+            visited += 1;
             self.visited += 1;
             budget.begin_item(text.len());
-            if pattern.matches(text, budget) {
+            position = texts.order().after(position);
+
+            let is_match = if let Some(automaton) = &mut automaton
+                && let Ok(text) = str::from_utf8(text)
+            {
+                budget.spend(automaton.units() + text.len() / 64);
+                let verdict = automaton.run(text);
+                if verdict == Verdict::Skip {
+                    position = texts.lower_bound_from(position, automaton.next_text());
+                }
+                verdict == Verdict::Match
+            } else {
+                pattern.matches(text, budget)
+            };
+            if is_match {
                 budget.spend(found(id));
             }
         }
         true
+    }
+
+    /// Prepares the scan for another pattern. The count of visited terms continues.
+    pub(super) fn rewind(&mut self) {
+        self.next.clear();
     }
 }
 

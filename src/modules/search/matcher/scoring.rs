@@ -2,7 +2,8 @@
 //! that the tests of client libraries expect. Only words and patterns in TEXT fields contribute to
 //! a score.
 
-use crate::postings::{Postings, RecordHeader};
+use crate::DocId;
+use crate::postings::Postings;
 use crate::query::{Query, Scorer};
 
 /// The parameters of Okapi BM25. `K1` is rounded to 32 bits because Redis's scores reflect that.
@@ -58,12 +59,18 @@ impl Scoring {
         }
     }
 
+    /// Returns the part of BM25 that depends on the length of a document, but not on the term.
+    #[inline]
+    pub fn length_norm(&self, length: f32) -> f64 {
+        K1 * (1.0 - B + B * (f64::from(length) / self.mean_length))
+    }
+
     /// Returns the contribution of one term, given its weighted frequency in the document.
-    pub fn term_score(&self, frequency: f64, idf: f64, doc: &RecordHeader) -> f64 {
+    #[inline]
+    pub fn term_score(&self, frequency: f64, idf: f64, length_norm: f64) -> f64 {
         match self.scorer {
             Scorer::Bm25Std | Scorer::Bm25StdNorm | Scorer::Bm25StdTanh { .. } => {
-                let length = f64::from(doc.length) / self.mean_length;
-                idf * frequency * (K1 + 1.0) / (frequency + K1 * (1.0 - B + B * length))
+                idf * frequency * (K1 + 1.0) / (frequency + length_norm)
             }
             Scorer::Bm25 => idf * frequency / (frequency + K1 * (0.5 + 0.5 * self.mean_length)),
             Scorer::TfIdf | Scorer::TfIdfDocNorm => idf * frequency,
@@ -71,19 +78,21 @@ impl Scoring {
         }
     }
 
+    #[inline]
     pub fn union_score(&self, a: f64, b: f64) -> f64 {
         if self.scorer == Scorer::DisMax { a.max(b) } else { a + b }
     }
 
     /// Turns the score of the query's root into the final score.
-    pub fn document_score(&self, root: f64, doc: &RecordHeader) -> f64 {
-        let divisor = match self.scorer {
-            Scorer::TfIdf => doc.top_frequency,
-            Scorer::TfIdfDocNorm => doc.length,
-            _ => 1.0,
-        };
+    #[inline]
+    pub fn document_score(&self, root: f64, postings: &Postings, id: DocId) -> f64 {
         let root = if self.has_text { root } else { 1.0 };
-        self.with_doc_score(root / positive_or_one(divisor.into()), doc.score.into())
+        let relevance = match self.scorer {
+            Scorer::TfIdf => root / positive_or_one(postings.top_frequency(id).into()),
+            Scorer::TfIdfDocNorm => root / positive_or_one(postings.length(id).into()),
+            _ => root,
+        };
+        self.with_doc_score(relevance, postings.score(id).into())
     }
 
     /// Returns the score of a match if it is the same for all documents.
@@ -95,6 +104,7 @@ impl Scoring {
     }
 
     /// Combines the relevance of the text with the document's own score (SCORE or SCORE_FIELD).
+    #[inline]
     fn with_doc_score(&self, relevance: f64, doc_score: f64) -> f64 {
         let score = match self.scorer {
             Scorer::Bm25StdTanh { factor } => (relevance * doc_score / factor as f64).tanh(),

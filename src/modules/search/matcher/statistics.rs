@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::forms::Form;
 use super::{FORM_UNITS, Matcher, TermScan};
 use crate::postings::{Postings, TermId};
 use crate::query::Scorer;
@@ -185,8 +186,8 @@ impl StatisticsCounter {
                 return false;
             }
             budget.begin_item(0);
-            let mut count = |term| {
-                let (docs, units) = visible_docs(postings, term, hidden);
+            let mut count = |form: Form| {
+                let (docs, units) = visible_docs(postings, form.term, hidden);
                 budget.spend(units);
                 docs
             };
@@ -200,7 +201,7 @@ impl StatisticsCounter {
             }
             let mut found = |term| {
                 let (docs, units) = visible_docs(postings, term, hidden);
-                *self.terms.of(postings.terms().term(term).text()) = docs;
+                *self.terms.of(postings.terms().term(term).text) = docs;
                 TERM_UNITS + units
             };
             if self.scan.step(postings.terms(), pattern, budget, &mut found) {
@@ -214,7 +215,7 @@ impl StatisticsCounter {
                 return false;
             }
             budget.spend(LENGTH_UNITS);
-            self.hidden_length += postings.length_of(id);
+            self.hidden_length += postings.summed_length(id);
             self.next_hidden = id + 1;
         }
         self.totals.docs = postings.all().len().saturating_sub(hidden.len()) as usize;
@@ -237,14 +238,8 @@ impl StatisticsCounter {
 
 /// Returns the number of documents that have a term and are not hidden, and the cost of counting.
 fn visible_docs(postings: &Postings, term: TermId, hidden: &DocSet) -> (usize, usize) {
-    let list = &postings.terms().term(term).docs;
-    if hidden.is_empty() {
-        return (list.len(), FORM_UNITS);
-    }
-
-    let mut docs = DocSet::new();
-    let units = list.add_to(&mut docs);
-    (docs.difference_len(hidden) as usize, FORM_UNITS + 2 * units)
+    let (docs, units) = postings.terms().term(term).docs.count_except(hidden);
+    (docs, FORM_UNITS + units)
 }
 
 /// Adds up the statistics of the shards.

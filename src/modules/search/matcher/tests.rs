@@ -1,19 +1,20 @@
-//! Compares the matcher with a naive evaluation on the raw text, and with known scores.
+//! Compares the evaluator with a naive evaluation on the raw text and with known scores, and the
+//! planner and the batch scorer with the evaluator.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use storage::data::geohash::Point;
 
 use super::*;
-use crate::postings::tests::content;
-use crate::postings::{DocumentContent, PostingsStats};
-use crate::query::Circle;
+use crate::postings::tests::{content, reload};
+use crate::postings::{DocumentContent, FieldValue, PostingsStats};
 use crate::query::tests::query;
+use crate::query::{Circle, Pattern};
 use crate::schema::tests::definition;
 use crate::schema::{IndexDefinition, Language};
 
-const SCHEMA: &str = "SCHEMA t TEXT u TEXT NOSTEM c TAG INDEXMISSING n NUMERIC g GEO \
+const SCHEMA: &str = "SCHEMA t TEXT u TEXT NOSTEM WEIGHT 0.3 c TAG INDEXMISSING n NUMERIC g GEO \
                       v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2";
 const WORDS: [&str; 8] = ["run", "runs", "running", "kind", "kinder", "king", "kings", "sun"];
 
@@ -34,8 +35,7 @@ impl Doc {
         let mut values = Vec::new();
         for field in [0, 1, 2, 2, 3, 3, 4] {
             let words = Vec::from_iter((0..random.usize(1..5)).map(|_| word(random)));
-            // Long texts have a fingerprint, and are searched in another way.
-            let filler = " filler".repeat(if random.u8(..4) == 0 { SHORT_TEXT_WORDS } else { 0 });
+            let filler = " filler".repeat(if random.u8(..4) == 0 { 24 } else { 0 });
             let value = match field {
                 0 | 1 => words.join(if random.bool() { " the " } else { ", " }) + &filler,
                 2 => words.join(" ,"),
@@ -124,7 +124,11 @@ fn any_clause(random: &mut Random, depth: u8) -> (String, Test) {
         return if random.bool() { text_clause(random) } else { filter_clause(random) };
     }
     let ((x, a), (y, b)) = (any_clause(random, depth - 1), any_clause(random, depth - 1));
-    match random.u8(..6) {
+    match random.u8(..7) {
+        6 => (
+            format!("(({x}) ({y}))=>{{$weight:0.7}}"),
+            Box::new(move |id, doc| a(id, doc) && b(id, doc)),
+        ),
         0 => (format!("-({x})"), Box::new(move |id, doc| !a(id, doc))),
         1 => (format!("({x}) ~({y})"), a),
         2 | 3 => (format!("({x})|({y})"), Box::new(move |id, doc| a(id, doc) || b(id, doc))),
@@ -164,7 +168,10 @@ impl World {
 
     fn check_query(&mut self) {
         let (text, test) = any_clause(&mut self.random, 3);
-        let query = query(&self.definition, &text, "PARAMS 2 b abcd SCORER TFIDF").unwrap();
+        let scorer =
+            ["BM25STD", "BM25STD", "TFIDF", "TFIDF.DOCNORM", "DISMAX"][self.random.usize(..5)];
+        let options = format!("PARAMS 2 b abcd SCORER {scorer}");
+        let query = query(&self.definition, &text, &options).unwrap();
         let ranges = vec![DocSet::from_iter((0..self.size).step_by(2)); query.ranges.len()];
         let mut matcher = matcher(query, &self.postings, self.random.bool());
         let (mut changed, units) = (DocSet::new(), 1 << self.random.u8(..10));
@@ -177,32 +184,48 @@ impl World {
                 break candidates;
             }
         };
+        assert!(candidates.is_exact || !ranges.is_empty(), "{text}");
+
+        let budget = &mut WorkBudget::new(1);
+        let in_range = &mut |_, id, _: &mut WorkBudget| id % 4 == 0;
+        let mut batch = Vec::new();
+        let mut scores = Vec::new();
         for id in 0..self.size {
             let matches = self.docs.get(&id).is_some_and(|doc| test(id, doc));
-            let score = matcher.match_and_score(
-                &self.postings,
-                id,
-                &mut WorkBudget::new(1),
-                &mut |_, _| id % 4 == 0,
-            );
+            let score = matcher.match_and_score(&self.postings, id, budget, in_range);
             assert_eq!(score.is_some(), matches, "match {id}: {text}");
-            if !changed.contains(id) && (matches || candidates.is_exact) {
+            if changed.contains(id) {
+                continue;
+            }
+
+            if matches || candidates.is_exact {
                 assert_eq!(candidates.docs.contains(id), matches, "plan {id}: {text}");
             }
+            if matches && self.random.u8(..4) > 0 {
+                batch.push(id);
+                scores.extend(score);
+            }
+        }
+
+        if let Some(batch_scores) = matcher.score_batch(&self.postings, &batch, budget, in_range) {
+            assert_eq!(batch_scores, scores, "{scorer}: {text}");
         }
     }
 }
 
 proptest! {
     #[test]
-    fn results_equal_a_naive_evaluation(seed: u64, size_log in 1..6u32) {
+    fn results_equal_a_naive_evaluation(seed: u64, size_log in 1..7u32) {
         let (definition, size) = (definition(SCHEMA), 1 << size_log);
         let (postings, random) = (Postings::new(&definition), Random::with_seed(seed));
         let mut world = World { definition, postings, docs: BTreeMap::new(), size, random };
         for _ in 0..size {
             world.change();
         }
-        for _ in 0..8 {
+        for round in 0..8 {
+            if round == 4 {
+                world.postings = reload(&world.postings, &world.definition);
+            }
             world.check_query();
         }
 
@@ -210,6 +233,35 @@ proptest! {
             world.postings.remove(id);
         }
         prop_assert_eq!(world.postings.stats(), PostingsStats::default());
+    }
+
+    #[test]
+    fn the_automaton_finds_the_terms_within_the_distance(seed: u64, distance in 1..4u8) {
+        let mut random = Random::with_seed(seed);
+        let mut text = || {
+            let letters: [&[u8]; 6] = [b"a", b"b", b"c", "é".as_bytes(), "字".as_bytes(), b"\xe5"];
+            let count = if random.u8(..8) == 0 { letters.len() } else { letters.len() - 1 };
+            Vec::from_iter((0..random.usize(1..7)).map(|_| letters[random.usize(..count)])).concat()
+        };
+
+        let schema = definition("SCHEMA c TAG");
+        let mut postings = Postings::new(&schema);
+        let tags = Vec::from_iter((0..200).map(|_| text()));
+        let values = tags.iter().map(|tag| (0, FieldValue::Text(tag.into()))).collect();
+        postings.set(&schema, 0, &DocumentContent { values, ..content([]) }).unwrap();
+
+        let terms = postings.field(0).tags().unwrap();
+        let pattern = Pattern::fuzzy(&text(), distance).unwrap();
+        let mut scan = TermScan::default();
+        let mut found = Vec::new();
+        while !scan.step(terms, &pattern, &mut WorkBudget::new(100), &mut |id| {
+            found.push(terms.term(id).text);
+            0
+        }) {}
+
+        let matches = |tag: &&[u8]| pattern.matches(tag, &mut WorkBudget::new(0));
+        let expected = BTreeSet::from_iter(tags.iter().map(Vec::as_slice).filter(matches));
+        prop_assert_eq!(found, Vec::from_iter(expected));
     }
 
     #[test]
@@ -248,7 +300,7 @@ fn scores(definition: &IndexDefinition, docs: &[&[&str]], text: &str, options: &
     let mut matcher = matcher(query(definition, text, options).unwrap(), &postings, true);
     let docs = plan(&mut matcher, &postings).docs;
     let score =
-        |id| matcher.match_and_score(&postings, id, &mut WorkBudget::new(1), &mut |_, _| false);
+        |id| matcher.match_and_score(&postings, id, &mut WorkBudget::new(1), &mut |_, _, _| false);
     docs.iter().filter_map(score).collect()
 }
 
@@ -279,18 +331,26 @@ fn values_synonyms_and_deep_queries_match() {
 }
 
 #[test]
-fn an_intersection_leaves_wide_scans_to_verification() {
-    let schema = definition("SCHEMA c TAG n NUMERIC");
+fn the_cost_of_a_query_follows_its_rarest_operand() {
+    let schema = definition("SCHEMA c TAG n NUMERIC t TEXT");
     let mut postings = Postings::new(&schema);
-    for id in 0..2000 {
+    for id in 0..5000 {
         let (tag, number) = (format!("x{id}"), id.to_string());
-        postings.set(&schema, id, &content([(0, &tag[..]), (1, &number[..])])).unwrap();
+        let text = format!("common word{id}");
+        postings.set(&schema, id, &content([(0, &tag[..]), (1, &number), (2, &text)])).unwrap();
     }
-    let candidates = |options| {
-        let query = query(&schema, "@c:{x*}", options).unwrap();
-        let found = plan(&mut matcher(query, &postings, false), &postings);
-        (found.docs.len(), found.is_exact)
-    };
-    assert_eq!(candidates("FILTER n 1 3"), (3, false));
-    assert_eq!(candidates("FILTER n 100 +inf"), (1900, true));
+
+    for text in ["@c:{x*} @n:[1 3]", "common @n:[1 3]", "@n:[0 inf] @c:{x1|x2|x3}", "*rd* @n:[1 3]"]
+    {
+        let budget = &mut WorkBudget::new(usize::MAX);
+        let mut matcher = matcher(query(&schema, text, "").unwrap(), &postings, false);
+        let found = matcher.plan(&postings, &[], budget).unwrap();
+        assert_eq!((found.docs.len(), found.is_exact), (3, true), "{text}");
+        assert!(budget.limit.spent() < 5000, "{text}: {}", budget.limit.spent());
+    }
+
+    let mut scan = TermScan::default();
+    let pattern = Pattern::fuzzy(b"werd1234", 1).unwrap();
+    while !scan.step(postings.terms(), &pattern, &mut WorkBudget::new(100), &mut |_| 0) {}
+    assert!(scan.visited < 20, "{}", scan.visited);
 }

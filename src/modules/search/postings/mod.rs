@@ -1,117 +1,124 @@
-//! The inverted and forward indexes for all field types except VECTOR. This module knows documents
-//! only by their IDs.
+//! The inverted index, the forward index and the columns for all field types except VECTOR. This
+//! module knows documents only by their IDs.
 //!
-//! The forward index has one [`ForwardRecord`] per document, which lists its terms, tags, numbers
-//! and coordinates. The inverted index maps each of these values back to the documents that contain
-//! it. Between calls, two invariants hold:
+//! The forward index lists the terms, tags, numbers and coordinates of each document, in its
+//! [`ForwardRecord`] and in the columns. The inverted index maps each of these values back to the
+//! documents that contain it. A write changes both in place, so it is visible at once and leaves no
+//! garbage. Between calls, two invariants hold:
 //!
-//! - A document is in the posting list of a value if and only if its record contains that value.
+//! - A document is in the posting list of a value if and only if the forward index has that value
+//!   for it, and the posting has the same counts as the record.
 //! - Every term in a dictionary occurs in at least one document. The IDs of removed terms are
 //!   reused.
 //!
 //! | file | contents |
 //! |---|---|
+//! | `content.rs` | the values of a document before they are indexed, and their fingerprints |
 //! | `record.rs` | the format of a forward record |
-//! | `reader.rs` | tokenizing a document to build its record |
+//! | `text.rs` | indexing the TEXT fields |
+//! | `field.rs` | indexing the other fields, and the columns for sorting and grouping |
 //! | `dictionary.rs` | terms or tags, and their stems |
-//! | `docs.rs` | the posting list of one term |
-//! | `ordered.rs` | the index for numbers and geohashes |
-//! | `dense_map.rs` | a paged array for dense IDs |
+//! | `lists.rs`, `block.rs` | the posting list of one term, and the encoding of its blocks |
+//! | `saving.rs` | saving all of this in a snapshot, and checking it when it is loaded |
 
-mod dense_map;
+mod block;
+mod content;
 mod dictionary;
-mod docs;
-mod ordered;
-mod reader;
+mod field;
+mod lists;
 mod record;
+mod saving;
 #[cfg(test)]
 pub mod tests;
-
-use std::borrow::Cow;
+mod text;
 
 use base::resp::Error;
-pub use dense_map::DenseMap;
+pub use block::Posting;
+pub use content::{DocumentContent, FieldValue, number_key, number_of_key};
+use content::{Fingerprinter, Fingerprints};
 pub use dictionary::{TermDictionary, TermId};
-pub use docs::PostingList;
-pub use ordered::{NumericIndex, number_key};
-pub use record::{FieldSection, ForwardRecord, RecordHeader, unpack_number};
+use field::FieldUpdate;
+pub use field::{ColumnValue, FieldIndex};
+pub use record::{FieldSection, ForwardRecord};
+pub use saving::{PostingsLoader, PostingsSaver};
+pub use text::TextField;
+use text::TextIndex;
 
+use crate::compact::{ByteTable, Column, varint};
 use crate::schema::text::Languages;
-use crate::schema::{Field, FieldFlags, FieldType, IndexDefinition, Language};
+use crate::schema::{IndexDefinition, Language};
 use crate::{DocId, DocSet};
 
-/// The total length of all documents is kept in fixed point with this scale, because a
-/// floating-point sum would drift as documents are added and removed.
-const LENGTH_SCALE: f64 = 65536.0;
+/// What a posting counts as data that queries search.
+const POSTING_DATA_BYTES: usize = 4;
 
-/// The values that have been extracted from a key for indexing.
-#[derive(Clone, Debug)]
-pub struct DocumentContent<'a> {
-    pub score: f64,
-    /// `None` means the default language of the index.
-    pub language: Option<Language>,
-    /// Pairs of a field position and a value, ordered by position. A field may have any number of
-    /// values.
-    pub values: Vec<(usize, FieldValue<'a>)>,
-}
-
-#[derive(Clone, Debug)]
-pub enum FieldValue<'a> {
-    /// Valid for every field type. For a GEO field, the format is `longitude,latitude`.
-    Text(Cow<'a, [u8]>),
-    /// Valid only for a NUMERIC field.
-    Number(f64),
-    /// A vector or an empty array. It only records that the field is not missing.
-    Present,
-}
-
-/// The forward and inverted indexes of one search index.
-#[derive(Default)]
+/// The forward and inverted indexes of one search index. A clone is cheap, and shares its memory
+/// with the original until that changes.
+#[derive(Clone)]
 pub struct Postings {
     /// The IDs of all documents.
     all: DocSet,
-    /// The forward index: the encoded record of each document.
-    records: DenseMap<Box<[u8]>>,
-    /// The terms of all TEXT fields.
-    terms: TermDictionary,
-    /// One column for each field, in the order of the schema.
-    columns: Vec<Column>,
-    /// The languages of all documents that were ever indexed. Removals do not clear a language.
-    languages: Languages,
+    /// The encoded [`ForwardRecord`] of each document, which may be empty.
+    records: ByteTable,
+    text: TextIndex,
+    /// In the order of the schema.
+    fields: Vec<FieldIndex>,
+    attributes: DocumentAttributes,
+    fingerprinter: Fingerprinter,
+}
+
+/// What is stored about each document besides its values.
+#[derive(Clone, Default)]
+struct DocumentAttributes {
     default_score: f32,
-    totals: Totals,
+    /// The bits of the scores that differ from the default, and their number.
+    scores: Column,
+    custom_scores: usize,
+    default_language: Language,
+    /// The languages that differ from the default.
+    languages: Column,
+    /// The languages of all documents that were ever indexed. Removals do not clear a language.
+    seen_languages: Languages,
+    text_fingerprints: Column,
+    other_fingerprints: Column,
 }
 
-/// The inverted index of one field. TEXT fields share [`Postings::terms`] instead of having their
-/// own.
-struct Column {
-    values: Values,
-    /// The documents that have the field. `None` unless the field has INDEXMISSING.
-    present: Option<DocSet>,
-}
+impl DocumentAttributes {
+    /// Returns `None` if there is no such document.
+    fn fingerprints(&self, id: DocId) -> Option<Fingerprints> {
+        let text = self.text_fingerprints.get(id)?;
+        Some(Fingerprints { text, others: self.other_fingerprints.get(id)? })
+    }
 
-enum Values {
-    Text(TextField),
-    Tags(Box<TermDictionary>),
-    Numbers(NumericIndex),
-    Geo(NumericIndex),
-    Unindexed,
-}
+    /// `fingerprints` is `None` for a document that is being removed.
+    fn set(
+        &mut self,
+        id: DocId,
+        score: f32,
+        language: Language,
+        fingerprints: Option<Fingerprints>,
+    ) {
+        let custom_score = Some(score).filter(|&score| score != self.default_score);
+        self.custom_scores += usize::from(custom_score.is_some());
+        self.custom_scores -= usize::from(self.scores.get(id).is_some());
+        self.scores.set(id, custom_score.map(|score| score.to_bits().into()));
 
-#[derive(Clone, Copy)]
-pub struct TextField {
-    pub weight: f64,
-    pub is_stemmed: bool,
-    pub is_phonetic: bool,
-}
+        let custom_language = Some(language).filter(|&language| language != self.default_language);
+        self.languages.set(id, custom_language.map(|language| language.0.into()));
+        self.seen_languages |= language.bit();
 
-/// Sums over all records.
-#[derive(Default)]
-struct Totals {
-    length: i128,
-    record_bytes: isize,
-    /// The number of documents whose score differs from the default.
-    custom_scores: isize,
+        self.text_fingerprints.set(id, fingerprints.map(|sums| sums.text));
+        self.other_fingerprints.set(id, fingerprints.map(|sums| sums.others));
+    }
+
+    fn heap_bytes(&self) -> usize {
+        let fingerprints = [&self.text_fingerprints, &self.other_fingerprints];
+        [&self.scores, &self.languages]
+            .into_iter()
+            .chain(fingerprints)
+            .map(Column::heap_bytes)
+            .sum()
+    }
 }
 
 /// Statistics for FT.INFO. The sizes are estimates.
@@ -124,11 +131,30 @@ pub struct PostingsStats {
     pub records: usize,
     pub inverted_bytes: usize,
     pub forward_bytes: usize,
+    pub column_bytes: usize,
 }
 
+/// Writing.
 impl Postings {
     pub fn new(definition: &IndexDefinition) -> Postings {
-        let mut postings = Postings { default_score: definition.score as f32, ..Self::default() };
+        // The seed is saved in snapshots, so it must not reveal the seed of the process.
+        Postings::with_seed(definition, base::hash::hash(b"search fingerprints"))
+    }
+
+    fn with_seed(definition: &IndexDefinition, seed: u64) -> Postings {
+        let mut postings = Postings {
+            all: DocSet::new(),
+            records: ByteTable::default(),
+            text: TextIndex::new(seed),
+            fields: Vec::new(),
+            attributes: DocumentAttributes {
+                default_score: definition.score as f32,
+                default_language: definition.language,
+                seen_languages: definition.language.bit(),
+                ..DocumentAttributes::default()
+            },
+            fingerprinter: Fingerprinter { seed },
+        };
         postings.grow(definition);
         postings
     }
@@ -136,252 +162,313 @@ impl Postings {
     /// Adds the fields that have been appended to the definition. Existing documents lack these
     /// fields until they are set again.
     pub fn grow(&mut self, definition: &IndexDefinition) {
-        self.columns.extend(definition.fields[self.columns.len()..].iter().map(Column::new));
+        for (position, field) in definition.fields.iter().enumerate().skip(self.fields.len()) {
+            self.fields.push(FieldIndex::new(field));
+            self.text.add_field(position, field);
+        }
     }
 
-    /// Adds or replaces a document, and returns true if that changed the index. If a value is
-    /// invalid for its field, this removes the document and fails.
+    /// Adds or replaces a document. Returns false if it is already indexed with this content. If a
+    /// value is invalid for its field, this removes the document and fails.
     pub fn set(
         &mut self,
         definition: &IndexDefinition,
         id: DocId,
         content: &DocumentContent<'_>,
     ) -> Result<bool, Error> {
-        assert_eq!(definition.fields.len(), self.columns.len(), "`grow` follows each new field");
+        assert_eq!(definition.fields.len(), self.fields.len(), "`grow` follows each new field");
+        assert!(content.values.is_sorted_by_key(|&(field, _)| field));
 
-        let new = match reader::read(self, definition, id, content) {
-            Ok(record) => record,
-            Err(error) => {
-                self.remove(id);
-                return Err(error);
-            }
-        };
-        if self.records.get(id) == Some(&new) {
+        let language = content.language.unwrap_or(definition.language);
+        let is_text = |field| self.text.field(field).is_some();
+        let fingerprints = self.fingerprinter.of_document(content, language, is_text);
+        let old_fingerprints = self.attributes.fingerprints(id);
+        if old_fingerprints == Some(fingerprints) {
             return Ok(false);
         }
 
-        let old = self.records.remove(id);
-        self.update(id, old.as_deref().map(ForwardRecord), Some(ForwardRecord(&new)));
-        self.records.insert(id, new);
+        // Validate all values before modifying anything.
+        let mut keys = Vec::with_capacity(content.values.len());
+        for (field, value) in &content.values {
+            match content::parse_key(&definition.fields[*field], value) {
+                Ok(key) => keys.push(key),
+                Err(error) => {
+                    self.remove(id);
+                    return Err(error);
+                }
+            }
+        }
+
+        let is_same_text = old_fingerprints.is_some_and(|old| old.text == fingerprints.text);
+        let record = self.update_fields(definition, id, content, &keys, is_same_text);
+        if !is_same_text {
+            self.text.update(
+                id,
+                ForwardRecord(self.records.get(id)),
+                ForwardRecord(&record),
+                language,
+            );
+        }
+        self.records.set(id, &record);
+        self.attributes.set(id, content.score as f32, language, Some(fingerprints));
         self.all.insert(id);
         Ok(true)
     }
 
+    /// Updates each [`FieldIndex`], and returns the new record of the document. `keys` has the
+    /// result of [`content::parse_key`] for each value.
+    fn update_fields(
+        &mut self,
+        definition: &IndexDefinition,
+        id: DocId,
+        content: &DocumentContent<'_>,
+        keys: &[Option<u64>],
+        is_same_text: bool,
+    ) -> Vec<u8> {
+        let mut old_record = ForwardRecord(self.records.get(id));
+        let mut record = Vec::new();
+        let mut section = Vec::with_capacity(256);
+        let mut buffer = Vec::new();
+        let mut start = 0;
+        for (position, field) in self.fields.iter_mut().enumerate() {
+            let count =
+                content.values[start..].iter().take_while(|value| value.0 == position).count();
+            let update = FieldUpdate {
+                values: &content.values[start..start + count],
+                keys: &keys[start..start + count],
+                is_composite: content.composite_fields.binary_search(&position).is_ok(),
+            };
+            start += count;
+
+            let old = old_record.take_section(position);
+            section.clear();
+            field.update(id, update, old, &mut buffer, &mut section);
+            match self.text.field(position) {
+                Some(_) if is_same_text => section.extend_from_slice(old.contents),
+                Some(&text) => {
+                    self.text.tokenize(text, update.values, &definition.stop_words, &mut section);
+                }
+                None => {}
+            }
+            record::write_section(&mut record, position, &section);
+        }
+        record
+    }
+
     /// Does nothing if there is no such document.
     pub fn remove(&mut self, id: DocId) {
-        if let Some(old) = self.records.remove(id) {
-            self.update(id, Some(ForwardRecord(&old)), None);
-            self.all.remove(id);
+        if !self.all.remove(id) {
+            return;
         }
+
+        let old = ForwardRecord(self.records.get(id));
+        let mut rest = old;
+        for (position, field) in self.fields.iter_mut().enumerate() {
+            let section = rest.take_section(position);
+            field.update(id, FieldUpdate::default(), section, &mut Vec::new(), &mut Vec::new());
+        }
+
+        let DocumentAttributes { default_score, default_language, .. } = self.attributes;
+        self.text.update(id, old, ForwardRecord(&[]), default_language);
+        self.records.set(id, &[]);
+        self.attributes.set(id, default_score, default_language, None);
     }
 
-    /// Updates the inverted index and the totals for the differences between two versions of a
-    /// record.
-    fn update(
+    /// Appends text values to a TEXT or TAG field of a document, without visiting its earlier
+    /// values. `values` must all belong to that field. The result equals that of [`Self::set`] with
+    /// the whole content.
+    ///
+    /// Returns false, and changes nothing, unless the field already has several values and the new
+    /// ones are text. The caller must then use [`Self::set`].
+    pub fn append(
         &mut self,
+        definition: &IndexDefinition,
         id: DocId,
-        old: Option<ForwardRecord<'_>>,
-        new: Option<ForwardRecord<'_>>,
-    ) {
-        let mut old_sections = old.into_iter().flat_map(ForwardRecord::sections).peekable();
-        let mut new_sections = new.into_iter().flat_map(ForwardRecord::sections).peekable();
-        let mut text_changed = false;
-        for (field, column) in self.columns.iter_mut().enumerate() {
-            let old = old_sections.next_if(|section| section.field == field);
-            let new = new_sections.next_if(|section| section.field == field);
-            if old != new {
-                text_changed |= matches!(column.values, Values::Text(_));
-                column.update(id, old, new);
+        values: &[(usize, FieldValue<'_>)],
+    ) -> bool {
+        let Some(&(position, _)) = values.first() else { return false };
+        assert!(values.iter().all(|value| value.0 == position), "the values are of one field");
+
+        let old = ForwardRecord(self.records.get(id));
+        let text_field = self.text.field(position).copied();
+        let field = &mut self.fields[position];
+        let earlier_values = match text_field {
+            Some(_) => 1 + old.section(position).count().1,
+            None if field.tags().is_some() && field.multi_valued.contains(id) => 2,
+            None => 0,
+        };
+        // With several values, the field is composite and not in the column, and that stays so.
+        let is_in_column = field.has_column() && !field.not_in_column.contains(id);
+        if earlier_values < 2 || is_in_column || content::texts(values).count() < values.len() {
+            return false;
+        }
+
+        let mut added = Vec::new();
+        match text_field {
+            Some(text) => {
+                added.push(record::SEPARATOR);
+                self.text.tokenize(text, values, &definition.stop_words, &mut added);
             }
+            None => field.append_tags(id, values, &mut added),
         }
 
-        // All TEXT fields share one dictionary, so their terms are compared together.
-        if text_changed {
-            let old_terms = self.terms_of(old);
-            let new_terms = self.terms_of(new);
-            for_each_difference(old_terms, new_terms, &mut |term, is_added| {
-                self.terms.set(term as TermId, id, is_added)
-            });
+        let (length, contents) = old.locate(position).expect("the field has several values");
+        self.records.splice(id, contents.end..contents.end, &added);
+        self.records.splice(id, length, &varint::encode((contents.len() + added.len()) as u64));
+
+        let language = self.language(id);
+        if text_field.is_some() {
+            let added = FieldSection { field: position, contents: &added };
+            self.text.append(id, added, ForwardRecord(self.records.get(id)), language);
         }
 
-        // Subtract the old record from the totals, and add the new one.
-        for (record, sign) in [(old, -1), (new, 1)] {
-            let Some(record) = record else { continue };
-            let header = record.header();
-            self.languages |= header.language.bit();
-            self.totals.length += sign as i128 * (f64::from(header.length) * LENGTH_SCALE) as i128;
-            self.totals.record_bytes += sign * record.0.len().next_multiple_of(16) as isize;
-            self.totals.custom_scores += sign * isize::from(header.score != self.default_score);
-        }
+        let mut sums = self.attributes.fingerprints(id).expect("the document exists");
+        self.fingerprinter.add_values(&mut sums, values, text_field.is_some(), earlier_values);
+        self.attributes.set(id, self.score(id), language, Some(sums));
+        true
     }
+}
 
-    fn terms_of(&self, record: Option<ForwardRecord<'_>>) -> Vec<u64> {
-        let mut terms = Vec::new();
-        for (section, _) in record.into_iter().flat_map(|record| self.texts(record)) {
-            terms.reserve(section.len());
-            terms.extend(section.terms().map(u64::from));
-        }
-        terms
-    }
-
+/// Reading.
+impl Postings {
     pub fn all(&self) -> &DocSet {
         &self.all
     }
 
-    pub fn record(&self, id: DocId) -> Option<ForwardRecord<'_>> {
-        self.records.get(id).map(|bytes| ForwardRecord(bytes))
+    /// Returns an empty record if there is no such document.
+    #[inline]
+    pub fn record(&self, id: DocId) -> ForwardRecord<'_> {
+        ForwardRecord(self.records.get(id))
+    }
+
+    /// `position` is that of a field in the schema.
+    #[inline]
+    pub fn field(&self, position: usize) -> &FieldIndex {
+        &self.fields[position]
+    }
+
+    /// Returns true if some value of a TAG, NUMERIC or GEO field of a document satisfies `test`,
+    /// which gets a tag ID, a number's key or a geohash.
+    #[inline]
+    pub fn has_value(&self, position: usize, id: DocId, mut test: impl FnMut(u64) -> bool) -> bool {
+        let field = &self.fields[position];
+        let Some(first) = field.first_values.get(id) else { return false };
+        if test(first) {
+            return true;
+        }
+
+        !field.multi_valued.is_empty()
+            && field.multi_valued.contains(id)
+            && self.record(id).section(position).values().any(test)
+    }
+
+    /// Returns true if some document has several values in a TAG, NUMERIC or GEO field.
+    pub fn has_multiple_values(&self) -> bool {
+        self.fields.iter().any(|field| !field.multi_valued.is_empty())
     }
 
     /// Returns a document's first value in `field`, which must be NUMERIC.
     pub fn number(&self, field: usize, id: DocId) -> Option<f64> {
-        self.record(id)?.section(field)?.values().next().map(unpack_number)
+        self.fields[field].first_values.get(id).map(number_of_key)
     }
 
+    /// Returns the dictionary of all TEXT fields.
     pub fn terms(&self) -> &TermDictionary {
-        &self.terms
+        &self.text.terms
     }
 
-    pub fn tag_dictionary(&self, field: usize) -> Option<&TermDictionary> {
-        match &self.columns[field].values {
-            Values::Tags(tags) => Some(tags),
-            _ => None,
-        }
+    /// Returns the indexed TEXT fields, by their ordinals.
+    pub fn text_fields(&self) -> &[TextField] {
+        &self.text.fields
     }
 
-    /// Returns the sorted index of a NUMERIC or GEO field.
-    pub fn ordered(&self, field: usize) -> Option<&NumericIndex> {
-        match &self.columns[field].values {
-            Values::Numbers(keys) | Values::Geo(keys) => Some(keys),
-            _ => None,
-        }
+    /// Iterates over the sections of a document's record that belong to indexed TEXT fields.
+    #[inline]
+    pub fn texts(&self, id: DocId) -> impl Iterator<Item = (FieldSection<'_>, &TextField)> {
+        self.text.sections(self.record(id))
     }
 
-    /// Returns the documents that have a field, if the field has INDEXMISSING.
-    pub fn present(&self, field: usize) -> Option<&DocSet> {
-        self.columns[field].present.as_ref()
+    /// Returns the number of words in a document, each weighted by its field.
+    #[inline]
+    pub fn length(&self, id: DocId) -> f32 {
+        self.text.length(id)
+    }
+
+    /// Returns the weighted frequency of the most frequent term in a document.
+    pub fn top_frequency(&self, id: DocId) -> f32 {
+        self.text.top_frequency(id)
+    }
+
+    /// Returns a document's own score, from SCORE or SCORE_FIELD.
+    #[inline]
+    pub fn score(&self, id: DocId) -> f32 {
+        let bits = self.attributes.scores.get(id);
+        bits.map_or(self.attributes.default_score, |bits| f32::from_bits(bits as u32))
     }
 
     #[inline]
-    pub fn text_field(&self, field: usize) -> Option<TextField> {
-        match self.columns.get(field)?.values {
-            Values::Text(text) => Some(text),
-            _ => None,
-        }
+    pub fn language(&self, id: DocId) -> Language {
+        let number = self.attributes.languages.get(id);
+        number.map_or(self.attributes.default_language, |number| Language(number as u8))
     }
 
-    /// Iterates over the indexed TEXT fields and their positions in the schema.
-    pub fn text_fields(&self) -> impl Iterator<Item = (usize, TextField)> {
-        (0..self.columns.len()).filter_map(|field| Some((field, self.text_field(field)?)))
-    }
-
-    /// Iterates over the sections of a record that belong to indexed TEXT fields.
-    pub fn texts<'a>(
-        &self,
-        record: ForwardRecord<'a>,
-    ) -> impl Iterator<Item = (FieldSection<'a>, TextField)> {
-        record.sections().filter_map(|section| Some((section, self.text_field(section.field)?)))
-    }
-
-    /// Returns a superset of the languages of the current documents.
-    pub fn languages(&self) -> Languages {
-        self.languages
-    }
-
-    /// Returns the mean of [`RecordHeader::length`].
-    pub fn mean_length(&self) -> f64 {
-        self.totals.length as f64 / LENGTH_SCALE / self.all.len().max(1) as f64
-    }
-
-    /// Returns the sum of [`Self::length_of`] over all documents.
+    /// Returns the sum of [`Self::length`] over all documents.
     pub fn total_length(&self) -> f64 {
-        self.totals.length as f64 / LENGTH_SCALE
+        self.text.total_length()
+    }
+
+    /// Returns the mean of [`Self::length`].
+    pub fn mean_length(&self) -> f64 {
+        self.total_length() / self.all.len().max(1) as f64
+    }
+
+    /// Returns the default language, if no document has ever had another one.
+    pub fn common_language(&self) -> Option<Language> {
+        let DocumentAttributes { default_language, seen_languages, .. } = self.attributes;
+        (seen_languages == default_language.bit()).then_some(default_language)
+    }
+
+    /// Returns a number that is greater than all document IDs.
+    pub fn id_end(&self) -> usize {
+        self.all.max().map_or(0, |id| id as usize + 1)
+    }
+
+    pub fn mean_record_bytes(&self) -> usize {
+        self.records.heap_bytes() / self.all.len().max(1) as usize
     }
 
     /// Returns the length of a document, rounded so that sums of lengths are exact.
-    pub fn length_of(&self, id: DocId) -> f64 {
-        let length = self.record(id).map_or(0.0, |record| record.header().length);
-        (f64::from(length) * LENGTH_SCALE).trunc() / LENGTH_SCALE
+    pub fn summed_length(&self, id: DocId) -> f64 {
+        self.text.summed_length(id)
     }
 
     /// Returns the default score, if all documents have it.
     pub fn common_score(&self) -> Option<f32> {
-        (self.totals.custom_scores == 0).then_some(self.default_score)
+        (self.attributes.custom_scores == 0).then_some(self.attributes.default_score)
     }
 
-    /// Returns the size of all forward records, which is the data that queries search.
-    pub fn record_bytes(&self) -> usize {
-        self.totals.record_bytes as usize
+    /// Returns the size of the data that queries search.
+    pub fn data_bytes(&self) -> usize {
+        self.records.heap_bytes() + self.stats().records * POSTING_DATA_BYTES
     }
 
     pub fn stats(&self) -> PostingsStats {
-        let (mut records, mut inverted_bytes) = self.terms.pairs_and_bytes();
-        for column in &self.columns {
-            let (pairs, bytes) = match &column.values {
-                Values::Tags(tags) => tags.pairs_and_bytes(),
-                Values::Numbers(keys) | Values::Geo(keys) => keys.pairs_and_bytes(),
-                Values::Text(_) | Values::Unindexed => continue,
-            };
-            records += pairs;
-            inverted_bytes += bytes;
-        }
-
-        let forward_bytes = self.record_bytes() + self.records.heap_bytes();
-        PostingsStats { terms: self.terms.len(), records, inverted_bytes, forward_bytes }
-    }
-}
-
-impl Column {
-    fn new(field: &Field) -> Column {
-        let is_stemmed = !field.flags.contains(FieldFlags::NOSTEM);
-        let values = match field.kind {
-            _ if field.flags.contains(FieldFlags::NOINDEX) => Values::Unindexed,
-            FieldType::Text { weight, phonetic } => {
-                Values::Text(TextField { weight, is_stemmed, is_phonetic: phonetic.is_some() })
-            }
-            FieldType::Tag { .. } => Values::Tags(Box::default()),
-            FieldType::Numeric => Values::Numbers(NumericIndex::default()),
-            FieldType::Geo => Values::Geo(NumericIndex::default()),
-            FieldType::Vector(_) => Values::Unindexed,
+        let (records, inverted_bytes) = self.text.terms.postings_and_bytes();
+        let attribute_bytes = self.text.column_bytes() + self.attributes.heap_bytes();
+        let mut stats = PostingsStats {
+            terms: self.text.terms.len(),
+            records,
+            inverted_bytes,
+            forward_bytes: self.records.heap_bytes() + attribute_bytes,
+            column_bytes: 0,
         };
-        let indexes_missing = field.flags.contains(FieldFlags::INDEXMISSING);
-        Column { values, present: indexes_missing.then(DocSet::new) }
-    }
 
-    fn update(&mut self, id: DocId, old: Option<FieldSection<'_>>, new: Option<FieldSection<'_>>) {
-        if let Some(present) = &mut self.present {
-            match new {
-                Some(_) => present.insert(id),
-                None => present.remove(id),
-            };
+        for field in &self.fields {
+            let (records, inverted_bytes, column_bytes) = field.sizes();
+            stats.records += records;
+            stats.inverted_bytes += inverted_bytes;
+            stats.column_bytes += column_bytes;
         }
-
-        let set: &mut dyn FnMut(u64, bool) = match &mut self.values {
-            Values::Tags(tags) => &mut |tag, is_added| tags.set(tag as TermId, id, is_added),
-            Values::Numbers(keys) => {
-                &mut |packed, is_added| keys.set(number_key(unpack_number(packed)), id, is_added)
-            }
-            Values::Geo(keys) => &mut |geohash, is_added| keys.set(geohash, id, is_added),
-            Values::Text(_) | Values::Unindexed => return,
-        };
-        let values_of = |section: Option<FieldSection<'_>>| match section {
-            Some(section) => section.values().collect(),
-            None => Vec::new(),
-        };
-        for_each_difference(values_of(old), values_of(new), set);
-    }
-}
-
-/// Calls `set(value, true)` for each value that is only in `new`, and then `set(value, false)` for
-/// each one that is only in `old`.
-fn for_each_difference(mut old: Vec<u64>, mut new: Vec<u64>, set: &mut dyn FnMut(u64, bool)) {
-    for values in [&mut old, &mut new] {
-        values.sort_unstable();
-        values.dedup();
-    }
-
-    for (values, other_side, is_new) in [(&new, &old, true), (&old, &new, false)] {
-        for &value in values.iter().filter(|value| other_side.binary_search(value).is_err()) {
-            set(value, is_new);
-        }
+        stats
     }
 }

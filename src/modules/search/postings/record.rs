@@ -1,101 +1,89 @@
-//! The forward record of one document, stored in a single allocation. This format exists only in
-//! memory.
+//! The forward record of one document.
 //!
 //! ```text
-//! record:   score f32, length f32, top frequency f32, language u8, sections ordered by field
-//! section:  field varint, count varint, width u8, position bits u8, values of `width` bytes
+//! record  = section...                              in ascending order of fields
+//! section = varint(field) varint(length in bytes) varint(value)...
 //! ```
 //!
-//! Every field that is present in the document has a section. All values in a section are stored
-//! with the byte width of the largest one, which keeps them compact and still allows a binary
-//! search.
+//! The section of a TEXT field lists its words in order, each as one more than its term ID. A 0
+//! separates two values of the field. Frequent terms tend to be seen first and so have low IDs,
+//! which take one or two bytes. The records are also the only place that has word positions: they
+//! follow from the order, and are numbered across all TEXT fields of the document.
 //!
-//! | field type | each value is | order |
-//! |---|---|---|
-//! | TEXT | one word: its term ID in the high bits, and its position in the low bits | sorted |
-//! | TAG | a tag ID | as given |
-//! | NUMERIC | the result of [`pack_number`] | as given |
-//! | GEO | a geohash | as given |
+//! The first value of any other field is in a column. Such a field has a section only if it has
+//! further values.
 
 use std::ops::Range;
 
 use super::TermId;
-use crate::schema::Language;
+use crate::compact::varint;
 
-const HEADER_BYTES: usize = 13;
-/// A value of any width is read with one 8-byte load that ends at its last byte, so the load can
-/// start before the section. The record header guarantees that those bytes exist.
-const LEAD_BYTES: usize = 8;
+/// The gap in word positions between two values of the same field, so that a phrase does not match
+/// across them. This is Redis's MULTI_TEXT_SLOP.
+const VALUE_GAP: u32 = 100;
+/// Separates the values of a TEXT field. No other varint contains this byte.
+pub(super) const SEPARATOR: u8 = 0;
 
-/// Converts a number to its stored form. The low bytes of a round number are zero; swapping the
-/// byte order turns them into leading zeros, which a section does not store.
-pub fn pack_number(number: f64) -> u64 {
-    // Adding 0 turns -0 into +0.
-    (number + 0.0).to_bits().swap_bytes()
+/// Appends a word to the contents of a TEXT section.
+#[inline]
+pub(super) fn write_word(out: &mut Vec<u8>, term: TermId) {
+    varint::write(out, u64::from(term) + 1);
 }
 
-pub fn unpack_number(value: u64) -> f64 {
-    f64::from_bits(value.swap_bytes())
-}
-
-#[derive(Clone, Copy)]
-pub struct RecordHeader {
-    pub score: f32,
-    /// The number of words, each weighted by its field.
-    pub length: f32,
-    /// The weighted frequency of the most frequent term.
-    pub top_frequency: f32,
-    pub language: Language,
+/// Appends a section to a record, unless it is empty.
+pub(super) fn write_section(record: &mut Vec<u8>, field: usize, contents: &[u8]) {
+    if !contents.is_empty() {
+        varint::write(record, field as u64);
+        varint::write_bytes(record, contents);
+    }
 }
 
 #[derive(Clone, Copy)]
 pub struct ForwardRecord<'a>(pub(super) &'a [u8]);
 
 impl<'a> ForwardRecord<'a> {
-    pub fn bytes(self) -> usize {
-        self.0.len()
-    }
-
-    pub fn header(self) -> RecordHeader {
-        let (floats, language) = self.0[..HEADER_BYTES].as_chunks();
-        let [score, length, top_frequency] = [0, 1, 2].map(|nth| f32::from_le_bytes(floats[nth]));
-        RecordHeader { score, length, top_frequency, language: Language(language[0]) }
-    }
-
-    pub fn sections(self) -> impl Iterator<Item = FieldSection<'a>> {
-        let mut offset = HEADER_BYTES;
-        std::iter::from_fn(move || {
-            if offset == self.0.len() {
-                return None;
-            }
-
-            let field = self.varint(&mut offset);
-            let len = self.varint(&mut offset);
-            let width = self.0[offset];
-            let position_bits = self.0[offset + 1];
-            let start = offset + 2;
-            offset = start + len * usize::from(width);
-            let bytes = &self.0[start - LEAD_BYTES..offset];
-            Some(FieldSection { field, bytes, len, width, position_bits })
-        })
-    }
-
-    pub fn section(self, field: usize) -> Option<FieldSection<'a>> {
-        self.sections().find(|section| section.field == field)
+    /// Returns the size of the record as data that a query or a write works on. A value in it may
+    /// take only one byte, so each byte counts several times.
+    pub fn data_bytes(self) -> usize {
+        4 * self.0.len()
     }
 
     #[inline]
-    fn varint(self, offset: &mut usize) -> usize {
-        let mut number = 0;
-        let mut shift = 0;
-        loop {
-            let byte = self.0[*offset];
-            *offset += 1;
-            number |= usize::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return number;
+    pub fn sections(self) -> impl Iterator<Item = FieldSection<'a>> {
+        let mut rest = self.0;
+        std::iter::from_fn(move || FieldSection::read(&mut rest))
+    }
+
+    /// Returns an empty section if the record has none for this field.
+    pub fn section(self, field: usize) -> FieldSection<'a> {
+        let found = self.sections().find(|section| section.field == field);
+        found.unwrap_or(FieldSection { field, contents: &[] })
+    }
+
+    /// Consumes the first section if it is that of `field`, and otherwise returns an empty one.
+    pub(super) fn take_section(&mut self, field: usize) -> FieldSection<'a> {
+        let mut rest = self.0;
+        match FieldSection::read(&mut rest) {
+            Some(section) if section.field == field => {
+                self.0 = rest;
+                section
             }
-            shift += 7;
+            _ => FieldSection { field, contents: &[] },
+        }
+    }
+
+    /// Returns the range of the bytes that hold the length of a section, and that of its contents.
+    pub(super) fn locate(self, field: usize) -> Option<(Range<usize>, Range<usize>)> {
+        let mut rest = self.0;
+        let offset = |rest: &[u8]| self.0.len() - rest.len();
+        loop {
+            let found: usize = varint::read_as(&mut rest)?;
+            let length_start = offset(rest);
+            let contents = varint::read_bytes(&mut rest)?;
+            if found == field {
+                let contents_start = offset(rest) - contents.len();
+                return Some((length_start..contents_start, contents_start..offset(rest)));
+            }
         }
     }
 }
@@ -104,120 +92,88 @@ impl<'a> ForwardRecord<'a> {
 #[derive(Clone, Copy)]
 pub struct FieldSection<'a> {
     pub field: usize,
-    /// The values, preceded by [`LEAD_BYTES`] unrelated bytes.
-    bytes: &'a [u8],
-    len: usize,
-    /// The number of bytes per value.
-    width: u8,
-    /// The number of low bits of a value that hold the word position. 0 unless the field is TEXT.
-    position_bits: u8,
+    pub(super) contents: &'a [u8],
 }
 
-impl PartialEq for FieldSection<'_> {
-    fn eq(&self, other: &Self) -> bool {
-        (self.width, self.position_bits) == (other.width, other.position_bits)
-            && self.bytes[LEAD_BYTES..] == other.bytes[LEAD_BYTES..]
-    }
-}
-
-impl FieldSection<'_> {
-    pub fn len(&self) -> usize {
-        self.len
-    }
-
+impl<'a> FieldSection<'a> {
     #[inline]
-    fn value(&self, index: usize) -> u64 {
-        // Load the 8 bytes that end with the value, and shift out those that precede it.
-        let bytes = self.bytes[(index + 1) * usize::from(self.width)..].first_chunk();
-        u64::from_le_bytes(*bytes.expect("the index is in the section")) >> (64 - 8 * self.width)
+    pub(super) fn read(input: &mut &'a [u8]) -> Option<FieldSection<'a>> {
+        Some(FieldSection { field: varint::read_as(input)?, contents: varint::read_bytes(input)? })
     }
 
-    pub fn values(self) -> impl Iterator<Item = u64> {
-        (0..self.len).map(move |index| self.value(index))
+    pub fn bytes(self) -> usize {
+        self.contents.len()
     }
 
-    #[inline]
-    pub fn term(&self, index: usize) -> TermId {
-        (self.value(index) >> self.position_bits) as TermId
+    pub(super) fn values(self) -> impl Iterator<Item = u64> + Clone + use<'a> {
+        varint::read_all(self.contents)
     }
 
-    /// Returns the position of a word. Positions are numbered across all TEXT fields of the
-    /// document.
-    pub fn position(&self, index: usize) -> u32 {
-        (self.value(index) & ((1 << self.position_bits) - 1)) as u32
-    }
-
-    /// Iterates over the term ID of each word. This is faster than calling [`Self::term`] for each.
-    pub fn terms(&self) -> impl Iterator<Item = TermId> {
-        let width = usize::from(self.width);
-        let shift = 64 - 8 * self.width + self.position_bits;
-        let mut rest = self.bytes;
-        std::iter::from_fn(move || {
-            rest = rest.get(width..)?;
-            Some(u64::from_le_bytes(*rest.first_chunk()?).unbounded_shr(shift.into()) as TermId)
+    /// Iterates over the words of a TEXT field, each with its position. `base` is the number of
+    /// positions that the earlier fields take.
+    pub fn words(self, base: u32) -> impl Iterator<Item = (TermId, u32)> + use<'a> {
+        let mut position = base;
+        self.values().filter_map(move |value| {
+            position = position.saturating_add(if value == 0 { VALUE_GAP - 1 } else { 1 });
+            Some((value.checked_sub(1)? as TermId, position))
         })
     }
 
-    /// Returns the indexes at which a term occurs.
-    pub fn occurrences(&self, term: TermId) -> Range<usize> {
-        // A branchless binary search for the first occurrence.
-        let mut start = 0;
-        let mut left = self.len;
-        while left > 0 {
-            let step = left.div_ceil(2);
-            let is_below = self.term(start + (left - 1) / 2) < term;
-            start += std::hint::select_unpredictable(is_below, step, 0);
-            left -= step;
-        }
+    /// Returns the number of positions that a TEXT field takes.
+    pub fn span(self) -> u32 {
+        span_of(self.contents)
+    }
 
-        let mut end = start;
-        while end < self.len && self.term(end) == term {
-            end += 1;
+    /// Returns the number of words and the number of separators in a TEXT field.
+    pub(super) fn count(self) -> (usize, usize) {
+        count(self.contents)
+    }
+
+    /// Returns how often a term occurs in a TEXT field. If `positions` is given, it has the number
+    /// of positions that the earlier fields take, and receives the positions of the term.
+    ///
+    /// This searches for the bytes of the term, which is much faster than decoding all words.
+    #[inline]
+    pub fn find(self, term: TermId, mut positions: Option<(u32, &mut Vec<u32>)>) -> u32 {
+        let word = varint::encode(u64::from(term) + 1);
+        let mut count = 0;
+        let mut counted_bytes = 0;
+        for start in memchr::memchr_iter(word[0], self.contents) {
+            let starts_word = start == 0 || self.contents[start - 1] < 0x80;
+            if !starts_word || !self.contents[start..].starts_with(&word) {
+                continue;
+            }
+
+            count += 1;
+            if let Some((base, positions)) = &mut positions {
+                *base = base.saturating_add(span_of(&self.contents[counted_bytes..start]));
+                counted_bytes = start;
+                positions.push(base.saturating_add(1));
+            }
         }
-        start..end
+        count
     }
 }
 
-pub struct RecordWriter(Vec<u8>);
+fn span_of(contents: &[u8]) -> u32 {
+    let (words, separators) = count(contents);
+    u32::try_from(words + separators * (VALUE_GAP as usize - 1)).unwrap_or(u32::MAX)
+}
 
-impl RecordWriter {
-    pub fn new() -> RecordWriter {
-        let mut bytes = Vec::with_capacity(256);
-        bytes.resize(HEADER_BYTES, 0);
-        RecordWriter(bytes)
-    }
-
-    /// Appends a section, using the smallest width that fits all `values`.
-    pub fn section(&mut self, field: usize, values: &[u64], position_bits: u8) {
-        // The OR of all values has the same highest bit as the largest one.
-        let width = values.iter().fold(1, |bits, value| bits | value).ilog2() as u8 / 8 + 1;
-        self.begin(field, values.len(), width, position_bits);
-        for value in values {
-            self.0.extend(value.to_le_bytes());
-            self.0.truncate(self.0.len() - usize::from(8 - width));
+/// Counts the words and the separators by the last bytes of their varints.
+fn count(contents: &[u8]) -> (usize, usize) {
+    let mut values = 0;
+    let mut separators = 0;
+    // The compiler vectorizes the inner loop well because its counters are single bytes.
+    for chunk in contents.chunks(128) {
+        let mut chunk_values: u8 = 0;
+        let mut chunk_separators: u8 = 0;
+        for &byte in chunk {
+            chunk_values += u8::from(byte < 0x80);
+            chunk_separators += u8::from(byte == SEPARATOR);
         }
+        values += usize::from(chunk_values);
+        separators += usize::from(chunk_separators);
     }
-
-    pub fn copy(&mut self, section: FieldSection<'_>) {
-        self.begin(section.field, section.len, section.width, section.position_bits);
-        self.0.extend(&section.bytes[LEAD_BYTES..]);
-    }
-
-    fn begin(&mut self, field: usize, len: usize, width: u8, position_bits: u8) {
-        for mut number in [field, len] {
-            while number >= 0x80 {
-                self.0.push(number as u8 | 0x80);
-                number >>= 7;
-            }
-            self.0.push(number as u8);
-        }
-        self.0.extend([width, position_bits]);
-    }
-
-    pub fn finish(mut self, header: RecordHeader) -> Box<[u8]> {
-        let floats = [header.score, header.length, header.top_frequency].map(f32::to_le_bytes);
-        self.0[..HEADER_BYTES - 1].copy_from_slice(floats.as_flattened());
-        self.0[HEADER_BYTES - 1] = header.language.0;
-        self.0[..].into()
-    }
+    (values - separators, separators)
 }

@@ -70,6 +70,34 @@ pub enum QueryNode {
     Weighted(Box<QueryNode>, f64),
 }
 
+impl QueryNode {
+    /// Returns the node without the weights that are applied to it.
+    pub fn unweighted(&self) -> &QueryNode {
+        let mut node = self;
+        while let QueryNode::Weighted(operand, _) = node {
+            node = operand;
+        }
+        node
+    }
+
+    /// Returns the number of nodes in this subtree, counting each pattern for tags as one.
+    pub fn size(&self) -> usize {
+        1 + match self {
+            QueryNode::And(operands, _) | QueryNode::Or(operands) => {
+                operands.iter().map(QueryNode::size).sum()
+            }
+            QueryNode::Not(operand)
+            | QueryNode::Optional(operand)
+            | QueryNode::Weighted(operand, _) => operand.size(),
+            QueryNode::Field(_, filter) => match &**filter {
+                FieldFilter::Tags { patterns, .. } => patterns.len(),
+                _ => 0,
+            },
+            _ => 0,
+        }
+    }
+}
+
 /// A condition on one field. If the field has several values, it is enough that one satisfies it.
 #[derive(Clone, Debug)]
 pub enum FieldFilter {

@@ -119,6 +119,16 @@ impl Language {
         (0..(Algorithm::all().len() + OTHER_LANGUAGES.len()) as u8).map(Language)
     }
 
+    pub fn is_natural(self) -> bool {
+        Language::natural().any(|language| language == self)
+    }
+
+    /// Returns true if each bit of the set stands for a language.
+    pub fn are_known(languages: Languages) -> bool {
+        let natural: Languages = (1 << Language::natural().count()) - 1;
+        languages & !(natural | Language::PHONETIC.bit()) == 0
+    }
+
     /// Finds a natural language by its English name, ignoring case.
     pub fn named(name: &[u8]) -> Option<Language> {
         Language::natural().find(|language| name.eq_ignore_ascii_case(language.name().as_bytes()))

@@ -7,12 +7,15 @@
 //! guarantee resembles that of SCAN: a key that matches throughout the query is counted exactly
 //! once, and any other key at most once.
 
+use std::iter::Peekable;
+
 use base::budget::OverBudget;
 use base::resp::{Cursor, Error, Protocol, Reply};
 use roaring::bitmap::IntoIter;
 
 use super::batches::{BatchMerger, BatchSender, MergedRow};
 use super::best::Hit;
+use super::column_groups::ColumnGroups;
 use super::ranking::{Ranking, SortKey, SortOrder};
 use super::rounds::{Round, Shard, ShardRequest};
 use super::selection::{LOOKUP_UNITS, Selection};
@@ -34,6 +37,8 @@ use crate::{DocId, DocSet};
 pub(super) const SCORE: &[u8] = b"__score";
 /// The default COUNT of a cursor, as in Redis.
 const BATCH_ROWS: usize = 1000;
+/// The number of candidates per batch if each of them must be verified, which takes longer.
+const VERIFIED_DOCS_MAX: usize = 64;
 /// The default MAXIDLE of a cursor, as in Redis. It is also the maximum.
 const IDLE_MS: usize = 300_000;
 
@@ -66,6 +71,11 @@ pub fn begin(
     let ranking = Ranking::new(selection, SortOrder::ascending(SortKey::Score), usize::MAX);
     let inputs = pipeline.inputs().iter();
     let reader = RowReader::new(ranking, inputs, pipeline.loads_all(), &common, layout, budget)?;
+    let groups = ColumnGroups::new(&pipeline, |input| {
+        reader.inputs[input]
+            .column()
+            .filter(|&field| setup.index.postings.field(field).has_column())
+    });
 
     let (pipeline, cursor) = match setup.role {
         QueryRole::Standalone => (pipeline, cursor),
@@ -74,6 +84,7 @@ pub fn begin(
     };
     Ok(Box::new(Aggregation {
         reader,
+        groups,
         pipeline,
         role: setup.role,
         cursor,
@@ -136,6 +147,8 @@ fn parse_cursor(args: &mut Cursor<'_>, protocol: Protocol) -> Result<CursorState
 /// `role`) through `pipeline` into `rows`.
 struct Aggregation {
     reader: RowReader,
+    /// Set if the documents can bypass the rows, because the pipeline starts by grouping columns.
+    groups: Option<ColumnGroups>,
     pipeline: Pipeline,
     role: QueryRole,
     cursor: Option<CursorState>,
@@ -263,6 +276,13 @@ impl Aggregation {
     /// match, it does neither, and the pipeline asks again.
     fn feed(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) -> Result<(), Error> {
         budget.begin_item(0);
+        if !matches!(self.role, QueryRole::Coordinator(_))
+            && let Some(groups) = &mut self.groups
+            && let Some(docs) = self.reader.next_batch(groups, view, budget)
+        {
+            return Ok(groups.add(&docs, &view.index.postings, &mut self.pipeline, budget)?);
+        }
+
         let row = match &mut self.role {
             QueryRole::Coordinator(shard_results) => match &mut self.merger {
                 None => shard_results.next(Row::decode)?,
@@ -312,12 +332,14 @@ enum InputSource {
     MatchedTerms,
     /// A position in [`Selection::targets`].
     Distance(usize),
-    /// The position of an indexed NUMERIC field, whose value is read from the forward index.
+    /// The position of an indexed NUMERIC field, whose first number is read from its column.
     Number(usize),
     Property {
         property: Property,
         /// Whether text is converted to lower case, as Redis does for a SORTABLE field.
         is_folded: bool,
+        /// The position of the field, if a column of that field would have the same values.
+        column: Option<usize>,
     },
 }
 
@@ -326,21 +348,43 @@ impl InputSource {
         input: &aggregate::PipelineInput,
         selection: &Selection,
         layout: &IndexLayout,
+        form: ValueForm,
         budget: &mut WorkBudget,
     ) -> Result<InputSource, OverBudget> {
         Ok(match SortKey::named(&input.name, selection, layout, budget)? {
             Some(SortKey::Distance(nth)) => InputSource::Distance(nth),
             Some(SortKey::Number(field)) if input.from_index => InputSource::Number(field),
-            Some(SortKey::Property { property, ignores_case }) => {
-                InputSource::Property { property, is_folded: ignores_case && input.from_index }
+            Some(SortKey::Number(position)) => InputSource::Property {
+                property: layout.field_property(position),
+                is_folded: false,
+                column: (form == ValueForm::Typed).then_some(position),
+            },
+            Some(SortKey::Field { position, property, ignores_case }) => {
+                let is_folded = ignores_case && input.from_index;
+                let equals_column = form == ValueForm::Typed && is_folded == ignores_case;
+                InputSource::Property {
+                    property,
+                    is_folded,
+                    column: equals_column.then_some(position),
+                }
             }
             None if *input.name == *SCORE => InputSource::Score,
             None if *input.name == *MATCHED_TERMS => InputSource::MatchedTerms,
             _ => InputSource::Property {
                 property: layout.property(&input.name, &mut budget.limit)?,
                 is_folded: false,
+                column: None,
             },
         })
+    }
+
+    /// Returns the position of the field whose column, if it has one, can supply this input.
+    fn column(&self) -> Option<usize> {
+        match self {
+            InputSource::Number(field) => Some(*field),
+            InputSource::Property { column, .. } => *column,
+            _ => None,
+        }
     }
 }
 
@@ -349,7 +393,7 @@ enum Stage {
     Planning(DocSet),
     /// The candidates in `queue`, which were computed at the index version `version`, are being
     /// read. `known_score` is set if all of them are known to match with that same score.
-    Reading { queue: IntoIter, version: u64, known_score: Option<f64> },
+    Reading { queue: Peekable<IntoIter>, version: u64, known_score: Option<f64> },
 }
 
 /// Turns each matching document into an input row.
@@ -374,11 +418,12 @@ impl RowReader {
         budget: &mut WorkBudget,
     ) -> Result<RowReader, OverBudget> {
         let is_array = common.query.dialect >= 3 && layout.definition.key_type == KeyType::Json;
+        let form = if is_array { ValueForm::Array } else { ValueForm::Typed };
         Ok(RowReader {
             inputs: inputs
-                .map(|input| InputSource::new(input, &ranking.selection, layout, budget))
+                .map(|input| InputSource::new(input, &ranking.selection, layout, form, budget))
                 .collect::<Result<_, _>>()?,
-            form: if is_array { ValueForm::Array } else { ValueForm::Typed },
+            form,
             loads_all,
             ranking,
             stage: Stage::Planning(DocSet::new()),
@@ -406,13 +451,44 @@ impl RowReader {
         };
 
         let known_score = if is_exact { self.ranking.selection.common_score(view) } else { None };
-        self.stage =
-            Stage::Reading { queue: docs.into_iter(), version: view.index.version(), known_score };
+        self.stage = Stage::Reading {
+            queue: docs.into_iter().peekable(),
+            version: view.index.version(),
+            known_score,
+        };
         true
     }
 
     fn next_candidate(&mut self) -> Option<DocId> {
         if let Stage::Reading { queue, .. } = &mut self.stage { queue.next() } else { None }
+    }
+
+    /// Takes the next candidates that `groups` can add, and returns those that match. Returns `None`
+    /// if there are no more candidates, or if the next one needs a row.
+    fn next_batch(
+        &mut self,
+        groups: &ColumnGroups,
+        view: IndexView<'_>,
+        budget: &mut WorkBudget,
+    ) -> Option<Vec<DocId>> {
+        let Stage::Reading { queue, version, known_score } = &mut self.stage else { return None };
+        let all_match = known_score.is_some() && *version == view.index.version();
+        let len_max =
+            if all_match { groups.docs_max() } else { groups.docs_max().min(VERIFIED_DOCS_MAX) };
+
+        let exceptions = groups.exceptions(&view.index.postings);
+        let is_in_columns = |id: &DocId| !exceptions.iter().any(|docs| docs.contains(*id));
+        let mut docs = vec![queue.next_if(is_in_columns)?];
+        while docs.len() < len_max
+            && let Some(id) = queue.next_if(is_in_columns)
+        {
+            docs.push(id);
+        }
+
+        if !all_match {
+            docs.retain(|&id| self.match_and_score(view, id, budget).is_some());
+        }
+        Some(docs)
     }
 
     /// Verifies a candidate against its current contents. Returns `None` if it must be skipped.
@@ -453,10 +529,16 @@ impl RowReader {
                     self.ranking.selection.targets[*nth].distance(view, hit.id, budget)
                 }
                 InputSource::Number(field) => {
-                    budget.spend(field / 2);
                     view.index.postings.number(*field, hit.id).map_or(Value::Missing, Value::Number)
                 }
-                InputSource::Property { property, is_folded } => {
+                InputSource::Property { property, is_folded, column } => {
+                    let field = column.map(|field| view.index.postings.field(field));
+                    if let Some(value) = field.and_then(|field| field.read(hit.id)) {
+                        budget.hold(value.heap_bytes())?;
+                        row.values.push(value);
+                        continue;
+                    }
+
                     let source = source.get_or_insert_with(|| view.source(hit.id, budget));
                     match source.load(property, self.form, &mut budget.limit)? {
                         Value::Text(text) if *is_folded => Value::text(&fold(&text)),
@@ -477,7 +559,9 @@ impl RowReader {
                 },
             )?;
         }
-        budget.spend(LOOKUP_UNITS);
+        if source.is_some() || self.loads_all {
+            budget.spend(LOOKUP_UNITS);
+        }
         Ok(row)
     }
 
@@ -492,7 +576,7 @@ impl RowReader {
         let source = view.source(id, budget);
 
         let mut terms = std::collections::BTreeSet::new();
-        for (field, _) in view.index.postings.text_fields() {
+        for field in view.index.postings.text_fields().iter().map(|field| field.position) {
             let property = layout.field_property(field);
             let Value::Text(text) = source.load(&property, ValueForm::Array, &mut budget.limit)?
             else {

@@ -108,6 +108,21 @@ impl TopHits {
             .is_some_and(|cutoff| value.order(&cutoff.value, cutoff.is_descending).is_gt())
     }
 
+    /// Like [`Self::excludes`], but if ties are broken by document ID, also takes that into account.
+    pub fn excludes_from(&self, value: &Value, id: DocId) -> bool {
+        let Some(cutoff) = &self.cutoff else { return false };
+        match (value.order(&cutoff.value, cutoff.is_descending), &cutoff.tie) {
+            (Ordering::Equal, &TieBreaker::DocId(last)) if cutoff.is_descending => id <= last,
+            (Ordering::Equal, &TieBreaker::DocId(last)) => id >= last,
+            (order, _) => order.is_gt(),
+        }
+    }
+
+    /// Returns the worst sort value that can still be accepted, once there is a limit.
+    pub fn cutoff_value(&self) -> Option<&Value> {
+        self.cutoff.as_ref().map(|cutoff| &cutoff.value)
+    }
+
     /// Adds a hit unless it ranks at or after the cutoff, and evicts the worst one if there are
     /// then too many.
     pub fn offer(&mut self, rank: Rank, hit: Hit) {

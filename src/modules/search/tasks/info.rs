@@ -27,7 +27,6 @@ enum InfoMetric {
 }
 
 /// Word positions are stored in the forward index, so that is what the `offset_*` entries describe.
-/// SORTBY reads its values from the keys, so nothing is ever added to the sum `sortable`.
 const METRICS: &[(&str, InfoMetric)] = &[
     ("num_docs", InfoMetric::Count("docs")),
     ("max_doc_id", InfoMetric::Count("ids")),
@@ -80,7 +79,7 @@ impl TallyCommand for Info {
         let documents = &index.documents;
         for (name, number) in [
             ("docs", index.visible_count()),
-            ("ids", index.postings.all().max().map_or(0, |id| id as usize + 1)),
+            ("ids", index.postings.id_end()),
             ("terms", stats.terms),
             ("records", stats.records),
             ("words", (index.postings.mean_length() * documents.len() as f64) as usize),
@@ -89,6 +88,7 @@ impl TallyCommand for Info {
             ("forward", stats.forward_bytes),
             ("forward bits", 8 * stats.forward_bytes),
             ("documents", documents.heap_bytes() - documents.key_bytes()),
+            ("sortable", stats.column_bytes),
             ("keys", documents.key_bytes()),
             ("all", index.heap_bytes()),
             ("failures", index.failures.count as usize),

@@ -14,17 +14,20 @@
 //! | `selection.rs` | deciding which documents match |
 //! | `ranking.rs`, `best.rs` | counting the matches and finding the top ones |
 //! | `nearest.rs` | finding the nearest matches of a KNN query |
+//! | `sorted_walk.rs` | finding the first matches in the order of a field |
 //! | `search.rs`, `rows.rs` | FT.SEARCH and the format of its results |
 //! | `aggregation.rs` | FT.AGGREGATE and FT.CURSOR READ, which feed the matches to a pipeline |
 //! | `hybrid/` | FT.HYBRID, which fuses two rankings and feeds them to a pipeline |
 //! | `rounds.rs` | the messages from a coordinator to the shards |
 //! | `scores.rs` | the rounds that collect the statistics for scores |
 //! | `pages.rs`, `batches.rs` | the rounds of FT.SEARCH, and those of FT.AGGREGATE |
+//! | `column_groups.rs` | a GROUPBY that reads the columns of the index |
 //! | `tally.rs` | sums over all shards, used by `info.rs` and `terms.rs` |
 
 pub mod aggregation;
 mod batches;
 mod best;
+mod column_groups;
 pub mod hybrid;
 pub mod info;
 mod nearest;
@@ -35,6 +38,7 @@ mod rows;
 pub mod scores;
 pub mod search;
 mod selection;
+mod sorted_walk;
 mod tally;
 pub mod terms;
 
@@ -229,8 +233,8 @@ impl<'a> IndexView<'a> {
         self.keyspace.slot_of_db(self.index.name.db).is_none()
     }
 
-    fn key(self, id: DocId) -> &'a Arc<[u8]> {
-        &self.index.documents.get(id).expect("a task verifies changed documents again").key
+    fn key(self, id: DocId) -> &'a [u8] {
+        self.index.documents.get(id).expect("a task verifies changed documents again").key
     }
 
     /// Returns the contents of a document, and enlarges the budget for the work on them.

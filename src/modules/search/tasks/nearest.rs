@@ -339,7 +339,7 @@ fn offer(
     if !best.excludes(&value) {
         budget.spend(OFFER_UNITS);
         let tie = if view.is_sharded() {
-            TieBreaker::Key(view.key(id).clone())
+            TieBreaker::Key(view.key(id).into())
         } else {
             TieBreaker::DocId(id)
         };

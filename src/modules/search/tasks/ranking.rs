@@ -3,8 +3,13 @@
 //! The work can take many steps, and documents can change in between. Every changed document is
 //! verified and ranked again, so the result is exact as of the last step.
 //!
-//! The inverted index first yields *candidates*, a superset of the matches. Each is then *verified*
-//! against the document, and offered to [`TopHits`]. [`Stage`] lists these phases.
+//! The inverted index first yields the matches, which are then offered to [`TopHits`]. Where
+//! possible, that reads no forward records: the matches are scored in batches from the postings, or
+//! only the first ones in the order of a field are visited. The other documents are *verified* one
+//! by one. These are the changed ones, and all *candidates* of a query that the inverted index can
+//! only narrow down to a superset of its matches.
+
+use std::iter::Peekable;
 
 use base::budget::OverBudget;
 use roaring::bitmap::IntoIter;
@@ -13,7 +18,9 @@ use super::IndexView;
 use super::best::{Hit, Rank, TieBreaker, TopHits};
 use super::nearest::NearestSearch;
 use super::selection::{LOOKUP_UNITS, Selection};
+use super::sorted_walk::{SortedWalk, WalkOutcome};
 use crate::index::{IndexLayout, Property, ValueForm};
+use crate::matcher::BATCH_SPAN;
 use crate::query::Scorer;
 use crate::schema::text::fold;
 use crate::schema::{Field, FieldFlags, FieldType};
@@ -23,6 +30,9 @@ use crate::{DocId, DocSet};
 
 /// The maximum number of keys that [`Ranking::first_matches`] visits before it gives up.
 const FIRST_KEYS_MAX: usize = 10_000;
+/// The cost of copying a text from a column, and of adding a hit to the top hits.
+const COLUMN_UNITS: usize = 6;
+const OFFER_UNITS: usize = 20;
 
 /// What results are sorted by.
 #[derive(Clone)]
@@ -33,10 +43,8 @@ pub enum SortKey {
     Distance(usize),
     /// The position of an indexed NUMERIC field.
     Number(usize),
-    Property {
-        property: Property,
-        ignores_case: bool,
-    },
+    /// Any other field. Its value comes from its column if possible, and otherwise from the key.
+    Field { position: usize, property: Property, ignores_case: bool },
 }
 
 impl SortKey {
@@ -60,7 +68,8 @@ impl SortKey {
 
         let ignores_case = flags.contains(FieldFlags::SORTABLE)
             && !flags.intersects(FieldFlags::UNF | FieldFlags::CASESENSITIVE);
-        Ok(Some(SortKey::Property {
+        Ok(Some(SortKey::Field {
+            position: at,
             property: layout.property(name, &mut budget.limit)?,
             ignores_case,
         }))
@@ -92,7 +101,12 @@ impl SortOrder {
             SortKey::Number(field) => {
                 view.index.postings.number(*field, hit.id).map_or(Value::Missing, Value::Number)
             }
-            SortKey::Property { property, ignores_case } => {
+            SortKey::Field { position, property, ignores_case } => {
+                if let Some(value) = view.index.postings.field(*position).read(hit.id) {
+                    budget.spend(COLUMN_UNITS);
+                    return value;
+                }
+
                 budget.spend(LOOKUP_UNITS);
                 let source = view.source(hit.id, budget);
                 match source.load(property, ValueForm::Typed, &mut budget.limit).unwrap_or_default()
@@ -112,8 +126,18 @@ impl SortOrder {
 enum Stage {
     /// Computing the candidates from the inverted index.
     Planning,
-    /// Ranking these candidates, and then the documents that have changed.
-    Visiting(IntoIter),
+    /// Walking the values of the sort field.
+    Walking(Box<SortedWalk>),
+    /// Ranking these candidates.
+    Visiting(Peekable<IntoIter>),
+    /// Only changed documents are left to rank.
+    Finished,
+}
+
+impl Stage {
+    fn visiting(candidates: DocSet) -> Stage {
+        Stage::Visiting(candidates.into_iter().peekable())
+    }
 }
 
 /// A resumable top-k search. Call [`Self::advance`] until it returns true, then read
@@ -126,12 +150,16 @@ pub struct Ranking {
     /// Does all the work of a KNN query, which uses only `best` and `top_score` of what follows.
     nearest: Option<Box<NearestSearch>>,
     stage: Stage,
+    /// Documents that the stage has produced, and that are to be ranked one by one.
+    pending: Vec<DocId>,
     /// The verified matches, plus the candidates that have not been verified yet.
     matches: DocSet,
-    /// True if `matches` is known to have no false positives.
+    /// True if `matches` has no false positives, except among the documents in `changed`.
     is_exact: bool,
     /// The documents that have changed and still need to be ranked again.
     changed: DocSet,
+    /// All documents that have changed since the query started. The plan says nothing about them.
+    unplanned: DocSet,
     best: TopHits,
     /// The highest score seen so far, by which BM25STD.NORM divides.
     top_score: f64,
@@ -150,9 +178,11 @@ impl Ranking {
             order,
             wanted,
             stage: Stage::Planning,
+            pending: Vec::new(),
             matches: DocSet::new(),
             is_exact: false,
             changed: DocSet::new(),
+            unplanned: DocSet::new(),
             best: TopHits::new(wanted),
             top_score: 0.0,
         }
@@ -202,22 +232,32 @@ impl Ranking {
         }
 
         self.changed |= view.changed;
-        self.is_exact &= self.changed.is_empty();
+        self.unplanned |= view.changed;
 
         loop {
-            match &mut self.stage {
-                Stage::Visiting(queue) if queue.len() == 0 && self.changed.is_empty() => {
-                    if self.best.iter().len() >= self.wanted.min(self.count()) {
-                        return true;
-                    }
-                    // So many top hits have changed that too few are left. Rank all matches again,
-                    // with spare capacity to make a repetition less likely.
-                    self.best.widen();
-                    self.stage = self.begin_ranking(view);
+            let is_idle = self.pending.is_empty() && self.changed.is_empty();
+            if is_idle && matches!(self.stage, Stage::Finished) {
+                if self.best.iter().len() >= self.wanted.min(self.count()) {
+                    return true;
                 }
-                _ if budget.is_spent() => return false,
+                // So many top hits have changed that too few are left. Rank all matches again,
+                // with spare capacity to make a repetition less likely.
+                self.best.widen();
+                self.begin_ranking(view);
+            }
+            if budget.is_spent() {
+                return false;
+            }
+
+            if let Some(id) = self.pending.pop() {
+                self.rank(view, id, budget);
+                continue;
+            }
+            match self.stage {
                 Stage::Planning => self.plan(view, budget),
-                Stage::Visiting(_) => self.visit_some(view, budget),
+                Stage::Walking(_) => self.walk(view, budget),
+                Stage::Visiting(_) => self.visit_batch(view, budget),
+                Stage::Finished => self.take_changed(),
             }
         }
     }
@@ -225,14 +265,63 @@ impl Ranking {
     fn plan(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) {
         let Some(candidates) = self.selection.plan(view, budget) else { return };
         self.matches = candidates.docs;
-        self.is_exact = candidates.is_exact && self.changed.is_empty();
-        self.stage = self.begin_ranking(view);
+        self.is_exact = candidates.is_exact;
+        self.begin_ranking(view);
     }
 
-    /// Returns the stage that visits the documents to rank.
-    fn begin_ranking(&self, view: IndexView<'_>) -> Stage {
-        let candidates = self.first_matches(view).unwrap_or_else(|| self.matches.clone());
-        Stage::Visiting(candidates.into_iter())
+    /// Chooses how to find the top hits among the candidates.
+    fn begin_ranking(&mut self, view: IndexView<'_>) {
+        self.stage = if let Some(first) = self.first_matches(view) {
+            Stage::visiting(first)
+        } else if let Some(walk) = self.sorted_walk(view) {
+            Stage::Walking(Box::new(walk))
+        } else {
+            Stage::visiting(self.matches.clone())
+        };
+    }
+
+    /// Returns true if every match must be scored, even one that is not among the top hits.
+    fn needs_all_scores(&self) -> bool {
+        matches!(self.order.key, SortKey::Score) || self.selection.matcher.needs_top_score()
+    }
+
+    fn sorted_walk(&self, view: IndexView<'_>) -> Option<SortedWalk> {
+        let (SortKey::Number(position) | SortKey::Field { position, .. }) = self.order.key else {
+            return None;
+        };
+        let postings = &view.index.postings;
+        let field = postings.field(position);
+        if !self.is_exact || self.needs_all_scores() || !field.has_column() {
+            return None;
+        }
+
+        let wanted = self.best.capacity().saturating_add(1);
+        let is_descending = self.order.is_descending;
+        SortedWalk::new(
+            (position, field),
+            is_descending,
+            wanted,
+            self.matches.len(),
+            postings.all().len(),
+        )
+    }
+
+    fn walk(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) {
+        let Stage::Walking(walk) = &mut self.stage else { unreachable!("the caller has checked") };
+        let field = view.index.postings.field(walk.field);
+        budget.begin_item(0);
+
+        match walk.step(field, &self.matches, &self.best, budget) {
+            WalkOutcome::Docs(docs) => self.pending.extend(docs.into_iter().rev()),
+            // A NUMERIC field is sorted by its first number, which the walk always sees.
+            WalkOutcome::Complete if matches!(self.order.key, SortKey::Number(_)) => {
+                self.stage = Stage::Finished;
+            }
+            WalkOutcome::Complete => {
+                self.stage = Stage::visiting(&self.matches & field.not_in_column());
+            }
+            WalkOutcome::GaveUp => self.stage = Stage::visiting(self.matches.clone()),
+        }
     }
 
     /// A shortcut for queries in which all matches have the same score, so that only the
@@ -242,7 +331,7 @@ impl Ranking {
         let all_tied =
             matches!(self.order.key, SortKey::Score) && self.selection.common_score(view).is_some();
         let count = self.best.capacity().saturating_add(1);
-        if !self.is_exact || !all_tied || count > FIRST_KEYS_MAX {
+        if !self.is_exact || !self.changed.is_empty() || !all_tied || count > FIRST_KEYS_MAX {
             return None;
         }
         if !view.is_sharded() {
@@ -255,56 +344,115 @@ impl Ranking {
         if first.len() == count as u64 { Some(first) } else { None }
     }
 
-    /// Verifies and ranks candidates, and then changed documents, until the budget is spent.
-    fn visit_some(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) {
-        let known_score = if self.is_exact { self.selection.common_score(view) } else { None };
-        while !budget.is_spent()
-            && let Stage::Visiting(queue) = &mut self.stage
-            && let Some(id) = queue.next().or_else(|| self.take_changed())
+    /// Takes the next candidates, and either ranks them together or makes them pending.
+    fn visit_batch(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) {
+        let Stage::Visiting(queue) = &mut self.stage else {
+            unreachable!("the caller has checked")
+        };
+        let Some(&first) = queue.peek() else {
+            self.stage = Stage::Finished;
+            return;
+        };
+
+        let len_max = self.selection.matcher.batch_docs_max();
+        let mut batch = Vec::with_capacity(len_max.min(queue.len()));
+        while batch.len() < len_max
+            && let Some(id) = queue.next_if(|&id| id - first < BATCH_SPAN)
         {
-            budget.begin_item(0);
-            budget.spend(4);
-            if let Some(score) = known_score.or_else(|| self.match_and_score(view, id, budget)) {
+            batch.push(id);
+        }
+        budget.spend(1 + batch.len() / 2);
+
+        if self.is_exact && matches!(self.order.key, SortKey::Score) {
+            if !self.unplanned.is_empty() {
+                self.pending.extend(batch.extract_if(.., |id| self.unplanned.contains(*id)));
+            }
+            if let Some(scores) = self.selection.score_batch(view, &batch, budget) {
+                self.offer_batch(view, &batch, &scores, budget);
+                return;
+            }
+        }
+        self.pending.extend(batch.into_iter().rev());
+    }
+
+    /// Offers documents that are ranked by their scores.
+    fn offer_batch(
+        &mut self,
+        view: IndexView<'_>,
+        docs: &[DocId],
+        scores: &[f64],
+        budget: &mut WorkBudget,
+    ) {
+        // Most documents that would enter the top hits would soon be displaced again. So first find
+        // the score that a document needs to be among the best of this batch, or to set the cutoff.
+        let mut score_min = match self.best.cutoff_value() {
+            Some(Value::Number(negated_score)) => -negated_score,
+            _ => f64::NEG_INFINITY,
+        };
+        let mut high: Vec<f64> =
+            scores.iter().copied().filter(|&score| score >= score_min).collect();
+        if high.len() > self.best.capacity() {
+            score_min = *high.select_nth_unstable_by(self.best.capacity(), |a, b| b.total_cmp(a)).1;
+        }
+
+        for (&id, &score) in docs.iter().zip(scores) {
+            if score >= score_min {
                 self.top_score = self.top_score.max(score);
-                self.offer(view, Hit { id, score }, budget);
+                self.offer(view, Hit { id, score }, Value::Number(-score), budget);
             }
         }
     }
 
     /// Takes one changed document, discards its old rank and makes it a candidate again.
-    fn take_changed(&mut self) -> Option<DocId> {
-        let id = self.changed.max()?;
+    fn take_changed(&mut self) {
+        let id = self.changed.max().expect("the ranking is not idle");
         self.changed.remove(id);
         self.best.remove(id);
         self.matches.insert(id);
-        Some(id)
+        self.pending.push(id);
     }
 
-    /// Returns the score of a candidate, or removes it from `matches` if it does not match.
-    fn match_and_score(
-        &mut self,
-        view: IndexView<'_>,
-        id: DocId,
-        budget: &mut WorkBudget,
-    ) -> Option<f64> {
-        let score = self.selection.match_and_score(view, id, budget);
-        if score.is_none() {
+    /// Ranks a single candidate, or removes it from `matches` if it does not match.
+    fn rank(&mut self, view: IndexView<'_>, id: DocId, budget: &mut WorkBudget) {
+        budget.begin_item(0);
+        budget.spend(4);
+
+        let is_known_match = self.is_exact && !self.unplanned.contains(id);
+        let mut value = None;
+        if is_known_match && !self.needs_all_scores() {
+            let sort_value =
+                self.order.value(&self.selection, view, Hit { id, score: 0.0 }, budget);
+            if self.best.excludes(&sort_value) {
+                return;
+            }
+            value = Some(sort_value);
+        }
+
+        let known_score = if is_known_match { self.selection.common_score(view) } else { None };
+        let Some(score) = known_score.or_else(|| self.selection.match_and_score(view, id, budget))
+        else {
             budget.spend(10);
             self.matches.remove(id);
-        }
-        score
+            return;
+        };
+
+        self.top_score = self.top_score.max(score);
+        let hit = Hit { id, score };
+        let value = value.unwrap_or_else(|| self.order.value(&self.selection, view, hit, budget));
+        self.offer(view, hit, value, budget);
     }
 
-    fn offer(&mut self, view: IndexView<'_>, hit: Hit, budget: &mut WorkBudget) {
-        let value = self.order.value(&self.selection, view, hit, budget);
-        if !self.best.excludes(&value) {
-            budget.spend(20);
-            let tie = if view.is_sharded() {
-                TieBreaker::Key(view.key(hit.id).clone())
-            } else {
-                TieBreaker::DocId(hit.id)
-            };
-            self.best.offer(self.order.rank(value, tie), hit);
+    fn offer(&mut self, view: IndexView<'_>, hit: Hit, value: Value, budget: &mut WorkBudget) {
+        if self.best.excludes_from(&value, hit.id) {
+            return;
         }
+
+        budget.spend(OFFER_UNITS);
+        let tie = if view.is_sharded() {
+            TieBreaker::Key(view.key(hit.id).into())
+        } else {
+            TieBreaker::DocId(hit.id)
+        };
+        self.best.offer(self.order.rank(value, tie), hit);
     }
 }

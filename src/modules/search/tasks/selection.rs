@@ -171,13 +171,28 @@ impl Selection {
         budget: &mut WorkBudget,
     ) -> Option<f64> {
         let is_in_inkeys = |keys: &BTreeSet<Vec<u8>>| {
-            view.index.documents.get(id).is_some_and(|document| keys.contains(&*document.key))
+            view.index.documents.get(id).is_some_and(|document| keys.contains(document.key))
         };
         if view.index.hidden().contains(id) || !self.keys.as_ref().is_none_or(is_in_inkeys) {
             return None;
         }
 
-        self.matcher.match_and_score(&view.index.postings, id, budget, &mut |nth, budget| {
+        self.matcher.match_and_score(&view.index.postings, id, budget, &mut |nth, id, budget| {
+            self.targets[nth].contains(view, id, budget)
+        })
+    }
+
+    /// Scores documents of an exact plan. See [`Matcher::score_batch`].
+    pub fn score_batch(
+        &mut self,
+        view: IndexView<'_>,
+        docs: &[DocId],
+        budget: &mut WorkBudget,
+    ) -> Option<Vec<f64>> {
+        if let Some(score) = self.common_score(view) {
+            return Some(vec![score; docs.len()]);
+        }
+        self.matcher.score_batch(&view.index.postings, docs, budget, &mut |nth, id, budget| {
             self.targets[nth].contains(view, id, budget)
         })
     }

@@ -9,7 +9,6 @@ use base::resp::{Cursor, Error, Protocol, Reply};
 
 use super::tally::{self, Sums, TallyCommand};
 use super::{CommonOptions, IndexView, QueryTask, TaskSetup};
-use crate::DocSet;
 use crate::catalog::{self, CatalogName};
 use crate::expression::BYTES_PER_UNIT;
 use crate::matcher::TermScan;
@@ -46,15 +45,11 @@ impl TermCounter {
         self.scan.step(terms, &self.pattern, budget, &mut |id| {
             let term = terms.term(id);
             let hidden = view.index.hidden();
-            // The documents themselves are needed only to subtract the hidden ones.
-            let mut docs = DocSet::new();
-            let units = if hidden.is_empty() { 0 } else { term.docs.add_to(&mut docs) };
-
-            let visible = term.docs.len() as u64 - docs.intersection_len(hidden);
+            let (visible, units) = term.docs.count_except(hidden);
             if visible > 0 {
-                sums.add(&[&self.prefix, term.text()].concat(), visible as f64);
+                sums.add(&[&self.prefix, term.text].concat(), visible as f64);
             }
-            40 + units + term.text().len() / BYTES_PER_UNIT
+            40 + units + term.text.len() / BYTES_PER_UNIT
         })
     }
 }
@@ -86,7 +81,7 @@ pub fn begin_tag_values(
 
 impl TallyCommand for TagValues {
     fn count(&mut self, view: IndexView<'_>, sums: &mut Sums, budget: &mut WorkBudget) -> bool {
-        let tags = view.index.postings.tag_dictionary(self.field);
+        let tags = view.index.postings.field(self.field).tags();
         tags.is_none_or(|tags| self.counter.step(tags, view, sums, budget))
     }
 

@@ -1,0 +1,172 @@
+//! The values of a document as they are handed to the postings, and their fingerprints.
+
+use std::borrow::Cow;
+
+use base::numbers::parse_f64;
+use base::resp::Error;
+use storage::data::geohash::Point;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::schema::arguments::{error, shown};
+use crate::schema::{Field, FieldType, Language};
+
+/// The values that have been extracted from a key for indexing.
+#[derive(Clone, Debug)]
+pub struct DocumentContent<'a> {
+    pub score: f64,
+    /// `None` means the default language of the index.
+    pub language: Option<Language>,
+    /// Pairs of a field position and a value, ordered by position. A field may have any number of
+    /// values.
+    pub values: Vec<(usize, FieldValue<'a>)>,
+    /// The ascending positions of the fields whose JSON path selects something, but not exactly one
+    /// string or number. A query that reads such a field gets something else than its first value.
+    pub composite_fields: Vec<usize>,
+}
+
+#[derive(Clone, Debug)]
+pub enum FieldValue<'a> {
+    /// Valid for every field type. For a GEO field, the format is `longitude,latitude`.
+    Text(Cow<'a, [u8]>),
+    /// Valid only for a NUMERIC field.
+    Number(f64),
+    /// A vector or an empty array. It only records that the field is not missing.
+    Present,
+}
+
+/// The values of one field.
+pub(super) type FieldValues<'a> = &'a [(usize, FieldValue<'a>)];
+
+/// Iterates over the values that are text.
+pub(super) fn texts<'a>(values: FieldValues<'a>) -> impl Iterator<Item = &'a [u8]> {
+    values.iter().filter_map(|(_, value)| match value {
+        FieldValue::Text(text) => Some(&text[..]),
+        FieldValue::Number(_) | FieldValue::Present => None,
+    })
+}
+
+/// Maps a number to an integer with the same sort order. -0 and +0 have the same key.
+pub fn number_key(number: f64) -> u64 {
+    if number < 0.0 { !number.to_bits() } else { number.to_bits() | (1 << 63) }
+}
+
+/// The inverse of [`number_key`].
+#[inline]
+pub fn number_of_key(key: u64) -> f64 {
+    f64::from_bits(if key >> 63 == 0 { !key } else { key & !(1 << 63) })
+}
+
+/// Validates a value. Returns its key if the field is NUMERIC or GEO, and `None` otherwise.
+pub(super) fn parse_key(field: &Field, value: &FieldValue<'_>) -> Result<Option<u64>, Error> {
+    let invalid = |what, text| error(format_args!("Invalid {what}: '{}'", shown(text)));
+    Ok(match (&field.kind, value) {
+        (FieldType::Numeric, FieldValue::Number(number)) if !number.is_nan() => {
+            Some(number_key(*number))
+        }
+        (_, FieldValue::Number(_)) => {
+            return Err(invalid("type of value for the field", &field.name));
+        }
+        (FieldType::Numeric, FieldValue::Text(text)) => {
+            Some(number_key(parse_f64(text).ok_or_else(|| invalid("numeric value", text))?))
+        }
+        (FieldType::Geo, FieldValue::Text(text)) => {
+            Some(parse_geohash(text).ok_or_else(|| invalid("geo coordinates", text))?)
+        }
+        _ => None,
+    })
+}
+
+fn parse_geohash(text: &[u8]) -> Option<u64> {
+    let text = text.trim_ascii();
+    let middle = memchr::memchr(b',', text).or_else(|| memchr::memchr(b' ', text))?;
+    let longitude = parse_f64(text[..middle].trim_ascii())?;
+    let point = Point { longitude, latitude: parse_f64(text[middle + 1..].trim_ascii())? };
+    if point.is_valid() { Some(point.in_cells().to_score() as u64) } else { None }
+}
+
+/// Hashes of the content of a document. If `text` is unchanged after a write, the text is not
+/// tokenized again, and if both are unchanged, there is nothing to do at all. The latter is also
+/// how postings from a snapshot are matched with the keys.
+///
+/// Each hash is the sum of the hashes of its values, so that a value can be appended without
+/// reading the others.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(super) struct Fingerprints {
+    /// Covers the indexed TEXT fields and the language.
+    pub text: u64,
+    /// Covers everything else.
+    pub others: u64,
+}
+
+/// What a part of a fingerprint stands for.
+#[derive(Clone, Copy)]
+enum Part {
+    Text,
+    Number,
+    Present,
+    Composite,
+    Language,
+    Score,
+}
+
+/// Computes [`Fingerprints`] with the random seed of one index.
+#[derive(Clone, Copy)]
+pub(super) struct Fingerprinter {
+    pub seed: u64,
+}
+
+impl Fingerprinter {
+    /// `is_text` tells whether the field at a position is an indexed TEXT field.
+    pub fn of_document(
+        self,
+        content: &DocumentContent<'_>,
+        language: Language,
+        is_text: impl Fn(usize) -> bool,
+    ) -> Fingerprints {
+        let mut sums = Fingerprints {
+            text: self.hash(Part::Language, 0, 0, language.0.into()),
+            others: self.hash(Part::Score, 0, 0, content.score.to_bits()),
+        };
+        for values in content.values.chunk_by(|a, b| a.0 == b.0) {
+            self.add_values(&mut sums, values, is_text(values[0].0), 0);
+        }
+        for &field in &content.composite_fields {
+            sums.others = sums.others.wrapping_add(self.hash(Part::Composite, field, 0, 0));
+        }
+        sums
+    }
+
+    /// Adds values that follow `earlier` others in their field. Outside of TEXT fields, only the
+    /// first value has a special role, so any positive number will do for `earlier`.
+    pub fn add_values(
+        self,
+        sums: &mut Fingerprints,
+        values: FieldValues<'_>,
+        is_text: bool,
+        mut earlier: usize,
+    ) {
+        for (field, value) in values {
+            let (part, bits) = match value {
+                FieldValue::Text(text) => (Part::Text, xxh3_64_with_seed(text, self.seed)),
+                FieldValue::Number(number) => (Part::Number, number.to_bits()),
+                FieldValue::Present => {
+                    sums.others = sums.others.wrapping_add(self.hash(Part::Present, *field, 0, 0));
+                    continue;
+                }
+            };
+
+            if is_text {
+                sums.text = sums.text.wrapping_add(self.hash(part, *field, earlier, bits));
+            } else {
+                let hash = self.hash(part, *field, earlier.min(1), bits);
+                sums.others = sums.others.wrapping_add(hash);
+            }
+            earlier += 1;
+        }
+    }
+
+    fn hash(self, part: Part, field: usize, ordinal: usize, bits: u64) -> u64 {
+        let place = ((ordinal as u64) << 24) | ((field as u64) << 8) | part as u64;
+        xxh3_64_with_seed([place, bits].map(u64::to_le_bytes).as_flattened(), self.seed)
+    }
+}
