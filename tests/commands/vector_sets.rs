@@ -61,3 +61,35 @@ fn a_rewrite_as_commands_keeps_any_matrix() {
     converse(&mut client, "VADD k REDUCE 1 VALUES 2 1 2 b");
     assert_eq!(client.run("VEMB k a"), client.run("VEMB k b"));
 }
+
+#[test]
+fn a_long_search_shows_the_set_at_its_start_and_stops_nobody() {
+    let node = Node::configured(&[]);
+    let mut writer = node.connect();
+    // Long attributes make the scan take many slices.
+    let padding = "x".repeat(20_000);
+    let element = |n| {
+        let attributes = format!(r#"{{"a":"{padding}","tenant":{}}}"#, n % 100);
+        format!("VADD s VALUES 2 100 {n} e{n} M 4 EF 4 SETATTR {attributes}")
+    };
+    writer.load_lines(300, element).unwrap();
+    let request = "VSIM s VALUES 2 1 0 FILTER .tenant==7";
+    let expected = writer.run(&format!("{request} NOTHREAD"));
+    assert_eq!(expected.texts(), ["e7", "e107", "e207"]);
+
+    writer.run("MULTI");
+    writer.run(request);
+    assert_eq!(writer.run("EXEC").items(), std::slice::from_ref(&expected));
+
+    // The script deletes the set only while the search is paused, and tells whether it did.
+    let delete_if_paused = "if redis.call('INFO', 'clients'):find('blocked_clients:1') then \
+                            return redis.call('DEL', 's') end return 0";
+    let mut reader = node.connect();
+    wait_until("a paused search", || {
+        reader.send_line(request);
+        let deleted = writer.call(&["EVAL", delete_if_paused, "0"]).int();
+        assert_eq!(reader.read(), expected);
+        deleted == 1
+    });
+    assert_eq!(reader.ask(request), "[]");
+}

@@ -2,6 +2,7 @@
 
 use std::ops::{Bound, RangeBounds};
 
+use base::budget::Budget;
 use base::numbers::{parse_f64, parse_i64};
 use base::resp::cursor::Keyword;
 use base::resp::draws::{self, Draw};
@@ -12,13 +13,16 @@ use node::module::values::read;
 
 use super::filter::FilterExpression;
 use super::set::{SetSettings, VectorSet};
-use super::similar::SimilarityQuery;
+use super::similar::{SimilarityQuery, SimilaritySearch};
 use super::vector::{Quantization, Vector};
 use super::{EF_RANGE, invalid, parse_count, parse_numbers, wrong_dimensions, wrong_inputs};
 
 /// The time and the memory of one random element in a reply, without its name.
 const DRAW_UNITS: usize = 3;
 const DRAW_BYTES: usize = 12;
+/// The work after which VSIM lets other clients run, in the units of a [`Budget`]. It takes a
+/// millisecond or two, and is several times what a search without a filter usually needs.
+const SLICE_UNITS: usize = 200_000;
 
 /// Looks up the set named by the first argument, and also returns the reply buffer.
 fn open<'c>(ctx: &'c mut Context<'_>) -> Result<(Option<&'c VectorSet>, &'c mut Reply), Error> {
@@ -252,10 +256,23 @@ const OPTIONS: &[Keyword<SimOption>] = &[
     ("NOTHREAD", 0, SimOption::NoThread),
 ];
 
+/// A VSIM that has used up its time slice.
+struct PausedSearch {
+    /// A copy-on-write clone, so that the reply shows the set as it was when the command began.
+    set: VectorSet,
+    search: SimilaritySearch,
+    budget: Budget,
+}
+
 /// VSIM key (ELE | FP32 | VALUES) ... [option ...]
 pub fn similar(ctx: &mut Context<'_>) -> Result<(), Error> {
+    if let Some(paused) = ctx.resume() {
+        return resume_similar(ctx, paused);
+    }
+
     let mut cursor = ctx.cursor(2);
-    let budget = &mut ctx.budget();
+    let mut budget = ctx.budget();
+    let may_pause = ctx.may_pause();
     let (set, reply) = open(ctx)?;
     let Some(set) = set else {
         reply.array(0);
@@ -263,9 +280,79 @@ pub fn similar(ctx: &mut Context<'_>) -> Result<(), Error> {
     };
 
     let vector = set.settings().format.encode(&parse_origin(set, &mut cursor)?);
-    let mut query = SimilarityQuery::new(Vector(&vector));
+    let request = parse_options(Vector(&vector), &mut cursor, &mut budget)?;
+    let units = if may_pause && !request.is_blocking { SLICE_UNITS } else { usize::MAX };
+
+    let mut search = SimilaritySearch::default();
+    match search.advance(&request.query, set, &mut budget, units)? {
+        Some(rows) => request.reply(set, rows, reply),
+        None => {
+            budget.suspend();
+            let paused = PausedSearch { set: set.clone(), search, budget };
+            ctx.pause(Box::new(paused));
+        }
+    }
+    Ok(())
+}
+
+fn resume_similar(ctx: &mut Context<'_>, mut paused: Box<PausedSearch>) -> Result<(), Error> {
+    let outcome = run_slice(ctx, &mut paused);
+    if matches!(outcome, Ok(false)) {
+        ctx.pause(paused);
+    } else {
+        // If the key has been deleted meanwhile, this frees all of its elements.
+        ctx.core.reclaimer.drop_later(paused);
+    }
+    outcome.map(drop)
+}
+
+/// Continues a paused VSIM, and returns true if it has replied.
+fn run_slice(ctx: &mut Context<'_>, paused: &mut PausedSearch) -> Result<bool, Error> {
+    let PausedSearch { set, search, budget } = paused;
+
+    // The query borrows from the arguments, so it is parsed again. The slice is lengthened in
+    // proportion, because a long filter would otherwise be parsed more than it is used.
+    let mut cursor = ctx.cursor(2);
+    let mut parsing = ctx.budget();
+    let vector = set.settings().format.encode(&parse_origin(set, &mut cursor)?);
+    let request = parse_options(Vector(&vector), &mut cursor, &mut parsing)?;
+    let units = SLICE_UNITS + parsing.spent();
+
+    budget.resume();
+    let rows = search.advance(&request.query, set, budget, units)?;
+    budget.suspend();
+
+    let Some(rows) = rows else { return Ok(false) };
+    request.reply(set, rows, &mut ctx.client.reply);
+    Ok(true)
+}
+
+/// The parsed arguments of VSIM.
+struct SimilarityRequest<'a> {
+    query: SimilarityQuery<'a>,
+    columns: Columns,
+    epsilon: f32,
+    /// Set by NOTHREAD, which makes other clients wait until the search has ended.
+    is_blocking: bool,
+}
+
+impl SimilarityRequest<'_> {
+    fn reply(&self, set: &VectorSet, mut rows: Vec<(f64, NodeId)>, reply: &mut Reply) {
+        // Distances range from 0 to 2, whereas EPSILON and scores range from 0 to 1.
+        rows.retain(|(distance, _)| distance / 2.0 <= f64::from(self.epsilon));
+        self.columns.reply(set, &rows, reply);
+    }
+}
+
+fn parse_options<'a, 'args: 'a>(
+    vector: Vector<'a>,
+    cursor: &mut Cursor<'args>,
+    budget: &mut Budget,
+) -> Result<SimilarityRequest<'a>, Error> {
+    let mut query = SimilarityQuery::new(vector);
     let mut columns = Columns::default();
     let mut epsilon = 1.0;
+    let mut is_blocking = false;
     for option in cursor.options(OPTIONS) {
         let (option, mut value) = option.map_err(|_| Error::err("syntax error in VSIM command"))?;
         let mut positive = |name| parse_count(&mut value, 1..=usize::MAX, name);
@@ -283,15 +370,10 @@ pub fn similar(ctx: &mut Context<'_>) -> Result<(), Error> {
             }
             SimOption::Effort => query.effort = Some(positive("FILTER-EF")?),
             SimOption::Truth => query.is_exact = true,
-            SimOption::NoThread => {}
+            SimOption::NoThread => is_blocking = true,
         }
     }
-
-    let mut rows = query.run(set, budget)?;
-    // Distances range from 0 to 2, whereas EPSILON and scores range from 0 to 1.
-    rows.retain(|(distance, _)| distance / 2.0 <= f64::from(epsilon));
-    columns.reply(set, &rows, reply);
-    Ok(())
+    Ok(SimilarityRequest { query, columns, epsilon, is_blocking })
 }
 
 /// Parses the query vector of VSIM. As in Redis, it is not projected if it already has the

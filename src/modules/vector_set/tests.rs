@@ -10,7 +10,7 @@ use storage::value::extension::{ModuleField, ModuleFields};
 
 use super::filter::FilterExpression;
 use super::set::{SetSettings, VectorSet};
-use super::similar::SimilarityQuery;
+use super::similar::{SimilarityQuery, SimilaritySearch};
 use super::vector::{Projection, Quantization, Vector, VectorFormat};
 use super::{file, links};
 
@@ -156,7 +156,16 @@ fn searches_stay_good_and_memory_shrinks_after_removals() {
     }
     assert!(set.heap_bytes() < full_bytes * 6 / 10);
     let mut found = 0;
-    let run = |query: SimilarityQuery<'_>| query.run(&set, &mut Budget::unlimited()).unwrap();
+    let run = |query: SimilarityQuery<'_>| {
+        let mut search = SimilaritySearch::default();
+        let mut budget = Budget::unlimited();
+        loop {
+            // The smallest slice makes the search pause wherever it can.
+            if let Some(rows) = search.advance(&query, &set, &mut budget, 1).unwrap() {
+                return rows;
+            }
+        }
+    };
     for n in 0..20 {
         let vector = vector(&set, 5000 + n);
         let query = || SimilarityQuery { ef: 20, ..SimilarityQuery::new(Vector(&vector)) };

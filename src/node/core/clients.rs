@@ -158,6 +158,9 @@ impl Core {
     /// Drops the state of a paused query whose command will not run again.
     pub fn forget_query(&mut self, client: ClientId) {
         self.gathered.take(client);
+        if let Some(progress) = self.paused.forget(client) {
+            self.reclaimer.drop_later(progress);
+        }
         for index in self.indexes.iter_mut() {
             index.forget_client(client);
         }

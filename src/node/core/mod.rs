@@ -46,6 +46,7 @@ use crate::aof::Aof;
 use crate::clients::Clients;
 use crate::config::Config;
 use crate::dispatch::audit_log::AuditLog;
+use crate::dispatch::paused::PausedCommands;
 use crate::durability::{Durability, DurabilityMarker};
 use crate::health::Health;
 use crate::memory::Memory;
@@ -88,6 +89,7 @@ pub struct Core {
     pub clients: Clients,
     /// The replies of the other shards to scatter-gather commands.
     pub gathered: Gathered,
+    pub paused: PausedCommands,
 
     // ---- other nodes
     pub replication: Replication,
@@ -200,6 +202,7 @@ impl Core {
             scripts,
             indexes: DerivedIndexes::default(),
             gathered: Gathered::default(),
+            paused: PausedCommands::default(),
             connector: Connector::default(),
             certificates: Certificates::default(),
             migration: Migration::default(),

@@ -6,7 +6,8 @@
 //!
 //! Because the declaration also says which arguments are keys, `gates.rs` can decide on
 //! redirections and ACL permissions before the handler runs. `blocked.rs` manages blocked commands.
-//! Requests on the standalone port go through `proxy/` before they reach the gates.
+//! `paused.rs` resumes those that work in slices. Requests on the standalone port go through
+//! `proxy/` before they reach the gates.
 
 mod audit;
 pub mod audit_log;
@@ -26,6 +27,7 @@ mod group;
 pub mod keyspec;
 mod measure;
 mod overlay;
+pub mod paused;
 pub mod permissions;
 mod propagate;
 pub mod proxy;

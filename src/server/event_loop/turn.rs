@@ -16,7 +16,7 @@ use base::io::net::{Event, PollSource};
 use base::resp::Output;
 use node::clients::Client;
 use node::core::{Core, Lifecycle, Now};
-use node::dispatch::{self, blocked, sharing};
+use node::dispatch::{self, blocked, paused, sharing};
 use node::module;
 use node::proxy::Proxy;
 use scripting::KillReason;
@@ -157,6 +157,7 @@ impl EventLoop {
             && !core.replication.has_work()
             && !core.migration.slots.has_work(&core.clients, &core.snapshots)
             && !core.proxy.has_work()
+            && !core.paused.has_work()
             && !self.listeners.has_work()
             && !self.handshakes.has_work()
             && !self.bus.as_ref().is_some_and(|bus| bus.has_work())
@@ -282,6 +283,9 @@ impl EventLoop {
     }
 
     fn poll_modules(&mut self, core: &mut Core) {
+        if core.paused.has_work() {
+            paused::resume_some(core, self.table);
+        }
         if module::poll(core, self.table) {
             self.resume_postponed(core);
         }

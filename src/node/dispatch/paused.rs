@@ -1,0 +1,82 @@
+//! Read-only commands that work in slices, so that other clients are served in between.
+//!
+//! A handler that has not finished calls [`Context::pause`] with its progress. The client then
+//! waits as in a blocking command, and the handler runs again in a later event-loop iteration,
+//! after all the usual checks. It gets its progress back from [`Context::resume`].
+//!
+//! Keys can change between the slices, so the progress must own what it reads, typically as a
+//! copy-on-write clone. The search module schedules its queries by itself instead, because they
+//! follow the changes of an index and can outlive their command as cursors.
+
+use std::any::Any;
+use std::collections::{BTreeMap, VecDeque};
+
+use base::io::budget::TimeSlice;
+
+use super::{Context, Table, blocked};
+use crate::clients::ClientId;
+use crate::clients::client::{Awaited, Deadline};
+use crate::core::Core;
+
+/// The time that all paused commands share in one event-loop iteration.
+const TURN_US: u64 = 2000;
+
+/// The progress of all paused commands.
+#[derive(Default)]
+pub struct PausedCommands {
+    progress: BTreeMap<ClientId, Box<dyn Any + Send>>,
+    /// The clients that wait for their next slice, in round-robin order.
+    queue: VecDeque<ClientId>,
+}
+
+impl PausedCommands {
+    pub fn has_work(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    /// Removes the progress of a command that will not run again.
+    pub fn forget(&mut self, client: ClientId) -> Option<Box<dyn Any + Send>> {
+        let progress = self.progress.remove(&client)?;
+        self.queue.retain(|&waiting| waiting != client);
+        Some(progress)
+    }
+}
+
+impl Context<'_> {
+    /// Returns true if the command may call [`Context::pause`].
+    ///
+    /// A client that tracks keys may not: it could receive the invalidation of a key before the
+    /// reply with the older value, and would then keep that value in its cache.
+    pub fn may_pause(&self) -> bool {
+        self.may_block() && self.client.tracking.is_none() && !self.client.replays()
+    }
+
+    /// Makes the command run again later. The handler must not have replied, and must return after
+    /// this call.
+    pub fn pause<T: Any + Send>(&mut self, progress: Box<T>) {
+        debug_assert!(self.may_pause());
+        self.core.paused.progress.insert(self.client.id, progress);
+        self.core.paused.queue.push_back(self.client.id);
+        self.keep(self.args.to_owned(), Deadline::Never, Awaited::Query);
+    }
+
+    /// Returns what the handler has passed to [`Context::pause`], or `None` in its first run. A
+    /// handler that pauses must call this before anything that can fail.
+    pub fn resume<T: Any>(&mut self) -> Option<Box<T>> {
+        let progress = self.core.paused.progress.remove(&self.client.id)?;
+        Some(progress.downcast().expect("a paused client runs no other command"))
+    }
+}
+
+/// Gives each paused command at most one slice, as far as the time of this iteration allows.
+pub fn resume_some(core: &mut Core, table: &'static Table) {
+    let slice = TimeSlice::begin(TURN_US);
+    for _ in 0..core.paused.queue.len() {
+        let Some(client) = core.paused.queue.pop_front() else { break };
+        core.laps.pause();
+        blocked::wake(core, table, client);
+        if slice.is_over() {
+            break;
+        }
+    }
+}
