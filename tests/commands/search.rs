@@ -453,3 +453,38 @@ fn svs_vamana_is_served_by_hnsw_and_reports_its_parameters() {
         ],
     );
 }
+
+#[test]
+fn directives_of_redis_are_accepted_unless_they_would_change_results() {
+    let (_node, mut client) = library(&[]);
+    dialogue(
+        &mut client,
+        &[
+            ("CONFIG SET search-workers 4 search-on-timeout FAIL", "OK"),
+            ("FT.CONFIG GET workers", "[[WORKERS, 4]]"),
+            ("FT.CONFIG SET MINPREFIX 1", "OK"),
+            ("FT.CONFIG SET ON_TIMEOUT return", "(error) ERR CONFIG SET failed"),
+            ("CONFIG GET search-on-timeout", "[search-on-timeout, fail]"),
+            ("FT.CONFIG SET MAXSEARCHRESULTS -1", "OK"),
+            ("FT.SEARCH books dog LIMIT 2000000 1", "[2]"),
+        ],
+    );
+}
+
+#[test]
+fn info_and_aliaslist_describe_the_indexes() {
+    let (_node, mut client) = library(&[]);
+    dialogue(
+        &mut client,
+        &[
+            ("FT.ALIASLIST books", "[]"),
+            ("FT.ALIASADD novels books", "OK"),
+            ("FT.ALIASLIST books", "[novels]"),
+            ("FT.ALIASLIST novels", "(error) novels: no such index"),
+            ("HSET book:3 year soon", "1"),
+            ("FT.SEARCH books * LIMIT 0 0", "[2]"),
+            ("INFO search", "search_total_num_docs_in_indexes:2"),
+            ("INFO modules", "search_errors_indexing_failures:1"),
+        ],
+    );
+}

@@ -1,12 +1,15 @@
-//! The metrics of the search module. In a cluster, they cover only this node's share of each index.
+//! The metrics and the INFO section of the search module. In a cluster, they cover only this node's
+//! share of each index.
 
 use std::cmp::Reverse;
 
+use node::observe::fields::Fields;
 use node::observe::prometheus::{MetricKind, MetricsText};
 use storage::keyspace::Keyspace;
 
 use crate::index::Index;
 use crate::state::SearchState;
+use crate::vectors::VectorIndex;
 
 /// Only this many indexes, the largest ones, get per-index metrics, because some applications
 /// create thousands.
@@ -72,4 +75,29 @@ pub fn write(state: &SearchState, keyspace: &Keyspace, shows_names: bool, sheet:
         "Keys not indexed because of an invalid value",
         &|index| index.failures.count as f64,
     );
+}
+
+/// Adds the fields of `INFO search`, under the names that Redis gives them.
+pub fn add_info(state: &SearchState, fields: &mut Fields) {
+    let indexes = || state.indexes.iter();
+    let sizes: Vec<usize> = indexes().map(Index::heap_bytes).collect();
+    let failures = || indexes().map(|index| index.failures.count as usize);
+    let vectors = indexes().flat_map(|index| index.vectors.iter());
+    let is_indexing = |index: &&Index| index.is_backfilling() || index.vectors.backlog() > 0;
+
+    for (name, value) in [
+        ("search_number_of_indexes", sizes.len()),
+        ("search_number_of_active_indexes_indexing", indexes().filter(is_indexing).count()),
+        ("search_total_num_docs_in_indexes", indexes().map(Index::visible_count).sum()),
+        ("search_used_memory_indexes", sizes.iter().sum()),
+        ("search_smallest_memory_index", sizes.iter().copied().min().unwrap_or(0)),
+        ("search_largest_memory_index", sizes.iter().copied().max().unwrap_or(0)),
+        ("search_used_memory_vector_index", vectors.map(VectorIndex::heap_bytes).sum()),
+        ("search_total_active_queries", state.queries.waiting()),
+        ("search_cursors_user_idle", state.queries.cursor_count()),
+        ("search_errors_indexing_failures", failures().sum()),
+        ("search_errors_for_index_with_max_failures", failures().max().unwrap_or(0)),
+    ] {
+        fields.add(name, value);
+    }
 }

@@ -7,6 +7,7 @@ use cluster::CursorNotice;
 use node::clients::ClientId;
 use node::core::Core;
 use node::module::{Definition, DerivedIndex};
+use node::observe::fields::Fields;
 use node::observe::prometheus::MetricsText;
 use storage::keyspace::Keyspace;
 use storage::keyspace::journal::KeyChanges;
@@ -118,6 +119,10 @@ impl DerivedIndex for SearchState {
 
     fn cost_of_write(&self, db: usize, key: &[u8]) -> u64 {
         self.indexes.of_key(db, key).map(|index| index.commands_per_write()).sum()
+    }
+
+    fn add_info(&self, fields: &mut Fields) {
+        metrics::add_info(self, fields);
     }
 
     fn write_metrics(&self, keyspace: &Keyspace, shows_names: bool, sheet: &mut MetricsText) {

@@ -186,7 +186,7 @@ impl<R: Copy> Row<R> {
         self.alias(alias).flags(Flags::HIDDEN_ALIAS)
     }
 
-    pub(crate) const fn without_effect(self) -> Self {
+    pub const fn without_effect(self) -> Self {
         self.flags(Flags::WITHOUT_EFFECT)
     }
 
@@ -237,6 +237,8 @@ enum Storage {
     },
     /// In `Config::module_values`, because `Config` cannot have fields for modules.
     Module { range: Range, default: usize },
+    /// Nowhere, because this server always behaves as Redis does with this value.
+    Fixed(&'static str),
 }
 
 impl Directive {
@@ -270,11 +272,26 @@ impl Directive {
         }
     }
 
+    /// Declares a directive of a module that Redis lets users change, and that has a single value
+    /// here. CONFIG SET refuses other values. In a configuration file they have no effect, so that
+    /// a file from Redis does not prevent startup.
+    pub const fn fixed(name: &'static str, value: &'static str, description: &'static str) -> Self {
+        Directive {
+            name,
+            alias: None,
+            flags: Flags::HIDDEN.union(Flags::SHARABLE).union(Flags::WITHOUT_EFFECT),
+            apply: None,
+            description,
+            storage: Storage::Fixed(value),
+        }
+    }
+
     /// Describes the values that the directive accepts, in Markdown.
     pub fn allowed_values(&self) -> String {
         match &self.storage {
             Storage::Field { allowed_values, .. } => allowed_values(),
             Storage::Module { range, .. } => range.describe(),
+            Storage::Fixed(value) => format!("only `{value}`"),
         }
     }
 
@@ -303,6 +320,13 @@ impl Directive {
                 let value = config.module_values.entry(self.name).or_insert(*default);
                 set_field(value, range, args, source)?
             }
+            Storage::Fixed(value) => {
+                let is_same = matches!(args, [word] if word.eq_ignore_ascii_case(value.as_bytes()));
+                if !is_same && source == Source::Set {
+                    return Err(format!("only the value '{value}' is supported").into());
+                }
+                false
+            }
         };
         Ok(changed || self.flags.contains(Flags::VOLATILE))
     }
@@ -312,6 +336,7 @@ impl Directive {
         match &self.storage {
             Storage::Field { get, .. } => get(config),
             Storage::Module { range, .. } => self.value(config).show(range),
+            Storage::Fixed(value) => value.as_bytes().to_vec(),
         }
     }
 
@@ -322,6 +347,7 @@ impl Directive {
             Storage::Module { range, .. } => {
                 self.value(config).rewrite(range, &self.value(default))
             }
+            Storage::Fixed(value) => Rewrite::line(value.as_bytes().to_vec(), false),
         }
     }
 }

@@ -23,6 +23,7 @@ use crate::config::Config;
 use crate::core::Core;
 use crate::dispatch::execute::Request;
 use crate::dispatch::{Context, Table, sharing};
+use crate::observe::fields::Fields;
 use crate::observe::prometheus::MetricsText;
 
 /// All indexes of one module on one node, together with the queries that run on them.
@@ -108,6 +109,9 @@ pub trait DerivedIndex: Any + Send {
 
     /// Estimates the cost of indexing one write of the key, in ordinary commands.
     fn cost_of_write(&self, db: usize, key: &[u8]) -> u64;
+
+    /// Adds the fields of `INFO search`. They must not contain the names of indexes or keys.
+    fn add_info(&self, fields: &mut Fields);
 
     /// Writes Prometheus metrics. They may contain the names of indexes only with `shows_names`.
     fn write_metrics(&self, keyspace: &Keyspace, shows_names: bool, sheet: &mut MetricsText);

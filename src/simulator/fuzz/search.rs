@@ -70,7 +70,8 @@ pub fn seeds() -> Seeds {
          t;AS;u;TEXT;WEIGHT;2;g;TAG;SEPARATOR;.\nFT.ALTER;i;SCHEMA;ADD;p;GEO\nFT.INFO;i\n\
          FT.SEARCH;i;run\nFT.DROPINDEX;i;DD",
         "HSET;a;t;new\\ text;p;1,2;n;inf\nJSON.SET;c;$.v;[3]\nDEL;b\nFT.TAGVALS;j;g",
-        "FT.SYNUPDATE;h;s;dog;cat\nFT.ALIASADD;k;h\nFT.EXPLAIN;k;cat\nFT.DICTADD;d;dig\n\
+        "FT.SYNUPDATE;h;s;dog;cat\nFT.ALIASADD;k;h\nFT.ALIASLIST;h\n\
+         FT.EXPLAIN;k;cat\nFT.DICTADD;d;dig\n\
          FT.SPELLCHECK;k;dag;DISTANCE;2;TERMS;INCLUDE;d",
     ];
     seeds.map(|seed| seed.replace(';', "\t").into()).into()

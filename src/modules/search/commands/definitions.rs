@@ -338,6 +338,22 @@ pub fn aliasdel(ctx: &mut Context<'_>) -> Result<(), Error> {
     })
 }
 
+/// FT.ALIASLIST index
+pub fn aliaslist(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let index = index_name(ctx, 1)?;
+    // As in Redis, the index cannot be named by an alias here.
+    if *index.bytes != *ctx.args.at(1) {
+        return Err(super::missing_index(ctx, 1));
+    }
+
+    let aliases: Vec<_> = ctx.core.search().indexes.catalog().aliases(&index).collect();
+    ctx.client.reply.set(aliases.len());
+    for alias in aliases {
+        ctx.client.reply.bulk(&alias.bytes);
+    }
+    Ok(())
+}
+
 // ---- synonyms and dictionaries
 
 /// FT.SYNUPDATE index group [SKIPINITIALSCAN] term...

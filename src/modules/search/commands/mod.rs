@@ -126,6 +126,10 @@ pub const COMMANDS: &[Command] = &[
         .summary("Removes an alias.")
         .syntax("alias")
         .complexity("O(1)"),
+    query("ft.aliaslist", 2, definitions::aliaslist)
+        .summary("Lists the aliases of an index.")
+        .syntax("index:string")
+        .complexity("O(N) for N aliases in the database"),
     definition("ft.aliasupdate", 3, definitions::aliasupdate)
         .summary("Points an alias to an index, replacing its previous target.")
         .syntax("alias index:string")

@@ -5,19 +5,40 @@ use base::glob;
 use base::resp::Error;
 use node::dispatch::Context;
 
+use crate::directives;
 use crate::schema::arguments::error;
 
-/// Each FT.CONFIG option, with the directive that it maps to.
-const OPTIONS: [(&str, &str); 3] = [
-    ("DEFAULT_DIALECT", "search-default-dialect"),
+/// The name of an option is that of its directive without the prefix, in upper case and with
+/// underscores, except for these.
+const IRREGULAR_OPTIONS: [(&str, &str); 11] = [
+    ("FORKGC_SLEEP_BEFORE_EXIT", "search-fork-gc-sleep-before-exit"),
+    ("GCSCANSIZE", "search-gc-scan-size"),
+    ("MAXAGGREGATERESULTS", "search-max-aggregate-results"),
+    ("MAXDOCTABLESIZE", "search-max-doctablesize"),
+    ("MAXEXPANSIONS", "search-max-expansions"),
+    ("MAXPREFIXEXPANSIONS", "search-max-prefix-expansions"),
     ("MAXSEARCHRESULTS", "search-max-search-results"),
-    ("TIMEOUT", "search-timeout"),
+    ("MINPREFIX", "search-min-prefix"),
+    ("MINSTEMLEN", "search-min-stem-len"),
+    ("SEARCH_IO_THREADS", "search-io-threads"),
+    ("SEARCH_THREADS", "search-threads"),
 ];
+
+/// Returns each option with the name of its directive.
+fn options() -> impl Iterator<Item = (String, &'static str)> + Clone {
+    directives::ALL.iter().map(|directive| {
+        let option = match IRREGULAR_OPTIONS.iter().find(|(_, name)| *name == directive.name) {
+            Some((option, _)) => option.to_string(),
+            None => directive.name["search-".len()..].replace('-', "_").to_ascii_uppercase(),
+        };
+        (option, directive.name)
+    })
+}
 
 /// FT.CONFIG GET pattern
 pub fn get(ctx: &mut Context<'_>) -> Result<(), Error> {
     let pattern = ctx.args.at(2).to_ascii_uppercase();
-    let found = OPTIONS.iter().filter(|(option, _)| glob::matches(&pattern, option.as_bytes()));
+    let found = options().filter(|(option, _)| glob::matches(&pattern, option.as_bytes()));
 
     let out = &mut ctx.client.reply;
     let map = out.keyed_deferred();
@@ -33,7 +54,14 @@ pub fn get(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// FT.CONFIG SET option value
 pub fn set(ctx: &mut Context<'_>) -> Result<(), Error> {
     let found =
-        OPTIONS.iter().find(|(option, _)| option.as_bytes().eq_ignore_ascii_case(ctx.args.at(2)));
+        options().find(|(option, _)| option.as_bytes().eq_ignore_ascii_case(ctx.args.at(2)));
     let (_, directive) = found.ok_or_else(|| error("Invalid option"))?;
-    set_directives(ctx, &[(directive.as_bytes(), ctx.args.at(3))])
+
+    // Only this command lets -1 stand for the highest limit.
+    let highest = i32::MAX.to_string();
+    let value = match ctx.args.at(3) {
+        b"-1" if directive == directives::MAX_SEARCH_RESULTS.name => highest.as_bytes(),
+        value => value,
+    };
+    set_directives(ctx, &[(directive.as_bytes(), value)])
 }

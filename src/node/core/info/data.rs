@@ -256,3 +256,9 @@ pub(super) fn keyspace(core: &Core, _: &Totals, fields: &mut Fields) {
         });
     }
 }
+
+pub(super) fn search(core: &Core, _: &Totals, fields: &mut Fields) {
+    for index in core.indexes.iter() {
+        index.add_info(fields);
+    }
+}

@@ -43,12 +43,13 @@ bitflags! {
         const TLS = 1 << 16;
         const HOTKEYS = 1 << 17;
         const HEALTH = 1 << 18;
+        const SEARCH = 1 << 19;
         /// The sections of `all`.
         const ALL = !Self::DEBUG.bits();
         /// The sections that are shown without an argument.
         const DEFAULT = Self::ALL.bits()
             & !(Self::COMMANDSTATS.bits() | Self::LATENCYSTATS.bits() | Self::TLS.bits())
-            & !(Self::SCRIPTING_ENGINES.bits() | Self::HEALTH.bits());
+            & !(Self::SCRIPTING_ENGINES.bits() | Self::HEALTH.bits() | Self::SEARCH.bits());
     }
 }
 
@@ -82,6 +83,7 @@ const SECTIONS: &[Section] = &[
     (Sections::CPU, "CPU", server::cpu),
     (Sections::HOTKEYS, "Hotkeys", stats::hot_keys),
     (Sections::MODULES, "Modules", data::modules),
+    (Sections::SEARCH, "Search", data::search),
     (Sections::COMMANDSTATS, "Commandstats", commands::commandstats),
     (Sections::ERRORSTATS, "Errorstats", commands::errorstats),
     (Sections::LATENCYSTATS, "Latencystats", commands::latencystats),
@@ -117,6 +119,10 @@ impl Sections {
         }
         if is("module_list") {
             return Sections::MODULES;
+        }
+        // As in Redis, this includes the fields that the modules add.
+        if is("modules") {
+            return Sections::MODULES | Sections::SEARCH;
         }
         SECTIONS
             .iter()

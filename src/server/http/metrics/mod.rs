@@ -36,8 +36,9 @@ pub(super) fn response(visitor: &Visitor<'_>, is_openmetrics: bool) -> HttpRespo
 /// the command that would return it.
 pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -> Vec<u8> {
     // Errors and percentiles come from `Stats`, because INFO shows them with less detail.
-    let fields =
-        info::fields(core, Sections::all() - Sections::ERRORSTATS - Sections::LATENCYSTATS);
+    // The search module writes its own metrics.
+    let left_out = Sections::ERRORSTATS | Sections::LATENCYSTATS | Sections::SEARCH;
+    let fields = info::fields(core, Sections::all() - left_out);
     let mut sheet = MetricsText::new(is_openmetrics);
     sheet.single("up", MetricKind::Gauge, "Whether the node answers", 1);
     let started_s = core.identity.started.unix_s();
