@@ -488,3 +488,45 @@ fn info_and_aliaslist_describe_the_indexes() {
         ],
     );
 }
+
+#[test]
+fn shapes_are_found_by_their_relation_to_another() {
+    let (_node, mut client) = library(&[SHORT_SLICES, ("enable-debug-command", "yes")]);
+    let find = |index: &str, query: &str| {
+        let square = "'POLYGON((0 0, 0 10, 10 10, 10 0, 0 0))'";
+        format!(
+            "FT.SEARCH {index} '{query}' PARAMS 4 s {square} p 'POINT(5 5)' NOCONTENT DIALECT 3"
+        )
+    };
+    dialogue(
+        &mut client,
+        &[
+            ("HSET z:in g 'POINT(1 1)' t a", "2"),
+            ("FT.CREATE zones PREFIX 1 z: SCHEMA g GEOSHAPE FLAT INDEXMISSING t TAG", "OK"),
+            ("HSET z:around g 'POLYGON((-1 -1, 11 -1, 11 11, -1 11))'", "1"),
+            ("HSET z:far g 'POINT(500 1)' t a", "2"),
+            ("HSET z:none t a", "1"),
+            (&find("zones", "@g:[WITHIN $s]"), "[1, z:in]"),
+            ("DEBUG RELOAD", "OK"),
+            (&find("zones", "@g:[contains $p]"), "[1, z:around]"),
+            (&find("zones", "@g:[INTERSECTS $s] -@g:[WITHIN $s]"), "[1, z:around]"),
+            (&find("zones", "@g:[DISJOINT $s] | ismissing(@g)"), "[2, z:far, z:none]"),
+            (&find("zones", "@t:[WITHIN $s]"), "(error) Syntax error: Expected a GEOSHAPE"),
+            ("FT.SEARCH zones '@g:[WITHIN $s]' PARAMS 2 s x", "(error) Error querying geoshape"),
+            // An invalid shape replaces the old one, but leaves the document in the index.
+            ("HSET z:in g 'POINT(1)'", "0"),
+            (&find("zones", "@g:[WITHIN $s]"), "[0]"),
+            (&find("zones", "@t:{a}"), "[3, z:in,"),
+            (
+                "FT.INFO zones",
+                "Error indexing geoshape: invalid WKT, last indexing error key, z:in",
+            ),
+            ("FT.INFO zones", "type, GEOSHAPE, coord_system, FLAT, INDEXMISSING]"),
+            ("DEL z:around z:far", "2"),
+            ("FT.INFO zones", "geoshapes_sz_mb, 0,"),
+            ("FT.CREATE sites ON JSON SCHEMA $.g AS g GEOSHAPE", "OK"),
+            (r#"JSON.SET site $ '{"g":["POINT(50 50)","POINT(5 10.01)"]}'"#, "OK"),
+            (&find("sites", "@g:[WITHIN $s]"), "[1, site]"),
+        ],
+    );
+}

@@ -19,6 +19,7 @@
 //! | `catalog.rs`, `schema/` | the indexes, aliases and dictionaries that clients have defined |
 //! | `indexes.rs`, `index/` | keeping each index in sync with its keys |
 //! | `postings/`, `vectors/` | the inverted, forward and vector indexes |
+//! | `shapes/` | the geometry and the index of GEOSHAPE fields |
 //! | `query/`, `matcher/`, `highlight.rs` | parsing and evaluating queries |
 //! | `aggregate/`, `expression/`, `value.rs` | the FT.AGGREGATE pipeline |
 //! | `tasks/`, `queries.rs` | resumable query commands, and their state while they are paused |
@@ -46,6 +47,7 @@ mod query;
 mod saving;
 mod scheduling;
 mod schema;
+mod shapes;
 mod shared_items;
 mod state;
 mod tasks;

@@ -260,7 +260,7 @@ fn canonical(number: f64) -> f64 {
 }
 
 /// Maps a number to an integer with the same sort order.
-fn ordered_bits(number: f64) -> u64 {
+pub fn ordered_bits(number: f64) -> u64 {
     let bits = canonical(number).to_bits();
     // A negative float sorts in the reverse order of its bits, so those are inverted. Setting the
     // top bit of the other numbers puts them after the negative ones.

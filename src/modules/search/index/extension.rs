@@ -87,7 +87,7 @@ impl Index {
 
         extension.rejected.insert(source.key.into());
         self.stable.remove(id);
-        self.index_fields(id, &extracted).is_ok()
+        self.index_fields(id, extracted).is_ok()
     }
 }
 

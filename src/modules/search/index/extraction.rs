@@ -11,6 +11,7 @@
 use base::budget::{ALLOWANCE_PER_DATA_BYTE, Budget};
 use base::resp::Error;
 
+use super::shape_values::DocumentShapes;
 use super::source::{Blobs, Locator};
 use super::{DocumentSource, IndexLayout};
 use crate::postings::{DocumentContent, FieldValue};
@@ -28,6 +29,7 @@ const COUNT_FACTOR: usize = 16;
 pub(super) struct Extracted<'a> {
     pub content: DocumentContent<'a>,
     pub vectors: Vec<Blobs<'a>>,
+    pub shapes: DocumentShapes,
     /// `None` if a change outside the schema could take the document over its budget.
     pub margin: Option<Margin>,
 }
@@ -119,16 +121,19 @@ pub(super) fn extract<'a>(
         budget.allow_for_data(bytes);
 
         let extracted = match layout.passes_filter(source, &mut budget) {
-            Ok(true) => source.content(layout, &mut budget).map(Some),
+            Ok(true) => source.content(layout, &mut budget).and_then(|(mut content, vectors)| {
+                let shapes = DocumentShapes::take_from(&mut content, layout, &mut budget)?;
+                Ok(Some((content, vectors, shapes)))
+            }),
             Ok(false) | Err(_) => Ok(None),
         };
         *units += budget.spent();
 
         if budget.check().is_ok() {
-            return Ok(extracted?.map(|(content, vectors)| {
+            return Ok(extracted?.map(|(content, vectors, shapes)| {
                 let margin =
                     Margin::OF_NOTHING.after(&budget, least_bytes(layout, &content, &vectors));
-                Extracted { content, vectors, margin }
+                Extracted { content, vectors, shapes, margin }
             }));
         }
         if bytes < count_limit {

@@ -18,6 +18,7 @@
 //! | `extension.rs` | answering queries while the fields of FT.ALTER are backfilled |
 //! | `documents.rs` | the mapping between keys and document IDs |
 //! | `snapshot.rs` | saving and loading the documents and the postings |
+//! | `shape_values.rs` | parsing the shapes of a document |
 //! | `vector_fields.rs` | the vector indexes, and backpressure on their writers |
 
 mod changes;
@@ -27,6 +28,7 @@ pub mod exercise;
 mod extension;
 mod extraction;
 mod layout;
+mod shape_values;
 mod snapshot;
 mod source;
 mod vector_fields;
@@ -49,6 +51,7 @@ use self::vector_fields::VectorFields;
 use super::catalog::CatalogName;
 use super::postings::Postings;
 use super::schema::{Field, FieldType};
+use super::shapes::ShapeFields;
 use super::vectors::VectorIndex;
 use super::work::WorkBudget;
 use super::{DocId, DocSet};
@@ -74,6 +77,7 @@ pub struct Index {
     pub documents: Documents,
     pub postings: Postings,
     pub vectors: VectorFields,
+    pub shapes: ShapeFields,
     pub failures: IndexingFailures,
     /// The documents in hidden slots, which queries must not return.
     hidden: DocSet,
@@ -132,6 +136,7 @@ impl Index {
             layout,
             documents: Documents::default(),
             vectors,
+            shapes: ShapeFields::default(),
             failures: IndexingFailures::default(),
             hidden: DocSet::new(),
             is_backfilling: true,
@@ -195,6 +200,7 @@ impl Index {
             + postings.forward_bytes
             + postings.column_bytes
             + vector_bytes
+            + self.shapes.heap_bytes()
     }
 
     /// Returns the size of the data that a query may have to search. Unlike [`Self::heap_bytes`],
@@ -326,7 +332,7 @@ impl Index {
             self.stable.remove(id);
         }
 
-        if let Err(error) = extracted.and_then(|extracted| self.index_fields(id, &extracted))
+        if let Err(error) = extracted.and_then(|extracted| self.index_fields(id, extracted))
             && !source.is_some_and(|source| self.keep_old_fields(id, source, budget))
         {
             self.failures.count += 1;
@@ -335,9 +341,15 @@ impl Index {
         }
     }
 
-    fn index_fields(&mut self, id: DocId, extracted: &Extracted<'_>) -> Result<(), Error> {
+    fn index_fields(&mut self, id: DocId, extracted: Extracted<'_>) -> Result<(), Error> {
         self.postings.set(&self.layout.definition, id, &extracted.content)?;
         self.vectors.set(id, &extracted.vectors);
+        self.shapes.set(id, extracted.shapes.by_field);
+        if let Some(error) = extracted.shapes.failure {
+            self.failures.count += 1;
+            self.failures.last =
+                self.documents.get(id).map(|document| (document.key[..].into(), error));
+        }
         self.note_change(id);
         Ok(())
     }
@@ -345,6 +357,7 @@ impl Index {
     fn remove(&mut self, id: DocId) {
         self.documents.remove(id);
         self.postings.remove(id);
+        self.shapes.remove(id);
         for vectors in self.vectors.iter_mut() {
             vectors.remove(id);
         }

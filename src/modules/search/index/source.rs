@@ -349,7 +349,10 @@ fn read_scalar<'a>(node: JsonRef<'a>, field: &Field) -> Result<Option<FieldValue
         (JsonView::Number(number), FieldType::Numeric) => FieldValue::Number(number.as_f64()),
         (
             JsonView::String(text),
-            FieldType::Text { .. } | FieldType::Tag { .. } | FieldType::Geo,
+            FieldType::Text { .. }
+            | FieldType::Tag { .. }
+            | FieldType::Geo
+            | FieldType::GeoShape(_),
         ) => FieldValue::Text(text.into()),
         (JsonView::Bool(is_true), FieldType::Tag { .. }) => {
             FieldValue::Text(if is_true { "true" } else { "false" }.as_bytes().into())

@@ -211,6 +211,7 @@ impl BatchScorer<'_, '_> {
             QueryNode::All
             | QueryNode::Nothing
             | QueryNode::VectorRange(_)
+            | QueryNode::Shape(_)
             | QueryNode::Field(..)
             | QueryNode::Not(_) => {}
         }

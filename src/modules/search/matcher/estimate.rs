@@ -52,7 +52,7 @@ impl Estimator<'_> {
     fn node(&mut self, node: &QueryNode, depth: usize) -> u64 {
         let terms = self.postings.terms();
         match node {
-            QueryNode::Nothing | QueryNode::VectorRange(_) => 0,
+            QueryNode::Nothing | QueryNode::VectorRange(_) | QueryNode::Shape(_) => 0,
             QueryNode::Word(nth) => {
                 let forms = self.matcher.forms[*nth].all().take(TERMS_MAX);
                 forms.map(|form| self.term(terms, form.term)).sum()

@@ -20,7 +20,7 @@ use crate::work::WorkBudget;
 /// Searching this many bytes of a record for a term costs one unit.
 const SEARCHED_BYTES_PER_UNIT: usize = 32;
 
-/// Tells whether a document satisfies the VECTOR_RANGE clause with the given number.
+/// Tells whether a document satisfies a clause, given by its position in `Planner::ranges`.
 pub type RangeTest<'a> = &'a mut dyn FnMut(usize, DocId, &mut WorkBudget) -> bool;
 
 /// An optional output parameter. If present, a matching node merges the positions of its words into
@@ -72,6 +72,10 @@ impl<'a> Evaluator<'a> {
             QueryNode::Pattern(nth) => self.pattern(*nth, positions),
             QueryNode::VectorRange(nth) => {
                 (self.in_range)(*nth, self.id, self.budget).then_some(0.0)
+            }
+            QueryNode::Shape(nth) => {
+                let position = self.matcher.query.ranges.len() + nth;
+                (self.in_range)(position, self.id, self.budget).then_some(0.0)
             }
             QueryNode::Field(field, filter) => self.matches_filter(*field, filter).then_some(0.0),
             QueryNode::And(operands, proximity) => {

@@ -126,8 +126,8 @@ impl Matcher {
 
     /// Computes the candidates. Returns `None` if the budget runs out; call it again to continue.
     ///
-    /// `ranges` contains, for each VECTOR_RANGE clause, a superset of the documents within that
-    /// range.
+    /// `ranges` contains, for each VECTOR_RANGE clause and then for each GEOSHAPE clause, a
+    /// superset of the documents that satisfy it.
     pub fn plan(
         &mut self,
         postings: &Postings,

@@ -131,6 +131,10 @@ impl Planner<'_> {
             QueryNode::VectorRange(nth) => {
                 Some(Candidates { docs: &self.ranges[*nth] & universe, is_exact: false })
             }
+            QueryNode::Shape(nth) => {
+                let docs = &self.ranges[self.query.ranges.len() + nth] & universe;
+                Some(Candidates { docs, is_exact: false })
+            }
             QueryNode::Field(field, filter) => self.filter(node, *field, filter, progress, within),
             QueryNode::And(operands, proximity) => {
                 self.intersect(operands, progress, within)?;

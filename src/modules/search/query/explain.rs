@@ -66,6 +66,11 @@ impl<'a> Writer<'a> {
                     range.radius
                 ));
             }
+            QueryNode::Shape(nth) => {
+                let clause = &self.query.shapes[*nth];
+                let relation = clause.relation.keyword();
+                self.line(&format!("GEOSHAPE {{@{} {relation}}}", self.name(clause.field)));
+            }
             QueryNode::Field(field, filter) => self.line(&filter_text(&self.name(*field), filter)),
             QueryNode::And(operands, proximity) => {
                 let slop = proximity.slop.map(|slop| format!(" SLOP {slop}")).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Parses conditions on TAG, NUMERIC and GEO fields.
+//! Parses conditions on TAG, NUMERIC, GEO and GEOSHAPE fields.
 
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
@@ -8,9 +8,10 @@ use storage::data::geohash::Point;
 
 use super::parser::Parser;
 use super::{Circle, FieldFilter, FieldScope, Pattern, QueryNode};
-use crate::schema::FieldFlags;
 use crate::schema::arguments::{error, keyword, parse_up_to, shown};
 use crate::schema::text::{fold, unescape};
+use crate::schema::{FieldFlags, FieldType};
+use crate::shapes::{Relation, Shape, ShapeClause, ShapeError};
 
 /// The time and the memory of one tag in a list, without its text.
 const TAG_UNITS: usize = 10;
@@ -126,10 +127,15 @@ impl Parser<'_> {
         Ok(unescape(&text[..text.len().min(trimmed.len() + escaped_space)]))
     }
 
-    /// Parses what follows `@name:[`: a vector range, a numeric range or a geographic radius.
+    /// Parses what follows `@name:[`: a vector range, a numeric range, a radius or a shape.
     fn bracketed(&mut self, name: &[u8]) -> Result<QueryNode, Error> {
         if self.scanner.take("VECTOR_RANGE") {
             return self.vector_range(name);
+        }
+        for relation in Relation::ALL {
+            if self.scanner.take(relation.keyword()) {
+                return self.shape(name, relation);
+            }
         }
 
         let mut values = Vec::new();
@@ -147,6 +153,24 @@ impl Parser<'_> {
             _ => return Err(self.scanner.syntax_error()),
         };
         self.filter_node(name, filter)
+    }
+
+    /// Reads the `$shape` parameter with which a GEOSHAPE field is compared.
+    fn shape(&mut self, name: &[u8], relation: Relation) -> Result<QueryNode, Error> {
+        let text = self.scanner.param()?.clone();
+        let Some(field) = self.find_field(name, "GEOSHAPE")? else { return Ok(QueryNode::Nothing) };
+        let FieldType::GeoShape(space) = self.definition.fields[field].kind else {
+            unreachable!("the type of the field was checked")
+        };
+
+        let shape = Shape::parse(&text, space, self.budget).map_err(|reason| match reason {
+            ShapeError::Invalid(reason) => {
+                error(format_args!("Error querying geoshape index: {reason}"))
+            }
+            ShapeError::OverBudget(over_budget) => over_budget.into(),
+        })?;
+        self.query.shapes.push(ShapeClause { field, space, relation, shape }.into());
+        Ok(QueryNode::Shape(self.query.shapes.len() - 1))
     }
 
     fn comparison(&mut self, name: &[u8], operator: &str) -> Result<QueryNode, Error> {

@@ -10,7 +10,7 @@
 //! | `scanner.rs` | tokens and parameters |
 //! | `parser.rs` | operators |
 //! | `words.rs` | words, phrases and patterns |
-//! | `filters.rs` | TAG, NUMERIC and GEO conditions |
+//! | `filters.rs` | TAG, NUMERIC, GEO and GEOSHAPE conditions |
 //! | `attributes.rs` | vector clauses, and everything that follows `=>` |
 //! | `pattern.rs` | wildcards and fuzzy matching |
 //! | `explain.rs` | the output of FT.EXPLAIN |
@@ -35,6 +35,7 @@ pub use pattern::Pattern;
 use storage::data::geohash::Point;
 
 use crate::schema::{Language, phonetic};
+use crate::shapes::ShapeClause;
 
 #[derive(Clone, Debug, Default)]
 pub struct Query {
@@ -44,6 +45,7 @@ pub struct Query {
     /// The patterns on TEXT fields.
     pub patterns: Vec<(Pattern, FieldScope)>,
     pub ranges: Vec<VectorRange>,
+    pub shapes: Vec<Arc<ShapeClause>>,
     pub knn: Option<Knn>,
     pub scorer: Scorer,
     pub language: Language,
@@ -60,6 +62,8 @@ pub enum QueryNode {
     Pattern(usize),
     /// A position in [`Query::ranges`].
     VectorRange(usize),
+    /// A position in [`Query::shapes`].
+    Shape(usize),
     /// A condition on the field at this position.
     Field(usize, Box<FieldFilter>),
     And(Vec<QueryNode>, Proximity),

@@ -77,6 +77,7 @@ impl Field {
             FieldType::Text { phonetic: Some(_), .. } => 2,
             FieldType::Text { .. } | FieldType::Tag { .. } => 1,
             FieldType::Numeric | FieldType::Geo => 0,
+            FieldType::GeoShape(_) => 1,
             FieldType::Vector(spec) => spec.info().len(),
         };
         let flags = self.flags.iter().count();
@@ -98,6 +99,9 @@ impl Field {
             }
             FieldType::Tag { separator } => write_pair(reply, "SEPARATOR", separator.as_slice()),
             FieldType::Numeric | FieldType::Geo => {}
+            FieldType::GeoShape(space) => {
+                write_pair(reply, "coord_system", space.keyword().as_bytes());
+            }
             FieldType::Vector(spec) => {
                 for (name, value) in spec.info() {
                     reply.simple(name);

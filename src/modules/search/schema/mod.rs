@@ -25,6 +25,7 @@ use std::sync::Arc;
 
 pub use text::{Language, StopWords, Synonyms};
 
+use crate::shapes::Space;
 use crate::vectors::VectorSpec;
 
 pub const FIELDS_MAX: usize = 1024;
@@ -105,6 +106,7 @@ pub enum FieldType {
     },
     Numeric,
     Geo,
+    GeoShape(Space),
     Vector(VectorSpec),
 }
 
@@ -119,6 +121,7 @@ impl FieldType {
             FieldType::Tag { .. } => "TAG",
             FieldType::Numeric => "NUMERIC",
             FieldType::Geo => "GEO",
+            FieldType::GeoShape(_) => "GEOSHAPE",
             FieldType::Vector(_) => "VECTOR",
         }
     }

@@ -7,6 +7,7 @@ use super::{
     FIELDS_MAX, Field, FieldFlags, FieldType, IndexDefinition, IndexFlags, KeyType, Language,
     StopWords,
 };
+use crate::shapes::Space;
 use crate::vectors::VectorSpec;
 
 /// The maximum WEIGHT of a TEXT field, which keeps the weighted length of a document finite.
@@ -93,7 +94,11 @@ impl Field {
             "NUMERIC" => FieldType::Numeric,
             "GEO" => FieldType::Geo,
             "VECTOR" => FieldType::Vector(VectorSpec::parse(cursor)?),
-            "GEOSHAPE" => return Err(error("GEOSHAPE fields are not supported")),
+            "GEOSHAPE" if cursor.take_word("FLAT") => FieldType::GeoShape(Space::Flat),
+            "GEOSHAPE" => {
+                cursor.take_word("SPHERICAL");
+                FieldType::GeoShape(Space::Spherical)
+            }
             _ => return Err(error(format_args!("Invalid field type for field `{}`", shown(name)))),
         };
 
@@ -116,8 +121,10 @@ impl Field {
         let option = &keyword(ahead.next().unwrap_or_default())[..];
         // In `title TEXT weight NUMERIC`, `weight` is the name of the next field, not an option.
         let following = keyword(ahead.peek().unwrap_or_default());
-        let is_name =
-            matches!(following.as_str(), "AS" | "TEXT" | "TAG" | "NUMERIC" | "GEO" | "VECTOR");
+        let is_name = matches!(
+            following.as_str(),
+            "AS" | "TEXT" | "TAG" | "NUMERIC" | "GEO" | "GEOSHAPE" | "VECTOR"
+        );
 
         match (option, &mut self.kind) {
             ("WEIGHT" | "SEPARATOR" | "PHONETIC", _) if is_name => return Ok(false),
@@ -162,7 +169,7 @@ fn allowed_flags(kind: &FieldType) -> FieldFlags {
     match kind {
         FieldType::Text { .. } => !FieldFlags::CASESENSITIVE,
         FieldType::Tag { .. } => !FieldFlags::NOSTEM,
-        FieldType::Numeric | FieldType::Geo => {
+        FieldType::Numeric | FieldType::Geo | FieldType::GeoShape(_) => {
             FieldFlags::SORTABLE | FieldFlags::UNF | FieldFlags::NOINDEX | FieldFlags::INDEXMISSING
         }
         FieldType::Vector(_) => FieldFlags::INDEXMISSING,

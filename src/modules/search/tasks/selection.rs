@@ -1,9 +1,10 @@
 //! Decides which documents match a query. This extends the [`Matcher`], which knows only the
-//! postings, with vector clauses, hidden slots and INKEYS.
+//! postings, with vector and GEOSHAPE clauses, hidden slots and INKEYS.
 //!
 //! A slot is *hidden* if this node stores its keys but does not show them to clients.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use base::resp::Error;
 
@@ -11,6 +12,7 @@ use super::IndexView;
 use crate::index::Index;
 use crate::matcher::{Candidates, Matcher};
 use crate::query::{FieldScope, Query, Scorer};
+use crate::shapes::{ShapeClause, ShapeSearch};
 use crate::value::Value;
 use crate::vectors::{QueryVector, VectorSearch};
 use crate::work::WorkBudget;
@@ -65,11 +67,15 @@ pub struct Selection {
     pub targets: Vec<VectorTarget>,
     /// The arguments of INKEYS.
     pub keys: Option<BTreeSet<Vec<u8>>>,
+    /// The GEOSHAPE clauses of the query.
+    shapes: Vec<Arc<ShapeClause>>,
     has_scores: bool,
-    /// The candidates of the VECTOR_RANGE clauses that have been searched so far.
+    /// The candidates of the VECTOR_RANGE and then the GEOSHAPE clauses, as far as they are known.
     in_ranges: Vec<DocSet>,
     /// The search for the candidates of the next VECTOR_RANGE clause.
     range_search: Option<VectorSearch>,
+    /// Likewise for the next GEOSHAPE clause.
+    shape_search: Option<ShapeSearch>,
 }
 
 impl Selection {
@@ -98,14 +104,17 @@ impl Selection {
             .map(|knn| target(knn.field, &knn.blob, f64::INFINITY, Some(knn.name.clone())));
         let targets = ranges.chain(knn).collect::<Result<_, Error>>()?;
 
+        let shapes = query.shapes.clone();
         let matcher = Matcher::new(query, &index.postings, has_scores, budget)?;
         Ok(Selection {
             matcher,
             targets,
             keys: None,
+            shapes,
             has_scores,
             in_ranges: Vec::new(),
             range_search: None,
+            shape_search: None,
         })
     }
 
@@ -157,6 +166,14 @@ impl Selection {
             self.range_search = None;
         }
 
+        let query = self.matcher.query();
+        while let Some(clause) = query.shapes.get(self.in_ranges.len() - query.ranges.len()) {
+            let search = self.shape_search.get_or_insert_with(|| ShapeSearch::new(clause));
+            let docs = search.advance(&view.index.shapes, budget)?;
+            self.in_ranges.push(docs);
+            self.shape_search = None;
+        }
+
         let mut candidates = self.matcher.plan(&view.index.postings, &self.in_ranges, budget)?;
         candidates.docs -= view.index.hidden();
         Some(candidates)
@@ -177,8 +194,9 @@ impl Selection {
             return None;
         }
 
+        let ranges = self.query().ranges.len();
         self.matcher.match_and_score(&view.index.postings, id, budget, &mut |nth, id, budget| {
-            self.targets[nth].contains(view, id, budget)
+            satisfies((&self.targets[..ranges], &self.shapes), nth, view, id, budget)
         })
     }
 
@@ -192,8 +210,23 @@ impl Selection {
         if let Some(score) = self.common_score(view) {
             return Some(vec![score; docs.len()]);
         }
+        let ranges = self.query().ranges.len();
         self.matcher.score_batch(&view.index.postings, docs, budget, &mut |nth, id, budget| {
-            self.targets[nth].contains(view, id, budget)
+            satisfies((&self.targets[..ranges], &self.shapes), nth, view, id, budget)
         })
+    }
+}
+
+/// Checks a document against the `nth` of the clauses that the postings cannot answer.
+fn satisfies(
+    (ranges, shapes): (&[VectorTarget], &[Arc<ShapeClause>]),
+    nth: usize,
+    view: IndexView<'_>,
+    id: DocId,
+    budget: &mut WorkBudget,
+) -> bool {
+    match ranges.get(nth) {
+        Some(range) => range.contains(view, id, budget),
+        None => view.index.shapes.matches(id, &shapes[nth - ranges.len()], budget),
     }
 }
