@@ -135,8 +135,7 @@ fn hybrid_ranks_are_those_among_all_shards() {
         "GROUPBY 1 @g REDUCE SUM 1 @__score AS sum SORTBY 1 @g",
     ] {
         let request = format!("FT.HYBRID hash SEARCH tea|cup VSIM @v $v {rest} PARAMS 2 v k");
-        let [sharded, whole] =
-            clients.each_mut().map(|client| common::search::say(client, &request));
+        let [sharded, whole] = clients.each_mut().map(|client| say(client, &request));
         assert!(whole.items()[1].int() > 2, "{whole}");
         assert_eq!(sharded.items()[..4], whole.items()[..4], "{request}");
     }
@@ -373,4 +372,24 @@ fn shard_cursors_are_freed_and_protected() {
         &[(&read, "(error) The cursor is lost"), (&read, "(error) Cursor not found")],
     );
     wait_until("the end of the cursor", || shard_cursors(&members) == 0);
+}
+
+#[test]
+fn a_profile_covers_each_shard() {
+    let members = filled(&mut Rng::with_seed(4));
+    let mut client = members[0].connect();
+    for (command, query) in [
+        ("SEARCH", "w1|w2 WITHSCORES"),
+        ("AGGREGATE", "* LOAD 1 @__key SORTBY 1 @__key"),
+        ("HYBRID", "SEARCH w1|w2 VSIM @v $v PARAMS 2 v 2"),
+    ] {
+        let plain = say(&mut client, &format!("FT.{command} hash {query}"));
+        let profiled = say(&mut client, &format!("FT.PROFILE hash {command} QUERY {query}"));
+        let [result, profile] = profiled.items() else { panic!("{profiled}") };
+        assert_eq!(result.items()[..4], plain.items()[..4]);
+
+        let text = profile.to_string();
+        assert!(members.iter().all(|member| text.contains(&member.id())), "{text}");
+        assert!(text.contains("Total coordinator time"), "{text}");
+    }
 }

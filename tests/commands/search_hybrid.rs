@@ -1,4 +1,4 @@
-//! FT.HYBRID on one node.
+//! FT.HYBRID and FT.PROFILE on one node.
 
 use common::search::{dialogue, say};
 use common::{Client, Node, Reply};
@@ -163,4 +163,33 @@ fn both_rankings_and_the_rows_are_from_one_point_in_time() {
         let rows: Vec<_> = reply.items()[3].items().iter().map(Reply::texts).collect();
         assert_eq!(rows, [["price", "1", "__score", "2"], ["price", "0", "__score", "1"]]);
     }
+}
+
+#[test]
+fn a_profile_follows_the_usual_result() {
+    let (node, mut client) = shop();
+    for (command, query, activity) in [
+        ("SEARCH", "tea SORTBY price", "Loader"),
+        ("AGGREGATE", "tea LOAD 1 @price SORTBY 1 @price", "Pipeline"),
+        ("HYBRID", "SEARCH tea VSIM @v $v PARAMS 2 v a", "Vector index"),
+    ] {
+        let plain = say(&mut client, &format!("FT.{command} shop {query}"));
+        let profiled = say(&mut client, &format!("FT.PROFILE shop {command} QUERY {query}"));
+        let [result, profile] = profiled.items() else { panic!("{profiled}") };
+        // The last element of a hybrid result is its execution time.
+        let compared = plain.items().len() - usize::from(command == "HYBRID");
+        assert_eq!(result.items()[..compared], plain.items()[..compared]);
+        assert!(profile.to_string().contains(activity), "{profile}");
+    }
+
+    dialogue(
+        &mut node.connect_resp3(),
+        &[
+            ("FT.PROFILE shop SEARCH QUERY @kind:{x}", "Profile: {Shards: [{Total profile time: "),
+            ("FT.PROFILE shop SEARCH QUERY @kind:{x}", "{}, Query plan: [TAG:@kind {x}]}}"),
+            ("FT.PROFILE shop SEARCH LIMITED QUERY tea", "Query plan: []"),
+            ("FT.PROFILE shop SEARCH tea NOCONTENT", "(error) The QUERY keyword is expected"),
+            ("FT.PROFILE shop AGGREGATE QUERY * WITHCURSOR", "(error) FT.PROFILE does not support"),
+        ],
+    );
 }

@@ -23,6 +23,7 @@
 //! | `query/`, `matcher/`, `highlight.rs` | parsing and evaluating queries |
 //! | `aggregate/`, `expression/`, `value.rs` | the FT.AGGREGATE pipeline |
 //! | `tasks/`, `queries.rs` | resumable query commands, and their state while they are paused |
+//! | `profile.rs` | the measurements of FT.PROFILE |
 //! | `saving.rs` | definitions and HNSW graphs in RDB files |
 //! | `state.rs`, `shared_items.rs`, `metrics.rs` | the interface to the node and the cluster |
 //! | `commands/`, `scheduling.rs`, `pacing.rs` | the command handlers, and time slicing |
@@ -42,6 +43,7 @@ mod matcher;
 mod metrics;
 mod pacing;
 mod postings;
+mod profile;
 mod queries;
 mod query;
 mod saving;

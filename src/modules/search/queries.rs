@@ -12,6 +12,7 @@ use cluster::CursorNotice;
 use super::index::{Index, IndexSerial};
 use super::indexes::Garbage;
 use super::pacing::Pacing;
+use super::profile::Profile;
 use super::tasks::QueryTask;
 use super::work::WorkBudget;
 use super::{DocSet, Indexes};
@@ -67,6 +68,8 @@ pub struct QueryJob {
     pub changed: DocSet,
     /// When the current command started, on the monotonic clock.
     pub began_ms: u64,
+    /// When the node has first seen the request. Unlike `began_ms`, this is not reset by rounds.
+    pub arrival_us: u64,
     /// The memory of the parsed request.
     pub request_bytes: usize,
     /// Measures the memory of the task while it runs, and is suspended in between.
@@ -76,6 +79,15 @@ pub struct QueryJob {
 }
 
 impl QueryJob {
+    /// Takes over the measurements of the coordinator's job that this one replaces.
+    pub fn continue_from(&mut self, arrival_us: u64, profile: Option<Box<Profile>>) {
+        self.arrival_us = arrival_us;
+        self.task.set_arrival_us(arrival_us);
+        if let (Some(own), Some(earlier)) = (&mut self.budget.profile, profile) {
+            own.continue_from(*earlier);
+        }
+    }
+
     /// Returns the measured memory, or the estimate if that is higher. The estimate counts shared
     /// values as often as the reply will contain them.
     pub fn heap_bytes(&self) -> usize {

@@ -28,6 +28,7 @@ use node::dispatch::{Context, Table, blocked};
 use node::module::DerivedIndex;
 
 use crate::index::{Index, IndexSerial};
+use crate::profile::Activity;
 use crate::state::{SearchAccess, SearchState};
 use crate::tasks::IndexView;
 use crate::work::WorkBudget;
@@ -266,6 +267,7 @@ fn step(
     job: &mut QueryJob,
     budget: &mut WorkBudget,
 ) -> Result<SliceOutcome, Error> {
+    job.budget.enter(if job.epoch.is_some() { Activity::CatchingUp } else { Activity::Merging });
     // A coordinator only merges the results of shards, so it does not wait for its local index.
     let is_ready = if job.epoch.is_some() { catch_up_for(ctx, job, budget) } else { Ok(true) };
 
@@ -295,6 +297,7 @@ fn step(
     job.budget.begin_step(budget.units_left());
     // Sets of documents take about a bit for each of them.
     job.budget.begin_item(indexes.get(job.serial).map_or(0, |index| index.documents.len() / 8));
+    job.budget.enter(if job.epoch.is_some() { Activity::Matching } else { Activity::Merging });
     job.budget.limit.resume();
     let is_done = job.task.advance(view, &mut job.budget);
     job.budget.limit.suspend();

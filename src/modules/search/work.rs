@@ -8,6 +8,8 @@
 
 use base::budget::{ALLOWANCE_PER_DATA_BYTE, Budget, OverBudget};
 
+use crate::profile::{Activity, Profile};
+
 /// The amount of work that the current call may still do. One unit is about 10 ns in an optimized
 /// build. We count units because that is cheaper than reading a clock, and because it lets a test
 /// interrupt the work at any step.
@@ -23,6 +25,8 @@ pub struct WorkBudget {
     item_bytes: usize,
     /// The size of all data that the work has read.
     data_bytes: usize,
+    /// Set for FT.PROFILE.
+    pub(crate) profile: Option<Box<Profile>>,
 }
 
 impl WorkBudget {
@@ -33,7 +37,14 @@ impl WorkBudget {
 
     /// Creates a budget for work that does not pause.
     pub fn within(limit: Budget) -> Self {
-        WorkBudget { limit, pause_at: usize::MAX, item_units: None, item_bytes: 0, data_bytes: 0 }
+        WorkBudget {
+            limit,
+            pause_at: usize::MAX,
+            item_units: None,
+            item_bytes: 0,
+            data_bytes: 0,
+            profile: None,
+        }
     }
 
     /// Starts the time of a request, which has `units` at a time if it `may_yield`, and else in
@@ -44,6 +55,14 @@ impl WorkBudget {
         if !may_yield {
             // A cursor may still have to process all that it has read.
             self.limit.allow(self.data_bytes.saturating_mul(ALLOWANCE_PER_DATA_BYTE), 0);
+        }
+    }
+
+    /// Tells FT.PROFILE what the following work is for.
+    #[inline]
+    pub(crate) fn enter(&mut self, activity: Activity) {
+        if let Some(profile) = &mut self.profile {
+            profile.enter(activity);
         }
     }
 

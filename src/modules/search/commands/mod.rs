@@ -194,6 +194,10 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N) for N fields")
         .flags(&[READONLY])
         .keys(&[KeySpec::range(2, -1, 1, &[RO, ACCESS])]),
+    query("ft.profile", -5, queries::profile)
+        .summary("Runs a query, and reports where its time was spent.")
+        .syntax("index:string type [LIMITED] QUERY query [option...]")
+        .complexity("O(N) for N matching documents"),
     query("ft.search", -3, queries::search)
         .summary("Returns the documents that match a query.")
         .syntax("index:string query [option...]")

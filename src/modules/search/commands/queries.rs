@@ -17,6 +17,7 @@ use node::dispatch::{Context, proxy};
 
 use super::{find_index, index_of, rounds};
 use crate::index::IndexSerial;
+use crate::profile::Profile;
 use crate::scheduling::{self, SliceOutcome, kept_query_bytes, query_bytes_max};
 use crate::schema::arguments::{count, error};
 use crate::tasks::{self, IndexView, QueryRole, TaskConstructor, TaskSetup, info};
@@ -42,6 +43,10 @@ pub fn aggregate(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 pub fn hybrid(ctx: &mut Context<'_>) -> Result<(), Error> {
     run(ctx, tasks::hybrid::begin)
+}
+
+pub fn profile(ctx: &mut Context<'_>) -> Result<(), Error> {
+    run(ctx, crate::profile::begin)
 }
 
 pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -160,6 +165,7 @@ pub(super) fn new_job(
         awaits_new_fields,
         changed: DocSet::new(),
         began_ms,
+        arrival_us: clock::monotonic_us(),
         request_bytes,
         budget,
         coordination: None,
@@ -198,7 +204,13 @@ pub(super) fn run_slice(
     mut job: QueryJob,
     begin: Option<TaskConstructor>,
 ) -> Result<(), Error> {
-    match scheduling::advance(ctx, &mut job) {
+    let outcome = scheduling::advance(ctx, &mut job);
+    if let Some(mut profile) = job.budget.profile.take() {
+        profile.end_slice(job.heap_bytes());
+        job.budget.profile = Some(profile);
+    }
+
+    match outcome {
         Ok(SliceOutcome::Done) => match job.coordination.and_then(|_| job.task.next_round()) {
             Some(round) => return rounds::begin_round(ctx, job, &round),
             None => return reply(ctx, job),
@@ -232,7 +244,14 @@ fn reply(ctx: &mut Context<'_>, mut job: QueryJob) -> Result<(), Error> {
     }
 
     if is_shard {
-        ctx.begin_part(index_of(ctx.core, job.serial).layout().fingerprint);
+        let fingerprint = index_of(ctx.core, job.serial).layout().fingerprint;
+        if job.budget.profile.is_some() {
+            // The measurements are a third element, which `parts_of` ignores.
+            ctx.client.reply.array(3);
+            ctx.client.reply.int(fingerprint);
+        } else {
+            ctx.begin_part(fingerprint);
+        }
     } else if job.task.cursor().is_some() {
         ctx.client.reply.array(2);
     }
@@ -242,7 +261,17 @@ fn reply(ctx: &mut Context<'_>, mut job: QueryJob) -> Result<(), Error> {
     let protocol = ctx.client.query_protocol();
     let out = &mut ctx.client.reply;
     let client_protocol = std::mem::replace(&mut out.protocol, protocol);
+    if job.budget.profile.is_some() && !is_shard {
+        Profile::begin_reply(out);
+    }
     job.task.reply(IndexView::new(indexes, job.serial, keyspace, &DocSet::new()), out);
+    match (&mut job.budget.profile, &ctx.core.cluster) {
+        (Some(profile), Some(cluster)) if is_shard => {
+            out.bulk(&profile.take_encoded(cluster.me().id.as_bytes()));
+        }
+        (Some(profile), _) => profile.end_reply(out),
+        (None, _) => {}
+    }
     out.protocol = client_protocol;
 
     if let Some(cursor) = job.task.cursor() {

@@ -125,6 +125,9 @@ pub fn end_round(
         return start_again(ctx, job, begin, after_loss);
     }
 
+    if let Some(profile) = &mut job.budget.profile {
+        profile.add_round(&replies);
+    }
     let serial = find_index(ctx, name_position(begin), Access::READ);
     let checked = checked_parts(ctx, name_position(begin), replies);
     let (results, serial) = match checked.and_then(|parts| Ok((ShardResults(parts), serial?))) {
@@ -137,9 +140,12 @@ pub fn end_round(
     }
 
     if coordination.awaits_whole_results {
+        let arrival_us = job.arrival_us;
+        let profile = job.budget.profile.take();
         ctx.core.search_mut().queries.discard(job);
         let constructor = begin.expect("a cursor starts with its whole results");
-        let job = new_job(ctx, serial, constructor, QueryRole::Coordinator(results))?;
+        let mut job = new_job(ctx, serial, constructor, QueryRole::Coordinator(results))?;
+        job.continue_from(arrival_us, profile);
         return run_slice(ctx, job, begin);
     }
 

@@ -132,7 +132,7 @@ impl Planner<'_> {
                 Some(Candidates { docs: &self.ranges[*nth] & universe, is_exact: false })
             }
             QueryNode::Shape(nth) => {
-                let docs = &self.ranges[self.query.ranges.len() + nth] & universe;
+                let docs = &self.ranges[self.matcher.query.ranges.len() + nth] & universe;
                 Some(Candidates { docs, is_exact: false })
             }
             QueryNode::Field(field, filter) => self.filter(node, *field, filter, progress, within),

@@ -26,6 +26,7 @@ use super::{
 use crate::aggregate::{self, Pipeline, PipelinePoll, Row, Steps};
 use crate::expression::MATCHED_TERMS;
 use crate::index::{IndexLayout, Property, ValueForm};
+use crate::profile::Activity;
 use crate::query::{Query, Scorer};
 use crate::schema::arguments::count;
 use crate::schema::text::{fold, term_of};
@@ -177,6 +178,7 @@ impl QueryTask for Aggregation {
             if budget.is_spent() {
                 return Ok(false);
             }
+            budget.enter(Activity::Processing);
             match self.pipeline.poll(budget)? {
                 PipelinePoll::Row(row) => self.write_row(&row, budget),
                 PipelinePoll::NeedsInput => self.feed(view, budget)?,
@@ -275,8 +277,10 @@ impl Aggregation {
     /// Gives the pipeline its next input row, or ends its input. If the next candidate does not
     /// match, it does neither, and the pipeline asks again.
     fn feed(&mut self, view: IndexView<'_>, budget: &mut WorkBudget) -> Result<(), Error> {
+        let is_coordinator = matches!(self.role, QueryRole::Coordinator(_));
+        budget.enter(if is_coordinator { Activity::Merging } else { Activity::Loading });
         budget.begin_item(0);
-        if !matches!(self.role, QueryRole::Coordinator(_))
+        if !is_coordinator
             && let Some(groups) = &mut self.groups
             && let Some(docs) = self.reader.next_batch(groups, view, budget)
         {

@@ -55,7 +55,7 @@ use self::ranking::Ranking;
 use self::rounds::{Round, Shard, ShardRequest};
 use super::catalog::Catalog;
 use super::index::{DocumentSource, Index, IndexSerial};
-use super::query::QueryOptions;
+use super::query::{Query, QueryOptions};
 use super::schema::arguments::{count, error, shown};
 use super::value::Value;
 use super::work::WorkBudget;
@@ -105,6 +105,14 @@ pub trait QueryTask: Send {
     fn ranking(&mut self) -> Option<&mut Ranking> {
         None
     }
+
+    /// Returns the second query of FT.HYBRID, for the plan that FT.PROFILE shows.
+    fn vector_query(&self) -> Option<&Query> {
+        None
+    }
+
+    /// Tells a coordinator's new task when the request has arrived, on the monotonic clock.
+    fn set_arrival_us(&mut self, _arrival_us: u64) {}
 
     /// On the coordinator, returns what the task wants from the shards next. This is called on a
     /// task that was created without results, and then whenever [`Self::advance`] returns true.

@@ -24,6 +24,7 @@ use super::{
     write_results,
 };
 use crate::DocId;
+use crate::profile::Activity;
 use crate::query::Query;
 use crate::schema::arguments::{count, error, list, shown, value};
 use crate::value::{Value, encode_count};
@@ -301,6 +302,7 @@ impl Search {
         view: IndexView<'_>,
         budget: &mut WorkBudget,
     ) -> Result<bool, Error> {
+        budget.enter(Activity::Loading);
         while !budget.is_spent()
             && let Some(Hit { id, .. }) = self.rows.pending.pop()
         {

@@ -31,7 +31,8 @@ use super::selection::Selection;
 use super::{IndexView, QueryRole, QueryTask, TaskSetup, corrupt_shard_reply};
 use crate::DocId;
 use crate::aggregate::{Pipeline, PipelinePoll, PipelineSource, Row};
-use crate::query::Scorer;
+use crate::profile::Activity;
+use crate::query::{Query, Scorer};
 use crate::schema::FieldFlags;
 use crate::value::Value;
 use crate::work::WorkBudget;
@@ -176,6 +177,7 @@ impl QueryTask for Hybrid {
             self.phase = Phase::Collecting(self.local.take_candidates());
         }
 
+        budget.enter(Activity::Merging);
         if let Phase::Collecting(_) = self.phase {
             if !self.collect(budget)? {
                 return Ok(false);
@@ -192,6 +194,8 @@ impl QueryTask for Hybrid {
             }
             self.phase = Phase::Processing;
         }
+
+        budget.enter(Activity::Processing);
         self.process(budget)
     }
 
@@ -228,6 +232,19 @@ impl QueryTask for Hybrid {
 
     fn ranking(&mut self) -> Option<&mut Ranking> {
         Some(&mut self.local.text.ranking)
+    }
+
+    fn reads_all_text(&self) -> bool {
+        self.local.text.ranking.selection.reads_all_text()
+            || self.local.vector.selection.reads_all_text()
+    }
+
+    fn vector_query(&self) -> Option<&Query> {
+        Some(self.local.vector.selection.query())
+    }
+
+    fn set_arrival_us(&mut self, arrival_us: u64) {
+        self.began_us = arrival_us;
     }
 }
 
@@ -334,7 +351,9 @@ impl LocalSearch {
         if !view.changed.is_empty() {
             budget.begin_step(step_units);
         }
+        budget.enter(Activity::MatchingVectors);
         let has_vector_hits = self.vector.advance(view, budget);
+        budget.enter(Activity::Loading);
         if !has_text_hits || !has_vector_hits || !self.read_pending_rows(view, budget)? {
             return Ok(false);
         }
