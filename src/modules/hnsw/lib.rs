@@ -30,7 +30,7 @@ mod pages;
 mod search;
 mod visited;
 
-pub use code::{QuantizedVector, Quantizer};
+pub use code::{Center, QuantizedVector, Quantizer};
 pub use distance::{BLOCK_BYTES, ExactVector, Metric, dot_bytes, sum};
 pub use element::ElementType;
 pub use graph::{EarlierLinks, Graph, GraphParams, VectorSpace};

@@ -305,7 +305,9 @@ impl VectorSpace for Codes {
         self.codes.prefetch(nodes);
         let node_codes = nodes.iter().map(|&node| self.codes.get(node));
         match self.codes.get(from) {
-            Some(code) => code.estimate_all(code, node_codes, self.metric, distances),
+            Some(code) => QuantizedVector::estimate_all(node_codes, distances, |other| {
+                code.estimate(other, self.metric)
+            }),
             None => distances.extend(node_codes.map(|_| f64::INFINITY)),
         }
     }

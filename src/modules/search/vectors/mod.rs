@@ -18,12 +18,14 @@
 //! | `spec.rs` | the definition of the field |
 //! | `index.rs` | the lifecycle of a node, and the decision whether to have a graph |
 //! | `nodes.rs` | the code and the documents of each node |
+//! | `centers.rs` | the offsets that are subtracted from vectors before quantization |
 //! | `live_graph.rs` | the event loop's side of a graph, with its pending changes |
 //! | `builder.rs` | the thread that builds the graphs |
 //! | `query_vector.rs`, `search.rs` | queries |
 //! | `snapshot.rs` | saving and loading a graph |
 
 mod builder;
+mod centers;
 mod index;
 mod live_graph;
 mod nodes;

@@ -2,7 +2,7 @@
 //!
 //! Each *node* stores a *code*, a quantized copy of its vector. A *narrow* code has 8 bits per
 //! element, and a *wide* one has 32. A vector is *crowded* if it is so close to another that a
-//! narrow code cannot tell them apart reliably.
+//! narrow code cannot tell them apart reliably, even after subtracting a center (`centers.rs`).
 
 use std::collections::BTreeMap;
 
@@ -10,6 +10,7 @@ use hnsw::{NodeId, PagedArray, QuantizedVector, Quantizer};
 use roaring::RoaringBitmap;
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::centers::Centers;
 use super::{NodeSet, VectorSpec};
 
 /// The average sizes of an entry of `NodeTable::numbers` and of `NodeTable::samples`.
@@ -18,6 +19,8 @@ const SAMPLE_BYTES: usize = 12;
 /// If this many of the last 32 vectors were crowded, all new codes are wide. A single comparison is
 /// not enough, because the sample may belong to a different cluster.
 const CROWDED_MIN: u32 = 12;
+/// The number of bits of a [`QuantizedVector::sketch`].
+const SKETCH_BITS: u32 = 10;
 
 /// The 128-bit hash of a vector's bytes. Unlike `u128`, this type causes no padding.
 pub type Fingerprint = [u64; 2];
@@ -62,7 +65,9 @@ pub struct NodeTable {
     /// out.
     free: NodeSet,
     end: NodeId,
-    /// The most recent node for each [`QuantizedVector::sketch`]. It may have been removed since.
+    pub(super) centers: Centers,
+    /// The most recent node for each [`QuantizedVector::sketch`] and center. The key has the low
+    /// bits of the center's number above the sketch. The node may have been removed since.
     samples: BTreeMap<u16, NodeId>,
     /// One bit for each of the last 32 vectors, set if a narrow code could not distinguish it from
     /// its sample.
@@ -82,7 +87,11 @@ impl NodeTable {
 
     pub fn heap_bytes(&self) -> usize {
         let maps = self.numbers.len() * NUMBER_BYTES + self.samples.len() * SAMPLE_BYTES;
-        self.records.heap_bytes() + self.free.serialized_size() + self.code_bytes + maps
+        self.records.heap_bytes()
+            + self.free.serialized_size()
+            + self.code_bytes
+            + maps
+            + self.centers.heap_bytes()
     }
 
     pub fn record(&self, node: NodeId) -> &NodeRecord {
@@ -128,14 +137,33 @@ impl NodeTable {
 
     /// Chooses between a narrow and a wide code for a vector.
     ///
-    /// Narrow codes cannot distinguish vectors that share a large offset or lie in tight clusters.
-    /// We detect such data by comparing the vector with one similar vector, its sample. The first
+    /// Narrow codes cannot distinguish vectors that lie in tight clusters without a center. We
+    /// detect such data by comparing the vector with one similar vector, its sample. The first
     /// vector has no sample, so it gets a wide code.
     fn choose_code(&mut self, node: NodeId, quantizer: &Quantizer) -> QuantizedVector {
-        let Some(narrow) = quantizer.narrow() else { return quantizer.wide() };
+        let plain = quantizer.narrow();
+        let Some(coarse) = plain.clone().or_else(|| quantizer.coarse()) else {
+            return quantizer.wide();
+        };
 
+        let center = self.centers.choose(quantizer, &coarse, self.numbers.len());
+        if let Some((center, number)) = center
+            && let Some(centered) = quantizer.narrow_around(&center)
+        {
+            if self.is_crowded(node, &centered, number) {
+                return quantizer.wide();
+            }
+            self.centers.retain(center, number);
+            return centered;
+        }
+
+        plain.filter(|narrow| !self.is_crowded(node, narrow, 0)).unwrap_or_else(|| quantizer.wide())
+    }
+
+    /// Returns true if this vector or many recent ones need wide codes, and makes it a sample.
+    fn is_crowded(&mut self, node: NodeId, narrow: &QuantizedVector, center_number: u32) -> bool {
         // Prefer a sample with the same sketch, and otherwise try the next few sketches.
-        let sketch = narrow.sketch();
+        let sketch = (center_number << SKETCH_BITS) as u16 | narrow.sketch();
         let same_sketch = self.samples.insert(sketch, node).and_then(|other| self.code(other));
         let sample = same_sketch.or_else(|| {
             let following_samples = self.samples.range(sketch..).chain(&self.samples);
@@ -144,11 +172,7 @@ impl NodeTable {
 
         let is_crowded = sample.is_none_or(|sample| !narrow.resolves(sample));
         self.crowded = (self.crowded << 1) | u32::from(is_crowded);
-        if !is_crowded && self.crowded.count_ones() < CROWDED_MIN {
-            narrow
-        } else {
-            quantizer.wide()
-        }
+        is_crowded || self.crowded.count_ones() >= CROWDED_MIN
     }
 
     /// Hides the node from [`Self::find`], so that no document can start using it while its removal
@@ -162,8 +186,14 @@ impl NodeTable {
 
     pub fn remove(&mut self, node: NodeId) {
         self.retire(node);
-        self.code_bytes -= self.code(node).map_or(0, QuantizedVector::heap_bytes);
-        self.records.remove(node);
+        let record = self.records.remove(node).expect("the node exists");
+        if let Some(code) = record.code() {
+            self.code_bytes -= code.heap_bytes();
+            if let Some(center) = code.center() {
+                self.centers.release(center);
+            }
+        }
+
         self.free.insert(node);
         if self.records.end() == 0 {
             *self = NodeTable::default();

@@ -1,10 +1,14 @@
 //! The vector in a query, and its exact and approximate distances to the vectors of an index.
 //!
 //! Approximate distances use *codes*, which are quantized copies of vectors. The index has both
-//! *narrow* (8-bit) and *wide* (32-bit) codes, so the query keeps one of each.
+//! *narrow* (8-bit) and *wide* (32-bit) codes, and the narrow ones can have different centers. The
+//! query makes a code of each kind that it meets, because codes of the same kind are compared most
+//! quickly and accurately.
+
+use std::cell::RefCell;
 
 use base::resp::Error;
-use hnsw::{ElementType, ExactVector, Metric, NodeId, QuantizedVector, Quantizer};
+use hnsw::{Center, ElementType, ExactVector, Metric, NodeId, QuantizedVector, Quantizer};
 
 use super::VectorIndex;
 use super::nodes::StoredVector;
@@ -17,8 +21,47 @@ pub struct QueryVector {
     exact: ExactVector,
     units: usize,
     /// `None` if the vector is irregular, that is, if it cannot be quantized.
-    wide: Option<QuantizedVector>,
-    narrow: Option<QuantizedVector>,
+    codes: Option<QueryCodes>,
+}
+
+struct QueryCodes {
+    quantizer: Quantizer,
+    wide: QuantizedVector,
+    /// Where a narrow code would be too coarse, this and `centered` have the wide one instead.
+    narrow: QuantizedVector,
+    centered: RefCell<Vec<(Center, QuantizedVector)>>,
+}
+
+impl QueryCodes {
+    fn new(quantizer: Quantizer) -> QueryCodes {
+        let wide = quantizer.wide();
+        let narrow = quantizer.narrow().unwrap_or_else(|| wide.clone());
+        QueryCodes { quantizer, wide, narrow, centered: RefCell::default() }
+    }
+
+    /// Calls `compare` with the query's code of the same kind as `other`.
+    #[inline]
+    fn with_code_for(
+        &self,
+        other: &QuantizedVector,
+        compare: impl FnOnce(&QuantizedVector) -> f64,
+    ) -> f64 {
+        let mut centered = self.centered.borrow_mut();
+        let own = match other.center() {
+            None if other.is_wide() => &self.wide,
+            None => &self.narrow,
+            Some(center) => {
+                let known = centered.iter().position(|(known, _)| known == center);
+                let at = known.unwrap_or(centered.len());
+                if known.is_none() {
+                    let code = self.quantizer.narrow_around(center);
+                    centered.push((center.clone(), code.unwrap_or_else(|| self.wide.clone())));
+                }
+                &centered[at].1
+            }
+        };
+        compare(own)
+    }
 }
 
 impl QueryVector {
@@ -36,14 +79,12 @@ impl QueryVector {
 
         let element = index.spec.element;
         let metric = index.spec.metric;
-        let quantizer = Quantizer::new(element.floats(blob), metric);
         Ok(QueryVector {
             element,
             metric,
             exact: ExactVector::new(element.doubles(blob), metric),
             units: 6 + index.spec.dimensions / 32,
-            wide: quantizer.as_ref().map(Quantizer::wide),
-            narrow: quantizer.as_ref().and_then(Quantizer::narrow),
+            codes: Quantizer::new(element.floats(blob), metric).map(QueryCodes::new),
         })
     }
 
@@ -86,14 +127,14 @@ impl QueryVector {
     }
 
     pub(super) fn is_regular(&self) -> bool {
-        self.wide.is_some()
+        self.codes.is_some()
     }
 
     /// Returns a lower bound on the distance to the vector of one node.
     pub(super) fn node_bound(&self, index: &VectorIndex, node: NodeId) -> f64 {
         match index.nodes.records().get(node).map(|record| &record.vector) {
-            Some(StoredVector::Coded(code)) => match self.code_for(code) {
-                Some(own) => own.lower_bound(code, self.metric),
+            Some(StoredVector::Coded(code)) => match &self.codes {
+                Some(own) => own.with_code_for(code, |own| own.lower_bound(code, self.metric)),
                 None => f64::NEG_INFINITY,
             },
             Some(StoredVector::Irregular { distance_min }) => f64::from(*distance_min),
@@ -103,20 +144,12 @@ impl QueryVector {
 
     /// Appends the approximate distance of each node.
     pub(super) fn estimate(&self, index: &VectorIndex, nodes: &[NodeId], distances: &mut Vec<f64>) {
-        let wide = self.wide.as_ref().expect("only a regular vector searches the graph");
+        let own = self.codes.as_ref().expect("only a regular vector searches the graph");
         index.nodes.records().prefetch(nodes);
         let codes = nodes.iter().map(|&node| index.nodes.code(node));
-        self.narrow.as_ref().unwrap_or(wide).estimate_all(wide, codes, self.metric, distances);
-    }
-
-    /// Returns the query's code of the same width as `other`, or the wide one if it has no narrow
-    /// one.
-    #[inline]
-    fn code_for(&self, other: &QuantizedVector) -> Option<&QuantizedVector> {
-        match &self.narrow {
-            Some(narrow) if !other.is_wide() => Some(narrow),
-            _ => self.wide.as_ref(),
-        }
+        QuantizedVector::estimate_all(codes, distances, |code| {
+            own.with_code_for(code, |own| own.estimate(code, self.metric))
+        });
     }
 
     /// Rounds a distance to 32 bits unless the vectors are FLOAT64, as Redis does. Rounding is

@@ -6,6 +6,7 @@ use std::ops::Range;
 use base::io::worker::block_until;
 use base::resp::{Cursor, Error, OwnedArgs};
 use base::rng::Rng;
+use hnsw::{Center, ExactVector, Metric, Quantizer};
 use proptest::prelude::*;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -207,6 +208,126 @@ proptest! {
             }
         }
     }
+}
+
+proptest! {
+    #[test]
+    fn a_bound_holds_within_and_across_centers(
+        metric in prop::sample::select(&[Metric::L2, Metric::InnerProduct, Metric::Cosine]),
+        dimensions in 17..70_usize,
+        exponent in prop_oneof![-3..3, -45..40],
+        seed: u64,
+    ) {
+        let mut rng = Rng::seeded(seed);
+        let offset = Vec::from_iter((0..dimensions).map(|_| uniform(&mut rng)));
+        let mut point = |(factor, spread): (f64, f64)| {
+            let number = |x| (factor * x + spread * uniform(&mut rng)) * 10_f64.powi(exponent);
+            Vec::from_iter(offset.iter().map(number))
+        };
+        let floats = |numbers: &[f64]| Vec::from_iter(numbers.iter().map(|&x| x as f32));
+        let shapes = [(1.0, 0.0), (1.0, 1e-7), (1.0, 1e-3), (1.0, 0.1), (-1.0, 0.1), (1e-6, 1e-6)];
+
+        let mut centers = Vec::new();
+        for numbers in [(1.0, 0.0), (1.0, 0.1)].map(&mut point) {
+            let quantizer = Quantizer::new(floats(&numbers), metric);
+            let scaled = quantizer.map(|quantizer| Vec::from_iter(quantizer.numbers()));
+            centers.extend(scaled.and_then(|numbers| Center::new(floats(&numbers))));
+        }
+
+        let mut codes = Vec::new();
+        for numbers in shapes.map(&mut point) {
+            let Some(quantizer) = Quantizer::new(floats(&numbers), metric) else { continue };
+            let centered = centers.iter().filter_map(|center| quantizer.narrow_around(center));
+            for code in centered.chain(quantizer.narrow()).chain([quantizer.wide()]) {
+                codes.push((code, numbers.clone()));
+            }
+        }
+
+        for (code, numbers) in &codes {
+            let exact = ExactVector::new(numbers.clone(), metric);
+            for (other_code, other) in &codes {
+                let bound = code.lower_bound(other_code, metric);
+                let distance = exact.distance(other, |x| x);
+                prop_assert!(bound <= distance, "{bound} > {distance}");
+            }
+        }
+    }
+}
+
+/// Fills a FLAT index with random vectors, to which `offset(id, dimension)` is added. Returns the
+/// index, and how many documents the lower bounds fail to exclude from the top 10 of some queries.
+fn fill_with_offset(metric: &str, offset: impl Fn(DocId, usize) -> f64) -> (VectorIndex, usize) {
+    const DIMENSIONS: usize = 96;
+    const DOCUMENTS: DocId = 500;
+    let spec = parse(&format!("FLAT 6 TYPE FLOAT32 DIM {DIMENSIONS} DISTANCE_METRIC {metric}"));
+    let spec = spec.unwrap();
+    let mut rng = Rng::seeded(1);
+    let mut blob = |id| {
+        let numbers = Vec::from_iter((0..DIMENSIONS).map(|at| offset(id, at) + uniform(&mut rng)));
+        // Models that are meant for the inner product emit vectors of length 1.
+        let norm = numbers.iter().map(|x| x * x).sum::<f64>().sqrt();
+        spec.encode(numbers.iter().map(|x| if metric == "IP" { x / norm } else { *x })).unwrap()
+    };
+
+    let blobs = Vec::from_iter((0..DOCUMENTS).map(&mut blob));
+    let mut index = VectorIndex::new(&spec);
+    for (id, blob) in (0..).zip(&blobs) {
+        index.set(id, &[blob]);
+    }
+
+    let mut not_excluded = 0;
+    for like in [151, 302, 453] {
+        let query_vector = QueryVector::new(&index, &blob(like)).unwrap();
+        let distances = Vec::from_iter(blobs.iter().map(|blob| query_vector.distance(blob)));
+        let tenth = *distances.clone().select_nth_unstable_by(9, f64::total_cmp).1;
+        for (id, distance) in (0..).zip(distances) {
+            let bound = query_vector.lower_bound(&index, id, &mut WorkBudget::new(0)).unwrap();
+            assert!(bound <= distance);
+            not_excluded += usize::from(bound <= tenth);
+        }
+    }
+    (index, not_excluded)
+}
+
+#[test]
+fn an_offset_costs_little_memory_and_keeps_the_bounds_tight() {
+    type Offset = fn(DocId, usize) -> f64;
+    let offsets: [(&str, Offset); 4] = [
+        ("one large element", |_, at| if at == 3 { 25.0 } else { 0.0 }),
+        ("many large elements", |_, at| 5.0 * (at % 7) as f64),
+        ("three clusters", |id, at| if at % 3 == id as usize % 3 { 20.0 } else { 0.0 }),
+        ("drift", |id, at| 20.0 + f64::from(id) * (at % 3) as f64 / 200.0),
+    ];
+    for metric in ["L2", "IP", "COSINE"] {
+        let (plain, plain_reads) = fill_with_offset(metric, |_, _| 0.0);
+        assert_eq!(plain.nodes.centers.len(), 0);
+
+        for (name, offset) in offsets {
+            let (mut index, reads) = fill_with_offset(metric, offset);
+            let bytes = index.heap_bytes();
+            let report = format!("{metric}, {name}: {reads} reads, {bytes} bytes");
+            assert!(bytes < plain.heap_bytes() * 13 / 10, "{report}");
+            // The vectors that came before their center have loose bounds.
+            assert!(reads < 4 * plain_reads, "{report}");
+
+            // A center ends with its last code.
+            for id in index.docs().clone().iter().skip(1) {
+                index.remove(id);
+            }
+            assert_eq!(index.nodes.centers.len(), 0, "{report}");
+        }
+    }
+}
+
+#[test]
+fn a_graph_over_several_centers_keeps_its_recall_after_a_restart() {
+    let mut field =
+        Field::new(20, "L2", |at, x| x + if at % 4 == 0 { 30.0 * x.signum() } else { 50.0 });
+    assert!(field.index.nodes.centers.len() >= 2);
+    field.check_recall();
+
+    assert!(field.restart(&field.chunks()) && field.index.backlog() == 1);
+    field.check_recall();
 }
 
 #[test]
