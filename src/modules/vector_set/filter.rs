@@ -23,6 +23,8 @@ const LOOKUP_UNITS: usize = 8;
 const BYTES_PER_UNIT: usize = 4;
 /// What an element counts as data of the request, besides its attributes.
 const ELEMENT_BYTES: usize = 16;
+/// The initial capacity of the lists that the evaluation on one element needs.
+const USUAL_OPERANDS: usize = 4;
 /// Redis converts longer strings to 0.
 const NUMBER_BYTES_MAX: usize = 255;
 
@@ -151,7 +153,7 @@ impl<'a> FilterExpression<'a> {
         }
         budget.allow_for_data(ELEMENT_BYTES + attributes.len());
 
-        let mut members = Vec::new();
+        let mut members = Vec::with_capacity(self.names.len().min(USUAL_OPERANDS));
         for name in &self.names {
             budget.spend(LOOKUP_UNITS + attributes.len() / BYTES_PER_UNIT)?;
             let Some(value) = member(attributes, name) else { return Ok(false) };
@@ -168,7 +170,7 @@ impl<'a> FilterExpression<'a> {
         const COMPLETE: &str = "the parser puts operands before their operator";
         let computed = |number: f64| Cow::Owned(FilterValue::Number(number));
 
-        let mut stack: Vec<Cow<'_, FilterValue<'_>>> = Vec::new();
+        let mut stack: Vec<Cow<'_, FilterValue<'_>>> = Vec::with_capacity(USUAL_OPERANDS);
         for step in &self.steps {
             budget.spend(STEP_UNITS)?;
             let value = match step {

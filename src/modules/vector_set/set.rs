@@ -109,6 +109,15 @@ impl Elements {
         self.by_name.iter_from(position).map(|node| self.at(node))
     }
 
+    /// Starts loading what follows the vector of an element, if the element exists.
+    pub fn prefetch_attributes(&self, node: NodeId) {
+        if let Some(packed) = self.packed.get(node) {
+            let name = packed.as_ptr().wrapping_add(self.format.vector_bytes());
+            prefetch(name);
+            prefetch(name.wrapping_add(CACHE_LINE_BYTES));
+        }
+    }
+
     /// Appends the distance of each node from `vector`.
     pub fn measure_from(&self, vector: Vector<'_>, nodes: &[NodeId], distances: &mut Vec<f64>) {
         self.packed.prefetch(nodes);

@@ -22,6 +22,8 @@ const STEPS_PER_EFFORT: usize = 8;
 const SCANS_PER_VISIT: usize = 4;
 /// A graph search judges how rare its filter is once it has tested one in this many elements.
 const TRIAL_DIVISOR: usize = 32;
+/// A scan prefetches the element that is this far ahead.
+const PREFETCH_DISTANCE: NodeId = 8;
 /// The cost of reaching an element, in the units of a [`Budget`].
 const ELEMENT_UNITS: usize = 6;
 /// Comparing this many bytes of two vectors costs one unit.
@@ -127,6 +129,7 @@ impl SimilaritySearch {
                 },
                 Stage::Scanning(next) if *next as usize == set.len() => *stage = Stage::Done,
                 Stage::Scanning(next) => {
+                    set.elements().prefetch_attributes(next.saturating_add(PREFETCH_DISTANCE));
                     if target.accepts(*next) {
                         target.rank(set, *next, best);
                     }
