@@ -11,8 +11,13 @@ use common::{Client, Node, Reply, field, wait_until};
 use redis_rust::{Config, Server};
 
 /// For each module, a command that creates some of its data.
-const WRITES: [&str; 4] =
-    ["JSON.SET k $ [1]", "BF.ADD k item", "VADD k VALUES 1 1 a", "FT.CREATE k SCHEMA t TEXT"];
+const WRITES: [&str; 5] = [
+    "JSON.SET k $ [1]",
+    "BF.ADD k item",
+    "VADD k VALUES 1 1 a",
+    "FT.CREATE k SCHEMA t TEXT",
+    "FT.SUGADD k a 1",
+];
 
 fn config_without_modules(dir: &Path) -> Config {
     redis_rust::testing::omit_all_modules();

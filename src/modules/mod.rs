@@ -70,7 +70,7 @@ const SEARCH: OmittedModule = OmittedModule {
     feature: "search",
     groups: &["search"],
     commands: &["FT."],
-    type_name: None,
+    type_name: Some("trietype0"),
     definition_fields: &["search-entry"],
     item_prefix: Some("search/"),
 };

@@ -126,6 +126,40 @@ fn phonetic_fields_match_words_that_sound_alike() {
     );
 }
 
+/// The scores are those of Redis.
+#[test]
+fn suggestions_complete_a_prefix() {
+    let node = Node::configured(&[]);
+    dialogue(
+        &mut node.connect(),
+        &[
+            ("FT.SUGGET s he", "(nil)"),
+            ("FT.SUGADD s Hello 4", "1"),
+            ("FT.SUGADD s Hello 2 INCR", "1"),
+            ("FT.SUGADD s hello 3 PAYLOAD one", "2"),
+            ("FT.SUGADD s hello 2", "2"),
+            ("FT.SUGADD s help 0", "2"),
+            ("FT.SUGGET s HE WITHSCORES WITHPAYLOADS", "[Hello, 3, (nil), hello, 1, one]"),
+            ("FT.SUGGET s hello WITHSCORES TRIM", "[hello, 2147483648]"),
+            ("FT.SUGGET s hallo", "[]"),
+            ("FT.SUGGET s hallo FUZZY WITHSCORES MAX 1", "[Hello, 0.81201171875]"),
+            ("FT.SUGGET s he MAX 0", "(error) MAX: Value is outside"),
+            ("FT.SUGADD s top inf", "3"),
+            ("FT.SUGADD s top -inf INCR", "(error) ERR invalid score"),
+            (&format!("FT.SUGADD s {} 1", "x".repeat(1025)), "(error) ERR A suggestion is"),
+            ("COPY s copy", "1"),
+            ("FT.SUGDEL s HELLO", "0"),
+            ("FT.SUGDEL s hello", "1"),
+            ("FT.SUGLEN s", "2"),
+            ("FT.SUGLEN copy", "3"),
+            ("TYPE s", "trietype0"),
+            ("GET s", "(error) WRONGTYPE"),
+            ("SET s text", "OK"),
+            ("FT.SUGGET s he", "(error) WRONGTYPE"),
+        ],
+    );
+}
+
 #[test]
 fn definitions_change_and_end() {
     let (_node, mut client) = library(&[]);

@@ -161,7 +161,8 @@ pub const BLOOM_HEADER: &str = "\
     010000000000000001000000050000000200000090000000000000008004000000000000\
     01000000000000007b14ae47e17a743fe9862fb2350e264008000000640000000000000000";
 
-/// Makes a document, a Bloom filter and vector sets that need several commands in a rewrite.
+/// Makes a document, a Bloom filter, suggestions and vector sets that need several commands in a
+/// rewrite.
 pub fn fill_module_types(client: &mut Client) {
     let member = |n| format!(r#""\"{n}":{},"#, if n % 99 == 0 { r#"{"x":null}"# } else { "0.1" });
     let (members, text) = (String::from_iter((0..4000).map(member)), "é".repeat(300_000));
@@ -178,13 +179,20 @@ pub fn fill_module_types(client: &mut Client) {
         let (kind, square) = (["Q8", "BIN", "NOQUANT"][n % 3], n * n);
         let vector = format!("REDUCE 3 VALUES 4 {n} -7.3 0.{square} 11");
         converse(client, &format!("VADD {{foo}}{kind} {vector} {n} {kind} M 4 SETATTR [{n}]"));
+        converse(client, &format!("FT.SUGADD {{foo}}words É{n} 0.{square}1 PAYLOAD {n}"));
     }
+    converse(
+        client,
+        "FT.SUGADD {foo}words zero 2\nFT.SUGADD {foo}words zero -2 INCR\n\
+         FT.SUGADD {foo}words low -inf\nFT.SUGADD {foo}empty a 0",
+    );
 }
 
 /// Changes the values of [`fill_module_types`]. Each call has an effect.
 pub fn edit_module_types(client: &mut Client) {
     let n = client.run("JSON.NUMINCRBY {foo}doc n 1").text();
     converse(client, &format!("JSON.ARRPOP {{foo}}doc list 500\nBF.ADD {{foo}}filter new{n}"));
+    converse(client, "FT.SUGADD {foo}words É7 1 INCR");
     converse(
         client,
         &format!("VADD {{foo}}Q8 REDUCE 3 VALUES 4 1 2 3 {n} 9 M 4\nVREM {{foo}}BIN {n}"),

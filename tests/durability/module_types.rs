@@ -1,4 +1,4 @@
-//! Big JSON documents, Bloom filters and vector sets in files and on replicas.
+//! Big JSON documents, Bloom filters, suggestions and vector sets in files and on replicas.
 
 use common::values::{edit_module_types, fill_module_types};
 use common::{Node, config_in, field, wait_for_rewrite, wait_until};

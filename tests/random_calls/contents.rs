@@ -105,7 +105,7 @@ impl Contents {
             "hash" => "HGETALL @",
             "stream" => "XINFO STREAM @ FULL COUNT 0",
             "ReJSON-RL" => "JSON.GET @",
-            "MBbloom--" => "DUMP @",
+            "MBbloom--" | "trietype0" => "DUMP @",
             "vectorset" => "VRANGE @ - +",
             _ => panic!("a new type: {kind}"),
         };

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use crate::contents::pipeline;
 use crate::generator::{Call, Generator, refill, words};
 use crate::replay::{copy_files, offset, start};
-use crate::values::{KINDS, Kind};
+use crate::values::{KINDS, Kind, is_for_indexes};
 
 /// How much more memory than the primary another node may need.
 const GROWTH_PERCENT_MAX: u64 = 10;
@@ -50,6 +50,13 @@ fn grow(kind: &Kind, key: &str, count: usize, extra: &str) -> Vec<Call> {
             each(|n| format!(r#""member{n}":"{n:040}","#))
         ),
         Group::Extension("bloom") => format!("DEL @|BF.RESERVE @ 0.01 {}", count * 100),
+        Group::Extension("search") => format!(
+            "FT.SUGADD @ extra 1 PAYLOAD {extra}{}",
+            each(|n| match n % 16 {
+                0 => format!("|FT.SUGADD @ Word{n} {n} PAYLOAD {n:0300}"),
+                _ => String::new(),
+            })
+        ),
         Group::Extension("vectorset") => format!(
             "VADD @ VALUES 3 1 1 1 extra @ SETATTR {extra}{}",
             each(|n| match n % 64 {
@@ -71,6 +78,7 @@ fn fill(client: &mut Client, kind: &'static Kind, seed: u64, room_bytes: u64) {
         command.flags.contains(Flags::WRITE)
             && !command.flags.contains(Flags::BLOCKING)
             && (command.group == kind.group || command.group == Group::Generic)
+            && !is_for_indexes(command)
             && command.full_name != "migrate"
     };
     let commands: Vec<_> = crate::commands().filter(is_wanted).collect();

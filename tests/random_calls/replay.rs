@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::contents::{Contents, DATABASES, bytes, pipeline};
 use crate::generator::{Call, Generator, library, refill, show, words};
-use crate::values::KINDS;
+use crate::values::{KINDS, is_for_indexes};
 
 /// The replica is compared after this many steps. Later calls could overwrite a difference.
 const STEPS_PER_CHECK: usize = 40;
@@ -228,7 +228,7 @@ impl Run {
         let writes =
             |command: &&Command| command.flags.intersects(Flags::WRITE | Flags::EDITS_READ_KEYS);
         // Their syntax says too little for valid calls. `tests/commands/search.rs` replays them.
-        let is_search = |it: &&Command| it.group == Group::Extension("search");
+        let is_search = |it: &&Command| is_for_indexes(it);
         let is_for_slots =
             |it: &&Command| matches!(it.full_name, "cluster|flushslot" | "trimslots");
         let commands: Vec<_> = crate::commands()

@@ -55,6 +55,11 @@ pub const KINDS: &[Kind] = &[
         keys: ["bf", "bf2", "items"],
         fill: &["BF.INSERT @ CAPACITY 2 ITEMS a"],
     },
+    Kind {
+        group: Group::Extension("search"),
+        keys: ["sug", "sug2", "payload"],
+        fill: &["FT.SUGADD @ a 1", "FT.SUGADD @ Ab 2 PAYLOAD p"],
+    },
     // Each key is also the option for its quantization.
     Kind {
         group: Group::Extension("vectorset"),
@@ -74,7 +79,12 @@ pub fn built_in_kinds() -> &'static [Kind] {
 
 /// Returns the kind of keys that a command works on. `None` if the command takes any key.
 pub fn kind_of(command: &Command) -> Option<&'static Kind> {
-    KINDS.iter().find(|kind| kind.group == command.group)
+    KINDS.iter().find(|kind| kind.group == command.group && !is_for_indexes(command))
+}
+
+/// Returns true for the search commands other than those for suggestions.
+pub fn is_for_indexes(command: &Command) -> bool {
+    command.group == Group::Extension("search") && !command.full_name.starts_with("ft.sug")
 }
 
 /// The usual values of an argument, and its edge values. Blanks separate the values. The generator
@@ -108,6 +118,7 @@ pub fn choices(command: &Command, argument: &Argument) -> Option<Choices> {
         ("vrange", "end") => ("+ + [c (c [x (b", "- ( a <empty>"),
         ("vrandmember", "count") => ("1 2 9 -1 -7", "0 x 4294967296"),
         ("ft.create" | "ft.alter", "definition") => ("a TAG TEXT NUMERIC GEO", TEXT_EDGES),
+        ("ft.sugadd", "score") => by_name("score", argument.kind)?,
         _ if command.group == Group::Extension("search") => ("a a ha *", TEXT_EDGES),
         ("setbit", "value") => ("0 1", "2"),
         ("sort" | "sort_ro", "pattern") => ("* h*->a h*->b # nosort", "<keyword>"),

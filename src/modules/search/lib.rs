@@ -24,6 +24,7 @@
 //! | `aggregate/`, `expression/`, `value.rs` | the FT.AGGREGATE pipeline |
 //! | `tasks/`, `queries.rs` | resumable query commands, and their state while they are paused |
 //! | `profile.rs` | the measurements of FT.PROFILE |
+//! | `suggestions/` | the value type of the FT.SUG* commands |
 //! | `saving.rs` | definitions and HNSW graphs in RDB files |
 //! | `state.rs`, `shared_items.rs`, `metrics.rs` | the interface to the node and the cluster |
 //! | `commands/`, `scheduling.rs`, `pacing.rs` | the command handlers, and time slicing |
@@ -52,6 +53,7 @@ mod schema;
 mod shapes;
 mod shared_items;
 mod state;
+mod suggestions;
 mod tasks;
 mod value;
 pub mod vectors;
@@ -68,7 +70,7 @@ pub static MODULE: Module = Module {
     name: "search",
     version: 80_000,
     groups: &[GROUP_NAME],
-    types: &[],
+    types: &[suggestions::KIND],
     commands: commands::COMMANDS,
     directives: directives::ALL,
     index: Some(IndexHooks {

@@ -18,6 +18,7 @@ const TYPES: &[(&[&str], &str)] = &[
     (&["CMS."], "CMSk-TYPE"),
     (&["TOPK."], "TopK-TYPE"),
     (&["TDIGEST."], "TDIS-TYPE"),
+    (&["FT.SUGADD", "FT.SUGDEL"], "trietype0"),
     (&["TS."], "TSDB-TYPE"),
 ];
 
@@ -52,8 +53,10 @@ pub fn skips(core: &mut Core, db: usize, args: Args<'_>) -> Result<bool, Unsuppo
         }
         None => match module::omitted().iter().find(|module| module.has_command(&name)) {
             Some(module) => match module.type_name {
-                Some(type_name) => UnsupportedData::key(db as u64, first, type_name),
-                None => UnsupportedData::ModuleData(module.feature.into()),
+                Some(type_name) if module.definition_fields.is_empty() => {
+                    UnsupportedData::key(db as u64, first, type_name)
+                }
+                _ => UnsupportedData::ModuleData(module.feature.into()),
             },
             None if name.starts_with(b"FT.") => UnsupportedData::ModuleData("search".into()),
             None => return Ok(false),

@@ -52,7 +52,8 @@ pub struct OmittedModule {
     pub groups: &'static [&'static str],
     /// Its commands, in upper case. A name that ends with a dot stands for all with that prefix.
     pub commands: &'static [&'static str],
-    /// The name of its value type, if its commands change only keys of that type.
+    /// The name of its value type. Unless it also has index definitions, its commands change only
+    /// keys of that type.
     pub type_name: Option<&'static str>,
     /// The AUX fields of a snapshot that contain its index definitions.
     pub definition_fields: &'static [&'static str],

@@ -21,6 +21,7 @@ pub(super) fn of(kind: &[u8]) -> Option<&'static Traffic> {
         b"+stream\r\n" => Some(&STREAM),
         b"+ReJSON-RL\r\n" => Some(&JSON),
         b"+MBbloom--\r\n" => Some(&BLOOM),
+        b"+trietype0\r\n" => Some(&SUGGESTIONS),
         b"+vectorset\r\n" => Some(&VECTOR_SET),
         _ => None,
     }
@@ -230,6 +231,12 @@ const BLOOM: Traffic = Traffic {
     removal: None,
 };
 
+const SUGGESTIONS: Traffic = Traffic {
+    reads: &["FT.SUGGET k a WITHSCORES WITHPAYLOADS", "FT.SUGGET k bé FUZZY TRIM", "FT.SUGLEN k"],
+    edits: &["FT.SUGADD k new 1 PAYLOAD p", "FT.SUGADD k ab -2 INCR", "FT.SUGDEL k Aé"],
+    removal: None,
+};
+
 /// Commands that create a value of each type and encoding. `|` separates the commands for one
 /// value.
 pub(super) const MAKERS: &[&str] = &[
@@ -238,6 +245,7 @@ pub(super) const MAKERS: &[&str] = &[
     "PFADD k a b c d e",
     "JSON.SET k $ [1,[0.1,2.5],{},null,true]",
     "BF.INSERT k CAPACITY 2 ITEMS a b c",
+    "FT.SUGADD k ab 2|FT.SUGADD k Aé 0.5 PAYLOAD p",
     "VADD k VALUES 3 1 2 3 a SETATTR {}|VADD k VALUES 3 3 2 1 b|VADD k VALUES 3 0 -1 0 c",
     "RPUSH k a b c 1 -70000 12345678901",
     "CONFIG SET list-max-listpack-size 3|RPUSH k a b c d e f g h|\

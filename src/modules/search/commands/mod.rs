@@ -18,6 +18,7 @@ use node::dispatch::declare::*;
 
 use crate::index::{Index, IndexLayout, IndexSerial};
 use crate::schema::arguments::{error, shown};
+use crate::suggestions::commands as suggestions;
 use crate::{GROUP_NAME, SearchAccess};
 
 /// Finds the index named by the argument at position `at`. Fails if it does not exist, or if the
@@ -206,6 +207,30 @@ pub const COMMANDS: &[Command] = &[
         .summary("Suggests terms for the words of a query that no document has.")
         .syntax("index:string query [option...]")
         .complexity("O(N) for N terms in the index"),
+    command("ft.sugadd", -4, suggestions::add)
+        .summary("Adds a string to a dictionary of suggestions.")
+        .syntax("key string score:double [INCR] [PAYLOAD payload]")
+        .complexity("O(log N) for N suggestions")
+        .flags(&[WRITE, DENYOOM])
+        .keys(&[KeySpec::key(1, &[RW, ACCESS, UPDATE])]),
+    command("ft.sugdel", 3, suggestions::del)
+        .summary("Removes a string from a dictionary of suggestions.")
+        .syntax("key string")
+        .complexity("O(log N) for N suggestions")
+        .flags(&[WRITE])
+        .keys(&[KeySpec::key(1, &[RW, DELETE])]),
+    command("ft.sugget", -3, suggestions::get)
+        .summary("Returns the best suggestions for a prefix.")
+        .syntax("key prefix [FUZZY] [WITHSCORES] [WITHPAYLOADS] [TRIM] [MAX count:integer]")
+        .complexity("O(M log N) for M results from N suggestions")
+        .flags(&[READONLY])
+        .keys(&[KeySpec::key(1, &[RO, ACCESS])]),
+    command("ft.suglen", 2, suggestions::len)
+        .summary("Returns the number of suggestions in a dictionary.")
+        .syntax("key")
+        .complexity("O(1)")
+        .flags(&[READONLY])
+        .keys(&[KeySpec::key(1, &[RO])]),
     query("ft.syndump", 2, definitions::syndump)
         .summary("Returns the synonyms of an index.")
         .syntax("index:string")
