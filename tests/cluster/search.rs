@@ -217,6 +217,24 @@ fn scores_equal_those_of_one_node() {
 }
 
 #[test]
+fn glide_gets_the_distance_under_its_own_name() {
+    const SEARCH: &str =
+        "FT.SEARCH i '*=>[KNN 1 @v $q]' RETURN 6 n AS m __v_score AS score PARAMS 2 q BA";
+
+    let members = with_texts(9, &[]);
+    for db in ["0", "1"] {
+        dialogue(
+            &mut plain(&members[0], db),
+            &[
+                (SEARCH, "[1, d00001, [m, 1, score, 0]]"),
+                ("CLIENT SETINFO LIB-NAME GlidePy", "OK"),
+                (SEARCH, "[1, d00001, [__v_score, 0, m, 1]]"),
+            ],
+        );
+    }
+}
+
+#[test]
 fn pages_and_batches_equal_those_of_one_node() {
     let members = with_texts(400, &[("search-slice-us", "50")]);
     let knn = "=>[KNN 90 @v $v AS d]' PARAMS 2 v KL DIALECT 2";

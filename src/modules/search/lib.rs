@@ -80,6 +80,7 @@ pub static MODULE: Module = Module {
         write_must_wait: scheduling::write_must_wait,
         follow_shared_items: shared_items::follow_items,
         read_definition: saving::read_definition,
+        adapt_request: commands::adapt_request,
         list_command: "FT._LIST",
     }),
 };

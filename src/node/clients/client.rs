@@ -456,8 +456,12 @@ impl Client {
     /// Returns the protocol that determines the shape of search replies. GLIDE speaks RESP3, but
     /// expects the arrays that Valkey's search module returns.
     pub fn query_protocol(&self) -> Protocol {
-        let is_glide = self.lib_name.as_ref().is_some_and(|name| name.starts_with(b"Glide"));
-        if is_glide { Protocol::Resp2 } else { self.reply.protocol }
+        if self.is_glide() { Protocol::Resp2 } else { self.reply.protocol }
+    }
+
+    /// Returns true if the client has named Valkey GLIDE as its library.
+    pub fn is_glide(&self) -> bool {
+        self.lib_name.as_ref().is_some_and(|name| name.starts_with(b"Glide"))
     }
 
     /// Returns the protocol version for push messages to this client.

@@ -33,6 +33,22 @@ pub struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
+    /// Returns a context in which the request has other arguments. These are the ones that are
+    /// kept if the command blocks, and that shards receive. It must not be used to run a script.
+    pub fn with_args<'b>(&'b mut self, args: Args<'b>) -> Context<'b> {
+        Context {
+            core: self.core,
+            client: self.client,
+            unit: self.unit,
+            args,
+            command: self.command,
+            command_id: self.command_id,
+            table: self.table,
+            event_loop: None,
+            prepared_key: None,
+        }
+    }
+
     /// Returns the key at argument `index`, with its hash. The first key of a request is hashed
     /// only once.
     #[inline(always)] // `hash_key` is the rare case

@@ -11,7 +11,7 @@
 use std::any::Any;
 use std::time::Duration;
 
-use base::resp::{Error, OwnedArgs};
+use base::resp::{Args, Error, OwnedArgs};
 use cluster::CursorNotice;
 use cluster::shared::{ItemText, ItemValue};
 use storage::keyspace::Keyspace;
@@ -22,7 +22,7 @@ use crate::clients::{Client, ClientId};
 use crate::config::Config;
 use crate::core::Core;
 use crate::dispatch::execute::Request;
-use crate::dispatch::{Context, Table, sharing};
+use crate::dispatch::{Command, Context, Table, sharing};
 use crate::observe::fields::Fields;
 use crate::observe::prometheus::MetricsText;
 
@@ -133,6 +133,9 @@ pub struct IndexHooks {
     /// Reads a definition from an AUX field, for the restore of a backup. Returns `None` for other
     /// fields.
     pub read_definition: ReadDefinition,
+    /// Returns other arguments for a request if the library of its client needs them. This is done
+    /// before a request is forwarded, because the upstream does not know that library.
+    pub adapt_request: fn(&Client, &Command, Args<'_>) -> Option<OwnedArgs>,
     /// The command without arguments that lists the indexes of a database. A restore uses it to
     /// check its target, and only users who may run it see index names in the metrics.
     pub list_command: &'static str,

@@ -15,6 +15,7 @@ use node::core::Core;
 use node::dispatch::Context;
 use node::dispatch::command::Handler;
 use node::dispatch::declare::*;
+pub use queries::adapt_request;
 
 use crate::index::{Index, IndexLayout, IndexSerial};
 use crate::schema::arguments::{error, shown};

@@ -8,12 +8,13 @@
 
 use base::io::clock;
 use base::numbers::parse_u64;
-use base::resp::{Cursor, Error};
+use base::resp::{Args, Cursor, Error, OwnedArgs};
 use cluster::{NodeId, NodeIndex};
 use node::acl::Access;
+use node::clients::Client;
 use node::clients::client::ClientFlags;
 use node::core::Core;
-use node::dispatch::{Context, proxy};
+use node::dispatch::{Command, Context, proxy};
 
 use super::{find_index, index_of, rounds};
 use crate::index::IndexSerial;
@@ -33,7 +34,18 @@ const NODE_BITS: u32 = 23;
 /// each byte of it.
 const BYTES_PER_INDEX_BYTE: usize = 4;
 
+/// Implements [`node::module::IndexHooks::adapt_request`].
+pub fn adapt_request(client: &Client, command: &Command, args: Args<'_>) -> Option<OwnedArgs> {
+    if command.full_name != "ft.search" || !client.is_glide() {
+        return None;
+    }
+    tasks::rows::without_distance_alias(args)
+}
+
 pub fn search(ctx: &mut Context<'_>) -> Result<(), Error> {
+    if let Some(args) = adapt_request(ctx.client, ctx.command, ctx.args) {
+        return run(&mut ctx.with_args(args.args()), tasks::search::begin);
+    }
     run(ctx, tasks::search::begin)
 }
 

@@ -34,7 +34,7 @@ mod nearest;
 mod pages;
 mod ranking;
 pub mod rounds;
-mod rows;
+pub mod rows;
 pub mod scores;
 pub mod search;
 mod selection;

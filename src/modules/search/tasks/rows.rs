@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use base::budget::OverBudget;
-use base::resp::{Cursor, Error, Protocol, Reply};
+use base::resp::{Args, Cursor, Error, OwnedArgs, Protocol, Reply};
 
 use super::best::Hit;
 use super::selection::{LOOKUP_UNITS, Selection};
@@ -11,7 +11,7 @@ use super::{IndexView, NO_VALUES};
 use crate::highlight::Highlighter;
 use crate::index::{IndexLayout, Property, ValueForm};
 use crate::schema::KeyType;
-use crate::schema::arguments::{error, list};
+use crate::schema::arguments::{error, list, parse_count};
 use crate::value::Value;
 use crate::work::WorkBudget;
 
@@ -65,6 +65,23 @@ impl RowOptions {
             words = rest;
         }
     }
+}
+
+/// Valkey's search module ignores the alias in `RETURN … __FIELD_score AS alias`, and Haystack
+/// relies on that. If a request has such an alias, returns one that keeps the original name.
+pub fn without_distance_alias(args: Args<'_>) -> Option<OwnedArgs> {
+    let is_word = |nth, word: &[u8]| args.at(nth).eq_ignore_ascii_case(word);
+    let is_distance = |name: &[u8]| name.starts_with(b"__") && name.ends_with(b"_score");
+
+    // The options follow the command, the index and the query.
+    let option = (3..args.len()).find(|&nth| is_word(nth, b"RETURN"))?;
+    let first = option + 2;
+    let end = first.saturating_add(parse_count(args.get(option + 1)?)?).min(args.len());
+    let alias =
+        (first + 2..end).find(|&nth| is_word(nth - 1, b"AS") && is_distance(args.at(nth - 2)))?;
+
+    let words = (0..args.len()).map(|nth| args.at(if nth == alias { nth - 2 } else { nth }));
+    Some(OwnedArgs::from_parts(words))
 }
 
 enum Column {

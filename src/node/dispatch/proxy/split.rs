@@ -23,6 +23,7 @@ use crate::core::info::{self, Sections};
 use crate::dispatch::command::{Command, Flags};
 use crate::dispatch::execute::Request;
 use crate::dispatch::{Context, Table, scripts, transaction};
+use crate::module::index_hooks;
 use crate::proxy::wire::MULTI;
 use crate::proxy::{
     Batch, BatchMode, Join, Merge, PollRule, RequestTraits, ScanState, Target, node_name,
@@ -228,7 +229,15 @@ fn add_whole(
         }
         traits.queue_replies = 1 + open.queue.iter().len();
     }
-    write(batch, command, request.args, request.verbatim);
+    let adapted = if batch.is_query {
+        index_hooks().find_map(|hooks| (hooks.adapt_request)(client, command, request.args))
+    } else {
+        None
+    };
+    match adapted {
+        Some(adapted) => write(batch, command, adapted.args(), None),
+        None => write(batch, command, request.args, request.verbatim),
+    }
     batch.add_sub_request(target, start, traits);
     batch.add_client_request(Join::Whole, client.reply.muted);
 
