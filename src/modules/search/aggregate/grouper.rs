@@ -147,12 +147,12 @@ impl Grouper {
     }
 
     /// Adds `count` rows that have the GROUPBY values of `row`, and no lists. `load_arguments` must
-    /// put the values that the reducers read from the `n`th of them into `row`.
+    /// put the values that the reducers read from the next of them into `row`.
     pub fn add_all(
         &mut self,
         row: &mut [Value],
         count: usize,
-        mut load_arguments: impl FnMut(usize, &mut [Value]),
+        mut load_arguments: impl FnMut(&mut [Value]),
         budget: &mut WorkBudget,
     ) {
         assert!(self.mode != Mode::MergesPartial);
@@ -171,8 +171,8 @@ impl Grouper {
         }
 
         if !reading.is_empty() {
-            for nth in 0..count {
-                load_arguments(nth, row);
+            for _ in 0..count {
+                load_arguments(row);
                 for (reducer, state) in &mut reading {
                     reducer.add(state, row, &mut self.context);
                 }

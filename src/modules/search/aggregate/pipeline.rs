@@ -212,7 +212,7 @@ impl Pipeline {
         &mut self,
         row: &mut [Value],
         count: usize,
-        load_arguments: impl FnMut(usize, &mut [Value]),
+        load_arguments: impl FnMut(&mut [Value]),
         budget: &mut WorkBudget,
     ) -> Result<(), OverBudget> {
         assert!(self.feed == Feed::Input && self.in_flight.is_none(), "no input is needed");

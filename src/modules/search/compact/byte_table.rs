@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use storage::data::prefetch::prefetch;
+
 use super::{Page, Paged, splice};
 
 const PAGE_IDS: usize = 32;
@@ -115,24 +117,26 @@ impl ByteTable {
         }
     }
 
+    /// Starts loading the strings of these IDs into the CPU cache. The cache misses then overlap,
+    /// instead of stalling each lookup twice.
+    #[inline]
+    pub fn prefetch(&self, ids: impl Iterator<Item = u32> + Clone) {
+        let places = ids
+            .filter_map(|id| Some((self.0.get(id as usize / PAGE_IDS)?, id as usize % PAGE_IDS)));
+        for (page, slot) in places.clone() {
+            prefetch(&page.ends[slot]);
+            prefetch(&page.bytes);
+        }
+        for (page, slot) in places {
+            prefetch(page.bytes.as_ptr().wrapping_add(page.inline_range(slot).start));
+        }
+    }
+
     pub fn set(&mut self, id: u32, bytes: &[u8]) {
         let old = self.get(id);
         if old != bytes {
             self.splice(id, 0..old.len(), bytes);
         }
-    }
-
-    /// Sets the string of an ID that is not in use to the concatenation of `parts`.
-    pub fn set_parts(&mut self, id: u32, parts: &[&[u8]]) {
-        let slot = id as usize % PAGE_IDS;
-        self.0.edit(id as usize / PAGE_IDS, |page| {
-            assert!(page.get(slot).is_empty(), "the ID is not in use");
-            let mut len = 0;
-            for part in parts {
-                page.splice(slot, len..len, part);
-                len += part.len();
-            }
-        });
     }
 
     /// Replaces a range of the string of an ID.

@@ -35,6 +35,17 @@ impl ColumnPage {
         (self.present[slot / WORD_BITS] >> (slot % WORD_BITS)) & 1 != 0
     }
 
+    #[inline(always)]
+    fn get(&self, slot: usize) -> Option<u64> {
+        if self.values.len() == PAGE_IDS {
+            Some(self.values.get(slot))
+        } else if self.contains(slot) {
+            Some(self.values.get(self.rank(slot)))
+        } else {
+            None
+        }
+    }
+
     /// Returns the number of values before a slot, which is its position in `values`.
     fn rank(&self, slot: usize) -> usize {
         let word = slot / WORD_BITS;
@@ -60,16 +71,29 @@ impl ColumnPage {
 }
 
 impl Column {
-    #[inline]
+    #[inline(always)]
     pub fn get(&self, id: u32) -> Option<u64> {
-        let page = self.0.get(id as usize / PAGE_IDS)?;
-        let slot = id as usize % PAGE_IDS;
-        if page.values.len() == PAGE_IDS {
-            Some(page.values.get(slot))
-        } else if page.contains(slot) {
-            Some(page.values.get(page.rank(slot)))
-        } else {
-            None
+        self.0.get(id as usize / PAGE_IDS)?.get(id as usize % PAGE_IDS)
+    }
+
+    /// Calls `visit` with the position and the value of each of `ids` that has one. This is faster
+    /// than [`Self::get`] if neighbours in the list are close to each other.
+    #[inline]
+    pub fn gather(&self, ids: &[u32], mut visit: impl FnMut(usize, u64)) {
+        if self.0.heap_bytes() == 0 {
+            return;
+        }
+
+        let mut page_number = usize::MAX;
+        let mut page = None;
+        for (position, &id) in ids.iter().enumerate() {
+            if id as usize / PAGE_IDS != page_number {
+                page_number = id as usize / PAGE_IDS;
+                page = self.0.get(page_number);
+            }
+            if let Some(value) = page.and_then(|page| page.get(id as usize % PAGE_IDS)) {
+                visit(position, value);
+            }
         }
     }
 

@@ -40,7 +40,7 @@ pub use column::Column;
 pub use id_pool::{IdPool, is_dense_enough};
 pub use paged::{Page, Paged};
 pub use sorted_pairs::{Pair, Position, SortedPairs};
-pub use string_table::StringTable;
+pub use string_table::{PREFETCHED_STRINGS, StringTable};
 
 /// The size of the two reference counts of an `Arc`.
 const ARC_BYTES: usize = 16;
@@ -65,7 +65,7 @@ fn splice(bytes: &mut Vec<u8>, range: Range<usize>, replacement: &[u8]) {
         bytes.truncate(new_len);
         if new_len == 0 {
             *bytes = Vec::new();
-        } else if new_len + new_len / 2 < bytes.capacity() {
+        } else if size_class(new_len + new_len / 8) < bytes.capacity() {
             bytes.shrink_to(size_class(new_len));
         }
     }

@@ -55,14 +55,13 @@ impl PackedInts {
         self.len.into()
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn get(&self, index: usize) -> u64 {
         debug_assert!(index < self.len());
         let start = index * usize::from(self.width);
-        let Some(word) = self.bytes.get(start..).and_then(<[u8]>::first_chunk) else {
-            return self.base;
-        };
-        let distance = u64::from_le_bytes(*word) & largest_distance(self.width);
+        let Some(word) = self.bytes.get(start..start + size_of::<u64>()) else { return self.base };
+        let word = u64::from_le_bytes(word.try_into().expect("the range has this length"));
+        let distance = word & largest_distance(self.width);
         self.base.wrapping_add(distance << self.shift)
     }
 

@@ -120,7 +120,7 @@ impl SortedPairs {
         }
     }
 
-    pub fn iter_from(&self, mut position: Position) -> impl Iterator<Item = Pair> {
+    pub fn iter_from(&self, mut position: Position) -> impl Iterator<Item = Pair> + Clone {
         std::iter::from_fn(move || {
             let pair = self.get(position)?;
             position = self.after(position);
@@ -288,27 +288,33 @@ impl SortedPairs {
         Some(number + 1)
     }
 
-    /// Consumes a saved bucket and appends it to the list. `is_valid` gets each pair with its
-    /// predecessor, and must check their order. Returns `None` if the bucket is corrupt.
-    pub fn load_bucket(
-        &mut self,
-        input: &mut &[u8],
-        mut is_valid: impl FnMut(Option<Pair>, Pair) -> bool,
-    ) -> Option<()> {
+    /// Consumes a saved bucket. Returns `None` if it is malformed.
+    pub fn read_bucket(input: &mut &[u8]) -> Option<Vec<Pair>> {
         let len = varint::read_as(input).filter(|len| (1..=BUCKET_PAIRS_MAX).contains(len))?;
-        let mut previous = self.before(self.end()).and_then(|last| self.get(last));
         let mut pairs = Vec::with_capacity(len);
         let mut key: u64 = 0;
         for _ in 0..len {
             key = key.wrapping_add(varint::read(input)?);
-            let pair = (key, varint::read(input)?);
-            if !is_valid(previous.replace(pair), pair) {
-                return None;
-            }
-            pairs.push(pair);
+            pairs.push((key, varint::read(input)?));
+        }
+        Some(pairs)
+    }
+
+    /// Appends the result of [`Self::read_bucket`]. The caller is responsible for the order.
+    pub fn push_bucket(&mut self, pairs: &[Pair]) {
+        self.replace_buckets(self.buckets.len()..self.buckets.len(), &[pairs]);
+    }
+
+    /// Consumes a saved bucket of a list in ascending order, appends it and returns its pairs.
+    /// Returns `None` if it is malformed or out of order.
+    pub fn load_bucket(&mut self, input: &mut &[u8]) -> Option<Vec<Pair>> {
+        let pairs = SortedPairs::read_bucket(input)?;
+        let last = self.before(self.end()).and_then(|last| self.get(last));
+        if !last.iter().chain(&pairs).is_sorted_by(|a, b| a < b) {
+            return None;
         }
 
-        self.replace_buckets(self.buckets.len()..self.buckets.len(), &[&pairs]);
-        Some(())
+        self.push_bucket(&pairs);
+        Some(pairs)
     }
 }

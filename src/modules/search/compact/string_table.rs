@@ -7,6 +7,9 @@ use base::hash::hash;
 use super::id_table::IdTable;
 use super::{ByteTable, IdPool, Pair, Position, SortedPairs, varint};
 
+/// The number of strings to prefetch at a time when many are read in their order.
+pub const PREFETCHED_STRINGS: usize = 32;
+
 /// Finds a string by its ID, by its text, or by its position in the bytewise order. Each string is
 /// followed by a *payload*, which belongs to the owner of the table. Keeping the two together saves
 /// a cache miss.
@@ -52,6 +55,28 @@ impl StringTable {
         self.by_text.find(hash(text), |id| text_in(&self.entries, id) == text)
     }
 
+    /// Like [`Self::find`] for each text, but faster, because the cache misses overlap.
+    pub fn find_all(&self, texts: &[&[u8]]) -> Vec<Option<u32>> {
+        let hashes = Vec::from_iter(texts.iter().map(|text| hash(text)));
+        let mut ids = Vec::from_iter(hashes.iter().map(|&hash| self.by_text.find(hash, |_| true)));
+        self.entries.prefetch(ids.iter().flatten().copied());
+
+        // The first entry with similar hash bits is nearly always the right one.
+        for ((id, &text), hash) in ids.iter_mut().zip(texts).zip(hashes) {
+            let has_text = |id| text_in(&self.entries, id) == text;
+            if id.is_some_and(|id| !has_text(id)) {
+                *id = self.by_text.find(hash, has_text);
+            }
+        }
+        ids
+    }
+
+    /// See [`ByteTable::prefetch`].
+    #[inline]
+    pub fn prefetch(&self, ids: impl Iterator<Item = u32> + Clone) {
+        self.entries.prefetch(ids);
+    }
+
     /// Adds a string that is not in the table, and returns its ID.
     pub fn insert(&mut self, text: &[u8], payload: &[u8]) -> u32 {
         let position = self.lower_bound(text);
@@ -63,7 +88,7 @@ impl StringTable {
     }
 
     fn store(&mut self, id: u32, text: &[u8], payload: &[u8]) {
-        self.entries.set_parts(id, &[&varint::encode(text.len() as u64), text, payload]);
+        self.entries.set(id, &[&varint::encode(text.len() as u64), text, payload].concat());
     }
 
     /// # Panics
@@ -129,13 +154,28 @@ impl StringTable {
             self.by_text = IdTable::with_capacity(self.len());
         }
 
+        let pairs = SortedPairs::read_bucket(input)?;
+        let last = self.sorted.before(self.sorted.end()).and_then(|last| self.at(last));
+        let mut previous_id = last.map(|(id, _)| id);
         let entries = &self.entries;
-        let text_of = |(_, id): Pair| varint::read_bytes(&mut entries.get(id.try_into().ok()?));
-        self.sorted.load_bucket(input, |previous, pair| {
-            let Some(text) = text_of(pair) else { return false };
-            self.by_text.insert(hash(text), pair.1 as u32, &|other| hash(text_in(entries, other)));
-            previous.and_then(text_of) < Some(text)
-        })
+        let mut hashes = Vec::with_capacity(pairs.len());
+        for batch in pairs.chunks(PREFETCHED_STRINGS) {
+            entries.prefetch(batch.iter().map(|&(_, id)| id as u32));
+            for &(_, id) in batch {
+                let id = u32::try_from(id).ok()?;
+                let text = varint::read_bytes(&mut entries.get(id))?;
+                if previous_id.replace(id).is_some_and(|other| text_in(entries, other) >= text) {
+                    return None;
+                }
+                hashes.push(hash(text));
+            }
+        }
+
+        for (hash_of_text, &(_, id)) in hashes.into_iter().zip(&pairs) {
+            self.by_text.insert(hash_of_text, id as u32, &|other| hash(text_in(entries, other)));
+        }
+        self.sorted.push_bucket(&pairs);
+        Some(())
     }
 
     /// Returns true if the order lists every string. As it is strictly ascending, this also proves

@@ -28,7 +28,7 @@ pub fn encode(mut number: u64) -> ArrayVec<u8, BYTES_MAX> {
 }
 
 /// Consumes a number from the front of `input`. Returns `None` if it is cut off or too long.
-#[inline]
+#[inline(always)]
 pub fn read(input: &mut &[u8]) -> Option<u64> {
     // Posting lists mix numbers of one and two bytes unpredictably, so both take the same branch.
     if let [first, second, ..] = **input
@@ -40,12 +40,18 @@ pub fn read(input: &mut &[u8]) -> Option<u64> {
         return Some(u64::from(first & 0x7f) | high_bits);
     }
 
+    let (number, len) = read_long(input)?;
+    *input = &input[len..];
+    Some(number)
+}
+
+/// Returns the first number of `input`, and its length.
+fn read_long(input: &[u8]) -> Option<(u64, usize)> {
     let mut number = 0;
-    for shift in (0..u64::BITS).step_by(7) {
-        let byte = *input.split_off_first()?;
-        number |= u64::from(byte & 0x7f) << shift;
+    for (nth, &byte) in input.iter().take(BYTES_MAX).enumerate() {
+        number |= u64::from(byte & 0x7f) << (7 * nth);
         if byte < 0x80 {
-            return Some(number);
+            return Some((number, nth + 1));
         }
     }
     None

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use base::slots::Slot;
-
 use crate::DocId;
 use crate::compact::{Column, Position, SortedPairs, StringTable, varint};
 
@@ -14,15 +12,14 @@ pub struct Document<'a> {
     pub key: &'a [u8],
     /// The value of the index's change counter (`Index::version`) when the document was added.
     pub since: u64,
-    /// The hash slot of the key, which applies if its database is sharded.
-    pub(super) slot: Slot,
 }
 
 /// A clone is cheap, and shares its memory with the original until that changes.
 #[derive(Clone, Default)]
 pub struct Documents {
-    /// The payload of a key has two varints: [`Document::slot`] and [`Document::since`].
     keys: StringTable,
+    /// [`Document::since`], which is left out for the documents of a snapshot.
+    since: Column,
     /// The next time at which a key or one of its hash fields expires, as a [`deadline_key`].
     deadlines: Column,
     /// Pairs of such a deadline and its document.
@@ -34,17 +31,14 @@ fn deadline_key(unix_ms: i64) -> u64 {
     unix_ms.abs_diff(i64::MIN)
 }
 
-fn payload_of(key: &[u8], since: u64) -> Vec<u8> {
-    [varint::encode(Slot::of_key(key).0.into()).as_slice(), &varint::encode(since)].concat()
-}
-
 impl Documents {
     pub fn len(&self) -> usize {
         self.keys.len()
     }
 
     pub fn heap_bytes(&self) -> usize {
-        self.key_bytes() + self.deadlines.heap_bytes() + self.by_deadline.heap_bytes()
+        let deadline_bytes = self.deadlines.heap_bytes() + self.by_deadline.heap_bytes();
+        self.key_bytes() + self.since.heap_bytes() + deadline_bytes
     }
 
     /// Returns the part of [`Self::heap_bytes`] that maps keys to IDs and back.
@@ -54,9 +48,12 @@ impl Documents {
 
     #[inline]
     pub fn get(&self, id: DocId) -> Option<Document<'_>> {
-        let (key, mut payload) = self.keys.get(id)?;
-        let slot = Slot(varint::read_as(&mut payload)?);
-        Some(Document { key, slot, since: varint::read(&mut payload)? })
+        Some(Document { key: self.key(id)?, since: self.since.get(id).unwrap_or(0) })
+    }
+
+    #[inline]
+    pub fn key(&self, id: DocId) -> Option<&[u8]> {
+        self.keys.get(id).map(|(key, _)| key)
     }
 
     pub fn find(&self, key: &[u8]) -> Option<DocId> {
@@ -73,12 +70,14 @@ impl Documents {
         if deadline >= deadline_key(clock_ms) {
             return None;
         }
-        Some(self.get(id as DocId)?.key.into())
+        Some(self.key(id as DocId)?.into())
     }
 
     /// Adds a key that is not in the table. It gets the lowest free ID.
     pub(super) fn add(&mut self, key: &[u8], since: u64) -> DocId {
-        self.keys.insert(key, &payload_of(key, since))
+        let id = self.keys.insert(key, &[]);
+        self.since.set(id, Some(since));
+        id
     }
 
     pub(super) fn set_deadline(&mut self, id: DocId, deadline_ms: i64) {
@@ -99,6 +98,7 @@ impl Documents {
 
     pub(super) fn remove(&mut self, id: DocId) {
         self.set_deadline(id, NEVER);
+        self.since.set(id, None);
         self.keys.remove(id);
     }
 }
@@ -110,14 +110,14 @@ impl Documents {
     pub(super) fn save_key(&self, position: u32, out: &mut Vec<u8>) -> Option<u32> {
         let id = self.keys.next_id(position)?;
         varint::write(out, id.into());
-        varint::write_bytes(out, self.get(id)?.key);
+        varint::write_bytes(out, self.key(id)?);
         Some(id + 1)
     }
 
     pub(super) fn load_key(&mut self, input: &mut &[u8]) -> Option<DocId> {
         let id = varint::read_as(input)?;
         let key = varint::read_bytes(input)?;
-        self.keys.load_string(id, key, &payload_of(key, 0))?;
+        self.keys.load_string(id, key, &[])?;
         Some(id)
     }
 

@@ -37,6 +37,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use base::resp::Error;
+use base::slots::Slot;
 use storage::keyspace::Keyspace;
 use storage::value::{Record, ValueRef};
 
@@ -228,8 +229,7 @@ impl Index {
 
     /// Looks up the current contents of a document in the keyspace.
     pub fn source<'k>(&self, id: DocId, keyspace: &'k Keyspace) -> Option<DocumentSource<'k>> {
-        let record =
-            keyspace.peek_stored(self.name.db, &keyspace.key(self.documents.get(id)?.key))?;
+        let record = keyspace.peek_stored(self.name.db, &keyspace.key(self.documents.key(id)?))?;
         DocumentSource::new(record, self.layout.definition.key_type, keyspace.field_clock())
     }
 }
@@ -459,12 +459,12 @@ impl Index {
         let ids: Vec<DocId> = self.postings.all().range(first..).take(SWEEP_BATCH).collect();
         let slot_of_db = keyspace.slot_of_db(self.name.db);
         for &id in &ids {
-            let document = self.documents.get(id).expect("postings have only documents");
-            let slot = slot_of_db.unwrap_or(document.slot);
+            let key = || self.documents.key(id).expect("postings have only documents");
+            let slot = slot_of_db.unwrap_or_else(|| Slot::of_key(key()));
             self.set_hidden(id, keyspace.is_hidden(slot));
         }
         self.sweep = ids.last().map(|last| last + 1);
-        budget.spend(2 * ids.len());
+        budget.spend(4 * ids.len());
     }
 
     /// Removes expired keys and hash fields from the index before a query runs. Like any other

@@ -101,11 +101,11 @@ impl Matcher {
 
         let mut buffers = std::mem::take(&mut self.batch_buffers);
         buffers.slots.resize(buffers.slots.len().max(span as usize + 1), 0);
-        let mut length_norms = Vec::with_capacity(docs.len());
         for (number, &id) in (1..).zip(docs) {
             buffers.slots[(id - docs[0]) as usize] = number;
-            length_norms.push(scoring.length_norm(postings.length(id)));
         }
+        let lengths = postings.lengths(docs);
+        let length_norms = lengths.into_iter().map(|length| scoring.length_norm(length)).collect();
 
         budget.begin_item(docs.len() * (postings.mean_record_bytes() + self.clauses));
         budget.spend(2 * docs.len());
@@ -128,9 +128,10 @@ impl Matcher {
         for (slot, score) in contributions {
             scores[usize::from(slot)] = score;
         }
-        for (score, &id) in scores.iter_mut().zip(docs) {
+        scoring.document_scores(&mut scores, postings, docs);
+
+        for &id in docs {
             buffers.slots[(id - docs[0]) as usize] = 0;
-            *score = scoring.document_score(*score, postings, id);
         }
         self.batch_buffers = buffers;
         Some(scores)

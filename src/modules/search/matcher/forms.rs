@@ -129,8 +129,15 @@ impl<'a> PostingFilter<'a> {
     }
 
     /// Returns the weighted number of the occurrences that count, or `None` if there are none.
-    #[inline]
+    #[inline(always)]
     pub fn frequency(&self, posting: Posting<'_>) -> Option<f64> {
+        if self.accepts_all && posting.occurrences.is_default() {
+            return Some(self.postings.text_fields()[0].weight);
+        }
+        self.sum_occurrences(posting)
+    }
+
+    fn sum_occurrences(&self, posting: Posting<'_>) -> Option<f64> {
         let mut frequency = None;
         posting.occurrences.for_each(|ordinal, count| {
             let field = &self.postings.text_fields()[ordinal];

@@ -18,7 +18,7 @@ use super::doc_set_builder::DocSetBuilder;
 use super::evaluator::Evaluator;
 use super::forms::{Expansion, Form, PostingFilter};
 use super::{Candidates, Matcher, TermScan, estimate, scan};
-use crate::compact::Pair;
+use crate::compact::{PREFETCHED_STRINGS, Pair};
 use crate::postings::{Postings, TermDictionary};
 use crate::query::{Circle, FieldFilter, FieldScope, Pattern, Proximity, QueryNode};
 use crate::work::WorkBudget;
@@ -357,8 +357,10 @@ impl Planner<'_> {
 
                 let (block, earlier) = list.block_of(wanted);
                 self.budget.spend(BLOCK_UNITS + block.bytes() / ENTRIES_PER_UNIT);
-                for posting in block.filter(|&posting| filter.accepts(posting)) {
-                    progress.found.add(posting.doc);
+                for posting in block {
+                    if filter.accepts(posting) {
+                        progress.found.add(posting.doc);
+                    }
                 }
 
                 next = earlier;
@@ -490,7 +492,15 @@ impl Planner<'_> {
         progress: &mut PlanProgress,
     ) -> Option<Candidates> {
         let Planner { matcher, postings, .. } = *self;
+        let mut upcoming = docs.range(progress.next_tested.unwrap_or(0)..);
+        let mut tested = 0;
         self.test_each(docs, progress, |id, budget| {
+            if tested % PREFETCHED_STRINGS == 0 {
+                postings
+                    .prefetch_records(&Vec::from_iter(upcoming.by_ref().take(PREFETCHED_STRINGS)));
+            }
+            tested += 1;
+
             budget.begin_item(postings.record(id).data_bytes());
             let in_range = &mut |_, _, _: &mut WorkBudget| unreachable!("the node has no ranges");
             Evaluator::new(matcher, None, postings, id, budget, in_range).node(node, None).is_some()

@@ -6,6 +6,7 @@ use std::ops::{Bound, Range};
 use storage::data::geohash::{Outline, Shape};
 
 use super::fuzzy::{LevenshteinAutomaton, Verdict};
+use crate::compact::PREFETCHED_STRINGS;
 use crate::postings::{TermDictionary, TermId, number_key};
 use crate::query::{Circle, Interval, Pattern};
 use crate::work::WorkBudget;
@@ -44,6 +45,10 @@ impl TermScan {
             if visited == Self::STEP_TERMS || (visited > 0 && budget.is_spent()) {
                 self.next = text.into();
                 return false;
+            }
+            if automaton.is_none() && visited % PREFETCHED_STRINGS == 0 {
+                let following = texts.order().iter_from(position).take(PREFETCHED_STRINGS);
+                texts.prefetch(following.map(|(_, id)| id as TermId));
             }
             visited += 1;
             self.visited += 1;

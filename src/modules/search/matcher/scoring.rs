@@ -95,6 +95,25 @@ impl Scoring {
         self.with_doc_score(relevance, postings.score(id).into())
     }
 
+    /// Like [`Self::document_score`], for each of `docs`.
+    pub fn document_scores(&self, scores: &mut [f64], postings: &Postings, docs: &[DocId]) {
+        let is_bm25 = matches!(self.scorer, Scorer::Bm25Std | Scorer::Bm25StdNorm);
+        if is_bm25
+            && self.has_text
+            && let Some(doc_score) = postings.common_score()
+        {
+            // The usual case needs nothing from the documents, and can be vectorized.
+            for score in scores {
+                *score = self.with_doc_score(*score, doc_score.into());
+            }
+            return;
+        }
+
+        for (score, &id) in scores.iter_mut().zip(docs) {
+            *score = self.document_score(*score, postings, id);
+        }
+    }
+
     /// Returns the score of a match if it is the same for all documents.
     pub fn common(&self, postings: &Postings) -> Option<f64> {
         if self.has_text || matches!(self.scorer, Scorer::TfIdf | Scorer::TfIdfDocNorm) {

@@ -45,6 +45,11 @@ impl<'a> Occurrences<'a> {
         Occurrences(buffer)
     }
 
+    #[inline]
+    pub fn is_default(self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Consumes non-default occurrences from the front of `input`.
     #[inline]
     fn split_off(input: &mut &'a [u8]) -> Option<Occurrences<'a>> {
@@ -54,9 +59,9 @@ impl<'a> Occurrences<'a> {
     }
 
     /// Calls `visit` with the ordinal of each field that has the term, and the count in it.
-    #[inline]
+    #[inline(always)]
     pub fn for_each(self, mut visit: impl FnMut(usize, u32)) {
-        if self.0.is_empty() {
+        if self.is_default() {
             visit(0, 1);
             return;
         }
@@ -94,7 +99,7 @@ impl Posting<'_> {
 
     fn write_gap(self, previous: Option<DocId>, out: &mut Vec<u8>) {
         let gap = previous.map_or(self.doc, |previous| previous - 1 - self.doc);
-        varint::write(out, (u64::from(gap) << 1) | u64::from(!self.occurrences.0.is_empty()));
+        varint::write(out, (u64::from(gap) << 1) | u64::from(!self.occurrences.is_default()));
     }
 }
 
@@ -120,7 +125,7 @@ impl<'a> BlockReader<'a> {
 impl<'a> Iterator for BlockReader<'a> {
     type Item = Posting<'a>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Posting<'a>> {
         let mut rest = self.rest;
         let head = varint::read(&mut rest)?;

@@ -84,19 +84,20 @@ fn parse_geohash(text: &[u8]) -> Option<u64> {
     if point.is_valid() { Some(point.in_cells().to_score() as u64) } else { None }
 }
 
-/// Hashes of the content of a document. If `text` is unchanged after a write, the text is not
-/// tokenized again, and if both are unchanged, there is nothing to do at all. The latter is also
-/// how postings from a snapshot are matched with the keys.
-///
-/// Each hash is the sum of the hashes of its values, so that a value can be appended without
-/// reading the others.
-#[derive(Clone, Copy, Default, PartialEq)]
+/// Hashes of the content of a document. Each is the sum of the hashes of its values, so that a
+/// value can be appended without reading the others.
+#[derive(Clone, Copy)]
 pub(super) struct Fingerprints {
-    /// Covers the indexed TEXT fields and the language.
-    pub text: u64,
-    /// Covers everything else.
-    pub others: u64,
+    /// Covers everything. If it is unchanged after a write, there is nothing to do. This is also
+    /// how the postings from a snapshot are matched with the keys.
+    pub whole: u64,
+    /// Covers the indexed TEXT fields and the language, so that unchanged text is not tokenized
+    /// again. `None` if the text was too short for that to be worth the memory.
+    pub text: Option<u64>,
 }
+
+/// A document with less text gets no [`Fingerprints::text`].
+const FINGERPRINTED_TEXT_BYTES_MIN: usize = 128;
 
 /// What a part of a fingerprint stands for.
 #[derive(Clone, Copy)]
@@ -123,15 +124,24 @@ impl Fingerprinter {
         language: Language,
         is_text: impl Fn(usize) -> bool,
     ) -> Fingerprints {
-        let mut sums = Fingerprints {
-            text: self.hash(Part::Language, 0, 0, language.0.into()),
-            others: self.hash(Part::Score, 0, 0, content.score.to_bits()),
-        };
-        for values in content.values.chunk_by(|a, b| a.0 == b.0) {
-            self.add_values(&mut sums, values, is_text(values[0].0), 0);
-        }
+        let of_language = self.hash(Part::Language, 0, 0, language.0.into());
+        let of_score = self.hash(Part::Score, 0, 0, content.score.to_bits());
+        let mut sums =
+            Fingerprints { whole: of_language.wrapping_add(of_score), text: Some(of_language) };
         for &field in &content.composite_fields {
-            sums.others = sums.others.wrapping_add(self.hash(Part::Composite, field, 0, 0));
+            sums.whole = sums.whole.wrapping_add(self.hash(Part::Composite, field, 0, 0));
+        }
+
+        let mut text_bytes = 0;
+        for values in content.values.chunk_by(|a, b| a.0 == b.0) {
+            let is_text = is_text(values[0].0);
+            self.add_values(&mut sums, values, is_text, 0);
+            if is_text {
+                text_bytes += texts(values).map(<[u8]>::len).sum::<usize>();
+            }
+        }
+        if text_bytes < FINGERPRINTED_TEXT_BYTES_MIN {
+            sums.text = None;
         }
         sums
     }
@@ -150,16 +160,16 @@ impl Fingerprinter {
                 FieldValue::Text(text) => (Part::Text, xxh3_64_with_seed(text, self.seed)),
                 FieldValue::Number(number) => (Part::Number, number.to_bits()),
                 FieldValue::Present => {
-                    sums.others = sums.others.wrapping_add(self.hash(Part::Present, *field, 0, 0));
+                    sums.whole = sums.whole.wrapping_add(self.hash(Part::Present, *field, 0, 0));
                     continue;
                 }
             };
 
-            if is_text {
-                sums.text = sums.text.wrapping_add(self.hash(part, *field, earlier, bits));
-            } else {
-                let hash = self.hash(part, *field, earlier.min(1), bits);
-                sums.others = sums.others.wrapping_add(hash);
+            let hash =
+                self.hash(part, *field, if is_text { earlier } else { earlier.min(1) }, bits);
+            sums.whole = sums.whole.wrapping_add(hash);
+            if is_text && let Some(text) = &mut sums.text {
+                *text = text.wrapping_add(hash);
             }
             earlier += 1;
         }

@@ -151,6 +151,12 @@ impl TermDictionary {
         self.terms.insert(text, &self.buffer)
     }
 
+    /// Like [`Self::intern`] for each text, but faster.
+    pub(super) fn intern_all(&mut self, texts: &[&[u8]]) -> impl Iterator<Item = TermId> {
+        let known = self.terms.find_all(texts);
+        known.into_iter().zip(texts).map(|(id, text)| id.unwrap_or_else(|| self.intern(text)))
+    }
+
     /// Makes a term findable by its stem in each of `languages`, unless that has been done already.
     pub(super) fn add_stems(&mut self, id: TermId, languages: Languages) {
         let (header, header_len, _) = self.entry(id);
@@ -296,9 +302,7 @@ impl TermDictionary {
         match section {
             DictionarySection::Terms => self.load_term(input, visit),
             DictionarySection::Order => self.terms.load_order(input),
-            DictionarySection::Stems => {
-                self.by_stem.load_bucket(input, |previous, entry| previous < Some(entry))
-            }
+            DictionarySection::Stems => self.by_stem.load_bucket(input).map(drop),
         }
     }
 

@@ -62,27 +62,16 @@ pub(super) struct SortTexts {
     pub ids: Column,
 }
 
-/// The value of a document in a column. Within a field, equal values have equal representations.
+/// The value of a document in a column. Within a field, equal values have equal representations,
+/// so they can be compared and hashed without looking at their texts.
 #[derive(Clone, Copy, PartialEq)]
-pub enum ColumnValue {
-    Missing,
-    /// The key of a number.
-    Number(u64),
-    Tag(TermId),
-    SortText(TermId),
-}
+pub struct ColumnValue(pub u64);
 
 impl ColumnValue {
-    /// Returns an integer that differs for most values of a field, for hashing.
-    #[inline]
-    pub fn bits(self) -> u64 {
-        match self {
-            ColumnValue::Missing => u64::MAX,
-            ColumnValue::Number(key) => key ^ (key >> 32),
-            ColumnValue::Tag(term) => term.into(),
-            ColumnValue::SortText(term) => (!term).into(),
-        }
-    }
+    /// This is neither the key of a number, because NaN is never indexed, nor an ID.
+    pub const MISSING: ColumnValue = ColumnValue(u64::MAX);
+    /// In a column of texts, this bit tells the ID of a sort text from that of a tag.
+    const SORT_TEXT: u64 = 1 << TermId::BITS;
 }
 
 /// The new contents of one field of a document. The default removes the field.
@@ -168,47 +157,42 @@ impl FieldIndex {
         &self.not_in_column
     }
 
-    /// Returns `None` if the document is not in the column. The field must have a column.
-    #[inline]
-    pub fn column_value(&self, id: DocId) -> Option<ColumnValue> {
-        debug_assert!(self.has_column());
-        if !self.not_in_column.is_empty() && self.not_in_column.contains(id) {
-            return None;
+    /// Stores the value of each of `docs` in `values`. The documents must be in the column.
+    pub fn gather(&self, docs: &[DocId], values: &mut [ColumnValue]) {
+        values.fill(ColumnValue::MISSING);
+        self.first_values.gather(docs, |nth, value| values[nth] = ColumnValue(value));
+        if let Some(texts) = &self.sort_texts {
+            texts
+                .ids
+                .gather(docs, |nth, id| values[nth] = ColumnValue(id | ColumnValue::SORT_TEXT));
         }
-        let Some(texts) = &self.sort_texts else {
-            return Some(
-                self.first_values.get(id).map_or(ColumnValue::Missing, ColumnValue::Number),
-            );
-        };
-
-        Some(match texts.ids.get(id) {
-            Some(text) => ColumnValue::SortText(text as TermId),
-            None => match self.first_values.get(id) {
-                Some(tag) => ColumnValue::Tag(tag as TermId),
-                None => ColumnValue::Missing,
-            },
-        })
     }
 
     /// Returns the value by which a document is sorted and grouped. Returns `None` if the field has
     /// no column, or the document is not in it.
     pub fn read(&self, id: DocId) -> Option<Value> {
-        if !self.has_column() {
+        if !self.has_column() || self.not_in_column.contains(id) {
             return None;
         }
-        Some(self.resolve(self.column_value(id)?))
+
+        let mut value = [ColumnValue::MISSING];
+        self.gather(&[id], &mut value);
+        Some(self.resolve(value[0]))
     }
 
     /// Resolves a value that has just been read from the column.
     #[inline]
     pub fn resolve(&self, value: ColumnValue) -> Value {
-        let (dictionary, term) = match value {
-            ColumnValue::Missing => return Value::Missing,
-            ColumnValue::Number(key) => return Value::Number(number_of_key(key)),
-            ColumnValue::Tag(term) => (self.tags(), term),
-            ColumnValue::SortText(term) => (self.sort_texts(), term),
-        };
-        Value::text(dictionary.expect("the value is from this field").term(term).text)
+        if value == ColumnValue::MISSING {
+            return Value::Missing;
+        }
+        if self.is_numeric() {
+            return Value::Number(number_of_key(value.0));
+        }
+
+        let is_tag = value.0 & ColumnValue::SORT_TEXT == 0;
+        let dictionary = if is_tag { self.tags() } else { self.sort_texts() };
+        Value::text(dictionary.expect("the value is from this field").term(value.0 as TermId).text)
     }
 
     /// Returns the number of postings, the memory of the inverted index and that of the column.

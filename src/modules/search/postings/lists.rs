@@ -199,7 +199,7 @@ impl LongLists {
                 }
                 LongDocs::Bitmap { set, peak } => {
                     let docs = Vec::from_iter(postings.map(|posting| posting.doc));
-                    set.append(docs.into_iter().rev()).expect("the documents are higher");
+                    set.extend(docs.into_iter().rev());
                     *peak = list.len;
                 }
             }

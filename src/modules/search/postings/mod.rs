@@ -80,14 +80,14 @@ struct DocumentAttributes {
     /// The languages of all documents that were ever indexed. Removals do not clear a language.
     seen_languages: Languages,
     text_fingerprints: Column,
-    other_fingerprints: Column,
+    whole_fingerprints: Column,
 }
 
 impl DocumentAttributes {
     /// Returns `None` if there is no such document.
     fn fingerprints(&self, id: DocId) -> Option<Fingerprints> {
-        let text = self.text_fingerprints.get(id)?;
-        Some(Fingerprints { text, others: self.other_fingerprints.get(id)? })
+        let whole = self.whole_fingerprints.get(id)?;
+        Some(Fingerprints { whole, text: self.text_fingerprints.get(id) })
     }
 
     /// `fingerprints` is `None` for a document that is being removed.
@@ -107,12 +107,12 @@ impl DocumentAttributes {
         self.languages.set(id, custom_language.map(|language| language.0.into()));
         self.seen_languages |= language.bit();
 
-        self.text_fingerprints.set(id, fingerprints.map(|sums| sums.text));
-        self.other_fingerprints.set(id, fingerprints.map(|sums| sums.others));
+        self.text_fingerprints.set(id, fingerprints.and_then(|sums| sums.text));
+        self.whole_fingerprints.set(id, fingerprints.map(|sums| sums.whole));
     }
 
     fn heap_bytes(&self) -> usize {
-        let fingerprints = [&self.text_fingerprints, &self.other_fingerprints];
+        let fingerprints = [&self.text_fingerprints, &self.whole_fingerprints];
         [&self.scores, &self.languages]
             .into_iter()
             .chain(fingerprints)
@@ -182,8 +182,7 @@ impl Postings {
         let language = content.language.unwrap_or(definition.language);
         let is_text = |field| self.text.field(field).is_some();
         let fingerprints = self.fingerprinter.of_document(content, language, is_text);
-        let old_fingerprints = self.attributes.fingerprints(id);
-        if old_fingerprints == Some(fingerprints) {
+        if self.attributes.whole_fingerprints.get(id) == Some(fingerprints.whole) {
             return Ok(false);
         }
 
@@ -199,7 +198,8 @@ impl Postings {
             }
         }
 
-        let is_same_text = old_fingerprints.is_some_and(|old| old.text == fingerprints.text);
+        let old_text = self.attributes.text_fingerprints.get(id);
+        let is_same_text = old_text.is_some() && old_text == fingerprints.text;
         let record = self.update_fields(definition, id, content, &keys, is_same_text);
         if !is_same_text {
             self.text.update(
@@ -341,6 +341,11 @@ impl Postings {
         ForwardRecord(self.records.get(id))
     }
 
+    /// Starts loading the records of documents into the CPU cache.
+    pub fn prefetch_records(&self, docs: &[DocId]) {
+        self.records.prefetch(docs.iter().copied());
+    }
+
     /// `position` is that of a field in the schema.
     #[inline]
     pub fn field(&self, position: usize) -> &FieldIndex {
@@ -392,6 +397,11 @@ impl Postings {
     #[inline]
     pub fn length(&self, id: DocId) -> f32 {
         self.text.length(id)
+    }
+
+    /// Returns the [`Self::length`] of each document.
+    pub fn lengths(&self, docs: &[DocId]) -> Vec<f32> {
+        self.text.lengths(docs)
     }
 
     /// Returns the weighted frequency of the most frequent term in a document.

@@ -34,8 +34,8 @@ enum Section {
     SortTexts(usize, DictionarySection),
     /// An item is a bucket of the pairs of a NUMERIC or GEO field.
     Ordered(usize),
-    /// An item is a document: its ID, the bits of its score, its language, its two fingerprints as
-    /// little-endian 64-bit words, the bits of its top frequency and its record. Each field that has
+    /// An item is a document: its ID, the bits of its score, its language, the number of its
+    /// fingerprints and each as a little-endian 64-bit word, the bits of its top frequency and its record. Each field that has
     /// any flags follows as its position plus one, the flags, and the first value and the sort text
     /// if it has them. A 0 ends the list.
     Documents,
@@ -100,7 +100,10 @@ impl PostingsSaver {
         varint::write(out, id.into());
         varint::write(out, postings.score(id).to_bits().into());
         varint::write(out, postings.language(id).0.into());
-        out.extend([fingerprints.text, fingerprints.others].map(u64::to_le_bytes).as_flattened());
+        out.push(1 + u8::from(fingerprints.text.is_some()));
+        for fingerprint in [fingerprints.whole].into_iter().chain(fingerprints.text) {
+            out.extend(fingerprint.to_le_bytes());
+        }
         varint::write(out, postings.top_frequency(id).to_bits().into());
         varint::write_bytes(out, postings.records.get(id));
 
@@ -174,6 +177,7 @@ pub struct PostingsLoader {
     sections: Vec<Section>,
     balance: PostingBalance,
     docs_loaded: usize,
+    last_doc: Option<DocId>,
     /// A reusable buffer for the values of one field.
     values: Vec<u64>,
 }
@@ -187,6 +191,7 @@ impl PostingsLoader {
             postings,
             balance: PostingBalance { keys, sum: 0 },
             docs_loaded: 0,
+            last_doc: None,
             values: Vec::new(),
         }
     }
@@ -235,10 +240,10 @@ impl PostingsLoader {
                 else {
                     return None;
                 };
-                pairs.load_bucket(input, |previous, (key, doc)| {
-                    balance.add_inverted(Place::Value(position), key, doc as DocId, 1);
-                    previous < Some((key, doc)) && doc <= DocId::MAX.into()
-                })
+                for (key, doc) in pairs.load_bucket(input)? {
+                    balance.add_inverted(Place::Value(position), key, doc.try_into().ok()?, 1);
+                }
+                Some(())
             }
             Section::Documents => self.load_document(input),
         }
@@ -248,14 +253,20 @@ impl PostingsLoader {
         let id: DocId = varint::read_as(input)?;
         let score = f32::from_bits(varint::read_as(input)?);
         let language = Language(varint::read_as(input)?);
+        let has_text_fingerprint = *input.split_off_first()? > 1;
         let mut read_word = || Some(u64::from_le_bytes(input.split_off(..8)?.try_into().ok()?));
-        let fingerprints = Fingerprints { text: read_word()?, others: read_word()? };
+        let whole = read_word()?;
+        let text = if has_text_fingerprint { Some(read_word()?) } else { None };
+        let fingerprints = Fingerprints { whole, text };
         let top_frequency = f32::from_bits(varint::read_as(input)?);
         let record = varint::read_bytes(input)?;
         if !language.is_natural() || score.is_nan() || !is_dense_enough(id, self.docs_loaded) {
             return None;
         }
-        self.postings.all.try_push(id).ok()?;
+        if self.last_doc.replace(id) >= Some(id) {
+            return None;
+        }
+        self.postings.all.insert(id);
         self.docs_loaded += 1;
 
         let mut last_position = None;

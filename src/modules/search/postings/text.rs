@@ -1,18 +1,22 @@
 //! The inverted index of the TEXT fields, which share one dictionary, and the statistics by which
 //! documents are scored.
 
+use arrayvec::ArrayVec;
+
 use super::block::Occurrences;
 use super::content::{FieldValues, texts};
 use super::record::{self, FieldSection, ForwardRecord};
 use super::{TermDictionary, TermId};
 use crate::DocId;
-use crate::compact::Column;
+use crate::compact::{Column, PREFETCHED_STRINGS};
 use crate::schema::text::{self, Languages};
 use crate::schema::{Field, FieldFlags, FieldType, Language, StopWords};
 
 /// The total length of all documents is kept in fixed point with this scale, because a
 /// floating-point sum would drift as documents are added and removed.
 const LENGTH_SCALE: f64 = 65536.0;
+/// Prefetching the terms of a longer document would evict the first ones before they are used.
+const PREFETCHED_BATCHES_MAX: usize = 32;
 
 /// An indexed TEXT field.
 #[derive(Clone, Copy)]
@@ -58,6 +62,42 @@ impl Word {
 /// Groups sorted words by their term.
 fn by_term(words: &[Word]) -> impl Iterator<Item = &[Word]> {
     words.chunk_by(|a, b| a.term() == b.term())
+}
+
+/// Collects the terms of a text, so that they can be looked up together.
+#[derive(Default)]
+struct TermBatch {
+    bytes: Vec<u8>,
+    /// The offset at which each term ends.
+    ends: ArrayVec<usize, PREFETCHED_STRINGS>,
+}
+
+impl TermBatch {
+    fn push(&mut self, term: &[u8]) {
+        const TYPICAL_TERM_BYTES: usize = 8;
+
+        if self.ends.is_empty() {
+            self.bytes.reserve(PREFETCHED_STRINGS * TYPICAL_TERM_BYTES);
+        }
+        self.bytes.extend_from_slice(term);
+        self.ends.push(self.bytes.len());
+    }
+
+    /// Moves the terms to the contents of a section.
+    fn flush(&mut self, terms: &mut TermDictionary, out: &mut Vec<u8>) {
+        let mut texts = ArrayVec::<&[u8], PREFETCHED_STRINGS>::new();
+        let mut start = 0;
+        for end in self.ends.drain(..) {
+            texts.push(&self.bytes[start..end]);
+            start = end;
+        }
+
+        for term in terms.intern_all(&texts) {
+            record::write_word(out, term);
+        }
+        drop(texts);
+        self.bytes.clear();
+    }
 }
 
 #[derive(Clone)]
@@ -120,6 +160,12 @@ impl TextIndex {
         f32::from_bits(self.lengths.get(id).unwrap_or(0) as u32)
     }
 
+    pub fn lengths(&self, docs: &[DocId]) -> Vec<f32> {
+        let mut lengths = vec![0.0; docs.len()];
+        self.lengths.gather(docs, |nth, bits| lengths[nth] = f32::from_bits(bits as u32));
+        lengths
+    }
+
     pub fn top_frequency(&self, id: DocId) -> f32 {
         f32::from_bits(self.top_frequencies.get(id).unwrap_or(0) as u32)
     }
@@ -145,18 +191,23 @@ impl TextIndex {
         stop_words: &StopWords,
         out: &mut Vec<u8>,
     ) {
+        let mut batch = TermBatch::default();
         for (nth, value) in texts(values).enumerate() {
             if nth > 0 {
                 out.push(record::SEPARATOR);
             }
             if value.is_empty() && field.indexes_empty {
-                record::write_word(out, self.terms.intern(b""));
+                batch.push(b"");
             }
             text::for_each_term(value, |term| {
                 if !stop_words.contains(term) {
-                    record::write_word(out, self.terms.intern(term));
+                    batch.push(term);
+                }
+                if batch.ends.len() == PREFETCHED_STRINGS {
+                    batch.flush(&mut self.terms, out);
                 }
             });
+            batch.flush(&mut self.terms, out);
         }
     }
 
@@ -175,6 +226,9 @@ impl TextIndex {
         let mut counts = Vec::new();
         let mut buffer = Vec::new();
         let mut top_frequency: f32 = 0.0;
+        for batch in old_words.chunks(PREFETCHED_STRINGS).take(PREFETCHED_BATCHES_MAX) {
+            self.terms.texts().prefetch(batch.iter().map(|word| word.term()));
+        }
         for words in by_term(&new_words) {
             let term = words[0].term();
             while let Some(removed) = old_terms.next_if(|old| old[0].term() < term) {

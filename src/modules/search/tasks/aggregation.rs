@@ -7,15 +7,13 @@
 //! guarantee resembles that of SCAN: a key that matches throughout the query is counted exactly
 //! once, and any other key at most once.
 
-use std::iter::Peekable;
-
 use base::budget::OverBudget;
 use base::resp::{Cursor, Error, Protocol, Reply};
-use roaring::bitmap::IntoIter;
 
 use super::batches::{BatchMerger, BatchSender, MergedRow};
 use super::best::Hit;
 use super::column_groups::ColumnGroups;
+use super::doc_queue::DocQueue;
 use super::ranking::{Ranking, SortKey, SortOrder};
 use super::rounds::{Round, Shard, ShardRequest};
 use super::selection::{LOOKUP_UNITS, Selection};
@@ -397,7 +395,7 @@ enum Stage {
     Planning(DocSet),
     /// The candidates in `queue`, which were computed at the index version `version`, are being
     /// read. `known_score` is set if all of them are known to match with that same score.
-    Reading { queue: Peekable<IntoIter>, version: u64, known_score: Option<f64> },
+    Reading { queue: DocQueue, version: u64, known_score: Option<f64> },
 }
 
 /// Turns each matching document into an input row.
@@ -456,7 +454,7 @@ impl RowReader {
 
         let known_score = if is_exact { self.ranking.selection.common_score(view) } else { None };
         self.stage = Stage::Reading {
-            queue: docs.into_iter().peekable(),
+            queue: DocQueue::new(docs),
             version: view.index.version(),
             known_score,
         };
@@ -464,7 +462,7 @@ impl RowReader {
     }
 
     fn next_candidate(&mut self) -> Option<DocId> {
-        if let Stage::Reading { queue, .. } = &mut self.stage { queue.next() } else { None }
+        if let Stage::Reading { queue, .. } = &mut self.stage { queue.pop() } else { None }
     }
 
     /// Takes the next candidates that `groups` can add, and returns those that match. Returns `None`
@@ -481,14 +479,17 @@ impl RowReader {
             if all_match { groups.docs_max() } else { groups.docs_max().min(VERIFIED_DOCS_MAX) };
 
         let exceptions = groups.exceptions(&view.index.postings);
-        let is_in_columns = |id: &DocId| !exceptions.iter().any(|docs| docs.contains(*id));
-        let mut docs = vec![queue.next_if(is_in_columns)?];
-        while docs.len() < len_max
-            && let Some(id) = queue.next_if(is_in_columns)
-        {
-            docs.push(id);
+        let mut docs = queue.peek(DocId::MAX, len_max);
+        if !exceptions.is_empty() {
+            let is_in_columns = |id: &&DocId| !exceptions.iter().any(|docs| docs.contains(**id));
+            docs = &docs[..docs.iter().take_while(is_in_columns).count()];
+        }
+        if docs.is_empty() {
+            return None;
         }
 
+        let mut docs = docs.to_vec();
+        queue.consume(docs.len());
         if !all_match {
             docs.retain(|&id| self.match_and_score(view, id, budget).is_some());
         }

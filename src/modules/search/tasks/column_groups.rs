@@ -7,7 +7,7 @@
 use base::budget::OverBudget;
 
 use crate::aggregate::{GroupColumns, Pipeline};
-use crate::postings::{ColumnValue, FieldIndex, Postings};
+use crate::postings::{ColumnValue, Postings};
 use crate::value::Value;
 use crate::work::WorkBudget;
 use crate::{DocId, DocSet};
@@ -32,14 +32,24 @@ pub struct ColumnGroups {
     arguments: Vec<Input>,
     docs_max: usize,
     row: Vec<Value>,
-    /// The GROUPBY values of each part of the batch, one part after another.
-    part_keys: Vec<ColumnValue>,
-    /// The documents of each part, in their order. Unused parts are empty.
-    parts: Vec<Vec<DocId>>,
-    parts_used: usize,
+    /// The values of the batch: first those of one input for all documents, then those of the next.
+    values: Vec<ColumnValue>,
+    parts: Vec<Part>,
+    /// For each document of the batch, the next one in its part.
+    successors: Vec<Slot>,
     /// For each hash, the last part that had it. A collision only starts another part for the same
     /// values, so no input can make a lookup slow, and the documents of a group stay in order.
     cache: Box<[u16; 1 << CACHE_BITS]>,
+}
+
+/// The position of a document in its batch.
+type Slot = u16;
+
+/// Documents of a batch that have the same GROUPBY values, as a linked list.
+struct Part {
+    first: Slot,
+    last: Slot,
+    len: u16,
 }
 
 impl ColumnGroups {
@@ -59,9 +69,9 @@ impl ColumnGroups {
             keys: inputs(keys)?,
             arguments: inputs(arguments)?,
             row: vec![Value::Missing; pipeline.inputs().len()],
-            part_keys: Vec::new(),
+            values: Vec::new(),
             parts: Vec::new(),
-            parts_used: 0,
+            successors: Vec::new(),
             cache: Box::new([0; 1 << CACHE_BITS]),
         })
     }
@@ -88,63 +98,71 @@ impl ColumnGroups {
         budget: &mut WorkBudget,
     ) -> Result<(), OverBudget> {
         assert!(docs.len() <= self.docs_max);
-        self.divide(docs, postings);
-        budget.begin_item(docs.len() * (1 + self.row.len()));
-        budget.spend(docs.len() * (self.keys.len() + self.arguments.len()));
+        if docs.is_empty() {
+            return Ok(());
+        }
 
-        for (number, docs) in self.parts[..self.parts_used].iter().enumerate() {
-            let values = &self.part_keys[number * self.keys.len()..];
-            for (input, &value) in self.keys.iter().zip(values) {
-                self.row[input.column] = postings.field(input.field).resolve(value);
+        let inputs = self.keys.len() + self.arguments.len();
+        budget.begin_item(docs.len() * (1 + inputs));
+        budget.spend(docs.len() * (1 + inputs) / 2);
+        self.values.resize(docs.len() * inputs, ColumnValue::MISSING);
+        let columns = self.values.chunks_mut(docs.len());
+        for (input, column) in self.keys.iter().chain(&self.arguments).zip(columns) {
+            postings.field(input.field).gather(docs, column);
+        }
+        self.divide(docs.len());
+
+        let (key_values, argument_values) = self.values.split_at(docs.len() * self.keys.len());
+        let load = |inputs: &[Input], values: &[ColumnValue], slot: Slot, row: &mut [Value]| {
+            for (nth, input) in inputs.iter().enumerate() {
+                let value = values[nth * docs.len() + usize::from(slot)];
+                row[input.column] = postings.field(input.field).resolve(value);
             }
+        };
 
-            let load_arguments = |nth: usize, row: &mut [Value]| {
-                for input in &self.arguments {
-                    let field = postings.field(input.field);
-                    row[input.column] = field.resolve(read(field, docs[nth]));
-                }
+        for part in &self.parts {
+            load(&self.keys, key_values, part.first, &mut self.row);
+            let mut slot = part.first;
+            let load_next = |row: &mut [Value]| {
+                load(&self.arguments, argument_values, slot, row);
+                slot = self.successors[usize::from(slot)];
             };
-            pipeline.push_group(&mut self.row, docs.len(), load_arguments, budget)?;
+            pipeline.push_group(&mut self.row, part.len.into(), load_next, budget)?;
         }
         Ok(())
     }
 
-    /// Divides documents into parts with equal GROUPBY values.
-    fn divide(&mut self, docs: &[DocId], postings: &Postings) {
-        for part in &mut self.parts[..self.parts_used] {
-            // Each part could be the large one of some batch, so none keeps much capacity.
-            part.clear();
-            part.shrink_to(BATCH_VALUES_MAX / self.parts_used);
+    /// Divides the `len` documents of the batch into parts with equal GROUPBY values.
+    fn divide(&mut self, len: usize) {
+        let keys = &self.values[..len * self.keys.len()];
+        let mut hashes = vec![0_u64; len];
+        for column in keys.chunks(len) {
+            for (hash, value) in hashes.iter_mut().zip(column) {
+                *hash = (hash.rotate_left(CACHE_BITS) ^ value.0).wrapping_mul(HASH_FACTOR);
+            }
         }
-        self.parts_used = 0;
-        self.part_keys.clear();
 
-        let key_fields = Vec::from_iter(self.keys.iter().map(|input| postings.field(input.field)));
-        let mut values = vec![ColumnValue::Missing; key_fields.len()];
-        for &id in docs {
-            let mut hash: u64 = 0;
-            for (value, field) in values.iter_mut().zip(&key_fields) {
-                *value = read(field, id);
-                hash = (hash.rotate_left(CACHE_BITS) ^ value.bits()).wrapping_mul(HASH_FACTOR);
-            }
+        // The hash of a single value is a bijection, so it needs no second comparison.
+        let are_equal = |a: usize, b: usize| {
+            hashes[a] == hashes[b]
+                && (keys.len() == len || keys.chunks(len).all(|column| column[a] == column[b]))
+        };
 
+        self.parts.clear();
+        self.successors.resize(len, 0);
+        for (slot, hash) in (0..).zip(&hashes) {
             let cached = &mut self.cache[(hash >> (u64::BITS - CACHE_BITS)) as usize];
-            let part = usize::from(*cached);
-            let has_values = |known: &[ColumnValue]| {
-                known.iter().zip(&values).all(|(known, value)| known == value)
-            };
-            if part >= self.parts_used || !has_values(&self.part_keys[part * values.len()..]) {
-                *cached = self.parts_used as u16;
-                self.part_keys.extend_from_slice(&values);
-                self.parts_used += 1;
-                self.parts.resize_with(self.parts.len().max(self.parts_used), Vec::new);
+            match self.parts.get_mut(usize::from(*cached)) {
+                Some(part) if are_equal(part.first.into(), slot.into()) => {
+                    self.successors[usize::from(part.last)] = slot;
+                    part.last = slot;
+                    part.len += 1;
+                }
+                _ => {
+                    *cached = self.parts.len() as u16;
+                    self.parts.push(Part { first: slot, last: slot, len: 1 });
+                }
             }
-            self.parts[usize::from(*cached)].push(id);
         }
     }
-}
-
-#[inline]
-fn read(field: &FieldIndex, id: DocId) -> ColumnValue {
-    field.column_value(id).expect("the document is in the column")
 }

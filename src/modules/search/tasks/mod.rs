@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `selection.rs` | deciding which documents match |
 //! | `ranking.rs`, `best.rs` | counting the matches and finding the top ones |
+//! | `doc_queue.rs` | reading a set of documents in batches |
 //! | `nearest.rs` | finding the nearest matches of a KNN query |
 //! | `sorted_walk.rs` | finding the first matches in the order of a field |
 //! | `search.rs`, `rows.rs` | FT.SEARCH and the format of its results |
@@ -28,6 +29,7 @@ pub mod aggregation;
 mod batches;
 mod best;
 mod column_groups;
+mod doc_queue;
 pub mod hybrid;
 pub mod info;
 mod nearest;
@@ -242,7 +244,7 @@ impl<'a> IndexView<'a> {
     }
 
     fn key(self, id: DocId) -> &'a [u8] {
-        self.index.documents.get(id).expect("a task verifies changed documents again").key
+        self.index.documents.key(id).expect("a task verifies changed documents again")
     }
 
     /// Returns the contents of a document, and enlarges the budget for the work on them.

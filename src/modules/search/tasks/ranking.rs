@@ -9,13 +9,11 @@
 //! by one. These are the changed ones, and all *candidates* of a query that the inverted index can
 //! only narrow down to a superset of its matches.
 
-use std::iter::Peekable;
-
 use base::budget::OverBudget;
-use roaring::bitmap::IntoIter;
 
 use super::IndexView;
 use super::best::{Hit, Rank, TieBreaker, TopHits};
+use super::doc_queue::DocQueue;
 use super::nearest::NearestSearch;
 use super::selection::{LOOKUP_UNITS, Selection};
 use super::sorted_walk::{SortedWalk, WalkOutcome};
@@ -129,14 +127,14 @@ enum Stage {
     /// Walking the values of the sort field.
     Walking(Box<SortedWalk>),
     /// Ranking these candidates.
-    Visiting(Peekable<IntoIter>),
+    Visiting(DocQueue),
     /// Only changed documents are left to rank.
     Finished,
 }
 
 impl Stage {
     fn visiting(candidates: DocSet) -> Stage {
-        Stage::Visiting(candidates.into_iter().peekable())
+        Stage::Visiting(DocQueue::new(candidates))
     }
 }
 
@@ -349,17 +347,11 @@ impl Ranking {
         let Stage::Visiting(queue) = &mut self.stage else {
             unreachable!("the caller has checked")
         };
-        let Some(&first) = queue.peek() else {
+        let mut batch = queue.peek(BATCH_SPAN, self.selection.matcher.batch_docs_max()).to_vec();
+        queue.consume(batch.len());
+        if batch.is_empty() {
             self.stage = Stage::Finished;
             return;
-        };
-
-        let len_max = self.selection.matcher.batch_docs_max();
-        let mut batch = Vec::with_capacity(len_max.min(queue.len()));
-        while batch.len() < len_max
-            && let Some(id) = queue.next_if(|&id| id - first < BATCH_SPAN)
-        {
-            batch.push(id);
         }
         budget.spend(1 + batch.len() / 2);
 
