@@ -4,12 +4,11 @@
 //! Three decisions shape the design:
 //!
 //! 1. **Indexes are derived data.** Only the definition of an index is written to the AOF and
-//!    replicated; every node builds its own index from its keys. [`Indexes`] reads the keyspace
+//!    replicated; every node maintains its own index. [`Indexes`] reads the keyspace
 //!    journal after each command, so a search sees every write that preceded it.
-//! 2. **Queries run in two phases.** The inverted index and the HNSW graphs produce candidates,
-//!    which may include false positives. The matcher (`matcher/`) then verifies and scores each one
-//!    against the forward index. Because a query yields to the event loop, documents can change
-//!    while it runs. Those are verified again, so we need no index snapshot.
+//! 2. **Queries are answered from the inverted index and the columns.** Because a query yields to
+//!    the event loop, documents can change while it runs. Only those are evaluated on the forward
+//!    index (`matcher/`), so we need no index snapshot.
 //! 3. **Long work is incremental.** It runs in steps that are bounded by a work budget (`work.rs`).
 //!    A query ends with either the complete result or an error, never a partial result. What
 //!    cannot be split is limited by the budget of the request, or of the indexed document.
@@ -20,12 +19,13 @@
 //! | `indexes.rs`, `index/` | keeping each index in sync with its keys |
 //! | `postings/`, `vectors/` | the inverted, forward and vector indexes |
 //! | `shapes/` | the geometry and the index of GEOSHAPE fields |
+//! | `compact/` | the packed, copy-on-write containers in which they are stored |
 //! | `query/`, `matcher/`, `highlight.rs` | parsing and evaluating queries |
 //! | `aggregate/`, `expression/`, `value.rs` | the FT.AGGREGATE pipeline |
 //! | `tasks/`, `queries.rs` | resumable query commands, and their state while they are paused |
 //! | `profile.rs` | the measurements of FT.PROFILE |
 //! | `suggestions/` | the value type of the FT.SUG* commands |
-//! | `saving.rs` | definitions and HNSW graphs in RDB files |
+//! | `saving.rs` | definitions, postings and HNSW graphs in RDB files |
 //! | `state.rs`, `shared_items.rs`, `metrics.rs` | the interface to the node and the cluster |
 //! | `commands/`, `scheduling.rs`, `pacing.rs` | the command handlers, and time slicing |
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
