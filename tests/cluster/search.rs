@@ -243,6 +243,7 @@ fn pages_and_batches_equal_those_of_one_node() {
         &[
             "FT.SEARCH i * LIMIT 0 0",
             "FT.SEARCH i * LIMIT 50 0",
+            "FT.SEARCH i * LIMIT 280 10",
             "FT.SEARCH i * LIMIT 395 10",
             "FT.SEARCH i * LIMIT 500 10",
             "FT.SEARCH i run LIMIT 40 7 WITHSCORES HIGHLIGHT",
@@ -258,6 +259,13 @@ fn pages_and_batches_equal_those_of_one_node() {
             "FT.AGGREGATE i * SORTBY 1 @n MAX 150 GROUPBY 1 @g REDUCE MAX 1 @n AS max",
         ],
     );
+
+    // One shard has far more than its share of these rows.
+    for db in ["0", "1"] {
+        let write = |n| format!("HSET {{tenant}}{n} n -{n}.5");
+        plain(&members[0], db).load_lines(300, write).unwrap();
+    }
+    compare_with_one_node(&members[0], &["FT.SEARCH i * SORTBY n LIMIT 290 20"]);
 
     for (steps, is_ordered) in [
         ("LOAD *", false),

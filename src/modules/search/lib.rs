@@ -55,6 +55,8 @@ mod shared_items;
 mod state;
 mod suggestions;
 mod tasks;
+#[cfg(feature = "testing")]
+pub mod testing;
 mod value;
 pub mod vectors;
 pub mod work;

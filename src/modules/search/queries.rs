@@ -76,6 +76,8 @@ pub struct QueryJob {
     pub budget: WorkBudget,
     /// Set if the task can start rounds.
     pub coordination: Option<Coordination>,
+    /// Whether a shard has already kept the job as a cursor.
+    pub is_shard_cursor: bool,
 }
 
 impl QueryJob {

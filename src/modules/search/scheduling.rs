@@ -338,8 +338,11 @@ pub fn check_memory(ctx: &Context<'_>, job: &QueryJob) -> Result<(), Error> {
         && (bytes + kept_query_bytes(ctx.core) > query_bytes_max(ctx.core)
             || is_memory_exhausted(ctx.core))
     {
-        let message = "OOM The query needs too much memory (search-max-query-memory)";
-        return Err(Error::Custom(message.into()));
+        return Err(out_of_query_memory());
     }
     Ok(())
+}
+
+pub fn out_of_query_memory() -> Error {
+    Error::Custom("OOM The query needs too much memory (search-max-query-memory)".into())
 }

@@ -81,6 +81,7 @@ targets! {
     shared::shared_items from shared::seeds,
     amplified::modules from amplified::seeds,
     search::search from search::seeds,
+    search::search_rounds from search::round_seeds,
     graphs::graphs from graphs::seeds,
     postings::postings from postings::seeds,
     certificates::certificates from Vec::new,

@@ -1,5 +1,8 @@
 //! Definitions of indexes, documents, queries and aggregations.
 
+use base::budget::{Budget, UNITS_PER_MS};
+use base::resp::OwnedArgs;
+
 use super::Seeds;
 use super::amplified::expand;
 use super::bench::Bench;
@@ -37,6 +40,72 @@ pub fn search(input: &[u8]) -> bool {
         is_accepted &= reply.starts_with(b"*1") && reply.get(4) != Some(&b'-');
     }
     is_accepted
+}
+
+/// Queries that together need every kind of round between a coordinator and the shards.
+const QUERIES_IN_ROUNDS: [&str; 8] = [
+    "FT.SEARCH h dog|ru* WITHSCORES",
+    "FT.SEARCH h * LIMIT 30 300",
+    "FT.SEARCH h %dog% SCORER BM25STD.NORM WITHSCORES LIMIT 35 3",
+    "FT.SEARCH h * SORTBY n DESC LIMIT 30 5",
+    "FT.SEARCH h dog=>[KNN\t40\t@v\t$v] PARAMS 2 v abce SCORER BM25STD.NORM LIMIT 1 2",
+    "FT.AGGREGATE h dog ADDSCORES LOAD * LIMIT 35 9 WITHCURSOR COUNT 9",
+    "FT.AGGREGATE h * SORTBY 1 @n MAX 39 FILTER @n>30 WITHCURSOR COUNT 9",
+    "FT.AGGREGATE h * GROUPBY 1 @n REDUCE TOLIST 1 @t REDUCE QUANTILE 2 @n 0.5 WITHCURSOR COUNT 9",
+];
+
+/// The first byte selects a query. Each further group of four bytes corrupts what the coordinator
+/// and the shard exchange: it has the number of the message, a position in two bytes, and a byte
+/// to write there. The position after the end appends that byte, and 255 cuts the message short.
+pub fn search_rounds(input: &[u8]) -> bool {
+    let Some((&choice, edits)) = input.split_first() else { return false };
+    let mut bench = Bench::new();
+    bench.line(SETUP[0]);
+    for n in 0..40 {
+        bench.line(&format!("HSET k{n} t dog,run{n} n {n} v ab{}", 10 + n));
+    }
+
+    let mut sent = 0;
+    let mut corrupt = |bytes: &mut Vec<u8>| {
+        for edit in edits.chunks_exact(4).filter(|edit| usize::from(edit[0]) == sent) {
+            let at = usize::from(u16::from_le_bytes([edit[1], edit[2]])) % (bytes.len() + 1);
+            match bytes.get_mut(at) {
+                None => bytes.push(edit[3]),
+                Some(_) if edit[3] == u8::MAX => bytes.truncate(at),
+                Some(byte) => *byte = edit[3],
+            }
+        }
+        sent += 1;
+    };
+
+    let line = QUERIES_IN_ROUNDS[usize::from(choice) % QUERIES_IN_ROUNDS.len()];
+    let words = Vec::from_iter(line.split(' ').map(|word| word.replace('\t', " ")));
+    let args = OwnedArgs::from_parts(words.iter().map(String::as_bytes));
+    let limit = Budget::new(100 * UNITS_PER_MS, 8 << 20);
+    let reply = search::testing::run_in_rounds(&bench.core, args.args(), limit, &mut corrupt);
+    assert!(reply.is_ok() || !edits.is_empty(), "{line}: {reply:?}");
+    reply.is_ok()
+}
+
+pub fn round_seeds() -> Seeds {
+    let mut seeds = Vec::from_iter((0..QUERIES_IN_ROUNDS.len() as u8).map(|choice| vec![choice]));
+    // The fetched rows are missing, so the search is repeated.
+    seeds.push(vec![3, 3, 9, 0, u8::MAX]);
+    seeds
+}
+
+#[test]
+fn corrupt_rounds_do_not_panic() {
+    let mut rng = base::rng::Rng::seeded(1);
+    for _ in 0..40 {
+        let mut input = vec![rng.below(256) as u8];
+        for _ in 0..1 + rng.below(3) {
+            let [position, byte] = [256, 8].map(|bound| rng.below(bound) as u8);
+            input.extend([rng.below(6) as u8, position, rng.below(2) as u8, byte]);
+        }
+        redis_rust::testing::register_modules();
+        search_rounds(&input);
+    }
 }
 
 /// Returns the commands that precede each input, in the format of an input.

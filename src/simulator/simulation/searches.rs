@@ -24,23 +24,31 @@ use super::workload::{Client, fill};
 use super::{Nodes, Reply, sleep, spawn};
 
 const DEFINITIONS: [&str; 3] = [
-    "FT.CREATE counters FILTER exists(@count) SCHEMA count NUMERIC kind TAG \
+    "FT.CREATE counters FILTER exists(@count) SCHEMA count NUMERIC kind TAG name TEXT \
      place VECTOR FLAT 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2",
     "FT.CREATE hashes SCHEMA n NUMERIC f3 TEXT",
     "FT.CREATE documents ON JSON SCHEMA $.n AS n NUMERIC",
 ];
 
 const INCREASE: &str = "EVAL \"redis.call('HSET', KEYS[1], 'kind', 'k#', 'place', '##', \
-                        'key', KEYS[1]) return redis.call('HINCRBY', KEYS[1], 'count', 1)\" 1";
+                        'key', KEYS[1], 'name', 'counter') \
+                        return redis.call('HINCRBY', KEYS[1], 'count', 1)\" 1";
 
 /// Each finds all counters. A row has the fields `key` and `count`.
-const QUERIES: [&str; 6] = [
+const QUERIES: [&str; 9] = [
     "FT.SEARCH counters * RETURN 2 key count LIMIT 0 99",
     "FT.SEARCH counters '@count:[1 +inf]' SORTBY count DESC LIMIT 0 99",
     "FT.SEARCH counters '@kind:{k*}=>[KNN 99 @place $at]' PARAMS 2 at ## LIMIT 0 99",
     "FT.SEARCH counters '@place:[VECTOR_RANGE 999 $at]' PARAMS 2 at ## DIALECT 2 LIMIT 0 99",
     "FT.AGGREGATE counters '@kind:{k0|k3|k6|k9}' LOAD 2 key count",
     "FT.AGGREGATE counters * LOAD 1 key GROUPBY 1 @key REDUCE SUM 1 @count AS count",
+    "FT.SEARCH counters 'counter|count*' SCORER BM25STD.NORM RETURN 2 key count LIMIT 0 99",
+    "FT.AGGREGATE counters * LOAD 1 key SORTBY 1 @count MAX 99 WITHCURSOR COUNT 2",
+    // Each counter becomes 36 rows, so that a shard needs several batches. A row that is lost or
+    // repeated changes the result.
+    "FT.AGGREGATE counters * LOAD 1 key APPLY \"split('1,2,3,4,5,6')\" AS a APPLY @a AS b \
+     GROUPBY 3 @a @b @key REDUCE SUM 1 @count AS count \
+     GROUPBY 1 @key REDUCE SUM 1 @count AS sum APPLY @sum/36 AS count WITHCURSOR COUNT 3",
 ];
 
 const OTHER_WRITES: [&str; 9] = [
@@ -99,7 +107,7 @@ impl Searches {
                 reader.request(tag, definition.into()).await;
             }
             let before = self.counters.borrow().clone();
-            match reader.request(tag, self.choose(&QUERIES, tag)).await {
+            match read_all(&mut reader, tag, self.choose(&QUERIES, tag)).await {
                 Some(answer) => self.check_answer(&answer, before),
                 // The index may have been lost, or never have been created.
                 None if missing.is_empty() => missing.push(DEFINITIONS[0]),
@@ -181,6 +189,25 @@ impl Searches {
     fn find(&self, anomaly: Anomaly, what: String) {
         self.checker
             .report(Finding { anomaly, evidence: format!("{what} at {:?}", simulated::now()) });
+    }
+}
+
+/// Returns the reply to a query. If that opens a cursor, returns all of its rows as one reply.
+async fn read_all(reader: &mut Client, tag: &'static str, mut request: String) -> Option<Reply> {
+    if !request.contains("WITHCURSOR") {
+        return reader.request(tag, request).await;
+    }
+
+    let mut rows = Vec::new();
+    loop {
+        let reply = reader.request(tag, request).await?;
+        let [batch, Reply::Integer(id)] = reply.elements() else { panic!("no cursor: {reply}") };
+        rows.extend_from_slice(&batch.elements()[1..]);
+        if *id == 0 {
+            rows.insert(0, batch.elements()[0].clone());
+            return Some(Reply::Array(rows));
+        }
+        request = format!("FT.CURSOR READ counters {id}");
     }
 }
 

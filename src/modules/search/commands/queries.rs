@@ -181,6 +181,7 @@ pub(super) fn new_job(
         request_bytes,
         budget,
         coordination: None,
+        is_shard_cursor: false,
     })
 }
 
@@ -309,9 +310,13 @@ fn reply(ctx: &mut Context<'_>, mut job: QueryJob) -> Result<(), Error> {
 
 /// If the job will outlive its reply, checks that there is room for it, and assigns a cursor ID.
 fn prepare_to_keep(ctx: &mut Context<'_>, job: &mut QueryJob) -> Result<(), Error> {
-    let is_shard_cursor = ctx.is_shard() && job.task.shard_cursor().is_some();
-    if is_shard_cursor || job.task.cursor().is_some_and(|cursor| !cursor.has_ended) {
+    let has_more_batches = ctx.is_shard() && job.task.shard_cursor().is_some();
+    if has_more_batches || job.task.cursor().is_some_and(|cursor| !cursor.has_ended) {
         scheduling::check_memory(ctx, job)?;
+    }
+    // Small jobs pass that check, and a coordinator cannot tell how many of them a shard has.
+    if has_more_batches && !job.is_shard_cursor && is_query_memory_full(ctx.core) {
+        return Err(scheduling::out_of_query_memory());
     }
 
     if let Some(cursor) = job.task.cursor()
@@ -328,9 +333,12 @@ fn node_bits(id: &NodeId) -> u64 {
     xxhash_rust::xxh3::xxh3_64(id.as_bytes()) >> (u64::BITS - NODE_BITS)
 }
 
+fn is_query_memory_full(core: &Core) -> bool {
+    kept_query_bytes(core) > query_bytes_max(core)
+}
+
 fn new_cursor_id(core: &mut Core, serial: IndexSerial) -> Result<u64, Error> {
-    let is_full = kept_query_bytes(core) > query_bytes_max(core);
-    if is_full || core.search().queries.cursors_of(serial) >= info::CURSORS_MAX {
+    if is_query_memory_full(core) || core.search().queries.cursors_of(serial) >= info::CURSORS_MAX {
         return Err(error("Too many cursors allocated for index"));
     }
 

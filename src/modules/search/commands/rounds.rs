@@ -196,13 +196,11 @@ pub fn serve(
 ) -> Result<(), Error> {
     let round = Round::decode(message).ok_or_else(unreadable_message)?;
     let serial = find_index(ctx, name_position(begin), Access::READ)?;
+    let cluster = ctx.core.cluster.as_deref().expect("only a cluster has shards");
     let shard = Shard {
         slots: ctx.shard_slots().expect("only a shard has a message"),
-        slot_table_version: ctx
-            .core
-            .cluster
-            .as_ref()
-            .map_or(0, |cluster| cluster.slots().version()),
+        slot_count: cluster.slots().count_of(cluster.myself()),
+        slot_table_version: cluster.slots().version(),
     };
 
     let ShardRequest::NextBatch { cursor, batches_read, .. } = &round.request else {
@@ -234,6 +232,7 @@ pub fn serve(
 
 /// Keeps a job that has sent a batch, for as long as its coordinator renews it.
 pub fn keep_shard_cursor(core: &mut Core, id: u64, mut job: QueryJob) {
+    job.is_shard_cursor = true;
     // The rows that the job has allocated now belong to the link.
     job.budget.limit.set_measured_bytes(job.estimated_bytes());
     let lease_ms = LEASE_MS_MIN.max(core.config.cluster_node_timeout.saturating_mul(2));

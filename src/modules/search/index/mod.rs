@@ -82,6 +82,8 @@ pub struct Index {
     pub failures: IndexingFailures,
     /// The documents in hidden slots, which queries must not return.
     hidden: DocSet,
+    /// The sum of their lengths, which the statistics for scores leave out.
+    hidden_length: f64,
     is_backfilling: bool,
     /// The changed keys that have not been read yet.
     deferred: BTreeSet<Box<[u8]>>,
@@ -140,6 +142,7 @@ impl Index {
             shapes: ShapeFields::default(),
             failures: IndexingFailures::default(),
             hidden: DocSet::new(),
+            hidden_length: 0.0,
             is_backfilling: true,
             deferred: BTreeSet::new(),
             arriving: VecDeque::new(),
@@ -182,6 +185,11 @@ impl Index {
 
     pub fn hidden(&self) -> &DocSet {
         &self.hidden
+    }
+
+    /// Returns the sum of the lengths of the documents that are not hidden.
+    pub fn visible_length(&self) -> f64 {
+        (self.postings.total_length() - self.hidden_length).max(0.0)
     }
 
     pub fn visible_count(&self) -> usize {
@@ -342,7 +350,12 @@ impl Index {
     }
 
     fn index_fields(&mut self, id: DocId, extracted: Extracted<'_>) -> Result<(), Error> {
+        let hidden_length =
+            if self.hidden.contains(id) { Some(self.postings.summed_length(id)) } else { None };
         self.postings.set(&self.layout.definition, id, &extracted.content)?;
+        if let Some(old_length) = hidden_length {
+            self.add_hidden_length(self.postings.summed_length(id) - old_length);
+        }
         self.vectors.set(id, &extracted.vectors);
         self.shapes.set(id, extracted.shapes.by_field);
         if let Some(error) = extracted.shapes.failure {
@@ -355,13 +368,15 @@ impl Index {
     }
 
     fn remove(&mut self, id: DocId) {
+        if self.hidden.remove(id) {
+            self.add_hidden_length(-self.postings.summed_length(id));
+        }
         self.documents.remove(id);
         self.postings.remove(id);
         self.shapes.remove(id);
         for vectors in self.vectors.iter_mut() {
             vectors.remove(id);
         }
-        self.hidden.remove(id);
         self.stable.remove(id);
         self.note_change(id);
     }
@@ -375,7 +390,14 @@ impl Index {
         let has_changed = if is_hidden { self.hidden.insert(id) } else { self.hidden.remove(id) };
         if has_changed {
             self.epoch += 1;
+            let length = self.postings.summed_length(id);
+            self.add_hidden_length(if is_hidden { length } else { -length });
         }
+    }
+
+    fn add_hidden_length(&mut self, length: f64) {
+        // Extreme field weights can cause rounding errors, which must not outlast the migration.
+        self.hidden_length = if self.hidden.is_empty() { 0.0 } else { self.hidden_length + length };
     }
 }
 

@@ -10,18 +10,17 @@ use std::sync::Arc;
 
 use super::forms::Form;
 use super::{FORM_UNITS, Matcher, TermScan};
+use crate::DocSet;
+use crate::index::Index;
 use crate::postings::{Postings, TermId};
 use crate::query::Scorer;
 use crate::value::{Value, decode_bytes, decode_count, encode_bytes, encode_count};
 use crate::work::WorkBudget;
-use crate::{DocId, DocSet};
 
 /// The estimated size of an entry of [`TermCounts`], excluding its text.
 const TERM_BYTES: usize = 80;
 /// The cost of adding a term to [`TermCounts`].
 const TERM_UNITS: usize = 40;
-/// The cost of reading the length of a document.
-const LENGTH_UNITS: usize = 5;
 
 /// The statistics for one query. Cloning them is cheap.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -166,9 +165,6 @@ pub struct StatisticsCounter {
     /// The number of patterns whose terms have all been found.
     patterns_done: usize,
     scan: TermScan,
-    /// The sum of the lengths of the hidden documents before the ID `next_hidden`.
-    hidden_length: f64,
-    next_hidden: DocId,
 }
 
 impl StatisticsCounter {
@@ -176,10 +172,11 @@ impl StatisticsCounter {
     pub fn advance(
         &mut self,
         matcher: &mut Matcher,
-        postings: &Postings,
-        hidden: &DocSet,
+        index: &Index,
         budget: &mut WorkBudget,
     ) -> bool {
+        let postings = &index.postings;
+        let hidden = index.hidden();
         matcher.refresh(postings);
         while let Some(forms) = matcher.forms.get(self.totals.words.len()) {
             if budget.is_spent() {
@@ -210,16 +207,8 @@ impl StatisticsCounter {
             }
         }
 
-        for id in hidden.range(self.next_hidden..) {
-            if budget.is_spent() {
-                return false;
-            }
-            budget.spend(LENGTH_UNITS);
-            self.hidden_length += postings.summed_length(id);
-            self.next_hidden = id + 1;
-        }
-        self.totals.docs = postings.all().len().saturating_sub(hidden.len()) as usize;
-        self.totals.length = (postings.total_length() - self.hidden_length).max(0.0);
+        self.totals.docs = index.visible_count();
+        self.totals.length = index.visible_length();
         true
     }
 

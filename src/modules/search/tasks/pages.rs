@@ -2,7 +2,9 @@
 //! and gets the contents of just its rows.
 //!
 //! 1. Each shard sends its ranking up to the end of the page. If the page is near the start, the
-//!    rows come with their contents, and the result is usually complete.
+//!    rows come with their contents, and the result is usually complete. If the page is far from
+//!    the start, each shard sends only a little more than its share of the rows, and is asked for
+//!    all of them if that was not enough.
 //! 2. Otherwise, the coordinator sends the keys on the page to all shards. Whichever shard has a
 //!    key by then matches and ranks it again, and sends the row with its contents.
 //! 3. If a row no longer matches or has another rank, the page may be wrong, so we start again.
@@ -21,6 +23,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::Range;
 use std::sync::Arc;
 
+use base::limits::SLOTS;
 use base::resp::{Error, Reply};
 use bytes::{Buf, Bytes};
 use node::module::scatter_gather::SlotsDigest;
@@ -36,6 +39,8 @@ use crate::work::WorkBudget;
 const EAGER_ROWS_MAX: usize = 32;
 /// The size at which a shard stops adding contents that may not be needed.
 const EAGER_BYTES_MAX: usize = 128 << 10;
+/// Up to this many rows, asking only for shares saves too little to risk matching twice.
+const UNSHARED_ROWS_MAX: usize = 256;
 /// The rows on either side of the former page that each repeated attempt gets the contents of. The
 /// attempt after these gets all contents.
 const WINDOW_MARGINS: [usize; 3] = [16, 128, 1024];
@@ -49,6 +54,16 @@ pub fn encode_row(key: &[u8], rank: &Value, sort_key: &Value, text: &[u8], out: 
     rank.encode(out);
     sort_key.encode(out);
     encode_bytes(text, out);
+}
+
+/// Returns how many of the first `rows` rows a shard with `slot_count` slots may be expected to
+/// have at most, if the keys are spread evenly over the slots.
+pub fn likely_share(rows: usize, slot_count: usize) -> usize {
+    const STANDARD_DEVIATIONS: usize = 4;
+
+    let mean = rows.saturating_mul(slot_count).div_ceil(SLOTS);
+    // The sixteenth allows for slots of different sizes.
+    rows.min(mean + mean / 16 + STANDARD_DEVIATIONS * mean.isqrt())
 }
 
 struct ShardRow {
@@ -70,6 +85,7 @@ impl ShardRow {
 /// The partial result of one shard.
 struct Part {
     slots: SlotsDigest,
+    matches: usize,
     unread: Bytes,
     /// The row that represents this part in [`PageMerger::heads`].
     head: Option<ShardRow>,
@@ -120,7 +136,7 @@ pub struct PageMerger {
     knn_is_descending: Option<bool>,
 
     phase: Phase,
-    /// The number of times that the shards were asked for their rankings.
+    /// 0 before the first round. Each search that changed rows have made necessary adds one.
     attempts: usize,
     parts: Vec<Part>,
     /// The number of parts that are on the heap or, while fetching, that have been read.
@@ -130,6 +146,9 @@ pub struct PageMerger {
     heads: BinaryHeap<Reverse<(Rank, usize)>>,
     /// The number of rows merged so far.
     merged: usize,
+    /// Set if a shard has sent only its share of the rows, and the page may need more of them.
+    lacks_rows: bool,
+    asks_for_shares: bool,
     /// The windows of the last complete ranking.
     windows: BTreeMap<SlotsDigest, Range<usize>>,
 
@@ -162,6 +181,8 @@ impl PageMerger {
             part_bytes: 0,
             heads: BinaryHeap::new(),
             merged: 0,
+            lacks_rows: false,
+            asks_for_shares: false,
             windows: BTreeMap::new(),
             total: 0,
             rows: Vec::new(),
@@ -180,8 +201,17 @@ impl PageMerger {
     pub fn next_request(&mut self) -> Option<PageRequest> {
         if self.attempts == 0 {
             self.attempts = 1;
+            self.asks_for_shares =
+                self.wanted > UNSHARED_ROWS_MAX && self.knn_is_descending.is_none();
+            if self.asks_for_shares {
+                return Some(PageRequest::Share);
+            }
             let bytes_max = if self.wanted <= EAGER_ROWS_MAX { EAGER_BYTES_MAX } else { 0 };
             return Some(PageRequest::First { bytes_max });
+        }
+        if self.lacks_rows {
+            self.begin_again();
+            return Some(PageRequest::First { bytes_max: 0 });
         }
         if self.incomplete.is_empty() {
             return None;
@@ -205,13 +235,19 @@ impl PageMerger {
             None => PageRequest::First { bytes_max: usize::MAX },
         };
         self.attempts += 1;
+        self.begin_again();
+        Some(request)
+    }
+
+    fn begin_again(&mut self) {
+        self.asks_for_shares = false;
+        self.lacks_rows = false;
         self.phase = Phase::Ranking;
         self.merged = 0;
         self.total = 0;
         self.rows.clear();
         self.row_bytes = 0;
         self.incomplete.clear();
-        Some(request)
     }
 
     /// Accepts the replies to [`Self::next_request`].
@@ -233,7 +269,7 @@ impl PageMerger {
                 self.total = self.total.saturating_add(matches);
             }
             let unread = part.slice(part.len() - rest.len()..);
-            self.parts.push(Part { slots, unread, head: None, window: 0..0 });
+            self.parts.push(Part { slots, matches, unread, head: None, window: 0..0 });
         }
         Ok(())
     }
@@ -263,7 +299,7 @@ impl PageMerger {
             self.parts_begun += 1;
             return Ok(true);
         }
-        if self.merged == self.wanted {
+        if self.merged == self.wanted || self.lacks_rows {
             return Ok(false);
         }
         let Some(Reverse((_, position))) = self.heads.pop() else { return Ok(false) };
@@ -288,6 +324,8 @@ impl PageMerger {
         if let Some(row) = &part.head {
             let rank = self.order.rank(row.rank.clone(), TieBreaker::Key(row.key.clone()));
             self.heads.push(Reverse((rank, position)));
+        } else if self.asks_for_shares && self.merged < self.wanted {
+            self.lacks_rows |= part.window.end < part.matches;
         }
         Ok(())
     }
@@ -319,7 +357,7 @@ impl PageMerger {
         self.parts_begun = 0;
         self.part_bytes = 0;
         self.heads.clear();
-        if self.phase == Phase::Fetching {
+        if self.phase == Phase::Fetching || self.lacks_rows {
             return Ok(());
         }
 

@@ -186,6 +186,12 @@ impl Ranking {
         }
     }
 
+    /// Changes the number of hits to find, in a ranking without KNN that has not run yet.
+    pub fn set_wanted(&mut self, wanted: usize) {
+        self.wanted = wanted;
+        self.best = TopHits::new(wanted);
+    }
+
     pub fn wanted(&self) -> usize {
         self.wanted
     }

@@ -23,6 +23,7 @@ const WHOLE: u8 = b'w';
 const STATISTICS: u8 = b's';
 const TOP_SCORE: u8 = b't';
 const PAGE_FIRST: u8 = b'p';
+const PAGE_SHARE: u8 = b'e';
 const PAGE_KEYS: u8 = b'k';
 const PAGE_WINDOWS: u8 = b'r';
 const FIRST_BATCH: u8 = b'b';
@@ -32,6 +33,7 @@ const NEXT_BATCH: u8 = b'n';
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shard {
     pub slots: SlotsDigest,
+    pub slot_count: usize,
     /// Unlike `slots`, this also reveals a slot that has moved away and come back.
     pub slot_table_version: u64,
 }
@@ -70,6 +72,8 @@ pub enum ShardRequest {
 pub enum PageRequest {
     /// The first rows, until they have this size.
     First { bytes_max: usize },
+    /// None, and the ranking ends once the shard has probably sent its share of the first rows.
+    Share,
     /// All rows, but the ranking is limited to these keys.
     Keys(BTreeSet<Vec<u8>>),
     /// The rows at these positions in each shard's ranking.
@@ -124,6 +128,7 @@ impl ShardRequest {
                 out.push(PAGE_FIRST);
                 encode_count(*bytes_max, out);
             }
+            ShardRequest::Page(PageRequest::Share) => out.push(PAGE_SHARE),
             ShardRequest::Page(PageRequest::Keys(keys)) => {
                 out.push(PAGE_KEYS);
                 for key in keys {
@@ -163,6 +168,7 @@ impl ShardRequest {
             PAGE_FIRST => {
                 ShardRequest::Page(PageRequest::First { bytes_max: decode_count(input)? })
             }
+            PAGE_SHARE => ShardRequest::Page(PageRequest::Share),
             PAGE_KEYS => {
                 let keys = decode_rest(input, |input| Some(decode_bytes(input)?.to_vec()))?;
                 ShardRequest::Page(PageRequest::Keys(keys))

@@ -231,8 +231,7 @@ impl QueryTask for ShardTask {
         let ranking = self.task.ranking().expect("`serve` has checked that");
         Ok(match &mut self.work {
             ShardWork::Statistics(counter) => {
-                let matcher = &mut ranking.selection.matcher;
-                counter.advance(matcher, &view.index.postings, view.index.hidden(), budget)
+                counter.advance(&mut ranking.selection.matcher, view.index, budget)
             }
             ShardWork::TopScore { .. } if ranking.selection.knn().is_some() => {
                 ranking.advance(view, budget)

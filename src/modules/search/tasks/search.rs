@@ -270,6 +270,11 @@ impl QueryTask for Search {
 
         match request {
             PageRequest::First { bytes_max } => self.bytes_max = bytes_max,
+            PageRequest::Share if self.has_knn() => return Err(unreadable_message()),
+            PageRequest::Share => {
+                self.bytes_max = 0;
+                self.ranking.set_wanted(pages::likely_share(self.page.end, shard.slot_count));
+            }
             PageRequest::Keys(keys) => self.ranking.selection.keys = Some(keys),
             PageRequest::Windows(mut windows) => {
                 self.window = windows.remove(&shard.slots).unwrap_or_default();

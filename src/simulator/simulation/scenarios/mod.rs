@@ -19,6 +19,7 @@ mod proxy_mode;
 mod reshard;
 mod restart;
 mod scale;
+mod search;
 mod service;
 mod shard;
 mod small;
