@@ -144,6 +144,18 @@ fn an_index_of_edited_json_equals_a_new_one() {
 }
 
 #[test]
+fn an_index_of_growing_arrays_equals_a_new_one() {
+    let appends = [JSON_WRITES[0], JSON_WRITES[10], JSON_WRITES[11], "JSON.ARRAPPEND k# $.b ^"];
+    let nested = r#"JSON.ARRAPPEND k# $.c '{"b":[]}' '{"b":["w#",null]}' '{"b":"w#"}'"#;
+    let definitions = [
+        JSON_DEFINITIONS[0],
+        "ON JSON SCHEMA $.a AS n NUMERIC $.c[*].b AS g TAG $.c[*]..b AS t TEXT",
+        "ON JSON SCHEMA $.a AS n NUMERIC $.b AS g TAG $.c[*].b AS t TEXT $.b[*] AS u TEXT",
+    ];
+    compare_after_random_writes(&definitions, &[&appends[..], &[nested]].concat());
+}
+
+#[test]
 fn a_write_outside_the_schema_can_change_the_verdict_of_the_budget() {
     let node = Node::configured(&[]);
     let mut client = node.connect();
@@ -170,6 +182,7 @@ fn an_expiry_that_is_set_later_is_followed() {
             ("FT.CREATE i SCHEMA t TEXT", "OK"),
             ("HSET key t dog", "1"),
             ("HSET field other dog", "1"),
+            ("PEXPIRE key 100000", "1"),
             ("PEXPIRE key 1", "1"),
             ("HPEXPIRE field 1 FIELDS 1 other", "[1]"),
         ],

@@ -32,7 +32,7 @@ const BUILDER_POLL_INTERVAL: Duration = Duration::from_millis(3);
 const BUCKET_UNITS: usize = 100;
 /// The indexing that one command, or one bucket of a backfill, does before it defers its other
 /// keys.
-const IMMEDIATE_UNITS: usize = 300_000;
+const IMMEDIATE_UNITS: usize = 500_000;
 /// A key with more consecutive journal entries than this is read as a whole.
 const PARTS_MAX: usize = 4;
 
@@ -56,6 +56,8 @@ pub struct Indexes {
     with_vector_backlog: BTreeSet<IndexSerial>,
     /// Whether the writers of some index must wait for the HNSW builder to catch up.
     is_behind: bool,
+    /// When [`Indexes::renew_deadlines`] is due, on the monotonic clock.
+    pub renewal_ms: u64,
     builder: HnswBuilder,
     pub garbage: Garbage,
     /// In a cluster, the digest of the cluster-wide items with which the catalog is in sync. `None`
@@ -73,6 +75,15 @@ struct Backfill {
     cursor: u64,
     /// The number of keys visited so far, for estimating the progress.
     visited: usize,
+}
+
+/// The context of a batch of journal entries, which decides the shortcuts that they may take.
+#[derive(Clone, Copy)]
+struct Batch<'a> {
+    keyspace: &'a Keyspace,
+    has_queries: bool,
+    /// Whether the batch has one entry, so that the key is still as that change has left it.
+    is_one_change: bool,
 }
 
 /// Maps key prefixes to indexes. The prefixes are grouped by database and length, so finding the
@@ -228,12 +239,14 @@ impl Indexes {
 /// Applying key changes.
 impl Indexes {
     /// Applies a batch of journal entries to the affected indexes, and returns the cost. Without
-    /// `builds_indexes`, they stay empty, and wait for a backfill that never runs.
+    /// `builds_indexes`, they stay empty, and wait for a backfill that never runs. `has_queries`
+    /// says whether any paused query or cursor exists.
     pub fn follow(
         &mut self,
         changes: &KeyChanges,
         keyspace: &Keyspace,
         builds_indexes: bool,
+        has_queries: bool,
     ) -> usize {
         if self.catalog.is_empty() {
             return 0;
@@ -243,6 +256,7 @@ impl Indexes {
 
         let budget = &mut WorkBudget::new(IMMEDIATE_UNITS);
         let mut entries = changes.unindexed().peekable();
+        let batch = Batch { keyspace, has_queries, is_one_change: entries.len() == 1 };
         while let Some((change, key, part)) = entries.next() {
             match change {
                 KeyChange::Key { .. } if !builds_indexes => {}
@@ -259,7 +273,7 @@ impl Indexes {
                             parts[0] = ChangedPart::Whole;
                         }
                     }
-                    self.follow_key(db, key, &parts, keyspace, budget);
+                    self.follow_key(db, key, &parts, batch, budget);
                 }
                 KeyChange::Cleared { db } => self.rebuild(db),
                 KeyChange::Swapped(first, second) => self.swap(first, second),
@@ -274,12 +288,17 @@ impl Indexes {
         db: usize,
         key: &[u8],
         parts: &[ChangedPart<'_>],
-        keyspace: &Keyspace,
+        batch: Batch<'_>,
         budget: &mut WorkBudget,
     ) {
+        let keyspace = batch.keyspace;
         for serial in self.by_prefix.of_key(db, key) {
             let index = self.all.get_mut(&serial).expect("a listed index exists");
-            if index.follow_unindexed_change(key, parts, keyspace, budget) {
+            if index.follow_unindexed_change(key, parts, batch.has_queries, keyspace, budget)
+                || (batch.is_one_change
+                    && !budget.is_spent()
+                    && index.follow_append(key, parts, keyspace, budget))
+            {
                 continue;
             }
             if budget.is_spent() {
@@ -450,6 +469,17 @@ impl Indexes {
                 self.edit(serial).end_backfill();
             }
         }
+    }
+
+    /// Looks up the postponed expiries whose old deadlines have passed, so that they do not pile up
+    /// for the next query. Returns true when it has finished.
+    pub fn renew_deadlines(
+        &mut self,
+        keyspace: &Keyspace,
+        now_ms: i64,
+        budget: &mut WorkBudget,
+    ) -> bool {
+        self.all.values_mut().all(|index| index.renew_deadlines(keyspace, now_ms, budget))
     }
 
     /// Removes an index from the running backfill of its database, so that it waits for the next

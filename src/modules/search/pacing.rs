@@ -17,7 +17,7 @@ const REST_US_MAX: u64 = 4000;
 /// A rest is worth its time if it serves other commands in this many iterations, and in two more
 /// for each query that has to wait.
 const USEFUL_TURNS_MIN: usize = 2;
-const SKIPPED_RESTS_MAX: u32 = 31;
+const SKIPPED_RESTS_MAX: u32 = 15;
 
 #[derive(Default)]
 pub struct Pacing {
@@ -64,7 +64,7 @@ impl Pacing {
 
         if self.rest_until_us.take_if(|until_us| clock_us() >= *until_us).is_some() {
             let was_useful = self.serving_turns >= USEFUL_TURNS_MIN + 2 * waiting;
-            self.backoff = if was_useful { 0 } else { SKIPPED_RESTS_MAX.min(2 * self.backoff + 1) };
+            self.backoff = if was_useful { 0 } else { SKIPPED_RESTS_MAX.min(self.backoff + 1) };
             self.skips_left = self.backoff;
         }
     }
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn light_traffic_costs_a_query_little() {
-        assert!(simulate(1500).1 >= 950);
+        assert!(simulate(1500).1 >= 900);
         assert!(simulate(u64::from(u32::MAX)).1 >= 999);
     }
 }

@@ -116,6 +116,8 @@ pub fn poll(core: &mut Core, table: &'static Table) -> bool {
         core.send_cursor_notice(notice);
     }
 
+    renew_deadlines(core);
+
     // Continue backfills and sweeps.
     if core.search().indexes.is_incomplete() && may_backfill(core) {
         let slice = TimeSlice::begin(turn_us(core));
@@ -148,6 +150,24 @@ fn resume_queries(core: &mut Core, table: &'static Table) {
         if slice.is_over() {
             break;
         }
+    }
+}
+
+fn renew_deadlines(core: &mut Core) {
+    const INTERVAL_MS: u64 = 100;
+    /// About 2 ms, which is enough for 13,000 keys per second even if the node is otherwise idle.
+    const UNITS: usize = 200_000;
+
+    let now = core.now;
+    let SearchState { indexes, .. } = core.indexes.get_mut();
+    if now.ms() >= indexes.renewal_ms
+        && indexes.renew_deadlines(
+            &core.keyspace,
+            now.unix_ms() as i64,
+            &mut WorkBudget::new(UNITS),
+        )
+    {
+        indexes.renewal_ms = now.ms() + INTERVAL_MS;
     }
 }
 

@@ -39,7 +39,8 @@ impl SearchAccess for Core {
 
 impl DerivedIndex for SearchState {
     fn follow(&mut self, changes: &KeyChanges, keyspace: &Keyspace, builds_indexes: bool) -> usize {
-        self.indexes.follow(changes, keyspace, builds_indexes)
+        let has_queries = self.queries.heap_bytes() > 0;
+        self.indexes.follow(changes, keyspace, builds_indexes, has_queries)
     }
 
     fn restart_backfill(&mut self) {

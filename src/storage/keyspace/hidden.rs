@@ -65,7 +65,10 @@ impl Keyspace {
     /// their names and the next cursor. Each key is reported as changed, but no deletion is logged.
     pub fn trim(&mut self, db: usize, slot: Slot, mut cursor: u64) -> (Vec<Box<[u8]>>, u64) {
         let mut names: Vec<Box<[u8]>> = Vec::new();
-        for _ in 0..TRIMMED_BUCKETS {
+        // An indexed key takes far longer to remove, both here and on the replicas, which get each
+        // batch as one command.
+        let buckets = if self.has_indexes() { 1 } else { TRIMMED_BUCKETS };
+        for _ in 0..buckets {
             cursor = self.dbs[db]
                 .scan_slot_bucket(slot, cursor, |record| names.push(record.key().into()));
             if cursor == 0 {

@@ -617,10 +617,12 @@ impl Keyspace {
     /// key as changed.
     pub fn set_expire(&mut self, db: usize, key: &Key<'_>, expire_at: Option<i64>) -> bool {
         let Some(mut record) = self.lookup_again(db, key) else { return false };
+        let is_later = expire_at.unwrap_or(i64::MAX) >= record.expire_at().unwrap_or(i64::MAX);
         record.set_expire(expire_at);
         self.record_change_time(db, key);
         self.effects.touch(db, key.bytes, true);
-        self.effects.journal.narrow(PartKind::Expiry, std::iter::empty());
+        let part = if is_later { PartKind::LaterExpiry } else { PartKind::Expiry };
+        self.effects.journal.narrow(part, std::iter::empty());
         true
     }
 

@@ -42,7 +42,7 @@ pub use cost::skip_units;
 pub use edit::{Change, EditBatch, Location};
 pub use merge::MergePatch;
 pub use number::{Number, Precision};
-pub use path::{ChangedPath, JsonPath};
+pub use path::{Appended, ChangedPath, JsonPath};
 pub use text::{JsonPrinter, Whitespace, write_string};
 pub use values::{Container, Document, JsonRef, JsonView};
 

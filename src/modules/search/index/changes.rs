@@ -3,54 +3,143 @@
 //! - If the journal names the changed part, and the definition does not read it, the indexed values
 //!   stay as they are. That shortcut requires a *stable* document. Any other key is read, since the
 //!   change may be the one that brings it into the index, or that takes it over its budget.
+//! - Values that are appended to a JSON array of a stable document are appended to its postings.
+//! - A deadline may be too early, because it only says when to look at the key again. So an expiry
+//!   that is postponed many times is looked up once, when its old deadline has come.
 //! - A slot migration builds a large key with many commands. No query sees it while its slot is
 //!   hidden, so it is read only once the migration has moved on to other keys.
 
+use json::document::ChangedPath;
 use storage::keyspace::Keyspace;
 use storage::keyspace::journal::ChangedPart;
 
-use super::{AS_STORED, Index, next_deadline};
+use super::extraction::extract_appended;
+use super::{AS_STORED, DocumentSource, Index, KEY_UNITS, next_deadline};
+use crate::schema::IndexFlags;
 use crate::work::WorkBudget;
 
 /// The cost of a change that leaves the indexed values alone.
 const UNINDEXED_CHANGE_UNITS: usize = 20;
+/// The cost of looking up the expiry of a key, and of moving its deadline.
+const DEADLINE_UNITS: usize = 150;
 /// How many hidden keys may wait for more of their commands. Keys interleave, because several
 /// migrations can run at once, and because a snapshot reads a large hash in batches.
 const ARRIVING_KEYS_MAX: usize = 16;
 
 impl Index {
     /// Applies a change if it cannot affect the indexed values. Otherwise returns false, and the
-    /// key must be read.
+    /// key must be read. `has_queries` says whether any paused query or cursor exists.
     pub(crate) fn follow_unindexed_change(
         &mut self,
         key: &[u8],
         parts: &[ChangedPart<'_>],
+        has_queries: bool,
         keyspace: &Keyspace,
         budget: &mut WorkBudget,
     ) -> bool {
         if parts.iter().any(|&part| self.layout.reads(part)) {
             return false;
         }
+        budget.spend(UNINDEXED_CHANGE_UNITS);
+
+        // Fields outside the schema count for the deadline, as a hash ends with its last field.
+        let db = self.name.db;
+        let may_expire_sooner = parts.iter().any(|part| match part {
+            ChangedPart::Fields(_) => keyspace.field_expiring_len(db) > 0,
+            ChangedPart::Paths(_) | ChangedPart::LaterExpiry => false,
+            ChangedPart::Expiry | ChangedPart::Whole => true,
+        });
+
+        // Finding the document costs about as much as a simple command, so avoid it if we can.
+        if !may_expire_sooner && !has_queries && self.are_all_keys_stable() {
+            self.version += 1;
+            return true;
+        }
+
         let Some(id) = self.documents.find(key).filter(|&id| self.stable.contains(id)) else {
             return false;
         };
-
-        // Fields outside the schema count for the deadline, because a hash ends with its last
-        // field. A deadline that has become too early only causes a needless read.
-        let db = self.name.db;
-        let may_set_expiry = |part: &ChangedPart<'_>| match part {
-            ChangedPart::Fields(_) => keyspace.field_expiring_len(db) > 0,
-            ChangedPart::Paths(_) => false,
-            ChangedPart::Expiry | ChangedPart::Whole => true,
-        };
-        if parts.iter().any(may_set_expiry) {
+        if may_expire_sooner {
             let Some(record) = keyspace.peek_stored(db, &keyspace.key(key)) else { return false };
             self.documents.set_deadline(id, next_deadline(record, AS_STORED));
         }
 
         // A paused query may have returned or sorted by a value outside the schema.
         self.note_change(id);
-        budget.spend(UNINDEXED_CHANGE_UNITS);
+        true
+    }
+
+    /// Whether all documents are stable, and only its type or the FILTER keeps any other key out.
+    fn are_all_keys_stable(&self) -> bool {
+        !self.is_backfilling
+            && self.failures.count == 0
+            && self.expired.keys.is_empty()
+            && !self.layout.definition.flags.contains(IndexFlags::SKIPINITIALSCAN)
+            && self.stable.len() == self.documents.len() as u64
+    }
+
+    /// Moves on the passed deadlines of keys whose expiry has been postponed, up to the first key
+    /// that is really due at `clock_ms`. Returns false if the budget has run out before that.
+    pub(crate) fn renew_deadlines(
+        &mut self,
+        keyspace: &Keyspace,
+        clock_ms: i64,
+        budget: &mut WorkBudget,
+    ) -> bool {
+        while let Some(key) = self.documents.due_key(clock_ms) {
+            if budget.is_spent() {
+                return false;
+            }
+
+            let id = self.documents.find(&key).expect("a deadline belongs to a document");
+            let record = keyspace.peek_stored(self.name.db, &keyspace.key(&key));
+            let deadline_ms = record.map_or(i64::MIN, |record| next_deadline(record, AS_STORED));
+            if deadline_ms < clock_ms {
+                break;
+            }
+            self.documents.set_deadline(id, deadline_ms);
+            budget.spend(DEADLINE_UNITS);
+        }
+        true
+    }
+
+    /// Applies a change that has only appended values to TEXT or TAG fields. It must be the only
+    /// change since the index last followed the journal. If this returns false, the key must be
+    /// read.
+    pub(crate) fn follow_append(
+        &mut self,
+        key: &[u8],
+        parts: &[ChangedPart<'_>],
+        keyspace: &Keyspace,
+        budget: &mut WorkBudget,
+    ) -> bool {
+        let [ChangedPart::Paths(mut paths)] = *parts else { return false };
+        let (Some(changed), None) = (paths.next(), paths.next()) else { return false };
+        let Some(id) = self.documents.find(key).filter(|&id| self.stable.contains(id)) else {
+            return false;
+        };
+        // The postings must have all earlier values, and a later read must not be pending.
+        if self.deferred.contains(key) || self.is_arriving(key, keyspace) {
+            return false;
+        }
+
+        let definition = &self.layout.definition;
+        let record = keyspace.peek_stored(self.name.db, &keyspace.key(key));
+        let source =
+            record.and_then(|record| DocumentSource::new(record, definition.key_type, AS_STORED));
+        let mut units = KEY_UNITS;
+        let values = source.and_then(|source| {
+            extract_appended(source, &self.layout, ChangedPath(changed), &mut units)
+        });
+        budget.spend(units);
+        let Some(values) = values else { return false };
+
+        for of_field in values.chunk_by(|a, b| a.0 == b.0) {
+            if !self.postings.append(definition, id, of_field) {
+                return false;
+            }
+        }
+        self.note_change(id);
         true
     }
 
@@ -140,7 +229,7 @@ mod tests {
         fn follow(&mut self) -> usize {
             let mut units = 0;
             self.keyspace.index_changes(|changes, keyspace| {
-                units = self.indexes.follow(changes, keyspace, true);
+                units = self.indexes.follow(changes, keyspace, true, true);
             });
             units
         }
@@ -164,6 +253,26 @@ mod tests {
 
         assert!(fixture.edit(b"k", &["other", "t"]) > UNINDEXED_CHANGE_UNITS);
         assert!(fixture.edit(b"k", &[]) > UNINDEXED_CHANGE_UNITS);
+    }
+
+    #[test]
+    fn a_postponed_expiry_is_looked_up_at_its_old_deadline() {
+        let mut fixture = Fixture::new();
+        fixture.insert(b"k");
+        for at_ms in [1000, 2000] {
+            fixture.keyspace.set_expire(0, &fixture.keyspace.key(b"k"), Some(at_ms));
+            fixture.follow();
+        }
+
+        let serial = fixture.index().serial;
+        let index = fixture.indexes.edit(serial);
+        let version = index.version();
+        for (now_ms, count) in [(1500, 1), (2500, 0)] {
+            assert_eq!(index.version(), version);
+            fixture.keyspace.set_now(now_ms);
+            assert!(index.expire(&mut fixture.keyspace, &mut WorkBudget::new(usize::MAX)));
+            assert_eq!(index.visible_count(), count);
+        }
     }
 
     #[test]

@@ -6,10 +6,12 @@
 //! on other documents or indexes, or on the command that wrote the key.
 //!
 //! The budget grows with the whole document, and finding a JSON member costs more if others precede
-//! it. So a write outside the schema can change the verdict, unless the document has a [`Margin`].
+//! it. So a write outside the schema can change the verdict, unless the indexed values alone pay
+//! for the worst case. We call such a document *stable*.
 
 use base::budget::{ALLOWANCE_PER_DATA_BYTE, Budget};
 use base::resp::Error;
+use json::document::ChangedPath;
 
 use super::shape_values::DocumentShapes;
 use super::source::{Blobs, Locator};
@@ -30,30 +32,38 @@ pub(super) struct Extracted<'a> {
     pub content: DocumentContent<'a>,
     pub vectors: Vec<Blobs<'a>>,
     pub shapes: DocumentShapes,
-    /// `None` if a change outside the schema could take the document over its budget.
-    pub margin: Option<Margin>,
+    pub is_stable: bool,
 }
 
-/// What is certain to be left of the budget of a document, as long as the values that the
-/// definition reads stay the same.
-#[derive(Clone, Copy)]
-pub(super) struct Margin {
-    units: usize,
-    bytes: usize,
+/// Whether the work in `budget` is certain to fit into a budget with this fixed part, for a
+/// document that has at least `least_bytes`.
+fn always_fits(budget: &Budget, (units, bytes): (usize, usize), least_bytes: usize) -> bool {
+    let allowance = least_bytes.saturating_mul(ALLOWANCE_PER_DATA_BYTE);
+    let (worst_units, worst_bytes) = budget.worst_case();
+    worst_units <= units.saturating_add(allowance) && worst_bytes <= bytes.saturating_add(allowance)
 }
 
-impl Margin {
-    const OF_NOTHING: Margin = Margin { units: DOCUMENT_UNITS, bytes: DOCUMENT_BYTES };
-
-    /// Returns what is left after the work in `budget`, which has read values of `value_bytes`.
-    pub fn after(self, budget: &Budget, value_bytes: usize) -> Option<Margin> {
-        let allowance = value_bytes.saturating_mul(ALLOWANCE_PER_DATA_BYTE);
-        let (units, bytes) = budget.worst_case();
-        Some(Margin {
-            units: self.units.saturating_add(allowance).checked_sub(units)?,
-            bytes: self.bytes.saturating_add(allowance).checked_sub(bytes)?,
-        })
+/// Returns the values that an edit has appended to a stable document, ordered by field. They must
+/// pay for their own cost, so that the document stays stable and a full read would accept it too.
+/// Returns `None` if the document must be read in full. Adds the cost to `units`.
+pub(super) fn extract_appended<'a>(
+    source: DocumentSource<'a>,
+    layout: &IndexLayout,
+    changed: ChangedPath<'_>,
+    units: &mut usize,
+) -> Option<Vec<(usize, FieldValue<'a>)>> {
+    if layout.options_read(changed) {
+        return None;
     }
+
+    let budget = &mut Budget::new(DOCUMENT_UNITS, DOCUMENT_BYTES);
+    let by_field: Option<Vec<_>> = (0..layout.locators.len())
+        .map(|position| source.appended_values(layout, position, changed, budget))
+        .collect();
+    *units += budget.spent();
+
+    let values = by_field?.concat();
+    if always_fits(budget, (0, 0), least_bytes(layout, &values, &[])) { Some(values) } else { None }
 }
 
 /// Returns a lower bound on what a value adds to [`DocumentSource::content_bytes`].
@@ -73,7 +83,7 @@ fn value_bytes(value: &FieldValue<'_>) -> usize {
 /// only the largest one counts.
 fn least_bytes(
     layout: &IndexLayout,
-    content: &DocumentContent<'_>,
+    values: &[(usize, FieldValue<'_>)],
     vectors: &[Blobs<'_>],
 ) -> usize {
     let is_disjoint = |field: usize| match &layout.locators[field] {
@@ -82,7 +92,7 @@ fn least_bytes(
     };
 
     let mut largest = 0;
-    for values in content.values.chunk_by(|a, b| a.0 == b.0) {
+    for values in values.chunk_by(|a, b| a.0 == b.0) {
         if is_disjoint(values[0].0) {
             largest = largest.max(values.iter().map(|(_, value)| value_bytes(value)).sum());
         }
@@ -131,9 +141,9 @@ pub(super) fn extract<'a>(
 
         if budget.check().is_ok() {
             return Ok(extracted?.map(|(content, vectors, shapes)| {
-                let margin =
-                    Margin::OF_NOTHING.after(&budget, least_bytes(layout, &content, &vectors));
-                Extracted { content, vectors, shapes, margin }
+                let least_bytes = least_bytes(layout, &content.values, &vectors);
+                let is_stable = always_fits(&budget, (DOCUMENT_UNITS, DOCUMENT_BYTES), least_bytes);
+                Extracted { content, vectors, shapes, is_stable }
             }));
         }
         if bytes < count_limit {

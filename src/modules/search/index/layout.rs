@@ -123,11 +123,19 @@ impl IndexLayout {
         }
     }
 
+    /// Returns false if an edit cannot affect the FILTER, the language or the score.
+    pub(super) fn options_read(&self, changed: ChangedPath<'_>) -> bool {
+        let filter_inputs = self.filter.iter().flat_map(|(_, inputs)| inputs);
+        filter_inputs.chain(&self.language).chain(&self.score).any(|property| {
+            matches!(&property.locator, Locator::Path(path) if path.is_affected_by(changed))
+        })
+    }
+
     /// Returns false if indexing reads nothing from this part of a key.
     pub(super) fn reads(&self, part: ChangedPart<'_>) -> bool {
         match part {
             ChangedPart::Whole => true,
-            ChangedPart::Expiry => false,
+            ChangedPart::Expiry | ChangedPart::LaterExpiry => false,
             ChangedPart::Fields(mut names) => names.any(|name| self.read_fields.contains(name)),
             ChangedPart::Paths(mut paths) => paths.any(|changed| {
                 self.read_paths.iter().any(|path| path.is_affected_by(ChangedPath(changed)))

@@ -61,6 +61,8 @@ use super::{DocId, DocSet};
 const AS_STORED: i64 = i64::MIN;
 /// The fixed cost of indexing a key.
 const KEY_UNITS: usize = 300;
+/// The cost of removing a document, for each byte of its values. Each word is in another list.
+const REMOVAL_UNITS_PER_BYTE: usize = 12;
 /// What an indexed key counts as data of a query, besides its values.
 const KEY_BYTES: usize = 32;
 /// The number of documents that a sweep checks between two looks at its budget.
@@ -324,6 +326,7 @@ impl Index {
             // The key is gone, has the wrong type or does not pass the FILTER.
             if let Some(id) = existing_id {
                 self.remove(id);
+                budget.spend(REMOVAL_UNITS_PER_BYTE * old_bytes);
             }
             return;
         };
@@ -334,7 +337,7 @@ impl Index {
         }
         self.documents.set_deadline(id, next_deadline(record, clock_ms));
         // A document from which expired fields are left out differs from the stored key.
-        if clock_ms == AS_STORED && extracted.as_ref().is_ok_and(|read| read.margin.is_some()) {
+        if clock_ms == AS_STORED && extracted.as_ref().is_ok_and(|read| read.is_stable) {
             self.stable.insert(id);
         } else {
             self.stable.remove(id);
@@ -495,6 +498,9 @@ impl Index {
     pub fn expire(&mut self, keyspace: &mut Keyspace, budget: &mut WorkBudget) -> bool {
         let clock_ms = keyspace.field_clock();
         loop {
+            if !self.renew_deadlines(keyspace, clock_ms, budget) {
+                return false;
+            }
             let clock_went_back = clock_ms < self.expired.clock_ms;
             let revived_key =
                 if clock_went_back { self.expired.keys.first().cloned() } else { None };

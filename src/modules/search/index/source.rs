@@ -6,7 +6,7 @@ use std::sync::Arc;
 use base::budget::{Budget, OverBudget};
 use base::numbers::parse_f64;
 use base::resp::Error;
-use json::document::{self, JsonPath, JsonPrinter, JsonRef, JsonView};
+use json::document::{self, Appended, ChangedPath, JsonPath, JsonPrinter, JsonRef, JsonView};
 use storage::data::listpack::Element;
 use storage::value::hash::LiveHash;
 use storage::value::{Record, ValueRef};
@@ -226,18 +226,10 @@ impl<'a> DocumentSource<'a> {
         budget: &mut Budget,
         add: &mut dyn FnMut(FieldValue<'a>),
     ) -> Result<bool, Error> {
-        let mut add = |value: Option<FieldValue<'a>>, budget: &mut Budget| {
-            budget.spend(VALUE_UNITS)?;
-            if let Some(value) = value {
-                charge_value(field, &value, budget)?;
-                add(value);
-            }
-            Ok::<(), OverBudget>(())
-        };
-
         match (locator, self.body) {
             (Locator::Field(name), Body::Hash(hash)) => {
-                add(hash.get(name).map(|value| FieldValue::Text(bytes_of(value))), budget)?;
+                let value = hash.get(name).map(|value| FieldValue::Text(bytes_of(value)));
+                add_value(field, value, budget, add)?;
                 Ok(false)
             }
             (Locator::Path(path), Body::Json(root)) => {
@@ -248,20 +240,51 @@ impl<'a> DocumentSource<'a> {
                     _ => true,
                 };
                 for node in nodes {
-                    match node.as_array() {
-                        Some(array) if array.is_empty() => add(Some(FieldValue::Present), budget)?,
-                        Some(array) => {
-                            for element in array.iter() {
-                                add(read_scalar(element, field)?, budget)?;
-                            }
-                        }
-                        None => add(read_scalar(node, field)?, budget)?,
-                    }
+                    add_node(field, node, budget, add)?;
                 }
                 Ok(is_composite)
             }
             _ => unreachable!("the locator of a field fits the type of the index"),
         }
+    }
+
+    /// Returns the values that an edit has appended to the field at `position`, and charges what
+    /// they add to [`Self::content`]. Returns `None` if the field may have changed in another way,
+    /// or if a value is invalid or over the budget.
+    pub(super) fn appended_values(
+        self,
+        layout: &IndexLayout,
+        position: usize,
+        changed: ChangedPath<'_>,
+        budget: &mut Budget,
+    ) -> Option<Vec<(usize, FieldValue<'a>)>> {
+        let (Locator::Path(path), Body::Json(root)) = (&layout.locators[position], self.body)
+        else {
+            return None;
+        };
+        let mut values = Vec::new();
+        if !path.is_affected_by(changed) {
+            return Some(values);
+        }
+
+        let field = &layout.definition.fields[position];
+        let add = &mut |value| values.push((position, value));
+        match path.select_appended(root, changed, budget).ok()?? {
+            Appended::Selected(nodes) if nodes.is_empty() => return Some(Vec::new()),
+            Appended::Selected(nodes) => {
+                for node in nodes {
+                    add_node(field, node, budget, add).ok()?;
+                }
+            }
+            Appended::Elements(elements) => {
+                for element in elements {
+                    add_value(field, read_scalar(element, field).ok()?, budget, add).ok()?;
+                }
+            }
+        }
+
+        // Even a null can make the field composite, which only a full read finds out.
+        if values.is_empty() { None } else { Some(values) }
     }
 
     /// Returns the vectors of an indexed document in the VECTOR field at position `field`. The
@@ -309,6 +332,41 @@ impl<'a> DocumentSource<'a> {
         }
         Ok(blobs)
     }
+}
+
+/// Passes a selected JSON value to `add`, or each of its elements if it is an array.
+fn add_node<'a>(
+    field: &Field,
+    node: JsonRef<'a>,
+    budget: &mut Budget,
+    add: &mut dyn FnMut(FieldValue<'a>),
+) -> Result<(), Error> {
+    match node.as_array() {
+        Some(array) if array.is_empty() => {
+            add_value(field, Some(FieldValue::Present), budget, add)?
+        }
+        Some(array) => {
+            for element in array.iter() {
+                add_value(field, read_scalar(element, field)?, budget, add)?;
+            }
+        }
+        None => add_value(field, read_scalar(node, field)?, budget, add)?,
+    }
+    Ok(())
+}
+
+fn add_value<'a>(
+    field: &Field,
+    value: Option<FieldValue<'a>>,
+    budget: &mut Budget,
+    add: &mut dyn FnMut(FieldValue<'a>),
+) -> Result<(), OverBudget> {
+    budget.spend(VALUE_UNITS)?;
+    if let Some(value) = value {
+        charge_value(field, &value, budget)?;
+        add(value);
+    }
+    Ok(())
 }
 
 /// Charges the indexing of one value.

@@ -64,6 +64,8 @@ pub enum ChangedPart<'a> {
     Whole,
     /// Only the expiry of the key.
     Expiry,
+    /// Only the expiry of the key, which has been postponed or removed.
+    LaterExpiry,
     /// Only these fields of a hash, or their expiries.
     Fields(PartNames<'a>),
     /// Only these parts of a module value, in a notation that the module defines.
@@ -75,6 +77,7 @@ pub enum ChangedPart<'a> {
 pub(in crate::keyspace) enum PartKind {
     Whole,
     Expiry,
+    LaterExpiry,
     Fields,
     Paths,
 }
@@ -128,6 +131,7 @@ impl KeyChanges {
             let names = PartNames(&self.bytes[entry.key_end..entry.end]);
             let part = match entry.part {
                 PartKind::Expiry => ChangedPart::Expiry,
+                PartKind::LaterExpiry => ChangedPart::LaterExpiry,
                 PartKind::Fields if !names.0.is_empty() => ChangedPart::Fields(names),
                 PartKind::Paths if !names.0.is_empty() => ChangedPart::Paths(names),
                 PartKind::Whole | PartKind::Fields | PartKind::Paths => ChangedPart::Whole,

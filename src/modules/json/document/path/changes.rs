@@ -4,7 +4,9 @@
 //! The description is a sequence of steps from the root. It names the members on the way, but has
 //! no array positions, because an insertion or a removal shifts them.
 
-use super::{JsonPath, Selector};
+use base::budget::{Budget, OverBudget};
+
+use super::{JsonPath, Selector, select};
 use crate::document::JsonRef;
 
 /// The first byte of each step. A number follows, and for a member, a name of that length.
@@ -16,8 +18,8 @@ const APPENDED: u8 = 2;
 enum Step<'a> {
     Member(&'a [u8]),
     Element,
-    /// New elements at the end of an array. This is always the last step.
-    Appended,
+    /// New elements at the end of an array, from this position on. It is always the last step.
+    Appended(usize),
 }
 
 /// The place of one edit, in the form that the keyspace's journal stores. Everything at or below
@@ -66,10 +68,18 @@ impl<'a> ChangedPath<'a> {
             Some(match kind {
                 MEMBER => Step::Member(rest.split_off(..number)?),
                 ELEMENT => Step::Element,
-                _ => Step::Appended,
+                _ => Step::Appended(number),
             })
         })
     }
+}
+
+/// The result of [`JsonPath::select_appended`].
+pub enum Appended<'a> {
+    /// The path selects only the array, which has these new elements.
+    Elements(Vec<JsonRef<'a>>),
+    /// The path selects these values after all that it selected before.
+    Selected(Vec<JsonRef<'a>>),
 }
 
 impl JsonPath {
@@ -93,6 +103,63 @@ impl JsonPath {
             }
         }
         true
+    }
+
+    /// Returns how an edit that has appended to an array has changed what the path selects. Returns
+    /// `None` for any other edit, or if the path reads that array in another way.
+    pub fn select_appended<'a>(
+        &self,
+        root: JsonRef<'a>,
+        changed: ChangedPath<'_>,
+        budget: &mut Budget,
+    ) -> Result<Option<Appended<'a>>, OverBudget> {
+        let Some((depth, elements)) = self.appended_elements(root, changed) else {
+            return Ok(None);
+        };
+        let Some((segment, rest)) = self.segments[depth..].split_first() else {
+            return Ok(Some(Appended::Elements(elements)));
+        };
+        if segment.descends || !matches!(segment.selectors[..], [Selector::Wildcard]) {
+            return Ok(None);
+        }
+
+        // This charges what the new elements add to the cost of `select`.
+        let mut found = Vec::new();
+        for element in elements {
+            select::each(rest, element, budget, &mut |_, node, budget| {
+                found.push(node);
+                budget.hold(size_of::<JsonRef<'_>>())
+            })?;
+        }
+        Ok(Some(Appended::Selected(found)))
+    }
+
+    /// If the path begins with the names that lead to an array to which the edit has appended,
+    /// returns their number and the new elements.
+    fn appended_elements<'a>(
+        &self,
+        root: JsonRef<'a>,
+        changed: ChangedPath<'_>,
+    ) -> Option<(usize, Vec<JsonRef<'a>>)> {
+        let mut node = root;
+        for (depth, step) in changed.steps().enumerate() {
+            match step {
+                Step::Member(member) => {
+                    let segment = self.segments.get(depth).filter(|segment| !segment.descends)?;
+                    let [Selector::Name(name)] = &segment.selectors[..] else { return None };
+                    if name.as_bytes() != member {
+                        return None;
+                    }
+                    node = node.as_object()?.find(member)?.1;
+                }
+                Step::Appended(first) if !self.may_return_to_root => {
+                    let elements = node.as_array()?.entries_from(first);
+                    return Some((depth, elements.map(|(_, element)| element).collect()));
+                }
+                Step::Element | Step::Appended(_) => return None,
+            }
+        }
+        None
     }
 
     /// Whether the selected values are certain not to repeat or contain each other.

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 
 use base::budget::{Budget, OverBudget};
 
-pub use self::changes::ChangedPath;
+pub use self::changes::{Appended, ChangedPath};
 use self::pattern::{Pattern, PatternUsage};
 use super::{Document, JsonError, JsonRef, Location};
 
