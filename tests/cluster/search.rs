@@ -114,7 +114,7 @@ fn a_backup_has_the_definitions() {
 }
 
 #[test]
-fn hybrid_ranks_are_those_among_all_shards() {
+fn hybrid_ranks_and_collected_rows_are_those_among_all_shards() {
     let members = start_cluster(2, SETTINGS);
     // Database 0 is sharded, and database 1 is on a single node.
     let mut clients = ["0", "1"].map(|db| plain(&members[0], db));
@@ -139,6 +139,12 @@ fn hybrid_ranks_are_those_among_all_shards() {
         assert!(whole.items()[1].int() > 2, "{whole}");
         assert_eq!(sharded.items()[..4], whole.items()[..4], "{request}");
     }
+
+    let collect = "FT.AGGREGATE hash * GROUPBY 1 @g \
+                   REDUCE COLLECT 11 FIELDS 1 @t DISTINCT SORTBY 2 @n DESC LIMIT 1 4 AS top";
+    let [sharded, whole] = clients.each_mut().map(|client| say(client, collect));
+    assert_eq!(sharded.items().len(), 4);
+    assert_eq!(sharded, whole);
 }
 
 /// Three shards with the index `i`, in the sharded database 0 and in the unsharded database 1. Both

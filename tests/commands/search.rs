@@ -564,3 +564,32 @@ fn shapes_are_found_by_their_relation_to_another() {
         ],
     );
 }
+
+#[test]
+fn collect_returns_the_rows_of_each_group() {
+    let (node, mut client) = library(&[SHORT_SLICES]);
+    client.load_lines(4, |n| format!("HSET book:x{n} genre g{} year {n}", n % 2)).unwrap();
+    let collect = |options: &str| {
+        let count = options.split(' ').count();
+        format!("FT.AGGREGATE books * GROUPBY 0 REDUCE COLLECT {count} {options} AS rows")
+    };
+    let sparse = collect("FIELDS 2 @title @year SORTBY 2 @year DESC LIMIT 1 2");
+    let nested = " GROUPBY 0 REDUCE COLLECT 2 FIELDS * AS rows";
+    dialogue(
+        &mut client,
+        &[
+            (&sparse, "[rows, [[title, Running dogs, year, 1990], [year, 3]]]"),
+            (&collect("FIELDS 1 @genre SORTBY 1 @genre LIMIT 0 2"), "[[genre, g0], [genre, g0]]]"),
+            (
+                &collect("FIELDS 1 @genre DISTINCT SORTBY 2 @year DESC LIMIT 2 9"),
+                "[rows, [[genre, g1], [genre, g0]]]",
+            ),
+            (&(collect("FIELDS 1 @year LIMIT 0 1") + nested), "[rows, [[rows, [[year, 0]]]]]"),
+            (&(collect("FIELDS *") + &nested.repeat(4)), "(error) ERR COLLECT is limited"),
+            (&collect("FIELDS * LIMIT 0 2"), "[rows, [[], []]]"),
+            (&collect("LIMIT 0 1"), "(error) Bad arguments for COLLECT"),
+            (&collect("FIELDS 2 @year"), "(error) Bad arguments for COLLECT"),
+        ],
+    );
+    dialogue(&mut node.connect_resp3(), &[(&sparse, "year: 1990}, {year: 3}]")]);
+}

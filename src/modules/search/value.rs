@@ -23,9 +23,10 @@ const NATURAL: u8 = 2;
 const DOUBLE: u8 = 3;
 const TEXT: u8 = 4;
 const LIST: u8 = 5;
+const MAP: u8 = 6;
 
-/// Values are totally ordered: numbers, then NaN, strings (bytewise), lists, null and missing. -0
-/// equals +0, and all NaNs are equal.
+/// Values are totally ordered: numbers, then NaN, strings (bytewise), lists, maps, null and missing.
+/// -0 equals +0, and all NaNs are equal.
 #[derive(Clone, Debug, Default)]
 pub enum Value {
     /// The row lacks the property.
@@ -35,6 +36,8 @@ pub enum Value {
     Number(f64),
     Text(Arc<[u8]>),
     List(Arc<[Value]>),
+    /// Names alternate with their values. Only COLLECT produces maps, as the items of a list.
+    Map(Arc<[Value]>),
 }
 
 impl Value {
@@ -53,7 +56,7 @@ impl Value {
             Value::Missing | Value::Null => false,
             Value::Number(number) => *number != 0.0,
             Value::Text(text) => !text.is_empty(),
-            Value::List(items) => !items.is_empty(),
+            Value::List(items) | Value::Map(items) => !items.is_empty(),
         }
     }
 
@@ -113,7 +116,7 @@ impl Value {
             Value::Text(text) => {
                 u64::from_be_bytes(std::array::from_fn(|at| text.get(at).copied().unwrap_or(0)))
             }
-            Value::List(_) => 0,
+            Value::List(_) | Value::Map(_) => 0,
         };
 
         // The top two bits order the types.
@@ -126,15 +129,19 @@ impl Value {
             Value::Number(_) => 0,
             Value::Text(_) => 1,
             Value::List(_) => 2,
-            Value::Null => 3,
-            Value::Missing => 4,
+            Value::Map(_) => 3,
+            Value::Null => 4,
+            Value::Missing => 5,
         }
     }
 
-    /// Writes a string, an array or a null. Numbers are sent as strings, even in RESP3.
+    /// Writes a string, an array, a map or a null. Numbers are sent as strings, even in RESP3.
     pub fn write(&self, reply: &mut Reply) {
-        if let Value::List(items) = self {
-            reply.array(items.len());
+        if let Value::List(items) | Value::Map(items) = self {
+            match self {
+                Value::Map(_) => reply.map(items.len() / 2),
+                _ => reply.array(items.len()),
+            }
             for item in items.iter() {
                 item.write(reply);
             }
@@ -150,7 +157,7 @@ impl Value {
     pub fn heap_bytes(&self) -> usize {
         match self {
             Value::Text(text) => ARC_BYTES + text.len(),
-            Value::List(items) => list_bytes(items),
+            Value::List(items) | Value::Map(items) => list_bytes(items),
             _ => 0,
         }
     }
@@ -170,8 +177,9 @@ impl Value {
                 out.extend_from_slice(&number.to_be_bytes());
             }
             Value::Text(text) => encode_bytes(text, out),
-            Value::List(items) => {
-                encode_header(out, LIST, items.len());
+            Value::List(items) | Value::Map(items) => {
+                let kind = if let Value::Map(_) = self { MAP } else { LIST };
+                encode_header(out, kind, items.len());
                 for item in items.iter() {
                     item.encode(out);
                 }
@@ -230,7 +238,7 @@ impl Ord for Value {
                 a.partial_cmp(b).unwrap_or_else(|| a.is_nan().cmp(&b.is_nan()))
             }
             (Value::Text(a), Value::Text(b)) => a.cmp(b),
-            (Value::List(a), Value::List(b)) => a.cmp(b),
+            (Value::List(a), Value::List(b)) | (Value::Map(a), Value::Map(b)) => a.cmp(b),
             _ => self.type_rank().cmp(&other.type_rank()),
         }
     }
@@ -288,12 +296,16 @@ fn decode_within(input: &mut &[u8], depth: usize) -> Option<Value> {
             let len = decode_natural(input)?;
             Value::text(input.split_off(..len)?)
         }
-        LIST if depth > 0 => {
+        kind @ (LIST | MAP) if depth > 0 => {
             let mut items = Vec::new();
             for _ in 0..decode_natural(input)? {
                 items.push(decode_within(input, depth - 1)?);
             }
-            Value::List(items.into())
+            match kind {
+                LIST => Value::List(items.into()),
+                _ if items.len() % 2 == 0 => Value::Map(items.into()),
+                _ => return None,
+            }
         }
         _ => return None,
     })

@@ -3,11 +3,12 @@
 //! Before the first GROUPBY, referring to a field of the schema loads it implicitly. The columns of
 //! the result are in the order of their first use.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::budget::Budget;
 use base::resp::Error;
 
+use super::collect::{CollectOptions, Collector};
 use super::grouper::Grouper;
 use super::pipeline::{ColumnLayout, PipelineStage};
 use super::reducer::Reducer;
@@ -18,6 +19,8 @@ use crate::expression::{Expression, MATCHED_TERMS, error_about};
 
 /// The number of rows that Redis returns for a SORTBY that has neither MAX nor LIMIT.
 const SORTED_ROWS_DEFAULT: usize = 10;
+/// Each COLLECT can nest the results of earlier ones, and values are traversed recursively.
+const COLLECT_DEPTH_MAX: usize = 4;
 /// The time and the memory of one step or column, without its name.
 const PART_UNITS: usize = 30;
 const PART_BYTES: usize = 256;
@@ -28,7 +31,8 @@ pub fn compile(
     budget: &mut Budget,
 ) -> Result<Pipeline, Error> {
     let layout = ColumnLayout { loads_all: steps.loads_all, ..ColumnLayout::default() };
-    let mut compiler = Compiler { source, layout, columns: BTreeMap::new(), is_grouped: false };
+    let mut compiler =
+        Compiler { source, layout, columns: BTreeMap::new(), is_grouped: false, collect_depth: 0 };
     let mut stages = Vec::new();
 
     for name in source.yielded {
@@ -59,7 +63,7 @@ pub fn compile(
             Step::Filter(expression) => {
                 PipelineStage::Filter(compiler.expression(expression, budget)?)
             }
-            Step::Group { keys, reductions } => compiler.group(keys, reductions)?,
+            Step::Group { keys, reductions } => compiler.group(keys, reductions, budget)?,
             Step::Sort { keys, max } => {
                 let keys = keys.iter().map(|key| compiler.sort_key(key));
                 let keep = rows_to_keep(*max, &steps.list[at + 1..]);
@@ -96,6 +100,8 @@ struct Compiler<'a> {
     columns: BTreeMap<PropertyName, usize>,
     /// Whether a GROUPBY has been compiled. After that, nothing can be loaded from documents.
     is_grouped: bool,
+    /// The number of GROUPBY steps with a COLLECT so far.
+    collect_depth: usize,
 }
 
 impl Compiler<'_> {
@@ -130,13 +136,21 @@ impl Compiler<'_> {
         &mut self,
         keys: &[PropertyName],
         reductions: &[Reduction],
+        budget: &mut Budget,
     ) -> Result<PipelineStage, Error> {
         let columns = keys.iter().map(|key| self.resolve(key)).collect::<Result<_, _>>()?;
         let mut reducers = Vec::new();
-        for Reduction { function, property, by, .. } in reductions {
+        for Reduction { function, property, by, collect, .. } in reductions {
             let column = property.as_ref().map(|name| self.resolve(name)).transpose()?;
             let by = by.as_ref().map(|key| self.sort_key(key)).transpose()?;
-            reducers.push(Reducer { function: *function, column, by });
+            let collector = collect.as_ref().map(|options| self.collector(options, budget));
+            let collector = collector.transpose()?;
+            reducers.push(Reducer { function: *function, column, by, collector });
+        }
+
+        self.collect_depth += usize::from(reducers.iter().any(|found| found.collector.is_some()));
+        if self.collect_depth > COLLECT_DEPTH_MAX {
+            return Err(Error::err(format!("COLLECT is limited to {COLLECT_DEPTH_MAX} levels")));
         }
 
         // After a GROUPBY, only its keys and the results of its reducers exist.
@@ -148,6 +162,38 @@ impl Compiler<'_> {
             self.add_column(name)?;
         }
         Ok(PipelineStage::Group(Grouper::new(columns, reducers, self.source.seed)))
+    }
+
+    fn collector(
+        &mut self,
+        options: &CollectOptions,
+        budget: &mut Budget,
+    ) -> Result<Collector, Error> {
+        let names = options.fields.as_ref().unwrap_or(&self.layout.output);
+        let parts = names.len() + options.sort_keys.len();
+        budget.spend(parts * PART_UNITS)?;
+        budget.hold(parts * PART_BYTES)?;
+
+        let mut fields = Vec::new();
+        let mut columns = BTreeSet::new();
+        for name in names.clone() {
+            let column = self.resolve(&name)?;
+            if columns.insert(column) && *name != *MATCHED_TERMS {
+                fields.push((name, column));
+            }
+        }
+
+        let mut sort_keys = Vec::new();
+        columns.clear();
+        for key in &options.sort_keys {
+            let key = self.sort_key(key)?;
+            if columns.insert(key.column) {
+                sort_keys.push(key);
+            }
+        }
+
+        let &CollectOptions { is_distinct, skip, take, .. } = options;
+        Ok(Collector { fields, sort_keys, is_distinct, skip, take })
     }
 
     fn sort_key(&mut self, (name, descending): &NamedKey) -> Result<SortKey, Error> {

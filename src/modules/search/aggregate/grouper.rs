@@ -14,6 +14,7 @@ use base::resp::Error;
 use base::rng::Rng;
 use storage::data::hashtable::{Entry, Table};
 
+use super::collect::Collector;
 use super::reducer::{Reducer, ReducerContext, ReducerState};
 use super::{Row, malformed_row, tree_entry_bytes, tree_units};
 use crate::expression::BYTES_PER_UNIT;
@@ -52,7 +53,7 @@ pub struct GroupColumns {
     pub keys: Vec<usize>,
     /// The values that its reducers read.
     pub arguments: Vec<usize>,
-    /// The number of reducers.
+    /// The number of reducers, plus the number of columns that each COLLECT reads.
     pub reducers: usize,
 }
 
@@ -143,7 +144,10 @@ impl Grouper {
         }
         arguments.sort_unstable();
         arguments.dedup();
-        GroupColumns { keys: self.columns.clone(), arguments, reducers: self.reducers.len() }
+
+        let collectors = self.reducers.iter().filter_map(|reducer| reducer.collector.as_ref());
+        let reducers = self.reducers.len() + collectors.flat_map(Collector::columns).count();
+        GroupColumns { keys: self.columns.clone(), arguments, reducers }
     }
 
     /// Adds `count` rows that have the GROUPBY values of `row`, and no lists. `load_arguments` must
@@ -163,7 +167,7 @@ impl Grouper {
         let group = find_group(&mut self.table, &self.key, &self.reducers, &mut self.context);
         let mut reading = Vec::new();
         for (reducer, state) in self.reducers.iter().zip(&mut group.states) {
-            if reducer.column.is_some() {
+            if reducer.column.is_some() || reducer.collector.is_some() {
                 reading.push((reducer, state));
             } else {
                 state.count_rows(count);

@@ -21,8 +21,9 @@
 //! | `pipeline.rs` | moving rows through the stages; splitting for shards and mergers |
 //! | `row.rs` | a row and its binary encoding |
 //! | `sorter.rs`, `grouper.rs` | the stages that buffer rows |
-//! | `reducer.rs`, `statistics.rs` | the state of the REDUCE functions |
+//! | `reducer.rs`, `statistics.rs`, `collect.rs` | the state of the REDUCE functions |
 
+mod collect;
 mod compile;
 mod grouper;
 mod pipeline;

@@ -8,6 +8,7 @@ use std::collections::btree_map::Entry;
 use base::rng::Rng;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::collect::{Collected, Collector};
 use super::sorter::SortKey;
 use super::statistics::{Sum, Variance};
 use super::{tree_entry_bytes, tree_units};
@@ -35,15 +36,18 @@ pub enum ReduceFunction {
     ToList,
     FirstValue,
     RandomSample(usize),
+    Collect,
 }
 
 /// One REDUCE clause, with its properties resolved to columns.
 pub struct Reducer {
     pub function: ReduceFunction,
-    /// The input column. `None` for COUNT.
+    /// The input column. `None` for COUNT and COLLECT.
     pub column: Option<usize>,
     /// The BY of FIRST_VALUE.
     pub by: Option<SortKey>,
+    /// Set for COLLECT.
+    pub collector: Option<Collector>,
 }
 
 /// The memory accounting, work accounting and random numbers that all states of one GROUPBY share.
@@ -63,6 +67,7 @@ pub enum ReducerState {
     /// The value of the best row, and the sort key of that row.
     First(Option<Box<[Value; 2]>>),
     Collection(Box<Collection>),
+    Collected(Box<Collected>),
     /// The result or the last part has been taken.
     Consumed,
 }
@@ -96,12 +101,14 @@ impl Reducer {
             | ReduceFunction::Quantile(_)
             | ReduceFunction::ToList
             | ReduceFunction::RandomSample(_) => ReducerState::Collection(Box::default()),
+            ReduceFunction::Collect => ReducerState::Collected(Box::default()),
         }
     }
 
     /// Iterates over the columns that the reducer reads.
     pub fn columns(&self) -> impl Iterator<Item = usize> {
-        self.column.into_iter().chain(self.by.map(|by| by.column))
+        let collected = self.collector.iter().flat_map(Collector::columns);
+        self.column.into_iter().chain(self.by.map(|by| by.column)).chain(collected)
     }
 
     /// Returns the memory of [`Self::new_state`].
@@ -111,7 +118,12 @@ impl Reducer {
             self.function,
             CountDistinct | CountDistinctish | Quantile(_) | ToList | RandomSample(_)
         );
-        size_of::<ReducerState>() + if collects { size_of::<Collection>() } else { 0 }
+        let collected = if self.collector.is_some() { size_of::<Collected>() } else { 0 };
+        size_of::<ReducerState>() + if collects { size_of::<Collection>() } else { collected }
+    }
+
+    fn collector(&self) -> &Collector {
+        self.collector.as_ref().expect("only COLLECT has this state")
     }
 
     /// Returns the least that [`Self::add`] costs if the row has a list, which may be long.
@@ -128,6 +140,11 @@ impl Reducer {
     /// FIRST_VALUE.
     #[inline]
     pub fn add(&self, state: &mut ReducerState, row: &[Value], context: &mut ReducerContext) {
+        if let ReducerState::Collected(rows) = state {
+            self.collector().add(rows, row, context);
+            return;
+        }
+
         context.units += 1;
         match (self.column, state) {
             (Some(column), state) => self.add_value(state, &row[column], row, context),
@@ -169,6 +186,7 @@ impl Reducer {
                     collection.add(self.function, item, context);
                 }
             }
+            ReducerState::Collected(_) => unreachable!("COLLECT has no column"),
             ReducerState::Consumed => unreachable!("results are taken after the last row"),
         }
     }
@@ -191,6 +209,9 @@ impl Reducer {
                 variance.merge(Variance { count, mean, squares });
             }
             (ReducerState::First(best), [value, key]) => self.offer(best, value, key, context),
+            (ReducerState::Collected(rows), items) => {
+                self.collector().merge(rows, items, context)?
+            }
             (ReducerState::Collection(collection), [key, value]) => {
                 match (self.function, key, value) {
                     (ReduceFunction::RandomSample(size), &Number(fraction @ 0.0..=1.0), _) => {
@@ -257,6 +278,7 @@ impl Reducer {
                 best[0].clone()
             }
             ReducerState::First(None) | ReducerState::Consumed => Value::Null,
+            ReducerState::Collected(rows) => self.collector().finish_step(rows, context)?,
             ReducerState::Collection(collection) => {
                 collection.finish_step(self.function, context)?
             }
@@ -287,6 +309,12 @@ impl ReducerState {
             return Some(Value::List([key, value].into()));
         }
 
+        if let ReducerState::Collected(rows) = self
+            && let Some(part) = rows.take_part(context)
+        {
+            return Some(part);
+        }
+
         let list = |numbers: [f64; 3]| Value::List(numbers.map(Value::Number).into());
         match std::mem::replace(self, ReducerState::Consumed) {
             ReducerState::Number(number) => Some(Value::Number(number)),
@@ -298,9 +326,10 @@ impl ReducerState {
                 context.bytes -= pair_bytes(&best[0], &best[1]);
                 Some(Value::List((*best).into()))
             }
-            ReducerState::First(None) | ReducerState::Collection(_) | ReducerState::Consumed => {
-                None
-            }
+            ReducerState::First(None)
+            | ReducerState::Collection(_)
+            | ReducerState::Collected(_)
+            | ReducerState::Consumed => None,
         }
     }
 }

@@ -5,6 +5,7 @@ use base::budget::Budget;
 use base::numbers::{parse_f64, parse_i64};
 use base::resp::{Cursor, Error};
 
+use super::collect::CollectOptions;
 use super::reducer::ReduceFunction;
 use super::{Pipeline, PipelineSource, PropertyName, compile};
 use crate::expression::error_about;
@@ -42,6 +43,8 @@ pub(super) struct Reduction {
     pub function: ReduceFunction,
     pub property: Option<PropertyName>,
     pub by: Option<NamedKey>,
+    /// The arguments of COLLECT, which has no `property`.
+    pub collect: Option<CollectOptions>,
     pub alias: PropertyName,
 }
 
@@ -159,14 +162,20 @@ fn parse_limit(args: &mut Cursor<'_>) -> Result<Step, Error> {
     Ok(Step::Limit { offset, count })
 }
 
-fn parse_sort(args: &mut Cursor<'_>) -> Result<Step, Error> {
+/// Parses properties, each of which may be followed by ASC or DESC.
+pub(super) fn parse_sort_keys(words: &[&[u8]]) -> Vec<NamedKey> {
     let mut keys: Vec<NamedKey> = Vec::new();
-    for word in counted(args, "SORTBY")? {
+    for word in words {
         match (is_descending(word), keys.last_mut()) {
             (Some(descending), Some(key)) => key.1 = descending,
             _ => keys.push((property(word), false)),
         }
     }
+    keys
+}
+
+fn parse_sort(args: &mut Cursor<'_>) -> Result<Step, Error> {
+    let keys = parse_sort_keys(&counted(args, "SORTBY")?);
     if keys.is_empty() {
         return Err(bad_arguments("SORTBY", "Expected a property"));
     }
@@ -194,8 +203,13 @@ fn parse_group(args: &mut Cursor<'_>) -> Result<Step, Error> {
         let words = counted(args, "REDUCE")?;
         let (function, by) = parse_function(name, &words)?;
         let alias = parse_alias(args)?.unwrap_or_else(|| generated_alias(name, &words));
-        let property = words.first().copied().map(property);
-        reductions.push(Reduction { function, property, by, alias });
+        let (property, collect) = if let ReduceFunction::Collect = function {
+            let options = CollectOptions::parse(&words);
+            (None, Some(options.ok_or_else(|| error_about("Bad arguments for ", name, ""))?))
+        } else {
+            (words.first().copied().map(property), None)
+        };
+        reductions.push(Reduction { function, property, by, collect, alias });
     }
     Ok(Step::Group { keys, reductions })
 }
@@ -216,6 +230,7 @@ fn parse_function(
         b"AVG" => (ReduceFunction::Average, 1..=1),
         b"STDDEV" => (ReduceFunction::Deviation, 1..=1),
         b"TOLIST" => (ReduceFunction::ToList, 1..=1),
+        b"COLLECT" => (ReduceFunction::Collect, 0..=usize::MAX),
         b"QUANTILE" => match words.get(1).copied().and_then(parse_f64).ok_or_else(bad)? {
             // The optional third argument is the resolution of an estimate. We ignore it, because
             // our quantile is exact.
@@ -256,7 +271,7 @@ fn parse_alias(args: &mut Cursor<'_>) -> Result<Option<PropertyName>, Error> {
     Ok(if args.take_word("AS") { Some(required(args, "AS")?.into()) } else { None })
 }
 
-fn property(word: &[u8]) -> PropertyName {
+pub(super) fn property(word: &[u8]) -> PropertyName {
     word.strip_prefix(b"@").unwrap_or(word).into()
 }
 
@@ -270,7 +285,7 @@ fn natural(args: &mut Cursor<'_>, step: &str) -> Result<usize, Error> {
         .ok_or_else(|| bad_arguments(step, "Could not convert argument to expected type"))
 }
 
-fn parse_natural(word: &[u8]) -> Option<usize> {
+pub(super) fn parse_natural(word: &[u8]) -> Option<usize> {
     parse_i64(word)?.try_into().ok()
 }
 

@@ -302,6 +302,6 @@ fn write_sort_key(value: &Value, out: &mut Reply) {
             out.bulk(&text);
         }
         Value::Text(text) => out.bulk(&[b"$", &text[..]].concat()),
-        Value::Missing | Value::Null | Value::List(_) => out.null(),
+        Value::Missing | Value::Null | Value::List(_) | Value::Map(_) => out.null(),
     }
 }
