@@ -92,7 +92,8 @@ fn assert_pages_are_sorted(client: &mut Client, docs: &[Fields], index: &str, na
 
         for (offset, count) in [(0, 1), (0, 4), (9, 20), (150, 500)] {
             let request = format!(
-                "FT.SEARCH {index} {query} SORTBY {name} {direction} NOCONTENT LIMIT {offset} {count}"
+                "FT.SEARCH {index} {query} SORTBY {name} {direction} NOCONTENT \
+                 LIMIT {offset} {count}"
             );
             let reply = client.run(&request);
             let page =

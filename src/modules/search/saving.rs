@@ -28,8 +28,8 @@ fn encode(words: &[&[u8]]) -> Vec<u8> {
     value
 }
 
-/// Adds the catalog and a snapshot of each index to `extras`. The postings and graphs are serialized
-/// lazily, one chunk at a time, as the file is written.
+/// Adds the catalog and a snapshot of each index to `extras`. The postings and graphs are
+/// serialized lazily, one chunk at a time, as the file is written.
 pub fn save(indexes: &Indexes, extras: &mut FileExtras) {
     let entries: Vec<_> =
         indexes.catalog().iter().map(|(name, text)| (name.clone(), text.clone())).collect();

@@ -3,8 +3,8 @@
 use roaring::RoaringBitmap;
 
 /// Returns true if a loader should accept this ID after `loaded` lower ones. Even unused IDs cost a
-/// little memory, so a small file must not be able to name a huge one. An index whose IDs really are
-/// that sparse is built again, which makes them dense.
+/// little memory, so a small file must not be able to name a huge one. An index whose IDs really
+/// are that sparse is built again, which makes them dense.
 pub fn is_dense_enough(id: u32, loaded: usize) -> bool {
     const ALWAYS_ACCEPTED: usize = 1 << 20;
     const IDS_PER_ENTRY: usize = 64;

@@ -2,15 +2,15 @@
 //!
 //! The documents are known to match the query, so a node only has to report its *contributions*:
 //! the documents to whose score it adds something. Filters and negations have none. The arithmetic
-//! happens in the same order as in `evaluator.rs`, so that both give exactly the same scores, and it
-//! does not matter which of them scores a document.
+//! happens in the same order as in `evaluator.rs`, so that both give exactly the same scores, and
+//! it does not matter which of them scores a document.
 
 use super::Matcher;
 use super::evaluator::{Evaluator, RangeTest};
 use super::forms::{Form, PostingFilter};
 use super::scoring::Scoring;
 use crate::DocId;
-use crate::postings::Postings;
+use crate::postings::{DATA_BYTES_PER_RECORD_BYTE, Postings};
 use crate::query::{FieldScope, Proximity, QueryNode};
 use crate::work::WorkBudget;
 
@@ -20,6 +20,8 @@ const BATCH_DOCS_MAX: usize = 4096;
 /// Limits the product of the documents of a batch and the clauses of its query, because a batch
 /// cannot pause.
 const BATCH_CLAUSES_MAX: usize = 1 << 17;
+/// Limits the bytes of the records of a batch, times the [`BatchLimits::record_passes`].
+const BATCH_RECORD_BYTES_MAX: usize = 256 << 10;
 /// The cost of seeking in the posting list of one term.
 const SEEK_UNITS: usize = 15;
 /// What the evaluator spends on a document, and on each of the query's words in it.
@@ -73,14 +75,89 @@ impl Accumulator {
     }
 }
 
-impl Matcher {
-    /// Returns the number of documents that [`Self::score_batch`] should get at most.
-    pub fn batch_docs_max(&self) -> usize {
+/// What the work on a batch is proportional to.
+pub struct BatchLimits {
+    /// The size of the query.
+    clauses: usize,
+    /// The number of clauses whose cost grows with the length of a document: patterns, and those
+    /// that the evaluator has to test.
+    record_passes: usize,
+}
+
+impl BatchLimits {
+    pub fn of(root: &QueryNode) -> BatchLimits {
+        BatchLimits { clauses: root.size(), record_passes: record_passes(root, true) }
+    }
+
+    /// Returns the number of documents that a batch may have at most.
+    pub fn docs_max(&self) -> usize {
         (BATCH_CLAUSES_MAX / self.clauses).clamp(1, BATCH_DOCS_MAX)
     }
 
+    /// Returns how many of the first `docs` make a batch, given their lengths. That is at least
+    /// one.
+    pub fn fitting_docs(&self, postings: &Postings, docs: &[DocId]) -> usize {
+        let Some(bytes_max) = BATCH_RECORD_BYTES_MAX.checked_div(self.record_passes) else {
+            return docs.len();
+        };
+
+        let mut bytes = 0;
+        for (position, &id) in docs.iter().enumerate() {
+            bytes += postings.record(id).bytes();
+            if bytes > bytes_max {
+                return position.max(1);
+            }
+        }
+        docs.len()
+    }
+
+    /// Returns the size of the records on which the cost of a batch depends.
+    fn record_bytes(&self, postings: &Postings, docs: &[DocId]) -> usize {
+        if self.record_passes == 0 {
+            return 0;
+        }
+        docs.iter().map(|&id| postings.record(id).bytes()).sum()
+    }
+}
+
+/// See [`BatchLimits::record_passes`], and [`BatchScorer::node`] for `is_required`.
+fn record_passes(node: &QueryNode, is_required: bool) -> usize {
+    let sum = |operands: &[QueryNode], is_required| -> usize {
+        operands.iter().map(|operand| record_passes(operand, is_required)).sum()
+    };
+    match node {
+        QueryNode::Pattern(_) => 1,
+        QueryNode::And(operands, proximity)
+            if !is_required && needs_evaluator(operands, *proximity) =>
+        {
+            node.size() + sum(operands, false)
+        }
+        QueryNode::And(operands, _) => sum(operands, is_required),
+        QueryNode::Or(operands) => sum(operands, false),
+        QueryNode::Optional(operand) => record_passes(operand, false),
+        QueryNode::Weighted(operand, _) => record_passes(operand, is_required),
+        _ => 0,
+    }
+}
+
+/// A word or a pattern contributes to exactly the documents that match it.
+fn is_text(node: &QueryNode) -> bool {
+    matches!(node.unweighted(), QueryNode::Word(_) | QueryNode::Pattern(_))
+}
+
+/// Returns true if the contributions of its operands do not tell whether an intersection matches.
+fn needs_evaluator(operands: &[QueryNode], proximity: Proximity) -> bool {
+    proximity != Proximity::default() || !operands.iter().all(is_text)
+}
+
+impl Matcher {
+    pub fn batch_limits(&self) -> &BatchLimits {
+        &self.batch_limits
+    }
+
     /// Returns the scores of documents that are known to match, and have not changed since
-    /// [`Self::plan`] was first called. Their IDs must be ascending and within [`BATCH_SPAN`].
+    /// [`Self::plan`] was first called. Their IDs must be ascending and within [`BATCH_SPAN`], and
+    /// they should observe the [`BatchLimits`].
     ///
     /// Returns `None` if the postings do not suffice for this query, or if reading the records of
     /// the documents is cheaper. The caller must then use [`Self::match_and_score`].
@@ -95,7 +172,8 @@ impl Matcher {
         let span = docs.last()? - docs[0];
         assert!(span < BATCH_SPAN && docs.len() <= BATCH_DOCS_MAX);
         self.refresh(postings);
-        if !self.should_score_from_postings(scoring, postings, docs.len()) {
+        let record_bytes = self.batch_limits.record_bytes(postings, docs);
+        if !self.should_score_from_postings(scoring, docs.len(), record_bytes) {
             return None;
         }
 
@@ -107,7 +185,9 @@ impl Matcher {
         let lengths = postings.lengths(docs);
         let length_norms = lengths.into_iter().map(|length| scoring.length_norm(length)).collect();
 
-        budget.begin_item(docs.len() * (postings.mean_record_bytes() + self.clauses));
+        budget.begin_item(
+            docs.len() * self.batch_limits.clauses + DATA_BYTES_PER_RECORD_BYTE * record_bytes,
+        );
         budget.spend(2 * docs.len());
         let mut contributions = Vec::with_capacity(docs.len());
         let matcher = &*self;
@@ -140,8 +220,8 @@ impl Matcher {
     fn should_score_from_postings(
         &self,
         scoring: Scoring,
-        postings: &Postings,
         docs: usize,
+        record_bytes: usize,
     ) -> bool {
         // The distance between words requires their positions.
         if scoring.has_distance_penalty()
@@ -160,11 +240,10 @@ impl Matcher {
             pattern_terms += expansion.forms.len();
         }
 
-        let words_per_doc = postings.mean_record_bytes() / 2;
-        let units_per_doc = EVALUATED_DOC_UNITS
-            + EVALUATED_WORD_UNITS * word_terms
-            + self.expansions.len() * words_per_doc;
-        SEEK_UNITS * (word_terms + pattern_terms) <= docs * units_per_doc
+        // The evaluator tests each word of a document against each pattern.
+        let evaluator_units = docs * (EVALUATED_DOC_UNITS + EVALUATED_WORD_UNITS * word_terms)
+            + self.expansions.len() * record_bytes / 2;
+        SEEK_UNITS * (word_terms + pattern_terms) <= evaluator_units
     }
 }
 
@@ -236,14 +315,8 @@ impl BatchScorer<'_, '_> {
             return;
         }
 
-        // A word or a pattern contributes to exactly the documents that match it. Whether the other
-        // operands match is not known here, so the evaluator decides.
-        let is_text = |operand: &&QueryNode| {
-            matches!(operand.unweighted(), QueryNode::Word(_) | QueryNode::Pattern(_))
-        };
-        let text_operands = operands.iter().filter(is_text).count();
-        self.finish(sum, text_operands, out);
-        if text_operands < operands.len() || proximity != Proximity::default() {
+        self.finish(sum, operands.iter().filter(|operand| is_text(operand)).count(), out);
+        if needs_evaluator(operands, proximity) {
             let BatchScorer { matcher, postings, budget, in_range, .. } = self;
             out.retain(|&(slot, _)| {
                 let id = self.docs[usize::from(slot)];

@@ -39,7 +39,7 @@ mod tests;
 
 use base::budget::OverBudget;
 pub use batch::BATCH_SPAN;
-use batch::BatchBuffers;
+use batch::{BatchBuffers, BatchLimits};
 use evaluator::{Evaluator, RangeTest};
 use forms::{Expansion, WordForms};
 use plan::{PlanProgress, Planner};
@@ -69,8 +69,7 @@ pub struct Matcher {
     expansions: Vec<Option<Expansion>>,
     /// Where [`Self::plan`] continues after it has paused.
     progress: PlanProgress,
-    /// The size of the query, by which its batches are limited.
-    clauses: usize,
+    batch_limits: BatchLimits,
     batch_buffers: BatchBuffers,
 }
 
@@ -103,7 +102,7 @@ impl Matcher {
         let expansions = vec![None; query.patterns.len()];
         let version = terms.version();
         Ok(Matcher {
-            clauses: query.root.size(),
+            batch_limits: BatchLimits::of(&query.root),
             batch_buffers: BatchBuffers::default(),
             query,
             scoring,
@@ -158,6 +157,28 @@ impl Matcher {
         budget: &mut WorkBudget,
         in_range: RangeTest<'_>,
     ) -> Option<f64> {
+        self.evaluate(self.scoring, postings, id, budget, in_range)
+    }
+
+    /// Like [`Self::match_and_score`], but faster, because it can stop at the first evidence.
+    pub fn matches(
+        &mut self,
+        postings: &Postings,
+        id: DocId,
+        budget: &mut WorkBudget,
+        in_range: RangeTest<'_>,
+    ) -> bool {
+        self.evaluate(None, postings, id, budget, in_range).is_some()
+    }
+
+    fn evaluate(
+        &mut self,
+        scoring: Option<Scoring>,
+        postings: &Postings,
+        id: DocId,
+        budget: &mut WorkBudget,
+        in_range: RangeTest<'_>,
+    ) -> Option<f64> {
         self.refresh(postings);
         budget.spend(10);
         if !postings.all().contains(id) {
@@ -168,7 +189,7 @@ impl Matcher {
         let has_text = !self.forms.is_empty() || !self.expansions.is_empty();
         let reads_record = has_text || postings.has_multiple_values();
         budget.begin_item(if reads_record { postings.record(id).data_bytes() } else { 0 });
-        Evaluator::new(self, self.scoring.as_ref(), postings, id, budget, in_range).score()
+        Evaluator::new(self, scoring.as_ref(), postings, id, budget, in_range).score()
     }
 
     /// Looks up the words again if the dictionary has changed, because term IDs are reused.

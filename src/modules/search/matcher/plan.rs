@@ -1,15 +1,16 @@
 //! Evaluates a query on the inverted index to find the documents that match it.
 //!
-//! The operands of an intersection are evaluated from the rarest to the most frequent, and each only
-//! *within* the documents that are left. Its result may be wrong outside of them. That lets a
+//! The operands of an intersection are evaluated from the rarest to the most frequent, and each
+//! only *within* the documents that are left. Its result may be wrong outside of them. That lets a
 //! posting list seek past the blocks that have none of these documents, and lets a wide range or
-//! pattern test them one by one instead of collecting all of its own. Word positions are only in the
-//! forward index, so a phrase is tested like that too, on the documents that have all of its words.
+//! pattern test them one by one instead of collecting all of its own. Word positions are only in
+//! the forward index, so a phrase is tested like that too, on the documents that have all of its
+//! words.
 //!
 //! Planning is resumable. A method returns `None` when the budget is spent, and its
 //! [`PlanProgress`] records where to continue. Every call does some work before it checks the
-//! budget, which guarantees progress. The index can change between calls, but the result only has to
-//! be right for unchanged documents, and their terms keep their IDs.
+//! budget, which guarantees progress. The index can change between calls, but the result only has
+//! to be right for unchanged documents, and their terms keep their IDs.
 
 use std::mem::take;
 use std::ops::Range;

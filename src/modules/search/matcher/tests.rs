@@ -354,3 +354,33 @@ fn the_cost_of_a_query_follows_its_rarest_operand() {
     while !scan.step(postings.terms(), &pattern, &mut WorkBudget::new(100), &mut |_| 0) {}
     assert!(scan.visited < 20, "{}", scan.visited);
 }
+
+#[test]
+fn a_batch_is_cut_by_the_length_of_its_documents_if_that_affects_its_cost() {
+    let schema = definition("SCHEMA t TEXT");
+    let mut postings = Postings::new(&schema);
+    let text = "foo bar ".repeat(4000);
+    let docs = Vec::from_iter(0..40);
+    for &id in &docs {
+        postings.set(&schema, id, &content([(0, &text[..])])).unwrap();
+    }
+
+    for (text, is_cut) in
+        [("foo|bar", false), ("\"foo bar\"", false), ("fo*", true), ("\"foo bar\"|x", true)]
+    {
+        let matcher = matcher(query(&schema, text, "").unwrap(), &postings, true);
+        let fitting = matcher.batch_limits().fitting_docs(&postings, &docs);
+        assert_eq!(fitting < docs.len(), is_cut, "{text}");
+    }
+}
+
+#[test]
+fn the_forms_of_a_word_do_not_depend_on_the_fields_in_which_they_were_seen() {
+    let schema = definition("SCHEMA t TEXT u TEXT NOSTEM");
+    let mut postings = Postings::new(&schema);
+    postings.set(&schema, 0, &content([(1, "running")])).unwrap();
+
+    let mut matcher = matcher(query(&schema, "runs", "").unwrap(), &postings, true);
+    assert_eq!(matcher.forms[0].others.len(), 1);
+    assert!(plan(&mut matcher, &postings).docs.is_empty());
+}

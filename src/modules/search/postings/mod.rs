@@ -39,7 +39,7 @@ use content::{Fingerprinter, Fingerprints};
 pub use dictionary::{TermDictionary, TermId};
 use field::FieldUpdate;
 pub use field::{ColumnValue, FieldIndex};
-pub use record::{FieldSection, ForwardRecord};
+pub use record::{DATA_BYTES_PER_RECORD_BYTE, FieldSection, ForwardRecord};
 pub use saving::{PostingsLoader, PostingsSaver};
 pub use text::TextField;
 use text::TextIndex;
@@ -441,10 +441,6 @@ impl Postings {
     /// Returns a number that is greater than all document IDs.
     pub fn id_end(&self) -> usize {
         self.all.max().map_or(0, |id| id as usize + 1)
-    }
-
-    pub fn mean_record_bytes(&self) -> usize {
-        self.records.heap_bytes() / self.all.len().max(1) as usize
     }
 
     /// Returns the length of a document, rounded so that sums of lengths are exact.

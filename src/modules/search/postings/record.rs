@@ -21,6 +21,8 @@ use crate::compact::varint;
 /// The gap in word positions between two values of the same field, so that a phrase does not match
 /// across them. This is Redis's MULTI_TEXT_SLOP.
 const VALUE_GAP: u32 = 100;
+/// A value may take only one byte, so in a budget each byte of a record counts several times.
+pub const DATA_BYTES_PER_RECORD_BYTE: usize = 4;
 /// Separates the values of a TEXT field. No other varint contains this byte.
 pub(super) const SEPARATOR: u8 = 0;
 
@@ -42,10 +44,13 @@ pub(super) fn write_section(record: &mut Vec<u8>, field: usize, contents: &[u8])
 pub struct ForwardRecord<'a>(pub(super) &'a [u8]);
 
 impl<'a> ForwardRecord<'a> {
-    /// Returns the size of the record as data that a query or a write works on. A value in it may
-    /// take only one byte, so each byte counts several times.
+    pub fn bytes(self) -> usize {
+        self.0.len()
+    }
+
+    /// Returns the size of the record as data that a query or a write works on.
     pub fn data_bytes(self) -> usize {
-        4 * self.0.len()
+        DATA_BYTES_PER_RECORD_BYTE * self.0.len()
     }
 
     #[inline]
@@ -140,7 +145,9 @@ impl<'a> FieldSection<'a> {
         let mut counted_bytes = 0;
         for start in memchr::memchr_iter(word[0], self.contents) {
             let starts_word = start == 0 || self.contents[start - 1] < 0x80;
-            if !starts_word || !self.contents[start..].starts_with(&word) {
+            // A varint has at most a few bytes, so a call of `memcmp` would cost more than this.
+            let is_equal = || self.contents[start..].iter().zip(&word).all(|(a, b)| a == b);
+            if !starts_word || !is_equal() {
                 continue;
             }
 

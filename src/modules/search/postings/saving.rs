@@ -35,9 +35,9 @@ enum Section {
     /// An item is a bucket of the pairs of a NUMERIC or GEO field.
     Ordered(usize),
     /// An item is a document: its ID, the bits of its score, its language, the number of its
-    /// fingerprints and each as a little-endian 64-bit word, the bits of its top frequency and its record. Each field that has
-    /// any flags follows as its position plus one, the flags, and the first value and the sort text
-    /// if it has them. A 0 ends the list.
+    /// fingerprints and each as a little-endian 64-bit word, the bits of its top frequency and its
+    /// record. Each field that has any flags follows as its position plus one, the flags, and the
+    /// first value and the sort text if it has them. A 0 ends the list.
     Documents,
 }
 

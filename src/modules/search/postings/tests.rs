@@ -123,9 +123,12 @@ proptest! {
         let mut shortcuts = 0;
         for _ in 0..30 {
             let field = random.usize(..3);
-            let words = (0..random.usize(..4)).map(|_| ["dog", "Dogs", "the", "cat"][random.usize(..4)]);
+            let vocabulary = ["dog", "Dogs", "the", "cat"];
+            let words = (0..random.usize(..4)).map(|_| vocabulary[random.usize(..4)]);
             let text = Vec::from_iter(words).join(",");
-            let is_appended = appended.append(&definition, 5, &content([(field, &text[..])]).values);
+            let added = content([(field, &text[..])]).values;
+            let is_appended = appended.append(&definition, 5, &added);
+            drop(added);
             values.insert(values.partition_point(|(other, _)| *other <= field), (field, text));
 
             let whole = content(values.iter().map(|(field, text)| (*field, &text[..])));
@@ -137,8 +140,8 @@ proptest! {
             let summary = |postings: &Postings| {
                 let words = postings.texts(5).flat_map(|(section, _)| section.words(0));
                 let words = words.map(|(term, at)| (postings.terms().term(term).text.to_vec(), at));
-                let stats = postings.stats();
-                (Vec::from_iter(words), postings.length(5), postings.top_frequency(5), stats.records)
+                let statistics = (postings.length(5), postings.top_frequency(5));
+                (Vec::from_iter(words), statistics, postings.stats().records)
             };
             prop_assert_eq!(summary(&reload(&appended, &definition)), summary(&expected));
             prop_assert_eq!(appended.top_frequency(5), expected.top_frequency(5));

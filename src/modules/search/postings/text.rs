@@ -105,6 +105,7 @@ pub(super) struct TextIndex {
     pub terms: TermDictionary,
     /// In the order of the schema.
     pub fields: Vec<TextField>,
+    has_stemmed_field: bool,
     /// The bits of each document's length as an `f32`, unless it is 0.
     lengths: Column,
     /// The same for the frequency of its most frequent term.
@@ -117,6 +118,7 @@ impl TextIndex {
         TextIndex {
             terms: TermDictionary::for_text(seed),
             fields: Vec::new(),
+            has_stemmed_field: false,
             lengths: Column::default(),
             top_frequencies: Column::default(),
             total_length: 0,
@@ -130,11 +132,13 @@ impl TextIndex {
             return;
         }
 
+        let is_stemmed = !field.flags.contains(FieldFlags::NOSTEM);
+        self.has_stemmed_field |= is_stemmed;
         self.fields.push(TextField {
             position,
             ordinal: self.fields.len(),
             weight: *weight,
-            is_stemmed: !field.flags.contains(FieldFlags::NOSTEM),
+            is_stemmed,
             is_phonetic: phonetic.is_some(),
             indexes_empty: field.flags.contains(FieldFlags::INDEXEMPTY),
         });
@@ -285,7 +289,9 @@ impl TextIndex {
     }
 
     fn add_stems(&mut self, term: TermId, counts: &[(usize, u32)], language: Language) {
-        let mut languages = 0;
+        // Whether a term is a form of a word affects the scores of that word. So it must not depend
+        // on the fields in which this node happens to have seen the term.
+        let mut languages = if self.has_stemmed_field { language.bit() } else { 0 };
         for &(ordinal, _) in counts {
             languages |= self.fields[ordinal].stem_languages(language);
         }

@@ -168,6 +168,8 @@ impl Parser<'_> {
 
     fn token(&mut self, term: &[u8], kind: TokenKind, matching: Matching) -> Parsed {
         match (kind, matching) {
+            // Normalization can remove a whole token. As a prefix, it would match every document.
+            (_, Matching::Affix { .. } | Matching::Fuzzy(_)) if term.is_empty() => Ok(None),
             (TokenKind::Word, Matching::Expanded) => {
                 let mut operands = Vec::from_iter(self.word(term, true)?);
                 if !operands.is_empty() {

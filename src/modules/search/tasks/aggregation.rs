@@ -465,8 +465,8 @@ impl RowReader {
         if let Stage::Reading { queue, .. } = &mut self.stage { queue.pop() } else { None }
     }
 
-    /// Takes the next candidates that `groups` can add, and returns those that match. Returns `None`
-    /// if there are no more candidates, or if the next one needs a row.
+    /// Takes the next candidates that `groups` can add, and returns those that match. Returns
+    /// `None` if there are no more candidates, or if the next one needs a row.
     fn next_batch(
         &mut self,
         groups: &ColumnGroups,

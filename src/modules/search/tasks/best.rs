@@ -108,7 +108,8 @@ impl TopHits {
             .is_some_and(|cutoff| value.order(&cutoff.value, cutoff.is_descending).is_gt())
     }
 
-    /// Like [`Self::excludes`], but if ties are broken by document ID, also takes that into account.
+    /// Like [`Self::excludes`], but if ties are broken by document ID, also takes that into
+    /// account.
     pub fn excludes_from(&self, value: &Value, id: DocId) -> bool {
         let Some(cutoff) = &self.cutoff else { return false };
         match (value.order(&cutoff.value, cutoff.is_descending), &cutoff.tie) {

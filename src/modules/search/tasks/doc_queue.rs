@@ -81,7 +81,7 @@ mod tests {
             span in 1..70_000u32,
             len_max in 1..100usize,
         ) {
-            let docs = DocSet::from_iter(runs.into_iter().flat_map(|(start, len)| start..start + len));
+            let docs: DocSet = runs.iter().flat_map(|&(start, len)| start..start + len).collect();
             let mut queue = DocQueue::new(docs.clone());
             let mut seen = Vec::new();
             while let batch @ [first, ..] = queue.peek(span, len_max) {

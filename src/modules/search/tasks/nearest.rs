@@ -208,7 +208,7 @@ impl NearestSearch {
         match &self.planned {
             Some(planned) if !planned.docs.contains(id) => false,
             Some(planned) if planned.is_exact => true,
-            _ => selection.match_and_score(view, id, budget).is_some(),
+            _ => selection.matches(view, id, budget),
         }
     }
 

@@ -353,7 +353,12 @@ impl Ranking {
         let Stage::Visiting(queue) = &mut self.stage else {
             unreachable!("the caller has checked")
         };
-        let mut batch = queue.peek(BATCH_SPAN, self.selection.matcher.batch_docs_max()).to_vec();
+        let is_scored = self.is_exact && matches!(self.order.key, SortKey::Score);
+        let limits = self.selection.matcher.batch_limits();
+        let next = queue.peek(BATCH_SPAN, limits.docs_max());
+        let len =
+            if is_scored { limits.fitting_docs(&view.index.postings, next) } else { next.len() };
+        let mut batch = next[..len].to_vec();
         queue.consume(batch.len());
         if batch.is_empty() {
             self.stage = Stage::Finished;
@@ -361,7 +366,7 @@ impl Ranking {
         }
         budget.spend(1 + batch.len() / 2);
 
-        if self.is_exact && matches!(self.order.key, SortKey::Score) {
+        if is_scored {
             if !self.unplanned.is_empty() {
                 self.pending.extend(batch.extract_if(.., |id| self.unplanned.contains(*id)));
             }

@@ -187,10 +187,7 @@ impl Selection {
         id: DocId,
         budget: &mut WorkBudget,
     ) -> Option<f64> {
-        let is_in_inkeys = |keys: &BTreeSet<Vec<u8>>| {
-            view.index.documents.get(id).is_some_and(|document| keys.contains(document.key))
-        };
-        if view.index.hidden().contains(id) || !self.keys.as_ref().is_none_or(is_in_inkeys) {
+        if !self.is_eligible(view, id) {
             return None;
         }
 
@@ -198,6 +195,26 @@ impl Selection {
         self.matcher.match_and_score(&view.index.postings, id, budget, &mut |nth, id, budget| {
             satisfies((&self.targets[..ranges], &self.shapes), nth, view, id, budget)
         })
+    }
+
+    /// Like [`Self::match_and_score`], for callers that need no score.
+    pub fn matches(&mut self, view: IndexView<'_>, id: DocId, budget: &mut WorkBudget) -> bool {
+        if !self.is_eligible(view, id) {
+            return false;
+        }
+
+        let ranges = self.query().ranges.len();
+        self.matcher.matches(&view.index.postings, id, budget, &mut |nth, id, budget| {
+            satisfies((&self.targets[..ranges], &self.shapes), nth, view, id, budget)
+        })
+    }
+
+    /// Returns false if a document is in a hidden slot, or is not among the INKEYS.
+    fn is_eligible(&self, view: IndexView<'_>, id: DocId) -> bool {
+        let is_in_inkeys = |keys: &BTreeSet<Vec<u8>>| {
+            view.index.documents.key(id).is_some_and(|key| keys.contains(key))
+        };
+        !view.index.hidden().contains(id) && self.keys.as_ref().is_none_or(is_in_inkeys)
     }
 
     /// Scores documents of an exact plan. See [`Matcher::score_batch`].
