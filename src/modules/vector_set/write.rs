@@ -157,7 +157,8 @@ impl<'a> Addition<'a> {
         };
 
         let vector = Vector(&vector);
-        Ok(match self.matrix.filter(|_| self.m <= links::M_MAX).and_then(links::decode) {
+        let matrix = if self.m <= links::M_MAX { self.matrix } else { None };
+        Ok(match matrix.and_then(links::decode) {
             Some(links) => set.add_linked(self.name, vector, self.attributes, self.ef, &links),
             None => set.add(self.name, vector, self.attributes, self.ef),
         })
