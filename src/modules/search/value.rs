@@ -26,8 +26,7 @@ const LIST: u8 = 5;
 const MAP: u8 = 6;
 
 /// Values are totally ordered: numbers, then NaN, strings (bytewise), lists, maps, null and
-/// missing.
-/// -0 equals +0, and all NaNs are equal.
+/// missing. -0 equals +0, and all NaNs are equal.
 #[derive(Clone, Debug, Default)]
 pub enum Value {
     /// The row lacks the property.

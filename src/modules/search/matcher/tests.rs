@@ -384,3 +384,21 @@ fn the_forms_of_a_word_do_not_depend_on_the_fields_in_which_they_were_seen() {
     assert_eq!(matcher.forms[0].others.len(), 1);
     assert!(plan(&mut matcher, &postings).docs.is_empty());
 }
+
+#[test]
+fn scores_do_not_depend_on_earlier_versions_of_a_document() {
+    let schema = definition("SCHEMA t TEXT m TEXT PHONETIC dm:en");
+    let score_after = |versions: &[(usize, &str)]| {
+        let mut postings = Postings::new(&schema);
+        postings.set(&schema, 0, &content([(1, "smyth")])).unwrap();
+        for &version in versions {
+            postings.set(&schema, 1, &content([version])).unwrap();
+        }
+
+        let mut matcher = matcher(query(&schema, "@m:smith", "").unwrap(), &postings, true);
+        matcher
+            .match_and_score(&postings, 0, &mut WorkBudget::new(1), &mut |_, _, _| false)
+            .unwrap()
+    };
+    assert_eq!(score_after(&[(1, "smith"), (0, "smith")]), score_after(&[(0, "smith")]));
+}

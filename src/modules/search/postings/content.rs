@@ -8,6 +8,7 @@ use storage::data::geohash::Point;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::schema::arguments::{error, shown};
+use crate::schema::text::Languages;
 use crate::schema::{Field, FieldType, Language};
 
 /// The values that have been extracted from a key for indexing.
@@ -117,14 +118,15 @@ pub(super) struct Fingerprinter {
 }
 
 impl Fingerprinter {
-    /// `is_text` tells whether the field at a position is an indexed TEXT field.
+    /// `is_text` tells whether the field at a position is an indexed TEXT field. The languages of
+    /// the stems are covered too, so that the text is indexed again if FT.ALTER adds one.
     pub fn of_document(
         self,
         content: &DocumentContent<'_>,
-        language: Language,
+        (language, stem_languages): (Language, Languages),
         is_text: impl Fn(usize) -> bool,
     ) -> Fingerprints {
-        let of_language = self.hash(Part::Language, 0, 0, language.0.into());
+        let of_language = self.hash(Part::Language, 0, language.0.into(), stem_languages);
         let of_score = self.hash(Part::Score, 0, 0, content.score.to_bits());
         let mut sums =
             Fingerprints { whole: of_language.wrapping_add(of_score), text: Some(of_language) };

@@ -181,7 +181,8 @@ impl Postings {
 
         let language = content.language.unwrap_or(definition.language);
         let is_text = |field| self.text.field(field).is_some();
-        let fingerprints = self.fingerprinter.of_document(content, language, is_text);
+        let languages = (language, self.text.stem_languages(language));
+        let fingerprints = self.fingerprinter.of_document(content, languages, is_text);
         if self.attributes.whole_fingerprints.get(id) == Some(fingerprints.whole) {
             return Ok(false);
         }

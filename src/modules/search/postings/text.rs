@@ -105,7 +105,6 @@ pub(super) struct TextIndex {
     pub terms: TermDictionary,
     /// In the order of the schema.
     pub fields: Vec<TextField>,
-    has_stemmed_field: bool,
     /// The bits of each document's length as an `f32`, unless it is 0.
     lengths: Column,
     /// The same for the frequency of its most frequent term.
@@ -118,7 +117,6 @@ impl TextIndex {
         TextIndex {
             terms: TermDictionary::for_text(seed),
             fields: Vec::new(),
-            has_stemmed_field: false,
             lengths: Column::default(),
             top_frequencies: Column::default(),
             total_length: 0,
@@ -132,13 +130,11 @@ impl TextIndex {
             return;
         }
 
-        let is_stemmed = !field.flags.contains(FieldFlags::NOSTEM);
-        self.has_stemmed_field |= is_stemmed;
         self.fields.push(TextField {
             position,
             ordinal: self.fields.len(),
             weight: *weight,
-            is_stemmed,
+            is_stemmed: !field.flags.contains(FieldFlags::NOSTEM),
             is_phonetic: phonetic.is_some(),
             indexes_empty: field.flags.contains(FieldFlags::INDEXEMPTY),
         });
@@ -229,6 +225,7 @@ impl TextIndex {
         let mut old_terms = by_term(&old_words).peekable();
         let mut counts = Vec::new();
         let mut buffer = Vec::new();
+        let languages = self.stem_languages(language);
         let mut top_frequency: f32 = 0.0;
         for batch in old_words.chunks(PREFETCHED_STRINGS).take(PREFETCHED_BATCHES_MAX) {
             self.terms.texts().prefetch(batch.iter().map(|word| word.term()));
@@ -241,7 +238,7 @@ impl TextIndex {
 
             count_by_field(words, &mut counts);
             top_frequency = top_frequency.max(self.frequency(&counts));
-            self.add_stems(term, &counts, language);
+            self.terms.add_stems(term, languages);
             if old_terms.next_if(|old| old[0].term() == term) != Some(words) {
                 self.terms.set(term, id, Some(Occurrences::encode(&counts, &mut buffer)));
             }
@@ -266,6 +263,7 @@ impl TextIndex {
 
         let mut counts = Vec::new();
         let mut buffer = Vec::new();
+        let languages = self.stem_languages(language);
         let mut top_frequency = self.top_frequency(id);
         for words in by_term(&added_words) {
             let term = words[0].term();
@@ -281,21 +279,20 @@ impl TextIndex {
                 Err(missing) => counts.insert(missing, (ordinal, words.len() as u32)),
             }
             top_frequency = top_frequency.max(self.frequency(&counts));
-            self.add_stems(term, &counts, language);
+            self.terms.add_stems(term, languages);
             self.terms.set(term, id, Some(Occurrences::encode(&counts, &mut buffer)));
         }
 
         self.set_statistics(id, self.length_of(record), top_frequency);
     }
 
-    fn add_stems(&mut self, term: TermId, counts: &[(usize, u32)], language: Language) {
-        // Whether a term is a form of a word affects the scores of that word. So it must not depend
-        // on the fields in which this node happens to have seen the term.
-        let mut languages = if self.has_stemmed_field { language.bit() } else { 0 };
-        for &(ordinal, _) in counts {
-            languages |= self.fields[ordinal].stem_languages(language);
-        }
-        self.terms.add_stems(term, languages);
+    /// Returns the languages in which all terms of a document in this language are stemmed.
+    ///
+    /// That does not depend on the field of a term, although it only matches by its stem in some
+    /// fields. The forms of a word count toward its scores, so they must not depend on the fields
+    /// in which this node happens to have seen them.
+    pub fn stem_languages(&self, language: Language) -> Languages {
+        self.fields.iter().fold(0, |languages, field| languages | field.stem_languages(language))
     }
 
     /// Returns the weighted frequency of a term, given its count in each field.
