@@ -1,6 +1,7 @@
 //! Sorting and grouping from the columns of an index, and postings that are loaded from a snapshot.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use common::search::{dialogue, figure, say};
 use common::{Client, Node, Reply, config_in, field, wait_until};
@@ -15,6 +16,13 @@ const TEXT_FIELDS: [&str; 3] = ["plain", "folded", "title"];
 
 /// What a query sees of a document. The numbers have three digits, so they sort like their text.
 type Fields = BTreeMap<&'static str, String>;
+
+fn start_in(dir: &Path, settings: &[(&str, &str)]) -> (Node, Client) {
+    let node = Node::with(config_in(dir, settings));
+    let mut client = node.connect();
+    wait_until("the load", || field(&mut client, "loading") == "0");
+    (node, client)
+}
 
 fn random_text(rng: &mut Rng) -> String {
     match rng.u8(..20) {
@@ -133,8 +141,9 @@ fn assert_groups_are_counted(client: &mut Client, docs: &[Fields], index: &str, 
 
 #[test]
 fn sorted_pages_and_groups_equal_a_scan_before_and_after_a_reload() {
-    let node = Node::configured(&[("search-slice-us", "20"), ("enable-debug-command", "yes")]);
-    let mut client = node.connect();
+    let dir = tempfile::tempdir().unwrap();
+    let settings = [("search-slice-us", "20"), ("enable-debug-command", "yes")];
+    let (_node, mut client) = start_in(dir.path(), &settings);
     let docs = random_documents(&mut client);
 
     // The order of ties follows the document IDs, so it survives only if the postings are loaded.
@@ -174,14 +183,7 @@ fn json_values_that_are_not_in_a_column_are_read_from_their_keys() {
 #[test]
 fn saved_postings_are_reconciled_with_the_keys_that_were_loaded() {
     let dir = tempfile::tempdir().unwrap();
-    let start = |settings: &[(&str, &str)]| {
-        let node = Node::with(config_in(dir.path(), settings));
-        let mut client = node.connect();
-        wait_until("the load", || field(&mut client, "loading") == "0");
-        (node, client)
-    };
-
-    let (node, mut client) = start(&[("enable-debug-command", "yes"), ("save", "")]);
+    let (node, mut client) = start_in(dir.path(), &[("enable-debug-command", "yes"), ("save", "")]);
     client.run("FT.CREATE i SCHEMA t TEXT");
     client.load_lines(200, |n| format!("HSET k{n} t dogs")).unwrap();
     dialogue(
@@ -199,7 +201,7 @@ fn saved_postings_are_reconciled_with_the_keys_that_were_loaded() {
     assert_eq!(client.run("SAVE"), Reply::ok());
     node.stop();
 
-    let (node, mut client) = start(&[("save", "")]);
+    let (node, mut client) = start_in(dir.path(), &[("save", "")]);
     dialogue(
         &mut client,
         &[
@@ -218,17 +220,13 @@ fn saved_postings_are_reconciled_with_the_keys_that_were_loaded() {
 #[test]
 fn a_node_that_builds_no_indexes_does_not_load_their_postings() {
     let dir = tempfile::tempdir().unwrap();
-    let node = Node::with(config_in(dir.path(), &[]));
-    let mut client = node.connect();
-    wait_until("the load", || field(&mut client, "loading") == "0");
+    let (node, mut client) = start_in(dir.path(), &[]);
     dialogue(
         &mut client,
         &[("FT.CREATE i SCHEMA t TEXT", "OK"), ("HSET k t dog", "1"), ("SAVE", "OK")],
     );
     node.stop();
 
-    let node = Node::with(config_in(dir.path(), &[("build-indexes", "no")]));
-    let mut client = node.connect();
-    wait_until("the load", || field(&mut client, "loading") == "0");
+    let (_node, mut client) = start_in(dir.path(), &[("build-indexes", "no")]);
     assert_eq!(figure(&mut client, "i", "num_terms"), 0);
 }
