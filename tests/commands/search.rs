@@ -525,7 +525,9 @@ fn info_and_aliaslist_describe_the_indexes() {
 
 #[test]
 fn shapes_are_found_by_their_relation_to_another() {
-    let (_node, mut client) = library(&[SHORT_SLICES, ("enable-debug-command", "yes")]);
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::with(config_in(dir.path(), &[SHORT_SLICES, ("enable-debug-command", "yes")]));
+    let mut client = await_load(&node);
     let find = |index: &str, query: &str| {
         let square = "'POLYGON((0 0, 0 10, 10 10, 10 0, 0 0))'";
         format!(
