@@ -17,7 +17,6 @@ use base::io::clock;
 use node::aof::check::{self, Console};
 use node::config::version::{self, ARCH_BITS, GIT_DIRTY, GIT_SHA1, REDIS_VERSION};
 use node::config::{Config, ConfigSources, Directory, LoadError, StartupLogLine, absolute_path};
-use server::cli;
 use server::process::{Signals, checks, daemon, entrypoint, logging, title};
 
 use crate::api::{Server, cluster as local_cluster};

@@ -19,10 +19,7 @@ const CONFINED: &[(&str, &[&str])] = &[
     // The simulator replaces sockets and files, so a node must reach them through `io`.
     ("mio", &["base/io", "server/process"]),
     ("socket2", &["base/io", "server/process"]),
-    (
-        "fs",
-        &["base/io", "base/alloc", "node/config/load", "server/process", "server/cli", "program"],
-    ),
+    ("fs", &["base/io", "base/alloc", "node/config/load", "server/process", "cli", "program"]),
     // The state of a subject belongs to a type of its own, and not to these two.
     ("impl EventLoop", &["server/event_loop"]),
     ("impl Core", &["node/core"]),

@@ -6,12 +6,10 @@
 //! | [`bus`] | The connections of the cluster bus, and nodes.conf. |
 //! | [`http`] | The dashboard, health checks and Prometheus metrics. |
 //! | [`process`] | Signals, the server log, crash reports and daemonization. |
-//! | [`cli`] | The built-in `redis-cli`, with backup and restore. It is not part of a node. |
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
 
 pub mod bus;
-pub mod cli;
 mod event_loop;
 pub mod http;
 pub mod process;

@@ -1,6 +1,6 @@
 //! The manifest of a backup. The backup's snapshots are covered by the `rdb` target.
 
-use server::cli::backup::manifest::{Manifest, with_checksum};
+use cli::backup::manifest::{Manifest, with_checksum};
 
 use super::Seeds;
 use super::bench::with_bounded_memory;

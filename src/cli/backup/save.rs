@@ -20,9 +20,9 @@ use super::manifest::{Manifest, SharedItem};
 use super::point_in_time::Primaries;
 use super::snapshot::check_coverage;
 use super::{BackupError, Result, at};
-use crate::cli::link::lost;
-use crate::cli::options::CliOptions;
-use crate::cli::value::ReplyValue;
+use crate::link::lost;
+use crate::options::CliOptions;
+use crate::value::ReplyValue;
 
 /// How long transient failures are retried without `--cluster-wait`.
 const DEFAULT_WAIT: Duration = Duration::from_secs(600);

@@ -24,7 +24,7 @@ use super::manifest::{SharedItem, SharedItemKind};
 use super::selection::{MergePolicy, Selection};
 use super::snapshot::{self, SnapshotContent};
 use super::{BackupError, BackupSettings, Result, at, directory};
-use crate::cli::options::CliOptions;
+use crate::options::CliOptions;
 
 /// The client reads the replies when it has queued this many bytes.
 const BATCH_BYTES: usize = 256 * 1024;

@@ -7,7 +7,7 @@ use base::glob;
 
 /// What happens to a key or a function library that both the target and the backup have.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::cli) enum MergePolicy {
+pub(crate) enum MergePolicy {
     Keep,
     Replace,
 }
@@ -26,16 +26,16 @@ impl FromStr for MergePolicy {
 
 /// The options `--cluster-db-map` and `--cluster-pattern`.
 #[derive(Clone, Default)]
-pub(in crate::cli) struct Selection {
+pub(crate) struct Selection {
     /// The databases that get another number, or `None` for those that are left out.
     mappings: BTreeMap<u64, Option<u64>>,
     /// A key must match one of these, unless there are none.
-    pub(in crate::cli) patterns: Vec<Vec<u8>>,
+    pub(crate) patterns: Vec<Vec<u8>>,
 }
 
 impl Selection {
     /// Parses a list such as `0:1,1:none`.
-    pub(in crate::cli) fn add_mappings(&mut self, list: &str) -> Result<(), String> {
+    pub(crate) fn add_mappings(&mut self, list: &str) -> Result<(), String> {
         for pair in list.split(',') {
             let invalid =
                 || format!("Invalid database mapping '{pair}'. Use FROM:TO or FROM:none.");

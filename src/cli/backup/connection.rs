@@ -4,9 +4,9 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use super::{BackupError, Result};
-use crate::cli::link::{ServerLink, lost};
-use crate::cli::options::CliOptions;
-use crate::cli::value::ReplyValue;
+use crate::link::{ServerLink, lost};
+use crate::options::CliOptions;
+use crate::value::ReplyValue;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node may be silent before the connection fails. Equals the default `repl-timeout`.

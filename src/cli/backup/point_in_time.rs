@@ -17,8 +17,8 @@ use node::replication::{OWN_CAPABILITY, VALKEY_VERSION};
 
 use super::connection::{Address, NodeConnection, field};
 use super::{BackupError, Result};
-use crate::cli::link::lost;
-use crate::cli::options::CliOptions;
+use crate::link::lost;
+use crate::options::CliOptions;
 
 /// The connections to all primaries of a backup. Both lists have the same order.
 pub(super) struct Primaries {

@@ -5,6 +5,8 @@
 //!
 //! `options` parses the command line, `link` talks to one node, `value` parses a reply, and `show`
 //! formats it. This file follows redirections and decides what is printed.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
+#![deny(unsafe_code)]
 
 pub mod backup;
 mod link;
