@@ -9,5 +9,6 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
 
+pub mod change_feed;
 pub mod shard;
 pub mod slot_map;

@@ -13,6 +13,7 @@
 //! | [`recovery`] | Starting from data files that are corrupt or edited. |
 //! | [`set_aside`] | Keeping data files that would otherwise be overwritten. |
 //! | [`replication`], [`migration`] | Copying data to replicas and to other shards. |
+//! | [`change_feed`] | The resumable feed of changes, and the standby that applies one. |
 //! | [`proxy`] | The proxy behind the standalone port. |
 //! | [`module`] | The interface through which modules, such as JSON and search, plug in. |
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
@@ -21,6 +22,7 @@
 
 pub mod acl;
 pub mod aof;
+pub mod change_feed;
 pub mod clients;
 pub mod config;
 pub mod core;

@@ -1,0 +1,3 @@
+//! The change feed exposes the replication log as a stream that a client can resume.
+
+pub mod wire;
