@@ -162,6 +162,12 @@ pub fn ping(ctx: &mut Context<'_>) -> Result<(), Error> {
         cluster.apply_entry(text, origin, ctx.unit.now.ms());
         ctx.core.follow_hidden_slots();
     }
+    if ctx.client.must_obey()
+        && let Some(text) = ctx.args.get(1)
+    {
+        node::change_feed::entries::replay(ctx.core, text)
+            .map_err(|error| Error::err(format!("Invalid change feed entry: {error}")))?;
+    }
 
     let reply = &mut ctx.client.reply;
     if ctx.client.flags.contains(ClientFlags::PUBSUB) && reply.protocol == Protocol::Resp2 {

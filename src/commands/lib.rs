@@ -14,6 +14,7 @@ mod acl;
 mod backup;
 mod bits;
 mod blocking_lists;
+mod changes;
 mod client;
 mod cluster;
 mod command;
@@ -90,6 +91,7 @@ const BUILT_IN: &[&[Command]] = &[
     backup::COMMANDS,
     blocking_lists::COMMANDS,
     bits::COMMANDS,
+    changes::COMMANDS,
     client::COMMANDS,
     cluster::COMMANDS,
     command::COMMANDS,

@@ -164,6 +164,8 @@ fn is_combination(ours: &Value, theirs: &[&Value]) -> bool {
 
 /// Commands that no other server has.
 const OURS_ALONE: &[&str] = &[
+    "changes",
+    "changes|help",
     "client|forward",
     "cluster|autopilot",
     "cluster|balance",

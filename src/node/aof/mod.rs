@@ -86,6 +86,7 @@ use self::rewrite::Rewrite;
 pub use self::rewrite::Rewrites;
 pub use self::writer::{IncrFile, WriteError};
 use self::writer::{STALL_SECONDS, WriterStart};
+use crate::change_feed::ChangeFeed;
 use crate::config::{AppendFsync, Config};
 use crate::module::DerivedIndexes;
 use crate::set_aside::{self, SetAsideReason};
@@ -98,6 +99,7 @@ pub struct AofEnv<'a> {
     pub keyspace: &'a mut Keyspace,
     pub scripts: &'a mut Scripts,
     pub indexes: &'a mut DerivedIndexes,
+    pub change_feed: &'a mut ChangeFeed,
     pub snapshots: &'a mut Snapshots,
     pub cluster: Option<&'a mut Cluster>,
     pub reclaimer: &'a Reclaimer,
@@ -113,11 +115,30 @@ pub struct AofEnv<'a> {
 
 impl AofEnv<'_> {
     fn for_snapshot(&mut self) -> (&mut Snapshots, snapshot::SnapshotEnv<'_>) {
-        let AofEnv { config, keyspace, scripts, indexes, snapshots, cluster, log, now, .. } = self;
+        let AofEnv {
+            config,
+            keyspace,
+            scripts,
+            indexes,
+            change_feed,
+            snapshots,
+            cluster,
+            log,
+            now,
+            ..
+        } = self;
         let cluster = cluster.as_deref().map(|cluster| (cluster, log.end()));
         (
             snapshots,
-            snapshot::SnapshotEnv { config, keyspace, scripts, indexes, cluster, now: *now },
+            snapshot::SnapshotEnv {
+                config,
+                keyspace,
+                scripts,
+                indexes,
+                change_feed,
+                cluster,
+                now: *now,
+            },
         )
     }
 

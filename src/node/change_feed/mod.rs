@@ -1,3 +1,18 @@
 //! The change feed exposes the replication log as a stream that a client can resume.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `entries.rs` | the feed's own log entries, and the state that they describe |
+//! | `wire/` | the formats that nodes, followers and archives share |
 
+pub mod entries;
 pub mod wire;
+
+pub use self::entries::{FeedEntry, LoggedFeedState};
+
+/// The state of the change feed on one node.
+#[derive(Default)]
+pub struct ChangeFeed {
+    /// The part that is replicated, saved and replaced together with the keys.
+    pub logged: LoggedFeedState,
+}

@@ -371,6 +371,9 @@ directives! {
         row("repl-backlog-size", memory(1, LONG_MAX)).apply(Apply::ReplBacklogSize).sharable();
     /// Seconds without replicas until the backlog is freed. 0 means never.
     repl_backlog_ttl: u64 = 3600 => row("repl-backlog-ttl", plain(0, LONG_MAX)).sharable();
+    /// The bytes of log that each primary and replica retains for CHANGES READ. 0 disables the
+    /// change feed.
+    change_feed_size: u64 = 0 => row("change-feed-size", memory(0, LONG_MAX)).sharable();
     /// Writes need this many replicas with a small lag. 0 disables the check.
     min_replicas_to_write: u32 = 0 => row("min-replicas-to-write", plain(0, INT_MAX))
         .alias("min-slaves-to-write").apply(Apply::GoodReplicas).sharable();

@@ -73,6 +73,7 @@ fn all(config: &Config) -> Vec<(Vec<u8>, Vec<u8>)> {
 const OURS_ALONE: &[&str] = &[
     "maxmemory-db-policy",
     "min-replicas-to-ack",
+    "change-feed-size",
     "replica-keep-data",
     "set-aside-max-size",
     "cluster-allow-unproven-election",

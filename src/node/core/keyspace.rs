@@ -60,9 +60,23 @@ impl Core {
         &mut self,
         call: impl FnOnce(&mut Snapshots, SnapshotEnv<'_>) -> R,
     ) -> R {
-        let Core { snapshots, config, keyspace, scripts, indexes, cluster, log, now, .. } = self;
+        let Core {
+            snapshots,
+            config,
+            keyspace,
+            scripts,
+            indexes,
+            change_feed,
+            cluster,
+            log,
+            now,
+            ..
+        } = self;
         let cluster = cluster.as_deref().map(|cluster| (cluster, log.end()));
-        call(snapshots, SnapshotEnv { config, keyspace, scripts, indexes, cluster, now: *now })
+        call(
+            snapshots,
+            SnapshotEnv { config, keyspace, scripts, indexes, change_feed, cluster, now: *now },
+        )
     }
 
     /// Ends a load. Keys expire again.

@@ -38,6 +38,7 @@ impl Core {
             keyspace: &mut self.keyspace,
             scripts: &mut self.scripts,
             indexes: &mut self.indexes,
+            change_feed: &mut self.change_feed,
             snapshots: &mut self.snapshots,
             log: &mut self.log,
             clients: &mut self.clients,

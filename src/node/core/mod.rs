@@ -43,6 +43,7 @@ pub use unit::{Actor, Unit};
 
 use crate::acl::Acl;
 use crate::aof::Aof;
+use crate::change_feed::ChangeFeed;
 use crate::clients::Clients;
 use crate::config::Config;
 use crate::dispatch::audit_log::AuditLog;
@@ -81,6 +82,8 @@ pub struct Core {
     pub recovery: Recovery,
     /// The stream of all changes, encoded as commands. Replicas and the AOF consume it.
     pub log: Log,
+    /// Exposes the log to consumers, and applies the log of another deployment on a standby.
+    pub change_feed: ChangeFeed,
     /// Frees values and files in the background.
     pub reclaimer: Reclaimer,
     pub memory: Memory,
@@ -185,6 +188,7 @@ impl Core {
         let mut core = Core {
             acl: Acl::default(),
             log: Log::new(keyspace.sharding()),
+            change_feed: ChangeFeed::default(),
             keyspace,
             cluster: None,
             autopilot: None,

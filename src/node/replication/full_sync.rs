@@ -25,6 +25,7 @@ use super::receive_snapshot::{
 };
 use super::send_snapshot::keeps_sync_files;
 use super::{DataState, Replication, ReplicationAction, ReplicationEnv};
+use crate::change_feed::LoggedFeedState;
 use crate::config::ReplDisklessLoad;
 use crate::module::DerivedIndexes;
 use crate::snapshot::{
@@ -65,6 +66,7 @@ struct DataSet {
     databases: DetachedDatabases,
     scripts: Scripts,
     indexes: DerivedIndexes,
+    feed_state: LoggedFeedState,
 }
 
 impl DataSet {
@@ -73,6 +75,7 @@ impl DataSet {
         env.keyspace.exchange(&mut self.databases);
         std::mem::swap(env.scripts, &mut self.scripts);
         env.indexes.exchange(&mut self.indexes);
+        std::mem::swap(&mut env.change_feed.logged, &mut self.feed_state);
     }
 }
 
@@ -394,6 +397,7 @@ impl Replication {
                     databases: env.keyspace.new_databases(),
                     scripts: Scripts::new(env.scripts.version()),
                     indexes: DerivedIndexes::default(),
+                    feed_state: LoggedFeedState::default(),
                 }))
             } else {
                 None
@@ -471,11 +475,14 @@ impl Replication {
             ),
         }
 
-        if let Some(DataSet { databases, scripts, indexes }) = new_data.map(|data| *data) {
+        if let Some(DataSet { databases, scripts, indexes, feed_state }) =
+            new_data.map(|data| *data)
+        {
             log::info!("MASTER <-> REPLICA sync: Swapping active DB with loaded DB");
             env.keyspace.replace_all(databases);
             env.scripts.replace_libraries(scripts);
             env.indexes.replace(indexes);
+            env.change_feed.logged = feed_state;
             log::info!("MASTER <-> REPLICA sync: Discarding old DB in background");
         }
 

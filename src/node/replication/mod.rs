@@ -86,6 +86,7 @@ use self::send_snapshot::SharedSnapshot;
 pub use self::session::{ReplconfOptions, ReplicaAck, ReplicaSession, SendPhase, UnsentBytes};
 pub use self::spool::Spool;
 use self::spool::Spools;
+use crate::change_feed::ChangeFeed;
 use crate::clients::ClientId;
 use crate::clients::pause::Pause;
 use crate::config::{Config, ReplicaOf};
@@ -102,6 +103,7 @@ pub struct ReplicationEnv<'a> {
     pub keyspace: &'a mut Keyspace,
     pub scripts: &'a mut Scripts,
     pub indexes: &'a mut DerivedIndexes,
+    pub change_feed: &'a mut ChangeFeed,
     pub snapshots: &'a mut Snapshots,
     pub cluster: Option<&'a mut Cluster>,
     pub stats: &'a mut Stats,
@@ -135,12 +137,29 @@ impl ReplicationEnv<'_> {
         call: impl FnOnce(&mut Snapshots, snapshot::SnapshotEnv<'_>) -> R,
     ) -> R {
         let ReplicationEnv {
-            snapshots, config, keyspace, scripts, indexes, cluster, log, now, ..
+            snapshots,
+            config,
+            keyspace,
+            scripts,
+            indexes,
+            change_feed,
+            cluster,
+            log,
+            now,
+            ..
         } = self;
         let cluster = cluster.as_deref().map(|cluster| (cluster, log.end()));
         call(
             snapshots,
-            snapshot::SnapshotEnv { config, keyspace, scripts, indexes, cluster, now: *now },
+            snapshot::SnapshotEnv {
+                config,
+                keyspace,
+                scripts,
+                indexes,
+                change_feed,
+                cluster,
+                now: *now,
+            },
         )
     }
 

@@ -3,9 +3,10 @@
 use scripting::Scripts;
 use storage::keyspace::FreeMode;
 use storage::rdb::reader::RdbItem;
-use storage::rdb::writer::FileExtras;
+use storage::rdb::writer::{FEED_ENTRY_FIELD, FileExtras};
 
 use super::{LoadError, SnapshotContents, SnapshotEnv};
+use crate::change_feed::{FeedEntry, LoggedFeedState};
 use crate::module::DerivedIndexes;
 
 /// What the loading node can accept.
@@ -19,7 +20,7 @@ pub(super) struct LoadTarget {
     pub builds_indexes: bool,
 }
 
-/// One kind of such data: the function libraries, or the definitions of search indexes.
+/// One kind of such data: function libraries, index definitions, or the change feed's state.
 pub(super) trait Keyless {
     fn is_empty(&self) -> bool;
 
@@ -33,8 +34,8 @@ pub(super) trait Keyless {
 }
 
 impl SnapshotEnv<'_> {
-    pub(super) fn keyless(&mut self) -> [&mut dyn Keyless; 2] {
-        [self.scripts, self.indexes]
+    pub(super) fn keyless(&mut self) -> [&mut dyn Keyless; 3] {
+        [self.scripts, self.indexes, &mut self.change_feed.logged]
     }
 
     /// Whether a snapshot would contain anything.
@@ -102,5 +103,32 @@ impl Keyless for DerivedIndexes {
 
     fn clear(&mut self) {
         self.replace(DerivedIndexes::default());
+    }
+}
+
+impl Keyless for LoggedFeedState {
+    /// The state only describes the keys, so it is not worth keeping without them.
+    fn is_empty(&self) -> bool {
+        true
+    }
+
+    fn save(&self, contents: SnapshotContents, extras: &mut FileExtras) {
+        if contents.keys {
+            extras.feed_entries = self.snapshot().iter().map(FeedEntry::to_text).collect();
+        }
+    }
+
+    fn load(&mut self, item: &RdbItem<'_>, _: LoadTarget) -> Result<(), LoadError> {
+        if let RdbItem::Aux { name, value } = item
+            && *name == FEED_ENTRY_FIELD.as_bytes()
+            && let Some(entry) = FeedEntry::parse(value)
+        {
+            self.apply(entry.map_err(LoadError::FeedEntry)?);
+        }
+        Ok(())
+    }
+
+    fn clear(&mut self) {
+        *self = LoggedFeedState::default();
     }
 }

@@ -81,6 +81,8 @@ pub enum LoadError {
     Function(String),
     /// The definition of an index cannot be loaded, for this reason.
     Index(String),
+    /// The state of the change feed cannot be read.
+    FeedEntry(base::format::Error),
     /// The snapshot has data that must not be skipped (`skip-unsupported-keys`).
     Unsupported(UnsupportedData),
     Duplicate {
@@ -110,6 +112,7 @@ impl fmt::Display for LoadError {
             ),
             LoadError::Function(message) => write!(f, "Failed creating the library: {message}"),
             LoadError::Index(message) => write!(f, "Failed creating an index: {message}"),
+            LoadError::FeedEntry(error) => write!(f, "Invalid change feed state: {error}"),
             LoadError::Unsupported(found) => f.write_str(&found.refusal()),
             LoadError::Duplicate { key, db } => {
                 let key = repr(redact::for_log(&key[..key.len().min(128)]));

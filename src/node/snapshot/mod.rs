@@ -67,6 +67,7 @@ pub use self::rdb_file::{FileSlice, is_intact_file};
 pub use self::skipped::Skipped;
 pub use self::validator::SnapshotValidator;
 use self::writer::{Extent, SnapshotJob};
+use crate::change_feed::ChangeFeed;
 use crate::config::{Config, RdbFamily, SavePoint};
 use crate::module::DerivedIndexes;
 
@@ -83,6 +84,7 @@ pub struct SnapshotEnv<'a> {
     pub keyspace: &'a mut Keyspace,
     pub scripts: &'a mut Scripts,
     pub indexes: &'a mut DerivedIndexes,
+    pub change_feed: &'a mut ChangeFeed,
     /// The cluster, and the offset at which the log ends.
     pub cluster: Option<(&'a Cluster, u64)>,
     pub now: Now,
@@ -619,8 +621,8 @@ impl Snapshots {
             None => self.next_rdb_paths(env.config),
         };
 
-        let SnapshotEnv { config, keyspace, scripts, indexes, cluster, now } = env;
-        let env = SnapshotEnv { config, keyspace, scripts, indexes, cluster, now };
+        let SnapshotEnv { config, keyspace, scripts, indexes, change_feed, cluster, now } = env;
+        let env = SnapshotEnv { config, keyspace, scripts, indexes, change_feed, cluster, now };
         let written = self.write_now(SnapshotPurpose::Save, paths, origin, stop, env);
         if let Err(error) = &written {
             log::warn!("Can't save: {}", strerror(error));
@@ -658,7 +660,9 @@ impl Snapshots {
         paths: SnapshotPaths,
         origin: Option<SnapshotOrigin>,
         stop: Option<&AtomicBool>,
-        SnapshotEnv { config, keyspace, scripts, indexes, cluster, now }: SnapshotEnv<'_>,
+        SnapshotEnv { config, keyspace, scripts, indexes, change_feed, cluster, now }: SnapshotEnv<
+            '_,
+        >,
     ) -> io::Result<EndedSnapshot> {
         // The keyspace supports one walk at a time, so a new walk would cancel the running one.
         match self.purpose() {
@@ -675,7 +679,7 @@ impl Snapshots {
             Some(SnapshotPurpose::ReplicaStream(..) | SnapshotPurpose::Slots) | None => {}
         }
 
-        let env = SnapshotEnv { config, keyspace, scripts, indexes, cluster, now };
+        let env = SnapshotEnv { config, keyspace, scripts, indexes, change_feed, cluster, now };
         let mut job = SnapshotJob::start(purpose, paths, Extent::All(origin), None, env)?;
         job.wait(keyspace, stop);
         Ok(job.finish(keyspace))
@@ -704,6 +708,7 @@ mod tests {
         pub keyspace: Keyspace,
         pub scripts: Scripts,
         pub indexes: DerivedIndexes,
+        pub change_feed: ChangeFeed,
         pub now: Now,
         dir: tempfile::TempDir,
     }
@@ -718,6 +723,7 @@ mod tests {
                 config: config.dir(dir.path()).unwrap(),
                 keyspace,
                 indexes: DerivedIndexes::default(),
+                change_feed: ChangeFeed::default(),
                 scripts: Scripts::new(RedisVersion([7, 2, 6])),
                 now: Now::at(now_ms * 1000),
                 dir,
@@ -725,10 +731,19 @@ mod tests {
         }
 
         pub fn split(&mut self) -> (&mut Snapshots, SnapshotEnv<'_>) {
-            let Bench { snapshots, config, keyspace, scripts, indexes, now, .. } = self;
+            let Bench { snapshots, config, keyspace, scripts, indexes, change_feed, now, .. } =
+                self;
             (
                 snapshots,
-                SnapshotEnv { config, keyspace, scripts, indexes, cluster: None, now: *now },
+                SnapshotEnv {
+                    config,
+                    keyspace,
+                    scripts,
+                    indexes,
+                    change_feed,
+                    cluster: None,
+                    now: *now,
+                },
             )
         }
 

@@ -32,6 +32,7 @@ pub(super) fn with_aof<R>(
         keyspace: &mut core.keyspace,
         scripts: &mut core.scripts,
         indexes: &mut core.indexes,
+        change_feed: &mut core.change_feed,
         snapshots: &mut core.snapshots,
         cluster: core.cluster.as_deref_mut(),
         reclaimer: &core.reclaimer,

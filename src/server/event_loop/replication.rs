@@ -36,6 +36,7 @@ impl EventLoop {
             keyspace: &mut core.keyspace,
             scripts: &mut core.scripts,
             indexes: &mut core.indexes,
+            change_feed: &mut core.change_feed,
             snapshots: &mut core.snapshots,
             cluster: core.cluster.as_deref_mut(),
             stats: &mut core.stats,

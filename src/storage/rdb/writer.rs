@@ -105,6 +105,9 @@ pub struct FileOptions {
     pub divisor: usize,
 }
 
+/// The AUX field for each of [`FileExtras::feed_entries`].
+pub const FEED_ENTRY_FIELD: &str = "feed-entry";
+
 /// The names and values of AUX fields. The thread of the [`FileWriter`] computes them.
 pub type AuxFields = Box<dyn Iterator<Item = (&'static str, Vec<u8>)> + Send>;
 
@@ -113,6 +116,8 @@ pub type AuxFields = Box<dyn Iterator<Item = (&'static str, Vec<u8>)> + Send>;
 pub struct FileExtras {
     /// The texts of function libraries.
     pub functions: Vec<Vec<u8>>,
+    /// The state of the change feed, as arguments of PING. It precedes the keys.
+    pub feed_entries: Vec<Vec<u8>>,
     /// For a file of commands: encoded commands with their databases. They precede the keys.
     pub commands: Vec<(usize, Arc<[u8]>)>,
     /// For an RDB file. These fields follow the keys, so that no write waits for them.
@@ -251,7 +256,7 @@ impl<P: PartSink> PartCollector<P> {
     fn begin_commands(&mut self, stamp_s: Option<u64>, options: &FileOptions, extras: &FileExtras) {
         let out = &mut self.piece.bytes;
         commands::write_header(out, stamp_s, &extras.functions);
-        for entry in &options.shard_entries {
+        for entry in options.shard_entries.iter().chain(&extras.feed_entries) {
             base::resp::write_command(out, [&b"PING"[..], entry].into_iter());
         }
         for (db, commands) in &extras.commands {
@@ -267,6 +272,9 @@ impl<P: PartSink> PartCollector<P> {
         write_file_header(out, options, version.max(keyspace.native_version().unwrap_or(0)));
         if keyspace.is_cluster() {
             write_aux(out, SHARDING_FIELD, keyspace.sharded_databases().to_string().as_bytes());
+        }
+        for entry in &extras.feed_entries {
+            write_aux(out, FEED_ENTRY_FIELD, entry);
         }
 
         for text in &extras.functions {

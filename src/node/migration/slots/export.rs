@@ -562,9 +562,16 @@ impl ExportLink {
         }
 
         let MigrationEnv { config, now, .. } = *env;
-        let MigrationEnv { keyspace, scripts, indexes, .. } = env;
-        let snapshot_env =
-            snapshot::SnapshotEnv { config, keyspace, scripts, indexes, cluster: None, now };
+        let MigrationEnv { keyspace, scripts, indexes, change_feed, .. } = env;
+        let snapshot_env = snapshot::SnapshotEnv {
+            config,
+            keyspace,
+            scripts,
+            indexes,
+            change_feed,
+            cluster: None,
+            now,
+        };
         if let Err(error) = env.snapshots.start_slots(summary.slots.clone(), snapshot_env) {
             return fail(format!("Failed to start snapshot: {}", strerror(&error)));
         }

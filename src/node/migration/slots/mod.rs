@@ -69,6 +69,7 @@ use self::job::JobState;
 pub use self::job::{MigrationJob, MigrationOperation, MigrationOutcome, MigrationSummary};
 use self::remainder::Remainder;
 use self::trim::Trim;
+use crate::change_feed::ChangeFeed;
 use crate::clients::{ClientId, Clients};
 use crate::config::Config;
 use crate::module::DerivedIndexes;
@@ -89,6 +90,7 @@ pub struct MigrationEnv<'a> {
     pub keyspace: &'a mut Keyspace,
     pub scripts: &'a mut Scripts,
     pub indexes: &'a mut DerivedIndexes,
+    pub change_feed: &'a mut ChangeFeed,
     pub snapshots: &'a mut Snapshots,
     pub log: &'a mut Log,
     pub clients: &'a mut Clients,

@@ -1,0 +1,93 @@
+//! The entries that the change feed writes to the log, and the state that they describe.
+//!
+//! Like the entries of a shard (`cluster::entries`), they travel as the argument of a PING, which
+//! Redis ignores, and thus reach the replicas and the AOF in order with the writes. Unlike those,
+//! they also exist outside a cluster. A snapshot begins with entries that recreate the state, so
+//! the state is known before the first key is loaded.
+
+use base::format;
+use consensus::slot_map::RangeMap;
+use serde::{Deserialize, Serialize};
+
+use super::wire::SlotRole;
+use crate::core::Core;
+
+/// The prefix that distinguishes an entry from any other argument of PING.
+const PREFIX: &[u8] = b"feed-entry ";
+
+/// A change of the [`LoggedFeedState`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FeedEntry {
+    /// Replaces the roles of some slots.
+    Roles(RangeMap<SlotRole>),
+}
+
+impl FeedEntry {
+    /// Encodes this entry as the argument of a PING.
+    pub fn to_text(&self) -> Vec<u8> {
+        [PREFIX, &format::encode(self)].concat()
+    }
+
+    /// The inverse of [`FeedEntry::to_text`]. Returns `None` for any other argument of PING.
+    pub fn parse(text: &[u8]) -> Option<Result<FeedEntry, format::Error>> {
+        text.strip_prefix(PREFIX).map(format::decode)
+    }
+}
+
+/// The state that belongs to the data. It returns to its default when the data is replaced, but
+/// survives FLUSHALL.
+#[derive(Debug, Default)]
+pub struct LoggedFeedState {
+    pub roles: RangeMap<SlotRole>,
+}
+
+impl LoggedFeedState {
+    /// Applies an entry that this node writes, receives from its primary, or loads.
+    pub fn apply(&mut self, entry: FeedEntry) {
+        match entry {
+            FeedEntry::Roles(roles) => self.roles.set_all(&roles),
+        }
+    }
+
+    /// The entries that recreate this state. There are none if the feed has never been used.
+    pub fn snapshot(&self) -> Vec<FeedEntry> {
+        let mut entries = Vec::new();
+        if !self.roles.is_empty() {
+            entries.push(FeedEntry::Roles(self.roles.clone()));
+        }
+        entries
+    }
+}
+
+/// Applies an entry on a primary, and adds it to the running execution unit.
+pub fn propagate(core: &mut Core, entry: FeedEntry) {
+    if core.log.is_wanted() && !core.log.is_mirroring() {
+        core.propagate_deletions();
+        // Any database will do, and this one needs no SELECT.
+        let db = core.log.selected_db().unwrap_or(0);
+        core.log.push(db, [&b"PING"[..], &entry.to_text()].into_iter());
+        core.durability.note_unread_change();
+    }
+    apply(core, entry);
+}
+
+/// Applies an entry on a primary, and logs it as a unit of its own. No unit may be running, which
+/// includes a busy script ([`Core::has_consistent_data`]).
+pub fn log_alone(core: &mut Core, entry: FeedEntry) {
+    propagate(core, entry);
+    core.end_unit(None);
+}
+
+/// Applies the argument of a PING from the primary or the AOF, if it is an entry. Fails if the
+/// entry is corrupt or comes from a newer release.
+pub fn replay(core: &mut Core, text: &[u8]) -> Result<(), format::Error> {
+    if let Some(entry) = FeedEntry::parse(text) {
+        apply(core, entry?);
+    }
+    Ok(())
+}
+
+fn apply(core: &mut Core, entry: FeedEntry) {
+    core.change_feed.logged.apply(entry);
+}
