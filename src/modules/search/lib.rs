@@ -82,6 +82,7 @@ pub static MODULE: Module = Module {
         write_must_wait: scheduling::write_must_wait,
         follow_shared_items: shared_items::follow_items,
         read_definition: saving::read_definition,
+        parse_definition: saving::parse_definition,
         adapt_request: commands::adapt_request,
         list_command: "FT._LIST",
     }),

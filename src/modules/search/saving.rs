@@ -10,12 +10,12 @@
 //! saved ones are missing or unusable.
 
 use base::numbers::parse_u64;
-use base::resp::{Error, write_command};
+use base::resp::{Error, OwnedArgs, write_command};
 use node::module::SavedDefinition;
 use storage::rdb::writer::FileExtras;
 
 use super::Indexes;
-use super::catalog::{CatalogName, take_words};
+use super::catalog::{CatalogKind, CatalogName, take_words};
 use super::index::IndexLayout;
 
 const ENTRY: &str = "search-entry";
@@ -70,14 +70,33 @@ fn entry_in<'a>(field: &[u8], mut value: &'a [u8]) -> Option<(CatalogName, &'a [
 /// Returns the definition in an AUX field, as the commands that a restore must send.
 pub fn read_definition(field: &[u8], value: &[u8]) -> Option<Result<SavedDefinition, Error>> {
     let (name, text) = entry_in(field, value)?;
-    let commands = IndexLayout::of_entry(&name, text).and(name.commands(text));
+    Some(definition_of(&name, text))
+}
 
-    Some(commands.map(|commands| SavedDefinition {
+/// Like [`read_definition`], for the encoded name and the text of a catalog entry.
+pub fn parse_definition(name: &[u8], text: &[u8]) -> Option<Result<SavedDefinition, Error>> {
+    Some(definition_of(&CatalogName::parse(name)?, text))
+}
+
+fn definition_of(name: &CatalogName, text: &[u8]) -> Result<SavedDefinition, Error> {
+    let commands = IndexLayout::of_entry(name, text).and(name.commands(text))?;
+
+    let delete_words: Vec<&[u8]> = match name.kind {
+        CatalogKind::Index => vec![b"FT.DROPINDEX", &name.bytes],
+        CatalogKind::Alias => vec![b"FT.ALIASDEL", &name.bytes],
+        CatalogKind::Dictionary => {
+            let terms = commands.iter().flat_map(|command| command.args().iter_from(2));
+            [&b"FT.DICTDEL"[..], &name.bytes].into_iter().chain(terms).collect()
+        }
+    };
+
+    Ok(SavedDefinition {
         db: name.db,
         rank: name.kind as u8,
         name: name.bytes.to_vec(),
+        delete_command: OwnedArgs::from_parts(delete_words.into_iter()),
         commands,
-    }))
+    })
 }
 
 /// Loads one AUX field, ignoring those that belong to other modules. An invalid definition is an

@@ -64,8 +64,13 @@ impl DerivedIndex for SearchState {
     }
 
     fn definitions(&self) -> Vec<Definition> {
-        let names = self.indexes.catalog().iter().map(|(name, _)| name);
-        names.map(|name| Definition { db: name.db, item: shared_items::item_name(name) }).collect()
+        let definitions = self.indexes.catalog().iter().map(|(name, text)| Definition {
+            db: name.db,
+            item: shared_items::item_name(name),
+            name: name.encode(),
+            text: text.clone(),
+        });
+        definitions.collect()
     }
 
     fn remove(&mut self, definition: &Definition) {

@@ -9,6 +9,7 @@
 //! that state in [`DerivedIndexes`].
 
 use std::any::Any;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::resp::{Args, Error, OwnedArgs};
@@ -133,6 +134,9 @@ pub struct IndexHooks {
     /// Reads a definition from an AUX field, for the restore of a backup. Returns `None` for other
     /// fields.
     pub read_definition: ReadDefinition,
+    /// Reads a definition from its [`Definition::name`] and [`Definition::text`]. Returns `None` if
+    /// it belongs to another module.
+    pub parse_definition: ReadDefinition,
     /// Returns other arguments for a request if the library of its client needs them. This is done
     /// before a request is forwarded, because the upstream does not know that library.
     pub adapt_request: fn(&Client, &Command, Args<'_>) -> Option<OwnedArgs>,
@@ -143,14 +147,18 @@ pub struct IndexHooks {
 
 type ReadDefinition = fn(field: &[u8], value: &[u8]) -> Option<Result<SavedDefinition, Error>>;
 
-/// Identifies a definition.
+/// A definition on this node.
 pub struct Definition {
     pub db: usize,
     /// The name of the cluster-wide item that stores it in a cluster.
     pub item: ItemText,
+    /// The name under which CHANGES ITEMS lists it. It is unique across all databases.
+    pub name: Vec<u8>,
+    /// The RESP encoding of the commands that create it.
+    pub text: Arc<[u8]>,
 }
 
-/// A definition from a snapshot.
+/// A definition from a snapshot or from CHANGES ITEMS.
 pub struct SavedDefinition {
     pub db: usize,
     /// Definitions are created in ascending order of this number, because they may refer to others.
@@ -159,6 +167,8 @@ pub struct SavedDefinition {
     pub name: Vec<u8>,
     /// The commands that create it.
     pub commands: Vec<OwnedArgs>,
+    /// The command that deletes it, and keeps the keys.
+    pub delete_command: OwnedArgs,
 }
 
 /// Returns the hooks of all modules that have a derived index.

@@ -3,15 +3,18 @@
 //! | file | purpose |
 //! |---|---|
 //! | `cursor.rs` | how far a reader has come in each slot |
+//! | `items.rs` | users, directives, function libraries and index definitions |
 //! | `section.rs` | the records that take some slots from one cursor to the next |
 //! | `state.rs` | how far a standby has come in each slot |
 
 mod cursor;
+mod items;
 mod section;
 mod state;
 
 pub use consensus::change_feed::{FeedPosition, ResetReason};
 
 pub use self::cursor::{FeedCursor, SlotCursor, SlotProgress};
+pub use self::items::{FeedItem, FeedItemKind, ItemCommands};
 pub use self::section::{Cause, FeedCommand, FeedRecord, SECTION_BYTES, Section, SectionHeader};
 pub use self::state::{IncompleteReason, PromotedSlot, SlotRole, StandbyReport, StandbySlot};
