@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct FeedPosition {
     /// Identifies the shard, or is 0 outside a cluster.
     pub shard: u64,
-    /// Identifies the replication ID under which the byte before `offset` was written.
+    /// The random ID (`history.rs`) under which the byte before `offset` was written.
     pub id: u64,
     /// The replication offset in bytes.
     pub offset: u64,

@@ -139,8 +139,8 @@ use std::mem::take;
 
 pub use self::commands::{Leftovers, RefusalReason, SlotCommand, SlotRefusal};
 pub use self::formats::{
-    CopyState, LocalView, SavedSlotMap, ShardEnd, ShardTerms, SlotAnswer, SlotGossip, SlotMapEntry,
-    SlotMessage, SlotQuestion, SlotRecord, SlotVersion, VersionKind,
+    CopyState, LocalView, MoveKind, SavedSlotMap, ShardEnd, ShardTerms, SlotAnswer, SlotGossip,
+    SlotMapEntry, SlotMessage, SlotQuestion, SlotRecord, SlotVersion, VersionKind,
 };
 pub use self::ranges::{RangeMap, SlotSpan, Slots};
 use self::rules::Decision;
