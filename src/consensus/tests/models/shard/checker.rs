@@ -13,6 +13,7 @@ use super::history::Violation;
 use super::node::Event;
 use super::world::{Action, State, World};
 use super::{Id, actions, healing, opening};
+use crate::explore::path;
 use crate::shared::{Map, fingerprint};
 
 /// A liveness check costs as much as a few hundred states, so it runs on only one in this many,
@@ -223,14 +224,4 @@ fn rarity(event: Event) -> u64 {
         Event::Change(_) | Event::Flush { .. } | Event::LearnTerm(_) => 4,
         _ => 1,
     }
-}
-
-fn path(origins: &[(u32, u16)], mut number: usize) -> Vec<usize> {
-    let mut path = Vec::new();
-    while number > 0 {
-        path.push(origins[number].1.into());
-        number = origins[number].0 as usize;
-    }
-    path.reverse();
-    path
 }

@@ -8,7 +8,7 @@ use super::Id;
 use super::log::Log;
 use super::node::Node;
 
-pub type Violation = &'static str;
+pub use crate::explore::Violation;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TermRecord {

@@ -8,7 +8,7 @@ use super::bounds::{Bounds, Extra};
 use super::node::{Event, Key, Node, only};
 use super::world::{REPLACED, Seat, State, World};
 
-pub type Violation = &'static str;
+pub use crate::explore::Violation;
 
 /// No run within the bounds needs more versions than this.
 const COUNT_MAX: u64 = 24;
