@@ -221,6 +221,9 @@ fn reload(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// DEBUG REPLICATE command [argument ...]. Only the replicas run the command.
 fn replicate(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_not_quorum_mode(ctx, "REPLICATE")?;
+    if ctx.core.must_match_log() {
+        return Err(Error::err("DEBUG REPLICATE is not allowed while the change feed is on"));
+    }
     ctx.propagate_to_replicas(2);
     ctx.client.reply.ok();
     Ok(())
@@ -261,13 +264,16 @@ fn populate(ctx: &mut Context<'_>) -> Result<(), Error> {
 
     let db = ctx.client.db;
     // As in Redis, the keys are normally not propagated. If writes need the acknowledgement of
-    // replicas (`min-replicas-to-ack`), each one is propagated as a SET.
-    let is_logged = ctx.core.quorum().is_required();
-    if is_logged && ctx.core.keyspace.expire_mode() == ExpireMode::Await {
+    // replicas (`min-replicas-to-ack`), or with a change feed, each one is propagated as a SET.
+    let is_logged = ctx.core.quorum().is_required() || ctx.core.must_match_log();
+    let is_frozen = matches!(ctx.core.keyspace.expire_mode(), ExpireMode::Await | ExpireMode::Hide);
+    if is_logged && is_frozen {
         return Err(Error::Custom("READONLY This node may not change its data now.".into()));
     }
 
     ctx.core.replication.note_own_change();
+    // The keys may fall into any slot, even a hidden one.
+    node::change_feed::lineage::forget_hidden(ctx.core);
     let mut name = Vec::new();
     let mut value = Vec::new();
     for index in 0..count {

@@ -88,6 +88,10 @@ pub(super) fn block_until_transfer_accepted(
 
 /// Empties a database, or all of them for `None`. The command is propagated even without any keys.
 fn flush(ctx: &mut Context<'_>, db: Option<usize>, free: FreeMode) {
+    let only = db.and_then(|db| ctx.core.keyspace.sharding().slot_of_db(db));
+    let slots = only.map(|slot| [slot].into_iter().collect());
+    node::change_feed::lineage::before_flush(ctx.core, slots.as_ref());
+
     ctx.core.keyspace.dirty += ctx.core.keyspace.flush(db, free) as u64;
     ctx.propagate_anyway();
 }

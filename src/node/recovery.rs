@@ -269,6 +269,7 @@ pub fn accept_loaded_data(core: &mut Core) -> io::Result<bool> {
                 core.recovery.state = RecoveryState::Forcing { serving_ms: None };
             }
             create_file(&used_path(&core.config))?;
+            core.change_feed.logged.lineage.invalidate();
             log::warn!("The data files are accepted as they are, because of force-local-data.");
         }
     }

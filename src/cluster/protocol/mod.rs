@@ -117,8 +117,8 @@ pub use self::routing::{
 pub use self::settings::{ClusterSettings, EndpointType, Seed};
 use self::shared::SharedItems;
 pub use self::slot_states::{
-    KeyState, LogProgress, OpenSlot, ServiceState, SlotImport, SlotMoves, SlotState, SlotStates,
-    TransferOutcome,
+    KeyState, LogProgress, OpenSlot, ServiceState, SlotImport, SlotMoves, SlotRecords, SlotState,
+    SlotStates, TransferOutcome, to_set, to_slots,
 };
 pub use self::start::BootstrapNode;
 use self::store::{ChangeCount, Counted};

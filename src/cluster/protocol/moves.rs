@@ -23,6 +23,7 @@
 use base::bounds::Bounds;
 use base::format;
 use base::slots::Slot;
+use consensus::change_feed::{LineageTransfer, MoveNotice, ShardLineage};
 use consensus::slot_map::{CopyState, RefusalReason, SlotCommand, SlotGossip, Slots};
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +31,7 @@ use super::entries::{EntrySource, ShardLogEntry};
 use super::in_flight::InFlightBatch;
 use super::shared::{ItemChange, ItemVersion};
 use crate::protocol::leaders::{RecordFingerprints, SharedRecord};
-use crate::protocol::slot_states::{SlotEntry, to_slots};
+use crate::protocol::slot_states::{SlotEntry, SlotRecords, to_slots};
 use crate::protocol::{
     Cluster, Env, InFlightKeys, KeyNames, LibraryTexts, MigrateStep, MigrationId, NodeId,
     NodeIndex, ShardId, SlotImport, SlotSet, SlotStates, Todo,
@@ -43,6 +44,9 @@ struct TransferOffer {
     /// The shard records, because accepting the slots may make the target a voter
     /// (`leaders/records.rs`).
     records: Vec<SharedRecord>,
+    /// Lets readers of the change feed follow the slots to the target.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    lineage: Option<LineageTransfer>,
 }
 
 impl Cluster {
@@ -65,7 +69,11 @@ impl Cluster {
 
     /// The encoded offer, which is the argument of FAILOVER-GRANTED. `None` until the offer is
     /// committed.
-    pub fn committed_offer(&self, slots: &SlotSet) -> Option<Vec<u8>> {
+    pub fn committed_offer(
+        &self,
+        slots: &SlotSet,
+        lineage: Option<&ShardLineage>,
+    ) -> Option<Vec<u8>> {
         let slots = to_slots(slots);
         if !self.slot_states.has_committed(&slots) {
             return None;
@@ -78,7 +86,13 @@ impl Cluster {
 
         let map = self.slot_states.map().gossip(&slots);
         let records = self.leaders.records_for(&RecordFingerprints::default());
-        Some(format::encode(&TransferOffer { map, records }))
+        let lineage = lineage.map(|lineage| lineage.transfer(&slots));
+        Some(format::encode(&TransferOffer { map, records, lineage }))
+    }
+
+    /// Sends a notice about a key-by-key migration to the primary of its target. It may be lost.
+    pub fn send_move_notice(&mut self, to: ShardId, notice: MoveNotice) {
+        self.relay(to, &super::wire::message::BusMessage::KeyByKeyMove(notice));
     }
 
     /// Tells a target that has requested slots why it will not get them.
@@ -151,8 +165,14 @@ impl Cluster {
 
     /// Accepts the slots of an import that has received all its keys. `offer` is the argument of
     /// FAILOVER-GRANTED, which a foreign source omits. Returns false if this primary must not
-    /// append to its log right now.
-    pub fn accept_slots(&mut self, id: MigrationId, offer: Option<&[u8]>, env: Env) -> bool {
+    /// append to its log right now. `offered_lineage` receives the offer's lineage.
+    pub fn accept_slots(
+        &mut self,
+        id: MigrationId,
+        offer: Option<&[u8]>,
+        offered_lineage: &mut Option<LineageTransfer>,
+        env: Env,
+    ) -> bool {
         if !self.may_write_versions() || !self.slot_states.is_receiving(id) {
             return false;
         }
@@ -166,9 +186,10 @@ impl Cluster {
                 self.execute(SlotCommand::AcceptFromForeign, &slots, env)
                     .expect("the import is open");
             }
-            Some(Ok((TransferOffer { map, records }, _)))
+            Some(Ok((TransferOffer { map, records, lineage }, _)))
                 if self.slot_states.is_possible_map(&map) =>
             {
+                *offered_lineage = lineage;
                 self.with_leaders(|leaders, cx| leaders.on_records(records, cx));
                 self.with_slot_map(env, |states, cx| {
                     states.change(|slot_map| slot_map.on_offer(&slots, &map, cx))
@@ -303,10 +324,11 @@ impl Cluster {
     }
 
     /// Returns the entries that the caller must append to the log, all together as one atomic unit.
-    pub fn take_entries(&mut self) -> Vec<Vec<u8>> {
+    /// The second result has the slot records in them.
+    pub fn take_entries(&mut self) -> (Vec<Vec<u8>>, Vec<SlotRecords>) {
         // A primary that has announced its offset for a manual failover must not extend its log.
         if self.role.has_final_offset() {
-            return Vec::new();
+            return Default::default();
         }
 
         let queued = self.entries.take();
@@ -316,14 +338,20 @@ impl Cluster {
         {
             // Dropping the entries is safe, because the next term starts by logging all records.
             self.change_slots(SlotStates::step_down);
-            return Vec::new();
+            return Default::default();
         }
 
         let slot_entries = self.change_slots(SlotStates::take_entries);
+        let records = slot_entries.iter().map(|entry| entry.records.clone()).collect();
         let entries = queued.into_iter().chain(slot_entries.into_iter().map(ShardLogEntry::Slots));
         // The next event-loop iteration finds out at which offset the entries end.
         self.mark(Todo::SLOTS);
-        entries.map(|entry| entry.to_text(self.me().shard)).collect()
+        (entries.map(|entry| entry.to_text(self.me().shard)).collect(), records)
+    }
+
+    /// The records of all slots in the log of this node's shard.
+    pub fn slot_records(&self) -> SlotRecords {
+        self.slot_states.map().snapshot().records
     }
 
     /// The entries for a snapshot of a log that ends at `log_end`.

@@ -584,8 +584,8 @@ impl Cluster {
         }
     }
 
-    /// Forwards a question or an answer to the primary of shard `to`.
-    fn relay(&mut self, to: ShardId, message: &BusMessage) {
+    /// Passes a message to the primary of shard `to`.
+    pub(super) fn relay(&mut self, to: ShardId, message: &BusMessage) {
         if let Some(primary) = self.leaders.primary(to) {
             self.peers.send_message(primary, message);
         }

@@ -499,6 +499,7 @@ impl Arrival<'_> {
 
     fn on_message(self, message: BusMessage, cluster: &mut Cluster) {
         let Arrival { sender: from, header, env } = self;
+        let act = |cluster: &mut Cluster, action| cluster.out.actions.push(action);
         match message {
             BusMessage::Status { shard, status, .. } if shard != cluster.me().shard => {
                 cluster.with_role(|role, cx| role.answer_as_non_member(from, &status, cx));
@@ -546,26 +547,24 @@ impl Arrival<'_> {
                 cluster.with_in_flight(|in_flight, cx| in_flight.on_rolled_back(fence, slot, cx))
             }
             BusMessage::AskExport { id, slots } => {
-                let target = header.sender;
-                cluster.out.actions.push(ClusterAction::Export { id, target, slots });
+                act(cluster, ClusterAction::Export { id, target: header.sender, slots })
             }
             BusMessage::NoExport { id, reason } => {
-                cluster.out.actions.push(ClusterAction::NoExport { id, reason })
+                act(cluster, ClusterAction::NoExport { id, reason })
             }
             BusMessage::ClientPort { is_open } => self.on_client_port(is_open, cluster),
             BusMessage::TakeOverIfFaster {} => self.on_slow_primary(cluster),
             BusMessage::AskLibraries {} | BusMessage::Libraries { .. }
                 if !cluster.may_move_slots(env) => {}
             BusMessage::AskLibraries {} => {
-                cluster.out.actions.push(ClusterAction::SendLibraries(header.sender))
+                act(cluster, ClusterAction::SendLibraries(header.sender))
             }
             BusMessage::Libraries { texts } => {
                 cluster.libraries.on_libraries(texts, cluster.has_slots(), &mut cluster.out)
             }
             BusMessage::Shared(message) => self.on_shared(message, cluster),
-            BusMessage::ShardCursors(notice) => {
-                cluster.out.actions.push(ClusterAction::ShardCursors(notice))
-            }
+            BusMessage::ShardCursors(notice) => act(cluster, ClusterAction::ShardCursors(notice)),
+            BusMessage::KeyByKeyMove(notice) => act(cluster, ClusterAction::KeyByKeyMove(notice)),
         }
     }
 

@@ -124,6 +124,7 @@ pub const MESSAGES: &[&str] = &[
     r#"{"no_export":{"id":"@","reason":"text"}}"#,
     r#"{"client_port":{"is_open":false}}"#,
     r#"{"take_over_if_faster":{}}"#,
+    r#"{"key_by_key_move":{"opened":{"slots":[],"at":{"shard":7,"id":7,"offset":7}}}}"#,
     r#"{"shard_cursors":{"open":[7],"closed":[7,8]}}"#,
     r#"{"ask_libraries":{}}"#,
     r#"{"libraries":{"texts":[[[97],[98]]]}}"#,

@@ -101,8 +101,11 @@ pub fn trimslots(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// Removes the keys of slots, and replies OK. A deletion is propagated for each key, because Redis
 /// lacks FLUSHSLOT and Valkey lacks TRIMSLOTS.
 fn flush_slots(ctx: &mut Context<'_>, slots: impl IntoIterator<Item = Slot>, free: FreeMode) {
+    let slots: cluster::SlotSet = slots.into_iter().collect();
+    node::change_feed::lineage::before_flush(ctx.core, Some(&slots));
+
     let keyspace = &mut ctx.core.keyspace;
-    for slot in slots {
+    for slot in slots.iter() {
         keyspace.dirty += keyspace.flush_slot_everywhere(slot, free) as u64;
     }
     ctx.propagate_nothing();

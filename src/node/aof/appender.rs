@@ -103,6 +103,11 @@ impl Appender {
             self.unsynced = Unsynced::new(env.now.ms());
         }
 
+        if env.change_feed.logged.lineage.is_on() {
+            // A reader's position includes heartbeats, and must still exist after a crash.
+            self.annotator.end_delay();
+        }
+
         self.turns_waited = 0;
         let end = env.log.end();
         let now_s = env.now.seconds();

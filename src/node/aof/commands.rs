@@ -138,7 +138,7 @@ pub struct AofCommands<'a> {
 }
 
 impl<'a> AofCommands<'a> {
-    pub fn iter(self) -> impl ExactSizeIterator<Item = Args<'a>> {
+    pub fn iter(self) -> impl ExactSizeIterator<Item = Args<'a>> + DoubleEndedIterator {
         let AofCommands { buffer, places, spans, .. } = self;
         let args = move |(bytes, args): &(Range<usize>, Range<usize>)| {
             Args::new(&buffer[bytes.clone()], &spans[args.clone()])

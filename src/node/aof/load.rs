@@ -31,6 +31,7 @@ use super::commands::{AofCommands, AofFormatError, CommandReader, ReadError};
 use super::files::{AofFiles, AofSource, PartFile};
 use super::verify::{Verdict, Verifier, is_in_lost_block, is_unfinished_write};
 use super::{AofEnv, HEAD_BYTES, annotations, begins_with_snapshot, synced_length};
+use crate::change_feed::lineage::may_change_keys;
 use crate::clients::client::ClientFlags;
 use crate::clients::{Client, ClientId};
 use crate::config::Config;
@@ -88,6 +89,8 @@ pub struct AofLoad {
     position: Option<LogPosition>,
     /// The offset of the last position, which stays known when a history ends.
     offset: u64,
+    /// The offset after which no command has changed keys.
+    quiet_from: Option<u64>,
     /// Whether a command has failed or a corrupt tail was truncated, in which case `position` may
     /// include commands that had no effect.
     lacks_commands: bool,
@@ -164,6 +167,8 @@ pub struct LoadedFiles {
     pub position: Option<LogPosition>,
     /// The offset that the data has reached, even if `position` is not certain enough to continue.
     pub offset: u64,
+    /// No command between this offset and `offset` has changed keys.
+    pub quiet_from: u64,
     /// The database that is selected at `position`.
     pub selected_db: usize,
     /// `None` at startup.
@@ -242,6 +247,7 @@ impl AofLoad {
             client,
             position: None,
             offset: 0,
+            quiet_from: None,
             lacks_commands: false,
             checksum: Checksum::default(),
             selected_db: 0,
@@ -432,6 +438,10 @@ impl AofLoad {
                 }
             }
 
+            if let Some(last) = commands.iter().rposition(may_change_keys) {
+                let bytes = commands.bytes_before(last + 1) as u64;
+                self.quiet_from = self.position.as_ref().map(|position| position.offset + bytes);
+            }
             if let Some(position) = &mut self.position {
                 position.offset += commands.bytes() as u64;
             }
@@ -439,6 +449,10 @@ impl AofLoad {
                 self.position = position;
             }
             if let Some(position) = &self.position {
+                // The offsets start over if the history has.
+                if self.quiet_from.is_none_or(|from| from > position.offset) {
+                    self.quiet_from = Some(position.offset);
+                }
                 self.offset = position.offset;
             }
         }
@@ -462,7 +476,17 @@ impl AofLoad {
             remove_leftovers(config);
         }
         let position = if is_unchanged { position } else { None };
-        LoadedFiles { files, checksum, needs_seal, position, offset, selected_db, reload }
+        let quiet_from = self.quiet_from.unwrap_or(offset);
+        LoadedFiles {
+            files,
+            checksum,
+            needs_seal,
+            position,
+            offset,
+            quiet_from,
+            selected_db,
+            reload,
+        }
     }
 
     /// Opens the current part at the byte `at`.

@@ -9,6 +9,7 @@ use base::format;
 use consensus::slot_map::RangeMap;
 use serde::{Deserialize, Serialize};
 
+use super::lineage::{LineageLogEntry, LoggedLineage};
 use super::wire::SlotRole;
 use crate::core::Core;
 
@@ -19,6 +20,7 @@ const PREFIX: &[u8] = b"feed-entry ";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FeedEntry {
+    Lineage(LineageLogEntry),
     /// Replaces the roles of some slots.
     Roles(RangeMap<SlotRole>),
 }
@@ -39,6 +41,7 @@ impl FeedEntry {
 /// survives FLUSHALL.
 #[derive(Debug, Default)]
 pub struct LoggedFeedState {
+    pub lineage: LoggedLineage,
     pub roles: RangeMap<SlotRole>,
 }
 
@@ -46,13 +49,14 @@ impl LoggedFeedState {
     /// Applies an entry that this node writes, receives from its primary, or loads.
     pub fn apply(&mut self, entry: FeedEntry) {
         match entry {
+            FeedEntry::Lineage(entry) => self.lineage.apply(entry),
             FeedEntry::Roles(roles) => self.roles.set_all(&roles),
         }
     }
 
     /// The entries that recreate this state. There are none if the feed has never been used.
     pub fn snapshot(&self) -> Vec<FeedEntry> {
-        let mut entries = Vec::new();
+        let mut entries = Vec::from_iter(self.lineage.snapshot().map(FeedEntry::Lineage));
         if !self.roles.is_empty() {
             entries.push(FeedEntry::Roles(self.roles.clone()));
         }
@@ -62,6 +66,12 @@ impl LoggedFeedState {
 
 /// Applies an entry on a primary, and adds it to the running execution unit.
 pub fn propagate(core: &mut Core, entry: FeedEntry) {
+    push(core, &entry);
+    apply(core, entry);
+}
+
+/// Adds an entry to the running execution unit, without applying it.
+pub(super) fn push(core: &mut Core, entry: &FeedEntry) {
     if core.log.is_wanted() && !core.log.is_mirroring() {
         core.propagate_deletions();
         // Any database will do, and this one needs no SELECT.
@@ -69,7 +79,6 @@ pub fn propagate(core: &mut Core, entry: FeedEntry) {
         core.log.push(db, [&b"PING"[..], &entry.to_text()].into_iter());
         core.durability.note_unread_change();
     }
-    apply(core, entry);
 }
 
 /// Applies an entry on a primary, and logs it as a unit of its own. No unit may be running, which

@@ -3,9 +3,11 @@
 //! | file | purpose |
 //! |---|---|
 //! | `entries.rs` | the feed's own log entries, and the state that they describe |
+//! | `lineage/` | which positions are ancestors of the data, across failovers and migrations |
 //! | `wire/` | the formats that nodes, followers and archives share |
 
 pub mod entries;
+pub mod lineage;
 pub mod wire;
 
 pub use self::entries::{FeedEntry, LoggedFeedState};
@@ -15,4 +17,5 @@ pub use self::entries::{FeedEntry, LoggedFeedState};
 pub struct ChangeFeed {
     /// The part that is replicated, saved and replaced together with the keys.
     pub logged: LoggedFeedState,
+    pub lineage_writer: lineage::LineageWriter,
 }

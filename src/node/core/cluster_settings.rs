@@ -21,6 +21,7 @@ use storage::keyspace::FreeMode;
 use super::access::configure_signing;
 use super::clients::clients_env;
 use super::{Core, Task};
+use crate::change_feed::lineage;
 use crate::config::{AllowUnprovenElection, AppendFsync, ClusterEndpointType, Config};
 use crate::{health, set_aside};
 
@@ -309,7 +310,7 @@ impl Core {
     /// each as the argument of a PING. Returns true if there were any.
     pub fn propagate_shard_entries(&mut self) -> bool {
         let cluster = self.cluster.as_deref_mut().filter(|cluster| cluster.has_entries());
-        let entries = cluster.map(Cluster::take_entries).unwrap_or_default();
+        let (entries, records) = cluster.map(Cluster::take_entries).unwrap_or_default();
         if entries.is_empty() || !self.log.is_wanted() || self.log.is_mirroring() {
             return false;
         }
@@ -317,6 +318,7 @@ impl Core {
         for entry in &entries {
             self.log.push(0, [&b"PING"[..], entry].into_iter());
         }
+        lineage::follow_records(self, &records);
 
         // An entry may record that this shard has accepted a slot. In quorum mode, a client must
         // not read that slot before the entry is committed.
@@ -333,8 +335,19 @@ impl Core {
     #[inline]
     pub fn log_shard_entries(&mut self) {
         let has_entries = self.cluster.as_ref().is_some_and(|cluster| cluster.has_entries());
-        if has_entries && self.has_consistent_data() && self.propagate_shard_entries() {
-            self.commit_effects(true);
+        if has_entries && self.has_consistent_data() {
+            self.log_entries(|core| _ = core.propagate_shard_entries());
+        }
+    }
+
+    /// Logs what `propagate` adds as a unit of its own. It must not change any keys.
+    pub(crate) fn log_entries(&mut self, propagate: fn(&mut Core)) {
+        let start = self.log.end();
+        let is_quiet = !self.log.has_effects() && !self.keyspace.has_deletions();
+
+        propagate(self);
+        if self.log.has_effects() && self.commit_effects(true) && is_quiet {
+            self.change_feed.logged.lineage.note_quiet(start..self.log.end());
         }
     }
 
@@ -386,6 +399,7 @@ impl Core {
             // CLUSTER RESET deletes a replica's keys without logging the deletions, so no node may
             // resume replication from this log.
             self.replication.restart_history();
+            self.change_feed.logged.lineage.invalidate();
         }
         let free = FreeMode::lazily_if(self.config.lazyfree_lazy_server_del);
         self.run_own_unit("slot-del", None, |core| core.keyspace.flush_slot_everywhere(slot, free));

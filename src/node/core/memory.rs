@@ -41,7 +41,7 @@ impl Core {
             || self.clients.pause().mode().is_some()
             || self.lacks_term()
             || (self.is_replica()
-                && (self.config.replica_ignore_maxmemory || self.is_quorum_mode()))
+                && (self.config.replica_ignore_maxmemory || self.must_match_log()))
         {
             self.memory.cancel_eviction();
             return EvictionOutcome::Enough;

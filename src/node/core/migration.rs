@@ -7,9 +7,11 @@
 //! called *trimming*. *Cluster-wide items* are values, such as libraries, that all nodes share.
 
 use cluster::{LibraryTexts, NodeId};
+use consensus::change_feed::MoveNotice;
 use storage::log::LogConsumer;
 
 use super::{Core, Task, propagation};
+use crate::change_feed::lineage;
 use crate::clients::pause::{PauseBy, PauseMode};
 use crate::clients::{Client, ClientId};
 use crate::config::AppendFsync;
@@ -149,6 +151,13 @@ impl Core {
                 core.replication.request_acks();
             }
         });
+    }
+
+    /// Passes a notice from the source of a key-by-key migration to the change feed.
+    pub fn on_move_notice(&mut self, notice: MoveNotice) {
+        if lineage::current(self).is_some() {
+            self.change_feed.lineage_writer.on_notice(notice);
+        }
     }
 
     /// Ends the import whose source is `client`.

@@ -29,8 +29,14 @@ impl Core {
 
     /// Returns true if this node is a replica that refuses writes. `replica-read-only no` is
     /// ignored in quorum mode, because a member may be elected on the strength of its offset alone.
+    /// It is also ignored with a change feed, whose readers would miss the local writes.
     pub fn is_read_only_replica(&self) -> bool {
-        self.is_replica() && (self.config.replica_read_only || self.is_quorum_mode())
+        self.is_replica() && (self.config.replica_read_only || self.must_match_log())
+    }
+
+    /// Whether an offset must identify this node's data, so that no change may bypass the log.
+    pub fn must_match_log(&self) -> bool {
+        self.is_quorum_mode() || self.change_feed.logged.lineage.is_on()
     }
 
     /// Makes this node a replica of `primary`, or a primary if that is `None`. Commands see the new
@@ -70,6 +76,7 @@ impl Core {
     /// Changes the role immediately, and schedules the task that updates the connections.
     pub fn set_role(&mut self, role: NewRole, primary: Option<ReplicaOf>) {
         self.tasks.push(Task::ChangeRole { was_replica: self.is_replica() });
+        self.change_feed.lineage_writer.on_role_change(self.keyspace.dirty);
         self.replication.set_role(role, self.now.ms());
         self.config.replicaof = primary;
     }

@@ -376,9 +376,9 @@ impl Host for ScriptHost<'_> {
     }
 
     fn set_targets(&mut self, targets: Targets) {
-        // `redis.set_repl` is ignored under `min-replicas-to-ack`, whose durability guarantee
-        // requires every change to be logged.
-        if !self.core.quorum().is_required() {
+        // `redis.set_repl` is ignored under `min-replicas-to-ack` and with a change feed, whose
+        // guarantees require every change to be logged.
+        if !self.core.quorum().is_required() && !self.core.must_match_log() {
             self.env.unit.targets = targets;
         }
     }

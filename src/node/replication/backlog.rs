@@ -65,7 +65,7 @@ pub fn replica_output_limit(config: &Config) -> OutputLimit {
 
 impl Replication {
     /// Starts to keep the log for replicas, unless it is already kept.
-    pub(super) fn open_backlog(&mut self, env: &mut ReplicationEnv<'_>) {
+    pub fn open_backlog(&mut self, env: &mut ReplicationEnv<'_>) {
         if !env.log.has_backlog() {
             // The log lacks earlier changes, so a new history begins.
             self.history.restart();
@@ -83,8 +83,9 @@ impl Replication {
     pub(super) fn close_unused_backlog(&mut self, env: &mut ReplicationEnv<'_>) {
         let ttl_s = env.config.repl_backlog_ttl;
         let idle_s = env.now.ms().saturating_sub(self.backlog.used_ms) / 1000;
-        // The members of a shard compare their data by the offsets of the log.
+        // The members of a shard, and the readers of the change feed, rely on the offsets.
         let is_needed = self.is_replica()
+            || env.change_feed.logged.lineage.is_on()
             || env.cluster.as_ref().is_some_and(|cluster| cluster.role().has_members());
         if !is_needed && env.log.has_backlog() && ttl_s > 0 && idle_s > ttl_s {
             // Later changes are missing in the log, so a new history begins.

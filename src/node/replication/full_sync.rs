@@ -490,6 +490,7 @@ impl Replication {
         self.close_sessions(env, |_| true);
         self.history = ReplicationHistory { id: sync.position.id.clone(), previous: None };
         env.log.reset(sync.position.offset);
+        env.change_feed.logged.lineage.on_log_reset(sync.position.offset);
         if let Some(cluster) = &mut env.cluster {
             cluster.replace_entries(&loader.take_shard_entries(), env.now.ms());
         }

@@ -131,6 +131,13 @@ impl ReplicationEnv<'_> {
         self.keyspace.set_collect_deletions(self.log.is_wanted());
     }
 
+    /// Appends a command that only replicas get, and that changes no keys.
+    fn send_heartbeat(&mut self, args: &[&[u8]]) {
+        let start = self.log.end();
+        self.log.send_to_replicas(args);
+        self.change_feed.logged.lineage.note_quiet(start..self.log.end());
+    }
+
     /// Calls `call` with the snapshot state and the parts of the node that snapshots use.
     fn with_snapshots<R>(
         &mut self,
@@ -286,6 +293,11 @@ impl Replication {
     /// Notes a change of the data that has not come from a primary.
     pub fn note_own_change(&mut self) {
         self.has_own_changes |= self.is_replica();
+    }
+
+    /// Returns true once if this replica has changes that have not come from a primary.
+    pub fn take_own_changes(&mut self) -> bool {
+        self.is_replica() && std::mem::take(&mut self.has_own_changes)
     }
 
     /// Returns the replicas that can take part in a handover, greatest offset first. Redis and

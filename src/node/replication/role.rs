@@ -163,6 +163,7 @@ impl Replication {
     /// full sync. If this node is a replica, it needs one, too.
     pub fn leave_history(&mut self, reason: &str, env: &mut ReplicationEnv<'_>) {
         self.close_sessions(env, |_| true);
+        env.change_feed.logged.lineage.invalidate();
         if !self.is_replica() {
             return self.history.restart();
         }

@@ -559,7 +559,7 @@ impl Replication {
                 if wants_acks && !self.sessions.is_empty() && self.extends_log(env) {
                     let mut digits = itoa::Buffer::new();
                     let time = time_ms.map_or("*", |ms| digits.format(ms));
-                    env.log.send_to_replicas(&[b"REPLCONF", b"GETACK", time.as_bytes()]);
+                    env.send_heartbeat(&[b"REPLCONF", b"GETACK", time.as_bytes()]);
                 }
             }
             SendPhase::AfterReplies => {
@@ -672,7 +672,7 @@ impl Replication {
 
         let period_s = u64::from(env.config.repl_ping_replica_period);
         if self.cron_runs.is_multiple_of(period_s) && self.extends_log(env) {
-            env.log.send_to_replicas(&[b"PING"]);
+            env.send_heartbeat(&[b"PING"]);
         }
 
         for session in &mut self.sessions {

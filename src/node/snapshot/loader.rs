@@ -344,6 +344,8 @@ impl<R: Read> SnapshotLoader<R> {
         env: &mut SnapshotEnv<'_>,
     ) -> Result<LoadOutcome, LoadError> {
         let LoadOptions { keeps_expired, replaces, arrives, .. } = self.options;
+        // With a change feed, no deletion may be logged before the primary's new ID.
+        let keeps_expired = keeps_expired || env.change_feed.logged.lineage.is_on();
         if arrives {
             self.reader.begin_item();
         }

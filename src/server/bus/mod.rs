@@ -581,6 +581,7 @@ impl Bus {
             }
             ClusterAction::SendLibraries(to) => core.send_libraries(to),
             ClusterAction::CopyLibraries(texts) => core.copy_libraries(&texts),
+            ClusterAction::KeyByKeyMove(notice) => core.on_move_notice(notice),
             ClusterAction::ShardCursors(notice) => core.on_cursor_notice(&notice),
             ClusterAction::SetFilesAside => core.set_files_aside(),
             ClusterAction::DropData => core.drop_data(),

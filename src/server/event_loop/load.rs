@@ -10,6 +10,7 @@ use base::limits::{LOAD_SLICE_US, PIPELINE_BATCH};
 use base::resp::Error;
 use node::aof::commands::AofCommands;
 use node::aof::{Aof, AofLoad, AofLoadStep, AofReload, EditPolicy, ReplayOutcome};
+use node::change_feed::lineage;
 use node::clients::{Client, ClientId};
 use node::core::value_limits::load_options;
 use node::core::{Core, Lifecycle, tasks};
@@ -114,12 +115,19 @@ impl EventLoop {
     /// Runs after loading: tells the cluster which slots have keys, connects to the primary, and
     /// starts serving clients.
     fn on_loaded(&mut self, core: &mut Core, loaded: LoadedFrom) {
+        if core.replication.has_history(&core.log) {
+            core.change_feed.logged.lineage.on_log_reset(core.log.end());
+        } else {
+            core.change_feed.logged.lineage.invalidate();
+        }
+
         if let Some((cluster, env)) = core.cluster_and_env() {
             cluster.on_loaded(env);
         }
         core.restore_durability_marker(loaded);
         core.update_gates();
         core.mark_loaded_data_uncommitted();
+        lineage::take_over(core);
         self.replicate(core, Replication::connect);
         self.process.announce_ready(core);
     }
@@ -131,6 +139,7 @@ impl EventLoop {
             load_again(core, how).map_err(|error| {
                 log::warn!("{error}");
                 core.end_load();
+                core.change_feed.logged.lineage.invalidate();
                 Error::err("Error trying to load the RDB dump, check server logs.")
             })
         } else {
@@ -141,6 +150,7 @@ impl EventLoop {
             let reason = "DEBUG RELOAD NOSAVE has loaded other data";
             self.replicate(core, |replication, env| replication.leave_history(reason, env));
         }
+        lineage::take_over(core);
         answer(core, client, outcome);
     }
 
@@ -274,6 +284,7 @@ impl EventLoop {
             }
             if let Some(position) = loaded.position.take() {
                 core.continue_history(position, loaded.selected_db);
+                core.change_feed.logged.lineage.note_quiet(loaded.quiet_from..loaded.offset);
             }
             with_aof(core, &self.waker, |aof, env| aof.end_load(loaded, env))?;
             self.on_loaded(core, LoadedFrom::Aof);
@@ -286,6 +297,7 @@ impl EventLoop {
             });
         }
         with_aof(core, &self.waker, |aof, env| aof.end_load(loaded, env))?;
+        lineage::take_over(core);
 
         // At startup, the loaded commands count as unsaved changes, because the RDB file may lack
         // them. As in Redis, only DEBUG LOADAOF resets the counter.

@@ -14,6 +14,7 @@ use base::limits::{
 use base::numbers::parse_i64;
 use base::resp::Args;
 use base::resp::request::RequestBatch;
+use node::change_feed::lineage::may_change_keys;
 use node::clients::client::{Blocked, ClientFlags};
 use node::core::Core;
 use node::core::value_limits::load_options;
@@ -289,6 +290,7 @@ impl EventLoop {
         // Even a failed transaction may have changed which node is the primary.
         if core.replication.primary_client() == Some(id) {
             core.replication.on_commands(&bytes[..applied], &bytes[applied..], db, &mut core.log);
+            note_quiet_end(core, &requests, batch, applied);
         }
 
         if let Some(changed) = changed
@@ -304,6 +306,21 @@ impl EventLoop {
             None if progress.starved => Err(Stop::Starved),
             None => Ok(()),
         }
+    }
+}
+
+/// Tells the change feed how many of the `applied` bytes of a batch follow its last change.
+fn note_quiet_end(
+    core: &mut Core,
+    requests: &[execute::Request<'_>],
+    batch: &RequestBatch,
+    applied: usize,
+) {
+    let lineage = &mut core.change_feed.logged.lineage;
+    if lineage.is_on() {
+        let last = requests.iter().rposition(|request| may_change_keys(request.args));
+        let quiet_bytes = applied.saturating_sub(last.map_or(0, |last| batch.end(last))) as u64;
+        lineage.note_quiet(core.log.end() - quiet_bytes..core.log.end());
     }
 }
 

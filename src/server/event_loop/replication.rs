@@ -6,6 +6,7 @@ use base::limits::{SYNC_CHUNK_BYTES, WRITE_BYTES_PER_TURN};
 use base::resp::Error;
 use cluster::AdminError;
 use node::aof::Aof;
+use node::change_feed::lineage;
 use node::clients::ClientId;
 use node::clients::client::{Awaited, Blocked, Client, ClientFlags};
 use node::clients::pause::PauseBy;
@@ -157,6 +158,12 @@ impl EventLoop {
     /// Runs after the request that has called [`node::core::Core::follow`].
     pub(super) fn on_role_change(&mut self, core: &mut Core, was_replica: bool) {
         interrupt_backup(core, &self.waker, "the replication role has changed");
+        let feed = &mut core.change_feed;
+        if feed.lineage_writer.take_writes_since_role_change(core.keyspace.dirty) && was_replica {
+            // The log was still mirroring the former primary, so it lacks these writes.
+            feed.logged.lineage.invalidate();
+        }
+
         self.replicate(core, Replication::leave_former_primary);
         let is_replica = core.is_replica();
         if is_replica && !was_replica {
@@ -171,6 +178,32 @@ impl EventLoop {
         core.durability.reset_unready_timer();
         self.process.on_role_change(&core.config, is_replica);
         self.replicate(core, |replication, env| replication.begin_role(was_replica, env));
+        lineage::take_over(core);
+    }
+
+    /// Keeps the lineage of the change feed in step with the configuration and with other shards.
+    #[inline]
+    pub(super) fn poll_lineage(&mut self, core: &mut Core) {
+        if core.config.change_feed_size > 0 || core.change_feed.logged.lineage.is_on() {
+            self.poll_lineage_now(core);
+        }
+    }
+
+    #[inline(never)]
+    fn poll_lineage_now(&mut self, core: &mut Core) {
+        let is_on = core.change_feed.logged.lineage.is_on();
+        if is_on && !core.is_loading() && core.replication.take_own_changes() {
+            let reason = "This replica has local changes, which the change feed lacks";
+            self.replicate(core, |replication, env| replication.leave_history(reason, env));
+        }
+
+        if lineage::may_write(core) && lineage::is_due(core) && !core.clients.pause().freezes_log()
+        {
+            if core.config.change_feed_size > 0 {
+                self.replicate(core, Replication::open_backlog);
+            }
+            lineage::poll(core);
+        }
     }
 
     /// Steps down after a busy script was aborted because another node has become the primary. Runs

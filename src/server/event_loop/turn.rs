@@ -78,6 +78,7 @@ impl EventLoop {
     fn end_turn(&mut self, core: &mut Core) {
         self.unless_busy(core, Self::poll_migrations);
         self.unless_busy(core, Self::apply_cluster_changes);
+        self.unless_busy(core, Self::poll_lineage);
         self.unless_busy(core, |_, core| core.trim_slots());
 
         // These steps may change keys, unblock commands and write replies.

@@ -30,6 +30,10 @@ impl ReplicationId {
         ReplicationId(rng::hex_id().into())
     }
 
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
     /// Reads an ID from a peer or a file. Returns `None` if the text does not have forty bytes.
     pub fn parse(text: &[u8]) -> Option<ReplicationId> {
         let text = std::str::from_utf8(text).ok().filter(|text| text.len() == ID_LEN)?;

@@ -48,6 +48,8 @@ pub use self::queries::{OpenSlot, SlotMoves, TransferOutcome};
 pub use self::state::{KeyState, ServiceState, SlotState, to_set, to_slots};
 use super::{ChangeCount, MigrationId, NodeId, SaveUrgency, ShardId, SlotSet};
 
+/// What a shard's log says about some slots.
+pub type SlotRecords = RangeMap<SlotRecord<ShardId>>;
 /// A log entry that contains the records of some slots.
 pub(super) type SlotEntry = slot_map::SlotMapEntry<ShardId>;
 

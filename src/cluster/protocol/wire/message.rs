@@ -132,6 +132,8 @@ pub enum BusMessage {
     /// A message about cluster-wide users, directives and libraries (`shared/`).
     Shared(crate::protocol::shared::ItemMessage),
     ShardCursors(CursorNotice),
+    /// Lets the change feed follow a slot that is migrated key by key.
+    KeyByKeyMove(consensus::change_feed::MoveNotice),
 }
 
 /// Tells the primaries what has become of the cursors that they keep for the sender's queries.

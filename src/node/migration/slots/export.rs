@@ -338,7 +338,8 @@ impl Export {
         env: &mut MigrationEnv<'_>,
     ) -> Flow {
         if let Export::Offered { client, is_sent } = self {
-            if !*is_sent && let Some(offer) = env.cluster.committed_offer(&summary.slots) {
+            let lineage = env.change_feed.logged.lineage.get();
+            if !*is_sent && let Some(offer) = env.cluster.committed_offer(&summary.slots, lineage) {
                 env.tell(*client, &[b"FAILOVER-GRANTED", &offer]);
                 *is_sent = true;
             }

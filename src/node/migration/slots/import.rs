@@ -237,10 +237,22 @@ impl Import {
             && !env.holds.failover
         {
             summary.check(env)?;
-            let (cluster, env) = env.cluster_and_env();
-            if cluster.accept_slots(summary.id, offer.as_deref(), env)
-                && !cluster.slot_states().has_in_shard(&summary.slots)
+            let mut lineage = None;
+            let (cluster, cluster_env) = env.cluster_and_env();
+            let has_ended =
+                cluster.accept_slots(summary.id, offer.as_deref(), &mut lineage, cluster_env);
+
+            if let Some(lineage) = lineage
+                && env.change_feed.logged.lineage.is_on()
             {
+                // The offer may have been outdated for some of the slots.
+                let states = env.cluster.slot_states();
+                let is_accepted =
+                    |&slot: &_| states.state(slot).service == cluster::ServiceState::Served;
+                let accepted = summary.slots.iter().filter(is_accepted).collect();
+                env.change_feed.lineage_writer.on_accept(&accepted, lineage);
+            }
+            if has_ended && !env.cluster.slot_states().has_in_shard(&summary.slots) {
                 return fail("Slots are no longer owned by source node");
             }
         }
