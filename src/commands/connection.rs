@@ -7,6 +7,7 @@ use node::acl::{Credential, DEFAULT_USER, DenialReason, hash_of_password};
 use node::clients::client::ClientFlags;
 use node::dispatch::declare::*;
 use node::dispatch::{Context, proxy, transaction};
+use storage::log::LogMark;
 use storage::log::SELECT_UNSHARDED;
 
 use super::client::check_name;
@@ -167,6 +168,12 @@ pub fn ping(ctx: &mut Context<'_>) -> Result<(), Error> {
     {
         node::change_feed::entries::replay(ctx.core, text)
             .map_err(|error| Error::err(format!("Invalid change feed entry: {error}")))?;
+    }
+
+    if ctx.client.is(ClientFlags::PRIMARY)
+        && let Some(LogMark::Clock(unix_ms)) = ctx.args.get(1).and_then(LogMark::parse)
+    {
+        ctx.core.log.index_mut().note_replayed_clock(unix_ms);
     }
 
     let reply = &mut ctx.client.reply;

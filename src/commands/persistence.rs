@@ -43,7 +43,8 @@ pub fn bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
 
     let rewrites = ctx.core.aof.is_rewriting() || ctx.core.snapshots.is_exporting();
-    if rewrites && !schedules {
+    // A reader of the change feed can start a snapshot at any time, which must not fail a backup.
+    if rewrites && !schedules && !ctx.core.change_feed.reader.is_snapshotting() {
         return Err(Error::err(
             "Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE \
              in order to schedule a BGSAVE whenever possible.",

@@ -231,7 +231,7 @@ mod tests {
             // The changes of each turn fill a little more than half a block.
             let offset = log.end();
             for _ in 0..33 {
-                log.append(&mut vec![b'x'; 1000]);
+                log.append(&mut vec![b'x'; 1000], 0);
             }
             annotator.collect(&mut log, offset, None, 1);
         }
@@ -245,10 +245,10 @@ mod tests {
         log.set_consumer(LogConsumer::Aof, true);
         log.set_mirroring(true);
         let mut annotator = Annotator::new(Some(7));
-        log.append(&mut b"one ".to_vec());
+        log.append(&mut b"one ".to_vec(), 0);
         log.push(2, [&b"INCR"[..], b"own"].into_iter());
         log.commit_aof_only(7);
-        log.append(&mut b"two ".to_vec());
+        log.append(&mut b"two ".to_vec(), 0);
         let pieces = text(&annotator.collect(&mut log, 0, Some(&id), 1));
         let own = "#REPL: SELECT 2 INCR own";
         assert_eq!(pieces, format!("SELECT 7 #REPL:id:0 one {own} SELECT 7 #REPL:id:4 two "));

@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `entries.rs` | the feed's own log entries, and the state that they describe |
 //! | `lineage/` | which positions are ancestors of the data, across failovers and migrations |
+//! | `reader/` | retains the log, and turns it and snapshots into sections |
 //! | `wire/` | the formats that nodes, followers and archives share |
 
 pub mod entries;
 pub mod lineage;
+pub mod reader;
 pub mod wire;
 
 pub use self::entries::{FeedEntry, LoggedFeedState};
@@ -18,4 +20,5 @@ pub struct ChangeFeed {
     /// The part that is replicated, saved and replaced together with the keys.
     pub logged: LoggedFeedState,
     pub lineage_writer: lineage::LineageWriter,
+    pub reader: reader::FeedReader,
 }

@@ -11,6 +11,7 @@ use storage::keyspace::expiry::ExpireEffort;
 use storage::keyspace::{FreeMode, LazyFree, LfuSettings};
 
 use super::Core;
+use crate::change_feed::reader;
 use crate::clients::pause::PauseMode;
 use crate::memory::eviction_policies;
 use crate::snapshot::{SnapshotEnv, Snapshots};
@@ -35,6 +36,8 @@ impl Core {
 
     /// Applies the configuration to the keyspace. Call this at the start and after each CONFIG SET.
     pub fn configure_keyspace(&mut self) {
+        reader::configure_log(&mut self.log, &self.config);
+
         let config = &self.config;
         let lfu =
             LfuSettings { log_factor: config.lfu_log_factor, decay_minutes: config.lfu_decay_time };

@@ -75,6 +75,7 @@ impl Core {
                 (self.snapshots.progress().map_or(0, |progress| progress.copies_bytes) + changes)
                     as usize
                     + self.migration.slots.unsent_bytes(&self.clients)
+                    + self.change_feed.reader.buffered_bytes()
                     + self.gathered.heap_bytes()
                     + self.indexes.iter().map(|index| index.query_bytes()).sum::<usize>()
             }

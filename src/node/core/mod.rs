@@ -228,6 +228,7 @@ impl Core {
 
         core.keyspace.seed(core.rng.next_u64());
         core.acl.set_default_passwords(&core.config);
+        core.log.index_mut().set_wall_clock(now.unix_ms());
         core.configure_keyspace();
         core.set_now(now);
         core
@@ -237,6 +238,7 @@ impl Core {
     pub fn set_now(&mut self, now: Now) {
         self.now = now;
         self.keyspace.set_now(now.unix_ms());
+        self.log.index_mut().set_wall_clock(now.unix_ms());
         if let Some(cluster) = &mut self.cluster {
             cluster.set_clock_skew(now.skew());
         }

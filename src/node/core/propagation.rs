@@ -33,7 +33,7 @@ pub(super) fn log_deletion(
     log: &mut Log,
     keyspace: &Keyspace,
     durability: &mut Durability,
-    Deletion { db, key, elements, free }: &Deletion,
+    Deletion { db, key, elements, free, cause }: &Deletion,
 ) {
     let name: &[u8] = match (elements, free) {
         (Some(elements), _) => elements.kind.removal_command(),
@@ -43,6 +43,10 @@ pub(super) fn log_deletion(
     let mut args = vec![name, &key[..]];
     if let Some(elements) = elements {
         args.extend(elements.names.iter().map(|name| &name[..]));
+    }
+
+    if let Some(cause) = cause {
+        log.push_cause(*db, *cause);
     }
     log.push(*db, args.into_iter());
 

@@ -10,6 +10,7 @@ use storage::log::{LogConsumer, LogPosition};
 
 use super::group::sentinel_caller;
 use super::{Core, Task, propagation};
+use crate::change_feed::reader;
 use crate::clients::client::{Acks, Client, ClientFlags};
 use crate::config::ReplicaOf;
 use crate::replication::NewRole;
@@ -162,8 +163,8 @@ impl Core {
         propagation::set_consumer(&mut self.log, &mut self.keyspace, LogConsumer::Replicas, true);
     }
 
-    /// Frees the part of the log that the replicas, the backlog and the AOF no longer need. The AOF
-    /// has everything up to `aof_offset`.
+    /// Frees the part of the log that the replicas, the backlog, the change feed and the AOF no
+    /// longer need. The AOF has everything up to `aof_offset`.
     #[inline]
     pub fn release_log(&mut self, aof_offset: u64) {
         let needed = if self.log.has_backlog() {
@@ -172,7 +173,8 @@ impl Core {
             self.log.end()
         };
         let exported = self.migration.slots.needed_offset().unwrap_or(u64::MAX);
-        self.log.release(needed.min(aof_offset).min(exported));
+        let retained = reader::retain_log(self);
+        self.log.release(needed.min(aof_offset).min(exported).min(retained));
     }
 
     /// The memory of the log in bytes, or 0 if the log is not kept for replicas.

@@ -21,7 +21,7 @@ use base::resp::Args;
 use base::slots::Slot;
 use storage::keyspace::FreeMode;
 use storage::keyspace::deletions::Deletion;
-use storage::log::Targets;
+use storage::log::{LogMark, Targets};
 
 use super::{Core, Now, Task, propagation};
 use crate::clients::Client;
@@ -170,7 +170,8 @@ impl Core {
     pub fn log_expired(&mut self, db: usize, key: &[u8]) {
         if self.log.is_wanted() {
             let free = FreeMode::lazily_if(self.config.lazyfree_lazy_expire);
-            let deletion = Deletion { db, key: key.into(), elements: None, free };
+            let cause = Some(LogMark::Expired);
+            let deletion = Deletion { db, key: key.into(), elements: None, free, cause };
             propagation::log_deletion(
                 &mut self.log,
                 &self.keyspace,

@@ -281,6 +281,12 @@ impl Table {
         })
     }
 
+    /// Returns the indexes of the keys of a command in the log. Shard channels do not count.
+    pub fn logged_keys(&self, args: Args<'_>) -> impl Iterator<Item = usize> + use<> {
+        let entry = self.lookup_logged(args).filter(|entry| !entry.command.is_routed_by_channels());
+        entry.map(|entry| super::keyspec::routed(entry.command, args)).into_iter().flatten()
+    }
+
     /// Finds a command by the name that clients use, in any case.
     pub fn by_name(&self, name: &[u8]) -> Option<&Registered> {
         self.find(name, TOP)

@@ -64,6 +64,7 @@ pub use self::marker::{CoveredFile, DurabilityMarker, LoadedFrom};
 pub use self::quorum::Quorum;
 pub use self::readiness::Readiness;
 pub use self::readiness::{NOT_SERVING_READS, NOT_SERVING_WRITES};
+pub(crate) use self::release::commit_point;
 pub use self::release::{NOT_IN_FILE, UNCOMMITTED, is_uncommitted};
 use crate::clients::Client;
 

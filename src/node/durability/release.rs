@@ -34,7 +34,7 @@ pub fn is_uncommitted(error: &[u8]) -> bool {
 
 /// Returns the commit point, which is the log offset up to which the AOF and enough replicas have
 /// every change. Returns `None` while nothing may be committed.
-fn commit_point(aof: &Aof, quorum: &Quorum<'_>) -> Option<u64> {
+pub(crate) fn commit_point(aof: &Aof, quorum: &Quorum<'_>) -> Option<u64> {
     // A CONFIG SET that removes old AOF files gets its reply only once they are gone. The replies
     // to all writing clients wait along with it.
     if aof.removes_history() {

@@ -172,7 +172,9 @@ impl Replication {
                 self.close_log_spool(env);
             }
             Some(spool) if oldest < log.start() || log.end() - oldest > SPOOL_BYTES_MIN => {
-                log.share_blocks(spool.end(), |piece| spool.push(piece));
+                for block in log.sealed_blocks(spool.end()) {
+                    spool.push(block);
+                }
                 self.backlog.spooled = spool.release(oldest)..spool.written();
             }
             Some(_) => self.close_log_spool(env),

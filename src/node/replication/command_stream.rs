@@ -8,10 +8,11 @@
 //! command has run, and *confirmed* once it is also stored as durably as this node's settings
 //! demand. Only confirmed offsets count for `min-replicas-to-ack`.
 
-use base::resp::request::{ParseProgress, Parser, RequestBatch, RequestLimits, RequestSender};
+use base::resp::request::{ParseProgress, Parser, RequestBatch};
 use base::resp::{ProtocolError, write_command};
 use storage::log::Log;
 
+use super::log_parser::LIMITS;
 use super::primary_link::{LinkState, PrimaryLink};
 use super::{Replication, ReplicationAction, ReplicationEnv};
 
@@ -66,12 +67,7 @@ impl Replication {
         batch: &mut RequestBatch,
         count_max: usize,
     ) -> Result<ParseProgress, ProtocolError> {
-        let limits = RequestLimits {
-            bulk_bytes_max: i64::MAX,
-            authenticated: true,
-            sender: RequestSender::Primary,
-        };
-        self.command_stream().0.parser.parse(input, &limits, batch, count_max)
+        self.command_stream().0.parser.parse(input, &LIMITS, batch, count_max)
     }
 
     /// Records that the commands in `applied` have taken effect and left the database `db`
@@ -83,9 +79,9 @@ impl Replication {
     pub fn on_commands(&mut self, applied: &[u8], open: &[u8], db: usize, log: &mut Log) {
         let (stream, selected_db) = self.command_stream();
         if !applied.is_empty() {
-            *selected_db = db;
             stream.open.extend_from_slice(applied);
-            log.append(&mut stream.open);
+            log.append(&mut stream.open, *selected_db);
+            *selected_db = db;
         }
         stream.open.extend_from_slice(open);
     }

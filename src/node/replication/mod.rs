@@ -24,6 +24,7 @@
 //! | `role.rs` | changes of the role, and of the replication ID |
 //! | `failover.rs` | FAILOVER without a cluster |
 //! | `info.rs` | INFO, ROLE and the health check |
+//! | `log_parser.rs` | splits the log into commands, for migrations and the change feed |
 //! | **on a primary** | |
 //! | `partial_or_full_sync.rs` | decides whether a replica needs a full sync |
 //! | `session.rs` | the state of one replica, what it gets next, acknowledgements, timeouts |
@@ -50,6 +51,7 @@ mod full_sync;
 mod handshake;
 mod info;
 mod keep_data;
+mod log_parser;
 mod partial_or_full_sync;
 mod primary_link;
 mod receive_snapshot;
@@ -77,6 +79,7 @@ pub use self::command_stream::{AckReason, FailedCommand};
 use self::failover::Failover;
 pub use self::failover::FailoverRequest;
 pub use self::handshake::{OWN_CAPABILITY, VALKEY_VERSION};
+pub use self::log_parser::{LogParser, LoggedCommand};
 pub use self::partial_or_full_sync::PsyncRequest;
 pub use self::primary_link::PrimaryConnection;
 use self::primary_link::PrimaryLink;
@@ -84,8 +87,8 @@ pub use self::receive_snapshot::{SnapshotFrame, SnapshotFraming};
 pub use self::role::NewRole;
 use self::send_snapshot::SharedSnapshot;
 pub use self::session::{ReplconfOptions, ReplicaAck, ReplicaSession, SendPhase, UnsentBytes};
-pub use self::spool::Spool;
 use self::spool::Spools;
+pub use self::spool::{Spool, SpoolRead};
 use crate::change_feed::ChangeFeed;
 use crate::clients::ClientId;
 use crate::clients::pause::Pause;

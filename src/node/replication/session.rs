@@ -239,6 +239,11 @@ impl ReplicaSession {
         self.confirmed
     }
 
+    /// Whether the replica has come close to the end of the log since it connected.
+    pub fn has_caught_up(&self) -> bool {
+        self.has_caught_up
+    }
+
     /// When the replica last showed that it is alive.
     pub fn heard_ms(&self) -> u64 {
         self.heard_ms

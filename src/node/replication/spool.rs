@@ -1,4 +1,5 @@
-//! Spools: temporary files that buffer data for replicas and migrations, to save memory.
+//! Spools: temporary files that buffer data for replicas, migrations and the change feed, to save
+//! memory.
 //!
 //! A replica needs the log from the start of its snapshot, but only begins to read it after loading
 //! that snapshot. A replica behind a slow link falls behind as well. In both cases, the log is
@@ -93,8 +94,27 @@ pub struct Spool {
     start: u64,
     /// The offset after the last appended byte, which may not be written yet.
     end: u64,
+    reads: Sender<ReadRequest>,
     /// Dropped after `shared`, so that the worker closes the file. Closing a large file is slow.
     pieces: PieceSender,
+}
+
+/// Asks the worker for bytes that it has written.
+struct ReadRequest {
+    /// The position in the file.
+    at: u64,
+    length: usize,
+    result: Sender<io::Result<Bytes>>,
+}
+
+/// A read that the spool's worker performs. The worker wakes the event loop when it is done.
+pub struct SpoolRead(Receiver<io::Result<Bytes>>);
+
+impl SpoolRead {
+    /// Returns the result once, as soon as it is there.
+    pub fn poll(&self) -> Option<io::Result<Bytes>> {
+        self.0.try_recv().ok()
+    }
 }
 
 /// The state that the event loop shares with the spool's worker.
@@ -107,9 +127,35 @@ struct Shared {
     has_failed: AtomicBool,
 }
 
+impl Shared {
+    fn read(&self, at: u64, length: usize) -> io::Result<Bytes> {
+        let mut piece = vec![0; length];
+        self.file.read_exact_at(&mut piece, at)?;
+        Ok(piece.into())
+    }
+}
+
 impl Spool {
     /// Creates a file whose first byte has the offset `start`.
     pub fn create(start: u64, config: &Config, waker: &Waker) -> io::Result<Spool> {
+        let thread = Thread::named("spool").low_priority();
+        Spool::start_worker(thread, SpaceGuard::default(), start, config, waker)
+    }
+
+    /// Creates one of the files that retain the log for the change feed. Its worker has normal
+    /// priority, because it must keep up with the event loop even on a busy machine.
+    pub fn create_for_retention(start: u64, config: &Config, waker: &Waker) -> io::Result<Spool> {
+        let space = SpaceGuard::for_total(config.change_feed_size);
+        Spool::start_worker(Thread::named("change-feed"), space, start, config, waker)
+    }
+
+    fn start_worker(
+        thread: Thread,
+        space: SpaceGuard,
+        start: u64,
+        config: &Config,
+        waker: &Waker,
+    ) -> io::Result<Spool> {
         let file = disk().create_unnamed(&config.path(b"."))?;
         let shared = Arc::new(Shared {
             file,
@@ -119,15 +165,18 @@ impl Spool {
         });
 
         let (sender, inbox) = channel();
-        let worker = Thread::named("spool").low_priority().start(SpoolWriter {
+        let (reads, read_requests) = channel();
+        let worker = thread.start(SpoolWriter {
             shared: Arc::clone(&shared),
             inbox,
+            read_requests,
             waker: waker.clone(),
-            space: SpaceGuard::default(),
+            space,
             end: Aligned::new(FileEnd(Arc::clone(&shared))),
             hole_bytes: 0,
         })?;
-        Ok(Spool { shared, start, end: start, pieces: PieceSender::new(sender, worker.unparker()) })
+        let pieces = PieceSender::new(sender, worker.unparker());
+        Ok(Spool { shared, start, end: start, reads, pieces })
     }
 
     /// Appends bytes. They can be read as soon as [`Spool::written`] includes them.
@@ -142,6 +191,11 @@ impl Spool {
         let bytes = offset.min(self.written()).saturating_sub(self.start);
         let released_before = self.shared.released_bytes.fetch_max(bytes, Ordering::Relaxed);
         self.start + released_before.max(bytes)
+    }
+
+    /// The offset of the first byte.
+    pub fn start(&self) -> u64 {
+        self.start
     }
 
     /// The offset after the last appended byte.
@@ -171,16 +225,26 @@ impl Spool {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
 
-        let mut piece = vec![0; length as usize];
-        self.shared.file.read_exact_at(&mut piece, offset - self.start)?;
-        Ok(piece.into())
+        self.shared.read(offset - self.start, length as usize)
+    }
+
+    /// Starts to read at most `bytes_max` bytes from `offset` on, which must have been written.
+    pub fn read_in_background(&self, offset: u64, bytes_max: usize) -> SpoolRead {
+        let length = (self.written() - offset).min(bytes_max as u64) as usize;
+        let (result, receiver) = channel();
+
+        // The worker runs for as long as this spool exists.
+        let _ = self.reads.send(ReadRequest { at: offset - self.start, length, result });
+        self.pieces.worker.unpark();
+        SpoolRead(receiver)
     }
 }
 
-/// The spool's worker. Each step writes one piece and then wakes the event loop.
+/// The spool's worker. Each step writes one piece, serves one read, and wakes the event loop.
 struct SpoolWriter {
     shared: Arc<Shared>,
     inbox: Receiver<Bytes>,
+    read_requests: Receiver<ReadRequest>,
     waker: Waker,
     /// Stops the file from filling up the disk.
     space: SpaceGuard,
@@ -203,6 +267,17 @@ impl Write for FileEnd {
 }
 
 impl SpoolWriter {
+    /// Performs the next read. Returns false if there is none.
+    fn serve_read(&self) -> bool {
+        let Ok(request) = self.read_requests.try_recv() else { return false };
+
+        // The reader may have lost interest.
+        let _ = request.result.send(self.shared.read(request.at, request.length));
+        alloc::publish_thread();
+        self.waker.wake();
+        true
+    }
+
     /// Appends a piece, after freeing the disk space of the released bytes if there are enough.
     fn append(&mut self, piece: &[u8]) -> io::Result<()> {
         let Shared { file, written, released_bytes, .. } = &*self.shared;
@@ -224,8 +299,12 @@ impl Worker for SpoolWriter {
     type Output = ();
 
     fn step(&mut self) -> Step<()> {
-        let piece = match self.inbox.try_recv() {
+        // The inbox comes first, so that a read from before the spool was closed is not missed.
+        let received = self.inbox.try_recv();
+        let has_read = self.serve_read();
+        let piece = match received {
             Ok(piece) => piece,
+            Err(_) if has_read => return Step::Again,
             Err(TryRecvError::Empty) => return Step::Park,
             Err(TryRecvError::Disconnected) => return Step::Done(()),
         };

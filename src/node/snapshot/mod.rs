@@ -22,6 +22,7 @@
 //! |---|---|
 //! | `mod.rs` | when a snapshot starts, and what its end means |
 //! | `writer.rs` | the job and its worker |
+//! | `pieces.rs` | buffers a snapshot of slots for a slow receiver |
 //! | `loader.rs` | puts the items of a snapshot into the keyspace, in slices |
 //! | `keyless.rs` | the data without keys: function libraries, and the definitions of indexes |
 //! | `rdb_file.rs` | loads the node's RDB file, at startup and for DEBUG RELOAD |
@@ -34,6 +35,7 @@
 mod keyless;
 mod loader;
 mod paths;
+mod pieces;
 mod rdb_file;
 mod skipped;
 mod validator;
@@ -62,6 +64,7 @@ pub use self::loader::{
     LoadError, LoadOptions, LoadOutcome, LoadProgress, SnapshotLoader, announced_keys,
 };
 pub use self::paths::{SnapshotPaths, remove_leftovers};
+pub(crate) use self::pieces::SnapshotPieces;
 use self::rdb_file::FileLoad;
 pub use self::rdb_file::{FileSlice, is_intact_file};
 pub use self::skipped::Skipped;
@@ -311,7 +314,7 @@ impl Snapshots {
         self.purpose().is_some_and(SnapshotPurpose::is_save)
     }
 
-    /// Whether a background snapshot runs for a slot migration or for BACKUP START.
+    /// Whether a background snapshot runs for a slot migration, the change feed or BACKUP START.
     pub fn is_exporting(&self) -> bool {
         matches!(self.purpose(), Some(SnapshotPurpose::Slots | SnapshotPurpose::Backup))
     }

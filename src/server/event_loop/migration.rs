@@ -66,9 +66,5 @@ pub fn read_target(
 
 /// See [`node::migration::slots::FirstKey`].
 fn first_key(table: &Table, args: Args<'_>) -> Option<usize> {
-    let entry = table.lookup_logged(args)?;
-    if entry.command.is_routed_by_channels() {
-        return None;
-    }
-    node::dispatch::keyspec::routed(entry.command, args).next()
+    table.logged_keys(args).next()
 }

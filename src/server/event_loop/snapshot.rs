@@ -58,6 +58,12 @@ impl EventLoop {
             SnapshotPurpose::ReplicaStream(..) => {
                 self.replicate(core, |replication, env| replication.on_stream_end(is_complete, env))
             }
+            SnapshotPurpose::Slots if core.change_feed.reader.is_snapshotting() => {
+                let hz = core.hz();
+                core.change_feed.reader.on_snapshot_end(is_complete, hz, core.now.ms());
+            }
+            // The change feed has cancelled its snapshot.
+            SnapshotPurpose::Slots if core.cluster.is_none() => {}
             SnapshotPurpose::Slots => {
                 core.with_migrations(|migrations, env| migrations.on_snapshot_end(is_complete, env))
             }

@@ -14,6 +14,7 @@ use base::alloc;
 use base::io::clock::{self, CycleClock};
 use base::io::net::{Event, PollSource};
 use base::resp::Output;
+use node::change_feed::reader;
 use node::clients::Client;
 use node::core::{Core, Lifecycle, Now};
 use node::dispatch::{self, blocked, paused, sharing};
@@ -86,6 +87,7 @@ impl EventLoop {
         self.unless_busy(core, Self::answer_blocked);
         self.unless_busy(core, Self::poll_modules);
         self.unless_busy(core, Self::poll_readiness);
+        self.unless_busy(core, |_, core| reader::poll(core));
         self.unless_busy(core, Self::poll_snapshot);
         self.unless_busy(core, |_, core| core.expire_between_turns());
         self.unless_busy(core, |_, core| core.evict_in_background());

@@ -264,7 +264,7 @@ impl Keyspace {
         }
         if self.effects.deletions.enabled {
             for record in table.iter() {
-                self.effects.deletions.key(db, record.key(), free);
+                self.effects.deletions.key(db, record.key(), free, None);
             }
         }
 

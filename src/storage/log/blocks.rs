@@ -222,15 +222,11 @@ impl Blocks {
         }
     }
 
-    /// Passes the sealed blocks from `offset` on to `take`, without copying them.
-    pub fn share_blocks(&self, offset: u64, mut take: impl FnMut(Bytes)) {
-        let mut offset = offset;
-        if let Some(first) = self.block_at(offset) {
-            for block in self.blocks.range(first..) {
-                take(block.bytes.slice((offset - block.start) as usize..));
-                offset = block.end();
-            }
-        }
+    /// Returns the sealed blocks from `offset` on, without copying them.
+    pub fn sealed(&self, offset: u64) -> impl Iterator<Item = Bytes> {
+        let first = self.block_at(offset).unwrap_or(self.blocks.len());
+        let blocks = self.blocks.range(first..);
+        blocks.map(move |block| block.bytes.slice(offset.saturating_sub(block.start) as usize..))
     }
 
     /// Like [`Blocks::share`], but interleaves the AOF-only changes at their offsets.

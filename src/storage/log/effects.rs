@@ -7,8 +7,8 @@ use std::ops::Range;
 
 use base::resp::{Blob, write_command, write_header};
 
-use super::AofOnlyChange;
 use super::blocks::Blocks;
+use super::{AofOnlyChange, LogMark};
 use crate::keyspace::Sharding;
 
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
@@ -103,6 +103,22 @@ impl UnitEffects {
             _ => self.write_sharing(args, blobs),
         }
         self.count += 1;
+    }
+
+    /// Adds a mark for the next command. It is not counted, so a lone deletion needs no MULTI.
+    pub(super) fn push_mark(&mut self, db: usize, mark: LogMark) {
+        self.select(db);
+        mark.write(&mut self.bytes);
+    }
+
+    /// Whether the AOF gets none of the commands.
+    pub(super) fn is_replicas_only(&self) -> bool {
+        self.replicas_only.len() == self.count as usize
+    }
+
+    /// The database that is selected at the end of the log. Any will do if a SELECT comes next.
+    pub(super) fn logged_db(&self) -> usize {
+        self.selected_before.unwrap_or(0)
     }
 
     /// Encodes a command, but moves each huge argument that is one of `blobs` to `shared` instead
@@ -227,7 +243,7 @@ impl UnitEffects {
     #[inline(never)]
     fn commit_several(&mut self, log: &mut Blocks, atomic: bool) {
         let is_transaction = atomic && self.count > 1;
-        let is_replicas_only = self.replicas_only.len() == self.count as usize;
+        let is_replicas_only = self.is_replicas_only();
         if is_transaction {
             append_multi_or_exec(log, MULTI, is_replicas_only);
         }

@@ -6,7 +6,8 @@
 //! expiry cycle. The commands that the running unit propagates are its *effects* (`effects.rs`).
 //! When the unit ends, they are appended to the log (`blocks.rs`) in one step, exactly as Redis 7.2
 //! would write them, so a primary's log never ends in the middle of a unit. A [`LogPosition`]
-//! identifies an offset to other nodes and in files (`position.rs`).
+//! identifies an offset to other nodes and in files (`position.rs`). While the change feed is on,
+//! the log also records times and causes, and indexes its units (`marks.rs`).
 //!
 //! Offsets count the bytes that replicas receive, so a byte has the same offset on a primary and on
 //! its replicas. The AOF differs from that stream in two ways: it omits commands such as PING and
@@ -14,13 +15,17 @@
 
 mod blocks;
 mod effects;
+mod marks;
 mod position;
+
+use std::ops::Range;
 
 use base::resp::Blob;
 use bytes::Bytes;
 
 use self::blocks::Blocks;
 pub use self::effects::{SELECT_UNSHARDED, UnitEffects, write_select};
+pub use self::marks::{LogIndex, LogMark, UnitBoundary};
 pub use self::position::{LogPosition, ReplicationHistory, ReplicationId};
 use crate::keyspace::Sharding;
 
@@ -82,6 +87,9 @@ struct BackupFeed {
 pub struct Log {
     blocks: Blocks,
     effects: UnitEffects,
+    index: LogIndex,
+    /// The most recent run of commands that belong to no unit.
+    heartbeats: Range<u64>,
     /// The result of [`Log::is_wanted`]. Only [`Log::set_applying`] sets it.
     wanted: bool,
     has_backlog: bool,
@@ -97,6 +105,8 @@ impl Default for Log {
         Log {
             blocks: Blocks::new(0),
             effects: UnitEffects::default(),
+            index: LogIndex::default(),
+            heartbeats: 0..0,
             wanted: false,
             has_backlog: false,
             has_exports: false,
@@ -117,6 +127,16 @@ impl Log {
     pub fn sharding(&self) -> Sharding {
         self.effects.sharding
     }
+
+    #[inline]
+    pub fn index(&self) -> &LogIndex {
+        &self.index
+    }
+
+    #[inline]
+    pub fn index_mut(&mut self) -> &mut LogIndex {
+        &mut self.index
+    }
 }
 
 /// Reading the log. An `offset` must not be less than [`Log::start`].
@@ -130,6 +150,11 @@ impl Log {
     #[inline]
     pub fn end(&self) -> u64 {
         self.blocks.end()
+    }
+
+    /// The offset after which the log has only commands from [`Log::send_to_replicas`].
+    pub fn last_unit_end(&self) -> u64 {
+        if self.heartbeats.end == self.end() { self.heartbeats.start } else { self.end() }
     }
 
     /// The memory of the log in bytes.
@@ -155,9 +180,9 @@ impl Log {
         out.len()
     }
 
-    /// Passes the sealed blocks from `offset` on to `take`, without copying them.
-    pub fn share_blocks(&self, offset: u64, take: impl FnMut(Bytes)) {
-        self.blocks.share_blocks(offset, take);
+    /// Returns the sealed blocks from `offset` on, without copying them.
+    pub fn sealed_blocks(&self, offset: u64) -> impl Iterator<Item = Bytes> {
+        self.blocks.sealed(offset)
     }
 
     /// Whether [`Log::drain_for_aof`] has something to deliver even if the log has not grown.
@@ -220,10 +245,16 @@ impl Log {
         let is_aof_enabled = self.blocks.is_aof_enabled();
         self.blocks = Blocks::new(offset);
         self.blocks.set_aof_enabled(is_aof_enabled);
+        self.index.clear();
+        self.heartbeats = 0..0;
     }
 
-    /// Appends bytes of the primary's stream, and empties the vector. Long input is not copied.
-    pub fn append(&mut self, bytes: &mut Vec<u8>) {
+    /// Appends whole units of the primary's stream, before which it had selected `db`, and empties
+    /// the vector. Long input is not copied.
+    pub fn append(&mut self, bytes: &mut Vec<u8>, db: usize) {
+        if self.index.is_enabled() {
+            self.index.begin_replayed_units(self.blocks.end(), db);
+        }
         self.blocks.append(bytes);
     }
 
@@ -331,12 +362,23 @@ impl Log {
         self.effects.push(db, args, &[]);
     }
 
+    /// Tells the change feed why the next command, which must follow at once and run in database
+    /// `db`, deletes something.
+    pub fn push_cause(&mut self, db: usize, cause: LogMark) {
+        if self.index.is_enabled() && !self.is_mirroring {
+            self.effects.push_mark(db, cause);
+        }
+    }
+
     /// A fast path that appends an already encoded command directly to the log. The running unit
     /// must not propagate anything afterwards. Returns false if the caller must use [`Log::push`]
     /// instead, for example because the unit has other effects.
     #[inline]
     pub fn append_alone(&mut self, db: usize, command: &[u8]) -> bool {
-        !self.is_mirroring && self.effects.is_ready_for(db) && self.blocks.append_if_room(command)
+        !self.is_mirroring
+            && self.effects.is_ready_for(db)
+            && !self.index.is_due(self.blocks.end())
+            && self.blocks.append_if_room(command)
     }
 
     /// Works like [`Log::push`], but only `targets` get the command. A huge argument is not copied
@@ -369,8 +411,12 @@ impl Log {
         let mut bytes = Vec::new();
         base::resp::write_command(&mut bytes, args.iter().copied());
         let start = self.blocks.end();
+        let last_unit_end = self.last_unit_end();
+        self.index.note_boundary(start, self.effects.logged_db());
+
         self.blocks.append(&mut bytes);
         self.blocks.exclude_from_aof(start..self.blocks.end());
+        self.heartbeats = last_unit_end..self.blocks.end();
     }
 
     /// Ends the running unit and logs its effects. If `atomic` is set, several commands are wrapped
@@ -379,9 +425,28 @@ impl Log {
     pub fn commit(&mut self, atomic: bool) -> bool {
         let has_effects = !self.effects.is_empty();
         if has_effects {
+            if self.index.is_due(self.blocks.end()) {
+                self.index_unit();
+            }
             self.effects.commit(&mut self.blocks, atomic);
         }
         has_effects
+    }
+
+    /// Indexes the unit that is about to be appended, and logs the clock if that has advanced.
+    #[cold]
+    fn index_unit(&mut self) {
+        let start = self.blocks.end();
+        let Some(mark) = self.index.begin_unit(start, self.effects.logged_db()) else { return };
+
+        let mut bytes = Vec::new();
+        mark.write(&mut bytes);
+        self.blocks.append_short(&bytes);
+
+        // The AOF has no use for the mark, but a gap would need an annotation, which is longer.
+        if self.effects.is_replicas_only() {
+            self.blocks.exclude_from_aof(start..self.blocks.end());
+        }
     }
 
     /// Takes out the effects of the running unit, so that other units can run in between.
@@ -400,9 +465,10 @@ impl Log {
     }
 
     /// Forces a SELECT before the next command, because a new reader of the log does not know which
-    /// database is selected.
+    /// database is selected. The clock is repeated for the same reason.
     pub fn force_select(&mut self) {
         self.effects.force_select();
+        self.index.force_clock();
     }
 }
 

@@ -25,6 +25,11 @@ pub struct SpaceGuard {
 }
 
 impl SpaceGuard {
+    /// For one of several files that together reach `bytes`, and share the reserve for that size.
+    pub fn for_total(bytes: u64) -> SpaceGuard {
+        SpaceGuard { bytes }
+    }
+
     /// Call this before `bytes` are appended to `file`. Fails if too little space would remain.
     pub fn claim(&mut self, file: &File, bytes: usize) -> io::Result<()> {
         if self.grow(bytes as u64, || file.free_bytes()) {

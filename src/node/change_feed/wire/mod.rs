@@ -6,11 +6,13 @@
 //! | `items.rs` | users, directives, function libraries and index definitions |
 //! | `section.rs` | the records that take some slots from one cursor to the next |
 //! | `state.rs` | how far a standby has come in each slot |
+//! | `units.rs` | decodes a replication stream into records |
 
 mod cursor;
 mod items;
 mod section;
 mod state;
+mod units;
 
 pub use consensus::change_feed::{FeedPosition, ResetReason};
 
@@ -18,3 +20,5 @@ pub use self::cursor::{FeedCursor, SlotCursor, SlotProgress};
 pub use self::items::{FeedItem, FeedItemKind, ItemCommands};
 pub use self::section::{Cause, FeedCommand, FeedRecord, SECTION_BYTES, Section, SectionHeader};
 pub use self::state::{IncompleteReason, PromotedSlot, SlotRole, StandbyReport, StandbySlot};
+pub(crate) use self::units::DecoderState;
+pub use self::units::{KeyFinder, LogUnit, UnitDecoder};

@@ -8,6 +8,7 @@ use base::io::clock;
 use cluster::{Cluster, DurabilityGap, NodeId};
 
 use super::Totals;
+use crate::change_feed::reader;
 use crate::core::Core;
 use crate::observe::fields::FieldValue::Status;
 use crate::observe::fields::Fields;
@@ -42,6 +43,7 @@ pub(super) fn replication(core: &Core, totals: &Totals, fields: &mut Fields) {
         group(core, cluster, fields);
     }
     replication.describe_log(&core.log, config, now_ms, fields);
+    reader::describe(core, fields);
 }
 
 /// The fields about the failover group, whose nodes refuse CLUSTER INFO.

@@ -22,7 +22,6 @@ use storage::rdb::{WriteOptions, dump};
 
 use super::changes::{FirstKey, SlotChanges};
 use super::handshake;
-use super::pieces::SnapshotPieces;
 use super::{
     Flow, HEARTBEAT_MS, JobState, MigrationAction, MigrationEnv, MigrationOperation,
     MigrationOutcome, MigrationSummary, SlotMigrations, fail, message,
@@ -30,7 +29,7 @@ use super::{
 use crate::clients::{ClientId, Clients};
 use crate::migration::handshake::Handshake;
 use crate::replication::replica_output_limit;
-use crate::snapshot::{self, Snapshots};
+use crate::snapshot::{self, SnapshotPieces, Snapshots};
 
 /// More of the snapshot is queued only while the connection has fewer unsent bytes than this.
 const WINDOW_BYTES: usize = 1024 * 1024;
@@ -252,6 +251,11 @@ impl SlotMigrations {
             _ => None,
         };
         self.links().filter_map(until).max()
+    }
+
+    /// Whether an export is waiting for its turn to take a snapshot.
+    pub fn awaits_snapshot(&self) -> bool {
+        self.links().any(|link| matches!(link.stage, ExportStage::WaitingToSnapshot))
     }
 
     /// The offset from which exports need the log.
@@ -632,7 +636,7 @@ impl ExportLink {
         let token = client.token;
         let output = &mut client.reply.output;
 
-        pieces.take_early(env.snapshots, env.config)?;
+        pieces.take_early(env.snapshots.is_awaited(), env.snapshots, env.config)?;
         let mut sent_bytes = 0;
         while let Ok(left @ 1..) = usize::try_from(credit_bytes - sent_bytes as i64)
             && output.pending() < WINDOW_BYTES

@@ -31,7 +31,6 @@
 //! |---|---|
 //! | `job.rs` | what both ends know about a migration, for the status commands |
 //! | `export.rs`, `handshake.rs` | the source |
-//! | `pieces.rs` | the unsent part of the snapshot |
 //! | `changes.rs` | picks the changes of the slots from the log |
 //! | `import.rs` | the target. The commands of the source run as those of a client. |
 //! | `remainder.rs` | finishes a slot whose key-by-key migration was abandoned |
@@ -46,7 +45,6 @@ mod export;
 mod handshake;
 mod import;
 mod job;
-mod pieces;
 mod remainder;
 mod trim;
 

@@ -3,6 +3,7 @@
 //! position in the log, so they are collected here while the log has consumers.
 
 use crate::keyspace::FreeMode;
+use crate::log::LogMark;
 use crate::value::expiring::ElementKind;
 
 /// The removal of one key, or of some elements of one hash or set.
@@ -14,6 +15,8 @@ pub struct Deletion {
     pub elements: Option<RemovedElements>,
     /// Whether the key was freed synchronously or lazily.
     pub free: FreeMode,
+    /// `None` if the key has neither expired nor been evicted.
+    pub cause: Option<LogMark>,
 }
 
 /// One or more fields or members.
@@ -34,13 +37,13 @@ pub(crate) struct Deletions {
 impl Deletions {
     /// Records the removal of a whole key.
     #[inline]
-    pub(crate) fn key(&mut self, db: usize, key: &[u8], free: FreeMode) {
+    pub(crate) fn key(&mut self, db: usize, key: &[u8], free: FreeMode, cause: Option<LogMark>) {
         if self.enabled {
-            self.list.push(Deletion { db, key: key.into(), elements: None, free });
+            self.list.push(Deletion { db, key: key.into(), elements: None, free, cause });
         }
     }
 
-    /// Records the removal of hash fields or set members.
+    /// Records the expiry of hash fields or set members.
     pub(crate) fn elements(&mut self, db: usize, key: &[u8], elements: RemovedElements) {
         if self.enabled {
             self.list.push(Deletion {
@@ -48,6 +51,7 @@ impl Deletions {
                 key: key.into(),
                 elements: Some(elements),
                 free: FreeMode::Now,
+                cause: Some(LogMark::Expired),
             });
         }
     }

@@ -21,6 +21,7 @@ use self::waiting::Waiting;
 use self::watched::Watched;
 use super::Key;
 use super::expiry::local::LocalKeys;
+use crate::log::LogMark;
 use crate::value::{Record, ValueType};
 
 /// The INFO counters that the keyspace maintains.
@@ -145,7 +146,7 @@ impl Effects {
 
         let started_us = self.removals.start();
         self.bin.discard_record(record, self.lazy.expire);
-        self.deletions.key(db, key.bytes, self.lazy.expire);
+        self.deletions.key(db, key.bytes, self.lazy.expire, Some(LogMark::Expired));
         let elapsed_us = self.removals.elapsed_us(started_us);
         let slowest = &mut self.removals.slowest;
         slowest.expired_us = slowest.expired_us.max(elapsed_us);
@@ -166,7 +167,7 @@ impl Effects {
         slowest.evicted_us = slowest.evicted_us.max(elapsed_us);
 
         self.touch_by(ChangeCause::Server, db, key.bytes, false);
-        self.deletions.key(db, key.bytes, self.lazy.eviction);
+        self.deletions.key(db, key.bytes, self.lazy.eviction, Some(LogMark::Evicted));
         self.events.notify(EventClass::EVICTED, "evicted", db, key.bytes);
         self.stats.evicted_keys += 1;
     }

@@ -1,10 +1,9 @@
-//! Buffers the part of an export's snapshot that has been produced but not sent yet.
+//! Buffers the part of a snapshot of slots that has been produced but not sent yet, for a slot
+//! migration or for a reader of the change feed.
 //!
-//! Normally, the snapshot advances only as fast as the export sends it. A node writes only one
+//! Normally, the snapshot advances only as fast as its owner sends it. A node writes only one
 //! snapshot at a time, however, so when another one has to start, such as for a replica, the rest
 //! is spooled to a temporary file.
-//!
-//! An *export* is the source's side of an atomic slot migration.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,34 +11,38 @@ use std::io;
 use base::limits::SYNC_STREAM_BYTES_MAX;
 use bytes::Bytes;
 
+use super::Snapshots;
 use crate::config::Config;
 use crate::replication::Spool;
-use crate::snapshot::Snapshots;
 
 /// Bytes are sent from memory first, then from the file, and then from the running snapshot.
 #[derive(Default)]
-pub(super) struct SnapshotPieces {
+pub(crate) struct SnapshotPieces {
     memory: VecDeque<Bytes>,
     /// Once created, receives all further pieces of the snapshot.
     file: Option<Spool>,
     /// The number of bytes that were read from the file.
     read_bytes: u64,
     /// Whether the snapshot has ended, in which case any running snapshot belongs to someone else.
-    pub(super) is_complete: bool,
+    pub(crate) is_complete: bool,
 }
 
 impl SnapshotPieces {
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.memory.iter().map(Bytes::len).sum()
     }
 
-    pub(super) fn are_all_sent(&self) -> bool {
+    pub(crate) fn is_spooled(&self) -> bool {
+        self.file.is_some()
+    }
+
+    pub(crate) fn are_all_sent(&self) -> bool {
         let is_read = self.file.as_ref().is_none_or(|file| file.end() == self.read_bytes);
         self.is_complete && self.memory.is_empty() && is_read
     }
 
     /// Whether [`SnapshotPieces::pop`] has bytes.
-    pub(super) fn can_pop(&self, snapshots: &Snapshots) -> bool {
+    pub(crate) fn can_pop(&self, snapshots: &Snapshots) -> bool {
         let has_more = match &self.file {
             Some(file) => self.read_bytes < file.written(),
             None => !self.is_complete && snapshots.has_pieces(),
@@ -48,7 +51,7 @@ impl SnapshotPieces {
     }
 
     /// Whether [`SnapshotPieces::take_early`] has work.
-    pub(super) fn can_take_early(&self, snapshots: &Snapshots) -> bool {
+    pub(crate) fn can_take_early(&self, snapshots: &Snapshots) -> bool {
         let is_wanted = match &self.file {
             Some(file) => file.unwritten_bytes() < SYNC_STREAM_BYTES_MAX,
             None => snapshots.delays_clients(),
@@ -57,14 +60,15 @@ impl SnapshotPieces {
     }
 
     /// Takes pieces before they can be sent, so that neither clients nor other snapshots wait for
-    /// the target.
-    pub(super) fn take_early(
+    /// the receiver. Once `should_spool` has been set, they go to a file.
+    pub(crate) fn take_early(
         &mut self,
+        should_spool: bool,
         snapshots: &mut Snapshots,
         config: &Config,
     ) -> io::Result<()> {
-        if self.file.is_none() && !self.is_complete && snapshots.is_awaited() {
-            log::info!("Another snapshot must begin. A temporary file keeps the migrating keys.");
+        if self.file.is_none() && !self.is_complete && should_spool {
+            log::info!("Another snapshot must begin. A temporary file keeps the unsent keys.");
             self.file = Some(Spool::create(0, config, snapshots.waker())?);
         }
         if self.file.as_ref().is_some_and(Spool::has_failed) {
@@ -83,7 +87,7 @@ impl SnapshotPieces {
     }
 
     /// Returns the next bytes, but at most `bytes_max`.
-    pub(super) fn pop(
+    pub(crate) fn pop(
         &mut self,
         bytes_max: usize,
         snapshots: &mut Snapshots,
