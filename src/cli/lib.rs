@@ -1,7 +1,7 @@
 //! A minimal `redis-cli`, which runs when the binary is invoked as `redis-cli` or `valkey-cli`. It
 //! is meant for health checks and for inspecting a container. It sends commands and prints their
-//! replies, with the same output and exit codes as redis-cli 7.2. Its only special modes are backup
-//! and restore (`backup`).
+//! replies, with the same output and exit codes as redis-cli 7.2. Its only special modes are the
+//! `--cluster` tools for backups and standbys (`tool`).
 //!
 //! `options` parses the command line, `link` talks to one node, `value` parses a reply, and `show`
 //! formats it. This file follows redirections and decides what is printed.
@@ -12,6 +12,8 @@ pub mod backup;
 mod link;
 mod options;
 mod show;
+pub mod standby;
+mod tool;
 mod value;
 
 use std::io::{self, BufRead, IsTerminal, Read, Write};
@@ -55,7 +57,7 @@ pub fn run(name: &str, args: &[Vec<u8>]) -> ExitCode {
         }
         Ok(CliRequest::Send(options, command)) => Session::new(*options).run_arguments(command),
         Ok(CliRequest::Probe(options)) => probe(&options),
-        Ok(CliRequest::Backup(options, job)) => match job.run(&options) {
+        Ok(CliRequest::Tool(options, job)) => match job.run(&options) {
             Ok(report) => print(format!("{report}\n").as_bytes()),
             Err(message) => Err(message.into()),
         },

@@ -16,7 +16,7 @@ use super::value::ReplyValue;
 pub(super) struct ServerLink {
     pub(super) outgoing: Outgoing,
     /// A call fails if no bytes are sent or received for this long.
-    idle_timeout: Duration,
+    pub(super) idle_timeout: Duration,
 }
 
 impl ServerLink {
@@ -37,7 +37,7 @@ impl ServerLink {
     /// Connects, authenticates, and selects the database and the protocol version.
     pub(super) fn open(options: &CliOptions, idle_timeout: Duration) -> Result<ServerLink, String> {
         let mut link = ServerLink { idle_timeout, ..ServerLink::connect(options)? };
-        if let Some(password) = &options.password {
+        if let Some(password) = &options.current_password()? {
             let auth = [Some(&b"AUTH"[..]), options.user.as_deref(), Some(password)];
             // A failure is only a warning, because the node may not need a password.
             if let Some(refusal) = link.refusal(&Vec::from_iter(auth.into_iter().flatten()))? {

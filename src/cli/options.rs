@@ -1,18 +1,20 @@
 //! Parses the CLI's command line. The first argument that is not an option starts the command.
 
-use std::env;
 use std::ffi::OsStr;
 use std::io::{self, IsTerminal};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
+use std::{env, fs};
 
 use base::io::tls::ClientSettings;
 use node::config::version::{REDIS_VERSION, VERSION};
 
-use super::backup::{BackupJob, BackupSettings};
+use super::backup::BackupSettings;
 use super::show::OutputStyle;
+use super::standby::StandbySettings;
+use super::tool::ToolJob;
 
 const USAGE: &str = "\
 [OPTIONS] [COMMAND [ARGUMENT ...]]
@@ -24,6 +26,7 @@ standard input, one on each line.
   -s PATH              the server's Unix socket
   -u URI               redis://[[USER:]PASSWORD@]HOST[:PORT][/DB], rediss:// for TLS
   -a, --pass PASSWORD  the variable REDISCLI_AUTH is safer
+  --pass-file FILE     read the password from this file
   --user NAME          authenticate as this user
   --no-auth-warning    do not warn about a password on the command line
   -n DB                the number of the database
@@ -53,6 +56,20 @@ standard input, one on each line.
     --cluster-merge keep|replace     allow a target with keys, and keep or replace
                                      those that the backup has too
     --cluster-users, --cluster-directives   also restore these cluster-wide settings
+  --cluster demote HOST:PORT
+                       make a cluster, group or server a read-only standby
+  --cluster follow HOST:PORT --cluster-from HOST:PORT
+                       keep a standby up to date, until it is promoted:
+    --cluster-resync         overwrite the slots that have diverged by now
+    --cluster-unreplicated FILE   where a failback saves the changes that it gives up
+    --cluster-users, --cluster-directives   also follow these settings
+    --cluster-from-OPTION    user, pass, pass-file, tls, cacert, cacertdir, cert, key,
+                             sni or insecure for the source (see REDISCLI_FROM_AUTH)
+  --cluster promote HOST:PORT
+                       let a standby accept writes:
+    --cluster-force          even if some slots are incomplete
+    --cluster-from HOST:PORT first demote this source, and apply all its changes
+    --cluster-wait SECONDS   how long to wait for each step (default: 30)
 
 This is the client in redis-rust. For the rest of --cluster, for --scan, --pipe
 and the other modes, use the client of Redis or Valkey.
@@ -69,7 +86,7 @@ pub(super) enum CliRequest {
     Send(Box<CliOptions>, Vec<Vec<u8>>),
     /// Query `/readyz`. Docker cannot probe over HTTP, and the image has no other HTTP client.
     Probe(Box<CliOptions>),
-    Backup(Box<CliOptions>, BackupJob),
+    Tool(Box<CliOptions>, ToolJob),
 }
 
 /// The parsed options. `USAGE` describes them.
@@ -85,6 +102,8 @@ pub(super) struct CliOptions {
     pub(super) tls: ClientSettings,
     pub(super) user: Option<Vec<u8>>,
     pub(super) password: Option<Vec<u8>>,
+    /// Overrides `password`, and is read for each connection, so that it can be rotated.
+    password_file: Option<PathBuf>,
     warns_about_password: bool,
     /// `--readyz`
     probes: bool,
@@ -100,6 +119,9 @@ pub(super) struct CliOptions {
     pub(super) repeat: i64,
     pub(super) interval: Duration,
     pub(super) backup: BackupSettings,
+    pub(super) standby: StandbySettings,
+    /// The connection options that begin with `--cluster-from`.
+    pub(super) source: Option<Box<CliOptions>>,
 }
 
 impl CliRequest {
@@ -141,18 +163,21 @@ impl CliRequest {
         if options.socket.is_some() && options.follows_redirections {
             return Err("Options -c and -s are mutually exclusive.".to_owned());
         }
-        if options.password.is_some() && options.warns_about_password {
+        let has_password = options.password.is_some()
+            || options.source.as_ref().is_some_and(|source| source.password.is_some());
+        if has_password && options.warns_about_password {
             eprintln!("{PASSWORD_WARNING}");
         }
 
         let inherited = || ["VALKEYCLI_AUTH", "REDISCLI_AUTH"].into_iter().find_map(env::var_os);
         options.password = options.password.or_else(|| inherited().map(OsStringExt::into_vec));
+        options.complete_source(&given)?;
         match (job, args) {
             (None, _) => Ok(CliRequest::Send(Box::new(options), args.to_vec())),
-            (Some(_), _) if options.user.is_some() && options.password.is_none() => {
+            (Some(_), _) if options.user.is_some() && options.current_password()?.is_none() => {
                 Err("Option --user needs a password.".to_owned())
             }
-            (Some(job), []) => Ok(CliRequest::Backup(Box::new(options), job)),
+            (Some(job), []) => Ok(CliRequest::Tool(Box::new(options), job)),
             (Some(_), _) => Err("Option --cluster takes no command.".to_owned()),
         }
     }
@@ -170,6 +195,7 @@ impl CliOptions {
             tls: ClientSettings::default(),
             user: None,
             password: None,
+            password_file: None,
             warns_about_password: true,
             probes: false,
             db: "0".to_owned(),
@@ -185,30 +211,21 @@ impl CliOptions {
             repeat: 1,
             interval: Duration::ZERO,
             backup: BackupSettings::default(),
+            standby: StandbySettings::default(),
+            source: None,
         }
     }
 
     /// Reads the words after `--cluster`, and applies their address.
-    fn parse_job(&mut self, words: &[Vec<u8>]) -> Result<BackupJob, String> {
-        let path = |word: &Vec<u8>| PathBuf::from(OsStr::from_bytes(word));
-        let job = match words {
-            [mode, _, directory] if mode == b"backup" => BackupJob::Save(path(directory)),
-            [mode, _, _, ..] if mode == b"restore" => {
-                BackupJob::Restore(words[2..].iter().map(path).collect())
-            }
-            _ => {
-                let message = "This client supports only --cluster backup HOST:PORT DIR and \
-                               --cluster restore HOST:PORT DIR.";
-                return Err(message.to_owned());
-            }
-        };
+    fn parse_job(&mut self, words: &[Vec<u8>]) -> Result<ToolJob, String> {
+        let job = ToolJob::parse(words)?;
         self.set_uri(&format!("redis://{}", String::from_utf8_lossy(&words[1])))?;
         Ok(job)
     }
 
-    /// Refuses the `given` options that a backup or a restore would ignore, since it would then
+    /// Refuses the `given` options that a `--cluster` mode would ignore, since it would then
     /// use other data or another server than the user expects.
-    fn check_effective(&self, job: Option<&BackupJob>, given: &[String]) -> Result<(), String> {
+    fn check_effective(&self, job: Option<&ToolJob>, given: &[String]) -> Result<(), String> {
         let Some(job) = job else {
             let stray = given.iter().find(|option| option.starts_with("--cluster-"));
             return stray.map_or(Ok(()), |option| Err(format!("Option {option} needs --cluster.")));
@@ -222,9 +239,8 @@ impl CliOptions {
 
         for (index, option) in given.iter().enumerate() {
             let has_effect = match option.as_str() {
-                "--cluster" | "-a" | "--pass" | "--user" | "--no-auth-warning" | "-t" | "-e" => {
-                    true
-                }
+                "--cluster" | "-a" | "--pass" | "--pass-file" | "--user" | "--no-auth-warning"
+                | "-t" | "-e" => true,
                 "--tls" | "--cacert" | "--cacertdir" | "--cert" | "--key" | "--sni"
                 | "--insecure" => {
                     if !self.uses_tls {
@@ -232,8 +248,7 @@ impl CliOptions {
                     }
                     true
                 }
-                "--cluster-keep" | "--cluster-wait" => matches!(job, BackupJob::Save(_)),
-                other => other.starts_with("--cluster-") && matches!(job, BackupJob::Restore(_)),
+                other => job.accepts(other),
             };
             if !has_effect {
                 return Err(format!("Option {option} does not apply to --cluster {}.", job.name()));
@@ -245,6 +260,46 @@ impl CliOptions {
             }
         }
         Ok(())
+    }
+
+    /// The source inherits no credentials, because it may belong to somebody else.
+    fn source_mut(&mut self) -> &mut CliOptions {
+        self.source.get_or_insert_with(|| Box::new(CliOptions::new(self.server)))
+    }
+
+    /// Validates the options of the source, and adds its password from the environment.
+    fn complete_source(&mut self, given: &[String]) -> Result<(), String> {
+        let Some(source) = &mut self.source else { return Ok(()) };
+        for name in given.iter().filter_map(|option| option.strip_prefix("--cluster-from-")) {
+            if !given.iter().any(|option| option == "--cluster-from") {
+                return Err(format!("Option --cluster-from-{name} needs --cluster-from."));
+            }
+            let is_for_tls =
+                ["cacert", "cacertdir", "cert", "key", "sni", "insecure"].contains(&name);
+            if is_for_tls && !source.uses_tls {
+                return Err(format!("Option --cluster-from-{name} needs --cluster-from-tls."));
+            }
+        }
+        if source.db != "0" {
+            return Err("Option --cluster-from takes no database number.".to_owned());
+        }
+
+        source.connect_timeout = self.connect_timeout;
+        if source.password.is_none() {
+            source.password = env::var_os("REDISCLI_FROM_AUTH").map(OsStringExt::into_vec);
+        }
+        if source.current_password()?.is_none() && source.user.is_some() {
+            return Err("Option --cluster-from-user needs a password.".to_owned());
+        }
+        Ok(())
+    }
+
+    /// The password for a new connection. A file's final line break is not part of it.
+    pub(super) fn current_password(&self) -> Result<Option<Vec<u8>>, String> {
+        let Some(path) = &self.password_file else { return Ok(self.password.clone()) };
+        let contents = fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
+        let line = contents.strip_suffix(b"\n").unwrap_or(&contents);
+        Ok(Some(line.strip_suffix(b"\r").unwrap_or(line).to_vec()))
     }
 
     /// Returns the options for an internal connection to another node, such as for a backup.
@@ -279,6 +334,10 @@ impl CliOptions {
             "--insecure" => self.tls.trusts_any_server = true,
             "--cluster-users" => self.backup.restores_users = true,
             "--cluster-directives" => self.backup.restores_directives = true,
+            "--cluster-force" => self.standby.forces = true,
+            "--cluster-resync" => self.standby.resyncs = true,
+            "--cluster-from-tls" => self.source_mut().uses_tls = true,
+            "--cluster-from-insecure" => self.source_mut().tls.trusts_any_server = true,
             _ => return false,
         }
         true
@@ -307,6 +366,20 @@ impl CliOptions {
             "--cluster-db-map" => self.backup.selection.add_mappings(text)?,
             "--cluster-pattern" => self.backup.selection.patterns.push(value.to_vec()),
             "--cluster-merge" => self.backup.merge = Some(text.parse()?),
+            "--cluster-unreplicated" => self.standby.unreplicated_file = path(),
+            "--cluster-from" if text.contains("://") => self.source_mut().set_uri(text)?,
+            "--cluster-from" => self.source_mut().set_uri(&format!("redis://{text}"))?,
+            "--cluster-from-user"
+            | "--cluster-from-pass"
+            | "--cluster-from-pass-file"
+            | "--cluster-from-cacert"
+            | "--cluster-from-cacertdir"
+            | "--cluster-from-cert"
+            | "--cluster-from-key"
+            | "--cluster-from-sni" => {
+                self.source_mut().set(&option.replace("cluster-from-", ""), value)?;
+            }
+            "--pass-file" => self.password_file = path(),
             "--cacert" => self.tls.files.ca_file = path(),
             "--cacertdir" => self.tls.files.ca_directory = path(),
             "--cert" => self.tls.files.client.certificate = path(),

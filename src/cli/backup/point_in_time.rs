@@ -15,10 +15,10 @@ use std::io::BufRead;
 
 use node::replication::{OWN_CAPABILITY, VALKEY_VERSION};
 
-use super::connection::{Address, NodeConnection, field};
-use super::{BackupError, Result};
+use super::{Result, ToolError};
 use crate::link::lost;
 use crate::options::CliOptions;
+use crate::tool::{Address, NodeConnection, field};
 
 /// The connections to all primaries of a backup. Both lists have the same order.
 pub(super) struct Primaries {
@@ -131,7 +131,7 @@ fn await_snapshot(node: &mut NodeConnection) -> Result<String> {
 }
 
 /// Adds a hint to an `ERR` reply, whose likely cause is a connection to the proxy mode port.
-fn with_port_advice(error: BackupError) -> BackupError {
+fn with_port_advice(error: ToolError) -> ToolError {
     if error.message().contains(": ERR ") {
         error.with("A backup needs the ordinary port of a node, not its standalone-port.")
     } else {

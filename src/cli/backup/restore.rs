@@ -19,19 +19,19 @@ use storage::log::write_select;
 use storage::rdb::{RdbDialect, RdbOutput, WriteOptions, commands, dump};
 use storage::value::record::{Record, RecordView};
 
-use super::connection::NodeConnection;
 use super::manifest::{SharedItem, SharedItemKind};
 use super::selection::{MergePolicy, Selection};
 use super::snapshot::{self, SnapshotContent};
-use super::{BackupError, BackupSettings, Result, at, directory};
+use super::{BackupSettings, Result, ToolError, at, directory};
 use crate::options::CliOptions;
+use crate::tool::NodeConnection;
 
 /// The client reads the replies when it has queued this many bytes.
 const BATCH_BYTES: usize = 256 * 1024;
 /// How far the clock of the target may be ahead without a false report of missing keys.
 const CLOCK_SKEW_MS: u64 = 60_000;
 
-pub(super) fn run(options: &CliOptions, paths: &[PathBuf]) -> Result<String> {
+pub(crate) fn run(options: &CliOptions, paths: &[PathBuf]) -> Result<String> {
     let (backup, mut target) =
         check(options, paths).map_err(|error| error.with("Nothing was written."))?;
     let advice = if options.backup.merge.is_some() {
@@ -131,7 +131,7 @@ impl Backup {
             [directory] if directory.is_dir() => directory::verify(directory)?,
             _ if settings.restores_users || settings.restores_directives => {
                 let why = "RDB files have no users or directives. Name the directory of a backup";
-                return Err(BackupError::Fatal(why.to_owned()));
+                return Err(ToolError::Fatal(why.to_owned()));
             }
             files => (files.to_vec(), Vec::new()),
         };
@@ -190,7 +190,7 @@ impl Backup {
             })?;
         }
 
-        let databases = selection.targets(&present, &selected).map_err(BackupError::Fatal)?;
+        let databases = selection.targets(&present, &selected).map_err(ToolError::Fatal)?;
         Ok(Backup { paths, databases, ..backup })
     }
 
@@ -442,7 +442,7 @@ struct Pipeline<'a> {
     commands: usize,
     counts: ReplyCounts,
     /// No batch is sent after a failure.
-    failure: Option<BackupError>,
+    failure: Option<ToolError>,
 }
 
 impl Pipeline<'_> {

@@ -1,7 +1,6 @@
 //! `--cluster backup`. Each snapshot is streamed to disk by its own thread, because a primary has
 //! to keep copies of modified keys until its snapshot has been read.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
@@ -9,19 +8,18 @@ use std::time::Duration;
 
 use base::io::clock;
 use base::io::worker::Thread;
-use base::limits::SLOTS;
 use base::text::hex;
 use node::replication::{SnapshotFrame, SnapshotFraming};
 use sha2::{Digest, Sha256};
 
-use super::connection::{Address, NodeConnection, field};
 use super::directory::{BackupDraft, BackupSeries, snapshot_path};
 use super::manifest::{Manifest, SharedItem};
 use super::point_in_time::Primaries;
 use super::snapshot::check_coverage;
-use super::{BackupError, Result, at};
+use super::{Result, ToolError, at};
 use crate::link::lost;
 use crate::options::CliOptions;
+use crate::tool::{NodeConnection, topology};
 use crate::value::ReplyValue;
 
 /// How long transient failures are retried without `--cluster-wait`.
@@ -31,10 +29,8 @@ const DEFAULT_WAIT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The delay before retrying an attempt that has paused writes. It doubles with each retry.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
-/// The longest chain of replicas that leads to a primary.
-const HOPS_MAX: usize = 8;
 
-pub(super) fn run(options: &CliOptions, directory: &Path) -> Result<String> {
+pub(crate) fn run(options: &CliOptions, directory: &Path) -> Result<String> {
     // Fail immediately, rather than retrying, if the address is wrong.
     NodeConnection::first(options)?.is_cluster()?;
 
@@ -68,7 +64,7 @@ fn save_with_retries(options: &CliOptions, draft: &BackupDraft<'_>) -> Result<Ma
             Ok(Manifest { sha256: download_all(primaries.begin()?, draft.directory)?, items })
         });
         match saved {
-            Err(BackupError::Transient(reason)) if clock::instant() - started + delay < wait => {
+            Err(ToolError::Transient(reason)) if clock::instant() - started + delay < wait => {
                 if reason != last_reason {
                     eprintln!("Waiting: {reason}");
                 }
@@ -83,53 +79,12 @@ fn save_with_retries(options: &CliOptions, draft: &BackupDraft<'_>) -> Result<Ma
 /// Connects to all primaries and fetches the cluster-wide items (users, directives and libraries).
 /// This does not pause writes yet.
 fn prepare(options: &CliOptions) -> Result<(Primaries, Vec<SharedItem>)> {
-    let mut first = NodeConnection::first(options)?;
-    let addresses = if first.is_cluster()? {
-        owners_of_slots(&mut first)?
-    } else {
-        vec![primary_of(first, options)?]
-    };
-
+    let addresses = topology::primaries(NodeConnection::first(options)?, options)?;
     let primaries = Primaries::prepare(options, &addresses)?;
 
     // Every change to a cluster-wide item starts at the owner of slot 0, so it has the latest ones.
     let items = shared_items(&mut NodeConnection::open(options, addresses[0].clone())?)?;
     Ok((primaries, items))
-}
-
-/// The primaries in the order of their first slots.
-fn owners_of_slots(node: &mut NodeConnection) -> Result<Vec<Address>> {
-    let parse = |range: &ReplyValue| {
-        let [first, last, owner, ..] = range.items() else { return None };
-        let [host, port, ..] = owner.items() else { return None };
-        let number = |value: &ReplyValue| value.text().parse::<u16>().ok();
-        Some((number(first)?..=number(last)?, host.text(), number(port)?))
-    };
-
-    let mut owners = Vec::new();
-    let mut slots = BTreeSet::new();
-    for (range, host, port) in node.ask("CLUSTER SLOTS")?.items().iter().filter_map(parse) {
-        // A node that does not know its own address leaves the host out.
-        let owner = (if host.is_empty() { node.address.0.clone() } else { host }, port);
-        if !owners.contains(&owner) {
-            owners.push(owner);
-        }
-        slots.extend(range);
-    }
-    if slots.len() == SLOTS { Ok(owners) } else { Err(node.transient("Some slots have no owner")) }
-}
-
-/// Follows the chain of replicas from `node` up to its primary.
-fn primary_of(mut node: NodeConnection, options: &CliOptions) -> Result<Address> {
-    for _ in 0..HOPS_MAX {
-        let info = node.ask("INFO replication")?.text();
-        if field(&info, "role") == "master" {
-            return Ok(node.address);
-        }
-        let Ok(port @ 1..) = field(&info, "master_port").parse::<u16>() else { break };
-        node = NodeConnection::open(options, (field(&info, "master_host").to_owned(), port))?;
-    }
-    Err(node.transient("The node knows no primary"))
 }
 
 /// Fetches the cluster-wide items worth restoring. A server without CLUSTER SHARED has none.

@@ -14,7 +14,7 @@ use storage::rdb::reader::{RdbEntry, RdbItem, RdbReader};
 use storage::rdb::writer::sharding_in;
 use storage::rdb::{ReadLimits, UnsupportedData, module_name};
 
-use super::{BackupError, Result, at};
+use super::{Result, ToolError, at};
 
 /// One thing that `read` finds in a snapshot.
 pub(super) enum SnapshotContent<'a> {
@@ -72,14 +72,14 @@ pub(super) fn check_coverage(paths: &[PathBuf]) -> Result<()> {
         let all_whole = || SnapshotSlots { whole: all_slots().collect(), open: SlotSet::default() };
         let SnapshotSlots { whole, open } = Header::read(path)?.slots.unwrap_or_else(all_whole);
         if !open.is_empty() || !whole.is_subset(&missing) {
-            return Err(BackupError::Transient("A slot is open, or is in two snapshots".into()));
+            return Err(ToolError::Transient("A slot is open, or is in two snapshots".into()));
         }
         missing.subtract(&whole);
     }
     if missing.is_empty() {
         Ok(())
     } else {
-        Err(BackupError::Transient(format!("No snapshot has the slots {missing}")))
+        Err(ToolError::Transient(format!("No snapshot has the slots {missing}")))
     }
 }
 

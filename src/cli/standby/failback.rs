@@ -1,0 +1,261 @@
+//! Lets a former source follow the standby that has replaced it.
+//!
+//! A promotion records two positions at which both sides had the same data: one in the feed of the
+//! former source, and one in the feed of the promoted side. If the first feed shows no change of a
+//! slot since then, the slot adopts the second position, and needs no copy. Any other change exists
+//! nowhere else, so it is saved to a file before `--cluster-resync` can overwrite it.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, BufWriter, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use base::io::clock;
+use consensus::slot_map::{RangeMap, SlotSpan, Slots};
+use node::change_feed::wire::{
+    FeedCursor, FeedPosition, FeedRecord, Section, SectionHeader, SlotCursor, SlotProgress,
+    SlotRole, StandbyReport,
+};
+use storage::keyspace::Sharding;
+use tempfile::NamedTempFile;
+
+use super::roles::DEFAULT_WAIT;
+use super::{Applier, ChangeSource, FeedSource, narrow, slots};
+use crate::options::CliOptions;
+use crate::tool::{Progress, Result, at, log, retry, signals};
+
+const DEFAULT_FILE: &str = "unreplicated-changes.txt";
+const BLOCK: Duration = Duration::from_millis(10);
+
+/// Adopts positions and saves changes for the newly demoted slots of `standby`, if it has data.
+pub(super) fn run(options: &CliOptions, source: &mut dyn ChangeSource) -> Result<()> {
+    let mut standby = Applier::new(options);
+    let (demoted, promoted) = match retry(DEFAULT_WAIT, || survey(&mut standby, source)) {
+        Ok(Some(found)) => found,
+        Ok(None) => return Ok(()),
+        Err(error) => {
+            log(&format!("Cannot check whether this is a failback: {}", error.message()));
+            return signals::check();
+        }
+    };
+    let promotions = promoted.slots.within(&demoted).filter_map(|role| match role {
+        SlotRole::Promoted(slot) => Some(*slot),
+        SlotRole::Ordinary | SlotRole::Standby(_) => None,
+    });
+
+    let path = options.standby.unreplicated_file.as_deref().unwrap_or(Path::new(DEFAULT_FILE));
+    let mut file = ChangeFile { path, writer: None, db: None, changes: 0 };
+    let sharded_databases = standby.sharded_databases().or(promoted.sharded_databases);
+    let unchanged =
+        scan(options, &promotions.filter_map(|slot| slot.source), sharded_databases, &mut file)?;
+    file.commit().map_err(at(path))?;
+
+    let adopted = promotions.within(&unchanged).filter_map(|slot| slot.own);
+    if !adopted.is_empty() {
+        retry(DEFAULT_WAIT, || adopt(&mut standby, &adopted, promoted.sharded_databases))?;
+        log(&format!(
+            "Failback: continuing {} without a copy.",
+            slots::describe(&adopted.select(|_| true))
+        ));
+    }
+    Ok(())
+}
+
+/// Returns the standby's slots without a position, and the roles of the source.
+fn survey(
+    standby: &mut Applier,
+    source: &mut dyn ChangeSource,
+) -> Result<Option<(Slots, StandbyReport)>> {
+    let demoted = demoted_slots(standby)?;
+    if demoted.is_empty() || standby.key_count()? == 0 {
+        return Ok(None);
+    }
+    Ok(source.roles()?.map(|roles| (demoted, roles)))
+}
+
+fn demoted_slots(standby: &mut Applier) -> Result<Slots> {
+    let slots = slots::standby_slots(&standby.state()?);
+    Ok(slots.select(|slot| slot.cursor == SlotCursor::Start && slot.incomplete.is_none()))
+}
+
+/// Reads the standby's own feed from `positions` to its end. Returns the slots without changes.
+fn scan(
+    options: &CliOptions,
+    positions: &RangeMap<FeedPosition>,
+    sharded_databases: Option<usize>,
+    file: &mut ChangeFile<'_>,
+) -> Result<Slots> {
+    let start = |position: &FeedPosition| {
+        Some(SlotProgress { cursor: SlotCursor::At(*position), resolved_ms: 0 })
+    };
+    let mut cursor = FeedCursor(positions.filter_map(start));
+    let mut feed = FeedSource::new(options);
+    let mut progress = Progress::default();
+    let mut changed = Slots::default();
+    let mut finished = Slots::default();
+
+    while !cursor.0.is_empty() {
+        signals::check()?;
+        progress.report(|| {
+            format!("Failback: checking {} slots for changes.", slots::count(&cursor.0))
+        });
+        let sections = match retry(Duration::MAX, || feed.read(&cursor, BLOCK)) {
+            Ok(sections) => sections,
+            Err(error) => {
+                signals::check()?;
+                log(&format!("Failback: cannot read the standby's own feed: {}", error.message()));
+                break;
+            }
+        };
+
+        for section in sections {
+            let slots = slots::continued_by(&cursor, &section);
+            if slots.is_empty() || slots::reset_reason(&section).is_some() {
+                slots::remove(&mut cursor.0, &slots);
+                continue;
+            }
+
+            // A command that cannot be assigned to a slot counts as a change of all of them.
+            let (part, sharding) = match narrow(&section, &slots, sharded_databases) {
+                Ok(Some(part)) => (part, sharded_databases.map(Sharding::new)),
+                Ok(None) | Err(_) => (section, None),
+            };
+            for record in &part.records {
+                add_changed_slots(&mut changed, record, &slots, sharding);
+                file.write(record, &slots).map_err(at(file.path))?;
+            }
+
+            cursor.advance(&SectionHeader { slots: slots.clone(), ..part.header });
+            if part.header.is_at_end {
+                finished.set_all(&slots);
+                slots::remove(&mut cursor.0, &slots);
+            }
+        }
+    }
+
+    let unknown = positions.select(|_| true).within(&finished.complement());
+    if !unknown.is_empty() {
+        log(&format!(
+            "Failback: the standby's feed does not reach back to the promotion for {}. Take a \
+             backup if it may have writes that the source lacks.",
+            slots::describe(&unknown)
+        ));
+    }
+    Ok(finished.within(&changed.complement()))
+}
+
+fn add_changed_slots(
+    changed: &mut Slots,
+    record: &FeedRecord,
+    slots: &Slots,
+    sharding: Option<Sharding>,
+) {
+    let (FeedRecord::Change { commands, .. }, Some(sharding)) = (record, sharding) else {
+        changed.set_all(slots);
+        return;
+    };
+
+    for command in commands {
+        for key in command.keys() {
+            let slot = sharding.slot_of(command.db, key).0;
+            if changed.get(slot).is_none() {
+                changed.set(SlotSpan::new(slot, slot).expect("a key has a valid slot"), ());
+            }
+        }
+    }
+}
+
+fn adopt(
+    standby: &mut Applier,
+    positions: &RangeMap<FeedPosition>,
+    sharded_databases: Option<usize>,
+) -> Result<()> {
+    // A second follower may have adopted some of the slots in the meantime.
+    let positions = positions.within(&demoted_slots(standby)?);
+
+    let mut sections = Vec::new();
+    for position in BTreeSet::from_iter(positions.iter().map(|(_, position)| *position)) {
+        let header = SectionHeader {
+            slots: positions.select(|other| *other == position),
+            sharded_databases,
+            from: SlotCursor::Start,
+            to: SlotCursor::At(position),
+            resolved_ms: 0,
+            is_at_end: false,
+        };
+        sections.push(Section { header, records: Vec::new() });
+    }
+    standby.apply(&sections, false)
+}
+
+/// The unreplicated changes, as lines that redis-cli can read from its standard input. The file is
+/// created with the first change, and only its owner may read it.
+struct ChangeFile<'a> {
+    path: &'a Path,
+    writer: Option<BufWriter<NamedTempFile>>,
+    db: Option<usize>,
+    changes: u64,
+}
+
+impl ChangeFile<'_> {
+    fn directory(&self) -> &Path {
+        self.path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    }
+
+    fn write(&mut self, record: &FeedRecord, slots: &Slots) -> io::Result<()> {
+        let writer = match self.writer.take() {
+            Some(writer) => writer,
+            None => BufWriter::new(NamedTempFile::new_in(self.directory())?),
+        };
+        let out = self.writer.insert(writer);
+        self.changes += 1;
+
+        match record {
+            FeedRecord::Change { commands, .. } => {
+                for command in commands {
+                    if self.db.replace(command.db) != Some(command.db) {
+                        writeln!(out, "SELECT {}", command.db)?;
+                    }
+                    let words =
+                        command.args.iter().map(|arg| format!("\"{}\"", arg.escape_ascii()));
+                    writeln!(out, "{}", Vec::from_iter(words).join(" "))?;
+                }
+            }
+            // Replaying a flush would delete more than these slots, so it is only mentioned.
+            FeedRecord::Flush { db, .. } => {
+                let name =
+                    db.map_or("FLUSHALL".to_owned(), |db| format!("FLUSHDB of database {db}"));
+                writeln!(out, "ECHO \"{name} in {}\"", slots::describe(slots))?;
+            }
+            FeedRecord::Reset { .. } | FeedRecord::Copy { .. } | FeedRecord::Copied { .. } => {}
+        }
+        Ok(())
+    }
+
+    /// Makes the file durable. An earlier file is never replaced, because it may have changes that
+    /// the feed no longer retains.
+    fn commit(mut self) -> io::Result<()> {
+        let Some(writer) = self.writer.take() else { return Ok(()) };
+        let file = writer.into_inner()?;
+        file.as_file().sync_all()?;
+
+        let mut path = PathBuf::from(self.path);
+        match file.persist_noclobber(&path) {
+            Ok(_) => {}
+            Err(failure) if failure.error.kind() == ErrorKind::AlreadyExists => {
+                path.as_mut_os_string().push(format!(".{}", clock::unix_ms()));
+                failure.file.persist_noclobber(&path)?;
+            }
+            Err(failure) => return Err(failure.error),
+        }
+
+        File::open(self.directory())?.sync_all()?;
+        log(&format!(
+            "Failback: saved what the source lacks to {} (changes: {}).",
+            path.display(),
+            self.changes
+        ));
+        Ok(())
+    }
+}
