@@ -255,6 +255,7 @@ fn sleep(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// POPULATE count [prefix] [size]
 fn populate(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_loaded(ctx)?;
+    node::change_feed::standby::check_writable(ctx.core)?;
     let count = parse_positive(ctx.args.at(2))?;
     let prefix = ctx.args.get(3).unwrap_or(b"key");
     let size = ctx.args.get(4).map_or(Ok(0), parse_positive)?;

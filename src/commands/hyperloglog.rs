@@ -104,7 +104,8 @@ fn estimate_one(ctx: &mut Context<'_>) -> Result<u64, Error> {
     }
 
     let estimate = hll::estimate(string).map_err(corrupt);
-    if keyspace.expire_mode() == ExpireMode::Await {
+    let is_standby_read = ctx.core.change_feed.is_standby() && !ctx.client.replays();
+    if keyspace.expire_mode() == ExpireMode::Await || is_standby_read {
         // This node may not propagate writes right now, so the estimate is not cached.
         return estimate;
     }

@@ -281,8 +281,10 @@ impl Run {
             |command: &&Command| command.flags.intersects(Flags::WRITE | Flags::EDITS_READ_KEYS);
         // Their syntax says too little for valid calls. `tests/commands/search.rs` replays them.
         let is_search = |it: &&Command| is_for_indexes(it);
-        let is_for_slots =
-            |it: &&Command| matches!(it.full_name, "cluster|flushslot" | "trimslots");
+        let is_for_slots = |it: &&Command| {
+            matches!(it.full_name, "cluster|flushslot" | "trimslots")
+                || it.flags.contains(Flags::CONTROLS_STANDBY)
+        };
         let commands: Vec<_> = crate::commands()
             .filter(|it| writes(it) && !is_for_slots(it) && !is_search(it))
             .collect();

@@ -29,7 +29,7 @@
 //! | `orders.rs` | `Orders` | validating and performing orders |
 //! | `message.rs`, `outbox.rs` | `Outbox` | messages, and spreading their sending over time |
 //! | `checks.rs` | | decoding untrusted messages within limits |
-//! | `switches.rs` | `Switch` | the cluster-wide pause and balance switches |
+//! | `switches.rs` | `Switch` | the cluster-wide pause, balance and standby switches |
 //! | `vacancy.rs` | | whether a shard needs this spare, for `/readyz` |
 //! | `status.rs` | `Timeline` | the status and events that operators see |
 //! | `health_issues.rs` | `HealthIssues` | the cluster's health issues, with or without seeds |
@@ -89,7 +89,8 @@ use self::status::Timeline;
 pub use self::status::{AutopilotActivity, AutopilotStatus, TimelineEvent};
 pub use self::survey::VIEW_PATIENCE_MS;
 use self::survey::{FinishedSurvey, Surveys};
-use self::switches::{Switch, Switches};
+pub use self::switches::Switch;
+use self::switches::Switches;
 use self::view::ReceivedReport;
 pub use self::view::ViewSnapshot;
 use crate::planner::{self, Step};

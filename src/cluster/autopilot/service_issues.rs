@@ -29,6 +29,10 @@ pub enum ServiceIssue {
     CertificateInvalid,
     CertificateExpiring,
     CertificateNotReloaded,
+    StandbyHeld,
+    StandbyFailed,
+    StandbyCopying,
+    StandbyLags,
     NearMaxmemory,
     NearMemoryLimit,
     DiskSpaceLow,
@@ -84,6 +88,18 @@ impl ServiceIssue {
                 Kind::CertificateExpiring,
                 "keeps its old TLS certificates, and rejects the new files",
             ),
+            Self::StandbyHeld => {
+                (Kind::StandbyHeld, "holds standby slots whose data the source may not have")
+            }
+            Self::StandbyFailed => {
+                (Kind::StandbyIncomplete, "has standby slots that must be copied again")
+            }
+            Self::StandbyCopying => {
+                (Kind::StandbyIncomplete, "has standby slots that are being cleared or copied")
+            }
+            Self::StandbyLags => {
+                (Kind::StandbyLagging, "has standby slots over a minute behind their source")
+            }
             Self::NearMaxmemory => {
                 (Kind::MemoryLow, "uses over 90% of maxmemory, and has too few keys to evict")
             }

@@ -1,4 +1,4 @@
-//! The cluster-wide switches that an operator can set: pause and balance. Each is an [`Item`], a
+//! The cluster-wide switches that an operator can set, such as pause. Each is an [`Item`], a
 //! versioned value that is replicated to all nodes, so it still applies when another node takes
 //! over the planning.
 
@@ -9,21 +9,23 @@ use crate::protocol::Cluster;
 use crate::protocol::shared::{Item, ItemKind, ItemText, ItemValue, ItemVersion};
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Switch {
+pub enum Switch {
     /// CLUSTER AUTOPILOT PAUSE: the autopilot changes nothing while this is on.
     Pause,
     /// A rebalance is in progress.
     Balance,
+    /// The last CHANGES DEMOTE is more recent than the last CHANGES PROMOTE.
+    Standby,
 }
 
 impl Switch {
-    pub(super) fn is_on(self, cluster: &Cluster) -> bool {
+    pub fn is_on(self, cluster: &Cluster) -> bool {
         self.known(cluster).is_some_and(|item| item.value.text() == Some(b"on"))
     }
 
     /// Sets the switch. The new version is at least the wall-clock time, so it wins even if this
     /// node has missed a change.
-    pub(super) fn set(self, is_on: bool, cluster: &mut Cluster, now_ms: u64) {
+    pub fn set(self, is_on: bool, cluster: &mut Cluster, now_ms: u64) {
         let known = self.version(cluster);
         let number = (known.number + 1).max(cluster.unix_ms(now_ms));
         // The parity of the version encodes the state: odd means on. Round up to the next number
@@ -36,6 +38,7 @@ impl Switch {
         ItemKind::Switch.name(match self {
             Switch::Pause => b"pause",
             Switch::Balance => b"balance",
+            Switch::Standby => b"standby",
         })
     }
 
@@ -59,7 +62,7 @@ impl Switch {
     }
 }
 
-/// Both switches in the format of builds that predate cluster-wide items. Those builds write this
+/// Pause and balance in the format of builds that predate cluster-wide items. They write this
 /// format to nodes.conf and require it in messages. Each field is a version, and odd means on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Switches {

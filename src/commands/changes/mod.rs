@@ -1,5 +1,7 @@
 //! CHANGES: reads the change feed, and applies it on a standby ([`node::change_feed`]).
 
+mod standby;
+
 use base::resp::Error;
 use node::dispatch::Context;
 use node::dispatch::declare::*;
@@ -7,7 +9,16 @@ use node::dispatch::declare::*;
 /// The version that COMMAND DOCS reports for these commands, which Redis does not have.
 const SINCE: &str = "7.2.0";
 
-const HELP: &[&str] = &[];
+const HELP: &[&str] = &[
+    "DEMOTE",
+    "    Turn the slots of this primary into standby slots, which refuse client writes.",
+    "APPLY <section> [RESYNC]",
+    "    Apply a section of the source's feed. RESYNC allows it to overwrite diverged data.",
+    "STATE [PACKED]",
+    "    Return the role of each slot, and how far it has followed its source.",
+    "PROMOTE [FORCE]",
+    "    Make the standby slots writable. FORCE does so even if some are incomplete.",
+];
 
 fn help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help("CHANGES", HELP);
@@ -15,11 +26,17 @@ fn help(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// All but HELP have the flag ADMIN, which puts them into `@admin` and `@dangerous`.
-const SUBCOMMANDS: &[Command] = &[Command::new("changes|help", 2, help)
-    .summary("Describes the subcommands.")
-    .since(SINCE, Group::Server)
-    .complexity("O(1)")
-    .flags(&[LOADING, STALE])];
+const SUBCOMMANDS: &[Command] = &[
+    standby::APPLY,
+    standby::DEMOTE,
+    standby::PROMOTE,
+    standby::STATE,
+    Command::new("changes|help", 2, help)
+        .summary("Describes the subcommands.")
+        .since(SINCE, Group::Server)
+        .complexity("O(1)")
+        .flags(&[LOADING, STALE]),
+];
 
 pub const COMMANDS: &[Command] = &[Command::container("changes", SUBCOMMANDS)
     .summary("Container of commands for the change feed and for standbys.")

@@ -117,6 +117,11 @@ pub fn cluster_setslot(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
     };
 
+    if matches!(wanted, SlotChange::Migrating(_) | SlotChange::Importing(_))
+        && ctx.core.change_feed.is_standby()
+    {
+        return Err(Error::err("A standby moves slots only with CLUSTER MIGRATESLOTS"));
+    }
     if matches!(wanted, SlotChange::Migrating(_)) {
         check_movable_by_keys(ctx, slot)?;
     }

@@ -165,6 +165,10 @@ fn is_combination(ours: &Value, theirs: &[&Value]) -> bool {
 /// Commands that no other server has.
 const OURS_ALONE: &[&str] = &[
     "changes",
+    "changes|apply",
+    "changes|demote",
+    "changes|promote",
+    "changes|state",
     "changes|help",
     "client|forward",
     "cluster|autopilot",

@@ -31,7 +31,8 @@ pub enum ResetReason {
     Start,
     /// The position is a proven ancestor of the current data, but its log is no longer retained.
     Behind,
-    /// The slot was migrated key by key, so its changes have no single order.
+    /// The slot was migrated key by key, so its changes have no single order. Or the feed is that
+    /// of a standby, which has copied the slot again.
     Moved,
     /// Continuity cannot be proved. The reader may have changes that the source has lost.
     Diverged,

@@ -214,6 +214,14 @@ impl ShardLineage {
         self.write(Forks::default(), slots)
     }
 
+    /// Resets the readers of served `slots` as moved, because the keys have been replaced. `offset`
+    /// precedes the execution unit that logs this.
+    pub fn interrupt(&mut self, slots: &Slots, offset: u64) -> Option<LineageEntry> {
+        let at = self.position_at(offset);
+        let slots = slots.zip_map(&self.slots, |(), old| old.as_ref()?.interrupted(at).map(Some));
+        self.write(Forks::default(), slots)
+    }
+
     fn select(&self, test: fn(Phase) -> bool) -> Slots {
         self.slots.select(|lineage| lineage.as_ref().is_some_and(|lineage| test(lineage.phase)))
     }

@@ -147,6 +147,21 @@ impl SlotLineage {
         }
     }
 
+    /// Ends the open span at `at`, and begins one that does not continue it. Returns `None` if the
+    /// slot is not served.
+    pub fn interrupted(&self, at: FeedPosition) -> Option<Self> {
+        let mut spans = self.spans.clone();
+        let open = spans.pop_if(|span| span.end.is_none())?;
+
+        // Adjacent spans are merged, so that many interruptions do not push out old positions.
+        match spans.last_mut() {
+            Some(previous) if previous.end == Some(open.start) => previous.end = Some(at),
+            _ => spans.push(Span { end: Some(at), ..open }),
+        }
+        let next = Span { start: at, end: None, continues: false };
+        Some(SlotLineage::joined(self.phase, &spans, &[next]))
+    }
+
     pub fn importing(opened: Option<FeedPosition>) -> Self {
         SlotLineage { phase: Phase::Importing { opened }, spans: Vec::new() }
     }

@@ -6,11 +6,11 @@
 //! the state is known before the first key is loaded.
 
 use base::format;
-use consensus::slot_map::RangeMap;
 use serde::{Deserialize, Serialize};
+use storage::log::Log;
 
 use super::lineage::{LineageLogEntry, LoggedLineage};
-use super::wire::SlotRole;
+use super::standby::{RoleChanges, SlotRoles};
 use crate::core::Core;
 
 /// The prefix that distinguishes an entry from any other argument of PING.
@@ -22,7 +22,7 @@ const PREFIX: &[u8] = b"feed-entry ";
 pub enum FeedEntry {
     Lineage(LineageLogEntry),
     /// Replaces the roles of some slots.
-    Roles(RangeMap<SlotRole>),
+    Roles(RoleChanges),
 }
 
 impl FeedEntry {
@@ -42,7 +42,7 @@ impl FeedEntry {
 #[derive(Debug, Default)]
 pub struct LoggedFeedState {
     pub lineage: LoggedLineage,
-    pub roles: RangeMap<SlotRole>,
+    pub roles: SlotRoles,
 }
 
 impl LoggedFeedState {
@@ -50,15 +50,16 @@ impl LoggedFeedState {
     pub fn apply(&mut self, entry: FeedEntry) {
         match entry {
             FeedEntry::Lineage(entry) => self.lineage.apply(entry),
-            FeedEntry::Roles(roles) => self.roles.set_all(&roles),
+            FeedEntry::Roles(roles) => self.roles.apply(&roles),
         }
     }
 
     /// The entries that recreate this state. There are none if the feed has never been used.
     pub fn snapshot(&self) -> Vec<FeedEntry> {
         let mut entries = Vec::from_iter(self.lineage.snapshot().map(FeedEntry::Lineage));
-        if !self.roles.is_empty() {
-            entries.push(FeedEntry::Roles(self.roles.clone()));
+        let roles = self.roles.snapshot();
+        if !roles.is_empty() {
+            entries.push(FeedEntry::Roles(roles));
         }
         entries
     }
@@ -72,13 +73,22 @@ pub fn propagate(core: &mut Core, entry: FeedEntry) {
 
 /// Adds an entry to the running execution unit, without applying it.
 pub(super) fn push(core: &mut Core, entry: &FeedEntry) {
-    if core.log.is_wanted() && !core.log.is_mirroring() {
-        core.propagate_deletions();
-        // Any database will do, and this one needs no SELECT.
-        let db = core.log.selected_db().unwrap_or(0);
-        core.log.push(db, [&b"PING"[..], &entry.to_text()].into_iter());
+    core.propagate_deletions();
+    if push_to(&mut core.log, entry) {
         core.durability.note_unread_change();
     }
+}
+
+/// Like [`push`], for a caller that has only the log. Returns false if nothing is logged.
+pub(super) fn push_to(log: &mut Log, entry: &FeedEntry) -> bool {
+    if !log.is_wanted() || log.is_mirroring() {
+        return false;
+    }
+
+    // Any database will do, and this one needs no SELECT.
+    let db = log.selected_db().unwrap_or(0);
+    log.push(db, [&b"PING"[..], &entry.to_text()].into_iter());
+    true
 }
 
 /// Applies an entry on a primary, and logs it as a unit of its own. No unit may be running, which

@@ -5,11 +5,13 @@
 //! | `entries.rs` | the feed's own log entries, and the state that they describe |
 //! | `lineage/` | which positions are ancestors of the data, across failovers and migrations |
 //! | `reader/` | retains the log, and turns it and snapshots into sections |
+//! | `standby/` | applies the feed of another deployment |
 //! | `wire/` | the formats that nodes, followers and archives share |
 
 pub mod entries;
 pub mod lineage;
 pub mod reader;
+pub mod standby;
 pub mod wire;
 
 pub use self::entries::{FeedEntry, LoggedFeedState};
@@ -21,4 +23,13 @@ pub struct ChangeFeed {
     pub logged: LoggedFeedState,
     pub lineage_writer: lineage::LineageWriter,
     pub reader: reader::FeedReader,
+    pub standby: standby::Standby,
+}
+
+impl ChangeFeed {
+    /// Whether this node's shard has standby slots, so that only CHANGES APPLY may change its keys.
+    #[inline]
+    pub fn is_standby(&self) -> bool {
+        self.logged.roles.has_standby()
+    }
 }

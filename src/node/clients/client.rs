@@ -38,7 +38,7 @@ impl ClientId {
 bitflags! {
     /// Properties of a client, for the gates and CLIENT LIST.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    pub struct ClientFlags: u32 {
+    pub struct ClientFlags: u64 {
         /// The client is between MULTI and EXEC.
         const MULTI = 1 << 0;
         /// A command could not be queued, so EXEC will fail.
@@ -100,6 +100,8 @@ bitflags! {
         const EXPORTER = 1 << 30;
         /// The client is a link from a proxy node, and acts on behalf of that node's clients.
         const FORWARDED = 1 << 31;
+        /// CHANGES APPLY is running a command of the standby's source.
+        const APPLYING = 1 << 32;
     }
 }
 
@@ -364,7 +366,7 @@ impl Client {
     /// Returns true if this client's commands have already run, on this node or another. They must
     /// have the same effect again, regardless of this node's limits and clock.
     pub fn replays(&self) -> bool {
-        self.must_obey() || self.is(ClientFlags::IMPORTER)
+        self.must_obey() || self.is(ClientFlags::IMPORTER | ClientFlags::APPLYING)
     }
 
     /// Returns true if the client's requests arrive through a standalone port, either directly or

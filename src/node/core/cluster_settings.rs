@@ -21,7 +21,7 @@ use storage::keyspace::FreeMode;
 use super::access::configure_signing;
 use super::clients::clients_env;
 use super::{Core, Task};
-use crate::change_feed::lineage;
+use crate::change_feed::{lineage, standby};
 use crate::config::{AllowUnprovenElection, AppendFsync, ClusterEndpointType, Config};
 use crate::{health, set_aside};
 
@@ -402,13 +402,17 @@ impl Core {
             self.change_feed.logged.lineage.invalidate();
         }
         let free = FreeMode::lazily_if(self.config.lazyfree_lazy_server_del);
-        self.run_own_unit("slot-del", None, |core| core.keyspace.flush_slot_everywhere(slot, free));
+        self.run_own_unit("slot-del", None, |core| {
+            standby::ownership::forget_roles(core);
+            core.keyspace.flush_slot_everywhere(slot, free)
+        });
     }
 
     /// Deletes the data that the files still hold from a cluster that this node has left, because a
     /// node with data could not join a cluster again.
     pub fn drop_data(&mut self) {
         self.run_own_unit("slot-del", None, |core| {
+            standby::ownership::forget_roles(core);
             core.with_snapshots(|_, data| data.clear(FreeMode::Lazily));
             if core.log.is_wanted() {
                 core.log.push(0, [&b"FLUSHALL"[..]].into_iter());

@@ -120,9 +120,12 @@ impl Core {
             && !self.snapshots.is_loading_any()
     }
 
-    /// Whether active expiry may run: DEBUG has not disabled it, and clients are not paused.
+    /// Whether active expiry may run: DEBUG has not disabled it, clients are not paused, and the
+    /// node is not a standby.
     fn expires_actively(&self) -> bool {
-        self.debug.active_expire && self.clients.pause().mode() < Some(PauseMode::Write)
+        self.debug.active_expire
+            && self.clients.pause().mode() < Some(PauseMode::Write)
+            && !self.change_feed.is_standby()
     }
 
     /// Runs a short part of active expiry, if there is work to do.

@@ -54,10 +54,20 @@ impl Core {
         }
 
         let uncounted = self.uncounted_bytes();
+        // A sync tool or a follower is copying data to this node, and expects every key that it has
+        // written to stay.
+        let keeps_all_keys = (self.config.import_mode && self.config.replicaof.is_none())
+            || self.change_feed.is_standby();
         let evicted_before = self.keyspace.stats().evicted_keys;
         let outcome = self.run_own_unit("eviction-cycle", running, |core| {
             let index = &mut core.indexes.follower(&core.config);
-            core.memory.evict_keys(&core.config, &mut core.keyspace, uncounted, index)
+            core.memory.evict_keys(
+                &core.config,
+                &mut core.keyspace,
+                uncounted,
+                keeps_all_keys,
+                index,
+            )
         });
         if self.keyspace.stats().evicted_keys != evicted_before {
             self.replication.note_own_change();
@@ -108,7 +118,8 @@ impl Core {
 
     /// Whether memory is above `maxmemory`, and no key may be evicted.
     pub fn is_out_of_memory(&self) -> bool {
-        self.exceeds_maxmemory() && self.keyspace.evictable().is_empty()
+        self.exceeds_maxmemory()
+            && (self.keyspace.evictable().is_empty() || self.change_feed.is_standby())
     }
 
     /// Whether memory is close to `maxmemory` or above it, and eviction cannot change that.
@@ -128,7 +139,7 @@ impl Core {
             evictable.estimated_protected_bytes() > limit / 2
                 && evictable.estimated_bytes() < excess
         };
-        excess > 0 && (evictable.is_empty() || is_crowded_out())
+        excess > 0 && (evictable.is_empty() || self.change_feed.is_standby() || is_crowded_out())
     }
 
     /// Whether the process is close to being OOM-killed. A percentage in `maxmemory` prevents that,

@@ -11,7 +11,7 @@ use consensus::change_feed::MoveNotice;
 use storage::log::LogConsumer;
 
 use super::{Core, Task, propagation};
-use crate::change_feed::lineage;
+use crate::change_feed::{lineage, standby};
 use crate::clients::pause::{PauseBy, PauseMode};
 use crate::clients::{Client, ClientId};
 use crate::config::AppendFsync;
@@ -200,6 +200,7 @@ impl Core {
 
     /// Deletes stale keys for one time slice.
     pub(super) fn trim_slice(&mut self, running: Option<&mut Client>) {
+        standby::ownership::follow_slot_states(self);
         let log_end_before = self.log.end();
         self.run_own_unit("slot-del", running, |core| core.with_migrations(SlotMigrations::trim));
         // Readers on replicas wait for the commit of these deletions.

@@ -108,6 +108,9 @@ impl Core {
 
         let mode = if self.is_loading() {
             ExpireMode::Ignore
+        } else if self.change_feed.is_standby() {
+            // Only the source deletes keys, and no read can wait for that.
+            ExpireMode::Hide
         } else if is_frozen {
             if requires_quorum { ExpireMode::Await } else { ExpireMode::Hide }
         } else if self.is_replica() {

@@ -46,6 +46,8 @@ pub enum Task {
     Segfault { client: ClientId, args: OwnedArgs },
     /// Runs the requests that CLIENT PAUSE has delayed.
     Unpaused,
+    /// Fails the blocked write commands, such as BLPOP, because the node has become a standby.
+    UnblockWriters,
     /// Processes the requests that a client sent while it was blocked.
     Unblocked(ClientId),
     /// Writes nodes.conf to disk, then replies (CLUSTER SAVECONFIG).

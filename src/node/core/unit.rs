@@ -204,7 +204,7 @@ impl Core {
     /// Runs background work, such as an expiry cycle, as one unit. `event` is its name in the
     /// latency monitor. `waiting` is the client whose request triggered the work, for example by
     /// needing memory to be evicted.
-    pub(super) fn run_own_unit<R>(
+    pub(crate) fn run_own_unit<R>(
         &mut self,
         event: &'static str,
         mut waiting: Option<&mut Client>,

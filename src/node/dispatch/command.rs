@@ -123,6 +123,9 @@ bitflags! {
         const MOVES_CURSOR = 1 << 39;
         /// In proxy mode, may change cluster-wide items (`sharing/`). Not shown by COMMAND INFO.
         const SHARES = 1 << 40;
+        /// A write that a standby accepts (CHANGES APPLY, DEMOTE and PROMOTE). It is not in
+        /// `@write`, which applications have. Not shown by COMMAND INFO.
+        const CONTROLS_STANDBY = 1 << 45;
     }
 }
 
@@ -582,6 +585,9 @@ impl Command {
             if self.flags.contains(flag) {
                 categories |= implied;
             }
+        }
+        if self.flags.contains(Flags::CONTROLS_STANDBY) {
+            categories -= Categories::WRITE;
         }
         if !categories.contains(Categories::FAST) {
             categories |= Categories::SLOW;

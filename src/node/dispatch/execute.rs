@@ -262,6 +262,35 @@ pub fn apply(
     core.end_unit(Some(client));
 }
 
+/// Runs a command of a standby's source inside CHANGES APPLY, in database `db`. Like a command from
+/// the primary, it skips the gates, sees expired keys and gets no reply, but it is propagated. The
+/// error describes its failure.
+pub(crate) fn apply_from_source(
+    ctx: &mut Context<'_>,
+    entry: &'static Registered,
+    db: usize,
+    args: Args<'_>,
+) -> Result<(), String> {
+    let (core, client, mut env) = ctx.split();
+    let actor = std::mem::replace(&mut env.unit.actor, Actor::Exec);
+    let own_db = std::mem::replace(&mut client.db, db);
+    let own_command = client.last_command.replace(entry.id);
+    client.flags |= ClientFlags::APPLYING;
+    client.reply.muted = true;
+    core.keyspace.set_expire_mode(ExpireMode::Ignore);
+
+    let request = Request::of_command(core, entry, args);
+    call_nested(core, client, &mut env, entry, &request);
+
+    core.update_expire_mode();
+    client.flags -= ClientFlags::APPLYING;
+    client.update_mute();
+    client.last_command = own_command;
+    client.db = own_db;
+    env.unit.actor = actor;
+    core.change_feed.standby.failure.take().map_or(Ok(()), Err)
+}
+
 /// Refuses a request whose command was not found. The exception is the source of a slot migration,
 /// which sends the keys and its log under the declared names.
 #[cold]
@@ -349,6 +378,8 @@ pub fn reply_error(core: &mut Core, client: &mut Client, error: &Error) {
         note_divergence(core, client, error);
     } else if client.is(ClientFlags::IMPORTER) {
         core.fail_import(client.id, &describe_failure(core, client, error));
+    } else if client.is(ClientFlags::APPLYING) {
+        core.change_feed.standby.failure = Some(describe_failure(core, client, error));
     }
     client.reply.error(error);
 }

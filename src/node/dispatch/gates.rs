@@ -9,6 +9,7 @@
 //!
 //! - the form of the request, and ACL permissions;
 //! - the cluster's slots, or this node's role in a failover group;
+//! - the restrictions of a standby;
 //! - memory, disk errors and replication;
 //! - subscribed mode, loading, a busy script and pauses;
 //! - backpressure from the AOF, from indexes and from a snapshot.
@@ -29,6 +30,7 @@ use super::execute::Request;
 use super::proxy::{Policy, check_scope, is_forwarded};
 use super::registry::{Registered, Table};
 use super::{due_keys, group, keyspec, permissions, saving, scripts};
+use crate::change_feed::standby;
 use crate::clients::Client;
 use crate::clients::client::ClientFlags;
 use crate::clients::pause::PauseMode;
@@ -85,6 +87,10 @@ pub fn admit(
         if let Err(error) = checked {
             return redirect(core, client, actor, error);
         }
+    }
+
+    if core.change_feed.is_standby() {
+        standby::gate::check(core, client, env.table, entry, args)?;
     }
 
     // These gates must not interrupt a script that has already written, or one that comes from the
@@ -236,6 +242,7 @@ pub fn check_readable(core: &Core, entry: &Registered) -> Result<(), Error> {
     if core.is_loading() {
         check_loading(entry)?;
     }
+    standby::gate::check_readable(core, entry.command)?;
     core.scripts.busy().map_or(Ok(()), |running| check_busy(running, entry))
 }
 
@@ -558,7 +565,7 @@ fn may_replicate(core: &Core, client: &Client, entry: &Registered, args: Args<'_
 
 /// Returns the flags of a command (Redis: getCommandFlags). EXEC also gets the flags of all queued
 /// commands. A command that runs a script gets the flags that the script declares.
-pub(super) fn flags_of(core: &Core, client: &Client, entry: &Registered, args: Args<'_>) -> Flags {
+pub(crate) fn flags_of(core: &Core, client: &Client, entry: &Registered, args: Args<'_>) -> Flags {
     let flags = entry.command.flags;
     match &client.transaction {
         Some(open) if flags.contains(Flags::RUNS_QUEUE) => {

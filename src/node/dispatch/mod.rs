@@ -33,7 +33,7 @@ mod propagate;
 pub mod proxy;
 pub mod registry;
 mod room;
-mod saving;
+pub(crate) mod saving;
 pub mod scripts;
 pub mod sharing;
 pub mod syntax;

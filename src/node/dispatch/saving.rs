@@ -37,6 +37,10 @@ pub(super) fn must_wait(
                 waits_for_key(core, db, command, args)
             })
         }
+        // CHANGES APPLY does not name the many keys that it changes.
+        _ if entry.command.flags.contains(Flags::CONTROLS_STANDBY | Flags::CHANGES_OTHER_KEYS) => {
+            true
+        }
         _ => waits_for_key(core, client.db, entry.command, args),
     };
     if waits {
@@ -46,12 +50,12 @@ pub(super) fn must_wait(
 }
 
 /// The database that a queued command will select, if any.
-pub(super) fn selected_db(core: &Core, command: &Command, args: Args<'_>) -> Option<usize> {
+pub(crate) fn selected_db(core: &Core, command: &Command, args: Args<'_>) -> Option<usize> {
     if command.flags.contains(Flags::SELECTS_DB) { existing_db(core, args.get(1)?) } else { None }
 }
 
 /// Parses a database index. Returns `None` unless this node has that database.
-pub(super) fn existing_db(core: &Core, index: &[u8]) -> Option<usize> {
+pub(crate) fn existing_db(core: &Core, index: &[u8]) -> Option<usize> {
     parse_db(index, core.keyspace.databases())
 }
 

@@ -25,6 +25,7 @@ use cluster::{DiskHealth, NodeFlags};
 
 use self::disk_space::DiskSpace;
 use self::recurrence::Recurrence;
+use crate::change_feed::standby;
 use crate::clients::pause::PauseBy;
 use crate::core::Core;
 use crate::durability::NOT_SERVING_WRITES;
@@ -97,6 +98,7 @@ pub fn cron(core: &mut Core) {
     }
 
     let mut issues = causes(core);
+    issues.extend(standby::monitoring::check_health(core).into_iter().map(LocalIssue::Service));
     for (&issue, recurrence) in &core.health.observed {
         if recurrence.is_issue(now_ms) {
             issues.push(LocalIssue::Service(issue));

@@ -49,13 +49,12 @@ impl Memory {
         config: &Config,
         keyspace: &mut Keyspace,
         uncounted_bytes: usize,
+        keeps_all_keys: bool,
         index: IndexBatch<'_>,
     ) -> EvictionOutcome {
         let settings = EvictionConfig {
             maxmemory: self.limits.evict_bytes,
-            // With `import-mode`, a sync tool is copying data to this node, and expects every key
-            // that it has written to stay.
-            keeps_all_keys: config.import_mode && config.replicaof.is_none(),
+            keeps_all_keys,
             samples: config.maxmemory_samples as usize,
             tenacity: config.maxmemory_eviction_tenacity,
         };

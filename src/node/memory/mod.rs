@@ -201,13 +201,13 @@ mod tests {
         let budget = MemoryBudget { limit_bytes: 100 << 30, ..MemoryBudget::default() };
         memory.on_sample(&config, &pages, Some(budget));
         assert_eq!(
-            memory.evict_keys(&config, &mut keyspace, 0, &mut |_| {}),
+            memory.evict_keys(&config, &mut keyspace, 0, false, &mut |_| {}),
             EvictionOutcome::Failed
         );
         assert_eq!(memory.defrag().percent() > 0, alloc::FINDS_SPARSE_SLABS);
         memory.refresh(&config, &mut pages);
         assert_eq!(
-            memory.evict_keys(&config, &mut keyspace, 0, &mut |_| {}),
+            memory.evict_keys(&config, &mut keyspace, 0, false, &mut |_| {}),
             EvictionOutcome::Enough
         );
     }

@@ -358,6 +358,8 @@ impl<R: Read> SnapshotLoader<R> {
         match item {
             Ok(RdbItem::Key(entry)) => {
                 self.keys += 1;
+                // The source of a standby may have extended the life of the key.
+                let keeps_expired = keeps_expired || env.change_feed.is_standby();
                 if !keeps_expired && entry.expire_at.is_some_and(|at| at < env.now.unix_ms() as i64)
                 {
                     stats.load.keys_expired += 1;

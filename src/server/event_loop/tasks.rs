@@ -60,6 +60,7 @@ impl EventLoop {
             Task::Segfault { client, args } => self.process.segfault(core, client, &args),
             Task::AbortShutdown => self.cancel_shutdown(core),
             Task::Shutdown { client, how } => self.shutdown_command(core, client, how),
+            Task::UnblockWriters => node::change_feed::standby::unblock_writers(core, self.table),
             Task::Unpaused => self.on_pause_end(core),
             Task::Unblocked(id) => {
                 if let Some(token) = core.clients.token_of(id) {

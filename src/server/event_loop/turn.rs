@@ -14,7 +14,7 @@ use base::alloc;
 use base::io::clock::{self, CycleClock};
 use base::io::net::{Event, PollSource};
 use base::resp::Output;
-use node::change_feed::reader;
+use node::change_feed::{reader, standby};
 use node::clients::Client;
 use node::core::{Core, Lifecycle, Now};
 use node::dispatch::{self, blocked, paused, sharing};
@@ -80,6 +80,7 @@ impl EventLoop {
         self.unless_busy(core, Self::poll_migrations);
         self.unless_busy(core, Self::apply_cluster_changes);
         self.unless_busy(core, Self::poll_lineage);
+        self.unless_busy(core, |_, core| standby::poll(core));
         self.unless_busy(core, |_, core| core.trim_slots());
 
         // These steps may change keys, unblock commands and write replies.
@@ -153,6 +154,7 @@ impl EventLoop {
             && core.tasks.is_empty()
             && !core.clients.has_pending_writes()
             && !core.is_expiring()
+            && !core.change_feed.standby.has_work()
             && !core.memory.is_evicting()
             && !core.aof.is_collecting()
             && !core.durability.has_releasable_clients()

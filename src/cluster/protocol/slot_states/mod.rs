@@ -193,6 +193,11 @@ impl SlotStates {
         to_set(&self.states.select(test))
     }
 
+    /// Like [`SlotStates::select`], but takes time only for each range, not for each slot.
+    pub fn select_ranges(&self, test: fn(&SlotState) -> bool) -> Slots {
+        self.states.select(test)
+    }
+
     /// Forgets the map and the log (CLUSTER RESET).
     pub(super) fn reset(&mut self, shard: ShardId) {
         let started = SlotStates::start(shard, &SavedSlotMap::default(), self.is_group);

@@ -197,6 +197,7 @@ pub fn dropindex(ctx: &mut Context<'_>) -> Result<(), Error> {
 fn delete_documents(ctx: &mut Context<'_>) -> Result<bool, Error> {
     let parked = ctx.core.search_mut().queries.take(ctx.client.id.0);
     let gathered = ctx.core.gathered.take(ctx.client.id);
+    node::change_feed::standby::check_writable(ctx.core)?;
     let serial = find_index(ctx, 1, Access::all())?;
     let fingerprint = index_of(ctx.core, serial).layout().fingerprint;
 

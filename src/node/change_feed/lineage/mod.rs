@@ -15,8 +15,10 @@ use consensus::slot_map::{RangeMap, Slots};
 
 pub use self::logged::{LineageLogEntry, LoggedLineage, may_change_keys};
 pub use self::writer::{
-    LineageWriter, before_flush, follow_records, forget_hidden, is_due, may_write, poll, take_over,
+    LineageWriter, before_flush, follow_records, forget_hidden, interrupt, is_due, may_write, poll,
+    take_over,
 };
+use super::standby::own_feed::paused_slots;
 use crate::core::Core;
 
 /// The number by which positions name a shard of a cluster. Single nodes and failover groups use 0.
@@ -37,7 +39,8 @@ pub fn position_at(core: &Core, offset: u64) -> Option<FeedPosition> {
 
 /// The slots in which a reader can start at `offset`, once that offset is visible.
 pub fn readable_at(core: &Core, offset: u64) -> Slots {
-    current(core).map(|lineage| lineage.readable_at(offset)).unwrap_or_default()
+    let readable = current(core).map(|lineage| lineage.readable_at(offset)).unwrap_or_default();
+    readable.within(&paused_slots(core).complement())
 }
 
 /// Decides how a reader at `position` continues in each of `slots`, which this node must serve.
@@ -51,7 +54,8 @@ pub fn decide(
     let Some(lineage) = current(core) else {
         return slots.filter_map(|()| Some(ReadDecision::Paused));
     };
-    let decisions = lineage.decide(slots, position, LogExtent { visible, end: core.log.end() });
+    let mut decisions = lineage.decide(slots, position, LogExtent { visible, end: core.log.end() });
+    decisions.set_all(&slots.zip_map(&paused_slots(core), |(), ()| Some(ReadDecision::Paused)));
     decisions.filter_map(|&decision| Some(skip_gap(core, lineage, position, decision)))
 }
 

@@ -256,6 +256,14 @@ pub fn forget_hidden(core: &mut Core) {
     }
 }
 
+/// Call this in the unit that completes a new copy of served `slots`. Their readers start over.
+pub fn interrupt(core: &mut Core, slots: &Slots) {
+    let offset = core.log.end();
+    if current(core).is_some() {
+        change(core, |lineage| lineage.interrupt(slots, offset));
+    }
+}
+
 fn with_keys(keyspace: &Keyspace, slots: &Slots) -> Slots {
     to_slots(&to_set(slots).iter().filter(|&slot| keyspace.keys_in_slot(slot) > 0).collect())
 }

@@ -8,7 +8,7 @@ use base::io::clock;
 use cluster::{Cluster, DurabilityGap, NodeId};
 
 use super::Totals;
-use crate::change_feed::reader;
+use crate::change_feed::{reader, standby};
 use crate::core::Core;
 use crate::observe::fields::FieldValue::Status;
 use crate::observe::fields::Fields;
@@ -39,6 +39,7 @@ pub(super) fn replication(core: &Core, totals: &Totals, fields: &mut Fields) {
     {
         shard(cluster, fields);
     }
+    standby::monitoring::describe(core, fields);
     if let Some(cluster) = core.group() {
         group(core, cluster, fields);
     }

@@ -26,6 +26,7 @@ use super::{
     Flow, HEARTBEAT_MS, JobState, MigrationAction, MigrationEnv, MigrationOperation,
     MigrationOutcome, MigrationSummary, SlotMigrations, fail, message,
 };
+use crate::change_feed::standby;
 use crate::clients::{ClientId, Clients};
 use crate::migration::handshake::Handshake;
 use crate::replication::replica_output_limit;
@@ -517,6 +518,11 @@ impl ExportLink {
             && env.cluster.role().is_committed(offset)
             && !env.holds.pause
         {
+            if env.change_feed.is_standby()
+                && env.cluster.nodes().lacks_transfer_offers(&summary.target)
+            {
+                return fail("Standby slots cannot move to a Redis or Valkey node");
+            }
             self.pause_if_caught_up(summary, unsent_bytes, env);
         }
 
@@ -707,7 +713,12 @@ impl ExportLink {
             let until_ms = env.now.ms() + limit_ms.min(2 * config.cluster_manual_failover_timeout);
             self.stage =
                 ExportStage::Paused { since_ms: env.now.ms(), until_ms, is_granted: false };
-            env.tell(self.client, &[b"PAUSED"]);
+            match standby::ownership::export_roles(&summary.slots, env) {
+                Some(roles) if !env.cluster.nodes().lacks_transfer_offers(&summary.target) => {
+                    env.tell(self.client, &[b"PAUSED", &roles])
+                }
+                _ => env.tell(self.client, &[b"PAUSED"]),
+            }
         } else if !is_near && self.asked_bytes == self.confirmed_bytes {
             self.asked_bytes = summary.bytes;
             env.tell(self.client, &[b"ACK", summary.bytes.to_string().as_bytes()]);

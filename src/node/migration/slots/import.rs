@@ -17,6 +17,7 @@ use super::{
     Flow, HEARTBEAT_MS, JobState, MigrationAction, MigrationEnv, MigrationJob, MigrationOutcome,
     MigrationSummary, SlotMigrations, fail, message,
 };
+use crate::change_feed::standby;
 use crate::clients::{Client, ClientId};
 
 /// How often the keys are counted for the status commands.
@@ -412,6 +413,11 @@ impl ImportLink {
                 self.stage = ImportStage::Syncing(env.log.end());
             }
             (b"PAUSED", ImportStage::WaitingForPause) => {
+                if let Err(error) =
+                    standby::ownership::import_roles(&summary.slots, args.get(3), env)
+                {
+                    return fail(format!("The standby state of the slots cannot be read: {error}"));
+                }
                 env.actions.push(MigrationAction::RequestAcks);
                 self.stage = ImportStage::Committing(env.log.end());
             }

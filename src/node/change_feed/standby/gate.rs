@@ -1,0 +1,144 @@
+//! The gate of a shard with standby slots (`dispatch/gates.rs`). It refuses changes to keys, and
+//! reads that could see an incomplete slot. Functions, index definitions, users and directives
+//! remain changeable, because the follower copies them with ordinary commands.
+
+use base::resp::{Args, Error};
+use base::slots::Slot;
+
+use super::roles::StoredRole;
+use crate::clients::Client;
+use crate::clients::client::Awaited;
+use crate::core::Core;
+use crate::dispatch::blocked::{self, WaitEnd};
+use crate::dispatch::command::{Categories, Flags, Group};
+use crate::dispatch::gates::flags_of;
+use crate::dispatch::proxy::Policy;
+use crate::dispatch::saving::selected_db;
+use crate::dispatch::{Command, Registered, Table, keyspec};
+
+const READ_ONLY: &str = "READONLY You can't write against a standby.";
+const INCOMPLETE: &str = "LOADING The standby does not have all keys of the requested slots";
+
+/// Fails on a standby. This is for handlers whose flags do not tell that they change keys.
+pub fn check_writable(core: &Core) -> Result<(), Error> {
+    if core.change_feed.is_standby() { Err(Error::Custom(READ_ONLY.into())) } else { Ok(()) }
+}
+
+/// Fails the write commands that wait for keys, so that their clients look for the new primary.
+pub fn unblock_writers(core: &mut Core, table: &'static Table) {
+    let Err(error) = check_writable(core) else { return };
+    let is_writer = |client: &&Client| {
+        client.blocked_command().is_some_and(|blocked| {
+            blocked.awaited == Awaited::Keys
+                && table.by_id(blocked.command).command.flags.contains(Flags::WRITE)
+        })
+    };
+
+    let writers: Vec<_> =
+        core.clients.in_order(None).filter(is_writer).map(|client| client.id).collect();
+    for id in writers {
+        blocked::unblock(core, table, id, WaitEnd::Failed(&error));
+    }
+}
+
+/// Checks a request, or a command of a script. EXEC checks its queue again, because the roles may
+/// have changed since the commands were queued.
+#[cold]
+pub(crate) fn check(
+    core: &Core,
+    client: &Client,
+    table: &Table,
+    entry: &Registered,
+    args: Args<'_>,
+) -> Result<(), Error> {
+    match &client.transaction {
+        Some(open) if entry.command.flags.contains(Flags::RUNS_QUEUE) => {
+            let mut db = client.db;
+            for (id, args) in open.queue.iter() {
+                let entry = table.by_id(id);
+                db = selected_db(core, entry.command, args).unwrap_or(db);
+                check_command(core, client, db, entry, args)?;
+            }
+            Ok(())
+        }
+        Some(open) => check_command(core, client, open.db.unwrap_or(client.db), entry, args),
+        None => check_command(core, client, client.db, entry, args),
+    }
+}
+
+fn check_command(
+    core: &Core,
+    client: &Client,
+    db: usize,
+    entry: &Registered,
+    args: Args<'_>,
+) -> Result<(), Error> {
+    let command = entry.command;
+    // The cluster gate confines the source of a migration to the keys of its hidden slots.
+    let is_replayed = client.must_obey() || (client.replays() && command.may_have_keys());
+    if is_replayed || command.flags.contains(Flags::CONTROLS_STANDBY) {
+        return Ok(());
+    }
+
+    let changes_item = command.policy == Policy::Definition
+        || (command.group == Group::Scripting && !command.flags.intersects(Flags::RUNS_SCRIPT));
+    if changes_item {
+        return Ok(());
+    }
+    if flags_of(core, client, entry, args).contains(Flags::WRITE) {
+        return check_writable(core);
+    }
+
+    let roles = &core.change_feed.logged.roles;
+    if !roles.has_incomplete() {
+        return Ok(());
+    }
+    let sharding =
+        if core.keyspace.is_cluster() { core.keyspace.sharding() } else { roles.source_sharding() };
+
+    if command.is_routed() && !command.is_routed_by_channels() {
+        for index in keyspec::routed(command, args) {
+            check_slot(core, sharding.slot_of(db, args.at(index)))?;
+        }
+    }
+    match sharding.slot_of_db(db) {
+        _ if !reads_unnamed_keys(command) => Ok(()),
+        Some(slot) => check_slot(core, slot),
+        None => check_all_slots(core),
+    }
+}
+
+/// Administrative commands, and those of CLUSTER, describe the node as it is.
+fn reads_unnamed_keys(command: &Command) -> bool {
+    let counts_keys = !command.may_have_keys()
+        && command.acl_categories().contains(Categories::KEYSPACE | Categories::READ);
+    let reads_others = Flags::READS_OTHER_KEYS | Flags::TOUCHES_ARBITRARY_KEYS;
+    (counts_keys || command.flags.intersects(reads_others))
+        && !command.flags.intersects(Flags::ADMIN | Flags::STALE)
+}
+
+fn check_slot(core: &Core, slot: Slot) -> Result<(), Error> {
+    let role = core.change_feed.logged.roles.stored().get(slot.0);
+    if role.is_some_and(StoredRole::is_incomplete) {
+        return Err(Error::Custom(INCOMPLETE.into()));
+    }
+    Ok(())
+}
+
+fn check_all_slots(core: &Core) -> Result<(), Error> {
+    let is_visible = |slot| !core.keyspace.is_hidden(Slot(slot));
+    for (span, role) in core.change_feed.logged.roles.stored().iter() {
+        if role.is_incomplete() && (span.first()..=span.last()).any(is_visible) {
+            return Err(Error::Custom(INCOMPLETE.into()));
+        }
+    }
+    Ok(())
+}
+
+/// The check for a reader that runs no command, and might read any key as `command` would.
+pub(crate) fn check_readable(core: &Core, command: &Command) -> Result<(), Error> {
+    if command.may_have_keys() || reads_unnamed_keys(command) {
+        check_all_slots(core)?;
+    }
+    Ok(())
+}
