@@ -458,6 +458,15 @@ impl Reply {
         self.put(encoded);
     }
 
+    /// Like [`Reply::raw`], but a long string is not copied.
+    pub fn raw_shared(&mut self, encoded: Bytes) {
+        if encoded.len() < SHARED_STRING_BYTES_MIN {
+            self.put(&encoded);
+        } else {
+            self.put_shared(encoded);
+        }
+    }
+
     /// Begins an array whose length is not yet known. Finish it with [`Reply::end`].
     pub fn array_deferred(&mut self) -> Deferred {
         self.deferred(b'*', 1)

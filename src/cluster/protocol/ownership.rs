@@ -62,6 +62,8 @@ pub(super) struct Ownership {
     unannounced: Slots,
     /// The shard that has received this shard's last slots, and that this node is going to join.
     pub shard_to_join: Option<ShardId>,
+    /// Whether readers of the change feed may still need the log of this node.
+    has_feed_readers: bool,
     /// When a slot was last offered by or to this shard.
     offered_ms: u64,
     /// Whether there has been an offer since `offered_ms` was last updated.
@@ -298,6 +300,16 @@ impl Cluster {
         self.update_offset(env);
         self.follow_role(env);
         self.mark(Todo::SHARD | Todo::FAILOVER | Todo::SLOTS);
+    }
+
+    /// Notes whether readers of the change feed may still need the log of this node.
+    pub fn set_has_feed_readers(&mut self, has_feed_readers: bool) {
+        self.ownership.has_feed_readers = has_feed_readers;
+    }
+
+    /// Whether this primary has no slots, but its shard must not end before those readers finish.
+    pub(crate) fn awaits_feed_readers(&self) -> bool {
+        self.ownership.has_feed_readers && self.me().is_primary() && !self.has_slots()
     }
 
     /// Commits the slot entries that the log's `progress` covers.

@@ -310,7 +310,10 @@ impl Cluster {
             None => self.with_slot_map(env, |states, cx| states.map().may_end(cx).is_ok()),
         };
 
-        if may_leave && let Some(primary) = self.leaders.primary(shard_to_join) {
+        if may_leave
+            && !self.awaits_feed_readers()
+            && let Some(primary) = self.leaders.primary(shard_to_join)
+        {
             self.reconfigure_as_replica_of(primary);
         }
     }

@@ -1,5 +1,6 @@
 //! CHANGES: reads the change feed, and applies it on a standby ([`node::change_feed`]).
 
+mod read;
 mod standby;
 
 use base::resp::Error;
@@ -10,6 +11,12 @@ use node::dispatch::declare::*;
 const SINCE: &str = "7.2.0";
 
 const HELP: &[&str] = &[
+    "READ <cursor> [BLOCK <ms>] [COUNT <n>] [SLOTS <first> <last>] [DB <n>] [MATCH <pattern>]",
+    "     [KEYSONLY] [RESYNC] [PACKED]",
+    "    Return the next cursor, the resolved time, and the changes after <cursor>.",
+    "    The cursor $ starts now, and 0 starts with a snapshot.",
+    "ITEMS",
+    "    Return the users, directives, function libraries and index definitions.",
     "DEMOTE",
     "    Turn the slots of this primary into standby slots, which refuse client writes.",
     "APPLY <section> [RESYNC]",
@@ -27,6 +34,9 @@ fn help(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// All but HELP have the flag ADMIN, which puts them into `@admin` and `@dangerous`.
 const SUBCOMMANDS: &[Command] = &[
+    read::READ,
+    read::FETCH,
+    read::ITEMS,
     standby::APPLY,
     standby::DEMOTE,
     standby::PROMOTE,

@@ -224,6 +224,10 @@ impl Selector {
         }
     }
 
+    pub(super) fn allows_command(&self, command: usize) -> bool {
+        self.commands.allows(command)
+    }
+
     /// Whether a command with one key and no channel is allowed.
     #[inline]
     pub(super) fn allows_one_key(&self, command: usize, key: &[u8], access: Access) -> bool {

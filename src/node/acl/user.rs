@@ -227,6 +227,23 @@ impl User {
         })
     }
 
+    /// Whether a selector allows a command to read all keys in each of the node's databases.
+    pub fn allows_reading_all(&self, command: usize, databases: usize) -> bool {
+        self.selectors.iter().any(|selector| {
+            selector.allows_command(command)
+                && selector.allows_prefix(b"", Access::READ)
+                && selector.allows_db(DbUse::All(databases))
+        })
+    }
+
+    /// Lists the databases and the key patterns of the selectors that allow a command.
+    pub fn describe_keys_of(&self, command: usize) -> Vec<u8> {
+        let selectors = self.selectors.iter().filter(|selector| selector.allows_command(command));
+        let lines = selectors
+            .flat_map(|selector| [selector.describe_databases(), selector.describe_keys()]);
+        Vec::from_iter(lines).join(&b'\n')
+    }
+
     /// Whether a selector allows `access` to a key, whatever commands it allows.
     pub fn allows_key(&self, key: &[u8], access: Access) -> bool {
         self.selectors.iter().any(|selector| selector.allows_key(key, access))

@@ -2,12 +2,14 @@
 //!
 //! | file | purpose |
 //! |---|---|
+//! | `command/` | CHANGES READ: collects sections from the shards, filters them, and replies |
 //! | `entries.rs` | the feed's own log entries, and the state that they describe |
 //! | `lineage/` | which positions are ancestors of the data, across failovers and migrations |
 //! | `reader/` | retains the log, and turns it and snapshots into sections |
 //! | `standby/` | applies the feed of another deployment |
 //! | `wire/` | the formats that nodes, followers and archives share |
 
+pub mod command;
 pub mod entries;
 pub mod lineage;
 pub mod reader;
@@ -23,6 +25,7 @@ pub struct ChangeFeed {
     pub logged: LoggedFeedState,
     pub lineage_writer: lineage::LineageWriter,
     pub reader: reader::FeedReader,
+    pub reads: command::FeedReads,
     pub standby: standby::Standby,
 }
 

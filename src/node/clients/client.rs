@@ -190,6 +190,8 @@ pub enum Awaited {
     /// The query of a module waits for its next slice of time, or for the other shards. Only its
     /// handler or a gate ends this wait.
     Query,
+    /// CHANGES READ waits for changes, or for other shards (`change_feed/command/`).
+    Changes,
 }
 
 /// WAIT or WAITAOF waits for these acknowledgements of a change.
@@ -452,6 +454,11 @@ impl Client {
     /// Whether a command waits for the reports of all nodes. It works in any role of this node.
     pub fn awaits_view(&self) -> bool {
         self.blocked_command().is_some_and(|kept| kept.awaited == Awaited::View)
+    }
+
+    /// Whether the client is blocked in CHANGES READ, which continues if this node's role changes.
+    pub fn awaits_changes(&self) -> bool {
+        self.blocked_command().is_some_and(|kept| kept.awaited == Awaited::Changes)
     }
 
     /// Whether the client is blocked in a module's query ([`Awaited::Query`]).

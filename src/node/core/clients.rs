@@ -158,6 +158,7 @@ impl Core {
     /// Drops the state of a paused query whose command will not run again.
     pub fn forget_query(&mut self, client: ClientId) {
         self.gathered.take(client);
+        crate::change_feed::command::forget(self, client);
         if let Some(progress) = self.paused.forget(client) {
             self.reclaimer.drop_later(progress);
         }

@@ -143,7 +143,7 @@ pub fn serve_acks(core: &mut Core, table: &'static Table) {
         let Some(kept) = core.clients.by_id(id).and_then(Client::blocked_command) else { continue };
         // True if the wait has ended. Otherwise the client is checked again in a later call.
         let is_over = match kept.awaited {
-            Awaited::Keys | Awaited::Query => continue,
+            Awaited::Keys | Awaited::Query | Awaited::Changes => continue,
             Awaited::Acks(acks)
                 if acks.on_disk == Some(true) && core.aof.status() == AofStatus::Off =>
             {
@@ -362,9 +362,7 @@ fn put_back(core: &mut Core, mut client: Box<Client>) {
 /// keys or acknowledgements.
 fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: WaitEnd<'_>) -> bool {
     let Some(kept) = stop_waiting(core, client) else { return false };
-    if let Some(state) = core.paused.forget(client.id) {
-        core.reclaimer.drop_later(state);
-    }
+    core.forget_query(client.id);
     client.reply.output.ensure_tail();
     let entry = table.by_id(kept.command);
     let args = kept.args.args();
@@ -402,7 +400,10 @@ fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: Wa
             Some(Error::err("Not all nodes have reported in time"))
         }
         (WaitEnd::Done, _)
-        | (WaitEnd::Replies, Awaited::Keys | Awaited::Acks(_) | Awaited::Query) => None,
+        | (
+            WaitEnd::Replies,
+            Awaited::Keys | Awaited::Acks(_) | Awaited::Query | Awaited::Changes,
+        ) => None,
     };
 
     match (&error, end, kept.awaited) {
@@ -434,6 +435,11 @@ fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: Wa
 /// Ends a client's wait without running its command again, for example for CLIENT UNBLOCK. Returns
 /// whether the client waited for keys or acknowledgements.
 pub fn unblock(core: &mut Core, table: &'static Table, id: ClientId, end: WaitEnd<'_>) -> bool {
+    // CHANGES READ replies with a cursor even after a timeout, so its handler has to run again.
+    if matches!(end, WaitEnd::Replies) && core.change_feed.reads.interrupt(id) {
+        return true;
+    }
+
     let Some(mut client) = core.clients.take_by_id(id) else { return false };
     let waited = !client.is_in_query() && end_wait(core, &mut client, table, end);
     if waited {

@@ -219,7 +219,7 @@ pub fn allows_any_key(user: &User, dbs: Dbs, entry: &Registered, args: Args<'_>)
 }
 
 /// Whether the user of a client may run a command.
-pub(super) fn may_run(core: &Core, client: &Client, entry: &Registered, args: Args<'_>) -> bool {
+pub fn may_run(core: &Core, client: &Client, entry: &Registered, args: Args<'_>) -> bool {
     client.is(ClientFlags::UNRESTRICTED)
         || core
             .acl

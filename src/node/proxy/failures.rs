@@ -9,7 +9,7 @@ use super::batch::BatchMode;
 use super::links::{Broken, LinkId, LinkUse};
 use super::paths::PathFailure;
 use super::traffic::{client_of, is_closing};
-use super::{ClientHandle, Proxy, ProxyEnv, node_name};
+use super::{CallOutcome, ClientHandle, Proxy, ProxyEnv, node_name};
 use crate::clients::Clients;
 use crate::migration::handshake::HandshakeFailure;
 
@@ -139,6 +139,9 @@ impl Proxy {
             session.links.retain(|&other| other != id);
             session.watch.take_if(|watch| *watch == id);
         }
+        if let LinkUse::Call(call) = link.usage {
+            self.calls.end(call, CallOutcome::NoReply);
+        }
         if link.usage == LinkUse::Feed {
             self.feeds.on_lost(link.node, link_end == LinkEnd::Goodbye, env);
         }
@@ -220,6 +223,15 @@ impl Proxy {
             match usage {
                 LinkUse::Exclusive(handle) => {
                     self.fail_node_batch(handle, node, cause, clients, env)
+                }
+                LinkUse::Call(call) => {
+                    let outcome = match cause {
+                        FailureCause::Denied(error) => {
+                            CallOutcome::Reply(format!("-{error}\r\n").into_bytes())
+                        }
+                        _ => CallOutcome::NoReply,
+                    };
+                    self.calls.end(call, outcome);
                 }
                 _ => self.feeds.on_lost(node, false, env),
             }

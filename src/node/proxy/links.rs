@@ -21,7 +21,7 @@ use slab::Slab;
 
 use super::batch::NodeBatch;
 use super::wire::{ForwardHeader, HeaderAck};
-use super::{ClientHandle, ProxyEnv, delivery_timeout, is_reachable};
+use super::{CallId, ClientHandle, ProxyEnv, delivery_timeout, is_reachable};
 use crate::acl::DEFAULT_USER;
 use crate::migration::handshake::{self, Handshake, HandshakeFailure};
 
@@ -45,6 +45,8 @@ pub(super) enum LinkUse {
     Exclusive(ClientHandle),
     /// Messages, keyspace events and invalidations.
     Feed,
+    /// Reserved for one call.
+    Call(CallId),
 }
 
 /// An open, authenticated connection to a node.
@@ -163,7 +165,7 @@ pub(super) struct Pool {
     shared: usize,
     /// Clients waiting for a shared link.
     pub shared_queue: VecDeque<ClientHandle>,
-    /// Clients and feeds waiting for an exclusive link.
+    /// Clients, calls and feeds waiting for an exclusive link.
     pub exclusive_queue: VecDeque<LinkUse>,
 }
 

@@ -39,9 +39,11 @@
 //! | `sessions` | per-client state |
 //! | `failures` | what happens when a link breaks, cannot be opened, or misses a deadline |
 //! | `paths`, `outages` | which nodes cannot be reached, and since when slots are unserved |
+//! | `calls` | single requests that belong to no batch |
 //! | `feeds` | messages, keyspace events and invalidations from all nodes |
 
 mod batch;
+mod calls;
 mod failures;
 pub mod feeds;
 mod info;
@@ -65,6 +67,8 @@ use scripting::Scripts;
 use storage::keyspace::Sharding;
 
 pub use self::batch::{Batch, BatchMode, PollRule, RequestTraits, Target};
+use self::calls::Calls;
+pub use self::calls::{CallId, CallOutcome};
 use self::feeds::wire::FeedPosition;
 use self::feeds::{Delivery, Feeds};
 pub use self::join::{Join, Merge, ScanState};
@@ -107,6 +111,7 @@ pub struct ProxyEnv<'a> {
 pub struct Proxy {
     sessions: Sessions,
     links: Links,
+    calls: Calls,
     feeds: Feeds,
     paths: Paths,
     outages: Outages,
@@ -174,6 +179,7 @@ impl Proxy {
         Proxy {
             sessions: Sessions::default(),
             links: Links::default(),
+            calls: Calls::default(),
             feeds: Feeds::default(),
             paths: Paths::default(),
             outages: Outages::default(),

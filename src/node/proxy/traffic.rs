@@ -64,6 +64,8 @@ impl Proxy {
             self.due = due;
         }
 
+        self.queue_calls(env);
+
         let mut nodes = std::mem::take(&mut self.node_buffer);
         for (node, pool) in self.links.pools() {
             if pool.shared_queue.len() + pool.exclusive_queue.len() > 0 {
@@ -117,9 +119,11 @@ impl Proxy {
         for (node, pool) in self.links.pools() {
             let mut is_connected = |handle| self.sessions.get(handle).is_some();
             pool.shared_queue.retain(|&handle| is_connected(handle));
-            pool.exclusive_queue.retain(
-                |&usage| !matches!(usage, LinkUse::Exclusive(handle) if !is_connected(handle)),
-            );
+            pool.exclusive_queue.retain(|&usage| match usage {
+                LinkUse::Exclusive(handle) => is_connected(handle),
+                LinkUse::Call(call) => self.calls.contains(call),
+                _ => true,
+            });
             // Batches queued for an unresponsive node may be for slots that have moved since.
             if has_new_table && pool.is_stuck() {
                 nodes.push(node);
@@ -244,6 +248,7 @@ impl Proxy {
                     }
                 }
                 LinkUse::Feed => self.feeds.start(id, &clients.interests, &mut self.links, env),
+                LinkUse::Call(call) => self.write_call(call, id, env),
                 LinkUse::Idle => unreachable!("a link is never assigned to be idle"),
             }
 
@@ -346,6 +351,7 @@ impl Proxy {
                 _ if matches!(FeedRecord::parse(&reply), Some(FeedRecord::Invalidate { .. })) => {
                     self.feeds.deliveries.push(Delivery::Record(reply.into_owned()));
                 }
+                LinkUse::Call(call) => self.on_call_reply(call, reply.into_owned(), env.now_ms)?,
                 _ => self.on_reply(id, reply, clients, env)?,
             }
         }
@@ -357,10 +363,10 @@ impl Proxy {
     fn charge_unfinished(&mut self, id: LinkId, clients: &mut Clients) -> Result<(), LinkEnd> {
         let Some(link) = self.links.get(id) else { return Ok(()) };
         let Some(&(handle, _)) = link.node_batches.front() else {
-            // No reply is outstanding, so only a feed's records or the start of `GOODBYE` may
-            // arrive.
-            let is_expected =
-                link.partial_reply.len() < GOODBYE.len() || link.usage == LinkUse::Feed;
+            // No batch awaits a reply, so only a feed's records, the reply to a call or the start
+            // of `GOODBYE` may arrive.
+            let is_expected = link.partial_reply.len() < GOODBYE.len()
+                || matches!(link.usage, LinkUse::Feed | LinkUse::Call(_));
             return if is_expected { Ok(()) } else { Err(LinkEnd::Broken) };
         };
 

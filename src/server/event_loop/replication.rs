@@ -243,10 +243,9 @@ impl EventLoop {
     /// Unblocks the waiting clients after a demotion. Each is redirected if possible, and otherwise
     /// gets an error and is disconnected.
     fn unblock_all(&mut self, core: &mut Core) {
-        let waiting = core
-            .clients
-            .in_order(None)
-            .filter(|client| !(client.awaits_view() || client.is_in_query()));
+        let waiting = core.clients.in_order(None).filter(|client| {
+            !(client.awaits_view() || client.awaits_changes() || client.is_in_query())
+        });
         let waiting = waiting.filter(|client| matches!(client.blocked, Some(Blocked::Waits(_))));
         let error = Error::Custom(
             "UNBLOCKED force unblock from blocking operation, instance state changed (master -> \

@@ -1,8 +1,8 @@
 //! Shutdown, triggered by SHUTDOWN or by a signal, and DEBUG RESTART.
 //!
 //! A primary first waits until its replicas have caught up, or until one of them has taken over its
-//! slots (`protocol/role/handover.rs`). It then saves the final snapshot. [`Lifecycle`] tracks the
-//! progress.
+//! slots (`protocol/role/handover.rs`). Without a successor, it also waits for active readers of
+//! the change feed. It then saves the final snapshot. [`Lifecycle`] tracks the progress.
 //!
 //! A shutdown never saves a partially executed script. If the dataset must be saved, it waits for
 //! the script to finish. Otherwise the node exits without the script's changes.
@@ -20,6 +20,7 @@ use base::io::clock;
 use base::resp::Error;
 use cluster::Handover;
 use node::aof::{Aof, AofStatus};
+use node::change_feed::command::READER_WAIT_MS;
 use node::clients::client::Blocked;
 use node::clients::pause::{PauseBy, PauseMode};
 use node::clients::{Client, ClientId};
@@ -99,7 +100,9 @@ impl EventLoop {
 
         // Waiting for replicas pauses writes, and a busy script cannot be paused.
         let is_urgent = options.now || !core.has_consistent_data();
-        if !hands_over && (is_urgent || timeout_ms == 0 || core.replication.all_have(offset)) {
+        let has_readers = core.change_feed.reads.readers.any_behind(offset);
+        let is_drained = core.replication.all_have(offset) && !has_readers;
+        if !hands_over && (is_urgent || timeout_ms == 0 || is_drained) {
             self.finish_shutdown(core, options, offset);
             return;
         }
@@ -110,6 +113,9 @@ impl EventLoop {
         core.clients.pause_mut().start(PauseBy::Shutdown, PauseMode::Write, u64::MAX);
         core.update_expire_mode();
         log::info!("Waiting for replicas before shutting down.");
+        if has_readers && !hands_over {
+            log::info!("Also waiting for readers of the change feed. SHUTDOWN NOW does not wait.");
+        }
     }
 
     /// Begins a scheduled shutdown, and finishes a shutdown that waits for replicas.
@@ -124,6 +130,7 @@ impl EventLoop {
         }
         if let Lifecycle::WaitingForReplicas { options, offset, until_ms } = core.lifecycle
             && has_waited(core, options, offset, until_ms)
+            && !waits_for_readers(core, options, offset, until_ms)
             && !waits_for_script(core, options)
         {
             self.finish_shutdown(core, options, offset);
@@ -341,6 +348,17 @@ fn has_waited(core: &mut Core, options: ShutdownOptions, offset: u64, until_ms: 
         None => {}
     }
     is_late || options.now || cluster.me().is_replica() || core.replication.all_have(offset)
+}
+
+/// Whether a primary without a successor still waits for readers of the change feed to reach
+/// `offset`. The wait for the replicas, which ends at `until_ms`, counts toward its limit.
+#[cold]
+fn waits_for_readers(core: &Core, options: ShutdownOptions, offset: u64, until_ms: u64) -> bool {
+    let started_ms = until_ms.saturating_sub(u64::from(core.config.shutdown_timeout) * 1000);
+    !options.now
+        && !core.is_replica()
+        && core.now.ms() < started_ms + READER_WAIT_MS
+        && core.change_feed.reads.readers.any_behind(offset)
 }
 
 fn warn_of_no_handover(reason: &str) {

@@ -14,7 +14,7 @@ use base::alloc;
 use base::io::clock::{self, CycleClock};
 use base::io::net::{Event, PollSource};
 use base::resp::Output;
-use node::change_feed::{reader, standby};
+use node::change_feed::{self, reader, standby};
 use node::clients::Client;
 use node::core::{Core, Lifecycle, Now};
 use node::dispatch::{self, blocked, paused, sharing};
@@ -87,6 +87,9 @@ impl EventLoop {
         self.unless_busy(core, |event_loop, core| aof::poll_backup(core, &event_loop.waker));
         self.unless_busy(core, Self::answer_blocked);
         self.unless_busy(core, Self::poll_modules);
+        self.unless_busy(core, |event_loop, core| {
+            change_feed::command::poll(core, event_loop.table)
+        });
         self.unless_busy(core, Self::poll_readiness);
         self.unless_busy(core, |_, core| reader::poll(core));
         self.unless_busy(core, Self::poll_snapshot);
@@ -173,7 +176,8 @@ impl EventLoop {
         // The timeouts of blocked clients do not wake the loop. As in Redis, an idle node replies
         // to them in the next cron run. Libraries such as BullMQ rely on that.
         let timeout = if idle { self.cron.until_next(self.bus.is_some()) } else { Duration::ZERO };
-        let timeout = timeout.min(module::sleep_limit(core));
+        let timeout =
+            timeout.min(module::sleep_limit(core)).min(change_feed::command::sleep_limit(core));
         timeout.min(self.http.wait()).min(core.memory.defrag().wait()).min(shutdown::wait(core))
     }
 

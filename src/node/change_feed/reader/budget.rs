@@ -43,7 +43,7 @@ impl ReadBudget {
         self.cost_left = self.cost_left.saturating_sub(cost);
     }
 
-    pub(super) fn charge_records(&mut self, count: usize) {
+    pub fn charge_records(&mut self, count: usize) {
         self.records_left = self.records_left.saturating_sub(count);
     }
 }

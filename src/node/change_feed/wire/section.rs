@@ -85,11 +85,25 @@ impl FeedCommand {
     }
 }
 
+impl SectionHeader {
+    /// Appends the start of an encoded section, which `record_count` encoded records must follow.
+    pub fn encode(&self, record_count: usize, out: &mut Vec<u8>) {
+        write_string(out, &format::encode(self));
+        write_number(out, record_count as u64);
+    }
+}
+
+impl FeedRecord {
+    /// Appends the record as it appears in an encoded section.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        write_record(out, self);
+    }
+}
+
 impl Section {
     /// Appends the encoded section to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        write_string(out, &format::encode(&self.header));
-        write_number(out, self.records.len() as u64);
+        self.header.encode(self.records.len(), out);
         for record in &self.records {
             write_record(out, record);
         }
@@ -189,7 +203,7 @@ fn write_position_and_time(out: &mut Vec<u8>, position: &FeedPosition, time_ms: 
     }
 }
 
-fn read_position(input: &mut Bytes) -> Option<FeedPosition> {
+pub(super) fn read_position(input: &mut Bytes) -> Option<FeedPosition> {
     Some(FeedPosition {
         shard: read_number(input)?,
         id: read_number(input)?,
@@ -212,7 +226,7 @@ fn read_string(input: &mut Bytes) -> Option<Bytes> {
     if len > input.len() { None } else { Some(input.split_to(len)) }
 }
 
-fn write_number(out: &mut Vec<u8>, mut number: u64) {
+pub(super) fn write_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -220,7 +234,7 @@ fn write_number(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-fn read_number(input: &mut Bytes) -> Option<u64> {
+pub(super) fn read_number(input: &mut Bytes) -> Option<u64> {
     let mut number = 0;
     for shift in (0..u64::BITS).step_by(7) {
         let byte = input.try_get_u8().ok()?;

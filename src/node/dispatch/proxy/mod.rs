@@ -22,7 +22,9 @@ use base::resp::{Args, Error};
 
 pub(super) use self::scope::check as check_scope;
 pub use self::scope::{NodeSet, Policy, single_shard_error, watch_slot};
-pub use self::split::{close_after_batch, forward_info, forward_to, forward_unblock, gather};
+pub use self::split::{
+    close_after_batch, forward_info, forward_to, forward_unblock, gather, own_ip,
+};
 pub use self::upstream::{begin_node_batch, say_goodbye};
 use super::execute::{self, Request, RequestOutcome};
 use super::{EventLoop, Registered, Table};

@@ -132,7 +132,7 @@ fn batch<'c>(core: &'c mut Core, client: &mut Client, mode: BatchMode) -> &'c mu
 }
 
 /// Returns the address for this node's link to itself. A Unix socket client provides none.
-fn own_ip(client: &Client) -> &str {
+pub fn own_ip(client: &Client) -> &str {
     let ip = sentinel_caller(client).local_ip;
     if ip.is_empty() || client.is(ClientFlags::UNIX_SOCKET) { "127.0.0.1" } else { ip }
 }
