@@ -7,6 +7,7 @@ use base::resp::Error;
 use cluster::Cluster;
 use consensus::change_feed::ReadDecision;
 use consensus::slot_map::{RangeMap, Slots};
+use storage::keyspace::audit::AuditScope;
 
 use super::fetch::{FetchAnswer, FetchRequest, SlotTask, SlotVerdict, TASKS_MAX};
 use super::output::RecordEncoder;
@@ -30,6 +31,8 @@ pub(super) fn answer(ctx: &mut Context<'_>, request: &FetchRequest) -> Result<Fe
     output::check_permissions(ctx, request)?;
     let Some(visible) = reader::visible_offset(ctx.core) else { return Ok(FetchAnswer::default()) };
 
+    // A snapshot reads undeclared keys. The feed does its own ACL checks and waits for commits.
+    let _scope = AuditScope::unlimited();
     let mut work = FetchWork {
         served: served_slots(ctx.core),
         core: ctx.core,
