@@ -74,7 +74,8 @@ spec:
     metadata:
       labels: {app: redis}
     spec:
-      terminationGracePeriodSeconds: 60
+      # A shutdown can wait 60 seconds for readers of the change feed before it saves.
+      terminationGracePeriodSeconds: 120
       automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true

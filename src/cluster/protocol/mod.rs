@@ -98,6 +98,7 @@ pub use self::leaders::{Electorate, Leaders};
 pub use self::libraries::{Libraries, LibraryTexts};
 pub use self::losses::{LossCause, PossibleLoss};
 pub use self::node_health::{DiskHealth, Impairment, NodeHealth, Quarantine, QuarantineCause};
+pub use self::ownership::FeedReaders;
 use self::ownership::Ownership;
 pub use self::peers::{
     BusLink, ClientEndpoints, ClientTransport, ClusterId, ClusterNode, Deployment, HandshakeError,

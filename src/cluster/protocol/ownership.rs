@@ -62,8 +62,7 @@ pub(super) struct Ownership {
     unannounced: Slots,
     /// The shard that has received this shard's last slots, and that this node is going to join.
     pub shard_to_join: Option<ShardId>,
-    /// Whether readers of the change feed may still need the log of this node.
-    has_feed_readers: bool,
+    feed_readers: FeedReaders,
     /// When a slot was last offered by or to this shard.
     offered_ms: u64,
     /// Whether there has been an offer since `offered_ms` was last updated.
@@ -88,6 +87,18 @@ struct LostSlots {
     owner: ShardId,
     /// Whether the new owner got the slots by forced assignment.
     is_forced: bool,
+}
+
+/// What readers of the change feed still need from the log of this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum FeedReaders {
+    /// Nothing, or they have had enough time.
+    #[default]
+    None,
+    /// They are reading it, so the shard should not end.
+    Active,
+    /// This node is leaving, and they need a part that its successor may lack.
+    BehindSuccessor,
 }
 
 impl Cluster {
@@ -302,14 +313,18 @@ impl Cluster {
         self.mark(Todo::SHARD | Todo::FAILOVER | Todo::SLOTS);
     }
 
-    /// Notes whether readers of the change feed may still need the log of this node.
-    pub fn set_has_feed_readers(&mut self, has_feed_readers: bool) {
-        self.ownership.has_feed_readers = has_feed_readers;
+    pub fn set_feed_readers(&mut self, readers: FeedReaders) {
+        self.ownership.feed_readers = readers;
     }
 
-    /// Whether this primary has no slots, but its shard must not end before those readers finish.
-    pub(crate) fn awaits_feed_readers(&self) -> bool {
-        self.ownership.has_feed_readers && self.me().is_primary() && !self.has_slots()
+    /// Whether this node should remain a primary, because no other node has the log that readers of
+    /// the change feed need.
+    pub fn awaits_feed_readers(&self) -> bool {
+        match self.ownership.feed_readers {
+            FeedReaders::None => false,
+            FeedReaders::Active => self.me().is_primary() && !self.has_slots(),
+            FeedReaders::BehindSuccessor => self.me().is_primary(),
+        }
     }
 
     /// Commits the slot entries that the log's `progress` covers.

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use base::io::clock;
+use base::limits::SLOTS;
 use base::resp::Error;
 use base::rng::Rng;
 use cluster::NodeIndex;
@@ -35,6 +36,8 @@ const START_NOW_MS: u64 = 3000;
 
 /// The most owners that are asked at a time, which bounds the memory for their answers.
 const PARALLEL_FETCHES_MAX: usize = 8;
+/// Each task can cost a pass over all ranges of a request, so their product is limited too.
+const TASK_RANGES_MAX: usize = 4 * SLOTS;
 /// The size of a reply, unless a single answer is larger.
 const REPLY_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The most rounds of answers in a reply during a snapshot. If the reply is lost, the owner can
@@ -450,11 +453,12 @@ fn limit_tasks(tasks: RangeMap<SlotTask>, rng: &mut Rng) -> RangeMap<SlotTask> {
         return tasks;
     }
 
+    let limit = (TASK_RANGES_MAX / tasks.len()).min(TASKS_MAX);
     let first = rng.below(tasks.len() as u64) as usize;
     let mut chosen = BTreeSet::new();
     for (_, task) in tasks.iter().skip(first).chain(tasks.iter().take(first)) {
         chosen.insert(*task);
-        if chosen.len() == TASKS_MAX {
+        if chosen.len() == limit {
             break;
         }
     }

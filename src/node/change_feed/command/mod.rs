@@ -125,7 +125,8 @@ fn poll_now(core: &mut Core, table: &'static Table) {
     let now_ms = clock::now_ms();
     let reads = &mut core.change_feed.reads;
     reads.parked.expire(&mut core.proxy, now_ms);
-    reads.readers.update(core.cluster.as_deref_mut(), now_ms);
+    let syncs = core.stats.full_syncs + core.stats.partial_syncs;
+    reads.readers.update(core.cluster.as_deref_mut(), syncs, core.log.last_unit_end(), now_ms);
     if now_ms < reads.next_wake_ms && !core.proxy.has_new_outcomes() {
         return;
     }

@@ -50,9 +50,9 @@ pub(super) fn answer(ctx: &mut Context<'_>, request: &FetchRequest) -> Result<Fe
         work.plan(task, &slots);
     }
     work.run();
+    work.note_reader(ctx.client.origin());
 
     let FetchWork { sections, mut answer, .. } = work;
-    note_reader(ctx, &sections, answer.has_more || answer.awaits_data, visible);
 
     let encoder = RecordEncoder::new(ctx, &request.output);
     answer.sections = sections.into_iter().map(|section| encoder.encode(section)).collect();
@@ -79,18 +79,6 @@ fn served_slots(core: &Core) -> Slots {
         Some(cluster) => cluster::to_slots(cluster.slots().stable()),
         None => Slots::all(),
     }
-}
-
-/// An answer can be lost, so a reader has caught up only once it asks and gets no records.
-fn note_reader(ctx: &mut Context<'_>, sections: &[Section], has_more: bool, visible: u64) {
-    if sections.is_empty() && !has_more {
-        return;
-    }
-
-    let is_behind = has_more || sections.iter().any(|section| !section.records.is_empty());
-    let confirmed_offset = if is_behind { 0 } else { visible };
-    let now_ms = ctx.now_ms();
-    ctx.core.change_feed.reads.readers.note(ctx.client.origin(), confirmed_offset, now_ms);
 }
 
 struct FetchWork<'a> {
@@ -222,6 +210,33 @@ impl FetchWork<'_> {
         let has_work_left = !(self.log_reads.is_empty() && self.copies.is_empty());
         self.answer.has_more |= has_work_left || self.budget.has_more();
         self.answer.awaits_data = self.budget.awaits_data();
+    }
+
+    /// An answer can be lost, so a reader has caught up only once it asks and gets no records.
+    fn note_reader(&mut self, address: &str) {
+        let is_referred =
+            |(_, verdict): (_, &SlotVerdict)| matches!(verdict, SlotVerdict::Elsewhere { .. });
+        let is_behind = self.answer.has_more
+            || self.answer.awaits_data
+            || self.answer.verdicts.iter().any(is_referred)
+            || self.sections.iter().any(|section| !section.records.is_empty());
+        if !is_behind && self.sections.is_empty() {
+            return;
+        }
+
+        let mut confirmed_offset = self.visible;
+        if is_behind {
+            let shard = lineage::position_at(self.core, self.visible).map(|own| own.shard);
+            for (_, task) in self.request.tasks.iter() {
+                confirmed_offset = match task {
+                    SlotTask::Continue(SlotCursor::At(from)) if Some(from.shard) == shard => {
+                        confirmed_offset.min(from.offset)
+                    }
+                    _ => 0,
+                };
+            }
+        }
+        self.core.change_feed.reads.readers.note(address, confirmed_offset, self.core.now.ms());
     }
 
     /// Reads the slots that are furthest behind, but only up to the position of the next group.

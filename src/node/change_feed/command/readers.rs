@@ -1,12 +1,12 @@
 //! The clients that have recently read this node's log.
 //!
 //! Readers do not register, and never pin the log. But when a log is about to disappear, a short
-//! wait can save them a snapshot. That happens when a primary shuts down without a successor, and
-//! when a shard ends after it has given away its slots.
+//! wait can save them a snapshot. That happens when a primary shuts down without a successor, when a
+//! shard ends after it has given away its slots, and when a new replica replaces a leaving primary.
 
 use std::collections::BTreeMap;
 
-use cluster::Cluster;
+use cluster::{Cluster, FeedReaders};
 
 /// The longest wait for readers.
 pub const READER_WAIT_MS: u64 = 60_000;
@@ -28,8 +28,11 @@ struct RecentReader {
 pub struct RecentReaders {
     by_address: BTreeMap<String, RecentReader>,
     next_sweep_ms: u64,
-    /// Since when readers have kept this shard from ending.
-    drains_since_ms: Option<u64>,
+    syncs: u64,
+    /// The end of the log when `syncs` last changed. That replica may lack the earlier log.
+    last_sync_offset: u64,
+    /// Since when readers have kept this node a primary.
+    waits_since_ms: Option<u64>,
 }
 
 impl RecentReaders {
@@ -50,23 +53,44 @@ impl RecentReaders {
         self.by_address.values().any(|reader| reader.confirmed_offset < offset)
     }
 
-    /// Removes inactive readers, and tells the cluster whether this shard must stay. A reader that
-    /// has finished the spans of a shard without slots simply does not come back.
-    pub(super) fn update(&mut self, cluster: Option<&mut Cluster>, now_ms: u64) {
+    /// Removes inactive readers, and tells the cluster whether this primary must stay as it is.
+    /// `syncs` counts the full and partial syncs of its replicas.
+    pub(super) fn update(
+        &mut self,
+        cluster: Option<&mut Cluster>,
+        syncs: u64,
+        log_end: u64,
+        now_ms: u64,
+    ) {
         if now_ms >= self.next_sweep_ms {
             self.next_sweep_ms = now_ms + SWEEP_MS;
             self.by_address.retain(|_, reader| now_ms < reader.seen_ms + ACTIVE_MS);
         }
-
-        let Some(cluster) = cluster else { return };
-        if cluster.has_slots() || cluster.me().is_replica() {
-            self.drains_since_ms = None;
-        } else if self.drains_since_ms.is_none() && !self.is_empty() {
-            log::info!("This shard has no slots left, but waits for readers of the change feed.");
-            self.drains_since_ms = Some(now_ms);
+        if std::mem::replace(&mut self.syncs, syncs) != syncs {
+            self.last_sync_offset = log_end;
         }
 
-        let has_time = self.drains_since_ms.is_none_or(|since| now_ms < since + READER_WAIT_MS);
-        cluster.set_has_feed_readers(has_time && !self.is_empty());
+        // A reader that has finished the spans of a shard without slots simply does not come back.
+        let Some(cluster) = cluster else { return };
+        let readers = if self.is_empty() {
+            FeedReaders::None
+        } else if cluster.peers().is_leaving_cluster() && self.any_behind(self.last_sync_offset) {
+            FeedReaders::BehindSuccessor
+        } else {
+            FeedReaders::Active
+        };
+        cluster.set_feed_readers(readers);
+
+        if !cluster.awaits_feed_readers() {
+            self.waits_since_ms = None;
+            return;
+        }
+        let since_ms = *self.waits_since_ms.get_or_insert_with(|| {
+            log::info!("This node remains a primary while readers of the change feed catch up.");
+            now_ms
+        });
+        if now_ms >= since_ms + READER_WAIT_MS {
+            cluster.set_feed_readers(FeedReaders::None);
+        }
     }
 }
