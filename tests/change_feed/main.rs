@@ -1,1 +1,3 @@
 //! The change feed, standbys and continuous backup.
+
+mod reading;
