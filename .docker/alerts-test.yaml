@@ -183,6 +183,38 @@ tests:
         expr: *firing
         exp_samples: []
 
+  - name: the issues of a standby fire once per deployment, and resolve
+    interval: 1m
+    input_series:
+      - {series: 'redis_cluster_health_issues{instance="a", kind="standby_held"}', values: 1+0x15 0}
+      - {series: 'redis_cluster_health_issues{instance="b", kind="standby_held"}', values: 1+0x15 0}
+      - {series: 'redis_standalone_health_issues{instance="c", kind="standby_held"}', values: 1+0x15 0}
+      - {series: 'redis_cluster_health_issues{instance="a", kind="standby_lagging"}', values: 1+0x15 0}
+      - {series: 'redis_cluster_health_issues{instance="b", kind="standby_lagging"}', values: 1+0x15 0}
+      - {series: 'redis_standalone_health_issues{instance="c", kind="standby_lagging"}', values: 1+0x15 0}
+      - {series: 'redis_cluster_health_issues{instance="a", kind="standby_incomplete"}', values: 1+0x15 0}
+      - {series: 'redis_cluster_health_issues{instance="b", kind="standby_incomplete"}', values: 1+0x15 0}
+      - {series: 'redis_standalone_health_issues{instance="c", kind="standby_incomplete"}', values: 1+0x15 0}
+    promql_expr_test:
+      - eval_time: 1m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="RedisStandbyHeld"}', value: 2}
+      - eval_time: 5m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="RedisStandbyHeld"}', value: 2}
+          - {labels: '{alertname="RedisStandbyLagging"}', value: 2}
+      - eval_time: 15m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="RedisStandbyHeld"}', value: 2}
+          - {labels: '{alertname="RedisStandbyLagging"}', value: 2}
+          - {labels: '{alertname="RedisStandbyIncomplete"}', value: 2}
+      - eval_time: 16m
+        expr: *firing
+        exp_samples: []
+
   - name: the rules for standalone nodes ignore cluster nodes
     interval: 1m
     input_series:

@@ -91,6 +91,27 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "The disk of a node is very slow."}
+      - alert: RedisStandbyHeld
+        expr: >-
+          max by (namespace, job) (redis_cluster_health_issues{kind="standby_held"}) > 0
+          or redis_standalone_health_issues{kind="standby_held"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "The source of a standby has diverged, so some slots no longer follow it."}
+      - alert: RedisStandbyLagging
+        expr: >-
+          max by (namespace, job) (redis_cluster_health_issues{kind="standby_lagging"}) > 0
+          or redis_standalone_health_issues{kind="standby_lagging"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "A standby is more than a minute behind its source."}
+      - alert: RedisStandbyIncomplete
+        expr: >-
+          max by (namespace, job) (redis_cluster_health_issues{kind="standby_incomplete"}) > 0
+          or redis_standalone_health_issues{kind="standby_incomplete"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "A standby has slots that cannot be read or promoted."}
       - alert: RedisMemoryAlmostFull
         expr: >-
           max by (namespace, job) (redis_cluster_health_issues{kind="memory_low"}) > 0

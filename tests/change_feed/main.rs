@@ -1,3 +1,4 @@
 //! The change feed, standbys and continuous backup.
 
 mod reading;
+mod standby;

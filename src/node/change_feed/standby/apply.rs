@@ -43,7 +43,7 @@ fn refusal(line: &'static str) -> Error {
 /// - `NOTSTANDBY`: the slots have not been demoted, or have been promoted.
 /// - `NEEDRESYNC`: the reset needs `may_resync`. The slots are now reported as held.
 /// - `OOM`: the node has reached `maxmemory`.
-/// - `ERR`: the section is invalid, and nothing has changed. Or else one of its commands has failed,
+/// - `ERR`: the section is invalid, and nothing has changed. Or one of its commands has failed,
 ///   in which case the rest has been applied, and that command's slot is incomplete.
 pub fn apply(ctx: &mut Context<'_>, section: &Section, may_resync: bool) -> Result<(), Error> {
     let header = &section.header;

@@ -126,7 +126,7 @@ impl ClearingJob {
 
 /// Clears slots for one time slice. Returns false if there was nothing that this node could do.
 pub(super) fn run_slice(core: &mut Core) -> bool {
-    // A migration has sent the roles when its pause begins, so neither they nor the keys may change.
+    // A migration sends the roles when its pause begins. Neither they nor the keys may change then.
     let is_paused = core.clients.pause().mode().is_some();
     if is_paused || core.aof.is_behind() || !ownership::may_log(core) {
         return false;

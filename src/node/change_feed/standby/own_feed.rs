@@ -2,7 +2,7 @@
 //! failback. Applied commands appear in it like any others, and flushed slots as deleted keys.
 //!
 //! Its readers must not take a half-copied slot for a state that the source has had. Such a slot is
-//! therefore paused, and reset as `moved` once it is complete, just as after a key-by-key migration.
+//! therefore paused, and reset as `moved` once it is complete, as after a key-by-key migration.
 
 use consensus::slot_map::Slots;
 
