@@ -68,7 +68,7 @@ impl LoggedFeedState {
 /// Applies an entry on a primary, and adds it to the running execution unit.
 pub fn propagate(core: &mut Core, entry: FeedEntry) {
     push(core, &entry);
-    apply(core, entry);
+    core.change_feed.logged.apply(entry);
 }
 
 /// Adds an entry to the running execution unit, without applying it.
@@ -91,22 +91,11 @@ pub(super) fn push_to(log: &mut Log, entry: &FeedEntry) -> bool {
     true
 }
 
-/// Applies an entry on a primary, and logs it as a unit of its own. No unit may be running, which
-/// includes a busy script ([`Core::has_consistent_data`]).
-pub fn log_alone(core: &mut Core, entry: FeedEntry) {
-    propagate(core, entry);
-    core.end_unit(None);
-}
-
 /// Applies the argument of a PING from the primary or the AOF, if it is an entry. Fails if the
 /// entry is corrupt or comes from a newer release.
 pub fn replay(core: &mut Core, text: &[u8]) -> Result<(), format::Error> {
     if let Some(entry) = FeedEntry::parse(text) {
-        apply(core, entry?);
+        core.change_feed.logged.apply(entry?);
     }
     Ok(())
-}
-
-fn apply(core: &mut Core, entry: FeedEntry) {
-    core.change_feed.logged.apply(entry);
 }

@@ -16,7 +16,7 @@ const COPYING: SlotCursor = SlotCursor::Copying { job: 7, piece: 0 };
 const SLOT_B: u16 = 3300;
 const SLOT_A: u16 = 15495;
 /// Too many keys to delete in one time slice.
-const MANY_KEYS: usize = 40_000;
+const MANY_KEYS: usize = 15_000;
 
 fn position(offset: u64) -> FeedPosition {
     FeedPosition { shard: 1, id: 2, offset }

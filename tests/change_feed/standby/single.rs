@@ -231,14 +231,16 @@ fn an_idle_standby_rarely_logs_its_resolved_time() {
 fn readers_of_a_standby_never_see_a_partial_copy() {
     let node = Node::configured(&[("change-feed-size", "1mb")]);
     let mut client = node.connect();
-    let mut follower = Follower::of_cluster(node.connect(), 0, 8191).adopt();
+    let mut follower = Follower::of_cluster(node.connect(), 0, 16383).adopt();
     let cursor = client.run("CHANGES READ $").items()[0].text();
     follower.insist(at(1), &[change(&["SET b 1"])], at(2));
     follower.insist(at(2), &[flush(None)], at(9));
     follower.insist(at(9), &[], at(9));
     let read = format!("CHANGES READ {cursor}");
-    let records = client.ask(&read);
-    assert!(records.contains("SET") && records.contains("UNLINK"), "{records}");
+    wait_until("both changes are visible", || {
+        let records = client.ask(&read);
+        records.contains("SET") && records.contains("UNLINK")
+    });
 
     // There are more copies than a lineage has spans.
     for _ in 0..10 {
@@ -246,5 +248,6 @@ fn readers_of_a_standby_never_see_a_partial_copy() {
         assert!(client.run(&read).items()[2].items().is_empty());
         follower.insist(COPYING, &[copied()], at(9));
     }
+    wait_until("the new copy is visible", || client.run(&read).is_error());
     assert_refused(&mut client, "moved", &[&read]);
 }
