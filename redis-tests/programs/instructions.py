@@ -114,4 +114,5 @@ def main():
             print(f"  {name:<16} SET {per_set:>6}   GET {per_get:>6}", flush=True)
 
 
-main()
+if __name__ == "__main__":
+    main()
