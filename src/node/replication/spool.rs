@@ -139,19 +139,21 @@ impl Spool {
     /// Creates a file whose first byte has the offset `start`.
     pub fn create(start: u64, config: &Config, waker: &Waker) -> io::Result<Spool> {
         let thread = Thread::named("spool").low_priority();
-        Spool::start_worker(thread, SpaceGuard::default(), start, config, waker)
+        Spool::start_worker(thread, SpaceGuard::default(), false, start, config, waker)
     }
 
     /// Creates one of the files that retain the log for the change feed. Its worker has normal
-    /// priority, because it must keep up with the event loop even on a busy machine.
+    /// priority, because it must keep up with the event loop even on a busy machine. Each
+    /// piece becomes one write.
     pub fn create_for_retention(start: u64, config: &Config, waker: &Waker) -> io::Result<Spool> {
         let space = SpaceGuard::for_total(config.change_feed_size);
-        Spool::start_worker(Thread::named("change-feed"), space, start, config, waker)
+        Spool::start_worker(Thread::named("change-feed"), space, true, start, config, waker)
     }
 
     fn start_worker(
         thread: Thread,
         space: SpaceGuard,
+        has_aligned_pieces: bool,
         start: u64,
         config: &Config,
         waker: &Waker,
@@ -173,6 +175,7 @@ impl Spool {
             waker: waker.clone(),
             space,
             end: Aligned::new(FileEnd(Arc::clone(&shared))),
+            has_aligned_pieces,
             hole_bytes: 0,
         })?;
         let pieces = PieceSender::new(sender, worker.unparker());
@@ -249,6 +252,8 @@ struct SpoolWriter {
     /// Stops the file from filling up the disk.
     space: SpaceGuard,
     end: Aligned<FileEnd>,
+    /// Whether the pieces are aligned already, so that they need not pass through `end`.
+    has_aligned_pieces: bool,
     /// The number of bytes at the start of the file that have been deallocated.
     hole_bytes: u64,
 }
@@ -289,7 +294,11 @@ impl SpoolWriter {
         }
 
         self.space.claim(file, piece.len())?;
-        self.end.write_all(piece)?;
+        if self.has_aligned_pieces {
+            FileEnd(Arc::clone(&self.shared)).write_all(piece)?;
+        } else {
+            self.end.write_all(piece)?;
+        }
         written.fetch_add(piece.len() as u64, Ordering::Release);
         Ok(())
     }

@@ -74,6 +74,10 @@ pub fn del(ctx: &mut Context<'_>) -> Result<(), Error> {
     find_index(ctx, 1, Access::READ)?;
 
     let existed = delete(ctx, &ctx.key(2), FreeMode::Lazily);
+    if existed {
+        // A consumer of the change feed may replay this where the index does not exist.
+        ctx.propagate(&[b"UNLINK", ctx.args.at(2)]);
+    }
     ctx.client.reply.int(existed.into());
     Ok(())
 }

@@ -3,7 +3,7 @@
 /// The work of one request, in bytes of the log. This also bounds the size of its reply.
 pub(super) const REQUEST_COST_MAX: usize = 4 * 1024 * 1024;
 /// What parsing, holding and sending an argument costs beyond its bytes.
-pub(super) const ARG_COST: usize = 192;
+pub(super) const ARG_COST: usize = 384;
 
 /// What a request may still read, and why it has stopped.
 #[derive(Debug)]

@@ -35,7 +35,7 @@ use crate::snapshot::{SnapshotPieces, SnapshotPurpose, Snapshots};
 /// The estimated memory of the keys that one job copies, unless a single slot has more.
 const STEP_BYTES: usize = 64 * 1024 * 1024;
 /// How much of what a job has delivered can be read again, in the unit of [`ReadBudget`].
-const REPEATABLE_COST: usize = 3 * REQUEST_COST_MAX;
+const REPEATABLE_COST: usize = 6 * REQUEST_COST_MAX;
 const JOBS_MAX: usize = 8;
 /// Finished jobs only serve to repeat their last pieces.
 const FINISHED_JOBS_MAX: usize = 2;
@@ -82,6 +82,10 @@ fn first_step(core: &Core, slots: &Slots) -> Slots {
     if !keyspace.is_cluster() {
         return slots.clone();
     }
+
+    // Only the sizes of the keys are used, so the reader needs no permission for them.
+    #[cfg(debug_assertions)]
+    let _any_key = storage::keyspace::audit::AuditScope::unlimited();
 
     let bytes_max = STEP_BYTES / core.config.snapshot_limits_divisor as usize;
     let dbs: Vec<usize> = (0..keyspace.databases()).filter(|&db| keyspace.dbsize(db) > 0).collect();
@@ -249,7 +253,9 @@ impl CopyJobs {
     }
 
     pub(super) fn buffered_bytes(&self) -> usize {
-        self.jobs.iter().map(|job| job.source.memory_bytes() + job.repeatable_cost()).sum()
+        let unread = self.jobs.iter().map(|job| job.source.memory_bytes());
+        let repeatable = self.jobs.iter().flat_map(|job| &job.pieces).map(|piece| piece.bytes);
+        unread.chain(repeatable).sum()
     }
 
     pub(super) fn is_snapshotting(&self) -> bool {

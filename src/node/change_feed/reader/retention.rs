@@ -22,9 +22,12 @@ const SEGMENT_BYTES_MIN: u64 = 1024 * 1024;
 /// Segments start at this size and grow with the retained log, so that there are several even if
 /// the disk is much smaller than `change-feed-size`.
 const FIRST_SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
-/// The worker is woken for this many bytes at a time.
-const BATCH_BYTES: u64 = 512 * 1024;
-/// The most bytes, plus one block, that a worker can pin if its disk hangs.
+/// The size of a write. The kernel caches such aligned chunks in large pages, which saves more CPU
+/// time than it costs to assemble them from the blocks of the log.
+const CHUNK_BYTES: u64 = 256 * 1024;
+/// A backlog that is smaller than a chunk gets smaller ones.
+const CHUNK_BYTES_MIN: u64 = 16 * 1024;
+/// The most bytes that a worker can pin if its disk hangs.
 const QUEUED_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The segments are given up if more than this many bytes beyond the backlog wait for the disk, for
 /// longer than [`OVERLOAD_MS_MAX`]. The delay lets a single huge value pass.
@@ -125,7 +128,7 @@ impl Retention {
         start
     }
 
-    /// Passes the next sealed blocks of the log to the last segment, until that is full.
+    /// Passes the next complete chunks of the log to the last segment, until that is full.
     fn append(&mut self, log: &Log, config: &Config) {
         let first_offset = self.segments.front().map_or(0, Spool::start);
         let Some(last) = self.segments.back_mut() else { return };
@@ -135,13 +138,15 @@ impl Retention {
 
         if last.written() >= full_at.max(last.end()) {
             self.is_appending = false;
-        } else if log.end() - last.end() >= BATCH_BYTES.min(config.repl_backlog_size) {
-            for block in log.sealed_blocks(last.end()) {
-                if last.end() >= full_at || last.unwritten_bytes() >= QUEUED_BYTES_MAX {
-                    break;
-                }
-                last.push(block);
-            }
+        }
+
+        let chunk_bytes =
+            config.repl_backlog_size.clamp(CHUNK_BYTES_MIN, CHUNK_BYTES).next_power_of_two();
+        while last.end() + chunk_bytes <= log.end()
+            && last.end() < full_at
+            && last.unwritten_bytes() < QUEUED_BYTES_MAX
+        {
+            last.push(copy_chunk(log, last.end(), chunk_bytes as usize).into());
         }
     }
 
@@ -204,6 +209,16 @@ impl Retention {
         self.is_appending = false;
         self.overloaded_since_ms = None;
     }
+}
+
+fn copy_chunk(log: &Log, offset: u64, length: usize) -> Vec<u8> {
+    let mut chunk = Vec::with_capacity(length);
+    let mut block = [&[][..]];
+    while chunk.len() < length && log.slices(offset + chunk.len() as u64, &mut block) > 0 {
+        let count = block[0].len().min(length - chunk.len());
+        chunk.extend_from_slice(&block[0][..count]);
+    }
+    chunk
 }
 
 /// Forgets the boundaries that a reader at `offset` does not need. Returns the first one left.
