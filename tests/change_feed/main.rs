@@ -2,3 +2,4 @@
 
 mod reading;
 mod standby;
+mod retention;

@@ -3,8 +3,7 @@
 use common::cluster::start_cluster;
 use common::replica::Replica;
 use common::values::{converse, fill_blessed_and_expiring, fill_module_types};
-use common::{Node, config_in, field, number};
-use harness::{Client, encode_line, wait_until};
+use common::{Client, Node, config_in, encode_line, field, number, wait_until};
 use node::change_feed::wire::{
     FeedCommand, FeedCursor, FeedPosition, FeedRecord, Section, SlotCursor, SlotProgress,
 };
