@@ -46,7 +46,7 @@ impl Reader {
 
     /// Returns whether the reader has reached the end of the log.
     fn read(&mut self, client: &mut Client, options: &str) -> bool {
-        let reply = client.run(&format!("CHANGES READ {} PACKED {options}", self.cursor));
+        let reply = client.run(format!("CHANGES READ {} PACKED {options}", self.cursor).trim());
         let [cursor, resolved_ms, sections] = reply.items() else { panic!("{reply}") };
 
         let known = self.records.len();
@@ -151,6 +151,8 @@ fn a_promoted_replica_delivers_the_same_records_from_disk() {
     let (_replica_dir, _replica, mut successor) = start();
     successor.run(&format!("REPLICAOF 127.0.0.1 {}", primary.address().port()));
     wait_until("the sync", || field(&mut successor, "master_link_status") == "up");
+    client.run("SET first 1");
+    assert_eq!(client.run("WAIT 1 0").int(), 1);
 
     // The cursor is far behind the only SELECT, so the database must come from the index.
     client.run("SELECT 5");
@@ -227,7 +229,7 @@ fn uncommitted_changes_hold_back_records_snapshots_and_the_resolved_time() {
     let (_dir, node, mut client) = start();
     let mut reader = Reader::at_end(&mut client);
     let mut replica = Replica::sync(node.address());
-    replica.acknowledge();
+
     client.run("CONFIG SET min-replicas-to-ack 1 min-replicas-max-lag 0");
     wait_until("the replica", || number(&mut client, "min_replicas_to_ack_good") == 1);
 

@@ -77,7 +77,10 @@ class Primary:
 
 def check_feed_off(server, baseline, scale):
     requests = PIPELINE * max(1, int(4000 * scale))
-    old, new = (measure(binary, PIPELINE, requests, False)[0] for binary in (baseline, server))
+    # Periodic work only ever adds instructions, so the lowest count is the most accurate.
+    old, new = (
+        min(measure(binary, PIPELINE, requests, False)[0] for _ in range(3)) for binary in (baseline, server)
+    )
     print(f"feed off: {new} instructions per SET, and {old} before ({new / old - 1:+.2%})")
     return new < old * 1.01
 
