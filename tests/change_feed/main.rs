@@ -1,5 +1,5 @@
 //! The change feed, standbys and continuous backup.
 
 mod reading;
-mod standby;
 mod retention;
+mod standby;

@@ -10,11 +10,12 @@ use node::change_feed::wire::{
 use tempfile::TempDir;
 
 const MB: u64 = 1024 * 1024;
-const SETTINGS: [(&str, &str); 5] = [
+const SETTINGS: [(&str, &str); 6] = [
     ("change-feed-size", "3mb"),
     ("repl-backlog-size", "64kb"),
     ("repl-diskless-sync-delay", "0"),
     ("enable-debug-command", "yes"),
+    ("rdbcompression", "no"),
     ("save", ""),
 ];
 
@@ -229,7 +230,6 @@ fn uncommitted_changes_hold_back_records_snapshots_and_the_resolved_time() {
     let (_dir, node, mut client) = start();
     let mut reader = Reader::at_end(&mut client);
     let mut replica = Replica::sync(node.address());
-
     client.run("CONFIG SET min-replicas-to-ack 1 min-replicas-max-lag 0");
     wait_until("the replica", || number(&mut client, "min_replicas_to_ack_good") == 1);
 

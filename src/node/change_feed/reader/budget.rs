@@ -4,6 +4,8 @@
 pub(super) const REQUEST_COST_MAX: usize = 4 * 1024 * 1024;
 /// What parsing, holding and sending an argument costs beyond its bytes.
 pub(super) const ARG_COST: usize = 384;
+/// What building and formatting a record costs beyond its arguments.
+const RECORD_COST: usize = 1024;
 
 /// What a request may still read, and why it has stopped.
 #[derive(Debug)]
@@ -44,6 +46,7 @@ impl ReadBudget {
     }
 
     pub fn charge_records(&mut self, count: usize) {
+        self.charge(count * RECORD_COST);
         self.records_left = self.records_left.saturating_sub(count);
     }
 }

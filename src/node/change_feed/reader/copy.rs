@@ -9,7 +9,8 @@
 //! A node writes one snapshot at a time. A job advances at the pace of its reader, until something
 //! else may need a snapshot. The rest then goes to a temporary file, so that neither has to wait
 //! for the other. If the disk has no room for that file, the next attempt does without: it makes
-//! save points and other readers wait, but is cancelled for a replica, a migration or BGSAVE.
+//! save points and other readers wait, but is cancelled for a replica, a migration or BGSAVE, or
+//! if it has kept the node from saving for ten minutes.
 
 use std::collections::VecDeque;
 use std::io;
@@ -82,10 +83,6 @@ fn first_step(core: &Core, slots: &Slots) -> Slots {
     if !keyspace.is_cluster() {
         return slots.clone();
     }
-
-    // Only the sizes of the keys are used, so the reader needs no permission for them.
-    #[cfg(debug_assertions)]
-    let _any_key = storage::keyspace::audit::AuditScope::unlimited();
 
     let bytes_max = STEP_BYTES / core.config.snapshot_limits_divisor as usize;
     let dbs: Vec<usize> = (0..keyspace.databases()).filter(|&db| keyspace.dbsize(db) > 0).collect();
@@ -443,15 +440,16 @@ impl CopyJob {
         let is_disk_needed = super::is_disk_needed(core);
         let copies = &mut core.change_feed.reader.copies;
         let has_disk = !is_disk_needed && now_ms >= copies.diskless_until_ms;
+        let has_data_files = core.config.appendonly || !core.config.save.is_empty();
         let must_yield = core.snapshots.is_awaited()
             || core.migration.slots.awaits_snapshot()
             || self.is_idle(now_ms)
+            || (has_data_files && now_ms >= self.started_ms + DISKLESS_MS)
             || self.source.memory_bytes() > UNREAD_BYTES_MAX;
         if must_yield && !has_disk && !self.source.is_complete && !self.source.is_spooled() {
             return Err("it must make way, and the disk has no room for it");
         }
 
-        let has_data_files = core.config.appendonly || !core.config.save.is_empty();
         let should_yield = must_yield
             || copies.is_awaited
             || core.snapshots.delays_clients()
