@@ -9,6 +9,8 @@ mod inspect;
 mod protocol;
 mod settings;
 
+pub use self::digest::value_digest;
+
 use std::alloc::{Layout, handle_alloc_error};
 use std::ops::RangeInclusive;
 use std::time::Duration;

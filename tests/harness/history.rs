@@ -51,6 +51,12 @@ pub enum Anomaly {
     LostLibrary,
     /// An acknowledged write was given up, and no node has kept the files that had it.
     DestroyedFiles,
+    /// The change feed stalls, or has lost, repeated, split or misdated a change without saying so.
+    WrongFeed,
+    /// The change feed has reset a slot whose changes it should have been able to deliver.
+    NeedlessReset,
+    /// A standby differs from its source, or has accepted a change that its role forbids.
+    WrongStandby,
 }
 
 #[derive(Debug)]

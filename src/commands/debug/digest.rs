@@ -143,18 +143,22 @@ fn of_all(core: &Core) -> Digest {
     dataset_digest
 }
 
+/// Returns the digest that DEBUG DIGEST-VALUE reports for a key.
+pub fn value_digest(record: &Record) -> [u8; 20] {
+    let mut digest = Digest::default();
+    digest.mix_value(record);
+    digest.0
+}
+
 /// DIGEST-VALUE [key ...]
 pub(super) fn digest_value(ctx: &mut Context<'_>) -> Result<(), Error> {
     let keys = ctx.args.iter_from(2);
     ctx.client.reply.array(keys.len());
     for name in keys {
-        let mut value_digest = Digest::default();
         let key = ctx.core.keyspace.key(name);
         // Expired keys are included until they are removed.
-        if let Some(record) = ctx.core.keyspace.peek_stored(ctx.client.db, &key) {
-            value_digest.mix_value(record);
-        }
-        value_digest.write(&mut ctx.client.reply);
+        let record = ctx.core.keyspace.peek_stored(ctx.client.db, &key);
+        Digest(record.map(value_digest).unwrap_or_default()).write(&mut ctx.client.reply);
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ mod backup;
 mod bench;
 mod bus;
 mod certificates;
+mod change_feed;
 mod forger;
 mod graphs;
 mod lua;
@@ -76,6 +77,10 @@ targets! {
     rdb::rdb from rdb::file_seeds,
     aof::aof from aof::seeds,
     backup::backup from backup::seeds,
+    change_feed::feed_cursors from change_feed::cursor_seeds,
+    change_feed::feed_sections from change_feed::section_seeds,
+    change_feed::feed_entries from change_feed::entry_seeds,
+    change_feed::feed_units from change_feed::unit_seeds,
     bus::packets from bus::packet_seeds,
     bus::cluster from bus::cluster_seeds,
     bus::nodes_conf from bus::file_seeds,

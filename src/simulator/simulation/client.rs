@@ -19,6 +19,8 @@ const MAX_WAIT: Duration = ms(3000);
 pub enum Reply {
     /// A status or a bulk string.
     Text(String),
+    /// A bulk string that is not valid UTF-8.
+    Binary(Vec<u8>),
     Error(String),
     Integer(i64),
     Nil,
@@ -27,7 +29,7 @@ pub enum Reply {
 
 impl Reply {
     /// Takes the first reply from `input`. Returns `None` if it is incomplete.
-    fn parse(input: &mut &[u8]) -> Option<Reply> {
+    pub fn parse(input: &mut &[u8]) -> Option<Reply> {
         let end = memchr::memmem::find(input, b"\r\n")?;
         let kind = input[0];
         let line = String::from_utf8_lossy(&input[1..end]).into_owned();
@@ -43,7 +45,10 @@ impl Reply {
             }
             (b'$', Ok(length)) => {
                 let text = &input.split_off(..length as usize + 2)?[..length as usize];
-                Reply::Text(String::from_utf8_lossy(text).into_owned())
+                match String::from_utf8(text.to_vec()) {
+                    Ok(text) => Reply::Text(text),
+                    Err(error) => Reply::Binary(error.into_bytes()),
+                }
             }
             _ => panic!("not a reply: {}{line}", kind as char),
         })
@@ -52,6 +57,15 @@ impl Reply {
     /// The elements of an array, or none.
     pub fn elements(&self) -> &[Reply] {
         if let Reply::Array(elements) = self { elements } else { &[] }
+    }
+
+    /// The bytes of a string, or none.
+    pub fn bytes(&self) -> &[u8] {
+        match self {
+            Reply::Text(text) => text.as_bytes(),
+            Reply::Binary(bytes) => bytes,
+            _ => &[],
+        }
     }
 
     /// The value of a field in a reply such as INFO, or an empty text.
@@ -69,6 +83,7 @@ impl fmt::Display for Reply {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Reply::Text(text) => write!(out, "{text}"),
+            Reply::Binary(bytes) => write!(out, "{}", String::from_utf8_lossy(bytes)),
             Reply::Error(text) => write!(out, "-{text}"),
             Reply::Integer(number) => write!(out, "{number}"),
             Reply::Nil => write!(out, "nil"),
@@ -126,6 +141,13 @@ impl Connection {
     /// Sends a request, which is written as for redis-cli.
     pub async fn call(&mut self, request: &str) -> io::Result<Reply> {
         Ok(self.pipeline(&[request]).await?.remove(0))
+    }
+
+    /// Sends a request whose arguments may be binary.
+    pub async fn call_with_bytes(&mut self, arguments: &[&[u8]]) -> io::Result<Reply> {
+        let mut output = Vec::new();
+        write_command(&mut output, arguments.iter().copied());
+        Ok(self.exchange(output, 1).await?.remove(0))
     }
 
     /// Sends all requests at once, and waits for all replies.

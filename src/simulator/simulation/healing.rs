@@ -27,7 +27,9 @@ fn not_healed(evidence: String) -> Finding {
 }
 
 /// Repeats `attempt` until it succeeds. Returns its last finding if the time is over.
-async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T, Finding>) -> Result<T, Finding> {
+pub async fn eventually<T>(
+    mut attempt: impl AsyncFnMut() -> Result<T, Finding>,
+) -> Result<T, Finding> {
     let deadline = simulated::now() + MAX_WAIT;
     loop {
         match attempt().await {
@@ -187,6 +189,11 @@ pub async fn converge(nodes: &Nodes, client: &mut Client) -> Result<(), Finding>
         let refused = || not_healed(format!("no write to {{{tag}}} succeeds{}", last_lines(nodes)));
         eventually(async || client.write(tag).await.then_some(()).ok_or_else(refused)).await?;
     }
+    compare_replicas(nodes).await
+}
+
+/// Like [`converge`], for a deployment that need not take writes.
+pub async fn compare_replicas(nodes: &Nodes) -> Result<(), Finding> {
     eventually(async || {
         for node in nodes.deployed() {
             compare_with_primary(nodes, node).await?;

@@ -60,8 +60,11 @@ pub fn marker_key(tag: &str, namespace: usize) -> String {
 
 /// Whether the loss of committed writes explains an anomaly.
 fn is_loss(anomaly: Anomaly) -> bool {
-    use Anomaly::{LostLibrary, LostWrite, ReturnedKey, StaleRead, VanishedWrite};
-    matches!(anomaly, LostWrite | VanishedWrite | StaleRead | ReturnedKey | LostLibrary)
+    use Anomaly::{LostLibrary, LostWrite, NeedlessReset, ReturnedKey, StaleRead, VanishedWrite};
+    matches!(
+        anomaly,
+        LostWrite | VanishedWrite | StaleRead | ReturnedKey | LostLibrary | NeedlessReset
+    )
 }
 
 impl InvariantChecker {

@@ -8,6 +8,7 @@
 //!   fault. At the end, `history` checks what the clients observed and `healing` checks what the
 //!   nodes store.
 //! - `scenarios` puts clusters into specific situations, and `agreement` compares the nodes' views.
+//! - `change_feed` adds a consumer and a standby to some random runs.
 //! - `group` tests what the clients of a failover group observe.
 //! - `bus` tests individual rules of the cluster bus with forged packets.
 //! - The remaining tests drive a [`Simulation`] by hand.
@@ -27,6 +28,7 @@ mod agreement;
 mod applications;
 mod availability;
 mod bus;
+mod change_feed;
 mod client;
 mod confirmations;
 mod faults;
@@ -215,7 +217,7 @@ impl Nodes {
 
     /// Adds a host with an empty disk. `directives` is the text of its configuration file.
     pub fn add(&self, directives: &str) -> HostId {
-        let node = self.namespace * NAMESPACE_HOSTS + self.count();
+        let node = self.hosts().end;
         simulated::add_host(node);
         simulated::host(node, |host| host.namespace = self.namespace);
         let installed =
@@ -226,6 +228,12 @@ impl Nodes {
 
     pub fn count(&self) -> usize {
         self.installed.borrow().len()
+    }
+
+    /// All nodes, whether or not they are deployed.
+    pub fn hosts(&self) -> Range<HostId> {
+        let first = self.namespace * NAMESPACE_HOSTS;
+        first..first + self.count()
     }
 
     fn installed(&self, node: HostId) -> RefMut<'_, Installation> {
@@ -362,21 +370,23 @@ impl Nodes {
     }
 
     /// Starts all nodes as one new cluster. The first `shards` nodes share the slots evenly.
-    /// `primary_of` returns the primary of each further node, or `None` for an empty primary.
+    /// `primary_of` returns the primary of each further node, or `None` for an empty primary. It
+    /// numbers the nodes of this deployment from 0.
     pub fn start_cluster(&self, shards: usize, primary_of: impl Fn(HostId) -> Option<HostId>) {
-        let start_node = |node: HostId| {
+        let start_node = |(index, node): (usize, HostId)| {
             self.configure(node, "cluster-enabled yes");
             self.start(node);
 
             let me = self.cluster(node, |cluster| cluster.me().clone());
             let address = NodeAddress { ip: address(node).ip().to_string().into(), ..me.address };
-            let slots = first_slot(node, shards)..first_slot(node + 1, shards);
-            let replica_of = if node >= shards { primary_of(node) } else { None };
+            let slots = first_slot(index, shards)..first_slot(index + 1, shards);
+            let replica_of = if index >= shards { primary_of(index) } else { None };
             BootstrapNode { id: me.id, shard: me.shard, address, slots, replica_of }
         };
 
-        let bootstrap_nodes: Vec<BootstrapNode> = (0..self.count()).map(start_node).collect();
-        for node in 0..self.count() {
+        let bootstrap_nodes: Vec<BootstrapNode> =
+            self.hosts().enumerate().map(start_node).collect();
+        for node in self.hosts() {
             self.inside(node, |node| {
                 let cluster = node.core.cluster.as_mut().expect("a cluster node");
                 cluster.bootstrap(&bootstrap_nodes, clock::now_ms());

@@ -59,7 +59,7 @@ pub async fn owner(nodes: &Nodes, rng: &mut Rng, slot: u16) -> io::Result<Primar
 pub fn node_at(nodes: &Nodes, host: &str) -> Option<HostId> {
     let is_at =
         |&node: &HostId| host == address(node).ip().to_string() || host == format!("host-{node}");
-    (0..nodes.count()).find(is_at)
+    nodes.hosts().find(is_at)
 }
 
 /// Moves a slot key by key, in the steps of `redis-cli --cluster reshard`. Each of `shards` is a

@@ -9,6 +9,7 @@ use base::io::simulated::net::{self, Conditions};
 use base::io::simulated::{self, HostId};
 use base::rng::Rng;
 
+use super::change_feed::FeedPlan;
 use super::faults::Fault;
 use super::history::Anomaly;
 use super::platform::{Neighbor, PlatformPlan};
@@ -125,6 +126,8 @@ pub struct Plan {
     pub surroundings: PlatformPlan,
     /// Whether the nodes have `cluster-databases 0`, so that all clients need the standalone port.
     pub is_unsharded: bool,
+    /// `None` if the change feed is off.
+    pub feed: Option<FeedPlan>,
     network: Conditions,
     /// Whether a shard that has given its last slot away stays, and does not join the new owner.
     keeps_empty_shard: bool,
@@ -222,6 +225,7 @@ impl Plan {
             client_pause: ms(pick(rng, &[50, 100, 200])),
             surroundings,
             is_unsharded: false,
+            feed: None,
             network,
             keeps_empty_shard: faults.contains(&Fault::Scale) && rng.below(3) > 0,
             acks: if topology.has_quorum() { pick(rng, &["1", "majority"]) } else { "0" },
@@ -251,6 +255,7 @@ impl Plan {
             | Anomaly::LostPromise
             | Anomaly::ReturnedKey
             | Anomaly::DestroyedFiles
+            | Anomaly::NeedlessReset
             | Anomaly::LostLibrary => self.topology.has_quorum(),
             Anomaly::BrokenIsolation
             | Anomaly::Phantom
@@ -259,8 +264,15 @@ impl Plan {
             | Anomaly::CopiesDiffer
             | Anomaly::NotHealed
             | Anomaly::NoService
+            | Anomaly::WrongFeed
+            | Anomaly::WrongStandby
             | Anomaly::ForeignKey => true,
         }
+    }
+
+    /// See [`FeedPlan::is_focused`].
+    pub fn tests_only_feed(&self) -> bool {
+        self.feed.is_some_and(|feed| feed.is_focused)
     }
 
     /// The hash tags of the clients' keys.
@@ -294,6 +306,9 @@ impl Plan {
         }
         if self.is_unsharded {
             lines.push("cluster-databases 0".into());
+        }
+        if let Some(feed) = self.feed {
+            lines.push(format!("change-feed-size {}", feed.retention));
         }
         if self.keeps_empty_shard {
             lines.push("cluster-allow-replica-migration no".into());

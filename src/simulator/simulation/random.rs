@@ -5,7 +5,7 @@
 //! 2. Clients and an operator work, while faults begin and end.
 //! 3. All faults end, and the nodes must recover without help.
 //! 4. A single fault is injected, during which all slots must stay available (`service`).
-//! 5. The client history and the nodes' files are checked.
+//! 5. The client history, the readers of the `change_feed` and the nodes' files are checked.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,6 +14,7 @@ use base::io::simulated;
 use base::rng::Rng;
 
 use super::applications::Applications;
+use super::change_feed::{FeedPlan, FeedReaders};
 use super::faults::{Fault, FaultInjector};
 use super::history::{Anomaly, Finding, Outcome};
 use super::invariants::InvariantChecker;
@@ -55,6 +56,15 @@ struct Run {
 }
 
 fn run(topology: Topology, wanted: &[Fault], seed: u64) -> Report {
+    run_with_feed(topology, wanted, FeedPlan::choose(seed), seed)
+}
+
+fn run_with_feed(
+    topology: Topology,
+    wanted: &[Fault],
+    feed: Option<FeedPlan>,
+    seed: u64,
+) -> Report {
     let _simulation = Simulation::new(seed);
     let mut rng = Rng::seeded(!seed);
     let mut plan = Plan::new(topology, wanted, &mut rng);
@@ -62,6 +72,10 @@ fn run(topology: Topology, wanted: &[Fault], seed: u64) -> Report {
     plan.is_unsharded = seed % UNSHARDED_EVERY == UNSHARDED_EVERY - 1
         && plan.autopilot.is_some()
         && !topology.is_group();
+    plan.feed = feed;
+    if plan.tests_only_feed() {
+        plan.surroundings.neighbor = None;
+    }
     let plan = Rc::new(plan);
     let history = History::default();
     let checker = Rc::new(InvariantChecker::new(Rc::clone(&plan)));
@@ -137,6 +151,7 @@ impl Run {
         let end = simulated::now() + plan.timeout * RUN_TIMEOUTS;
         self.start_clients(end);
         let listeners = self.start_listeners(end);
+        let feed = FeedReaders::start(&nodes, &plan, &self.checker, end, &mut self.rng);
         spawn(Rc::clone(&platform).run_neighbor(self.new_rng(), end));
         faults.run(self.new_rng(), end).await;
         // The last operations of the clients end.
@@ -144,6 +159,11 @@ impl Run {
 
         let healed = self.heal(&faults, &mut reader, listeners.as_deref()).await;
         let mut findings = Vec::from_iter(healed.err());
+        if let Some(feed) = feed
+            && findings.is_empty()
+        {
+            findings.extend(feed.verify(&self.history, &mut reader).await.err());
+        }
         findings.extend(healing::check_history(&mut reader, &self.history).await);
         if let Some(began) = faults.absence_began.get() {
             findings.extend(losses::check_files(&nodes, &mut reader, &self.history, began).await);
@@ -151,7 +171,8 @@ impl Run {
         let mut reader = self.client_of_second_db(0);
         findings.extend(healing::check_history(&mut reader, &self.second_history).await);
 
-        if findings.iter().all(|finding| finding.anomaly != Anomaly::NotHealed) {
+        let has_healed = findings.iter().all(|finding| finding.anomaly != Anomaly::NotHealed);
+        if has_healed && !plan.tests_only_feed() {
             findings.extend(healing::check_libraries(&nodes, &faults.libraries()).await.err());
             faults.stop_restarts();
             findings.extend(healing::compare_with_files(&nodes, &plan).await.err());
@@ -173,6 +194,9 @@ impl Run {
         if self.plan.is_unsharded {
             let interval = self.plan.fault_interval;
             spawn(operator::keep_moving_slot_0(self.nodes.clone(), self.new_rng(), interval, end));
+        }
+        if self.plan.tests_only_feed() {
+            return;
         }
 
         if self.plan.topology.is_group() {
@@ -210,7 +234,7 @@ impl Run {
 
     /// Starts subscribers and client-side caches, if there is a standalone port.
     fn start_listeners(&mut self, end: Duration) -> Option<Rc<Listeners>> {
-        if !self.plan.topology.is_cluster() {
+        if !self.plan.topology.is_cluster() || self.plan.tests_only_feed() {
             return None;
         }
 
@@ -237,7 +261,10 @@ impl Run {
         }
 
         // The check writes a key to each shard, which needs a sharded database.
-        if self.plan.topology.is_cluster() && !self.plan.is_unsharded {
+        if self.plan.topology.is_cluster()
+            && !self.plan.is_unsharded
+            && !self.plan.tests_only_feed()
+        {
             service::check(&self.nodes, &self.plan, faults, &mut self.rng).await?;
             if let Some(applications) = &self.applications {
                 applications.check(2 * self.plan.timeout)?;
@@ -253,7 +280,11 @@ impl Run {
 }
 
 fn check(topology: Topology, wanted: &[Fault], seed: u64) {
-    let Report { findings, acknowledged, .. } = run(topology, wanted, seed);
+    check_with_feed(topology, wanted, FeedPlan::choose(seed), seed);
+}
+
+fn check_with_feed(topology: Topology, wanted: &[Fault], feed: Option<FeedPlan>, seed: u64) {
+    let Report { findings, acknowledged, .. } = run_with_feed(topology, wanted, feed, seed);
     let line = |finding: &Finding| format!("\n  {:?}: {}", finding.anomaly, finding.evidence);
     let lines: String = findings.iter().map(line).collect();
     assert!(findings.is_empty(), "{topology:?} {seed}, {acknowledged} acknowledged:{lines}");
@@ -340,6 +371,21 @@ fn absent_volumes() {
         use Topology::{Cluster, Quorum, QuorumGroup};
         let topology = [QuorumGroup, Quorum, Quorum, Cluster][seed as usize % 4];
         check(topology, &[Fault::AbsentVolume; 2], seed);
+    });
+}
+
+/// Two followers maintain a standby of another shape, which is promoted at the end.
+#[test]
+fn standby() {
+    for_each_seed(0..1, |seed| {
+        let (topology, wanted): (_, &[Fault]) = match seed % 5 {
+            0 => (Topology::Single, &[]),
+            1 => (Topology::Quorum, &[Fault::Migration]),
+            2 => (Topology::QuorumGroup, &[]),
+            3 => (Topology::Cluster, &[]),
+            _ => (Topology::Quorum, &[]),
+        };
+        check_with_feed(topology, wanted, Some(FeedPlan::with_standby(seed)), seed);
     });
 }
 

@@ -17,7 +17,8 @@ thread_local! {
 
 #[derive(Default)]
 struct Logs {
-    lines: BTreeMap<HostId, Vec<String>>,
+    /// The lines of each node, with their simulated times.
+    lines: BTreeMap<HostId, Vec<(Duration, String)>>,
     /// How often each place in the code has written a line.
     counts: BTreeMap<(&'static str, u32), u64>,
     /// The task that waits in [`next_line`].
@@ -49,7 +50,8 @@ impl Log for Logger {
         };
         let text = record.args().to_string();
         simulated::trace(&text);
-        LOGS.with_borrow_mut(|logs| logs.lines.entry(node).or_default().push(text));
+        let line = (simulated::now(), text);
+        LOGS.with_borrow_mut(|logs| logs.lines.entry(node).or_default().push(line));
         note_change(node, (record.file_static().unwrap_or(""), record.line().unwrap_or(0)));
     }
 
@@ -81,7 +83,17 @@ pub fn begin() {
 }
 
 pub fn lines(node: HostId) -> Vec<String> {
-    LOGS.with_borrow(|logs| logs.lines.get(&node).cloned().unwrap_or_default())
+    LOGS.with_borrow(|logs| {
+        logs.lines.get(&node).into_iter().flatten().map(|(_, text)| text.clone()).collect()
+    })
+}
+
+/// Whether a node has logged a line with these words since a simulated time.
+pub fn has_logged(node: HostId, words: &str, since: Duration) -> bool {
+    LOGS.with_borrow(|logs| {
+        let mut lines = logs.lines.get(&node).into_iter().flatten();
+        lines.any(|(time, text)| *time >= since && text.contains(words))
+    })
 }
 
 /// Waits until some node logs a line. Returns `None` once simulated time reaches `deadline`.
