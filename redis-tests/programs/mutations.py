@@ -5,7 +5,7 @@ change is a file, an expression and its replacement. If the expression alone is 
 «» and surround it with enough of the neighboring text.
 
 With --check, a script only verifies that each pattern occurs exactly once, and compiles nothing.
-Running `mutations.py --check` does that for the shard protocol and the slot map.
+Running `mutations.py --check` does that for the shard protocol, the slot map and the change feed.
 """
 
 import json
@@ -54,12 +54,12 @@ def copy_project():
     return copy
 
 
-def check_patterns(module, mutations):
+def check_patterns(directory, mutations):
     """Exits with an error unless each pattern occurs exactly once in its file."""
     errors = []
     for name, _, *changes in mutations:
         for file, pattern, _ in changes:
-            path = ROOT / "src/consensus" / module / file
+            path = directory / file
             count = path.read_text().count("".join(split_pattern(pattern)))
             if count != 1:
                 errors.append(f"{name}: {file} has this text {count} times: {pattern!r}")
@@ -78,18 +78,25 @@ def compile_checker(module, mutations):
     with open(copy / "src/consensus/lib.rs", "a") as library:
         library.write(SWITCH)
 
-    command = "cargo test --release -p redis-rust-consensus --test models --no-run".split()
-    command += ["--config", "profile.release.package.redis-rust-consensus.opt-level=3"]
+    options = "--release -p redis-rust-consensus --test models".split()
+    options += ["--config", "profile.release.package.redis-rust-consensus.opt-level=3"]
+    return build_tests(copy, options)
+
+
+def build_tests(copy, options):
+    """Builds the one test program that the options of `cargo test` select, and returns its path."""
+    command = ["cargo", "test", "--no-run", *options]
     command += ["--message-format=json-render-diagnostics", "--target-dir", ROOT / "target"]
     output = subprocess.run(command, cwd=copy, stdout=subprocess.PIPE, text=True, check=True).stdout
     messages = map(json.loads, output.splitlines())
-    return next(message["executable"] for message in messages if message.get("executable"))
+    return next(message["executable"] for message in messages
+                if message.get("executable") and message["profile"]["test"])
 
 
 def main(module, model, mutations):
     """`module` is the consensus module under test, and `model` is its model checker."""
     names = sys.argv[1:]
-    check_patterns(module, mutations)
+    check_patterns(ROOT / "src/consensus" / module, mutations)
     if names == ["--check"]:
         print(f"{module}: all {len(mutations)} mutations apply")
         return
@@ -117,7 +124,7 @@ def main(module, model, mutations):
 if __name__ == "__main__":
     if sys.argv[1:] != ["--check"]:
         sys.exit("usage: mutations.py --check")
-    for script in ["shard_mutations.py", "slot_mutations.py"]:
+    for script in ["shard_mutations.py", "slot_mutations.py", "feed_mutations.py"]:
         command = [sys.executable, Path(__file__).with_name(script), "--check"]
         if subprocess.run(command).returncode != 0:
             sys.exit(1)

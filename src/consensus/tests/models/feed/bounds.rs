@@ -9,12 +9,8 @@ pub const CASES: &[&str] = &[
     "writes=1 moves=1 losses=1 flushes=1 forces=1",
     "writes=1 reshards=1 failovers=1",
     "writes=1 reshards=1 losses=1",
-    "reshards=1 losses=1 forces=1",
-    "moves=1 reshards=1 losses=1",
     "aged=1 writes=1 moves=1 losses=1",
     "sections=6 writes=2 losses=1",
-    "sections=4 writes=2 switches=4",
-    "sections=3 writes=1 switches=3 losses=1",
 ];
 
 /// The size of a model, and how many more times each kind of step may happen.

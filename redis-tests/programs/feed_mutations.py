@@ -1,0 +1,164 @@
+#!/usr/bin/env python3
+"""Disables each invariant of the change feed in turn. A model check, a simulator seed or a test
+must fail for each, and pass without the mutation.
+
+    feed_mutations.py [--check] [NAME...]
+
+A name begins with the number of its invariant, as listed in src/guide/testing.md. All mutations go
+into one copy of the project, so each test program is built once.
+"""
+
+import functools
+import os
+import re
+import subprocess
+import sys
+
+from mutations import ROOT, SWITCH, add_switches, build_tests, check_patterns, copy_project
+
+SEEDS = 10
+
+MODELS = "-p redis-rust-consensus --test models"
+SIMULATOR = "-p redis-rust-simulator --lib"
+SERVER = "-p redis-rust --test change_feed"
+CLI = "-p redis-rust-cli --lib"
+
+RULES = "consensus/change_feed/"
+NODE = "node/change_feed/"
+
+
+# Each of these returns the runs to try, as a test program, a filter and environment variables.
+
+def model(bounds):
+    return [(MODELS, "feed::chosen_bounds", {"BOUNDS": bounds})]
+
+
+def seeds(name, step=1):
+    return [(SIMULATOR, f"simulation::random::{name}", {"FEED": "only", "SEEDS": str(seed * step)})
+            for seed in range(SEEDS)]
+
+
+def test(program, name):
+    return [(program, name, {})]
+
+
+# Every fifth standby has a single node as its source, which is the quickest to simulate.
+STANDBY = seeds("standby", step=5)
+
+# A name, the runs, and changes that consist of a file, an expression and its replacement.
+MUTATIONS = [
+    ("1-skips-the-rest-of-a-span", model("writes=1 moves=1"),
+     (RULES + "decision.rs", "end == position", "true")),
+    ("1-reads-past-a-span", model("moves=1 flushes=1"),
+     (RULES + "decision.rs", "end == position", "false"),
+     (RULES + "decision.rs", "«ReadDecision::Here { end }»\n", "ReadDecision::Here { end: None }")),
+    ("1-continues-after-a-reshard", model("writes=1 reshards=1"),
+     (RULES + "decision.rs", "|span| «!span.continues»", "false")),
+    ("1-repeats-a-unit", seeds("single"),
+     (NODE + "reader/scan.rs", "Some(unit) if «start < from»", "unit.end < from")),
+    ("2-splits-transactions", seeds("single"),
+     (NODE + "wire/units.rs", 'is_in_transaction = «command.is("MULTI")»', "false")),
+    ("3-shows-uncommitted-accepts", model("moves=1 failovers=1"),
+     (RULES + "decision.rs", "span.start.offset < visible", "true")),
+    ("3-shows-uncommitted-changes", test(SERVER, "uncommitted_changes_hold_back"),
+     (NODE + "reader/visibility.rs", "commit_point(&core.aof, &quorum)", "Some(u64::MAX)")),
+    ("3-shows-uncommitted-snapshots", test(SERVER, "uncommitted_changes_hold_back"),
+     (NODE + "reader/copy.rs", "job.position.offset > visible", "false")),
+    ("4-compares-only-offsets", model("writes=1 losses=1"),
+     (RULES + "history.rs", "position.id == self.id_at(end.id, position.offset)", "true")),
+    ("4-names-the-next-id", model("failovers=2"),
+     (RULES + "history.rs", "| «offset <= end»)", "offset < end")),
+    ("4-ignores-the-end-of-a-span", model("writes=1 moves=1 losses=1"),
+     (RULES + "decision.rs", "is_in_log(end)", "true")),
+    ("4-calls-the-unknown-behind", model("sections=3 losses=1"),
+     (RULES + "decision.rs", "ResetReason::Diverged", "ResetReason::Behind")),
+    ("5-migrates-no-lineage", model("moves=1"),
+     (RULES + "shard.rs", "= «change.offered»", "None")),
+    ("5-migrates-no-forks", model("moves=1 failovers=1"),
+     (RULES + "shard.rs", "offered.forks.clone()", "Forks::default()")),
+    ("5-flush-keeps-the-lineage", model("moves=1 flushes=1"),
+     (RULES + "shard.rs", "(«!old.as_ref()?.is_serving()»)", "false")),
+    ("5-import-outlasts-a-loss", model("reshards=1 losses=1"),
+     (RULES + "shard.rs", "if «may_have_lost_writes» {", "false")),
+    ("5-migrates-no-standby-state", STANDBY,
+     (NODE + "standby/ownership.rs", "if «roles.is_empty()» { None }", "true")),
+    ("6-scripts-bypass-the-log", seeds("single"),
+     ("node/core/replication.rs", "|| «self.change_feed.logged.lineage.is_on()»", "false")),
+    ("7-parses-from-the-cursor", test(SERVER, "a_cursor_cannot_point_into"),
+     (NODE + "reader/scan.rs", "boundary.ok_or(LogReadError::Behind)",
+      "boundary.map(|mut forged| { forged.offset = from; forged }).ok_or(LogReadError::Behind)")),
+    ("8-applies-without-comparing", STANDBY,
+     (NODE + "standby/apply.rs", "slot.cursor == header.from", "true")),
+    ("8-standby-expires-keys", STANDBY,
+     ("node/core/replication.rs", "else if «self.change_feed.is_standby()»", "false")),
+    ("9-apply-demotes", STANDBY,
+     (NODE + "standby/apply.rs", "«check_primary(ctx.core)»?", "super::demote(ctx.core)")),
+    ("10-counts-incomplete-generations", test(CLI, "restores_match_the_history"),
+     ("cli/archive/retention.rs", "usize::from(«status.is_complete()»)", "true")),
+]
+
+
+def patch(project):
+    """Edits a copy of the project so that the variable MUTATION chooses the missing rule."""
+    changes_by_file = {}
+    for name, _, *changes in MUTATIONS:
+        for file, place, new in changes:
+            changes_by_file.setdefault(file, []).append((name, place, new))
+
+    for file, changes in changes_by_file.items():
+        path = project / "src" / file
+        path.write_text(add_switches(path.read_text(), changes))
+    for crate in {file.split("/")[0] for file in changes_by_file}:
+        with open(project / "src" / crate / "lib.rs", "a") as library:
+            library.write(SWITCH)
+
+
+def find_failure(program_of, mutation, run):
+    """Returns why a run fails, or None if it passes."""
+    program, name, variables = run
+    env = dict(os.environ, MUTATION=mutation, **variables)
+    result = subprocess.run([program_of(program), name], env=env, cwd=ROOT, capture_output=True)
+    if result.returncode == 0:
+        return None
+
+    output = result.stdout.decode(errors="replace")
+    for pattern in [r"(violation after .*)", r"acknowledged:\n *(.*)", r"panicked at .*\n(.*)"]:
+        if found := re.search(pattern, output):
+            return found[1][:100]
+    return f"exit code {result.returncode}"
+
+
+def try_mutations(program_of, names):
+    """Prints a line for each mutation, and returns the names of those that nothing has noticed."""
+    missed = []
+    for name, runs, *_ in MUTATIONS:
+        if names and name not in names:
+            continue
+        for run in runs:
+            failure = find_failure(program_of, name, run)
+            if failure and not find_failure(program_of, "none", run):
+                print(f"{name}: {run[1]} {run[2] or ''}: {failure}", flush=True)
+                break
+        else:
+            missed.append(name)
+    return missed
+
+
+def main():
+    names = sys.argv[1:]
+    check_patterns(ROOT / "src", MUTATIONS)
+    if names == ["--check"]:
+        print(f"change_feed: all {len(MUTATIONS)} mutations apply")
+        return
+    if unknown := set(names) - {name for name, *_ in MUTATIONS}:
+        sys.exit(f"no such mutation: {', '.join(unknown)}")
+
+    copy = copy_project()
+    patch(copy)
+    program_of = functools.cache(lambda program: build_tests(copy, program.split()))
+    if missed := try_mutations(program_of, names):
+        sys.exit(f"not noticed: {', '.join(missed)}")
+
+
+if __name__ == "__main__":
+    main()
