@@ -15,7 +15,7 @@ use base::io::clock;
 use consensus::slot_map::{RangeMap, SlotSpan, Slots};
 use node::change_feed::wire::{
     FeedCursor, FeedPosition, FeedRecord, Section, SectionHeader, SlotCursor, SlotProgress,
-    SlotRole, StandbyReport,
+    SlotRole,
 };
 use storage::keyspace::Sharding;
 use tempfile::NamedTempFile;
@@ -23,126 +23,127 @@ use tempfile::NamedTempFile;
 use super::roles::DEFAULT_WAIT;
 use super::{Applier, ChangeSource, FeedSource, narrow, slots};
 use crate::options::CliOptions;
-use crate::tool::{Progress, Result, at, log, retry, signals};
+use crate::tool::{Progress, Result, ToolError, at, log, retry, signals};
 
 const DEFAULT_FILE: &str = "unreplicated-changes.txt";
 const BLOCK: Duration = Duration::from_millis(10);
 
-/// Adopts positions and saves changes for the newly demoted slots of `standby`, if it has data.
+/// A slot that is promoted, written and demoted again is back at `Start`, so CHANGES APPLY cannot
+/// tell that a scan is outdated. A scan that began longer ago than this is therefore continued.
+const SCAN_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// Adopts positions and saves changes for the newly demoted slots of the standby, if it has data.
 pub(super) fn run(options: &CliOptions, source: &mut dyn ChangeSource) -> Result<()> {
     let mut standby = Applier::new(options);
-    let (demoted, promoted) = match retry(DEFAULT_WAIT, || survey(&mut standby, source)) {
-        Ok(Some(found)) => found,
+    if retry(Duration::MAX, || standby.key_count())? == 0 {
+        return Ok(());
+    }
+
+    let promoted = match retry(DEFAULT_WAIT, || source.roles()) {
+        Ok(Some(promoted)) => promoted,
         Ok(None) => return Ok(()),
         Err(error) => {
             log(&format!("Cannot check whether this is a failback: {}", error.message()));
             return signals::check();
         }
     };
-    let promotions = promoted.slots.within(&demoted).filter_map(|role| match role {
+    let promotions = promoted.slots.filter_map(|role| match role {
         SlotRole::Promoted(slot) => Some(*slot),
         SlotRole::Ordinary | SlotRole::Standby(_) => None,
     });
 
     let path = options.standby.unreplicated_file.as_deref().unwrap_or(Path::new(DEFAULT_FILE));
-    let mut file = ChangeFile { path, writer: None, db: None, changes: 0 };
     let sharded_databases = standby.sharded_databases().or(promoted.sharded_databases);
-    let unchanged =
-        scan(options, &promotions.filter_map(|slot| slot.source), sharded_databases, &mut file)?;
-    file.commit().map_err(at(path))?;
+    let mut failback = Failback { standby, own_feed: FeedSource::new(options), sharded_databases };
+    let mut unchanged = FeedCursor(promotions.filter_map(|slot| {
+        Some(SlotProgress { cursor: SlotCursor::At(slot.source?), resolved_ms: 0 })
+    }));
 
-    let adopted = promotions.within(&unchanged).filter_map(|slot| slot.own);
-    if !adopted.is_empty() {
-        retry(DEFAULT_WAIT, || adopt(&mut standby, &adopted, promoted.sharded_databases))?;
-        log(&format!(
-            "Failback: continuing {} without a copy.",
-            slots::describe(&adopted.select(|_| true))
-        ));
-    }
-    Ok(())
+    retry(Duration::MAX, || {
+        let started = clock::instant();
+        let mut file = ChangeFile { path, writer: None, db: None, changes: 0 };
+        unchanged = failback.scan(unchanged.clone(), &mut file)?;
+        file.commit().map_err(at(path))?;
+        if clock::instant() - started > SCAN_AGE_MAX {
+            return Err(ToolError::Transient("Checking for newer changes".to_owned()));
+        }
+
+        let positions = promotions.zip_map(&unchanged.0, |slot, _| slot.own);
+        adopt(&mut failback.standby, &positions, promoted.sharded_databases)
+    })
 }
 
-/// Returns the standby's slots without a position, and the roles of the source.
-fn survey(
-    standby: &mut Applier,
-    source: &mut dyn ChangeSource,
-) -> Result<Option<(Slots, StandbyReport)>> {
-    let demoted = demoted_slots(standby)?;
-    if demoted.is_empty() || standby.key_count()? == 0 {
-        return Ok(None);
-    }
-    Ok(source.roles()?.map(|roles| (demoted, roles)))
-}
-
-fn demoted_slots(standby: &mut Applier) -> Result<Slots> {
-    let slots = slots::standby_slots(&standby.state()?);
-    Ok(slots.select(|slot| slot.cursor == SlotCursor::Start && slot.incomplete.is_none()))
-}
-
-/// Reads the standby's own feed from `positions` to its end. Returns the slots without changes.
-fn scan(
-    options: &CliOptions,
-    positions: &RangeMap<FeedPosition>,
+struct Failback {
+    standby: Applier,
+    own_feed: FeedSource,
+    /// The rule by which the standby's slots get their keys.
     sharded_databases: Option<usize>,
-    file: &mut ChangeFile<'_>,
-) -> Result<Slots> {
-    let start = |position: &FeedPosition| {
-        Some(SlotProgress { cursor: SlotCursor::At(*position), resolved_ms: 0 })
-    };
-    let mut cursor = FeedCursor(positions.filter_map(start));
-    let mut feed = FeedSource::new(options);
-    let mut progress = Progress::default();
-    let mut changed = Slots::default();
-    let mut finished = Slots::default();
+}
 
-    while !cursor.0.is_empty() {
-        signals::check()?;
-        progress.report(|| {
-            format!("Failback: checking {} slots for changes.", slots::count(&cursor.0))
-        });
-        let sections = match retry(Duration::MAX, || feed.read(&cursor, BLOCK)) {
-            Ok(sections) => sections,
-            Err(error) => {
-                signals::check()?;
-                log(&format!("Failback: cannot read the standby's own feed: {}", error.message()));
-                break;
-            }
-        };
+impl Failback {
+    fn demoted_slots(&mut self) -> Result<Slots> {
+        let slots = slots::standby_slots(&retry(Duration::MAX, || self.standby.state())?);
+        Ok(slots.select(|slot| slot.cursor == SlotCursor::Start && slot.incomplete.is_none()))
+    }
 
-        for section in sections {
-            let slots = slots::continued_by(&cursor, &section);
-            if slots.is_empty() || slots::reset_reason(&section).is_some() {
-                slots::remove(&mut cursor.0, &slots);
-                continue;
-            }
+    /// Reads the standby's own feed to its end. Returns that end for the slots without changes.
+    fn scan(&mut self, mut cursor: FeedCursor, file: &mut ChangeFile<'_>) -> Result<FeedCursor> {
+        let mut progress = Progress::default();
+        let mut changed = Slots::default();
+        let mut unknown = Slots::default();
+        let mut finished = FeedCursor::default();
 
-            // A command that cannot be assigned to a slot counts as a change of all of them.
-            let (part, sharding) = match narrow(&section, &slots, sharded_databases) {
-                Ok(Some(part)) => (part, sharded_databases.map(Sharding::new)),
-                Ok(None) | Err(_) => (section, None),
+        cursor.0 = cursor.0.within(&self.demoted_slots()?);
+        while !cursor.0.is_empty() {
+            progress.report(|| format!("Failback: checking {} slots.", slots::count(&cursor.0)));
+            let sections = match retry(Duration::MAX, || self.own_feed.read(&cursor, BLOCK)) {
+                Ok(sections) => sections,
+                Err(error) => {
+                    signals::check()?;
+                    log(&format!("Failback: cannot read the standby's feed: {}", error.message()));
+                    break;
+                }
             };
-            for record in &part.records {
-                add_changed_slots(&mut changed, record, &slots, sharding);
-                file.write(record, &slots).map_err(at(file.path))?;
-            }
 
-            cursor.advance(&SectionHeader { slots: slots.clone(), ..part.header });
-            if part.header.is_at_end {
-                finished.set_all(&slots);
-                slots::remove(&mut cursor.0, &slots);
+            // What a second follower has begun to apply appears in this feed too.
+            cursor.0 = cursor.0.within(&self.demoted_slots()?);
+            for section in sections {
+                let slots = slots::continued_by(&cursor, &section);
+                if slots.is_empty() || slots::reset_reason(&section).is_some() {
+                    unknown.set_all(&slots);
+                    slots::remove(&mut cursor.0, &slots);
+                    continue;
+                }
+
+                // A command that cannot be assigned to a slot counts as a change of all of them.
+                let (part, sharding) = match narrow(&section, &slots, self.sharded_databases) {
+                    Ok(Some(part)) => (part, self.sharded_databases.map(Sharding::new)),
+                    Ok(None) | Err(_) => (section, None),
+                };
+                for record in &part.records {
+                    add_changed_slots(&mut changed, record, &slots, sharding);
+                    file.write(record, &slots).map_err(at(file.path))?;
+                }
+
+                let header = SectionHeader { slots, ..part.header };
+                cursor.advance(&header);
+                if header.is_at_end {
+                    finished.advance(&header);
+                    slots::remove(&mut cursor.0, &header.slots);
+                }
             }
         }
-    }
 
-    let unknown = positions.select(|_| true).within(&finished.complement());
-    if !unknown.is_empty() {
-        log(&format!(
-            "Failback: the standby's feed does not reach back to the promotion for {}. Take a \
-             backup if it may have writes that the source lacks.",
-            slots::describe(&unknown)
-        ));
+        if !unknown.is_empty() {
+            log(&format!(
+                "Failback: the standby's feed does not reach back to the promotion for {}. Take a \
+                 backup if it may have writes that the source lacks.",
+                slots::describe(&unknown)
+            ));
+        }
+        slots::remove(&mut finished.0, &changed);
+        Ok(finished)
     }
-    Ok(finished.within(&changed.complement()))
 }
 
 fn add_changed_slots(
@@ -171,8 +172,9 @@ fn adopt(
     positions: &RangeMap<FeedPosition>,
     sharded_databases: Option<usize>,
 ) -> Result<()> {
-    // A second follower may have adopted some of the slots in the meantime.
-    let positions = positions.within(&demoted_slots(standby)?);
+    if positions.is_empty() {
+        return Ok(());
+    }
 
     let mut sections = Vec::new();
     for position in BTreeSet::from_iter(positions.iter().map(|(_, position)| *position)) {
@@ -186,7 +188,11 @@ fn adopt(
         };
         sections.push(Section { header, records: Vec::new() });
     }
-    standby.apply(&sections, false)
+    standby.apply(&sections, false)?;
+
+    let adopted = slots::describe(&positions.select(|_| true));
+    log(&format!("Failback: continuing {adopted} without a copy."));
+    Ok(())
 }
 
 /// The unreplicated changes, as lines that redis-cli can read from its standard input. The file is

@@ -169,3 +169,47 @@ fn cross_slot_error(command: &FeedCommand) -> String {
         command.db
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use consensus::slot_map::SlotSpan;
+    use node::change_feed::wire::Cause;
+
+    use super::*;
+
+    /// Narrows a command to the lower half of the slots, which has the keys b and c, but not a.
+    fn narrowed(db: usize, line: &'static str) -> Result<String, String> {
+        let args = Vec::from_iter(line.split(' ').map(Bytes::from));
+        let is_key = |&index: &usize| matches!(&args[index][..], b"a" | b"b" | b"c");
+        let key_indexes = (0..args.len()).filter(is_key).collect();
+        let command = FeedCommand { db, cause: Cause::Client, args, key_indexes };
+
+        let slots = SlotSpan::new(0, 8191).unwrap().into();
+        let parts = narrow_commands(&[command], &slots, Sharding::new(2))?;
+        let lines = parts.iter().map(|part| String::from_utf8(part.args.join(&b' ')).unwrap());
+        Ok(Vec::from_iter(lines).join("; "))
+    }
+
+    #[test]
+    fn independent_keys_are_split_by_slot() {
+        for (line, expected) in [
+            ("SET a 1", ""),
+            ("del a b c", "del b; del c"),
+            ("MSET b 1 a 2 b 3", "MSET b 1 b 3"),
+            ("MSETEX 3 a 1 b 2 c 3 PXAT 9", "MSETEX 1 b 2 PXAT 9; MSETEX 1 c 3 PXAT 9"),
+            ("JSON.MSET a $ 1 b $ 2", "JSON.MSET b $ 2"),
+            ("MOVE b 1", "MOVE b 1"),
+        ] {
+            assert_eq!(narrowed(0, line).unwrap(), expected);
+        }
+        assert_eq!(narrowed(2, "RENAME a b").unwrap(), "RENAME a b");
+    }
+
+    #[test]
+    fn other_commands_must_stay_in_one_slot() {
+        for line in ["RENAME b c", "SWAPDB 0 1", "MOVE b 2", "COPY b b db 2 REPLACE", "MSET a 1 b"]
+        {
+            assert!(narrowed(0, line).is_err(), "{line}");
+        }
+    }
+}

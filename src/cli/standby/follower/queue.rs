@@ -198,3 +198,65 @@ impl ShardQueue {
         slots::remove(&mut self.wanted.0, &self.paused);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use consensus::slot_map::SlotSpan;
+    use node::change_feed::wire::{SlotRole, StandbySlot};
+
+    use super::*;
+
+    fn piece(job: u64, piece: u64) -> SlotCursor {
+        SlotCursor::Copying { job, piece }
+    }
+
+    /// Lets the primary report `cursor`, and returns from where the follower then reads.
+    fn observe(queue: &mut ShardQueue, cursor: SlotCursor, now_ms: u64) -> Option<SlotCursor> {
+        let slot = StandbySlot { cursor, resolved_ms: 0, incomplete: None, is_held: false };
+        queue.report.slots = RangeMap::of(SlotSpan::ALL, SlotRole::Standby(slot));
+        queue.reconcile(&mut Slots::default(), now_ms);
+        queue.wanted.0.get(0).map(|slot| slot.cursor)
+    }
+
+    fn push(queue: &mut ShardQueue, from: SlotCursor, to: SlotCursor) {
+        let header = SectionHeader {
+            slots: Slots::all(),
+            sharded_databases: None,
+            from,
+            to,
+            resolved_ms: 0,
+            is_at_end: false,
+        };
+        queue.push(&Section { header, records: Vec::new() }).unwrap();
+    }
+
+    #[test]
+    fn another_followers_copy_is_taken_over_only_when_it_stalls() {
+        let mut queue = ShardQueue::new();
+        for second in 0..10 {
+            assert_eq!(observe(&mut queue, piece(1, second), second * 1000), None);
+        }
+        assert_eq!(observe(&mut queue, piece(1, 9), 12_000), Some(piece(1, 9)));
+
+        // The other follower was only slow, so it gets twice the time.
+        push(&mut queue, piece(1, 9), piece(2, 0));
+        queue.finish(&[ApplyOutcome::Conflict], 12_000);
+        assert_eq!(observe(&mut queue, piece(1, 10), 12_000), None);
+        assert_eq!(observe(&mut queue, piece(1, 10), 17_000), None);
+        assert_eq!(observe(&mut queue, piece(1, 10), 18_000), Some(piece(1, 10)));
+    }
+
+    #[test]
+    fn sections_wait_in_order_while_the_slots_are_cleared() {
+        let mut queue = ShardQueue::new();
+        observe(&mut queue, SlotCursor::Start, 0);
+        push(&mut queue, SlotCursor::Start, piece(1, 0));
+        push(&mut queue, piece(1, 0), piece(1, 1));
+        push(&mut queue, piece(1, 1), piece(1, 2));
+        queue.finish(&[ApplyOutcome::Applied, ApplyOutcome::TryAgain, ApplyOutcome::Conflict], 0);
+
+        assert_eq!(observe(&mut queue, piece(1, 0), 0), Some(piece(1, 2)));
+        let ends = Vec::from_iter(queue.batch().iter().map(|section| section.header.to));
+        assert_eq!(ends, [piece(1, 1), piece(1, 2)]);
+    }
+}
