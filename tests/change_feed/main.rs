@@ -3,3 +3,4 @@
 mod reading;
 mod retention;
 mod standby;
+mod following;
