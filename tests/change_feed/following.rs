@@ -9,7 +9,7 @@ use common::program::{Program, binary, cli, free_port, log_in, loopback};
 use common::tls::Authority;
 use common::values::{converse, edit_module_types, fill_module_types};
 use common::{Client, Node, PATIENCE, configure, poll, wait_until};
-use redis_rust::{Cluster, Config};
+use redis_rust::{Cluster, Config, Server};
 use tempfile::{TempDir, tempdir};
 
 const FEED: [(&str, &str); 2] = [("change-feed-size", "16mb"), ("enable-debug-command", "yes")];
@@ -162,22 +162,25 @@ fn a_failback_saves_unreplicated_changes_and_holds_only_their_slots() {
 #[test]
 fn a_source_that_restarts_empty_deletes_nothing_even_after_a_resync() {
     let port = free_port();
-    let start_source = || Node::with(configure(Config::default(), &FEED).port(port));
+    let start_source = || {
+        let config = configure(Config::default(), &FEED).port(port).bind(["127.0.0.1"]);
+        Server::bind(config).unwrap().spawn()
+    };
     let source = start_source();
     let standby = Node::start();
     let mut reader = standby.connect();
-    converse(&mut source.connect(), "SET a kept\nFT.CREATE books SCHEMA title TEXT");
+    converse(&mut Client::connect(loopback(port)), "SET a kept\nFT.CREATE books SCHEMA title TEXT");
     converse(&mut reader, "SET stale 1");
 
     tool(&format!("demote {}", standby.address()), 0, "keys: 1");
     let follower = Follower::start(standby.address(), loopback(port), "--cluster-resync");
     follower.wait_until_complete();
-    source.stop();
-    let source = start_source();
+    drop(source);
+    let _restarted = start_source();
     follower.wait_for("Holding 16384 slots");
 
     // The new library shows that the follower has seen the list without the index.
-    source.connect().call(&["FUNCTION", "LOAD", LIBRARY]);
+    Client::connect(loopback(port)).call(&["FUNCTION", "LOAD", LIBRARY]);
     wait_for_reply(&mut reader, "FUNCTION LIST", "orders");
     tool(
         &format!("promote {} --cluster-from {}", standby.address(), loopback(port)),

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use base::io::clock;
 use consensus::slot_map::{RangeMap, Slots};
-use node::change_feed::wire::{FeedCursor, FeedItem, Section, SlotCursor, SlotRole};
+use node::change_feed::wire::{
+    FeedCursor, FeedItem, IncompleteReason, Section, SlotCursor, SlotRole,
+};
 
 use super::shard::{self, ApplyOutcome, CLEARING_PAUSE};
 use super::{ItemPolicy, items, narrow, slots};
@@ -133,7 +135,16 @@ impl Applier {
 
     /// Promotes all standby slots. Without `force`, promotes none if any is incomplete.
     pub(crate) fn promote(&mut self, force: bool) -> Result<()> {
-        let incomplete = incomplete_slots(&self.state()?);
+        let roles = self.state()?;
+        let is_flushing = slots::standby_slots(&roles).iter().any(|(_, slot)| {
+            matches!(slot.cursor, SlotCursor::At(_))
+                && slot.incomplete == Some(IncompleteReason::Clearing)
+        });
+        if is_flushing && !force {
+            return Err(ToolError::Transient("The standby is completing a flush".to_owned()));
+        }
+
+        let incomplete = incomplete_slots(&roles);
         if !force && !incomplete.is_empty() {
             return Err(ToolError::Fatal(format!(
                 "The copy of {} is incomplete. Let the follower finish, or give up the missing \

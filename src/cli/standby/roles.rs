@@ -88,7 +88,7 @@ pub(crate) fn promote(options: &CliOptions) -> Result<String> {
     }
 
     let incomplete = incomplete_slots(&roles);
-    if !incomplete.is_empty() {
+    if options.standby.forces && !incomplete.is_empty() {
         report += &format!("\nThe copy of {} was incomplete.", slots::describe(&incomplete));
     }
     Ok(report)
