@@ -130,6 +130,11 @@ fn a_switchover_between_shapes_returns_without_a_copy() {
     tool(&format!("promote {single} --cluster-from {sharded}"), 0, "with all changes");
     converse(&mut first, "MULTI\nINCR a\nDBSIZE");
     assert_eq!(first.run("EXEC"), [3, 2].into());
+
+    // Proxy mode must not wait for a failover, which would exceed the client's timeout.
+    for line in ["SET a 9", "SET b 9"] {
+        assert!(second.ask(line).contains("READONLY"));
+    }
 }
 
 #[test]

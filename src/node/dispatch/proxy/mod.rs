@@ -111,6 +111,8 @@ pub(super) fn pass_on(
 fn is_retryable_elsewhere(core: &Core, error: &Error) -> bool {
     match error.to_string().split(' ').next() {
         Some("CROSSSLOT") => false,
+        // No failover makes a standby writable, so the client should turn to the other side now.
+        Some("READONLY") if core.change_feed.is_standby() && !core.is_replica() => false,
         Some("CLUSTERDOWN" | "LOADING" | "READONLY" | "MASTERDOWN") => true,
         // Once this primary's lease has run out, the replicas may have elected another primary.
         Some("NOREPLICAS") => {
