@@ -49,6 +49,28 @@ def kills_and_failovers(lab, kills):
           f"{len(expected)} keys are identical (repeated copies: {copies})")
 
 
+def interrupted_copy(lab, keys):
+    source = lab.single()
+    standby = lab.cluster(2)
+    source.nodes[0].call("DEBUG", "POPULATE", keys, "key", 10_000)
+    lab.tool("demote", standby.address)
+
+    def copied():
+        return sum(int(node.info("keyspace").get("db0", "keys=0").split(",")[0][5:]) for node in standby.nodes)
+
+    started = time.monotonic()
+    followers = [follow(lab, standby, source.address) for _ in range(2)]
+    for follower, share in zip(followers, (0.2, 0.5)):
+        wait_until(lambda: copied() > keys * share, "the copy")
+        follower.restart()
+    wait_until_complete(followers[0])
+    assert copied() == keys
+
+    received = sum(int(node.info("stats")["total_net_input_bytes"]) for node in standby.nodes)
+    print(f"Two followers copied {keys / 100:.0f} MB through two kills in {time.monotonic() - started:.1f} s, "
+          f"and sent {received / 1e6:.0f} MB")
+
+
 def persisted_key(lab):
     source = lab.group()
     standby = lab.single(["--appendonly", "yes"])
@@ -102,7 +124,12 @@ def frozen_shards(lab):
 
 def main():
     args = arguments(__doc__).parse_args()
-    for scenario in (lambda lab: kills_and_failovers(lab, round(50 * args.scale)), persisted_key, frozen_shards):
+    for scenario in (
+        lambda lab: kills_and_failovers(lab, round(50 * args.scale)),
+        lambda lab: interrupted_copy(lab, round(40_000 * args.scale)),
+        persisted_key,
+        frozen_shards,
+    ):
         with Lab(args.server) as lab:
             scenario(lab)
 

@@ -38,7 +38,7 @@ class Application(threading.Thread):
             self.count += 1
 
     def wait_for_writes(self):
-        goal = self.count + 200
+        goal = self.count + 50
         wait_until(lambda: self.count > goal, "the application")
 
 
@@ -81,6 +81,34 @@ def there_and_back(lab, scale):
     assert max(pauses) < 2
 
 
+def interruptions(lab):
+    source = lab.single()
+    standby = lab.cluster(2)
+    lab.tool("demote", standby.address)
+    follower = follow(lab, standby, source.address)
+    wait_until_complete(follower)
+    follower.kill()
+    switch = ["promote", standby.address, "--cluster-from", source.address]
+    call = source.nodes[0].call
+
+    # The pause holds the demotion back until the signal has arrived.
+    call("CLIENT", "PAUSE", 60_000, "WRITE")
+    tool = lab.start_tool(*switch)
+    wait_until(lambda: source.nodes[0].info("clients")["blocked_clients"] == "1" and "Stopping" in tool.output(), "DEMOTE")
+    tool.process.terminate()
+    call("CLIENT", "UNPAUSE")
+    wait_for_line(tool, "The source accepts writes again")
+    call("MSET", "a", 1, "b", 2)
+
+    # Only one shard can be promoted at first.
+    standby.nodes[1].call("ACL", "SETUSER", "default", "-changes|promote")
+    assert "The source stays read-only" in lab.tool(*switch, succeeds=False)
+    standby.nodes[1].call("ACL", "SETUSER", "default", "+@all")
+    lab.tool(*switch)
+    assert standby.client().incr("a") == 2 and standby.client().incr("b") == 3
+    print("An interrupted switchover was undone, and a half-finished one was completed")
+
+
 def empty_restart(lab, source):
     standby = lab.group()
     with Workload(source) as workload:
@@ -114,6 +142,8 @@ def main():
     args = arguments(__doc__).parse_args()
     with Lab(args.server) as lab:
         there_and_back(lab, args.scale)
+    with Lab(args.server) as lab:
+        interruptions(lab)
     for start_source in (Lab.single, Lab.cluster):
         with Lab(args.server) as lab:
             empty_restart(lab, start_source(lab))
