@@ -427,12 +427,21 @@ def contents(client_for, databases=(0, 1)):
     """Reads all keys through `client_for(db)`, which returns a client from `connect`."""
     found = {}
     for db in databases:
-        call = client_for(db).execute_command
-        for key in call("KEYS", "*"):
-            kind = call("TYPE", key)
-            value = value_of(call, key, kind)
+        client = client_for(db)
+        keys = client.execute_command("KEYS", "*")
+        pipeline = client.pipeline(transaction=False)
+        for key in keys:
+            pipeline.type(key).pexpiretime(key)
+        replies = pipeline.execute()
+        for key in keys:
+            pipeline.get(key)
+        strings = pipeline.execute(raise_on_error=False)
+
+        for key, kind, expiry, value in zip(keys, replies[::2], replies[1::2], strings):
+            if not isinstance(value, bytes) or value.startswith(b"HYLL"):
+                value = value_of(client.execute_command, key, kind)
             if value not in (None, []) or kind == b"TSDB-TYPE":
-                found[db, key] = (kind, call("PEXPIRETIME", key), value)
+                found[db, key] = (kind, expiry, value)
     return found
 
 

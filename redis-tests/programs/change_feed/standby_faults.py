@@ -12,7 +12,8 @@ from deployment import QUORUM, Lab, Workload, arguments, assert_same, wait_until
 from following import follow, keys_in, wait_until_complete, wait_until_drained
 
 
-def kills_and_failovers(lab, kills):
+def kills_and_failovers(lab, scale):
+    kills = round(50 * scale)
     source = lab.cluster(2, 2, QUORUM)
     # Without a quorum, a failover can take the standby back to an earlier position.
     standby = lab.cluster(3, 1, ["--appendonly", "yes"])
@@ -25,9 +26,9 @@ def kills_and_failovers(lab, kills):
         standby.failover,
     ])
 
-    workload = Workload(source, rate=500)
+    workload = Workload(source, rate=500 * scale)
     for _ in range(10):
-        workload.write(500)
+        workload.write(round(500 * scale))
     lab.tool("demote", standby.address)
     followers = [follow(lab, standby, address) for address in (source.address, source.proxy_address)]
 
@@ -125,7 +126,7 @@ def frozen_shards(lab):
 def main():
     args = arguments(__doc__).parse_args()
     for scenario in (
-        lambda lab: kills_and_failovers(lab, round(50 * args.scale)),
+        lambda lab: kills_and_failovers(lab, args.scale),
         lambda lab: interrupted_copy(lab, round(40_000 * args.scale)),
         persisted_key,
         frozen_shards,
