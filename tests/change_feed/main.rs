@@ -1,6 +1,6 @@
 //! The change feed, standbys and continuous backup.
 
+mod following;
 mod reading;
 mod retention;
 mod standby;
-mod following;
