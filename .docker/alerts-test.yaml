@@ -17,6 +17,33 @@ tests:
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: []
 
+  # The clock starts at 0, so a backup from yesterday has a negative time.
+  - name: old backups fire even if the node has forgotten them, until there is a new one
+    interval: 1m
+    input_series:
+      - series: redis_backup_last_timestamp_seconds{job="restarted", instance="a"}
+        values: 0 -92700 0+0x17 1200
+      - series: redis_archive_last_timestamp_seconds{job="restarted", instance="a"}
+        values: 0 60 0+0x17 1200
+      - series: redis_backup_last_timestamp_seconds{job="cache", instance="b"}
+        values: 0+0x20
+    promql_expr_test:
+      - eval_time: 10m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
+      - eval_time: 12m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="RedisArchiveStalled"}', value: 1}
+      - eval_time: 17m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="RedisArchiveStalled"}', value: 1}
+          - {labels: '{alertname="RedisBackupOld"}', value: 1}
+      - eval_time: 20m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
+
   - name: each kind of health issue fires its own alert, which resolves with the issue
     interval: 1m
     input_series:

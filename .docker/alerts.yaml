@@ -141,6 +141,24 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "TLS handshakes keep failing."}
 
+  # These apply from the first backup on. A standalone server forgets its backups when it restarts,
+  # as does a cluster that loses its volumes, so the rules also look at the past two weeks.
+  - name: redis-rust-backup
+    rules:
+      - alert: RedisBackupOld
+        expr: >-
+          time() - max by (namespace, job)
+          (max_over_time(redis_backup_last_timestamp_seconds[2w]) != 0) > 26 * 3600
+        labels: {severity: warning}
+        annotations: {summary: "The newest backup is more than 26 hours old."}
+      # After two weeks, the archiver counts as retired.
+      - alert: RedisArchiveStalled
+        expr: >-
+          time() - max by (namespace, job)
+          (max_over_time(redis_archive_last_timestamp_seconds[2w]) != 0) > 600 < 14 * 86400
+        labels: {severity: warning}
+        annotations: {summary: "The last ten minutes cannot be restored from the archive."}
+
   - name: redis-rust-node
     rules:
       # Covers a total outage, in which no node is left to report a health issue.

@@ -14,6 +14,7 @@ use node::dispatch::Context;
 use node::dispatch::blocked::{self, NO_AOF};
 use node::dispatch::command::Categories;
 use node::dispatch::declare::*;
+use node::health::BackupKind;
 use node::replication::{OWN_CAPABILITY, PsyncRequest, ReplconfOptions, ReplicaAck};
 use node::snapshot::SnapshotContents;
 
@@ -117,6 +118,9 @@ pub fn replconf(ctx: &mut Context<'_>) -> Result<(), Error> {
             // Only replicas answer GETACK, and only to their primary
             // (`event_loop/primary_link.rs`). Other clients get no reply.
             b"getack" => return Ok(()),
+            b"backup" if value.eq_ignore_ascii_case(b"done") => {
+                BackupKind::OneOff.record(ctx.core, ctx.core.now.unix_s());
+            }
             b"backup" => backup(ctx, value)?,
             name => set_option(ctx.core.replication.options_mut(ctx.client.id), name, value)?,
         }

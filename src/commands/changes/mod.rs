@@ -4,8 +4,10 @@ mod read;
 mod standby;
 
 use base::resp::Error;
+use base::resp::cursor::parse_i64;
 use node::dispatch::Context;
 use node::dispatch::declare::*;
+use node::health::BackupKind;
 
 /// The version that COMMAND DOCS reports for these commands, which Redis does not have.
 const SINCE: &str = "7.2.0";
@@ -17,6 +19,8 @@ const HELP: &[&str] = &[
     "    The cursor $ starts now, and 0 starts with a snapshot.",
     "ITEMS",
     "    Return the users, directives, function libraries and index definitions.",
+    "ARCHIVED <unix-time-milliseconds>",
+    "    Record that an archive can restore this time, for INFO and the alerts.",
     "DEMOTE",
     "    Turn the slots of this primary into standby slots, which refuse client writes.",
     "APPLY <section> [RESYNC]",
@@ -32,6 +36,14 @@ fn help(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// CHANGES ARCHIVED unix-time-milliseconds
+fn archived(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let time_ms = u64::try_from(parse_i64(ctx.args.at(2))?).map_err(|_| Error::Syntax)?;
+    BackupKind::Archive.record(ctx.core, time_ms / 1000);
+    ctx.client.reply.ok();
+    Ok(())
+}
+
 /// All but HELP have the flag ADMIN, which puts them into `@admin` and `@dangerous`.
 const SUBCOMMANDS: &[Command] = &[
     read::READ,
@@ -41,6 +53,12 @@ const SUBCOMMANDS: &[Command] = &[
     standby::DEMOTE,
     standby::PROMOTE,
     standby::STATE,
+    Command::new("changes|archived", 3, archived)
+        .summary("Records the latest time that an archive can restore.")
+        .since(SINCE, Group::Server)
+        .complexity("O(1)")
+        .syntax("unix-time-milliseconds")
+        .flags(&[ADMIN, NOSCRIPT, LOADING, STALE]),
     Command::new("changes|help", 2, help)
         .summary("Describes the subcommands.")
         .since(SINCE, Group::Server)

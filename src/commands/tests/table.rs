@@ -171,6 +171,7 @@ const OURS_ALONE: &[&str] = &[
     "changes|read",
     "changes|state",
     "changes|fetch",
+    "changes|archived",
     "changes|help",
     "changes|items",
     "client|forward",

@@ -11,6 +11,7 @@
 //! Clients and strangers can cause some outcomes, so an outcome alone never affects readiness or
 //! elections.
 
+mod backups;
 mod disk_space;
 mod recurrence;
 
@@ -23,6 +24,7 @@ use base::resp::Error;
 use cluster::autopilot::{HealthIssue, LocalIssue, ServiceIssue, StandaloneIssues};
 use cluster::{DiskHealth, NodeFlags};
 
+pub use self::backups::BackupKind;
 use self::disk_space::DiskSpace;
 use self::recurrence::Recurrence;
 use crate::change_feed::standby;
@@ -41,6 +43,8 @@ pub struct Health {
     pub handshake_failures: HandshakeFailures,
     /// The number of loads that had ended when the indexes were last seen complete.
     indexed_loads: u64,
+    /// The last time that was reported to this node, for each [`BackupKind`].
+    backup_times_s: [u64; 2],
 }
 
 impl Health {

@@ -7,6 +7,7 @@ use super::Totals;
 use crate::aof::AofStatus;
 use crate::config::{Choice, Config};
 use crate::core::Core;
+use crate::health::BackupKind;
 use crate::observe::fields::FieldValue::{self, Decimal};
 use crate::observe::fields::Fields;
 use crate::snapshot::{LoadProgress, SnapshotProgress};
@@ -156,6 +157,7 @@ pub(super) fn persistence(core: &Core, _: &Totals, fields: &mut Fields) {
         fields.add("unsupported_items_skipped", snapshots.skipped.count);
     }
 
+    backups(core, fields);
     append_only(core, fields);
     fields.add("aof_last_cow_size", core.aof.rewrites().last_copies_bytes);
     fields.add("module_fork_in_progress", 0);
@@ -166,6 +168,17 @@ pub(super) fn persistence(core: &Core, _: &Totals, fields: &mut Fields) {
     if let Some(progress) = core.snapshots.load_progress() {
         loading(core, progress, fields);
     }
+}
+
+/// Adds what `--cluster backup` and `--cluster archive` have reported. Both count as backups.
+fn backups(core: &Core, fields: &mut Fields) {
+    let archive_s = BackupKind::Archive.last_time_s(core);
+    let last_s = archive_s.max(BackupKind::OneOff.last_time_s(core));
+    let age_s = if last_s == 0 { None } else { Some(core.now.unix_s().saturating_sub(last_s)) };
+
+    fields.add("backup_last_time", last_s);
+    fields.add("backup_age_seconds", seconds_or_none(age_s));
+    fields.add("archive_last_time", archive_s);
 }
 
 /// Adds the AOF fields that are shown even if the AOF is off.
