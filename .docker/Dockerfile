@@ -2,7 +2,8 @@
 #
 #   docker build --file .docker/Dockerfile --tag redis-rust .
 #
-# The image contains only the binary. To include a shell, add: --build-arg BASE=busybox
+# The image contains only the binary, and the CA certificates for backups to S3. To include a shell,
+# add: --build-arg BASE=busybox
 ARG BASE=scratch
 
 FROM rust:1 AS build
@@ -14,6 +15,7 @@ RUN cargo install --locked --no-track --path /source --root /out/usr/local \
 RUN for name in docker-entrypoint.sh redis-server redis-cli redis-check-rdb redis-check-aof \
     valkey-server valkey-cli valkey-check-rdb valkey-check-aof; \
     do ln -s redis-rust /out/usr/local/bin/$name; done
+RUN cp --parents /etc/ssl/certs/ca-certificates.crt /out
 RUN mkdir -p /volume/data
 
 FROM $BASE

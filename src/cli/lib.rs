@@ -8,11 +8,13 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
 
+pub mod archive;
 pub mod backup;
 mod link;
 mod options;
 mod show;
 pub mod standby;
+mod store;
 mod tool;
 mod value;
 

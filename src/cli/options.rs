@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::io::{self, IsTerminal};
+use std::num::NonZeroU64;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -49,8 +50,16 @@ standard input, one on each line.
                        take a point-in-time backup of a cluster, group or server:
     --cluster-keep COUNT     add a backup to DIR, and keep only the newest ones
     --cluster-wait SECONDS   how long to keep retrying (default: 600)
+  --cluster archive HOST:PORT DIR
+                       back up continuously, for point-in-time recovery:
+    --cluster-generation SECONDS   how often to take a new snapshot (default: 86400)
+    --cluster-keep COUNT           keep only the newest generations
+  --cluster list DIR   show the backups in DIR, or an archive's times and flushes
   --cluster restore HOST:PORT DIR | FILE ...
-                       restore a backup, or RDB files, to a standalone-port or server:
+                       restore a backup, an archive or RDB files, to a standalone-port
+                       or server:
+    --cluster-at TIME                for an archive: 2027-01-05T09:30:00.250Z, latest
+                                     (the default), or the end of each slot (end)
     --cluster-db-map FROM:TO[,...]   renumber databases (FROM:none leaves one out)
     --cluster-pattern PATTERN        restore only the keys that match (repeatable)
     --cluster-merge keep|replace     allow a target with keys, and keep or replace
@@ -70,6 +79,8 @@ standard input, one on each line.
     --cluster-force          even if some slots are incomplete
     --cluster-from HOST:PORT first demote this source, and apply all its changes
     --cluster-wait SECONDS   how long to wait for each step (default: 30)
+
+The DIR of a backup or archive can be s3://BUCKET/PREFIX, with the AWS_* variables.
 
 This is the client in redis-rust. For the rest of --cluster, for --scan, --pipe
 and the other modes, use the client of Redis or Valkey.
@@ -219,7 +230,9 @@ impl CliOptions {
     /// Reads the words after `--cluster`, and applies their address.
     fn parse_job(&mut self, words: &[Vec<u8>]) -> Result<ToolJob, String> {
         let job = ToolJob::parse(words)?;
-        self.set_uri(&format!("redis://{}", String::from_utf8_lossy(&words[1])))?;
+        if !matches!(job, ToolJob::List(_)) {
+            self.set_uri(&format!("redis://{}", String::from_utf8_lossy(&words[1])))?;
+        }
         Ok(job)
     }
 
@@ -363,6 +376,11 @@ impl CliOptions {
             "-i" => self.interval = seconds(text, "interval")?,
             "--cluster-keep" => self.backup.keep = Some(number(text, "number of backups")?),
             "--cluster-wait" => self.backup.wait = Some(seconds(text, "time to wait")?),
+            "--cluster-generation" => {
+                let length = number::<NonZeroU64>(text, "length of a generation")?;
+                self.backup.generation = Some(Duration::from_secs(length.get()));
+            }
+            "--cluster-at" => self.backup.time = Some(text.parse()?),
             "--cluster-db-map" => self.backup.selection.add_mappings(text)?,
             "--cluster-pattern" => self.backup.selection.patterns.push(value.to_vec()),
             "--cluster-merge" => self.backup.merge = Some(text.parse()?),

@@ -1,54 +1,65 @@
-//! The directory of one backup, and a directory that holds a series of backups. Only files and
-//! directories with the names that this module creates are ever deleted.
+//! The directory of one backup, and a directory that holds a series of backups, in any store. Only
+//! objects with the names that this module creates are ever deleted.
 
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::File;
 use std::io;
 use std::num::NonZeroUsize;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
 
 use base::io::clock;
-use base::io::disk::{Replacement, disk, parent};
+use base::rng;
 use base::text::hex;
 use sha2::{Digest, Sha256};
-use tz::UtcDateTime;
 
+use super::Result;
 use super::manifest::{Manifest, SharedItem};
 use super::snapshot::check_coverage;
-use super::{Result, at};
+use crate::store::{Location, PARTIAL_PREFIX, PROBE_PREFIX};
+use crate::tool::time::{format_time, with_zeros};
 
 const MANIFEST: &str = "manifest";
-const NEW_MANIFEST: &str = "manifest.new";
+/// Reserves the directory for one backup, in a store that has no locks.
+const CLAIM: &str = "manifest.new";
 /// The name of a backup in a series, with 0 for each digit.
 const TIME_PATTERN: &str = "0000-00-00T00-00-00.000Z";
+/// Without locks, only its age shows that an incomplete backup is no longer running.
+const ABANDONED_AFTER_MS: u64 = 24 * 3600 * 1000;
 
-pub(super) fn snapshot_path(directory: &Path, shard: usize) -> PathBuf {
-    directory.join(format!("shard-{shard}.rdb"))
+pub(super) fn snapshot_path(directory: &Location, shard: usize) -> Location {
+    directory.join(&format!("shard-{shard}.rdb"))
+}
+
+/// The complete backups in a series from oldest to newest, or the directory itself if it is one.
+pub(crate) fn backups_in(directory: &Location) -> Result<Vec<Location>> {
+    let mut backups = Vec::new();
+    let series = list(directory, is_time)?.into_iter().map(|name| directory.join(&name));
+    for candidate in series.chain([directory.clone()]) {
+        if is_complete(&candidate)? {
+            backups.push(candidate);
+        }
+    }
+    Ok(backups)
 }
 
 /// Verifies that a backup is complete and unmodified. Returns its snapshots and cluster-wide items.
-pub(super) fn verify(directory: &Path) -> Result<(Vec<PathBuf>, Vec<SharedItem>)> {
-    if !is_complete(directory)? {
+pub(super) fn verify(directory: &Location) -> Result<(Vec<Location>, Vec<SharedItem>)> {
+    let path = directory.join(MANIFEST);
+    let Some(file) = path.read()? else {
         let mut error =
-            at(directory)("The directory has no manifest, so it is not a complete backup");
-        for backup in list(directory, is_time)? {
-            if is_complete(&backup)? {
-                error = error.with(&format!("It contains the backup {}", backup.display()));
-            }
+            directory.error("The directory has no manifest, so it is not a complete backup");
+        for backup in backups_in(directory)? {
+            error = error.with(&format!("It contains the backup {backup}"));
         }
         return Err(error);
-    }
+    };
 
-    let path = directory.join(MANIFEST);
-    let manifest = Manifest::decode(&fs::read(&path).map_err(at(&path))?).map_err(at(&path))?;
+    let manifest = Manifest::decode(&file).map_err(path.failed())?;
     let mut paths = Vec::new();
     for (shard, expected) in manifest.sha256.iter().enumerate() {
         let path = snapshot_path(directory, shard);
         let mut digest = Sha256::new();
-        let mut file = File::open(&path).map_err(at(&path))?;
-        io::copy(&mut file, &mut digest).map_err(at(&path))?;
+        io::copy(&mut path.open()?, &mut digest).map_err(path.failed())?;
         if hex(&digest.finalize()) != *expected {
-            return Err(at(&path)("The checksum differs from that in the manifest"));
+            return Err(path.error("The checksum differs from that in the manifest"));
         }
         paths.push(path);
     }
@@ -59,62 +70,74 @@ pub(super) fn verify(directory: &Path) -> Result<(Vec<PathBuf>, Vec<SharedItem>)
 
 /// The directory of a backup in progress. If the backup fails, dropping this deletes its files.
 pub(super) struct BackupDraft<'a> {
-    pub(super) directory: &'a Path,
-    _lock: File,
+    pub(super) directory: &'a Location,
+    lock: Option<File>,
 }
 
 impl BackupDraft<'_> {
-    pub(super) fn create(directory: &Path) -> Result<BackupDraft<'_>> {
-        let lock = create_and_lock(directory)?;
+    pub(super) fn create(directory: &Location) -> Result<BackupDraft<'_>> {
+        let lock = directory.lock()?;
+        let not_empty = || directory.error("The directory is not empty");
         if !list(directory, |name| name != "lost+found")?.is_empty() {
-            return Err(at(directory)("The directory is not empty"));
+            return Err(not_empty());
         }
-        Ok(BackupDraft { directory, _lock: lock })
+
+        if lock.is_none() {
+            directory.check_exclusive_creation()?;
+            // Another backup may have come and gone since the list.
+            if !directory.join(CLAIM).create(rng::hex_id().as_bytes())? || is_complete(directory)? {
+                return Err(not_empty());
+            }
+        }
+        Ok(BackupDraft { directory, lock })
     }
 
-    /// Deletes the files of an earlier attempt.
+    /// Deletes the snapshots of an earlier attempt.
     pub(super) fn clear(&self) -> Result<()> {
-        clear(self.directory)
+        delete(self.directory, is_snapshot)
     }
 
-    /// Completes the backup by writing its manifest. The directory is fsynced first, so that a
-    /// crash cannot leave a manifest without its snapshots.
+    /// Completes the backup by writing its manifest. The snapshots must be durable by now.
     pub(super) fn commit(self, manifest: &Manifest) -> Result<()> {
-        let commit = || {
-            disk().sync_directory(self.directory)?;
-            let new = Replacement::with(self.directory.join(NEW_MANIFEST), &manifest.encode())?;
-            new.commit(&self.directory.join(MANIFEST))?;
-            disk().sync_directory(parent(self.directory))
-        };
-        commit().map_err(at(self.directory))
+        if self.lock.is_none() && !self.directory.join(CLAIM).exists()? {
+            return Err(self.directory.error("The backup was deleted while it was running"));
+        }
+        self.directory.join(MANIFEST).replace(&manifest.encode())
     }
 }
 
 impl Drop for BackupDraft<'_> {
     fn drop(&mut self) {
+        // Ignore failures, because the user needs to see the error that aborted the backup.
         if matches!(is_complete(self.directory), Ok(false)) {
-            // Ignore a failure, because the user needs to see the error that aborted the backup.
             let _ = self.clear();
         }
+        let _ = self.directory.join(CLAIM).delete();
     }
 }
 
 /// A directory of backups that are named after their timestamps (`--cluster-keep`).
 pub(super) struct BackupSeries<'a> {
-    directory: &'a Path,
+    directory: &'a Location,
     /// The old backups to delete once the next one is complete.
-    surplus: Vec<PathBuf>,
-    _lock: File,
+    surplus: Vec<Location>,
+    _lock: Option<File>,
 }
 
 impl BackupSeries<'_> {
     /// Opens the series and deletes the remains of interrupted backups, because the next backup may
     /// need the space.
-    pub(super) fn open(directory: &Path, keep: NonZeroUsize) -> Result<BackupSeries<'_>> {
-        let lock = create_and_lock(directory)?;
+    pub(super) fn open(directory: &Location, keep: NonZeroUsize) -> Result<BackupSeries<'_>> {
+        let lock = directory.lock()?;
+        let abandoned_before = name_at(clock::unix_ms().saturating_sub(ABANDONED_AFTER_MS));
         let mut surplus = Vec::new();
-        for backup in list(directory, is_time)? {
-            if is_complete(&backup)? { surplus.push(backup) } else { remove(&backup)? }
+        for name in list(directory, is_time)? {
+            let backup = directory.join(&name);
+            if is_complete(&backup)? {
+                surplus.push(backup);
+            } else if lock.is_some() || name < abandoned_before {
+                remove(&backup)?;
+            }
         }
 
         // The list is sorted from oldest to newest. The next backup counts toward `keep`, so only
@@ -124,65 +147,52 @@ impl BackupSeries<'_> {
     }
 
     /// Returns the path for a new backup, named after the current UTC time.
-    pub(super) fn next_directory(&self) -> PathBuf {
-        let now_ms = clock::unix_ms();
-        let now = UtcDateTime::from_timespec((now_ms / 1000) as i64, 0).expect("a valid year");
-        let day = format!("{}-{:02}-{:02}", now.year(), now.month(), now.month_day());
-        let time = format!("{:02}-{:02}-{:02}", now.hour(), now.minute(), now.second());
-        self.directory.join(format!("{day}T{time}.{:03}Z", now_ms % 1000))
+    pub(super) fn next_directory(&self) -> Location {
+        self.directory.join(&name_at(clock::unix_ms()))
     }
 
     /// Deletes the surplus backups. Call this only when the next backup is complete.
     pub(super) fn prune(self) -> Result<()> {
-        self.surplus.iter().try_for_each(|backup| remove(backup))
+        self.surplus.iter().try_for_each(remove)
     }
 }
 
-/// Creates and locks a directory. Only the user can read it, because a backup contains all data and
-/// password hashes.
-fn create_and_lock(directory: &Path) -> Result<File> {
-    DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(at(directory))?;
-    let lock = File::open(directory).map_err(at(directory))?;
-    match lock.try_lock() {
-        Err(TryLockError::WouldBlock) => {
-            Err(at(directory)("Another backup is writing to the directory"))
-        }
-        // Some file systems have no locks.
-        Ok(()) | Err(TryLockError::Error(_)) => Ok(lock),
-    }
+fn is_complete(directory: &Location) -> Result<bool> {
+    directory.join(MANIFEST).exists()
 }
 
-fn is_complete(directory: &Path) -> Result<bool> {
-    directory.join(MANIFEST).try_exists().map_err(at(directory))
+fn name_at(unix_ms: u64) -> String {
+    format_time(unix_ms).replace(':', "-")
 }
 
 /// Whether `name` is a timestamp, and so the name of a backup in a series.
 fn is_time(name: &str) -> bool {
-    name.replace(|c: char| c.is_ascii_digit(), "0") == TIME_PATTERN
+    with_zeros(name) == TIME_PATTERN
 }
 
-/// Returns the entries of a directory whose names pass `test`, sorted by name.
-fn list(directory: &Path, test: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>> {
-    let mut names = disk().list(directory).map_err(at(directory))?;
-    names.retain(|name| test(&name.to_string_lossy()));
-    names.sort();
-    Ok(names.iter().map(|name| directory.join(name)).collect())
+fn is_snapshot(name: &str) -> bool {
+    let number = name.strip_prefix("shard-").and_then(|rest| rest.strip_suffix(".rdb"));
+    number.is_some_and(|number| number.parse::<u16>().is_ok())
 }
 
-/// Deletes the files of a backup. The manifest sorts first, so an interruption cannot leave
+/// Returns the sorted names in a directory that pass `test`.
+fn list(directory: &Location, test: fn(&str) -> bool) -> Result<Vec<String>> {
+    let mut names = directory.list()?;
+    names.retain(|name| test(name));
+    Ok(names)
+}
+
+fn delete(directory: &Location, test: fn(&str) -> bool) -> Result<()> {
+    list(directory, test)?.iter().try_for_each(|name| directory.join(name).delete())
+}
+
+/// Deletes a backup. The manifest sorts before the snapshots, so an interruption cannot leave
 /// something that looks like a complete backup.
-fn clear(directory: &Path) -> Result<()> {
-    let is_own = |name: &str| {
-        let number = name.strip_prefix("shard-").and_then(|rest| rest.strip_suffix(".rdb"));
-        [MANIFEST, NEW_MANIFEST].contains(&name)
-            || number.is_some_and(|number| number.parse::<u16>().is_ok())
-    };
-    list(directory, is_own)?.iter().try_for_each(|path| fs::remove_file(path).map_err(at(path)))
-}
-
-fn remove(directory: &Path) -> Result<()> {
-    clear(directory)?;
-    // This fails, and the directory stays, if the user has put other files into it.
-    let _ = fs::remove_dir(directory);
+fn remove(directory: &Location) -> Result<()> {
+    delete(directory, |name| {
+        let is_leftover = name.starts_with(PARTIAL_PREFIX) || name.starts_with(PROBE_PREFIX);
+        is_leftover || [MANIFEST, CLAIM].contains(&name) || is_snapshot(name)
+    })?;
+    directory.remove_directory();
     Ok(())
 }

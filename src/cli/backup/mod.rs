@@ -1,5 +1,5 @@
 //! `--cluster backup` and `--cluster restore`. A backup is a directory with one snapshot per
-//! primary and a manifest.
+//! primary and a manifest, on the local disk or in a bucket (`store/`).
 //!
 //! Invariants:
 //! - All snapshots show the same point in time, and together contain each slot exactly once.
@@ -15,25 +15,29 @@
 //! | `snapshot.rs` | reads a snapshot file, skipping keys of slots that the shard did not serve |
 //! | `manifest.rs`, `directory.rs` | the files of one backup, and a series of backups |
 
-mod directory;
+pub(crate) mod directory;
 pub mod manifest;
 mod point_in_time;
 pub(crate) mod restore;
 pub(crate) mod save;
-mod selection;
+pub(crate) mod selection;
 mod snapshot;
 
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use self::selection::{MergePolicy, Selection};
-use crate::tool::{Result, ToolError, at};
+use crate::archive::RestoreTime;
+use crate::tool::{Result, ToolError};
 
 /// The options that begin with `--cluster-`.
 #[derive(Clone, Default)]
 pub(super) struct BackupSettings {
     pub(super) keep: Option<NonZeroUsize>,
     pub(super) wait: Option<Duration>,
+    /// How long a generation of an archive lasts.
+    pub(super) generation: Option<Duration>,
+    pub(super) time: Option<RestoreTime>,
     pub(super) restores_users: bool,
     pub(super) restores_directives: bool,
     pub(super) selection: Selection,

@@ -22,8 +22,10 @@ use storage::value::record::{Record, RecordView};
 use super::manifest::{SharedItem, SharedItemKind};
 use super::selection::{MergePolicy, Selection};
 use super::snapshot::{self, SnapshotContent};
-use super::{BackupSettings, Result, ToolError, at, directory};
+use super::{BackupSettings, Result, ToolError, directory};
+use crate::archive;
 use crate::options::CliOptions;
+use crate::store::Location;
 use crate::tool::NodeConnection;
 
 /// The client reads the replies when it has queued this many bytes.
@@ -32,8 +34,18 @@ const BATCH_BYTES: usize = 256 * 1024;
 const CLOCK_SKEW_MS: u64 = 60_000;
 
 pub(crate) fn run(options: &CliOptions, paths: &[PathBuf]) -> Result<String> {
+    let paths = paths.iter().map(|path| Location::parse(path)).collect::<Result<Vec<_>>>()?;
+    if let [directory] = &paths[..]
+        && archive::is_archive(directory)?
+    {
+        return archive::restore::run(options, directory);
+    }
+    if options.backup.time.is_some() {
+        return Err(paths[0].error("Option --cluster-at needs an archive, and there is none here"));
+    }
+
     let (backup, mut target) =
-        check(options, paths).map_err(|error| error.with("Nothing was written."))?;
+        check(options, &paths).map_err(|error| error.with("Nothing was written."))?;
     let advice = if options.backup.merge.is_some() {
         "The target may contain part of the backup. Each key is either unchanged or complete."
     } else {
@@ -51,7 +63,7 @@ pub(crate) fn run(options: &CliOptions, paths: &[PathBuf]) -> Result<String> {
 }
 
 /// Validates the backup and the target, without writing anything.
-fn check(options: &CliOptions, paths: &[PathBuf]) -> Result<(Backup, NodeConnection)> {
+fn check(options: &CliOptions, paths: &[Location]) -> Result<(Backup, NodeConnection)> {
     // Reading the backup may take minutes, so check the target both before and after.
     open_target(options)?;
     let mut backup = Backup::read(paths, &options.backup)?;
@@ -110,7 +122,7 @@ struct Backup {
     selection: Selection,
     merge: Option<MergePolicy>,
     /// The snapshot files.
-    paths: Vec<PathBuf>,
+    paths: Vec<Location>,
     /// The cluster-wide users, directives and libraries from the manifest.
     items: Vec<SharedItem>,
     /// The source code of the function libraries in the snapshots, without duplicates.
@@ -126,9 +138,9 @@ struct Backup {
 }
 
 impl Backup {
-    fn read(paths: &[PathBuf], settings: &BackupSettings) -> Result<Backup> {
+    fn read(paths: &[Location], settings: &BackupSettings) -> Result<Backup> {
         let (paths, items) = match paths {
-            [directory] if directory.is_dir() => directory::verify(directory)?,
+            [directory] if directory.is_directory()? => directory::verify(directory)?,
             _ if settings.restores_users || settings.restores_directives => {
                 let why = "RDB files have no users or directives. Name the directory of a backup";
                 return Err(ToolError::Fatal(why.to_owned()));
@@ -176,7 +188,7 @@ impl Backup {
                     }
                     // Restoring two copies of a key would merge their elements.
                     SnapshotContent::Key { slot, .. } if earlier.contains(slot) => {
-                        return Err(at(path)(format!("Two files have keys of slot {}", slot.0)));
+                        return Err(path.error(format!("Two files have keys of slot {}", slot.0)));
                     }
                     SnapshotContent::Key { db, slot, entry } => {
                         present.insert(db);

@@ -1,8 +1,6 @@
-//! `--cluster backup`. Each snapshot is streamed to disk by its own thread, because a primary has
-//! to keep copies of modified keys until its snapshot has been read.
+//! `--cluster backup`. Each snapshot is streamed to the store by its own thread, because a primary
+//! has to keep copies of modified keys until its snapshot has been read.
 
-use std::fs::File;
-use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
@@ -16,9 +14,10 @@ use super::directory::{BackupDraft, BackupSeries, snapshot_path};
 use super::manifest::{Manifest, SharedItem};
 use super::point_in_time::Primaries;
 use super::snapshot::check_coverage;
-use super::{Result, ToolError, at};
+use super::{Result, ToolError};
 use crate::link::lost;
 use crate::options::CliOptions;
+use crate::store::Location;
 use crate::tool::{NodeConnection, topology};
 use crate::value::ReplyValue;
 
@@ -30,7 +29,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The delay before retrying an attempt that has paused writes. It doubles with each retry.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 
-pub(crate) fn run(options: &CliOptions, directory: &Path) -> Result<String> {
+pub(crate) fn run(options: &CliOptions, path: &Path) -> Result<String> {
+    let directory = &Location::parse(path)?;
+
     // Fail immediately, rather than retrying, if the address is wrong.
     NodeConnection::first(options)?.is_cluster()?;
 
@@ -40,13 +41,25 @@ pub(crate) fn run(options: &CliOptions, directory: &Path) -> Result<String> {
     let draft = BackupDraft::create(&directory)?;
     let manifest = save_with_retries(options, &draft)?;
     draft.commit(&manifest)?;
+    report_completion(options);
     if let Some(series) = series {
         series.prune()?;
     }
 
     let shards = manifest.sha256.len();
     let items = manifest.items.len();
-    Ok(format!("Saved {} (shards: {shards}, cluster-wide items: {items}).", directory.display()))
+    Ok(format!("Saved {directory} (shards: {shards}, cluster-wide items: {items})."))
+}
+
+/// Updates the deployment's `backup_last_time`. The backup is valid even if this fails.
+fn report_completion(options: &CliOptions) {
+    let reported =
+        NodeConnection::first(options).and_then(|mut node| node.ask("REPLCONF BACKUP DONE"));
+
+    // Redis, Valkey and earlier releases refuse the option, which is a fatal error.
+    if let Err(ToolError::Transient(reason)) = reported {
+        eprintln!("Cannot update backup_last_time: {reason}");
+    }
 }
 
 /// Downloads the snapshots into `draft`, retrying transient failures until the time is up.
@@ -111,10 +124,10 @@ fn shared_items(node: &mut NodeConnection) -> Result<Vec<SharedItem>> {
 }
 
 /// Downloads all snapshots in parallel, and returns the checksums of the files.
-fn download_all(streams: Vec<NodeConnection>, directory: &Path) -> Result<Vec<String>> {
+fn download_all(streams: Vec<NodeConnection>, directory: &Location) -> Result<Vec<String>> {
     let paths = Vec::from_iter((0..streams.len()).map(|shard| snapshot_path(directory, shard)));
     let threads = streams.into_iter().zip(paths.clone()).map(|(node, path)| {
-        Thread::named("backup").run(move || download(node, &path)).map_err(at(directory))
+        Thread::named("backup").run(move || download(node, &path)).map_err(directory.failed())
     });
     // Join all threads before returning an error, so that none of them keeps writing.
     let ended = Vec::from_iter(Vec::from_iter(threads).into_iter().map(|thread| thread?.join()));
@@ -123,9 +136,9 @@ fn download_all(streams: Vec<NodeConnection>, directory: &Path) -> Result<Vec<St
     Ok(checksums)
 }
 
-/// Writes one snapshot to `path` and fsyncs it. Returns its SHA-256 in hexadecimal.
-fn download(mut node: NodeConnection, path: &Path) -> Result<String> {
-    let mut file = File::create_new(path).map_err(at(path))?;
+/// Writes one snapshot durably to `path`. Returns its SHA-256 in hexadecimal.
+fn download(mut node: NodeConnection, path: &Location) -> Result<String> {
+    let mut file = path.upload()?;
     let mut framing = SnapshotFraming::Header;
     let mut digest = Sha256::new();
     loop {
@@ -135,10 +148,10 @@ fn download(mut node: NodeConnection, path: &Path) -> Result<String> {
                 SnapshotFrame::Begin(_) => {}
                 SnapshotFrame::Data(bytes) => {
                     digest.update(bytes);
-                    file.write_all(bytes).map_err(at(path))?;
+                    file.write(bytes)?;
                 }
                 SnapshotFrame::End => {
-                    file.sync_all().map_err(at(path))?;
+                    file.finish()?;
                     return Ok(hex(&digest.finalize()));
                 }
             }

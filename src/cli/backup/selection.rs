@@ -25,7 +25,7 @@ impl FromStr for MergePolicy {
 }
 
 /// The options `--cluster-db-map` and `--cluster-pattern`.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Selection {
     /// The databases that get another number, or `None` for those that are left out.
     mappings: BTreeMap<u64, Option<u64>>,
@@ -50,23 +50,23 @@ impl Selection {
     }
 
     /// Returns the target's database for one of the backup, unless that is left out.
-    pub(super) fn target_of(&self, db: u64) -> Option<u64> {
+    pub(crate) fn target_of(&self, db: u64) -> Option<u64> {
         self.mappings.get(&db).copied().unwrap_or(Some(db))
     }
 
     /// Returns the target's database for a key, unless that is left out.
     pub(super) fn target_of_key(&self, db: u64, key: &[u8]) -> Option<u64> {
+        if self.matches(key) { self.target_of(db) } else { None }
+    }
+
+    pub(crate) fn matches(&self, key: &[u8]) -> bool {
         let matches = |pattern: &Vec<u8>| pattern == b"*" || glob::matches(pattern, key);
-        if self.patterns.is_empty() || self.patterns.iter().any(matches) {
-            self.target_of(db)
-        } else {
-            None
-        }
+        self.patterns.is_empty() || self.patterns.iter().any(matches)
     }
 
     /// Returns the target's databases. `present` are the databases of the backup, and `selected`
     /// are those from which something is restored.
-    pub(super) fn targets(
+    pub(crate) fn targets(
         &self,
         present: &BTreeSet<u64>,
         selected: &BTreeSet<u64>,

@@ -2,9 +2,7 @@
 //! migration is importing or has left behind. Its `shard-entry` AUX fields say which slots the
 //! shard really had: either *whole*, or *open* (in a key-by-key migration).
 
-use std::fs::File;
 use std::io::Read;
-use std::path::{Path, PathBuf};
 
 use base::slots::{Slot, SlotSet, all_slots};
 use cluster::entries::SnapshotSlots;
@@ -14,7 +12,8 @@ use storage::rdb::reader::{RdbEntry, RdbItem, RdbReader};
 use storage::rdb::writer::sharding_in;
 use storage::rdb::{ReadLimits, UnsupportedData, module_name};
 
-use super::{Result, ToolError, at};
+use super::{Result, ToolError};
+use crate::store::Location;
 
 /// One thing that `read` finds in a snapshot.
 pub(super) enum SnapshotContent<'a> {
@@ -40,13 +39,13 @@ struct Header {
 }
 
 impl Header {
-    fn read(path: &Path) -> Result<Header> {
-        let mut file = File::open(path).map_err(at(path))?;
+    fn read(path: &Location) -> Result<Header> {
+        let mut file = path.open()?;
         let mut header = Header::default();
         let mut reader = open(&mut file, path)?;
-        while let RdbItem::Aux { name, value } = reader.next_item().map_err(at(path))? {
+        while let RdbItem::Aux { name, value } = reader.next_item().map_err(path.failed())? {
             if name == b"shard-entry" {
-                header.slots = SnapshotSlots::parse(value).map_err(at(path))?.or(header.slots);
+                header.slots = SnapshotSlots::parse(value).map_err(path.failed())?.or(header.slots);
             }
             header.sharding = sharding_in(name, value).unwrap_or(header.sharding);
         }
@@ -61,12 +60,12 @@ impl Header {
     }
 }
 
-fn open<'a>(file: &'a mut dyn Read, path: &Path) -> Result<RdbReader<&'a mut dyn Read>> {
-    RdbReader::new(file, true, ReadLimits::DEFAULT).map_err(at(path))
+fn open<'a>(file: &'a mut dyn Read, path: &Location) -> Result<RdbReader<&'a mut dyn Read>> {
+    RdbReader::new(file, true, ReadLimits::DEFAULT).map_err(path.failed())
 }
 
 /// Checks that each slot is completely contained in exactly one of the files.
-pub(super) fn check_coverage(paths: &[PathBuf]) -> Result<()> {
+pub(super) fn check_coverage(paths: &[Location]) -> Result<()> {
     let mut missing: SlotSet = all_slots().collect();
     for path in paths {
         let all_whole = || SnapshotSlots { whole: all_slots().collect(), open: SlotSet::default() };
@@ -86,11 +85,11 @@ pub(super) fn check_coverage(paths: &[PathBuf]) -> Result<()> {
 /// Reads a whole file and passes its contents to `visit`, skipping hidden keys. Only one value is
 /// in memory at a time.
 pub(super) fn read(
-    path: &Path,
+    path: &Location,
     visit: &mut dyn FnMut(SnapshotContent<'_>) -> Result<()>,
 ) -> Result<()> {
     let header = Header::read(path)?;
-    let mut file = File::open(path).map_err(at(path))?;
+    let mut file = path.open()?;
     let mut reader = open(&mut file, path)?;
     let mut db = 0;
 
@@ -110,7 +109,7 @@ pub(super) fn read(
                 }
                 for hooks in module::index_hooks() {
                     if let Some(definition) = (hooks.read_definition)(name, value) {
-                        let definition = definition.map_err(at(path))?;
+                        let definition = definition.map_err(path.failed())?;
                         visit(SnapshotContent::Definition(definition, hooks.list_command))?;
                     }
                 }
@@ -125,9 +124,9 @@ pub(super) fn read(
                 break UnsupportedData::ModuleData(module_name(id));
             }
             Ok(RdbItem::End(_)) => return Ok(()),
-            Err(error) => return Err(at(path)(reader.cause(error))),
+            Err(error) => return Err(path.error(reader.cause(error))),
         }
     };
     let advice = "A server with skip-unsupported-keys loads the rest, and can save it again.";
-    Err(at(path)(format!("{unsupported} is not supported")).with(advice))
+    Err(path.error(format!("{unsupported} is not supported")).with(advice))
 }

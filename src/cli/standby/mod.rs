@@ -25,7 +25,7 @@ mod failback;
 mod feed_source;
 mod follower;
 mod items;
-mod narrow;
+pub(crate) mod narrow;
 mod roles;
 mod shard;
 mod slots;

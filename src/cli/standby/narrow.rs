@@ -77,7 +77,7 @@ pub fn narrow(
     Ok(Some(Section { header: SectionHeader { slots, ..*header }, records }))
 }
 
-fn narrow_commands(
+pub(crate) fn narrow_commands(
     commands: &[FeedCommand],
     slots: &Slots,
     sharding: Sharding,
@@ -89,14 +89,17 @@ fn narrow_commands(
                 narrowed.push(command.clone());
             }
         } else {
-            narrowed
-                .extend(split(command, slots, sharding).ok_or_else(|| cross_slot_error(command))?);
+            let slot_of = |key: &[u8]| {
+                let slot = sharding.slot_of(command.db, key).0;
+                slots.get(slot).map(|()| slot)
+            };
+            narrowed.extend(split(command, &slot_of).ok_or_else(|| cross_slot_error(command))?);
         }
     }
     Ok(narrowed)
 }
 
-fn is_named(command: &FeedCommand, name: &str) -> bool {
+pub(crate) fn is_named(command: &FeedCommand, name: &str) -> bool {
     command.args[0].eq_ignore_ascii_case(name.as_bytes())
 }
 
@@ -113,7 +116,7 @@ fn only_slot(command: &FeedCommand, sharding: Sharding) -> Option<u16> {
 }
 
 /// The database that MOVE, or COPY with its DB option, writes to.
-fn destination_database(command: &FeedCommand) -> Option<usize> {
+pub(crate) fn destination_database(command: &FeedCommand) -> Option<usize> {
     let number = if is_named(command, "MOVE") {
         command.args.get(2)?
     } else if is_named(command, "COPY") {
@@ -124,21 +127,24 @@ fn destination_database(command: &FeedCommand) -> Option<usize> {
     str::from_utf8(number).ok()?.parse().ok()
 }
 
-/// Returns one command for each of `slots` in which `command` has keys.
-fn split(command: &FeedCommand, slots: &Slots, sharding: Sharding) -> Option<Vec<FeedCommand>> {
+/// Returns one command for each group that `group_of` puts keys into, and drops the other keys.
+/// Returns `None` if the command does not treat its keys independently.
+pub(crate) fn split(
+    command: &FeedCommand,
+    group_of: &dyn Fn(&[u8]) -> Option<u16>,
+) -> Option<Vec<FeedCommand>> {
     let &(name, width) = SPLITTABLE.iter().find(|(name, _)| is_named(command, name))?;
     let options = command.args.get(command.key_indexes.iter().max()? + width..)?;
 
-    let mut by_slot: BTreeMap<u16, Vec<&[Bytes]>> = BTreeMap::new();
+    let mut by_group: BTreeMap<u16, Vec<&[Bytes]>> = BTreeMap::new();
     for &index in &command.key_indexes {
-        let slot = sharding.slot_of(command.db, &command.args[index]).0;
-        if slots.get(slot).is_some() {
-            by_slot.entry(slot).or_default().push(&command.args[index..index + width]);
+        if let Some(group) = group_of(&command.args[index]) {
+            by_group.entry(group).or_default().push(&command.args[index..index + width]);
         }
     }
 
     let mut parts = Vec::new();
-    for groups in by_slot.into_values() {
+    for groups in by_group.into_values() {
         let mut args = vec![command.args[0].clone()];
         if name == "MSETEX" {
             args.push(groups.len().to_string().into());

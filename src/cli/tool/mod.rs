@@ -5,6 +5,7 @@
 //! | `connection.rs`, `error.rs` | send commands, and classify their errors |
 //! | `topology.rs` | finds the nodes of a server, failover group or cluster |
 //! | `retry.rs` | repeats an operation after transient errors |
+//! | `time.rs` | formats and parses times |
 //! | `signals.rs` | lets a long job stop at a safe point |
 //! | `progress.rs` | reports on a long job without flooding the log |
 
@@ -13,6 +14,7 @@ mod error;
 mod progress;
 mod retry;
 pub(crate) mod signals;
+pub(crate) mod time;
 pub(crate) mod topology;
 
 use std::ffi::OsStr;
@@ -24,28 +26,32 @@ pub(crate) use self::error::{Result, ToolError, at};
 pub(crate) use self::progress::{Progress, log};
 pub(crate) use self::retry::{retry, retry_uninterrupted};
 use crate::options::CliOptions;
-use crate::{backup, standby};
+use crate::{archive, backup, standby};
 
 /// A mode of `--cluster`, with the arguments that follow its address.
 pub(crate) enum ToolJob {
     Backup(PathBuf),
     /// One directory, or any number of snapshots.
     Restore(Vec<PathBuf>),
+    Archive(PathBuf),
+    List(PathBuf),
     Demote,
     Follow,
     Promote,
 }
 
 impl ToolJob {
-    /// Parses the words after `--cluster`. On success, the second one is the address.
+    /// Parses the words after `--cluster`. The second one is the address, except for `list`.
     pub(crate) fn parse(words: &[Vec<u8>]) -> std::result::Result<ToolJob, String> {
         let path = |word: &Vec<u8>| PathBuf::from(OsStr::from_bytes(word));
         let unsupported = "This client supports only the --cluster modes that --help lists.";
-        let [mode, _address, rest @ ..] = words else { return Err(unsupported.to_owned()) };
+        let [mode, second, rest @ ..] = words else { return Err(unsupported.to_owned()) };
 
         Ok(match (&mode[..], rest) {
             (b"backup", [directory]) => ToolJob::Backup(path(directory)),
             (b"restore", [_, ..]) => ToolJob::Restore(rest.iter().map(path).collect()),
+            (b"archive", [directory]) => ToolJob::Archive(path(directory)),
+            (b"list", []) => ToolJob::List(path(second)),
             (b"demote", []) => ToolJob::Demote,
             (b"follow", []) => ToolJob::Follow,
             (b"promote", []) => ToolJob::Promote,
@@ -57,6 +63,8 @@ impl ToolJob {
         match self {
             ToolJob::Backup(_) => "backup",
             ToolJob::Restore(_) => "restore",
+            ToolJob::Archive(_) => "archive",
+            ToolJob::List(_) => "list",
             ToolJob::Demote => "demote",
             ToolJob::Follow => "follow",
             ToolJob::Promote => "promote",
@@ -68,7 +76,9 @@ impl ToolJob {
         let Some(name) = option.strip_prefix("--cluster-") else { return false };
         let accepted: &[&str] = match self {
             ToolJob::Backup(_) => &["keep", "wait"],
-            ToolJob::Restore(_) => &["db-map", "pattern", "merge", "users", "directives"],
+            ToolJob::Restore(_) => &["at", "db-map", "pattern", "merge", "users", "directives"],
+            ToolJob::Archive(_) => &["keep", "generation"],
+            ToolJob::List(_) => &[],
             ToolJob::Demote => &["wait"],
             ToolJob::Follow => &["from", "resync", "unreplicated", "users", "directives"],
             ToolJob::Promote => &["from", "force", "wait", "users", "directives"],
@@ -81,6 +91,8 @@ impl ToolJob {
         let (noun, ended) = match self {
             ToolJob::Backup(directory) => ("backup", backup::save::run(options, directory)),
             ToolJob::Restore(paths) => ("restore", backup::restore::run(options, paths)),
+            ToolJob::Archive(directory) => ("archiver", archive::service::run(options, directory)),
+            ToolJob::List(directory) => ("listing", archive::list::run(directory)),
             ToolJob::Demote => ("demotion", standby::demote(options)),
             ToolJob::Follow => ("follower", standby::follow(options)),
             ToolJob::Promote => ("promotion", standby::promote(options)),
