@@ -1,8 +1,8 @@
 //! Moves the feed into the store, one step at a time. The caller supplies the source and the
 //! monotonic time, so a test can run it through days of faults.
 //!
-//! A new generation cannot restore anything until its snapshot is complete. The previous one goes on
-//! meanwhile, with a cursor of its own.
+//! A new generation cannot restore anything until its snapshot is complete. The previous one goes
+//! on meanwhile, with a cursor of its own.
 
 use std::mem;
 

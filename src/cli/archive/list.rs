@@ -22,6 +22,11 @@ pub(crate) fn run(path: &Path) -> Result<String> {
 
     for generation in Generation::list(&location)?.iter().rev() {
         let status = generation.status()?;
+        // Some S3 servers list a directory for a while after its last object was deleted.
+        if status.last.is_none() && status.damage.is_none() {
+            continue;
+        }
+
         lines.push(format!("Generation {}", generation.number));
 
         if let Some((header, _)) = &status.last {

@@ -14,7 +14,7 @@ use super::chunk::Chunk;
 use super::restore_point::{RestorePoint, with_nearest_times};
 use super::timeline::{Timeline, has_position};
 use crate::standby::narrow::{destination_database, is_named};
-use crate::tool::{Progress, Result};
+use crate::tool::{Progress, Result, ToolError, signals};
 
 /// The keys of a database, which stay together when SWAPDB gives them another number. They are
 /// identified by the number that they had at the start of the generation.
@@ -69,13 +69,22 @@ impl RestorePlan {
     pub(super) fn build(point: &RestorePoint, progress: &mut Progress) -> Result<RestorePlan> {
         let generation = &point.generation;
         let count = point.header.number + 1;
-        let mut planner =
-            Planner { limit_ms: point.limit_ms(), unfinished: Slots::all(), ..Planner::default() };
+        let mut planner = Planner {
+            limit_ms: point.limit_ms(),
+            items_limit_ms: point.items_limit_ms(),
+            unfinished: Slots::all(),
+            ..Planner::default()
+        };
 
         for chunk in generation.read_chain(count) {
-            let chunk = chunk.map_err(|error| {
-                with_nearest_times(error, &planner.timeline.windows(), u64::MAX)
-            })?;
+            signals::check()?;
+            let chunk = match chunk {
+                Err(error @ ToolError::Fatal(_)) => {
+                    return Err(with_nearest_times(error, &planner.timeline.windows(), u64::MAX));
+                }
+                other => other?,
+            };
+
             let number = chunk.header.number;
             planner.add_chunk(chunk).map_err(generation.chunk(number).failed())?;
 
@@ -108,6 +117,7 @@ impl RestorePlan {
 struct Planner {
     plan: RestorePlan,
     limit_ms: u64,
+    items_limit_ms: u64,
     timeline: Timeline,
     /// The number of records so far. The first one has the number 1.
     records: u64,
@@ -133,7 +143,7 @@ impl Planner {
         self.finish(&self.timeline.cursor.0.select(|slot| slot.resolved_ms >= self.limit_ms));
 
         for items in &chunk.header.items {
-            if items.time_ms <= self.limit_ms || !self.has_items {
+            if items.time_ms <= self.items_limit_ms || !self.has_items {
                 self.plan.items = items.parse().ok_or("An item has an unknown kind")?;
                 self.has_items = true;
             }

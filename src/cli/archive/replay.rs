@@ -162,7 +162,6 @@ impl<'a> Replay<'a> {
         let db = command.db;
         let slot = slot_of(header, db, last_key);
         let dataset = self.swaps.dataset_in(db);
-        self.present.insert(self.final_number(db));
         let is_obsolete = self.plan.is_flushed_later(dataset, slot, self.record)
             && !self.plan.connected.contains(&dataset);
         if is_obsolete || !self.plan.includes(slot, self.record) {
@@ -170,6 +169,7 @@ impl<'a> Replay<'a> {
         }
 
         let destination = destination_database(&command).unwrap_or(db);
+        self.present.insert(self.final_number(db));
         self.present.insert(self.final_number(destination));
         let (command, target) = match (self.target_of(db), self.target_of(destination)) {
             (Some(target), Some(_)) => (command, target),

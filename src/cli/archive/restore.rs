@@ -107,7 +107,10 @@ impl ArchiveRestore<'_> {
             selection.targets(&replay.present, &replay.selected).map_err(ToolError::Fatal)?;
         let mut node = NodeConnection::first(self.options)?;
         for db in databases {
-            let advice = format!("The restore puts keys in database {db}.");
+            let mut advice = format!("The restore puts keys in database {db}.");
+            if node.is_cluster()? {
+                advice += " For an unsharded database, name the target's standalone-port.";
+            }
             node.ask(&format!("SELECT {db}")).map_err(|error| error.with(&advice))?;
         }
 

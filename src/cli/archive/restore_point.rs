@@ -145,6 +145,11 @@ impl RestorePoint {
         }
     }
 
+    /// The same for items. Those from an open gap may come from a source that has restarted empty.
+    pub(super) fn items_limit_ms(&self) -> u64 {
+        self.limit_ms().min(self.header.timeline.open_gap.map_or(u64::MAX, |gap| gap.from_ms))
+    }
+
     /// The restored time, for messages.
     pub(super) fn describe(&self) -> String {
         let latest = format_time(self.header.timeline.latest_ms().unwrap_or(0));

@@ -7,7 +7,7 @@ use super::timeline::Timeline;
 use crate::store::Location;
 use crate::tool::Result;
 
-/// Deletes the generations that have `keep` complete successors, and returns lines for the operator.
+/// Deletes the generations that have `keep` complete successors, and returns lines for the log.
 /// Generations after `oldest_open` do not count, because they have not caught up yet.
 ///
 /// If the source has diverged, for example by restarting empty, its later snapshots do not replace

@@ -127,7 +127,10 @@ impl GenerationWriter {
         }
 
         // After a jump to another log, the old one may soon be gone.
-        let is_same_log = matches!((header.from, header.to), (SlotCursor::At(from), SlotCursor::At(to)) if from.id == to.id);
+        let is_same_log = match (header.from, header.to) {
+            (SlotCursor::At(from), SlotCursor::At(to)) => from.id == to.id,
+            _ => false,
+        };
         self.has_news |= !section.records.is_empty() || !is_same_log;
         section.encode(&mut self.body);
         Ok(())

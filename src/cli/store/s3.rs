@@ -1,6 +1,6 @@
 //! A store in a bucket of S3 or of a compatible server.
 //!
-//! Requests are authenticated by presigned URLs. Whoever sees such a URL can repeat the request, and
+//! Requests are authenticated by presigned URLs. Whoever sees one can repeat the request, and
 //! servers quote parts of it in their error messages. Our errors therefore contain only the status
 //! and the error code of a response.
 
