@@ -66,10 +66,12 @@ install_toolchain() {
     apt_install cc=gcc /usr/include/stdio.h=libc6-dev make=make
 }
 
-# Sets REDIS_8 and VALKEY_9 to the paths of these servers, unless they are set already.
+# Sets REDIS_8, VALKEY_9 and SEAWEEDFS to the paths of these servers, unless they are set already.
 install_peers() {
     [ -n "${REDIS_8:-}" ] || conda_install redis-8 redis-server=8.8
     [ -n "${VALKEY_9:-}" ] || conda_install valkey-9 valkey-server=9.1
+    [ -n "${SEAWEEDFS:-}" ] || conda_install seaweedfs seaweedfs=4.18
+    export SEAWEEDFS=${SEAWEEDFS:-$cache/conda/seaweedfs/bin/weed}
     export REDIS_8=${REDIS_8:-$cache/conda/redis-8/bin/redis-server}
     export VALKEY_9=${VALKEY_9:-$cache/conda/valkey-9/bin/valkey-server}
     { "$REDIS_8" --version && "$VALKEY_9" --version; } >/dev/null || die "a peer does not run"

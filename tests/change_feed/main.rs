@@ -1,5 +1,6 @@
 //! The change feed, standbys and continuous backup.
 
+mod archive;
 mod following;
 mod reading;
 mod retention;

@@ -77,6 +77,7 @@ targets! {
     rdb::rdb from rdb::file_seeds,
     aof::aof from aof::seeds,
     backup::backup from backup::seeds,
+    backup::chunk from backup::chunk_seeds,
     change_feed::feed_cursors from change_feed::cursor_seeds,
     change_feed::feed_sections from change_feed::section_seeds,
     change_feed::feed_entries from change_feed::entry_seeds,
