@@ -114,6 +114,7 @@ impl ShardLineage {
             // The lost writes may include imported keys that the source has already deleted.
             let imports = self.select(|phase| matches!(phase, Phase::Importing { .. }));
             self.slots.set_all(&imports.filter_map(|()| Some(Some(SlotLineage::importing(None)))));
+            self.stop_waiting(&Slots::all());
         }
         self.drop_unused_forks();
         LineageEntry::Fork { id, parent, may_have_lost_writes }

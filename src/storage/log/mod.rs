@@ -425,12 +425,20 @@ impl Log {
     pub fn commit(&mut self, atomic: bool) -> bool {
         let has_effects = !self.effects.is_empty();
         if has_effects {
-            if self.index.is_due(self.blocks.end()) {
-                self.index_unit();
-            }
+            self.start_of_unit();
             self.effects.commit(&mut self.blocks, atomic);
         }
         has_effects
+    }
+
+    /// Logs the clock if that is due, and returns the offset at which the running unit will start.
+    /// The unit must have effects.
+    #[inline]
+    pub fn start_of_unit(&mut self) -> u64 {
+        if self.index.is_due(self.blocks.end()) {
+            self.index_unit();
+        }
+        self.blocks.end()
     }
 
     /// Indexes the unit that is about to be appended, and logs the clock if that has advanced.

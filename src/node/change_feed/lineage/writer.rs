@@ -207,7 +207,8 @@ fn follow_roles(core: &mut Core, roles: &RangeMap<CopyRole>, offered: Option<&Li
     let Some(lineage) = &mut core.change_feed.logged.lineage.state else { return };
     let (entry, notices) = lineage.follow_records(&RecordChange {
         roles,
-        offset: core.log.end(),
+        // A replica can acknowledge the clock mark alone, which must not make an accept visible.
+        offset: core.log.start_of_unit(),
         offered,
         with_keys: &|slots| with_keys(&core.keyspace, slots),
     });
