@@ -47,6 +47,8 @@ mod history;
 mod position;
 mod shard;
 mod slot;
+#[cfg(test)]
+mod tests;
 
 pub use self::decision::{LogExtent, ReadDecision};
 pub use self::history::FORKS_MAX;

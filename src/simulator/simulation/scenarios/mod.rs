@@ -9,6 +9,7 @@ mod durability;
 mod epochs;
 mod failover;
 mod handover;
+mod lineage;
 mod links;
 mod losses;
 mod membership;

@@ -45,7 +45,7 @@ impl Scenario {
     }
 
     /// Runs a migration of a slot range from node 0, and holds it just before the transfer offer.
-    fn hold_offer(&self, [first, last]: [u16; 2], target: HostId) {
+    pub(super) fn hold_offer(&self, [first, last]: [u16; 2], target: HostId) {
         let target = self.id(target);
         self.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
         self.order(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {target}"));
@@ -65,7 +65,7 @@ impl Scenario {
         self.wait_for_offer(source);
     }
 
-    fn release_offer(&self) {
+    pub(super) fn release_offer(&self) {
         self.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
     }
 
@@ -80,7 +80,7 @@ impl Scenario {
         });
     }
 
-    fn wait_for_offer(&self, node: HostId) {
+    pub(super) fn wait_for_offer(&self, node: HostId) {
         self.run_until("the transfer offer", TIMEOUT, || {
             self.cluster(node, |cluster| !cluster.slot_states().kept_slots().is_empty())
         });
