@@ -344,8 +344,6 @@ impl<R: Read> SnapshotLoader<R> {
         env: &mut SnapshotEnv<'_>,
     ) -> Result<LoadOutcome, LoadError> {
         let LoadOptions { keeps_expired, replaces, arrives, .. } = self.options;
-        // With a change feed, no deletion may be logged before the primary's new ID.
-        let keeps_expired = keeps_expired || env.change_feed.logged.lineage.is_on();
         if arrives {
             self.reader.begin_item();
         }
@@ -358,10 +356,7 @@ impl<R: Read> SnapshotLoader<R> {
         match item {
             Ok(RdbItem::Key(entry)) => {
                 self.keys += 1;
-                // The source of a standby may have extended the life of the key.
-                let keeps_expired = keeps_expired || env.change_feed.is_standby();
-                if !keeps_expired && entry.expire_at.is_some_and(|at| at < env.now.unix_ms() as i64)
-                {
+                if !keeps_expired && entry.expire_at.is_some_and(|at| may_expire(at, env)) {
                     stats.load.keys_expired += 1;
                     self.expired.push((self.db, entry.key.into()));
                 } else {
@@ -421,6 +416,14 @@ impl<R: Read> SnapshotLoader<R> {
         }
         Ok(LoadOutcome::Part)
     }
+}
+
+/// Whether a key that expires at `at_ms` may be left out of a load.
+fn may_expire(at_ms: i64, env: &SnapshotEnv<'_>) -> bool {
+    // The source of a standby may have extended the life of the key. And with a change feed, no
+    // deletion may be logged before the primary's new ID.
+    let feed = &env.change_feed;
+    at_ms < env.now.unix_ms() as i64 && !feed.is_standby() && !feed.logged.lineage.is_on()
 }
 
 /// Offers an item to the data that has no keys: function libraries and index definitions.
