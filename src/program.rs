@@ -134,7 +134,8 @@ fn run_other_tool(argv: &[Vec<u8>]) -> Result<(), ExitCode> {
         return Err(fail(&entrypoint::run(args.collect())));
     }
     if is_invoked_as("cli") {
-        return Err(cli::run(&name, argv.get(1..).unwrap_or_default()));
+        let table = || commands::table(&Config::default()).expect("no command is renamed");
+        return Err(cli::run(&name, argv.get(1..).unwrap_or_default(), table));
     }
     if is_invoked_as("check-rdb") {
         return Err(check_rdb(argv));

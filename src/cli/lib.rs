@@ -10,6 +10,7 @@
 
 pub mod archive;
 pub mod backup;
+mod foreign;
 mod link;
 mod options;
 mod show;
@@ -24,6 +25,7 @@ use std::time::Duration;
 
 use base::io::clock;
 use base::text::{split_args, strerror};
+use node::dispatch::Table;
 
 use self::link::ServerLink;
 use self::options::{CliOptions, CliRequest};
@@ -51,7 +53,8 @@ impl From<String> for Failure {
 }
 
 /// Runs the CLI. `name` is the name under which the binary was invoked, and `args` follow it.
-pub fn run(name: &str, args: &[Vec<u8>]) -> ExitCode {
+/// The table is a parameter so that this crate can be compiled in parallel with the commands.
+pub fn run(name: &str, args: &[Vec<u8>], command_table: fn() -> &'static Table) -> ExitCode {
     let ended = match CliRequest::parse(name, args) {
         Ok(CliRequest::Print(text)) => print(text.as_bytes()),
         Ok(CliRequest::Send(options, command)) if command.is_empty() => {
@@ -59,10 +62,13 @@ pub fn run(name: &str, args: &[Vec<u8>]) -> ExitCode {
         }
         Ok(CliRequest::Send(options, command)) => Session::new(*options).run_arguments(command),
         Ok(CliRequest::Probe(options)) => probe(&options),
-        Ok(CliRequest::Tool(options, job)) => match job.run(&options) {
-            Ok(report) => print(format!("{report}\n").as_bytes()),
-            Err(message) => Err(message.into()),
-        },
+        Ok(CliRequest::Tool(mut options, job)) => {
+            options.command_table = Some(command_table);
+            match job.run(&options) {
+                Ok(report) => print(format!("{report}\n").as_bytes()),
+                Err(message) => Err(message.into()),
+            }
+        }
         Err(message) => Err(message.into()),
     };
     match ended {

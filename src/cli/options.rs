@@ -11,6 +11,7 @@ use std::{env, fs};
 
 use base::io::tls::ClientSettings;
 use node::config::version::{REDIS_VERSION, VERSION};
+use node::dispatch::Table;
 
 use super::backup::BackupSettings;
 use super::show::OutputStyle;
@@ -72,6 +73,8 @@ standard input, one on each line.
     --cluster-resync         overwrite the slots that have diverged by now
     --cluster-unreplicated FILE   where a failback saves the changes that it gives up
     --cluster-users, --cluster-directives   also follow these settings
+    --cluster-from-name NAME the master's name, if the source is a Redis or Valkey
+                             Sentinel (see REDISCLI_SENTINEL_AUTH)
     --cluster-from-OPTION    user, pass, pass-file, tls, cacert, cacertdir, cert, key,
                              sni or insecure for the source (see REDISCLI_FROM_AUTH)
   --cluster promote HOST:PORT
@@ -133,6 +136,8 @@ pub(super) struct CliOptions {
     pub(super) standby: StandbySettings,
     /// The connection options that begin with `--cluster-from`.
     pub(super) source: Option<Box<CliOptions>>,
+    /// Finds the keys in a Redis replication stream. It is set for the `--cluster` modes.
+    pub(super) command_table: Option<fn() -> &'static Table>,
 }
 
 impl CliRequest {
@@ -224,6 +229,7 @@ impl CliOptions {
             backup: BackupSettings::default(),
             standby: StandbySettings::default(),
             source: None,
+            command_table: None,
         }
     }
 
@@ -307,6 +313,13 @@ impl CliOptions {
         Ok(())
     }
 
+    /// Returns the options for a Sentinel, which may have a password of its own.
+    pub(super) fn for_sentinel(&self) -> CliOptions {
+        let Some(password) = env::var_os("REDISCLI_SENTINEL_AUTH") else { return self.clone() };
+        let password = Some(password.into_vec()).filter(|password| !password.is_empty());
+        CliOptions { user: None, password, password_file: None, ..self.clone() }
+    }
+
     /// The password for a new connection. A file's final line break is not part of it.
     pub(super) fn current_password(&self) -> Result<Option<Vec<u8>>, String> {
         let Some(path) = &self.password_file else { return Ok(self.password.clone()) };
@@ -384,6 +397,7 @@ impl CliOptions {
             "--cluster-db-map" => self.backup.selection.add_mappings(text)?,
             "--cluster-pattern" => self.backup.selection.patterns.push(value.to_vec()),
             "--cluster-merge" => self.backup.merge = Some(text.parse()?),
+            "--cluster-from-name" => self.source_mut().standby.master_name = Some(text.to_owned()),
             "--cluster-unreplicated" => self.standby.unreplicated_file = path(),
             "--cluster-from" if text.contains("://") => self.source_mut().set_uri(text)?,
             "--cluster-from" => self.source_mut().set_uri(&format!("redis://{text}"))?,

@@ -43,6 +43,12 @@ impl ReplyValue {
         String::from_utf8_lossy(self.bytes().unwrap_or_default()).into_owned()
     }
 
+    /// The value that follows `name` in an array of alternating names and values.
+    pub(super) fn get(&self, name: &str) -> Option<&ReplyValue> {
+        let mut pairs = self.items().chunks_exact(2);
+        pairs.find(|pair| pair[0].bytes() == Some(name.as_bytes())).map(|pair| &pair[1])
+    }
+
     /// The elements of an array. Other replies have none.
     pub(super) fn items(&self) -> &[ReplyValue] {
         if let ReplyValue::Array(items) = self { items } else { &[] }

@@ -28,7 +28,7 @@ mod items;
 pub(crate) mod narrow;
 mod roles;
 mod shard;
-mod slots;
+pub(crate) mod slots;
 mod source;
 mod switchover;
 
@@ -47,5 +47,7 @@ pub(crate) use self::source::{ChangeSource, open_source};
 pub(crate) struct StandbySettings {
     pub(crate) forces: bool,
     pub(crate) resyncs: bool,
+    /// Set in the options of a source that is a Sentinel.
+    pub(crate) master_name: Option<String>,
     pub(crate) unreplicated_file: Option<PathBuf>,
 }

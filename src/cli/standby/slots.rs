@@ -6,16 +6,16 @@ use node::change_feed::wire::{
     FeedCursor, FeedRecord, ResetReason, Section, SlotProgress, SlotRole, StandbySlot,
 };
 
-pub(super) fn remove<T: Clone + PartialEq, U>(map: &mut RangeMap<T>, slots: &RangeMap<U>) {
+pub(crate) fn remove<T: Clone + PartialEq, U>(map: &mut RangeMap<T>, slots: &RangeMap<U>) {
     *map = map.within(&slots.complement());
 }
 
-pub(super) fn count<T>(slots: &RangeMap<T>) -> usize {
+pub(crate) fn count<T>(slots: &RangeMap<T>) -> usize {
     slots.iter().map(|(span, _)| span.count()).sum()
 }
 
 /// For example, `12 slots (0-10, 99)`.
-pub(super) fn describe(slots: &Slots) -> String {
+pub(crate) fn describe(slots: &Slots) -> String {
     const RANGES_SHOWN: usize = 5;
 
     let mut ranges = Vec::new();
@@ -35,7 +35,7 @@ pub(super) fn describe(slots: &Slots) -> String {
     }
 }
 
-pub(super) fn standby_slots(roles: &RangeMap<SlotRole>) -> RangeMap<StandbySlot> {
+pub(crate) fn standby_slots(roles: &RangeMap<SlotRole>) -> RangeMap<StandbySlot> {
     roles.filter_map(|role| if let SlotRole::Standby(slot) = role { Some(*slot) } else { None })
 }
 

@@ -5,8 +5,11 @@ use std::time::Duration;
 use node::change_feed::wire::{FeedCursor, FeedItem, FeedItemKind, Section, StandbyReport};
 
 use super::{Applier, FeedSource};
+use crate::foreign::ForeignSource;
 use crate::options::CliOptions;
 use crate::tool::{NodeConnection, Result, ToolError, field};
+
+const CUTOVER_LAG_MS: u64 = 500;
 
 /// A deployment whose changes can be read as sections. After a transient error, the caller pauses
 /// and calls again, and the source reconnects by itself.
@@ -17,6 +20,11 @@ pub(crate) trait ChangeSource {
     /// From one call to the next, the cursor may omit slots (a slow standby shard), go back (a
     /// failover of the standby) or jump ahead (a second follower).
     fn read(&mut self, cursor: &FeedCursor, block: Duration) -> Result<Vec<Section>>;
+
+    /// Whether `read` has failed in a way that waiting cannot repair.
+    fn has_failed(&self) -> bool {
+        false
+    }
 
     /// The current users, directives, functions and index definitions.
     fn items(&mut self) -> Result<Vec<FeedItem>>;
@@ -29,6 +37,11 @@ pub(crate) trait ChangeSource {
     /// The roles of all slots, for a failback. `None` if this source cannot have been a standby.
     fn roles(&mut self) -> Result<Option<StandbyReport>> {
         Ok(None)
+    }
+
+    /// Writes are stopped only once each slot has been this close to the source.
+    fn cutover_lag_ms(&self) -> u64 {
+        CUTOVER_LAG_MS
     }
 
     /// Checks that `stop_writes` can succeed, without changing anything.
@@ -47,7 +60,11 @@ pub(crate) trait ChangeSource {
 
 /// Connects to the source that `--cluster-from` names. `options` are those of the whole job.
 pub(crate) fn open_source(options: &CliOptions) -> Result<Box<dyn ChangeSource>> {
-    Ok(Box::new(FeedSource::new(source_options(options)?)))
+    let source = source_options(options)?;
+    Ok(match ForeignSource::detect(options, source)? {
+        Some(foreign) => Box::new(foreign),
+        None => Box::new(FeedSource::new(source)),
+    })
 }
 
 pub(super) fn source_options(options: &CliOptions) -> Result<&CliOptions> {
@@ -60,7 +77,12 @@ pub(super) fn refuse_same_deployment(
     options: &CliOptions,
     standby: &mut NodeConnection,
 ) -> Result<()> {
-    let mut source = NodeConnection::first(source_options(options)?)?;
+    let source = source_options(options)?;
+    if source.standby.master_name.is_some() {
+        return Ok(());
+    }
+
+    let mut source = NodeConnection::first(source)?;
     let is_same = if standby.is_cluster()? {
         // A source that is no cluster replies with an error, whose `text` is empty.
         source.send("CLUSTER MYID")?;

@@ -18,8 +18,6 @@ use super::{Applier, ChangeSource, ItemPolicy, narrow, open_source, slots};
 use crate::options::CliOptions;
 use crate::tool::{Progress, Result, ToolError, log, retry, retry_uninterrupted, signals};
 
-/// Writes are stopped only once each slot has been this close to the source.
-const LAG_MAX_MS: u64 = 500;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How far [`Switchover::catch_up`] goes.
@@ -181,7 +179,8 @@ impl Switchover {
         }
 
         for Section { header, .. } in &sections {
-            let is_close = asked_at_ms.saturating_sub(header.resolved_ms) <= LAG_MAX_MS;
+            let is_close =
+                asked_at_ms.saturating_sub(header.resolved_ms) <= self.source.cutover_lag_ms();
             if header.is_at_end || (goal == Goal::Close && is_close) {
                 reached.advance(header);
             }

@@ -145,7 +145,9 @@ impl Follower {
                         tolerant_until_ms = clock::now_ms() + REFUSAL_MAX_MS;
                         self.writers.distribute(&sections)?;
                     }
-                    Err(fatal @ ToolError::Fatal(_)) if clock::now_ms() > tolerant_until_ms => {
+                    Err(fatal @ ToolError::Fatal(_))
+                        if self.source.has_failed() || clock::now_ms() > tolerant_until_ms =>
+                    {
                         return Err(fatal);
                     }
                     Err(error) => {
