@@ -47,13 +47,14 @@ oo::class create MovingGuide {
 
     destructor {
         catch {$client destroy}
+        catch {exec kill [string trim [read_file $dir/job.pid]]}
         catch {exec redis-cli -p $port SHUTDOWN NOSAVE NOW 2>@1}
     }
 
     method run {block} {
-        set blocks {check file replica failover cluster failback file_back}
+        set blocks {check file replica failover cluster follow cutover failback file_back}
         set commands [lindex [guide_commands migrating-from-redis] [lsearch $blocks $block]]
-        set run {cd "$1" && set -e && eval "$2"}
+        set run {cd "$1" && set -e && trap 'jobs -p >> job.pid' EXIT && eval "$2"}
         return [exec timeout 60 bash -c $run bash $dir [string map $names $commands] 2>@1]
     }
 
@@ -124,6 +125,18 @@ foreach peer {redis valkey} {
         $new run failback
         assert_all_data $old
         assert_equal {1 0} [lmap server [list $old $new] { info_field stats sync_full $server }]
+    }
+
+    test "guide: a live migration from $peer" ours {
+        set old [start_peer $peer $quick]
+        feed $old before
+        set new [MovingGuide new $peer $old]
+        $new run follow
+        feed $old after
+        assert_match "*the same number in each database*Promoted*" [$new run cutover]
+        assert_all_data $new
+        assert_match "*NOREPLICAS*" [exec redis-cli -p [$old port] SET late 1]
+        assert_equal 1 [info_field stats sync_full $old]
     }
 
     test "keys migrate from $peer and back, while $peer is a replica, too" ours {
