@@ -414,6 +414,8 @@ def value_of(call, key, kind):
     if kind == b"stream":
         groups = [(group[1], group[7], call("XPENDING", key, group[1])) for group in call("XINFO", "GROUPS", key)]
         return call("XRANGE", key, "-", "+"), groups
+    if kind == b"array":
+        return call("ARSCAN", key, 0, call("ARLEN", key))
     if kind == b"vectorset":
         return [(name, call("VEMB", key, name)) for name in call("VRANGE", key, "-", "+", -1)]
     if kind == b"TSDB-TYPE":

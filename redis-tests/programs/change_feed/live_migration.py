@@ -74,7 +74,13 @@ class Source(Deployment):
     def owner(self, tag):
         if not self.clustered:
             return self.primary()
-        return next(node for node in self.nodes if node.is_primary() and slot_of(tag) in node.slots())
+        ranges = self.nodes[0].call("CLUSTER", "SLOTS")
+        port = next(primary[1] for first, last, primary, *_ in ranges if first <= slot_of(tag) <= last)
+        return next(node for node in self.nodes if node.port == port)
+
+    def set(self, tag, db, key, value):
+        node = self.owner(tag)
+        return (connect(node.port, db) if db else node.client).execute_command("SET", key, value)
 
     def contents(self):
         found = {}
@@ -146,7 +152,7 @@ class Migration:
         mark = os.urandom(8)
         keys = [f"{{{tag}}}mark" for tag in range(TAGS)]
         for tag, key in enumerate(keys):
-            wait_until(lambda: connect(self.source.owner(tag).port, db).execute_command("SET", key, mark), "a write")
+            wait_until(lambda: self.source.set(tag, db, key, mark), "a write")
 
         def has_arrived():
             assert self.follower.is_running(), self.follower.output()
@@ -251,6 +257,21 @@ def gaps(lab, program, keys, rate):
     return migration.compare()
 
 
+def unsupported(lab, program, *_):
+    """A command that the standby does not know ends the follower. The source also has a password."""
+    source = Source(lab, program)
+    node = source.primary()
+    node.command += ["--rename-command", "LPUSH", "UNHEARD"]
+    node.restart()
+    node.call("ACL", "SETUSER", "mover", "on", ">secret", "+info", "+psync", "+replconf", "+function|list")
+    migration = Migration(lab, source, lab.single(), f"mover:secret@{source.address}")
+
+    node.call("UNHEARD", "list", 1)
+    assert migration.follower.process.wait(30) != 0
+    migration.wait_for_line("not supported: UNHEARD list")
+    return "the follower has stopped"
+
+
 def stall(lab, program, keys, rate):
     """A standby that hangs costs neither the follower's memory nor the source's output buffer."""
     source = Source(lab, program)
@@ -292,7 +313,7 @@ def sentinel(lab, program, keys, rate):
         repeat_until(lambda: call("SENTINEL", "FAILOVER", "main"), new.is_primary, "a failover")
         source.wait_ready()
         migration.catch_up()
-        migration.standby.failover()
+        migration.standby.failover(kill=True)
         migration.cut_over()
 
     assert migration.full_syncs() == 1
@@ -325,10 +346,28 @@ def cluster(lab, program, keys, rate):
     return migration.compare()
 
 
+def reshard(lab, program, keys, rate):
+    """A short form of `cluster` for the test suite, with a restart of the follower and no failovers."""
+    source = Source(lab, program, shards=2, clustered=True)
+    source.fill(keys)
+    first, second = source.primaries()
+    with Traffic(source, rate):
+        migration = Migration(lab, source, lab.single())
+        source.move_keys(slot_of(0), second, first)
+        source.move_atomically(9000, 10000, second, first)
+        migration.follower.restart()
+        migration.catch_up()
+        migration.cut_over()
+
+    assert second.info("stats")["sync_full"] == "1"
+    return migration.compare()
+
+
 def moves(lab, program, keys, rate):
     """A cluster into a single node: an open slot, unobserved moves, and a shard that comes and goes."""
     source = Source(lab, program, shards=2, clustered=True)
     source.fill(keys)
+    Traffic(source, rate).write(500)
     migration = Migration(lab, source, lab.single())
     call = migration.standby.client().execute_command
     slot = slot_of(0)
@@ -362,7 +401,8 @@ def moves(lab, program, keys, rate):
 
 
 def main():
-    scenarios = {scenario.__name__: scenario for scenario in (server, gaps, stall, sentinel, cluster, moves)}
+    functions = (server, gaps, unsupported, stall, sentinel, cluster, reshard, moves)
+    scenarios = {function.__name__: function for function in functions}
     parser = arguments(__doc__)
     parser.add_argument("--source", action="append", required=True, help="redis-server or valkey-server")
     parser.add_argument("--only", action="append", choices=scenarios)

@@ -157,7 +157,9 @@ impl ForeignFeed {
         ownerless.set_all(&contested);
         for shard in unmatched {
             // A replica with an unrelated history has taken the slots over without their keys.
-            let is_taken_over = nodes.iter().any(|node| shard.replica_ids.contains(&node.node_id));
+            let is_taken_over = nodes
+                .iter()
+                .any(|node| !node.slots.is_empty() && shard.replica_ids.contains(&node.node_id));
             if shard.primary.slots.zip(&ownerless).next().is_some() {
                 self.shards.push(shard);
             } else if shard.is_drained && !is_taken_over {

@@ -2,6 +2,10 @@
 //!
 //! The follower must not pass for a usable replica. It announces no port, so that Sentinel cannot
 //! reach or promote it, and always acknowledges offset 0, so that WAIT and FAILOVER ignore it.
+//!
+//! A snapshot and the stream use separate connections, so the primary buffers no commands during a
+//! download. Only the first announces a version, which Valkey needs for its newer RDB format,
+//! because Valkey's CLUSTER SETSLOT would wait forever for such a replica to acknowledge it.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -10,8 +14,10 @@ use std::time::Duration;
 
 use base::io::clock;
 use base::io::worker::{Handle, Thread};
+use node::change_feed::wire::FeedPosition;
 use node::replication::VALKEY_VERSION;
 
+use super::history::short_id;
 use crate::link::lost;
 use crate::options::CliOptions;
 use crate::tool::{Address, NodeConnection, Result, ToolError};
@@ -68,15 +74,33 @@ impl ReplicaLink {
     ) -> Result<ReplicaLink> {
         let mut node = NodeConnection::open(options, address)?;
         node.ask("REPLCONF capa eof capa psync2")?;
-
-        // Redis does not know this option, and replies with an error.
-        node.link.outgoing.request(&[b"REPLCONF", b"version", VALKEY_VERSION]);
-        node.receive_any()?;
         Ok(ReplicaLink { node, is_cancelled, next_ack_ms: None })
     }
 
+    /// Asks for a snapshot without a stream. Returns its replication ID and its position.
+    pub(super) fn request_snapshot(&mut self) -> Result<(String, FeedPosition)> {
+        // Redis does not know this option, and replies with an error.
+        self.node.link.outgoing.request(&[b"REPLCONF", b"version", VALKEY_VERSION]);
+        self.node.receive_any()?;
+        self.node.ask("REPLCONF rdb-only 1")?;
+
+        let reply = self.psync("? -1")?;
+        parse_full_resync(&reply)
+            .ok_or_else(|| self.node.fatal(format_args!("Unexpected reply to PSYNC: {reply}")))
+    }
+
+    /// Asks for the stream after `offset`. Fails unless `id` is still the primary's current ID.
+    pub(super) fn request_stream(&mut self, id: &str, offset: u64) -> Result<()> {
+        if self.psync(&format!("{id} {}", offset.saturating_add(1)))? != format!("+CONTINUE {id}") {
+            let why = "A partial resync was refused. If this recurs, raise repl-backlog-size.";
+            return Err(self.node.transient(why));
+        }
+        self.next_ack_ms = Some(0);
+        Ok(())
+    }
+
     /// Sends PSYNC, and returns the status line of the reply.
-    pub(super) fn psync(&mut self, arguments: &str) -> Result<String> {
+    fn psync(&mut self, arguments: &str) -> Result<String> {
         self.node.send(&format!("PSYNC {arguments}"))?;
         loop {
             let line = match self.node.link.outgoing.next_line() {
@@ -120,4 +144,11 @@ impl ReplicaLink {
         }
         Err(ErrorKind::ConnectionAborted.into())
     }
+}
+
+/// A primary repeats SELECT after each snapshot, so the position's database does not matter.
+fn parse_full_resync(reply: &str) -> Option<(String, FeedPosition)> {
+    let (id, offset) = reply.strip_prefix("+FULLRESYNC ")?.split_once(' ')?;
+    let offset = u64::try_from(offset.parse::<i64>().ok()?).ok()?;
+    Some((id.to_owned(), FeedPosition { shard: 0, id: short_id(id)?, offset }))
 }

@@ -225,19 +225,20 @@ impl SourceShard {
         // The previous snapshot does not match `requested`, even if no thread can be started.
         self.full_sync = FullSync::Idle;
         self.full_sync = FullSync::Downloading(Transfer::start(move |is_cancelled| {
-            let mut link = ReplicaLink::open(&options, address, is_cancelled)?;
-            if has_stream {
-                // The primary then buffers no commands for this connection.
-                link.node.ask("REPLCONF rdb-only 1")?;
-            }
-            let snapshot = SpooledSnapshot::download(&mut link, slots.as_ref())?;
-            if has_stream {
-                return Ok((snapshot, None));
-            }
+            let open = || ReplicaLink::open(&options, address.clone(), is_cancelled.clone());
+            let mut link = open()?;
+            // Connect in advance, because a busy backlog has the snapshot's offset only briefly.
+            let stream_link = if has_stream { None } else { Some(open()?) };
+            let (id, position) = link.request_snapshot()?;
 
-            let mut stream = SpooledStream::new(snapshot.position.id, snapshot.position.offset)?;
-            stream.attach(link)?;
-            Ok((snapshot, Some(stream)))
+            let mut stream = None;
+            if let Some(mut stream_link) = stream_link {
+                stream_link.request_stream(&id, position.offset)?;
+                stream
+                    .insert(SpooledStream::new(position.id, position.offset)?)
+                    .attach(stream_link)?;
+            }
+            Ok((SpooledSnapshot::download(&mut link, position, slots.as_ref())?, stream))
         })?);
         Ok(())
     }

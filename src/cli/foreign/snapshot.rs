@@ -14,7 +14,6 @@ use storage::rdb::reader::{RdbError, RdbItem, RdbReader};
 use storage::rdb::{RdbOutput, ReadLimits, UnsupportedData, commands, module_name};
 use storage::value::record::{Record, RecordView};
 
-use super::history::short_id;
 use super::psync::ReplicaLink;
 use super::scratch::ScratchFile;
 use crate::tool::{Progress, Result, ToolError};
@@ -30,17 +29,13 @@ pub(super) struct SpooledSnapshot {
 }
 
 impl SpooledSnapshot {
-    /// Runs a full sync, and leaves `link` at the beginning of the command stream. `slots` is
-    /// `None` outside a cluster.
+    /// Receives the snapshot that `link` has requested. `slots` is `None` outside a cluster.
     pub(super) fn download(
         link: &mut ReplicaLink,
+        position: FeedPosition,
         slots: Option<&Slots>,
     ) -> Result<SpooledSnapshot> {
         let file = ScratchFile::create(0)?;
-        let reply = link.psync("? -1")?;
-        let position = parse_full_resync(&reply)
-            .ok_or_else(|| link.node.fatal(format_args!("Unexpected reply to PSYNC: {reply}")))?;
-
         let job = Rng::from_entropy().next_u64().max(1);
         let snapshot = SpooledSnapshot { job, position, keys: 0, file, pieces: Vec::new() };
         let mut writer =
@@ -48,7 +43,7 @@ impl SpooledSnapshot {
         let mut input = SnapshotInput { link, framing: SnapshotFraming::Header, data_bytes: 0 };
         writer.convert(&mut input, slots)?;
 
-        // The mark after a diskless snapshot is not part of the stream.
+        // Reading the final mark too keeps the primary from seeing a failed transfer.
         io::copy(&mut input, &mut io::sink()).map_err(|error| input.link.node.transient(error))?;
         Ok(writer.snapshot)
     }
@@ -73,13 +68,6 @@ impl SpooledSnapshot {
         }
         Ok(commands)
     }
-}
-
-/// A primary repeats SELECT after each snapshot, so the position's database does not matter.
-fn parse_full_resync(reply: &str) -> Option<FeedPosition> {
-    let (id, offset) = reply.strip_prefix("+FULLRESYNC ")?.split_once(' ')?;
-    let offset = u64::try_from(offset.parse::<i64>().ok()?).ok()?;
-    Some(FeedPosition { shard: 0, id: short_id(id)?, offset })
 }
 
 /// The RDB file within a full sync.

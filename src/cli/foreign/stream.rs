@@ -50,7 +50,7 @@ impl SpooledStream {
         UnitReader::new(&self.file, offset, db)
     }
 
-    /// Continues on the connection that has just delivered a snapshot.
+    /// Receives from a link that has already requested the stream.
     pub(super) fn attach(&mut self, link: ReplicaLink) -> Result<()> {
         let file = self.file.clone();
         let work = move |is_cancelled| receive(ReplicaLink { is_cancelled, ..link }, &file);
@@ -94,13 +94,10 @@ impl SpooledStream {
         let options = options.clone();
         let address = primary.address.clone();
         let id = primary.replication_id.clone();
-        let next_offset = self.kept().end.saturating_add(1);
+        let offset = self.kept().end;
         self.receiver = Some(Transfer::start(move |is_cancelled| {
             let mut link = ReplicaLink::open(&options, address, is_cancelled)?;
-            // Another ID means that there has been a failover since the node was polled.
-            if link.psync(&format!("{id} {next_offset}"))? != format!("+CONTINUE {id}") {
-                return Err(link.node.transient("The node has refused a partial resync"));
-            }
+            link.request_stream(&id, offset)?;
             receive(link, &file)
         })?);
         Ok(())
@@ -121,7 +118,6 @@ fn lock(file: &Mutex<ScratchFile>) -> MutexGuard<'_, ScratchFile> {
 
 /// Appends the command stream to `file` until the connection fails or the thread is cancelled.
 fn receive(mut link: ReplicaLink, file: &Mutex<ScratchFile>) -> Result<()> {
-    link.next_ack_ms = Some(0);
     loop {
         // Checked under the lock, so that nothing from a former primary follows a truncation.
         let mut file = lock(file);

@@ -47,7 +47,7 @@ pub(super) fn check_supported(unit: &LogUnit) -> Result<()> {
 
         let show = |arg: &Bytes| arg[..arg.len().min(BYTES_SHOWN)].escape_ascii().to_string();
         return Err(ToolError::Fatal(format!(
-            "The source has replicated a command that is not supported: {} (database {}, offset {})",
+            "The source has sent a command that is not supported: {} (database {}, offset {})",
             Vec::from_iter(command.args.iter().take(2).map(show)).join(" "),
             command.db,
             unit.end
@@ -65,11 +65,11 @@ pub(super) fn imported_slot(command: &FeedCommand) -> Option<u16> {
     }
 }
 
-/// The slots that a command removes or begins to import as a whole:
+/// The slots that a command opens, removes or begins to import:
 ///
 /// - Redis: `TRIMSLOTS RANGES count first last ...` and `SFLUSH first last ...`
-/// - Valkey: `CLUSTER SYNCSLOTS ESTABLISH ... SLOTSRANGE first last ...` and
-///   `CLUSTER FLUSHSLOT slot`
+/// - Valkey: `CLUSTER SYNCSLOTS ESTABLISH ... SLOTSRANGE first last ...`, `CLUSTER FLUSHSLOT slot`
+///   and `CLUSTER SETSLOT slot ...`
 ///
 /// An unknown form of these commands disturbs all slots.
 pub(super) fn disturbed_slots(command: &FeedCommand) -> Option<Slots> {
@@ -83,7 +83,7 @@ pub(super) fn disturbed_slots(command: &FeedCommand) -> Option<Slots> {
         (1, 2)
     } else if !is_named(command, "CLUSTER") || (has(1, b"SYNCSLOTS") && !has(2, b"ESTABLISH")) {
         return None;
-    } else if has(1, b"FLUSHSLOT") {
+    } else if has(1, b"FLUSHSLOT") || has(1, b"SETSLOT") {
         (2, 1)
     } else {
         ((0..args.len()).take_while(|&index| !has(index, b"SLOTSRANGE")).count() + 1, 2)
@@ -115,6 +115,7 @@ mod tests {
             ("TRIMSLOTS RANGES 2 5 9 20 20", &[(5, 9), (20, 20)][..]),
             ("CLUSTER SYNCSLOTS ESTABLISH SOURCE 1 NAME 2 SLOTSRANGE 5 9", &[(5, 9)]),
             ("cluster flushslot 7 async", &[(7, 7)]),
+            ("CLUSTER SETSLOT 7 MIGRATING 12", &[(7, 7)]),
             ("CLUSTER SYNCSLOTS ACK", &[]),
             ("CLUSTER NOVELTY 7", &[(0, 16383)]),
             ("DEL 7", &[]),
