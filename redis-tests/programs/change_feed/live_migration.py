@@ -22,7 +22,7 @@ from deployment import (
 # A server refuses the commands that it lacks.
 WRITES = CORE_WRITES + [
     "HPEXPIRE @hash 5? FIELDS 1 f?", "HEXPIRE @hash 9000 FIELDS 1 f?", "HSETEX @hash EX 9000 FIELDS 1 f? #",
-    "ARSET @array ? #", "MSETEX 2 @a # @b # EX 9000", "PUBLISH news #", "PFCOUNT @unique", "SORT @list STORE @sorted",
+    "ARSET @array ? #", "PUBLISH news #", "PFCOUNT @unique", "SORT @list STORE @sorted",
 ]
 LIBRARY = "#!lua name=answers\nredis.register_function('answer', function() return 42 end)"
 TAGS = 40
@@ -126,6 +126,9 @@ class Traffic(Workload):
     """Tries the nodes in turn, so that it reaches all shards and survives failovers."""
 
     def __init__(self, source, rate, writes=WRITES):
+        # Valkey 9.1 accepts MSETEX for the slots of other nodes, and crashes when it later imports them.
+        if not source.clustered:
+            writes = writes + ["MSETEX 2 @a # @b # EX 9000"]
         super().__init__(source, rate, writes, source.databases, TAGS)
         self.by_port = {}
 

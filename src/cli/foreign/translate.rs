@@ -7,6 +7,7 @@ use consensus::slot_map::{SlotSpan, Slots};
 use node::change_feed::wire::{FeedCommand, LogUnit};
 use node::dispatch::Table;
 
+use crate::standby::narrow::is_named;
 use crate::tool::{Result, ToolError};
 
 /// The commands without keys that become records.
@@ -16,10 +17,6 @@ const IGNORED: [&str; 8] =
     ["PUBLISH", "SPUBLISH", "REPLCONF", "SCRIPT", "FUNCTION", "CLUSTER", "TRIMSLOTS", "SFLUSH"];
 /// The number of bytes of a command's name or key in an error message.
 const BYTES_SHOWN: usize = 100;
-
-fn is_named(command: &FeedCommand, name: &str) -> bool {
-    command.args[0].eq_ignore_ascii_case(name.as_bytes())
-}
 
 /// The indexes of the keys. A command that a standby cannot apply has none.
 pub(super) fn key_indexes(table: &Table, args: Args<'_>) -> Vec<usize> {
