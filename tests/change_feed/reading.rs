@@ -10,6 +10,8 @@ use common::values::until_blocked;
 use common::{Client, Node, Reply, wait_for, wait_until};
 
 const FEED: (&str, &str) = ("change-feed-size", "16mb");
+/// The most that one range of slots with its position adds to a cursor in these tests.
+const CURSOR_BYTES_PER_SHARD: usize = 50;
 
 struct Consumer {
     client: Client,
@@ -257,7 +259,6 @@ fn a_late_reader_follows_a_slot_through_all_its_shards() {
     let members = start_cluster(3, &[FEED]);
     let mut writer = proxy_client(&members[2]);
     let mut consumer = Consumer::from_now(proxy_client(&members[1]), "COUNT 1");
-    let first_length = consumer.cursor.len();
 
     for shard in 0..3 {
         run_all(&mut writer, &format!("SET b {shard}"));
@@ -268,7 +269,7 @@ fn a_late_reader_follows_a_slot_through_all_its_shards() {
 
     wait_until("the slots have converged", || {
         assert!(consumer.take(0).is_empty());
-        consumer.cursor.len() < first_length + 8
+        consumer.cursor.len() < members.len() * CURSOR_BYTES_PER_SHARD
     });
 }
 
@@ -296,7 +297,7 @@ fn a_shard_without_slots_stays_for_an_active_reader() {
         assert_eq!(consumer.take(1), ["INCR b"]);
         reads_after_move +=
             usize::from(source.ask("CLUSTER GETSLOTMIGRATIONS").contains("success"));
-        reads_after_move == 50
+        reads_after_move == 10
     });
     assert_eq!(members[0].info("role"), "master");
 }

@@ -88,7 +88,7 @@ def shrink(cluster):
     for node in leaving:
         wait_until(lambda: node.call("CLUSTER", "LEAVE"), "CLUSTER LEAVE")
     for node in leaving:
-        wait_until(lambda: node.info()["cluster_autopilot_state"] == "left", "a node to leave", 240)
+        wait_until(lambda: b"autopilot_state:left" in node.call("CLUSTER", "INFO"), "a node to leave", 240)
         node.kill()
     del cluster.shards[2:]
 
