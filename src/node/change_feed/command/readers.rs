@@ -1,8 +1,8 @@
 //! The clients that have recently read this node's log.
 //!
 //! Readers do not register, and never pin the log. But when a log is about to disappear, a short
-//! wait can save them a snapshot. That happens when a primary shuts down without a successor, when a
-//! shard ends after it has given away its slots, and when a new replica replaces a leaving primary.
+//! wait can save them a snapshot. That happens when a primary shuts down without a successor, when
+//! a shard ends after giving away its slots, and when a new replica replaces a leaving primary.
 
 use std::collections::BTreeMap;
 
