@@ -12,7 +12,7 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `source.rs`, `feed_source.rs` | the interface of a source, and its implementation for CHANGES |
+//! | `source.rs`, `feed_source.rs` | the interface of a source, and the one that uses CHANGES |
 //! | `narrow.rs` | the part of a section that concerns one standby shard |
 //! | `shard.rs`, `applier.rs` | blocking operations on one primary, and on all of them |
 //! | `items.rs` | synchronizes users, directives, functions and indexes |

@@ -120,7 +120,8 @@ impl Switchover {
                 "The source accepts writes again, and the standby was not promoted.".to_owned()
             }
             Err(error) => format!(
-                "The source may still be read-only: {}\nRun this command again, or promote the source.",
+                "The source may still be read-only: {}\n\
+                 Run this command again, or promote the source.",
                 error.message()
             ),
         }
@@ -166,7 +167,8 @@ impl Switchover {
                 )));
             }
             if self.narrow(section, &promoted)?.is_some_and(|part| !part.records.is_empty()) {
-                let why = "The source has changes for slots that are already promoted. A failback saves them to a file.";
+                let why = "The source has changes for slots that are already promoted. \
+                           A failback saves them to a file.";
                 return Err(ToolError::Fatal(why.to_owned()));
             }
             parts.extend(self.narrow(section, &promoted.complement())?);
