@@ -476,7 +476,7 @@ fn history_lost(reasons: &RangeMap<ResetReason>) -> Error {
     let (reason, slots) = groups(reasons).pop_last().expect("some slot has a reason");
     let explanation = match reason {
         ResetReason::Start | ResetReason::Behind => "are no longer retained",
-        ResetReason::Moved => "were interrupted by a key-by-key migration",
+        ResetReason::Moved => "were interrupted by a key-by-key migration or a standby's resync",
         ResetReason::Diverged => "do not continue from this cursor",
     };
     let line = format!(

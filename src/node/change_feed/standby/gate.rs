@@ -24,6 +24,11 @@ pub fn check_writable(core: &Core) -> Result<(), Error> {
     if core.change_feed.is_standby() { Err(Error::Custom(READ_ONLY.into())) } else { Ok(()) }
 }
 
+/// Whether an error is the refusal to read an incomplete slot.
+pub(crate) fn is_incomplete_error(error: &Error) -> bool {
+    matches!(error, Error::Custom(line) if line == INCOMPLETE)
+}
+
 /// Fails the write commands that wait for keys, so that their clients look for the new primary.
 pub fn unblock_writers(core: &mut Core, table: &'static Table) {
     let Err(error) = check_writable(core) else { return };

@@ -28,6 +28,7 @@ pub use self::split::{
 pub use self::upstream::{begin_node_batch, say_goodbye};
 use super::execute::{self, Request, RequestOutcome};
 use super::{EventLoop, Registered, Table};
+use crate::change_feed::standby;
 use crate::clients::Client;
 use crate::clients::client::ClientFlags;
 use crate::core::Core;
@@ -113,6 +114,8 @@ fn is_retryable_elsewhere(core: &Core, error: &Error) -> bool {
         Some("CROSSSLOT") => false,
         // No failover makes a standby writable, so the client should turn to the other side now.
         Some("READONLY") if core.change_feed.is_standby() && !core.is_replica() => false,
+        // An incomplete standby slot stays so until its copy ends, on all nodes of the shard.
+        Some("LOADING") if standby::gate::is_incomplete_error(error) => false,
         Some("CLUSTERDOWN" | "LOADING" | "READONLY" | "MASTERDOWN") => true,
         // Once this primary's lease has run out, the replicas may have elected another primary.
         Some("NOREPLICAS") => {
