@@ -6,10 +6,11 @@ use std::io::Read;
 
 use base::slots::{Slot, SlotSet, all_slots};
 use cluster::entries::SnapshotSlots;
+use node::change_feed::{FeedEntry, LoggedFeedState};
 use node::module::{self, SavedDefinition};
 use storage::keyspace::Sharding;
 use storage::rdb::reader::{RdbEntry, RdbItem, RdbReader};
-use storage::rdb::writer::sharding_in;
+use storage::rdb::writer::{FEED_ENTRY_FIELD, sharding_in};
 use storage::rdb::{ReadLimits, UnsupportedData, module_name};
 
 use super::{Result, ToolError};
@@ -36,6 +37,8 @@ struct Header {
     slots: Option<SnapshotSlots>,
     /// How keys map to slots in this file.
     sharding: Sharding,
+    /// Tells whether the node was a standby with incomplete slots.
+    feed: LoggedFeedState,
 }
 
 impl Header {
@@ -46,6 +49,11 @@ impl Header {
         while let RdbItem::Aux { name, value } = reader.next_item().map_err(path.failed())? {
             if name == b"shard-entry" {
                 header.slots = SnapshotSlots::parse(value).map_err(path.failed())?.or(header.slots);
+            }
+            if name == FEED_ENTRY_FIELD.as_bytes()
+                && let Some(entry) = FeedEntry::parse(value)
+            {
+                header.feed.apply(entry.map_err(path.failed())?);
             }
             header.sharding = sharding_in(name, value).unwrap_or(header.sharding);
         }
@@ -68,8 +76,13 @@ fn open<'a>(file: &'a mut dyn Read, path: &Location) -> Result<RdbReader<&'a mut
 pub(super) fn check_coverage(paths: &[Location]) -> Result<()> {
     let mut missing: SlotSet = all_slots().collect();
     for path in paths {
+        let header = Header::read(path)?;
+        if header.feed.roles.has_incomplete() {
+            return Err(ToolError::Transient("The standby has incomplete slots".into()));
+        }
+
         let all_whole = || SnapshotSlots { whole: all_slots().collect(), open: SlotSet::default() };
-        let SnapshotSlots { whole, open } = Header::read(path)?.slots.unwrap_or_else(all_whole);
+        let SnapshotSlots { whole, open } = header.slots.unwrap_or_else(all_whole);
         if !open.is_empty() || !whole.is_subset(&missing) {
             return Err(ToolError::Transient("A slot is open, or is in two snapshots".into()));
         }

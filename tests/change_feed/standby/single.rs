@@ -251,3 +251,18 @@ fn readers_of_a_standby_never_see_a_partial_copy() {
     wait_until("the new copy is visible", || client.run(&read).is_error());
     assert_refused(&mut client, "moved", &[&read]);
 }
+
+#[test]
+fn a_backup_of_an_incomplete_standby_fails() {
+    let node = Node::start();
+    node.connect().expect(&[("CHANGES DEMOTE", "OK")]);
+    let mut follower = Follower::of_single_node(node.connect());
+    follower.insist(Start, &[reset(ResetReason::Start)], COPYING);
+
+    let directory = tempfile::tempdir().unwrap();
+    let address = node.address().to_string();
+    let path = directory.path().to_str().unwrap();
+    let args = ["--cluster", "backup", &address, path, "--cluster-wait", "1"];
+    let (code, _, error) = common::program::cli(0, &args);
+    assert!(code != 0 && error.contains("incomplete slots"), "{error}");
+}
