@@ -215,8 +215,7 @@ impl ForeignFeed {
 
     fn look_ahead(&mut self) {
         for index in 0..self.shards.len() {
-            let imported =
-                self.shards[index].look_ahead(self.topology.sharded_databases().is_some());
+            let imported = self.shards[index].look_ahead(self.topology.sharded_databases());
             let Some(imported) = self.note(imported).filter(|slots| !slots.is_empty()) else {
                 continue;
             };

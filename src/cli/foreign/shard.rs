@@ -124,9 +124,9 @@ impl SourceShard {
 
     /// Searches the new part of a cluster's stream for migrations that began and ended between two
     /// polls, or while no follower ran. Returns the slots into which MIGRATE has brought keys.
-    pub(super) fn look_ahead(&mut self, is_cluster: bool) -> Result<Slots> {
+    pub(super) fn look_ahead(&mut self, sharded_databases: Option<usize>) -> Result<Slots> {
         let Some(stream) = &mut self.stream else { return Ok(Slots::default()) };
-        if !is_cluster {
+        if sharded_databases.is_none() {
             stream.lookahead = stream.reader(stream.kept().end, 0);
             return Ok(Slots::default());
         }
@@ -139,6 +139,10 @@ impl SourceShard {
             for command in &unit.commands {
                 if let Some(slot) = translate::imported_slot(command) {
                     imports.insert(slot, unit.end);
+                } else if sharded_databases > Some(1) && translate::is_atomic_import(command) {
+                    // Valkey 9.1 passes the SELECTs of an import on without noting them, so its own
+                    // writes can appear in the wrong database until the next snapshot.
+                    raise(&mut self.barriers, &RangeMap::of(SlotSpan::ALL, unit.end));
                 } else if let Some(slots) = translate::disturbed_slots(command) {
                     raise(&mut self.barriers, &slots.filter_map(|()| Some(unit.end)));
                 }

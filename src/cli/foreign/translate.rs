@@ -62,6 +62,12 @@ pub(super) fn imported_slot(command: &FeedCommand) -> Option<u16> {
     }
 }
 
+/// Whether the command marks a step of an atomic import in a Valkey stream.
+pub(super) fn is_atomic_import(command: &FeedCommand) -> bool {
+    is_named(command, "CLUSTER")
+        && command.args.get(1).is_some_and(|word| word.eq_ignore_ascii_case(b"SYNCSLOTS"))
+}
+
 /// The slots that a command opens, removes or begins to import:
 ///
 /// - Redis: `TRIMSLOTS RANGES count first last ...` and `SFLUSH first last ...`
