@@ -98,6 +98,16 @@ fn keys_in(client: &mut Client, db: usize) -> Vec<String> {
 }
 
 #[test]
+fn a_backup_refuses_the_directory_of_an_archive() {
+    let source = Node::configured(&FEED);
+    let archive = Archive::start(source.address());
+    let backup = format!("backup {} {}", source.address(), archive.directory.path().display());
+
+    assert_fails(tool(&backup), "not empty");
+    assert_fails(tool(&format!("{backup} --cluster-keep 1")), "has an archive");
+}
+
+#[test]
 fn a_flushall_is_undone_with_all_types_and_items() {
     let source = Node::configured(&FEED);
     let mut client = source.connect();

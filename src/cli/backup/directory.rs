@@ -13,6 +13,7 @@ use sha2::{Digest, Sha256};
 use super::Result;
 use super::manifest::{Manifest, SharedItem};
 use super::snapshot::check_coverage;
+use crate::archive::is_archive;
 use crate::store::{Location, PARTIAL_PREFIX, PROBE_PREFIX};
 use crate::tool::time::{format_time, with_zeros};
 
@@ -129,6 +130,11 @@ impl BackupSeries<'_> {
     /// need the space.
     pub(super) fn open(directory: &Location, keep: NonZeroUsize) -> Result<BackupSeries<'_>> {
         let lock = directory.lock()?;
+        // An archiver refuses to start in a directory that has backups.
+        if is_archive(directory)? {
+            return Err(directory.error("The directory has an archive, and backups need their own"));
+        }
+
         let abandoned_before = name_at(clock::unix_ms().saturating_sub(ABANDONED_AFTER_MS));
         let mut surplus = Vec::new();
         for name in list(directory, is_time)? {
