@@ -108,6 +108,21 @@ fn a_backup_refuses_the_directory_of_an_archive() {
 }
 
 #[test]
+fn an_unreachable_store_is_reported_before_the_last_attempt() {
+    let mut command = Command::new(binary());
+    command.arg0("redis-cli").args(["--cluster", "list", "s3://bucket/prefix"]);
+    command.env_clear().envs([
+        ("AWS_ACCESS_KEY_ID", "id"),
+        ("AWS_SECRET_ACCESS_KEY", "secret"),
+        ("AWS_ENDPOINT_URL", "http://127.0.0.1:1"),
+        ("AWS_MAX_ATTEMPTS", "2"),
+    ]);
+
+    let error = String::from_utf8(command.output().unwrap().stderr).unwrap();
+    assert!(error.contains("Retrying: s3://bucket/prefix"), "{error}");
+}
+
+#[test]
 fn a_flushall_is_undone_with_all_types_and_items() {
     let source = Node::configured(&FEED);
     let mut client = source.connect();

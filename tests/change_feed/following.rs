@@ -232,6 +232,7 @@ fn a_follower_refuses_an_ordinary_target_itself_and_cross_slot_commands() {
     tool(&format!("follow {standby}"), 1, "--cluster-from");
     tool(&format!("follow {standby} --cluster-from {}", source.address()), 1, "not a standby");
     demote(standby);
+    tool(&format!("follow {} --cluster-from {standby}", source.address()), 1, "first address");
     tool(&format!("follow {standby} --cluster-from {peer}"), 1, "same deployment");
 
     let mut follower = Follower::start(standby, source.address(), "");
@@ -263,7 +264,7 @@ fn the_source_has_its_own_credentials_and_certificates() {
         "--cluster-from-tls --cluster-from-cert {certificate} --cluster-from-key {key} \
          --cluster-from-cacert {ca}"
     );
-    Follower::start(standby.address(), loopback(port), &tls).wait_for("NOAUTH");
+    Follower::start(standby.address(), loopback(port), &tls).wait_for("REDISCLI_FROM_AUTH");
 
     let options = format!("{tls} --cluster-from-user follower --cluster-from-pass-file {password}");
     let _follower = Follower::start(standby.address(), loopback(port), &options);

@@ -53,7 +53,7 @@ fn describe(generation: &Generation, last: &ChunkHeader) -> Vec<String> {
         let reason = match gap.reason {
             ResetReason::Start => "a snapshot was repeated",
             ResetReason::Behind => "the source no longer had the changes",
-            ResetReason::Moved => "a slot was migrated key by key",
+            ResetReason::Moved => "a slot was migrated key by key, restored or copied anew",
             ResetReason::Diverged => "the source may have lost data",
         };
         let from = format_time(gap.from_ms);

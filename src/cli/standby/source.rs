@@ -92,10 +92,19 @@ pub(super) fn refuse_same_deployment(
         false
     };
 
-    if is_same || replication_id(&mut source)? == replication_id(standby)? {
+    if is_same
+        || replication_id(&mut source).map_err(advise_on_credentials)? == replication_id(standby)?
+    {
         return Err(source.fatal("The source and the standby are the same deployment."));
     }
     Ok(())
+}
+
+fn advise_on_credentials(error: ToolError) -> ToolError {
+    if !error.message().contains("NOAUTH") {
+        return error;
+    }
+    error.with("The source has its own credentials: REDISCLI_FROM_AUTH and --cluster-from-user.")
 }
 
 fn replication_id(node: &mut NodeConnection) -> Result<String> {

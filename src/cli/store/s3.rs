@@ -14,7 +14,7 @@ use ureq::http::{Request, Response, StatusCode};
 use ureq::{Agent, Body, BodyReader};
 
 use super::{ObjectStore, PutMode, Upload, s3_settings};
-use crate::tool::{Result, ToolError, signals};
+use crate::tool::{Result, ToolError, log, signals};
 
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(15 * 60);
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
@@ -73,8 +73,9 @@ impl S3Store {
         let mut backoff = FIRST_BACKOFF;
         for _ in 1..self.attempts {
             match self.attempt(path, operation) {
-                Err(ToolError::Transient(_)) if !signals::is_interrupted() => {
-                    signals::sleep(backoff)
+                Err(ToolError::Transient(reason)) if !signals::is_interrupted() => {
+                    log(&format!("Retrying: {reason}"));
+                    signals::sleep(backoff);
                 }
                 ended => return ended,
             }

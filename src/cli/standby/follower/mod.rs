@@ -113,7 +113,9 @@ fn is_promoted(roles: &RangeMap<SlotRole>) -> Result<bool> {
         return Ok(false);
     }
     if roles.iter().all(|(_, role)| *role == SlotRole::Ordinary) {
-        let why = "The target is not a standby. If it should be one, run --cluster demote.";
+        let why = "The target is not a standby. Check that the first address is the standby, \
+                   and that --cluster-from names the source.\n\
+                   If so, run --cluster demote on the standby, which stops its writes.";
         return Err(ToolError::Fatal(why.to_owned()));
     }
     Ok(true)
