@@ -26,7 +26,8 @@ x-node: &node
   read_only: true
   mem_limit: 512m
   restart: unless-stopped
-  stop_grace_period: 60s
+  # A shutdown can wait 60 seconds for readers of the change feed before it saves.
+  stop_grace_period: 120s
   healthcheck:
     # Once this check passes, a rolling update may stop the next node. It needs no password.
     test: [CMD, redis-cli, -p, "8080", --readyz]

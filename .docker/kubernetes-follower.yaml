@@ -1,13 +1,17 @@
 # Keeps the cluster of kubernetes.yaml or kubernetes-nine.yaml up to date as the standby of another
-# deployment. Run this in the standby's region:
+# deployment. Both sides need change-feed-size, which those manifests do not set. Run this in the
+# standby's region, and check your kubectl context first, because demote stops all writes:
 #
 #   kubectl create secret generic redis-source --from-literal address=HOST:PORT \
 #     --from-literal user=follower --from-literal password=PASSWORD
 #   kubectl exec redis-0 -- redis-cli --cluster demote redis-cluster:6379
 #   kubectl apply --filename .docker/kubernetes-follower.yaml
 #
-# For kubernetes-group.yaml, change the address to redis-group:6379, and the Secret redis to
-# redis-group. Delete this Deployment after a promotion. See src/guide/disaster-recovery.md.
+# For kubernetes-group.yaml, change the address to redis-group:6379, the pod to redis-group-0, and
+# the Secret redis to redis-group. Delete this Deployment after a promotion.
+#
+# For a failback after a disaster, run the follower by hand first. These pods would save the
+# unreplicated changes to a volume that is deleted with them. See src/guide/disaster-recovery.md.
 
 apiVersion: apps/v1
 kind: Deployment
