@@ -103,6 +103,24 @@ fn two_followers_copy_and_follow_all_types_until_the_promotion() {
 }
 
 #[test]
+fn a_section_may_exceed_the_limit_for_one_argument() {
+    let settings = [&FEED[..], &[("proto-max-bulk-len", "1mb")]].concat();
+    let source = Node::configured(&settings);
+    let standby = Node::configured(&settings);
+    let mut writer = source.connect();
+    let mut reader = standby.connect();
+    let value = vec![b'x'; 1024 * 1024];
+    writer.call(&[&b"SET"[..], b"copied", &value[..]]);
+
+    demote(standby.address());
+    let follower = Follower::start(standby.address(), source.address(), "");
+    follower.wait_until_complete();
+    writer.call(&[&b"MSET"[..], b"a", &value[..], b"b", &value[..]]);
+    wait_until("the change", || reader.run("DBSIZE").int() == 3);
+    assert_eq!(reader.ask("DEBUG DIGEST"), writer.ask("DEBUG DIGEST"));
+}
+
+#[test]
 fn a_switchover_between_shapes_returns_without_a_copy() {
     let node = Node::configured(&FEED);
     let single = node.address();

@@ -37,9 +37,17 @@ pub(super) fn receive_state(node: &mut NodeConnection) -> Result<StandbyReport> 
 
 /// Queues an encoded section. The next call on the connection sends it.
 pub(super) fn queue_apply(node: &mut NodeConnection, section: &[u8], resync: bool) {
-    let mut words = vec![&b"CHANGES"[..], b"APPLY", section];
+    /// The lowest `proto-max-bulk-len` that a node can have.
+    const PART_BYTES_MAX: usize = base::limits::BULK_BYTES_MAX_MIN as usize;
+
+    let (first, rest) = section.split_at(section.len().min(PART_BYTES_MAX));
+    let mut words = vec![&b"CHANGES"[..], b"APPLY", first];
     if resync {
         words.push(b"RESYNC");
+    }
+    if !rest.is_empty() {
+        words.push(b"MORE");
+        words.extend(rest.chunks(PART_BYTES_MAX));
     }
     node.link.outgoing.request(&words);
 }

@@ -23,7 +23,7 @@ const HELP: &[&str] = &[
     "    Record that an archive can restore this time, for INFO and the alerts.",
     "DEMOTE",
     "    Turn the slots of this primary into standby slots, which refuse client writes.",
-    "APPLY <section> [RESYNC]",
+    "APPLY <section> [RESYNC] [MORE <part> [<part> ...]]",
     "    Apply a section of the source's feed. RESYNC allows it to overwrite diverged data.",
     "STATE [PACKED]",
     "    Return the role of each slot, and how far it has followed its source.",

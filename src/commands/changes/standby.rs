@@ -39,16 +39,27 @@ fn promote(ctx: &mut Context<'_>) -> Result<(), Error> {
     finish(ctx, result)
 }
 
-/// `CHANGES APPLY section [RESYNC]`
+/// `CHANGES APPLY section [RESYNC] [MORE part [part ...]]`
+///
+/// The parts are appended to `section`, because one unit may exceed `proto-max-bulk-len`.
 fn apply(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let may_resync = has_option(ctx, 3, "RESYNC")?;
+    let mut parts = vec![ctx.args.at(2)];
+    let mut options = ctx.cursor(3);
+    let may_resync = options.take_word("RESYNC");
+    if options.remaining() > 1 && options.take_word("MORE") {
+        while options.remaining() > 0 {
+            parts.push(options.required()?);
+        }
+    }
+    options.end()?;
+
     // Even an empty section decides which changes every key of its slots will get.
     if !ctx.may_use_prefix(b"", Access::all()) {
         let line = "NOPERM CHANGES APPLY needs read and write permissions for all keys";
         return Err(Error::Custom(line.into()));
     }
 
-    let mut input = ctx.args.at(2).to_vec().into();
+    let mut input = parts.concat().into();
     let section = Section::decode(&mut input)
         .map_err(|error| Error::err(format_args!("Invalid section: {error}")))?;
     if !input.is_empty() {
@@ -131,7 +142,7 @@ const fn subcommand(name: &'static str, arity: i32, handler: Handler) -> Command
 pub(super) const APPLY: Command = subcommand("changes|apply", -3, apply)
     .summary("Applies a section of a source's change feed to standby slots.")
     .complexity("Depends on the commands in the section")
-    .syntax("section [RESYNC]")
+    .syntax("section [RESYNC] [MORE part...]")
     .flags(&[WRITE, CONTROLS_STANDBY, CHANGES_OTHER_KEYS]);
 
 pub(super) const DEMOTE: Command = subcommand("changes|demote", 2, demote)
