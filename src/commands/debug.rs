@@ -208,6 +208,10 @@ fn reload(ctx: &mut Context<'_>) -> Result<(), Error> {
     if how.nosave {
         check_not_quorum_mode(ctx, "RELOAD NOSAVE")?;
     }
+    if how.noflush {
+        // A standby would keep its newer keys, but return to the position in the file.
+        node::change_feed::standby::check_writable(ctx.core)?;
+    }
 
     let in_exec = !ctx.is_alone();
     if in_exec {

@@ -266,3 +266,11 @@ fn a_backup_of_an_incomplete_standby_fails() {
     let (code, _, error) = common::program::cli(0, &args);
     assert!(code != 0 && error.contains("incomplete slots"), "{error}");
 }
+
+#[test]
+fn a_file_cannot_be_merged_into_a_standby() {
+    let node = Node::configured(&[("enable-debug-command", "yes")]);
+    let mut client = node.connect();
+    client.expect(&[("CHANGES DEMOTE", "OK")]);
+    assert!(client.ask("DEBUG RELOAD NOSAVE MERGE NOFLUSH").contains("READONLY"));
+}
