@@ -169,6 +169,7 @@ fn a_failback_saves_unreplicated_changes_and_holds_only_their_slots() {
     client.call(&["SET", "a", "only\nhere"]);
     converse(&mut node.connect(), "MSET a newer b newer");
     demote(old);
+    tool(&format!("promote {new} --cluster-from {old}"), 1, "A failback saves them");
 
     let follower = Follower::start(old, new, "");
     follower.wait_for("Holding slot 15495");

@@ -45,13 +45,7 @@ pub(super) fn run(options: &CliOptions, mut standby: Applier, wait: Duration) ->
     let address = options.address();
     let roles = retry(wait, || switchover.standby.state())?;
     if promoted_slots(&roles) == Slots::all() {
-        if let Some(source) = retry(wait, || switchover.source.roles())?
-            && !slots::standby_slots(&source.slots).complement().is_empty()
-        {
-            return Err(ToolError::Fatal(
-                "Both sides accept writes. Demote one of them.".to_owned(),
-            ));
-        }
+        switchover.check_completed()?;
         return Ok(format!("{address} already accepts writes."));
     }
 
@@ -83,6 +77,27 @@ pub(super) fn run(options: &CliOptions, mut standby: Applier, wait: Duration) ->
 }
 
 impl Switchover {
+    /// Checks a standby that is already promoted, because that promotion may have lost writes.
+    fn check_completed(&mut self) -> Result<()> {
+        let Some(source) = retry(self.wait, || self.source.roles())? else {
+            log("This run has neither stopped the source nor compared it with the standby.");
+            return Ok(());
+        };
+
+        let demoted = slots::standby_slots(&source.slots);
+        if !demoted.complement().is_empty() {
+            let why = "Both sides accept writes. Demote one of them.";
+            return Err(ToolError::Fatal(why.to_owned()));
+        }
+
+        // Once a failback has begun, the source's feed also has the standby's own changes.
+        if demoted.iter().all(|(_, slot)| slot.cursor == SlotCursor::Start) {
+            let advice = "The standby is already promoted, and may lack writes of the source.";
+            self.catch_up(Goal::Drained).map_err(|error| error.with(advice))?;
+        }
+        Ok(())
+    }
+
     fn prepare(&mut self) -> Result<()> {
         positions(&retry(self.wait, || self.standby.state())?)?;
         retry(self.wait, || self.source.check_cutover())?;
