@@ -14,6 +14,8 @@ use crate::tool::time::format_time;
 
 /// Some applications flush all the time, so a generation shows only about this many flushes.
 const FLUSHES_MAX: usize = 1000;
+/// The flushes of several shards within this time are shown as one.
+const FLUSH_SPREAD_MS: u64 = 10_000;
 
 pub(crate) fn run(path: &Path) -> Result<String> {
     let location = Location::parse(path)?;
@@ -68,7 +70,7 @@ fn describe(generation: &Generation, last: &ChunkHeader) -> Vec<String> {
     if let Err(reason) = find_flushes(generation, last.clone(), &mut flushes) {
         events.push((0, format!("Earlier flushes are not shown: {reason}")));
     }
-    for FlushEvent { time_ms, db, slot_count } in flushes {
+    for FlushEvent { time_ms, db, slot_count } in merge_shards(flushes) {
         let command = db.map_or("FLUSHALL".to_owned(), |db| format!("FLUSHDB {db}"));
         let [time, before] = [time_ms, time_ms.saturating_sub(1)].map(format_time);
         let slots =
@@ -81,6 +83,23 @@ fn describe(generation: &Generation, last: &ChunkHeader) -> Vec<String> {
 
     events.sort_by_key(|&(time_ms, _)| time_ms);
     events.into_iter().map(|(_, line)| line).collect()
+}
+
+/// Combines the events of a cluster-wide flush under its earliest time. The shards flush at
+/// different times, so undoing only the last event would lose the keys of the other shards.
+fn merge_shards(mut flushes: Vec<FlushEvent>) -> Vec<FlushEvent> {
+    flushes.sort_by_key(|flush| (flush.db, flush.time_ms));
+    flushes.dedup_by(|later, first| {
+        let slot_count = first.slot_count.saturating_add(later.slot_count);
+        let is_same = later.db == first.db
+            && later.time_ms - first.time_ms <= FLUSH_SPREAD_MS
+            && slot_count <= SLOTS;
+        if is_same {
+            first.slot_count = slot_count;
+        }
+        is_same
+    });
+    flushes
 }
 
 /// Collects flushes from `header` backwards. The error says why it has stopped early.
@@ -98,5 +117,20 @@ fn find_flushes(
             return Err("There are too many".to_owned());
         }
         header = generation.read_chunk(number).map_err(|error| error.message().to_owned())?.header;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_wide_flush_has_the_time_of_its_first_shard() {
+        let events = [(696, 11192), (672, 5192), (700, 5192), (60_000, 11192)]
+            .map(|(time_ms, slot_count)| FlushEvent { time_ms, db: None, slot_count });
+
+        let merged = merge_shards(events.to_vec());
+        let found = Vec::from_iter(merged.iter().map(|flush| (flush.time_ms, flush.slot_count)));
+        assert_eq!(found, [(672, SLOTS), (700, 5192), (60_000, 11192)]);
     }
 }
