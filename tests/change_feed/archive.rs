@@ -206,6 +206,19 @@ fn a_selection_is_exact_or_refused() {
 }
 
 #[test]
+fn a_compaction_into_another_shard_fails_the_restore() {
+    let source = Node::configured(&FEED);
+    let mut client = source.connect();
+    converse(&mut client, "TS.CREATE a\nTS.CREATE b\nTS.CREATERULE a b AGGREGATION sum 10");
+    let mut archive = Archive::start(source.address());
+    converse(&mut client, "TS.ADD a 1 1\nTS.ADD a 11 1");
+    let at = archive.flush_all();
+
+    let (_cluster, target) = two_shards();
+    assert_fails(archive.restore(target, &at), "linked key in another slot");
+}
+
+#[test]
 fn a_cluster_is_restored_in_place_with_swapped_databases() {
     let (cluster, address) = two_shards();
     let mut client = Client::connect(address);

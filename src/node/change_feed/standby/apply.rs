@@ -12,6 +12,7 @@ use base::slots::SlotKeys;
 use cluster::to_set;
 use consensus::slot_map::{RangeMap, SlotSpan, Slots};
 use storage::keyspace::Sharding;
+use storage::keyspace::audit::KeyAccess;
 
 use super::clearing::{ClearingJob, SLICE_US_MIN};
 use super::roles::{ClearingScope, FlushPoint, Following, to_changes};
@@ -324,5 +325,10 @@ fn leaves_slot(core: &Core, command: &CheckedCommand) -> bool {
     let linked =
         linked_keys::of_request(core, command.db, command.entry.command, command.args.args());
     let sharding = core.keyspace.sharding();
-    linked_keys::changed_names(&linked).any(|name| sharding.slot_of(command.db, name) != slot)
+    linked.iter().any(|key| {
+        let other = sharding.slot_of(command.db, &key.name);
+        // A link to another shard never looks live here, although it may be live in the source.
+        let is_remote = || ownership::served_slots(core).get(other.0).is_none();
+        other != slot && (key.access == KeyAccess::Change || is_remote())
+    })
 }
