@@ -236,3 +236,17 @@ fn the_second_archiver_to_write_a_chunk_is_fenced() {
     run.run_until_archived();
     assert_eq!(run.archivers.len(), 1);
 }
+
+#[test]
+fn a_generation_with_a_corrupt_snapshot_replaces_no_other() {
+    let mut run = Run::new(0);
+    run.run_until_archived();
+    while run.archivers[0].oldest_open().generation.number < 2 {
+        run.run_until_archived();
+    }
+    run.run_until_archived();
+
+    Generation::new(&run.archive, 2).chunk(0).replace(b"corrupt").unwrap();
+    prune(&run.archive, NonZeroUsize::MIN, 2).unwrap();
+    assert!(Generation::new(&run.archive, 1).status().unwrap().is_complete());
+}
