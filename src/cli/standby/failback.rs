@@ -42,6 +42,14 @@ pub(super) fn run(options: &CliOptions, source: &mut dyn ChangeSource) -> Result
     let promoted = match retry(DEFAULT_WAIT, || source.roles()) {
         Ok(Some(promoted)) => promoted,
         Ok(None) => return Ok(()),
+        Err(error @ ToolError::Transient(_))
+            if options.standby.resyncs && !demoted_slots(&mut standby)?.is_empty() =>
+        {
+            return Err(error.with(
+                "Nothing was overwritten, because unreplicated changes can only be saved while all \
+                 primaries of the source are reachable. Try again, or begin with an empty standby.",
+            ));
+        }
         Err(error) => {
             log(&format!("Cannot check whether this is a failback: {}", error.message()));
             return signals::check();
@@ -80,12 +88,13 @@ struct Failback {
     sharded_databases: Option<usize>,
 }
 
-impl Failback {
-    fn demoted_slots(&mut self) -> Result<Slots> {
-        let slots = slots::standby_slots(&retry(Duration::MAX, || self.standby.state())?);
-        Ok(slots.select(|slot| slot.cursor == SlotCursor::Start && slot.incomplete.is_none()))
-    }
+/// The slots that still have their data from before the demotion.
+fn demoted_slots(standby: &mut Applier) -> Result<Slots> {
+    let slots = slots::standby_slots(&retry(Duration::MAX, || standby.state())?);
+    Ok(slots.select(|slot| slot.cursor == SlotCursor::Start && slot.incomplete.is_none()))
+}
 
+impl Failback {
     /// Reads the standby's own feed to its end. Returns that end for the slots without changes.
     fn scan(&mut self, mut cursor: FeedCursor, file: &mut ChangeFile<'_>) -> Result<FeedCursor> {
         let mut progress = Progress::default();
@@ -93,7 +102,7 @@ impl Failback {
         let mut unknown = Slots::default();
         let mut finished = FeedCursor::default();
 
-        cursor.0 = cursor.0.within(&self.demoted_slots()?);
+        cursor.0 = cursor.0.within(&demoted_slots(&mut self.standby)?);
         while !cursor.0.is_empty() {
             progress.report(|| format!("Failback: checking {} slots.", slots::count(&cursor.0)));
             let sections = match retry(Duration::MAX, || self.own_feed.read(&cursor, BLOCK)) {
@@ -106,7 +115,7 @@ impl Failback {
             };
 
             // What a second follower has begun to apply appears in this feed too.
-            cursor.0 = cursor.0.within(&self.demoted_slots()?);
+            cursor.0 = cursor.0.within(&demoted_slots(&mut self.standby)?);
             for section in sections {
                 let slots = slots::continued_by(&cursor, &section);
                 if slots.is_empty() || slots::reset_reason(&section).is_some() {
