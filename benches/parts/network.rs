@@ -263,7 +263,7 @@ impl Network {
     /// Gives the entries of a primary to the replicas of its term, and commits what they confirm.
     fn replicate(&mut self, at: usize) {
         let (now_ms, cluster) = (START_MS + self.now_ms, &mut self.nodes[at].cluster);
-        let entries = if cluster.has_entries() { cluster.take_entries() } else { Vec::new() };
+        let entries = if cluster.has_entries() { cluster.take_entries().0 } else { Vec::new() };
         // The bus is measured, so the entries of slots are committed at once.
         let (replicated, stored, has_members) = (u64::MAX, u64::MAX, cluster.role().has_members());
         cluster.note_log_progress(

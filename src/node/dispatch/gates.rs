@@ -129,10 +129,7 @@ pub fn admit(
     {
         return Ok(Admission::Postpone);
     }
-    // Backpressure: writes wait while the AOF or the derived indexes are lagging.
-    if (core.aof.is_behind() && may_replicate(core, client, entry, args))
-        || (core.indexes.is_behind() && crate::module::write_must_wait(core, client, request))
-    {
+    if is_delayed_by_backpressure(core, client, entry, request) {
         return Ok(Admission::Postpone);
     }
 
@@ -143,6 +140,18 @@ pub fn admit(
         return Ok(Admission::Postpone);
     }
     Ok(Admission::Run)
+}
+
+/// Writes wait while the AOF or the derived indexes are lagging.
+#[inline(always)] // every request runs this
+fn is_delayed_by_backpressure(
+    core: &Core,
+    client: &Client,
+    entry: &Registered,
+    request: &Request<'_>,
+) -> bool {
+    (core.aof.is_behind() && may_replicate(core, client, entry, request.args))
+        || (core.indexes.is_behind() && crate::module::write_must_wait(core, client, request))
 }
 
 /// Returns true if the current pause, whose mode is `mode`, applies to a request. An incoming slot
