@@ -22,7 +22,7 @@ tests:
     interval: 1m
     input_series:
       - series: redis_backup_last_timestamp_seconds{job="restarted", instance="a"}
-        values: 0 -92700 0+0x17 1200
+        values: _ -92700 stale _x17 1200
       - series: redis_archive_last_timestamp_seconds{job="restarted", instance="a"}
         values: 0 60 0+0x17 1200
       - series: redis_backup_last_timestamp_seconds{job="cache", instance="b"}
