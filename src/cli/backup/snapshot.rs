@@ -77,6 +77,7 @@ pub(super) fn check_coverage(paths: &[Location]) -> Result<()> {
     let mut missing: SlotSet = all_slots().collect();
     for path in paths {
         let header = Header::read(path)?;
+        // A standby refuses the backup's DBSIZE in this state, unless its copy has ended since.
         if header.feed.roles.has_incomplete() {
             return Err(ToolError::Transient("The standby has incomplete slots".into()));
         }

@@ -254,7 +254,8 @@ fn readers_of_a_standby_never_see_a_partial_copy() {
 
 #[test]
 fn a_backup_of_an_incomplete_standby_fails() {
-    let node = Node::start();
+    let data = tempfile::tempdir().unwrap();
+    let node = Node::with(config_in(data.path(), &[]));
     node.connect().expect(&[("CHANGES DEMOTE", "OK")]);
     let mut follower = Follower::of_single_node(node.connect());
     follower.insist(Start, &[reset(ResetReason::Start)], COPYING);
@@ -264,7 +265,7 @@ fn a_backup_of_an_incomplete_standby_fails() {
     let path = directory.path().to_str().unwrap();
     let args = ["--cluster", "backup", &address, path, "--cluster-wait", "1"];
     let (code, _, error) = common::program::cli(0, &args);
-    assert!(code != 0 && error.contains("incomplete slots"), "{error}");
+    assert!(code != 0 && error.contains("does not have all keys"), "{error}");
 }
 
 #[test]
