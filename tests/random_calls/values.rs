@@ -162,6 +162,7 @@ pub fn choices(command: &Command, argument: &Argument) -> Option<Choices> {
         ("cms.loadchunk" | "topk.loadchunk", "chunk") => ("7 1234 bits", TEXT_EDGES),
         ("tdigest.add", "value") => by_name("score", argument.kind)?,
         ("tdigest.loadchunk", "chunk") => ("<centroids>", TEXT_EDGES),
+        ("changes|apply", _) => ("a", TEXT_EDGES),
         ("setbit", "value") => ("0 1", "2"),
         ("sort" | "sort_ro", "pattern") => ("* h*->a h*->b # nosort", "<keyword>"),
         ("pfdebug", "subcommand") => ("todense encoding decode", "getreg"),
