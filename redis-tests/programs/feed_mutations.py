@@ -107,7 +107,7 @@ def patch(project):
 
     for file, changes in changes_by_file.items():
         path = project / "src" / file
-        path.write_text(add_switches(path.read_text(), changes))
+        path.write_text("#![allow(unused_parens)]\n" + add_switches(path.read_text(), changes))
     for crate in {file.split("/")[0] for file in changes_by_file}:
         with open(project / "src" / crate / "lib.rs", "a") as library:
             library.write(SWITCH)
