@@ -170,6 +170,8 @@ fn evict_indexed_keys(
 pub fn counted_bytes(keyspace: &Keyspace, uncounted_bytes: usize) -> usize {
     #[cfg(any(test, feature = "testing"))]
     if base::io::simulated::is_active() {
+        // A handler may ask how much room there is.
+        let _scope = storage::keyspace::audit::AuditScope::unlimited();
         let records = (0..keyspace.databases()).flat_map(|db| keyspace.iter(db));
         return records.map(|record| record.total_bytes()).sum();
     }
