@@ -89,7 +89,7 @@ MUTATIONS = [
       "boundary.map(|mut forged| { forged.offset = from; forged }).ok_or(LogReadError::Behind)")),
     ("8-applies-without-comparing", STANDBY,
      (NODE + "standby/apply.rs", "slot.cursor == header.from", "true")),
-    ("8-standby-expires-keys", STANDBY,
+    ("8-standby-expires-keys", test(SERVER, "expired_data_and_the_cursor_survive"),
      ("node/core/replication.rs", "else if «self.change_feed.is_standby()»", "false")),
     ("9-apply-demotes", STANDBY,
      (NODE + "standby/apply.rs", "«check_primary(ctx.core)»?", "super::demote(ctx.core)")),
