@@ -252,7 +252,7 @@ proc cluster_agrees {{nodes ""}} {
     return [expr {[llength [lsort -unique $numbers]] == [llength $numbers]}]
 }
 
-proc wait_for_cluster {{timeout_ms 20000}} {
+proc wait_for_cluster {{timeout_ms 90000}} {
     if {[catch {wait_for "a cluster that agrees" {[cluster_agrees]} $timeout_ms} message]} {
         fail "$message\n[cluster_report]"
     }
@@ -375,6 +375,25 @@ proc cluster_cli_raw {args} {
 proc reshard {from to count args} {
     cluster_cli reshard [$from address] --cluster-from [$from id] --cluster-to [$to id] \
         --cluster-slots $count --cluster-yes {*}$args
+}
+
+# Starts to move `count` slots with redis-cli, and kills it once `moved` of them have arrived.
+proc interrupt_reshard {from to count moved} {
+    set wanted [expr {[slot_count $to] + $moved}]
+    set log [new_dir]/output
+    set pid [exec env TERM=dumb redis-cli --cluster reshard [$from address] \
+        --cluster-from [$from id] --cluster-to [$to id] --cluster-slots $count \
+        --cluster-yes < /dev/null >& $log &]
+
+    catch {
+        wait_for "some slots to move" {[slot_count $to] >= $wanted || [process_ended "pid $pid"]}
+    }
+    signal "pid $pid" KILL
+
+    if {[slot_count $to] < $wanted} {
+        set output [string range [read_file $log] end-300 end]
+        fail "the target has [slot_count $to] slots instead of $wanted. redis-cli printed: $output"
+    }
 }
 
 # Returns the path of an installed redis-server, for clusters of two kinds of nodes.

@@ -139,7 +139,7 @@ proc stop_server {server} {
     if {![process_ended $server]} {
         signal $server CONT
         signal $server KILL
-        catch {wait_for "the server to end" {[process_ended $server]}}
+        catch {wait_for "the server to end" {[process_ended $server]} 5000}
     }
     catch {reap $server}
 }

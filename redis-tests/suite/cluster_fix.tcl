@@ -54,7 +54,7 @@ proc restore_slot {slot owner} {
     catch {$owner CLUSTER ADDSLOTS $slot}
     catch {$owner CLUSTER BUMPEPOCH}
     foreach node $::nodes { catch {$node CLUSTER SETSLOT $slot NODE $id} }
-    catch wait_for_cluster
+    catch {wait_for_cluster 20000}
 }
 
 proc open_migrating {slot source target} {
@@ -264,11 +264,7 @@ with_cluster 3 {cluster-node-timeout 2000} {
         write_keys $keys
         foreach [list from to kill_at] [list [node 0] [node 1] 20 [node 1] [node 2] 45] {
             set before [slot_count $to]
-            set pid [exec env TERM=dumb redis-cli --cluster reshard [$from address] \
-                --cluster-from [$from id] --cluster-to [$to id] --cluster-slots 2000 \
-                --cluster-yes < /dev/null > /dev/null 2> /dev/null &]
-            wait_for "some slots to move" {[slot_count $to] >= $before + $kill_at}
-            exec kill -KILL $pid
+            interrupt_reshard $from $to 2000 $kill_at
             run_fix [node 0]
             wait_for_cluster
             assert {[no_open_slots]}
@@ -321,7 +317,7 @@ with_cluster 3 {cluster-node-timeout 2000} {
         $target kill
         $target start
         assert_equal $marks [open_slots $target]
-        wait_for "the cluster to agree again" {[cluster_agrees]} 20000
+        wait_for "the cluster to agree again" {[cluster_agrees]}
         run_fix $source
         wait_for_cluster
         assert {[no_open_slots]}

@@ -29,7 +29,7 @@ proc operations {channel} {
 # Waits until the client has done further operations.
 proc load_goes_on {channel} {
     set before [operations $channel]
-    wait_for "the load to go on" {[operations $channel] > $before + 100} 15000
+    wait_for "the load to go on" {[operations $channel] > $before + 100}
 }
 
 # Stops the client. Returns its result as a dict, with all errors.
@@ -122,11 +122,7 @@ with_cluster 3 {cluster-node-timeout 5000} {
             foreach {from to} [list [node 0] [node 2] [node 2] [node 1]] {
                 load_goes_on $load_channel
                 set before [slot_count $to]
-                set pid [exec env TERM=dumb redis-cli --cluster reshard [$from address] \
-                    --cluster-from [$from id] --cluster-to [$to id] --cluster-slots 1000 \
-                    --cluster-yes < /dev/null > /dev/null 2> /dev/null &]
-                wait_for "some slots to move" {[slot_count $to] >= $before + 100} 15000
-                exec kill -KILL $pid
+                interrupt_reshard $from $to 1000 100
                 load_goes_on $load_channel
                 catch {cluster_cli_raw fix [[node 0] address] --cluster-yes} output
                 wait_for_cluster

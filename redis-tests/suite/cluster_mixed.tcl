@@ -184,7 +184,7 @@ with_nodes 2 {cluster-node-timeout 1500} {
         test "both kinds of nodes notice when a node of $kind stops and returns" {
             $dead kill
             set ::nodes [lsearch -all -inline -not -exact $::nodes $dead]
-            wait_for "all nodes to see the failure" {[everybody_sees $dead fail 1]} 15000
+            wait_for "all nodes to see the failure" {[everybody_sees $dead fail 1]}
             foreach node $::nodes {
                 wait_for "the cluster to be down" {[cluster_field $node cluster_state] eq "fail"}
                 assert_error "CLUSTERDOWN*" {$node GET key}
@@ -197,7 +197,7 @@ with_nodes 2 {cluster-node-timeout 1500} {
             set ::nodes [list $ours $second $theirs]
             wait_for "all nodes to see the return" {
                 [everybody_sees $dead fail 0] && [everybody_sees $dead fail? 0]
-            } 15000
+            }
             wait_for_cluster
             assert_equal [dict get $::ids $dead] [$dead id]
             write_keys $keys
@@ -243,7 +243,7 @@ test "our node does not announce the slot that redis-cli gives it in a repair" {
         $ours SET a 1
         # A stopped node sends no pings, so each further pong is an announcement.
         $theirs pause
-        wait_for "an unanswered ping" {[regexp { master - [1-9]} [$ours CLUSTER NODES]]} 20000
+        wait_for "an unanswered ping" {[regexp { master - [1-9]} [$ours CLUSTER NODES]]}
         $ours CLUSTER SETSLOT $slot STABLE
         set pongs [cluster_field $ours cluster_stats_messages_pong_sent]
         $ours MULTI

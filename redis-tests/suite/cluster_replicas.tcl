@@ -23,7 +23,7 @@ proc replicas_follow {} {
 
 proc wait_for_replicas {} {
     wait_for_cluster
-    wait_for "all replicas to follow" {[replicas_follow]} 30000
+    wait_for "all replicas to follow" {[replicas_follow]}
 }
 
 # Returns the replicas of a master.
@@ -49,11 +49,11 @@ proc replace_master {master} {
     set all $::nodes
     $master kill
     set ::nodes [lsearch -all -inline -not -exact $::nodes $master]
-    wait_for "the replica to take over" {[is_master $successor]} 20000
+    wait_for "the replica to take over" {[is_master $successor]}
     wait_for "the cluster to serve" {[cluster_field $successor cluster_state] eq "ok"}
     $master start
     set ::nodes $all
-    wait_for "the old master to become a replica" {![is_master $master]} 20000
+    wait_for "the old master to become a replica" {![is_master $master]}
     wait_for_replicas
 }
 

@@ -73,7 +73,7 @@ proc container_arguments {root volume options variables command} {
 }
 
 proc wait_for_container {server ping} {
-    wait_for "the container to answer" {[process_ended $server] || ![catch $ping]} 10000
+    wait_for "the container to answer" {[process_ended $server] || ![catch $ping]}
     if {[process_ended $server]} { fail "the container ended: [server_output $server]" }
     return $server
 }
@@ -232,7 +232,7 @@ test "a container ends after a SIGTERM that comes while it starts" ours {
         wait_for "the node to open its configuration" {
             ![catch {exec ls -l /proc/[first_process $server]/fd} files] &&
             [string match */data/slow.conf* $files]
-        } 10000
+        }
         signal_node $server TERM
         close $pipe
         assert_equal 0 [exit_status $server]
@@ -250,7 +250,7 @@ test "a container with a full volume goes on reading" ours {
         set write [list exec timeout 1 redis-cli -p $port SET big [string repeat x 100000]]
         wait_for "the volume to be full" {
             ![catch {{*}$write} output] && [string match "MISCONF*" $output]
-        } 20000
+        }
         assert_equal value [{*}$cli GET key]
         assert_match "MISCONF*" [{*}$cli SET key other]
     } finally { stop_container $server }

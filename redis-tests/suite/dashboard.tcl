@@ -71,7 +71,7 @@ test "the dashboard shows the keys and the health issues of other nodes" ours {
         foreach index {0 1} port $ports { [node $index] CONFIG SET http-port $port }
         [node 1] SET "{a}<i>" value
         [node 1] CLUSTER AUTOPILOT PAUSE
-        wait_for "the measurement" {[string match *<i>* [[node 0] CLUSTER AUTOPILOT NODES]]} 10000
+        wait_for "the measurement" {[string match *<i>* [[node 0] CLUSTER AUTOPILOT NODES]]}
         set page [browse http://127.0.0.1:[lindex $ports 0]/]
         assert_equal "needs attention" [text_of $page health]
         assert_match "*has paused the autopilot*" [text_of $page issues]
@@ -88,7 +88,7 @@ test "the ring shows how far a migration has come" ours {
         [node 0] CLUSTER MIGRATESLOTS SLOTSRANGE 0 4095 NODE [[node 1] id]
         wait_for "the first keys" {
             [dict get [lindex [[node 0] CLUSTER GETSLOTMIGRATIONS] 0] keys] > 3
-        } 10000
+        }
         set page [browse http://127.0.0.1:$port/]
         assert_match "*\[1-9\]* % moved * s left" [text_of $page ring]
         assert_match "*class=\"migration\"*from *:[[node 0] port] to *:[[node 1] port]*" $page

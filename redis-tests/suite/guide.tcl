@@ -69,7 +69,7 @@ proc start_watched_servers {} {
     foreach n {1 2} {
         lappend servers [start_peer redis [list repl-diskless-sync-delay 0 replicaof "127.0.0.1 $first"]]
     }
-    wait_for "the replicas" {[regexp -all online [ask_once $first INFO replication]] == 2} 20000
+    wait_for "the replicas" {[regexp -all online [ask_once $first INFO replication]] == 2}
     return [list $servers [lmap n {1 2 3} {
         lassign [list [new_dir] [free_port]] dir port
         write_file $dir/sentinel.conf "port $port\ndir $dir
@@ -104,8 +104,8 @@ test "guide: a group takes over from Redis with Sentinel while an application co
     try {
         wait_for "the Sentinels to find each other" {
             [string match "OK 3 *" [ask_once $asked SENTINEL CKQUORUM mymaster]]
-        } 20000
-        wait_for "the first order" {[regexp -line {^\d+ \d+$} [server_output $application]]} 20000
+        }
+        wait_for "the first order" {[regexp -line {^\d+ \d+$} [server_output $application]]}
         # A shell keeps the function of the first block for the last one.
         set functions [lindex [split $copy \n] 0]\n
         run_guide $dir $names $copy$refuse
@@ -117,7 +117,7 @@ test "guide: a group takes over from Redis with Sentinel while an application co
             wait_for "the last write" {[ask_once [$server port] -n 5 GET orders] >= $last}
         }
         $first pause
-        wait_for "a failover" {[primary_named_by $asked] ni [list "" [$first port]]} 40000
+        wait_for "a failover" {[primary_named_by $asked] ni [list "" [$first port]]}
         $first resume
         set promoted [primary_named_by $asked]
         wait_for "a write to the promoted replica" {[regexp "$promoted \[0-9N\]" [server_output $application]]}

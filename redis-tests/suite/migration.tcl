@@ -15,7 +15,7 @@ proc migrate_all {from to} {
     assert_equal OK [$from CLUSTER MIGRATESLOTS SLOTSRANGE {*}$ranges NODE [$to id]]
     wait_for "the end of the migration" {
         [dict get [set job [lindex [$from CLUSTER GETSLOTMIGRATIONS] 0]] state] in {success failed}
-    } 30000
+    }
     assert_equal {success {}} [list [dict get $job state] [dict get $job message]]
     wait_for_cluster
 }
@@ -68,8 +68,8 @@ test "slots move to valkey and back, and replicas of both programs follow" ours 
             foreach node [lsearch -all -inline -not $::nodes $replica] {
                 $replica CLUSTER MEET 127.0.0.1 [$node port]
             }
-            wait_for "the meeting" {![catch {$replica CLUSTER REPLICATE [$primary id]}]} 10000
-            wait_for "the link" {[info_field replication master_link_status $replica] eq "up"} 10000
+            wait_for "the meeting" {![catch {$replica CLUSTER REPLICATE [$primary id]}]}
+            wait_for "the link" {[info_field replication master_link_status $replica] eq "up"}
             $replica READONLY
         }
         wait_for_cluster
@@ -87,13 +87,13 @@ test "slots move to valkey and back, and replicas of both programs follow" ours 
             wait_for "the replicas to follow" {
                 [lsort [lmap node $replicas { $node DBSIZE }]] eq [list 0 [$to DBSIZE]]
                 && [$copy DBSIZE] > 0 && [$from DBSIZE] == 0
-            } 10000
+            }
         }
         wait_for "all nodes to know the replica" {
             [lmap node $::nodes { llength [$node CLUSTER REPLICAS [$ours id]] }] eq {1 1 1 1}
-        } 20000
+        }
         [lindex $replicas 0] CLUSTER FAILOVER
-        wait_for "the failover" {[lindex [[lindex $replicas 0] ROLE] 0] eq "master"} 10000
+        wait_for "the failover" {[lindex [[lindex $replicas 0] ROLE] 0] eq "master"}
         assert_migrated [lindex $replicas 0]
     }
 }

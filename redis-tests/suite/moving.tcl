@@ -25,7 +25,7 @@ proc wait_for_copy {primary replica} {
         [info_field replication master_link_status $replica] eq "up"
         && [info_field replication master_repl_offset $replica]
             == [info_field replication master_repl_offset $primary]
-    } 15000
+    }
 }
 
 proc rewrite_now {server} {
@@ -173,7 +173,7 @@ foreach peer {redis valkey} {
             feed $old before
             set new [MovingGuide new $peer $old]
             $new run cluster
-            wait_for "all nodes to agree" {[cluster_agrees [list $old $other $new]]} 20000
+            wait_for "all nodes to agree" {[cluster_agrees [list $old $other $new]]}
             feed $new after
             assert_all_data $new $other
             # These slots have a hash with fields that expire, and a stream with groups.
@@ -187,13 +187,13 @@ foreach peer {redis valkey} {
                     assert_equal OK [$from CLUSTER SETSLOT $slot MIGRATING [$to id]]
                     assert_equal OK [$from MIGRATE 127.0.0.1 [$to port] $key 0 5000]
                     foreach node [list $to $from] { $node CLUSTER SETSLOT $slot NODE [$to id] }
-                    wait_for "all nodes to agree" {[cluster_agrees [list $old $other $new]]} 20000
+                    wait_for "all nodes to agree" {[cluster_agrees [list $old $other $new]]}
                     assert_all_data $new $other
                 }
             }
             wait_for_copy $new $old
             $old CLUSTER FAILOVER
-            wait_for "the old node to take over" {[lindex [$old ROLE] 0] eq "master"} 10000
+            wait_for "the old node to take over" {[lindex [$old ROLE] 0] eq "master"}
             assert_all_data $old $other
         }
     }

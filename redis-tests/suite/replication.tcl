@@ -39,7 +39,7 @@ proc replicate {primary replica} {
     $primary EVAL {redis.call('SET', KEYS[1], 1) redis.call('INCR', KEYS[1])} 1 script
     # EXISTS removes the expired key.
     wait_for "the expiry" {[$primary EXISTS brief] == 0}
-    wait_for "the replica" {[is_synchronized $primary $replica]} 30000
+    wait_for "the replica" {[is_synchronized $primary $replica]}
     assert_equal [$primary DEBUG DIGEST] [$replica DEBUG DIGEST]
 }
 
@@ -59,7 +59,7 @@ foreach {way directives} {
                 $ours REPLICAOF NO ONE
                 $theirs REPLICAOF 127.0.0.1 $::port_of($ours)
                 $ours SET after 1
-                wait_for "the new replica" {[is_synchronized $ours $theirs]} 30000
+                wait_for "the new replica" {[is_synchronized $ours $theirs]}
                 assert_equal 0 [info_field stats sync_full $ours]
                 assert_equal [$ours DEBUG DIGEST] [$theirs DEBUG DIGEST]
             }
@@ -121,29 +121,29 @@ sentinel failover-timeout group 10000\n"
         wait_for "Sentinel to find both replicas" {
             ![catch {ask $port SENTINEL REPLICAS group} replicas] && [llength $replicas] == 2 &&
             [string match "*master-link-status ok*master-link-status ok*" $replicas]
-        } 30000
+        }
         ask $first SET key value
         wait_for "the key on both replicas" {
             [ask $second GET key] eq "value" && [ask $third GET key] eq "value"
-        } 30000
+        }
         set old [dict get $members $first]
         stop_server $old
         wait_for "a new primary" {
             [lindex [ask $port SENTINEL GET-MASTER-ADDR-BY-NAME group] 1] != $first
-        } 30000
+        }
         set primary [lindex [ask $port SENTINEL GET-MASTER-ADDR-BY-NAME group] 1]
         assert_equal master [role $primary]
         assert_equal value [ask $primary GET key]
         dict set members $first [start_again [dict get $old dir] $first]
         # With the new role, Sentinel closes the connections of all clients.
-        wait_for "the old primary to follow" {![catch {role $first} role] && $role eq "slave"} 30000
+        wait_for "the old primary to follow" {![catch {role $first} role] && $role eq "slave"}
         # The configuration files have the new roles.
         foreach member $ports {
             set path [dict get $members $member dir]/redis.conf
             set pattern "replicaof \"?127.0.0.1 $primary"
             wait_for "the role of $member in its file" {
                 [regexp $pattern [read_file $path]] == ($member != $primary)
-            } 30000
+            }
         }
     } message options]
     foreach server [list $sentinel {*}[dict values $members]] { stop_server $server }

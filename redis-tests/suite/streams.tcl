@@ -3,7 +3,7 @@
 proc follow {primary replica} {
     $primary CONFIG SET repl-diskless-sync-delay 0
     $replica REPLICAOF 127.0.0.1 [$primary port]
-    wait_for "the link" {[info_field replication master_link_status $replica] eq "up"} 20000
+    wait_for "the link" {[info_field replication master_link_status $replica] eq "up"}
 }
 
 # Returns the stream without the fields that each server has for itself.
