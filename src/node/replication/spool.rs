@@ -5,7 +5,7 @@
 //! that snapshot. A replica behind a slow link falls behind as well. In both cases, the log is
 //! spooled to disk.
 
-use std::io::{self, Write};
+use std::io::{self, IoSlice, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
@@ -60,18 +60,18 @@ impl Spools {
 }
 
 /// Sends bytes to a worker. Dropping this value disconnects the channel and wakes the worker.
-pub(super) struct PieceSender {
-    sender: Option<Sender<Bytes>>,
+pub(super) struct PieceSender<P = Bytes> {
+    sender: Option<Sender<P>>,
     worker: Unparker,
 }
 
-impl PieceSender {
-    pub(super) fn new(sender: Sender<Bytes>, worker: &Unparker) -> PieceSender {
+impl<P> PieceSender<P> {
+    pub(super) fn new(sender: Sender<P>, worker: &Unparker) -> Self {
         PieceSender { sender: Some(sender), worker: worker.clone() }
     }
 
     /// Send errors are ignored, because a worker reports its own failure.
-    pub(super) fn send(&self, piece: Bytes) {
+    pub(super) fn send(&self, piece: P) {
         if let Some(sender) = &self.sender {
             let _ = sender.send(piece);
         }
@@ -79,7 +79,7 @@ impl PieceSender {
     }
 }
 
-impl Drop for PieceSender {
+impl<P> Drop for PieceSender<P> {
     fn drop(&mut self) {
         self.sender = None;
         self.worker.unpark();
@@ -96,7 +96,7 @@ pub struct Spool {
     end: u64,
     reads: Sender<ReadRequest>,
     /// Dropped after `shared`, so that the worker closes the file. Closing a large file is slow.
-    pieces: PieceSender,
+    pieces: PieceSender<Vec<Bytes>>,
 }
 
 /// Asks the worker for bytes that it has written.
@@ -143,8 +143,8 @@ impl Spool {
     }
 
     /// Creates one of the files that retain the log for the change feed. Its worker has normal
-    /// priority, because it must keep up with the event loop even on a busy machine. Each
-    /// piece becomes one write.
+    /// priority, because it must keep up with the event loop even on a busy machine. Each call of
+    /// [`Spool::push_all`] becomes one write.
     pub fn create_for_retention(start: u64, config: &Config, waker: &Waker) -> io::Result<Spool> {
         let space = SpaceGuard::for_total(config.change_feed_size);
         Spool::start_worker(Thread::named("change-feed"), space, true, start, config, waker)
@@ -184,8 +184,13 @@ impl Spool {
 
     /// Appends bytes. They can be read as soon as [`Spool::written`] includes them.
     pub fn push(&mut self, piece: Bytes) {
-        self.end += piece.len() as u64;
-        self.pieces.send(piece);
+        self.push_all(vec![piece]);
+    }
+
+    /// Appends several pieces, and wakes the worker only once.
+    pub fn push_all(&mut self, pieces: Vec<Bytes>) {
+        self.end += total_length(&pieces) as u64;
+        self.pieces.send(pieces);
     }
 
     /// Releases the bytes before `offset`, so that the file does not grow forever while a replica
@@ -243,10 +248,29 @@ impl Spool {
     }
 }
 
-/// The spool's worker. Each step writes one piece, serves one read, and wakes the event loop.
+fn total_length(pieces: &[Bytes]) -> usize {
+    pieces.iter().map(Bytes::len).sum()
+}
+
+/// Appends `pieces` with as few system calls as possible.
+fn write_all_vectored(mut file: &File, pieces: &[Bytes]) -> io::Result<()> {
+    let mut slices: Vec<_> = pieces.iter().map(|piece| IoSlice::new(piece)).collect();
+    let mut unwritten = &mut slices[..];
+    while !unwritten.is_empty() {
+        match file.write_vectored(unwritten) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(count) => IoSlice::advance_slices(&mut unwritten, count),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// The spool's worker. Each step writes one batch, serves one read, and wakes the event loop.
 struct SpoolWriter {
     shared: Arc<Shared>,
-    inbox: Receiver<Bytes>,
+    inbox: Receiver<Vec<Bytes>>,
     read_requests: Receiver<ReadRequest>,
     waker: Waker,
     /// Stops the file from filling up the disk.
@@ -283,8 +307,8 @@ impl SpoolWriter {
         true
     }
 
-    /// Appends a piece, after freeing the disk space of the released bytes if there are enough.
-    fn append(&mut self, piece: &[u8]) -> io::Result<()> {
+    /// Appends pieces, after freeing the disk space of the released bytes if there are enough.
+    fn append(&mut self, pieces: &[Bytes]) -> io::Result<()> {
         let Shared { file, written, released_bytes, .. } = &*self.shared;
         let released_bytes = released_bytes.load(Ordering::Relaxed);
         if released_bytes - self.hole_bytes >= SPOOL_BYTES_MIN {
@@ -293,13 +317,16 @@ impl SpoolWriter {
             self.hole_bytes = released_bytes;
         }
 
-        self.space.claim(file, piece.len())?;
+        let length = total_length(pieces);
+        self.space.claim(file, length)?;
         if self.has_aligned_pieces {
-            FileEnd(Arc::clone(&self.shared)).write_all(piece)?;
+            write_all_vectored(file, pieces)?;
         } else {
-            self.end.write_all(piece)?;
+            for piece in pieces {
+                self.end.write_all(piece)?;
+            }
         }
-        written.fetch_add(piece.len() as u64, Ordering::Release);
+        written.fetch_add(length as u64, Ordering::Release);
         Ok(())
     }
 }
@@ -311,22 +338,22 @@ impl Worker for SpoolWriter {
         // The inbox comes first, so that a read from before the spool was closed is not missed.
         let received = self.inbox.try_recv();
         let has_read = self.serve_read();
-        let piece = match received {
-            Ok(piece) => piece,
+        let pieces = match received {
+            Ok(pieces) => pieces,
             Err(_) if has_read => return Step::Again,
             Err(TryRecvError::Empty) => return Step::Park,
             Err(TryRecvError::Disconnected) => return Step::Done(()),
         };
 
         if !self.shared.has_failed.load(Ordering::Relaxed)
-            && let Err(error) = self.append(&piece)
+            && let Err(error) = self.append(&pieces)
         {
             log::warn!("Can't write a temporary file: {}", strerror(&error));
             self.shared.has_failed.store(true, Ordering::Release);
         }
 
         // Publish the freed memory before the event loop wakes up and checks its limits.
-        drop(piece);
+        drop(pieces);
         alloc::publish_thread();
         self.waker.wake();
         Step::Again

@@ -263,7 +263,7 @@ impl Blocks {
     }
 
     /// Passes one range of the log to `take`, block by block.
-    fn share_range(&self, range: Range<u64>, take: &mut impl FnMut(u64, Bytes)) {
+    pub fn share_range(&self, range: Range<u64>, take: &mut impl FnMut(u64, Bytes)) {
         let mut offset = range.start;
         while offset < range.end {
             let bytes = match self.block_at(offset) {

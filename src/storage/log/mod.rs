@@ -185,6 +185,15 @@ impl Log {
         self.blocks.sealed(offset)
     }
 
+    /// Returns a range of the log, which must be in memory. Only the part of it that is in the open
+    /// block is copied.
+    pub fn share_range(&self, range: Range<u64>) -> Vec<Bytes> {
+        debug_assert!(self.start() <= range.start && range.end <= self.end());
+        let mut pieces = Vec::new();
+        self.blocks.share_range(range, &mut |_, piece| pieces.push(piece));
+        pieces
+    }
+
     /// Whether [`Log::drain_for_aof`] has something to deliver even if the log has not grown.
     pub fn has_aof_only_changes(&self) -> bool {
         self.blocks.has_aof_only()

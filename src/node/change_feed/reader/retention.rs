@@ -22,8 +22,7 @@ const SEGMENT_BYTES_MIN: u64 = 1024 * 1024;
 /// Segments start at this size and grow with the retained log, so that there are several even if
 /// the disk is much smaller than `change-feed-size`.
 const FIRST_SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
-/// The size of a write. The kernel caches such aligned chunks in large pages, which saves more CPU
-/// time than it costs to assemble them from the blocks of the log.
+/// The size of a write. The kernel caches such aligned chunks in large pages, which saves CPU time.
 const CHUNK_BYTES: u64 = 256 * 1024;
 /// A backlog that is smaller than a chunk gets smaller ones.
 const CHUNK_BYTES_MIN: u64 = 16 * 1024;
@@ -146,7 +145,7 @@ impl Retention {
             && last.end() < full_at
             && last.unwritten_bytes() < QUEUED_BYTES_MAX
         {
-            last.push(copy_chunk(log, last.end(), chunk_bytes as usize).into());
+            last.push_all(log.share_range(last.end()..last.end() + chunk_bytes));
         }
     }
 
@@ -209,16 +208,6 @@ impl Retention {
         self.is_appending = false;
         self.overloaded_since_ms = None;
     }
-}
-
-fn copy_chunk(log: &Log, offset: u64, length: usize) -> Vec<u8> {
-    let mut chunk = Vec::with_capacity(length);
-    let mut block = [&[][..]];
-    while chunk.len() < length && log.slices(offset + chunk.len() as u64, &mut block) > 0 {
-        let count = block[0].len().min(length - chunk.len());
-        chunk.extend_from_slice(&block[0][..count]);
-    }
-    chunk
 }
 
 /// Forgets the boundaries that a reader at `offset` does not need. Returns the first one left.
