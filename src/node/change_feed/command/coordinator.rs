@@ -42,7 +42,7 @@ const TASK_RANGES_MAX: usize = 4 * SLOTS;
 const REPLY_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The most rounds of answers in a reply during a snapshot. If the reply is lost, the owner can
 /// repeat only that much.
-const COPY_ROUNDS_MAX: usize = 2;
+const COPY_ROUNDS_MAX: usize = 10;
 
 /// The arguments of CHANGES READ.
 pub struct ReadRequest {

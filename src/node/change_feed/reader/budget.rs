@@ -1,7 +1,8 @@
 //! Limits one request, so that a reader that catches up does not delay other clients.
 
-/// The work of one request, in bytes of the log. This also bounds the size of its reply.
-pub(super) const REQUEST_COST_MAX: usize = 4 * 1024 * 1024;
+/// The work of one request, in bytes of the log. This also bounds the size of its reply. It amounts
+/// to a few hundred small records, which stay in the CPU cache from parsing to formatting.
+pub(super) const REQUEST_COST_MAX: usize = 1024 * 1024;
 /// What parsing, holding and sending an argument costs beyond its bytes.
 pub(super) const ARG_COST: usize = 384;
 /// What building and formatting a record costs beyond its arguments.

@@ -36,7 +36,9 @@ use crate::snapshot::{SnapshotPieces, SnapshotPurpose, Snapshots};
 /// The estimated memory of the keys that one job copies, unless a single slot has more.
 const STEP_BYTES: usize = 64 * 1024 * 1024;
 /// How much of what a job has delivered can be read again, in the unit of [`ReadBudget`].
-const REPEATABLE_COST: usize = 6 * REQUEST_COST_MAX;
+const REPEATABLE_COST: usize = 24 * REQUEST_COST_MAX;
+/// A piece is delivered as a whole, so one of many tiny arguments has to end early.
+const PIECE_COST_MAX: usize = REQUEST_COST_MAX / 2;
 const JOBS_MAX: usize = 8;
 /// Finished jobs only serve to repeat their last pieces.
 const FINISHED_JOBS_MAX: usize = 2;
@@ -401,7 +403,7 @@ impl CopyJob {
             if let Some(unit) = unit.map_err(|error| io::Error::other(error.log_reason()))? {
                 for command in unit.commands {
                     let bytes = encoded_bytes(&command);
-                    if self.open.bytes + bytes > bytes_max {
+                    if self.open.bytes + bytes > bytes_max || self.open.cost >= PIECE_COST_MAX {
                         self.close_piece();
                     }
                     self.open.bytes += bytes;
