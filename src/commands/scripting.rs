@@ -7,10 +7,10 @@ use base::resp::Error;
 use base::slots::Slot;
 use base::text::error_text;
 use node::clients::client::DebugMode;
+use node::dispatch::Context;
 use node::dispatch::declare::*;
 use node::dispatch::execute::show_to_monitors;
-use node::dispatch::scripts::{self, ScriptJob};
-use node::dispatch::{Context, debugging};
+use node::dispatch::scripts::{self, ScriptJob, debugging};
 use scripting::digest::{self, ScriptSha};
 use scripting::{Engine, ScriptArgs};
 

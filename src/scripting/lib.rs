@@ -12,8 +12,9 @@
 //! Scripts see their globals through a read-only proxy table. As an optimization, a script that
 //! never assigns to a global bypasses the proxy (`bytecode.rs`).
 //!
-//! [`debugger`] lets a client step through a script. It is driven by `dispatch/debugging.rs`, and
-//! `dispatch/overlay.rs` keeps the writes of a SCRIPT DEBUG YES session out of the real keyspace.
+//! [`debugger`] lets a client step through a script. It is driven by
+//! `dispatch/scripts/debugging.rs`, and `dispatch/scripts/overlay.rs` keeps the writes of a SCRIPT
+//! DEBUG YES session out of the real keyspace.
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
 

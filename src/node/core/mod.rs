@@ -122,8 +122,8 @@ pub struct Core {
     pub laps: LapClock,
     /// Random numbers for sampling. Not cryptographically secure.
     pub rng: Rng,
-    /// `Some` during an SPOP that may be rolled back (`dispatch/undo.rs`). If the set has expiries,
-    /// the handler adds that of each member, in the order of its reply.
+    /// `Some` during an SPOP that may be rolled back (`dispatch/scripts/undo.rs`). If the set has
+    /// expiries, the handler adds that of each member, in the order of its reply.
     pub popped_expiries: Option<Vec<Option<i64>>>,
     /// Work that handlers have deferred to the event loop.
     pub tasks: Vec<Task>,

@@ -12,7 +12,7 @@ use super::audit_log::{self, Audit};
 use super::context::Context;
 use super::keyspec::{self, KeyRange, KeyRef, KeySpec};
 use super::proxy::Policy;
-use super::undo::Footprint;
+use super::scripts::undo::Footprint;
 use crate::module;
 use crate::module::linked_keys::FindLinks;
 

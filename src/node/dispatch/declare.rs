@@ -9,7 +9,7 @@ pub use super::find_keys;
 use super::keyspec::KeyFlags;
 pub use super::keyspec::{KeyRef, KeySpec};
 pub use super::proxy::{NodeSet, Policy};
-pub use super::undo::Footprint;
+pub use super::scripts::undo::Footprint;
 pub use crate::proxy::Merge;
 
 /// Exports associated constants of a flags type as plain constants.

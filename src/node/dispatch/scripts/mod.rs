@@ -9,6 +9,11 @@
 //! a script must pass the *gates*, the checks that precede any command ([`super::gates`]). The
 //! whole script is one execution unit: its commands see the same time, and are propagated together.
 
+mod confinement;
+pub mod debugging;
+mod overlay;
+pub(super) mod undo;
+
 use std::sync::Arc;
 
 use base::alloc;
@@ -21,15 +26,15 @@ use scripting::{
 };
 use storage::log::Targets;
 
+use self::confinement::Confinement;
+use self::overlay::Overlay;
+use self::undo::Footprint;
 use super::command::Flags;
-use super::confinement::Confinement;
 use super::context::{CallEnv, Context, EventLoop};
 use super::execute::{self, Request};
 use super::gates::{PRIMARY_DOWN, admit, busy, refuses_stale_data};
-use super::overlay::Overlay;
 use super::permissions;
 use super::registry::Registered;
-use super::undo::Footprint;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::fieldsets::Fieldsets;
 use crate::clients::{Client, ClientId};
@@ -417,7 +422,7 @@ impl ScriptHost<'_> {
     /// Runs one of the script's commands, against either the node's keys or the debugger's private
     /// copies ([`Overlay`]). In both cases it must pass the node's gates.
     #[inline(always)] // most scripts have no overlay
-    pub fn call_on(
+    fn call_on(
         &mut self,
         overlay: Option<&mut Overlay>,
         args: Args<'_>,

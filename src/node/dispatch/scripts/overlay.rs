@@ -10,13 +10,13 @@ use base::resp::Args;
 use storage::keyspace::Keyspace;
 use storage::value::Record;
 
-use super::command::Flags;
-use super::context::CallEnv;
-use super::execute::{self, Request};
-use super::keyspec::{KeySearch, keys_of};
-use super::registry::Registered;
 use crate::clients::Client;
 use crate::core::{Core, Unit};
+use crate::dispatch::command::Flags;
+use crate::dispatch::context::CallEnv;
+use crate::dispatch::execute::{self, Request};
+use crate::dispatch::keyspec::{KeySearch, keys_of};
+use crate::dispatch::registry::Registered;
 use crate::module::linked_keys;
 
 const TOO_LARGE: &str = "The keys of this command are too many or too large for SCRIPT DEBUG YES, \
@@ -134,7 +134,7 @@ impl Overlay {
     }
 
     /// Runs a command against the copies. It must have passed the checks of `node`
-    /// ([`super::gates`]) and [`Overlay::prepare`].
+    /// ([`crate::dispatch::gates`]) and [`Overlay::prepare`].
     pub fn call(
         &mut self,
         node: &mut Core,

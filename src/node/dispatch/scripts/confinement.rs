@@ -9,11 +9,11 @@
 use base::resp::{Args, Error};
 use base::slots::Slot;
 
-use super::command::{Command, Flags};
 use super::undo::UndoLog;
-use super::{keyspec, proxy, saving};
 use crate::clients::Client;
 use crate::core::Core;
+use crate::dispatch::command::{Command, Flags};
+use crate::dispatch::{keyspec, proxy, saving};
 
 /// The state of one confined script.
 pub(super) struct Confinement {

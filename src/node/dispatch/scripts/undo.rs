@@ -20,14 +20,14 @@ use storage::rdb::{WriteOptions, dump};
 use storage::value::zset::{LexRange, ScoreRange, ranks_between};
 use storage::value::{NewValue, Record, Value, ValueMut, ValueRef, Zset};
 
-use super::command::{Command, Flags};
-use super::context::CallEnv;
-use super::execute::{self, Request};
-use super::keyspec::{KeySearch, keys_of};
-use super::{permissions, saving};
 use crate::acl::Access;
 use crate::clients::Client;
 use crate::core::Core;
+use crate::dispatch::command::{Command, Flags};
+use crate::dispatch::context::CallEnv;
+use crate::dispatch::execute::{self, Request};
+use crate::dispatch::keyspec::{KeySearch, keys_of};
+use crate::dispatch::{permissions, saving};
 use crate::module::linked_keys;
 use crate::snapshot::file_dialect;
 

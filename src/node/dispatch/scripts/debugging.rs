@@ -23,10 +23,10 @@ use scripting::debugger::{Console, Debugger, Input};
 use scripting::{Host, Refusal, ScriptArgs, Tick};
 use storage::log::Targets;
 
-use super::context::Context;
 use super::overlay::Overlay;
-use super::scripts::{self, ScriptHost, ScriptJob};
 use crate::clients::client::{ClientFlags, DebugMode};
+use crate::dispatch::context::Context;
+use crate::dispatch::scripts::{self, ScriptHost, ScriptJob};
 
 /// How long a script runs before the debugger stops it, if busy-reply-threshold is 0.
 const DEFAULT_TIMEOUT_MS: u64 = 5000;
