@@ -8,18 +8,14 @@ A name begins with the number of its invariant, as listed in src/guide/testing.m
 into one copy of the project, so each test program is built once.
 """
 
-import functools
-import os
-import re
-import subprocess
 import sys
 
-from mutations import ROOT, SWITCH, add_switches, build_tests, check_patterns, copy_project
+sys.dont_write_bytecode = True
+from mutations import SIMULATOR, run_with_tests
 
 SEEDS = 10
 
 MODELS = "-p redis-rust-consensus --test models"
-SIMULATOR = "-p redis-rust-simulator --lib"
 SERVER = "-p redis-rust --test change_feed"
 CLI = "-p redis-rust-cli --lib"
 
@@ -98,67 +94,5 @@ MUTATIONS = [
 ]
 
 
-def patch(project):
-    """Edits a copy of the project so that the variable MUTATION chooses the missing rule."""
-    changes_by_file = {}
-    for name, _, *changes in MUTATIONS:
-        for file, place, new in changes:
-            changes_by_file.setdefault(file, []).append((name, place, new))
-
-    for file, changes in changes_by_file.items():
-        path = project / "src" / file
-        path.write_text("#![allow(unused_parens)]\n" + add_switches(path.read_text(), changes))
-    for crate in {file.split("/")[0] for file in changes_by_file}:
-        with open(project / "src" / crate / "lib.rs", "a") as library:
-            library.write(SWITCH)
-
-
-def find_failure(program_of, mutation, run):
-    """Returns why a run fails, or None if it passes."""
-    program, name, variables = run
-    env = dict(os.environ, MUTATION=mutation, **variables)
-    result = subprocess.run([program_of(program), name], env=env, cwd=ROOT, capture_output=True)
-    if result.returncode == 0:
-        return None
-
-    output = result.stdout.decode(errors="replace")
-    for pattern in [r"(violation after .*)", r"acknowledged:\n *(.*)", r"panicked at .*\n(.*)"]:
-        if found := re.search(pattern, output):
-            return found[1][:100]
-    return f"exit code {result.returncode}"
-
-
-def try_mutations(program_of, names):
-    """Prints a line for each mutation, and returns the names of those that nothing has noticed."""
-    missed = []
-    for name, runs, *_ in MUTATIONS:
-        if names and name not in names:
-            continue
-        for run in runs:
-            failure = find_failure(program_of, name, run)
-            if failure and not find_failure(program_of, "none", run):
-                print(f"{name}: {run[1]} {run[2] or ''}: {failure}", flush=True)
-                break
-        else:
-            missed.append(name)
-    return missed
-
-
-def main():
-    names = sys.argv[1:]
-    check_patterns(ROOT / "src", MUTATIONS)
-    if names == ["--check"]:
-        print(f"change_feed: all {len(MUTATIONS)} mutations apply")
-        return
-    if unknown := set(names) - {name for name, *_ in MUTATIONS}:
-        sys.exit(f"no such mutation: {', '.join(unknown)}")
-
-    copy = copy_project()
-    patch(copy)
-    program_of = functools.cache(lambda program: build_tests(copy, program.split()))
-    if missed := try_mutations(program_of, names):
-        sys.exit(f"not noticed: {', '.join(missed)}")
-
-
 if __name__ == "__main__":
-    main()
+    run_with_tests("change_feed", MUTATIONS)

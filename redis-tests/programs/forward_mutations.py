@@ -1,14 +1,13 @@
 #!/usr/bin/env python3
 """Disables each rule of src/node/proxy in turn. Some simulator seed must fail for each.
 
-    forward_mutations.py [NAME...]
+    forward_mutations.py [--check] [NAME...]
 """
 
-import os
-import subprocess
 import sys
 
-from mutations import ROOT, SWITCH, add_switches, copy_project
+sys.dont_write_bytecode = True
+from mutations import SIMULATOR, run_with_tests
 
 SEEDS = range(40)
 
@@ -46,39 +45,10 @@ MUTATIONS = [
 ]
 
 
-def make_copy():
-    """Returns the directory of a copy of the project, in which MUTATION chooses the missing rule."""
-    copy = copy_project()
-    for name, _, file, place, new in MUTATIONS:
-        path = copy / "src/node" / file
-        path.write_text(add_switches(path.read_text(), [(name, place, new)]))
-    with open(copy / "src/node/lib.rs", "a") as library:
-        library.write(SWITCH)
-    return copy
-
-
-def main():
-    copy, missed = make_copy(), []
-    cargo = ["cargo", "test", "--quiet", "--lib", "-p", "redis-rust-simulator",
-             "--target-dir", ROOT / "target"]
-    subprocess.run([*cargo, "--no-run"], cwd=copy, check=True)
-
-    def fails(mutation, scenario, seed):
-        env = dict(os.environ, MUTATION=mutation, SEEDS=str(seed))
-        command = [*cargo, f"scenarios::proxy_mode::{scenario}"]
-        return subprocess.run(command, cwd=copy, env=env, capture_output=True).returncode != 0
-
-    for name, scenario, *_ in MUTATIONS:
-        if sys.argv[1:] and name not in sys.argv[1:]:
-            continue
-        seed = next((seed for seed in SEEDS if fails(name, scenario, seed)), None)
-        if seed is None or fails("none", scenario, seed):
-            missed.append(name)
-        else:
-            print(f"{name}: seed {seed} of {scenario} fails, and passes with the rule", flush=True)
-    if missed:
-        sys.exit(f"not noticed: {', '.join(missed)}")
+def runs_of(scenario):
+    return [(SIMULATOR, f"scenarios::proxy_mode::{scenario}", {"SEEDS": str(seed)}) for seed in SEEDS]
 
 
 if __name__ == "__main__":
-    main()
+    run_with_tests("proxy", [(name, runs_of(scenario), (f"node/{file}", place, new))
+                             for name, scenario, file, place, new in MUTATIONS])

@@ -5,9 +5,10 @@ change is a file, an expression and its replacement. If the expression alone is 
 «» and surround it with enough of the neighboring text.
 
 With --check, a script only verifies that each pattern occurs exactly once, and compiles nothing.
-Running `mutations.py --check` does that for the shard protocol, the slot map and the change feed.
+Running `mutations.py --check` does that for all scripts.
 """
 
+import functools
 import json
 import os
 import re
@@ -17,6 +18,11 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
+# Cargo cannot tell a copy from the project. With a common target directory, the project's next
+# build would reuse the mutated crates.
+WORK = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "mutations"
+
+SIMULATOR = "-p redis-rust-simulator --lib"
 
 SWITCH = """
 fn is_mutant(name: &str) -> bool {
@@ -48,9 +54,11 @@ def add_switches(text, changes):
 
 def copy_project():
     """Returns the directory of a fresh copy of the project, to which switches can be added."""
-    copy = ROOT / "target/mutations"
+    copy = WORK / "source"
     shutil.rmtree(copy, ignore_errors=True)
-    shutil.copytree(ROOT, copy, ignore=shutil.ignore_patterns("target", ".git", ".cargo"))
+    # New modification times keep Cargo from reusing the mutations of another script.
+    shutil.copytree(ROOT, copy, ignore=shutil.ignore_patterns("target", ".git"),
+                    copy_function=shutil.copy)
     return copy
 
 
@@ -86,34 +94,98 @@ def compile_checker(module, mutations):
 def build_tests(copy, options):
     """Builds the one test program that the options of `cargo test` select, and returns its path."""
     command = ["cargo", "test", "--no-run", *options]
-    command += ["--message-format=json-render-diagnostics", "--target-dir", ROOT / "target"]
+    command += ["--message-format=json-render-diagnostics", "--target-dir", WORK / "target"]
     output = subprocess.run(command, cwd=copy, stdout=subprocess.PIPE, text=True, check=True).stdout
     messages = map(json.loads, output.splitlines())
     return next(message["executable"] for message in messages
                 if message.get("executable") and message["profile"]["test"])
 
 
+def patch(project, mutations):
+    """Edits a copy of the project so that the variable MUTATION chooses the missing rule."""
+    changes_by_file = {}
+    for name, _, *changes in mutations:
+        for file, place, new in changes:
+            changes_by_file.setdefault(file, []).append((name, place, new))
+
+    for file, changes in changes_by_file.items():
+        path = project / "src" / file
+        path.write_text("#![allow(unused_parens)]\n" + add_switches(path.read_text(), changes))
+    for crate in {file.split("/")[0] for file in changes_by_file}:
+        with open(project / "src" / crate / "lib.rs", "a") as library:
+            library.write(SWITCH)
+
+
+def find_failure(program_of, mutation, run):
+    """Returns why a run fails, or None if it passes."""
+    program, name, variables = run
+    env = dict(os.environ, MUTATION=mutation, **variables)
+    result = subprocess.run([program_of(program), name], env=env, cwd=ROOT, capture_output=True)
+    if b"running 0 tests" in result.stdout:
+        sys.exit(f"no test matches {name}")
+    if result.returncode == 0:
+        return None
+
+    output = result.stdout.decode(errors="replace")
+    for pattern in [r"(violation after .*)", r"acknowledged:\n *(.*)", r"panicked at .*\n(.*)"]:
+        if found := re.search(pattern, output):
+            return found[1][:100]
+    return f"exit code {result.returncode}"
+
+
+def try_mutations(program_of, mutations):
+    """Prints a line for each mutation, and returns the names of those that nothing has noticed."""
+    missed = []
+    for name, runs, *_ in mutations:
+        for run in runs:
+            failure = find_failure(program_of, name, run)
+            if failure and not find_failure(program_of, "none", run):
+                print(f"{name}: {run[1]} {run[2] or ''}: {failure}", flush=True)
+                break
+        else:
+            missed.append(name)
+    return missed
+
+
+def choose(title, directory, mutations):
+    """Checks the patterns, and returns the mutations that the command line names, or else all."""
+    names = sys.argv[1:]
+    check_patterns(directory, mutations)
+    if names == ["--check"]:
+        print(f"{title}: all {len(mutations)} mutations apply")
+        sys.exit()
+
+    if unknown := set(names) - {name for name, *_ in mutations}:
+        sys.exit(f"no such mutation: {', '.join(unknown)}")
+    return [mutation for mutation in mutations if not names or mutation[0] in names]
+
+
+def run_with_tests(title, mutations):
+    """For mutations anywhere in src. In place of bounds, each has a list of runs, of which one must
+    fail. A run consists of the options of `cargo test`, a filter and environment variables."""
+    chosen = choose(title, ROOT / "src", mutations)
+    copy = copy_project()
+    patch(copy, chosen)
+
+    program_of = functools.cache(lambda program: build_tests(copy, program.split()))
+    if missed := try_mutations(program_of, chosen):
+        sys.exit(f"not noticed: {', '.join(missed)}")
+
+
 def main(module, model, mutations):
     """`module` is the consensus module under test, and `model` is its model checker."""
-    names = sys.argv[1:]
-    check_patterns(ROOT / "src/consensus" / module, mutations)
-    if names == ["--check"]:
-        print(f"{module}: all {len(mutations)} mutations apply")
-        return
-
+    chosen = choose(module, ROOT / "src/consensus" / module, mutations)
     checker = compile_checker(module, mutations)
     missed = []
     print("| mutation | bounds | steps | violation |\n|---|---|---|---|")
-    for name, bounds, *_ in mutations:
-        if names and name not in names:
-            continue
+    for name, bounds, *_ in chosen:
         env = dict(os.environ, MUTATION=name, BOUNDS=bounds)
         command = [checker, f"{model}::chosen_bounds"]
         output = subprocess.run(command, env=env, stdout=subprocess.PIPE, text=True).stdout
         found = re.search(r"violation after (\d+) steps: (.*)", output)
         steps, violation = found.groups() if found else ("", "NONE")
         print(f"| {name} | {bounds} | {steps} | {violation} |", flush=True)
-        if names:
+        if sys.argv[1:]:
             print(output)
         if not found:
             missed.append(name)
@@ -124,7 +196,6 @@ def main(module, model, mutations):
 if __name__ == "__main__":
     if sys.argv[1:] != ["--check"]:
         sys.exit("usage: mutations.py --check")
-    for script in ["shard_mutations.py", "slot_mutations.py", "feed_mutations.py"]:
-        command = [sys.executable, Path(__file__).with_name(script), "--check"]
-        if subprocess.run(command).returncode != 0:
+    for script in sorted(Path(__file__).parent.glob("*_mutations.py")):
+        if subprocess.run([sys.executable, script, "--check"]).returncode != 0:
             sys.exit(1)
