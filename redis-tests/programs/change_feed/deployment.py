@@ -122,7 +122,7 @@ class Node(Process):
         self.client = connect(self.port)
         self.call = self.client.execute_command
 
-        command = [lab.server, "--port", self.port, "--bind", HOST, "--save", "", *lab.options]
+        command = [lab.server, "--port", self.port, "--bind", HOST, "--save", "", *lab.node_options()]
         if clustered:
             self.proxy_port = free_port()
             command += ["--standalone-port", self.proxy_port, "--cluster-port", self.bus_port]
@@ -288,6 +288,10 @@ class Lab:
             print(f"The logs are in {self.directory}")
         else:
             shutil.rmtree(self.directory)
+
+    def node_options(self):
+        """The options that a new node gets in any topology."""
+        return self.options
 
     def single(self, options=()):
         return Deployment(self, [[Node(self, options)]])
