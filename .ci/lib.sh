@@ -66,6 +66,12 @@ install_toolchain() {
     apt_install cc=gcc /usr/include/stdio.h=libc6-dev make=make
 }
 
+# Prints the path of the server to test: REDIS_RUST_BINARY, or else a new release build.
+release_server() {
+    [ -n "${REDIS_RUST_BINARY:-}" ] || cargo build --locked --release >&2 || return
+    realpath -e "${REDIS_RUST_BINARY:-${CARGO_TARGET_DIR:-target}/release/redis-rust}"
+}
+
 # Sets REDIS_8, VALKEY_9 and SEAWEEDFS to the paths of these servers, unless they are set already.
 install_peers() {
     [ -n "${REDIS_8:-}" ] || conda_install redis-8 redis-server=8.8
@@ -77,21 +83,23 @@ install_peers() {
     { "$REDIS_8" --version && "$VALKEY_9" --version; } >/dev/null || die "a peer does not run"
 }
 
-# Debian 12 has promtool only in the package of the server, so it is taken out of that package.
 export PATH=$PATH:$cache/tools/usr/bin
 
-install_promtool() (
-    command -v promtool >/dev/null && return 0
+# install_from_prometheus prometheus|promtool
+# Takes the program out of its package, which would also set up a service. Debian 12 has promtool
+# only in the package of the server.
+install_from_prometheus() (
+    command -v "$1" >/dev/null && return 0
     apt_get update
     downloads=$(mktemp -d)
     trap 'rm -rf "$downloads"' EXIT
     mkdir -p "$cache/tools" && cd "$downloads" &&
-        { apt-get download promtool || apt-get download prometheus; } >/dev/null 2>&1 &&
-        dpkg-deb --fsys-tarfile prom*.deb | tar -x -C "$cache/tools" ./usr/bin/promtool
+        { apt-get download "$1" || apt-get download prometheus; } >/dev/null 2>&1 &&
+        dpkg-deb --fsys-tarfile prom*.deb | tar -x -C "$cache/tools" "./usr/bin/$1"
 )
 
 install_for_tcl_tests() {
     apt_install tclsh=tcl redis-cli=redis-tools redis-server=redis-server openssl=openssl \
         ip=iproute2 python3=python3 pip3=python3-pip npm=npm chromium=chromium
-    install_promtool || die "cannot install promtool"
+    install_from_prometheus promtool || die "cannot install promtool"
 }

@@ -30,7 +30,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [kubernetes, compose, archive, upgrade, redis, valkey, applications, libraries, seeds, models, change-feed, asan, miri, fuzz]
+        part: [kubernetes, compose, package, dashboard, upgrade, redis, valkey, applications, libraries, seeds, models, change-feed, asan, miri, fuzz]
         include:
           - { part: redis, suite: redis/redis, tag: 7.2.6, variable: REDIS_SOURCE }
           - { part: valkey, suite: valkey-io/valkey, tag: 9.1.0, variable: VALKEY_SOURCE }
@@ -61,7 +61,7 @@ jobs:
           get REDIS_OM_SOURCE redis-om-python v1.1.0
 
       # Only the newest glibc has its source in the package lists.
-      - if: matrix.part == 'archive'
+      - if: matrix.part == 'package'
         run: sudo apt-get update && sudo apt-get install --yes libc6-dev
 
       - if: matrix.part == 'miri'
@@ -87,6 +87,7 @@ jobs:
           path: |
             /tmp/redis-*-logs
             /tmp/upgrade.*
+            /tmp/change-feed-*/*.log
             ~/.cache/redis-rust/fuzz
           if-no-files-found: ignore
 

@@ -11,6 +11,7 @@ permissions:
 
 env:
   IMAGE: ${{ vars.IMAGE }}
+  MAINTAINER: ${{ vars.MAINTAINER }}
 
 jobs:
   tag:
@@ -47,6 +48,7 @@ jobs:
           sudo apt-get update
           sudo apt-get install --yes libc6-dev
       - run: .ci/release archive ${{ matrix.arch }}
+      - run: .ci/release deb ${{ matrix.arch }}
       - uses: actions/upload-artifact@v4
         with:
           name: dist-${{ matrix.arch }}
@@ -69,13 +71,18 @@ jobs:
           pattern: dist-*
           path: target/dist
           merge-multiple: true
+      - run: .ci/release chart
+      - run: .ci/release monitoring
       - run: .ci/release image
       - run: .ci/release checksums
       - name: Draft the release
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
+          # The links of the notes are relative to the manual.
+          manual=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/src/guide
           .ci/release notes "$GITHUB_REF_NAME" >notes.md
+          sed -Ei "s|\]\(([a-z-]+\.md)|]($manual/\1|g" notes.md
           printf '\n%s\n' "The image is \`$IMAGE:${GITHUB_REF_NAME#v}\`." >>notes.md
           gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file notes.md target/dist/*
       - name: Upload the image
