@@ -93,6 +93,7 @@ impl ViewSnapshot {
             let mut described = planner::PlannerNode {
                 name: name(node),
                 domain,
+                zone: node.for_clients.zone.replace(char::is_control, " "),
                 liveness: liveness(node, received.is_some(), cluster, env.now_ms),
                 health: node.health(),
                 quarantine: node.quarantine.cause(env.now_ms, timeout_ms),

@@ -116,6 +116,8 @@ pub struct PlannerNode {
     /// The failure domain: a number for its zone, or else its host. Nodes in one domain may fail
     /// together.
     pub domain: usize,
+    /// Its `availability-zone`, which may be empty.
+    pub zone: String,
     pub liveness: Liveness,
     pub health: NodeHealth,
     /// Why the node should get no role that another node can take.
@@ -323,6 +325,8 @@ pub fn plan(view: &ClusterView) -> Plan {
             stage(&layout, &mut plan);
         }
     }
+
+    plan.warnings.extend(placement::zone_warning(&layout));
     plan
 }
 

@@ -10,6 +10,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use consensus::shard::VOTERS_MIN;
+
 use super::layout::{Layout, Shard};
 use super::members::{add_replica, free_spares};
 use super::{Index, Plan, PlanAction};
@@ -46,6 +48,49 @@ pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
     if nodes.all(|node| node.is_ready) {
         spread_primaries(layout, plan);
     }
+}
+
+/// Names a zone whose loss would cause an outage. No step may be able to change that, for example
+/// after a drain has left all pods on two machines. Nodes without an `availability-zone` do not
+/// count, so that a test cluster on one host stays free of warnings.
+pub(super) fn zone_warning(layout: &Layout<'_>) -> Option<String> {
+    let shards = Vec::from_iter(layout.shards.iter().filter(|shard| layout.has_slots(shard)));
+    // With too few primaries for an election, the nodes of each shard vote instead.
+    let primaries_vote = shards.len() >= VOTERS_MIN;
+    let needs_majority = layout.view.policy.acks > 0 || !primaries_vote;
+    let advice = "so losing that zone would cause an outage. Spread the nodes over more zones.";
+
+    for shard in &shards {
+        let total = shard.nodes.len();
+        if let Some((zone, count)) = fullest_zone(layout, shard.nodes.iter().copied())
+            && (count == total || (needs_majority && 2 * count >= total))
+        {
+            return Some(format!(
+                "{count} of the {total} nodes of a shard are in {zone}, {advice}"
+            ));
+        }
+    }
+
+    let total = shards.len();
+    let (zone, count) = fullest_zone(layout, shards.iter().map(|shard| shard.primary()))?;
+    if needs_majority || 2 * count < total {
+        return None;
+    }
+    Some(format!("{count} of the {total} primaries are in {zone}, {advice}"))
+}
+
+/// The zone with the most of `nodes`, and their number, if any two of them share a zone.
+fn fullest_zone<'a>(
+    layout: &Layout<'a>,
+    nodes: impl Iterator<Item = Index>,
+) -> Option<(&'a str, usize)> {
+    let mut counts = BTreeMap::new();
+    for node in nodes {
+        *counts.entry(layout.view.nodes[node].zone.as_str()).or_insert(0) += 1;
+    }
+
+    counts.retain(|zone, count| !zone.is_empty() && *count > 1);
+    counts.into_iter().max_by_key(|&(_, count)| count)
 }
 
 /// By how much the number of same-domain pairs in `shard` drops if a node in `domain` replaces

@@ -355,6 +355,33 @@ fn no_shard_gives_up_a_copy_for_nodes_that_leave() {
 }
 
 #[test]
+fn a_zone_whose_loss_would_cause_an_outage_is_reported() {
+    // Each word is a shard, and each letter is the zone of a node, beginning with the primary.
+    for (shards, acks, expected) in [
+        ("abc", 1, None),
+        ("aabbc", 1, None),
+        ("---", 1, None),
+        ("abb", 0, Some("2 of the 3 nodes of a shard are in b")),
+        ("abc bca cac", 1, Some("2 of the 3 nodes of a shard are in c")),
+        ("abc bca cac", 0, None),
+        ("ab ba cc", 0, Some("2 of the 2 nodes of a shard are in c")),
+        ("ab ba ab", 0, Some("2 of the 3 primaries are in a")),
+    ] {
+        let mut view = cluster(shards.split(' ').count(), 0, |_| 0);
+        view.policy.acks = acks;
+        for (primary, letters) in shards.split(' ').enumerate() {
+            let mut zones = letters.chars().map(|letter| letter.to_string().replace('-', ""));
+            view.nodes[primary].zone = zones.next().unwrap();
+            view.nodes.extend(zones.map(|zone| PlannerNode { zone, ..node(0, Some(primary)) }));
+        }
+
+        let warnings = plan(&view).warnings;
+        let found = warnings.iter().find_map(|text| text.split_once(", so losing that zone"));
+        assert_eq!(found.map(|(finding, _)| finding), expected, "{shards}");
+    }
+}
+
+#[test]
 fn no_shard_lends_its_only_replica_for_a_better_placement() {
     let mut view = cluster(3, 0, |_| 0);
     view.policy = Policy { shape: Shape::Shards { replicas: 1 }, ..Policy::default() };
