@@ -14,6 +14,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use base::io::clock;
+use base::text::{repr, split_args};
 use node::aof::check::{self, Console};
 use node::config::version::{self, ARCH_BITS, GIT_DIRTY, GIT_SHA1, REDIS_VERSION};
 use node::config::{Config, ConfigSources, Directory, LoadError, StartupLogLine, absolute_path};
@@ -44,7 +45,7 @@ ports starting at 7000. It is meant for experiments and deletes its data on exit
 FILE uses the format of redis.conf, and command-line options override it. With -
 as the first or last argument, directives are also read from standard input.
 Options in the environment variable REDIS_RUST_DEFAULTS replace the built-in
-defaults.
+defaults. There, ${NAME} stands for the value of another variable.
 
 When invoked as redis-cli or valkey-cli, the binary acts as a minimal client.
 ";
@@ -99,8 +100,8 @@ fn read_config(mut config: Config, argv: &[Vec<u8>], args: &[Vec<u8>]) -> Result
     config.startup.directory.clone_from(&cwd);
     config.startup.argv = argv.to_vec();
 
-    let defaults = env::var_os(DEFAULTS_VARIABLE).unwrap_or_default();
-    config.load_defaults(defaults.as_bytes()).map_err(|error| report_config_error(&error))?;
+    let defaults = default_options().map_err(|why| fail(&format!("{DEFAULTS_VARIABLE}: {why}")))?;
+    config.load_defaults(&defaults).map_err(|error| report_config_error(&error))?;
 
     match config.load(&ConfigSources::from_args(args, &cwd), &mut io::stdin().lock()) {
         Ok(notes) => {
@@ -109,6 +110,39 @@ fn read_config(mut config: Config, argv: &[Vec<u8>], args: &[Vec<u8>]) -> Result
         }
         Err(error) => Err(report_config_error(&error)),
     }
+}
+
+/// Returns the options in [`DEFAULTS_VARIABLE`]. References to other variables are expanded after
+/// the split into words, so that a password with quotes or spaces stays one value.
+fn default_options() -> Result<Vec<u8>, String> {
+    let text = env::var_os(DEFAULTS_VARIABLE).unwrap_or_default();
+    let mut options = Vec::new();
+    for word in split_args(text.as_bytes()).ok_or("Unbalanced quotes")? {
+        options.extend(repr(&expand_variables(&word)?));
+        options.push(b' ');
+    }
+    Ok(options)
+}
+
+/// Replaces each `${NAME}`. An empty value is an error, because an empty password admits anybody.
+fn expand_variables(mut word: &[u8]) -> Result<Vec<u8>, String> {
+    let mut expanded = Vec::new();
+    while let Some(start) = word.windows(2).position(|pair| pair == b"${") {
+        let rest = &word[start + 2..];
+        let end = rest.iter().position(|&byte| byte == b'}').ok_or("A ${ has no closing }")?;
+        let name = OsStr::from_bytes(&rest[..end]);
+        let value = env::var_os(name).unwrap_or_default();
+        if value.is_empty() {
+            return Err(format!("The variable {} is empty or not set", name.display()));
+        }
+
+        expanded.extend_from_slice(&word[..start]);
+        expanded.extend_from_slice(value.as_bytes());
+        word = &rest[end + 1..];
+    }
+
+    expanded.extend_from_slice(word);
+    Ok(expanded)
 }
 
 fn program_path(argv: &[Vec<u8>]) -> &[u8] {

@@ -52,6 +52,28 @@ fn ask(program: &Program, request: &str) -> String {
 }
 
 #[test]
+fn default_options_take_passwords_from_other_variables() {
+    const PASSWORD: &str = "--a \"b\" 'c' \\n\n${PORT}";
+    let directory = tempfile::tempdir().unwrap();
+    let port = free_port();
+    let mut command = Command::new(binary());
+    command.current_dir(&directory).env("PORT", port.to_string()).env(
+        "REDIS_RUST_DEFAULTS",
+        "--port ${PORT} --logfile log --requirepass ${SECRET} --user app on >${SECRET}",
+    );
+
+    let refused = command.env("SECRET", "").output().unwrap();
+    assert!(text(&refused.stderr).contains("The variable SECRET is empty or not set"));
+    assert_eq!(refused.status.code(), Some(1));
+
+    let _program = Program::spawn(command.env("SECRET", PASSWORD), port).unwrap();
+    wait_until("the server", || program::cli(port, &["PING"]).1.starts_with("NOAUTH"));
+    for user in ["default", "app"] {
+        assert_eq!(program::cli(port, &["AUTH", user, PASSWORD]).1, "OK\n");
+    }
+}
+
+#[test]
 fn version_and_help() {
     for option in ["-v", "--version"] {
         let out = output(&[option]);
