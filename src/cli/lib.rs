@@ -14,6 +14,7 @@ mod foreign;
 mod link;
 mod options;
 mod show;
+mod shrink;
 pub mod standby;
 mod store;
 mod tool;

@@ -67,7 +67,8 @@ standard input, one on each line.
                                      those that the backup has too
     --cluster-users, --cluster-directives   also restore these cluster-wide settings
   --cluster demote HOST:PORT
-                       make a cluster, group or server a read-only standby
+                       make a cluster, group or server a read-only standby:
+    --cluster-if-new         only if it has no keys, and was never promoted
   --cluster follow HOST:PORT --cluster-from HOST:PORT
                        keep a standby up to date, until it is promoted:
     --cluster-resync         overwrite the slots that have diverged by now
@@ -82,6 +83,11 @@ standard input, one on each line.
     --cluster-force          even if some slots are incomplete
     --cluster-from HOST:PORT first demote this source, and apply all its changes
     --cluster-wait SECONDS   how long to wait for each step (default: 30)
+  --cluster shrink NAME:PORT --cluster-keep COUNT
+                       make all but the first COUNT pods of a StatefulSet leave their
+                       cluster or group. NAME must resolve to all pods:
+    --cluster-if-exists      succeed if NAME does not exist
+    --cluster-wait SECONDS   how long to wait for them (default: 600)
 
 The DIR of a backup or archive can be s3://BUCKET/PREFIX, with the AWS_* variables.
 
@@ -132,6 +138,8 @@ pub(super) struct CliOptions {
     /// How many times the command is sent. A negative number means forever.
     pub(super) repeat: i64,
     pub(super) interval: Duration,
+    /// `--cluster-if-exists`
+    pub(super) allows_missing_name: bool,
     pub(super) backup: BackupSettings,
     pub(super) standby: StandbySettings,
     /// The connection options that begin with `--cluster-from`.
@@ -226,6 +234,7 @@ impl CliOptions {
             reads_last_argument: false,
             repeat: 1,
             interval: Duration::ZERO,
+            allows_missing_name: false,
             backup: BackupSettings::default(),
             standby: StandbySettings::default(),
             source: None,
@@ -361,6 +370,8 @@ impl CliOptions {
             "--cluster-users" => self.backup.restores_users = true,
             "--cluster-directives" => self.backup.restores_directives = true,
             "--cluster-force" => self.standby.forces = true,
+            "--cluster-if-new" => self.standby.demotes_only_new = true,
+            "--cluster-if-exists" => self.allows_missing_name = true,
             "--cluster-resync" => self.standby.resyncs = true,
             "--cluster-from-tls" => self.source_mut().uses_tls = true,
             "--cluster-from-insecure" => self.source_mut().tls.trusts_any_server = true,

@@ -75,6 +75,22 @@ fn start_cluster(shards: usize) -> (Cluster, SocketAddr) {
 }
 
 #[test]
+fn automation_demotes_only_a_new_deployment() {
+    let node = Node::start();
+    let mut client = node.connect();
+    let demote_if_new = format!("demote {} --cluster-if-new", node.address());
+
+    converse(&mut client, "SET key value");
+    tool(&demote_if_new, 0, "was not demoted");
+    client.expect(&[("FLUSHALL", "OK")]);
+    tool(&demote_if_new, 0, "Demoted");
+
+    tool(&format!("promote {}", node.address()), 0, "Promoted");
+    tool(&demote_if_new, 0, "was not demoted");
+    client.expect(&[("SET key value", "OK")]);
+}
+
+#[test]
 fn two_followers_copy_and_follow_all_types_until_the_promotion() {
     let source = Node::configured(&FEED);
     let standby = Node::configured(&FEED);

@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
-use common::program::free_port;
+use common::program::{cli, free_port};
 use common::tls::{self, Authority};
 use common::{Client, Reply, config_in, configure, field, wait_for, wait_until};
 use redis_rust::{Config, Handle, Server};
@@ -107,6 +107,24 @@ fn names(instance: &Reply) -> String {
 fn value(instance: &Reply, name: &str) -> String {
     let texts = instance.texts();
     texts.chunks(2).find(|pair| pair[0] == name).expect("the field exists")[1].clone()
+}
+
+/// The nodes of a StatefulSet share one port, so `redis-tests/containers` covers a real scale-in.
+#[test]
+fn shrink_does_nothing_unless_it_finds_all_members() {
+    let nodes = start_group(&[]);
+    let mut client = nodes[2].connect();
+    let shrink = |keep: usize| {
+        let port = nodes[2].port();
+        let line = format!("--cluster shrink 127.0.0.1:{port} --cluster-keep {keep}");
+        cli(0, &Vec::from_iter(line.split(' ').chain(["--cluster-wait", "0"])))
+    };
+    assert!(shrink(3).2.contains("is not a name like redis-0"));
+
+    client.expect(&[("CONFIG SET cluster-announce-hostname redis-2.localhost", "OK")]);
+    assert_eq!(shrink(3).0, 0);
+    let (code, _, error) = shrink(2);
+    assert!(code == 1 && error.contains("3 members, of which 1 answer"), "{error}");
 }
 
 #[test]

@@ -47,6 +47,7 @@ pub(crate) use self::source::{ChangeSource, open_source};
 pub(crate) struct StandbySettings {
     pub(crate) forces: bool,
     pub(crate) resyncs: bool,
+    pub(crate) demotes_only_new: bool,
     /// Set in the options of a source that is a Sentinel.
     pub(crate) master_name: Option<String>,
     pub(crate) unreplicated_file: Option<PathBuf>,

@@ -23,6 +23,10 @@ pub(crate) fn demote(options: &CliOptions) -> Result<String> {
         return Ok(format!("{address} is already a standby."));
     }
 
+    if options.standby.demotes_only_new && !retry(wait, || is_new(&mut target))? {
+        return Ok(format!("{address} has keys or has been promoted, so it was not demoted."));
+    }
+
     let advice = "Some shards may be read-only. Demote again, or undo it with --cluster promote.";
     retry(wait, || target.demote()).map_err(|error| error.with(advice))?;
 
@@ -35,6 +39,13 @@ pub(crate) fn demote(options: &CliOptions) -> Result<String> {
         );
     }
     Ok(report)
+}
+
+/// Whether a deployment is empty and was never promoted, so that automation may demote it.
+fn is_new(target: &mut Applier) -> Result<bool> {
+    let roles = target.state()?;
+    let was_promoted = roles.iter().any(|(_, role)| matches!(role, SlotRole::Promoted(_)));
+    Ok(!was_promoted && target.key_count()? == 0)
 }
 
 pub(crate) fn promote(options: &CliOptions) -> Result<String> {

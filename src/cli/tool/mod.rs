@@ -26,7 +26,7 @@ pub(crate) use self::error::{Result, ToolError, at};
 pub(crate) use self::progress::{Progress, log};
 pub(crate) use self::retry::{retry, retry_uninterrupted};
 use crate::options::CliOptions;
-use crate::{archive, backup, standby};
+use crate::{archive, backup, shrink, standby};
 
 /// A mode of `--cluster`, with the arguments that follow its address.
 pub(crate) enum ToolJob {
@@ -38,6 +38,7 @@ pub(crate) enum ToolJob {
     Demote,
     Follow,
     Promote,
+    Shrink,
 }
 
 impl ToolJob {
@@ -55,6 +56,7 @@ impl ToolJob {
             (b"demote", []) => ToolJob::Demote,
             (b"follow", []) => ToolJob::Follow,
             (b"promote", []) => ToolJob::Promote,
+            (b"shrink", []) => ToolJob::Shrink,
             _ => return Err(unsupported.to_owned()),
         })
     }
@@ -68,6 +70,7 @@ impl ToolJob {
             ToolJob::Demote => "demote",
             ToolJob::Follow => "follow",
             ToolJob::Promote => "promote",
+            ToolJob::Shrink => "shrink",
         }
     }
 
@@ -79,9 +82,10 @@ impl ToolJob {
             ToolJob::Restore(_) => &["at", "db-map", "pattern", "merge", "users", "directives"],
             ToolJob::Archive(_) => &["keep", "generation"],
             ToolJob::List(_) => &[],
-            ToolJob::Demote => &["wait"],
+            ToolJob::Demote => &["wait", "if-new"],
             ToolJob::Follow => &["from", "resync", "unreplicated", "users", "directives"],
             ToolJob::Promote => &["from", "force", "wait", "users", "directives"],
+            ToolJob::Shrink => &["keep", "wait", "if-exists"],
         };
         accepted.contains(&if name.starts_with("from-") { "from" } else { name })
     }
@@ -96,6 +100,7 @@ impl ToolJob {
             ToolJob::Demote => ("demotion", standby::demote(options)),
             ToolJob::Follow => ("follower", standby::follow(options)),
             ToolJob::Promote => ("promotion", standby::promote(options)),
+            ToolJob::Shrink => ("scale-in", shrink::run(options)),
         };
         ended.map_err(|error| format!("The {noun} has failed: {}", error.message()))
     }
