@@ -72,12 +72,25 @@ release_server() {
     realpath -e "${REDIS_RUST_BINARY:-${CARGO_TARGET_DIR:-target}/release/redis-rust}"
 }
 
+# install_helm [MAJOR_VERSION]
+# Makes `helm` run that version, by default 4.
+# shellcheck disable=SC2120 # The argument is optional.
+install_helm() {
+    local version=${1:-4}
+    conda_install "helm-$version" "kubernetes-helm=$version"
+    PATH=$cache/conda/helm-$version/bin:$PATH
+}
+
+install_seaweedfs() {
+    [ -n "${SEAWEEDFS:-}" ] || conda_install seaweedfs seaweedfs=4.18
+    export SEAWEEDFS=${SEAWEEDFS:-$cache/conda/seaweedfs/bin/weed}
+}
+
 # Sets REDIS_8, VALKEY_9 and SEAWEEDFS to the paths of these servers, unless they are set already.
 install_peers() {
     [ -n "${REDIS_8:-}" ] || conda_install redis-8 redis-server=8.8
     [ -n "${VALKEY_9:-}" ] || conda_install valkey-9 valkey-server=9.1
-    [ -n "${SEAWEEDFS:-}" ] || conda_install seaweedfs seaweedfs=4.18
-    export SEAWEEDFS=${SEAWEEDFS:-$cache/conda/seaweedfs/bin/weed}
+    install_seaweedfs
     export REDIS_8=${REDIS_8:-$cache/conda/redis-8/bin/redis-server}
     export VALKEY_9=${VALKEY_9:-$cache/conda/valkey-9/bin/valkey-server}
     { "$REDIS_8" --version && "$VALKEY_9" --version; } >/dev/null || die "a peer does not run"

@@ -34,7 +34,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [msrv, features, docs, manual, deny, workflows]
+        part: [msrv, features, docs, manual, chart, deny, workflows]
     steps:
       - uses: actions/checkout@v5
         with:

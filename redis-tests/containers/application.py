@@ -1,16 +1,21 @@
 """An application with redis-py that writes all the time, and checks its writes.
 
-    application.py NAME single|cluster|group HOST...
+    application.py NAME single|cluster|group|proxy HOST...
 
 It runs in a container, because the nodes have names that resolve only there. Each line of the input
 is a JSON list with a method of `Application` and its arguments. Each line of the output is a reply.
 """
 
+import base64
 import json
 import logging
+import pathlib
+import ssl
 import sys
+import tempfile
 import threading
 import time
+import urllib.request
 
 import redis
 
@@ -26,20 +31,34 @@ class Application:
     def __init__(self, name, kind, *hosts):
         self.name, self.kind, self.hosts = name, kind, hosts
         self.client = None
+        # The TLS options of redis-py, and their equivalent for HTTPS.
+        self.tls, self.https = {}, None
         # The writer holds the lock during a write, and `check` holds it to stop the writer.
         self.lock = threading.Lock()
         self.acknowledged, self.lost = 0, set()
         self.last_write, self.pause_s = 0, 0
 
-    def key(self, number):
-        return f"{self.name}:{number}"
+    def key(self, number, writer=None):
+        return f"{writer or self.name}:{number}"
 
-    def value(self, number):
-        return self.key(number).ljust(600, ".")
+    def value(self, number, writer=None):
+        return self.key(number, writer).ljust(600, ".")
+
+    def use_tls(self, files):
+        folder = pathlib.Path(tempfile.mkdtemp(dir="/dev/shm"))
+        for name, text in files.items():
+            (folder / name).write_text(text)
+
+        self.tls = {"ssl_ca_certs": f"{folder}/ca.crt", "ssl_certfile": f"{folder}/tls.crt",
+                    "ssl_keyfile": f"{folder}/tls.key", "ssl_check_hostname": True}
+        self.https = ssl.create_default_context(cafile=folder / "ca.crt")
+        self.https.load_cert_chain(folder / "tls.crt", folder / "tls.key")
 
     def connect(self, password):
         """Only a new password makes a new client. So the library must recover by itself."""
         options = {**OPTIONS, "password": password}
+        if self.tls:
+            options |= {"ssl": True, **self.tls}
         if self.kind == "cluster":
             self.client = redis.RedisCluster(self.hosts[0], 6379, **options)
         elif self.kind == "group":
@@ -48,7 +67,8 @@ class Application:
                                       sentinel_kwargs={**options, "retry": None}, **options)
             self.client = sentinel.master_for("mymaster")
         else:
-            self.client = redis.Redis(self.hosts[0], **options)
+            port = 6380 if self.kind == "proxy" else 6379
+            self.client = redis.Redis(self.hosts[0], port, **options)
 
     def begin(self):
         pipeline = self.client.pipeline(transaction=False)
@@ -78,14 +98,18 @@ class Application:
     def writes(self):
         return self.acknowledged
 
-    def missing(self):
-        for first in range(0, self.acknowledged, BATCH):
-            numbers = range(first, min(first + BATCH, self.acknowledged))
+    def count_missing(self, writer, count):
+        """Checks a copy of the first `count` writes of another application."""
+        return len(list(self.missing(writer, count)))
+
+    def missing(self, writer, count):
+        for first in range(0, count, BATCH):
+            numbers = range(first, min(first + BATCH, count))
             pipeline = self.client.pipeline(transaction=False)
             for number in numbers:
-                pipeline.get(self.key(number))
+                pipeline.get(self.key(number, writer))
             for number, value in zip(numbers, pipeline.execute()):
-                if value != self.value(number):
+                if value != self.value(number, writer):
                     yield number
 
     def check(self):
@@ -93,7 +117,7 @@ class Application:
         with self.lock:
             began = time.monotonic()
             try:
-                lost = set(self.missing()) - self.lost
+                lost = set(self.missing(self.name, self.acknowledged)) - self.lost
                 keys = self.client.scan_iter(count=BATCH)
                 foreign = [key for key in keys if not key.startswith(self.key(""))]
             finally:
@@ -106,12 +130,19 @@ class Application:
 
     def ask(self, host, password, *command):
         """Sends a command to one node, and returns the reply as it is."""
-        connection = redis.Connection(host=host, password=password, **OPTIONS)
+        connect = redis.SSLConnection if self.tls else redis.Connection
+        connection = connect(host=host, password=password, **OPTIONS, **self.tls)
         try:
             connection.send_command(*command)
             return connection.read_response()
         finally:
             connection.disconnect()
+
+    def scrape(self, host, password):
+        login = base64.b64encode(f"metrics:{password}".encode()).decode()
+        request = urllib.request.Request(f"{'https' if self.tls else 'http'}://{host}:8080/metrics",
+                                         headers={"Authorization": f"Basic {login}"})
+        return urllib.request.urlopen(request, timeout=10, context=self.https).read().decode()
 
     def admits(self, host, password):
         try:

@@ -2,11 +2,13 @@
 
 import os
 import re
+import secrets
 import signal
 
 import images
-from deployment import Deployment, Shape, replace_once
-from processes import require, retry, run, start
+import steps
+from deployment import Deployment, Shape
+from processes import DOCKER_FILES, require, retry, run, start
 from steps import Step
 
 SHAPES = [
@@ -18,11 +20,18 @@ SHAPES = [
 NAME_SERVER = "10.0.0.100"
 
 
+def replace_once(text, old, new):
+    require(text.count(old) == 1, f"the file must have {old!r} once")
+    return text.replace(old, new)
+
+
 class Project(Deployment):
     def __init__(self, shape, folder):
         super().__init__(shape, folder)
         self.file = folder / shape.name / shape.file
         self.file.parent.mkdir()
+        # These get their values through variables.
+        self.directives = {}
 
     def compose(self, *arguments, check=True):
         return run("docker-compose", "--project-name", self.name, "--file", self.file, *arguments,
@@ -47,8 +56,66 @@ class Project(Deployment):
     def cli(self, node, *arguments):
         return self.compose("exec", "-T", node, "redis-cli", *arguments)
 
+    def variables(self):
+        values = {name.upper().replace("-", "_"): value for name, value in self.directives.items()}
+        if self.directives:
+            values["REDISCLI_AUTH"] = self.directives["requirepass"]
+        return values
+
+    def edited_file(self):
+        text = (DOCKER_FILES / self.shape.file).read_text()
+        if self.image:
+            text = replace_once(text, "image: redis-rust\n", f"image: {self.image}\n")
+        for name, variable in zip(self.directives, self.variables()):
+            arguments = f'--{name}, "${{{variable}}}", --appendonly'
+            text = replace_once(text, "--appendonly", arguments)
+        return text
+
+    def change_password(self, **during_first_step):
+        """The three steps of src/guide/security.md."""
+        old, new = self.password, secrets.token_hex(16)
+        both = {"requirepass": new, "requirepass-old": old or "none"}
+        self.directives |= both | during_first_step
+        self.roll()
+        self.use_password(new)
+        self.directives = both | {"masterauth": new}
+        self.roll()
+        del self.directives["requirepass-old"]
+        self.roll()
+        for host in map(self.host, self.nodes()):
+            require(not retry(self.tell, "admits", host, old), f"{host} admits the old password")
+
+    def set_password_without_restart(self):
+        new = secrets.token_hex(16)
+        self.ask_each("CONFIG", "SET", "requirepass", new, "requirepass-old", "none")
+        self.use_password(new)
+        self.ask_each("CONFIG", "SET", "masterauth", new)
+        self.ask_each("CONFIG", "SET", "requirepass-old", "")
+        self.directives = {"requirepass": new, "masterauth": new}
+
+    def change_password_and_secret(self):
+        # The files have no password. A group is small enough for three more rolling updates.
+        if self.shape.kind == "group":
+            self.change_password()
+        else:
+            self.set_password_without_restart()
+        old, self.secret = self.secret, secrets.token_hex(32)
+        self.change_password(**{"cluster-secret-old": old})
+
+    def require_left(self, node):
+        status = self.cli(node, "CLUSTER", "AUTOPILOT", "STATUS")
+        require("left" in status.splitlines(), f"{node} of {self.name} has not left: {status!r}")
+
+    def shrink(self):
+        leaving = self.nodes()[self.shape.size:]
+        for node in leaving:
+            self.cli(node, "-e", "CLUSTER", "LEAVE")
+        for node in leaving:
+            retry(self.require_left, node)
+        self.resize(self.shape.size)
+
     def write_files(self):
-        text = self.edited_file('"${%s}"')
+        text = self.edited_file()
         if self.directives:
             text = re.sub(r"( +)image: .*\n", r"\g<0>\1env_file: .env\n", text)
         for number in range(self.shape.size + 1, self.size + 1):
@@ -102,6 +169,13 @@ class Compose:
         self.folder = folder
         self.deployments = [Project(shape, folder) for shape in SHAPES]
 
+    def test(self):
+        try:
+            self.prepare()
+            steps.test(self)
+        finally:
+            self.save_state()
+
     def start_name_server(self):
         """Docker passes the name of a stopped container on. Without an answer, clients wait 5 s."""
         run("ip", "address", "add", NAME_SERVER, "dev", "lo")
@@ -127,9 +201,9 @@ class Compose:
     def own_steps(self, _):
         return []
 
-    def machine_step(self, changed):
+    def machine_steps(self, changed):
         """Compose has one machine, so nothing can be drained. All its nodes crash instead."""
-        return Step("kill all nodes", Project.crash, changed, crashes=True, stops=True)
+        return [Step("kill all nodes", Project.crash, changed, crashes=True, stops=True)]
 
     def save_state(self):
         containers = run("docker", "ps", "--all", "--quiet", check=False).split()

@@ -1,4 +1,4 @@
-"""What an operator does with one file of .docker/, as src/guide/containers.md says."""
+"""What an operator does with one deployment, on either platform."""
 
 import dataclasses
 import json
@@ -8,16 +8,17 @@ import select
 import subprocess
 
 import images
-from processes import DOCKER_FILES, LIMIT_S, require, retry
+from processes import LIMIT_S, require, retry
 
-# All deployments begin with the same secret, so only their names keep them apart.
+# Secrets that the chart does not generate begin equal, so only names keep deployments apart.
 FIRST_SECRET = secrets.token_hex(32)
 
 
 @dataclasses.dataclass
 class Shape:
     name: str
-    file: str
+    # A file of .docker/, or None for the Helm chart.
+    file: str | None
     # "single", "cluster" or "group"
     kind: str
     size: int
@@ -25,11 +26,8 @@ class Shape:
     growth: int
     # Whether the deployment guarantees that a crash loses no acknowledged write.
     lossless: bool
-
-
-def replace_once(text, old, new):
-    require(text.count(old) == 1, f"the file must have {old!r} once")
-    return text.replace(old, new)
+    # Whether the client is a plain one, whose requests the nodes forward.
+    uses_proxy: bool = False
 
 
 class Deployment:
@@ -39,24 +37,10 @@ class Deployment:
         self.shape, self.name, self.folder = shape, shape.name, folder
         self.size = shape.size
         self.application = None
-        # The operator's changes. `directives` get their values through variables.
-        self.image, self.secret, self.password, self.directives = None, FIRST_SECRET, None, {}
-
-    def variables(self):
-        values = {name.upper().replace("-", "_"): value for name, value in self.directives.items()}
-        if self.directives:
-            values["REDISCLI_AUTH"] = self.directives["requirepass"]
-        return values
-
-    def edited_file(self, reference):
-        """`reference` is the platform's way to write a variable, with %s for the name."""
-        text = (DOCKER_FILES / self.shape.file).read_text()
-        if self.image:
-            text = replace_once(text, "image: redis-rust\n", f"image: {self.image}\n")
-        for name, variable in zip(self.directives, self.variables()):
-            arguments = f"--{name}, {reference % variable}, --appendonly"
-            text = replace_once(text, "--appendonly", arguments)
-        return text
+        # The operator's changes.
+        self.image, self.secret, self.password = None, FIRST_SECRET, None
+        # With TLS, the contents of ca.crt, tls.crt and tls.key.
+        self.certificates = None
 
     def tell(self, *request):
         """Calls a method in application.py."""
@@ -120,13 +104,19 @@ class Deployment:
 
     def form(self):
         self.create()
+        self.start_application()
+        retry(self.tell, "begin")
+
+    def start_application(self):
+        kind = "proxy" if self.shape.uses_proxy else self.shape.kind
         command = [*self.application_prefix(), *images.APPLICATION_COMMAND,
-                   self.name, self.shape.kind, *self.first_hosts()]
+                   self.name, kind, *self.first_hosts()]
         with open(self.folder / f"logs/{self.name}-application.log", "w") as log:
             self.application = subprocess.Popen(command, text=True, stdin=subprocess.PIPE,
                                                 stdout=subprocess.PIPE, stderr=log)
-        self.use_password(None)
-        retry(self.tell, "begin")
+        if self.certificates:
+            self.tell("use_tls", self.certificates)
+        self.use_password(self.password)
 
     def grow(self):
         self.resize(self.size + self.shape.growth)
@@ -142,55 +132,12 @@ class Deployment:
         self.roll()
         require(not self.run_ids() & before, f"nodes of {self.name} have the old image")
 
-    def change_password(self, **during_first_step):
-        """The three steps of src/guide/security.md."""
-        old, new = self.password, secrets.token_hex(16)
-        both = {"requirepass": new, "requirepass-old": old or "none"}
-        self.directives |= both | during_first_step
-        self.roll()
-        self.use_password(new)
-        self.directives = both | {"masterauth": new}
-        self.roll()
-        del self.directives["requirepass-old"]
-        self.roll()
-        for host in map(self.host, self.nodes()):
-            require(not retry(self.tell, "admits", host, old), f"{host} admits the old password")
-
-    def set_password_without_restart(self):
-        new = secrets.token_hex(16)
-        self.ask_each("CONFIG", "SET", "requirepass", new, "requirepass-old", "none")
-        self.use_password(new)
-        self.ask_each("CONFIG", "SET", "masterauth", new)
-        self.ask_each("CONFIG", "SET", "requirepass-old", "")
-        self.directives = {"requirepass": new, "masterauth": new}
-
-    def change_password_and_secret(self):
-        # The files have no password. A group is small enough for three more rolling updates.
-        if self.shape.kind == "group":
-            self.change_password()
-        else:
-            self.set_password_without_restart()
-        old, self.secret = self.secret, secrets.token_hex(32)
-        self.change_password(**{"cluster-secret-old": old})
-
     def lose_volume(self):
         roles = [role for role, *_ in self.ask_each("ROLE")]
         primary = self.nodes()[roles.index("master")]
         before = retry(self.ask, primary, "CLUSTER", "MYID")
         self.destroy(primary)
         require(retry(self.ask, primary, "CLUSTER", "MYID") != before, f"{primary} has its volume")
-
-    def require_left(self, node):
-        status = self.cli(node, "CLUSTER", "AUTOPILOT", "STATUS")
-        require("left" in status.splitlines(), f"{node} of {self.name} has not left: {status!r}")
-
-    def shrink(self):
-        leaving = self.nodes()[self.shape.size:]
-        for node in leaving:
-            self.cli(node, "-e", "CLUSTER", "LEAVE")
-        for node in leaving:
-            retry(self.require_left, node)
-        self.resize(self.shape.size)
 
     def stop_and_start(self):
         self.save_logs()

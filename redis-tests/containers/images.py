@@ -18,6 +18,7 @@ from processes import DOCKER_FILES, HERE, require, run
 SERVER = "redis-rust:latest"
 NEXT_SERVER = "redis-rust:next"
 APPLICATION = "redis-rust-application:1"
+S3 = "redis-rust-s3:1"
 # The first process of each pod.
 PAUSE = "redis-rust-pause:1"
 PYTHON = pathlib.Path(sys.executable).resolve()
@@ -122,6 +123,18 @@ def make_pause(folder):
     image, sleep = Image(), shutil.which("sleep")
     variable = image.add_with_libraries(sleep)
     image.save(folder, PAUSE, {"Env": [variable], "Cmd": [sleep, "infinity"]})
+
+
+def make_s3(folder, weed):
+    image = Image()
+    image.add("/weed", data=weed.read_bytes())
+    # It needs no library, so ldd lists nothing, but it does need the dynamic loader.
+    image.add_with_libraries(shutil.which("sleep"))
+    image.add("/tmp", type=tarfile.DIRTYPE)
+    command = """/weed -logtostderr server -dir=/tmp -ip=127.0.0.1 -s3 -s3.ip.bind=0.0.0.0
+        -master.peers=none -master.telemetry=false -master.volumeSizeLimitMB=64 -volume.max=50
+        -volume.minFreeSpace=0"""
+    image.save(folder, S3, {"Env": ["WEED_MASTER_VOLUME_GROWTH_COPY_1=1"], "Cmd": command.split()})
 
 
 def make(folder, program):

@@ -3,23 +3,31 @@
 import json
 import os
 import re
-import secrets
 import shlex
 
 import images
-from deployment import Deployment, Shape, replace_once
-from processes import DOCKER_FILES, require, retry, run, start
+import steps
+from deployment import Shape
+from processes import require, retry, run, start
+from recovery import Recovery
+from releases import NEIGHBOR, PREFIX, RELEASES, SHOP, Manifest, Release
 from steps import Step
 
-SHAPES = [
-    Shape("six", "kubernetes.yaml", "cluster", size=6, growth=2, lossless=False),
-    Shape("nine", "kubernetes-nine.yaml", "cluster", size=9, growth=3, lossless=True),
-    Shape("group", "kubernetes-group.yaml", "group", size=3, growth=2, lossless=True),
-    Shape("neighbor", "kubernetes-group.yaml", "group", size=3, growth=0, lossless=True),
-]
-PREFIX = f"test-{secrets.token_hex(2)}"
-# The namespace of the clients.
-SHOP = f"{PREFIX}-shop"
+PARTS = ["single", "six", "nine", "group", "neighbor", "recovery"]
+
+
+def all_deployments(folder):
+    return [
+        Release(Shape("single", None, "single", size=1, growth=0, lossless=True), folder, 3),
+        Release(Shape("six", None, "cluster", size=6, growth=2, lossless=False), folder, 3,
+                {"tls.enabled": True}),
+        Release(Shape("nine", None, "cluster", size=9, growth=3, lossless=True, uses_proxy=True),
+                folder, 4),
+        Release(Shape("group", None, "group", size=3, growth=2, lossless=True), folder, 4,
+                {"auth.existingSecret": "redis"}, app="redis"),
+        Manifest(Shape("neighbor", "kubernetes/group.yaml", "group", size=3, growth=0,
+                       lossless=True), folder),
+    ]
 
 
 def get(*what):
@@ -50,108 +58,32 @@ def load_images(folder):
         run(*command, archive)
 
 
-class StatefulSet(Deployment):
-    def __init__(self, shape, folder):
-        super().__init__(shape, folder)
-        self.namespace = f"{PREFIX}-{shape.name}"
-        self.app = "redis-group" if shape.kind == "group" else "redis"
-
-    def kubectl(self, *arguments, **options):
-        return run("kubectl", "--namespace", self.namespace, *arguments, **options)
-
-    def nodes(self):
-        return [f"{self.app}-{number}" for number in range(self.size)]
-
-    def host(self, node):
-        return f"{node}.{self.app}.{self.namespace}.svc.cluster.local"
-
-    def first_hosts(self):
-        service = "redis-sentinel" if self.shape.kind == "group" else "redis-cluster"
-        return [f"{service}.{self.namespace}"]
-
-    def application_prefix(self):
-        return ["kubectl", "exec", "--namespace", SHOP, "--stdin", "application", "--"]
-
-    def cli(self, node, *arguments, check=True):
-        return self.kubectl("exec", node, "--", "redis-cli", *arguments, check=check)
-
-    def create(self):
-        create_namespace(self.namespace, "pod-security.kubernetes.io/enforce=restricted")
-        self.kubectl("create", "secret", "generic", self.app,
-                     f"--from-literal=cluster-secret={self.secret}")
-        self.send_file()
-        self.resize(self.size)
-
-    def send_file(self):
-        text = self.edited_file("$(%s)")
-        for name in self.variables():
-            entry = {"name": name, "valueFrom": {"secretKeyRef": {"name": self.app, "key": name}}}
-            text = replace_once(text, " env:\n", f" env:\n            - {json.dumps(entry)}\n")
-        self.kubectl("apply", "--filename=-", text=text)
-
-    def wait_for_pods(self):
-        self.kubectl("rollout", "status", f"statefulset/{self.app}")
-
-    def apply(self):
-        self.send_file()
-        self.wait_for_pods()
-
-    def roll(self):
-        self.save_logs()
-        patch = {"stringData": {"cluster-secret": self.secret, **self.variables()}}
-        self.kubectl("patch", "secret", self.app, "--patch", json.dumps(patch))
-        self.apply()
-
-    def scale(self, size):
-        self.kubectl("scale", f"statefulset/{self.app}", "--replicas", size)
-        retry(lambda: require(len(self.kubectl("get", "pods", "--output=name").split()) == size,
-                              f"{self.name} does not have {size} pods"))
-
-    def resize(self, size):
-        self.size = size
-        self.scale(size)
-        self.wait_for_pods()
-
-    def stop(self):
-        self.scale(0)
-
-    def destroy(self, node):
-        def uid():
-            return self.kubectl("get", "pod", node, "--output=jsonpath={.metadata.uid}")
-
-        old = uid()
-        self.kubectl("delete", "pvc", f"data-{node}", "--wait=false")
-        # Kubernetes always sends SIGTERM first, after which the node would hand over.
-        self.cli(node, "SHUTDOWN", "NOSAVE", "NOW", check=False)
-        self.kubectl("delete", "pod", node, "--wait=false")
-        retry(lambda: require(uid() != old, f"{node} is still the old pod"))
-        self.wait_for_pods()
-
-    def back_up(self):
-        text, shards = (DOCKER_FILES / "kubernetes-backup.yaml").read_text(), 1
-        if self.shape.kind == "group":
-            text = replace_once(text, "redis-cluster:", "redis-group:")
-            text = replace_once(text, "{name: redis,", "{name: redis-group,")
-        else:
-            shards = self.size // self.shape.growth
-        self.kubectl("apply", "--filename=-", text=text)
-        self.kubectl("create", "job", "backup", "--from=cronjob/redis-backup")
-        retry(self.kubectl, "wait", "job/backup", "--for=condition=Complete")
-        log = self.kubectl("logs", "--selector=job-name=backup")
-        require(f"(shards: {shards}," in log, f"the backup of {self.name} says: {log}")
-
-    def logs(self):
-        return self.kubectl("logs", f"--selector=app={self.app}", "--prefix", "--tail=-1",
-                            "--ignore-errors", check=False)
-
-
 class Kubernetes:
-    def __init__(self, folder):
+    def __init__(self, folder, parts):
         self.folder = folder
-        self.deployments = [StatefulSet(shape, folder) for shape in SHAPES]
+        self.parts = parts
+        self.deployments = [each for each in all_deployments(folder) if each.name in parts]
         self.machine_of_clients, self.drained, *_ = retry(machines)
 
+    def test(self):
+        try:
+            self.prepare()
+            if self.deployments:
+                steps.test(self)
+            if "recovery" in self.parts:
+                self.stop_deployments()
+                Recovery(self.folder).test()
+        finally:
+            self.save_state()
+
+    def stop_deployments(self):
+        for each in self.deployments:
+            each.application.stdin.close()
+            each.kubectl("delete", "statefulset", each.app)
+
     def prepare(self):
+        for namespace in (RELEASES, NEIGHBOR):
+            create_namespace(namespace, "pod-security.kubernetes.io/enforce=restricted")
         create_namespace(SHOP, "redis-client=true")
         # A client that waits for the processor would count that as a pause.
         container = {"name": "application", "resources": {"requests": {"cpu": "300m"}}}
@@ -174,14 +106,42 @@ class Kubernetes:
                 run("kubectl", "delete", "--wait=false", f"-n={namespace}",
                     f"pvc/data-{name}", f"pod/{name}")
 
-    def own_steps(self, deployments):
-        return [Step("back up", StatefulSet.back_up, deployments)]
+    def own_steps(self, replicated):
+        releases = [each for each in self.deployments if isinstance(each, Release)]
+        return [Step("shrink by a rollback", Release.undo_growth, replicated),
+                Step("refuse dangerous changes", Release.try_dangerous_changes, releases)]
 
-    def machine_step(self, _):
-        return Step("drain a machine", Kubernetes.drain, [self])
+    def machine_steps(self, _):
+        return [Step("drain a machine", Kubernetes.drain, [self]),
+                Step("spread again", self.spread_again, self.replicated())]
+
+    def replicated(self):
+        return [each for each in self.deployments if each.shape.kind != "single"]
+
+    def spread_again(self, deployment):
+        """Replaces one pod of the fullest machine after another, until all have as many."""
+        for _ in range(2 * deployment.size):
+            pods = {machine: [] for machine in machines()}
+            for pod in get("pods", "--namespace", deployment.namespace, *deployment.nodes()):
+                pods[pod["spec"]["nodeName"]].append(pod["metadata"]["name"])
+            emptiest, *_, fullest = sorted(pods.values(), key=len)
+            if len(fullest) - len(emptiest) <= 1:
+                break
+
+            deployment.replace(fullest[-1])
+            retry(deployment.require_settled)
+
+        # Shards of two nodes cannot swap their replicas without a spare.
+        if deployment.shape.lossless:
+            retry(deployment.require_zone_warning, False)
 
     def drain(self):
-        require(self.pods(f"spec.nodeName={self.drained}"), f"{self.drained} has no pods")
+        # A single node would lose its data with a local volume.
+        singles = self.pods("metadata.name=single-0")
+        spared = [self.machine_of_clients, *(pod["spec"]["nodeName"] for pod in singles)]
+        self.drained = next(name for name in machines() if name not in spared)
+        require(self.pods(f"spec.nodeName={self.drained}") or not self.replicated(),
+                f"{self.drained} has no pods")
         drain = start(self.folder / "logs/drain.log",
                       "kubectl", "drain", self.drained, "--ignore-daemonsets")
 
@@ -198,6 +158,10 @@ class Kubernetes:
             each.wait_for_pods()
         run("kubectl", "uncordon", self.drained)
 
+        if len(retry(machines)) == 3:
+            for each in self.replicated():
+                retry(each.require_zone_warning, True)
+
     def save_state(self):
         for kind in ("events", "nodes", "pods", "pvc"):
             text = run("kubectl", "get", kind, "--all-namespaces", "--output=wide", check=False)
@@ -205,5 +169,4 @@ class Kubernetes:
 
     def clean_up(self):
         run("kubectl", "uncordon", self.drained)
-        namespaces = [SHOP, *(each.namespace for each in self.deployments)]
-        run("kubectl", "delete", "namespace", "--ignore-not-found", *namespaces)
+        run("kubectl", "delete", "namespace", "--ignore-not-found", SHOP, RELEASES, NEIGHBOR)

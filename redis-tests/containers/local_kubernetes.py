@@ -14,7 +14,7 @@ from processes import HERE, retry, run, start
 
 CONTROL = "10.0.0.100"
 MACHINES = [1, 2, 3]
-VOLUMES = 100
+VOLUMES = 160
 
 CONTAINERD = """
 version = 2

@@ -4,6 +4,7 @@ import dataclasses
 import logging
 import time
 import typing
+from operator import methodcaller
 
 from deployment import Deployment
 from processes import require, side_by_side
@@ -32,10 +33,10 @@ def steps_of(platform):
         Step("form", Deployment.form, platform.deployments),
         Step("grow", Deployment.grow, replicated),
         Step("apply again", Deployment.apply_again, changed),
-        Step("shrink", Deployment.shrink, replicated),
+        Step("shrink", methodcaller("shrink"), replicated),
         Step("update the image", Deployment.update_image, changed),
-        Step("change password and secret", Deployment.change_password_and_secret, replicated),
-        platform.machine_step(changed),
+        Step("change password and secret", methodcaller("change_password_and_secret"), replicated),
+        *platform.machine_steps(changed),
         Step("lose a primary's volume", Deployment.lose_volume, replicated, crashes=True),
         Step("stop all, start again", Deployment.stop_and_start, changed, stops=True),
         Step("grow on the old volumes", Deployment.grow, replicated),
@@ -65,7 +66,6 @@ def take(step, deployments):
 def test(platform):
     deployments = platform.deployments
     try:
-        platform.prepare()
         print("Each cell has the client's longest pause, and its lost acknowledged writes.\n")
         print_row("step", "time", [each.name for each in deployments])
         print_row("---", "---:", ["---:"] * len(deployments))
@@ -73,6 +73,5 @@ def test(platform):
             take(step, deployments)
         print_row("acknowledged writes", "", [each.tell("writes") for each in deployments])
     except BaseException:
-        platform.save_state()
         side_by_side(Deployment.save_logs, deployments)
         raise

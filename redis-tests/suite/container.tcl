@@ -255,10 +255,3 @@ test "a container with a full volume goes on reading" ours {
         assert_match "MISCONF*" [{*}$cli SET key other]
     } finally { stop_container $server }
 }
-
-test "the file for nine pods differs from the one for six only in its shards" ours {
-    set objects [lmap file {kubernetes.yaml kubernetes-nine.yaml} {
-        regsub -all -line {^#.*\n|^.*--(cluster-bootstrap-nodes|min-replicas-to-ack),.*\n} [docker_file $file] ""
-    }]
-    assert_equal {*}$objects
-}
