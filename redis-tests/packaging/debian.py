@@ -22,6 +22,7 @@ sys.path.append(str(HERE.parent / "containers"))
 import host
 from processes import Failure, require, retry, run, start
 
+MANUAL = HERE.parents[1] / "src/guide/systemd.md"
 CONFIG = "/etc/redis-rust/redis.conf"
 DATA = "/var/lib/redis-rust"
 PASSWORD = "a-password"
@@ -105,6 +106,20 @@ def install_next_to_redis(machine):
     machine.shell("dpkg --purge redis-server")
 
 
+def install_by_hand(machine):
+    """Follows the manual's instructions for other distributions, and then undoes them."""
+    section = MANUAL.read_text().split("## Other distributions")[1]
+    commands = section.split("```")[1].removeprefix("sh")
+    machine.shell(f"""userdel redis-rust; mkdir -p /root/archive/systemd; cd /root/archive
+        cp /mnt/next/usr/bin/redis-rust .
+        cp /mnt/next{CONFIG} /mnt/next/usr/lib/systemd/system/* systemd
+        {commands}""")
+    machine.expect("redis-cli CONFIG REWRITE", "OK")
+
+    machine.shell(f"""systemctl disable --now redis-rust; userdel redis-rust
+        rm -r /usr/bin/redis-rust /etc/redis-rust /etc/systemd/system/redis-rust.service {DATA}""")
+
+
 def install(machine):
     machine.shell("apt-get install --yes --no-install-recommends /mnt/current.deb")
     machine.check_data()
@@ -142,16 +157,23 @@ def stay_in_the_sandbox(machine):
 
 def override_the_unit(machine):
     # From here on, a forbidden system call kills the server, so that none goes unnoticed.
-    settings = f"MemoryMax={MEMORY_MAX}\nSupplementaryGroups=www-data\nSystemCallErrorNumber=\n"
+    settings = f"""SystemCallErrorNumber=
+        MemoryMax={MEMORY_MAX}
+        SupplementaryGroups=www-data
+        ReadWritePaths=/srv/elsewhere
+        CapabilityBoundingSet=CAP_NET_BIND_SERVICE
+        AmbientCapabilities=CAP_NET_BIND_SERVICE"""
     directory = "/etc/systemd/system/redis-rust.service.d"
     machine.shell(f"mkdir {directory}; cat >{directory}/override.conf; systemctl daemon-reload",
                   f"[Service]\n{settings}")
     machine.restart_with("unixsocket /run/redis-rust/redis.sock", "unixsocketperm 770",
-                         "unixsocketgroup www-data", "oom-score-adj yes", "http-port 8080")
+                         "unixsocketgroup www-data", "oom-score-adj yes", "http-port 80")
 
     machine.expect_info(f"maxmemory:{MEMORY_MAX * 80 // 100}", "maxclients:10000")
     machine.expect("runuser -u www-data -- redis-cli -s /run/redis-rust/redis.sock PING", "PONG")
-    machine.call("-p 8080 --readyz")
+    machine.call("-p 80 --readyz")
+    for command in ["CONFIG SET dir /srv/elsewhere", "SAVE", f"CONFIG SET dir {DATA}"]:
+        machine.call(command)
     machine.call("EVAL 'return cjson.encode({1})' 0")
 
 
@@ -166,6 +188,9 @@ def save_and_use_the_tools(machine):
     machine.shell(f"redis-rust-check-rdb {DATA}/dump.rdb")
     machine.shell(f"redis-rust-check-aof {DATA}/appendonlydir/appendonly.aof.manifest")
     machine.call("--cluster backup 127.0.0.1:6379 /var/backups/redis-rust")
+    machine.shell(f"cp {DATA}/dump.rdb /root; redis-cli FLUSHALL")
+    machine.call("--cluster restore 127.0.0.1:6379 /root/dump.rdb")
+    machine.check_data()
     require(machine.service("NRestarts") == "0", "the server has crashed")
 
 
@@ -209,6 +234,17 @@ def outlast_the_default_timeouts(machine):
 
     machine.shell(f"sed -i /key-load-delay/d {CONFIG}")
     machine.shell("rm /etc/systemd/system.conf; systemctl daemon-reload")
+
+
+def survive_a_failed_shutdown(machine):
+    machine.shell(f"chmod u-w {DATA}; systemctl stop --no-block redis-rust")
+    retry(machine.shell, "journalctl --unit redis-rust | grep 'Errors trying to shut down'")
+    machine.expect("redis-cli GET key:0", "key:0")
+
+    machine.shell(f"chmod u+w {DATA}; redis-rust-cli SHUTDOWN")
+    retry(lambda: require(machine.service("ActiveState") == "inactive", "it has not stopped"))
+    machine.shell("systemctl start redis-rust")
+    machine.check_data()
 
 
 def kill_the_server(machine):
@@ -263,10 +299,10 @@ def use_all_cores(machine):
 
 
 STEPS = [
-    install_next_to_redis, install, analyze_the_unit, stay_in_the_sandbox, override_the_unit,
-    save_and_use_the_tools, rewrite_the_configuration, outlast_the_default_timeouts,
-    kill_the_server, boot_again, upgrade, remove_and_install_again, purge_and_install_again,
-    use_all_cores,
+    install_next_to_redis, install_by_hand, install, analyze_the_unit, stay_in_the_sandbox,
+    override_the_unit, save_and_use_the_tools, rewrite_the_configuration,
+    outlast_the_default_timeouts, survive_a_failed_shutdown, kill_the_server, boot_again, upgrade,
+    remove_and_install_again, purge_and_install_again, use_all_cores,
 ]
 
 
