@@ -35,6 +35,8 @@ pub use sparse::{FINDS_SPARSE_SLABS, Mover};
 #[cfg(not(feature = "jemalloc"))]
 pub use system::*;
 
+pub use crate::io::platform::resident_bytes;
+
 /// Memory statistics of the allocator, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AllocatorStats {
@@ -62,19 +64,6 @@ pub const fn size_class(bytes: usize) -> usize {
 /// only if three quarters are unused, so the removals pay for the copy.
 pub fn fitted_capacity(len: usize, capacity: usize) -> usize {
     if len.max(4) < capacity / 4 { 2 * len } else { capacity }
-}
-
-/// Returns the physical memory of this process in bytes, or 0 if the system does not provide it.
-pub fn resident_bytes() -> usize {
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages = statm.split_ascii_whitespace().nth(1).and_then(|n| n.parse::<usize>().ok());
-    pages.unwrap_or(0) * page_bytes()
-}
-
-pub fn page_bytes() -> usize {
-    // SAFETY: sysconf only reads a constant of the system.
-    let bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
-    usize::try_from(bytes).unwrap_or(4096)
 }
 
 #[cfg(feature = "jemalloc")]
@@ -285,7 +274,7 @@ mod jemalloc {
             }
             COUNTERS.set(Counters::of_this_thread(self));
             // Accessing the thread-local registers its destructor, which runs when the thread
-            // exits.
+            // exits. glibc and macOS both run it before the one that frees jemalloc's counters.
             UNTIL_END.with(|_| ());
         }
     }
@@ -628,7 +617,9 @@ mod jemalloc {
             assert_eq!(control_string(c"stats.allocated", None), Err(libc::EINVAL));
             assert_eq!(control_string(c"arena.0.purge", Some(c"VOID")), Ok(None));
             purge();
-            assert!(set_background_thread(true) && set_background_thread(false));
+            for enabled in [true, false] {
+                assert_eq!(set_background_thread(enabled), crate::io::platform::IS_LINUX);
+            }
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Allocates long memory blocks directly from the kernel, with one mapping per block. Growing a
-//! block moves page tables instead of bytes. Memory that was never written uses no physical pages.
-//! Only the global allocator uses these blocks.
+//! block moves page tables instead of bytes (on Linux). Memory that was never written uses no
+//! physical pages. Only the global allocator uses these blocks.
 //!
 //! Unmapping a long block takes milliseconds. A thread that must not stop for that long calls
 //! [`defer_unmapping`]. Its freed blocks are then collected, and another thread unmaps them. Until
@@ -10,6 +10,8 @@
 use std::cell::Cell;
 use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use crate::io::platform;
 
 /// Allocations of at least this many bytes are blocks, unless their alignment is greater than
 /// [`PAGE_BYTES`].
@@ -217,29 +219,13 @@ pub unsafe fn resize(block: *mut u8, old: usize, new: usize) -> *mut u8 {
     if before == after {
         return block;
     }
-    #[cfg(target_os = "linux")]
-    {
-        // SAFETY: `block` is a mapping of `before` bytes, and only the caller uses it.
-        let moved = unsafe { libc::mremap(block.cast(), before, after, libc::MREMAP_MAYMOVE) };
-        if moved == libc::MAP_FAILED {
-            return ptr::null_mut();
-        }
+
+    // SAFETY: `block` is a mapping of `before` bytes, and only the caller uses it.
+    let moved = unsafe { platform::remap(block, before, after) };
+    if !moved.is_null() {
         count(before, after);
-        moved.cast()
     }
-    #[cfg(not(target_os = "linux"))]
-    {
-        let moved = allocate_zeroed(new);
-        if !moved.is_null() {
-            // SAFETY: `block` and `moved` have room for the copied bytes. `block` was allocated for
-            // `old` bytes, and the caller does not use it again.
-            unsafe {
-                ptr::copy_nonoverlapping(block, moved, old.min(new));
-                free(block, old);
-            }
-        }
-        moved
-    }
+    moved
 }
 
 /// Frees a block.

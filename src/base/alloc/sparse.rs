@@ -24,7 +24,11 @@ mod slabs {
 }
 
 /// The size of jemalloc's pages. On aarch64, it is the greatest size that a kernel may have.
-const PAGE_BYTES: usize = if cfg!(target_arch = "aarch64") { 64 << 10 } else { 4 << 10 };
+const PAGE_BYTES: usize = match (cfg!(target_arch = "aarch64"), cfg!(target_os = "macos")) {
+    (true, true) => 16 << 10,
+    (true, false) => 64 << 10,
+    (false, _) => 4 << 10,
+};
 /// The greatest size of an allocation in a slab. Longer allocations have pages of their own.
 const SLAB_ITEM_BYTES_MAX: usize = PAGE_BYTES * 7 / 2;
 

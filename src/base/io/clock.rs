@@ -9,6 +9,7 @@
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use super::platform::since_boot_us;
 #[cfg(any(test, feature = "testing"))]
 use super::simulated;
 
@@ -134,14 +135,6 @@ pub fn now_ms() -> u64 {
         return 1_000_000_000_000 + ns / 1_000_000;
     }
     (*ORIGIN_US + since_boot_us()) / 1000
-}
-
-fn since_boot_us() -> u64 {
-    #[cfg(target_os = "linux")]
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    #[cfg(not(target_os = "linux"))]
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
-    time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
 }
 
 /// Returns the time of the monotonic clock, for deadlines.

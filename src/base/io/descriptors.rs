@@ -9,6 +9,7 @@ use std::sync::{Mutex, PoisonError};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
+use super::platform;
 use crate::limits::{HTTP_CONNECTIONS_MAX, RESERVED_FDS};
 
 /// Raises the limit of file descriptors for maxclients. If that fails, lowers maxclients to fit the
@@ -52,9 +53,12 @@ pub fn raise_for(maxclients: u32) -> Result<(), u64> {
 fn raise(needed: u64) -> u64 {
     // Health checks must also work while the node has maxclients clients.
     let wanted = needed + HTTP_CONNECTIONS_MAX as u64;
+    let ceiling = platform::open_files_max();
+    let wanted = wanted.min(ceiling);
+
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return wanted };
     if soft >= wanted {
-        return soft;
+        return soft.min(ceiling);
     }
 
     // Raising the hard limit requires privileges, so fall back to the current hard limit.

@@ -19,7 +19,7 @@ use super::crash_stack::CrashStack;
 use super::net::Waker;
 #[cfg(any(test, feature = "testing"))]
 use super::simulated;
-use super::{clock, tuning};
+use super::{clock, platform};
 use crate::alloc::{self, Account};
 
 /// Stack size of an event-loop thread, chosen to match the main thread of a process.
@@ -156,9 +156,9 @@ impl Thread {
                 account.own_thread();
             }
             let _stack = CrashStack::of_this_thread();
-            tuning::pin_thread(self.cpulist.as_deref());
+            platform::pin_thread(self.cpulist.as_deref());
             if self.has_low_priority {
-                tuning::lower_priority();
+                platform::lower_priority();
             }
             work()
         })

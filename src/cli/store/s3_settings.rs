@@ -101,6 +101,8 @@ fn profile_value(file: &str, profile: &str, name: &str) -> Option<String> {
 
 /// Returns an HTTP client for the bucket's server.
 pub(super) fn agent(bucket: &Bucket) -> Result<Agent, String> {
+    base::io::net::avoid_nss_modules();
+
     let uses_tls = bucket.base_url().scheme() == "https";
     let roots = if uses_tls { trusted_certificates()? } else { Vec::new() };
     #[allow(deprecated, reason = "the server uses ring too, see base/io/tls/ciphers.rs")]

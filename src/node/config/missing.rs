@@ -3,10 +3,11 @@
 //! tunes it is accepted.
 
 use base::alloc::FINDS_SPARSE_SLABS;
+use base::io::platform::IS_LINUX;
 
-use super::Config;
 use super::directive::{Directive, row};
 use super::directives::plain;
+use super::{Config, OomScoreAdj};
 
 /// The directives of Redis 8.10 and later that tune a missing feature. Nothing reads their values,
 /// so they need no fields in [`Config`].
@@ -82,6 +83,20 @@ const MISSING: &[Feature] = &[
     },
 ];
 
+/// The features that are missing on macOS.
+const LINUX_ONLY: &[Feature] = &[
+    linux_only("server_cpulist", |config| config.server_cpulist.is_some()),
+    linux_only("bio_cpulist", |config| config.bio_cpulist.is_some()),
+    linux_only("aof_rewrite_cpulist", |config| config.aof_rewrite_cpulist.is_some()),
+    linux_only("bgsave_cpulist", |config| config.bgsave_cpulist.is_some()),
+    linux_only("socket-mark-id", |config| config.socket_mark_id != 0),
+    linux_only("oom-score-adj", |config| config.oom_score_adj != OomScoreAdj::No),
+];
+
+const fn linux_only(name: &'static str, wanted: fn(&Config) -> bool) -> Feature {
+    Feature { name, message: "this directive is only supported on Linux", wanted }
+}
+
 /// Whether this locale compares strings byte by byte. SORT ALPHA always compares bytes here.
 fn sorts_bytes(locale: &[u8]) -> bool {
     matches!(locale, b"" | b"C" | b"POSIX")
@@ -90,6 +105,7 @@ fn sorts_bytes(locale: &[u8]) -> bool {
 impl Config {
     /// The first missing feature that the configuration needs.
     pub(super) fn missing_feature(&self) -> Option<&'static Feature> {
-        MISSING.iter().find(|feature| (feature.wanted)(self))
+        let on_this_system = if IS_LINUX { &[] } else { LINUX_ONLY };
+        MISSING.iter().chain(on_this_system).find(|feature| (feature.wanted)(self))
     }
 }

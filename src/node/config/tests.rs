@@ -227,7 +227,7 @@ fn values_as_config_get_shows_them() {
         ("maxmemory-clients", "5%", "5%"),
         ("maxmemory-clients", "10mb", "10485760"),
         ("maxmemory-policy", "ALLKEYS-lru", "allkeys-lru"),
-        ("oom-score-adj", "relative", "yes"),
+        ("oom-score-adj", "relative", if cfg!(target_os = "linux") { "yes" } else { "" }),
         ("hz", "0", "1"),
         ("hz", "1000", "500"),
         ("save", "1 2 3 4", "1 2 3 4"),

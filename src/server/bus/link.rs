@@ -451,7 +451,11 @@ mod tests {
     fn one_turn_stops_writing_at_its_limit() {
         let (mut link, other) = pair();
         let system = link.open().unwrap().socket.stream().system().unwrap();
-        system.set_send_buffer_size(8 << 20).unwrap();
+        // Linux reduces a size beyond its limit, whereas macOS may refuse it.
+        system
+            .set_send_buffer_size(8 << 20)
+            .or_else(|_| system.set_send_buffer_size(2 << 20))
+            .unwrap();
         for _ in 0..1000 {
             link.queue.push(Bytes::from(vec![0; 100_000]), true);
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use base::alloc::fitted_capacity;
 use base::io::net::{Established, Registry, Token};
-use base::io::tuning::{SocketBytes, socket_bytes};
+use base::io::platform::{SocketBytes, socket_bytes};
 use base::limits::QUERY_SHRINK_BYTES;
 use node::clients::Client;
 use node::clients::ClientId;

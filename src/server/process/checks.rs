@@ -4,9 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use base::io::clock;
-use nix::sys::resource::{UsageWho, getrusage};
-use nix::sys::time::TimeValLike;
+use base::io::{clock, platform};
 use node::config::{Config, MaxMemory};
 
 const CLOCK_SOURCES: &str = "/sys/devices/system/clocksource/clocksource0";
@@ -69,18 +67,19 @@ fn fault_if(fault: bool, message: impl FnOnce() -> String) -> Outcome {
 /// Checks whether reading the clock needs a system call, which would slow down every event-loop
 /// iteration.
 fn slow_clock() -> Outcome {
-    let times = || {
-        let usage = getrusage(UsageWho::RUSAGE_THREAD).ok()?;
-        Some((usage.system_time().num_microseconds(), usage.user_time().num_microseconds()))
-    };
-    let (system_before, user_before) = times()?;
+    // Only Linux has a choice of clock sources.
+    if !platform::IS_LINUX {
+        return None;
+    }
+
+    let before = platform::thread_times();
     let end = clock::unix_us() + CLOCK_TEST_US;
     while clock::unix_us() < end {}
-    let (system_after, user_after) = times()?;
+    let after = platform::thread_times();
 
     // The clock is slow if more than a tenth of the CPU time was spent in the kernel.
-    let system = system_after - system_before;
-    let user = user_after - user_before;
+    let system = after.system.saturating_sub(before.system);
+    let user = after.user.saturating_sub(before.user);
     fault_if(system * 10 > system + user, || {
         let source = |name| read(Path::new(CLOCK_SOURCES).join(name)).unwrap_or_default();
         format!(

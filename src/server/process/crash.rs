@@ -256,6 +256,8 @@ extern "C" fn on_signal(number: c_int, info: *mut libc::siginfo_t, context: *mut
             // SAFETY: these signals have an address.
             report.line(format_args!("Accessing address: {:?}", unsafe { info.si_addr() }));
         }
+        // macOS gives a fault from `kill` the same code as a real one.
+        #[cfg(target_os = "linux")]
         if info.si_code == libc::SI_USER {
             // SAFETY: a signal from another process has the IDs of its sender.
             let (pid, uid) = unsafe { (info.si_pid(), info.si_uid()) };
@@ -290,7 +292,13 @@ fn instruction(context: *mut c_void) -> Option<u64> {
     // SAFETY: see above.
     #[cfg(all(target_os = "linux", target_arch = "aarch64"))]
     let address = unsafe { (*context).uc_mcontext.pc };
-    #[cfg(not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"))))]
+    // SAFETY: see above.
+    #[cfg(all(target_os = "macos", target_arch = "x86_64"))]
+    let address = unsafe { (*(*context).uc_mcontext).__ss.__rip };
+    // SAFETY: see above.
+    #[cfg(all(target_os = "macos", target_arch = "aarch64"))]
+    let address = unsafe { (*(*context).uc_mcontext).__ss.__pc };
+    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
     let address = {
         let _ = context;
         0

@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::net::UnixDatagram;
 
 use base::io::descriptors::OwnFile;
+use base::io::platform::abstract_address;
+pub use base::io::platform::{daemonize, disable_huge_pages};
 use base::text::strerror;
 use nix::sys::signal::{Signal, raise};
 use node::config::{Config, Supervised, process_title};
@@ -13,13 +15,6 @@ use super::title;
 
 /// The default pid file of a daemonized process.
 const DEFAULT_PID_FILE: &[u8] = b"/var/run/redis.pid";
-
-/// Forks into the background and detaches from the terminal. The parent process exits here. Call
-/// this before any thread is started.
-pub fn daemonize() -> io::Result<()> {
-    nix::unistd::daemon(true, false)?;
-    Ok(())
-}
 
 /// Returns whether an init system supervises the process, and tells the init system that the
 /// process is starting. If `config.supervised` is `auto`, replaces it with the init system that was
@@ -86,21 +81,14 @@ pub(super) fn notify_systemd(message: &str) -> bool {
 }
 
 fn send_datagram(socket: &std::ffi::OsStr, message: &str) -> io::Result<()> {
-    use std::os::linux::net::SocketAddrExt;
     use std::os::unix::net::SocketAddr;
     // A leading `@` means an abstract socket, which has no file.
     let address = match socket.as_encoded_bytes().strip_prefix(b"@") {
-        Some(name) => SocketAddr::from_abstract_name(name)?,
+        Some(name) => abstract_address(name)?,
         None => SocketAddr::from_pathname(socket)?,
     };
     UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address)?;
     Ok(())
-}
-
-/// Disables transparent huge pages for the process, because they increase latency and memory use.
-/// Returns false if the system refuses.
-pub fn disable_huge_pages() -> bool {
-    nix::sys::prctl::set_thp_disable(true).is_ok()
 }
 
 /// Shows the configured title instead of the command line.

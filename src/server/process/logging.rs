@@ -266,6 +266,9 @@ fn open_syslog(config: &Config) {
     // The C library keeps this pointer until the process ends.
     let ident = CString::new(config.syslog_ident.clone()).unwrap_or_default();
     let ident: &'static _ = Box::leak(ident.into_boxed_c_str());
+    // macOS copies the name, so nix takes an ordinary string there.
+    #[cfg(target_os = "macos")]
+    let ident = &*ident.to_string_lossy();
     let opened = nix::syslog::openlog(Some(ident), flags, facility);
     if let Some(state) = STATE.get() {
         state.syslog.store(opened.is_ok(), Ordering::Relaxed);

@@ -30,7 +30,7 @@ use std::process::Command;
 
 use base::io::crash_stack::CrashStack;
 use base::io::net::{Registry, Token};
-use base::io::{descriptors, tuning};
+use base::io::{descriptors, platform};
 use base::limits::FREE_PAGES_KEPT_MS;
 use base::{alloc, redact};
 use node::config::{Apply, Config, Supervised};
@@ -76,7 +76,7 @@ impl Process {
     /// Prepares the calling thread for the event loop, until the returned guard is dropped. `core`
     /// must not move before that.
     pub fn enter_loop(&self, core: &Core) -> impl Sized + use<> {
-        tuning::pin_thread(core.config.server_cpulist.as_deref());
+        platform::pin_thread(core.config.server_cpulist.as_deref());
         self.apply(Apply::OomScoreAdj, &core.config);
         self.keep_spare_descriptor();
 

@@ -4,10 +4,10 @@ use std::fs;
 use std::sync::OnceLock;
 
 use base::alloc;
+use base::io::platform;
 use nix::sys::resource::{Usage, UsageWho, getrusage};
 use nix::sys::time::{TimeVal, TimeValLike};
 use nix::sys::utsname::uname;
-use nix::unistd::{SysconfVar, sysconf};
 use node::observe::system::{CpuTime, System, SystemFacts};
 
 /// Takes a new sample.
@@ -25,19 +25,11 @@ pub fn sample() -> System {
         allocator,
         cpu: cpu_time(UsageWho::RUSAGE_SELF),
         cpu_children: cpu_time(UsageWho::RUSAGE_CHILDREN),
-        cpu_main_thread: cpu_time(MAIN_THREAD),
+        cpu_main_thread: thread_cpu_time(),
     }
 }
 
-#[cfg(any(target_os = "linux", target_os = "freebsd"))]
-const MAIN_THREAD: UsageWho = UsageWho::RUSAGE_THREAD;
-/// Other systems do not measure single threads. The node's thread does nearly all the work, so use
-/// the whole process.
-#[cfg(not(any(target_os = "linux", target_os = "freebsd")))]
-const MAIN_THREAD: UsageWho = UsageWho::RUSAGE_SELF;
-
-const MULTIPLEXING_API: &str =
-    if cfg!(any(target_os = "linux", target_os = "android")) { "epoll" } else { "kqueue" };
+const MULTIPLEXING_API: &str = if platform::IS_LINUX { "epoll" } else { "kqueue" };
 
 fn facts() -> SystemFacts {
     static OS: OnceLock<String> = OnceLock::new();
@@ -45,7 +37,7 @@ fn facts() -> SystemFacts {
     SystemFacts {
         process_id: std::process::id(),
         os: OS.get_or_init(os_name),
-        total_memory_bytes: *TOTAL_MEMORY.get_or_init(total_memory_bytes),
+        total_memory_bytes: *TOTAL_MEMORY.get_or_init(platform::total_memory_bytes),
         multiplexing_api: MULTIPLEXING_API,
         huge_page_bytes: Some(huge_page_bytes),
     }
@@ -61,11 +53,6 @@ fn os_name() -> String {
     )
 }
 
-fn total_memory_bytes() -> u64 {
-    let ask = |what| sysconf(what).ok().flatten().and_then(|n| u64::try_from(n).ok()).unwrap_or(0);
-    ask(SysconfVar::_PHYS_PAGES) * ask(SysconfVar::PAGE_SIZE)
-}
-
 fn cpu_time(who: UsageWho) -> CpuTime {
     let micros = |time: TimeVal| u64::try_from(time.num_microseconds()).unwrap_or(0);
     let spent = |usage: Usage| CpuTime {
@@ -73,6 +60,11 @@ fn cpu_time(who: UsageWho) -> CpuTime {
         user_us: micros(usage.user_time()),
     };
     getrusage(who).map_or_else(|_| CpuTime::default(), spent)
+}
+
+fn thread_cpu_time() -> CpuTime {
+    let times = platform::thread_times();
+    CpuTime { system_us: times.system.as_micros() as u64, user_us: times.user.as_micros() as u64 }
 }
 
 /// Memory of this process in transparent huge pages. This call is slow, because the kernel checks

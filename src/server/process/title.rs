@@ -2,17 +2,20 @@
 //! contain a password (`--requirepass`), which every user of the machine could otherwise read.
 //!
 //! Linux shows the memory that held the arguments when the process started, followed by the
-//! environment. We copy both elsewhere, so that the title can be written to that memory.
+//! environment. We copy both elsewhere, so that the title can be written to that memory. On macOS,
+//! we only use the memory of the arguments, so a longer title is cut off.
 
 #![allow(unsafe_code)]
 
 use std::ffi::{CStr, c_char};
-use std::fs;
 use std::ptr;
 use std::sync::{Mutex, PoisonError};
 
+use base::io::platform::IS_LINUX;
+
 /// Maximum number of bytes on the stack between the pointers to the environment and the first
 /// argument. The kernel writes its auxiliary vector there, and up to 8 KiB of random padding.
+#[cfg(target_os = "linux")]
 const GAP_BYTES_MAX: usize = 64 << 10;
 
 /// The memory that the system shows as the command line.
@@ -46,6 +49,10 @@ pub fn show(title: &[u8]) {
     unsafe {
         ptr::write_bytes(start, 0, length);
         ptr::copy_nonoverlapping(shown.as_ptr(), start, shown.len());
+        if !IS_LINUX {
+            return;
+        }
+
         // If the last byte of the arguments is not zero, the kernel shows a single string instead
         // of all bytes of the arguments.
         if shown.len() + 1 < arguments {
@@ -58,6 +65,7 @@ pub fn show(title: &[u8]) {
 
 /// The number of threads, and the address ranges of the argument and environment strings, from
 /// /proc/self/stat. The field numbers below are those of proc(5).
+#[cfg(target_os = "linux")]
 struct Layout {
     threads: usize,
     arguments: usize,
@@ -66,9 +74,10 @@ struct Layout {
     environment_end: usize,
 }
 
+#[cfg(target_os = "linux")]
 impl Layout {
     fn read() -> Option<Layout> {
-        let stat = fs::read_to_string("/proc/self/stat").ok()?;
+        let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
         // The program's name in parentheses may contain any character. The third field follows it.
         let (_, fields) = stat.rsplit_once(") ")?;
         let fields: Vec<&str> = fields.split_ascii_whitespace().collect();
@@ -85,6 +94,7 @@ impl Layout {
 
 /// Moves the argument and environment strings to the heap, and returns the memory that they
 /// occupied. Returns `None` if the stack does not have the layout that the kernel creates.
+#[cfg(target_os = "linux")]
 fn take_area() -> Option<Area> {
     unsafe extern "C" {
         static mut environ: *mut *mut c_char;
@@ -123,5 +133,28 @@ fn take_area() -> Option<Area> {
             arguments: layout.arguments_end - layout.arguments,
             length: layout.environment_end - layout.arguments,
         })
+    }
+}
+
+/// Moves the argument strings to the heap, and returns the memory that they occupied.
+#[cfg(target_os = "macos")]
+fn take_area() -> Option<Area> {
+    // SAFETY: the system keeps `argc` pointers to C strings, and no thread reads them at the start
+    // of `main`. The copies are never freed. The area only grows by adjacent strings.
+    unsafe {
+        let count = *libc::_NSGetArgc() as usize;
+        let texts: &mut [*mut c_char] = std::slice::from_raw_parts_mut(*libc::_NSGetArgv(), count);
+        let start = *texts.first()?;
+
+        let mut length = 0;
+        for text in texts {
+            if *text != start.add(length) {
+                return None;
+            }
+            let copy = CStr::from_ptr(*text).to_owned();
+            length += copy.as_bytes_with_nul().len();
+            *text = copy.into_raw();
+        }
+        Some(Area { start: start.cast(), arguments: length, length })
     }
 }

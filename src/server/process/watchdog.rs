@@ -110,7 +110,7 @@ fn write_line(out: c_int, text: &str) {
     unsafe { libc::write(out, line.as_ptr().cast(), line.len()) };
 }
 
-#[cfg(target_env = "gnu")]
+#[cfg(any(target_env = "gnu", target_os = "macos"))]
 mod stack {
     use std::ffi::{c_int, c_void};
 
@@ -130,7 +130,7 @@ mod stack {
     }
 }
 
-#[cfg(not(target_env = "gnu"))]
+#[cfg(not(any(target_env = "gnu", target_os = "macos")))]
 mod stack {
     pub(super) fn write(out: std::ffi::c_int) {
         super::write_line(out, "Only a build with glibc can show the stack.");

@@ -78,8 +78,8 @@ pub struct FileOrigin {
     /// Unaffected by renames and hard links.
     pub file: FileId,
     /// Changes with every boot and every mount, so as long as it stays the same, writes that were
-    /// not fsynced cannot have been lost. `None` before Linux 6.8, because older kernels reuse
-    /// mount IDs.
+    /// not fsynced cannot have been lost. `None` on macOS, and before Linux 6.8, because older
+    /// kernels reuse mount IDs.
     pub mount: Option<u64>,
 }
 
@@ -171,7 +171,7 @@ pub trait OpenFile: Debug + Send + Sync {
     fn set_permissions(&self, permissions: u32) -> io::Result<()>;
     /// Like `fdatasync(2)`.
     fn sync_data(&self) -> io::Result<()>;
-    /// Like `fsync(2)`.
+    /// Like `fsync(2)`. On macOS, both syncs use `F_FULLFSYNC`, which flushes the drive's cache.
     fn sync_all(&self) -> io::Result<()>;
     /// Takes the exclusive lock of `flock(2)`, until the file is closed.
     fn try_lock(&self) -> Result<(), TryLockError>;

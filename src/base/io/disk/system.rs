@@ -2,16 +2,16 @@
 
 use std::ffi::OsString;
 use std::fs::{self, OpenOptions, Permissions, TryLockError};
-use std::io::{self, IoSlice, Read, Seek, SeekFrom, Write};
+use std::io::{self, IoSlice, Read, Seek, SeekFrom};
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, FallocateFlags, StatVfs, StatxFlags, XattrFlags};
+use rustix::fs::{StatVfs, XattrFlags};
 
-use super::{Advice, Disk, File, FileId, FileOrigin, Metadata, OpenFile, OpenMode, VolumeSpace};
-use crate::io::{descriptors, tuning};
+use super::{Advice, Disk, File, FileOrigin, Metadata, OpenFile, OpenMode, VolumeSpace};
+use crate::io::{descriptors, platform};
 
 pub struct SystemDisk;
 
@@ -86,12 +86,6 @@ fn convert(metadata: fs::Metadata) -> Metadata {
     }
 }
 
-/// A random number that the kernel chooses at each boot.
-fn boot_number() -> Option<u64> {
-    let uuid = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-    u64::from_str_radix(uuid.replace('-', "").get(..16)?, 16).ok()
-}
-
 #[derive(Debug)]
 struct SystemFile(fs::File);
 
@@ -101,7 +95,7 @@ impl OpenFile for SystemFile {
     }
 
     fn write_once(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        (&self.0).write_vectored(slices)
+        platform::write_file(&self.0, slices)
     }
 
     fn set_position(&self, to: SeekFrom) -> io::Result<u64> {
@@ -117,18 +111,7 @@ impl OpenFile for SystemFile {
     }
 
     fn origin(&self) -> Option<FileOrigin> {
-        // STATX_MNT_ID_UNIQUE (Linux 6.8) asks for a mount ID that is not reused until the next
-        // boot. It is combined with the boot number below, so that it also differs between boots.
-        const MNT_ID_UNIQUE: StatxFlags = StatxFlags::from_bits_retain(0x4000);
-        let wanted = StatxFlags::INO | StatxFlags::BTIME | MNT_ID_UNIQUE;
-        let found = rustix::fs::statx(&self.0, "", AtFlags::EMPTY_PATH, wanted).ok()?;
-
-        let has = |flag| StatxFlags::from_bits_retain(found.stx_mask).contains(flag);
-        let time = found.stx_btime;
-        let born = if has(StatxFlags::BTIME) { (time.tv_sec, time.tv_nsec) } else { (0, 0) };
-        let boot = if has(MNT_ID_UNIQUE) { boot_number() } else { None };
-        let mount = boot.map(|boot| boot ^ found.stx_mnt_id);
-        Some(FileOrigin { file: FileId { inode: found.stx_ino, born }, mount })
+        platform::file_origin(&self.0)
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
@@ -166,21 +149,7 @@ impl OpenFile for SystemFile {
     fn advise(&self, advice: Advice, range: Range<u64>) -> io::Result<()> {
         // For the kernel, a length of 0 means the rest of the file.
         let Some(bytes) = NonZeroU64::new(range.end - range.start) else { return Ok(()) };
-        let file = &self.0;
-        let start = range.start;
-        match advice {
-            Advice::StartWriteback => tuning::sync_range(file, range, libc::SYNC_FILE_RANGE_WRITE),
-            Advice::FinishWriteback => {
-                tuning::sync_range(file, range, libc::SYNC_FILE_RANGE_WAIT_BEFORE)
-            }
-            Advice::Uncache => {
-                Ok(rustix::fs::fadvise(file, start, Some(bytes), rustix::fs::Advice::DontNeed)?)
-            }
-            Advice::PunchHole => {
-                let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-                Ok(rustix::fs::fallocate(file, flags, start, bytes.get())?)
-            }
-        }
+        platform::advise(&self.0, advice, range.start, bytes)
     }
 
     fn free_bytes(&self) -> Option<u64> {

@@ -55,6 +55,7 @@ mod tests {
     use super::*;
     use crate::io::disk::{OpenMode, disk};
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn an_error_of_the_writeback_is_reported() {
         // `sync_file_range` fails for a character device.

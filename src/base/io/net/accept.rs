@@ -53,9 +53,10 @@ impl Listener {
             });
         }
 
-        stream.set_nodelay(true)?;
+        // macOS refuses options once the peer has reset the connection. A read will report that.
+        let _ = stream.set_nodelay(true);
         if keepalive_s > 0 {
-            stream.set_keepalive(keepalive_s)?;
+            let _ = stream.set_keepalive(keepalive_s);
         }
         Ok(AcceptedConnection {
             peer: Address::Tcp(peer.ok_or(ErrorKind::NotConnected)?),

@@ -338,6 +338,7 @@ mod tests {
     fn the_source_is_used_if_possible() {
         let (_listener, port) = listener();
         let from = |source| connect(b"127.0.0.1", port, Some(source)).unwrap().local.ip();
+        #[cfg(target_os = "linux")] // On macOS, the only IPv4 loopback address is 127.0.0.1.
         assert_eq!(from("127.0.0.2"), "127.0.0.2".parse().ok());
         assert_eq!(from("::1"), "127.0.0.1".parse().ok());
     }
@@ -351,8 +352,9 @@ mod tests {
             connecting.state = connecting.follow(Route { to, from: Vec::new() });
             finish(connecting).map(|open| open.peer.to_string()).map_err(|error| error.kind())
         };
-        assert_eq!(through(&["127.0.0.2", "127.0.0.1"]), Ok(format!("127.0.0.1:{port}")));
-        assert_eq!(through(&["127.0.0.2"]), Err(ErrorKind::ConnectionRefused));
+        let refusing = if cfg!(target_os = "linux") { "127.0.0.2" } else { "::1" };
+        assert_eq!(through(&[refusing, "127.0.0.1"]), Ok(format!("127.0.0.1:{port}")));
+        assert_eq!(through(&[refusing]), Err(ErrorKind::ConnectionRefused));
     }
 
     #[test]

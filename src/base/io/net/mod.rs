@@ -25,9 +25,12 @@ pub use accept::{AcceptedConnection, Listener, Listeners};
 pub use connect::{Connecting, Connector, Destination, NameLookup};
 pub use poll::{Event, Poll, Registry, Token, Waker};
 pub use socket::{Address, Established, ReadOutcome, SendQueue, Socket, WriteOutcome};
-pub use system::{connect_unix, listen_unix};
+pub use system::{avoid_nss_modules, connect_unix, listen_unix};
 pub use throttle::{Draining, Throttle};
 pub use tokens::PollSource;
+
+/// Linux accepts keepalive times up to this limit.
+const KEEPALIVE_SECONDS_MAX: u64 = 32_767;
 
 /// The operations that create sockets. [`net`] returns the implementation.
 pub trait Net {
@@ -133,6 +136,7 @@ impl Stream {
     /// Sends the first probe after `seconds` without data. Sends up to three probes, at intervals
     /// of a third of `seconds` (Redis: anetKeepAlive). Only for TCP.
     pub fn set_keepalive(&self, seconds: u64) -> io::Result<()> {
+        let seconds = seconds.min(KEEPALIVE_SECONDS_MAX);
         let probes = socket2::TcpKeepalive::new()
             .with_time(Duration::from_secs(seconds))
             .with_interval(Duration::from_secs((seconds / 3).max(1)))

@@ -31,7 +31,7 @@ pub struct Event {
 /// The source of all events of one loop.
 #[derive(Debug)]
 pub enum Poll {
-    /// `epoll`.
+    /// `epoll` or `kqueue`. The latter reports input and output of a socket in separate events.
     System(mio::Poll, mio::Events),
     /// Never blocks: the simulator runs the event loop when it has events or its timeout expires.
     #[cfg(any(test, feature = "testing"))]
@@ -94,7 +94,7 @@ impl Registry {
 /// Wakes up a [`Poll`] from any thread.
 #[derive(Clone, Debug)]
 pub enum Waker {
-    /// An `eventfd`.
+    /// An `eventfd`, or a user event of `kqueue`.
     System(Arc<mio::Waker>),
     #[cfg(any(test, feature = "testing"))]
     Simulated(simulated::TaskId, Token),

@@ -15,12 +15,15 @@ use mio::Interest;
 use mio::unix::SourceFd;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
-use rustix::net::{RecvFlags, SendFlags, recv, send};
+use rustix::net::{RecvFlags, recv};
 use socket2::{Domain, SockAddr, Socket, Type};
 
-use super::{Acceptor, Address, Established, Net, Registry, Stream, Token, Transport};
+use super::{
+    Acceptor, Address, Established, KEEPALIVE_SECONDS_MAX, Net, Registry, Stream, Token, Transport,
+};
 use crate::alloc::append_at_most;
 use crate::io::descriptors::OwnFile;
+use crate::io::platform;
 
 const BOTH_DIRECTIONS: Interest = Interest::READABLE.add(Interest::WRITABLE);
 
@@ -28,7 +31,7 @@ pub struct SystemNet;
 
 impl Net for SystemNet {
     fn connect(&self, to: SocketAddr, source: Option<IpAddr>) -> io::Result<Stream> {
-        let socket = Socket::new(Domain::for_address(to), Type::STREAM.nonblocking(), None)?;
+        let socket = platform::stream_socket(Domain::for_address(to))?;
         socket.set_reuse_address(true)?;
         if let Some(source) = source {
             socket.bind(&SocketAddr::new(source, 0).into())?;
@@ -40,16 +43,15 @@ impl Net for SystemNet {
     }
 
     fn listen(&self, at: SocketAddr, backlog: u32, mark: u32) -> io::Result<Box<dyn Acceptor>> {
-        let socket = Socket::new(Domain::for_address(at), Type::STREAM.nonblocking(), None)?;
+        let socket = platform::stream_socket(Domain::for_address(at))?;
         if at.is_ipv6() {
             socket.set_only_v6(true)?;
         }
-        socket.set_reuse_address(true)?;
         if mark != 0 {
-            socket.set_mark(mark)?;
+            platform::set_mark(&socket, mark)?;
         }
 
-        socket.bind(&at.into())?;
+        platform::bind_listener(&socket, at)?;
         socket.listen(backlog as i32)?;
         Ok(Box::new(SystemListener { socket, file: None }))
     }
@@ -62,9 +64,9 @@ impl Net for SystemNet {
 
 /// Restricts a statically linked binary to the name services built into glibc. Otherwise glibc
 /// would load the modules listed in /etc/nsswitch.conf, some of which, such as `myhostname`, crash
-/// in a static binary.
+/// in a static binary. Call this before using a library that resolves names by itself.
 #[allow(unsafe_code)]
-fn avoid_nss_modules() {
+pub fn avoid_nss_modules() {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     {
         use std::ffi::{c_char, c_int};
@@ -93,7 +95,7 @@ pub fn listen_unix(
 ) -> io::Result<Box<dyn Acceptor>> {
     // A killed process may have left its socket file. Then the bind would fail.
     let _ = fs::remove_file(&path);
-    let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;
+    let socket = platform::stream_socket(Domain::UNIX)?;
     socket.bind(&SockAddr::unix(&path)?)?;
     let listener = SystemListener { socket, file: Some(OwnFile::new(path.clone())) };
     // Nobody can connect before the socket listens, so the permissions are set first.
@@ -160,7 +162,7 @@ impl Drop for SystemListener {
 
 impl Acceptor for SystemListener {
     fn accept(&self) -> io::Result<(Stream, Option<SocketAddr>)> {
-        let (socket, peer) = self.socket.accept4(libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK)?;
+        let (socket, peer) = platform::accept(&self.socket)?;
         Ok((Stream::System(SystemSocket(socket)), peer.as_socket()))
     }
 
@@ -184,7 +186,7 @@ pub struct SystemSocket(Socket);
 impl Transport for SystemSocket {
     #[inline]
     fn read(&self, into: &mut Vec<u8>, max: usize) -> rustix::io::Result<usize> {
-        append_at_most(into, max, |spare| {
+        append_at_most(into, platform::limit_read(max), |spare| {
             recv(&self.0, spare, RecvFlags::empty()).map(|((bytes, _), _)| bytes)
         })
     }
@@ -195,11 +197,7 @@ impl Transport for SystemSocket {
 
     #[inline]
     fn write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        match slices {
-            // One slice needs no vector, which saves time in the kernel.
-            [one] => Ok(send(&self.0, one, SendFlags::NOSIGNAL)?),
-            several => self.0.send_vectored_with_flags(several, libc::MSG_NOSIGNAL),
-        }
+        platform::send(&self.0, slices)
     }
 
     fn is_connected(&self) -> io::Result<bool> {
@@ -211,7 +209,8 @@ impl Transport for SystemSocket {
             Ok(peer) if self.local_addr()? == peer => Err(ErrorKind::ConnectionRefused.into()),
             Ok(_) => Ok(true),
             Err(error) if error.kind() == ErrorKind::NotConnected => Ok(false),
-            Err(error) => Err(error),
+            // macOS reports EINVAL if the connection was refused since the check above.
+            Err(error) => Err(self.0.take_error()?.unwrap_or(error)),
         }
     }
 
@@ -250,13 +249,9 @@ impl Transport for SystemSocket {
     }
 
     fn set_delivery_timeout(&self, timeout: Duration) -> io::Result<()> {
-        // Linux accepts whole seconds up to this limit.
-        const KEEPALIVE_SECONDS_MAX: u64 = 32_767;
         let pause = Duration::from_secs((timeout.as_secs() / 2).clamp(1, KEEPALIVE_SECONDS_MAX));
         let probes = socket2::TcpKeepalive::new().with_time(pause).with_interval(pause);
-        // Other systems end only an idle connection, after several probes.
-        #[cfg(target_os = "linux")]
-        self.0.set_tcp_user_timeout(Some(timeout))?;
+        platform::set_user_timeout(&self.0, timeout)?;
         self.0.set_tcp_keepalive(&probes)
     }
 

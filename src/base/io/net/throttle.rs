@@ -9,7 +9,7 @@ use std::net::Shutdown;
 use std::time::Duration;
 
 use super::Socket;
-use crate::io::tuning::socket_bytes;
+use crate::io::platform::{self, socket_bytes};
 use crate::limits::THROTTLED_WRITE_BYTES;
 
 /// The kernel's memory for one write to a Unix socket, in addition to the data.
@@ -65,7 +65,7 @@ impl Throttle {
 fn set_unsent_limit(socket: &Socket, bytes: usize) -> io::Result<()> {
     let Some(system) = socket.stream().system() else { return Ok(()) };
     match socket.tcp() {
-        Some(_) => system.set_tcp_notsent_lowat(bytes as u32),
+        Some(_) => platform::set_unsent_limit(system, bytes as u32),
         None => system.set_send_buffer_size(bytes),
     }
 }

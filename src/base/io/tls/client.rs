@@ -13,9 +13,9 @@ use super::trust::Trust;
 use super::verify::ChainVerifier;
 use super::{ClientAuth, Tls, TlsSettings, files, resolver};
 
-/// The places where Linux distributions keep the system's CA certificates.
-const SYSTEM_AUTHORITIES: [&str; 2] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
+/// The places where Linux distributions and macOS keep the system's CA certificates.
+const SYSTEM_AUTHORITIES: [&str; 3] =
+    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 /// The TLS options of a client.
 #[derive(Clone, Default)]

@@ -33,6 +33,7 @@ fn start_with(files: WriterStart, leases: &mut FileLeases, policy: AppendFsync) 
     AofWriter::start(files, leases.issue(), 10, policy, &waker).expect("workers")
 }
 
+#[cfg(target_os = "linux")]
 fn start_on_full_disk(dir: &Path) -> AofWriter {
     let incr_file = open(dir).path(b"appendonly.aof.1.incr.aof");
     std::os::unix::fs::symlink("/dev/full", incr_file).expect("a link");
@@ -108,6 +109,7 @@ fn a_new_base_replaces_all_parts_before_the_incr_file() {
     assert_eq!(names.iter().map(|part| part.bytes).collect::<Vec<_>>(), [4, 6]);
 }
 
+#[cfg(target_os = "linux")] // needs /dev/full
 #[test]
 fn bytes_are_kept_while_the_disk_is_full() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -141,6 +143,7 @@ fn a_removed_file_is_an_error_until_the_next_base() {
     assert!(writer.finish());
 }
 
+#[cfg(target_os = "linux")] // needs /dev/full
 #[test]
 fn unwritable_bytes_that_are_dropped_need_no_memory() {
     let dir = tempfile::tempdir().expect("a directory");
