@@ -15,9 +15,7 @@ use redis_rust::testing::Rng;
 const DEBUG: (&str, &str) = ("enable-debug-command", "yes");
 
 fn bus(member: &Member) -> TcpStream {
-    let stream = TcpStream::connect(("127.0.0.1", member.bus_port())).expect("the bus accepts");
-    stream.set_read_timeout(Some(PATIENCE)).expect("timeout");
-    stream
+    common::connect_stream(([127, 0, 0, 1], member.bus_port()).into())
 }
 
 /// Whether the peer has closed the connection. Skips data before the end.
@@ -271,7 +269,8 @@ fn nodes_conf_moves_to_the_new_directory() {
     // The node refuses the nodes.conf of another node.
     let other = Member::start(&[]);
     assert!(client.run(&format!("CONFIG SET dir {}", other.directory().display())).is_error());
-    assert_eq!(client.run("CONFIG GET dir").texts()[1], new.path().display().to_string());
+    let real_path = new.path().canonicalize().unwrap();
+    assert_eq!(client.run("CONFIG GET dir").texts()[1], real_path.display().to_string());
     assert_eq!(client.ask("CLUSTER SAVECONFIG"), "OK");
     assert!(fs::read_to_string(other.nodes_conf()).unwrap().starts_with(&other.id()));
 }

@@ -179,6 +179,7 @@ fn migrate_works_in_transactions() {
     assert_eq!(here.ask("EXEC"), "(nil array)");
 }
 
+#[cfg(target_os = "linux")] // On macOS, the only IPv4 loopback address is 127.0.0.1.
 #[test]
 fn migrate_connects_from_the_configured_address() {
     let (source, target) = (Node::configured(&[("bind-source-addr", "127.0.0.2")]), Node::start());

@@ -11,9 +11,9 @@ pub mod values;
 use std::net::SocketAddr;
 use std::path::Path;
 
-pub use harness::Client;
 pub use harness::resp::{Reply, encode, encode_line, find_field};
 pub use harness::wait::{PATIENCE, poll, wait_for, wait_until};
+pub use harness::{Client, connect_stream};
 use redis_rust::{Config, Handle, Server};
 
 /// A running node. Dropping this value stops the node.

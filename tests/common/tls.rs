@@ -17,8 +17,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use tempfile::TempDir;
 
+use super::configure;
 use super::program::Program;
-use super::{PATIENCE, configure};
 
 /// A TLS connection to a node.
 pub type TlsStream = StreamOwned<ClientConnection, TcpStream>;
@@ -162,10 +162,7 @@ pub fn connect(config: ClientConfig, port: u16) -> TlsStream {
 
 /// Connects to a port on this host without TLS.
 pub fn connect_plain(port: u16) -> TcpStream {
-    let stream = TcpStream::connect(SocketAddr::from(([127, 0, 0, 1], port))).expect("a listener");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
-    stream.set_nodelay(true).expect("a TCP socket");
-    stream
+    crate::connect_stream(SocketAddr::from(([127, 0, 0, 1], port)))
 }
 
 /// Sends requests and reads as many bytes as the expected reply has.

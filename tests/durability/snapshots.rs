@@ -390,7 +390,8 @@ fn a_corrupt_file_prevents_the_start_and_is_kept() {
         file[at] = byte;
         fs::write(home.file(), &file).unwrap();
         let refusal = home.refusal();
-        let expected = format!("Fatal error loading the DB from {}: ", home.file().display());
+        let path = home.file().canonicalize().expect("a file");
+        let expected = format!("Fatal error loading the DB from {}: ", path.display());
         assert!(refusal.starts_with(&expected) && refusal.contains(words), "{refusal}");
         assert_eq!(fs::read(home.file()).unwrap(), file, "the file is unchanged");
         file[at] = OLDER[at];

@@ -5,11 +5,34 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use super::resp::{Reply, encode, encode_into, encode_line, find_field};
-use super::wait::PATIENCE;
+use super::wait::{PATIENCE, wait_for};
 
 /// The number of commands that `load` sends before it reads their replies. More commands could fill
 /// the socket buffers.
 const LOAD_BATCH: u64 = 512;
+
+/// Connects for a test that sends raw bytes. A read fails after `PATIENCE`.
+#[track_caller]
+pub fn connect_stream(address: SocketAddr) -> TcpStream {
+    // macOS queues only 128 connections for a listener, and resets further ones.
+    let connected = wait_for("the listener has room", || match TcpStream::connect(address) {
+        Err(error) if error.kind() == io::ErrorKind::ConnectionReset => None,
+        result => Some(result),
+    });
+
+    let stream = connected.expect("the node accepts");
+    unless_reset(stream.set_read_timeout(Some(PATIENCE))).expect("a timeout");
+    unless_reset(stream.set_nodelay(true)).expect("a TCP socket");
+    stream
+}
+
+/// Ignores the error with which macOS refuses an option for a connection that has been reset.
+pub(crate) fn unless_reset(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
+        result => result,
+    }
+}
 
 /// One blocking connection.
 pub struct Client {
@@ -21,12 +44,12 @@ impl Client {
     /// Connects for a test. A read fails after `PATIENCE`.
     #[track_caller]
     pub fn connect(address: SocketAddr) -> Client {
-        Client::over(TcpStream::connect(address).expect("the node accepts"))
+        Client::over(connect_stream(address))
     }
 
     /// Like `connect`, for a connection that exists.
     pub fn over(stream: TcpStream) -> Client {
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        unless_reset(stream.set_read_timeout(Some(PATIENCE))).expect("a timeout");
         Client::new(stream).expect("a TCP socket")
     }
 
@@ -36,7 +59,7 @@ impl Client {
     }
 
     fn new(stream: TcpStream) -> io::Result<Client> {
-        stream.set_nodelay(true)?;
+        unless_reset(stream.set_nodelay(true))?;
         Ok(Client { input: BufReader::with_capacity(1 << 16, stream) })
     }
 

@@ -8,4 +8,4 @@ pub mod resp;
 pub mod router;
 pub mod wait;
 
-pub use client::Client;
+pub use client::{Client, connect_stream};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 
-use super::client::Client;
+use super::client::{Client, unless_reset};
 use super::wait::{poll, wait_for};
 
 /// The longest wait for a program to start, reply or end. A bench loads big snapshots, and a debug
@@ -36,7 +36,9 @@ pub fn free_port() -> u16 {
 /// socket for a moment, and a copy of a listener would block the port.
 fn is_free(port: u16) -> bool {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
-    socket.set_reuse_address(true).and_then(|()| socket.bind(&loopback(port).into())).is_ok()
+    // On macOS, the option would hide a server that listens on all addresses.
+    socket.set_reuse_address(cfg!(target_os = "linux")).expect("an option");
+    socket.bind(&loopback(port).into()).is_ok()
 }
 
 /// The address of a port on this host.
@@ -134,7 +136,7 @@ impl Drop for Process {
 /// Sends requests on a new connection, and reads until it ends. Returns `None` if nothing listens.
 pub fn exchange(address: SocketAddr, requests: &str) -> Option<String> {
     let mut client = Client::open(address).ok()?;
-    client.input.get_ref().set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    unless_reset(client.input.get_ref().set_read_timeout(Some(PATIENCE))).expect("a timeout");
     // A process that ends may reset the connection.
     let _ = client.try_send(requests.as_bytes());
     Some(client.rest())

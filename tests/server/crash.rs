@@ -7,7 +7,8 @@ use common::program::{Program, log_in};
 use tempfile::TempDir;
 
 const SIGABRT: i32 = 6;
-const SIGSEGV: i32 = 11;
+/// The signal for a write to a read-only page: SIGSEGV, or SIGBUS on macOS.
+const FAULT: i32 = if cfg!(target_os = "macos") { 10 } else { 11 };
 
 /// Starts a program in its own directory, with DEBUG enabled.
 fn start(directives: &[&str]) -> (Program, TempDir) {
@@ -50,8 +51,8 @@ fn assert_report(log: &str, command: &str) {
 #[test]
 fn a_fatal_signal_is_reported() {
     let (log, status) = crash(&[], "DEBUG SEGFAULT\r\n");
-    assert_eq!(status.signal(), Some(SIGSEGV));
-    assert!(log.contains("Redis 8.12.0 crashed by signal: 11, si_code: "), "{log}");
+    assert_eq!(status.signal(), Some(FAULT));
+    assert!(log.contains(&format!("Redis 8.12.0 crashed by signal: {FAULT}, si_code: ")), "{log}");
     assert!(log.contains("Accessing address: 0x"), "{log}");
     assert_report(&log, "argv[1]: '\"SEGFAULT\"'");
 }
@@ -75,7 +76,7 @@ fn a_failed_allocation_is_reported() {
 #[test]
 fn reports_can_be_switched_off() {
     let (log, status) = crash(&["--crash-log-enabled", "no"], "DEBUG SEGFAULT\r\n");
-    assert_eq!(status.signal(), Some(SIGSEGV));
+    assert_eq!(status.signal(), Some(FAULT));
     assert!(!log.contains("BUG REPORT"), "{log}");
     let (log, status) = crash(&["--use-exit-on-panic", "yes"], "DEBUG ASSERT\r\n");
     assert_eq!(status.code(), Some(1));

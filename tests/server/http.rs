@@ -450,8 +450,7 @@ fn bad_requests_are_refused() {
 #[test]
 fn clients_that_send_nothing_do_not_keep_others_out() {
     let node = start(&[]);
-    let silent: Vec<TcpStream> =
-        (0..100).map(|_| TcpStream::connect(http(&node)).expect("a connection")).collect();
+    let silent: Vec<TcpStream> = (0..100).map(|_| common::connect_stream(http(&node))).collect();
     for stream in &silent {
         let _ = (&*stream).write(b"GET / HT");
     }
@@ -485,7 +484,7 @@ fn a_node_that_cannot_save_is_not_ready() {
 #[test]
 fn answered_connections_make_room_before_waiting_ones() {
     let node = start(&[]);
-    let connect = |_| TcpStream::connect(http(&node)).expect("a connection");
+    let connect = |_| common::connect_stream(http(&node));
     let ask = |mut stream: TcpStream| {
         stream.write_all(b"GET /livez HTTP/1.1\r\n\r\n").expect("the request is sent");
         stream.read_exact(&mut [0; 12]).expect("a response");

@@ -192,6 +192,12 @@ fn a_tiny_limit_for_clients_lets_an_operator_in() {
 }
 
 #[test]
+fn a_keepalive_time_beyond_the_limit_of_the_kernel_locks_nobody_out() {
+    let node = Node::configured(&[("tcp-keepalive", "86400")]);
+    node.connect().expect(&[("PING", "PONG")]);
+}
+
+#[test]
 fn only_an_idle_client_is_closed_after_the_timeout() {
     let node = Node::configured(&[("timeout", "1")]);
     let mut subscriber = node.connect();

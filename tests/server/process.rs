@@ -1,5 +1,5 @@
 //! The server as a process of the system: signals, systemd, title, processors, OOM score, working
-//! directory and limits. The tests read most of these properties in /proc.
+//! directory and limits.
 
 use std::fs;
 use std::io::{self, Write};
@@ -7,20 +7,8 @@ use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use common::PATIENCE;
 use common::program::{self, Program, binary};
-use common::{PATIENCE, field, wait_until};
-use rustix::process::{Pid, Resource, Rlimit, prlimit};
-
-fn proc_file(process: impl std::fmt::Display, name: &str) -> String {
-    let path = format!("/proc/{process}/{name}");
-    fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"))
-}
-
-fn processors(process: impl std::fmt::Display) -> String {
-    let status = proc_file(process, "status");
-    let line = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).unwrap();
-    line.trim().to_owned()
-}
 
 #[test]
 fn sighup_does_not_stop_the_server() {
@@ -66,41 +54,6 @@ fn systemd_is_notified_of_start_and_stop() {
 }
 
 #[test]
-fn the_title_hides_passwords() {
-    let dir = tempfile::tempdir().unwrap();
-    let program = Program::start(dir.path(), &["--masterauth", "secret"]);
-    let title = || proc_file(program.id(), "cmdline").trim_end_matches('\0').to_owned();
-    assert!(title().starts_with(&format!("{} 127.0.0.1:", binary())), "{}", title());
-    let long = "x".repeat(300);
-    for (template, shown) in [("{server-mode} short", "short"), (&long, &long), ("a {{b}", "a {b}")]
-    {
-        let reply =
-            program.ask(&format!("CONFIG SET proc-title-template '{template}'\r\nQUIT\r\n"));
-        assert_eq!(reply, "+OK\r\n+OK\r\n");
-        assert_eq!(title(), shown);
-    }
-}
-
-#[test]
-fn processors_and_oom_score_are_set() {
-    let dir = tempfile::tempdir().unwrap();
-    let allowed = processors("self");
-    let first = allowed.split([',', '-']).next().unwrap();
-    let score = |process: &str| proc_file(process, "oom_score_adj").trim().parse::<i32>().unwrap();
-    let before = score("self");
-    let lists = ["--server_cpulist", first, "--bio_cpulist", first];
-    let scores = ["--oom-score-adj", "yes", "--oom-score-adj-values", "10", "20", "30"];
-    let program = Program::start(dir.path(), &[&lists[..], &scores[..]].concat());
-    let id = program.id().to_string();
-    assert_eq!(processors(&id), first);
-    assert_eq!(score(&id), (before + 10).min(1000));
-    program.ask("CONFIG SET oom-score-adj-values '40 50 60'\r\nQUIT\r\n");
-    assert_eq!(score(&id), (before + 40).min(1000));
-    program.ask("CONFIG SET oom-score-adj no\r\nQUIT\r\n");
-    assert_eq!(score(&id), before);
-}
-
-#[test]
 fn files_are_saved_in_the_renamed_directory() {
     let parent = tempfile::tempdir().unwrap();
     let (old, new) = (parent.path().join("old"), parent.path().join("new"));
@@ -118,50 +71,134 @@ fn files_are_saved_in_the_renamed_directory() {
     assert!(!Path::new("/dump.rdb").exists());
 }
 
-#[test]
-fn saving_works_while_clients_use_all_descriptors() {
-    let dir = tempfile::tempdir().unwrap();
-    let program = Program::start(dir.path(), &[]);
-    let mut client = program.connect();
-    // After the first reply, the node has accepted the connection.
-    assert_eq!(client.ask("PING"), "PONG");
-    let descriptors = format!("/proc/{}/fd", program.id());
-    let open = || fs::read_dir(&descriptors).unwrap().count();
-    let before = open();
-    let free = (0..).find(|fd| !Path::new(&descriptors).join(fd.to_string()).exists());
-    let limit = Rlimit { current: free, maximum: free };
-    prlimit(Pid::from_raw(program.id() as i32), Resource::Nofile, limit).unwrap();
-    for _ in 0..2 {
-        assert_eq!(client.ask("SAVE"), "OK", "{}", program::log_in(dir.path()));
-        // The node opens its spare descriptor again, for the next save.
-        wait_until("the spare descriptor is open", || open() == before);
+/// These tests need /proc or `prlimit`.
+#[cfg(target_os = "linux")]
+mod linux {
+    use common::{field, wait_until};
+    use rustix::process::{Pid, Resource, Rlimit, prlimit};
+
+    use super::*;
+
+    fn proc_file(process: impl std::fmt::Display, name: &str) -> String {
+        let path = format!("/proc/{process}/{name}");
+        fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"))
+    }
+
+    fn processors(process: impl std::fmt::Display) -> String {
+        let status = proc_file(process, "status");
+        let line = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).unwrap();
+        line.trim().to_owned()
+    }
+
+    #[test]
+    fn the_title_hides_passwords() {
+        let dir = tempfile::tempdir().unwrap();
+        let program = Program::start(dir.path(), &["--masterauth", "secret"]);
+        let title = || proc_file(program.id(), "cmdline").trim_end_matches('\0').to_owned();
+        assert!(title().starts_with(&format!("{} 127.0.0.1:", binary())), "{}", title());
+        let long = "x".repeat(300);
+        for (template, shown) in
+            [("{server-mode} short", "short"), (&long, &long), ("a {{b}", "a {b}")]
+        {
+            let reply =
+                program.ask(&format!("CONFIG SET proc-title-template '{template}'\r\nQUIT\r\n"));
+            assert_eq!(reply, "+OK\r\n+OK\r\n");
+            assert_eq!(title(), shown);
+        }
+    }
+
+    #[test]
+    fn processors_and_oom_score_are_set() {
+        let dir = tempfile::tempdir().unwrap();
+        let allowed = processors("self");
+        let first = allowed.split([',', '-']).next().unwrap();
+        let score =
+            |process: &str| proc_file(process, "oom_score_adj").trim().parse::<i32>().unwrap();
+        let before = score("self");
+        let lists = ["--server_cpulist", first, "--bio_cpulist", first];
+        let scores = ["--oom-score-adj", "yes", "--oom-score-adj-values", "10", "20", "30"];
+        let program = Program::start(dir.path(), &[&lists[..], &scores[..]].concat());
+        let id = program.id().to_string();
+        assert_eq!(processors(&id), first);
+        assert_eq!(score(&id), (before + 10).min(1000));
+        program.ask("CONFIG SET oom-score-adj-values '40 50 60'\r\nQUIT\r\n");
+        assert_eq!(score(&id), (before + 40).min(1000));
+        program.ask("CONFIG SET oom-score-adj no\r\nQUIT\r\n");
+        assert_eq!(score(&id), before);
+    }
+
+    #[test]
+    fn saving_works_while_clients_use_all_descriptors() {
+        let dir = tempfile::tempdir().unwrap();
+        let program = Program::start(dir.path(), &[]);
+        let mut client = program.connect();
+        // After the first reply, the node has accepted the connection.
+        assert_eq!(client.ask("PING"), "PONG");
+        let descriptors = format!("/proc/{}/fd", program.id());
+        let open = || fs::read_dir(&descriptors).unwrap().count();
+        let before = open();
+        let free = (0..).find(|fd| !Path::new(&descriptors).join(fd.to_string()).exists());
+        let limit = Rlimit { current: free, maximum: free };
+        prlimit(Pid::from_raw(program.id() as i32), Resource::Nofile, limit).unwrap();
+        for _ in 0..2 {
+            assert_eq!(client.ask("SAVE"), "OK", "{}", program::log_in(dir.path()));
+            // The node opens its spare descriptor again, for the next save.
+            wait_until("the spare descriptor is open", || open() == before);
+        }
+    }
+
+    #[test]
+    fn a_limit_for_file_sizes_works_like_a_full_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let program = Program::start(
+            dir.path(),
+            &["--appendonly", "yes", "--rdbcompression", "no", "--save", ""],
+        );
+        let limit_files = |current| {
+            let limit = Rlimit { current, ..rustix::process::getrlimit(Resource::Fsize) };
+            prlimit(Pid::from_raw(program.id() as i32), Resource::Fsize, limit).unwrap().current
+        };
+        let usual = limit_files(Some(100_000));
+        let (mut writer, mut client) = (program.connect(), program.connect());
+        writer.send(&["SET", "key", &"x".repeat(200_000)]);
+        wait_until("the write fails", || field(&mut client, "aof_last_write_status") == "err");
+        assert!(client.run("SET other 1").error().ends_with("File too large"));
+        assert!(client.run("SAVE").is_error());
+
+        // A reader of the unwritten key waits. If it gives up, its connection is closed.
+        program.connect().send(&["STRLEN", "key"]);
+        wait_until("the read has run", || client.ask("INFO commandstats").contains("strlen"));
+        wait_until("the reader is closed", || field(&mut client, "connected_clients") == "2");
+
+        limit_files(usual);
+        assert!(!writer.read().is_error());
+        assert_eq!(client.ask("SAVE"), "OK");
     }
 }
 
-#[test]
-fn a_limit_for_file_sizes_works_like_a_full_disk() {
-    let dir = tempfile::tempdir().unwrap();
-    let program = Program::start(
-        dir.path(),
-        &["--appendonly", "yes", "--rdbcompression", "no", "--save", ""],
-    );
-    let limit_files = |current| {
-        let limit = Rlimit { current, ..rustix::process::getrlimit(Resource::Fsize) };
-        prlimit(Pid::from_raw(program.id() as i32), Resource::Fsize, limit).unwrap().current
-    };
-    let usual = limit_files(Some(100_000));
-    let (mut writer, mut client) = (program.connect(), program.connect());
-    writer.send(&["SET", "key", &"x".repeat(200_000)]);
-    wait_until("the write fails", || field(&mut client, "aof_last_write_status") == "err");
-    assert!(client.run("SET other 1").error().ends_with("File too large"));
-    assert!(client.run("SAVE").is_error());
+#[cfg(target_os = "macos")]
+mod macos {
+    use super::*;
 
-    // A reader of the unwritten key waits. If it gives up, its connection is closed.
-    program.connect().send(&["STRLEN", "key"]);
-    wait_until("the read has run", || client.ask("INFO commandstats").contains("strlen"));
-    wait_until("the reader is closed", || field(&mut client, "connected_clients") == "2");
+    #[test]
+    fn the_title_hides_passwords() {
+        let dir = tempfile::tempdir().unwrap();
+        let program = Program::start(dir.path(), &["--masterauth", "hunter2"]);
+        let options = ["-ww", "-o", "command=", "-p", &program.id().to_string()];
+        let output = Command::new("ps").args(options).output().unwrap();
+        let title = String::from_utf8_lossy(&output.stdout);
+        assert!(title.contains(" 127.0.0.1:") && !title.contains("hunter2"), "{title}");
+    }
 
-    limit_files(usual);
-    assert!(!writer.read().is_error());
-    assert_eq!(client.ask("SAVE"), "OK");
+    #[test]
+    fn directives_that_need_linux_are_refused() {
+        for option in
+            [["--bio_cpulist", "0"], ["--socket-mark-id", "1"], ["--oom-score-adj", "yes"]]
+        {
+            let output =
+                Command::new(binary()).args(["--port", "0"]).args(option).output().unwrap();
+            let error = String::from_utf8_lossy(&output.stderr);
+            assert!(error.contains("only supported on Linux"), "{output:?}");
+        }
+    }
 }

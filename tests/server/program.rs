@@ -219,7 +219,8 @@ fn the_background_process_writes_a_pid_file() {
     let log = fs::read_to_string(dir.path().join("log")).unwrap();
     assert!(log.contains(&format!("{pid}:M ")), "{log}");
     program::signal("TERM", pid);
-    wait_until("the program ends", || !Path::new(&format!("/proc/{pid}")).exists());
+    let pid = rustix::process::Pid::from_raw(pid as i32).unwrap();
+    wait_until("the program ends", || rustix::process::test_kill_process(pid).is_err());
     assert!(!pid_file.exists(), "the pid file is removed");
 }
 

@@ -262,7 +262,8 @@ fn connections_may_close_at_any_point() {
         let mut records = Vec::new();
         client.conn.write_tls(&mut records).unwrap();
         client.sock.write_all(&records[..length.min(records.len())]).unwrap();
-        client.sock.shutdown(Shutdown::Both).unwrap();
+        // The node may have closed the connection first.
+        let _ = client.sock.shutdown(Shutdown::Both);
     }
     let garbage: Vec<u8> = (0..100_000u32).map(|n| ((n * 7919) >> 3) as u8).collect();
     let _ = connect_plain(node.port).write_all(&garbage);

@@ -31,7 +31,7 @@ fn full_cache(config: Config) -> (Node, Client) {
 /// Opens connections that send `input` and never read.
 fn flood(address: SocketAddr, count: usize, input: &[u8]) -> Vec<TcpStream> {
     let connect = |_| {
-        let mut stream = TcpStream::connect(address).expect("the node accepts");
+        let mut stream = common::connect_stream(address);
         // The node may close the connection at any time.
         let _ = stream.write_all(input);
         stream
