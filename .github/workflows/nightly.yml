@@ -30,7 +30,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [kubernetes, compose, package, dashboard, upgrade, redis, valkey, applications, libraries, seeds, models, change-feed, asan, miri, fuzz]
+        part: [kubernetes, compose, package, dashboard, upgrade, redis, valkey, applications, libraries, seeds, models, change-feed, macos, asan, miri, fuzz]
         include:
           - { part: redis, suite: redis/redis, tag: 7.2.6, variable: REDIS_SOURCE }
           - { part: valkey, suite: valkey-io/valkey, tag: 9.1.0, variable: VALKEY_SOURCE }

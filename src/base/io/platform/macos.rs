@@ -66,9 +66,13 @@ pub fn since_boot_us() -> u64 {
 // ---- the process
 
 pub fn daemonize() -> io::Result<()> {
+    // The libc crate omits this function, because Apple recommends launchd instead.
+    unsafe extern "C" {
+        fn daemon(keeps_directory: c_int, keeps_output: c_int) -> c_int;
+    }
+
     // SAFETY: the call takes only integers.
-    #[allow(deprecated)] // in favor of launchd, which does not help `daemonize yes`
-    Errno::result(unsafe { libc::daemon(1, 0) })?;
+    Errno::result(unsafe { daemon(1, 0) })?;
     Ok(())
 }
 
