@@ -43,7 +43,7 @@ fn rules_across_slots_fail_loudly() {
     let mut client = members[0].connect();
     for key in ["raw", "sum"] {
         let payload = old.call(&["DUMP", key]).into_bytes();
-        assert_eq!(client.call(&[b"RESTORE", key.as_bytes(), b"0", &payload]), Reply::ok());
+        assert_eq!(client.call(&[&b"RESTORE"[..], key.as_bytes(), b"0", &payload]), Reply::ok());
     }
 
     dialogue(

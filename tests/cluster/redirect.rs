@@ -81,7 +81,7 @@ fn keys_can_have_any_bytes() {
     let [first, second] = pair();
     let keys: [&[u8]; 6] = [b"", b"\0", b"\r\n", b"\xff\xfe", b"{}", b"a{\0}b"];
     for key in keys {
-        let slot = first.connect().call(&[b"CLUSTER", &b"KEYSLOT"[..], key]).int();
+        let slot = first.connect().call(&[&b"CLUSTER"[..], b"KEYSLOT", key]).int();
         for (member, other, mine) in
             [(&first, &second, slot < 8192), (&second, &first, slot >= 8192)]
         {

@@ -26,7 +26,7 @@ fn restored_strings_are_equal() {
     let values: [&[u8]; 7] =
         [b"", b"12345678901234", b"-7", b"007", b"\0\r\n\xff", long.as_bytes(), &[7; 20_000]];
     for value in values {
-        client.call(&[b"SET", &b"k"[..], value]);
+        client.call(&[&b"SET"[..], b"k", value]);
         let encoding = client.ask("OBJECT ENCODING k");
         let payload = dump(&mut client, "k");
         assert_eq!(restore(&mut client, "copy", "0", &payload, "REPLACE"), "OK");

@@ -240,7 +240,7 @@ fn payloads_of_redis_are_restored() {
     let mut client = node.connect();
     client.run("CONFIG SET hash-max-listpack-entries 1");
     for Payload { name, digest, bytes, .. } in payloads(PAYLOADS) {
-        client.call(&[b"RESTORE", &b"h"[..], b"0", &bytes, b"REPLACE"]);
+        client.call(&[&b"RESTORE"[..], b"h", b"0", &bytes, b"REPLACE"]);
         assert_eq!(client.ask("OBJECT ENCODING h"), "\"hashtable\"", "{name}");
         assert_eq!(client.run("DEBUG DIGEST-VALUE h").texts(), [digest], "{name}");
     }

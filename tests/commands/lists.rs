@@ -207,7 +207,7 @@ fn compressed_lists_are_dumped_and_restored() {
     let Reply::Bulk(payload) = client.run("DUMP l") else { panic!("no payload") };
     assert!(payload.len() < 60_000, "{} bytes", payload.len());
     client.run("CONFIG SET list-compress-depth 0");
-    client.call(&[b"RESTORE", &b"r"[..], b"0", &payload]);
+    client.call(&[&b"RESTORE"[..], b"r", b"0", &payload]);
     assert_eq!(client.run("LRANGE r 0 -1"), expected);
     assert_eq!(client.ask("DEBUG DIGEST-VALUE r"), digest);
     client.expect(&[("LINDEX l 2500", "\"element 00002500\""), ("LSET l 2500 x", "OK")]);

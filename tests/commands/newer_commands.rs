@@ -338,7 +338,7 @@ fn only_changes_renew_a_key_with_an_lrm_policy() {
         client.run("DEL k");
         client.run(create);
         let payload = client.run("DUMP k").into_bytes();
-        client.call(&[b"RESTORE", &b"k"[..], b"0", &payload, b"REPLACE", b"IDLETIME", b"5000"]);
+        client.call(&[&b"RESTORE"[..], b"k", b"0", &payload, b"REPLACE", b"IDLETIME", b"5000"]);
         client.run(line);
         assert_eq!(client.run("OBJECT IDLETIME k").int() < 5000, renews, "{line}");
     }

@@ -35,7 +35,7 @@ fn delivered(reply: &Reply) -> &Reply {
 
 fn restore(client: &mut Client, name: &str) {
     let payload = payloads(PAYLOADS).find(|payload| payload.name == name).expect("a payload");
-    let reply = client.call(&[b"RESTORE", &b"s"[..], b"0", &payload.bytes, b"REPLACE"]);
+    let reply = client.call(&[&b"RESTORE"[..], b"s", b"0", &payload.bytes, b"REPLACE"]);
     assert_eq!(reply, Reply::ok());
 }
 
@@ -112,7 +112,7 @@ fn claim_takes_released_entries_first_in_the_order_of_their_release() {
         ("COPY s copy", "(integer) 1"),
     ]);
     let payload = client.run("DUMP s").into_bytes();
-    client.call(&[b"RESTORE", &b"restored"[..], b"0", &payload]);
+    client.call(&[&b"RESTORE"[..], b"restored", b"0", &payload]);
     for key in ["s", "copy", "restored"] {
         let reply = client.run(&format!("XREADGROUP GROUP g bob COUNT 4 CLAIM 0 STREAMS {key} >"));
         assert_eq!(ids(delivered(&reply)), ["3-0", "2-0", "1-0", "4-0"], "{key}");

@@ -39,14 +39,14 @@ pub fn check_payloads(lines: &'static str, mut see: impl FnMut(&Payload, &[u8]))
     let mut client = node.connect();
     for payload in payloads(lines) {
         let Payload { name, encoding, digest, ref bytes } = payload;
-        let reply = client.call(&[b"RESTORE", &b"k"[..], b"0", bytes, b"REPLACE"]);
+        let reply = client.call(&[&b"RESTORE"[..], b"k", b"0", bytes, b"REPLACE"]);
         assert_eq!(reply, Reply::ok(), "{name}");
         assert_eq!(client.run("OBJECT ENCODING k").text(), encoding, "{name}");
         assert_eq!(client.run("DEBUG DIGEST-VALUE k").texts(), [digest], "{name}");
         let ours = client.run("DUMP k").into_bytes();
         see(&payload, &ours);
         client.run("RENAME k other");
-        let reply = client.call(&[b"RESTORE", &b"k"[..], b"0", &ours]);
+        let reply = client.call(&[&b"RESTORE"[..], b"k", b"0", &ours]);
         assert_eq!(reply, Reply::ok(), "{name}");
         assert_eq!(client.run("DEBUG DIGEST-VALUE k").texts(), [digest], "{name}");
         client.expect(&[("DEL k other", "(integer) 2")]);

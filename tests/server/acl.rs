@@ -186,7 +186,7 @@ fn all_users(admin: &mut Client) -> Vec<Reply> {
     let mut seen = Vec::new();
     for name in admin.run("ACL USERS").items() {
         let Reply::Bulk(name) = name else { panic!("not a name: {name}") };
-        seen.push(admin.call(&[b"ACL", &b"GETUSER"[..], name]));
+        seen.push(admin.call(&[&b"ACL"[..], b"GETUSER", name]));
         for (command, arg) in [("GET", ""), ("GET", "a"), ("SELECT", "0"), ("SUBSCRIBE", "a")] {
             let request = [b"ACL", &b"DRYRUN"[..], name, command.as_bytes(), arg.as_bytes()];
             seen.push(admin.call(&request));

@@ -26,7 +26,7 @@ fn the_flag_belongs_to_the_key() {
 
     let payload = client.run("DUMP c").into_bytes();
     for key in [b"c", b"d"] {
-        client.call(&[b"RESTORE", &key[..], b"0", &payload, b"REPLACE"]);
+        client.call(&[&b"RESTORE"[..], &key[..], b"0", &payload, b"REPLACE"]);
     }
     converse(
         &mut client,

@@ -46,7 +46,7 @@ fn chunks_make_an_equal_filter() {
     {
         cursor = next.to_string();
         assert_eq!(
-            client.call(&[b"BF.LOADCHUNK", &b"copy"[..], cursor.as_bytes(), chunk]),
+            client.call(&[&b"BF.LOADCHUNK"[..], b"copy", cursor.as_bytes(), chunk]),
             Reply::ok()
         );
     }

@@ -78,7 +78,7 @@ fn impossible_shapes_are_refused() {
     ] {
         let mut header = [1, buckets, 0, layers].map(u64::to_le_bytes).concat();
         header.extend([bucket_size, 20, expansion].map(u16::to_le_bytes).concat());
-        assert!(client.call(&[b"CF.LOADCHUNK", &b"k"[..], b"1", &header]).is_error());
+        assert!(client.call(&[&b"CF.LOADCHUNK"[..], b"k", b"1", &header]).is_error());
     }
 
     assert!(client.run("CF.RESERVE k 9223372036854775807 BUCKETSIZE 1").is_error());

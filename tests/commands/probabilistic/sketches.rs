@@ -72,7 +72,7 @@ fn top_k_keeps_empty_and_binary_items() {
     client.call(&["TOPK.ADD", "k", "", "a\0b", ""]);
 
     let payload = client.run("DUMP k").into_bytes();
-    client.call(&[b"RESTORE", &b"copy"[..], b"0", &payload]);
+    client.call(&[&b"RESTORE"[..], b"copy", b"0", &payload]);
     client.call(&["TOPK.ADD", "copy", "", "a\0b"]);
     assert_eq!(client.run("TOPK.LIST copy").texts(), ["", "a\0b"]);
 }

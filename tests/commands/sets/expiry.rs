@@ -144,7 +144,7 @@ fn payloads_have_the_formats_of_redis_8_12() {
     let at = 4_000_000_000_000i64.to_le_bytes();
     let payload = |kind: u8, body: &[u8]| [&[kind][..], &at, body, &[17, 0], &[0; 8]].concat();
     let restore = |client: &mut Client, payload: &[u8]| {
-        client.call(&[b"RESTORE", &b"s"[..], b"0", payload, b"REPLACE"]).to_string()
+        client.call(&[&b"RESTORE"[..], b"s", b"0", payload, b"REPLACE"]).to_string()
     };
 
     let plain = payload(35, b"\x02\x01\x01a\x00\x01b");
