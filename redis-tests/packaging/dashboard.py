@@ -66,7 +66,7 @@ class Prometheus:
             labels = {"namespace": NAMESPACES[job]} if job in NAMESPACES else {}
             jobs.append({"job_name": job, "static_configs": [{"targets": targets, "labels": labels}]})
         config = pathlib.Path(lab.directory, "prometheus.yaml")
-        config.write_text(json.dumps({"global": {"scrape_interval": "3s"}, "scrape_configs": jobs}))
+        config.write_text(json.dumps({"global": {"scrape_interval": "10s"}, "scrape_configs": jobs}))
 
         self.address = f"{HOST}:{free_port()}"
         Process(lab, ["prometheus", f"--config.file={config}", "--storage.tsdb.path=data",
@@ -83,6 +83,10 @@ class Prometheus:
                 return json.load(response)["data"]
         except urllib.error.HTTPError as error:
             raise AssertionError(f"{expression}: {error.read()}") from None
+
+    def scrape_errors(self):
+        targets = self.get("targets", "state", "active", job="")["activeTargets"]
+        return [f"{each['scrapePool']}: {each['lastError']}" for each in targets if each["lastError"]]
 
     def choices(self, variable, job):
         selector, label = re.fullmatch(r"label_values\((.*), (\w+)\)", variable["query"]).groups()
@@ -156,13 +160,15 @@ def check_variables(prometheus, targets_by_job):
 def check_panels(prometheus, deployments):
     pending = [(target, job) for row, panel in panels() if panel["title"] != ISSUES_PANEL
                for target in panel["targets"] for job in JOBS_BY_ROW[row]]
-    deadline = time.monotonic() + 90
+    deadline = time.monotonic() + 240
     while pending and time.monotonic() < deadline:
         for deployment in deployments.values():
             send_requests(deployment)
         time.sleep(1)
         pending = [(target, job) for target, job in pending if not prometheus.series(target, job)]
-    assert not pending, "No data:\n" + "\n".join(f"{job}: {target['expr']}" for target, job in pending)
+
+    missing = [f"{job}: {target['expr']}" for target, job in pending]
+    assert not missing, "\n".join(["No data:", *missing, *prometheus.scrape_errors()])
 
     # Replicas and shards must not make a key count twice.
     for job in JOBS:
