@@ -12,10 +12,10 @@ use base::limits::{
     INDEXING_UNITS_PER_TURN, PIPELINE_BATCH, READ_BYTES_PER_TURN, REQUESTS_PER_TURN,
 };
 use base::numbers::parse_i64;
-use base::resp::Args;
 use base::resp::request::RequestBatch;
+use base::resp::{Args, ProtocolError};
 use node::change_feed::lineage::may_change_keys;
-use node::clients::client::{Blocked, ClientFlags};
+use node::clients::client::{Blocked, Client, ClientFlags};
 use node::core::Core;
 use node::core::value_limits::load_options;
 use node::dispatch::execute;
@@ -224,10 +224,7 @@ impl EventLoop {
         wants_ack: &mut bool,
     ) -> Result<(), Stop> {
         let parsed = core.replication.parse_commands(input, batch, PIPELINE_BATCH);
-        let progress = parsed.map_err(|error| {
-            log::warn!("Protocol error ({}) from the primary", error.log_reason());
-            Stop::ProtocolError
-        })?;
+        let progress = parsed.map_err(report_protocol_error)?;
         let (bytes, rest) = input.split_at(progress.consumed);
         *input = rest;
 
@@ -249,20 +246,11 @@ impl EventLoop {
                 *wants_ack = true;
                 note_primary_time(core, request.args);
             } else {
-                // This command still sees expired keys, because only the primary may delete them.
-                core.log.set_applying(true);
-                core.keyspace.set_expire_mode(ExpireMode::Ignore);
-                execute::apply(core, &mut client, self.table, self, request);
-                core.update_expire_mode();
-                core.log.set_applying(false);
+                self.apply_from_primary(core, &mut client, request);
                 if !is_heartbeat(request.args) {
                     changed = Some(batch.end(index));
                 }
 
-                // Unblocked clients will read this change before the batch ends.
-                if core.keyspace.has_ready_keys() && core.quorum().is_required() {
-                    core.durability.note_own_change();
-                }
                 let is_read_only = core.is_read_only_replica();
                 if let Some(reason) = core.replication.take_divergence(is_read_only) {
                     stop = Some(Stop::Diverged(reason));
@@ -284,28 +272,69 @@ impl EventLoop {
         if stop.is_none() && !client.is(ClientFlags::MULTI) {
             applied = bytes.len();
         }
-        let db = client.db;
-        let id = client.id;
-        core.clients.put_back(client);
-        // Even a failed transaction may have changed which node is the primary.
-        if core.replication.primary_client() == Some(id) {
-            core.replication.on_commands(&bytes[..applied], &bytes[applied..], db, &mut core.log);
+        if log_batch(core, client, bytes, applied) {
             note_quiet_end(core, &requests, batch, applied);
         }
-
-        if let Some(changed) = changed
-            && applied > 0
-            && core.quorum().is_required()
-        {
-            let unchanged_bytes = applied.saturating_sub(changed) as u64;
-            core.durability.note_copied_change(core.log.end().saturating_sub(unchanged_bytes));
-        }
+        note_last_change(core, changed, applied);
 
         match stop {
             Some(stop) => Err(stop),
             None if progress.starved => Err(Stop::Starved),
             None => Ok(()),
         }
+    }
+
+    /// Runs one command. It still sees expired keys, because only the primary may delete them.
+    #[inline(always)] // every replicated command runs this
+    fn apply_from_primary(
+        &mut self,
+        core: &mut Core,
+        client: &mut Client,
+        request: &execute::Request<'_>,
+    ) {
+        core.log.set_applying(true);
+        core.keyspace.set_expire_mode(ExpireMode::Ignore);
+        execute::apply(core, client, self.table, self, request);
+        core.update_expire_mode();
+        core.log.set_applying(false);
+
+        // Unblocked clients will read this change before the batch ends.
+        if core.keyspace.has_ready_keys() && core.quorum().is_required() {
+            core.durability.note_own_change();
+        }
+    }
+}
+
+#[cold]
+fn report_protocol_error(error: ProtocolError) -> Stop {
+    log::warn!("Protocol error ({}) from the primary", error.log_reason());
+    Stop::ProtocolError
+}
+
+/// Puts the client back, and appends the `applied` bytes of its batch to the log. Returns false,
+/// and logs nothing, if it is no longer the primary. Even a failed transaction can cause that.
+#[inline]
+fn log_batch(core: &mut Core, client: Box<Client>, bytes: &[u8], applied: usize) -> bool {
+    let db = client.db;
+    let id = client.id;
+    core.clients.put_back(client);
+
+    let is_primary = core.replication.primary_client() == Some(id);
+    if is_primary {
+        core.replication.on_commands(&bytes[..applied], &bytes[applied..], db, &mut core.log);
+    }
+    is_primary
+}
+
+/// Makes readers wait for the commit of a logged batch, whose last change ends at byte `changed`.
+#[inline]
+fn note_last_change(core: &mut Core, changed: Option<usize>, applied: usize) {
+    if let Some(changed) = changed
+        && applied > 0
+        && core.quorum().is_required()
+    {
+        let unchanged_bytes = applied.saturating_sub(changed) as u64;
+        core.durability.note_copied_change(core.log.end().saturating_sub(unchanged_bytes));
     }
 }
 
