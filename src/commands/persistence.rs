@@ -18,7 +18,11 @@ fn check_data(ctx: &Context<'_>) -> Result<(), Error> {
 
 pub fn save(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_data(ctx)?;
-    if ctx.core.snapshots.is_saving() || ctx.core.snapshots.is_exporting() {
+
+    // A snapshot for the change feed makes way, because a reader can start one at any time.
+    let is_exporting =
+        ctx.core.snapshots.is_exporting() && !ctx.core.change_feed.reader.is_snapshotting();
+    if ctx.core.snapshots.is_saving() || is_exporting {
         return Err(Error::err(IN_PROGRESS));
     }
     ctx.core.tasks.push(Task::Save { client: ctx.client.id });

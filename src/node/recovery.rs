@@ -226,18 +226,22 @@ fn pending_path(config: &Config) -> PathBuf {
 }
 
 /// Durably creates an empty file.
-fn create_file(path: &Path) -> io::Result<()> {
+pub(crate) fn create_marker_file(path: &Path) -> io::Result<()> {
     let created = disk().open(path, OpenMode::EditOrCreate).and_then(|file| file.sync_all());
     created.and_then(|()| disk().sync_directory(parent(path))).map_err(|error| {
         let path = path.display();
-        io::Error::other(format!("force-local-data: can't create {path}: {}", strerror(&error)))
+        io::Error::other(format!("Can't create {path}: {}", strerror(&error)))
     })
 }
 
 fn remove_pending_file(config: &Config) {
-    let path = pending_path(config);
-    if disk().exists(&path)
-        && let Err(error) = disk().remove(&path).and_then(|()| disk().sync_directory(parent(&path)))
+    remove_marker_file(&pending_path(config));
+}
+
+/// Durably removes a file if it exists. A failure is only logged.
+pub(crate) fn remove_marker_file(path: &Path) {
+    if disk().exists(path)
+        && let Err(error) = disk().remove(path).and_then(|()| disk().sync_directory(parent(path)))
     {
         log::warn!("Can't remove {}: {}", path.display(), strerror(&error));
     }
@@ -265,10 +269,10 @@ pub fn accept_loaded_data(core: &mut Core) -> io::Result<bool> {
         }
         Provenance::Declared => {
             if has_shard_peers(core) {
-                create_file(&pending_path(&core.config))?;
+                create_marker_file(&pending_path(&core.config))?;
                 core.recovery.state = RecoveryState::Forcing { serving_ms: None };
             }
-            create_file(&used_path(&core.config))?;
+            create_marker_file(&used_path(&core.config))?;
             core.change_feed.logged.lineage.invalidate();
             log::warn!("The data files are accepted as they are, because of force-local-data.");
         }

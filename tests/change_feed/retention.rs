@@ -285,6 +285,47 @@ fn a_stalled_snapshot_blocks_nothing_and_can_be_continued() {
     assert_eq!(slow.digest(), client.ask("DEBUG DIGEST"));
 }
 
+/// Returns a reader that has stopped in the middle of the node's running snapshot.
+fn stall_snapshot(client: &mut Client) -> Reader {
+    client.run("CONFIG SET snapshot-limits-divisor 16");
+    fill(client, 1500);
+    let mut reader = Reader::at("0");
+    wait_until("a piece", || !reader.read(client, "COUNT 1") && reader.records.len() > 1);
+    reader
+}
+
+#[test]
+fn blocking_saves_succeed_during_a_snapshot() {
+    for (lines, resets_max) in [("SAVE", 1), ("DEBUG RELOAD\nSAVE", 2), ("FLUSHALL\nSAVE", 2)] {
+        let (dir, _node, mut client) = start();
+        let mut reader = stall_snapshot(&mut client);
+        client.call(&["CONFIG", "SET", "save", "3600 1"]);
+        converse(&mut client, &format!("APPEND key:1 more\n{lines}\nAPPEND key:2 more"));
+        assert!(dir.path().join("dump.rdb").exists());
+        client.call(&["CONFIG", "SET", "save", ""]);
+
+        reader.drain(&mut client);
+        assert!(reader.resets() <= resets_max, "{lines}");
+        let discards_keys = |record: &FeedRecord| {
+            matches!(record, FeedRecord::Reset { .. } | FeedRecord::Flush { .. })
+        };
+        reader.records.drain(..reader.records.iter().rposition(discards_keys).unwrap());
+        assert_eq!(reader.digest(), client.ask("DEBUG DIGEST"), "{lines}");
+    }
+}
+
+#[test]
+fn a_shutdown_saves_during_a_snapshot() {
+    let (dir, node, mut client) = start();
+    stall_snapshot(&mut client);
+    client.send_line("SHUTDOWN SAVE NOW");
+    wait_until("the file", || dir.path().join("dump.rdb").exists());
+    drop(node);
+
+    let node = Node::with(config_in(dir.path(), &SETTINGS));
+    assert_eq!(node.connect_loaded().run("DBSIZE").int(), 1500);
+}
+
 #[test]
 fn concurrent_readers_copy_a_shard_in_steps() {
     let settings = [&SETTINGS[..], &[("snapshot-limits-divisor", "256")]].concat();

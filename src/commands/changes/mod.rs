@@ -3,10 +3,10 @@
 mod read;
 mod standby;
 
-use base::resp::Error;
 use base::resp::cursor::parse_i64;
-use node::dispatch::Context;
+use base::resp::{Error, OwnedArgs};
 use node::dispatch::declare::*;
+use node::dispatch::{Context, permissions};
 use node::health::BackupKind;
 
 /// The version that COMMAND DOCS reports for these commands, which Redis does not have.
@@ -34,6 +34,13 @@ const HELP: &[&str] = &[
 fn help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help("CHANGES", HELP);
     Ok(())
+}
+
+/// Whether the client may run a subcommand such as `acl|list`.
+fn may_run(ctx: &Context<'_>, full_name: &str) -> bool {
+    let entry = ctx.table.by_declared_name(full_name.as_bytes()).expect("a declared command");
+    let args = OwnedArgs::from_parts(full_name.split('|').map(str::as_bytes));
+    entry.is_reachable() && permissions::may_run(ctx.core, ctx.client, entry, args.args())
 }
 
 /// CHANGES ARCHIVED unix-time-milliseconds

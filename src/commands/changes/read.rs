@@ -1,16 +1,16 @@
 //! CHANGES READ and CHANGES ITEMS.
 
 use base::limits::SLOTS;
-use base::resp::{Cursor, Error, OwnedArgs};
+use base::resp::{Cursor, Error};
 use consensus::slot_map::{SlotSpan, Slots};
 use node::change_feed::command::{self, OutputOptions, ReadRequest};
 use node::change_feed::wire::{FeedCursor, FeedItem, FeedItemKind};
 use node::config::{self, Directive, Flags};
+use node::dispatch::Context;
 use node::dispatch::declare::*;
-use node::dispatch::{Context, permissions};
 use node::migration::libraries;
 
-use super::SINCE;
+use super::{SINCE, may_run};
 
 /// The pattern travels to all owners in each poll, and is matched against every changed key.
 const PATTERN_BYTES_MAX: usize = 1024;
@@ -153,12 +153,6 @@ fn check_items_are_current(ctx: &Context<'_>) -> Result<(), Error> {
         return Err(Error::Custom("TRYAGAIN This node has not received the items yet".into()));
     }
     Ok(())
-}
-
-fn may_run(ctx: &Context<'_>, full_name: &str) -> bool {
-    let entry = ctx.table.by_declared_name(full_name.as_bytes()).expect("a declared command");
-    let args = OwnedArgs::from_parts(full_name.split('|').map(str::as_bytes));
-    entry.is_reachable() && permissions::may_run(ctx.core, ctx.client, entry, args.args())
 }
 
 /// Whether another deployment can use the value of a directive. That excludes addresses, paths and

@@ -5,6 +5,7 @@ use base::resp::{Error, Reply};
 use node::acl::Access;
 use node::change_feed::standby;
 use node::change_feed::wire::{FeedPosition, Section, SlotCursor, SlotRole};
+use node::clients::client::ClientFlags;
 use node::dispatch::Context;
 use node::dispatch::command::Handler;
 use node::dispatch::declare::*;
@@ -76,6 +77,13 @@ fn apply(ctx: &mut Context<'_>) -> Result<(), Error> {
 fn state(ctx: &mut Context<'_>) -> Result<(), Error> {
     let is_packed = has_option(ctx, 2, "PACKED")?;
     let report = standby::report(ctx.core)?;
+
+    // A follower asks for its cursor before it sends a section. CHANGES APPLY itself would be too
+    // late to lift the limits on the size of a request.
+    let is_follower =
+        is_packed && ctx.core.change_feed.is_standby() && super::may_run(ctx, APPLY.full_name);
+    ctx.client.flags.set(ClientFlags::FOLLOWER, is_follower);
+
     let reply = &mut ctx.client.reply;
     if is_packed {
         reply.bulk(&format::encode(&report));

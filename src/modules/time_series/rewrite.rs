@@ -9,7 +9,7 @@
 use base::resp::{Args, Error};
 use node::dispatch::Context;
 use node::module::values;
-use storage::value::extension::{ModuleField, ModuleFields};
+use storage::value::extension::{Extension, ModuleField, ModuleFields};
 
 use crate::errors::tsdb;
 use crate::samples::{Sample, TIMESTAMP_MAX};
@@ -69,6 +69,15 @@ impl ModuleFields for ArgumentFields<'_> {
             STRING => Some(ModuleField::String(bytes)),
             _ => None,
         }
+    }
+}
+
+/// Visits the source and the compactions of the series that a TS.LOADCHUNK creates.
+pub fn header_links(args: Args<'_>, visit: &mut dyn FnMut(&[u8])) {
+    if args.get(2).is_some_and(|part| part.eq_ignore_ascii_case(HEADER))
+        && let Some(series) = file::load_header(&mut ArgumentFields(args.skip(3)))
+    {
+        Extension::links(&series, visit);
     }
 }
 

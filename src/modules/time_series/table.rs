@@ -88,6 +88,7 @@ pub const COMMANDS: &[Command] = &[
     writes("ts.loadchunk", -4, rewrite::loadchunk, "1.0.0")
         .summary("Restores a part of a time series, in a slot migration or from an AOF.")
         .syntax("key <HEADER | SAMPLES>:part field...")
+        .stored_links(rewrite::header_links)
         .complexity("O(N) for N samples")
         .flags(&[DENYOOM])
         .internal(),

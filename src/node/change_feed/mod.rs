@@ -16,7 +16,10 @@ pub mod reader;
 pub mod standby;
 pub mod wire;
 
+use consensus::slot_map::{RangeMap, Slots};
+
 pub use self::entries::{FeedEntry, LoggedFeedState};
+use crate::core::Core;
 
 /// The state of the change feed on one node.
 #[derive(Default)]
@@ -35,4 +38,19 @@ impl ChangeFeed {
     pub fn is_standby(&self) -> bool {
         self.logged.roles.has_standby()
     }
+}
+
+/// This node's `cluster-databases`, or `None` for a single node or a failover group.
+fn own_sharded_databases(core: &Core) -> Option<usize> {
+    if core.keyspace.is_cluster() { Some(core.keyspace.sharded_databases()) } else { None }
+}
+
+/// The number of slots that have a value.
+fn count<T>(slots: &RangeMap<T>) -> usize {
+    slots.iter().map(|(span, _)| span.count()).sum()
+}
+
+/// The slots that have a value.
+fn slots_of<T>(map: &RangeMap<T>) -> Slots {
+    map.select(|_| true)
 }

@@ -83,6 +83,8 @@ impl Client {
         let is_unrestricted = acl.get(self.user).is_some_and(|user| user.is_unrestricted());
         self.flags.set(ClientFlags::AUTHENTICATED, is_admitted);
         self.flags.set(ClientFlags::UNRESTRICTED, is_admitted && is_unrestricted);
+        // A follower that still has its permissions gets this flag back with its next poll.
+        self.flags -= ClientFlags::FOLLOWER;
     }
 
     /// Updates the flags. Returns false if the client must be closed, because its user was deleted,

@@ -102,6 +102,9 @@ bitflags! {
         const FORWARDED = 1 << 31;
         /// CHANGES APPLY is running a command of the standby's source.
         const APPLYING = 1 << 32;
+        /// The client feeds this standby. Its requests carry whole transactions of the source, so
+        /// like a primary, it is exempt from `client-query-buffer-limit` and `maxmemory-clients`.
+        const FOLLOWER = 1 << 33;
     }
 }
 

@@ -100,7 +100,8 @@ impl Client {
     /// evicted, or is about to be closed.
     pub fn evictable_bytes(&self) -> usize {
         let nodes = ClientFlags::PRIMARY | ClientFlags::IMPORTER | ClientFlags::EXPORTER;
-        let exempt = ClientFlags::NO_EVICT | nodes | ClientFlags::CLOSE_ASAP;
+        let exempt =
+            ClientFlags::NO_EVICT | ClientFlags::FOLLOWER | nodes | ClientFlags::CLOSE_ASAP;
         if self.is(exempt) { 0 } else { self.memory() }
     }
 

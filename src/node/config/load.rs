@@ -155,6 +155,11 @@ impl Config {
         if super::db_policies::names_missing_db(self) {
             return Err(LoadError::without_line(super::db_policies::NO_SUCH_DB));
         }
+        if self.standby_if_empty && self.cluster_enabled {
+            return Err(LoadError::without_line(
+                "standby-if-empty is for a single server or a failover group, not for a cluster",
+            ));
+        }
         if self.violates_bus_protection() {
             return Err(LoadError::without_line(super::access::UNPROTECTED_BUS));
         }

@@ -14,7 +14,7 @@ use super::keyspec::{self, KeyRange, KeyRef, KeySpec};
 use super::proxy::Policy;
 use super::scripts::undo::Footprint;
 use crate::module;
-use crate::module::linked_keys::FindLinks;
+use crate::module::linked_keys::{FindLinks, FindStoredLinks};
 
 /// Runs a command. A handler parses all arguments before it changes data or replies. So if it
 /// returns an error, this error is the whole reply.
@@ -359,6 +359,8 @@ pub struct Command {
     pub find_keys: Option<FindKeys>,
     /// Finds the keys that the command reaches through the values of its named keys.
     pub find_links: Option<FindLinks>,
+    /// Finds the links of a value that the arguments carry in the encoding of a module.
+    pub find_stored_links: Option<FindStoredLinks>,
     /// Finds the argument that names a second database, as in MOVE and COPY.
     pub destination_db: Option<FindDb>,
     /// Index of an argument that is usually looked up in the value of the first key, such as a hash
@@ -407,6 +409,7 @@ impl Command {
             legacy_range: KeyRange::NONE,
             find_keys: None,
             find_links: None,
+            find_stored_links: None,
             destination_db: None,
             element: 0,
             channels: Channels::None,
@@ -474,6 +477,11 @@ impl Command {
 
     pub const fn linked_keys(mut self, find_links: FindLinks) -> Self {
         self.find_links = Some(find_links);
+        self
+    }
+
+    pub const fn stored_links(mut self, find_links: FindStoredLinks) -> Self {
+        self.find_stored_links = Some(find_links);
         self
     }
 

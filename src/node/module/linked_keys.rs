@@ -49,6 +49,10 @@ pub struct NamedKey<'a> {
 /// the keys that the handler changes both times.
 pub type FindLinks = fn(&NamedKey<'_>, &mut Vec<LinkedKey>);
 
+/// Visits the links of the value that a request would store under its first key. It needs no
+/// keyspace, so a restore can check the links before it writes anything.
+pub type FindStoredLinks = fn(Args<'_>, &mut dyn FnMut(&[u8]));
+
 /// Returns the linked keys of a request.
 #[inline]
 pub(crate) fn of_request(core: &Core, db: usize, command: &Command, args: Args) -> Vec<LinkedKey> {

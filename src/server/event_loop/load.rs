@@ -10,7 +10,7 @@ use base::limits::{LOAD_SLICE_US, PIPELINE_BATCH};
 use base::resp::Error;
 use node::aof::commands::AofCommands;
 use node::aof::{Aof, AofLoad, AofLoadStep, AofReload, EditPolicy, ReplayOutcome};
-use node::change_feed::lineage;
+use node::change_feed::{lineage, standby};
 use node::clients::{Client, ClientId};
 use node::core::value_limits::load_options;
 use node::core::{Core, Lifecycle, tasks};
@@ -128,6 +128,7 @@ impl EventLoop {
         core.update_gates();
         core.mark_loaded_data_uncommitted();
         lineage::take_over(core);
+        standby::on_loaded(core);
         self.replicate(core, Replication::connect);
         self.process.announce_ready(core);
     }

@@ -209,7 +209,7 @@ impl EventLoop {
         } else {
             query_limit.min(UNAUTHENTICATED_QUERY_BYTES_MAX)
         };
-        if used + queued > limit && !client.is(ClientFlags::IMPORTER) {
+        if used + queued > limit && !client.is(ClientFlags::IMPORTER | ClientFlags::FOLLOWER) {
             self.close_over_query_limit(core, token);
         }
     }

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::atomic::AtomicBool;
 
 use base::resp::Error;
+use node::change_feed::reader;
 use node::clients::ClientId;
 use node::core::Core;
 use node::replication::Replication;
@@ -62,8 +63,6 @@ impl EventLoop {
                 let hz = core.hz();
                 core.change_feed.reader.on_snapshot_end(is_complete, hz, core.now.ms());
             }
-            // The change feed has cancelled its snapshot.
-            SnapshotPurpose::Slots if core.cluster.is_none() => {}
             SnapshotPurpose::Slots => {
                 core.with_migrations(|migrations, env| migrations.on_snapshot_end(is_complete, env))
             }
@@ -121,6 +120,7 @@ fn start_save(core: &mut Core) -> io::Result<()> {
 
 /// SAVE
 pub(super) fn save_command(core: &mut Core, client: ClientId) {
+    reader::make_way_for_save(core);
     let outcome = if save(core, None) { Ok(()) } else { Err(save_error()) };
     answer(core, Some(client), outcome);
 }

@@ -132,6 +132,49 @@ fn expired_data_and_the_cursor_survive_restarts_and_failovers() {
 }
 
 #[test]
+fn a_snapshot_from_before_the_demotion_does_not_undo_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let start = || Node::with(config_in(directory.path(), &[("save", "")]));
+    start().connect_loaded().expect(&[("SET a 1", "OK"), ("SAVE", "OK"), ("CHANGES DEMOTE", "OK")]);
+
+    let node = start();
+    let mut follower = Follower::of_single_node(node.connect_loaded());
+    assert_refused(&mut follower.client, "READONLY", &["SET a 2"]);
+    assert_eq!(follower.apply(Start, &[reset(ResetReason::Start)], COPYING), "NEEDRESYNC");
+    assert_eq!(follower.client.run("GET a").text(), "1");
+}
+
+#[test]
+fn a_group_without_data_files_stays_a_standby_until_the_promotion() {
+    let directory = tempfile::tempdir().unwrap();
+    let settings = [("failover-group", "jobs"), ("cluster-seeds", "127.0.0.1:1@1"), ("save", "")];
+    let run_and_stop = |line: &str| {
+        let config = config_in(directory.path(), &settings).port(0).bind(["127.0.0.1"]);
+        let node = redis_rust::Server::bind(config).unwrap().spawn();
+        let mut client = Client::connect(node.addresses()[0]);
+        let seed = format!("{}@{}", node.addresses()[0], node.bus_port().unwrap());
+        client.run(&format!("CONFIG SET cluster-seeds {seed} cluster-bootstrap-nodes 1"));
+        wait_for("the node leads", || role(&mut client, 0));
+        client.ask(line)
+    };
+
+    assert_eq!(run_and_stop("CHANGES DEMOTE"), "OK");
+    assert!(run_and_stop("SET a 1").contains("against a standby"));
+    assert_eq!(run_and_stop("CHANGES PROMOTE FORCE"), "OK");
+    assert_eq!(run_and_stop("SET a 1"), "OK");
+}
+
+#[test]
+fn a_directive_makes_an_empty_directory_a_standby_until_the_promotion() {
+    let directory = tempfile::tempdir().unwrap();
+    let settings = [("standby-if-empty", "yes"), ("appendonly", "yes")];
+    let start = || Node::with(config_in(directory.path(), &settings));
+    assert_refused(&mut start().connect_loaded(), "READONLY", &["SET a 1"]);
+    start().connect_loaded().expect(&[("CHANGES PROMOTE FORCE", "OK")]);
+    start().connect_loaded().expect(&[("SET a 1", "OK")]);
+}
+
+#[test]
 fn a_flush_inside_a_unit_continues_after_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let start = || Node::with(config_in(directory.path(), &[("appendonly", "yes")]));

@@ -38,6 +38,7 @@ use self::fetch::ParkedFetches;
 pub use self::fetch::serve_fetch;
 pub use self::output::{OutputOptions, check_reads_all_keys};
 pub use self::readers::{READER_WAIT_MS, RecentReaders};
+use super::slots_of;
 use crate::clients::ClientId;
 use crate::clients::client::{Awaited, Deadline};
 use crate::core::Core;
@@ -185,9 +186,4 @@ fn groups<T: Copy + Ord>(map: &RangeMap<T>) -> BTreeMap<T, Slots> {
 /// Gives all `slots` the same value.
 fn assign<T: Copy + PartialEq>(map: &mut RangeMap<T>, slots: &Slots, value: T) {
     map.set_all(&slots.filter_map(|()| Some(value)));
-}
-
-/// Returns the slots that have a value.
-fn slots_of<T>(map: &RangeMap<T>) -> Slots {
-    map.select(|_| true)
 }

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use base::resp::Error;
-use cluster::Cluster;
 use consensus::change_feed::ReadDecision;
 use consensus::slot_map::{RangeMap, Slots};
 use storage::keyspace::audit::AuditScope;
@@ -159,8 +158,7 @@ impl FetchWork<'_> {
     /// coordinator could not tell a shard that has ended from one that it has not heard of yet.
     fn refer(&mut self, slots: &Slots, from: FeedPosition, end: FeedPosition) {
         let cluster = self.core.cluster.as_deref();
-        let Some((cluster, shard)) = cluster.zip(cluster.and_then(|all| find_shard(all, end)))
-        else {
+        let Some((cluster, shard)) = cluster.zip(lineage::find_shard(self.core, end.shard)) else {
             self.report_gap(slots, from, ResetReason::Behind);
             return;
         };
@@ -328,10 +326,4 @@ impl FetchWork<'_> {
         self.answer.has_more |= reason != ResetReason::Diverged;
         true
     }
-}
-
-/// Finds the shard in whose log `position` lies.
-fn find_shard(cluster: &Cluster, position: FeedPosition) -> Option<cluster::ShardId> {
-    let mut shards = cluster.nodes().values().map(|node| node.shard);
-    shards.find(|&shard| lineage::shard_number(shard) == position.shard)
 }

@@ -26,6 +26,12 @@ pub fn shard_number(shard: ShardId) -> u64 {
     base::crc64::checksum(shard.as_bytes()).max(1)
 }
 
+/// The inverse of [`shard_number`]. Returns `None` if no known node belongs to that shard.
+pub(super) fn find_shard(core: &Core, number: u64) -> Option<ShardId> {
+    let mut shards = sharded_cluster(core)?.nodes().iter().map(|(_, node)| node.shard);
+    shards.find(|&shard| shard_number(shard) == number)
+}
+
 /// The lineage, if this node is a primary that writes the feed.
 pub fn current(core: &Core) -> Option<&ShardLineage> {
     let lineage = core.change_feed.logged.lineage.get()?;

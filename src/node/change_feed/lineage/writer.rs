@@ -14,7 +14,7 @@ use consensus::change_feed::{
 use consensus::slot_map::{RangeMap, SlotSpan, Slots};
 use storage::keyspace::Keyspace;
 
-use super::{LineageLogEntry, LoggedLineage, current, shard_number, sharded_cluster};
+use super::{LineageLogEntry, LoggedLineage, current, find_shard, shard_number, sharded_cluster};
 use crate::change_feed::{FeedEntry, entries};
 use crate::core::Core;
 
@@ -234,11 +234,6 @@ fn forget_lost_targets(core: &mut Core, roles: &RangeMap<CopyRole>) {
             change(core, |lineage| lineage.forget(&slots));
         }
     }
-}
-
-fn find_shard(core: &Core, number: u64) -> Option<cluster::ShardId> {
-    let mut shards = sharded_cluster(core)?.nodes().iter().map(|(_, node)| node.shard);
-    shards.find(|&shard| shard_number(shard) == number)
 }
 
 /// Call this before a command flushes `slots`, or all slots for `None`. No reader sees that a

@@ -9,18 +9,20 @@
 //! A node writes one snapshot at a time. A job advances at the pace of its reader, until something
 //! else may need a snapshot. The rest then goes to a temporary file, so that neither has to wait
 //! for the other. If the disk has no room for that file, the next attempt does without: it makes
-//! save points and other readers wait, but is cancelled for a replica, a migration or BGSAVE, or
+//! save points and other readers wait, but is cancelled for a replica, a migration or a save, or
 //! if it has kept the node from saving for ten minutes.
 
 use std::collections::VecDeque;
 use std::io;
 
-use base::limits::SYNC_CHUNK_BYTES;
+use base::io::worker::block_until;
+use base::limits::{SNAPSHOT_STEP_BYTES, SYNC_CHUNK_BYTES};
 use base::resp::Args;
 use base::slots::SlotSet;
 use base::text::strerror;
 use cluster::{to_set, to_slots};
 use consensus::slot_map::Slots;
+use storage::keyspace::snapshot::WalkProgress;
 
 use super::budget::{ARG_COST, REQUEST_COST_MAX};
 use super::{ReadBudget, SlotFilter, encoded_bytes, section_header, visibility, visible_offset};
@@ -192,6 +194,7 @@ fn start_job(core: &mut Core, read: &CopyRead<'_>) -> Option<CopyJob> {
         return None;
     }
 
+    core.change_feed.reader.copies.is_snapshotting = true;
     Some(CopyJob {
         id: core.rng.next_u64(),
         ticket: read.job,
@@ -209,8 +212,9 @@ fn start_job(core: &mut Core, read: &CopyRead<'_>) -> Option<CopyJob> {
     })
 }
 
-/// Ends the jobs that nobody reads, and keeps the running snapshot out of everybody's way.
-pub(super) fn poll(core: &mut Core) {
+/// Ends the jobs that nobody reads, and keeps the running snapshot out of everybody's way. With
+/// `is_save_waiting`, that snapshot must either go to a file or end.
+pub(super) fn poll(core: &mut Core, is_save_waiting: bool) {
     let now_ms = core.now.ms();
     let mut finished_jobs = 0;
     for mut job in std::mem::take(&mut core.change_feed.reader.copies.jobs).into_iter().rev() {
@@ -219,11 +223,26 @@ pub(super) fn poll(core: &mut Core) {
             continue;
         }
 
-        match job.poll(core) {
+        match job.poll(core, is_save_waiting) {
             Ok(()) => core.change_feed.reader.copies.jobs.insert(0, job),
             Err(reason) => job.cancel(core, reason),
         }
     }
+}
+
+/// Blocks the event loop until a reader's snapshot no longer needs the keyspace, which supports one
+/// walk at a time. SAVE would otherwise cancel that snapshot, and regular saves could keep a long
+/// copy from ever completing.
+pub fn make_way_for_save(core: &mut Core) {
+    if !core.change_feed.reader.is_snapshotting() {
+        return;
+    }
+
+    block_until(|| {
+        while core.keyspace.snapshotter().step(SNAPSHOT_STEP_BYTES) == WalkProgress::More {}
+        poll(core, true);
+        !core.keyspace.is_in_snapshot()
+    });
 }
 
 #[cold]
@@ -238,6 +257,9 @@ pub(super) fn cancel_all(core: &mut Core) {
 pub(super) struct CopyJobs {
     /// Least recently read first.
     jobs: Vec<CopyJob>,
+    /// Whether a job has started the node's background snapshot. If the job is cancelled, this
+    /// stays set until the snapshot's worker has ended.
+    is_snapshotting: bool,
     /// Whether a reader was turned away since the last job started.
     is_awaited: bool,
     /// For how long jobs have taken snapshots since the last pause.
@@ -258,10 +280,11 @@ impl CopyJobs {
     }
 
     pub(super) fn is_snapshotting(&self) -> bool {
-        self.jobs.iter().any(|job| !job.source.is_complete)
+        self.is_snapshotting
     }
 
     pub(super) fn on_snapshot_end(&mut self, has_succeeded: bool, hz: u32, now_ms: u64) {
+        self.is_snapshotting = false;
         let Some(index) = self.jobs.iter().position(|job| !job.source.is_complete) else { return };
 
         // Save points and automatic rewrites start from the cron, so a series of jobs must leave a
@@ -430,7 +453,7 @@ impl CopyJob {
     }
 
     /// Moves the snapshot to a file if necessary. Returns the reason if the job must end.
-    fn poll(&mut self, core: &mut Core) -> Result<(), &'static str> {
+    fn poll(&mut self, core: &mut Core, is_save_waiting: bool) -> Result<(), &'static str> {
         let now_ms = core.now.ms();
         if core.is_replica() {
             return Err("this node has become a replica");
@@ -443,7 +466,8 @@ impl CopyJob {
         let copies = &mut core.change_feed.reader.copies;
         let has_disk = !is_disk_needed && now_ms >= copies.diskless_until_ms;
         let has_data_files = core.config.appendonly || !core.config.save.is_empty();
-        let must_yield = core.snapshots.is_awaited()
+        let must_yield = is_save_waiting
+            || core.snapshots.is_awaited()
             || core.migration.slots.awaits_snapshot()
             || self.is_idle(now_ms)
             || (has_data_files && now_ms >= self.started_ms + DISKLESS_MS)

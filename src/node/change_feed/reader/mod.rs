@@ -27,13 +27,14 @@ use storage::log::Log;
 
 pub use self::budget::ReadBudget;
 use self::copy::CopyJobs;
-pub use self::copy::{CopyLost, CopyRead, begin_copy, read_copy};
+pub use self::copy::{CopyLost, CopyRead, begin_copy, make_way_for_save, read_copy};
 use self::retention::Retention;
 use self::scan::ScanCache;
 pub use self::scan::{LogRead, LogReadError, read_log};
 use self::visibility::AckRequest;
 pub use self::visibility::visible_offset;
 use super::wire::{FeedCommand, SectionHeader, SlotCursor};
+use super::{count, own_sharded_databases};
 use crate::config::Config;
 use crate::core::Core;
 use crate::health;
@@ -88,7 +89,7 @@ pub fn poll(core: &mut Core) {
     if core.log.index().is_enabled() {
         visibility::request_acks_if_due(core);
         core.change_feed.reader.scans.expire(core.now.ms());
-        copy::poll(core);
+        copy::poll(core, false);
     }
 }
 
@@ -158,9 +159,7 @@ pub(super) fn section_header(
     from: SlotCursor,
     to: SlotCursor,
 ) -> SectionHeader {
-    let keyspace = &core.keyspace;
-    let sharded_databases =
-        if keyspace.is_cluster() { Some(keyspace.sharded_databases()) } else { None };
+    let sharded_databases = own_sharded_databases(core);
     let slots = slots.clone();
     SectionHeader { slots, sharded_databases, from, to, resolved_ms: 0, is_at_end: false }
 }
@@ -174,8 +173,7 @@ struct SlotFilter<'a> {
 
 impl<'a> SlotFilter<'a> {
     fn new(slots: &'a Slots, keyspace: &Keyspace) -> Self {
-        let count: usize = slots.iter().map(|(span, ())| span.count()).sum();
-        let is_selective = keyspace.is_cluster() && count < SLOTS;
+        let is_selective = keyspace.is_cluster() && count(slots) < SLOTS;
         SlotFilter { slots, sharding: is_selective.then_some(keyspace.sharding()) }
     }
 

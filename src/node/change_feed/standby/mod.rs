@@ -20,6 +20,7 @@
 //! | `clearing.rs` | deleting keys in time slices, for resets and flushes |
 //! | `gate.rs` | the requests that a standby refuses |
 //! | `ownership.rs` | slots that arrive in this shard, or leave it |
+//! | `restart.rs` | staying a standby after a restart that has lost the roles |
 //! | `own_feed.rs` | what the readers of a standby's own feed see |
 //! | `monitoring.rs` | lag, INFO fields and health issues |
 
@@ -29,25 +30,28 @@ pub(crate) mod gate;
 pub(crate) mod monitoring;
 pub(super) mod own_feed;
 pub(crate) mod ownership;
+mod restart;
 mod roles;
 mod validate;
 
 use base::resp::Error;
 use cluster::KeyState;
-use consensus::slot_map::{RangeMap, Slots};
+use consensus::slot_map::RangeMap;
 
 pub use self::apply::apply;
 pub use self::gate::{check_writable, unblock_writers};
+pub use self::restart::on_loaded;
 use self::roles::{Following, StoredRole};
 pub use self::roles::{RoleChanges, SlotRoles};
 use super::wire::{PromotedSlot, SlotCursor, SlotRole, StandbyReport};
-use super::{FeedEntry, entries, lineage};
+use super::{FeedEntry, count, entries, lineage, own_sharded_databases, slots_of};
 use crate::core::{Core, Task};
 
 /// The state of a standby that is neither logged nor saved.
 #[derive(Default)]
 pub struct Standby {
     ownership: ownership::Ownership,
+    marker: restart::MarkerFile,
     /// Whether the last time slice has left keys to clear.
     is_clearing: bool,
     /// Since when some slot has had no resolved time, on the monotonic clock.
@@ -68,6 +72,7 @@ impl Standby {
 #[inline]
 pub fn poll(core: &mut Core) {
     ownership::follow_slot_states(core);
+    restart::update_marker(core);
     core.change_feed.standby.is_clearing =
         core.change_feed.logged.roles.has_incomplete() && clearing::run_slice(core);
 }
@@ -151,10 +156,6 @@ fn check_primary(core: &Core) -> Result<(), Error> {
     Ok(())
 }
 
-fn own_sharded_databases(core: &Core) -> Option<usize> {
-    if core.keyspace.is_cluster() { Some(core.keyspace.sharded_databases()) } else { None }
-}
-
 /// Changes roles on a primary, as part of the running execution unit.
 fn change_roles(core: &mut Core, changes: RoleChanges) {
     if !changes.is_empty() {
@@ -168,13 +169,4 @@ fn change_roles(core: &mut Core, changes: RoleChanges) {
 /// Like [`change_roles`], for standby slots.
 fn set_following(core: &mut Core, slots: &RangeMap<Following>) {
     change_roles(core, roles::to_changes(slots));
-}
-
-/// The number of slots that have a value.
-fn count<T>(slots: &RangeMap<T>) -> usize {
-    slots.iter().map(|(span, _)| span.count()).sum()
-}
-
-fn slots_of<T>(map: &RangeMap<T>) -> Slots {
-    map.select(|_| true)
 }

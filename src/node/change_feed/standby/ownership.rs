@@ -15,8 +15,8 @@ use cluster::autopilot::Switch;
 use cluster::{ServiceState, SlotState, to_slots};
 use consensus::slot_map::{RangeMap, Slots};
 
-use super::change_roles;
 use super::roles::{Following, RoleChanges, StoredRole};
+use super::{change_roles, restart};
 use crate::change_feed::{FeedEntry, entries};
 use crate::core::Core;
 use crate::migration::slots::MigrationEnv;
@@ -55,10 +55,9 @@ pub(super) fn may_log(core: &mut Core) -> bool {
         && core.cluster_and_env().is_none_or(|(cluster, env)| cluster.may_move_slots(env))
 }
 
-/// Tells the other shards whether the cluster is a standby.
+/// Tells all nodes whether the cluster or group is a standby. They keep that in nodes.conf.
 pub(super) fn announce(core: &mut Core, is_standby: bool) {
-    if core.keyspace.is_cluster()
-        && let Some(cluster) = &mut core.cluster
+    if let Some(cluster) = &mut core.cluster
         && Switch::Standby.is_on(cluster) != is_standby
     {
         Switch::Standby.set(is_standby, cluster, core.now.ms());
@@ -69,12 +68,13 @@ pub(super) fn announce(core: &mut Core, is_standby: bool) {
 #[inline]
 pub(crate) fn follow_slot_states(core: &mut Core) {
     let version = core.cluster.as_ref().map(|cluster| cluster.slot_states().version());
-    if version != core.change_feed.standby.ownership.followed_version
-        && core.keyspace.is_cluster()
-        && may_log(core)
-    {
+    if version != core.change_feed.standby.ownership.followed_version && may_log(core) {
         core.change_feed.standby.ownership.followed_version = version;
-        adapt_roles(core);
+        if core.keyspace.is_cluster() {
+            adapt_roles(core);
+        } else {
+            restart::on_leading_group(core);
+        }
     }
 }
 
