@@ -29,10 +29,11 @@ with_server {} {
 }
 
 # Valkey replicates CLUSTER SETSLOT, and waits for its replicas, which the follower must not delay.
-test "a live migration from a Valkey cluster continues through a reshard" ours {
+test "a live migration from Valkey continues through a reshard, and refuses unsafe steps" ours {
     set program [file dirname $::here]/programs/change_feed/live_migration.py
     set command [list env PYTHONPATH=$packages PYTHONDONTWRITEBYTECODE=1 python3 $program \
-        --server $::binary --source [peer_program valkey] --scale 0.02 --only reshard]
+        --server $::binary --source [peer_program valkey] --scale 0.02 --only reshard \
+        --only fence --only counted --only indexes]
     if {[catch {exec {*}$command < /dev/null 2>@1} output]} { fail $output }
 }
 

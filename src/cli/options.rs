@@ -55,7 +55,8 @@ standard input, one on each line.
                        back up continuously, for point-in-time recovery:
     --cluster-generation SECONDS   how often to take a new snapshot (default: 86400)
     --cluster-keep COUNT           keep only the newest generations
-  --cluster list DIR   show the backups in DIR, or an archive's times and flushes
+  --cluster list DIR   show the backups in DIR, or an archive's times and flushes:
+    --cluster-quick          do not read the whole archive to verify it
   --cluster restore HOST:PORT DIR | FILE ...
                        restore a backup, an archive or RDB files, to a standalone-port
                        or server:
@@ -73,6 +74,9 @@ standard input, one on each line.
                        keep a standby up to date, until it is promoted:
     --cluster-resync         overwrite the slots that have diverged by now
     --cluster-unreplicated FILE   where a failback saves the changes that it gives up
+    --cluster-wait SECONDS   how long a failback waits for the source (default: 30)
+    --cluster-count-as-replica    follow Redis or Valkey although its
+                                  min-replicas-to-write counts the follower
     --cluster-users, --cluster-directives   also follow these settings
     --cluster-from-name NAME the master's name, if the source is a Redis or Valkey
                              Sentinel (see REDISCLI_SENTINEL_AUTH)
@@ -83,6 +87,8 @@ standard input, one on each line.
     --cluster-force          even if some slots are incomplete
     --cluster-from HOST:PORT first demote this source, and apply all its changes
     --cluster-wait SECONDS   how long to wait for each step (default: 30)
+    --cluster-temporary-fence     do not run CONFIG REWRITE on Redis or Valkey, which
+                                  then accepts writes again if it restarts
   --cluster shrink NAME:PORT --cluster-keep COUNT
                        make all but the first COUNT pods of a StatefulSet leave their
                        cluster or group. NAME must resolve to all pods:
@@ -369,6 +375,9 @@ impl CliOptions {
             "--insecure" => self.tls.trusts_any_server = true,
             "--cluster-users" => self.backup.restores_users = true,
             "--cluster-directives" => self.backup.restores_directives = true,
+            "--cluster-quick" => self.backup.is_quick = true,
+            "--cluster-count-as-replica" => self.standby.may_count_as_replica = true,
+            "--cluster-temporary-fence" => self.standby.has_temporary_fence = true,
             "--cluster-force" => self.standby.forces = true,
             "--cluster-if-new" => self.standby.demotes_only_new = true,
             "--cluster-if-exists" => self.allows_missing_name = true,

@@ -199,23 +199,68 @@ fn a_selection_is_exact_or_refused() {
     assert_eq!(keys_in(&mut target.connect(), 0), ["user:2"]);
 
     let (_cluster, address) = two_shards();
-    assert_fails(archive.restore(address, &at), "several slots");
+    assert_fails(archive.restore(address, &at), "different slots");
+    let options = format!("{at} --cluster-pattern user:list");
+    assert_fails(archive.restore(address, &options), "several slots");
     let options = format!("{at} --cluster-db-map 0:2,1:none");
     assert_fails(archive.restore(address, &options), "database that is left out");
     Client::connect(address).expect(&[("DBSIZE", "(integer) 0"), ("SET writable 1", "OK")]);
 }
 
 #[test]
-fn a_compaction_into_another_shard_fails_the_restore() {
+fn a_compaction_into_another_slot_is_refused_before_any_write() {
     let source = Node::configured(&FEED);
     let mut client = source.connect();
-    converse(&mut client, "TS.CREATE a\nTS.CREATE b\nTS.CREATERULE a b AGGREGATION sum 10");
+    let create = "TS.CREATE a\nTS.CREATE b\nTS.CREATERULE a b AGGREGATION sum 10";
+    converse(&mut client, &format!("SELECT 2\n{create}\nSELECT 0\n{create}"));
+    let payload = client.run("DUMP a").into_bytes();
+
+    // Database 0 has the rule from the snapshot, and 1 from a payload. Database 2 does not use it.
     let mut archive = Archive::start(source.address());
-    converse(&mut client, "TS.ADD a 1 1\nTS.ADD a 11 1");
+    converse(&mut client, "TS.ADD a 1 1\nTS.ADD a 11 1\nSELECT 1");
+    client.call(&[&b"RESTORE"[..], b"a", b"0", &payload]);
+    converse(&mut client, "TS.ADD a 1 1");
     let at = archive.flush_all();
 
     let (_cluster, target) = two_shards();
-    assert_fails(archive.restore(target, &at), "linked key in another slot");
+    let restore = |map| archive.restore(target, &format!("{at} --cluster-db-map {map}"));
+    for map in ["0:0", "0:1,1:0"] {
+        assert_fails(restore(map), "Nothing was written");
+        assert_fails(restore(map), r#""a" is linked to "b""#);
+    }
+
+    assert!(restore("0:2,2:0").unwrap().contains("linked to other slots"));
+    let mut restored = Client::connect(target);
+    restored.run("SELECT 2");
+    assert_eq!(restored.run("TS.RANGE b - +").items().len(), 1);
+}
+
+#[test]
+fn a_listing_ends_the_restorable_times_at_a_corrupt_chunk() {
+    let source = Node::configured(&FEED);
+    converse(&mut source.connect(), "SET a 1");
+    let mut archive = Archive::start(source.address());
+    let path = archive.directory.path().to_owned();
+    let chunk = |number: usize| path.join(format!("generation-00000001/{number:012}.chunk"));
+    let list = |options| tool(&format!("list {} {options}", path.display())).unwrap();
+
+    let middle = (0..).take_while(|&number| chunk(number).exists()).count();
+    wait_until("two more chunks", || {
+        archive.source.run("INCR count");
+        chunk(middle + 1).exists()
+    });
+    archive.archiver = None;
+
+    fs::write(chunk(middle), [0; 99]).unwrap();
+    let listing = list("");
+    assert!(listing.contains(&format!("{middle}.chunk: The checksum is wrong")), "{listing}");
+    let window = listing.lines().find(|line| line.contains("restorable")).unwrap();
+    let target = archive.restored(&format!("--cluster-at {}", window.rsplit(' ').next().unwrap()));
+    assert_eq!(target.connect().run("GET a").text(), "1");
+
+    fs::write(chunk(0), [0; 99]).unwrap();
+    assert!(!list("").contains("restorable"));
+    assert!(list("--cluster-quick").contains("unverified"));
 }
 
 #[test]

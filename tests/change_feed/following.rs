@@ -1,14 +1,15 @@
 //! `redis-cli --cluster demote`, `follow` and `promote`.
 
 use std::fs::{self, File};
-use std::net::SocketAddr;
+use std::io::Write;
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use common::program::{Program, binary, cli, free_port, log_in, loopback};
 use common::tls::Authority;
 use common::values::{converse, edit_module_types, fill_module_types};
-use common::{Client, Node, PATIENCE, configure, poll, wait_until};
+use common::{Client, Node, PATIENCE, config_in, configure, poll, wait_until};
 use redis_rust::{Cluster, Config, Server};
 use tempfile::{TempDir, tempdir};
 
@@ -119,21 +120,87 @@ fn two_followers_copy_and_follow_all_types_until_the_promotion() {
 }
 
 #[test]
-fn a_section_may_exceed_the_limit_for_one_argument() {
-    let settings = [&FEED[..], &[("proto-max-bulk-len", "1mb")]].concat();
-    let source = Node::configured(&settings);
-    let standby = Node::configured(&settings);
+fn a_unit_may_exceed_the_standbys_limits_for_clients() {
+    let limits = ["proto-max-bulk-len", "client-query-buffer-limit", "maxmemory-clients"];
+    let source = Node::configured(&FEED);
+    let standby = Node::configured(&[&FEED[..], &limits.map(|name| (name, "1mb"))].concat());
     let mut writer = source.connect();
     let mut reader = standby.connect();
-    let value = vec![b'x'; 1024 * 1024];
-    writer.call(&[&b"SET"[..], b"copied", &value[..]]);
+    let value = "x".repeat(2 * 1024 * 1024);
+    writer.call(&["SET", "copied", &value]);
 
     demote(standby.address());
     let follower = Follower::start(standby.address(), source.address(), "");
     follower.wait_until_complete();
-    writer.call(&[&b"MSET"[..], b"a", &value[..], b"b", &value[..]]);
+    writer.run("APPEND copied more");
+    writer.call(&["MSET", "a", &value, "b", &value]);
     wait_until("the change", || reader.run("DBSIZE").int() == 3);
     assert_eq!(reader.ask("DEBUG DIGEST"), writer.ask("DEBUG DIGEST"));
+
+    // A user without the permission for CHANGES APPLY can neither get nor inherit the exemption.
+    converse(&mut reader, "ACL SETUSER app on nopass ~* +@all -changes|apply");
+    converse(&mut reader, "CONFIG SET maxmemory-clients 0 proto-max-bulk-len 4mb");
+    let state = "CHANGES STATE PACKED\r\n";
+    let requests = format!("{state}AUTH app any\r\n{state}*1\r\n$3000000\r\n{value}");
+    let mut socket = TcpStream::connect(standby.address()).unwrap();
+    _ = socket.write_all(requests.as_bytes());
+    wait_for_reply(&mut reader, "INFO stats", "client_query_buffer_limit_disconnections:1");
+}
+
+#[test]
+fn a_standby_that_restarts_without_its_data_is_copied_again() {
+    let source = Node::configured(&FEED);
+    converse(&mut source.connect(), "SET a copied");
+    let directory = tempdir().unwrap();
+    let start = || Node::with(config_in(directory.path(), &[("save", "")]));
+    demote(start().address());
+
+    let standby = start();
+    let mut client = standby.connect_loaded();
+    assert!(client.ask("SET a 1").contains("READONLY"));
+    assert!(client.ask("GET a").contains("LOADING"));
+    tool(&format!("promote {}", standby.address()), 1, "--cluster-force");
+
+    Follower::start(standby.address(), source.address(), "").wait_until_complete();
+    assert_eq!(client.run("GET a").text(), "copied");
+    tool(&format!("promote {}", standby.address()), 0, "Promoted");
+    standby.stop();
+    start().connect_loaded().expect(&[("SET a 1", "OK")]);
+}
+
+#[test]
+fn a_standby_without_a_feed_gets_a_warning_about_the_failback() {
+    let source = Node::configured(&FEED);
+    let standby = Node::start();
+    let warning = "has no change-feed-size";
+    tool(&format!("demote {}", standby.address()), 0, warning);
+    Follower::start(standby.address(), source.address(), "").wait_until_complete();
+    tool(&format!("promote {} --cluster-from {}", standby.address(), source.address()), 0, warning);
+}
+
+#[test]
+fn a_resync_overwrites_nothing_without_the_check_for_a_failback() {
+    let settings = [FEED[0], ("cluster-node-timeout", "60000")];
+    let mut members = common::cluster::start_cluster(2, &settings);
+    let source = loopback(members[0].port());
+    let standby = Node::configured(&FEED);
+    converse(&mut standby.connect(), "SET b unreplicated");
+    demote(standby.address());
+    let assert_refused = |options: &str, reason| {
+        let mut follower = Follower::start(standby.address(), source, options);
+        follower.wait_for("Nothing was overwritten");
+        follower.wait_for(reason);
+        assert!(!follower.program.end().success());
+        assert_eq!(standby.connect().run("GET b").text(), "unreplicated");
+    };
+
+    converse(&mut members[0].connect(), "ACL SETUSER default -changes|state");
+    assert_refused("--cluster-resync", "NOPERM");
+
+    converse(&mut members[0].connect(), "ACL SETUSER default +@all");
+    let stopped = loopback(members[1].port()).to_string();
+    members[1].stop();
+    assert_refused("--cluster-resync --cluster-wait 0", &stopped);
 }
 
 #[test]
@@ -194,6 +261,10 @@ fn a_failback_saves_unreplicated_changes_and_holds_only_their_slots() {
     let saved = fs::read_to_string(follower.directory.path().join("unreplicated-changes.txt"));
     assert_eq!(saved.unwrap(), "SELECT 0\n\"SET\" \"a\" \"only\\nhere\"\n");
     tool(&format!("promote {old}"), 1, "--cluster-force");
+
+    converse(&mut client, "ACL SETUSER blind on nopass ~* +@all -changes|read");
+    Follower::start(old, new, "--cluster-resync --user blind --pass any")
+        .wait_for("Nothing was overwritten");
 
     let _repair = Follower::start(old, new, "--cluster-resync");
     wait_for_reply(&mut client, "GET a", "newer");

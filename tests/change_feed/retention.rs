@@ -285,10 +285,11 @@ fn a_stalled_snapshot_blocks_nothing_and_can_be_continued() {
     assert_eq!(slow.digest(), client.ask("DEBUG DIGEST"));
 }
 
-/// Returns a reader that has stopped in the middle of the node's running snapshot.
+/// Returns a reader that has stopped in the middle of the node's running snapshot, whose buffers
+/// hold about 400 of these keys.
 fn stall_snapshot(client: &mut Client) -> Reader {
-    client.run("CONFIG SET snapshot-limits-divisor 16");
-    fill(client, 1500);
+    client.run("CONFIG SET snapshot-limits-divisor 256");
+    fill(client, 500);
     let mut reader = Reader::at("0");
     wait_until("a piece", || !reader.read(client, "COUNT 1") && reader.records.len() > 1);
     reader
@@ -323,7 +324,7 @@ fn a_shutdown_saves_during_a_snapshot() {
     drop(node);
 
     let node = Node::with(config_in(dir.path(), &SETTINGS));
-    assert_eq!(node.connect_loaded().run("DBSIZE").int(), 1500);
+    assert_eq!(node.connect_loaded().run("DBSIZE").int(), 500);
 }
 
 #[test]

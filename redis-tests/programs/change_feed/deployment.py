@@ -122,7 +122,11 @@ class Node(Process):
         self.client = connect(self.port)
         self.call = self.client.execute_command
 
-        command = [lab.server, "--port", self.port, "--bind", HOST, "--save", "", *lab.node_options()]
+        config_file = [os.path.join(lab.directory, f"{self.port}.conf")] if lab.has_config_files else []
+        for path in config_file:
+            open(path, "w").close()
+
+        command = [lab.server, *config_file, "--port", self.port, "--bind", HOST, "--save", "", *lab.node_options()]
         if clustered:
             self.proxy_port = free_port()
             command += ["--standalone-port", self.proxy_port, "--cluster-port", self.bus_port]
@@ -274,6 +278,7 @@ class Lab:
         self.cli_path = os.path.join(self.directory, "redis-cli")
         os.symlink(self.server, self.cli_path)
         self.processes = []
+        self.has_config_files = False
         self.options = ["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"]
         if feed_size:
             self.options += ["--change-feed-size", feed_size]

@@ -18,6 +18,7 @@ from deployment import (
     CORE_WRITES, HOST, SLOTS, Deployment, Lab, Node, Process, Workload, arguments, assert_same, connect,
     contents, free_port, repeat_until, wait_until,
 )
+from proxy import Proxy
 
 # A server refuses the commands that it lacks.
 WRITES = CORE_WRITES + [
@@ -35,9 +36,10 @@ def slot_of(tag):
 class Source(Deployment):
     """Redis or Valkey servers. They have no proxy mode, so writes to the wrong shard are refused."""
 
-    def __init__(self, lab, program, shards=1, replicas=0, clustered=False):
+    def __init__(self, lab, program, shards=1, replicas=0, clustered=False, has_config_files=True):
         lab = copy.copy(lab)
         lab.server = program
+        lab.has_config_files = has_config_files
         lab.options = ["--repl-diskless-sync-delay", 0, "--enable-debug-command", "yes", "--repl-backlog-size", "16mb"]
         super().__init__(lab, [])
         self.clustered = clustered
@@ -253,6 +255,8 @@ def gaps(lab, program, keys, rate):
     node.call("DEBUG", "POPULATE", 1, "unreplicated")
     assert "key counts differ" in lab.tool("promote", *migration.words, succeeds=False)
     assert node.call("DEL", "unreplicated:0") == 1
+    with open(node.info("server")["config_file"]) as file:
+        assert "min-replicas-to-write 1000000" not in file.read()
 
     migration.follower.kill()
     with Traffic(source, rate):
@@ -273,6 +277,66 @@ def unsupported(lab, program, *_):
     assert migration.follower.process.wait(30) != 0
     migration.wait_for_line("not supported: UNHEARD list")
     return "the follower has stopped"
+
+
+def fence(lab, program, *_):
+    """The source refuses writes even after a restart, or else the cutover needs the user's consent."""
+    source = Source(lab, program)
+    Migration(lab, source, lab.single()).cut_over()
+    node = source.primary()
+    node.restart()
+    [reply] = node.client.pipeline(transaction=False).set("late", 1).execute(raise_on_error=False)
+    assert "NOREPLICAS" in str(reply), reply
+
+    migration = Migration(lab, Source(lab, program, has_config_files=False), lab.single())
+    output = lab.tool("promote", *migration.words, succeeds=False)
+    assert "--cluster-temporary-fence" in output and "No role was changed" in output, output
+    migration.words.append("--cluster-temporary-fence")
+    migration.cut_over()
+    return "the fence has survived a restart"
+
+
+def counted(lab, program, *_):
+    """The follower does not stand in for a replica of min-replicas-to-write, unless it is told to."""
+    source = Source(lab, program)
+    node = source.primary()
+    migration = Migration(lab, source, lab.single())
+    node.call("CONFIG", "SET", "min-replicas-to-write", 1)
+    assert migration.follower.process.wait(30) != 0
+    migration.wait_for_line("--cluster-count-as-replica")
+
+    # A new follower never attaches, even if it may not read the directive.
+    syncs = node.info("stats")["sync_partial_ok"]
+    for rule in ("-config", "+config"):
+        node.call("ACL", "SETUSER", "default", rule)
+        assert "--cluster-count-as-replica" in lab.tool("follow", *migration.words, succeeds=False)
+    assert node.info("stats")["sync_partial_ok"] == syncs
+
+    migration.follower = lab.start_tool("follow", *migration.words, "--cluster-count-as-replica")
+    migration.catch_up()
+    migration.cut_over()
+    return "the follower has asked for consent"
+
+
+def indexes(lab, program, *_):
+    """The cutover names all missing indexes before it stops any write. These servers have no search
+    module, so a proxy answers FT._LIST with the members of a set."""
+    source = Source(lab, program)
+    wanted = [(0, "books"), (0, "films")] + ([(3, "books")] if source.is_valkey else [])
+    for db, name in wanted:
+        source.client(db).sadd("indexes", name)
+    request = b"*1\r\n$8\r\nFT._LIST\r\n"
+    proxy = Proxy(source.primary().port, rewrite=lambda data: data.replace(request, b"SMEMBERS indexes\r\n"))
+    migration = Migration(lab, source, lab.single(), proxy.address)
+
+    while wanted:
+        output = lab.tool("promote", *migration.words, succeeds=False)
+        named = [(int(db), name) for name, db in re.findall(r'"(\w+)" in database (\d+)', output)]
+        assert named == wanted and "No role was changed" in output, output
+        db, name = wanted.pop(0)
+        migration.standby.client(db).execute_command("FT.CREATE", name, "SCHEMA", "title", "TEXT")
+    migration.cut_over()
+    return "the cutover has waited for all indexes"
 
 
 def stall(lab, program, keys, rate):
@@ -404,7 +468,7 @@ def moves(lab, program, keys, rate):
 
 
 def main():
-    functions = (server, gaps, unsupported, stall, sentinel, cluster, reshard, moves)
+    functions = (server, gaps, unsupported, fence, counted, indexes, stall, sentinel, cluster, reshard, moves)
     scenarios = {function.__name__: function for function in functions}
     parser = arguments(__doc__)
     parser.add_argument("--source", action="append", required=True, help="redis-server or valkey-server")

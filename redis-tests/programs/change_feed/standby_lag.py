@@ -5,58 +5,15 @@ The lag is the age of the newest timestamp that a client can read from the stand
 pair of shards. --scale multiplies the rate.
 """
 
-import contextlib
-import queue
 import socket
-import threading
 import time
 
 from deployment import HOST, Lab, arguments, assert_same, connect, wait_until
 from following import CopyDetector, follow, keys_in, wait_until_complete, wait_until_drained
+from proxy import Proxy, in_background
 
 ONE_WAY_SECONDS = 0.04
 TICK_SECONDS = 0.01
-
-
-def in_background(work, *args):
-    thread = threading.Thread(target=work, args=args, daemon=True)
-    thread.start()
-    return thread
-
-
-class DelayingProxy:
-    """Delays both directions. While `is_cut`, connections go silent for good, as in a partition."""
-
-    def __init__(self, port):
-        self.listener = socket.create_server((HOST, 0))
-        self.address = f"{HOST}:{self.listener.getsockname()[1]}"
-        self.is_cut = False
-        in_background(self.accept, port)
-
-    def accept(self, port):
-        while True:
-            ends = self.listener.accept()[0], socket.create_connection((HOST, port))
-            for sender, receiver in (ends, ends[::-1]):
-                receiver.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                in_flight = queue.SimpleQueue()
-                in_background(self.receive, sender, in_flight)
-                in_background(self.deliver, receiver, in_flight)
-
-    def receive(self, sender, in_flight):
-        is_silent = False
-        with contextlib.suppress(OSError):
-            while data := sender.recv(1 << 20):
-                is_silent |= self.is_cut
-                if not is_silent:
-                    in_flight.put((time.monotonic() + ONE_WAY_SECONDS, data))
-        in_flight.put(None)
-
-    def deliver(self, receiver, in_flight):
-        with contextlib.suppress(OSError):
-            for due, data in iter(in_flight.get, None):
-                time.sleep(max(0, due - time.monotonic()))
-                receiver.sendall(data)
-            receiver.shutdown(socket.SHUT_RDWR)
 
 
 class SteadyWriter:
@@ -102,7 +59,7 @@ def main():
         # Without CLUSTER SLOTS, the follower learns no address that bypasses the proxy.
         for node in source.nodes:
             node.call("ACL", "SETUSER", "follower", "on", ">secret", "~*", "+@all", "-cluster|slots")
-        proxy = DelayingProxy(source.nodes[0].port)
+        proxy = Proxy(source.nodes[0].port, ONE_WAY_SECONDS)
         lab.tool("demote", standby.address)
         wait_until_complete(follow(lab, standby, f"redis://follower:secret@{proxy.address}"))
         detector = CopyDetector(standby)

@@ -21,7 +21,7 @@ pub(super) trait ArchiveSource {
     /// Returns the sections after `cursor`. If `may_block`, it waits briefly for records.
     fn read(&mut self, cursor: &FeedCursor, may_block: bool) -> Result<Vec<Section>>;
 
-    /// Returns the items, after the source's Unix time in milliseconds just after fetching them.
+    /// Returns the source's Unix time in milliseconds, and the items as they were just before it.
     fn items(&mut self) -> Result<(u64, Vec<FeedItem>)>;
 }
 

@@ -7,7 +7,7 @@ use base::io::worker::Thread;
 use super::chunk::{Chunk, ChunkHeader};
 use super::timeline::Timeline;
 use crate::store::{Location, PARTIAL_PREFIX};
-use crate::tool::{Result, ToolError, signals};
+use crate::tool::{Progress, Result, ToolError, signals};
 
 const HEAD: &str = "head";
 /// A day has up to 86,400 small chunks, so a restore is bound by the store's latency.
@@ -42,7 +42,7 @@ pub(super) struct Generation {
     pub(super) directory: Location,
 }
 
-/// What the names of a generation's chunks and the last one of them show.
+/// How far the chunks of a generation reach.
 pub(super) struct GenerationStatus {
     /// The header and hash of the last readable chunk before the first missing one.
     pub(super) last: Option<(ChunkHeader, String)>,
@@ -83,6 +83,7 @@ impl Generation {
         self.directory.join(HEAD).replace(format!("{count}\n").as_bytes())
     }
 
+    /// Reads only the last chunk, so it does not notice if an earlier one is corrupt.
     pub(super) fn status(&self) -> Result<GenerationStatus> {
         // An archiver may be running, so the head must not be newer than the list.
         let head = self.directory.join(HEAD).read()?.unwrap_or_default();
@@ -112,6 +113,27 @@ impl Generation {
         Ok(GenerationStatus { last: None, damage })
     }
 
+    /// Like [`Generation::status`], but reads all chunks, and ends before the first corrupt one.
+    pub(super) fn verified_status(&self, progress: &mut Progress) -> Result<GenerationStatus> {
+        let mut status = self.status()?;
+        let count = status.last.take().map_or(0, |(header, _)| header.number + 1);
+
+        for (number, download) in (0..count).zip(self.download(count)) {
+            let previous_hash = status.last.as_ref().map_or("", |(_, hash)| hash);
+            match download?.and_then(|chunk| self.check_continues(chunk, previous_hash)) {
+                Ok(chunk) => status.last = Some((chunk.header, chunk.hash)),
+                Err(damage) => {
+                    status.damage = Some(damage);
+                    break;
+                }
+            }
+            progress.report(|| {
+                format!("Verifying chunk {} of {count} in {}.", number + 1, self.directory)
+            });
+        }
+        Ok(status)
+    }
+
     pub(super) fn read_chunk(&self, number: u32) -> Result<Chunk> {
         self.decode(number, self.chunk(number).read()?)
     }
@@ -132,27 +154,38 @@ impl Generation {
 
     /// Yields the first `count` chunks, each of which is checked against its predecessor.
     pub(super) fn read_chain(&self, count: u32) -> impl Iterator<Item = Result<Chunk>> {
+        let mut previous_hash = String::new();
+        self.download(count).map(move |download| {
+            let chunk = self.check_continues(download??, &previous_hash)?;
+            previous_hash.clone_from(&chunk.hash);
+            Ok(chunk)
+        })
+    }
+
+    fn check_continues(&self, chunk: Chunk, previous_hash: &str) -> Result<Chunk> {
+        if chunk.header.previous_hash != previous_hash {
+            let location = self.chunk(chunk.header.number);
+            return Err(location.error("The chunk does not continue the previous one"));
+        }
+        Ok(chunk)
+    }
+
+    /// Yields the first `count` chunks. The outer error means that the store could not be read, and
+    /// the inner one that a chunk is missing or corrupt.
+    fn download(&self, count: u32) -> impl Iterator<Item = Result<Result<Chunk>>> {
         let mut unrequested = 0..count;
         let mut downloads = VecDeque::new();
-        let mut previous_hash = String::new();
 
-        (0..count).map(move |number| {
+        (0..count).map(move |_| {
             signals::check()?;
             for next in unrequested.by_ref().take(PARALLEL_DOWNLOADS - downloads.len()) {
                 let generation = self.clone();
-                downloads
-                    .push_back(Thread::named("download").run(move || generation.read_chunk(next)));
+                let read = move || Ok(generation.decode(next, generation.chunk(next).read()?));
+                downloads.push_back(Thread::named("download").run(read));
             }
 
             let download = downloads.pop_front().expect("each chunk is requested once");
-            let chunk = download.map_err(self.directory.failed())?.join()?;
-            if chunk.header.previous_hash != previous_hash {
-                return Err(self
-                    .chunk(number)
-                    .error("The chunk does not continue the previous one"));
-            }
-            previous_hash.clone_from(&chunk.hash);
-            Ok(chunk)
+            download.map_err(self.directory.failed())?.join()
         })
     }
 

@@ -9,14 +9,13 @@ use std::collections::BTreeSet;
 use node::change_feed::wire::FeedCommand;
 use node::module;
 
+use super::links::module_payload;
 use crate::backup::selection::Selection;
 use crate::standby::narrow::{is_named, split};
 
 /// The limit for the names of all dependencies, and the approximate overhead of each.
 const DEPENDENCY_BYTES_MAX: usize = 512 * 1024 * 1024;
 const OVERHEAD_BYTES: usize = 64;
-/// The first byte of a DUMP payload with the value of a module.
-const MODULE_PAYLOAD: u8 = 7;
 
 pub(super) struct KeyFilter<'a> {
     pub(super) selection: &'a Selection,
@@ -93,13 +92,8 @@ impl KeyFilter<'_> {
     }
 
     fn may_link(&self, command: &FeedCommand) -> bool {
-        if is_named(command, "RESTORE") || is_named(command, "RESTORE-ASKING") {
-            return command
-                .args
-                .get(3)
-                .is_some_and(|payload| payload.starts_with(&[MODULE_PAYLOAD]));
-        }
-        self.linking_commands.iter().any(|name| is_named(command, name))
+        module_payload(command).is_some()
+            || self.linking_commands.iter().any(|name| is_named(command, name))
     }
 }
 

@@ -9,21 +9,28 @@ use super::chunk::{ChunkHeader, FlushEvent};
 use super::generation::Generation;
 use crate::backup::directory::backups_in;
 use crate::store::Location;
-use crate::tool::Result;
 use crate::tool::time::format_time;
+use crate::tool::{Progress, Result};
 
 /// Some applications flush all the time, so a generation shows only about this many flushes.
 const FLUSHES_MAX: usize = 1000;
 /// The flushes of several shards within this time are shown as one.
 const FLUSH_SPREAD_MS: u64 = 10_000;
 
-pub(crate) fn run(path: &Path) -> Result<String> {
+/// Reads every chunk of an archive, unless `is_quick`, in which case no time is called restorable.
+pub(crate) fn run(path: &Path, is_quick: bool) -> Result<String> {
     let location = Location::parse(path)?;
     let mut lines =
         Vec::from_iter(backups_in(&location)?.iter().map(|backup| format!("Backup {backup}")));
 
+    let verdict = if is_quick { "unverified" } else { "restorable" };
+    let mut progress = Progress::default();
     for generation in Generation::list(&location)?.iter().rev() {
-        let status = generation.status()?;
+        let status = if is_quick {
+            generation.status()?
+        } else {
+            generation.verified_status(&mut progress)?
+        };
         // Some S3 servers list a directory for a while after its last object was deleted.
         if status.last.is_none() && status.damage.is_none() {
             continue;
@@ -32,7 +39,8 @@ pub(crate) fn run(path: &Path) -> Result<String> {
         lines.push(format!("Generation {}", generation.number));
 
         if let Some((header, _)) = &status.last {
-            lines.extend(describe(generation, header).iter().map(|line| format!("  {line}")));
+            let events = describe(generation, header, verdict);
+            lines.extend(events.iter().map(|line| format!("  {line}")));
         }
         if let Some(damage) = &status.damage {
             lines.push(format!("  corrupt     {}", damage.message()));
@@ -48,7 +56,7 @@ pub(crate) fn run(path: &Path) -> Result<String> {
 }
 
 /// Returns the windows, gaps and flushes of a generation in the order of time.
-fn describe(generation: &Generation, last: &ChunkHeader) -> Vec<String> {
+fn describe(generation: &Generation, last: &ChunkHeader, verdict: &str) -> Vec<String> {
     let timeline = &last.timeline;
     let mut events = Vec::new();
     for gap in timeline.gaps.iter().chain(&timeline.open_gap).filter(|gap| gap.from_ms > 0) {
@@ -63,7 +71,7 @@ fn describe(generation: &Generation, last: &ChunkHeader) -> Vec<String> {
     }
     for window in timeline.windows() {
         let [start, end] = [*window.start(), *window.end()].map(format_time);
-        events.push((*window.start(), format!("restorable  {start} to {end}")));
+        events.push((*window.start(), format!("{verdict}  {start} to {end}")));
     }
 
     let mut flushes = Vec::new();

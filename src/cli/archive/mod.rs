@@ -28,6 +28,7 @@
 //! | `restore_point.rs` | chooses the generation for a time, or refuses the time |
 //! | `plan.rs` | finds the records that make up the data at that time |
 //! | `replay.rs`, `key_filter.rs` | turn those records into commands for the target |
+//! | `links.rs` | finds the compaction rules that would cross the slots of the target |
 //! | `transfer.rs` | sends the commands, and continues after an interruption |
 //! | `restore.rs` | `--cluster restore`: the checks, and the order of the steps |
 
@@ -35,6 +36,7 @@ mod archiver;
 pub mod chunk;
 mod generation;
 mod key_filter;
+mod links;
 pub(crate) mod list;
 mod plan;
 mod replay;

@@ -9,6 +9,7 @@ use node::change_feed::wire::{FeedCommand, FeedItem, FeedItemKind, SlotRole};
 use storage::keyspace::Sharding;
 
 use super::key_filter::reads_unnamed_keys;
+use super::links::CrossSlotLinks;
 use super::plan::RestorePlan;
 use super::replay::{Replay, refusal};
 use super::restore_point::RestorePoint;
@@ -97,9 +98,14 @@ impl ArchiveRestore<'_> {
         id: RestoreId,
     ) -> Result<Vec<FeedItem>> {
         let sharding = self.target.sharded_databases().map(Sharding::new);
+        let table = self.options.command_table.expect("a tool has the command table")();
+        let mut links = CrossSlotLinks::new(table);
         replay.dry_run(&mut self.progress, &mut |command| {
-            sharding.map_or(Ok(()), |sharding| check_slots(&command, sharding))
+            let Some(sharding) = sharding else { return Ok(()) };
+            check_slots(&command, sharding)?;
+            links.check(&command, sharding).map_err(refusal)
         })?;
+        self.notes.extend(links.warning());
         let mut items = self.select_items(&plan.items, replay)?;
 
         let selection = &self.options.backup.selection;

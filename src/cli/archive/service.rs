@@ -15,7 +15,7 @@ use super::retention::prune;
 use super::writer::ArchiverError;
 use crate::backup::directory::backups_in;
 use crate::options::CliOptions;
-use crate::standby::{ChangeSource, FeedSource};
+use crate::standby::{ChangeSource, FeedSource, slots};
 use crate::store::Location;
 use crate::tool::time::format_time;
 use crate::tool::{Progress, Result, ToolError, log, signals};
@@ -135,8 +135,7 @@ impl Reporter {
         let timeline = archiver.timeline();
         if timeline.open_gap.is_some() {
             self.progress.report(|| {
-                let slots: usize =
-                    timeline.copying_slots().iter().map(|(span, ())| span.count()).sum();
+                let slots = slots::count(&timeline.copying_slots());
                 format!("Copying: {slots} slots remain, {} MB read.", archiver.total_bytes >> 20)
             });
         }

@@ -7,6 +7,7 @@ use node::change_feed::wire::{FeedItem, FeedRecord, Section, SectionHeader, Slot
 use super::chunk::{ArchivedItems, Chunk, ChunkHeader, FlushEvent, hash_of};
 use super::generation::Generation;
 use super::timeline::{Timeline, has_position};
+use crate::standby::slots;
 use crate::tool::{Result, ToolError};
 
 const CHUNK_BYTES: usize = 8 * 1024 * 1024;
@@ -121,7 +122,7 @@ impl GenerationWriter {
 
         for record in &section.records {
             if let FeedRecord::Flush { time_ms, db, .. } = *record {
-                let slot_count = header.slots.iter().map(|(span, ())| span.count()).sum();
+                let slot_count = slots::count(&header.slots);
                 self.header.flushes.push(FlushEvent { time_ms, db, slot_count });
             }
         }

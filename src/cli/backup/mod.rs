@@ -33,6 +33,8 @@ use crate::tool::{Result, ToolError};
 /// The options that begin with `--cluster-`.
 #[derive(Clone, Default)]
 pub(super) struct BackupSettings {
+    /// Whether a listing skips the verification of an archive.
+    pub(crate) is_quick: bool,
     pub(super) keep: Option<NonZeroUsize>,
     pub(super) wait: Option<Duration>,
     /// How long a generation of an archive lasts.

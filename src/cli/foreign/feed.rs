@@ -56,7 +56,7 @@ pub(super) struct ForeignFeed {
     pub(super) purpose: Purpose,
     table: &'static Table,
     /// The primaries that have answered the last poll, with or without slots.
-    primaries: Vec<SourceNode>,
+    pub(super) primaries: Vec<SourceNode>,
     shards: Vec<SourceShard>,
     /// The histories of the shards that have given all their slots away.
     drained: VecDeque<IdHistory>,

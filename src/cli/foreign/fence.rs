@@ -3,6 +3,7 @@
 //! Each node gets a `min-replicas-to-write` that it cannot meet. Unlike a pause, this does not
 //! lapse, survives a failover, and gives the clients an error. The primaries are also paused until
 //! the cutover ends, because expiry and eviction would otherwise change the key counts.
+//! CONFIG REWRITE makes the fence survive a restart, unless the user has asked for a temporary one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,16 +28,21 @@ struct FencedNode {
 pub(super) struct WriteFence {
     options: CliOptions,
     nodes: Vec<FencedNode>,
+    is_temporary: bool,
 }
 
 impl WriteFence {
-    /// Checks that all reachable nodes can be fenced, without changing anything.
-    pub(super) fn prepare(topology: &SourceTopology, owners: &[SourceNode]) -> Result<WriteFence> {
+    /// Checks that all reachable nodes can be fenced, without changing their settings.
+    pub(super) fn prepare(
+        topology: &SourceTopology,
+        owners: &[SourceNode],
+        is_temporary: bool,
+    ) -> Result<WriteFence> {
         let options = topology.options.clone();
         let mut nodes = Vec::new();
         for address in topology.all_nodes(owners) {
             let primary = owners.iter().find(|owner| owner.address == address);
-            let previous_value = match check_node(&options, &address) {
+            let previous_value = match check_node(&options, &address, is_temporary) {
                 Err(ToolError::Transient(reason)) if primary.is_none() => {
                     log(&format!("{reason}. Keep this node from becoming a primary."));
                     continue;
@@ -49,7 +55,7 @@ impl WriteFence {
 
         // The replicas come first, so that the application can write for as long as possible.
         nodes.sort_by_key(|node| node.primary_run_id.is_some());
-        Ok(WriteFence { options, nodes })
+        Ok(WriteFence { options, nodes, is_temporary })
     }
 
     pub(super) fn raise(&mut self, pause: Duration) -> Result<()> {
@@ -58,12 +64,21 @@ impl WriteFence {
             log(&format!(
                 "  redis-cli -h {host} -p {port} config set {DIRECTIVE} {previous_value}"
             ));
+            if !self.is_temporary {
+                log(&format!("  redis-cli -h {host} -p {port} config rewrite"));
+            }
+        }
+        if self.is_temporary {
+            log("Warning: So would a restart. Shut the old servers down after the cutover.");
         }
 
         for node in &mut self.nodes {
             let mut connection = connect(&self.options, &node.address)?;
-            connection
-                .ask(&format!("CONFIG SET {DIRECTIVE} {}", FENCE_REPLICAS + node.previous_value))?;
+            set_directive(
+                &mut connection,
+                FENCE_REPLICAS + node.previous_value,
+                self.is_temporary,
+            )?;
             if node.primary_run_id.is_some() {
                 node.is_paused = true;
                 connection.ask(&format!("CLIENT PAUSE {} WRITE", pause.as_millis()))?;
@@ -94,10 +109,10 @@ impl WriteFence {
         self.unpause();
         let mut result = Ok(());
         for node in self.nodes.iter().rev() {
-            let command = format!("CONFIG SET {DIRECTIVE} {}", node.previous_value);
-            let reply =
-                connect(&self.options, &node.address).and_then(|mut node| node.ask(&command));
-            result = result.and(reply.map(drop));
+            let lowered = connect(&self.options, &node.address).and_then(|mut connection| {
+                set_directive(&mut connection, node.previous_value, self.is_temporary)
+            });
+            result = result.and(lowered);
         }
         result
     }
@@ -129,7 +144,7 @@ pub(super) fn directive(node: &mut NodeConnection, name: &str) -> Result<Option<
 }
 
 /// Returns the node's current value of the directive.
-fn check_node(options: &CliOptions, address: &Address) -> Result<u64> {
+fn check_node(options: &CliOptions, address: &Address, is_temporary: bool) -> Result<u64> {
     let mut node = connect(options, address)?;
     let (Some(value), Some(1..)) =
         (directive(&mut node, DIRECTIVE)?, directive(&mut node, "min-replicas-max-lag")?)
@@ -137,7 +152,27 @@ fn check_node(options: &CliOptions, address: &Address) -> Result<u64> {
         return Err(node.fatal("Writes can only be stopped if min-replicas-max-lag is above 0."));
     };
 
-    // This changes nothing, but tests the ACL permissions.
-    node.ask(&format!("CONFIG SET {DIRECTIVE} {value}"))?;
+    // Setting the same value tests the ACL permissions, and whether the file can be rewritten.
+    set_directive(&mut node, value, is_temporary)?;
     Ok(value)
+}
+
+fn set_directive(node: &mut NodeConnection, value: u64, is_temporary: bool) -> Result<()> {
+    node.ask(&format!("CONFIG SET {DIRECTIVE} {value}"))?;
+    if !is_temporary {
+        let advice = "Without CONFIG REWRITE, this server accepts writes again when it restarts. \
+                      If you will keep it from restarting, use --cluster-temporary-fence.";
+        node.ask("CONFIG REWRITE").map_err(|error| error.with(advice))?;
+    }
+    Ok(())
+}
+
+/// Whether the operator has set the directive, as opposed to a cutover. Returns `None` if the node
+/// refuses CONFIG GET.
+pub(super) fn is_set_by_operator(node: &mut NodeConnection) -> Result<Option<bool>> {
+    match directive(node, DIRECTIVE) {
+        Ok(value) => Ok(Some(matches!(value, Some(1..FENCE_REPLICAS)))),
+        Err(ToolError::Fatal(_)) => Ok(None),
+        Err(error) => Err(error),
+    }
 }

@@ -50,7 +50,7 @@ use self::fence::WriteFence;
 use self::key_counts::KeyCounts;
 use self::topology::{Deployment, SourceTopology};
 use crate::options::CliOptions;
-use crate::standby::{Applier, ChangeSource, slots};
+use crate::standby::{Applier, ChangeSource, StandbySettings, slots};
 use crate::tool::{NodeConnection, Progress, Result, ToolError, field, log, signals};
 
 const POLL_INTERVAL_MS: u64 = 100;
@@ -65,6 +65,9 @@ pub(crate) struct ForeignSource {
     feed: ForeignFeed,
     next_poll_ms: u64,
     includes_users: bool,
+    settings: StandbySettings,
+    /// Whether all primaries were once seen without `min-replicas-to-write`.
+    has_passed_replica_check: bool,
     /// The indexes that the source had when its items were last fetched.
     indexes: BTreeSet<String>,
     fence: Option<WriteFence>,
@@ -115,6 +118,8 @@ impl ForeignSource {
             feed: ForeignFeed::new(SourceTopology::new(source.clone(), deployment), table),
             next_poll_ms: 0,
             includes_users: options.backup.restores_users,
+            settings: options.standby.clone(),
+            has_passed_replica_check: false,
             indexes: BTreeSet::new(),
             fence: None,
             warnings: Progress::default(),
@@ -124,6 +129,9 @@ impl ForeignSource {
     fn poll_if_due(&mut self) -> Result<()> {
         if clock::now_ms() >= self.next_poll_ms {
             self.feed.poll()?;
+            if self.feed.purpose == Purpose::Follow && !self.settings.may_count_as_replica {
+                self.check_not_counted()?;
+            }
             self.next_poll_ms = clock::now_ms() + POLL_INTERVAL_MS;
         }
         Ok(())
@@ -133,20 +141,57 @@ impl ForeignSource {
         self.fence.as_mut().expect("a cutover begins with its check")
     }
 
-    fn check_indexes(&self, standby: &mut Applier) -> Result<()> {
-        if self.indexes.is_empty() {
+    /// Fails if the follower would weaken the source's `min-replicas-to-write`, by standing in for
+    /// a replica that a failover could promote. Nothing in the protocol lets it opt out of that.
+    fn check_not_counted(&mut self) -> Result<()> {
+        for primary in self.feed.primaries.iter().filter(|primary| primary.counts_replicas) {
+            let is_set =
+                self.feed.topology.with_node(&primary.address, fence::is_set_by_operator)?;
+            let (host, port) = &primary.address;
+            let problem = format!(
+                "{host}:{port}: min-replicas-to-write counts the follower, although no failover \
+                 can promote it. Raise that directive by one for each follower, and use \
+                 --cluster-count-as-replica."
+            );
+
+            // Without CONFIG GET, a directive that appears later may be the fence of a cutover.
+            if is_set.is_none() && self.has_passed_replica_check {
+                self.warnings.warn(&format!("{problem} Ignore this during a cutover."));
+            } else if is_set != Some(false) {
+                self.feed.failure = Some(problem.clone());
+                return Err(ToolError::Fatal(problem));
+            }
+        }
+        self.has_passed_replica_check |= self.feed.owners().is_ok();
+        Ok(())
+    }
+
+    /// Fails with the names of all indexes of the source that the standby lacks.
+    fn check_indexes(&mut self, standby: &mut Applier) -> Result<()> {
+        let mut missing = BTreeSet::new();
+        for owner in self.feed.owners()? {
+            missing.extend(self.feed.topology.with_node(&owner.address, items::all_indexes)?);
+        }
+        if missing.is_empty() {
             return Ok(());
         }
-        let present = standby.with_primaries(|primaries| {
-            primaries[0].ask("SELECT 0")?;
-            items::index_names(&mut primaries[0])
-        })?;
-        match self.indexes.difference(&present).next() {
-            Some(name) => Err(ToolError::Fatal(format!(
-                "The standby lacks the index {name:?}. Create it with FT.CREATE."
-            ))),
-            None => Ok(()),
+
+        let present = standby.items()?;
+        missing.retain(|(db, name)| {
+            let item_name = format!("{db}/index/{name}").into_bytes();
+            !present.iter().any(|item| item.kind == FeedItemKind::Index && item.name == item_name)
+        });
+        if missing.is_empty() {
+            return Ok(());
         }
+
+        let mut message = "Search indexes are not copied. Create these on the standby with \
+                           FT.CREATE, along with their aliases and synonyms:"
+            .to_owned();
+        for (db, name) in missing {
+            message += &format!("\n  {name:?} in database {db}");
+        }
+        Err(ToolError::Fatal(message))
     }
 }
 
@@ -217,11 +262,15 @@ impl ChangeSource for ForeignSource {
         CUTOVER_LAG_MS
     }
 
-    fn check_cutover(&mut self) -> Result<()> {
+    fn check_cutover(&mut self, standby: &mut Applier) -> Result<()> {
         self.feed.purpose = Purpose::Cutover;
         self.feed.poll()?;
         self.feed.check_stable()?;
-        self.fence = Some(WriteFence::prepare(&self.feed.topology, &self.feed.owners()?)?);
+        self.check_indexes(standby)?;
+
+        let owners = self.feed.owners()?;
+        let is_temporary = self.settings.has_temporary_fence;
+        self.fence = Some(WriteFence::prepare(&self.feed.topology, &owners, is_temporary)?);
         Ok(())
     }
 
@@ -240,10 +289,10 @@ impl ChangeSource for ForeignSource {
         {
             return Err(ToolError::Transient("The standby has incomplete slots".to_owned()));
         }
-        self.check_indexes(standby)?;
 
         self.feed.poll()?;
         self.feed.check_stable()?;
+        self.check_indexes(standby)?;
         let owners = self.feed.owners()?;
         self.fence().verify(&owners)?;
 

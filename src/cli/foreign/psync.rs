@@ -1,7 +1,8 @@
 //! The replica's side of PSYNC, and the threads that run it.
 //!
 //! The follower must not pass for a usable replica. It announces no port, so that Sentinel cannot
-//! reach or promote it, and always acknowledges offset 0, so that WAIT and FAILOVER ignore it.
+//! reach or promote it, and always acknowledges offset 0, so that WAIT and FAILOVER ignore it. Only
+//! `min-replicas-to-write` counts every connected replica, whatever it acknowledges.
 //!
 //! A snapshot and the stream use separate connections, so the primary buffers no commands during a
 //! download. Only the first announces a version, which Valkey needs for its newer RDB format,

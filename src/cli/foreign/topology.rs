@@ -46,6 +46,8 @@ pub(super) struct SourceNode {
     pub(super) started_ms: u64,
     backlog_start: Option<u64>,
     pub(super) is_primary: bool,
+    /// Whether `min-replicas-to-write` is in effect.
+    pub(super) counts_replicas: bool,
     pub(super) replicas: Vec<SourceReplica>,
     /// The slots that the node claimed after `offset` was read.
     pub(super) slots: Slots,
@@ -72,6 +74,7 @@ impl SourceNode {
             // Bytes are numbered from 1, and 0 means that there is no backlog.
             backlog_start: number("repl_backlog_first_byte_offset")?.checked_sub(1),
             is_primary,
+            counts_replicas: number("min_slaves_good_slaves").is_some(),
             replicas: info.lines().filter_map(parse_replica).collect(),
             slots: if is_primary { Slots::all() } else { Slots::default() },
             open_slots: Slots::default(),

@@ -108,7 +108,7 @@ impl Applier {
     }
 
     /// Sends a command to all primaries at once, and returns the texts of their replies.
-    fn ask_all(&mut self, line: &str) -> Result<Vec<String>> {
+    pub(super) fn ask_all(&mut self, line: &str) -> Result<Vec<String>> {
         self.with_primaries(|primaries| {
             for node in primaries.iter_mut() {
                 node.send(line)?;
@@ -237,6 +237,11 @@ impl Applier {
             }
         }
         Ok(is_done)
+    }
+
+    /// The items of the first primary.
+    pub(crate) fn items(&mut self) -> Result<Vec<FeedItem>> {
+        self.with_primaries(|primaries| items::fetch(&mut primaries[0]))
     }
 
     /// Creates, replaces and deletes items as `policy` allows, so that the target has `wanted`.

@@ -23,7 +23,7 @@ use tempfile::NamedTempFile;
 use super::roles::DEFAULT_WAIT;
 use super::{Applier, ChangeSource, FeedSource, narrow, slots};
 use crate::options::CliOptions;
-use crate::tool::{Progress, Result, ToolError, at, log, retry, signals};
+use crate::tool::{Progress, Result, ToolError, at, field, log, retry, signals};
 
 const DEFAULT_FILE: &str = "unreplicated-changes.txt";
 const BLOCK: Duration = Duration::from_millis(10);
@@ -39,15 +39,15 @@ pub(super) fn run(options: &CliOptions, source: &mut dyn ChangeSource) -> Result
         return Ok(());
     }
 
-    let promoted = match retry(DEFAULT_WAIT, || source.roles()) {
+    let wait = options.backup.wait.unwrap_or(DEFAULT_WAIT);
+    let promoted = match retry(wait, || source.roles()) {
         Ok(Some(promoted)) => promoted,
         Ok(None) => return Ok(()),
-        Err(error @ ToolError::Transient(_))
-            if options.standby.resyncs && !demoted_slots(&mut standby)?.is_empty() =>
-        {
+        Err(error) if options.standby.resyncs && !demoted_slots(&mut standby)?.is_empty() => {
             return Err(error.with(
                 "Nothing was overwritten, because unreplicated changes can only be saved while all \
-                 primaries of the source are reachable. Try again, or begin with an empty standby.",
+                 primaries of the source answer CHANGES STATE. Try again, or begin with an empty \
+                 standby.",
             ));
         }
         Err(error) => {
@@ -62,7 +62,12 @@ pub(super) fn run(options: &CliOptions, source: &mut dyn ChangeSource) -> Result
 
     let path = options.standby.unreplicated_file.as_deref().unwrap_or(Path::new(DEFAULT_FILE));
     let sharded_databases = standby.sharded_databases().or(promoted.sharded_databases);
-    let mut failback = Failback { standby, own_feed: FeedSource::new(options), sharded_databases };
+    let mut failback = Failback {
+        standby,
+        own_feed: FeedSource::new(options),
+        sharded_databases,
+        resyncs: options.standby.resyncs,
+    };
     let mut unchanged = FeedCursor(promotions.filter_map(|slot| {
         Some(SlotProgress { cursor: SlotCursor::At(slot.source?), resolved_ms: 0 })
     }));
@@ -81,11 +86,26 @@ pub(super) fn run(options: &CliOptions, source: &mut dyn ChangeSource) -> Result
     })
 }
 
+/// Warns if the standby has no feed of its own. Its promotion then records no position from which
+/// the former source could follow it.
+pub(super) fn warn_if_feed_is_off(standby: &mut Applier) {
+    // The warning is only advice, so a failure to ask must not stop a promotion.
+    let replies = standby.ask_all("INFO replication").unwrap_or_default();
+    if replies.iter().any(|info| field(info, "change_feed_size").is_empty()) {
+        log(
+            "Warning: The standby has no change-feed-size, so a failback is impossible. If you set \
+             it only after the promotion, a failback needs --cluster-resync and a full copy.",
+        );
+    }
+}
+
 struct Failback {
     standby: Applier,
     own_feed: FeedSource,
     /// The rule by which the standby's slots get their keys.
     sharded_databases: Option<usize>,
+    /// Whether the follower will overwrite the slots that have changes.
+    resyncs: bool,
 }
 
 /// The slots that still have their data from before the demotion.
@@ -107,6 +127,13 @@ impl Failback {
             progress.report(|| format!("Failback: checking {} slots.", slots::count(&cursor.0)));
             let sections = match retry(Duration::MAX, || self.own_feed.read(&cursor, BLOCK)) {
                 Ok(sections) => sections,
+                // Only a feed that is off is known to have no changes that could be saved.
+                Err(error) if self.resyncs && !error.message().contains("change feed is off") => {
+                    return Err(error.with(
+                        "Nothing was overwritten, because the unreplicated changes in the \
+                         standby's own feed must be saved first.",
+                    ));
+                }
                 Err(error) => {
                     signals::check()?;
                     log(&format!("Failback: cannot read the standby's feed: {}", error.message()));

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use consensus::slot_map::Slots;
 use node::change_feed::wire::{FeedCursor, FeedItem, Section, SlotCursor, StandbyReport};
 
-use super::{Applier, ChangeSource, items, slots};
+use super::{Applier, ChangeSource, failback, items, slots};
 use crate::options::CliOptions;
 use crate::tool::topology::{self, AddressBook};
 use crate::tool::{NodeConnection, Result, ToolError};
@@ -151,13 +151,15 @@ impl ChangeSource for FeedSource {
         Ok(Some(StandbyReport { sharded_databases: primaries.sharded_databases(), slots }))
     }
 
-    fn check_cutover(&mut self) -> Result<()> {
+    fn check_cutover(&mut self, standby: &mut Applier) -> Result<()> {
         // Slots at `Start` are those of an interrupted switchover.
         let cursor = self.primaries().cursor()?;
         if cursor.0.iter().any(|(_, slot)| slot.cursor != SlotCursor::Start) {
             let why = "The source is itself a standby, so demoting it would not stop its changes.";
             return Err(ToolError::Fatal(why.to_owned()));
         }
+
+        failback::warn_if_feed_is_off(standby);
         Ok(())
     }
 

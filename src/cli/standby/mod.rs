@@ -48,6 +48,10 @@ pub(crate) struct StandbySettings {
     pub(crate) forces: bool,
     pub(crate) resyncs: bool,
     pub(crate) demotes_only_new: bool,
+    /// Whether a Redis or Valkey source may count the follower for its `min-replicas-to-write`.
+    pub(crate) may_count_as_replica: bool,
+    /// Whether a cutover leaves the configuration files of such a source alone.
+    pub(crate) has_temporary_fence: bool,
     /// Set in the options of a source that is a Sentinel.
     pub(crate) master_name: Option<String>,
     pub(crate) unreplicated_file: Option<PathBuf>,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use node::change_feed::wire::{SlotCursor, SlotRole};
 
 use super::applier::incomplete_slots;
-use super::{Applier, slots, switchover};
+use super::{Applier, failback, slots, switchover};
 use crate::options::CliOptions;
 use crate::tool::{NodeConnection, Result, ToolError, retry};
 
@@ -29,6 +29,7 @@ pub(crate) fn demote(options: &CliOptions) -> Result<String> {
 
     let advice = "Some shards may be read-only. Demote again, or undo it with --cluster promote.";
     retry(wait, || target.demote()).map_err(|error| error.with(advice))?;
+    failback::warn_if_feed_is_off(&mut target);
 
     let mut report = format!("Demoted {address}. It refuses writes until it is promoted.");
     let keys = retry(wait, || target.key_count())?;
@@ -59,6 +60,10 @@ pub(crate) fn promote(options: &CliOptions) -> Result<String> {
         let why = "Options --cluster-users and --cluster-directives need --cluster-from.";
         return Err(ToolError::Fatal(why.to_owned()));
     }
+    if options.source.is_none() && options.standby.has_temporary_fence {
+        let why = "Option --cluster-temporary-fence needs --cluster-from.";
+        return Err(ToolError::Fatal(why.to_owned()));
+    }
     NodeConnection::first(options)?;
 
     let wait = options.backup.wait.unwrap_or(DEFAULT_WAIT);
@@ -84,6 +89,7 @@ pub(crate) fn promote(options: &CliOptions) -> Result<String> {
         )));
     }
 
+    failback::warn_if_feed_is_off(&mut target);
     let lag_ms = slots::lag_ms(&standby);
     retry(wait, || target.promote(options.standby.forces))?;
 

@@ -44,8 +44,8 @@ pub(crate) trait ChangeSource {
         CUTOVER_LAG_MS
     }
 
-    /// Checks that `stop_writes` can succeed, without changing anything.
-    fn check_cutover(&mut self) -> Result<()>;
+    /// Checks that the cutover can succeed, while the source still accepts writes.
+    fn check_cutover(&mut self, standby: &mut Applier) -> Result<()>;
 
     /// Stops all changes, including expiry. From then on, a section with `is_at_end` proves that
     /// its slots have no further changes. It may be called repeatedly.

@@ -23,7 +23,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How far [`Switchover::catch_up`] goes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Goal {
+    /// Each slot is within the source's `cutover_lag_ms`, so that stopping the writes is brief.
     Close,
+    /// Each slot has all changes of the source.
     Drained,
 }
 
@@ -100,7 +102,7 @@ impl Switchover {
 
     fn prepare(&mut self) -> Result<()> {
         positions(&retry(self.wait, || self.standby.state())?)?;
-        retry(self.wait, || self.source.check_cutover())?;
+        retry(self.wait, || self.source.check_cutover(&mut self.standby))?;
 
         // Items may be deleted only after the source has proved that it still has its history.
         let items = retry(self.wait, || self.source.items())?;

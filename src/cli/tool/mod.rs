@@ -81,10 +81,20 @@ impl ToolJob {
             ToolJob::Backup(_) => &["keep", "wait"],
             ToolJob::Restore(_) => &["at", "db-map", "pattern", "merge", "users", "directives"],
             ToolJob::Archive(_) => &["keep", "generation"],
-            ToolJob::List(_) => &[],
+            ToolJob::List(_) => &["quick"],
             ToolJob::Demote => &["wait", "if-new"],
-            ToolJob::Follow => &["from", "resync", "unreplicated", "users", "directives"],
-            ToolJob::Promote => &["from", "force", "wait", "users", "directives"],
+            ToolJob::Follow => &[
+                "from",
+                "resync",
+                "unreplicated",
+                "wait",
+                "count-as-replica",
+                "users",
+                "directives",
+            ],
+            ToolJob::Promote => {
+                &["from", "force", "wait", "temporary-fence", "users", "directives"]
+            }
             ToolJob::Shrink => &["keep", "wait", "if-exists"],
         };
         accepted.contains(&if name.starts_with("from-") { "from" } else { name })
@@ -96,7 +106,9 @@ impl ToolJob {
             ToolJob::Backup(directory) => ("backup", backup::save::run(options, directory)),
             ToolJob::Restore(paths) => ("restore", backup::restore::run(options, paths)),
             ToolJob::Archive(directory) => ("archiver", archive::service::run(options, directory)),
-            ToolJob::List(directory) => ("listing", archive::list::run(directory)),
+            ToolJob::List(directory) => {
+                ("listing", archive::list::run(directory, options.backup.is_quick))
+            }
             ToolJob::Demote => ("demotion", standby::demote(options)),
             ToolJob::Follow => ("follower", standby::follow(options)),
             ToolJob::Promote => ("promotion", standby::promote(options)),

@@ -151,10 +151,16 @@ fn a_group_without_data_files_stays_a_standby_until_the_promotion() {
     let run_and_stop = |line: &str| {
         let config = config_in(directory.path(), &settings).port(0).bind(["127.0.0.1"]);
         let node = redis_rust::Server::bind(config).unwrap().spawn();
-        let mut client = Client::connect(node.addresses()[0]);
         let seed = format!("{}@{}", node.addresses()[0], node.bus_port().unwrap());
-        client.run(&format!("CONFIG SET cluster-seeds {seed} cluster-bootstrap-nodes 1"));
-        wait_for("the node leads", || role(&mut client, 0));
+
+        // A node disconnects its clients while it does not lead.
+        let mut client = wait_for("the node leads", || {
+            let mut client = Client::connect(node.addresses()[0]);
+            let bootstrap = format!("CONFIG SET cluster-seeds {seed} cluster-bootstrap-nodes 1");
+            client.query_line(&bootstrap).ok()?;
+            let state = client.query_line("CHANGES STATE").ok()?;
+            if state.is_error() { None } else { Some(client) }
+        });
         client.ask(line)
     };
 

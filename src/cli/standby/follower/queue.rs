@@ -161,6 +161,8 @@ impl ShardQueue {
         let actual = slots::cursor_of(&idle);
         let failed = idle.select(|slot| slot.incomplete == Some(IncompleteReason::Failed));
 
+        // A cursor that is not where this follower has left it reveals another follower. So does a
+        // snapshot that this follower knows nothing about.
         let differs = actual
             .0
             .zip_map(&self.confirmed.0, |actual, known| Some(actual.cursor != known.cursor));
@@ -169,6 +171,8 @@ impl ShardQueue {
         let mut other_copy = idle.select(|slot| matches!(slot.cursor, SlotCursor::Copying { .. }));
         slots::remove(&mut other_copy, &differs.select(|&differs| !differs));
 
+        // Losing a snapshot that this follower had taken over means that it did not wait long
+        // enough, so it waits longer next time.
         let mut lost = self
             .confirmed
             .0
@@ -190,6 +194,7 @@ impl ShardQueue {
         self.pause(&other_copy, now_ms + self.copy_takeover_ms, true);
         self.paused = self.paused.within(&self.paused.select(|pause| pause.until_ms > now_ms));
 
+        // Idle slots continue from the report, except that a repair starts over.
         self.confirmed.0 = self.confirmed.0.within(&busy);
         self.confirmed.0.set_all(&actual.0);
         self.wanted.0 = self.wanted.0.within(&busy);

@@ -236,6 +236,8 @@ impl StandbyWriters {
 
     fn apply_batch(&self, node: &mut NodeConnection, shard: &ShardWriter) -> Result<()> {
         let batch = lock(&shard.queue).batch();
+
+        // Only the first section of a slot may use `--cluster-resync`, even within one batch.
         let mut protected = lock(&self.may_resync).complement();
         for section in &batch {
             let slots = &section.header.slots;
