@@ -10,6 +10,7 @@ use base::limits::BOOTSTRAP_NODES_MAX;
 use base::resp::Outgoing;
 use base::rng;
 use node::config::{Config, LogLevel, Seed};
+use node::shards::config::ShardCount;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tempfile::TempDir;
@@ -23,7 +24,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const SECRET_DIGITS: usize = 64;
-/// The number of shards of `--local-cluster`.
+/// The number of shards of `--local-cluster`, unless `shards` is set.
 const LOCAL_PRIMARIES: usize = 3;
 
 /// A cluster of embedded nodes on free ports. The autopilot manages it, like any cluster with
@@ -239,7 +240,7 @@ struct LocalPorts {
 
 /// Implements `--local-cluster`: runs three primaries with one replica each until SIGINT, SIGTERM
 /// or SIGHUP arrives, and prints their addresses to standard output. If one of the configured ports
-/// is in use, all nodes fall back to free ports.
+/// is in use, the nodes fall back to free ports, and if necessary also proxy mode and HTTP.
 pub fn run(config: &Config) -> io::Result<()> {
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
     server::process::Signals::unblock()?;
@@ -250,14 +251,15 @@ pub fn run(config: &Config) -> io::Result<()> {
         http: config.http_port,
         standalone: config.standalone_port,
     };
-    let cluster = match start_local(config, ports) {
-        Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-            start_local(config, LocalPorts::default())?
+    let mut started = start_local(config, ports);
+    for fallback in [LocalPorts { first_client: 0, first_bus: 0, ..ports }, LocalPorts::default()] {
+        if started.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse) {
+            started = start_local(config, fallback);
         }
-        result => result?,
-    };
+    }
+    let cluster = started?;
 
-    let (primaries, replicas) = cluster.nodes().split_at(LOCAL_PRIMARIES);
+    let (primaries, replicas) = cluster.nodes().split_at(cluster.nodes().len() / 2);
     io::stdout().write_all(banner(primaries, replicas, config).as_bytes())?;
 
     signals.forever().next();
@@ -266,7 +268,8 @@ pub fn run(config: &Config) -> io::Result<()> {
 
 /// Starts the nodes on consecutive ports. Only the first node serves the dashboard and proxy mode.
 fn start_local(config: &Config, ports: LocalPorts) -> io::Result<Cluster> {
-    Cluster::start_with_configs(LOCAL_PRIMARIES, 1, |index| {
+    let primaries = server::shards::count(config).unwrap_or(LOCAL_PRIMARIES);
+    Cluster::start_with_configs(primaries, 1, |index| {
         let nth_port = |first: u16| match first {
             0 => 0,
             _ => first.checked_add(index as u16).unwrap_or(0),
@@ -277,6 +280,7 @@ fn start_local(config: &Config, ports: LocalPorts) -> io::Result<Cluster> {
             .http_port(ports.http)
             .standalone_port(ports.standalone);
         config.cluster_port = nth_port(ports.first_bus);
+        config.shards = ShardCount::Off;
 
         if index > 0 {
             config.standalone_port = 0;

@@ -2,10 +2,8 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::thread::JoinHandle;
 
-use base::io::worker;
-use server::{ListenAddresses, Node, StopSignal};
+use server::{ListenAddresses, Node, NodeThread};
 
 use super::Config;
 
@@ -18,6 +16,10 @@ impl Server {
     /// Creates a node and binds all its addresses. Returns an error if the configuration is invalid
     /// or if a mandatory address cannot be bound.
     pub fn bind(config: Config) -> io::Result<Self> {
+        if config.0.shards.may_be_several() {
+            let message = "shards needs a process of its own. To embed several nodes, use Cluster";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+        }
         Ok(Server { node: Node::bind(config.0)? })
     }
 
@@ -73,18 +75,17 @@ impl Server {
     /// Like [`std::thread::spawn`], if the system cannot start a thread.
     pub fn spawn(self) -> Handle {
         let addresses = self.node.addresses();
-        let stop_signal = self.node.stop_signal();
-        let thread = worker::spawn_loop(move || self.run()).expect("the system starts a thread");
+        let thread = NodeThread::spawn("redis-rust".into(), self.node, |_| ())
+            .expect("the system starts a thread");
 
-        Handle { addresses, stop_signal, thread: Some(thread) }
+        Handle { addresses, thread }
     }
 }
 
 /// A running node. It stops when this value is dropped.
 pub struct Handle {
     addresses: ListenAddresses,
-    stop_signal: StopSignal,
-    thread: Option<JoinHandle<io::Result<i32>>>,
+    thread: NodeThread,
 }
 
 impl Handle {
@@ -115,18 +116,6 @@ impl Handle {
 
     /// Stops the node, waits for its thread to finish and returns the exit code.
     pub fn stop(mut self) -> io::Result<i32> {
-        self.stop_and_join()
-    }
-
-    fn stop_and_join(&mut self) -> io::Result<i32> {
-        let Some(thread) = self.thread.take() else { return Ok(0) };
-        self.stop_signal.send();
-        thread.join().unwrap_or_else(|_| Err(io::Error::other("the node's thread panicked")))
-    }
-}
-
-impl Drop for Handle {
-    fn drop(&mut self) {
-        let _ = self.stop_and_join();
+        self.thread.stop()
     }
 }

@@ -244,10 +244,14 @@ mod jemalloc {
     }
 
     impl Account {
-        /// Creates an empty account. Its 8 bytes are never freed, because threads keep a reference
+        /// Creates an empty account. Its memory is never freed, because threads keep a reference
         /// to it.
         pub fn open() -> Self {
-            Account(Box::leak(Box::default()))
+            /// Keeps the counters of two nodes out of the same cache line.
+            #[repr(align(128))]
+            struct Padded(AtomicI64);
+
+            Account(&Box::leak(Box::new(Padded(AtomicI64::new(0)))).0)
         }
 
         /// Returns the account of the calling thread. New threads can register with the same

@@ -101,11 +101,16 @@ fn set_cluster_wide(
     caller: ConfigCaller,
 ) -> Result<(), Error> {
     // An immutable directive gets the same error as on any port.
-    let not_local = DirectiveFlags::SHARABLE | DirectiveFlags::IMMUTABLE;
-    let is_local =
-        |name| lookup(name).is_some_and(|found| !found.directive.flags.intersects(not_local));
+    let is_local = |name| {
+        sharable(&ctx.core.config, name).is_none()
+            && lookup(name)
+                .is_some_and(|found| !found.directive.flags.contains(DirectiveFlags::IMMUTABLE))
+    };
     if let Some((name, _)) = pairs.iter().find(|(name, _)| is_local(name)) {
-        let reason = "it belongs to one node. Set it on the regular port of each node";
+        let reason = match ctx.core.config.shard() {
+            Some(_) => "it can't change while the server runs with shards",
+            None => "it belongs to one node. Set it on the regular port of each node",
+        };
         return Err(refusal(SetError::refused(name, reason)));
     }
     sharing::run(ctx, |ctx, reply| {
@@ -115,7 +120,7 @@ fn set_cluster_wide(
         let mut config = ctx.core.config.clone();
         drop(config.set_many(pairs, caller).map_err(refusal)?);
         reply.ok();
-        let directives = pairs.iter().filter_map(|(name, _)| sharable(name));
+        let directives = pairs.iter().filter_map(|(name, _)| sharable(&config, name));
         sharing::credentials::of_directives(ctx.core, &config, &Vec::from_iter(directives))
     })
 }

@@ -6,6 +6,7 @@
 //! | [`bus`] | The connections of the cluster bus, and nodes.conf. |
 //! | [`http`] | The dashboard, health checks and Prometheus metrics. |
 //! | [`process`] | Signals, the server log, crash reports and daemonization. |
+//! | [`shards`] | Several nodes in one process: their data directory and their common port. |
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
 
@@ -13,5 +14,6 @@ pub mod bus;
 mod event_loop;
 pub mod http;
 pub mod process;
+pub mod shards;
 
-pub use event_loop::{ListenAddresses, Node, StopSignal};
+pub use event_loop::{ListenAddresses, Node, NodeThread};

@@ -31,9 +31,7 @@ pub(super) struct Primaries {
 impl Primaries {
     /// Connects, and fails unless all primaries could start a snapshot now. This delays no clients.
     pub(super) fn prepare(options: &CliOptions, addresses: &[Address]) -> Result<Primaries> {
-        let open =
-            || addresses.iter().map(|address| NodeConnection::open(options, address.clone()));
-        let mut controls = open().collect::<Result<Vec<_>>>()?;
+        let mut controls = open_all(options, addresses)?;
         for node in &mut controls {
             check_slots(node)?;
         }
@@ -48,7 +46,7 @@ impl Primaries {
             })?;
         }
 
-        let mut streams = open().collect::<Result<Vec<_>>>()?;
+        let mut streams = open_all(options, addresses)?;
         ask_all(&mut streams, "REPLCONF capa eof rdb-only 1").map_err(with_port_advice)?;
         for node in &mut streams {
             // Valkey needs the version for its newest types, and Redis refuses it.
@@ -80,6 +78,25 @@ impl Primaries {
         }
         Ok(streams)
     }
+}
+
+/// Connects to each primary. A server with the directive `shards` has several behind one address.
+fn open_all(options: &CliOptions, addresses: &[Address]) -> Result<Vec<NodeConnection>> {
+    let mut nodes = Vec::new();
+    for address in addresses {
+        let mut node = NodeConnection::open(options, address.clone())?;
+        let Ok(shards) = field(&node.ask("INFO server")?.text(), "shards").parse::<u8>() else {
+            nodes.push(node);
+            continue;
+        };
+
+        for index in 0..shards {
+            let mut shard = NodeConnection::open(options, address.clone())?;
+            shard.ask(&format!("REPLCONF SHARD {index}"))?;
+            nodes.push(shard);
+        }
+    }
+    Ok(nodes)
 }
 
 /// Fails if the cluster is down, or if a slot is *open*, meaning migrating or importing. CLUSTER

@@ -24,7 +24,7 @@ mod options;
 mod password;
 mod rewrite;
 mod seeds;
-mod setting;
+pub(crate) mod setting;
 mod special;
 mod startup;
 #[cfg(test)]
@@ -61,6 +61,8 @@ pub use special::{BindAddresses, MaxMemory, OutputClass, OutputLimit, ReplicaOf,
 pub use startup::{ConfigLine, RenameCommand, Startup, UserLine, UserOrigin};
 pub use title::process_title;
 
+use crate::shards::{self, LocalShard};
+
 /// How often the cron tasks may run each second (Redis: CONFIG_MIN_HZ, CONFIG_MAX_HZ).
 const HZ_RANGE: (u32, u32) = (1, 500);
 /// An embedded node loads and saves snapshots if one of these directives is set.
@@ -90,7 +92,11 @@ pub fn lookup(name: &[u8]) -> Option<FoundDirective> {
 }
 
 /// The directive with this name, if it may be a cluster-wide setting.
-pub fn sharable(name: &[u8]) -> Option<&'static Directive> {
+pub fn sharable(config: &Config, name: &[u8]) -> Option<&'static Directive> {
+    if config.shard().is_some() {
+        return shards::config::settable(name);
+    }
+
     lookup(name)
         .map(|found| found.directive)
         .filter(|directive| directive.flags.contains(Flags::SHARABLE))
@@ -222,8 +228,23 @@ impl Config {
         self.startup.keeps_snapshots |= SNAPSHOT_DIRECTIVES.contains(&found.directive.name);
     }
 
-    /// The path of a file that a directive names. Relative names are relative to `dir`.
+    /// The node's place among the shards of its process, if it runs under the directive `shards`.
+    #[inline]
+    pub fn shard(&self) -> Option<&LocalShard> {
+        self.startup.shard.as_ref()
+    }
+
+    /// The path of one of the node's own files. Relative names are relative to `dir`, or to the
+    /// subdirectory of a shard.
     pub fn path(&self, name: &[u8]) -> PathBuf {
+        match self.shard() {
+            Some(shard) => shard.path(Path::new(OsStr::from_bytes(name))),
+            None => self.common_path(name),
+        }
+    }
+
+    /// The path of a file that all shards have in common, such as a certificate.
+    pub fn common_path(&self, name: &[u8]) -> PathBuf {
         self.dir.join(Path::new(OsStr::from_bytes(name)))
     }
 

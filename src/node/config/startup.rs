@@ -70,6 +70,10 @@ pub struct Startup {
     /// embedded node whose configuration does not mention files, because it must not leave any
     /// behind.
     pub keeps_snapshots: bool,
+    /// See [`Config::shard`](super::Config::shard).
+    pub shard: Option<crate::shards::LocalShard>,
+    /// Whether the node only loads its files for a resharding, and accepts no clients.
+    pub is_offline: bool,
     /// The `rename-command` lines, in order.
     pub rename_commands: Vec<RenameCommand>,
     /// The `user` lines, in order.

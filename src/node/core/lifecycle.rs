@@ -33,6 +33,8 @@ pub enum Lifecycle {
         offset: u64,
         until_ms: u64,
     },
+    /// The data has been saved, and writes are paused until all shards of the process have saved.
+    WaitingForShards,
     /// The data has been saved and no more requests run. The current event-loop iteration sends the
     /// last replies. Holds the exit code.
     Exiting(i32),

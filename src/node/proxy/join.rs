@@ -4,13 +4,14 @@
 //! into one *sub-request* for each of them. Their replies stay RESP-encoded, and are parsed only as
 //! far as is needed to combine them.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use base::resp::{Encoded, OwnedArgs, Reply};
 use base::rng::Rng;
 use base::slots::Slot;
 
-use super::info;
+use super::info::{self, FieldTotal};
 
 /// How to combine the replies of several nodes. The variants correspond to the `response_policy`
 /// command tip. Except with `OneSucceeded`, an error from any node becomes the reply.
@@ -29,6 +30,8 @@ pub enum Merge {
     Union,
     /// One of the string replies, chosen at random.
     Random,
+    /// This many of the newest entries of all command logs.
+    Newest(u16),
     /// The lines of all text replies.
     Text,
     /// CLIENT KILL: `Sum` for its form with filters, and `OneSucceeded` for that with an address.
@@ -49,6 +52,8 @@ pub enum Join {
     Everywhere(Merge, Vec<String>),
     /// INFO: the proxy node's own text, with the totals of the primaries (`info.rs`).
     Info(String),
+    /// Like `Info`, for the shards of one process.
+    ShardsInfo(String),
     /// SCAN: each sub-request continues where the previous one ended.
     Scan(Box<ScanState>),
     /// A split transaction: holds, for each command, its number of sub-requests and their join.
@@ -85,7 +90,15 @@ impl Join {
         let error = replies.iter().find(|reply| reply.error().is_some());
         match (self, error) {
             (Join::Gather, _) => unreachable!("the batch keeps these replies"),
-            (Join::Info(text), _) => out.verbatim("txt", info::combine(text, replies).as_bytes()),
+            (Join::Info(text), _) => {
+                out.verbatim(
+                    "txt",
+                    info::combine(text, replies, FieldTotal::in_cluster).as_bytes(),
+                );
+            }
+            (Join::ShardsInfo(text), _) => {
+                out.verbatim("txt", info::combine(text, replies, FieldTotal::of_shards).as_bytes());
+            }
             (Join::Fixed(reply), _) => out.raw(reply),
             (Join::Everywhere(merge, names), _) => match partial_failure(*merge, names, replies) {
                 Some(error) => out.error_line(&error),
@@ -149,6 +162,16 @@ impl Merge {
                 out.array(elements.len());
                 for element in elements {
                     out.raw(element.0);
+                }
+            }
+            Merge::Newest(count) => {
+                let mut entries: Vec<_> = each_reply.flat_map(Encoded::elements).collect();
+                let time_of = |entry: &Encoded<'_>| entry.elements().nth(1)?.integer();
+                entries.sort_by_key(|entry| Reverse(time_of(entry)));
+                entries.truncate(count.into());
+                out.array(entries.len());
+                for entry in entries {
+                    out.raw(entry.0);
                 }
             }
             Merge::Text => {

@@ -84,6 +84,11 @@ fn replace(path: &Path, text: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
+/// Writes the file for a node that has not started yet.
+pub(crate) fn create(nodes_conf: &Path, text: &[u8]) -> io::Result<()> {
+    replace(&path_beside(nodes_conf), text)
+}
+
 /// Replaces the file, and tells the cluster the result.
 #[cold]
 pub(super) fn save(nodes_conf: &Path, cluster: &mut Cluster, now_ms: u64) {

@@ -9,7 +9,7 @@ use base::rng::Rng;
 use base::text::strerror;
 use cluster::Cluster;
 use cluster::autopilot::Autopilot;
-use cluster::shared::{Items, SharedItems};
+use cluster::shared::{ItemKind, Items, SharedItems};
 use node::config::Config;
 use node::core::Core;
 use node::core::cluster_settings::{Ports, autopilot_settings, cluster_settings};
@@ -48,7 +48,13 @@ impl SavedState {
             corrupted(&file, reason)
         })?;
 
-        let (items, had_corrupt_items) = shared_file::load(file.path(), &text, config)?;
+        let (mut items, had_corrupt_items) = shared_file::load(file.path(), &text, config)?;
+        if config.shard().is_some() {
+            // As on a single server, a restart returns to the configuration and ACL files.
+            items.remove_all(ItemKind::Directive);
+            items.remove_all(ItemKind::User);
+        }
+
         Ok(SavedState { file, text, items, was_corrupt: was_corrupt || had_corrupt_items })
     }
 

@@ -31,7 +31,7 @@ impl EventLoop {
     /// Starts the initial load and runs its first slice. The AOF takes precedence, because it is
     /// more recent than the RDB file.
     pub(super) fn begin_load(&mut self, core: &mut Core) -> io::Result<()> {
-        if !core.config.build_indexes {
+        if !core.config.build_indexes && !core.config.startup.is_offline {
             log::warn!("Search indexes are not built, and queries fail ('build-indexes no').");
         }
 

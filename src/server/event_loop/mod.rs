@@ -28,7 +28,7 @@
 //!
 //! The remaining files are `start` (creates a node), `users` (loads ACL users at startup), `load`,
 //! `snapshot` (RDB saves), `migration`, `cron`, `http`, `process` (system metrics and supervisor
-//! notifications) and `shutdown` (including signals and restarts).
+//! notifications), `shard` (the directive `shards`) and `shutdown` (with signals and restarts).
 //!
 //! Two terms recur in these files. A *busy script* is a script that has run for so long that the
 //! loop runs from inside it (see `turn`). A reply is *held* until the writes that it reveals are
@@ -42,7 +42,7 @@ mod cron;
 mod durability;
 mod handshakes;
 mod http;
-mod listeners;
+pub(crate) mod listeners;
 mod load;
 mod migration;
 mod primary_link;
@@ -51,6 +51,7 @@ mod reconfigure;
 mod replicas;
 mod replication;
 mod requests;
+pub(crate) mod shard;
 mod shutdown;
 mod snapshot;
 mod start;
@@ -70,7 +71,7 @@ use base::io::net::{Event, Listeners, Poll, Registry, Waker};
 use base::resp::request::RequestBatch;
 use node::core::{Core, Lifecycle};
 use node::dispatch::Table;
-pub use start::{ListenAddresses, StopSignal};
+pub use start::{ListenAddresses, NodeThread};
 
 use self::connections::Connections;
 use self::cron::Cron;
@@ -112,6 +113,7 @@ struct EventLoop {
     /// Attributes the allocations of the node's threads to this node.
     memory: Account,
     process: HostProcess,
+    shard: shard::ShardState,
     /// Other threads use it to wake the loop.
     waker: Waker,
     /// Set when the embedding application's handle asks the node to stop. It also wakes the loop.
@@ -127,6 +129,7 @@ impl Node {
     /// Runs the event loop until the node shuts down, and returns the exit code.
     pub fn run(&mut self) -> io::Result<i32> {
         let _counted = self.event_loop.memory.register_thread();
+        let _prefix = self.enter_log();
         let _entered = self.event_loop.process.get().map(|process| process.enter_loop(&self.core));
         self.run_turns().inspect_err(|_| self.remove_unused_nodes_file())
     }

@@ -61,6 +61,11 @@ impl HostProcess {
 
     /// Supervisors and Redis's own tests wait for this line, and for those of `announce_ready`.
     pub(super) fn announce_start(&self, core: &Core) {
+        if core.config.startup.is_offline
+            || core.config.shard().is_some_and(|shard| shard.index > 0)
+        {
+            return;
+        }
         if let Some(process) = &self.process {
             process.announce(core);
         }
@@ -68,6 +73,10 @@ impl HostProcess {
     }
 
     pub(super) fn announce_ready(&self, core: &Core) {
+        // The main thread announces when all shards are ready.
+        if core.config.shard().is_some() {
+            return;
+        }
         for listening in &core.identity.listeners {
             log::info!("Ready to accept connections {}", listening.name);
         }

@@ -4,12 +4,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
 
 use base::alloc::Account;
 use base::hash;
-use base::io::clock;
 use base::io::net::{Connector, Listener, Listeners, Poll, PollSource, Waker};
 use base::io::reclaimer::Reclaimer;
+use base::io::{clock, worker};
 use node::config::Config;
 use node::core::{Core, Now};
 use node::dispatch::sharing::apply;
@@ -38,17 +39,51 @@ pub struct ListenAddresses {
     pub bus_port: Option<u16>,
 }
 
-/// Lets another thread stop a running node.
-pub struct StopSignal {
-    is_requested: Arc<AtomicBool>,
+/// A node that runs on a thread of its own. It stops when this value is dropped.
+pub struct NodeThread {
+    is_stop_requested: Arc<AtomicBool>,
     waker: Waker,
+    thread: Option<JoinHandle<io::Result<i32>>>,
 }
 
-impl StopSignal {
+impl NodeThread {
+    /// Runs the event loop of `node` on a new thread, and then calls `on_end` there.
+    pub fn spawn(
+        name: String,
+        mut node: Node,
+        on_end: impl FnOnce(&mut Node) + Send + 'static,
+    ) -> io::Result<NodeThread> {
+        let is_stop_requested = node.event_loop.stop.clone();
+        let waker = node.event_loop.waker.clone();
+        let thread = worker::spawn_loop(name, move || {
+            let outcome = node.run();
+            on_end(&mut node);
+            outcome
+        })?;
+        Ok(NodeThread { is_stop_requested, waker, thread: Some(thread) })
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.thread.as_ref().is_none_or(JoinHandle::is_finished)
+    }
+
     /// Asks the node to stop, without waiting for it.
-    pub fn send(&self) {
-        self.is_requested.store(true, Ordering::Release);
+    pub fn request_stop(&self) {
+        self.is_stop_requested.store(true, Ordering::Release);
         self.waker.wake();
+    }
+
+    /// Stops the node, waits for its thread and returns the exit code.
+    pub fn stop(&mut self) -> io::Result<i32> {
+        let Some(thread) = self.thread.take() else { return Ok(0) };
+        self.request_stop();
+        thread.join().unwrap_or_else(|_| Err(io::Error::other("the node's thread panicked")))
+    }
+}
+
+impl Drop for NodeThread {
+    fn drop(&mut self) {
+        let _ = self.stop();
     }
 }
 
@@ -85,6 +120,7 @@ impl Node {
             if !hash::choose_seed(config.hash_seed.as_deref()) {
                 return Err(io::Error::other("hash-seed: this process already uses another seed"));
             }
+            crate::shards::refuse_if_sharded(config)?;
             Process::open(config).map(Some)
         })
     }
@@ -113,10 +149,8 @@ impl Node {
             });
         }
 
-        let mut bound = listeners::bind_all(&config)?;
-        if bound.is_empty() {
-            return Err(io::Error::other("Configured to not listen anywhere, exiting."));
-        }
+        let has_own_ports = config.shard().is_none() && !config.startup.is_offline;
+        let mut bound = if has_own_ports { listeners::bind_at_start(&config)? } else { Vec::new() };
         let http = HttpServer::listen(listeners::bind_http(&config)?, &registry)?;
 
         let mut core = Core::new(config, table.full_names(), now);
@@ -157,6 +191,7 @@ impl Node {
             memory,
             waker,
             process: HostProcess::new(process),
+            shard: Default::default(),
             stop: Arc::new(AtomicBool::new(false)),
         };
         Ok(Node { core: Box::new(core), event_loop })
@@ -187,14 +222,6 @@ impl Node {
             standalone: bound().find(|&address| ports.is_standalone(address)),
             http: self.event_loop.http.address(),
             bus_port: self.core.cluster.is_some().then_some(ports.bus),
-        }
-    }
-
-    /// Returns a value with which another thread can end [`Node::run`].
-    pub fn stop_signal(&self) -> StopSignal {
-        StopSignal {
-            is_requested: self.event_loop.stop.clone(),
-            waker: self.event_loop.waker.clone(),
         }
     }
 }

@@ -32,6 +32,8 @@ const INFO: &str = "info everything";
 pub enum HttpAnswer {
     /// The input does not hold a complete request yet.
     Incomplete,
+    /// The request waits for the other shards of the process. Ask again soon.
+    Pending,
     /// The response to the first request. The request has `consumed` bytes.
     Ready { consumed: usize, response: HttpResponse },
 }
@@ -46,7 +48,8 @@ pub fn answer(core: &mut Core, table: &Table, peer: &HttpPeer, input: &[u8]) -> 
         }
         ParsedRequest::Complete(request, consumed) => {
             let response = match respond(core, table, peer, &request) {
-                Ok(response) | Err(response) => response,
+                Ok(Some(response)) | Err(response) => response,
+                Ok(None) => return HttpAnswer::Pending,
             };
             let response = if request.keeps_alive { response } else { response.closing() };
             HttpAnswer::Ready { consumed, response: response.sealed(core.now, request.is_head) }
@@ -55,13 +58,14 @@ pub fn answer(core: &mut Core, table: &Table, peer: &HttpPeer, input: &[u8]) -> 
 }
 
 /// Returns the response to a request. If the request is refused, the response is in `Err`.
+/// `None` stands for [`HttpAnswer::Pending`].
 fn respond(
     core: &mut Core,
     table: &Table,
     peer: &HttpPeer,
     request: &HttpRequest<'_>,
-) -> Result<HttpResponse, HttpResponse> {
-    match request.path {
+) -> Result<Option<HttpResponse>, HttpResponse> {
+    let response = match request.path {
         "/livez" => Ok(HttpResponse::text(200, "ok\n")),
         "/readyz" => {
             let report = health::readiness(core);
@@ -77,6 +81,11 @@ fn respond(
         "/metrics" => {
             let visitor = Visitor::authenticate(core, table, peer, request)?;
             visitor.require(INFO)?;
+            if let Some(shard) = visitor.core.config.shard()
+                && !shard.collect_metrics(visitor.core.now.ms())
+            {
+                return Ok(None);
+            }
             Ok(metrics::response(&visitor, request.accepts_openmetrics))
         }
         "/" => Visitor::authenticate(core, table, peer, request)?
@@ -113,7 +122,8 @@ fn respond(
             404,
             "Not found. See /, /metrics, /livez, /readyz and /primary.\n",
         )),
-    }
+    };
+    response.map(Some)
 }
 
 /// The response to a connection that protected mode refuses.

@@ -5,6 +5,7 @@
 //! Levels: `warn!` and `error!` are Redis's warning, `info!` is notice, `debug!` is verbose,
 //! `trace!` is debug.
 
+use std::cell::Cell;
 use std::ffi::CString;
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -159,6 +160,32 @@ pub fn set_main_process() {
     }
 }
 
+thread_local! {
+    /// The shard that this thread is working for.
+    static SHARD: Cell<Option<usize>> = const { Cell::new(None) };
+}
+
+/// Begins this thread's messages with the index of a shard, until the result is dropped.
+pub(crate) fn enter_shard(index: usize) -> impl Sized {
+    struct Guard;
+
+    impl Drop for Guard {
+        fn drop(&mut self) {
+            SHARD.set(None);
+        }
+    }
+
+    SHARD.set(Some(index));
+    Guard
+}
+
+fn message_of(record: &Record<'_>) -> String {
+    match SHARD.get() {
+        Some(index) if record.target() != RAW => format!("[shard {index}] {}", record.args()),
+        _ => record.args().to_string(),
+    }
+}
+
 /// Logs a message from the configuration parser.
 pub fn note(note: &node::config::StartupLogLine) {
     let level = match note.level {
@@ -187,7 +214,7 @@ impl Log for RedisLog {
         self.lines.log(record);
         if STATE.get().is_some_and(|state| state.syslog.load(Ordering::Relaxed)) {
             // Syslog takes C strings, so a message with a NUL byte is not sent.
-            let _ = nix::syslog::syslog(severity(record.level()), &record.args().to_string());
+            let _ = nix::syslog::syslog(severity(record.level()), &message_of(record));
         }
     }
 
@@ -198,7 +225,7 @@ impl Log for RedisLog {
 
 /// Formats one record as `log-format` specifies.
 fn write_line(out: &mut Formatter, record: &Record<'_>) -> io::Result<()> {
-    let message = record.args().to_string();
+    let message = message_of(record);
     if record.target() == RAW {
         return out.write_all(message.as_bytes());
     }

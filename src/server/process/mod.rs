@@ -110,7 +110,10 @@ impl Process {
     /// Raises the limit of file descriptors for `maxclients`. The error is the number of clients
     /// that the system allows.
     pub fn fit_clients(&self, config: &Config) -> Result<(), u64> {
-        descriptors::raise_for(config.maxclients)
+        match config.shard() {
+            Some(shard) => crate::shards::fit_descriptors(config.maxclients, shard.set.len()),
+            None => descriptors::raise_for(config.maxclients),
+        }
     }
 
     /// Updates the OOM score and the log prefix, which both depend on the role.

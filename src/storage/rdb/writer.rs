@@ -798,3 +798,59 @@ impl<W: Write> RdbOutput for FileWriter<W> {
         }
     }
 }
+
+/// Writes an RDB file record by record, from keyspaces that do not change meanwhile.
+pub struct RecordWriter<W> {
+    writer: FileWriter<W>,
+    db: Option<usize>,
+}
+
+impl<W: Write> RecordWriter<W> {
+    /// Begins a file that can hold any record of `sources`. `sharded_dbs` is the value of
+    /// `cluster-databases`, or `None` for the file of a standalone server.
+    pub fn begin(
+        file: W,
+        mut options: FileOptions,
+        sources: &[&Keyspace],
+        sharded_dbs: Option<u32>,
+        functions: &[Vec<u8>],
+    ) -> Self {
+        for source in sources {
+            options.form.fit_to(source);
+        }
+        let versions = sources.iter().map(|source| {
+            file_version(source, options.form).max(source.native_version().unwrap_or(0))
+        });
+
+        let mut writer = FileWriter::new(file, &options);
+        write_file_header(&mut writer.piece, &options, versions.max().unwrap_or(VERSION));
+        if let Some(count) = sharded_dbs {
+            write_aux(&mut writer.piece, SHARDING_FIELD, count.to_string().as_bytes());
+        }
+        for text in functions {
+            library::write(&mut writer.piece, text, writer.strings);
+        }
+        RecordWriter { writer, db: None }
+    }
+
+    pub fn write(&mut self, db: usize, record: &Record, used: AccessData) -> io::Result<()> {
+        let writer = &mut self.writer;
+        if self.db.replace(db) != Some(db) {
+            writer.piece.push(opcode::SELECT_DB);
+            length::write(&mut writer.piece, db as u64);
+        }
+
+        write_record(writer, writer.form, record.view(), used);
+        writer.end_element();
+        writer.failure.take().map_or(Ok(()), Err)
+    }
+
+    /// Ends the file with these AUX fields, and flushes it.
+    pub fn finish(mut self, fields: &[(&str, Vec<u8>)]) -> io::Result<()> {
+        for (name, value) in fields {
+            write_aux(&mut self.writer.piece, name, value);
+        }
+        self.writer.piece.push(opcode::EOF);
+        self.writer.write(FilePart::End).map(drop)
+    }
+}

@@ -15,6 +15,7 @@ use crate::health::own_issues;
 use crate::migration::slots::MigrationSummary;
 use crate::observe::fields::FieldValue::{Decimal, Status};
 use crate::observe::fields::Fields;
+use crate::shards::LocalShard;
 
 pub(super) fn server(core: &Core, totals: &Totals, fields: &mut Fields) {
     let facts = &core.stats.system.facts;
@@ -60,6 +61,10 @@ pub(super) fn server(core: &Core, totals: &Totals, fields: &mut Fields) {
     let file = core.config.startup.config_file.as_deref();
     fields.add("config_file", file.map(|f| f.display().to_string()).unwrap_or_default());
     fields.add("io_threads_active", 0);
+    if let Some(shard) = core.config.shard() {
+        fields.add("shards", shard.set.len());
+        fields.add("shard_index", shard.index);
+    }
     let zone = core.config.availability_zone.as_deref().unwrap_or_default();
     fields.add("availability_zone", String::from_utf8_lossy(zone).into_owned());
     for (index, listening) in identity.listeners.iter().enumerate() {
@@ -92,7 +97,8 @@ fn printable(text: &str) -> String {
 
 pub(super) fn clients(core: &Core, _: &Totals, fields: &mut Fields) {
     let peaks = core.stats.largest_buffers();
-    fields.add("connected_clients", core.clients.len() - core.replication.sessions().len());
+    let connections = core.config.shard().map_or(core.clients.len(), LocalShard::clients);
+    fields.add("connected_clients", connections - core.replication.sessions().len());
     fields.add("cluster_connections", core.cluster_connections());
     fields.add("maxclients", core.config.maxclients);
     fields.add("client_recent_max_input_buffer", peaks.input_bytes);
@@ -183,7 +189,7 @@ pub(super) fn cluster(core: &Core, totals: &Totals, fields: &mut Fields) {
 
 /// Whether the caller sees cluster mode. The standalone port hides it.
 fn shows_cluster(core: &Core, totals: &Totals) -> bool {
-    core.config.cluster_enabled && totals.standalone_port.is_none()
+    core.config.cluster_enabled && totals.standalone_port.is_none() && core.config.shard().is_none()
 }
 
 /// The fields of CLUSTER INFO.
