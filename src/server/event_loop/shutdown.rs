@@ -187,6 +187,13 @@ impl EventLoop {
             if let Some(shard) = core.config.shard()
                 && !self.stop.load(Ordering::Acquire)
             {
+                let round = shard.set.shutdown_round();
+                if round.options.is_none() && round.number == self.shard.shutdown_round {
+                    // This shard stops by itself (`propagation-error-behavior`), which ends all.
+                    core.lifecycle = Lifecycle::Exiting(1);
+                    return;
+                }
+
                 shard.set.on_shard_saved(self.shard.shutdown_round);
                 core.lifecycle = Lifecycle::WaitingForShards;
                 core.clients.pause_mut().start(PauseBy::Shutdown, PauseMode::Write, u64::MAX);

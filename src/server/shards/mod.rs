@@ -13,7 +13,7 @@ mod reshard;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use base::io::descriptors;
@@ -40,6 +40,9 @@ const DESCRIPTORS_PER_SHARD: u32 = 32;
 const DESCRIPTORS_PER_PATH: u32 = 12;
 /// A client in a blocking command or a WATCH has a link of its own, with two ends.
 const DESCRIPTORS_PER_CLIENT: u32 = 3;
+
+/// Protects the cluster bus. All its users are in this process, so it is never stored.
+static SECRET: LazyLock<String> = LazyLock::new(|| rng::secret_digits(SECRET_DIGITS));
 
 /// Returns the number of shards that `config` asks for, or `None` if `shards` is off. `auto`
 /// follows the CPU affinity and the cgroup's CPU quota.
@@ -106,13 +109,11 @@ fn create_nodes(
     fit_maxclients(&mut config, layout.shards)?;
     let set = ShardSet::new(layout.shards, config, directory.current());
 
-    // All users of the secret are in this process, so it is never stored.
-    let secret = rng::secret_digits(SECRET_DIGITS);
     let mut nodes = Vec::new();
     let mut addresses = Vec::new();
     for index in 0..layout.shards {
         let _prefix = logging::enter_shard(index);
-        let node = Node::bind(LocalShard { index, set: set.clone() }.config(&secret))?;
+        let node = Node::bind(LocalShard { index, set: set.clone() }.config(&SECRET))?;
         let id = layout.node_id(index);
         if node.core.cluster.as_ref().is_none_or(|cluster| cluster.me().id != id) {
             return Err(directory.incomplete(index, "its nodes.conf belongs to another shard"));

@@ -133,6 +133,9 @@ fn run_until_loaded(nodes: &mut [Node]) -> io::Result<()> {
         for node in nodes.iter_mut() {
             let _prefix = node.enter_log();
             node.turn(Duration::ZERO)?;
+            if !node.core.lifecycle.is_serving() {
+                return Err(io::Error::other("The old files could not be loaded completely."));
+            }
         }
     }
     Ok(())

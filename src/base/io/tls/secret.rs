@@ -11,8 +11,9 @@
 //! need `tls-replication` and `tls-cluster`.
 
 use std::num::NonZeroU32;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
+use ring::digest::{Digest, SHA256, digest};
 use ring::pbkdf2;
 use rustls::client::AlwaysResolvesClientRawPublicKeys;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -42,12 +43,31 @@ const KEY_HEADER: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 
+/// Derives the private key. That is slow on purpose, so the last result is kept for the other nodes
+/// of this process.
+fn derive_seed(secret: &[u8]) -> [u8; 32] {
+    static LAST: Mutex<Option<(Digest, [u8; 32])>> = Mutex::new(None);
+    let last = || LAST.lock().unwrap_or_else(PoisonError::into_inner);
+
+    let hash = digest(&SHA256, secret);
+    if let Some((known, seed)) = *last()
+        && known.as_ref() == hash.as_ref()
+    {
+        return seed;
+    }
+
+    let mut seed = [0; 32];
+    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ROUNDS, SALT, secret, &mut seed);
+    *last() = Some((hash, seed));
+    seed
+}
+
 /// The settings of links between nodes that share this secret.
 pub(super) fn settings(secret: &[u8]) -> Result<Tls, Error> {
     let mut key = [0; KEY_HEADER.len() + 32];
     let (header, seed) = key.split_at_mut(KEY_HEADER.len());
     header.copy_from_slice(&KEY_HEADER);
-    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ROUNDS, SALT, secret, seed);
+    seed.copy_from_slice(&derive_seed(secret));
     let signer = any_eddsa_type(&PrivatePkcs8KeyDer::from(&key[..]))?;
 
     let public = signer.public_key().ok_or(CertificateError::BadEncoding)?.into_owned();

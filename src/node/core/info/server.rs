@@ -103,7 +103,7 @@ pub(super) fn clients(core: &Core, _: &Totals, fields: &mut Fields) {
     fields.add("maxclients", core.config.maxclients);
     fields.add("client_recent_max_input_buffer", peaks.input_bytes);
     fields.add("client_recent_max_output_buffer", peaks.output_bytes);
-    fields.add("blocked_clients", core.clients.blocked());
+    fields.add("blocked_clients", blocked_clients(core));
     let (awaited, awaited_on_nokey) = core.keyspace.awaited_keys();
     fields.add("tracking_clients", core.clients.tracking().clients());
     let (watching, watched) = core.keyspace.watch_totals();
@@ -114,6 +114,15 @@ pub(super) fn clients(core: &Core, _: &Totals, fields: &mut Fields) {
     fields.add("total_blocking_keys", awaited);
     fields.add("total_blocking_keys_on_nokey", awaited_on_nokey);
     pause(core, fields);
+}
+
+/// A blocked link from another shard stands for a client that is already counted there.
+fn blocked_clients(core: &Core) -> usize {
+    if core.config.shard().is_none() || core.clients.blocked() == 0 {
+        return core.clients.blocked();
+    }
+    let clients = core.clients.in_order(None).filter(|client| client.link.is_none());
+    clients.filter(|client| client.is_blocked()).count()
 }
 
 fn pause(core: &Core, fields: &mut Fields) {
