@@ -6,6 +6,7 @@ mod idle;
 mod migration;
 mod restart;
 mod search;
+mod shards;
 mod transactions;
 mod writes;
 
@@ -20,6 +21,7 @@ fn main() -> std::process::ExitCode {
         forwarding::SUBCOMMAND,
         transactions::SUBCOMMAND,
         search::SUBCOMMAND,
+        shards::SUBCOMMAND,
     ];
     bench::main("cluster", Measures::Servers, &subcommands)
 }

@@ -1,0 +1,213 @@
+//! The data directory: restarts, crashes, imports and resharding.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::{fs, thread};
+
+use common::{Client, Reply, number, wait_until};
+use tempfile::tempdir;
+
+use super::{KEYS, assert_filled, assert_refused, fill, start, stop, try_start_until};
+use crate::backup;
+
+const ALWAYS: &str = "--appendonly yes --appendfsync always";
+
+fn load_library(client: &mut Client, name: &str) {
+    let code =
+        format!("#!lua name={name}\nredis.register_function('{name}', function() return 1 end)");
+    assert_eq!(client.call(&["FUNCTION", "LOAD", &code]).text(), name);
+}
+
+#[test]
+fn no_acknowledged_write_is_lost_through_kills_and_resharding() {
+    let dir = tempdir().unwrap();
+    let acknowledged: [AtomicI64; 8] = Default::default();
+
+    for (round, shards) in [4, 4, 2, 6, 1].into_iter().enumerate() {
+        let mut server = start(dir.path(), &format!("--shards {shards} {ALWAYS}"));
+        let mut client = server.connect();
+        if round == 0 {
+            fill(&mut client);
+        }
+        assert_filled(&mut client);
+
+        let mut goals = Vec::new();
+        for (index, count) in acknowledged.iter().enumerate() {
+            let stored = client.run(&format!("INCRBY counter:{index} 0")).int();
+            assert!((0..=1).contains(&(stored - count.load(Ordering::SeqCst))), "round {round}");
+            goals.push(stored + 5);
+        }
+        assert_eq!(client.run("DBSIZE").int() as usize, KEYS as usize + acknowledged.len());
+
+        thread::scope(|scope| {
+            for (index, count) in acknowledged.iter().enumerate() {
+                let mut writer = server.connect();
+                scope.spawn(move || {
+                    while let Ok(reply) = writer.query_line(&format!("INCR counter:{index}")) {
+                        count.store(reply.int(), Ordering::SeqCst);
+                    }
+                });
+            }
+            for (count, goal) in acknowledged.iter().zip(goals) {
+                wait_until("the writer advances", || count.load(Ordering::SeqCst) >= goal);
+            }
+            server.kill();
+        });
+    }
+}
+
+#[test]
+fn a_snapshot_is_imported_once_and_merged_back() {
+    let dir = tempdir().unwrap();
+    let dir = dir.path();
+    let server = start(dir, "");
+    let mut client = server.connect();
+    fill(&mut client);
+    load_library(&mut client, "old");
+    client.run("SET deleted 1");
+    client.run("SELECT 3");
+    client.run("SET expiring 1 EX 100000");
+    stop(server);
+    let original = fs::read(dir.join("dump.rdb")).unwrap();
+
+    let mut server = start(dir, "--shards 4");
+    let mut client = server.connect();
+    assert_eq!(client.run("DEL deleted").int(), 1);
+    assert_eq!(client.run("SAVE"), Reply::ok());
+    // This library is in no snapshot.
+    load_library(&mut client, "new");
+    server.kill();
+    assert_refused(dir, "", "is divided into shards");
+
+    // No key fits into this limit, yet resharding must evict none.
+    let tight = "--shards 2 --maxmemory 1 --maxmemory-policy allkeys-lru";
+    drop(try_start_until(dir, tight, "Resharding: done").unwrap());
+
+    for options in ["--shards 2 --cluster-databases 4", "--shards 1", ""] {
+        let server = start(dir, options);
+        let mut client = server.connect();
+        assert_filled(&mut client);
+        assert_eq!(client.run("EXISTS deleted").int(), 0);
+        assert_eq!(client.run("FCALL old 1 a").int() + client.run("FCALL new 1 b").int(), 2);
+        client.run("SELECT 3");
+        assert!(client.run("TTL expiring").int() > 0);
+        stop(server);
+    }
+
+    let mut paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let kept = paths.find(|path| path.to_string_lossy().contains("before-shards-")).unwrap();
+    assert_eq!(fs::read(kept.join("dump.rdb")).unwrap(), original);
+}
+
+#[cfg(feature = "modules")]
+#[test]
+fn an_aof_is_imported_with_its_indexes() {
+    let dir = tempdir().unwrap();
+    let server = start(dir.path(), ALWAYS);
+    let mut client = server.connect();
+    client.run("FT.CREATE books SKIPINITIALSCAN SCHEMA title TEXT");
+    client.load_lines(20, |key| format!("HSET book:{key} title rust")).unwrap();
+    assert_eq!(client.run("SWAPDB 1 2"), Reply::ok());
+    drop(server);
+
+    let mut indexes = vec!["books".to_owned()];
+    for shards in [3, 2, 1] {
+        let server = start(dir.path(), &format!("--shards {shards} {ALWAYS}"));
+        let mut client = server.connect();
+        for index in &indexes {
+            let found = client.run(&format!("FT.SEARCH {index} rust LIMIT 0 0"));
+            assert_eq!(found.items()[0].int(), 20, "{index} with {shards} shards");
+        }
+        assert_eq!(client.run(&format!("FT.CREATE of{shards} SCHEMA title TEXT")), Reply::ok());
+        indexes.push(format!("of{shards}"));
+    }
+}
+
+#[test]
+fn an_interrupted_resharding_loses_nothing() {
+    let dir = tempdir().unwrap();
+    let dir = dir.path();
+    let server = start(dir, "");
+    fill(&mut server.connect());
+    stop(server);
+
+    for (shards, line) in [(4, "wrote"), (3, "verified"), (2, "done"), (1, "verified"), (5, "done")]
+    {
+        let options = format!("--shards {shards} --save");
+        drop(try_start_until(dir, &options, &format!("Resharding: {line}")).unwrap());
+    }
+
+    // A crash between the two renames is too brief to hit with a signal.
+    fs::rename(dir.join("shards"), dir.join("shards.old")).unwrap();
+    fs::create_dir_all(dir.join("shards.new/0")).unwrap();
+    assert_refused(dir, "", "is divided into shards");
+    assert_filled(&mut start(dir, "--shards 5").connect());
+    assert!(!dir.join("shards.new").exists() && !dir.join("shards.old").exists());
+}
+
+#[test]
+fn an_incomplete_directory_is_refused() {
+    let dir = tempdir().unwrap();
+    let dir = dir.path();
+    let options = &format!("--shards 2 {ALWAYS}");
+    let server = start(dir, options);
+    fill(&mut server.connect());
+    assert_refused(dir, options, "Another server is using");
+    stop(server);
+
+    for (path, reason) in [
+        ("shards/1", "nodes.conf is missing"),
+        ("shards/1/appendonlydir", "no usable AOF"),
+        ("shards/layout", "Can't read"),
+    ] {
+        fs::rename(dir.join(path), dir.join("away")).unwrap();
+        assert_refused(dir, options, reason);
+        assert_refused(dir, &format!("--shards 3 {ALWAYS}"), reason);
+        fs::rename(dir.join("away"), dir.join(path)).unwrap();
+    }
+
+    assert_refused(dir, "--shards 3", "would delete unread");
+    assert_refused(dir, "--shards auto --replicaof 127.0.0.1 1", "shards excludes replicaof");
+    fs::write(dir.join("shards/1/dump.rdb"), "garbage").unwrap();
+    assert_refused(dir, "--shards 2", "Shard 1 failed");
+    fs::copy(dir.join("shards/0/dump.rdb"), dir.join("shards/1/dump.rdb")).unwrap();
+    assert_refused(dir, "--shards 2", "keys of other shards");
+    fs::rename(dir.join("shards/1/dump.rdb"), dir.join("dump.rdb")).unwrap();
+    assert_refused(dir, options, "contain data");
+
+    fs::remove_file(dir.join("dump.rdb")).unwrap();
+    assert_filled(&mut start(dir, options).connect());
+}
+
+#[test]
+fn all_shards_keep_running_if_one_cannot_save() {
+    let dir = tempdir().unwrap();
+    let mut server = start(dir.path(), "--shards 3 --stop-writes-on-bgsave-error no");
+    let mut client = server.connect();
+    let obstacle = dir.path().join("shards/2/dump.rdb");
+    fs::remove_file(&obstacle).unwrap();
+    fs::create_dir(&obstacle).unwrap();
+
+    assert!(client.run("SHUTDOWN").error().contains("Errors trying to SHUTDOWN"));
+    fill(&mut client);
+    fs::remove_dir(&obstacle).unwrap();
+    client.send_line("SHUTDOWN");
+    assert!(server.end().success());
+
+    assert_filled(&mut start(dir.path(), "--shards 3").connect());
+}
+
+#[test]
+fn a_backup_covers_all_shards() {
+    let dir = tempdir().unwrap();
+    let server = start(dir.path(), "--shards 3");
+    let mut client = server.connect();
+    fill(&mut client);
+    assert!(client.run("PSYNC ? -1").error().contains("no single replication stream"));
+
+    let path = dir.path().join("backup");
+    assert!(backup::run("backup", server.port, &path, "").unwrap().contains("shards: 3"));
+    client.run("FLUSHALL");
+    backup::run("restore", server.port, &path, "").unwrap();
+    assert_filled(&mut client);
+    wait_until("the backup is known", || number(&mut client, "backup_last_time") > 0);
+}
