@@ -33,7 +33,7 @@ pub(super) struct ShardState {
 }
 
 impl Node {
-    /// Completes a shard with the `addresses` of all shards, and with the listeners that they share.
+    /// Completes a shard with the `addresses` of all shards, and with their common listeners.
     pub(crate) fn join_shards(&mut self, addresses: &[(NodeId, NodeAddress)], shared: &[Listener]) {
         let _counted = self.event_loop.memory.register_thread();
         let core = &mut *self.core;

@@ -148,7 +148,7 @@ fn tls_and_the_unix_socket_reach_all_shards() {
 #[cfg(feature = "jemalloc")]
 #[test]
 fn any_shard_can_use_the_whole_memory_limit() {
-    const VALUE_BYTES: u64 = 60_000;
+    const VALUE_BYTES: u64 = 250_000;
     const ROOM_BYTES: u64 = 32 << 20;
 
     let dir = tempdir().unwrap();
