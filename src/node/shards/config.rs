@@ -77,6 +77,7 @@ pub fn conflict(config: &Config) -> Option<String> {
         (config.replicaof.is_some(), "replicaof", NO_REPLICAS),
         (config.min_replicas_to_write > 0, "min-replicas-to-write", NO_REPLICAS),
         (config.min_replicas_to_ack.is_on(), "min-replicas-to-ack", NO_REPLICAS),
+        (config.standby_if_empty, "standby-if-empty", NO_REPLICAS),
         (has_standalone_port, "standalone-port", "port and tls-port already serve all shards"),
         (!config.preload_file.is_empty(), "preload-file", ONE_NODE),
     ];
