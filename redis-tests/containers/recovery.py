@@ -23,12 +23,13 @@ def start_s3():
     keys = {"AWS_ACCESS_KEY_ID": "the-key-id", "AWS_SECRET_ACCESS_KEY": "the-secret-key"}
     container = {"name": "s3", "readinessProbe": {"tcpSocket": {"port": S3_PORT}},
                  "resources": {"requests": {"cpu": "100m"}}}
-    # SeaweedFS creates the bucket when an administrator first writes to it.
     run("kubectl", "run", "--namespace", SHOP, "s3", "--image", images.S3, "--port", S3_PORT,
         *(f"--env={name}={value}" for name, value in keys.items()), "--override-type=strategic",
         "--overrides", json.dumps({"spec": {"containers": [container]}}))
     run("kubectl", "expose", "--namespace", SHOP, "pod/s3")
     retry(run, "kubectl", "wait", "--namespace", SHOP, "--for=condition=Ready", "pod/s3")
+    run("kubectl", "exec", "--namespace", SHOP, "--stdin", "s3", "--",
+        "/weed", "shell", "-master=127.0.0.1:9333", text="s3.bucket.create -name redis\n")
     apply_object(RELEASES, "Secret", "s3",
                  stringData={**keys, "AWS_ENDPOINT_URL": f"http://s3.{SHOP}:{S3_PORT}"})
 
