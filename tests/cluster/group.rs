@@ -1,8 +1,9 @@
 //! A failover group as clients see it: a standalone server, and `sentinel-port`. The simulator has
 //! the groups whose nodes fail.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::thread;
 
 use common::program::{cli, free_port};
 use common::tls::{self, Authority};
@@ -134,6 +135,34 @@ fn a_backup_finds_the_primary() {
     backup::run("backup", nodes[1].handle.addresses()[0].port(), folder.path(), "").unwrap();
     assert_eq!(field(&mut nodes[1].connect(), "sync_full"), "0");
     assert!(field(&mut backup::restored(folder.path()).connect(), "db5").starts_with("keys=2,"));
+}
+
+#[test]
+fn a_load_balancer_cannot_lead_a_backup_to_a_replica() {
+    // The three before it check the address, find the primary, and control the backup.
+    const SNAPSHOT_CONNECTION: usize = 3;
+    let nodes = start_group(&[]);
+    let [primary, replica, _] = nodes.each_ref().map(|node| node.handle.addresses()[0]);
+    let balancer = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = balancer.local_addr().unwrap().port();
+
+    thread::spawn(move || {
+        for (index, client) in balancer.incoming().map(Result::unwrap).enumerate() {
+            let address = if index == SNAPSHOT_CONNECTION { replica } else { primary };
+            let server = TcpStream::connect(address).unwrap();
+            let replies = (server.try_clone().unwrap(), client.try_clone().unwrap());
+            for (mut from, mut to) in [(client, server), replies] {
+                thread::spawn(move || {
+                    let _ = io::copy(&mut from, &mut to);
+                    let _ = to.shutdown(Shutdown::Both);
+                });
+            }
+        }
+    });
+
+    let folder = TempDir::new().unwrap();
+    backup::run("backup", port, folder.path(), "").unwrap();
+    assert_eq!(field(&mut nodes[1].connect(), "sync_full"), "0");
 }
 
 #[test]

@@ -47,6 +47,14 @@ impl Primaries {
         }
 
         let mut streams = open_all(options, addresses)?;
+        // Behind a Kubernetes Service, each connection to one address may reach another node. A
+        // replica has its primary's replication ID, but its snapshot can lack acknowledged writes.
+        for node in controls.iter_mut().chain(&mut streams) {
+            if field(&node.ask("INFO replication")?.text(), "role") != "master" {
+                return Err(node.transient("The connection has reached a replica"));
+            }
+        }
+
         ask_all(&mut streams, "REPLCONF capa eof rdb-only 1").map_err(with_port_advice)?;
         for node in &mut streams {
             // Valkey needs the version for its newest types, and Redis refuses it.
