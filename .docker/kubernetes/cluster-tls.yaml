@@ -199,11 +199,11 @@ spec:
                 --requirepass ${PASSWORD}
                 --masteruser internal --masterauth ${CLUSTER_SECRET} --cluster-secret ${CLUSTER_SECRET}
             - name: CLUSTER_SECRET
-              valueFrom: {secretKeyRef: {name: redis, key: "cluster-secret"}}
+              valueFrom: {secretKeyRef: {name: "redis", key: "cluster-secret"}}
             - name: METRICS_PASSWORD
-              valueFrom: {secretKeyRef: {name: redis, key: "metrics-password"}}
+              valueFrom: {secretKeyRef: {name: "redis", key: "metrics-password"}}
             - name: PASSWORD
-              valueFrom: {secretKeyRef: {name: redis, key: "password"}}
+              valueFrom: {secretKeyRef: {name: "redis", key: "password"}}
             - name: REDISCLI_AUTH
               value: $(PASSWORD)
             - name: ZONE
@@ -243,7 +243,7 @@ spec:
       volumes:
         # Kubernetes updates these files after a renewal, and the server reloads them.
         - name: tls
-          secret: {secretName: redis-tls}
+          secret: {secretName: "redis-tls"}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim

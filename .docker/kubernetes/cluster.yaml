@@ -192,11 +192,11 @@ spec:
                 --requirepass ${PASSWORD}
                 --masteruser internal --masterauth ${CLUSTER_SECRET} --cluster-secret ${CLUSTER_SECRET}
             - name: CLUSTER_SECRET
-              valueFrom: {secretKeyRef: {name: redis, key: "cluster-secret"}}
+              valueFrom: {secretKeyRef: {name: "redis", key: "cluster-secret"}}
             - name: METRICS_PASSWORD
-              valueFrom: {secretKeyRef: {name: redis, key: "metrics-password"}}
+              valueFrom: {secretKeyRef: {name: "redis", key: "metrics-password"}}
             - name: PASSWORD
-              valueFrom: {secretKeyRef: {name: redis, key: "password"}}
+              valueFrom: {secretKeyRef: {name: "redis", key: "password"}}
             - name: REDISCLI_AUTH
               value: $(PASSWORD)
             - name: ZONE

@@ -37,9 +37,9 @@ spec:
       basicAuth:
         username: {name: redis-metrics-user, key: username}
         password:
-          name: redis
+          name: "redis"
           key: "metrics-password"
       scheme: https
       tlsConfig:
         serverName: redis
-        ca: {secret: {name: redis-tls, key: ca.crt}}
+        ca: {secret: {name: "redis-tls", key: ca.crt}}

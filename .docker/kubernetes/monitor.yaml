@@ -37,5 +37,5 @@ spec:
       basicAuth:
         username: {name: redis-metrics-user, key: username}
         password:
-          name: redis
+          name: "redis"
           key: "metrics-password"

@@ -149,11 +149,11 @@ spec:
                 --user metrics on >${METRICS_PASSWORD} +info +cluster|info +cluster|nodes +latency|latest +latency|histogram
                 --requirepass ${PASSWORD}
             - name: CLUSTER_SECRET
-              valueFrom: {secretKeyRef: {name: redis, key: "cluster-secret"}}
+              valueFrom: {secretKeyRef: {name: "redis", key: "cluster-secret"}}
             - name: METRICS_PASSWORD
-              valueFrom: {secretKeyRef: {name: redis, key: "metrics-password"}}
+              valueFrom: {secretKeyRef: {name: "redis", key: "metrics-password"}}
             - name: PASSWORD
-              valueFrom: {secretKeyRef: {name: redis, key: "password"}}
+              valueFrom: {secretKeyRef: {name: "redis", key: "password"}}
             - name: REDISCLI_AUTH
               value: $(PASSWORD)
             - name: ZONE

@@ -16,7 +16,7 @@ from steps import Step
 PARTS = ["single", "six", "nine", "group", "neighbor", "recovery"]
 
 
-def all_deployments(folder):
+def all_deployments(folder, failure_domain):
     return [
         Release(Shape("single", None, "single", size=1, growth=0, lossless=True), folder, 3),
         Release(Shape("six", None, "cluster", size=6, growth=2, lossless=False), folder, 3,
@@ -24,7 +24,8 @@ def all_deployments(folder):
         Release(Shape("nine", None, "cluster", size=9, growth=3, lossless=True, uses_proxy=True),
                 folder, 4),
         Release(Shape("group", None, "group", size=3, growth=2, lossless=True), folder, 4,
-                {"auth.existingSecret": "redis"}, app="redis"),
+                {"auth.existingSecret": "redis", "placement.failureDomain": failure_domain},
+                app="redis"),
         Manifest(Shape("neighbor", "kubernetes/group.yaml", "group", size=3, growth=0,
                        lossless=True), folder),
     ]
@@ -59,10 +60,11 @@ def load_images(folder):
 
 
 class Kubernetes:
-    def __init__(self, folder, parts):
+    def __init__(self, folder, parts, failure_domain="machine"):
         self.folder = folder
         self.parts = parts
-        self.deployments = [each for each in all_deployments(folder) if each.name in parts]
+        self.deployments = [each for each in all_deployments(folder, failure_domain)
+                            if each.name in parts]
         self.machine_of_clients, self.drained, *_ = retry(machines)
 
     def test(self):

@@ -45,7 +45,7 @@ MACHINE = """
 containerd --config "$0/containerd.toml" &
 until ctr --address "$0/containerd.sock" version; do sleep 1; done
 exec kubelet --config "$0/kubelet.json" --kubeconfig "$KUBECONFIG" --node-ip "$1" \\
-    --housekeeping-interval 1m
+    --housekeeping-interval 1m --node-labels "topology.kubernetes.io/zone=zone-of-$(hostname)"
 """
 
 
@@ -67,6 +67,7 @@ def start_api(folder):
           f"--tls-cert-file={certificate}", f"--tls-private-key-file={key}",
           f"--token-auth-file={folder}/tokens", "--service-account-issuer=https://test",
           f"--service-account-key-file={key}", f"--service-account-signing-key-file={key}",
+          "--feature-gates=PodTopologyLabelsAdmission=true",
           "--service-cluster-ip-range=10.96.0.0/16", "--kubelet-preferred-address-types=InternalIP")
     retry(run, "kubectl", "get", "--raw=/readyz")
 

@@ -77,10 +77,10 @@ fn advance(options: &CliOptions, keep: usize) -> Result<()> {
     let obstacle = if pods.is_empty() || answering < known {
         format!("The deployment has {known} members, of which {answering} answer")
     } else if let Some(pod) = pods.iter().find(|pod| !pod.has_joined) {
-        format!("{} is still joining: {}", pod.name, pod.activity)
+        format!("{} is still joining. {}", pod.name, pod.activity)
     } else {
         leave_together(&mut pods)?;
-        format!("{} has not left yet: {}", pods[0].name, pods[0].activity)
+        format!("{} has not left yet. {}", pods[0].name, pods[0].activity)
     };
     clock::sleep(ROUND_PAUSE);
     Err(ToolError::Transient(obstacle))
@@ -150,7 +150,7 @@ fn inspect(options: &CliOptions, address: Address) -> Result<Option<Pod>> {
     };
 
     let has_joined = state != "forming" || known_nodes > 1;
-    let activity = text_of(&status, "reason");
+    let activity = format!("The autopilot is {state}. {}", text_of(&status, "reason"));
     Ok(Some(Pod { connection, name, ordinal, has_joined, known_nodes, activity }))
 }
 

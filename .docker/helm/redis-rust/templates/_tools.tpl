@@ -70,14 +70,14 @@ args: {{ last . | toStrings | toJson }}
 env:
   - name: CLUSTER_SECRET
     valueFrom:
-      secretKeyRef: {name: {{ include "redis-rust.authSecret" $root }}, key: {{ quote $pod.key }}, optional: true}
+      secretKeyRef: {name: {{ include "redis-rust.authSecret" $root | quote }}, key: {{ quote $pod.key }}, optional: true}
   # Without the Secret, this stays a placeholder, and there are no nodes that could reject it.
   - name: REDISCLI_AUTH
     value: $(CLUSTER_SECRET)
 {{- end }}
 {{- with dig "store" "s3Secret" "" $pod }}
 envFrom:
-  - secretRef: {name: {{ . }}}
+  - secretRef: {name: {{ . | quote }}}
 {{- end }}
 resources: {{- toYaml $root.Values.tools.resources | nindent 2 }}
 {{- with $pod.volumes }}

@@ -5,7 +5,7 @@ kind: Certificate
 metadata:
   {{- include "redis-rust.metadata" (list . "") | nindent 2 }}
 spec:
-  secretName: {{ include "redis-rust.tlsSecret" . }}
+  secretName: {{ include "redis-rust.tlsSecret" . | quote }}
   issuerRef: {{- toYaml .Values.tls.certManager.issuerRef | nindent 4 }}
   commonName: {{ $name }}
   privateKey: {algorithm: ECDSA, size: 256, encoding: PKCS8, rotationPolicy: Always}

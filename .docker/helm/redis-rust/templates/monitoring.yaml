@@ -27,17 +27,17 @@ spec:
       basicAuth:
         username: {name: {{ $name }}-metrics-user, key: username}
         password:
-          name: {{ include "redis-rust.authSecret" . }}
+          name: {{ include "redis-rust.authSecret" . | quote }}
           key: {{ (include "redis-rust.secretKeys" . | fromYaml).metricsPassword | quote }}
       {{- if .Values.tls.enabled }}
       {{- $secret := include "redis-rust.tlsSecret" . }}
       scheme: https
       tlsConfig:
         serverName: {{ $name }}
-        ca: {secret: {name: {{ $secret }}, key: ca.crt}}
+        ca: {secret: {name: {{ $secret | quote }}, key: ca.crt}}
         {{- if .Values.tls.requireClientCertificates }}
-        cert: {secret: {name: {{ $secret }}, key: tls.crt}}
-        keySecret: {name: {{ $secret }}, key: tls.key}
+        cert: {secret: {name: {{ $secret | quote }}, key: tls.crt}}
+        keySecret: {name: {{ $secret | quote }}, key: tls.key}
         {{- end }}
       {{- end }}
 {{- end }}

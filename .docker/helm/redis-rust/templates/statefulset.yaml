@@ -97,11 +97,11 @@ spec:
                 {{- include "redis-rust.credentialOptions" . | nindent 16 }}
             {{- range $credential, $key := include "redis-rust.secretKeys" . | fromYaml }}
             - name: {{ snakecase $credential | upper }}
-              valueFrom: {secretKeyRef: {name: {{ include "redis-rust.authSecret" $ }}, key: {{ quote $key }}}}
+              valueFrom: {secretKeyRef: {name: {{ include "redis-rust.authSecret" $ | quote }}, key: {{ quote $key }}}}
             {{- end }}
             {{- range $user, $settings := .Values.auth.users }}
             - name: PASSWORD_OF_{{ $user }}
-              valueFrom: {secretKeyRef: {name: {{ $settings.secret }}, key: {{ quote $settings.key }}}}
+              valueFrom: {secretKeyRef: {name: {{ $settings.secret | quote }}, key: {{ quote $settings.key }}}}
             {{- end }}
             {{- if .Values.auth.enabled }}
             - name: REDISCLI_AUTH
@@ -155,7 +155,7 @@ spec:
         {{- if .Values.tls.enabled }}
         # Kubernetes updates these files after a renewal, and the server reloads them.
         - name: tls
-          secret: {secretName: {{ include "redis-rust.tlsSecret" . }}}
+          secret: {secretName: {{ include "redis-rust.tlsSecret" . | quote }}}
         {{- end }}
         {{- if not .Values.storage.persistent }}
         - name: data
