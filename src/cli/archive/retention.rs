@@ -2,10 +2,10 @@
 
 use std::num::NonZeroUsize;
 
-use super::generation::Generation;
+use super::generation::{Generation, GenerationStatus};
 use super::timeline::Timeline;
 use crate::store::Location;
-use crate::tool::{Progress, Result};
+use crate::tool::{Result, ToolError, signals};
 
 /// Deletes the generations that have `keep` complete successors, and returns lines for the log.
 /// Generations after `oldest_open` do not count, because they have not caught up yet.
@@ -32,9 +32,7 @@ pub(super) fn prune(
         let directory = &generation.directory;
 
         if complete == 0 && status.is_complete() {
-            // One intact generation must stay. The newest is the cheapest to verify, since it is
-            // normally little more than a snapshot.
-            match generation.verified_status(&mut Progress::default())?.damage {
+            match find_corruption(&generation, &status)? {
                 None => complete += 1,
                 Some(error) => {
                     notices.push(format!("{}. That generation replaces no other.", error.message()))
@@ -53,4 +51,20 @@ pub(super) fn prune(
         }
     }
     Ok(notices)
+}
+
+/// Reads every chunk, because a status vouches only for the last one. One intact generation must
+/// stay, and the newest is the cheapest to check, since it is normally little more than a snapshot.
+fn find_corruption(
+    generation: &Generation,
+    status: &GenerationStatus,
+) -> Result<Option<ToolError>> {
+    let last = status.last.as_ref().map_or(0, |(header, _)| header.number);
+    for number in 0..last {
+        signals::check()?;
+        if let Err(error) = generation.decode(number, generation.chunk(number).read()?) {
+            return Ok(Some(error));
+        }
+    }
+    Ok(None)
 }
