@@ -52,7 +52,7 @@ oo::class create MovingGuide {
     }
 
     method run {block} {
-        set blocks {check file replica failover cluster follow cutover temporary failback file_back}
+        set blocks {check file replica failover cluster follow cutover failback file_back}
         set commands [lindex [guide_commands migrating-from-redis] [lsearch $blocks $block]]
         set run {cd "$1" && set -e && trap 'jobs -p >> job.pid' EXIT && eval "$2"}
         return [exec timeout 60 bash -c $run bash $dir [string map $names $commands] 2>@1]
@@ -133,10 +133,7 @@ foreach peer {redis valkey} {
         set new [MovingGuide new $peer $old]
         $new run follow
         feed $old after
-        # The old server has no configuration file that could keep the fence.
-        catch {$new run cutover} refusal
-        assert_match "*--cluster-temporary-fence*No role was changed*" $refusal
-        assert_match "*the same number in each database*Promoted*" [$new run temporary]
+        assert_match "*the same number in each database*Promoted*" [$new run cutover]
         assert_all_data $new
         assert_match "*NOREPLICAS*" [exec redis-cli -p [$old port] SET late 1]
         assert_equal 1 [info_field stats sync_full $old]
