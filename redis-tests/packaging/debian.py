@@ -283,7 +283,14 @@ def purge_and_install_again(machine):
     require(DATA in machine.shell("dpkg --purge redis-rust"), "no message about the data")
     machine.expect("find /etc -name redis-rust.service -o -path '*/redis-rust/redis.conf'", "")
     machine.variables.remove(f"REDISCLI_AUTH={PASSWORD}")
-    install(machine)
+
+    output = machine.shell("dpkg --install /mnt/current.deb")
+    require("already has data" in output, f"no explanation: {output}")
+    require(machine.service("ActiveState") == "inactive", "the data is served without a password")
+
+    machine.shell("systemctl enable --now redis-rust")
+    machine.check_data()
+    check_permissions(machine)
 
 
 def use_all_cores(machine):
