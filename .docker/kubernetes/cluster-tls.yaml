@@ -115,6 +115,7 @@ metadata:
     redis-rust/owner: redis/redis-rust
     redis-rust/fixed-values: mode=cluster cluster.replicasPerShard=2 tls.enabled=true
     redis-rust/storage: storage.persistent=true storage.size=8Gi storage.className=
+    redis-rust/auth-secret: "redis"
 spec:
   serviceName: redis-nodes
   podManagementPolicy: Parallel

@@ -85,6 +85,7 @@ metadata:
     redis-rust/owner: redis/redis-rust
     redis-rust/fixed-values: mode=single
     redis-rust/storage: storage.persistent=true storage.size=8Gi storage.className=
+    redis-rust/auth-secret: "redis"
 spec:
   serviceName: redis-nodes
   podManagementPolicy: Parallel

@@ -5,11 +5,13 @@
 # shards. Fixed.
 mode: group
 
+# Only for the mode group.
 group:
   nodes: 3
   # The name that Sentinel clients ask for. Fixed.
   masterName: mymaster
 
+# Only for the mode cluster.
 cluster:
   shards: 3
   # Fixed. With fewer than 2, durable must be false.
@@ -20,6 +22,7 @@ cluster:
 durable: true
 
 # Further directives, such as `maxmemory-policy: allkeys-lru`. They are not kept secret.
+# rename-command takes a map, such as {KEYS: ""}. With persistent storage, appendonly is fixed.
 config: {}
 
 image:
@@ -96,6 +99,7 @@ podDisruptionBudget:
   maxUnavailable: 1
 
 service:
+  # Clients outside Kubernetes also need an ipBlock in networkPolicy.clients.
   type: ClusterIP
   annotations: {}
 

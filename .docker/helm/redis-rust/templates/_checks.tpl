@@ -3,6 +3,8 @@
 {{- $values := .Values }}
 {{- if not (regexMatch "^[a-z]([-a-z0-9]{0,38}[a-z0-9])?$" (include "redis-rust.name" .)) }}
   {{- fail "The name must begin with a letter, and have at most 40 letters, digits and hyphens. Set fullnameOverride." }}
+{{- else if regexMatch "^(y|n|yes|no|on|off|true|false|null)$" (include "redis-rust.name" .) }}
+  {{- fail "YAML does not read this name as a string. Set fullnameOverride." }}
 {{- end }}
 
 {{- if and $values.durable (not $values.storage.persistent) }}
@@ -17,6 +19,8 @@
 {{- range keys $values.config }}
   {{- if regexMatch "^(requirepass.*|cluster-secret.*|(master|primary)(auth|user)|user|aclfile)$" . }}
     {{- fail (printf "config.%s is not allowed. Use the values under auth." .) }}
+  {{- else if has . (list "dbfilename" "appendfilename" "appenddirname" "cluster-config-file") }}
+    {{- fail (printf "config.%s is not allowed, because after a change or a rollback, the nodes would not find their files." .) }}
   {{- else if or (has . $managed) (regexMatch "(^|-)port$" .) }}
     {{- fail (printf "config.%s is not allowed, because it follows from mode, durable, tls and other values." .) }}
   {{- end }}
@@ -25,6 +29,21 @@
 {{- range keys $values.auth.existingSecretKeys }}
   {{- if and $values.auth.existingSecret (get $values.auth .) }}
     {{- fail (printf "auth.%s has no effect with auth.existingSecret. Use auth.existingSecretKeys.%s." . .) }}
+  {{- end }}
+{{- end }}
+
+{{- if and (not $values.auth.enabled) (or $values.auth.password $values.auth.previousPassword) }}
+  {{- fail "With auth.enabled=false, clients need no password. Remove auth.password and auth.previousPassword." }}
+{{- end }}
+{{- range $name, $user := $values.auth.users }}
+  {{- if regexMatch `(^|\s)["']?[<>]` $user.rules }}
+    {{- fail (printf "A password in auth.users.%s.rules would be visible in the pod's spec. Use secret and key." $name) }}
+  {{- end }}
+{{- end }}
+
+{{- range list $values.resources $values.tools.resources }}
+  {{- if regexMatch "[mgbB]$" (toString .limits.memory) }}
+    {{- fail (printf "The memory limit %s needs a unit of Kubernetes, such as Mi or Gi. There, m means a thousandth of a byte." .limits.memory) }}
   {{- end }}
 {{- end }}
 
@@ -50,6 +69,9 @@
 {{- end }}
 {{- if and $values.standby.enabled (not $values.standby.source.address) }}
   {{- fail "standby.enabled needs standby.source.address." }}
+{{- end }}
+{{- if and $values.standby.source.clientCertificate (not $values.standby.source.tlsSecret) }}
+  {{- fail "standby.source.clientCertificate needs standby.source.tlsSecret." }}
 {{- end }}
 {{- if and $values.standby.enabled $values.restore.enabled }}
   {{- fail "A standby cannot be the target of a restore." }}

@@ -8,7 +8,15 @@ chart calls this only once.
 {{- $secret := lookup "v1" "Secret" .Release.Namespace (include "redis-rust.authSecret" .) }}
 {{- $credentials := dict }}
 
+{{- /* The chart's Secret outlives a switch to auth.existingSecret, and its values become outdated. */}}
+{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "redis-rust.name" .) }}
+{{- $wanted := include "redis-rust.authSecret" . }}
+{{- $inUse := dig "metadata" "annotations" "redis-rust/auth-secret" $wanted $set }}
+
 {{- range $name, $key := include "redis-rust.secretKeys" . | fromYaml }}
+  {{- if and (ne $inUse $wanted) (not $auth.existingSecret) (not (get $auth $name)) }}
+    {{- fail (printf "The pods use the Secret %s, and other credentials would lock clients out. Set auth.existingSecret or auth.%s." $inUse $name) }}
+  {{- end }}
   {{- $value := get $auth $name | default (dig "data" $key "" $secret | b64dec) }}
   {{- if hasSuffix "\n" $value }}
     {{- fail (printf "The value of %s ends with a line break, which some clients would strip. Remove it." $key) }}
@@ -18,7 +26,7 @@ chart calls this only once.
     {{- if not (include "redis-rust.isConnected" $) }}
       {{- fail "Without access to the cluster, as in `helm template` and Argo CD, generated secrets would change every time. Set auth.existingSecret, or auth.password, auth.clusterSecret and auth.metricsPassword." }}
     {{- end }}
-    {{- if and (not $secret) (lookup "apps/v1" "StatefulSet" $.Release.Namespace (include "redis-rust.name" $)) }}
+    {{- if and (not $secret) $set }}
       {{- fail (printf "The Secret %s is missing, and generating another would lock clients out. Restore it, or set auth.%s." (include "redis-rust.authSecret" $) $name) }}
     {{- end }}
     {{- $_ := set $credentials $name (randAlphaNum 40) }}

@@ -69,7 +69,7 @@ cluster-auto-balance: "yes"
     {{- $_ := set $directives $name $value }}
   {{- end }}
 {{- end }}
-{{- range $name, $value := $directives }}
+{{- range $name, $value := omit $directives "rename-command" }}
   {{- /* YAML reads `yes` as a boolean, and Helm would print a large number with an exponent. */}}
   {{- if kindIs "bool" $value }}
     {{- $value = ternary "yes" "no" $value }}
@@ -77,6 +77,9 @@ cluster-auto-balance: "yes"
     {{- $value = toJson $value }}
   {{- end }}
 - {{ printf "--%s %q" $name $value | replace "'" "''" | squote }}
+{{- end }}
+{{- range $command, $newName := get $directives "rename-command" | default dict }}
+- {{ printf "--rename-command %q %q" $command $newName | toJson }}
 {{- end }}
 {{- end }}
 

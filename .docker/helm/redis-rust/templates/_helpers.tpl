@@ -127,6 +127,9 @@ mode={{ .Values.mode }}
 {{- if eq .Values.mode "group" }} group.masterName={{ .Values.group.masterName }}{{ end }}
 {{- if eq .Values.mode "cluster" }} cluster.replicasPerShard={{ .Values.cluster.replicasPerShard }}{{ end }}
 {{- if ne .Values.mode "single" }} tls.enabled={{ .Values.tls.enabled }}{{ end }}
+{{- /* If the AOF were turned off and on again, a node would load its outdated file. */}}
+{{- $appendOnly := dig "appendonly" true .Values.config | toString | lower }}
+{{- if and .Values.storage.persistent (has $appendOnly (list "no" "false")) }} config.appendonly=no{{ end }}
 {{- end }}
 
 {{- define "redis-rust.storageValues" -}}

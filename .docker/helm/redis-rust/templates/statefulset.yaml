@@ -36,6 +36,7 @@ metadata:
     redis-rust/owner: {{ .Release.Name }}/{{ .Chart.Name }}
     redis-rust/fixed-values: {{ include "redis-rust.fixedValues" . }}
     redis-rust/storage: {{ include "redis-rust.storageValues" . }}
+    redis-rust/auth-secret: {{ include "redis-rust.authSecret" . | quote }}
     {{- with $hashes }}
     redis-rust/cluster-secret-hashes: {{ join " " . | quote }}
     {{- end }}
@@ -59,7 +60,7 @@ spec:
       {{- end }}
     spec:
       {{- include "redis-rust.pod" . | nindent 6 }}
-      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
       {{- with $placement.tolerations }}
       tolerations: {{- toYaml . | nindent 8 }}
       {{- end }}
