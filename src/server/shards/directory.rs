@@ -7,10 +7,10 @@
 //! before-shards-TIME/   the files of the single node that the data came from
 //! ```
 //!
-//! A resharding never edits these files. It builds `shards.new`, fsyncs and verifies it, and then
-//! renames `shards` to `shards.old` and `shards.new` to `shards`. The second rename is the commit:
-//! a start after a crash discards `shards.new` before it, and `shards.old` after it. The steps
-//! that follow the commit ([`DataDirectory::settle`]) can all be repeated.
+//! A resharding never edits these files. It builds `temp-reshard-new`, fsyncs and verifies it, and
+//! then renames `shards` to `temp-reshard-old` and the new directory to `shards`. The second rename
+//! is the commit: a start after a crash discards the new directory before it, and the old one after
+//! it. The steps that follow the commit ([`DataDirectory::settle`]) can all be repeated.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -27,8 +27,9 @@ use node::shards::{LocalShard, ShardSet};
 use serde::{Deserialize, Serialize};
 
 const CURRENT: &str = "shards";
-const NEW: &str = "shards.new";
-const OLD: &str = "shards.old";
+// Every start deletes these two, so they must not have names that an operator would give a copy.
+const NEW: &str = "temp-reshard-new";
+const OLD: &str = "temp-reshard-old";
 const LOCK: &str = "shards.lock";
 const LAYOUT: &str = "layout";
 /// Exists while the shards create their first AOFs. Only then may some of them lack one.

@@ -137,11 +137,14 @@ fn an_interrupted_resharding_loses_nothing() {
     }
 
     // A crash between the two renames is too brief to hit with a signal.
-    fs::rename(dir.join("shards"), dir.join("shards.old")).unwrap();
-    fs::create_dir_all(dir.join("shards.new/0")).unwrap();
+    fs::rename(dir.join("shards"), dir.join("temp-reshard-old")).unwrap();
+    fs::create_dir_all(dir.join("temp-reshard-new/0")).unwrap();
     assert_refused(dir, "", "is divided into shards");
+    let operators_copy = dir.join("shards.old");
+    fs::create_dir(&operators_copy).unwrap();
     assert_filled(&mut start(dir, "--shards 5").connect());
-    assert!(!dir.join("shards.new").exists() && !dir.join("shards.old").exists());
+    assert!(operators_copy.exists());
+    assert!(!dir.join("temp-reshard-new").exists() && !dir.join("temp-reshard-old").exists());
 }
 
 #[test]
