@@ -225,6 +225,40 @@ impl DataDirectory {
             .any(|config| Aof::has_files(config).unwrap_or(true))
     }
 
+    /// Fails if a shard has an AOF under another name than the configured one, because a resharding
+    /// would delete it unread.
+    pub fn refuse_other_aofs(&self, layout: &Layout) -> io::Result<()> {
+        let entries = |directory: &Path| -> Vec<PathBuf> {
+            let names = disk().list(directory).unwrap_or_default();
+            names.iter().map(|name| directory.join(name)).collect()
+        };
+
+        for config in self.shard_configs(CURRENT, layout) {
+            // An interrupted update leaves a temporary manifest behind.
+            let own = ["/", "/temp-"].map(|prefix| {
+                let parts: [&[u8]; 4] = [
+                    &config.appenddirname,
+                    prefix.as_bytes(),
+                    &config.appendfilename,
+                    b".manifest",
+                ];
+                config.path(&parts.concat())
+            });
+
+            let directories = entries(&config.path(b""));
+            for path in directories.iter().flat_map(|directory| entries(directory.as_path())) {
+                if path.extension().is_some_and(|end| end == "manifest") && !own.contains(&path) {
+                    return Err(io::Error::other(format!(
+                        "{} belongs to an AOF that a resharding would delete unread. Set \
+                         appenddirname and appendfilename to match it, or move that AOF away.",
+                        absolute(&path).display()
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Fails if a shard lacks a file, because a node would take that for an empty dataset or fall
     /// back to an old snapshot. Call [`DataDirectory::on_loaded`] before any write is accepted.
     pub fn check_files(&self, layout: &Layout) -> io::Result<()> {

@@ -83,18 +83,27 @@ fn load_sources(directory: &DataDirectory, layout: Option<&Layout>) -> io::Resul
     config.startup.is_offline = true;
 
     let mut nodes = if let Some(layout) = layout {
+        directory.refuse_other_aofs(layout)?;
         let has_aof = directory.has_aof(layout);
         if has_aof && !config.appendonly {
             return Err(io::Error::other(
                 "The shards have AOFs, which a resharding with 'appendonly no' would delete \
-                 unread. Start with 'appendonly yes', or remove them if they are outdated.",
+                 unread. If the AOF was off when the server last ran, they are outdated: move them \
+                 away. Otherwise start with 'appendonly yes', which discards the RDB files.",
             ));
         }
         config.appendonly = has_aof;
         config.cluster_databases = layout.cluster_databases;
         create_nodes(config, directory, layout, &[])?.1
     } else {
-        config.appendonly &= Aof::has_files(&config)?;
+        let has_aof = Aof::has_files(&config)?;
+        if has_aof && !config.appendonly {
+            return Err(io::Error::other(
+                "The directory has an AOF, which an import with 'appendonly no' would leave out. \
+                 Move it away if it is outdated, or else start with 'appendonly yes'.",
+            ));
+        }
+        config.appendonly = has_aof;
         vec![Node::bind(config)?]
     };
 

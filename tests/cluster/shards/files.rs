@@ -109,6 +109,8 @@ fn an_aof_is_imported_with_its_indexes() {
     assert_eq!(client.run("SWAPDB 1 2"), Reply::ok());
     drop(server);
 
+    assert_refused(dir.path(), "--shards 3", "would leave out");
+
     let mut indexes = vec!["books".to_owned()];
     for shards in [3, 2, 1] {
         let server = start(dir.path(), &format!("--shards {shards} {ALWAYS}"));
@@ -168,7 +170,9 @@ fn an_incomplete_directory_is_refused() {
         fs::rename(dir.join("away"), dir.join(path)).unwrap();
     }
 
-    assert_refused(dir, "--shards 3", "would delete unread");
+    for aof in ["", "--appendonly yes --appenddirname other", "--appendfilename other"] {
+        assert_refused(dir, &format!("--shards 3 {aof}"), "would delete unread");
+    }
     assert_refused(dir, "--shards auto --replicaof 127.0.0.1 1", "shards excludes replicaof");
     fs::write(dir.join("shards/1/dump.rdb"), "garbage").unwrap();
     assert_refused(dir, "--shards 2", "Shard 1 failed");
