@@ -26,6 +26,8 @@ use node::shards::config::SHARDS_MAX;
 use node::shards::{LocalShard, ShardSet};
 use serde::{Deserialize, Serialize};
 
+use crate::bus::shared_file;
+
 const CURRENT: &str = "shards";
 // Every start deletes these two, so they must not have names that an operator would give a copy.
 const NEW: &str = "temp-reshard-new";
@@ -265,7 +267,8 @@ impl DataDirectory {
         let marker = self.current().join(CREATING_AOF);
         let needs_aof = self.config.appendonly && self.has_aof(layout) && !disk().exists(&marker);
 
-        for (index, config) in self.shard_configs(CURRENT, layout).iter().enumerate() {
+        let configs = self.shard_configs(CURRENT, layout);
+        for (index, config) in configs.iter().enumerate() {
             let nodes_file = disk().metadata(&config.path(NODES_FILE.as_bytes()));
             if !nodes_file.is_ok_and(|file| file.bytes > 0) {
                 return Err(self.incomplete(index, "its nodes.conf is missing"));
@@ -276,6 +279,11 @@ impl DataDirectory {
             if !needs_aof && !disk().exists(&config.path(&config.dbfilename)) {
                 return Err(self.incomplete(index, "its RDB file (dbfilename) is missing"));
             }
+        }
+
+        // One copy is enough. Without any, the shards would drop their search indexes.
+        if !configs.iter().any(|config| shared_file::exists(&config.path(NODES_FILE.as_bytes()))) {
+            return Err(self.incomplete(0, "its nodes.conf.shared is missing"));
         }
 
         if self.config.appendonly && !needs_aof { write_file(&marker, b"") } else { Ok(()) }

@@ -159,7 +159,9 @@ fn an_incomplete_directory_is_refused() {
     assert_refused(dir, options, "Another server is using");
     stop(server);
 
+    fs::remove_file(dir.join("shards/1/nodes.conf.shared")).unwrap();
     for (path, reason) in [
+        ("shards/0/nodes.conf.shared", "nodes.conf.shared is missing"),
         ("shards/1", "nodes.conf is missing"),
         ("shards/1/appendonlydir", "no usable AOF"),
         ("shards/layout", "Can't read"),
