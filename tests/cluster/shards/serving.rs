@@ -107,7 +107,18 @@ fn all_shards_use_one_acl_file() {
     fs::write(&file, format!("{admin}user new on >new ~* +mget\n")).unwrap();
     assert_eq!(client.run("ACL LOAD"), Reply::ok());
     assert!(old.is_closed());
-    assert_filled(&mut connect_as(&server, "new new"));
+    let mut new = connect_as(&server, "new new");
+    assert_filled(&mut new);
+
+    client.run("ACL SETUSER default on >secret ~* +mget");
+    let mut default = connect_as(&server, "secret");
+    client.run("ACL SETUSER default off");
+    assert_filled(&mut default);
+    assert!(server.connect().run("MGET a b c").error().starts_with("NOAUTH"));
+
+    fs::write(&file, format!("{admin}user new off >new ~* +mget\n")).unwrap();
+    assert_eq!(client.run("ACL LOAD"), Reply::ok());
+    assert!(new.is_closed());
 
     assert_eq!(client.run("REPLCONF SHARD 1"), Reply::ok());
     assert_eq!(field(&mut client, "shard_index"), "1");

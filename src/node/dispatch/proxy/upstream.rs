@@ -12,7 +12,7 @@ use base::slots::Slot;
 use scripting::digest;
 
 use super::{Refused, check_nodes_for, check_sharding};
-use crate::acl::{DenialReason, UserId};
+use crate::acl::{DEFAULT_USER, DenialReason, UserId};
 use crate::clients::Client;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::link::BatchVerdict;
@@ -203,6 +203,12 @@ fn check_header(core: &Core, header: &ForwardHeader<'_>) -> Result<UserId, Error
     }
     check_sharding(core, header.db, header.options.contains(ForwardOptions::UNSHARDED))?;
     check_nodes_for(core, header.db)?;
+
+    // As on a single server, the sessions of the default user continue after it has been disabled.
+    if core.config.shard().is_some() && header.user == DEFAULT_USER {
+        return Ok(UserId::DEFAULT);
+    }
+
     let message = "NOPERM The user is missing or disabled on the node that has the data";
     core.acl.enabled(header.user).ok_or_else(|| Error::Custom(message.into()))
 }

@@ -189,6 +189,14 @@ fn apply_users(core: &mut Core, table: &Table, items: &[Item]) {
         core.clients.revoke_logins(&core.acl, &changed, since_ms);
     }
     core.users_changed(None, &narrowed, false);
+
+    // With shards, ACL LOAD also arrives as items, and it must end the sessions of disabled users.
+    if core.config.shard().is_some() {
+        let disabled = named().filter(|(name, _)| core.acl.enabled(name).is_none());
+        let ids: Vec<UserId> =
+            disabled.filter_map(|(name, _)| Some(core.acl.by_name(name)?.0)).collect();
+        core.users_changed(None, &ids, true);
+    }
 }
 
 /// Reports an error for an index definition whose module is not in this build, so that the operator
