@@ -118,7 +118,8 @@ fn set_cluster_wide(
 
         // Validate on a copy. This node's configuration changes only when the items are applied.
         let mut config = ctx.core.config.clone();
-        drop(config.set_many(pairs, caller).map_err(refusal)?);
+        let change = config.set_many(pairs, caller).map_err(refusal)?;
+        node::shards::config::check_change(&config, &change).map_err(refusal)?;
         reply.ok();
         let directives = pairs.iter().filter_map(|(name, _)| sharable(&config, name));
         sharing::credentials::of_directives(ctx.core, &config, &Vec::from_iter(directives))

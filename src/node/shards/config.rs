@@ -4,9 +4,12 @@
 //! of a private cluster. For those, CONFIG GET and CONFIG REWRITE show what the user has
 //! configured, and CONFIG SET refuses a change.
 
+use base::io::descriptors;
+use base::io::tls::Certificates;
+
 use super::LocalShard;
 use crate::config::setting::{Before, Range, Rewrite, Setting, SettingError, eq_ignore_case};
-use crate::config::{Config, Directive, Flags, lookup};
+use crate::config::{Apply, Config, ConfigChange, Directive, Flags, SetError, lookup};
 
 /// The number of links and bus connections grows with the square of the number of shards.
 pub const SHARDS_MAX: usize = 64;
@@ -14,6 +17,12 @@ pub const SHARDS_MAX: usize = 64;
 pub(crate) const NODE_TIMEOUT_MS: u64 = 7 * 24 * 3600 * 1000;
 /// Heartbeats carry health issues, so their interval must not follow from the node timeout.
 const PING_INTERVAL_MS: u64 = 5000;
+/// The file descriptors that a shard needs for its files and its event loop.
+const DESCRIPTORS_PER_SHARD: u32 = 32;
+/// Both ends of the shared links, the feed and the bus connection from one shard to another.
+const DESCRIPTORS_PER_PATH: u32 = 12;
+/// A client in a blocking command or a WATCH has a link of its own, with two ends.
+const DESCRIPTORS_PER_CLIENT: u32 = 3;
 
 /// The value of `shards`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,10 +108,12 @@ pub(crate) fn shown<'a>(config: &'a Config, directive: &Directive) -> &'a Config
 
 /// Returns the directive with this name, if CONFIG SET can change it on all shards.
 pub(crate) fn settable(name: &[u8]) -> Option<&'static Directive> {
-    const FIXED: [&str; 7] = [
+    const FIXED: [&str; 9] = [
         "bind",
         "port",
         "tls-port",
+        "http-port",
+        "http-tls-port",
         "dir",
         "dbfilename",
         "min-replicas-to-ack",
@@ -114,6 +125,32 @@ pub(crate) fn settable(name: &[u8]) -> Option<&'static Directive> {
         || is_internal(directive.name)
         || FIXED.contains(&directive.name);
     if is_fixed { None } else { Some(directive) }
+}
+
+/// Raises the limit of file descriptors for `count` shards. If it stays too low even for clients
+/// that share their links, the error is the number of clients that fit.
+pub fn fit_descriptors(maxclients: u32, count: usize) -> Result<(), u64> {
+    let count = count as u32;
+    let own = count * (DESCRIPTORS_PER_SHARD + count * DESCRIPTORS_PER_PATH);
+    descriptors::raise_for(maxclients.saturating_mul(DESCRIPTORS_PER_CLIENT).saturating_add(own))
+        .or_else(|_| descriptors::raise_for(maxclients.saturating_add(own)))
+        .map_err(|available| available.saturating_sub(own.into()))
+}
+
+/// Fails if the shards could not apply `change`, which has resulted in `config`. They apply each
+/// directive separately, so a later failure would leave the rest of a CONFIG SET in effect.
+pub fn check_change(config: &Config, change: &ConfigChange) -> Result<(), SetError> {
+    let Some(shard) = config.shard() else { return Ok(()) };
+    for reaction in &change.reactions {
+        let outcome: Result<(), String> = match reaction.apply {
+            Apply::Tls => Certificates::default().configure(&config.tls_settings()),
+            Apply::MaxClients => fit_descriptors(config.maxclients, shard.set.len())
+                .map_err(|allowed| format!("the operating system allows only {allowed} clients")),
+            _ => Ok(()),
+        };
+        outcome.map_err(|reason| SetError::refused(reaction.name, reason))?;
+    }
+    Ok(())
 }
 
 impl LocalShard {

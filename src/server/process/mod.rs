@@ -111,7 +111,9 @@ impl Process {
     /// that the system allows.
     pub fn fit_clients(&self, config: &Config) -> Result<(), u64> {
         match config.shard() {
-            Some(shard) => crate::shards::fit_descriptors(config.maxclients, shard.set.len()),
+            Some(shard) => {
+                node::shards::config::fit_descriptors(config.maxclients, shard.set.len())
+            }
             None => descriptors::raise_for(config.maxclients),
         }
     }

@@ -16,12 +16,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use base::io::descriptors;
 use base::io::net::{Address, Listener, Listeners, Poll, PollSource, Waker};
 use base::rng;
 use cluster::NodeAddress;
 use node::config::{Config, Supervised};
-use node::shards::config::{SHARDS_MAX, ShardCount, conflict};
+use node::shards::config::{SHARDS_MAX, ShardCount, conflict, fit_descriptors};
 use node::shards::{Arrival, LocalShard, ShardSet};
 
 pub(crate) use self::directory::refuse_if_sharded;
@@ -34,12 +33,6 @@ const SECRET_DIGITS: usize = 64;
 /// How often the main thread looks at the shards while they load, and afterwards.
 const LOADING_POLL: Duration = Duration::from_millis(5);
 const SERVING_POLL: Duration = Duration::from_millis(250);
-/// The file descriptors that a shard needs for its files and its event loop.
-const DESCRIPTORS_PER_SHARD: u32 = 32;
-/// Both ends of the shared links, the feed and the bus connection from one shard to another.
-const DESCRIPTORS_PER_PATH: u32 = 12;
-/// A client in a blocking command or a WATCH has a link of its own, with two ends.
-const DESCRIPTORS_PER_CLIENT: u32 = 3;
 
 /// Protects the cluster bus. All its users are in this process, so it is never stored.
 static SECRET: LazyLock<String> = LazyLock::new(|| rng::secret_digits(SECRET_DIGITS));
@@ -73,16 +66,6 @@ pub fn merge(config: &Config) -> io::Result<()> {
         return Err(io::Error::other(format!("Can't merge the shards, because {conflict}")));
     }
     reshard::prepare(&DataDirectory::lock(config)?, 1).map(drop)
-}
-
-/// Raises the limit of file descriptors for `count` shards. If it stays too low even for clients
-/// that share their links, the error is the number of clients that fit.
-pub(crate) fn fit_descriptors(maxclients: u32, count: usize) -> Result<(), u64> {
-    let count = count as u32;
-    let own = count * (DESCRIPTORS_PER_SHARD + count * DESCRIPTORS_PER_PATH);
-    descriptors::raise_for(maxclients.saturating_mul(DESCRIPTORS_PER_CLIENT).saturating_add(own))
-        .or_else(|_| descriptors::raise_for(maxclients.saturating_add(own)))
-        .map_err(|available| available.saturating_sub(own.into()))
 }
 
 /// Lowers `maxclients` if the limit of file descriptors cannot be raised for it.

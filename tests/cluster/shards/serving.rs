@@ -76,6 +76,9 @@ fn the_configuration_file_stays_the_source_of_truth() {
     let change = "CONFIG SET requirepass two maxmemory 1gb protected-mode no";
     assert_eq!(client.run(change), Reply::ok());
     assert!(client.run("CONFIG SET port 1").error().contains("with shards"));
+    for refused in ["http-port 1", "maxclients 4000000000", "tls-replication yes"] {
+        assert!(client.run(&format!("CONFIG SET maxmemory 3gb {refused}")).is_error());
+    }
     assert_eq!(client.run("CONFIG GET cluster-secret").texts(), ["cluster-secret", ""]);
     fill(&mut connect_as(&server, "two"));
     assert_eq!(number(&mut client, "maxmemory"), 1 << 30);
