@@ -222,7 +222,10 @@ impl EventLoop {
         for &(id, token) in &visited {
             let client = core.clients.get(token);
             if client.is_some_and(|client| {
-                client.is_timed_out(&core.config, core.now.ms())
+                // A client that has just been unblocked is not idle, but waits for its reply.
+                let awaits_reply = client.reply.output.pending() > 0
+                    && self.connections[token].socket.is_writable();
+                (client.is_timed_out(&core.config, core.now.ms()) && !awaits_reply)
                     || has_given_up(client, &self.connections[token], core.now.ms())
             }) {
                 log::debug!("Closing idle client");

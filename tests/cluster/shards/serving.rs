@@ -194,6 +194,28 @@ fn any_shard_can_use_the_whole_memory_limit() {
 }
 
 #[test]
+fn the_idle_timeout_does_not_drop_the_reply_of_a_blocking_command() {
+    let dir = tempdir().unwrap();
+    let server = start(dir.path(), "--shards 2 --enable-debug-command yes");
+    let [mut waiter, mut sleeper, mut observer] = [0, 0, 1].map(|index| {
+        let mut client = server.connect();
+        assert_eq!(client.run(&format!("REPLCONF SHARD {index}")), Reply::ok());
+        client
+    });
+    waiter.send_line("BLPOP a 0");
+    wait_until("the request is forwarded", || number(&mut observer, "blocked_clients") == 1);
+
+    // The reply of shard 1 arrives during the first sleep, and the second one makes the cron due.
+    observer.send_line("BLPOP {a}delay 0.7");
+    observer.send_line("RPUSH a job");
+    sleeper.send_line("CONFIG SET timeout 1 hz 1");
+    sleeper.send_line("DEBUG SLEEP 1.2");
+    observer.read();
+    sleeper.send_line("DEBUG SLEEP 1.1");
+    assert_eq!(waiter.read().texts(), ["a", "job"]);
+}
+
+#[test]
 fn a_blocked_shard_does_not_stop_the_others() {
     let dir = tempdir().unwrap();
     let http = free_port();
