@@ -286,7 +286,8 @@ fn a_shard_without_slots_stays_for_an_active_reader() {
     run_all(&mut source, "INCR b");
     let cursor = consumer.cursor.clone();
 
-    // The reader stays active, but never gets past the first change.
+    // The reader is active before the move begins, but never gets past the first change.
+    assert_eq!(consumer.take(1), ["INCR b"]);
     run_all(
         &mut source,
         &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", members[1].id()),

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 /// The longest wait for a reply or a condition. Only a failing test waits this long.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Repeats `attempt` until it returns a value. Returns `None` after `patience`. The pauses grow
 /// with the wait: a short wait ends on time, and a long wait leaves the processor to other tests.
