@@ -73,6 +73,9 @@
 {{- if and $values.standby.source.clientCertificate (not $values.standby.source.tlsSecret) }}
   {{- fail "standby.source.clientCertificate needs standby.source.tlsSecret." }}
 {{- end }}
+{{- if and $values.standby.enabled (not $values.storage.persistent) }}
+  {{- fail "A standby needs storage.persistent, or a restart could make it writable." }}
+{{- end }}
 {{- if and $values.standby.enabled $values.restore.enabled }}
   {{- fail "A standby cannot be the target of a restore." }}
 {{- end }}
