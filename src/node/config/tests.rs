@@ -71,7 +71,6 @@ fn all(config: &Config) -> Vec<(Vec<u8>, Vec<u8>)> {
 
 /// Directives that Redis does not have.
 const OURS_ALONE: &[&str] = &[
-    "shards",
     "maxmemory-db-policy",
     "min-replicas-to-ack",
     "change-feed-size",

@@ -203,7 +203,7 @@ fn the_idle_timeout_does_not_drop_the_reply_of_a_blocking_command() {
         client
     });
     waiter.send_line("BLPOP a 0");
-    wait_until("the request is forwarded", || number(&mut observer, "blocked_clients") == 1);
+    wait_until("the request is forwarded", || number(&mut observer, "total_blocking_keys") == 1);
 
     // The reply of shard 1 arrives during the first sleep, and the second one makes the cron due.
     observer.send_line("BLPOP {a}delay 0.7");
