@@ -81,8 +81,7 @@ pub fn thread_times() -> ThreadTimes {
 /// Reads a monotonic clock that keeps running while the machine is suspended.
 #[inline]
 pub fn since_boot_us() -> u64 {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
+    super::read_clock_us(libc::CLOCK_BOOTTIME)
 }
 
 // ---- the process

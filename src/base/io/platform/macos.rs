@@ -56,11 +56,7 @@ pub fn thread_times() -> ThreadTimes {
 
 /// This clock is `mach_continuous_time`. The one behind `Instant` stops while the Mac sleeps.
 pub fn since_boot_us() -> u64 {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the call only writes to `time`.
-    let status = unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC_RAW, &mut time) };
-    assert_eq!(status, 0, "the system has a monotonic clock");
-    time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
+    super::read_clock_us(libc::CLOCK_MONOTONIC_RAW)
 }
 
 // ---- the process

@@ -56,3 +56,14 @@ fn page_bytes() -> usize {
     let bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
     usize::try_from(bytes).unwrap_or(4096)
 }
+
+/// Reads a clock through the C library. In a static binary, rustix cannot find the vDSO, and would
+/// make a system call for every reading.
+#[inline]
+fn read_clock_us(clock: libc::clockid_t) -> u64 {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the call only writes to `time`.
+    let status = unsafe { libc::clock_gettime(clock, &mut time) };
+    assert_eq!(status, 0, "the system has this clock");
+    time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
+}
