@@ -381,7 +381,7 @@ directives! {
     change_feed_size: u64 = 0 => row("change-feed-size", memory(0, LONG_MAX)).sharable();
     /// Whether a single server or a failover group that starts without any data is a standby, which
     /// refuses writes until it is promoted. This protects a standby that loses its directory.
-    standby_if_empty: bool = false => row("standby-if-empty", ()).immutable();
+    standby_if_empty: bool = false => row("standby-if-empty", ()).immutable().hidden();
     /// Writes need this many replicas with a small lag. 0 disables the check.
     min_replicas_to_write: u32 = 0 => row("min-replicas-to-write", plain(0, INT_MAX))
         .alias("min-slaves-to-write").apply(Apply::GoodReplicas).sharable();

@@ -74,7 +74,6 @@ const OURS_ALONE: &[&str] = &[
     "maxmemory-db-policy",
     "min-replicas-to-ack",
     "change-feed-size",
-    "standby-if-empty",
     "replica-keep-data",
     "set-aside-max-size",
     "cluster-allow-unproven-election",
