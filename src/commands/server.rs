@@ -155,7 +155,8 @@ pub fn shutdown(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
 
     if abort {
-        if ctx.core.lifecycle.take_scheduled().is_none() && !ctx.core.lifecycle.is_shutting_down() {
+        let waiting = ctx.core.lifecycle.take_scheduled().or(ctx.core.postponed_shutdown.take());
+        if waiting.is_none() && !ctx.core.lifecycle.is_shutting_down() {
             return Err(Error::err("No shutdown in progress."));
         }
         log::info!("Shutdown manually aborted.");

@@ -7,8 +7,8 @@ use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use common::PATIENCE;
 use common::program::{self, Program, binary};
+use common::{PATIENCE, wait_until};
 
 #[test]
 fn sighup_does_not_stop_the_server() {
@@ -19,6 +19,27 @@ fn sighup_does_not_stop_the_server() {
     program.signal("TERM");
     assert_eq!(program.end().code(), Some(0), "{}", program::log_in(dir.path()));
     assert!(dir.path().join("dump.rdb").exists());
+}
+
+#[test]
+fn a_signal_during_the_first_aof_rewrite_takes_effect_after_it() {
+    for shards in ["0", "2"] {
+        let dir = tempfile::tempdir().unwrap();
+        let options = ["--shards", shards, "--save", ""];
+        let mut program = Program::start(dir.path(), &options);
+        let mut client = program.connect();
+        wait_until("the data is loaded", || !client.run("SET key value").is_error());
+
+        client.expect(&[("CONFIG SET rdb-key-save-delay 3000000", "OK")]);
+        client.expect(&[("CONFIG SET appendonly yes", "OK")]);
+        program.signal("TERM");
+        assert!(program.end().success(), "{}", program::log_in(dir.path()));
+
+        let program = Program::start(dir.path(), &["--shards", shards, "--appendonly", "yes"]);
+        let mut client = program.connect();
+        wait_until("the data is loaded", || !client.run("GET key").is_error());
+        assert_eq!(client.run("GET key").text(), "value");
+    }
 }
 
 #[test]

@@ -15,6 +15,8 @@ pub struct ShutdownOptions {
     pub failover: bool,
     /// Whether a cluster primary refuses to exit while it owns slots. `force` overrides this.
     pub safe: bool,
+    /// Whether a signal has asked for the shutdown. Its sender cannot be told to try again later.
+    pub is_from_signal: bool,
 }
 
 /// The states follow each other in this order, but some may be skipped. A shutdown that fails or is

@@ -180,6 +180,7 @@ impl EventLoop {
         }
 
         aof::cron(core, &self.waker, &self.cron);
+        self.repeat_postponed_shutdown(core);
         primary_link::resume(core, &mut self.connections);
         if core.config.activedefrag && core.is_loading() {
             // An AOF replays hours of deletions in seconds. Its long slices also slow down the

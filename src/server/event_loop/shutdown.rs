@@ -106,6 +106,20 @@ impl EventLoop {
             received
         };
         let Some(options) = received else { return };
+        self.shutdown_for_signal(core, options);
+    }
+
+    /// Repeats the shutdown that the first AOF rewrite has prevented, once that has ended. Redis
+    /// keeps running instead, until its supervisor loses patience and kills it.
+    pub(super) fn repeat_postponed_shutdown(&mut self, core: &mut Core) {
+        if core.aof.status() != AofStatus::WaitingForBase
+            && let Some(options) = core.postponed_shutdown.take()
+        {
+            self.shutdown_for_signal(core, options);
+        }
+    }
+
+    fn shutdown_for_signal(&mut self, core: &mut Core, options: ShutdownOptions) {
         if let Some(shard) = core.config.shard() {
             shard.set.request_shutdown(options);
             return;
@@ -251,6 +265,10 @@ impl EventLoop {
             // to end a script that has written.
             let ends_script = options.nosave && !core.has_consistent_data();
             if !self.exits_despite(core, "Writing initial AOF", options.force || ends_script) {
+                if options.is_from_signal {
+                    log::warn!("The server will shut down when the AOF has been written.");
+                    core.postponed_shutdown = Some(options);
+                }
                 return false;
             }
         }

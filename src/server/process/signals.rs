@@ -104,6 +104,7 @@ impl Signals {
             force: flags.contains(ShutdownFlags::FORCE),
             safe: flags.contains(ShutdownFlags::SAFE),
             failover: is_planned || flags.contains(ShutdownFlags::FAILOVER),
+            is_from_signal: true,
         }
     }
 
