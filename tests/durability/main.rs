@@ -10,6 +10,7 @@ mod held_replies;
 mod killed;
 mod module_types;
 mod moving;
+mod outdated_aof;
 mod primary;
 mod replica;
 mod snapshots;

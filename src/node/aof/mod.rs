@@ -41,6 +41,7 @@
 //! | `load.rs` | loads the parts, and handles corrupt ones |
 //! | `files.rs`, `manifest.rs`, `commands.rs` | the directory, and the formats of its files |
 //! | `annotations.rs`, `checksum.rs` | the position in the log at which a file ends |
+//! | `outdated.rs` | whether the RDB file is newer than an AOF that was disabled |
 //! | `verify.rs` | checks the parts against their checksums before a load |
 //! | `backup/` | the BACKUP commands, which write a separate set of such files |
 //! | `check.rs` | `redis-check-aof` |
@@ -55,6 +56,7 @@ mod files;
 mod lease;
 mod load;
 pub mod manifest;
+mod outdated;
 mod rewrite;
 mod synced_length;
 mod unsynced;
@@ -82,6 +84,8 @@ use self::files::AofFiles;
 use self::lease::FileLeases;
 pub use self::load::{AofLoad, AofLoadStep, AofReload, EditPolicy, LoadedFiles, ReplayOutcome};
 use self::manifest::BaseFormat;
+use self::outdated::IdleFiles;
+pub use self::outdated::NewestFile;
 use self::rewrite::Rewrite;
 pub use self::rewrite::Rewrites;
 pub use self::writer::{IncrFile, WriteError};
@@ -221,6 +225,10 @@ pub struct Aof {
     pub backup: Backup,
     state: AofState,
     closing: Option<Closing>,
+    /// The files on disk, if there are any and the state is not `On`.
+    idle_files: Option<IdleFiles>,
+    /// Whether a save has overtaken the running rewrite, so that its result needs a marker.
+    is_marker_due: bool,
     /// The running rewrite.
     rewrite: Rewrite,
     /// The statistics of earlier rewrites, and the backoff after failures.
@@ -438,6 +446,28 @@ impl Aof {
         Ok(true)
     }
 
+    /// Call this once at startup. Returns whether to load the AOF, if there is one, rather than the
+    /// RDB file. Fails if `appendonly` is set and only an operator can choose between them.
+    pub fn is_preferred(&mut self, config: &Config) -> io::Result<bool> {
+        if !config.startup.keeps_snapshots {
+            return Ok(config.appendonly);
+        }
+
+        let newest = NewestFile::of(config);
+        if newest == NewestFile::Aof {
+            outdated::remove_marker(config);
+        }
+
+        let is_preferred = config.appendonly && newest == NewestFile::Aof;
+        if !is_preferred {
+            self.idle_files = IdleFiles::at_startup(config, newest);
+        }
+        if config.appendonly && newest == NewestFile::Unknown {
+            return Err(outdated::conflict(config));
+        }
+        Ok(is_preferred)
+    }
+
     /// Whether [`Aof::begin_load`] would find all parts. Logs the reason if not.
     pub fn can_load(config: &Config) -> bool {
         Aof::has_files(config).inspect_err(|error| log::warn!("{error}")).unwrap_or(false)
@@ -493,9 +523,18 @@ impl Aof {
         Ok(())
     }
 
-    /// Call this at startup if there are no files. The current keys become the first base.
+    /// Call this at startup if no AOF was loaded. The current keys become the first base.
     pub fn create(&mut self, env: &mut AofEnv<'_>) -> io::Result<()> {
-        self.open(AofFiles::open(env.config)?, Checksum::default(), env)
+        let mut files = AofFiles::for_load(env.config)?;
+        if self.idle_files.is_some() {
+            log::warn!(
+                "The RDB file was saved after the AOF was disabled, so it replaces the AOF."
+            );
+            let paths = files.existing_paths();
+            set_aside::keep_files(&paths, SetAsideReason::Diverged, env.config, env.reclaimer);
+            files.forget_checksums();
+        }
+        self.open(files, Checksum::default(), env)
     }
 
     /// Like [`Aof::open_files`], but if the disk is full, the node serves only reads until a
@@ -532,8 +571,12 @@ impl Aof {
         files.sync_parts()?;
         files.finish_upgrade()?;
 
-        if files.manifest().is_empty() {
+        if files.manifest().is_empty() || self.idle_files.is_some() {
             checksum = write_only_base(&mut files, env)?;
+            self.forget_idle_files();
+            if !env.config.aof_disable_auto_gc {
+                files.remove_history();
+            }
         }
 
         let is_new = files.manifest().incr_files().is_empty();
@@ -570,7 +613,7 @@ impl Aof {
     /// Sets aside the files from before the AOF was disabled, so that a restart cannot load them.
     /// Returns false if a writer still uses them.
     pub fn remove_outdated_files(
-        &self,
+        &mut self,
         config: &Config,
         reclaimer: &Reclaimer,
     ) -> std::io::Result<bool> {
@@ -579,7 +622,40 @@ impl Aof {
         }
         let paths = AofFiles::unread(config).existing_paths();
         set_aside::move_files(&paths, SetAsideReason::Diverged, config, reclaimer)?;
+        self.forget_idle_files();
         Ok(true)
+    }
+
+    /// Call this when a background save has ended, however it has. Returns whether its snapshot is
+    /// newer than all changes in the AOF.
+    pub fn end_background_save(&mut self) -> bool {
+        self.idle_files.as_mut().is_some_and(IdleFiles::end_background_save)
+    }
+
+    /// Call this after a save, before reporting its success. `has_changes` tells whether any key
+    /// had changed since the previous save or load.
+    pub fn on_snapshot_saved(&mut self, config: &Config, has_changes: bool) {
+        match self.rewrite {
+            // The base of BGREWRITEAOF is older than this snapshot, but would void its marker.
+            _ if self.is_rewriting() && !self.is_writing() => self.is_marker_due = true,
+            // A first base comes with all later changes, and may be in the manifest already.
+            Rewrite::Installing { .. } => {}
+            Rewrite::Idle | Rewrite::Writing { .. } => self.mark_idle_files(config, has_changes),
+        }
+    }
+
+    fn mark_idle_files(&mut self, config: &Config, has_changes: bool) {
+        if let Some(files) = &mut self.idle_files
+            && files.needs_marker(config, has_changes)
+        {
+            files.mark(config, !self.leases.have_ended());
+        }
+    }
+
+    fn forget_idle_files(&mut self) {
+        if let Some(files) = self.idle_files.take() {
+            files.forget();
+        }
     }
 
     /// Enables the AOF unless it is already on. Returns false if the first rewrite could neither be
@@ -658,6 +734,10 @@ impl Aof {
             self.closing = Some(Closing { leases: self.leases.clone(), until_s });
         }
 
+        if self.status() == AofStatus::On || matches!(self.rewrite, Rewrite::Installing { .. }) {
+            self.idle_files = Some(IdleFiles::left_behind(env.config, env.snapshots.is_saving()));
+        }
+
         self.abandon_rewrite(env);
         self.rewrites.is_scheduled = false;
         self.state = AofState::Off;
@@ -670,6 +750,8 @@ impl Aof {
     pub fn finish(&mut self, env: &mut AofEnv<'_>) {
         let status = self.status();
         let holds_replies = self.holds_replies();
+        // The marker must wait for a worker that is still installing a base.
+        let is_marker_due = std::mem::take(&mut self.is_marker_due);
         if let Some(appender) = self.appender_mut() {
             appender.feed_last(env);
         }
@@ -695,6 +777,10 @@ impl Aof {
             }
         }
         self.poll_closing(env.now);
+
+        if is_marker_due {
+            self.mark_idle_files(env.config, true);
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use base::io::worker::{Handle, Step, Thread, block_until};
 
 use super::files::AofFiles;
 use super::manifest::BaseFormat;
+use super::outdated::IdleFiles;
 use super::writer::{NewBase, WriterEvent};
 use super::{Aof, AofEnv, AofState, AofStatus, FirstBase, lease};
 use crate::snapshot::{EndedSnapshot, SnapshotOutcome, SnapshotPurpose};
@@ -323,6 +324,10 @@ impl Aof {
             AofState::WaitingForBase(appender) => AofState::On(appender),
             state => state,
         };
+        self.forget_idle_files();
+        if !self.is_writing() {
+            self.idle_files = Some(IdleFiles::left_behind(env.config, false));
+        }
         self.base_bytes = self.current_bytes();
         self.first_base = FirstBase::default();
         log::info!("Background AOF rewrite finished successfully");
@@ -335,6 +340,9 @@ impl Aof {
         let is_first = matches!(self.state, AofState::WaitingForBase(_));
         let took_s = self.rewrite_started_s().map(|started_s| now_s.saturating_sub(started_s));
         self.rewrite = Rewrite::Idle;
+        if std::mem::take(&mut self.is_marker_due) {
+            self.mark_idle_files(env.config, true);
+        }
 
         if let (Some(is_ok), Some(appender)) = (is_ok, self.appender_mut()) {
             appender.has_failed_base = is_first && !is_ok;

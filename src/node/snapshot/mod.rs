@@ -133,11 +133,12 @@ pub enum SnapshotPurpose {
 }
 
 impl SnapshotPurpose {
-    fn is_save(self) -> bool {
+    /// Whether INFO counts it as a background save.
+    pub fn is_save(self) -> bool {
         !matches!(self, SnapshotPurpose::Base | SnapshotPurpose::Backup | SnapshotPurpose::Slots)
     }
 
-    fn replaces_rdb_file(self) -> bool {
+    pub fn replaces_rdb_file(self) -> bool {
         matches!(self, SnapshotPurpose::Save | SnapshotPurpose::ReplicaFile(_))
     }
 }
@@ -164,6 +165,8 @@ pub struct EndedSnapshot {
     /// even if it was cancelled or has failed, in which case the caller removes it.
     pub path: PathBuf,
     pub progress: SnapshotProgress,
+    /// Whether any key had changed between the previous save or load and this snapshot.
+    pub has_changes: bool,
 }
 
 /// The progress of a snapshot that is being written.

@@ -28,10 +28,15 @@ use super::snapshot::{save, save_error};
 use super::tasks::answer;
 
 impl EventLoop {
-    /// Starts the initial load and runs its first slice. The AOF takes precedence, because it is
-    /// more recent than the RDB file.
+    /// Starts the initial load and runs its first slice. The AOF takes precedence, unless the RDB
+    /// file is known to be newer.
     pub(super) fn begin_load(&mut self, core: &mut Core) -> io::Result<()> {
-        if !core.config.build_indexes && !core.config.startup.is_offline {
+        let purpose = core.config.startup.purpose;
+        if purpose == NodePurpose::Placeholder {
+            core.with_snapshots(|snapshots, mut env| snapshots.begin_load(0, false, &mut env));
+            return Ok(());
+        }
+        if !core.config.build_indexes && purpose == NodePurpose::Serving {
             log::warn!("Search indexes are not built, and queries fail ('build-indexes no').");
         }
 
@@ -47,7 +52,8 @@ impl EventLoop {
     }
 
     fn open_files(&mut self, core: &mut Core, policy: EditPolicy) -> io::Result<()> {
-        let loads_aof = core.config.appendonly || !core.config.preload_file.is_empty();
+        let loads_aof =
+            !core.config.preload_file.is_empty() || core.aof.is_preferred(&core.config)?;
         if loads_aof && self.begin_aof_load(core, policy, None)? {
             return Ok(());
         }

@@ -50,6 +50,14 @@ impl EventLoop {
     /// Reports the outcome to the subsystem that the snapshot was for.
     fn on_snapshot_end(&mut self, core: &mut Core, ended: EndedSnapshot) {
         let is_complete = matches!(ended.outcome, SnapshotOutcome::Complete { .. });
+        if ended.purpose.is_save()
+            && core.aof.end_background_save()
+            && ended.purpose.replaces_rdb_file()
+            && is_complete
+        {
+            core.aof.on_snapshot_saved(&core.config, ended.has_changes);
+        }
+
         match ended.purpose {
             SnapshotPurpose::Base => {
                 let is_serving = core.lifecycle.is_serving();
@@ -109,7 +117,12 @@ impl EventLoop {
 /// Writes the RDB file, blocking the loop. See [`node::snapshot::Snapshots::save`].
 pub(super) fn save(core: &mut Core, stop: Option<&AtomicBool>) -> bool {
     let origin = core.replication.snapshot_origin(&core.log);
-    core.with_snapshots(|snapshots, env| snapshots.save(origin, stop, env))
+    let has_changes = core.keyspace.dirty > 0;
+    let is_saved = core.with_snapshots(|snapshots, env| snapshots.save(origin, stop, env));
+    if is_saved {
+        core.aof.on_snapshot_saved(&core.config, has_changes);
+    }
+    is_saved
 }
 
 /// Starts a background save. See [`node::snapshot::Snapshots::start`].
