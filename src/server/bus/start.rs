@@ -70,6 +70,7 @@ impl SavedState {
         let ports = Ports { bus, ..core.ports };
         let mut cluster = self.cluster(core, ports)?;
         *cluster.shared_mut() = SharedItems::restored(std::mem::take(&mut self.items));
+        cluster.shared_mut().has_transient_settings = core.config.shard().is_some();
 
         let settings = autopilot_settings(&core.config);
         let autopilot = Autopilot::start(&mut cluster, settings, Rng::seeded(core.rng.next_u64()));
