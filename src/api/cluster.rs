@@ -8,9 +8,9 @@ use base::io::clock;
 use base::io::net::{Connector, Destination};
 use base::limits::BOOTSTRAP_NODES_MAX;
 use base::resp::Outgoing;
-use base::rng;
 use node::config::{Config, LogLevel, Seed};
 use node::shards::config::ShardCount;
+use server::siblings;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tempfile::TempDir;
@@ -23,7 +23,6 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// timeout.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-const SECRET_DIGITS: usize = 64;
 /// The number of shards of `--local-cluster`, unless `shards` is set.
 const LOCAL_PRIMARIES: usize = 3;
 
@@ -40,10 +39,15 @@ pub struct Cluster {
     nodes: Vec<Handle>,
     /// The configuration of nodes that are added later.
     config: Config,
-    /// The `cluster-secret` for nodes that have a password or ACL users.
-    secret: String,
-    /// Declared after `nodes`, so that the nodes stop before their files are deleted.
     directories: Vec<TempDir>,
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        let mut threads = Vec::from_iter(self.nodes.iter_mut().map(|node| &mut node.thread));
+        // The files are deleted next, so it does not matter whether the nodes could write them.
+        let _ = siblings::stop_all(&mut threads);
+    }
 }
 
 impl Cluster {
@@ -79,7 +83,6 @@ impl Cluster {
         let mut cluster = Cluster {
             nodes: Vec::new(),
             config: config_of(count).port(0).standalone_port(0),
-            secret: rng::secret_digits(SECRET_DIGITS),
             directories: Vec::new(),
         };
         cluster.launch((0..count).map(config_of))?;
@@ -128,10 +131,11 @@ impl Cluster {
         }
         let has_users = !config.startup.users.is_empty() || !config.aclfile.is_empty();
         if has_users || config.requirepass.plain().is_some() {
-            config.cluster_secret.get_or_insert_with(|| self.secret.clone().into());
+            config.cluster_secret.get_or_insert_with(|| siblings::secret().into());
         }
         // A test may set a password later, on a cluster that has no secret.
         config.cluster_allow_open_bus = true;
+        config.startup.has_siblings = true;
 
         let directory = tempfile::tempdir()?;
         let config = config.cluster(directory.path()).and_then(|config| config.set("save", ""));

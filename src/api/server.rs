@@ -85,7 +85,7 @@ impl Server {
 /// A running node. It stops when this value is dropped.
 pub struct Handle {
     addresses: ListenAddresses,
-    thread: NodeThread,
+    pub(super) thread: NodeThread,
 }
 
 impl Handle {

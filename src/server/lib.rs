@@ -7,6 +7,7 @@
 //! | [`http`] | The dashboard, health checks and Prometheus metrics. |
 //! | [`process`] | Signals, the server log, crash reports and daemonization. |
 //! | [`shards`] | Several nodes in one process: their data directory and their common port. |
+//! | [`siblings`] | What those shards have in common with the nodes of a local cluster. |
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
 
@@ -15,5 +16,6 @@ mod event_loop;
 pub mod http;
 pub mod process;
 pub mod shards;
+pub mod siblings;
 
 pub use event_loop::{ListenAddresses, Node, NodeThread};

@@ -58,7 +58,7 @@ pub use options::absolute_path;
 pub use rewrite::debug_lines;
 pub use seeds::Seed;
 pub use special::{BindAddresses, MaxMemory, OutputClass, OutputLimit, ReplicaOf, SavePoint};
-pub use startup::{ConfigLine, RenameCommand, Startup, UserLine, UserOrigin};
+pub use startup::{ConfigLine, NodePurpose, RenameCommand, Startup, UserLine, UserOrigin};
 pub use title::process_title;
 
 use crate::shards::{self, LocalShard};

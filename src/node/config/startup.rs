@@ -39,6 +39,17 @@ pub enum UserOrigin {
     Options,
 }
 
+/// Why a node runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum NodePurpose {
+    #[default]
+    Serving,
+    /// It only loads its files for a resharding, and accepts no clients.
+    ReshardingSource,
+    /// It only tells clients and probes that the server is loading, while a resharding runs.
+    Placeholder,
+}
+
 /// The part of the configuration that has no directive in the table.
 #[derive(Clone, Debug, Default)]
 pub struct Startup {
@@ -72,8 +83,9 @@ pub struct Startup {
     pub keeps_snapshots: bool,
     /// See [`Config::shard`](super::Config::shard).
     pub shard: Option<crate::shards::LocalShard>,
-    /// Whether the node only loads its files for a resharding, and accepts no clients.
-    pub is_offline: bool,
+    pub purpose: NodePurpose,
+    /// Whether the node belongs to a cluster inside this process, whose nodes share one log.
+    pub has_siblings: bool,
     /// The `rename-command` lines, in order.
     pub rename_commands: Vec<RenameCommand>,
     /// The `user` lines, in order.

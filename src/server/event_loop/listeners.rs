@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 use base::io::net::{Acceptor, Listener, Listeners, listen_unix, net};
 use base::text::strerror;
-use node::config::Config;
+use node::config::{Config, NodePurpose};
 use node::core::cluster_settings::{Ports, bus_port};
 use node::core::{Core, Listening};
 
@@ -141,7 +141,8 @@ fn is_special(listener: &Listener, core: &Core) -> bool {
 
 /// Binds the addresses for HTTP and for HTTPS, as far as they have a port.
 pub fn bind_http(config: &Config) -> io::Result<Vec<Listener>> {
-    if config.startup.is_offline || config.shard().is_some_and(|shard| shard.index > 0) {
+    let is_offline = config.startup.purpose == NodePurpose::ReshardingSource;
+    if is_offline || config.shard().is_some_and(|shard| shard.index > 0) {
         return Ok(Vec::new());
     }
 

@@ -12,6 +12,7 @@ use node::aof::commands::AofCommands;
 use node::aof::{Aof, AofLoad, AofLoadStep, AofReload, EditPolicy, ReplayOutcome};
 use node::change_feed::{lineage, standby};
 use node::clients::{Client, ClientId};
+use node::config::NodePurpose;
 use node::core::value_limits::load_options;
 use node::core::{Core, Lifecycle, tasks};
 use node::dispatch::execute::{self, Request};

@@ -134,6 +134,11 @@ impl Node {
         self.run_turns().inspect_err(|_| self.remove_unused_nodes_file())
     }
 
+    /// See [`crate::siblings::enter_log`].
+    pub(crate) fn enter_log(&self) -> impl Sized + use<> {
+        crate::siblings::enter_log(&self.core.config, self.core.ports.client)
+    }
+
     fn run_turns(&mut self) -> io::Result<i32> {
         self.start()?;
         loop {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base::resp::OwnedArgs;
 use node::clients::ClientId;
-use node::config::{Apply, Config, MaxMemory};
+use node::config::{Apply, Config, MaxMemory, NodePurpose};
 use node::core::{Actor, Core, Unit};
 use node::memory::MemoryPressure;
 
@@ -61,7 +61,7 @@ impl HostProcess {
 
     /// Supervisors and Redis's own tests wait for this line, and for those of `announce_ready`.
     pub(super) fn announce_start(&self, core: &Core) {
-        if core.config.startup.is_offline
+        if core.config.startup.purpose != NodePurpose::Serving
             || core.config.shard().is_some_and(|shard| shard.index > 0)
         {
             return;

@@ -21,7 +21,6 @@ use node::shards::{Arrival, LocalShard, slots_of};
 
 use super::{EventLoop, Node, listeners};
 use crate::http::{health, metrics};
-use crate::process::logging;
 
 /// The state of the event loop that only a shard needs.
 #[derive(Default)]
@@ -47,11 +46,6 @@ impl Node {
             shard.attach(self.event_loop.registry.clone(), self.event_loop.waker.clone());
             cluster.locate_local_nodes(addresses);
         }
-    }
-
-    /// Makes the log lines of this thread name the shard, until the result is dropped.
-    pub(crate) fn enter_log(&self) -> impl Sized + use<> {
-        self.core.config.shard().map(|shard| logging::enter_shard(shard.index))
     }
 
     /// Closes the files of a node that the caller runs with [`Node::turn`]. It keeps its keys.

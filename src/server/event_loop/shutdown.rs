@@ -24,6 +24,7 @@ use node::change_feed::command::READER_WAIT_MS;
 use node::clients::client::Blocked;
 use node::clients::pause::{PauseBy, PauseMode};
 use node::clients::{Client, ClientId};
+use node::config::NodePurpose;
 use node::core::{Core, Lifecycle, ShutdownOptions};
 use node::dispatch::proxy::say_goodbye;
 use node::shards::ShutdownRound;
@@ -298,7 +299,7 @@ impl EventLoop {
         core.finish_durability_marker();
         self.listeners.take();
         self.http.stop();
-        if core.config.shard().is_none() && !core.config.startup.is_offline {
+        if core.config.shard().is_none() && core.config.startup.purpose == NodePurpose::Serving {
             log::warn!("Redis is now ready to exit, bye bye...");
         }
     }

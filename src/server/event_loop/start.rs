@@ -11,7 +11,7 @@ use base::hash;
 use base::io::net::{Connector, Listener, Listeners, Poll, PollSource, Waker};
 use base::io::reclaimer::Reclaimer;
 use base::io::{clock, worker};
-use node::config::Config;
+use node::config::{Config, NodePurpose};
 use node::core::{Core, Now};
 use node::dispatch::sharing::apply;
 
@@ -149,7 +149,8 @@ impl Node {
             });
         }
 
-        let has_own_ports = config.shard().is_none() && !config.startup.is_offline;
+        let has_own_ports =
+            config.shard().is_none() && config.startup.purpose != NodePurpose::ReshardingSource;
         let mut bound = if has_own_ports { listeners::bind_at_start(&config)? } else { Vec::new() };
         let http = HttpServer::listen(listeners::bind_http(&config)?, &registry)?;
 
@@ -195,6 +196,11 @@ impl Node {
             stop: Arc::new(AtomicBool::new(false)),
         };
         Ok(Node { core: Box::new(core), event_loop })
+    }
+
+    /// Whether the owner of the [`NodeThread`] has asked this node to stop.
+    pub(crate) fn is_stop_requested(&self) -> bool {
+        self.event_loop.stop.load(Ordering::Acquire)
     }
 
     /// Lets SIGTERM and SIGINT shut the node down, and enables crash reports. Both affect the whole

@@ -160,29 +160,40 @@ pub fn set_main_process() {
     }
 }
 
-thread_local! {
-    /// The shard that this thread is working for.
-    static SHARD: Cell<Option<usize>> = const { Cell::new(None) };
+/// Names one of several nodes in a process.
+#[derive(Clone, Copy)]
+pub(crate) enum LogPrefix {
+    /// A shard, by its index.
+    Shard(usize),
+    /// A node of a local cluster, by its client port.
+    Node(u16),
 }
 
-/// Begins this thread's messages with the index of a shard, until the result is dropped.
-pub(crate) fn enter_shard(index: usize) -> impl Sized {
+thread_local! {
+    /// The node that this thread is working for.
+    static PREFIX: Cell<Option<LogPrefix>> = const { Cell::new(None) };
+}
+
+/// Begins this thread's messages with `prefix`, until the result is dropped.
+pub(crate) fn enter(prefix: LogPrefix) -> impl Sized {
     struct Guard;
 
     impl Drop for Guard {
         fn drop(&mut self) {
-            SHARD.set(None);
+            PREFIX.set(None);
         }
     }
 
-    SHARD.set(Some(index));
+    PREFIX.set(Some(prefix));
     Guard
 }
 
 fn message_of(record: &Record<'_>) -> String {
-    match SHARD.get() {
-        Some(index) if record.target() != RAW => format!("[shard {index}] {}", record.args()),
-        _ => record.args().to_string(),
+    let text = record.args();
+    match PREFIX.get().filter(|_| record.target() != RAW) {
+        Some(LogPrefix::Shard(index)) => format!("[shard {index}] {text}"),
+        Some(LogPrefix::Node(port)) => format!("[node {port}] {text}"),
+        None => text.to_string(),
     }
 }
 

@@ -20,8 +20,8 @@ use base::io::disk::{File, OpenMode, Replacement, TryLockError, disk, parent};
 use base::text::strerror;
 use base::{format, rng};
 use cluster::NodeId;
-use node::aof::Aof;
-use node::config::Config;
+use node::aof::{Aof, NewestFile};
+use node::config::{Config, NodePurpose};
 use node::shards::config::SHARDS_MAX;
 use node::shards::{LocalShard, ShardSet};
 use serde::{Deserialize, Serialize};
@@ -73,7 +73,8 @@ pub(super) fn is_sharded(config: &Config) -> bool {
 /// Keeps a single node from starting empty next to the data of shards.
 pub(crate) fn refuse_if_sharded(config: &Config) -> io::Result<()> {
     let has_files = config.startup.keeps_snapshots || config.appendonly;
-    if !has_files || config.shard().is_some() || !is_sharded(config) {
+    let is_placeholder = config.startup.purpose == NodePurpose::Placeholder;
+    if !has_files || is_placeholder || config.shard().is_some() || !is_sharded(config) {
         return Ok(());
     }
     Err(io::Error::other(format!(
@@ -225,6 +226,37 @@ impl DataDirectory {
         self.shard_configs(CURRENT, layout)
             .iter()
             .any(|config| Aof::has_files(config).unwrap_or(true))
+    }
+
+    /// Whether the AOFs of all shards are known to be older than their RDB files.
+    pub fn has_newer_snapshots(&self, layout: &Layout) -> bool {
+        let configs = self.shard_configs(CURRENT, layout);
+        configs.iter().all(|config| NewestFile::of(config) == NewestFile::Rdb)
+    }
+
+    /// Fails if a directory of the shards is a symbolic link. A resharding would replace the link,
+    /// and so move the data off the volume that the operator has chosen for it.
+    pub fn refuse_links(&self, layout: &Layout) -> io::Result<()> {
+        let mut paths = vec![self.current()];
+        for (index, config) in self.shard_configs(CURRENT, layout).iter().enumerate() {
+            paths.push(self.current().join(index.to_string()));
+            paths.push(config.path(&config.appenddirname));
+        }
+
+        for path in paths {
+            let Ok(target) = disk().canonicalize(&path) else { continue };
+            let name = path.file_name().unwrap_or_default();
+            if target != disk().canonicalize(parent(&path))?.join(name) {
+                return Err(io::Error::other(format!(
+                    "{} is a symbolic link, which a resharding would replace with a directory on \
+                     this volume. Start with --shards {}, or replace the link with the directory \
+                     that it names. To use another volume, set 'dir'.",
+                    absolute(&path).display(),
+                    layout.shards
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Fails if a shard has an AOF under another name than the configured one, because a resharding

@@ -9,15 +9,15 @@
 //! shutdown, the whole process exits, so that it never serves only a part of the keys.
 
 mod directory;
+mod placeholder;
 mod reshard;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::io::net::{Address, Listener, Listeners, Poll, PollSource, Waker};
-use base::rng;
 use cluster::NodeAddress;
 use node::config::{Config, Supervised};
 use node::shards::config::{SHARDS_MAX, ShardCount, conflict, fit_descriptors};
@@ -26,16 +26,12 @@ use node::shards::{Arrival, LocalShard, ShardSet};
 pub(crate) use self::directory::refuse_if_sharded;
 use self::directory::{DataDirectory, Layout};
 use crate::event_loop::listeners;
-use crate::process::{daemon, logging};
-use crate::{Node, NodeThread};
+use crate::process::daemon;
+use crate::{Node, NodeThread, siblings};
 
-const SECRET_DIGITS: usize = 64;
 /// How often the main thread looks at the shards while they load, and afterwards.
 const LOADING_POLL: Duration = Duration::from_millis(5);
 const SERVING_POLL: Duration = Duration::from_millis(250);
-
-/// Protects the cluster bus. All its users are in this process, so it is never stored.
-static SECRET: LazyLock<String> = LazyLock::new(|| rng::secret_digits(SECRET_DIGITS));
 
 /// Returns the number of shards that `config` asks for, or `None` if `shards` is off. `auto`
 /// follows the CPU affinity and the cgroup's CPU quota.
@@ -95,8 +91,9 @@ fn create_nodes(
     let mut nodes = Vec::new();
     let mut addresses = Vec::new();
     for index in 0..layout.shards {
-        let _prefix = logging::enter_shard(index);
-        let node = Node::bind(LocalShard { index, set: set.clone() }.config(&SECRET))?;
+        let config = LocalShard { index, set: set.clone() }.config(siblings::secret());
+        let _prefix = siblings::enter_log(&config, 0);
+        let node = Node::bind(config)?;
         let id = layout.node_id(index);
         if node.core.cluster.as_ref().is_none_or(|cluster| cluster.me().id != id) {
             return Err(directory.incomplete(index, "its nodes.conf belongs to another shard"));
@@ -134,9 +131,10 @@ impl ShardedServer {
         let directory = DataDirectory::lock(&config)?;
 
         // If the port is taken, a single node may still be writing to the files.
-        let bound = listeners::bind_at_start(&config)?;
+        drop(listeners::bind_at_start(&config)?);
 
         let layout = reshard::prepare(&directory, count)?;
+        let bound = listeners::bind_at_start(&config)?;
         let (set, mut nodes) = create_nodes(config, &directory, &layout, &bound)?;
         nodes[0].handle_signals()?;
 
@@ -163,16 +161,8 @@ impl ShardedServer {
             log::warn!("A shard has failed. Stopping all shards.");
         }
 
-        for thread in &threads {
-            thread.request_stop();
-        }
-        for (index, thread) in threads.iter_mut().enumerate() {
-            let reason = match thread.stop() {
-                Ok(0) => continue,
-                Ok(code) => format!("exit code {code}"),
-                Err(error) => error.to_string(),
-            };
-            outcome = outcome.and(Err(io::Error::other(format!("Shard {index} failed: {reason}"))));
+        if let Err((index, error)) = siblings::stop_all(&mut Vec::from_iter(&mut threads)) {
+            outcome = outcome.and(Err(io::Error::other(format!("Shard {index} failed: {error}"))));
         }
 
         if outcome.is_ok() {

@@ -14,9 +14,9 @@ use base::alloc;
 use base::io::clock;
 use base::io::disk::{File, Replacement};
 use cluster::shared::{ItemText, ItemValue, ItemVersion, SharedItems};
-use node::aof::Aof;
+use node::aof::{Aof, NewestFile};
 use node::config::version::{REDIS_VERSION, VERSION};
-use node::config::{Config, MaxMemory, Supervised};
+use node::config::{Config, MaxMemory, NodePurpose, Supervised};
 use node::core::Core;
 use node::core::value_limits::load_options;
 use node::migration::libraries;
@@ -27,8 +27,8 @@ use storage::rdb::ReadLimits;
 use storage::rdb::reader::{RdbItem, RdbReader};
 use storage::rdb::writer::{FileExtras, FileFormat, FileOptions, RecordWriter};
 
-use super::create_nodes;
 use super::directory::{DataDirectory, Layout, NODES_FILE, failed, write_file};
+use super::{create_nodes, placeholder};
 use crate::Node;
 use crate::bus::shared_file;
 
@@ -43,13 +43,20 @@ const AGREEMENT_MS: u64 = 120_000;
 pub(super) fn prepare(directory: &DataDirectory, count: usize) -> io::Result<Layout> {
     let old = directory.settle()?;
     let mut new = Layout::new(count, &directory.config);
+    let is_empty = old.is_none() && directory.single_node_files().is_empty();
     match &old {
         None if count == 1 => return Ok(new),
         Some(old) if old.shards == count && old.cluster_databases == new.cluster_databases => {
             return Ok(old.clone());
         }
+        Some(old) => directory.refuse_links(old)?,
+        None => {}
+    }
+
+    let _placeholder = if is_empty { None } else { Some(placeholder::start(&directory.config)?) };
+    match &old {
         Some(old) => log::info!("Resharding from {} to {count} shards.", old.shards),
-        None if directory.single_node_files().is_empty() => log::info!("Creating {count} shards."),
+        None if is_empty => log::info!("Creating {count} shards."),
         None => {
             log::info!("Resharding the data of a single node into {count} shards.");
             new.move_imported_to = Some(format!("before-shards-{}", clock::unix_ms()));
@@ -80,11 +87,11 @@ fn load_sources(directory: &DataDirectory, layout: Option<&Layout>) -> io::Resul
         supervised: Supervised::No,
         ..directory.config.clone()
     };
-    config.startup.is_offline = true;
+    config.startup.purpose = NodePurpose::ReshardingSource;
 
     let mut nodes = if let Some(layout) = layout {
         directory.refuse_other_aofs(layout)?;
-        let has_aof = directory.has_aof(layout);
+        let has_aof = directory.has_aof(layout) && !directory.has_newer_snapshots(layout);
         if has_aof && !config.appendonly {
             return Err(io::Error::other(
                 "The shards have AOFs, which a resharding with 'appendonly no' would delete \
@@ -96,7 +103,7 @@ fn load_sources(directory: &DataDirectory, layout: Option<&Layout>) -> io::Resul
         config.cluster_databases = layout.cluster_databases;
         create_nodes(config, directory, layout, &[])?.1
     } else {
-        let has_aof = Aof::has_files(&config)?;
+        let has_aof = Aof::has_files(&config)? && NewestFile::of(&config) != NewestFile::Rdb;
         if has_aof && !config.appendonly {
             return Err(io::Error::other(
                 "The directory has an AOF, which an import with 'appendonly no' would leave out. \

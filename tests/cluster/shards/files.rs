@@ -3,10 +3,11 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::{fs, thread};
 
+use common::program::free_port;
 use common::{Client, Reply, number, wait_until};
 use tempfile::tempdir;
 
-use super::{KEYS, assert_filled, assert_refused, fill, start, stop, try_start_until};
+use super::{KEYS, assert_filled, assert_refused, fill, http_get, start, stop, try_start_until};
 use crate::backup;
 
 const ALWAYS: &str = "--appendonly yes --appendfsync always";
@@ -147,6 +148,91 @@ fn an_interrupted_resharding_loses_nothing() {
     assert_filled(&mut start(dir, "--shards 5").connect());
     assert!(operators_copy.exists());
     assert!(!dir.join("temp-reshard-new").exists() && !dir.join("temp-reshard-old").exists());
+}
+
+#[test]
+fn clients_and_probes_get_answers_during_a_resharding() {
+    let dir = tempdir().unwrap();
+    let dir = dir.path();
+    let server = start(dir, "--shards 2");
+    fill(&mut server.connect());
+    stop(server);
+
+    let http = free_port();
+    let options =
+        format!("--shards 3 --http-port {http} --requirepass pw --key-load-delay 1000000");
+    let mut server = try_start_until(dir, &options, "Resharding from").unwrap();
+    let mut client = server.connect();
+    assert!(client.run("GET key:1").error().starts_with("NOAUTH"));
+    assert_eq!(client.run("AUTH pw"), Reply::ok());
+    assert_eq!(number(&mut client, "loading"), 1);
+    // A change of the configuration would not reach the shards.
+    for request in ["PING", "GET key:1", "CONFIG SET maxmemory 1gb", "ACL SETUSER app on"] {
+        assert!(client.run(request).error().starts_with("LOADING"), "{request}");
+    }
+    assert!(http_get(http, "/livez").starts_with("HTTP/1.1 200"));
+    assert!(http_get(http, "/readyz").starts_with("HTTP/1.1 503"));
+
+    client.send_line("SHUTDOWN SAVE");
+    assert!(server.end().success());
+    assert_filled(&mut start(dir, "--shards 3").connect());
+}
+
+#[test]
+fn a_resharding_does_not_replace_a_link_to_another_volume() {
+    let dir = tempdir().unwrap();
+    let dir = dir.path();
+    let volume = tempdir().unwrap();
+    let target = volume.path().join("data");
+    let options = |shards: usize| format!("--shards {shards} {ALWAYS}");
+    fill(&mut start(dir, &options(2)).connect());
+
+    for name in ["shards", "shards/1", "shards/0/appendonlydir"] {
+        let link = dir.join(name);
+        fs::rename(&link, &target).unwrap();
+        std::os::unix::fs::symlink(&target, &link).unwrap();
+        assert_refused(dir, &options(3), "is a symbolic link");
+        assert_filled(&mut start(dir, &options(2)).connect());
+
+        fs::remove_file(&link).unwrap();
+        fs::rename(&target, &link).unwrap();
+    }
+}
+
+#[test]
+fn a_resharding_prefers_newer_snapshots_to_outdated_aofs() {
+    for options in ["--shards 3 --appendonly yes", "--shards 3", "--shards 2 --appendonly yes"] {
+        let dir = tempdir().unwrap();
+        let server = start(dir.path(), "--shards 2 --appendonly yes");
+        let mut client = server.connect();
+        assert_eq!(client.run("CONFIG SET appendonly no"), Reply::ok());
+        fill(&mut client);
+        stop(server);
+
+        assert_filled(&mut start(dir.path(), options).connect());
+    }
+}
+
+#[test]
+fn users_and_directives_change_without_a_disk() {
+    let dir = tempdir().unwrap();
+    let server = start(dir.path(), "--shards 2");
+    let mut client = server.connect();
+    for shard in ["shards/0", "shards/1"] {
+        fs::create_dir(dir.path().join(shard).join("nodes.conf.shared.tmp")).unwrap();
+    }
+
+    let requests = ["CONFIG SET stop-writes-on-bgsave-error no", "ACL SETUSER app on nopass"];
+    for request in requests {
+        assert_eq!(client.run(request), Reply::ok(), "{request}");
+    }
+
+    // A library would be lost in a crash, but that must not block the other changes.
+    let code = "#!lua name=lib\nredis.register_function('lib', function() return 1 end)";
+    assert!(client.call(&["FUNCTION", "LOAD", code]).error().contains("cannot save"));
+    for request in requests {
+        assert_eq!(client.run(request), Reply::ok(), "{request}");
+    }
 }
 
 #[test]
