@@ -1,9 +1,9 @@
 //! What nodes have in common if they share a process: the shards of `--shards`, and the nodes of
-//! `--local-cluster` or of an embedded cluster. Each runs on a [`NodeThread`]. They trust each other
-//! through a secret that never leaves the process, name themselves in the common log, and stop
-//! together.
+//! `--local-cluster` or of an embedded cluster. Each runs on a [`NodeThread`]. They trust each
+//! other through a secret that never leaves the process, name themselves in the common log, and
+//! stop together.
 //!
-//! They differ in how they form a cluster. Shards have fixed slots and no ports ([`crate::shards`]),
+//! They differ in how they form a cluster. [Shards](crate::shards) have fixed slots and no ports,
 //! whereas the others have ports and replicas, and leave their roles to the autopilot.
 
 use std::io;

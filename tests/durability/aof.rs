@@ -360,7 +360,7 @@ fn the_file_can_be_switched_on_and_off_at_run_time() {
     let node = Node::with(config(dir.path(), &[]));
     let mut client = node.connect_loaded();
     assert_eq!(client.run("EXISTS before meanwhile after").int(), 3);
-    assert_eq!(client.run("EXISTS off").int(), 0);
+    assert_eq!(client.run("EXISTS off").int(), 1, "the final snapshot is newer than the AOF");
 }
 
 #[test]

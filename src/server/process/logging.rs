@@ -190,7 +190,8 @@ pub(crate) fn enter(prefix: LogPrefix) -> impl Sized {
 
 fn message_of(record: &Record<'_>) -> String {
     let text = record.args();
-    match PREFIX.get().filter(|_| record.target() != RAW) {
+    let prefix = if record.target() == RAW { None } else { PREFIX.get() };
+    match prefix {
         Some(LogPrefix::Shard(index)) => format!("[shard {index}] {text}"),
         Some(LogPrefix::Node(port)) => format!("[node {port}] {text}"),
         None => text.to_string(),
