@@ -155,8 +155,9 @@ pub fn shutdown(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
 
     if abort {
-        let waiting = ctx.core.lifecycle.take_scheduled().or(ctx.core.postponed_shutdown.take());
-        if waiting.is_none() && !ctx.core.lifecycle.is_shutting_down() {
+        let was_scheduled = ctx.core.lifecycle.take_scheduled().is_some();
+        let was_postponed = ctx.core.postponed_shutdown.abort(&ctx.core.config);
+        if !was_scheduled && !was_postponed && !ctx.core.lifecycle.is_shutting_down() {
             return Err(Error::err("No shutdown in progress."));
         }
         log::info!("Shutdown manually aborted.");

@@ -107,6 +107,57 @@ fn the_operator_chooses_between_files_that_both_have_writes_of_their_own() {
     }
 }
 
+#[test]
+fn a_snapshot_that_overtakes_a_rewrite_is_marked_at_once() {
+    let dir = tempdir().unwrap();
+    let node = Node::with(config(dir.path(), "yes"));
+    let mut client = node.connect_loaded();
+    for request in [
+        "SET key old",
+        "CONFIG SET appendonly no rdb-key-save-delay 300000",
+        "BGREWRITEAOF",
+        "SET key new",
+        "SAVE",
+    ] {
+        assert!(!client.run(request).is_error(), "{request}");
+    }
+    node.stop();
+
+    assert_eq!(loaded_value(dir.path()), "new");
+}
+
+#[test]
+fn a_full_sync_and_a_preloaded_file_replace_the_aof() {
+    let primary_dir = tempdir().unwrap();
+    let primary = Node::with(config(primary_dir.path(), "no"));
+    primary.connect_loaded().expect(&[("SET key new", "OK"), ("SAVE", "OK")]);
+
+    let dir = tempdir().unwrap();
+    let node = Node::with(config(dir.path(), "yes"));
+    let mut client = node.connect_loaded();
+    client.expect(&[("SET key old", "OK"), ("CONFIG SET appendonly no save '900 1'", "OK")]);
+    client.run(&format!("REPLICAOF 127.0.0.1 {}", primary.address().port()));
+    wait_until("the full sync ends", || field(&mut client, "master_link_status") == "up");
+    client.expect(&[("CONFIG SET save ''", "OK")]);
+    node.stop();
+    assert_eq!(loaded_value(dir.path()), "new");
+
+    run(dir.path(), "yes", &["SET key old"]);
+    let file = format!("rdb:{}", primary_dir.path().join("dump.rdb").display());
+    let node = Node::with(configure(config(dir.path(), "no"), &[("preload-file", file)]));
+    node.connect_loaded().expect(&[("SAVE", "OK")]);
+    node.stop();
+    assert_eq!(loaded_value(dir.path()), "new");
+}
+
+#[test]
+fn a_marker_that_cannot_be_written_leaves_the_choice_to_the_operator() {
+    let dir = tempdir().unwrap();
+    fs::create_dir(dir.path().join("dump.rdb.newer-than-aof.tmp")).unwrap();
+    run(dir.path(), "yes", &["SET key old", "CONFIG SET appendonly no", "SET key new", "SAVE"]);
+    assert!(refusal(dir.path()).contains("while the AOF was disabled"));
+}
+
 /// The usual way to undo a FLUSHALL.
 #[test]
 fn an_aof_that_was_edited_after_the_snapshot_is_not_replaced() {

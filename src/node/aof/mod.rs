@@ -227,8 +227,6 @@ pub struct Aof {
     closing: Option<Closing>,
     /// The files on disk, if there are any and the state is not `On`.
     idle_files: Option<IdleFiles>,
-    /// Whether a save has overtaken the running rewrite, so that its result needs a marker.
-    is_marker_due: bool,
     /// The running rewrite.
     rewrite: Rewrite,
     /// The statistics of earlier rewrites, and the backoff after failures.
@@ -610,45 +608,54 @@ impl Aof {
         is_applied
     }
 
-    /// Sets aside the files from before the AOF was disabled, so that a restart cannot load them.
-    /// Returns false if a writer still uses them.
-    pub fn remove_outdated_files(
-        &mut self,
-        config: &Config,
-        reclaimer: &Reclaimer,
-    ) -> std::io::Result<bool> {
-        if !self.leases.have_ended() {
-            return Ok(false);
-        }
-        let paths = AofFiles::unread(config).existing_paths();
-        set_aside::move_files(&paths, SetAsideReason::Diverged, config, reclaimer)?;
-        self.forget_idle_files();
-        Ok(true)
-    }
-
     /// Call this when a background save has ended, however it has. Returns whether its snapshot is
     /// newer than all changes in the AOF.
     pub fn end_background_save(&mut self) -> bool {
         self.idle_files.as_mut().is_some_and(IdleFiles::end_background_save)
     }
 
-    /// Call this after a save, before reporting its success. `has_changes` tells whether any key
-    /// had changed since the previous save or load.
-    pub fn on_snapshot_saved(&mut self, config: &Config, has_changes: bool) {
+    /// Call this after replacing the RDB file, with the number of `changes` since the previous save
+    /// or load. After an error, a start may prefer an outdated AOF, so the save has failed.
+    pub fn on_snapshot_saved(&mut self, changes: u64, env: &mut AofEnv<'_>) -> io::Result<()> {
         match self.rewrite {
-            // The base of BGREWRITEAOF is older than this snapshot, but would void its marker.
-            _ if self.is_rewriting() && !self.is_writing() => self.is_marker_due = true,
-            // A first base comes with all later changes, and may be in the manifest already.
-            Rewrite::Installing { .. } => {}
-            Rewrite::Idle | Rewrite::Writing { .. } => self.mark_idle_files(config, has_changes),
+            Rewrite::Idle => {}
+            // A first base comes with all later changes, so it is right that it voids the marker.
+            Rewrite::Writing { .. } if self.is_writing() => {}
+            Rewrite::Installing { .. } if self.is_writing() => return Ok(()),
+            // The base of BGREWRITEAOF is older than this snapshot, so it must not void the marker.
+            Rewrite::Writing { .. } => self.rewrites.is_scheduled |= self.cancel_rewrite(env),
+            Rewrite::Installing { .. } => self.wait_for_rewrite(env),
+        }
+
+        let Some(files) = &mut self.idle_files else { return Ok(()) };
+        files.mark(env.config, changes, !self.leases.have_ended())
+    }
+
+    /// Call this after a full sync, which may have replaced the RDB file too.
+    pub fn on_full_sync(&mut self, has_new_rdb_file: bool, env: &mut AofEnv<'_>) {
+        let Some(files) = &mut self.idle_files else { return };
+        files.is_replaced = true;
+
+        // An enabled AOF is rewritten next, and the node confirms nothing until then.
+        if has_new_rdb_file
+            && !env.config.appendonly
+            && let Err(error) = self.on_snapshot_saved(0, env)
+        {
+            log::warn!("{error}");
         }
     }
 
-    fn mark_idle_files(&mut self, config: &Config, has_changes: bool) {
-        if let Some(files) = &mut self.idle_files
-            && files.needs_marker(config, has_changes)
-        {
-            files.mark(config, !self.leases.have_ended());
+    /// Call this after loading `preload-file`, with which an operator gives up the node's files.
+    pub fn on_preloaded(&mut self, config: &Config) {
+        if !config.appendonly {
+            self.idle_files = Some(IdleFiles::left_behind(config, false));
+        }
+    }
+
+    /// Call this for a change that every start repeats, so that losing it is harmless.
+    pub fn on_repeatable_change(&mut self) {
+        if let Some(files) = &mut self.idle_files {
+            files.repeatable_changes += 1;
         }
     }
 
@@ -750,8 +757,6 @@ impl Aof {
     pub fn finish(&mut self, env: &mut AofEnv<'_>) {
         let status = self.status();
         let holds_replies = self.holds_replies();
-        // The marker must wait for a worker that is still installing a base.
-        let is_marker_due = std::mem::take(&mut self.is_marker_due);
         if let Some(appender) = self.appender_mut() {
             appender.feed_last(env);
         }
@@ -777,10 +782,6 @@ impl Aof {
             }
         }
         self.poll_closing(env.now);
-
-        if is_marker_due {
-            self.mark_idle_files(env.config, true);
-        }
     }
 }
 

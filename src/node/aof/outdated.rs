@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::files::AofFiles;
 use crate::config::Config;
-use crate::recovery::remove_marker_file;
+use crate::recovery::{create_marker_file, remove_marker_file};
 
 /// The contents of the marker.
 #[derive(Serialize, Deserialize)]
@@ -46,9 +46,14 @@ pub enum NewestFile {
 }
 
 impl NewestFile {
+    /// The path of the marker, which belongs with the RDB file when that is moved.
+    pub fn marker_path(config: &Config) -> PathBuf {
+        config.path(&[&config.dbfilename[..], b".newer-than-aof"].concat())
+    }
+
     /// Examines the files without changing them. Errors of the AOF are left for its load to report.
     pub fn of(config: &Config) -> NewestFile {
-        let text = match disk().read(&marker_path(config)) {
+        let text = match disk().read(&NewestFile::marker_path(config)) {
             Ok(text) => text,
             Err(error) if error.kind() == ErrorKind::NotFound => return NewestFile::Aof,
             Err(_) => Vec::new(),
@@ -73,7 +78,7 @@ impl NewestFile {
 /// file, so that a node with peers gets its data from them instead of waiting for an operator.
 pub(super) fn conflict(config: &Config) -> io::Error {
     let rdb_file = shell_word(&config.path(&config.dbfilename));
-    let marker = shell_word(&marker_path(config));
+    let marker = shell_word(&NewestFile::marker_path(config));
     let files = AofFiles::for_load(config).unwrap_or_else(|_| AofFiles::unread(config));
     corrupt_file(format!(
         "{rdb_file} was saved while the AOF was disabled, and each of them may have writes that \
@@ -84,11 +89,7 @@ pub(super) fn conflict(config: &Config) -> io::Error {
 }
 
 pub(super) fn remove_marker(config: &Config) {
-    remove_marker_file(&marker_path(config));
-}
-
-fn marker_path(config: &Config) -> PathBuf {
-    config.path(&[&config.dbfilename[..], b".newer-than-aof"].concat())
+    remove_marker_file(&NewestFile::marker_path(config));
 }
 
 /// The name of the AOF's first part, and the size of all parts.
@@ -103,6 +104,10 @@ fn describe_aof(config: &Config) -> Option<(String, u64)> {
 pub(super) struct IdleFiles {
     /// The AOF directory, if the data in memory descends from its files. `dir` may have changed.
     ancestor: Option<PathBuf>,
+    /// Whether the data was replaced by a full sync, which does not count as a change.
+    pub is_replaced: bool,
+    /// The changes since the last save that every start repeats, whichever file it loads.
+    pub repeatable_changes: u64,
     /// Whether the running background save began before the last change of the AOF.
     ignores_running_save: bool,
     /// The path of the latest marker.
@@ -117,8 +122,10 @@ impl IdleFiles {
         describe_aof(config)?;
         Some(IdleFiles {
             ancestor: (newest == NewestFile::Rdb).then(|| config.path(&config.appenddirname)),
+            is_replaced: false,
+            repeatable_changes: 0,
             ignores_running_save: false,
-            marker: (newest != NewestFile::Aof).then(|| marker_path(config)),
+            marker: (newest != NewestFile::Aof).then(|| NewestFile::marker_path(config)),
             is_marker_final: true,
         })
     }
@@ -127,6 +134,8 @@ impl IdleFiles {
     pub fn left_behind(config: &Config, is_saving: bool) -> IdleFiles {
         IdleFiles {
             ancestor: Some(config.path(&config.appenddirname)),
+            is_replaced: false,
+            repeatable_changes: 0,
             ignores_running_save: is_saving,
             marker: None,
             is_marker_final: false,
@@ -138,37 +147,32 @@ impl IdleFiles {
         !std::mem::take(&mut self.ignores_running_save)
     }
 
-    /// Whether a snapshot needs a marker. One that merely repeats an older RDB file does not, so a
-    /// start that has forgotten `appendonly yes` stays harmless.
-    pub fn needs_marker(&self, config: &Config, has_changes: bool) -> bool {
-        let is_marked = self.is_marker_final && self.marker == Some(marker_path(config));
-        (has_changes || self.ancestor.is_some()) && !is_marked
-    }
+    /// Writes the marker for a snapshot with this many new `changes`, unless that only repeats an
+    /// older RDB file. A start that has merely forgotten `appendonly yes` thus stays harmless.
+    pub fn mark(&mut self, config: &Config, changes: u64, has_workers: bool) -> io::Result<()> {
+        let path = NewestFile::marker_path(config);
+        let has_changes = changes > std::mem::take(&mut self.repeatable_changes);
+        let is_newer = has_changes || self.is_replaced || self.ancestor.is_some();
+        let is_marked = self.is_marker_final && self.marker.as_ref() == Some(&path);
+        if !is_newer || is_marked {
+            return Ok(());
+        }
 
-    /// Writes the marker. After a failure, the next save tries again.
-    pub fn mark(&mut self, config: &Config, has_workers: bool) {
-        let Some((first_part, bytes)) = describe_aof(config) else { return };
-        let marker = Marker {
+        let Some((first_part, bytes)) = describe_aof(config) else { return Ok(()) };
+        let text = format::encode_file(&Marker {
             first_part,
             bytes: if has_workers { None } else { Some(bytes) },
             is_descendant: self.ancestor == Some(config.path(&config.appenddirname)),
-        };
-
-        let path = marker_path(config);
-        let text = format::encode_file(&marker);
+        });
         let new = Replacement::with(path.with_added_extension("tmp"), &text);
-        match new.and_then(|new| new.commit(&path)) {
-            Ok(_) => {
-                self.marker = Some(path);
-                self.is_marker_final = !has_workers;
-            }
-            Err(failure) => log::warn!(
-                "Can't write {}: {}. Until this works, a start with 'appendonly yes' would load \
-                 the outdated AOF instead of the RDB file.",
-                path.display(),
-                strerror(&failure.error)
-            ),
-        }
+        let written = new.and_then(|new| new.commit(&path));
+        self.is_marker_final = written.is_ok() && !has_workers;
+        self.marker = Some(path.clone());
+
+        // An empty marker needs no space, and leaves the choice to the operator.
+        let Err(failure) = written else { return Ok(()) };
+        log::warn!("Can't write {}: {}", path.display(), strerror(&failure.error));
+        create_marker_file(&path)
     }
 
     /// Call this when a new base has replaced the files.

@@ -15,7 +15,7 @@ use super::files::AofFiles;
 use super::manifest::BaseFormat;
 use super::outdated::IdleFiles;
 use super::writer::{NewBase, WriterEvent};
-use super::{Aof, AofEnv, AofState, AofStatus, FirstBase, lease};
+use super::{Aof, AofEnv, AofState, FirstBase, lease};
 use crate::snapshot::{EndedSnapshot, SnapshotOutcome, SnapshotPurpose};
 
 /// Number of failures in a row after which automatic rewrites are delayed (Redis:
@@ -245,8 +245,8 @@ impl Aof {
         let has_failed = is_broken || lacks_incr_file;
         self.end_rewrite(has_failed.then_some(false), env);
 
-        // Retry immediately, or clients that poll INFO could conclude that the first base is done.
-        if !has_failed && is_serving && self.status() == AofStatus::WaitingForBase {
+        // Retry immediately, or clients that poll INFO could conclude that the rewrite is done.
+        if !has_failed && is_serving && self.rewrites.is_scheduled {
             self.rewrite_if_due(env);
         }
     }
@@ -340,9 +340,6 @@ impl Aof {
         let is_first = matches!(self.state, AofState::WaitingForBase(_));
         let took_s = self.rewrite_started_s().map(|started_s| now_s.saturating_sub(started_s));
         self.rewrite = Rewrite::Idle;
-        if std::mem::take(&mut self.is_marker_due) {
-            self.mark_idle_files(env.config, true);
-        }
 
         if let (Some(is_ok), Some(appender)) = (is_ok, self.appender_mut()) {
             appender.has_failed_base = is_first && !is_ok;
@@ -387,7 +384,7 @@ impl Aof {
     }
 
     /// Blocks the event loop until the running rewrite, if any, has ended.
-    fn wait_for_rewrite(&mut self, env: &mut AofEnv<'_>) {
+    pub(super) fn wait_for_rewrite(&mut self, env: &mut AofEnv<'_>) {
         if matches!(self.rewrite, Rewrite::Writing { .. }) {
             let base = env.snapshots.wait(env.keyspace).expect("the base is being written");
             self.on_base_ended(base, false, env);

@@ -147,6 +147,7 @@ impl Core {
                 && libraries::follow_items(cluster.shared_mut(), &mut core.scripts, &mut core.log)
             {
                 core.keyspace.dirty += 1;
+                core.aof.on_repeatable_change();
                 core.durability.note_own_change();
                 core.replication.request_acks();
             }

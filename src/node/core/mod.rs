@@ -130,8 +130,7 @@ pub struct Core {
     /// The running request, for the crash report.
     pub running: unit::RunningRequest,
     pub lifecycle: Lifecycle,
-    /// The shutdown of a signal that is repeated when the first AOF rewrite has ended.
-    pub postponed_shutdown: Option<ShutdownOptions>,
+    pub postponed_shutdown: lifecycle::PostponedShutdown,
 
     // ---- statistics
     /// Counters, the slow log, latencies and system metrics.
@@ -204,7 +203,7 @@ impl Core {
             memory,
             reclaimer: Reclaimer::default(),
             lifecycle: Lifecycle::Running,
-            postponed_shutdown: None,
+            postponed_shutdown: Default::default(),
             debug: debug::DebugSettings::default(),
             tasks: Vec::new(),
             running: unit::RunningRequest::default(),

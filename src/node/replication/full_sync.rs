@@ -467,7 +467,11 @@ impl Replication {
             unreachable!("the load has begun")
         };
 
-        match loader.source().detach().install() {
+        let snapshot = loader.source().detach();
+        let is_rdb_file = matches!(snapshot, ReceivedSnapshot::File { .. });
+        let installed = snapshot.install();
+        let has_new_rdb_file = is_rdb_file && installed.is_ok();
+        match installed {
             Ok(replaced) => env.reclaimer.drop_later(replaced),
             Err(error) => log::warn!(
                 "Failed trying to rename the temp DB in MASTER <-> REPLICA synchronization: {}",
@@ -502,6 +506,7 @@ impl Replication {
         log::info!("MASTER <-> REPLICA sync: Finished with success");
         self.has_own_changes = false;
         self.note_exact_copy(env);
+        env.actions.push(ReplicationAction::EndFullSync { has_new_rdb_file });
     }
 
     /// Removes what the full sync has loaded.

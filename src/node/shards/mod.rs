@@ -62,6 +62,7 @@ struct Member {
     event_loop: OnceLock<(Registry, Waker)>,
     is_notified: AtomicBool,
     is_serving: AtomicBool,
+    has_had_aof: AtomicBool,
     inbox: Mutex<VecDeque<Arrival>>,
     /// The connected clients, without links.
     clients: AtomicUsize,
@@ -91,6 +92,8 @@ pub struct ShardSet {
     directory: PathBuf,
     is_ready: AtomicBool,
     shutdown: Mutex<ShutdownRound>,
+    /// Whether any shard has postponed a shutdown that nobody has aborted since.
+    has_postponed_shutdown: AtomicBool,
     reports: Mutex<ReportRound>,
 }
 
@@ -103,6 +106,7 @@ impl ShardSet {
             directory,
             is_ready: AtomicBool::new(false),
             shutdown: Mutex::default(),
+            has_postponed_shutdown: AtomicBool::new(false),
             reports: Mutex::default(),
         })
     }
@@ -129,6 +133,11 @@ impl ShardSet {
     /// Whether all shards have called [`LocalShard::set_serving`].
     pub fn are_all_serving(&self) -> bool {
         self.members.iter().all(|member| member.is_serving.load(Ordering::SeqCst))
+    }
+
+    /// Whether all shards have called [`LocalShard::set_has_aof`].
+    pub fn have_all_had_aof(&self) -> bool {
+        self.members.iter().all(|member| member.has_had_aof.load(Ordering::SeqCst))
     }
 
     /// The number of clients of all shards.
@@ -204,6 +213,11 @@ impl LocalShard {
     /// Reports that this shard has loaded its data and serves its slots.
     pub fn set_serving(&self) {
         self.member().is_serving.store(true, Ordering::SeqCst);
+    }
+
+    /// Reports that this shard has a complete AOF.
+    pub fn set_has_aof(&self) {
+        self.member().has_had_aof.store(true, Ordering::Release);
     }
 
     /// Returns whether the inbox, the shutdown or the report needs attention, and resets that.

@@ -4,6 +4,8 @@
 //! and then waits with its writes paused. They all exit once the last one has saved, and they all
 //! resume if one has failed.
 
+use std::sync::atomic::Ordering;
+
 use super::{ShardSet, lock};
 use crate::core::ShutdownOptions;
 
@@ -49,6 +51,11 @@ impl ShardSet {
             *round = ShutdownRound { number: number + 1, ..ShutdownRound::default() };
             self.notify_all();
         }
+    }
+
+    /// Records whether a postponed shutdown is to be repeated, and returns the previous value.
+    pub fn set_postponed_shutdown(&self, is_wanted: bool) -> bool {
+        self.has_postponed_shutdown.swap(is_wanted, Ordering::SeqCst)
     }
 
     /// Reports that one more shard has saved for round `number`, and accepts no more writes.

@@ -165,8 +165,8 @@ pub struct EndedSnapshot {
     /// even if it was cancelled or has failed, in which case the caller removes it.
     pub path: PathBuf,
     pub progress: SnapshotProgress,
-    /// Whether any key had changed between the previous save or load and this snapshot.
-    pub has_changes: bool,
+    /// The number of changes between the previous save or load and this snapshot.
+    pub changes: u64,
 }
 
 /// The progress of a snapshot that is being written.
@@ -574,7 +574,6 @@ impl Snapshots {
 
     /// Collects the result of a finished job, logs it, and updates the statistics.
     fn end(&mut self, job: SnapshotJob, keyspace: &mut Keyspace) -> EndedSnapshot {
-        let dirty_before = job.dirty_before();
         let ended = job.finish(keyspace);
         let stats = &mut self.stats;
         let now_s = clock::now_ms() / 1000;
@@ -588,7 +587,7 @@ impl Snapshots {
             (SnapshotPurpose::ReplicaStream(..), _) => log::warn!("Background transfer error"),
             (_, SnapshotOutcome::Complete { .. }) => {
                 stats.last_copies_bytes = ended.progress.copies_peak_bytes;
-                self.on_saved(keyspace, dirty_before);
+                self.on_saved(keyspace, ended.changes);
                 log::info!("Background saving terminated with success");
             }
             (_, SnapshotOutcome::Cancelled) => log::warn!("Background saving was cancelled"),

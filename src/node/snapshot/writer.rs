@@ -324,7 +324,7 @@ impl SnapshotJob {
     /// Returns the result, and logs an error. Blocks until the worker is done.
     pub(super) fn finish(self, keyspace: &mut Keyspace) -> EndedSnapshot {
         let progress = self.progress();
-        let has_changes = self.dirty_before() > 0;
+        let changes = self.dirty_before();
         let SnapshotJob { purpose, paths, shared, worker, stop, .. } = self;
         let result = match (worker.join(), stop) {
             (_, Some(Stop::Cancel)) => Ok(SnapshotOutcome::Cancelled),
@@ -343,7 +343,7 @@ impl SnapshotJob {
         if !matches!(outcome, SnapshotOutcome::Complete { .. }) {
             keyspace.snapshotter().cancel();
         }
-        EndedSnapshot { purpose, outcome, path: paths.target, progress, has_changes }
+        EndedSnapshot { purpose, outcome, path: paths.target, progress, changes }
     }
 
     /// Cancels the job, and waits until its worker is done.

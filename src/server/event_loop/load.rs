@@ -283,6 +283,7 @@ impl EventLoop {
             let needs_conversion = end_conversion(core);
             if !core.config.preload_file.is_empty() {
                 with_aof(core, &self.waker, |_, env| loaded.adopt_preloaded(env))?;
+                core.aof.on_preloaded(&core.config);
                 save_preloaded(core)?;
             } else if needs_conversion {
                 with_aof(core, &self.waker, |_, env| loaded.rewrite(env))?;

@@ -88,6 +88,9 @@ impl EventLoop {
                 self.replicate(core, |replication, env| replication.begin_load(options, env));
             }
             ReplicationAction::ForgetChanges => forget_changes(core),
+            ReplicationAction::EndFullSync { has_new_rdb_file } => {
+                with_aof(core, &self.waker, |aof, env| aof.on_full_sync(has_new_rdb_file, env))
+            }
             ReplicationAction::ResumeAof => {
                 recovery::set_corrupt_files_aside(core);
                 if core.config.appendonly && !with_aof(core, &self.waker, Aof::resume) {

@@ -11,6 +11,7 @@ use base::resp::Protocol;
 use base::slots::Slot;
 use cluster::{NodeAddress, NodeId};
 use node::acl::Credential;
+use node::aof::AofStatus;
 use node::clients::ClientId;
 use node::clients::client::ClientFlags;
 use node::config::Config;
@@ -91,6 +92,9 @@ pub(super) fn begin_turn(event_loop: &mut EventLoop, core: &mut Core) {
 pub(super) fn end_turn(event_loop: &mut EventLoop, core: &mut Core) {
     let Some(shard) = core.config.shard() else { return };
     shard.set_handshakes(event_loop.handshakes.len());
+    if core.aof.status() == AofStatus::On {
+        shard.set_has_aof();
+    }
     if !shard.set.is_ready() && serves_own_slots(core) {
         report_health(core);
         shard.set_serving();

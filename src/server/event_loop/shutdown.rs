@@ -114,7 +114,7 @@ impl EventLoop {
     /// keeps running instead, until its supervisor loses patience and kills it.
     pub(super) fn repeat_postponed_shutdown(&mut self, core: &mut Core) {
         if core.aof.status() != AofStatus::WaitingForBase
-            && let Some(options) = core.postponed_shutdown.take()
+            && let Some(options) = core.postponed_shutdown.take(&core.config)
         {
             self.shutdown_for_signal(core, options);
         }
@@ -268,7 +268,7 @@ impl EventLoop {
             if !self.exits_despite(core, "Writing initial AOF", options.force || ends_script) {
                 if options.is_from_signal {
                     log::warn!("The server will shut down when the AOF has been written.");
-                    core.postponed_shutdown = Some(options);
+                    core.postponed_shutdown.set(options, &core.config);
                 }
                 return false;
             }

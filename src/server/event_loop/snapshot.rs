@@ -55,7 +55,7 @@ impl EventLoop {
             && ended.purpose.replaces_rdb_file()
             && is_complete
         {
-            core.aof.on_snapshot_saved(&core.config, ended.has_changes);
+            supersede_aof(core, ended.changes);
         }
 
         match ended.purpose {
@@ -117,12 +117,16 @@ impl EventLoop {
 /// Writes the RDB file, blocking the loop. See [`node::snapshot::Snapshots::save`].
 pub(super) fn save(core: &mut Core, stop: Option<&AtomicBool>) -> bool {
     let origin = core.replication.snapshot_origin(&core.log);
-    let has_changes = core.keyspace.dirty > 0;
-    let is_saved = core.with_snapshots(|snapshots, env| snapshots.save(origin, stop, env));
-    if is_saved {
-        core.aof.on_snapshot_saved(&core.config, has_changes);
-    }
-    is_saved
+    let changes = core.keyspace.dirty;
+    core.with_snapshots(|snapshots, env| snapshots.save(origin, stop, env))
+        && supersede_aof(core, changes)
+}
+
+/// Makes sure that no start prefers a disabled AOF to the new RDB file. Returns false on failure.
+fn supersede_aof(core: &mut Core, changes: u64) -> bool {
+    let waker = core.snapshots.waker().clone();
+    let marked = with_aof(core, &waker, |aof, env| aof.on_snapshot_saved(changes, env));
+    marked.inspect_err(|error| log::warn!("{error}")).is_ok()
 }
 
 /// Starts a background save. See [`node::snapshot::Snapshots::start`].

@@ -41,6 +41,14 @@ impl Signals {
         Ok(SigSet::from(Signal::SIGTERM).thread_unblock()?)
     }
 
+    /// Ignores SIGHUP and SIGXFSZ, by means of a handler that only sets an unused flag.
+    pub(crate) fn ignore_harmless() -> io::Result<()> {
+        for ignored in [SIGHUP, SIGXFSZ] {
+            flag::register(ignored, Arc::default())?;
+        }
+        Ok(())
+    }
+
     /// Installs the signal handlers for the whole process.
     pub(super) fn install(registry: &Registry, token: Token) -> io::Result<Self> {
         let (read, write) = UnixStream::pair()?;
@@ -59,10 +67,7 @@ impl Signals {
         flag::register(SIGINT, signals.lethal.clone())?;
         flag::register(SIGINT, signals.interrupt.clone())?;
         flag::register(SIGTERM, signals.terminate.clone())?;
-        // A handler that only sets an unused flag ignores the signal.
-        for ignored in [SIGHUP, SIGXFSZ] {
-            flag::register(ignored, Arc::default())?;
-        }
+        Signals::ignore_harmless()?;
 
         let write: std::os::fd::OwnedFd = write.into();
         pipe::register(SIGINT, write.try_clone()?)?;

@@ -3,6 +3,7 @@
 //! ```text
 //! shards.lock           locked while the server runs
 //! shards/layout         the number of shards (`Layout`)
+//! shards/no-aof-yet     exists until all shards have had an AOF
 //! shards/0/, 1/, ...    the files of each shard, as on any cluster node
 //! before-shards-TIME/   the files of the single node that the data came from
 //! ```
@@ -34,8 +35,8 @@ const NEW: &str = "temp-reshard-new";
 const OLD: &str = "temp-reshard-old";
 const LOCK: &str = "shards.lock";
 const LAYOUT: &str = "layout";
-/// Exists while the shards create their first AOFs. Only then may some of them lack one.
-const CREATING_AOF: &str = "creating-aof";
+/// Exists until all shards have had an AOF. Only then may some of them lack one.
+const NO_AOF_YET: &str = "no-aof-yet";
 pub(super) const NODES_FILE: &str = "nodes.conf";
 
 /// The contents of `shards/layout`.
@@ -179,7 +180,8 @@ impl DataDirectory {
         if !disk().exists(target) {
             create_directory(target)?;
         }
-        for path in self.single_node_files() {
+        let marker = Some(NewestFile::marker_path(&self.config)).filter(|path| disk().exists(path));
+        for path in self.single_node_files().into_iter().chain(marker) {
             let moved = target.join(path.file_name().unwrap_or_default());
             if !disk().exists(&moved) {
                 rename(&path, &moved)?;
@@ -294,10 +296,12 @@ impl DataDirectory {
     }
 
     /// Fails if a shard lacks a file, because a node would take that for an empty dataset or fall
-    /// back to an old snapshot. Call [`DataDirectory::on_loaded`] before any write is accepted.
+    /// back to an old snapshot. Call [`DataDirectory::on_aofs_complete`] once all have an AOF.
     pub fn check_files(&self, layout: &Layout) -> io::Result<()> {
-        let marker = self.current().join(CREATING_AOF);
-        let needs_aof = self.config.appendonly && self.has_aof(layout) && !disk().exists(&marker);
+        let marker = self.current().join(NO_AOF_YET);
+        let is_marked = disk().exists(&marker);
+        let has_aof = self.has_aof(layout);
+        let needs_aof = self.config.appendonly && has_aof && !is_marked;
 
         let configs = self.shard_configs(CURRENT, layout);
         for (index, config) in configs.iter().enumerate() {
@@ -318,11 +322,38 @@ impl DataDirectory {
             return Err(self.incomplete(0, "its nodes.conf.shared is missing"));
         }
 
-        if self.config.appendonly && !needs_aof { write_file(&marker, b"") } else { Ok(()) }
+        let is_in_conflict = |config| NewestFile::of(config) == NewestFile::Unknown;
+        if self.config.appendonly && configs.iter().any(is_in_conflict) {
+            return Err(self.conflict());
+        }
+
+        // CONFIG SET may enable the AOF later, and a crash may then leave only some shards with one.
+        if !has_aof && !is_marked {
+            let written = write_file(&marker, b"");
+            if self.config.appendonly {
+                written?;
+            }
+        }
+        Ok(())
     }
 
-    pub fn on_loaded(&self) -> io::Result<()> {
-        let marker = self.current().join(CREATING_AOF);
+    /// The error for [`NewestFile::Unknown`]. The choice must be the same for all shards.
+    fn conflict(&self) -> io::Error {
+        let root = absolute(&self.current());
+        let marker = NewestFile::marker_path(&self.config);
+        io::Error::other(format!(
+            "The RDB files of the shards were saved while the AOF was disabled, and they and the \
+             AOFs may each have writes that the others lack. To load the AOFs, remove {} from the \
+             directories of all shards in {}. To load the RDB files, move {} out of all of them.",
+            marker.file_name().unwrap_or_default().display(),
+            root.display(),
+            String::from_utf8_lossy(&self.config.appenddirname),
+        ))
+    }
+
+    /// From now on, a shard that has no AOF has lost it.
+    pub fn on_aofs_complete(&self) -> io::Result<()> {
+        let marker = self.current().join(NO_AOF_YET);
         if disk().exists(&marker) {
             remove_tree(&marker)?;
             sync_parent(&marker)?;

@@ -174,11 +174,19 @@ impl ShardedServer {
     /// Distributes connections until an event loop ends.
     fn supervise(&mut self, threads: &[NodeThread]) -> io::Result<()> {
         let mut events = Vec::new();
+        let mut has_aofs = false;
         while !self.set.shutdown_round().is_complete()
             && !threads.iter().any(NodeThread::is_finished)
         {
-            if !self.set.is_ready() && self.set.are_all_serving() {
-                self.directory.on_loaded()?;
+            // A shard reports its AOF before it serves, so no write can precede the first call.
+            let is_serving = self.set.are_all_serving();
+            if !has_aofs && self.set.have_all_had_aof() {
+                has_aofs = true;
+                if let Err(error) = self.directory.on_aofs_complete() {
+                    log::warn!("{error}");
+                }
+            }
+            if is_serving && !self.set.is_ready() {
                 self.set.set_ready();
                 self.announce_ready();
             }

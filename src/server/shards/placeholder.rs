@@ -8,14 +8,20 @@ use std::io;
 
 use node::config::{Config, NodePurpose, Supervised};
 
+use crate::process::Signals;
+use crate::process::daemon::PidFile;
 use crate::{Node, NodeThread};
 
 /// Binds the ports of `config`, and serves them until the result is dropped.
 pub(super) fn start(config: &Config) -> io::Result<NodeThread> {
     let mut config = Config { supervised: Supervised::No, ..config.clone() };
     config.startup.purpose = NodePurpose::Placeholder;
+    let node = Node::bind(config)?;
+    Signals::ignore_harmless()?;
+    let pid_file = PidFile::create(&node.core.config);
 
-    NodeThread::spawn("placeholder".into(), Node::bind(config)?, |node| {
+    NodeThread::spawn("placeholder".into(), node, move |node| {
+        pid_file.remove();
         if !node.is_stop_requested() {
             // A client has sent SHUTDOWN. A resharding may be interrupted at any time.
             log::warn!("Exiting before the end of the resharding. The next start repeats it.");

@@ -4,12 +4,13 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::{fs, thread};
 
 use common::program::free_port;
-use common::{Client, Reply, number, wait_until};
+use common::{Client, Reply, number, wait_for_rewrite, wait_until};
 use tempfile::tempdir;
 
 use super::{KEYS, assert_filled, assert_refused, fill, http_get, start, stop, try_start_until};
 use crate::backup;
 
+const SLOW_LOAD: &str = "--key-load-delay 1000000";
 const ALWAYS: &str = "--appendonly yes --appendfsync always";
 
 fn load_library(client: &mut Client, name: &str) {
@@ -160,7 +161,7 @@ fn clients_and_probes_get_answers_during_a_resharding() {
 
     let http = free_port();
     let options =
-        format!("--shards 3 --http-port {http} --requirepass pw --key-load-delay 1000000");
+        format!("--shards 3 --http-port {http} --requirepass pw --pidfile pid {SLOW_LOAD}");
     let mut server = try_start_until(dir, &options, "Resharding from").unwrap();
     let mut client = server.connect();
     assert!(client.run("GET key:1").error().starts_with("NOAUTH"));
@@ -173,6 +174,8 @@ fn clients_and_probes_get_answers_during_a_resharding() {
     assert!(http_get(http, "/livez").starts_with("HTTP/1.1 200"));
     assert!(http_get(http, "/readyz").starts_with("HTTP/1.1 503"));
 
+    server.signal("HUP");
+    assert_eq!(fs::read_to_string(dir.join("pid")).unwrap().trim(), server.id().to_string());
     client.send_line("SHUTDOWN SAVE");
     assert!(server.end().success());
     assert_filled(&mut start(dir, "--shards 3").connect());
@@ -211,6 +214,49 @@ fn a_resharding_prefers_newer_snapshots_to_outdated_aofs() {
 
         assert_filled(&mut start(dir.path(), options).connect());
     }
+}
+
+#[test]
+fn a_crash_while_the_aof_is_being_enabled_loses_no_stored_key() {
+    for (options, requests) in [(ALWAYS, "CONFIG SET appendonly no"), ("", "SAVE")] {
+        let dir = tempdir().unwrap();
+        let mut server = start(dir.path(), &format!("--shards 2 {options}"));
+        let mut client = server.connect();
+        client.expect(&[("SET a stored", "OK"), (requests, "OK")]);
+
+        // Only shard 1 has a key, so only shard 0 finishes its rewrite.
+        let enable = "CONFIG SET appendfsync everysec appendonly yes";
+        client.expect(&[("CONFIG SET rdb-key-save-delay 600000000", "OK"), (enable, "OK")]);
+        client.run("REPLCONF SHARD 0");
+        wait_for_rewrite(&mut client);
+        server.kill();
+
+        let server = start(dir.path(), "--shards 2 --appendonly yes");
+        assert_eq!(server.connect().run("GET a").text(), "stored");
+    }
+}
+
+#[test]
+fn only_writes_without_the_aof_make_a_start_with_it_ambiguous() {
+    let dir = tempdir().unwrap();
+    let dir = dir.path();
+    let with_aof = &format!("--shards 2 {ALWAYS}");
+    let server = start(dir, with_aof);
+    fill(&mut server.connect());
+    load_library(&mut server.connect(), "library");
+    drop(server);
+
+    stop(start(dir, "--shards 2"));
+    assert_filled(&mut start(dir, with_aof).connect());
+
+    let server = start(dir, "--shards 2");
+    server.connect().expect(&[("SET a saved", "OK")]);
+    stop(server);
+    assert_refused(dir, with_aof, "move appendonlydir out of all of them");
+    for shard in ["shards/0", "shards/1"] {
+        fs::remove_dir_all(dir.join(shard).join("appendonlydir")).unwrap();
+    }
+    assert_eq!(start(dir, with_aof).connect().run("GET a").text(), "saved");
 }
 
 #[test]

@@ -101,11 +101,9 @@ fn poll_now(core: &mut Core, table: &Table, reconfigure: Reconfigure<'_>) {
     for item in others {
         let outcome = match item.subject(ItemKind::Directive) {
             _ if item.value == ItemValue::Forgotten => Ok(()),
-            Some(name) => match prepare_directive(core, name, &item.value) {
-                Ok(true) => apply_directive(core, name, &item.value, reconfigure),
-                Ok(false) => continue,
-                Err(reason) => Err(reason),
-            },
+            // The AOF can only be switched on or off once the data is loaded.
+            Some(b"appendonly") if core.snapshots.is_loading_any() || core.is_loading() => continue,
+            Some(name) => apply_directive(core, name, &item.value, reconfigure),
             None => check_module_is_included(&item),
         };
         note_applied(core, &item, outcome);
@@ -255,23 +253,6 @@ fn set_directive(
         _ if config::lookup(name).is_none() => Err("this build lacks the directive".into()),
         _ => Err("this directive belongs to one node".into()),
     }
-}
-
-/// Does what must precede saving the item of a directive. Returns whether it can be applied now.
-fn prepare_directive(core: &mut Core, name: &[u8], value: &ItemValue) -> Result<bool, String> {
-    if name != b"appendonly" {
-        return Ok(true);
-    }
-
-    // Once the item is saved, a restart prefers any AOF to the RDB file, however old it is.
-    let mut is_ready = !core.snapshots.is_loading_any() && !core.is_loading();
-    if value.text() == Some(b"yes") && !core.config.appendonly {
-        is_ready &= core
-            .aof
-            .remove_outdated_files(&core.config, &core.reclaimer)
-            .map_err(|error| format!("an old AOF is in the way: {}", strerror(&error)))?;
-    }
-    Ok(is_ready)
 }
 
 /// Sets a directive on a running node, with its side effects.
