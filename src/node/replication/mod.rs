@@ -203,7 +203,9 @@ pub enum ReplicationAction {
     /// The data set was removed or replaced, so held replies may reveal changes that are gone.
     ForgetChanges,
     /// A full sync has been loaded.
-    EndFullSync { has_new_rdb_file: bool },
+    EndFullSync {
+        has_new_rdb_file: bool,
+    },
     /// Enables the AOF again if a full sync has stopped it.
     ResumeAof,
     /// Schedules an AOF rewrite if the AOF is in use.

@@ -35,7 +35,7 @@ pub(super) fn request_publishes(
 
 #[inline]
 pub(super) fn command_publishes(core: &Core, command: &Command, args: Args<'_>) -> bool {
-    command.policy == Policy::Publish
+    matches!(command.policy, Policy::Publish)
         || (command.flags.intersects(Flags::RUNS_SCRIPT)
             && script_publishes(core, command.flags, args))
 }

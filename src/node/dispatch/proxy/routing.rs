@@ -113,7 +113,7 @@ fn try_join(core: &mut Core, client: &mut Client, table: &Table, request: &Reque
         batch.add_client_request(Join::Fixed(reply), client.reply.muted);
     };
 
-    if command.policy == Policy::Multi && !in_transaction {
+    if matches!(command.policy, Policy::Multi) && !in_transaction {
         transaction::begin(core, client);
         reply_later(core, client, b"+OK\r\n");
         return true;
@@ -189,7 +189,7 @@ fn decide(core: &Core, client: &Client, table: &Table, request: &Request) -> Res
     if client.is(ClientFlags::MULTI) {
         if !command.flags.contains(Flags::RUNS_IN_MULTI) {
             return check_queued(core, client, command, request.args).map(|()| Step::Queue);
-        } else if command.policy == Policy::Watch {
+        } else if matches!(command.policy, Policy::Watch) {
             return Ok(Step::Fail(Error::err(transaction::WATCH_IN_MULTI)));
         } else if command.flags.contains(Flags::RUNS_QUEUE) && client.is(ClientFlags::DIRTY_EXEC) {
             return Ok(Step::Fail(Error::ExecAbort));
@@ -259,7 +259,9 @@ fn plan(
 ) -> Result<Option<ForwardPlan>, Error> {
     let command = request.command();
     match &request.key {
-        Some((_, key)) if command.policy == Policy::ByKeys && command.is_routed_by_one_key() => {
+        Some((_, key))
+            if matches!(command.policy, Policy::ByKeys) && command.is_routed_by_one_key() =>
+        {
             Ok(Some(ForwardPlan::Slot(
                 core.keyspace.slot_of(client.db, key),
                 mode_of(client, command),
@@ -329,7 +331,7 @@ fn mode_of(client: &Client, command: &Command) -> BatchMode {
     match &client.transaction {
         Some(_) if client.watched_slot.is_some() => BatchMode::WatchedExec,
         Some(_) => BatchMode::Pipeline,
-        None if command.policy == Policy::Watch => BatchMode::Watch,
+        None if matches!(command.policy, Policy::Watch) => BatchMode::Watch,
         None if command.flags.contains(Flags::BLOCKING) => BatchMode::Blocking,
         None if matches!(command.policy, Policy::Query | Policy::Definition) => BatchMode::Slow,
         None if command.flags.contains(Flags::SHARES) => BatchMode::Slow,
@@ -350,7 +352,7 @@ fn can_split_transaction(core: &Core, client: &Client, table: &Table) -> bool {
             Scope::Slot(_) => command.is_routed(),
             Scope::Node => command.group == Group::Connection,
             Scope::SeveralSlots => split::can_split(command, args),
-            Scope::AnySlot => command.policy == Policy::Publish,
+            Scope::AnySlot => matches!(command.policy, Policy::Publish),
             Scope::Database(_) => false,
         }
     };

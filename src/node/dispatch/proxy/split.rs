@@ -160,7 +160,7 @@ fn traits_of(command: &Command, args: Args<'_>) -> RequestTraits {
 fn keep_script(core: &mut Core, command: &Command, args: Args<'_>) {
     if command.flags.contains(Flags::RUNS_TEXT) {
         scripts::define(core, args.at(1));
-    } else if command.policy == Policy::LoadsScript {
+    } else if matches!(command.policy, Policy::LoadsScript) {
         scripts::define(core, args.at(2));
     }
 }
@@ -222,7 +222,7 @@ fn add_whole(
     let batch = batch(core, client, mode);
     let start = batch.requests.len();
     batch.continues_watch = continues_watch;
-    batch.is_query = command.policy == Policy::Query && uses_derived_index(command);
+    batch.is_query = matches!(command.policy, Policy::Query) && uses_derived_index(command);
     if let Some(open) = &open {
         write_command(&mut batch.requests, [MULTI].into_iter());
         for (id, args) in open.queue.iter() {

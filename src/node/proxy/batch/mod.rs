@@ -18,6 +18,7 @@
 mod receive;
 mod send;
 
+use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
@@ -120,7 +121,36 @@ struct SubRequest {
     traits: RequestTraits,
     state: SubRequestState,
     /// The reply, buffered until all earlier sub-requests have been answered.
-    reply: Vec<u8>,
+    reply: BufferedReply,
+}
+
+/// A reply that waits for those to earlier sub-requests. In a pipeline that spans several nodes,
+/// most replies do, so short ones share one allocation.
+#[derive(Debug)]
+enum BufferedReply {
+    /// The location in `Batch::short_replies`.
+    Short(Range<usize>),
+    Owned(Vec<u8>),
+}
+
+impl BufferedReply {
+    const EMPTY: BufferedReply = BufferedReply::Short(0..0);
+
+    #[inline]
+    fn bytes<'a>(&'a self, short_replies: &'a [u8]) -> &'a [u8] {
+        match self {
+            BufferedReply::Short(range) => &short_replies[range.clone()],
+            BufferedReply::Owned(bytes) => bytes,
+        }
+    }
+
+    #[inline]
+    fn take<'a>(&mut self, short_replies: &'a [u8]) -> Cow<'a, [u8]> {
+        match std::mem::replace(self, BufferedReply::EMPTY) {
+            BufferedReply::Short(range) => Cow::Borrowed(&short_replies[range]),
+            BufferedReply::Owned(bytes) => Cow::Owned(bytes),
+        }
+    }
 }
 
 /// A request as the client sent it. It gets one reply, joined from those of its sub-requests.
@@ -190,6 +220,8 @@ pub struct Batch {
     sub_requests: Vec<SubRequest>,
     /// The client requests that have not been replied to yet, oldest first.
     pending: VecDeque<ClientRequest>,
+    /// The bytes of each [`BufferedReply::Short`].
+    short_replies: Vec<u8>,
     /// The total size of the buffered replies.
     reply_bytes: usize,
     /// The number of unfinished per-node batches in the current attempt.
@@ -247,7 +279,7 @@ impl Batch {
             request: start..self.requests.len(),
             traits,
             state: SubRequestState::Unsent,
-            reply: Vec::new(),
+            reply: BufferedReply::EMPTY,
         });
     }
 
@@ -281,16 +313,20 @@ impl Batch {
 
     /// Resets the batch for reuse, keeping a bounded amount of capacity.
     pub(super) fn clear(&mut self) {
-        let Batch { mut requests, mut sub_requests, mut pending, .. } = std::mem::take(self);
+        let Batch { mut requests, mut short_replies, mut sub_requests, mut pending, .. } =
+            std::mem::take(self);
         requests.clear();
+        short_replies.clear();
         sub_requests.clear();
         pending.clear();
 
         requests.shrink_to(KEPT_REQUESTS * KEPT_BYTES_PER_REQUEST);
+        short_replies.shrink_to(KEPT_REQUESTS * KEPT_BYTES_PER_REQUEST);
         sub_requests.shrink_to(KEPT_REQUESTS);
         pending.shrink_to(KEPT_REQUESTS);
 
         self.requests = requests;
+        self.short_replies = short_replies;
         self.sub_requests = sub_requests;
         self.pending = pending;
     }

@@ -9,8 +9,8 @@ use base::rng::Rng;
 use cluster::{Cluster, NodeIndex};
 
 use super::{
-    AttemptOutcome, Batch, BatchMode, ClientRequest, NodeBatch, PollRule, Progress, SubRequest,
-    SubRequestState, Target,
+    AttemptOutcome, Batch, BatchMode, BufferedReply, ClientRequest, NodeBatch, PollRule, Progress,
+    SubRequest, SubRequestState, Target,
 };
 use crate::proxy::outages::{Outages, patience_ms};
 use crate::proxy::wire::Refusal;
@@ -19,6 +19,9 @@ use crate::proxy::{Join, ProxyEnv};
 /// A client is disconnected after this many links have broken during one batch, because its request
 /// may be what breaks them.
 const BREAKS_MAX: u8 = 4;
+/// The limits of one [`BufferedReply::Short`], and of all of them in a batch.
+const SHORT_REPLY_BYTES_MAX: usize = 256;
+const SHORT_REPLIES_BYTES_MAX: usize = 64 * 1024;
 /// Retries for less than this are normal while slots move or a primary hands over.
 const STUCK_MS: u64 = 1000;
 
@@ -113,9 +116,19 @@ impl Batch {
             }
             _ => {
                 self.reply_bytes += reply.len();
-                self.sub_requests[index].reply = reply.into_owned();
+                self.sub_requests[index].reply = self.buffer(reply);
             }
         }
+    }
+
+    #[inline]
+    fn buffer(&mut self, reply: Cow<'_, [u8]>) -> BufferedReply {
+        let start = self.short_replies.len();
+        if reply.len() > SHORT_REPLY_BYTES_MAX || start > SHORT_REPLIES_BYTES_MAX {
+            return BufferedReply::Owned(reply.into_owned());
+        }
+        self.short_replies.extend_from_slice(&reply);
+        BufferedReply::Short(start..self.short_replies.len())
     }
 
     /// Marks a refused sub-request as unsent, and applies what the refusal says about the retry.
@@ -306,7 +319,7 @@ impl Batch {
         if let Some(ClientRequest { join: Join::Scan(scan), sub_requests, .. }) =
             self.pending.front_mut()
             && let Some(last) = self.sub_requests.last()
-            && let Some((slot, cursor)) = scan.next(Encoded(&last.reply))
+            && let Some((slot, cursor)) = scan.next(Encoded(last.reply.bytes(&self.short_replies)))
             && matches!(last.target, Target::Slot(before) if before < slot)
         {
             let start = self.requests.len();
@@ -324,25 +337,28 @@ impl Batch {
             && let sub_requests = &mut self.sub_requests[request.sub_requests.clone()]
             && sub_requests.iter().all(SubRequest::is_answered)
         {
-            self.reply_bytes -= sub_requests.iter().map(|sub| sub.reply.len()).sum::<usize>();
-            let mut buffered = sub_requests.iter_mut().map(|sub| std::mem::take(&mut sub.reply));
+            let mut buffered = sub_requests.iter_mut().map(|sub| {
+                let reply = sub.reply.take(&self.short_replies);
+                self.reply_bytes -= reply.len();
+                reply
+            });
             let reply = match &request.join {
                 Join::Whole => buffered.next().expect("a request has at least one sub-request"),
-                Join::Fixed(fixed) => fixed.to_vec(),
+                Join::Fixed(fixed) => Cow::Borrowed(*fixed),
                 Join::Gather => {
-                    self.gathered = Some(buffered.collect());
-                    Vec::new()
+                    self.gathered = Some(buffered.map(Cow::into_owned).collect());
+                    Cow::default()
                 }
                 join => {
-                    let replies: Vec<Vec<u8>> = buffered.collect();
+                    let replies: Vec<Cow<'_, [u8]>> = buffered.collect();
                     let replies: Vec<_> = replies.iter().map(|reply| Encoded(reply)).collect();
                     let mut joined = Reply { protocol: out.protocol, ..Reply::default() };
                     join.write(&replies, rng, &mut joined);
-                    std::mem::take(joined.output.tail())
+                    Cow::Owned(std::mem::take(joined.output.tail()))
                 }
             };
 
-            pass_on(reply.into(), request.is_muted, out);
+            pass_on(reply, request.is_muted, out);
             self.pending.pop_front();
         }
     }

@@ -134,7 +134,8 @@ impl Batch {
         }
 
         self.pending[0].sub_requests = 0..self.sub_requests.len();
-        self.reply_bytes = self.sub_requests.iter().map(|sub| sub.reply.len()).sum();
+        let replies = self.sub_requests.iter().map(|sub| sub.reply.bytes(&self.short_replies));
+        self.reply_bytes = replies.map(<[u8]>::len).sum();
         true
     }
 
