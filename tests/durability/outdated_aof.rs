@@ -135,10 +135,9 @@ fn a_full_sync_and_a_preloaded_file_replace_the_aof() {
     let dir = tempdir().unwrap();
     let node = Node::with(config(dir.path(), "yes"));
     let mut client = node.connect_loaded();
-    client.expect(&[("SET key old", "OK"), ("CONFIG SET appendonly no save '900 1'", "OK")]);
+    client.expect(&[("SET key old", "OK"), ("CONFIG SET appendonly no", "OK")]);
     client.run(&format!("REPLICAOF 127.0.0.1 {}", primary.address().port()));
     wait_until("the full sync ends", || field(&mut client, "master_link_status") == "up");
-    client.expect(&[("CONFIG SET save ''", "OK")]);
     node.stop();
     assert_eq!(loaded_value(dir.path()), "new");
 

@@ -327,7 +327,7 @@ impl DataDirectory {
             return Err(self.conflict());
         }
 
-        // CONFIG SET may enable the AOF later, and a crash may then leave only some shards with one.
+        // CONFIG SET may enable the AOF later, and a crash may leave only some shards with one.
         if !has_aof && !is_marked {
             let written = write_file(&marker, b"");
             if self.config.appendonly {
