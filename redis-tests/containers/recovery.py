@@ -23,9 +23,11 @@ def start_s3():
     keys = {"AWS_ACCESS_KEY_ID": "the-key-id", "AWS_SECRET_ACCESS_KEY": "the-secret-key"}
     container = {"name": "s3", "readinessProbe": {"tcpSocket": {"port": S3_PORT}},
                  "resources": {"requests": {"cpu": "100m"}}}
+    # The Service would otherwise set S3_PORT to a URL, which SeaweedFS takes for an option.
+    spec = {"containers": [container], "enableServiceLinks": False}
     run("kubectl", "run", "--namespace", SHOP, "s3", "--image", images.S3, "--port", S3_PORT,
         *(f"--env={name}={value}" for name, value in keys.items()), "--override-type=strategic",
-        "--overrides", json.dumps({"spec": {"containers": [container]}}))
+        "--overrides", json.dumps({"spec": spec}))
     run("kubectl", "expose", "--namespace", SHOP, "pod/s3")
     retry(run, "kubectl", "wait", "--namespace", SHOP, "--for=condition=Ready", "pod/s3")
     run("kubectl", "exec", "--namespace", SHOP, "--stdin", "s3", "--",
