@@ -145,7 +145,9 @@ impl EventLoop {
             return;
         }
 
-        log::info!("User requested shutdown...");
+        if core.config.startup.purpose == NodePurpose::Serving {
+            log::info!("User requested shutdown...");
+        }
         self.process.notify_supervisor(core, "STOPPING=1\n");
         let timeout_ms = u64::from(core.config.shutdown_timeout) * 1000;
         let offset = core.log.end();

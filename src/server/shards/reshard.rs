@@ -72,7 +72,10 @@ pub(super) fn prepare(directory: &DataDirectory, count: usize) -> io::Result<Lay
     // After a failure, settling frees the disk space of the incomplete files.
     let committed = written.and_then(|()| directory.commit_new(&new));
     committed.and(directory.settle())?;
-    log::info!("Resharding: done in {:.3} seconds.", (clock::now_ms() - started_ms) as f64 / 1e3);
+    if !is_empty {
+        let seconds = (clock::now_ms() - started_ms) as f64 / 1e3;
+        log::info!("Resharding: done in {seconds:.3} seconds.");
+    }
     Ok(new)
 }
 
@@ -197,7 +200,9 @@ fn write_shards(directory: &DataDirectory, layout: &Layout, sources: &[Node]) ->
         let path = config.path(&config.dbfilename);
         file.commit(&path).map_err(io::Error::from).map_err(failed("write", &path))?;
         verify(&path, counts[index], limits).map_err(failed("verify", &path))?;
-        log::info!("Resharding: verified the {} keys of shard {index}.", counts[index]);
+        if counts[index] > 0 {
+            log::info!("Resharding: verified the {} keys of shard {index}.", counts[index]);
+        }
     }
     Ok(())
 }
