@@ -619,7 +619,8 @@ impl Aof {
     pub fn on_snapshot_saved(&mut self, changes: u64, env: &mut AofEnv<'_>) -> io::Result<()> {
         match self.rewrite {
             Rewrite::Idle => {}
-            // A first base comes with all later changes, so it is right that it voids the marker.
+            // The AOF is being enabled. Its new files will have all changes, so they may void the
+            // marker when they are installed.
             Rewrite::Writing { .. } if self.is_writing() => {}
             Rewrite::Installing { .. } if self.is_writing() => return Ok(()),
             // The base of BGREWRITEAOF is older than this snapshot, so it must not void the marker.

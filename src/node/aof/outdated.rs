@@ -106,7 +106,8 @@ pub(super) struct IdleFiles {
     ancestor: Option<PathBuf>,
     /// Whether the data was replaced by a full sync, which does not count as a change.
     pub is_replaced: bool,
-    /// The changes since the last save that every start repeats, whichever file it loads.
+    /// How many changes since the last save only restored cluster-wide function libraries. Every
+    /// start restores those again, whichever file it loads.
     pub repeatable_changes: u64,
     /// Whether the running background save began before the last change of the AOF.
     ignores_running_save: bool,
@@ -169,7 +170,8 @@ impl IdleFiles {
         self.is_marker_final = written.is_ok() && !has_workers;
         self.marker = Some(path.clone());
 
-        // An empty marker needs no space, and leaves the choice to the operator.
+        // An empty marker needs no disk blocks. It counts as `NewestFile::Unknown`, so the next
+        // start asks the operator instead of loading the outdated AOF.
         let Err(failure) = written else { return Ok(()) };
         log::warn!("Can't write {}: {}", path.display(), strerror(&failure.error));
         create_marker_file(&path)

@@ -178,7 +178,8 @@ impl ShardedServer {
         while !self.set.shutdown_round().is_complete()
             && !threads.iter().any(NodeThread::is_finished)
         {
-            // A shard reports its AOF before it serves, so no write can precede the first call.
+            // A shard reports its AOF before it reports that it serves. Reading the two in the
+            // opposite order ensures that `no-aof-yet` is removed before clients can write.
             let is_serving = self.set.are_all_serving();
             if !has_aofs && self.set.have_all_had_aof() {
                 has_aofs = true;
