@@ -386,6 +386,13 @@ mod jemalloc {
         let _ = call(c"arena.4096.purge");
     }
 
+    /// Gives the free memory in the calling thread's cache back to the allocator. The cache has up
+    /// to 200 allocations of each size, and each of them can keep a whole slab in use. It shrinks
+    /// only while its thread works, so a thread that has freed much calls this before it rests.
+    pub fn flush_thread_cache() {
+        let _ = call(c"thread.tcache.flush");
+    }
+
     /// Returns the name and version of the allocator for INFO.
     pub fn name() -> String {
         let version = read::<*const std::ffi::c_char>(c"version").filter(|p| !p.is_null());
@@ -680,6 +687,7 @@ mod system {
     }
 
     /// Returns the physical memory of the process, because the counter needs jemalloc.
+    #[cfg(not(fuzzing))]
     pub fn thread_balance() -> i64 {
         super::resident_bytes() as i64
     }
@@ -690,16 +698,16 @@ mod system {
     }
 
     /// Returns 0, because the counter needs jemalloc.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(all(not(fuzzing), any(test, feature = "testing")))]
     pub fn thread_allocated() -> u64 {
         0
     }
 
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(all(not(fuzzing), any(test, feature = "testing")))]
     pub fn reset_thread_peak() {}
 
     /// Returns 0, because the counter needs jemalloc.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(all(not(fuzzing), any(test, feature = "testing")))]
     pub fn thread_peak() -> u64 {
         0
     }
@@ -723,6 +731,8 @@ mod system {
     pub fn keep_free_pages_for(_ms: isize) {}
 
     pub fn purge() {}
+
+    pub fn flush_thread_cache() {}
 
     /// Returns `None`, because the report needs jemalloc.
     pub fn report() -> Option<Vec<u8>> {

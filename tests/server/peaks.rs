@@ -78,3 +78,24 @@ fn the_tables_of_connections_shrink_around_the_remaining_clients() {
     clients.extend((0..20).map(connect));
     clients.iter_mut().for_each(|(id, client)| assert_eq!(client.ask("CLIENT ID"), *id));
 }
+
+/// The thread that frees the keys would otherwise keep about 10 MB of pages in use, through the few
+/// allocations in its cache. Defragmentation cannot move those.
+#[test]
+fn the_pages_of_flushed_keys_become_free() {
+    const FRAGMENTATION_BYTES_MAX: u64 = 3_000_000;
+    let dir = tempfile::tempdir().unwrap();
+    let node = Program::start(dir.path(), &["--enable-debug-command", "yes", "--save", ""]);
+    let mut client = node.connect();
+    for bytes in [130, 200, 300, 430, 600] {
+        client.expect(&[(&format!("DEBUG POPULATE 20000 {bytes} {bytes}"), "OK")]);
+    }
+
+    let allocated = |client: &mut _| number(client, "allocator_allocated");
+    wait_until("the statistics include the keys", || allocated(&mut client) > 30_000_000);
+    client.expect(&[("FLUSHALL ASYNC", "OK")]);
+    wait_until("the keys are freed", || allocated(&mut client) < 10_000_000);
+    wait_until("their pages are free", || {
+        number(&mut client, "allocator_frag_bytes") < FRAGMENTATION_BYTES_MAX
+    });
+}

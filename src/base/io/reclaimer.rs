@@ -7,6 +7,7 @@ use std::sync::mpsc::{Sender, TryRecvError, channel};
 
 use super::disk::disk;
 use super::worker::{Handle, Step, Thread};
+use crate::alloc;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -26,7 +27,10 @@ impl Reclaimer {
                 job();
                 Step::Again
             }
-            Err(TryRecvError::Empty) => Step::Park,
+            Err(TryRecvError::Empty) => {
+                alloc::flush_thread_cache();
+                Step::Park
+            }
             Err(TryRecvError::Disconnected) => Step::Done(()),
         };
         let handle = Thread::named("helper").pinned(cpulist).start(step)?;
