@@ -157,6 +157,28 @@ fn a_marker_that_cannot_be_written_leaves_the_choice_to_the_operator() {
     assert!(refusal(dir.path()).contains("while the AOF was disabled"));
 }
 
+#[test]
+fn a_background_save_fails_if_not_even_an_empty_marker_can_be_created() {
+    let dir = tempdir().unwrap();
+    let node = Node::with(config(dir.path(), "yes"));
+    let mut client = node.connect_loaded();
+    client.expect(&[("SET key old", "OK"), ("CONFIG SET appendonly no", "OK")]);
+
+    let obstacle = dir.path().join("dump.rdb.newer-than-aof");
+    fs::create_dir(&obstacle).unwrap();
+    client.expect(&[("SET key new", "OK"), ("BGSAVE", "Background saving started")]);
+    wait_for_background_jobs(&mut client);
+    assert_eq!(field(&mut client, "rdb_last_bgsave_status"), "err");
+    assert_ne!(field(&mut client, "rdb_changes_since_last_save"), "0");
+
+    fs::remove_dir(&obstacle).unwrap();
+    client.run("BGSAVE");
+    wait_for_background_jobs(&mut client);
+    assert_eq!(field(&mut client, "rdb_last_bgsave_status"), "ok");
+    node.stop();
+    assert_eq!(loaded_value(dir.path()), "new");
+}
+
 /// The usual way to undo a FLUSHALL.
 #[test]
 fn an_aof_that_was_edited_after_the_snapshot_is_not_replaced() {

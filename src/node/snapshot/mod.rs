@@ -188,6 +188,8 @@ pub struct SnapshotProgress {
 pub struct SnapshotStats {
     /// When the last successful save ended. Initially the node's start time.
     pub last_save: Now,
+    /// The value of `last_save` before that save, for [`Snapshots::revoke_save`].
+    previous_save: Now,
     /// The start of the last background save.
     last_try_s: u64,
     /// True from a failed background save until the next successful save.
@@ -605,9 +607,19 @@ impl Snapshots {
         log::info!("DB saved on disk");
         // FLUSHALL may have saved and reset the counter in between.
         keyspace.dirty = keyspace.dirty.saturating_sub(changes);
+        self.stats.previous_save = self.stats.last_save;
         self.stats.last_save = Now::read();
         self.stats.has_failed = false;
         self.stats.consecutive_failures = 0;
+    }
+
+    /// Records that the save which has just succeeded does not protect its `changes` after all,
+    /// because a start might not load it. INFO then reports a failure, and save points retry.
+    pub fn revoke_save(&mut self, keyspace: &mut Keyspace, changes: u64) {
+        keyspace.dirty += changes;
+        self.stats.last_save = self.stats.previous_save;
+        self.stats.has_failed = true;
+        self.stats.consecutive_failures += 1;
     }
 
     // ---- writing while the event loop is blocked

@@ -122,11 +122,16 @@ pub(super) fn save(core: &mut Core, stop: Option<&AtomicBool>) -> bool {
         && supersede_aof(core, changes)
 }
 
-/// Makes sure that no start prefers a disabled AOF to the new RDB file. Returns false on failure.
+/// Makes sure that no start prefers a disabled AOF to the new RDB file. If that is impossible, the
+/// save counts as failed, and the result is false.
 fn supersede_aof(core: &mut Core, changes: u64) -> bool {
     let waker = core.snapshots.waker().clone();
     let marked = with_aof(core, &waker, |aof, env| aof.on_snapshot_saved(changes, env));
-    marked.inspect_err(|error| log::warn!("{error}")).is_ok()
+    let Err(error) = marked else { return true };
+
+    log::warn!("{error}");
+    core.snapshots.revoke_save(&mut core.keyspace, changes);
+    false
 }
 
 /// Starts a background save. See [`node::snapshot::Snapshots::start`].
