@@ -39,6 +39,7 @@ mod invariants;
 mod listeners;
 mod losses;
 mod operator;
+mod outdated_aof;
 mod plan;
 mod platform;
 mod power_loss;
