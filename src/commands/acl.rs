@@ -383,6 +383,15 @@ fn load_on_all_shards(ctx: &mut Context<'_>) -> Result<(), Error> {
             values.append(&mut sharing::credentials::of_user(core, user, &[])?);
         }
 
+        let shards = &core.config.shard().expect("only shards get here").set;
+        let caller = ctx.client.link.as_ref().and_then(|link| link.client).unwrap_or(ctx.client.id);
+        for user in loaded.iter() {
+            let known = core.acl.by_name(&user.name);
+            if known.is_some_and(|(_, known)| !known.has_same_permissions(user)) {
+                shards.announce_reloaded_user(&user.name, caller);
+            }
+        }
+
         reply.ok();
         Ok(values)
     })

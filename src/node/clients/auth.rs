@@ -7,7 +7,7 @@ use base::io::clock;
 
 use super::client::ClientFlags;
 use super::pubsub::{Pubsub, SubscriptionKind};
-use super::{Client, Clients, ClientsEnv, CloseReason};
+use super::{Client, ClientId, Clients, ClientsEnv, CloseReason};
 use crate::acl::{Access, Acl, Credential, UserId};
 use crate::config::Config;
 
@@ -184,6 +184,17 @@ impl Clients {
             && !stays(client)
         {
             client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
+        }
+    }
+
+    /// Closes the connections of a user other than the default user, except for that of `spared`.
+    /// A link stays open, because it serves other users too.
+    pub fn end_sessions(&mut self, user: UserId, spared: ClientId) {
+        assert_ne!(user, UserId::DEFAULT, "that user also stands for internal connections");
+        for client in self.slots.iter().filter_map(|(_, slot)| slot.as_deref()) {
+            if client.user == user && client.id != spared && !client.is(ClientFlags::FORWARDED) {
+                self.closed.push((client.id, CloseReason::PermissionsRevoked));
+            }
         }
     }
 }

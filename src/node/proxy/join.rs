@@ -32,6 +32,8 @@ pub enum Merge {
     Random,
     /// This many of the newest entries of all command logs.
     Newest(u16),
+    /// This many of the newest entries of all ACL logs.
+    NewestDenials(u16),
     /// The lines of all text replies.
     Text,
     /// CLIENT KILL: `Sum` for its form with filters, and `OneSucceeded` for that with an address.
@@ -165,14 +167,15 @@ impl Merge {
                 }
             }
             Merge::Newest(count) => {
-                let mut entries: Vec<_> = each_reply.flat_map(Encoded::elements).collect();
-                let time_of = |entry: &Encoded<'_>| entry.elements().nth(1)?.integer();
-                entries.sort_by_key(|entry| Reverse(time_of(entry)));
-                entries.truncate(count.into());
-                out.array(entries.len());
-                for entry in entries {
-                    out.raw(entry.0);
-                }
+                write_newest(replies, count, |entry| entry.elements().nth(1)?.integer(), out);
+            }
+            Merge::NewestDenials(count) => {
+                // An entry is an array or a map, which ends with `timestamp-last-updated`.
+                let time_of = |entry: Encoded<'_>| {
+                    let start = entry.0.iter().rposition(|&byte| byte == b':')?;
+                    Encoded(&entry.0[start..]).integer()
+                };
+                write_newest(replies, count, time_of, out);
             }
             Merge::Text => {
                 let texts: Vec<&[u8]> = each_reply.filter_map(text_of).collect();
@@ -184,6 +187,23 @@ impl Merge {
                 write_or_null(found.get(index).copied(), out);
             }
         }
+    }
+}
+
+/// Writes the `count` newest entries of several logs, with the newest first.
+fn write_newest(
+    logs: &[Encoded<'_>],
+    count: u16,
+    time_of: fn(Encoded<'_>) -> Option<i64>,
+    out: &mut Reply,
+) {
+    let mut entries: Vec<_> = logs.iter().copied().flat_map(Encoded::elements).collect();
+    entries.sort_by_key(|&entry| Reverse(time_of(entry)));
+    entries.truncate(count.into());
+
+    out.array(entries.len());
+    for entry in entries {
+        out.raw(entry.0);
     }
 }
 

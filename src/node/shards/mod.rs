@@ -14,7 +14,7 @@ mod memory;
 mod reports;
 mod shutdown;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -31,6 +31,7 @@ pub use self::memory::SharedMemory;
 use self::reports::ReportRound;
 pub use self::reports::ShardReport;
 pub use self::shutdown::ShutdownRound;
+use crate::clients::ClientId;
 use crate::config::Config;
 
 /// The slots of shard `index` among `count` shards.
@@ -72,6 +73,9 @@ struct Member {
     arriving_clients: AtomicUsize,
     memory: MemoryUse,
     report: Mutex<ShardReport>,
+    /// The users whose permissions ACL LOAD has changed, until the shard applies that change. Each
+    /// has the client that has sent the command.
+    reloaded_users: Mutex<BTreeMap<Box<[u8]>, ClientId>>,
 }
 
 impl Member {
@@ -166,6 +170,15 @@ impl ShardSet {
         member.notify();
     }
 
+    /// Makes each shard end the sessions of a user when it applies the next change of that user.
+    /// ACL LOAD calls this before it distributes its changes, which otherwise look like those of
+    /// ACL SETUSER. The session of `caller` stays, because it still waits for its reply.
+    pub fn announce_reloaded_user(&self, name: &[u8], caller: ClientId) {
+        for member in &self.members {
+            lock(&member.reloaded_users).insert(name.into(), caller);
+        }
+    }
+
     fn notify_all(&self) {
         for member in &self.members {
             member.notify();
@@ -218,6 +231,11 @@ impl LocalShard {
     /// Reports that this shard has a complete AOF.
     pub fn set_has_aof(&self) {
         self.member().has_had_aof.store(true, Ordering::Release);
+    }
+
+    /// Removes a user that [`ShardSet::announce_reloaded_user`] has named, and returns the caller.
+    pub(crate) fn take_reloaded_user(&self, name: &[u8]) -> Option<ClientId> {
+        lock(&self.member().reloaded_users).remove(name)
     }
 
     /// Returns whether the inbox, the shutdown or the report needs attention, and resets that.

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::net::UnixStream;
+use std::time::Instant;
 
 use common::program::{Process, free_port};
 use common::tls::{self, Authority};
@@ -14,6 +15,21 @@ fn connect_as(server: &Process, credentials: &str) -> Client {
     let mut client = server.connect();
     assert_eq!(client.run(&format!("AUTH {credentials}")), Reply::ok());
     client
+}
+
+/// Returns one connection for each shard. Unlike after REPLCONF SHARD, they are ordinary clients.
+fn connect_to_each<const SHARDS: usize>(server: &Process) -> [Client; SHARDS] {
+    let mut others = Vec::new();
+    std::array::from_fn(|index| {
+        loop {
+            let mut client = server.connect();
+            if number(&mut client, "shard_index") == index as u64 {
+                return client;
+            }
+            // An open connection makes its shard less attractive for the next one.
+            others.push(client);
+        }
+    })
 }
 
 #[test]
@@ -129,6 +145,75 @@ fn all_shards_use_one_acl_file() {
     client.run("ACL DELUSER new");
     assert_eq!(client.run("ACL SAVE"), Reply::ok());
     assert_eq!(fs::read_to_string(&file).unwrap().lines().count(), 2);
+}
+
+#[test]
+fn only_acl_load_ends_the_sessions_of_a_user_whose_permissions_change() {
+    let dir = tempdir().unwrap();
+    let file = dir.path().join("users.acl");
+    fs::write(&file, "user reader on >secret ~* &* +@all\n").unwrap();
+    let server = start(dir.path(), "--shards 3 --aclfile users.acl");
+    let mut readers = connect_to_each::<3>(&server);
+    for reader in &mut readers {
+        reader.expect(&[("AUTH reader secret", "OK")]);
+    }
+
+    let mut admin = server.connect();
+    fs::write(&file, "user reader on >other ~* &* +@all\n").unwrap();
+    admin.expect(&[("ACL LOAD", "OK"), ("ACL SETUSER reader off", "OK")]);
+    for reader in &mut readers {
+        assert!(!reader.run("SUBSCRIBE news").is_error());
+    }
+
+    fs::write(&file, "user reader on >other ~* &* +get\n").unwrap();
+    admin.expect(&[("ACL LOAD", "OK")]);
+    admin.run("PUBLISH news secret");
+    for reader in &mut readers {
+        assert!(reader.is_closed());
+    }
+
+    // The caller gets its reply, on whichever shard it is.
+    fs::write(&file, "user reader on >other +@all\n").unwrap();
+    admin.expect(&[("ACL LOAD", "OK")]);
+    for (index, caller) in connect_to_each::<3>(&server).iter_mut().enumerate() {
+        fs::write(&file, format!("user reader on >other ~{index} +@all\n")).unwrap();
+        caller.expect(&[("AUTH reader other", "OK"), ("ACL LOAD", "OK")]);
+        assert!(caller.run("GET key").error().starts_with("NOPERM"));
+    }
+}
+
+#[test]
+fn reports_cover_all_shards_or_fail() {
+    let dir = tempdir().unwrap();
+    let server = start(dir.path(), "--shards 3 --enable-debug-command yes");
+    let mut clients = connect_to_each::<3>(&server);
+    for (index, client) in clients.iter_mut().enumerate() {
+        let previous = Instant::now();
+        wait_until("the next entry gets a later time", || previous.elapsed().as_millis() > 2);
+        assert!(client.run(&format!("AUTH user-{index} wrong")).is_error());
+    }
+
+    let [client, _, busy] = &mut clients;
+    assert_eq!(client.run("ACL LOG").items().len(), 3);
+    let newest = client.ask("ACL LOG 1");
+    assert!(newest.contains("user-2") && !newest.contains("user-1"), "{newest}");
+
+    for request in ["ACL LOG RESET", "SLOWLOG RESET", "PUBSUB CHANNELS"] {
+        client.run("MULTI");
+        assert!(client.run(request).is_error(), "{request}");
+        client.run("DISCARD");
+    }
+    for call in ["'slowlog', 'len'", "'pubsub', 'channels'"] {
+        client.send(&["EVAL", &format!("return redis.call({call})"), "0"]);
+        assert!(client.read().error().contains("only one shard"), "{call}");
+    }
+
+    let [_, _, mut subscriber] = connect_to_each::<3>(&server);
+    subscriber.run("SUBSCRIBE news");
+    busy.send_line("DEBUG SLEEP 1.5");
+    for _ in 0..20 {
+        assert_eq!(client.run("PUBSUB CHANNELS").texts(), ["news"]);
+    }
 }
 
 #[test]

@@ -12,7 +12,7 @@ use base::resp::{Args, Error};
 
 use super::Refused;
 use super::publishing::request_publishes;
-use super::scope::{ANY_SLOT, NodeSet, Policy, Scope, single_shard_error};
+use super::scope::{ANY_SLOT, NodeSet, Policy, Scope, needs_other_nodes, single_shard_error};
 use super::shards::{self, ShardPlan};
 use super::split::{self, ForwardPlan};
 use crate::clients::Client;
@@ -225,10 +225,7 @@ fn check_queued(core: &Core, client: &Client, command: &Command, args: Args) -> 
     let changes_connection = (command.group == Group::Connection
         && flags.intersects(Flags::NOSCRIPT | Flags::SELECTS_DB))
         || changes_subscriptions(command);
-    let needs_all_nodes = matches!(
-        command.policy,
-        Policy::AllNodes(_) | Policy::AllPrimaries(_) | Policy::Everywhere(..)
-    );
+    let needs_all_nodes = needs_other_nodes(core, client, command, args);
 
     if command.policy == Policy::Refused {
         Err(refused(core, command))
@@ -279,13 +276,11 @@ fn plan_by_scope(
     command: &Command,
     args: Args<'_>,
 ) -> Result<Option<ForwardPlan>, Error> {
-    if command.flags.contains(Flags::ADMIN) && core.config.shard().is_some() {
-        match shards::plan(client, command, args) {
-            ShardPlan::Ordinary => {}
-            ShardPlan::RunHere => return Ok(None),
-            ShardPlan::Forward(plan) => return Ok(Some(plan)),
-            ShardPlan::Refuse(error) => return Err(error),
-        }
+    match shards::plan(core, client, command, args) {
+        ShardPlan::Ordinary => {}
+        ShardPlan::RunHere => return Ok(None),
+        ShardPlan::Forward(plan) => return Ok(Some(plan)),
+        ShardPlan::Refuse(error) => return Err(error),
     }
 
     // The requests of a batch share their fieldsets, so none may follow a change.
@@ -296,6 +291,10 @@ fn plan_by_scope(
 
     Ok(Some(match (command.policy, Scope::of_request(core, client, table, command, args)) {
         (Policy::Refused, _) => return Err(refused(core, command)),
+        // A shard that does not answer is only busy, and its clients are still connected.
+        (Policy::AllNodes(merge), _) if core.config.shard().is_some() => {
+            ForwardPlan::Poll(NodeSet::All, PollRule::Complete, merge)
+        }
         (Policy::AllNodes(merge), _) => ForwardPlan::Poll(NodeSet::All, PollRule::Brief, merge),
         (Policy::LoadsScript, _) => {
             ForwardPlan::Poll(NodeSet::All, PollRule::Brief, Merge::OneSucceeded)

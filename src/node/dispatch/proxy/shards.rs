@@ -8,12 +8,13 @@ use super::scope::NodeSet;
 use super::split::ForwardPlan;
 use crate::clients::Client;
 use crate::clients::client::ClientFlags;
-use crate::dispatch::command::Command;
+use crate::core::Core;
+use crate::dispatch::command::{Command, Flags};
 use crate::dispatch::sharing;
 use crate::proxy::{BatchMode, Merge, PollRule};
 
-/// The number of entries that SLOWLOG GET returns without a count.
-const SLOWLOG_DEFAULT_COUNT: i64 = 10;
+/// The number of entries that SLOWLOG GET and ACL LOG return without a count.
+const DEFAULT_LOG_COUNT: i64 = 10;
 
 /// How the shards handle a request.
 pub(super) enum ShardPlan {
@@ -24,7 +25,17 @@ pub(super) enum ShardPlan {
     Refuse(Error),
 }
 
-pub(super) fn plan(client: &Client, command: &Command, args: Args<'_>) -> ShardPlan {
+/// Only administrative commands differ. Without shards, every request is ordinary.
+#[inline]
+pub(super) fn plan(core: &Core, client: &Client, command: &Command, args: Args<'_>) -> ShardPlan {
+    if command.flags.contains(Flags::ADMIN) && core.config.shard().is_some() {
+        plan_administration(client, command, args)
+    } else {
+        ShardPlan::Ordinary
+    }
+}
+
+fn plan_administration(client: &Client, command: &Command, args: Args<'_>) -> ShardPlan {
     let everywhere =
         |merge| ShardPlan::Forward(ForwardPlan::Poll(NodeSet::All, PollRule::Complete, merge));
 
@@ -39,16 +50,20 @@ pub(super) fn plan(client: &Client, command: &Command, args: Args<'_>) -> ShardP
         "monitor" => ShardPlan::Refuse(Error::err(
             "MONITOR sees only one shard. Choose it first, with REPLCONF SHARD <number>",
         )),
-        "slowlog|get" | "commandlog|get" => {
-            let count = args.get(2).and_then(parse_i64).unwrap_or(SLOWLOG_DEFAULT_COUNT);
-            everywhere(Merge::Newest(u16::try_from(count).unwrap_or(u16::MAX)))
-        }
+        "slowlog|get" | "commandlog|get" => everywhere(Merge::Newest(log_count(args))),
         "slowlog|len" | "commandlog|len" | "latency|reset" => everywhere(Merge::Sum),
         "slowlog|reset" | "commandlog|reset" => everywhere(Merge::AllSucceeded),
         "acl|log" if args.get(2).is_some_and(|word| word.eq_ignore_ascii_case(b"reset")) => {
             everywhere(Merge::AllSucceeded)
         }
-        "acl|log" | "latency|latest" | "latency|history" => everywhere(Merge::Concatenate),
+        "acl|log" => everywhere(Merge::NewestDenials(log_count(args))),
+        "latency|latest" | "latency|history" => everywhere(Merge::Concatenate),
         _ => ShardPlan::Ordinary,
     }
+}
+
+/// The most entries that a request for a log may return. Each shard interprets a negative count.
+fn log_count(args: Args<'_>) -> u16 {
+    let count = args.get(2).and_then(parse_i64).unwrap_or(DEFAULT_LOG_COUNT);
+    u16::try_from(count).unwrap_or(u16::MAX)
 }

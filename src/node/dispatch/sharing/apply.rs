@@ -188,12 +188,15 @@ fn apply_users(core: &mut Core, table: &Table, items: &[Item]) {
     }
     core.users_changed(None, &narrowed, false);
 
-    // With shards, ACL LOAD also arrives as items, and it must end the sessions of disabled users.
-    if core.config.shard().is_some() {
-        let disabled = named().filter(|(name, _)| core.acl.enabled(name).is_none());
-        let ids: Vec<UserId> =
-            disabled.filter_map(|(name, _)| Some(core.acl.by_name(name)?.0)).collect();
-        core.users_changed(None, &ids, true);
+    // With shards, ACL LOAD also arrives as items, and it ends the sessions of changed users.
+    let Some(shard) = core.config.shard() else { return };
+    for (name, _) in named() {
+        if let Some(caller) = shard.take_reloaded_user(name)
+            && let Some((user, _)) = core.acl.by_name(name)
+            && user != UserId::DEFAULT
+        {
+            core.clients.end_sessions(user, caller);
+        }
     }
 }
 
