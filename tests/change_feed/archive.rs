@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use common::cluster::start_cluster;
 use common::program::{Program, binary, cli, loopback};
 use common::values::{converse, debug_node, edit_module_types, fill_module_types};
-use common::{Client, Node, config_in, configure, number, wait_until};
+use common::{Client, Node, configure, number, wait_until};
 use redis_rust::{Cluster, Config};
 use tempfile::{TempDir, tempdir};
 
@@ -292,7 +292,7 @@ fn a_restore_continues_only_with_the_same_arguments() {
     let mut archive = Archive::start(source.address());
 
     let data = tempdir().unwrap();
-    let target = Node::with(config_in(data.path(), &[("enable-debug-command", "yes")]));
+    let target = Node::with(common::config_in(data.path(), &[("enable-debug-command", "yes")]));
     let mut restored = target.connect();
     let limit = number(&mut restored, "used_memory") + 2_000_000;
     restored.run(&format!("CONFIG SET maxmemory {limit}"));
