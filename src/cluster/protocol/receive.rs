@@ -438,7 +438,7 @@ impl Arrival<'_> {
         let knows_winner = cluster.leaders.term_of(shard).is_some_and(|term| term.epoch == newest);
         let is_alone =
             cluster.nodes().iter().all(|(index, node)| index == primary || node.shard != shard);
-        if knows_winner || is_alone {
+        if knows_winner || is_alone || self.has_only_informed_replicas(shard, cluster) {
             let map =
                 cluster.slot_states.map_message(false, &cluster.leaders, &cluster.peers.nodes);
             cluster.peers.send_message(primary, &map);
@@ -446,6 +446,33 @@ impl Arrival<'_> {
                 .peers
                 .send_message(primary, &BusMessage::Replaced { shard, epoch: Epoch(newest) });
         }
+    }
+
+    /// Whether all other nodes of the sender's shard were still its replicas when they already had
+    /// this node's slot map. That proves that none of them has won the newest term in that map.
+    ///
+    /// In quorum mode, such a shard holds an election instead.
+    fn has_only_informed_replicas(self, shard: ShardId, cluster: &Cluster) -> bool {
+        let nodes = cluster.nodes();
+        let has_members = self.header.extra.is_some_and(|extra| extra.has_members);
+
+        // The replicas may have been away together with their primary, and then lack a winner that
+        // has joined meanwhile. So they decide only if no other shard could have elected one.
+        let has_better_witness = cluster.me().shard == shard
+            && nodes
+                .iter()
+                .any(|(index, node)| node.shard != shard && cluster.routing.owns_slots(index));
+        if has_members || has_better_witness {
+            return false;
+        }
+
+        let digest = cluster.slot_states.map_digest();
+        let mut others =
+            nodes.iter().filter(|&(index, node)| index != self.sender && node.shard == shard);
+        others.all(|(index, node)| {
+            let is_informed = node.map_digest == Some(digest) && !node.is(NodeFlags::FAILING);
+            node.replica_of == Some(self.sender) && (is_informed || index == nodes.myself())
+        })
     }
 
     /// Forgets a node that the sender of a heartbeat has forgotten. This node never forgets its

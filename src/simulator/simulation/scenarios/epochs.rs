@@ -1,11 +1,11 @@
-//! Nodes with the same config epoch, and nodes that claim the same slots.
+//! Nodes with the same config epoch, nodes that claim the same slots, and terms without a winner.
 
 use base::io::simulated::{self, Crash, HostId};
 use base::limits::SLOTS;
 use base::slots::Slot;
 
 use super::membership::complete_meetings;
-use super::{Scenario, TIMEOUT};
+use super::{MAX_WAIT, Scenario, TIMEOUT};
 use crate::simulation::{NODES_CONF, for_each_seed, ms};
 
 /// The position of the config epoch in a line of nodes.conf.
@@ -128,5 +128,50 @@ fn a_contested_slot_goes_to_one_of_its_owners() {
                 assert!(owner.is_some_and(|owner| claims[owner].contains(&slot)), "slot {slot}");
             }
         });
+    });
+}
+
+/// Makes the slot map in nodes.conf name a later term for `shard`, whose winner nobody knows.
+fn add_term_without_winner(node: HostId, shard: &str) {
+    let text = nodes_conf(node);
+    let terms_at = text.find(r#"\"terms\":{"#).expect("a slot map");
+    let label = format!(r#"\"{shard}\":"#);
+    let start = terms_at + text[terms_at..].find(&label).expect("a term") + label.len();
+    let digits = text[start..].bytes().take_while(u8::is_ascii_digit).count();
+    let term: u64 = text[start..start + digits].parse().expect("a number");
+
+    let text = format!("{}{}{}", &text[..start], term + 1, &text[start + digits..]);
+    let lines = text.lines().filter(|line| !line.starts_with("vars redisRustChecksum"));
+    let text: String = lines.map(|line| format!("{line}\n")).collect();
+    simulated::host(node, |host| host.disk.write(NODES_CONF, text.as_bytes()));
+}
+
+/// This happens if the winner and its voters lose their volumes after their slot map has spread.
+/// The former primary must not serve while one of its replicas could be that winner.
+#[test]
+fn a_primary_serves_again_if_its_successor_is_gone_but_its_replicas_are_not() {
+    for_each_seed(0..2, |seed| {
+        let shards = [1, 3][seed as usize % 2];
+        let scenario = Scenario::formed(seed, shards, 2, "cluster-allow-replica-migration no");
+        let (primary, absent) = (shards, 2 * shards);
+        scenario.order(primary, "CLUSTER FAILOVER TAKEOVER");
+        scenario.run_until("the failover", MAX_WAIT, || scenario.is_primary(primary));
+        scenario.converge();
+
+        let shard = scenario.call(primary, "CLUSTER MYSHARDID").to_string();
+        for node in scenario.hosts() {
+            scenario.stop(node, Crash::Kill);
+        }
+        add_term_without_winner(primary, &shard);
+        for node in scenario.hosts().filter(|&node| node != absent) {
+            scenario.start(node);
+        }
+
+        scenario.run_for(10 * TIMEOUT);
+        assert!(scenario.cluster(primary, |cluster| cluster.router().is_replaced()));
+
+        scenario.start(absent);
+        scenario.run_until("a write", MAX_WAIT, || scenario.write("b"));
+        scenario.finish();
     });
 }
