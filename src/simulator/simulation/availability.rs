@@ -80,7 +80,8 @@ fn explanations(refusal: &str) -> &'static [&'static str] {
         Some("CLUSTERDOWN" | "NOREPLICAS") => {
             &["shard_unavailable", "lost_slots", "requests_refused"]
         }
-        _ => &["shard_unavailable", "node_unreachable", "slow_disk", "lost_slots"],
+        // `disk_failure` includes a disk that hangs, for which replies wait.
+        _ => &["shard_unavailable", "node_unreachable", "slow_disk", "disk_failure", "lost_slots"],
     }
 }
 
