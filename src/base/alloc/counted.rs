@@ -19,9 +19,7 @@ static GLOBAL: Counted = Counted;
 // SAFETY: `System` does all the work, and the counter allocates nothing.
 unsafe impl GlobalAlloc for Counted {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        ALLOCATED.set(ALLOCATED.get().wrapping_add(layout.size() as u64));
-        BALANCE.set(BALANCE.get() + layout.size() as i64);
-        PEAK.set((PEAK.get().0, PEAK.get().1.max(BALANCE.get())));
+        count_allocation(layout.size());
         // SAFETY: The caller guarantees that `layout` has a size above 0.
         unsafe { System.alloc(layout) }
     }
@@ -31,6 +29,21 @@ unsafe impl GlobalAlloc for Counted {
         // SAFETY: The caller guarantees that `alloc` has returned `block` for `layout`.
         unsafe { System.dealloc(block, layout) }
     }
+
+    /// The default method would count the old and the new memory at the same time. The server's
+    /// allocator resizes a large block without a copy, so that would overstate the peak by half.
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
+        BALANCE.set(BALANCE.get() - layout.size() as i64);
+        count_allocation(new_size);
+        // SAFETY: The caller keeps the contract of this method, and `System` has provided `block`.
+        unsafe { System.realloc(block, layout, new_size) }
+    }
+}
+
+fn count_allocation(bytes: usize) {
+    ALLOCATED.set(ALLOCATED.get().wrapping_add(bytes as u64));
+    BALANCE.set(BALANCE.get() + bytes as i64);
+    PEAK.set((PEAK.get().0, PEAK.get().1.max(BALANCE.get())));
 }
 
 /// Returns how many bytes the calling thread has allocated since it started.
