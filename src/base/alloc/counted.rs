@@ -30,8 +30,8 @@ unsafe impl GlobalAlloc for Counted {
         unsafe { System.dealloc(block, layout) }
     }
 
-    /// The default method would count the old and the new memory at the same time. The server's
-    /// allocator resizes a large block without a copy, so that would overstate the peak by half.
+    /// Counts only the new size, because the server's allocator resizes large blocks without a
+    /// copy. The default `realloc` allocates before it frees, so the peak would include both sizes.
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
         BALANCE.set(BALANCE.get() - layout.size() as i64);
         count_allocation(new_size);

@@ -613,8 +613,8 @@ impl Snapshots {
         self.stats.consecutive_failures = 0;
     }
 
-    /// Records that the save which has just succeeded does not protect its `changes` after all,
-    /// because a start might not load it. INFO then reports a failure, and save points retry.
+    /// Marks the latest save as failed, because a restart might load an outdated AOF instead of the
+    /// new RDB file. Its `changes` count as unsaved again, so that the next save point retries.
     pub fn revoke_save(&mut self, keyspace: &mut Keyspace, changes: u64) {
         keyspace.dirty += changes;
         self.stats.last_save = self.stats.previous_save;

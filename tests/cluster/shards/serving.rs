@@ -17,7 +17,8 @@ fn connect_as(server: &Process, credentials: &str) -> Client {
     client
 }
 
-/// Returns one connection for each shard. Unlike after REPLCONF SHARD, they are ordinary clients.
+/// Returns one connection for each shard. It avoids REPLCONF SHARD, because that command also
+/// limits reports such as ACL LOG to the chosen shard.
 fn connect_to_each<const SHARDS: usize>(server: &Process) -> [Client; SHARDS] {
     let mut others = Vec::new();
     std::array::from_fn(|index| {

@@ -188,7 +188,8 @@ fn apply_users(core: &mut Core, table: &Table, items: &[Item]) {
     }
     core.users_changed(None, &narrowed, false);
 
-    // With shards, ACL LOAD also arrives as items, and it ends the sessions of changed users.
+    // With shards, ACL LOAD distributes its users in the same way as ACL SETUSER. Only ACL LOAD
+    // must disconnect the clients of a user whose permissions have changed.
     let Some(shard) = core.config.shard() else { return };
     for (name, _) in named() {
         if let Some(caller) = shard.take_reloaded_user(name)
