@@ -43,7 +43,7 @@ pub fn acl_setuser(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
 
     let narrowed = ctx.core.acl.set_user(name, &rules, context).map_err(refusal)?;
-    ctx.core.users_changed(Some(ctx.client), narrowed.as_slice(), false);
+    ctx.core.users_changed(Some(ctx.client), narrowed.as_slice());
     ctx.client.reply.ok();
     Ok(())
 }
@@ -94,7 +94,7 @@ pub fn acl_deluser(ctx: &mut Context<'_>) -> Result<(), Error> {
         return sharing::run(ctx, share_deletions);
     }
     let deleted = ctx.args.iter_from(2).filter(|name| ctx.core.acl.delete_user(name)).count();
-    ctx.core.users_changed(Some(ctx.client), &[], false);
+    ctx.core.users_changed(Some(ctx.client), &[]);
     ctx.client.reply.int(deleted as i64);
     Ok(())
 }
@@ -362,7 +362,8 @@ pub fn acl_load(ctx: &mut Context<'_>) -> Result<(), Error> {
         log::warn!("WARNING ACL LOAD has opened the node: the default user needs no password now.");
     }
 
-    ctx.core.users_changed(Some(ctx.client), &changed, true);
+    ctx.core.users_changed(Some(ctx.client), &changed);
+    ctx.core.clients.end_sessions(&changed, Some(ctx.client), None);
     ctx.client.reply.ok();
     Ok(())
 }
@@ -384,7 +385,7 @@ fn load_on_all_shards(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
 
         let shards = &core.config.shard().expect("only shards get here").set;
-        let caller = ctx.client.link.as_ref().and_then(|link| link.client).unwrap_or(ctx.client.id);
+        let caller = ctx.client.origin_id();
         for user in loaded.iter() {
             let known = core.acl.by_name(&user.name);
             if known.is_some_and(|(_, known)| !known.has_same_permissions(user)) {

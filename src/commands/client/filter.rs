@@ -131,7 +131,7 @@ impl<'a> ClientFilter<'a> {
         };
 
         // In proxy mode, the cluster acts as one server, which has no connections between nodes.
-        let caller_id = caller.link.as_ref().and_then(|link| link.client).unwrap_or(caller.id);
+        let caller_id = caller.origin_id();
         if caller.is_proxy_client() {
             let replication = ClientFlags::PRIMARY | ClientFlags::REPLICA;
             let migration = ClientFlags::IMPORTER | ClientFlags::EXPORTER;

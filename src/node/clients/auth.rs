@@ -147,14 +147,12 @@ impl Clients {
     /// Updates all clients after users have changed, and closes the clients of deleted users.
     ///
     /// The users in `narrowed` have lost permissions. Their clients are closed if they have a
-    /// subscription that is no longer allowed. With `is_strict`, their other clients are closed
-    /// too, except for those of the default user. The running client is closed after its reply.
+    /// subscription that is no longer allowed. The running client is closed after its reply.
     pub fn on_users_changed(
         &mut self,
         env: &ClientsEnv<'_>,
         running: Option<&mut Client>,
         narrowed: &[UserId],
-        is_strict: bool,
     ) {
         let acl = env.acl;
         // Updates a client, and returns whether it may stay connected.
@@ -170,9 +168,7 @@ impl Clients {
             let pubsub =
                 client.by_port(&self.pubsub, &self.sentinel_pubsub, &self.standalone_pubsub);
             client.refresh_permissions(acl)
-                && (!narrowed.contains(&client.user)
-                    || (client.may_keep_subscriptions(acl, pubsub)
-                        && (!is_strict || client.user == UserId::DEFAULT)))
+                && (!narrowed.contains(&client.user) || client.may_keep_subscriptions(acl, pubsub))
         };
 
         for client in self.slots.iter_mut().filter_map(|(_, slot)| slot.as_deref_mut()) {
@@ -187,14 +183,33 @@ impl Clients {
         }
     }
 
-    /// Closes the connections of a user other than the default user, except for that of `spared`.
-    /// A link stays open, because it serves other users too.
-    pub fn end_sessions(&mut self, user: UserId, spared: ClientId) {
-        assert_ne!(user, UserId::DEFAULT, "that user also stands for internal connections");
+    /// Closes the connections of `users`, as ACL LOAD does after changing their permissions. The
+    /// running client is closed after its reply, and `spared` is not closed at all.
+    ///
+    /// Clients of the default user stay, because that user also stands for internal connections. So
+    /// do links, because they serve other users too.
+    pub fn end_sessions(
+        &mut self,
+        users: &[UserId],
+        running: Option<&mut Client>,
+        spared: Option<ClientId>,
+    ) {
+        let must_end = |client: &Client| {
+            let is_exempt = client.user == UserId::DEFAULT
+                || client.is(ClientFlags::FORWARDED)
+                || Some(client.id) == spared;
+            !is_exempt && users.contains(&client.user)
+        };
+
         for client in self.slots.iter().filter_map(|(_, slot)| slot.as_deref()) {
-            if client.user == user && client.id != spared && !client.is(ClientFlags::FORWARDED) {
+            if must_end(client) {
                 self.closed.push((client.id, CloseReason::PermissionsRevoked));
             }
+        }
+        if let Some(client) = running
+            && must_end(client)
+        {
+            client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
         }
     }
 }

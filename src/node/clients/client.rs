@@ -385,6 +385,13 @@ impl Client {
         self.is(ClientFlags::STANDALONE | ClientFlags::FORWARDED)
     }
 
+    /// Returns the ID of the client that has sent the running request. That is this client, unless
+    /// it is a link that acts for a client of a proxy node.
+    #[inline]
+    pub fn origin_id(&self) -> ClientId {
+        self.link.as_ref().and_then(|link| link.client).unwrap_or(self.id)
+    }
+
     /// Returns the argument that belongs to the client's port.
     pub(super) fn by_port<T>(&self, regular: T, sentinel: T, standalone: T) -> T {
         if self.is(ClientFlags::SENTINEL) {

@@ -286,15 +286,14 @@ impl Core {
     /// authenticated.
     pub fn apply_requirepass(&mut self, running: Option<&mut Client>) {
         self.acl.set_default_passwords(&self.config);
-        self.users_changed(running, &[], false);
+        self.users_changed(running, &[]);
     }
 
-    /// Code that changes users must call this. See [`Clients::on_users_changed`], whose `is_strict`
-    /// is `ends` here.
-    pub fn users_changed(&mut self, running: Option<&mut Client>, narrowed: &[UserId], ends: bool) {
+    /// Code that changes users must call this. See [`Clients::on_users_changed`].
+    pub fn users_changed(&mut self, running: Option<&mut Client>, narrowed: &[UserId]) {
         self.acl.forget_fingerprint();
         configure_signing(self.cluster.as_deref_mut(), &self.config, &self.acl);
-        self.with_clients(|clients, env| clients.on_users_changed(env, running, narrowed, ends));
+        self.with_clients(|clients, env| clients.on_users_changed(env, running, narrowed));
     }
 
     /// Counts a denial and adds it to the ACL log. For a failed authentication, `user` is the name

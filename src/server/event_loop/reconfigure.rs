@@ -135,7 +135,7 @@ impl<'a> Reconfiguration<'a> {
                 core.evict(None);
             }
             Apply::MaxMemoryClients => core.clients.recount_all(),
-            Apply::SentinelLogin => core.users_changed(None, &[], false),
+            Apply::SentinelLogin => core.users_changed(None, &[]),
             Apply::ActiveDefrag => {
                 core.memory.cancel_defrag(&mut core.keyspace);
                 core.memory.plan_defrag(&core.config, &core.stats.system.allocator);

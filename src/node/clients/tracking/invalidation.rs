@@ -89,7 +89,7 @@ impl Clients {
         changes: &KeyChanges,
         is_primary: bool,
     ) {
-        let changed_by = running.as_ref().map(|client| client.reader_id());
+        let changed_by = running.as_ref().map(|client| client.origin_id());
         for (change, key) in changes.iter() {
             // As in Redis, keys with the same name in different databases are the same key.
             let KeyChange::Key { cause, .. } = change else { continue };

@@ -252,7 +252,7 @@ impl Clients {
     /// Records that a client has read a key.
     pub fn remember_key(&mut self, client: &Client, key: &[u8]) {
         let is_connected = |id| self.tokens.contains_key(&id) || self.feeds.has_reader(id);
-        self.tracking.table.remember(key, client.reader_id(), is_connected);
+        self.tracking.table.remember(key, client.origin_id(), is_connected);
     }
 
     /// Removes keys from the table if there are more than tracking-table-max-keys, or if long names

@@ -19,7 +19,7 @@ use super::Tracking;
 use super::invalidation::{Changed, Notice, RunningClient};
 use crate::clients::feeds::OutgoingFeed;
 use crate::clients::interests::InterestKind;
-use crate::clients::{Client, ClientId, Clients, ClientsEnv};
+use crate::clients::{ClientId, Clients, ClientsEnv};
 use crate::proxy::feeds::wire::FeedRecord;
 use crate::proxy::wire;
 
@@ -68,13 +68,6 @@ pub(super) struct CachedRouting {
     is_up: bool,
     /// The digest of the slots that this node serves.
     own_slots: i64,
-}
-
-impl Client {
-    /// The ID under which keys are tracked. A link uses that of the client that it acts for.
-    pub(super) fn reader_id(&self) -> ClientId {
-        self.link.as_ref().and_then(|link| link.client).unwrap_or(self.id)
-    }
 }
 
 impl Tracking {
@@ -174,7 +167,7 @@ impl Clients {
         let record = FeedRecord::Invalidate { reader, key };
         if let Some(link) = running
             && link.link.is_some()
-            && link.reader_id() == reader
+            && link.origin_id() == reader
             && let Some(settings) = &link.tracking
         {
             if !settings.noloop {

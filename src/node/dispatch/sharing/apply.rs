@@ -168,7 +168,7 @@ fn apply_users(core: &mut Core, table: &Table, items: &[Item]) {
         }
     }
     if has_deleted {
-        core.users_changed(None, &[], false);
+        core.users_changed(None, &[]);
     }
 
     let mut changed = Vec::new();
@@ -186,7 +186,7 @@ fn apply_users(core: &mut Core, table: &Table, items: &[Item]) {
     if let Some(since_ms) = in_doubt_since_ms {
         core.clients.revoke_logins(&core.acl, &changed, since_ms);
     }
-    core.users_changed(None, &narrowed, false);
+    core.users_changed(None, &narrowed);
 
     // With shards, ACL LOAD distributes its users in the same way as ACL SETUSER. Only ACL LOAD
     // must disconnect the clients of a user whose permissions have changed.
@@ -194,9 +194,8 @@ fn apply_users(core: &mut Core, table: &Table, items: &[Item]) {
     for (name, _) in named() {
         if let Some(caller) = shard.take_reloaded_user(name)
             && let Some((user, _)) = core.acl.by_name(name)
-            && user != UserId::DEFAULT
         {
-            core.clients.end_sessions(user, caller);
+            core.clients.end_sessions(&[user], None, Some(caller));
         }
     }
 }
