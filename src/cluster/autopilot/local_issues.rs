@@ -84,6 +84,7 @@ pub enum LocalIssue {
     /// Only sent by older releases. A forced election is now a [`crate::PossibleLoss`].
     ForcedElection,
     UnprovenElection,
+    UnknownSuccessor,
 }
 
 impl LocalIssue {
@@ -116,6 +117,12 @@ impl LocalIssue {
                 "cannot prove that it has all acknowledged writes, so its shard elects no primary. \
                  Start the other members with their volumes. Or send CLUSTER FAILOVER FORCE to \
                  this node, which may lose writes",
+            ),
+            Self::UnknownSuccessor => (
+                ShardUnavailable,
+                "was replaced as primary by a node that it does not know, so it does not serve. \
+                 Start the nodes that are down. If they are gone for good, send CLUSTER FAILOVER \
+                 FORCE to this node, which loses the writes of its successor",
             ),
             Self::Uncovered => (ShardUnavailable, "knows no owner for some slots"),
             Self::NoMembers => {
@@ -284,6 +291,8 @@ fn of_service(cluster: &Cluster, now_ms: u64) -> Option<LocalIssue> {
         Some(LocalIssue::NoLease)
     } else if !cluster.electorate().reaches_majority() {
         Some(LocalIssue::Minority)
+    } else if cluster.has_slots() && cluster.router().is_replaced() {
+        Some(LocalIssue::UnknownSuccessor)
     } else {
         (cluster.slots().assigned() < SLOTS).then_some(LocalIssue::Uncovered)
     }

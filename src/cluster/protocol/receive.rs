@@ -428,17 +428,19 @@ impl Arrival<'_> {
     fn tell_of_lost_successor(self, shard: ShardId, epoch: u64, cluster: &mut Cluster) {
         let primary = self.sender;
         let newest = cluster.slot_states.map().terms().of(shard);
-        // A node that is cut off, or has just started, may lack a still newer term.
-        if newest <= epoch || cluster.routing.state() != ClusterState::Ok {
+        if newest <= epoch {
             return;
         }
 
-        // The slot map does not record who won a term, so any other node of the shard could be the
-        // winner.
+        // A node that is cut off, or has just started, may lack a still newer term.
+        if cluster.routing.state() != ClusterState::Ok
+            || cluster.routing.may_lack_news(self.env.now_ms, &cluster.settings)
+        {
+            return;
+        }
+
         let knows_winner = cluster.leaders.term_of(shard).is_some_and(|term| term.epoch == newest);
-        let is_alone =
-            cluster.nodes().iter().all(|(index, node)| index == primary || node.shard != shard);
-        if knows_winner || is_alone || self.has_only_informed_replicas(shard, cluster) {
+        if knows_winner || self.rules_out_winner(shard, cluster) {
             let map =
                 cluster.slot_states.map_message(false, &cluster.leaders, &cluster.peers.nodes);
             cluster.peers.send_message(primary, &map);
@@ -446,6 +448,21 @@ impl Arrival<'_> {
                 .peers
                 .send_message(primary, &BusMessage::Replaced { shard, epoch: Epoch(newest) });
         }
+    }
+
+    /// Whether no known node can be the winner of the newest term of the sender's shard. The slot
+    /// map records only the epoch of a term, so any other node of the shard could have won it.
+    fn rules_out_winner(self, shard: ShardId, cluster: &Cluster) -> bool {
+        let nodes = cluster.nodes();
+
+        // Gossip does not carry shard IDs, so a node that has been silent may be in any shard.
+        let knows_all_shards = nodes.iter().all(|(index, node)| {
+            index == nodes.myself() || node.is_heard() || node.replaced_by.is_some()
+        });
+        let is_alone =
+            nodes.iter().all(|(index, node)| index == self.sender || node.shard != shard);
+
+        knows_all_shards && (is_alone || self.has_only_informed_replicas(shard, cluster))
     }
 
     /// Whether all other nodes of the sender's shard were still its replicas when they already had
@@ -457,7 +474,7 @@ impl Arrival<'_> {
         let has_members = self.header.extra.is_some_and(|extra| extra.has_members);
 
         // The replicas may have been away together with their primary, and then lack a winner that
-        // has joined meanwhile. So they decide only if no other shard could have elected one.
+        // has joined meanwhile. So they decide only if there is no other shard that could know.
         let has_better_witness = cluster.me().shard == shard
             && nodes
                 .iter()

@@ -235,7 +235,11 @@ impl Cluster {
             return;
         }
         if !self.role.has_members() {
-            self.begin_own_term();
+            // A replica may have won an election while this node was away, and after the message
+            // was sent. The new term would depose it. Otherwise the sender repeats its message.
+            if !self.routing.may_lack_news(env.now_ms, &self.settings) {
+                self.begin_own_term();
+            }
         } else if !self.has_slots()
             && !self.slot_states.any(|state| state.keys == KeyState::Offered)
         {

@@ -177,10 +177,14 @@ impl Routing {
     fn fail_if_replaceable(&mut self, now_ms: u64, nodes: &Nodes) {
         let replaceable =
             nodes.me().is_primary() && nodes.replicas_of(nodes.myself()).next().is_some();
-        if replaceable && self.state == ClusterState::Ok {
+        if !replaceable {
+            return;
+        }
+
+        self.minority_ms = Some(now_ms);
+        if self.state == ClusterState::Ok {
             log::warn!("This node did not run for a node timeout. Cluster state changed: fail");
             self.state = ClusterState::Fail;
-            self.minority_ms = Some(now_ms);
         }
     }
 
@@ -224,6 +228,12 @@ impl Routing {
             ClusterState::Fail => log::warn!("Cluster state changed: fail"),
         }
         self.state = state;
+    }
+
+    /// Whether this node was down, suspended or cut off so recently that it may not have heard of
+    /// the latest failovers yet.
+    pub(super) fn may_lack_news(&self, now_ms: u64, settings: &ClusterSettings) -> bool {
+        self.has_just_started(now_ms) || self.is_rejoining(now_ms, settings)
     }
 
     fn has_just_started(&self, now_ms: u64) -> bool {

@@ -1,6 +1,6 @@
 //! Nodes with the same config epoch, nodes that claim the same slots, and terms without a winner.
 
-use base::io::simulated::{self, Crash, HostId};
+use base::io::simulated::{self, Crash, HostId, Suspended};
 use base::limits::SLOTS;
 use base::slots::Slot;
 
@@ -146,32 +146,74 @@ fn add_term_without_winner(node: HostId, shard: &str) {
     simulated::host(node, |host| host.disk.write(NODES_CONF, text.as_bytes()));
 }
 
+/// Restarts all nodes except `absent`, with a slot map that names a later term for the first shard.
 /// This happens if the winner and its voters lose their volumes after their slot map has spread.
-/// The former primary must not serve while one of its replicas could be that winner.
+/// Returns the former primary, which must not serve while `absent` could be that winner.
+fn lose_successor(scenario: &Scenario, shards: usize, absent: HostId) -> HostId {
+    let primary = shards;
+    scenario.order(primary, "CLUSTER FAILOVER TAKEOVER");
+    scenario.run_until("the failover", MAX_WAIT, || scenario.is_primary(primary));
+    scenario.converge();
+
+    let shard = scenario.call(primary, "CLUSTER MYSHARDID").to_string();
+    for node in scenario.hosts() {
+        scenario.stop(node, Crash::Kill);
+    }
+    add_term_without_winner(primary, &shard);
+    for node in scenario.hosts().filter(|&node| node != absent) {
+        scenario.start(node);
+    }
+
+    scenario.run_for(10 * TIMEOUT);
+    assert!(scenario.cluster(primary, |cluster| cluster.router().is_replaced()));
+    for node in scenario.running() {
+        let status = scenario.call(node, "CLUSTER AUTOPILOT STATUS").to_string();
+        assert!(status.contains("by a node that it does not know"), "{status}");
+    }
+    primary
+}
+
+/// The absent node is a replica of the primary, or was last seen in another shard. It may have
+/// changed shards since.
 #[test]
 fn a_primary_serves_again_if_its_successor_is_gone_but_its_replicas_are_not() {
-    for_each_seed(0..2, |seed| {
-        let shards = [1, 3][seed as usize % 2];
+    for_each_seed(0..3, |seed| {
+        let (shards, absent) = [(1, 2), (3, 6), (3, 7)][seed as usize % 3];
         let scenario = Scenario::formed(seed, shards, 2, "cluster-allow-replica-migration no");
-        let (primary, absent) = (shards, 2 * shards);
-        scenario.order(primary, "CLUSTER FAILOVER TAKEOVER");
-        scenario.run_until("the failover", MAX_WAIT, || scenario.is_primary(primary));
-        scenario.converge();
-
-        let shard = scenario.call(primary, "CLUSTER MYSHARDID").to_string();
-        for node in scenario.hosts() {
-            scenario.stop(node, Crash::Kill);
-        }
-        add_term_without_winner(primary, &shard);
-        for node in scenario.hosts().filter(|&node| node != absent) {
-            scenario.start(node);
-        }
-
-        scenario.run_for(10 * TIMEOUT);
-        assert!(scenario.cluster(primary, |cluster| cluster.router().is_replaced()));
+        lose_successor(&scenario, shards, absent);
 
         scenario.start(absent);
         scenario.run_until("a write", MAX_WAIT, || scenario.write("b"));
+        scenario.finish();
+    });
+}
+
+/// The news that its successor is gone waits in the sockets of a suspended primary, while one of
+/// its replicas is elected and accepts writes.
+#[test]
+fn old_news_of_a_lost_successor_deposes_no_elected_replica() {
+    for_each_seed(0..4, |seed| {
+        let (shards, replicas) = (3, [0, 6]);
+        let scenario = Scenario::formed(seed, shards, 2, "cluster-allow-replica-migration no");
+        let primary = lose_successor(&scenario, shards, replicas[1]);
+
+        // The other nodes answer the primary's delayed pings when they have heard from all nodes.
+        let others: Vec<_> = scenario.hosts().filter(|&node| node != primary).collect();
+        scenario.cut(&[primary], &others);
+        scenario.start(replicas[1]);
+        scenario.run_for(TIMEOUT * 3 / 4);
+        simulated::suspend(primary, Suspended::All);
+        scenario.repair_network();
+
+        let successor = || replicas.into_iter().find(|&node| scenario.is_primary(node));
+        scenario.run_until("the failover", MAX_WAIT, || successor().is_some());
+        scenario.run_until("a write", MAX_WAIT, || scenario.write("b"));
+        let winner = successor();
+        scenario.run_for(TIMEOUT);
+
+        simulated::suspend(primary, Suspended::Nothing);
+        scenario.run_for(5 * TIMEOUT);
+        assert_eq!(successor(), winner);
         scenario.finish();
     });
 }
