@@ -40,7 +40,7 @@ MUTATIONS = [
      "self.close_standalone_subscribers(reason)", "()"),
     ("invalidations-are-not-repeated", "listeners_miss", "proxy/traffic.rs",
      "!early.is_empty()", "false"),
-    ("caches-ignore-slot-moves", "listeners_miss", "core/clients.rs",
+    ("caches-ignore-slot-moves", "a_cached_miss", "core/clients.rs",
      "self.clients.tracking().lags_behind(cluster)", "false"),
 ]
 

@@ -441,6 +441,36 @@ fn listeners_miss_nothing_unnoticed() {
     });
 }
 
+/// The source of a migration invalidates the keys that it deletes. That misses a key that was read
+/// while it did not exist, and the target has no record of the read.
+#[test]
+fn a_cached_miss_is_invalidated_when_its_slot_has_moved() {
+    for_each_seed(0..3, |seed| {
+        let scenario = Scenario::in_proxy_mode(seed);
+        let proxy_node = seed as usize % SHARDS;
+        let mut reader = scenario.block_on(async move {
+            let mut reader = connect(proxy_node, 0).await;
+            reader.pipeline(&["HELLO 3", "CLIENT TRACKING ON"]).await.unwrap();
+
+            // Opening the feeds flushes the cache, which must not pass for the expected flush.
+            sleep(TIMEOUT).await;
+            reader.call("GET {b}absent").await.unwrap();
+            sleep(TIMEOUT).await;
+            while reader.poll().unwrap().is_some() {}
+
+            assert_eq!(reader.call("GET {b}absent").await.unwrap(), Reply::Nil);
+            reader
+        });
+
+        scenario.migrate_atomically(slot_of("b"), 1);
+        scenario.order(1, "SET {b}absent 1");
+        scenario.block_on(async move {
+            let push = reader.receive().await.expect("an invalidation");
+            assert_eq!(push.elements()[0].to_string(), "invalidate");
+        });
+    });
+}
+
 #[test]
 fn a_subscriber_is_closed_if_its_node_has_missed_a_whole_term() {
     for_each_seed(0..1, |seed| {
