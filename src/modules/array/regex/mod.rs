@@ -19,8 +19,9 @@ use self::syntax::Pattern;
 const BYTES_PER_STATE: usize = 64;
 /// Following this many known transitions costs one unit.
 const BYTES_PER_UNIT: usize = 4;
-/// The cost of computing a transition, in addition to one unit for each state of the NFA.
-const UNITS_PER_TRANSITION: usize = 20;
+/// The cost of computing a transition, in addition to one unit for each state of the NFA. It covers
+/// hashing and allocating a new state of the DFA, which takes about a microsecond.
+const UNITS_PER_TRANSITION: usize = 100;
 
 const NEVER_GIVES_UP: &str = "the DFA has no quit bytes, and may clear its cache at any time";
 
