@@ -30,9 +30,10 @@ const COMMAND_BYTES_MAX: u64 = 32 << 20;
 /// Beyond this much stored data, the limits grow as the budget of a request does.
 const SMALL_DATA_BYTES: u64 = 256 << 10;
 const NS_PER_DATA_BYTE: u64 = 10 * ALLOWANCE_PER_DATA_BYTE as u64;
-/// Unoptimized code is 10 to 30 times slower. The rest is a margin for slow machines. Other load
-/// does not matter much, because we measure the CPU time of the thread.
-const SLOWDOWN: u64 = if cfg!(debug_assertions) { 100 } else { 1 };
+/// Unoptimized code is 10 to 30 times slower. The rest is a margin for slow machines, because a
+/// budget counts units of work, not time. Other load does not matter much, because we measure the
+/// CPU time of the thread.
+const SLOWDOWN: u64 = if cfg!(debug_assertions) { 100 } else { 2 };
 
 pub const OK: &[u8] = b"+OK\r\n";
 
