@@ -235,8 +235,9 @@ impl Cluster {
             return;
         }
         if !self.role.has_members() {
-            // A replica may have won an election while this node was away, and after the message
-            // was sent. The new term would depose it. Otherwise the sender repeats its message.
+            // If this node has just been away, a replica may have won an election since the message
+            // was sent, and a new term would depose that replica. Ignoring the message is safe,
+            // because the sender repeats it for as long as it is true.
             if !self.routing.may_lack_news(env.now_ms, &self.settings) {
                 self.begin_own_term();
             }

@@ -452,7 +452,7 @@ fn a_cached_miss_is_invalidated_when_its_slot_has_moved() {
             let mut reader = connect(proxy_node, 0).await;
             reader.pipeline(&["HELLO 3", "CLIENT TRACKING ON"]).await.unwrap();
 
-            // Opening the feeds flushes the cache, which must not pass for the expected flush.
+            // Opening the feeds may flush the cache too, so discard those invalidations first.
             sleep(TIMEOUT).await;
             reader.call("GET {b}absent").await.unwrap();
             sleep(TIMEOUT).await;
