@@ -434,7 +434,7 @@ impl Arrival<'_> {
 
         // A node that is cut off, or has just started, may lack a still newer term.
         if cluster.routing.state() != ClusterState::Ok
-            || cluster.routing.may_lack_news(self.env.now_ms, &cluster.settings)
+            || cluster.routing.was_recently_away(self.env.now_ms, &cluster.settings)
         {
             return;
         }

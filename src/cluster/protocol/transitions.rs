@@ -238,7 +238,7 @@ impl Cluster {
             // If this node has just been away, a replica may have won an election since the message
             // was sent, and a new term would depose that replica. Ignoring the message is safe,
             // because the sender repeats it for as long as it is true.
-            if !self.routing.may_lack_news(env.now_ms, &self.settings) {
+            if !self.routing.was_recently_away(env.now_ms, &self.settings) {
                 self.begin_own_term();
             }
         } else if !self.has_slots()

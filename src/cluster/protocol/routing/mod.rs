@@ -230,9 +230,9 @@ impl Routing {
         self.state = state;
     }
 
-    /// Whether this node was down, suspended or cut off so recently that it may not have heard of
-    /// the latest failovers yet.
-    pub(super) fn may_lack_news(&self, now_ms: u64, settings: &ClusterSettings) -> bool {
+    /// Whether this node has just been down, suspended or in a minority partition. It may then not
+    /// know of the latest failovers yet.
+    pub(super) fn was_recently_away(&self, now_ms: u64, settings: &ClusterSettings) -> bool {
         self.has_just_started(now_ms) || self.is_rejoining(now_ms, settings)
     }
 

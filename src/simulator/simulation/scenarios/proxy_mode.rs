@@ -441,8 +441,8 @@ fn listeners_miss_nothing_unnoticed() {
     });
 }
 
-/// The source of a migration invalidates the keys that it deletes. That misses a key that was read
-/// while it did not exist, and the target has no record of the read.
+/// A client caches the absence of a key. The source of a migration invalidates only the keys that
+/// it deletes, and the target has no record of the read. So the slot move must flush the cache.
 #[test]
 fn a_cached_miss_is_invalidated_when_its_slot_has_moved() {
     for_each_seed(0..3, |seed| {
