@@ -316,7 +316,7 @@ mod jemalloc {
 
     /// Returns how many bytes the calling thread has allocated since it started. Tests use this to
     /// limit the memory of an operation.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     pub fn thread_allocated() -> u64 {
         let allocated = read::<*const u64>(c"thread.allocatedp").filter(|at| !at.is_null());
         // SAFETY: `allocated` points to a counter that jemalloc keeps until this thread ends. Only
@@ -325,7 +325,7 @@ mod jemalloc {
     }
 
     /// Starts a new measurement for [`thread_peak`].
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     pub fn reset_thread_peak() {
         let _ = call(c"thread.peak.reset");
         blocks::reset_peak();
@@ -333,7 +333,7 @@ mod jemalloc {
 
     /// Returns by how many bytes the memory of the calling thread has risen at most since
     /// [`reset_thread_peak`]. It adds the peaks of jemalloc and of blocks, which may not coincide.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     pub fn thread_peak() -> u64 {
         read::<u64>(c"thread.peak.read").unwrap_or(0) + blocks::peak_bytes()
     }
@@ -698,16 +698,16 @@ mod system {
     }
 
     /// Returns 0, because the counter needs jemalloc.
-    #[cfg(all(not(fuzzing), any(test, feature = "testing")))]
+    #[cfg(all(not(fuzzing), testing))]
     pub fn thread_allocated() -> u64 {
         0
     }
 
-    #[cfg(all(not(fuzzing), any(test, feature = "testing")))]
+    #[cfg(all(not(fuzzing), testing))]
     pub fn reset_thread_peak() {}
 
     /// Returns 0, because the counter needs jemalloc.
-    #[cfg(all(not(fuzzing), any(test, feature = "testing")))]
+    #[cfg(all(not(fuzzing), testing))]
     pub fn thread_peak() -> u64 {
         0
     }

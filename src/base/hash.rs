@@ -86,7 +86,7 @@ pub fn murmur2(bytes: &[u8], seed: u32) -> u32 {
 }
 
 /// Returns two names whose hashes have the same low 32 bits.
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 pub fn twins() -> [Vec<u8>; 2] {
     let twins = ["80600", "109355"].map(|name| name.as_bytes().to_vec());
     assert_eq!(hash(&twins[0]) as u32, hash(&twins[1]) as u32);

@@ -7,14 +7,14 @@ use std::collections::HashSet;
 
 use ring::rand::{SecureRandom, SystemRandom};
 
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 thread_local! {
     static SIMULATED_KERNEL: std::cell::RefCell<Option<Rng>> = Default::default();
 }
 
 /// Makes this thread draw its secrets from `rng` instead of the kernel, so that simulations are
 /// reproducible.
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 pub fn replace_kernel(rng: Option<Rng>) {
     SIMULATED_KERNEL.set(rng);
 }
@@ -26,7 +26,7 @@ pub fn replace_kernel(rng: Option<Rng>) {
 /// Panics if the kernel gives no random bytes. With a seed that can be guessed, clients could fill
 /// the hash tables with colliding keys.
 pub fn fill_secret(out: &mut [u8]) {
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     if SIMULATED_KERNEL
         .with_borrow_mut(|rng| rng.as_mut().map(|rng| out.fill_with(|| rng.next_u64() as u8)))
         .is_some()

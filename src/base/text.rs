@@ -254,7 +254,7 @@ pub fn is_label(name: &[u8]) -> bool {
 }
 
 /// Parses hexadecimal digits. Ignores blanks and `-`. Tests write `-` for no bytes.
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 pub fn from_hex(text: &str) -> Vec<u8> {
     let is_digit = |c: &char| !matches!(c, ' ' | '-');
     let digits = text.chars().filter(is_digit).map(|c| c.to_digit(16).expect("hexadecimal digits"));

@@ -130,19 +130,19 @@ pub fn net_bytes() -> i64 {
     NET_BYTES.get()
 }
 
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 thread_local! {
     /// The value of `NET_BYTES` at the last call of `reset_peak`, and its highest value since then.
     static PEAK: Cell<(i64, i64)> = const { Cell::new((0, 0)) };
 }
 
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 pub fn reset_peak() {
     PEAK.set((net_bytes(), net_bytes()));
 }
 
 /// How far [`net_bytes`] has risen at most since [`reset_peak`].
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 pub fn peak_bytes() -> u64 {
     let (origin, highest) = PEAK.get();
     highest.abs_diff(origin)
@@ -161,7 +161,7 @@ pub const fn rounded(size: usize) -> usize {
 /// Updates the counters for a block or a reservation whose size changes from `before` to `after`.
 pub(super) fn count(before: usize, after: usize) {
     NET_BYTES.set(NET_BYTES.get() + after as i64 - before as i64);
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     PEAK.set((PEAK.get().0, PEAK.get().1.max(net_bytes())));
     if after > before {
         MAPPED.fetch_add(after - before, Relaxed);

@@ -45,7 +45,7 @@ pub struct Mover {
     /// The number of allocations that stay, because their slab is full enough.
     pub kept: u64,
     /// Whether all slabs count as sparse.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     moves_all: bool,
     /// Makes the type neither `Send` nor `Sync`.
     _thread: PhantomData<*const ()>,
@@ -57,7 +57,7 @@ impl Default for Mover {
         Mover {
             moved: 0,
             kept: 0,
-            #[cfg(any(test, feature = "testing"))]
+            #[cfg(testing)]
             moves_all: false,
             _thread: PhantomData,
         }
@@ -66,7 +66,7 @@ impl Default for Mover {
 
 impl Mover {
     /// A mover for which all slabs count as sparse.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     pub fn of_everything() -> Self {
         Mover { moves_all: true, ..Mover::default() }
     }
@@ -83,7 +83,7 @@ impl Mover {
         // SAFETY: jemalloc made this allocation, because it is too short for a block. The caller
         // guarantees that it still exists.
         let is_sparse = unsafe { slabs::is_in_sparse_slab(memory) };
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(testing)]
         let is_sparse = is_sparse || self.moves_all;
         if is_sparse {
             self.moved += 1;

@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use super::platform::since_boot_us;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 use super::simulated;
 
 /// A point in time, as read from both the wall clock and the timer clock.
@@ -86,7 +86,7 @@ impl ClockSkew {
 
 /// Returns the wall clock time, in microseconds since the Unix epoch.
 pub fn unix_us() -> u64 {
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     if let Some(unix_us) = simulated::unix_us() {
         return unix_us;
     }
@@ -108,7 +108,7 @@ pub fn monotonic_us() -> u64 {
 
 /// Returns the CPU time that the process has used, in microseconds.
 pub fn cpu_time_us() -> u64 {
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     if let Some(ns) = simulated::monotonic_ns() {
         return ns / 1000;
     }
@@ -117,7 +117,7 @@ pub fn cpu_time_us() -> u64 {
 }
 
 /// Returns the CPU time that the calling thread has used, in microseconds. It is never simulated.
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 pub fn thread_cpu_time_us() -> u64 {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
@@ -128,7 +128,7 @@ pub fn thread_cpu_time_us() -> u64 {
 /// past.
 pub fn now_ms() -> u64 {
     static ORIGIN_US: LazyLock<u64> = LazyLock::new(|| unix_us().saturating_sub(since_boot_us()));
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     if let Some(ns) = simulated::monotonic_ns() {
         // Deliberately years away from wall-clock time, so that code that confuses the two clocks
         // fails in tests.
@@ -139,7 +139,7 @@ pub fn now_ms() -> u64 {
 
 /// Returns the time of the monotonic clock, for deadlines.
 pub fn instant() -> Instant {
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     if let Some(ns) = simulated::monotonic_ns() {
         return *START + Duration::from_nanos(ns);
     }
@@ -157,7 +157,7 @@ impl CycleClock {
     /// Reads the counter.
     #[inline]
     pub fn now() -> Self {
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(testing)]
         if let Some(ns) = simulated::monotonic_ns() {
             return CycleClock(ns);
         }
@@ -173,7 +173,7 @@ impl CycleClock {
     /// Returns the nanoseconds from `earlier` to this point.
     #[inline]
     pub fn ns_since(self, earlier: CycleClock) -> u64 {
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(testing)]
         if simulated::is_active() {
             return self.0.saturating_sub(earlier.0);
         }
@@ -254,7 +254,7 @@ impl Stopwatch {
 
 /// Blocks the calling thread for this time.
 pub fn sleep(duration: Duration) {
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     if simulated::is_active() {
         return simulated::sleep(duration);
     }

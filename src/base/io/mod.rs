@@ -11,7 +11,7 @@ pub mod disk;
 pub mod net;
 pub mod platform;
 pub mod reclaimer;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 pub mod simulated;
 pub mod tls;
 pub mod worker;

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use super::crash_stack::CrashStack;
 use super::net::Waker;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 use super::simulated;
 use super::{clock, platform};
 use crate::alloc::{self, Account};
@@ -112,7 +112,7 @@ impl Thread {
             }
         };
 
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(testing)]
         if simulated::is_active() {
             let unparker = Unparker::Simulated(simulated::spawn_worker(step));
             return Ok(Handle { output, unparker, thread: None });
@@ -205,7 +205,7 @@ impl<T> Handle<T> {
 pub enum Unparker {
     /// A thread of the system.
     System(thread::Thread),
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     Simulated(simulated::TaskId),
 }
 
@@ -214,7 +214,7 @@ impl Unparker {
     pub fn unpark(&self) {
         match self {
             Unparker::System(thread) => thread.unpark(),
-            #[cfg(any(test, feature = "testing"))]
+            #[cfg(testing)]
             Unparker::Simulated(task) => simulated::unpark(*task),
         }
     }
@@ -231,7 +231,7 @@ pub fn block_until(mut is_ready: impl FnMut() -> bool) {
 /// meant for steps that cannot be split and whose output could exhaust memory. Correctness must not
 /// depend on the wait, because simulated workers skip it.
 pub fn throttle(mut is_ahead: impl FnMut() -> bool) {
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     if simulated::is_active() {
         return;
     }

@@ -9,7 +9,7 @@ pub mod error;
 mod growth;
 pub mod outgoing;
 pub mod output;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 pub mod reference;
 pub mod reply;
 pub mod request;

@@ -68,7 +68,7 @@ impl SlotSet {
         old
     }
 
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     pub fn clear(&mut self) {
         self.0.fill(0);
     }

@@ -69,14 +69,14 @@ mod receive;
 mod redis_rules;
 mod role;
 mod routing;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 pub mod samples;
 mod settings;
 pub mod shared;
 mod slot_states;
 mod start;
 mod store;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 mod testing;
 #[cfg(test)]
 pub mod tests;

@@ -55,7 +55,7 @@ mod shared_items;
 mod state;
 mod suggestions;
 mod tasks;
-#[cfg(feature = "testing")]
+#[cfg(testing)]
 pub mod testing;
 mod value;
 pub mod vectors;

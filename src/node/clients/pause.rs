@@ -102,7 +102,7 @@ impl Pause {
     }
 
     /// Returns when the last pause ends.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     pub fn until_ms(&self) -> Option<u64> {
         self.pauses.iter().flatten().map(|&(_, until_ms)| until_ms).max()
     }

@@ -167,9 +167,9 @@ fn evict_indexed_keys(
 /// The memory that counts toward `maxmemory`. Simulated nodes count only their keys, because they
 /// share one thread and the allocator cannot tell them apart.
 #[inline]
-#[cfg_attr(not(any(test, feature = "testing")), allow(unused_variables))]
+#[cfg_attr(not(testing), allow(unused_variables))]
 pub fn counted_bytes(keyspace: &Keyspace, uncounted_bytes: usize) -> usize {
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     if base::io::simulated::is_active() {
         // A handler may ask how much room there is.
         let _scope = storage::keyspace::audit::AuditScope::unlimited();

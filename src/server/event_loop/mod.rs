@@ -121,7 +121,7 @@ struct EventLoop {
 }
 
 impl Node {
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     pub fn core_and_bus(&mut self) -> (&mut Core, &mut Bus) {
         (&mut self.core, self.event_loop.bus.as_mut().expect("a cluster node"))
     }

@@ -100,7 +100,7 @@ impl EventLoop {
     pub(super) fn on_signal(&mut self, core: &mut Core) {
         let received = self.process.signals().and_then(|signals| signals.receive(&core.config));
         // The simulator sends only this signal.
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(testing)]
         let received = if base::io::simulated::is_active() {
             Some(Signals::shutdown_for("SIGTERM", core.config.shutdown_on_sigterm))
         } else {

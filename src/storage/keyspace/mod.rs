@@ -131,7 +131,7 @@ pub struct Keyspace {
 }
 
 impl Keyspace {
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     pub fn new(databases: usize, cluster: bool) -> Self {
         Keyspace::with_sharding(databases, cluster.then(Sharding::default))
     }
@@ -649,7 +649,7 @@ impl Keyspace {
 
     /// Sets a key to an integer and keeps its expiry. Returns whether the key existed. Otherwise
     /// like [`Keyspace::set`].
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     pub fn set_int(&mut self, db: usize, key: &Key<'_>, n: i64) -> bool {
         self.set(db, key, NewValue::Int(n), Expiry::Keep).is_some()
     }

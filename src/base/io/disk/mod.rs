@@ -139,7 +139,7 @@ pub trait Disk {
 
 /// Returns the real disk, or the simulated one if the calling thread runs a simulation.
 pub fn disk() -> &'static dyn Disk {
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     if super::simulated::is_active() {
         return &super::simulated::disk::SimulatedDisk;
     }

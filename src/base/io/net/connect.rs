@@ -281,7 +281,7 @@ impl Connecting {
 }
 
 /// Blocking connections, for tests.
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 pub mod blocking {
     use super::*;
 

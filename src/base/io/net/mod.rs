@@ -44,7 +44,7 @@ pub trait Net {
 
 /// Returns the real network, or the simulated one if the calling thread runs a simulation.
 pub fn net() -> &'static dyn Net {
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     if super::simulated::is_active() {
         return &super::simulated::net::SimulatedNet;
     }
@@ -105,7 +105,7 @@ pub trait Transport {
 pub enum Stream {
     /// A socket of the operating system.
     System(system::SystemSocket),
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     Simulated(super::simulated::net::SimulatedSocket),
 }
 
@@ -116,7 +116,7 @@ impl Deref for Stream {
     fn deref(&self) -> &Self::Target {
         match self {
             Stream::System(socket) => socket,
-            #[cfg(any(test, feature = "testing"))]
+            #[cfg(testing)]
             Stream::Simulated(socket) => socket,
         }
     }

@@ -9,7 +9,7 @@ use mio::Interest;
 pub use mio::Token;
 use mio::unix::SourceFd;
 
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 use crate::io::simulated;
 
 /// The most events that one poll returns.
@@ -34,14 +34,14 @@ pub enum Poll {
     /// `epoll` or `kqueue`. The latter reports input and output of a socket in separate events.
     System(mio::Poll, mio::Events),
     /// Never blocks: the simulator runs the event loop when it has events or its timeout expires.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     Simulated,
 }
 
 impl Poll {
     /// Returns a new poll with its registry, and a waker whose events have the token `woken`.
     pub fn open(woken: Token) -> io::Result<(Poll, Registry, Waker)> {
-        #[cfg(any(test, feature = "testing"))]
+        #[cfg(testing)]
         if simulated::is_active() {
             let waker = Waker::Simulated(simulated::current_task(), woken);
             return Ok((Poll::Simulated, Registry(None), waker));
@@ -67,7 +67,7 @@ impl Poll {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             },
-            #[cfg(any(test, feature = "testing"))]
+            #[cfg(testing)]
             Poll::Simulated => simulated::poll(events),
         }
         Ok(())
@@ -96,7 +96,7 @@ impl Registry {
 pub enum Waker {
     /// An `eventfd`, or a user event of `kqueue`.
     System(Arc<mio::Waker>),
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     Simulated(simulated::TaskId, Token),
 }
 
@@ -106,7 +106,7 @@ impl Waker {
         match self {
             // Writing to an open `eventfd` does not fail. The cron would end the wait anyway.
             Waker::System(waker) => _ = waker.wake(),
-            #[cfg(any(test, feature = "testing"))]
+            #[cfg(testing)]
             Waker::Simulated(task, token) => simulated::wake(*task, *token),
         }
     }

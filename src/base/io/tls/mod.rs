@@ -46,7 +46,7 @@ pub use self::renewal::{Certificates, HandshakeFailures};
 pub use self::session::TlsSocket;
 use self::verify::ChainVerifier;
 pub use self::verify::NameField;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 pub use self::{
     certificate::Certificate, certificate::TlsRole, normalized::Normalized, trust::Trust,
 };

@@ -105,12 +105,12 @@ impl Links {
         self.by_id.iter().map(|(&id, link)| (id, link))
     }
 
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     pub fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     pub fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }

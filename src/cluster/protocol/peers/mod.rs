@@ -263,7 +263,7 @@ impl Peers {
         self.forgotten.len()
     }
 
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     pub fn links_mut(&mut self) -> &mut Links {
         &mut self.links
     }

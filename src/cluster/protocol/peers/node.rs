@@ -221,7 +221,7 @@ impl std::ops::Deref for ClusterNode {
 }
 
 /// Lets tests tamper with a node's profile.
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 impl std::ops::DerefMut for ClusterNode {
     fn deref_mut(&mut self) -> &mut NodeProfile {
         &mut self.profile

@@ -28,7 +28,7 @@ enum Kind {
 }
 
 impl PeerSoftware {
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(testing)]
     pub const FOREIGN: PeerSoftware = PeerSoftware(Kind::Foreign);
 
     /// The software of a packet's sender.

@@ -23,7 +23,7 @@
 
 mod changes;
 mod documents;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 pub mod exercise;
 mod extension;
 mod extraction;

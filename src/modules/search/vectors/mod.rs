@@ -41,7 +41,7 @@ pub use index::VectorIndex;
 pub use query_vector::QueryVector;
 pub use search::{SearchProgress, VectorSearch};
 pub use spec::{InfoValue, VectorSpec};
-#[cfg(any(test, feature = "testing"))]
+#[cfg(testing)]
 pub use {nodes::fingerprint, snapshot::seed as checksum_seed};
 
 type NodeSet = roaring::RoaringBitmap;
