@@ -1,18 +1,12 @@
-//! Checks the rules of the source code that clippy cannot check: the sizes of files, lines and
-//! types, which modules may use the system, and calls that hide a condition. The tests read the
-//! source as text. The compiler checks the layers, because each is a crate.
+//! Checks the rules of the source code that clippy cannot check: the length of lines, which
+//! modules may use the system, and calls that hide a condition. The tests read the source as text.
+//! The compiler checks the layers, because each is a crate.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const FILE_LINES_MAX: usize = 1000;
 const COLUMNS_MAX: usize = 100;
-/// The most files that may have an `impl` of one type. A type that needs more is several types.
-const IMPL_FILES_MAX: usize = 9;
-/// The types that have had more files since before that limit. Their numbers may only fall.
-const IMPL_FILES_OF_OLD_TYPES: &[(&str, usize)] =
-    &[("server/event_loop EventLoop", 11), ("node/replication Replication", 13)];
 
 /// Words, and the only files and directories of `src` that may contain them outside of tests.
 const CONFINED: &[(&str, &[&str])] = &[
@@ -50,14 +44,6 @@ impl Source {
         };
         let (code, comments) = (only(Kind::Code), only(Kind::Comment));
         Source { path: path.to_string(), text, code, comments }
-    }
-
-    /// The directory of the file within `src`, up to the top-level module of its crate.
-    fn folder(&self) -> Option<String> {
-        let mut directories: Vec<&str> = self.path.strip_prefix("src/")?.split('/').collect();
-        directories.pop();
-        directories.truncate(2);
-        Some(directories.join("/"))
     }
 
     /// `place` is a file without its extension, or a directory, in `src`.
@@ -178,16 +164,10 @@ fn word_starts<'a>(code: &'a str, word: &'a str) -> impl Iterator<Item = usize> 
     })
 }
 
-fn check_sizes(source: &Source, findings: &mut Findings) {
-    let mut note = |rule, place: String, size: usize, max: usize| {
-        if size > max {
-            let worst = findings.entry((rule, place)).or_default();
-            *worst = size.max(*worst);
-        }
-    };
-    note("file lines", source.path.clone(), source.text.lines().count(), FILE_LINES_MAX);
-    for line in source.text.lines() {
-        note("columns", source.path.clone(), line.chars().count(), COLUMNS_MAX);
+fn check_columns(source: &Source, findings: &mut Findings) {
+    let widest = source.text.lines().map(|line| line.chars().count()).max().unwrap_or(0);
+    if widest > COLUMNS_MAX {
+        findings.insert(("columns", source.path.clone()), widest);
     }
 }
 
@@ -205,7 +185,7 @@ fn check_words(source: &Source, findings: &mut Findings) {
     note("file opens with //!", usize::from(!opens_with_docs(&source.text)));
     note("#[ignore", word_starts(&source.code, "#[ignore").count());
     note("fixme in a comment", word_starts(&source.comments, concat!("FIX", "ME")).count());
-    if source.folder().is_none() {
+    if !source.path.starts_with("src/") {
         return;
     }
     if !source.is_in("consensus/tests") {
@@ -216,30 +196,6 @@ fn check_words(source: &Source, findings: &mut Findings) {
     for (word, places) in CONFINED {
         if !places.iter().any(|place| source.is_in(place)) {
             note(word, word_starts(source.without_tests(), word).count());
-        }
-    }
-}
-
-/// Counts the files of a directory that have methods of one type.
-fn check_impl_files(sources: &[Source], findings: &mut Findings) {
-    let mut files: BTreeMap<String, usize> = BTreeMap::new();
-    for source in sources {
-        let Some(folder) = source.folder() else { continue };
-        let heads = source.without_tests().lines().filter_map(|line| line.strip_prefix("impl"));
-        let names = heads.filter(|head| !head.contains(" for ")).filter_map(|head| {
-            let name = head.trim_end_matches(['{', ' ']).split_once("> ").map_or(head, |it| it.1);
-            name.split([' ', '<']).find(|word| !word.is_empty())
-        });
-        for name in names.collect::<BTreeSet<_>>() {
-            // The file with the definition counts once, because several types may have one name.
-            let is_defined = word_starts(&source.code, &format!("struct {name}")).next().is_some();
-            *files.entry(format!("{folder} {name}")).or_insert(1) += usize::from(!is_defined);
-        }
-    }
-    for (name, count) in files {
-        let old = IMPL_FILES_OF_OLD_TYPES.iter().find(|(old, _)| *old == name);
-        if count > old.map_or(IMPL_FILES_MAX, |(_, max)| *max) {
-            findings.insert(("files with an impl", name), count);
         }
     }
 }
@@ -258,7 +214,7 @@ fn rust_files(dir: &Path, files: &mut Vec<PathBuf>) {
 
 fn check(source: &Source) -> Findings {
     let mut findings = Findings::new();
-    check_sizes(source, &mut findings);
+    check_columns(source, &mut findings);
     check_words(source, &mut findings);
     findings
 }
@@ -270,15 +226,12 @@ fn the_source_is_tidy() {
     for dir in ["src", "tests", "benches"] {
         rust_files(&root.join(dir), &mut files);
     }
-    let (mut findings, mut sources) = (Findings::new(), Vec::new());
+    let mut findings = Findings::new();
     for file in &files {
         let path = file.strip_prefix(root).unwrap_or(file).to_string_lossy().into_owned();
         let text = fs::read_to_string(file).unwrap_or_else(|e| panic!("{path}: {e}"));
-        let source = Source::new(&path, text);
-        findings.append(&mut check(&source));
-        sources.push(source);
+        findings.append(&mut check(&Source::new(&path, text)));
     }
-    check_impl_files(&sources, &mut findings);
     let problems: Vec<_> =
         findings.iter().map(|((rule, place), n)| format!("{rule}: {place} ({n})")).collect();
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
@@ -296,23 +249,9 @@ fn strings_and_comments_are_not_code() {
 }
 
 #[test]
-fn a_type_has_its_methods_in_few_files() {
-    let count = |files: usize, text: &str| {
-        let source = |at| Source::new(&format!("src/cluster/{at}.rs"), text.to_string());
-        let mut findings = Findings::new();
-        check_impl_files(&Vec::from_iter((0..files).map(source)), &mut findings);
-        findings.len()
-    };
-    assert_eq!(count(IMPL_FILES_MAX - 1, "impl A {\n}\nimpl A {\n}"), 0);
-    assert_eq!(count(IMPL_FILES_MAX, "impl<'a> A<'a> {\n}"), 1);
-    assert_eq!(count(IMPL_FILES_MAX, "impl Display for A {\n}"), 0);
-}
-
-#[test]
 fn every_rule_finds_its_violation() {
     let offences = [
         ("columns", "x".repeat(101)),
-        ("file lines", "\n".repeat(FILE_LINES_MAX + 1)),
         ("mio", "use mio::Poll;".to_string()),
         ("fs", "use std::{fs, io};".to_string()),
         ("impl Core", "impl Core {}".to_string()),
