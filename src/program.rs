@@ -18,9 +18,7 @@ use base::text::{repr, split_args};
 use node::aof::check::{self, Console};
 use node::config::version::{self, ARCH_BITS, GIT_DIRTY, GIT_SHA1, REDIS_VERSION};
 use node::config::{Config, ConfigSources, Directory, LoadError, StartupLogLine, absolute_path};
-use server::Node;
 use server::process::{Signals, checks, daemon, entrypoint, logging, title};
-use server::shards::{self, ShardedServer};
 
 use crate::api::{Server, cluster as local_cluster};
 
@@ -36,19 +34,13 @@ Examples:
   Another port         --port 6380
   Cache                --maxmemory 100mb --maxmemory-policy allkeys-lru
   Persistence (AOF)    --dir /var/lib/redis --appendonly yes
-  All CPU cores        --shards auto
   Remote clients       --bind 0.0.0.0 --requirepass PASSWORD
   Dashboard, /metrics  --http-port 8080
   Cluster node         --cluster-enabled yes --port 7000 --dir node-7000
     with proxy mode    --standalone-port 6380
 
---shards N divides the keys among N event loops behind one port. In database 0,
-a transaction or script can then only use keys with the same hash tag. A restart
-with another N redistributes the data, and --shards 1 returns to a single node.
-
 --local-cluster runs three primaries and three replicas in one process, on
 ports starting at 7000. It is meant for experiments and deletes its data on exit.
-There, --shards sets the number of primaries.
 
 FILE uses the format of redis.conf, and command-line options override it. With -
 as the first or last argument, directives are also read from standard input.
@@ -284,7 +276,6 @@ fn report_config_error(error: &LoadError) -> ExitCode {
 
 /// Runs a node until it shuts down.
 fn serve(mut config: Config, argv: &[Vec<u8>]) -> Result<ExitCode, ExitCode> {
-    shards::validate(&config).map_err(|error| fail(&error.to_string()))?;
     let huge_pages_off = config.disable_thp && daemon::disable_huge_pages();
     checks::warn(&config, huge_pages_off);
     daemonize_if_configured(&mut config)?;
@@ -299,10 +290,12 @@ fn serve(mut config: Config, argv: &[Vec<u8>]) -> Result<ExitCode, ExitCode> {
     daemon::show_title(&config);
 
     let startup_config = config.clone();
-    let run = bind(config).map_err(|error| report_startup_error(&error))?;
+    let server = Server::bind(crate::Config(config))
+        .and_then(Server::handle_signals)
+        .map_err(|error| report_startup_error(&error))?;
 
     let pid_file = daemon::PidFile::create(&startup_config);
-    let result = run();
+    let result = server.run_to_exit();
     pid_file.remove();
 
     match result {
@@ -312,21 +305,6 @@ fn serve(mut config: Config, argv: &[Vec<u8>]) -> Result<ExitCode, ExitCode> {
             Err(ExitCode::FAILURE)
         }
     }
-}
-
-/// Creates the node or the shards. The result runs them, and returns the exit code.
-fn bind(config: Config) -> io::Result<Box<dyn FnOnce() -> io::Result<i32>>> {
-    match shards::count(&config) {
-        Some(count @ 2..) => {
-            let server = ShardedServer::bind(config, count)?;
-            return Ok(Box::new(|| server.run().map(|()| 0)));
-        }
-        Some(_) => shards::merge(&config)?,
-        None => {}
-    }
-
-    let server = Server { node: Node::bind(config)? }.handle_signals()?;
-    Ok(Box::new(|| server.run_to_exit()))
 }
 
 fn report_startup_error(error: &io::Error) -> ExitCode {

@@ -6,7 +6,6 @@ mod idle;
 mod migration;
 mod restart;
 mod search;
-mod shards;
 mod transactions;
 mod writes;
 
@@ -21,7 +20,6 @@ fn main() -> std::process::ExitCode {
         forwarding::SUBCOMMAND,
         transactions::SUBCOMMAND,
         search::SUBCOMMAND,
-        shards::SUBCOMMAND,
     ];
     bench::main("cluster", Measures::Servers, &subcommands)
 }

@@ -27,7 +27,7 @@ from following import follow, wait_until_complete
 DASHBOARD = json.loads((ROOT / ".docker/grafana-dashboard.json").read_text())
 KEYS = 30
 
-SOURCES = ["single", "group", "cluster", "shards"]
+SOURCES = ["single", "group", "cluster"]
 JOBS = [*SOURCES, "standby"]
 # The other jobs have no such label, as is usual outside of Kubernetes.
 NAMESPACES = {"group": "shop", "cluster": "shop"}
@@ -39,7 +39,6 @@ JOBS_BY_ROW = {
     "Replication and failover": ["group", "cluster"],
     "Failover group": ["group"],
     "Cluster": ["cluster"],
-    "Shards of one process (--shards)": ["shards"],
     "Change feed": SOURCES,
     "Standby": ["standby"],
     "Backups": SOURCES,
@@ -125,7 +124,6 @@ def deploy(lab):
         "single": lab.single(),
         "group": lab.group(options=QUORUM),
         "cluster": lab.cluster(shards=2, replicas=2, options=QUORUM),
-        "shards": lab.single(["--shards", 2]),
         "standby": lab.single(),
     }
     for job in SOURCES:
@@ -182,16 +180,14 @@ def check_panels(prometheus, deployments):
 def check_faults(prometheus, deployments):
     for job in ["group", "cluster"]:
         deployments[job].primary().kill()
-    for job in ["single", "shards"]:
-        deployments[job].client().config_set("maxmemory", "100kb")
+    deployments["single"].client().config_set("maxmemory", "100kb")
 
     for job in ["group", "cluster"]:
         wait_until(lambda: prometheus.panel("Nodes down", job) == {"": 1}, f"a dead node in {job}")
         wait_until(lambda: "node_unreachable" in prometheus.panel(ISSUES_PANEL, job), f"an issue in {job}")
         wait_until(lambda: prometheus.panel("Failovers in the last 10 minutes", job)["failovers"],
                    f"a failover in {job}")
-    for job in ["single", "shards"]:
-        wait_until(lambda: "memory_low" in prometheus.panel(ISSUES_PANEL, job), f"an issue in {job}")
+    wait_until(lambda: "memory_low" in prometheus.panel(ISSUES_PANEL, "single"), "an issue in single")
 
 
 def main():

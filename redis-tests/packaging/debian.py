@@ -293,23 +293,11 @@ def purge_and_install_again(machine):
     check_permissions(machine)
 
 
-def use_all_cores(machine):
-    machine.restart_with("shards auto", "http-port 8080")
-    machine.check_data()
-    machine.expect_info(f"maxmemory:{MEMORY_MAX * 80 // 100}")
-    kill_the_server(machine)
-    machine.shell("systemctl reset-failed redis-rust")
-    rewrite_the_configuration(machine)
-
-    machine.shell("systemctl stop redis-rust")
-    require(machine.service("Result") == "success", "the shutdown has failed")
-
-
 STEPS = [
     install_next_to_redis, install_by_hand, install, analyze_the_unit, stay_in_the_sandbox,
     override_the_unit, save_and_use_the_tools, rewrite_the_configuration,
     outlast_the_default_timeouts, survive_a_failed_shutdown, kill_the_server, boot_again, upgrade,
-    remove_and_install_again, purge_and_install_again, use_all_cores,
+    remove_and_install_again, purge_and_install_again,
 ]
 
 

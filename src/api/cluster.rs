@@ -8,9 +8,8 @@ use base::io::clock;
 use base::io::net::{Connector, Destination};
 use base::limits::BOOTSTRAP_NODES_MAX;
 use base::resp::Outgoing;
+use base::rng;
 use node::config::{Config, LogLevel, Seed};
-use node::shards::config::ShardCount;
-use server::siblings;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tempfile::TempDir;
@@ -23,7 +22,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// timeout.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// The number of shards of `--local-cluster`, unless `shards` is set.
+const SECRET_DIGITS: usize = 64;
+/// The number of shards of `--local-cluster`.
 const LOCAL_PRIMARIES: usize = 3;
 
 /// A cluster of embedded nodes on free ports. The autopilot manages it, like any cluster with
@@ -39,14 +39,18 @@ pub struct Cluster {
     nodes: Vec<Handle>,
     /// The configuration of nodes that are added later.
     config: Config,
+    /// The `cluster-secret` for nodes that have a password or ACL users. It is never stored.
+    secret: String,
     directories: Vec<TempDir>,
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        let mut threads = Vec::from_iter(self.nodes.iter_mut().map(|node| &mut node.thread));
-        // The files are deleted next, so it does not matter whether the nodes could write them.
-        let _ = siblings::stop_all(&mut threads);
+        // All nodes stop at the same time, so that none takes the end of another for a failure.
+        // Dropping `nodes` then waits for their threads, before `directories` is deleted.
+        for node in &self.nodes {
+            node.thread.request_stop();
+        }
     }
 }
 
@@ -83,6 +87,7 @@ impl Cluster {
         let mut cluster = Cluster {
             nodes: Vec::new(),
             config: config_of(count).port(0).standalone_port(0),
+            secret: rng::secret_digits(SECRET_DIGITS),
             directories: Vec::new(),
         };
         cluster.launch((0..count).map(config_of))?;
@@ -131,7 +136,7 @@ impl Cluster {
         }
         let has_users = !config.startup.users.is_empty() || !config.aclfile.is_empty();
         if has_users || config.requirepass.plain().is_some() {
-            config.cluster_secret.get_or_insert_with(|| siblings::secret().into());
+            config.cluster_secret.get_or_insert_with(|| self.secret.clone().into());
         }
         // A test may set a password later, on a cluster that has no secret.
         config.cluster_allow_open_bus = true;
@@ -263,7 +268,7 @@ pub fn run(config: &Config) -> io::Result<()> {
     }
     let cluster = started?;
 
-    let (primaries, replicas) = cluster.nodes().split_at(cluster.nodes().len() / 2);
+    let (primaries, replicas) = cluster.nodes().split_at(LOCAL_PRIMARIES);
     io::stdout().write_all(banner(primaries, replicas, config).as_bytes())?;
 
     signals.forever().next();
@@ -272,8 +277,7 @@ pub fn run(config: &Config) -> io::Result<()> {
 
 /// Starts the nodes on consecutive ports. Only the first node serves the dashboard and proxy mode.
 fn start_local(config: &Config, ports: LocalPorts) -> io::Result<Cluster> {
-    let primaries = server::shards::count(config).unwrap_or(LOCAL_PRIMARIES);
-    Cluster::start_with_configs(primaries, 1, |index| {
+    Cluster::start_with_configs(LOCAL_PRIMARIES, 1, |index| {
         let nth_port = |first: u16| match first {
             0 => 0,
             _ => first.checked_add(index as u16).unwrap_or(0),
@@ -284,7 +288,6 @@ fn start_local(config: &Config, ports: LocalPorts) -> io::Result<Cluster> {
             .http_port(ports.http)
             .standalone_port(ports.standalone);
         config.cluster_port = nth_port(ports.first_bus);
-        config.shards = ShardCount::Off;
 
         if index > 0 {
             config.standalone_port = 0;

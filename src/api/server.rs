@@ -16,10 +16,6 @@ impl Server {
     /// Creates a node and binds all its addresses. Returns an error if the configuration is invalid
     /// or if a mandatory address cannot be bound.
     pub fn bind(config: Config) -> io::Result<Self> {
-        if config.0.shards.may_be_several() {
-            let message = "shards needs a process of its own. To embed several nodes, use Cluster";
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
-        }
         Ok(Server { node: Node::bind(config.0)? })
     }
 
@@ -75,8 +71,7 @@ impl Server {
     /// Like [`std::thread::spawn`], if the system cannot start a thread.
     pub fn spawn(self) -> Handle {
         let addresses = self.node.addresses();
-        let thread = NodeThread::spawn("redis-rust".into(), self.node, |_| ())
-            .expect("the system starts a thread");
+        let thread = NodeThread::spawn(self.node).expect("the system starts a thread");
 
         Handle { addresses, thread }
     }

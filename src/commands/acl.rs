@@ -9,7 +9,7 @@ use base::resp::cursor::parse_i64;
 use base::resp::{Args, Error, Reply};
 use base::rng;
 use cluster::shared::ItemKind;
-use node::acl::{Acl, DEFAULT_USER, Denied, RulesError, Selector, has_blanks};
+use node::acl::{DEFAULT_USER, Denied, RulesError, Selector, has_blanks};
 use node::config::OPEN_BUS;
 use node::core::Core;
 use node::dispatch::command::Categories;
@@ -334,9 +334,6 @@ fn check_file(ctx: &Context<'_>) -> Result<(), Error> {
 /// Clients of the default user are disconnected only if a subscription is no longer allowed.
 pub fn acl_load(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_file(ctx)?;
-    if ctx.core.config.shard().is_some() {
-        return load_on_all_shards(ctx);
-    }
     if ctx.client.is_proxy_client() {
         // The files may differ, and nothing could undo the other nodes' loads if one is invalid.
         return Err(Error::err(
@@ -363,44 +360,14 @@ pub fn acl_load(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
 
     ctx.core.users_changed(Some(ctx.client), &changed);
-    ctx.core.clients.end_sessions(&changed, Some(ctx.client), None);
+    ctx.core.clients.end_sessions(&changed, Some(ctx.client));
     ctx.client.reply.ok();
     Ok(())
 }
 
-/// ACL LOAD for the shards of one process. One of them reads the file, and distributes its users.
-fn load_on_all_shards(ctx: &mut Context<'_>) -> Result<(), Error> {
-    sharing::run(ctx, |ctx, reply| {
-        let core = &*ctx.core;
-        let context = permissions::rule_context(core, ctx.table);
-        let mut loaded = Acl::default();
-        loaded.load(&core.config, context).map_err(|errors| Error::err(errors.0))?;
-        loaded.warn_if_requirepass_is_overridden(&core.config);
-
-        let names = core.acl.iter().map(|user| &*user.name);
-        let deleted = names.filter(|name| loaded.by_name(name).is_none());
-        let mut values = sharing::credentials::of_deleted_users(core, deleted)?;
-        for user in loaded.iter() {
-            values.append(&mut sharing::credentials::of_user(core, user, &[])?);
-        }
-
-        let shards = &core.config.shard().expect("only shards get here").set;
-        let caller = ctx.client.origin_id();
-        for user in loaded.iter() {
-            let known = core.acl.by_name(&user.name);
-            if known.is_some_and(|(_, known)| !known.has_same_permissions(user)) {
-                shards.announce_reloaded_user(&user.name, caller);
-            }
-        }
-
-        reply.ok();
-        Ok(values)
-    })
-}
-
 pub fn acl_save(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_file(ctx)?;
-    let path = ctx.core.config.common_path(&ctx.core.config.aclfile);
+    let path = ctx.core.config.path(&ctx.core.config.aclfile);
     ctx.core.acl.save(&path).map_err(|error| {
         log::warn!("Writing ACL file for ACL SAVE: {}", base::text::strerror(&error));
         Error::err(

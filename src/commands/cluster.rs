@@ -54,9 +54,7 @@ const IN_GROUP: &[&str] = &[
 
 /// Fails if the client does not see a cluster and the command is not in [`IN_GROUP`].
 fn check_mode(ctx: &Context<'_>) -> Result<(), Error> {
-    // The topology of the shards in one process is fixed.
-    let is_available = ctx.core.config.shard().is_none()
-        && (ctx.shows_cluster() || IN_GROUP.contains(&ctx.command.full_name));
+    let is_available = ctx.shows_cluster() || IN_GROUP.contains(&ctx.command.full_name);
     if is_available { Ok(()) } else { Err(Error::ClusterDisabled) }
 }
 

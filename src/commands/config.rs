@@ -101,16 +101,11 @@ fn set_cluster_wide(
     caller: ConfigCaller,
 ) -> Result<(), Error> {
     // An immutable directive gets the same error as on any port.
-    let is_local = |name| {
-        sharable(&ctx.core.config, name).is_none()
-            && lookup(name)
-                .is_some_and(|found| !found.directive.flags.contains(DirectiveFlags::IMMUTABLE))
-    };
+    let not_local = DirectiveFlags::SHARABLE | DirectiveFlags::IMMUTABLE;
+    let is_local =
+        |name| lookup(name).is_some_and(|found| !found.directive.flags.intersects(not_local));
     if let Some((name, _)) = pairs.iter().find(|(name, _)| is_local(name)) {
-        let reason = match ctx.core.config.shard() {
-            Some(_) => "it can't change while the server runs with shards",
-            None => "it belongs to one node. Set it on the regular port of each node",
-        };
+        let reason = "it belongs to one node. Set it on the regular port of each node";
         return Err(refusal(SetError::refused(name, reason)));
     }
     sharing::run(ctx, |ctx, reply| {
@@ -118,10 +113,9 @@ fn set_cluster_wide(
 
         // Validate on a copy. This node's configuration changes only when the items are applied.
         let mut config = ctx.core.config.clone();
-        let change = config.set_many(pairs, caller).map_err(refusal)?;
-        node::shards::config::check_change(&config, &change).map_err(refusal)?;
+        drop(config.set_many(pairs, caller).map_err(refusal)?);
         reply.ok();
-        let directives = pairs.iter().filter_map(|(name, _)| sharable(&config, name));
+        let directives = pairs.iter().filter_map(|(name, _)| sharable(name));
         sharing::credentials::of_directives(ctx.core, &config, &Vec::from_iter(directives))
     })
 }

@@ -22,8 +22,6 @@ use node::snapshot::SnapshotContents;
 const BACKUP_PAUSE_MS: u64 = 1000;
 /// The longest that a backup's reservation can delay other snapshots.
 const BACKUP_RESERVATION_S: u64 = 5;
-const NO_REPLICAS_OF_SHARDS: &str = "A server with shards has no single replication stream. To \
-    copy its data, use --cluster backup of the redis-cli that is built into redis-rust";
 
 pub fn sync(ctx: &mut Context<'_>) -> Result<(), Error> {
     synchronize(ctx, None, false)
@@ -54,11 +52,6 @@ fn synchronize(
 ) -> Result<(), Error> {
     if ctx.client.is(ClientFlags::REPLICA) {
         return Ok(());
-    }
-    let is_backup = ctx.client.is(ClientFlags::CHOSE_SHARD)
-        && ctx.core.replication.options_mut(ctx.client.id).snapshot_only;
-    if ctx.core.config.shard().is_some() && !is_backup {
-        return Err(Error::err(NO_REPLICAS_OF_SHARDS));
     }
     if ctx.core.replication.is_failing_over() {
         return Err(Error::Custom("NOMASTERLINK Can't SYNC while failing over".into()));
@@ -129,20 +122,10 @@ pub fn replconf(ctx: &mut Context<'_>) -> Result<(), Error> {
                 BackupKind::OneOff.record(ctx.core, ctx.core.now.unix_s());
             }
             b"backup" => backup(ctx, value)?,
-            b"shard" if ctx.core.config.shard().is_some() => choose_shard(ctx, value)?,
             name => set_option(ctx.core.replication.options_mut(ctx.client.id), name, value)?,
         }
     }
     ctx.client.reply.ok();
-    Ok(())
-}
-
-/// REPLCONF SHARD number: moves the connection to that shard once the reply has been sent. It keeps
-/// its user and its protocol, and is otherwise like a new connection.
-fn choose_shard(ctx: &mut Context<'_>, number: &[u8]) -> Result<(), Error> {
-    let count = ctx.core.config.shard().map_or(0, |shard| shard.set.len());
-    let index = parse_range(number, 0, count as i64 - 1)? as usize;
-    ctx.core.tasks.push(Task::MoveToShard(ctx.client.id, index));
     Ok(())
 }
 

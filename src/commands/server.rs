@@ -156,7 +156,7 @@ pub fn shutdown(ctx: &mut Context<'_>) -> Result<(), Error> {
 
     if abort {
         let was_scheduled = ctx.core.lifecycle.take_scheduled().is_some();
-        let was_postponed = ctx.core.postponed_shutdown.abort(&ctx.core.config);
+        let was_postponed = ctx.core.postponed_shutdown.take().is_some();
         if !was_scheduled && !was_postponed && !ctx.core.lifecycle.is_shutting_down() {
             return Err(Error::err("No shutdown in progress."));
         }

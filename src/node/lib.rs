@@ -15,7 +15,6 @@
 //! | [`replication`], [`migration`] | Copying data to replicas and to other shards. |
 //! | [`change_feed`] | The resumable feed of changes, and the standby that applies one. |
 //! | [`proxy`] | The proxy behind the standalone port. |
-//! | [`shards`] | What the event loops of one process share under the directive `shards`. |
 //! | [`module`] | The interface through which modules, such as JSON and search, plug in. |
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
@@ -38,5 +37,4 @@ pub mod proxy;
 pub mod recovery;
 pub mod replication;
 pub mod set_aside;
-pub mod shards;
 pub mod snapshot;

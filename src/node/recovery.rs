@@ -26,7 +26,6 @@ use std::path::{Path, PathBuf};
 
 use base::integrity::{checksum, corrupt_file, is_corrupt_file};
 use base::io::disk::{OpenMode, disk, parent};
-use base::slots::{SlotKeys, all_slots};
 use base::text::strerror;
 use cluster::autopilot::LocalIssue;
 use cluster::{Cluster, ClusterState, LocalData, LossCause, NodeFlags, NodeId, NodeIndex};
@@ -36,7 +35,6 @@ use crate::aof::{Aof, EditPolicy};
 use crate::config::Config;
 use crate::core::Core;
 use crate::set_aside::{self, SetAsideReason};
-use crate::shards;
 
 /// Exists from the load of declared files until their data has won. If the node stops in between,
 /// its next start waits, instead of letting a peer overwrite the operator's work.
@@ -255,7 +253,6 @@ pub fn accept_loaded_data(core: &mut Core) -> io::Result<bool> {
     let RecoveryState::Loading(provenance) = std::mem::take(&mut core.recovery.state) else {
         unreachable!("the load has begun")
     };
-    refuse_keys_of_other_shards(core)?;
 
     match provenance {
         Provenance::Own => {}
@@ -281,19 +278,6 @@ pub fn accept_loaded_data(core: &mut Core) -> io::Result<bool> {
         }
     }
     Ok(provenance != Provenance::Edited)
-}
-
-/// The slots of a shard in a process never change, so a key of another slot proves that its files
-/// have been replaced.
-fn refuse_keys_of_other_shards(core: &Core) -> io::Result<()> {
-    let Some(shard) = core.config.shard() else { return Ok(()) };
-    let own = shards::slots_of(shard.index, shard.set.len());
-    if all_slots().any(|slot| !own.contains(&slot.0) && core.keyspace.keys_in_slot(slot) > 0) {
-        let path = core.config.path(b"");
-        let message = format!("The files in {} have keys of other shards.", path.display());
-        return Err(io::Error::other(message));
-    }
-    Ok(())
 }
 
 /// Call this if a member has loaded other files than it has left. They may be a backup that an

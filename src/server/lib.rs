@@ -6,8 +6,6 @@
 //! | [`bus`] | The connections of the cluster bus, and nodes.conf. |
 //! | [`http`] | The dashboard, health checks and Prometheus metrics. |
 //! | [`process`] | Signals, the server log, crash reports and daemonization. |
-//! | [`shards`] | Several nodes in one process: their data directory and their common port. |
-//! | [`siblings`] | What those shards have in common with the nodes of a local cluster. |
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
 
@@ -15,7 +13,5 @@ pub mod bus;
 mod event_loop;
 pub mod http;
 pub mod process;
-pub mod shards;
-pub mod siblings;
 
 pub use event_loop::{ListenAddresses, Node, NodeThread};

@@ -17,7 +17,6 @@ mod redirect;
 mod replicas;
 mod script_rollback;
 mod search;
-mod shards;
 mod shared;
 mod slot_stats;
 mod time_series;

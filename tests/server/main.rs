@@ -25,6 +25,7 @@ mod program;
 mod protocol;
 #[cfg(feature = "modules")]
 mod reference;
+mod removed_shards;
 mod renewal;
 mod tls;
 mod unauthenticated;

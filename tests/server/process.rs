@@ -23,46 +23,41 @@ fn sighup_does_not_stop_the_server() {
 
 #[test]
 fn a_signal_during_the_first_aof_rewrite_takes_effect_after_it() {
-    for shards in ["0", "2"] {
-        let dir = tempfile::tempdir().unwrap();
-        let options = ["--shards", shards, "--save", ""];
-        let mut program = Program::start(dir.path(), &options);
-        let mut client = program.connect();
-        wait_until("the data is loaded", || !client.run("SET key value").is_error());
+    let dir = tempfile::tempdir().unwrap();
+    let mut program = Program::start(dir.path(), &["--save", ""]);
+    let mut client = program.connect();
+    wait_until("the data is loaded", || !client.run("SET key value").is_error());
 
-        client.expect(&[("CONFIG SET rdb-key-save-delay 3000000", "OK")]);
-        client.expect(&[("CONFIG SET appendonly yes", "OK")]);
-        program.signal("TERM");
-        assert!(program.end().success(), "{}", program::log_in(dir.path()));
+    client.expect(&[("CONFIG SET rdb-key-save-delay 3000000", "OK")]);
+    client.expect(&[("CONFIG SET appendonly yes", "OK")]);
+    program.signal("TERM");
+    assert!(program.end().success(), "{}", program::log_in(dir.path()));
 
-        let program = Program::start(dir.path(), &["--shards", shards, "--appendonly", "yes"]);
-        let mut client = program.connect();
-        wait_until("the data is loaded", || !client.run("GET key").is_error());
-        assert_eq!(client.run("GET key").text(), "value");
-    }
+    let program = Program::start(dir.path(), &["--appendonly", "yes"]);
+    let mut client = program.connect();
+    wait_until("the data is loaded", || !client.run("GET key").is_error());
+    assert_eq!(client.run("GET key").text(), "value");
 }
 
 #[test]
 fn shutdown_abort_cancels_a_signal_that_waits_for_the_first_aof_rewrite() {
-    for shards in ["0", "2"] {
-        let dir = tempfile::tempdir().unwrap();
-        let program = Program::start(dir.path(), &["--shards", shards, "--save", ""]);
-        let mut client = program.connect();
-        wait_until("the data is loaded", || !client.run("SET key value").is_error());
+    let dir = tempfile::tempdir().unwrap();
+    let program = Program::start(dir.path(), &["--save", ""]);
+    let mut client = program.connect();
+    wait_until("the data is loaded", || !client.run("SET key value").is_error());
 
-        client.expect(&[("CONFIG SET rdb-key-save-delay 3000000", "OK")]);
-        client.expect(&[("CONFIG SET appendonly yes", "OK")]);
-        program.signal("TERM");
-        let is_postponed = || program::log_in(dir.path()).contains("when the AOF has been written");
-        wait_until("the shutdown is postponed", is_postponed);
-        client.expect(&[("SHUTDOWN ABORT", "OK")]);
+    client.expect(&[("CONFIG SET rdb-key-save-delay 3000000", "OK")]);
+    client.expect(&[("CONFIG SET appendonly yes", "OK")]);
+    program.signal("TERM");
+    let is_postponed = || program::log_in(dir.path()).contains("when the AOF has been written");
+    wait_until("the shutdown is postponed", is_postponed);
+    client.expect(&[("SHUTDOWN ABORT", "OK")]);
 
-        // The cron would repeat the shutdown.
-        wait_for_rewrite(&mut client);
-        let uptime = number(&mut client, "uptime_in_seconds");
-        wait_until("the cron has run", || number(&mut client, "uptime_in_seconds") > uptime + 1);
-        assert_eq!(client.run("GET key").text(), "value");
-    }
+    // The cron would repeat the shutdown.
+    wait_for_rewrite(&mut client);
+    let uptime = number(&mut client, "uptime_in_seconds");
+    wait_until("the cron has run", || number(&mut client, "uptime_in_seconds") > uptime + 1);
+    assert_eq!(client.run("GET key").text(), "value");
 }
 
 #[test]

@@ -240,8 +240,7 @@ pub fn throttle(mut is_ahead: impl FnMut() -> bool) {
 
 /// Starts the thread of an embedded node. The event loop opens the node's account itself.
 pub fn spawn_loop<R: Send + 'static>(
-    name: String,
     run: impl FnOnce() -> R + Send + 'static,
 ) -> io::Result<JoinHandle<R>> {
-    Builder::new().name(name).stack_size(LOOP_STACK_BYTES).spawn(run)
+    Builder::new().name("redis-rust".into()).stack_size(LOOP_STACK_BYTES).spawn(run)
 }

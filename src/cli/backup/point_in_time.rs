@@ -31,7 +31,9 @@ pub(super) struct Primaries {
 impl Primaries {
     /// Connects, and fails unless all primaries could start a snapshot now. This delays no clients.
     pub(super) fn prepare(options: &CliOptions, addresses: &[Address]) -> Result<Primaries> {
-        let mut controls = open_all(options, addresses)?;
+        let open =
+            || addresses.iter().map(|address| NodeConnection::open(options, address.clone()));
+        let mut controls = open().collect::<Result<Vec<_>>>()?;
         for node in &mut controls {
             check_slots(node)?;
         }
@@ -46,7 +48,7 @@ impl Primaries {
             })?;
         }
 
-        let mut streams = open_all(options, addresses)?;
+        let mut streams = open().collect::<Result<Vec<_>>>()?;
         // Behind a Kubernetes Service, each connection to one address may reach another node. A
         // replica has its primary's replication ID, but its snapshot can lack acknowledged writes.
         for node in controls.iter_mut().chain(&mut streams) {
@@ -86,25 +88,6 @@ impl Primaries {
         }
         Ok(streams)
     }
-}
-
-/// Connects to each primary. A server with the directive `shards` has several behind one address.
-fn open_all(options: &CliOptions, addresses: &[Address]) -> Result<Vec<NodeConnection>> {
-    let mut nodes = Vec::new();
-    for address in addresses {
-        let mut node = NodeConnection::open(options, address.clone())?;
-        let Ok(shards) = field(&node.ask("INFO server")?.text(), "shards").parse::<u8>() else {
-            nodes.push(node);
-            continue;
-        };
-
-        for index in 0..shards {
-            let mut shard = NodeConnection::open(options, address.clone())?;
-            shard.ask(&format!("REPLCONF SHARD {index}"))?;
-            nodes.push(shard);
-        }
-    }
-    Ok(nodes)
 }
 
 /// Fails if the cluster is down, or if a slot is *open*, meaning migrating or importing. CLUSTER

@@ -246,23 +246,6 @@ impl Cluster {
         self.settings.is_group() && !self.store.has_group_file() && owners.count() > 1
     }
 
-    /// Tells a node where the other nodes of its process listen in this run. They all start
-    /// together and have no replicas, so it need not wait for news of a failover.
-    pub fn locate_local_nodes(&mut self, nodes: &[(NodeId, NodeAddress)]) {
-        for (id, address) in nodes {
-            if let Some(index) = self.peers.nodes.find(id)
-                && index != self.myself()
-            {
-                self.peers.nodes.edit(index, |node| {
-                    node.address = address.clone();
-                    node.flags -= NodeFlags::NOADDR | NodeFlags::FAILING;
-                });
-            }
-        }
-        self.routing.skip_start_delay();
-        self.mark(Todo::UPDATE_STATE);
-    }
-
     // ---- bootstrapping
 
     /// Forms a new cluster from `nodes`, which include this one. Every node must be given the same

@@ -36,7 +36,7 @@ impl Acl {
         stays: impl Fn(&[u8]) -> bool,
     ) -> Result<Vec<UserId>, FileErrors> {
         let name = String::from_utf8_lossy(&config.aclfile);
-        let text = disk().read(&config.common_path(&config.aclfile)).map_err(|error| {
+        let text = disk().read(&config.path(&config.aclfile)).map_err(|error| {
             FileErrors(format!("Error loading ACLs, opening file '{name}': {}", strerror(&error)))
         })?;
 
@@ -83,7 +83,7 @@ impl Acl {
 
         let mut names = self.declared.clone();
         if !config.aclfile.is_empty() {
-            for line in read(&config.common_path(&config.aclfile))?.split(|&byte| byte == b'\n') {
+            for line in read(&config.path(&config.aclfile))?.split(|&byte| byte == b'\n') {
                 if let [b"user", name, ..] = words_of(line)[..] {
                     names.push(name.to_vec());
                 }

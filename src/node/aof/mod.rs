@@ -468,12 +468,13 @@ impl Aof {
 
     /// Whether [`Aof::begin_load`] would find all parts. Logs the reason if not.
     pub fn can_load(config: &Config) -> bool {
-        Aof::has_files(config).inspect_err(|error| log::warn!("{error}")).unwrap_or(false)
-    }
-
-    /// Whether there is an AOF. Fails if its manifest is invalid, or names a missing file.
-    pub fn has_files(config: &Config) -> io::Result<bool> {
-        Ok(!AofFiles::for_load(config)?.parts()?.is_empty())
+        match AofFiles::for_load(config).and_then(|files| files.parts()) {
+            Ok(parts) => !parts.is_empty(),
+            Err(error) => {
+                log::warn!("{error}");
+                false
+            }
+        }
     }
 
     /// If another program has truncated one of the AOF's files, returns that file's length in

@@ -7,7 +7,7 @@ use base::io::clock;
 
 use super::client::ClientFlags;
 use super::pubsub::{Pubsub, SubscriptionKind};
-use super::{Client, ClientId, Clients, ClientsEnv, CloseReason};
+use super::{Client, Clients, ClientsEnv, CloseReason};
 use crate::acl::{Access, Acl, Credential, UserId};
 use crate::config::Config;
 
@@ -184,20 +184,13 @@ impl Clients {
     }
 
     /// Closes the connections of `users`, as ACL LOAD does after changing their permissions. The
-    /// running client is closed after its reply, and `spared` is not closed at all.
+    /// running client is closed after its reply.
     ///
     /// Clients of the default user stay, because that user also stands for internal connections. So
     /// do links, because they serve other users too.
-    pub fn end_sessions(
-        &mut self,
-        users: &[UserId],
-        running: Option<&mut Client>,
-        spared: Option<ClientId>,
-    ) {
+    pub fn end_sessions(&mut self, users: &[UserId], running: Option<&mut Client>) {
         let must_end = |client: &Client| {
-            let is_exempt = client.user == UserId::DEFAULT
-                || client.is(ClientFlags::FORWARDED)
-                || Some(client.id) == spared;
+            let is_exempt = client.user == UserId::DEFAULT || client.is(ClientFlags::FORWARDED);
             !is_exempt && users.contains(&client.user)
         };
 

@@ -105,10 +105,6 @@ bitflags! {
         /// The client feeds this standby. Its requests carry whole transactions of the source, so
         /// like a primary, it is exempt from `client-query-buffer-limit` and `maxmemory-clients`.
         const FOLLOWER = 1 << 33;
-        /// A forwarding link from a shard of the same process, which needs no credentials.
-        const SHARD_LINK = 1 << 34;
-        /// The client has chosen its shard with REPLCONF SHARD.
-        const CHOSE_SHARD = 1 << 35;
     }
 }
 

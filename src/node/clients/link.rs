@@ -43,8 +43,7 @@ pub enum BatchVerdict {
 impl Client {
     /// Whether the client may act as any user.
     pub fn may_be_link(&self, acl: &Acl, config: &Config) -> bool {
-        self.is(ClientFlags::SHARD_LINK)
-            || acl.may_forward(self.link.as_ref().map_or(self.user, |link| link.node_user), config)
+        acl.may_forward(self.link.as_ref().map_or(self.user, |link| link.node_user), config)
     }
 
     /// Starts a per-node batch. The impersonated client never counts as local, even if the link is.

@@ -199,8 +199,7 @@ impl Config {
         let mut shown: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
         let mut show = |name: &[u8], directive: &Directive| {
             if !shown.iter().any(|(known, _)| known.eq_ignore_ascii_case(name)) {
-                let config = crate::shards::config::shown(self, directive);
-                shown.push((name.to_vec(), directive.get(config)));
+                shown.push((name.to_vec(), directive.get(self)));
             }
         };
 

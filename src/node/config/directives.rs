@@ -32,7 +32,6 @@ use super::special::{
     BindAddresses, MaxMemory, OomScoreAdjValues, OutputLimits, Percentiles, ReplicaOf, SavePoint,
 };
 use super::{Startup, checks, version};
-use crate::shards::config::{SHARDS_MAX, ShardCount};
 
 const INT_MIN: i128 = i32::MIN as i128;
 const INT_MAX: i128 = i32::MAX as i128;
@@ -242,10 +241,6 @@ directives! {
     /// Milliseconds without progress until the watchdog writes to the log. 0 disables it.
     watchdog_period: u32 = 0 =>
         row("watchdog-period", plain(0, INT_MAX)).apply(Apply::Watchdog).hidden();
-    /// Divides the keys among this many event loops behind one port, to use several CPU cores.
-    /// `auto` starts one per core. 0 and 1 run a single node, and only 1 merges existing shards.
-    shards: ShardCount = ShardCount::Off =>
-        row("shards", plain(0, SHARDS_MAX as i128)).immutable().hidden();
     /// Number of databases.
     databases: u32 = 16 => row("databases", plain(1, INT_MAX)).immutable();
     /// Whether the logo is also written to log files.

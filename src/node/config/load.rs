@@ -19,7 +19,7 @@ use super::setting::SettingError;
 use super::version::REDIS_VERSION;
 use super::{
     Config, ConfigLine, Flags, FoundDirective, LogLevel, RenameCommand, UserLine, UserOrigin,
-    lookup,
+    lookup, removed_shards,
 };
 
 /// Directives of older versions. They are accepted and ignored.
@@ -136,7 +136,7 @@ impl Config {
     }
 
     /// Checks the complete configuration at every start. Fails if the configuration needs a missing
-    /// feature, or has both `user` lines and an ACL file.
+    /// feature, has both `user` lines and an ACL file, or names a `dir` that it cannot load.
     pub fn validate(&self) -> Result<(), LoadError> {
         if !self.aclfile.is_empty() && !self.startup.users.is_empty() {
             return Err(LoadError::without_line(
@@ -162,6 +162,9 @@ impl Config {
         }
         if self.violates_bus_protection() {
             return Err(LoadError::without_line(super::access::UNPROTECTED_BUS));
+        }
+        if let Some(message) = removed_shards::directory_error(self) {
+            return Err(LoadError::without_line(message));
         }
         match self.missing_feature() {
             Some(feature) => {
@@ -444,6 +447,9 @@ impl<'a> Loader<'a> {
                     return Err(LoadError::at(&line, "Module config specified without value"));
                 }
                 self.config.startup.module_configs.push((name, words.join(&b' ')));
+            }
+            (removed_shards::DIRECTIVE, _) => {
+                return Err(LoadError::at(&line, removed_shards::DIRECTIVE_ERROR));
             }
             (b"sentinel", 0) => {}
             (b"sentinel", _) => {

@@ -22,9 +22,10 @@ mod missing;
 mod modules;
 mod options;
 mod password;
+mod removed_shards;
 mod rewrite;
 mod seeds;
-pub(crate) mod setting;
+mod setting;
 mod special;
 mod startup;
 #[cfg(test)]
@@ -58,10 +59,8 @@ pub use options::absolute_path;
 pub use rewrite::debug_lines;
 pub use seeds::Seed;
 pub use special::{BindAddresses, MaxMemory, OutputClass, OutputLimit, ReplicaOf, SavePoint};
-pub use startup::{ConfigLine, NodePurpose, RenameCommand, Startup, UserLine, UserOrigin};
+pub use startup::{ConfigLine, RenameCommand, Startup, UserLine, UserOrigin};
 pub use title::process_title;
-
-use crate::shards::{self, LocalShard};
 
 /// How often the cron tasks may run each second (Redis: CONFIG_MIN_HZ, CONFIG_MAX_HZ).
 const HZ_RANGE: (u32, u32) = (1, 500);
@@ -92,11 +91,7 @@ pub fn lookup(name: &[u8]) -> Option<FoundDirective> {
 }
 
 /// The directive with this name, if it may be a cluster-wide setting.
-pub fn sharable(config: &Config, name: &[u8]) -> Option<&'static Directive> {
-    if config.shard().is_some() {
-        return shards::config::settable(name);
-    }
-
+pub fn sharable(name: &[u8]) -> Option<&'static Directive> {
     lookup(name)
         .map(|found| found.directive)
         .filter(|directive| directive.flags.contains(Flags::SHARABLE))
@@ -209,6 +204,10 @@ impl Config {
     }
 
     fn set_before_start(&mut self, name: &[u8], value: &[u8]) -> Result<(), SetError> {
+        if name.eq_ignore_ascii_case(removed_shards::DIRECTIVE) {
+            return Err(SetError::refused(name, removed_shards::DIRECTIVE_ERROR));
+        }
+
         let found = lookup(name).ok_or_else(|| SetError::Unknown(name.to_vec()))?;
         let split = change::words(found.directive, value);
         let args: Vec<&[u8]> = split.iter().map(Vec::as_slice).collect();
@@ -228,23 +227,8 @@ impl Config {
         self.startup.keeps_snapshots |= SNAPSHOT_DIRECTIVES.contains(&found.directive.name);
     }
 
-    /// The node's place among the shards of its process, if it runs under the directive `shards`.
-    #[inline]
-    pub fn shard(&self) -> Option<&LocalShard> {
-        self.startup.shard.as_ref()
-    }
-
-    /// The path of one of the node's own files. Relative names are relative to `dir`, or to the
-    /// subdirectory of a shard.
+    /// The path of a file that a directive names. Relative names are relative to `dir`.
     pub fn path(&self, name: &[u8]) -> PathBuf {
-        match self.shard() {
-            Some(shard) => shard.path(Path::new(OsStr::from_bytes(name))),
-            None => self.common_path(name),
-        }
-    }
-
-    /// The path of a file that all shards have in common, such as a certificate.
-    pub fn common_path(&self, name: &[u8]) -> PathBuf {
         self.dir.join(Path::new(OsStr::from_bytes(name)))
     }
 

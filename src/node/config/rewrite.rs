@@ -47,8 +47,7 @@ fn new_text(old: &[u8], config: &Config, users: &[Vec<u8>], which: Selection) ->
     for directive in all_directives() {
         // The `loadmodule` line stays, so even a default value needs a line that overrides it.
         let overrides_argument = config.startup.set_by_loadmodule.contains(&directive.name);
-        let shown = crate::shards::config::shown(config, directive);
-        let lines = match directive.rewrite(shown, &default) {
+        let lines = match directive.rewrite(config, &default) {
             // In a cluster, nodes.conf contains the primary.
             _ if directive.name == "replicaof" && config.has_bus() => Rewrite::Remove,
             Rewrite::Lines(mut lines) if which == Selection::All || overrides_argument => {

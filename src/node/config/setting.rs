@@ -142,7 +142,7 @@ impl Range {
 
     /// Describes the range in Markdown. Bounds that only reflect the size of an integer type are
     /// left out.
-    pub(crate) fn describe(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let kind = match self.unit {
             Unit::Plain => "integer",
             Unit::Memory => "size",

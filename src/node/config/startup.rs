@@ -39,17 +39,6 @@ pub enum UserOrigin {
     Options,
 }
 
-/// Why a node runs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum NodePurpose {
-    #[default]
-    Serving,
-    /// It only loads its files for a resharding, and accepts no clients.
-    ReshardingSource,
-    /// It only tells clients and probes that the server is loading, while a resharding runs.
-    Placeholder,
-}
-
 /// The part of the configuration that has no directive in the table.
 #[derive(Clone, Debug, Default)]
 pub struct Startup {
@@ -81,9 +70,6 @@ pub struct Startup {
     /// embedded node whose configuration does not mention files, because it must not leave any
     /// behind.
     pub keeps_snapshots: bool,
-    /// See [`Config::shard`](super::Config::shard).
-    pub shard: Option<crate::shards::LocalShard>,
-    pub purpose: NodePurpose,
     /// Whether the node belongs to a cluster inside this process, whose nodes share one log.
     pub has_siblings: bool,
     /// The `rename-command` lines, in order.

@@ -47,9 +47,7 @@ pub fn process_title(config: &Config, program: &[u8]) -> Option<Vec<u8>> {
                     None => [b"unixsocket:".as_slice(), &unixsocket()].concat(),
                 }
             }
-            b"server-mode" if config.cluster_enabled && config.shard().is_none() => {
-                b"[cluster]".to_vec()
-            }
+            b"server-mode" if config.cluster_enabled => b"[cluster]".to_vec(),
             b"server-mode" => Vec::new(),
             b"config-file" => match &config.startup.config_file {
                 Some(path) => path.as_os_str().as_encoded_bytes().to_vec(),

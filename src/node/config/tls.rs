@@ -16,7 +16,7 @@ impl Config {
 
     /// The TLS directives, with paths instead of file names.
     pub fn tls_settings(&self) -> TlsSettings {
-        let path = |name: &Option<Vec<u8>>| name.as_ref().map(|name| self.common_path(name));
+        let path = |name: &Option<Vec<u8>>| name.as_ref().map(|name| self.path(name));
         let text = |value: &Option<Vec<u8>>| {
             value.as_ref().map(|value| String::from_utf8_lossy(value).into_owned())
         };

@@ -23,7 +23,7 @@ use super::clients::clients_env;
 use super::{Core, Task};
 use crate::change_feed::{lineage, standby};
 use crate::config::{AllowUnprovenElection, AppendFsync, ClusterEndpointType, Config};
-use crate::{health, set_aside, shards};
+use crate::{health, set_aside};
 
 /// Without cluster-port, the bus port is the client port plus this number (Redis:
 /// CLUSTER_PORT_INCR).
@@ -81,10 +81,7 @@ pub fn cluster_settings(config: &Config, ports: Ports) -> ClusterSettings {
             config.cluster_name.other.as_deref(),
         ),
         seeds: seeds(config, ports),
-        node_timeout_ms: match config.shard() {
-            Some(_) => shards::config::NODE_TIMEOUT_MS,
-            None => config.cluster_node_timeout,
-        },
+        node_timeout_ms: config.cluster_node_timeout,
         ping_interval_ms: config.cluster_ping_interval,
         gossip_percent: config.cluster_message_gossip_perc as usize,
         forget_seconds: config.cluster_blacklist_ttl,
@@ -120,11 +117,7 @@ pub fn cluster_settings(config: &Config, ports: Ports) -> ClusterSettings {
                 announced_or(config.sentinel_announce_tls_port, ports.sentinel[1]),
             ],
         },
-        // A shard has no client port, but the addresses of two nodes must differ.
-        port: match config.shard() {
-            Some(_) => ports.bus,
-            None => announced_or(config.cluster_announce_port, ports.client),
-        },
+        port: announced_or(config.cluster_announce_port, ports.client),
         tls_port: announced_or(config.cluster_announce_tls_port, ports.tls),
         tls_replication: config.tls_replication,
         bus_port: announced_or(config.cluster_announce_bus_port, ports.bus),

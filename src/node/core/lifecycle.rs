@@ -1,7 +1,5 @@
 //! The stages of a shutdown. `event_loop/shutdown.rs` moves the node through them.
 
-use crate::config::Config;
-
 /// The options of SHUTDOWN.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShutdownOptions {
@@ -21,33 +19,6 @@ pub struct ShutdownOptions {
     pub is_from_signal: bool,
 }
 
-/// The shutdown of a signal that is repeated when the first AOF rewrite has ended. Among shards,
-/// only those that are rewriting have one, but a client of any shard may abort it.
-#[derive(Debug, Default)]
-pub struct PostponedShutdown(Option<ShutdownOptions>);
-
-impl PostponedShutdown {
-    pub fn set(&mut self, options: ShutdownOptions, config: &Config) {
-        self.0 = Some(options);
-        if let Some(shard) = config.shard() {
-            shard.set.set_postponed_shutdown(true);
-        }
-    }
-
-    /// Removes the shutdown in order to repeat it, unless it has been aborted.
-    pub fn take(&mut self, config: &Config) -> Option<ShutdownOptions> {
-        let options = self.0.take()?;
-        let is_wanted = config.shard().is_none_or(|shard| shard.set.set_postponed_shutdown(false));
-        is_wanted.then_some(options)
-    }
-
-    /// Returns whether there was a shutdown to abort.
-    pub fn abort(&mut self, config: &Config) -> bool {
-        let had_own = self.0.take().is_some();
-        config.shard().map_or(had_own, |shard| shard.set.set_postponed_shutdown(false))
-    }
-}
-
 /// The states follow each other in this order, but some may be skipped. A shutdown that fails or is
 /// aborted returns to `Running`. There is no way back from `Exiting`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,8 +35,6 @@ pub enum Lifecycle {
         offset: u64,
         until_ms: u64,
     },
-    /// The data has been saved, and writes are paused until all shards of the process have saved.
-    WaitingForShards,
     /// The data has been saved and no more requests run. The current event-loop iteration sends the
     /// last replies. Holds the exit code.
     Exiting(i32),

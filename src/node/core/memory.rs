@@ -54,12 +54,6 @@ impl Core {
         }
 
         let uncounted = self.uncounted_bytes();
-        if self.config.shard().is_some()
-            && self.memory.shared.is_outdated(counted_bytes(&self.keyspace, uncounted))
-        {
-            self.share_memory_usage();
-        }
-
         // A sync tool or a follower is copying data to this node, and expects every key that it has
         // written to stay.
         let keeps_all_keys = (self.config.import_mode && self.config.replicaof.is_none())
@@ -79,27 +73,6 @@ impl Core {
             self.replication.note_own_change();
         }
         outcome
-    }
-
-    /// The memory that counts toward `maxmemory`, including that of the process's other shards.
-    fn total_counted_bytes(&self) -> usize {
-        counted_bytes(&self.keyspace, self.uncounted_bytes()) + self.memory.shared.others_bytes
-    }
-
-    /// Tells the other shards of the process how much memory this one uses, and learns the same of
-    /// them.
-    pub fn share_memory_usage(&mut self) {
-        let Some(shard) = self.config.shard() else { return };
-        let own_bytes = counted_bytes(&self.keyspace, self.uncounted_bytes());
-        let limit = self.memory.limits().evict_bytes;
-        let may_evict = !self.config.import_mode && !self.change_feed.is_standby();
-        let evictable_keys = if may_evict { self.keyspace.evictable().len() } else { 0 };
-
-        self.memory.shared.publish(shard, own_bytes, evictable_keys);
-        if limit > 0 {
-            self.memory.shared.refresh(shard);
-            self.memory.shared.wake_evictor(shard, limit);
-        }
     }
 
     /// Returns the memory that does not trigger eviction. Snapshot copies, unsent changes and query
@@ -140,24 +113,23 @@ impl Core {
     /// Whether the next request would evict keys or be refused.
     fn exceeds_maxmemory(&self) -> bool {
         let limit = self.memory.limits().evict_bytes;
-        limit > 0 && self.total_counted_bytes() > limit
+        limit > 0 && counted_bytes(&self.keyspace, self.uncounted_bytes()) > limit
     }
 
     /// Whether memory is above `maxmemory`, and no key may be evicted.
     pub fn is_out_of_memory(&self) -> bool {
         self.exceeds_maxmemory()
-            && self.memory.shared.evictor.is_none()
             && (self.keyspace.evictable().is_empty() || self.change_feed.is_standby())
     }
 
     /// Whether memory is close to `maxmemory` or above it, and eviction cannot change that.
     pub fn is_near_maxmemory(&self) -> bool {
         let limit = self.memory.limits().evict_bytes;
-        if limit == 0 || self.memory.shared.evictor.is_some() {
+        if limit == 0 {
             return false;
         }
 
-        let used = self.total_counted_bytes();
+        let used = counted_bytes(&self.keyspace, self.uncounted_bytes());
         let excess = used.saturating_sub(limit - limit / LOW_MEMORY_PART);
         let evictable = self.keyspace.evictable();
 
@@ -204,7 +176,8 @@ impl Core {
         let can_evict = self.keyspace.evictable().is_everything() && !self.config.import_mode;
         let leaving =
             if can_evict || is_flushing { limit.saturating_add(pending) } else { pending };
-        let used = if counts_keys { self.total_counted_bytes() } else { 0 };
+        let used =
+            if counts_keys { counted_bytes(&self.keyspace, self.uncounted_bytes()) } else { 0 };
         let kept = used.saturating_sub(leaving);
 
         let excess = (limit / EXCESS_DIVISOR).max(EXCESS_BYTES_MIN);
@@ -254,10 +227,7 @@ impl Core {
 
     /// Call this after the system metrics were sampled. `budget` must be from the same moment.
     pub fn on_memory_sample(&mut self, budget: Option<MemoryBudget>) {
-        self.share_memory_usage();
         self.memory.on_sample(&self.config, &self.stats.system.allocator, budget);
-        // The sample's RSS is that of the process, so fragmentation must count all of its shards.
-        self.stats.system.used_bytes += self.memory.shared.others_bytes;
         self.limit_clients_share(None);
     }
 

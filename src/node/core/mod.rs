@@ -130,7 +130,8 @@ pub struct Core {
     /// The running request, for the crash report.
     pub running: unit::RunningRequest,
     pub lifecycle: Lifecycle,
-    pub postponed_shutdown: lifecycle::PostponedShutdown,
+    /// The shutdown of a signal that is repeated when the first AOF rewrite has ended.
+    pub postponed_shutdown: Option<ShutdownOptions>,
 
     // ---- statistics
     /// Counters, the slow log, latencies and system metrics.
@@ -203,7 +204,7 @@ impl Core {
             memory,
             reclaimer: Reclaimer::default(),
             lifecycle: Lifecycle::Running,
-            postponed_shutdown: Default::default(),
+            postponed_shutdown: None,
             debug: debug::DebugSettings::default(),
             tasks: Vec::new(),
             running: unit::RunningRequest::default(),

@@ -16,8 +16,6 @@ pub enum Task {
     Close(ClientId),
     /// Lets a connection fail if its peer's host stops acknowledging packets for this long.
     SetDeliveryTimeout(ClientId, std::time::Duration),
-    /// Hands a connection to the shard with this index (REPLCONF SHARD).
-    MoveToShard(ClientId, usize),
     /// Frees the unused buffers of all clients, because memory is short.
     FreeEmptyBuffers,
     /// Applies changed directives and replies OK. If this fails, reverts the change and replies

@@ -152,8 +152,8 @@ fn describe_caller(ctx: &Context<'_>) -> String {
     let address = client.origin().as_bytes().escape_ascii();
     let mut caller = format!("user={user} addr={address} db={}", client.db);
 
-    // The proxy node is the only witness of the original address. Shards have no address.
-    if client.link.is_some() && ctx.core.config.shard().is_none() {
+    // The proxy node is the only witness of the original address.
+    if client.link.is_some() {
         caller += &format!(" proxy={}", client.peer.as_bytes().escape_ascii());
     }
     match ctx.unit.actor {

@@ -24,7 +24,7 @@ use scripting::RunningScript;
 use storage::keyspace::eviction::EvictionOutcome;
 use storage::keyspace::{ExpireMode, Key};
 
-use super::command::{Command, Flags, Group};
+use super::command::{Command, Flags};
 use super::context::CallEnv;
 use super::execute::Request;
 use super::proxy::{Policy, check_scope, is_forwarded};
@@ -34,7 +34,6 @@ use crate::change_feed::standby;
 use crate::clients::Client;
 use crate::clients::client::ClientFlags;
 use crate::clients::pause::PauseMode;
-use crate::config::NodePurpose;
 use crate::core::group::client_transport;
 use crate::core::unit::ScriptLimits;
 use crate::core::{Actor, Core, Unit};
@@ -114,7 +113,7 @@ pub fn admit(
 
     check_subscriber(client, entry)?;
     if core.is_loading() {
-        check_loading(core, entry)?;
+        check_loading(entry)?;
     }
     if let Some(running) = core.scripts.busy() {
         check_busy(running, entry)?;
@@ -250,7 +249,7 @@ pub fn check_readable(core: &Core, entry: &Registered) -> Result<(), Error> {
         return Err(Error::Custom(PRIMARY_DOWN.into()));
     }
     if core.is_loading() {
-        check_loading(core, entry)?;
+        check_loading(entry)?;
     }
     standby::gate::check_readable(core, entry.command)?;
     core.scripts.busy().map_or(Ok(()), |running| check_busy(running, entry))
@@ -538,18 +537,8 @@ pub(super) fn check_subscriber(client: &Client, entry: &Registered) -> Result<()
 }
 
 /// While the data set is loading, only commands with the flag LOADING are allowed.
-fn check_loading(core: &Core, entry: &Registered) -> Result<(), Error> {
-    let command = entry.command;
-    // Whatever a client changed on a placeholder would be lost with it.
-    let is_available = core.config.startup.purpose != NodePurpose::Placeholder
-        || command.group == Group::Connection
-        || matches!(command.full_name, "info" | "shutdown" | "config|get");
-
-    if command.flags.contains(Flags::LOADING) && is_available {
-        Ok(())
-    } else {
-        Err(Error::Loading)
-    }
+fn check_loading(entry: &Registered) -> Result<(), Error> {
+    if entry.command.flags.contains(Flags::LOADING) { Ok(()) } else { Err(Error::Loading) }
 }
 
 /// While a script is busy, only commands with the flag ALLOW_BUSY are allowed.

@@ -244,7 +244,7 @@ impl Memory {
             self.defrag.next_us = now_us + (now_us - began_us) * PAUSE_FACTOR;
             if self.limits.pressure == MemoryPressure::Full {
                 // Without a lower limit for eviction, a cache would refuse writes forever.
-                let used = (alloc::used_memory() + self.shared.others_bytes).max(1);
+                let used = alloc::used_memory().max(1);
                 self.shed_to_bytes = Some(used - used / SHED_DIVISOR);
             }
         }

@@ -53,7 +53,7 @@ impl Memory {
         index: IndexBatch<'_>,
     ) -> EvictionOutcome {
         let settings = EvictionConfig {
-            maxmemory: self.shared.eviction_limit(self.limits.evict_bytes),
+            maxmemory: self.limits.evict_bytes,
             keeps_all_keys,
             samples: config.maxmemory_samples as usize,
             tenacity: config.maxmemory_eviction_tenacity,
@@ -79,8 +79,7 @@ impl Memory {
         env: &ClientsEnv<'_>,
         mut running: Option<&mut Client>,
     ) -> usize {
-        let limit = self.shared.own_limit(self.limits.evict_bytes);
-        if !self.limits.is_share() || alloc::used_memory() <= limit {
+        if !self.limits.is_share() || alloc::used_memory() <= self.limits.evict_bytes {
             return 0;
         }
 

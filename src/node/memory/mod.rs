@@ -39,7 +39,6 @@ pub use self::limits::{MemoryBudget, MemoryLimits, MemoryPressure};
 use self::sockets::Sockets;
 pub use self::usage::{DbOverhead, MemoryUsage};
 use crate::config::Config;
-use crate::shards::SharedMemory;
 
 /// The node allocates at least `budget / CHECK_DIVISOR` bytes before an extra check.
 const CHECK_DIVISOR: u64 = 256;
@@ -49,8 +48,6 @@ const CHECK_DIVISOR: u64 = 256;
 pub struct Memory {
     budget: MemoryBudget,
     limits: MemoryLimits,
-    /// The memory of the other shards of the process, which counts toward the same `maxmemory`.
-    pub shared: SharedMemory,
     /// The limits that long replies and scripts check while they grow.
     reply_limits: Arc<ReplyLimits>,
     script_limits: Arc<ReplyLimits>,
@@ -158,15 +155,8 @@ impl Memory {
         // Free pages do not count, because `plan_check` returns them to the system.
         let used_bytes = self.non_allocator_bytes() + (pages.active + pages.metadata) as u64;
         let budget = MemoryBudget { used_bytes, ..self.budget };
-        if let Some(shard) = config.shard() {
-            self.shared.refresh(shard);
-        }
-        let used = alloc::used_memory() + self.shared.others_bytes;
-        let mut limits = MemoryLimits::new(config.maxmemory, budget, used as u64, gaps);
-        // These are compared with `used_memory`, which covers only one shard.
-        limits.critical_bytes = self.shared.own_limit(limits.critical_bytes);
-        limits.script_bytes = self.shared.own_limit(limits.script_bytes);
-
+        let mut limits =
+            MemoryLimits::new(config.maxmemory, budget, alloc::used_memory() as u64, gaps);
         if limits.pressure != MemoryPressure::Full {
             self.shed_to_bytes = None;
         }
@@ -176,23 +166,22 @@ impl Memory {
         self.reply_limits.set_used_memory_max(limits.critical_bytes);
         self.script_limits.set_used_memory_max(limits.script_bytes);
         self.check_at =
-            if limits.is_share() { Some(self.plan_check(config, pages, used_bytes)) } else { None };
+            if limits.is_share() { Some(self.plan_check(pages, used_bytes)) } else { None };
         self.defrag_under_pressure(config, pages, before.pressure);
     }
 
     /// Returns the next value of `check_at`. Also releases free pages if they would take the
     /// process to `MemoryPressure::Full`. `used_bytes` is the memory of the process without free
     /// pages.
-    fn plan_check(&self, config: &Config, pages: &AllocatorStats, used_bytes: u64) -> i64 {
+    fn plan_check(&self, pages: &AllocatorStats, used_bytes: u64) -> i64 {
         let full = self.budget.full_bytes(self.limits.maxmemory_bytes);
         let with_free_pages = self.non_allocator_bytes() + pages.resident as u64;
         let room = full.checked_sub(with_free_pages).unwrap_or_else(|| {
             alloc::purge();
             full.saturating_sub(used_bytes)
         });
-        let shards = config.shard().map_or(1, |shard| shard.set.len()) as u64;
         let step = (room / 4).max(self.budget.limit_bytes / CHECK_DIVISOR);
-        alloc::thread_demand().saturating_add_unsigned(step / shards)
+        alloc::thread_demand().saturating_add_unsigned(step)
     }
 }
 

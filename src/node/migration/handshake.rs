@@ -80,11 +80,6 @@ impl Handshake {
         Handshake { connection, steps }
     }
 
-    /// Sends nothing, and only waits for a simple string from a peer that needs no introduction.
-    pub fn await_greeting(connection: Outgoing) -> Handshake {
-        Handshake { connection, steps: VecDeque::from([(Step::Last, Vec::new())]) }
-    }
-
     /// Returns the reply to the last request once it has arrived. Call this after each event on the
     /// connection, and in every turn while [`Handshake::is_resolving`].
     pub fn poll(&mut self) -> Result<Option<Vec<u8>>, HandshakeFailure> {

@@ -4,14 +4,13 @@
 //! into one *sub-request* for each of them. Their replies stay RESP-encoded, and are parsed only as
 //! far as is needed to combine them.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use base::resp::{Encoded, OwnedArgs, Reply};
 use base::rng::Rng;
 use base::slots::Slot;
 
-use super::info::{self, FieldTotal};
+use super::info;
 
 /// How to combine the replies of several nodes. The variants correspond to the `response_policy`
 /// command tip. Except with `OneSucceeded`, an error from any node becomes the reply.
@@ -30,10 +29,6 @@ pub enum Merge {
     Union,
     /// One of the string replies, chosen at random.
     Random,
-    /// This many of the newest entries of all command logs.
-    Newest(u16),
-    /// This many of the newest entries of all ACL logs.
-    NewestDenials(u16),
     /// The lines of all text replies.
     Text,
     /// CLIENT KILL: `Sum` for its form with filters, and `OneSucceeded` for that with an address.
@@ -54,8 +49,6 @@ pub enum Join {
     Everywhere(Merge, Vec<String>),
     /// INFO: the proxy node's own text, with the totals of the primaries (`info.rs`).
     Info(String),
-    /// Like `Info`, for the shards of one process.
-    ShardsInfo(String),
     /// SCAN: each sub-request continues where the previous one ended.
     Scan(Box<ScanState>),
     /// A split transaction: holds, for each command, its number of sub-requests and their join.
@@ -92,15 +85,7 @@ impl Join {
         let error = replies.iter().find(|reply| reply.error().is_some());
         match (self, error) {
             (Join::Gather, _) => unreachable!("the batch keeps these replies"),
-            (Join::Info(text), _) => {
-                out.verbatim(
-                    "txt",
-                    info::combine(text, replies, FieldTotal::in_cluster).as_bytes(),
-                );
-            }
-            (Join::ShardsInfo(text), _) => {
-                out.verbatim("txt", info::combine(text, replies, FieldTotal::of_shards).as_bytes());
-            }
+            (Join::Info(text), _) => out.verbatim("txt", info::combine(text, replies).as_bytes()),
             (Join::Fixed(reply), _) => out.raw(reply),
             (Join::Everywhere(merge, names), _) => match partial_failure(*merge, names, replies) {
                 Some(error) => out.error_line(&error),
@@ -166,17 +151,6 @@ impl Merge {
                     out.raw(element.0);
                 }
             }
-            Merge::Newest(count) => {
-                write_newest(replies, count, |entry| entry.elements().nth(1)?.integer(), out);
-            }
-            Merge::NewestDenials(count) => {
-                // An entry is an array or a map, which ends with `timestamp-last-updated`.
-                let time_of = |entry: Encoded<'_>| {
-                    let start = entry.0.iter().rposition(|&byte| byte == b':')?;
-                    Encoded(&entry.0[start..]).integer()
-                };
-                write_newest(replies, count, time_of, out);
-            }
             Merge::Text => {
                 let texts: Vec<&[u8]> = each_reply.filter_map(text_of).collect();
                 out.verbatim("txt", &texts.concat());
@@ -187,23 +161,6 @@ impl Merge {
                 write_or_null(found.get(index).copied(), out);
             }
         }
-    }
-}
-
-/// Writes the `count` newest entries of several logs, with the newest first.
-fn write_newest(
-    logs: &[Encoded<'_>],
-    count: u16,
-    time_of: fn(Encoded<'_>) -> Option<i64>,
-    out: &mut Reply,
-) {
-    let mut entries: Vec<_> = logs.iter().copied().flat_map(Encoded::elements).collect();
-    entries.sort_by_key(|&entry| Reverse(time_of(entry)));
-    entries.truncate(count.into());
-
-    out.array(entries.len());
-    for entry in entries {
-        out.raw(entry.0);
     }
 }
 

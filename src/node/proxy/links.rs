@@ -16,7 +16,6 @@ use std::io::ErrorKind;
 use base::io::net::{Event, PollSource, ReadOutcome, Socket, WriteOutcome};
 use base::limits::{READ_BYTES_PER_TURN, REPLY_CHUNK_BYTES, WRITE_BYTES_PER_TURN};
 use base::resp::{Outgoing, Scanner};
-use base::slots::Slot;
 use cluster::{NodeAddress, NodeId, NodeIndex};
 use slab::Slab;
 
@@ -25,7 +24,6 @@ use super::wire::{ForwardHeader, HeaderAck};
 use super::{CallId, ClientHandle, ProxyEnv, delivery_timeout, is_reachable};
 use crate::acl::DEFAULT_USER;
 use crate::migration::handshake::{self, Handshake, HandshakeFailure};
-use crate::shards::LocalShard;
 
 /// The maximum number of shared links per node. A shared link multiplexes several clients.
 const SHARED_MAX: usize = 4;
@@ -339,32 +337,11 @@ impl Links {
             return;
         }
 
-        for _ in pool.opening..wanted {
-            let handshake = match env.config.shard() {
-                Some(shard) => self.connect_to_shard(shard, node, env),
-                None => Some(self.connect(node, env)),
-            };
-            // The waiters stay queued, and the next event-loop iteration tries again.
-            let Some(handshake) = handshake.map(Box::new) else { return };
-
-            self.pool_of_link(node).opening += 1;
+        for _ in std::mem::replace(&mut pool.opening, wanted)..wanted {
+            let handshake = Box::new(self.connect(node, env));
             let opening = Connection::Opening { node, handshake, since_ms: env.now_ms };
             self.ready.push(self.all.insert(opening));
         }
-    }
-
-    /// Like [`Links::connect`], for a shard of this process. Returns `None` if the process is out
-    /// of file descriptors.
-    fn connect_to_shard(
-        &self,
-        shard: &LocalShard,
-        node: NodeIndex,
-        env: &ProxyEnv<'_>,
-    ) -> Option<Handshake> {
-        let slot = env.cluster.slots().owned_by(node)?.next_from(Slot(0))?;
-        let token = PollSource::Forward(self.all.vacant_key()).token();
-        let connection = shard.connect(slot, token).ok()?;
-        Some(Handshake::await_greeting(Outgoing::over(connection)))
     }
 
     /// Starts a connection to `node`. The caller must insert it into `all` next, because its poll

@@ -71,7 +71,6 @@ use self::calls::Calls;
 pub use self::calls::{CallId, CallOutcome};
 use self::feeds::wire::FeedPosition;
 use self::feeds::{Delivery, Feeds};
-pub use self::info::FieldTotal;
 pub use self::join::{Join, Merge, ScanState};
 use self::links::Links;
 use self::outages::Outages;

@@ -73,12 +73,6 @@ pub struct ForwardHeader<'a> {
     pub scripts: Option<Vec<&'a [u8]>>,
 }
 
-/// Whether a header can carry this address. The path of a Unix socket may be unfit.
-pub fn is_address(text: &str) -> bool {
-    const ADDRESS_BYTES_LIMIT: usize = 100;
-    text.len() < ADDRESS_BYTES_LIMIT && text.bytes().all(|byte| byte > b' ')
-}
-
 /// Hashes a slot set, so that two nodes can cheaply check that they agree on it.
 pub fn digest(slots: &SlotSet) -> i64 {
     xxh3_64(slots.as_bytes()) as i64
@@ -128,6 +122,10 @@ impl<'a> ForwardHeader<'a> {
 
     /// Parses a whole request, including `CLIENT FORWARD`. Returns `None` if it is malformed.
     pub fn parse(args: Args<'a>) -> Option<ForwardHeader<'a>> {
+        const ADDRESS_BYTES_LIMIT: usize = 100;
+        let is_address =
+            |text: &&str| text.len() < ADDRESS_BYTES_LIMIT && text.bytes().all(|byte| byte > b' ');
+
         let mut words = args.iter_from(2);
         let mut header = ForwardHeader {
             user: words.next()?,
@@ -137,7 +135,7 @@ impl<'a> ForwardHeader<'a> {
                 b"3" => Protocol::Resp3,
                 _ => return None,
             },
-            address: str::from_utf8(words.next()?).ok().filter(|text| is_address(text))?,
+            address: str::from_utf8(words.next()?).ok().filter(is_address)?,
             ..ForwardHeader::default()
         };
 

@@ -25,7 +25,7 @@ mod link;
 mod nodes_file;
 mod port_probe;
 mod second_copy;
-pub(crate) mod shared_file;
+mod shared_file;
 mod start;
 
 use std::collections::{BTreeMap, VecDeque};

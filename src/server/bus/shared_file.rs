@@ -84,16 +84,6 @@ fn replace(path: &Path, text: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether the file exists next to this nodes.conf.
-pub(crate) fn exists(nodes_conf: &Path) -> bool {
-    disk().exists(&path_beside(nodes_conf))
-}
-
-/// Writes the file for a node that has not started yet.
-pub(crate) fn create(nodes_conf: &Path, text: &[u8]) -> io::Result<()> {
-    replace(&path_beside(nodes_conf), text)
-}
-
 /// Replaces the file, and tells the cluster the result.
 #[cold]
 pub(super) fn save(nodes_conf: &Path, cluster: &mut Cluster, now_ms: u64) {

@@ -9,7 +9,7 @@ use base::rng::Rng;
 use base::text::strerror;
 use cluster::Cluster;
 use cluster::autopilot::Autopilot;
-use cluster::shared::{ItemKind, Items, SharedItems};
+use cluster::shared::{Items, SharedItems};
 use node::config::Config;
 use node::core::Core;
 use node::core::cluster_settings::{Ports, autopilot_settings, cluster_settings};
@@ -48,13 +48,7 @@ impl SavedState {
             corrupted(&file, reason)
         })?;
 
-        let (mut items, had_corrupt_items) = shared_file::load(file.path(), &text, config)?;
-        if config.shard().is_some() {
-            // As on a single server, a restart returns to the configuration and ACL files.
-            items.remove_all(ItemKind::Directive);
-            items.remove_all(ItemKind::User);
-        }
-
+        let (items, had_corrupt_items) = shared_file::load(file.path(), &text, config)?;
         Ok(SavedState { file, text, items, was_corrupt: was_corrupt || had_corrupt_items })
     }
 
@@ -70,7 +64,6 @@ impl SavedState {
         let ports = Ports { bus, ..core.ports };
         let mut cluster = self.cluster(core, ports)?;
         *cluster.shared_mut() = SharedItems::restored(std::mem::take(&mut self.items));
-        cluster.shared_mut().has_transient_settings = core.config.shard().is_some();
 
         let settings = autopilot_settings(&core.config);
         let autopilot = Autopilot::start(&mut cluster, settings, Rng::seeded(core.rng.next_u64()));

@@ -7,7 +7,7 @@
 use std::io::{self, ErrorKind};
 
 use base::io::budget::TimeSlice;
-use base::io::net::{AcceptedConnection, Address, Established, Token};
+use base::io::net::{Address, Established, Token};
 use base::limits::TLS_HANDSHAKE_SLICE_US;
 use cluster::autopilot::ServiceIssue;
 use node::clients::client::{Blocked, ClientFlags};
@@ -54,7 +54,7 @@ impl EventLoop {
         let mut tls_left = core.config.max_new_tls_connections_per_cycle;
         while plain_left > 0 && tls_left > 0 {
             let keepalive_s = core.config.tcp_keepalive as u64;
-
+            let tls = core.certificates.for_clients();
             let Some(accepted) = self.listeners.accept(keepalive_s) else { return };
             let is_tls = accepted.as_ref().is_ok_and(|new| new.is_on_tls_port);
             if is_tls {
@@ -63,31 +63,20 @@ impl EventLoop {
                 plain_left -= 1;
             }
 
-            self.on_accepted(core, accepted);
-        }
-    }
-
-    /// Starts the TLS handshake of a new connection, or admits it as a client.
-    pub(super) fn on_accepted(
-        &mut self,
-        core: &mut Core,
-        accepted: io::Result<AcceptedConnection>,
-    ) {
-        let tls = core.certificates.for_clients();
-        let is_tls = accepted.as_ref().is_ok_and(|new| new.is_on_tls_port);
-        match accepted.and_then(|new| new.establish(is_tls.then_some(tls))) {
-            Ok(new) if is_tls => match self.handshakes.begin(core, &self.registry, new) {
-                Ok(()) => self.limit_preauth(core),
+            match accepted.and_then(|new| new.establish(is_tls.then_some(tls))) {
+                Ok(new) if is_tls => match self.handshakes.begin(core, &self.registry, new) {
+                    Ok(()) => self.limit_preauth(core),
+                    Err(error) => {
+                        log::warn!("Error registering the socket of a new client: {error}")
+                    }
+                },
+                Ok(new) => self.admit_peer(core, new),
                 Err(error) => {
-                    log::warn!("Error registering the socket of a new client: {error}")
+                    if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) {
+                        core.health.note(ServiceIssue::RefusesConnections, core.now.ms());
+                    }
+                    log::warn!("Accepting client connection: {error}");
                 }
-            },
-            Ok(new) => self.admit_peer(core, new),
-            Err(error) => {
-                if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) {
-                    core.health.note(ServiceIssue::RefusesConnections, core.now.ms());
-                }
-                log::warn!("Accepting client connection: {error}");
             }
         }
     }
@@ -234,14 +223,11 @@ impl EventLoop {
     fn admit_peer(&mut self, core: &mut Core, new: Established) {
         let non_clients =
             self.handshakes.len() + core.memory.draining_sockets() + core.cluster_connections();
-        let connections = match core.config.shard() {
-            Some(shard) => shard.set.clients() + self.handshakes.len(),
-            None => core.clients.len() + core.proxy.links() + non_clients,
-        };
+        let connections = core.clients.len() + core.proxy.links() + non_clients;
         if connections >= core.config.maxclients as usize && !self.make_room(core) {
             core.stats.connections_rejected += 1;
             core.health.note(ServiceIssue::RefusesConnections, core.now.ms());
-            let in_cluster = core.config.cluster_enabled && core.config.shard().is_none();
+            let in_cluster = core.config.cluster_enabled;
             refuse(new, if in_cluster { MAX_CONNECTIONS } else { MAX_CLIENTS });
             return;
         }
@@ -252,30 +238,21 @@ impl EventLoop {
         }
 
         core.stats.connections_received += 1;
-        if let Some(token) = self.add_client(core, new) {
-            self.charge_preauth(core, token);
-            self.process.note_kernel_growth(core, &self.cron);
-        }
-    }
-
-    /// Creates the client for an admitted connection, and returns its token.
-    pub(super) fn add_client(&mut self, core: &mut Core, new: Established) -> Option<usize> {
         let port_flag = match new.local {
-            _ if core.config.shard().is_some() => ClientFlags::STANDALONE,
             Address::Tcp(at) if core.ports.is_sentinel(at) => ClientFlags::SENTINEL,
             Address::Tcp(at) if core.ports.is_standalone(at) => ClientFlags::STANDALONE,
             _ => ClientFlags::empty(),
         };
-
-        let token = self.connections.add(core, &self.registry, new)?;
-        let client = core.clients.get_mut(token)?;
-        client.flags |= port_flag;
-        if let Some(shard) = core.config.shard() {
-            shard.on_client_added();
-        } else if port_flag == ClientFlags::STANDALONE {
-            core.proxy.note_own_ip(sentinel_caller(client).local_ip);
+        if let Some(token) = self.connections.add(core, &self.registry, new) {
+            if let Some(client) = core.clients.get_mut(token) {
+                client.flags |= port_flag;
+                if port_flag == ClientFlags::STANDALONE {
+                    core.proxy.note_own_ip(sentinel_caller(client).local_ip);
+                }
+            }
+            self.charge_preauth(core, token);
+            self.process.note_kernel_growth(core, &self.cron);
         }
-        Some(token)
     }
 
     /// Closes a connection immediately, discarding unsent replies. The client of a running script
@@ -298,11 +275,6 @@ impl EventLoop {
         }
 
         if let Some(client) = client {
-            if let Some(shard) = core.config.shard()
-                && !client.is(ClientFlags::SHARD_LINK)
-            {
-                shard.on_client_removed();
-            }
             core.proxy.forget(&client);
             core.forget_query(client.id);
             core.replication.forget_client(client.id, core.now.ms());

@@ -128,7 +128,6 @@ impl EventLoop {
             core.stats.poll_hot_keys(core.now);
             core.sample_disk();
             health::cron(core);
-            super::shard::report_health(core);
             core.stats.sample_rates(clock::monotonic_us(), core.now.seconds());
             self.process.keep_spare_descriptor();
         }

@@ -296,9 +296,6 @@ impl HttpConnection {
             } else {
                 http::answer(core, table, &self.peer, &self.input)
             };
-            if matches!(answer, HttpAnswer::Pending) {
-                return Ok(Next::More);
-            }
             let HttpAnswer::Ready { consumed, response } = answer else {
                 if self.ended {
                     return Ok(Next::Close);

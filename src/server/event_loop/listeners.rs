@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 use base::io::net::{Acceptor, Listener, Listeners, listen_unix, net};
 use base::text::strerror;
-use node::config::{Config, NodePurpose};
+use node::config::Config;
 use node::core::cluster_settings::{Ports, bus_port};
 use node::core::{Core, Listening};
 
@@ -58,15 +58,6 @@ fn install(
     publish(&bound, core);
     listeners.add(bound)?;
     rebind_http(http, &core.config)
-}
-
-/// Like [`bind_all`], but fails if clients would have no way to connect.
-pub fn bind_at_start(config: &Config) -> io::Result<Vec<Listener>> {
-    let bound = bind_all(config)?;
-    if bound.is_empty() {
-        return Err(io::Error::other("Configured to not listen anywhere, exiting."));
-    }
-    Ok(bound)
 }
 
 /// Binds all configured TCP addresses and the Unix socket. An address that starts with `-` is
@@ -141,11 +132,6 @@ fn is_special(listener: &Listener, core: &Core) -> bool {
 
 /// Binds the addresses for HTTP and for HTTPS, as far as they have a port.
 pub fn bind_http(config: &Config) -> io::Result<Vec<Listener>> {
-    let is_offline = config.startup.purpose == NodePurpose::ReshardingSource;
-    if is_offline || config.shard().is_some_and(|shard| shard.index > 0) {
-        return Ok(Vec::new());
-    }
-
     let wanted = [config.http_port, config.http_tls_port];
     bind_pair(config, "http", wanted, config.startup.any_http_port, &mut [0; 2])
 }
@@ -183,10 +169,6 @@ fn bind_addresses(
 /// Binds the cluster bus to `cluster-port`, which defaults to the client port + 10000. If the
 /// client port was chosen by the kernel and that bus port is unavailable, any free port is used.
 pub fn bind_bus(config: &Config, ports: Ports) -> io::Result<Vec<Listener>> {
-    if config.shard().is_some() {
-        return Ok(vec![Listener::Tcp(bind_tcp("127.0.0.1", 0, config)?)]);
-    }
-
     let client_port = if config.tls_cluster && ports.tls != 0 { ports.tls } else { ports.client };
     let refused = |message: &str| io::Error::new(io::ErrorKind::InvalidInput, message);
 

@@ -12,7 +12,6 @@ use node::aof::commands::AofCommands;
 use node::aof::{Aof, AofLoad, AofLoadStep, AofReload, EditPolicy, ReplayOutcome};
 use node::change_feed::{lineage, standby};
 use node::clients::{Client, ClientId};
-use node::config::NodePurpose;
 use node::core::value_limits::load_options;
 use node::core::{Core, Lifecycle, tasks};
 use node::dispatch::execute::{self, Request};
@@ -32,12 +31,7 @@ impl EventLoop {
     /// Starts the initial load and runs its first slice. The AOF takes precedence, unless the RDB
     /// file is known to be newer.
     pub(super) fn begin_load(&mut self, core: &mut Core) -> io::Result<()> {
-        let purpose = core.config.startup.purpose;
-        if purpose == NodePurpose::Placeholder {
-            core.with_snapshots(|snapshots, mut env| snapshots.begin_load(0, false, &mut env));
-            return Ok(());
-        }
-        if !core.config.build_indexes && purpose == NodePurpose::Serving {
+        if !core.config.build_indexes {
             log::warn!("Search indexes are not built, and queries fail ('build-indexes no').");
         }
 

@@ -28,7 +28,7 @@
 //!
 //! The remaining files are `start` (creates a node), `users` (loads ACL users at startup), `load`,
 //! `snapshot` (RDB saves), `migration`, `cron`, `http`, `process` (system metrics and supervisor
-//! notifications), `shard` (the directive `shards`) and `shutdown` (with signals and restarts).
+//! notifications) and `shutdown` (including signals and restarts).
 //!
 //! Two terms recur in these files. A *busy script* is a script that has run for so long that the
 //! loop runs from inside it (see `turn`). A reply is *held* until the writes that it reveals are
@@ -42,7 +42,7 @@ mod cron;
 mod durability;
 mod handshakes;
 mod http;
-pub(crate) mod listeners;
+mod listeners;
 mod load;
 mod migration;
 mod primary_link;
@@ -51,7 +51,6 @@ mod reconfigure;
 mod replicas;
 mod replication;
 mod requests;
-pub(crate) mod shard;
 mod shutdown;
 mod snapshot;
 mod start;
@@ -79,6 +78,7 @@ use self::handshakes::Handshakes;
 use self::http::HttpServer;
 use self::process::HostProcess;
 use crate::bus::Bus;
+use crate::process::logging;
 
 /// A node with its event loop.
 pub struct Node {
@@ -113,7 +113,6 @@ struct EventLoop {
     /// Attributes the allocations of the node's threads to this node.
     memory: Account,
     process: HostProcess,
-    shard: shard::ShardState,
     /// Other threads use it to wake the loop.
     waker: Waker,
     /// Set when the embedding application's handle asks the node to stop. It also wakes the loop.
@@ -129,14 +128,10 @@ impl Node {
     /// Runs the event loop until the node shuts down, and returns the exit code.
     pub fn run(&mut self) -> io::Result<i32> {
         let _counted = self.event_loop.memory.register_thread();
-        let _prefix = self.enter_log();
+        let has_siblings = self.core.config.startup.has_siblings;
+        let _prefix = has_siblings.then(|| logging::enter_node(self.core.ports.client));
         let _entered = self.event_loop.process.get().map(|process| process.enter_loop(&self.core));
         self.run_turns().inspect_err(|_| self.remove_unused_nodes_file())
-    }
-
-    /// See [`crate::siblings::enter_log`].
-    pub(crate) fn enter_log(&self) -> impl Sized + use<> {
-        crate::siblings::enter_log(&self.core.config, self.core.ports.client)
     }
 
     fn run_turns(&mut self) -> io::Result<i32> {

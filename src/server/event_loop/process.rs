@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base::resp::OwnedArgs;
 use node::clients::ClientId;
-use node::config::{Apply, Config, MaxMemory, NodePurpose};
+use node::config::{Apply, Config, MaxMemory};
 use node::core::{Actor, Core, Unit};
 use node::memory::MemoryPressure;
 
@@ -61,11 +61,6 @@ impl HostProcess {
 
     /// Supervisors and Redis's own tests wait for this line, and for those of `announce_ready`.
     pub(super) fn announce_start(&self, core: &Core) {
-        if core.config.startup.purpose != NodePurpose::Serving
-            || core.config.shard().is_some_and(|shard| shard.index > 0)
-        {
-            return;
-        }
         if let Some(process) = &self.process {
             process.announce(core);
         }
@@ -73,10 +68,6 @@ impl HostProcess {
     }
 
     pub(super) fn announce_ready(&self, core: &Core) {
-        // The main thread announces when all shards are ready.
-        if core.config.shard().is_some() {
-            return;
-        }
         for listening in &core.identity.listeners {
             log::info!("Ready to accept connections {}", listening.name);
         }

@@ -434,11 +434,6 @@ impl EventLoop {
         let table = self.table_of(client);
         let is_pipeline = requests.len() > 1;
 
-        // Among the shards of a process, nearly all of these keys are looked up behind a link.
-        let prefetches = !client.is(ClientFlags::STANDALONE)
-            || core.config.shard().is_none()
-            || keyspace.slot_of_db(db).is_some();
-
         // With many hash tables, the table itself is probably not in the CPU cache, so it needs a
         // prefetch pass of its own before its bucket can be located.
         let by_table = keyspace.has_many_tables();
@@ -446,7 +441,7 @@ impl EventLoop {
         for index in 0..requests.len() {
             let (done, rest) = requests.split_at_mut(index);
             rest[0].resolve(done.last(), core, table);
-            if prefetches && let Some(key) = rest[0].new_key() {
+            if let Some(key) = rest[0].new_key() {
                 if by_table {
                     keyspace.prefetch_table(db, key);
                 } else {
@@ -456,7 +451,7 @@ impl EventLoop {
         }
 
         // Each pass follows one more pointer, whose target the previous pass has prefetched.
-        if prefetches && is_pipeline {
+        if is_pipeline {
             let keys = || requests.iter().filter_map(Request::new_key);
             if by_table {
                 for key in keys() {

@@ -24,10 +24,8 @@ use node::change_feed::command::READER_WAIT_MS;
 use node::clients::client::Blocked;
 use node::clients::pause::{PauseBy, PauseMode};
 use node::clients::{Client, ClientId};
-use node::config::NodePurpose;
 use node::core::{Core, Lifecycle, ShutdownOptions};
 use node::dispatch::proxy::say_goodbye;
-use node::shards::ShutdownRound;
 
 use super::aof::{interrupt_backup, with_aof};
 use super::snapshot::save;
@@ -42,49 +40,13 @@ impl EventLoop {
     /// Handles SHUTDOWN. The client is blocked, and gets a reply only if the shutdown fails.
     pub(super) fn shutdown_command(&mut self, core: &mut Core, id: ClientId, how: ShutdownOptions) {
         core.clients.set_blocked_by_id(id, Some(Blocked::Shutdown));
-        match core.config.shard() {
-            Some(shard) => shard.set.request_shutdown(how),
-            None => self.shutdown(core, how),
-        }
-    }
-
-    /// Takes this shard's next step in the shutdown of all shards of the process.
-    pub(super) fn follow_shutdown_round(&mut self, core: &mut Core, round: ShutdownRound) {
-        if !core.lifecycle.is_serving() {
-            return;
-        }
-        if round.is_complete() {
-            self.exit_after_waiting(core);
-            return;
-        }
-        if std::mem::replace(&mut self.shard.shutdown_round, round.number) == round.number {
-            return;
-        }
-
-        core.lifecycle = Lifecycle::Running;
-        self.end_pause(core, PauseBy::Shutdown);
-        match round.options {
-            Some(options) => self.shutdown(core, options),
-            None => self.resume_after_shutdown(core),
-        }
-    }
-
-    /// Ends a shard that has saved. Background jobs may have started since then.
-    fn exit_after_waiting(&mut self, core: &mut Core) {
-        self.cancel_save(core);
-        with_aof(core, &self.waker, Aof::cancel_rewrite);
-        core.lifecycle = Lifecycle::Exiting(0);
+        self.shutdown(core, how);
     }
 
     /// Shuts down if the owner of the [`NodeThread`](super::NodeThread) has asked for that. The
     /// owner is waiting, so the node does not wait for replicas, and exits even if saving fails.
     pub(super) fn poll_stop(&mut self, core: &mut Core) {
         if !self.stop.load(Ordering::Acquire) {
-            return;
-        }
-
-        if core.lifecycle == Lifecycle::WaitingForShards {
-            self.exit_after_waiting(core);
             return;
         }
 
@@ -114,18 +76,13 @@ impl EventLoop {
     /// keeps running instead, until its supervisor loses patience and kills it.
     pub(super) fn repeat_postponed_shutdown(&mut self, core: &mut Core) {
         if core.aof.status() != AofStatus::WaitingForBase
-            && let Some(options) = core.postponed_shutdown.take(&core.config)
+            && let Some(options) = core.postponed_shutdown.take()
         {
             self.shutdown_for_signal(core, options);
         }
     }
 
     fn shutdown_for_signal(&mut self, core: &mut Core, options: ShutdownOptions) {
-        if let Some(shard) = core.config.shard() {
-            shard.set.request_shutdown(options);
-            return;
-        }
-
         core.lifecycle.schedule_shutdown(options);
         self.poll_shutdown(core);
         if matches!(core.lifecycle, Lifecycle::ShutdownScheduled(_)) && !core.has_consistent_data()
@@ -145,9 +102,7 @@ impl EventLoop {
             return;
         }
 
-        if core.config.startup.purpose == NodePurpose::Serving {
-            log::info!("User requested shutdown...");
-        }
+        log::info!("User requested shutdown...");
         self.process.notify_supervisor(core, "STOPPING=1\n");
         let timeout_ms = u64::from(core.config.shutdown_timeout) * 1000;
         let offset = core.log.end();
@@ -201,21 +156,6 @@ impl EventLoop {
         core.replication.log_lagging(offset, core.now.ms());
         if self.save_before_exit(core, options) {
             core.lifecycle = Lifecycle::Exiting(0);
-            if let Some(shard) = core.config.shard()
-                && !self.stop.load(Ordering::Acquire)
-            {
-                let round = shard.set.shutdown_round();
-                if round.options.is_none() && round.number == self.shard.shutdown_round {
-                    // This shard stops by itself (`propagation-error-behavior`), which ends all.
-                    core.lifecycle = Lifecycle::Exiting(1);
-                    return;
-                }
-
-                shard.set.on_shard_saved(self.shard.shutdown_round);
-                core.lifecycle = Lifecycle::WaitingForShards;
-                core.clients.pause_mut().start(PauseBy::Shutdown, PauseMode::Write, u64::MAX);
-                core.update_expire_mode();
-            }
             return;
         }
         log::warn!("Errors trying to shut down the server. Check the logs for more information.");
@@ -224,13 +164,6 @@ impl EventLoop {
 
     /// Cancels the shutdown. Clients blocked in SHUTDOWN get an error.
     pub(super) fn cancel_shutdown(&mut self, core: &mut Core) {
-        match core.config.shard() {
-            Some(shard) => shard.set.cancel_shutdown(self.shard.shutdown_round),
-            None => self.resume_after_shutdown(core),
-        }
-    }
-
-    fn resume_after_shutdown(&mut self, core: &mut Core) {
         if let Some(signals) = self.process.signals() {
             signals.reset();
         }
@@ -270,7 +203,7 @@ impl EventLoop {
             if !self.exits_despite(core, "Writing initial AOF", options.force || ends_script) {
                 if options.is_from_signal {
                     log::warn!("The server will shut down when the AOF has been written.");
-                    core.postponed_shutdown.set(options, &core.config);
+                    core.postponed_shutdown = Some(options);
                 }
                 return false;
             }
@@ -301,9 +234,7 @@ impl EventLoop {
         core.finish_durability_marker();
         self.listeners.take();
         self.http.stop();
-        if core.config.shard().is_none() && core.config.startup.purpose == NodePurpose::Serving {
-            log::warn!("Redis is now ready to exit, bye bye...");
-        }
+        log::warn!("Redis is now ready to exit, bye bye...");
     }
 
     /// Writes and fsyncs the AOF synchronously, then sends the held replies that this commits.
@@ -360,9 +291,6 @@ impl EventLoop {
         graceful: bool,
         delay_ms: u64,
     ) -> io::Result<Infallible> {
-        if core.config.shard().is_some() {
-            return Err(io::Error::other("the process has several shards"));
-        }
         if graceful {
             // This iteration will never finish, so save nodes.conf now.
             self.apply_cluster_changes(core);

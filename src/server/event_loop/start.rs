@@ -11,7 +11,7 @@ use base::hash;
 use base::io::net::{Connector, Listener, Listeners, Poll, PollSource, Waker};
 use base::io::reclaimer::Reclaimer;
 use base::io::{clock, worker};
-use node::config::{Config, NodePurpose};
+use node::config::Config;
 use node::core::{Core, Now};
 use node::dispatch::sharing::apply;
 
@@ -47,24 +47,12 @@ pub struct NodeThread {
 }
 
 impl NodeThread {
-    /// Runs the event loop of `node` on a new thread, and then calls `on_end` there.
-    pub fn spawn(
-        name: String,
-        mut node: Node,
-        on_end: impl FnOnce(&mut Node) + Send + 'static,
-    ) -> io::Result<NodeThread> {
+    /// Runs the event loop of `node` on a new thread.
+    pub fn spawn(mut node: Node) -> io::Result<NodeThread> {
         let is_stop_requested = node.event_loop.stop.clone();
         let waker = node.event_loop.waker.clone();
-        let thread = worker::spawn_loop(name, move || {
-            let outcome = node.run();
-            on_end(&mut node);
-            outcome
-        })?;
+        let thread = worker::spawn_loop(move || node.run())?;
         Ok(NodeThread { is_stop_requested, waker, thread: Some(thread) })
-    }
-
-    pub fn is_finished(&self) -> bool {
-        self.thread.as_ref().is_none_or(JoinHandle::is_finished)
     }
 
     /// Asks the node to stop, without waiting for it.
@@ -120,7 +108,6 @@ impl Node {
             if !hash::choose_seed(config.hash_seed.as_deref()) {
                 return Err(io::Error::other("hash-seed: this process already uses another seed"));
             }
-            crate::shards::refuse_if_sharded(config)?;
             Process::open(config).map(Some)
         })
     }
@@ -149,9 +136,10 @@ impl Node {
             });
         }
 
-        let has_own_ports =
-            config.shard().is_none() && config.startup.purpose != NodePurpose::ReshardingSource;
-        let mut bound = if has_own_ports { listeners::bind_at_start(&config)? } else { Vec::new() };
+        let mut bound = listeners::bind_all(&config)?;
+        if bound.is_empty() {
+            return Err(io::Error::other("Configured to not listen anywhere, exiting."));
+        }
         let http = HttpServer::listen(listeners::bind_http(&config)?, &registry)?;
 
         let mut core = Core::new(config, table.full_names(), now);
@@ -192,15 +180,9 @@ impl Node {
             memory,
             waker,
             process: HostProcess::new(process),
-            shard: Default::default(),
             stop: Arc::new(AtomicBool::new(false)),
         };
         Ok(Node { core: Box::new(core), event_loop })
-    }
-
-    /// Whether the owner of the [`NodeThread`] has asked this node to stop.
-    pub(crate) fn is_stop_requested(&self) -> bool {
-        self.event_loop.stop.load(Ordering::Acquire)
     }
 
     /// Lets SIGTERM and SIGINT shut the node down, and enables crash reports. Both affect the whole

@@ -50,7 +50,6 @@ impl EventLoop {
             Task::SetDeliveryTimeout(id, timeout) => {
                 self.connections.set_delivery_timeout(core, id, timeout)
             }
-            Task::MoveToShard(id, index) => self.shard.leaving.push((id, index)),
             Task::FreeEmptyBuffers => self.connections.free_empty_buffers(core),
             Task::Reconfigure { client, change, sets_password } => {
                 Reconfiguration::new(self).run(core, client, change, sets_password);

@@ -25,7 +25,7 @@ use scripting::KillReason;
 use super::aof::{self, with_aof};
 use super::durability::refuse_unconfirmed;
 use super::reconfigure::Reconfiguration;
-use super::{EventLoop, migration, shard, shutdown};
+use super::{EventLoop, migration, shutdown};
 
 impl EventLoop {
     /// Starts loading the dataset. Loading continues in the following iterations.
@@ -47,7 +47,6 @@ impl EventLoop {
 
         self.unless_busy(core, |event_loop, core| wake_cluster(core, event_loop.turn_started));
         self.always(core, Self::take_events);
-        self.always(core, shard::begin_turn);
         self.unless_busy(core, Self::poll_load).transpose()?;
         self.unless_busy(core, Self::poll_aof_load).transpose()?;
         self.unless_busy(core, Self::poll_aof);
@@ -124,7 +123,6 @@ impl EventLoop {
         self.unless_busy(core, |_, core| core.snapshots.step(&mut core.keyspace));
         self.unless_busy(core, Self::feed_syncing_replicas);
         self.always(core, |_, core| release_memory(core));
-        self.always(core, shard::end_turn);
         if cfg!(debug_assertions) {
             self.unless_busy(core, |_, core| check_invariants(core));
         }

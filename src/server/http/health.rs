@@ -21,11 +21,8 @@ use node::core::Core;
 
 use super::response::HttpResponse;
 
-/// A shard whose cron has not run for this long makes the process unready.
-const SHARD_SILENCE_MS: u64 = 5000;
-
-/// Runs the readiness checks that apply to this node. Each has a name, and a result with details.
-pub(crate) fn checks(core: &Core) -> impl Iterator<Item = (&'static str, Result<String, String>)> {
+/// Builds the response to `/readyz`, with one line per check.
+pub fn readiness(core: &Core) -> HttpResponse {
     // Without `build-indexes`, a backfill never ends, and the operator must still reach the node.
     let is_backfilling = core.config.build_indexes && node::health::is_rebuilding_indexes(core);
     let checks = [
@@ -48,35 +45,9 @@ pub(crate) fn checks(core: &Core) -> impl Iterator<Item = (&'static str, Result<
             .then(|| ("shutdown", Err("the node is shutting down".into()))),
     ];
 
-    checks.into_iter().flatten()
-}
-
-/// Checks the other shards of the process, by their latest reports.
-fn other_shards(core: &Core) -> Option<Result<String, String>> {
-    let shard = core.config.shard()?;
-    for index in (0..shard.set.len()).filter(|&index| index != shard.index) {
-        let report = shard.set.report(index);
-        if let Some((name, reason)) = report.failed_checks.first() {
-            return Some(Err(format!("shard {index}: {name}: {reason}")));
-        }
-        if core.now.ms() > report.alive_ms + SHARD_SILENCE_MS {
-            return Some(Err(format!("shard {index} does not respond")));
-        }
-    }
-
-    Some(if shard.set.is_ready() {
-        Ok(format!("all {} are ready", shard.set.len()))
-    } else {
-        Err("some are still starting".into())
-    })
-}
-
-/// Builds the response to `/readyz`, with one line per check.
-pub fn readiness(core: &Core) -> HttpResponse {
-    let shards = other_shards(core).map(|result| ("shards", result));
     let mut text = String::new();
     let mut ready = true;
-    for (name, result) in checks(core).chain(shards) {
+    for (name, result) in checks.into_iter().flatten() {
         ready &= result.is_ok();
         // Writing into a String cannot fail.
         let _ = match result {
@@ -93,8 +64,7 @@ pub fn primary(core: &Core) -> HttpResponse {
         let standing = cluster.group().standing(cluster.myself(), clock::now_ms());
         cluster.has_slots() && standing == PrimaryStatus::Current
     });
-    let are_shards_ready = core.config.shard().is_none_or(|shard| shard.set.is_ready());
-    if serves && are_shards_ready && !core.is_replica() && !core.is_loading() {
+    if serves && !core.is_replica() && !core.is_loading() {
         HttpResponse::text(200, "ok\n")
     } else {
         HttpResponse::text(503, "no: this node is not the serving primary\n")

@@ -32,8 +32,6 @@ const INFO: &str = "info everything";
 pub enum HttpAnswer {
     /// The input does not hold a complete request yet.
     Incomplete,
-    /// The request waits for the other shards of the process. Ask again soon.
-    Pending,
     /// The response to the first request. The request has `consumed` bytes.
     Ready { consumed: usize, response: HttpResponse },
 }
@@ -48,8 +46,7 @@ pub fn answer(core: &mut Core, table: &Table, peer: &HttpPeer, input: &[u8]) -> 
         }
         ParsedRequest::Complete(request, consumed) => {
             let response = match respond(core, table, peer, &request) {
-                Ok(Some(response)) | Err(response) => response,
-                Ok(None) => return HttpAnswer::Pending,
+                Ok(response) | Err(response) => response,
             };
             let response = if request.keeps_alive { response } else { response.closing() };
             HttpAnswer::Ready { consumed, response: response.sealed(core.now, request.is_head) }
@@ -58,14 +55,13 @@ pub fn answer(core: &mut Core, table: &Table, peer: &HttpPeer, input: &[u8]) -> 
 }
 
 /// Returns the response to a request. If the request is refused, the response is in `Err`.
-/// `None` stands for [`HttpAnswer::Pending`].
 fn respond(
     core: &mut Core,
     table: &Table,
     peer: &HttpPeer,
     request: &HttpRequest<'_>,
-) -> Result<Option<HttpResponse>, HttpResponse> {
-    let response = match request.path {
+) -> Result<HttpResponse, HttpResponse> {
+    match request.path {
         "/livez" => Ok(HttpResponse::text(200, "ok\n")),
         "/readyz" => {
             let report = health::readiness(core);
@@ -81,11 +77,6 @@ fn respond(
         "/metrics" => {
             let visitor = Visitor::authenticate(core, table, peer, request)?;
             visitor.require(INFO)?;
-            if let Some(shard) = visitor.core.config.shard()
-                && !shard.collect_metrics(visitor.core.now.ms())
-            {
-                return Ok(None);
-            }
             Ok(metrics::response(&visitor, request.accepts_openmetrics))
         }
         "/" => Visitor::authenticate(core, table, peer, request)?
@@ -122,8 +113,7 @@ fn respond(
             404,
             "Not found. See /, /metrics, /livez, /readyz and /primary.\n",
         )),
-    };
-    response.map(Some)
+    }
 }
 
 /// The response to a connection that protected mode refuses.

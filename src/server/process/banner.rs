@@ -45,7 +45,7 @@ fn shows_logo(config: &Config) -> bool {
 }
 
 fn mode(config: &Config) -> &'static str {
-    if config.cluster_enabled && config.shard().is_none() { "cluster" } else { "standalone" }
+    if config.cluster_enabled { "cluster" } else { "standalone" }
 }
 
 fn logo(config: &Config) -> String {

@@ -67,7 +67,7 @@ fn supervised_by_systemd() -> bool {
 }
 
 /// Sends a message to systemd. If that fails, logs the error and returns false.
-pub(crate) fn notify_systemd(message: &str) -> bool {
+pub(super) fn notify_systemd(message: &str) -> bool {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else {
         log::warn!("systemd supervision error: NOTIFY_SOCKET not found!");
         return false;

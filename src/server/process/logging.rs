@@ -160,41 +160,30 @@ pub fn set_main_process() {
     }
 }
 
-/// Names one of several nodes in a process.
-#[derive(Clone, Copy)]
-pub(crate) enum LogPrefix {
-    /// A shard, by its index.
-    Shard(usize),
-    /// A node of a local cluster, by its client port.
-    Node(u16),
-}
-
 thread_local! {
-    /// The node that this thread is working for.
-    static PREFIX: Cell<Option<LogPrefix>> = const { Cell::new(None) };
+    /// The client port of this thread's node, if the process runs several nodes.
+    static NODE_PORT: Cell<Option<u16>> = const { Cell::new(None) };
 }
 
-/// Begins this thread's messages with `prefix`, until the result is dropped.
-pub(crate) fn enter(prefix: LogPrefix) -> impl Sized {
+/// Begins this thread's messages with the port of its node, until the result is dropped.
+pub(crate) fn enter_node(port: u16) -> impl Sized {
     struct Guard;
 
     impl Drop for Guard {
         fn drop(&mut self) {
-            PREFIX.set(None);
+            NODE_PORT.set(None);
         }
     }
 
-    PREFIX.set(Some(prefix));
+    NODE_PORT.set(Some(port));
     Guard
 }
 
 fn message_of(record: &Record<'_>) -> String {
     let text = record.args();
-    let prefix = if record.target() == RAW { None } else { PREFIX.get() };
-    match prefix {
-        Some(LogPrefix::Shard(index)) => format!("[shard {index}] {text}"),
-        Some(LogPrefix::Node(port)) => format!("[node {port}] {text}"),
-        None => text.to_string(),
+    match NODE_PORT.get() {
+        Some(port) if record.target() != RAW => format!("[node {port}] {text}"),
+        _ => text.to_string(),
     }
 }
 

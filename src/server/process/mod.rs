@@ -110,12 +110,7 @@ impl Process {
     /// Raises the limit of file descriptors for `maxclients`. The error is the number of clients
     /// that the system allows.
     pub fn fit_clients(&self, config: &Config) -> Result<(), u64> {
-        match config.shard() {
-            Some(shard) => {
-                node::shards::config::fit_descriptors(config.maxclients, shard.set.len())
-            }
-            None => descriptors::raise_for(config.maxclients),
-        }
+        descriptors::raise_for(config.maxclients)
     }
 
     /// Updates the OOM score and the log prefix, which both depend on the role.

@@ -41,14 +41,6 @@ impl Signals {
         Ok(SigSet::from(Signal::SIGTERM).thread_unblock()?)
     }
 
-    /// Ignores SIGHUP and SIGXFSZ, by means of a handler that only sets an unused flag.
-    pub(crate) fn ignore_harmless() -> io::Result<()> {
-        for ignored in [SIGHUP, SIGXFSZ] {
-            flag::register(ignored, Arc::default())?;
-        }
-        Ok(())
-    }
-
     /// Installs the signal handlers for the whole process.
     pub(super) fn install(registry: &Registry, token: Token) -> io::Result<Self> {
         let (read, write) = UnixStream::pair()?;
@@ -67,7 +59,11 @@ impl Signals {
         flag::register(SIGINT, signals.lethal.clone())?;
         flag::register(SIGINT, signals.interrupt.clone())?;
         flag::register(SIGTERM, signals.terminate.clone())?;
-        Signals::ignore_harmless()?;
+
+        // These are ignored, by means of a handler that only sets an unused flag.
+        for ignored in [SIGHUP, SIGXFSZ] {
+            flag::register(ignored, Arc::default())?;
+        }
 
         let write: std::os::fd::OwnedFd = write.into();
         pipe::register(SIGINT, write.try_clone()?)?;

@@ -43,10 +43,6 @@ impl EvictableKeys<'_> {
         self.policies.of(db).may_evict(record)
     }
 
-    pub fn len(self) -> usize {
-        self.counts().iter().sum()
-    }
-
     pub fn is_empty(self) -> bool {
         self.counts().iter().all(|&count| count == 0)
     }

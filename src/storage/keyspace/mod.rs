@@ -870,15 +870,6 @@ impl Keyspace {
 
     // ---- accesses
 
-    /// Yields the records of a database with the access data that a snapshot would store.
-    pub fn iter_with_access(
-        &self,
-        db: usize,
-    ) -> impl Iterator<Item = (&Record, snapshot::AccessData)> {
-        let reader = snapshot::AccessReader(Some(self.access.clone()));
-        self.iter(db).map(move |record| (record, reader.used(db, record)))
-    }
-
     /// Returns the milliseconds since the last access to a record (OBJECT IDLETIME).
     pub fn idle_ms(&self, record: &Record) -> u64 {
         self.access.idle_ms(record)

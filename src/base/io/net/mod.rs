@@ -25,7 +25,7 @@ pub use accept::{AcceptedConnection, Listener, Listeners};
 pub use connect::{Connecting, Connector, Destination, NameLookup};
 pub use poll::{Event, Poll, Registry, Token, Waker};
 pub use socket::{Address, Established, ReadOutcome, SendQueue, Socket, WriteOutcome};
-pub use system::{avoid_nss_modules, connect_unix, listen_unix, socket_pair};
+pub use system::{avoid_nss_modules, connect_unix, listen_unix};
 pub use throttle::{Draining, Throttle};
 pub use tokens::PollSource;
 

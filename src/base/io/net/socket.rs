@@ -236,11 +236,6 @@ impl Socket {
         Ok(())
     }
 
-    /// Stops the events, so that another event loop can register the socket.
-    pub fn deregister(&mut self) -> io::Result<()> {
-        self.registry.take().map_or(Ok(()), |registry| self.stream().deregister(&registry))
-    }
-
     /// Call this with each event of the socket.
     #[inline]
     pub fn on_event(&mut self, event: &Event) {

@@ -259,16 +259,3 @@ impl Transport for SystemSocket {
         Some(&self.0)
     }
 }
-
-/// Creates a connection within this process. Both ends have an empty path as their address.
-pub fn socket_pair() -> io::Result<[Established; 2]> {
-    let establish = |socket: Socket| -> io::Result<Established> {
-        socket.set_nonblocking(true)?;
-        let socket = super::Socket::over_unix(Stream::System(SystemSocket(socket)));
-        let address = Address::Unix(PathBuf::new());
-        Ok(Established { socket, peer: address.clone(), local: address })
-    };
-
-    let (first, second) = Socket::pair(Domain::UNIX, Type::STREAM, None)?;
-    Ok([establish(first)?, establish(second)?])
-}

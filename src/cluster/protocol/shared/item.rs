@@ -310,14 +310,6 @@ impl Items {
         item.bytes() <= ITEM_BYTES_MAX && bytes <= TABLE_BYTES_MAX + self.replaced_bytes(item)
     }
 
-    /// Drops all items of a kind without a tombstone. All nodes must do so before they connect.
-    pub fn remove_all(&mut self, kind: ItemKind) {
-        let names = Vec::from_iter(self.with_prefix(kind.name(b"")).map(|item| item.name.clone()));
-        for name in names {
-            self.remove(&name);
-        }
-    }
-
     pub(super) fn remove(&mut self, name: &ItemText) {
         if let Some((item, fingerprint)) = self.by_name.remove(name) {
             self.bytes[item.quota()] -= item.bytes();

@@ -97,8 +97,6 @@ pub struct SharedItems {
     catch_up: CatchUp,
     /// Whether this node offers proxy mode, through which clients create cluster-wide users.
     pub has_standalone_port: bool,
-    /// Whether a restart drops the users and directives, so that changing them needs no save.
-    pub has_transient_settings: bool,
     is_due: bool,
 }
 
@@ -168,12 +166,11 @@ impl SharedItems {
     pub(super) fn reset(&mut self) {
         self.request_save();
         let file = std::mem::take(&mut self.file);
-        let SharedItems { is_exposed, has_standalone_port, has_transient_settings, .. } = *self;
+        let SharedItems { is_exposed, has_standalone_port, .. } = *self;
         *self = SharedItems {
             file,
             is_exposed,
             has_standalone_port,
-            has_transient_settings,
             is_due: true,
             ..SharedItems::default()
         };

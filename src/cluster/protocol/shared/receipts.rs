@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::collection::Collection;
 use super::exchange::ItemMessage;
-use super::{EXPOSED, File, ItemKind, ItemText, ItemVersion, SharedItems};
+use super::{EXPOSED, File, ItemText, ItemVersion, SharedItems};
 use crate::protocol::{ClusterNode, NodeId, Nodes, Peers};
 
 /// Why a node asks for receipts. It has at most one open request for each purpose.
@@ -147,21 +147,13 @@ impl SharedItems {
         let is_new = |name: &ItemText| {
             self.items.get(&name.0).is_some_and(|item| Some(item.version) == question.written)
         };
-        let needs_file = || {
-            let mut written = self.items.iter().filter(|(item, _)| is_new(&item.name));
-            !self.has_transient_settings
-                || question.purpose == Purpose::Collection
-                || written
-                    .any(|(item, _)| !item.is(ItemKind::User) && !item.is(ItemKind::Directive))
-        };
         match (&self.file, self.failures.iter().find(|(name, _)| is_new(name))) {
             _ if self.unapplied.keys().any(is_new) => None,
             (File::Behind, _) => None,
-            (File::Failed { reason, .. }, _) if needs_file() => {
+            (File::Failed { reason, .. }, _) | (_, Some((_, reason))) => {
                 Some(Receipt::Failed(reason.clone()))
             }
-            (_, Some((_, reason))) => Some(Receipt::Failed(reason.clone())),
-            (File::Saved | File::Failed { .. }, None) => Some(Receipt::Done),
+            (File::Saved, None) => Some(Receipt::Done),
         }
     }
 }

@@ -15,7 +15,6 @@ use crate::health::own_issues;
 use crate::migration::slots::MigrationSummary;
 use crate::observe::fields::FieldValue::{Decimal, Status};
 use crate::observe::fields::Fields;
-use crate::shards::LocalShard;
 
 pub(super) fn server(core: &Core, totals: &Totals, fields: &mut Fields) {
     let facts = &core.stats.system.facts;
@@ -61,10 +60,6 @@ pub(super) fn server(core: &Core, totals: &Totals, fields: &mut Fields) {
     let file = core.config.startup.config_file.as_deref();
     fields.add("config_file", file.map(|f| f.display().to_string()).unwrap_or_default());
     fields.add("io_threads_active", 0);
-    if let Some(shard) = core.config.shard() {
-        fields.add("shards", shard.set.len());
-        fields.add("shard_index", shard.index);
-    }
     let zone = core.config.availability_zone.as_deref().unwrap_or_default();
     fields.add("availability_zone", String::from_utf8_lossy(zone).into_owned());
     for (index, listening) in identity.listeners.iter().enumerate() {
@@ -97,13 +92,12 @@ fn printable(text: &str) -> String {
 
 pub(super) fn clients(core: &Core, _: &Totals, fields: &mut Fields) {
     let peaks = core.stats.largest_buffers();
-    let connections = core.config.shard().map_or(core.clients.len(), LocalShard::clients);
-    fields.add("connected_clients", connections - core.replication.sessions().len());
+    fields.add("connected_clients", core.clients.len() - core.replication.sessions().len());
     fields.add("cluster_connections", core.cluster_connections());
     fields.add("maxclients", core.config.maxclients);
     fields.add("client_recent_max_input_buffer", peaks.input_bytes);
     fields.add("client_recent_max_output_buffer", peaks.output_bytes);
-    fields.add("blocked_clients", blocked_clients(core));
+    fields.add("blocked_clients", core.clients.blocked());
     let (awaited, awaited_on_nokey) = core.keyspace.awaited_keys();
     fields.add("tracking_clients", core.clients.tracking().clients());
     let (watching, watched) = core.keyspace.watch_totals();
@@ -114,15 +108,6 @@ pub(super) fn clients(core: &Core, _: &Totals, fields: &mut Fields) {
     fields.add("total_blocking_keys", awaited);
     fields.add("total_blocking_keys_on_nokey", awaited_on_nokey);
     pause(core, fields);
-}
-
-/// A blocked link from another shard stands for a client that is already counted there.
-fn blocked_clients(core: &Core) -> usize {
-    if core.config.shard().is_none() || core.clients.blocked() == 0 {
-        return core.clients.blocked();
-    }
-    let clients = core.clients.in_order(None).filter(|client| client.link.is_none());
-    clients.filter(|client| client.is_blocked()).count()
 }
 
 fn pause(core: &Core, fields: &mut Fields) {
@@ -198,7 +183,7 @@ pub(super) fn cluster(core: &Core, totals: &Totals, fields: &mut Fields) {
 
 /// Whether the caller sees cluster mode. The standalone port hides it.
 fn shows_cluster(core: &Core, totals: &Totals) -> bool {
-    core.config.cluster_enabled && totals.standalone_port.is_none() && core.config.shard().is_none()
+    core.config.cluster_enabled && totals.standalone_port.is_none()
 }
 
 /// The fields of CLUSTER INFO.

@@ -5,7 +5,6 @@
 //! - `routing` runs a client's request locally or adds it to the client's batch.
 //! - `split` builds the sub-requests for each kind of forwarded request.
 //! - `publishing` recognizes the requests whose messages must stay in order.
-//! - `shards` has the exceptions for the shards of one process.
 //! - `upstream` runs or refuses a request that has arrived over a link.
 //!
 //! The *proxy node* holds the client's connection, and the *upstream* is the primary that has the
@@ -15,7 +14,6 @@
 mod publishing;
 mod routing;
 mod scope;
-mod shards;
 mod split;
 mod upstream;
 
@@ -27,7 +25,7 @@ pub use self::scope::{NodeSet, Policy, single_shard_error, watch_slot};
 pub use self::split::{
     close_after_batch, forward_info, forward_to, forward_unblock, gather, own_ip,
 };
-pub use self::upstream::{begin_node_batch, begin_shard_link, say_goodbye};
+pub use self::upstream::{begin_node_batch, say_goodbye};
 use super::execute::{self, Request, RequestOutcome};
 use super::{EventLoop, Registered, Table};
 use crate::change_feed::standby;
@@ -139,15 +137,12 @@ pub fn check_sharding(core: &Core, db: usize, is_unsharded_there: bool) -> Resul
 
 /// The end of a CROSSSLOT error, which says how to get a database without that restriction.
 pub(super) fn unsharded_advice(core: &Core) -> String {
-    let directive = match core.config.shard() {
-        Some(_) => "restart with shards 1",
-        None => "create the cluster with cluster-databases 0",
-    };
+    const DIRECTIVE: &str = "create the cluster with cluster-databases 0";
     let first = core.keyspace.sharded_databases();
     if first < core.keyspace.databases() {
-        format!("select an unsharded database ({first} or above), or {directive}")
+        format!("select an unsharded database ({first} or above), or {DIRECTIVE}")
     } else {
-        directive.to_owned()
+        DIRECTIVE.to_owned()
     }
 }
 

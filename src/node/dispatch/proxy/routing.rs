@@ -13,7 +13,6 @@ use base::resp::{Args, Error};
 use super::Refused;
 use super::publishing::request_publishes;
 use super::scope::{ANY_SLOT, NodeSet, Policy, Scope, needs_other_nodes, single_shard_error};
-use super::shards::{self, ShardPlan};
 use super::split::{self, ForwardPlan};
 use crate::clients::Client;
 use crate::clients::client::{Blocked, ClientFlags};
@@ -92,7 +91,6 @@ fn join_batch(
     request: &Request,
 ) -> RequestOutcome {
     if let Some(entry) = request.entry
-        && core.config.shard().is_none_or(|shard| shard.set.is_ready())
         && gates::check_form(core, client, Actor::Client, entry, request.args).is_ok()
         && permissions::permits(core, client, entry, request)
         && try_join(core, client, table, request)
@@ -173,12 +171,6 @@ fn check(
 ) -> Result<(), Error> {
     gates::check_form(core, client, Actor::Client, entry, request.args)?;
     gates::check_user(core, client, Actor::Client, entry, request)?;
-    if let Some(shard) = core.config.shard()
-        && !shard.set.is_ready()
-        && !entry.command.flags.contains(Flags::LOADING)
-    {
-        return Err(Error::Loading);
-    }
     gates::check_subscriber(client, entry)
 }
 
@@ -225,10 +217,10 @@ fn check_queued(core: &Core, client: &Client, command: &Command, args: Args) -> 
     let changes_connection = (command.group == Group::Connection
         && flags.intersects(Flags::NOSCRIPT | Flags::SELECTS_DB))
         || changes_subscriptions(command);
-    let needs_all_nodes = needs_other_nodes(core, client, command, args);
+    let needs_all_nodes = needs_other_nodes(command);
 
     if command.policy == Policy::Refused {
-        Err(refused(core, command))
+        Err(refused(command))
     } else if sharing::goes_to_cluster(command, args) {
         Err(Error::err(sharing::NOT_ALONE))
     } else if changes_connection || needs_all_nodes || flags.contains(Flags::PROTECTED) {
@@ -240,10 +232,8 @@ fn check_queued(core: &Core, client: &Client, command: &Command, args: Args) -> 
     }
 }
 
-fn refused(core: &Core, command: &Command) -> Error {
-    let place =
-        if core.config.shard().is_some() { "with shards" } else { "on the standalone port" };
-    Error::err(format_args!("'{}' is not available {place}", command.full_name))
+fn refused(command: &Command) -> Error {
+    Error::err(format_args!("'{}' is not available on the standalone port", command.full_name))
 }
 
 /// Determines how a request would be forwarded. Returns `None` if it concerns only this node.
@@ -276,13 +266,6 @@ fn plan_by_scope(
     command: &Command,
     args: Args<'_>,
 ) -> Result<Option<ForwardPlan>, Error> {
-    match shards::plan(core, client, command, args) {
-        ShardPlan::Ordinary => {}
-        ShardPlan::RunHere => return Ok(None),
-        ShardPlan::Forward(plan) => return Ok(Some(plan)),
-        ShardPlan::Refuse(error) => return Err(error),
-    }
-
     // The requests of a batch share their fieldsets, so none may follow a change.
     let mode = match mode_of(client, command) {
         BatchMode::Pipeline if has_queued_fieldset_change(client, table) => BatchMode::Single,
@@ -290,11 +273,7 @@ fn plan_by_scope(
     };
 
     Ok(Some(match (command.policy, Scope::of_request(core, client, table, command, args)) {
-        (Policy::Refused, _) => return Err(refused(core, command)),
-        // A shard that does not answer is only busy, and its clients are still connected.
-        (Policy::AllNodes(merge), _) if core.config.shard().is_some() => {
-            ForwardPlan::Poll(NodeSet::All, PollRule::Complete, merge)
-        }
+        (Policy::Refused, _) => return Err(refused(command)),
         (Policy::AllNodes(merge), _) => ForwardPlan::Poll(NodeSet::All, PollRule::Brief, merge),
         (Policy::LoadsScript, _) => {
             ForwardPlan::Poll(NodeSet::All, PollRule::Brief, Merge::OneSucceeded)

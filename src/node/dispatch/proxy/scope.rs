@@ -11,7 +11,6 @@ use base::resp::{Args, Error};
 use base::slots::{Slot, SlotFinder};
 use cluster::{Cluster, ClusterState, KeyPresence, RouteRequest};
 
-use super::shards::{self, ShardPlan};
 use crate::clients::Client;
 use crate::clients::client::ClientFlags;
 use crate::core::group::client_transport;
@@ -188,14 +187,8 @@ pub fn single_shard_error(command: &Command) -> Error {
 
 /// Whether a request without keys is sent to several nodes. A transaction or script runs on one
 /// node, so it can't contain such a request.
-pub(super) fn needs_other_nodes(
-    core: &Core,
-    client: &Client,
-    command: &Command,
-    args: Args<'_>,
-) -> bool {
+pub(super) fn needs_other_nodes(command: &Command) -> bool {
     matches!(command.policy, Policy::AllNodes(_) | Policy::AllPrimaries(_) | Policy::Everywhere(..))
-        || matches!(shards::plan(core, client, command, args), ShardPlan::Forward(_))
 }
 
 /// The gate for slots that a request needs beyond those of its keys. It runs before the slot gate.
@@ -215,7 +208,7 @@ pub fn check(
         || (client.is(ClientFlags::MULTI) && !command.flags.contains(Flags::RUNS_IN_MULTI));
 
     let slot = match Scope::of_request(core, client, env.table, command, args) {
-        Scope::Node if is_nested && needs_other_nodes(core, client, command, args) => {
+        Scope::Node if is_nested && needs_other_nodes(command) => {
             return Err(single_shard_error(command));
         }
         Scope::Node | Scope::SeveralSlots => return Ok(()),

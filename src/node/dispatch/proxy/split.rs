@@ -403,22 +403,14 @@ impl FanOut<'_> {
 
 /// Replies to INFO with the totals of all primaries. Returns false if no section has any.
 pub fn forward_info(ctx: &mut Context<'_>, sections: Sections) -> bool {
-    if ctx.client.is(ClientFlags::CHOSE_SHARD) {
-        return false;
-    }
-
-    let is_shard = ctx.core.config.shard().is_some();
     let mut words = vec![ctx.args.at(0)];
-    for (section, name, has_totals) in [
-        (Sections::MEMORY, "memory", true),
-        (Sections::PERSISTENCE, "persistence", true),
-        (Sections::STATS, "stats", true),
-        (Sections::KEYSPACE, "keyspace", true),
-        (Sections::CLIENTS, "clients", is_shard),
-        (Sections::COMMANDSTATS, "commandstats", is_shard),
-        (Sections::ERRORSTATS, "errorstats", is_shard),
+    for (section, name) in [
+        (Sections::MEMORY, "memory"),
+        (Sections::PERSISTENCE, "persistence"),
+        (Sections::STATS, "stats"),
+        (Sections::KEYSPACE, "keyspace"),
     ] {
-        if has_totals && sections.contains(section) {
+        if sections.contains(section) {
             words.push(name.as_bytes());
         }
     }
@@ -426,8 +418,7 @@ pub fn forward_info(ctx: &mut Context<'_>, sections: Sections) -> bool {
         return false;
     }
 
-    let text = info::text(ctx.core, sections, Some(ctx.client));
-    let join = if is_shard { Join::ShardsInfo(text) } else { Join::Info(text) };
+    let join = Join::Info(info::text(ctx.core, sections, Some(ctx.client)));
     let targets = nodes(ctx.core, NodeSet::Primaries).into_iter().map(Target::Node).collect();
     let fan_out = FanOut { words: &words, is_repeatable: true, targets };
     fan_out.add(ctx.core, ctx.client, BatchMode::Poll(PollRule::Brief), join);

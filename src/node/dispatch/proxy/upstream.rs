@@ -12,7 +12,7 @@ use base::slots::Slot;
 use scripting::digest;
 
 use super::{Refused, check_nodes_for, check_sharding};
-use crate::acl::{DEFAULT_USER, DenialReason, UserId};
+use crate::acl::{DenialReason, UserId};
 use crate::clients::Client;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::link::BatchVerdict;
@@ -52,7 +52,7 @@ pub(super) fn intercept(
             }
             None => client.flags |= ClientFlags::CLOSE_ASAP,
         },
-        _ if flags.contains(Flags::BEGINS_NODE_BATCH) || is_renamed_header(request) => {
+        _ if flags.contains(Flags::BEGINS_NODE_BATCH) => {
             if let Err(error) = begin_node_batch(core, client, request.args) {
                 execute::reply_error(core, client, &error);
                 client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
@@ -79,22 +79,6 @@ pub(super) fn intercept(
         BatchVerdict::Runs => return None,
     }
     Some(RequestOutcome::Done)
-}
-
-/// Whether a request on a link is a header, although `rename-command` has taken away CLIENT. No
-/// client can forge it, because unknown commands are never forwarded.
-#[inline]
-fn is_renamed_header(request: &Request) -> bool {
-    request.entry.is_none() && request.args.at(0) == b"CLIENT"
-}
-
-/// Turns a connection from a shard of this process into a link, as if it had authenticated and sent
-/// its first header.
-pub fn begin_shard_link(core: &mut Core, client: &mut Client) {
-    client.flags |= ClientFlags::SHARD_LINK | ClientFlags::AUTHENTICATED;
-    let words = ["CLIENT", "FORWARD", "", "0", "2", ""];
-    let header = OwnedArgs::from_parts(words.into_iter().map(str::as_bytes));
-    begin_node_batch(core, client, header.args()).expect("the header is valid");
 }
 
 /// Implements CLIENT FORWARD. The first successful call turns the client into a link.
@@ -203,11 +187,6 @@ fn check_header(core: &Core, header: &ForwardHeader<'_>) -> Result<UserId, Error
     }
     check_sharding(core, header.db, header.options.contains(ForwardOptions::UNSHARDED))?;
     check_nodes_for(core, header.db)?;
-
-    // As on a single server, the sessions of the default user continue after it has been disabled.
-    if core.config.shard().is_some() && header.user == DEFAULT_USER {
-        return Ok(UserId::DEFAULT);
-    }
 
     let message = "NOPERM The user is missing or disabled on the node that has the data";
     core.acl.enabled(header.user).ok_or_else(|| Error::Custom(message.into()))

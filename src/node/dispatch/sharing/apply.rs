@@ -96,8 +96,6 @@ fn poll_now(core: &mut Core, table: &Table, reconfigure: Reconfigure<'_>) {
     if !users.is_empty() {
         apply_users(core, table, &users);
     }
-    apply_tls_together(core, &others, reconfigure);
-
     for item in others {
         let outcome = match item.subject(ItemKind::Directive) {
             _ if item.value == ItemValue::Forgotten => Ok(()),
@@ -107,27 +105,6 @@ fn poll_now(core: &mut Core, table: &Table, reconfigure: Reconfigure<'_>) {
             None => check_module_is_included(&item),
         };
         note_applied(core, &item, outcome);
-    }
-}
-
-/// Applies the TLS directives among `items` as one change, because a new certificate does not fit
-/// the old key. Only the shards of one process share such directives.
-fn apply_tls_together(core: &mut Core, items: &[Item], reconfigure: Reconfigure<'_>) {
-    let mut pairs = Vec::new();
-    for item in items {
-        if let Some((name, value)) = item.subject(ItemKind::Directive).zip(item.value.text())
-            && name.starts_with(b"tls-")
-            && config::sharable(&core.config, name).is_some()
-        {
-            pairs.push((name, value));
-        }
-    }
-
-    if pairs.len() > 1
-        && let Ok(change) = core.config.set_many(&pairs, ConfigCaller::default())
-    {
-        // The caller goes on to apply each item, and reports those that fail.
-        let _ = reconfigure(core, change);
     }
 }
 
@@ -187,17 +164,6 @@ fn apply_users(core: &mut Core, table: &Table, items: &[Item]) {
         core.clients.revoke_logins(&core.acl, &changed, since_ms);
     }
     core.users_changed(None, &narrowed);
-
-    // With shards, ACL LOAD distributes its users in the same way as ACL SETUSER. Only ACL LOAD
-    // must disconnect the clients of a user whose permissions have changed.
-    let Some(shard) = core.config.shard() else { return };
-    for (name, _) in named() {
-        if let Some(caller) = shard.take_reloaded_user(name)
-            && let Some((user, _)) = core.acl.by_name(name)
-        {
-            core.clients.end_sessions(&[user], None, Some(caller));
-        }
-    }
 }
 
 /// Reports an error for an index definition whose module is not in this build, so that the operator
@@ -249,7 +215,7 @@ fn set_directive(
     name: &[u8],
     value: &ItemValue,
 ) -> Result<ConfigChange, String> {
-    match (config::sharable(config, name), value.text()) {
+    match (config::sharable(name), value.text()) {
         (Some(directive), Some(text)) if directive.name.as_bytes() == name => config
             .set_many(&[(name, text)], ConfigCaller::default())
             .map_err(|error| error.to_string()),

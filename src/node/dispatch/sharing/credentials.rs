@@ -4,7 +4,6 @@
 //! The nodes log in with `masteruser` and `masterauth`. If a command replaces the password that
 //! they use, `masterauth` follows it in the same change. A change that would lock the nodes out in
 //! any other way is refused, and so are secrets that an unauthenticated bus would have to carry.
-//! The shards of one process do not authenticate to each other, so nothing can lock them out.
 
 use base::resp::Error;
 use cluster::ClusterNode;
@@ -25,7 +24,7 @@ pub fn of_deleted_users<'a>(
 ) -> Result<ItemValues, Error> {
     let mut values = ItemValues::new();
     for name in names {
-        if name == node_user(&core.config) && core.config.shard().is_none() {
+        if name == node_user(&core.config) {
             return Err(refusal(LOCKED_OUT));
         }
         values.insert(ItemKind::User.name(name), ItemValue::Deleted);
@@ -38,7 +37,7 @@ pub fn of_user(core: &Core, user: &User, rules: &[&[u8]]) -> Result<ItemValues, 
     let mut values = ItemValues::new();
     add_user(core, user, &mut values)?;
 
-    if *user.name == *node_user(&core.config) && core.config.shard().is_none() {
+    if *user.name == *node_user(&core.config) {
         let added = rules.iter().rev().filter_map(|rule| rule.strip_prefix(b">")).map(Some);
         let passwords = [core.config.masterauth.as_deref()].into_iter().chain(added).chain([None]);
         let password = choose_password(core, &core.config, user, passwords)?;
@@ -70,9 +69,6 @@ pub fn of_directives(
     if sets("requirepass") || config.requirepass_old != core.config.requirepass_old {
         default.set_passwords(&config.accepted_passwords());
         add_user(core, &default, &mut values)?;
-    }
-    if config.shard().is_some() {
-        return Ok(values);
     }
 
     let user = match node_user(config) {

@@ -252,9 +252,7 @@ impl Batch {
                 reply.error_line(b"ERR The node does not answer")
             }
             // INFO counts the primaries that are missing from its totals.
-            BatchMode::Poll(_)
-                if matches!(self.pending[0].join, Join::Info(_) | Join::ShardsInfo(_)) =>
-            {
+            BatchMode::Poll(_) if matches!(self.pending[0].join, Join::Info(_)) => {
                 self.write_error(&mut reply)
             }
             BatchMode::Poll(_) if self.sub_requests.iter().any(SubRequest::is_answered) => {

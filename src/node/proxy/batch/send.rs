@@ -222,9 +222,9 @@ impl Batch {
             options.set(ForwardOptions::CACHING, self.is_cached);
             options.set(ForwardOptions::NOLOOP, tracking.noloop);
         }
-        // CLIENT KILL and ACL LOAD treat their own caller specially.
-        let needs_id = client.tracking.is_some()
-            || matches!(self.mode, BatchMode::Poll(PollRule::Complete) | BatchMode::Slow);
+        // CLIENT KILL treats its own caller specially.
+        let needs_id =
+            client.tracking.is_some() || self.mode == BatchMode::Poll(PollRule::Complete);
 
         let texts = self.scripts.iter().filter_map(|name| Some(&*env.scripts.script(name)?.text));
         ForwardHeader {

@@ -5,7 +5,6 @@
 mod commands;
 mod names;
 mod replication;
-mod shards;
 
 use arrayvec::ArrayString;
 use base::io::tls::Validities;
@@ -30,14 +29,7 @@ const EMPTY_DATABASES: usize = 16;
 pub(super) fn response(visitor: &Visitor<'_>, is_openmetrics: bool) -> HttpResponse {
     let kind = if is_openmetrics { OPENMETRICS } else { CLASSIC };
     let may_run = |request: &str| visitor.may_run(request);
-    let Some(shard) = visitor.core.config.shard() else {
-        return HttpResponse::new(200, kind, text(visitor.core, is_openmetrics, &may_run));
-    };
-
-    // The other shards report everything. What this one lacks is either forbidden, or these.
-    let may_add = |name: &str| name.starts_with("latency_spike") && may_run("latency latest");
-    let own_text = text(visitor.core, false, &may_run);
-    HttpResponse::new(200, kind, shards::combine(shard, &own_text, &may_add, is_openmetrics))
+    HttpResponse::new(200, kind, text(visitor.core, is_openmetrics, &may_run))
 }
 
 /// Renders all metrics. A metric that does not come from INFO is included only if `may_run` allows

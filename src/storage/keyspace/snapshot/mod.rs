@@ -143,10 +143,10 @@ impl DetachedTables {
 /// Computes the access data that a record needs under the eviction policy that its database had
 /// when the snapshot began. `None` if the snapshot contains no access data.
 #[derive(Clone, Debug)]
-pub(super) struct AccessReader(pub(super) Option<Access>);
+struct AccessReader(Option<Access>);
 
 impl AccessReader {
-    pub(super) fn used(&self, label: usize, record: &Record) -> AccessData {
+    fn used(&self, label: usize, record: &Record) -> AccessData {
         let Some(access) = &self.0 else { return AccessData::None };
         match access.policies().of(label).order() {
             Some(EvictionOrder::Lru | EvictionOrder::Lrm) => {
