@@ -29,17 +29,19 @@ def model(bounds):
     return [(MODELS, "feed::chosen_bounds", {"BOUNDS": bounds})]
 
 
-def seeds(name, step=1):
-    return [(SIMULATOR, f"simulation::random::{name}", {"FEED": "only", "SEEDS": str(seed * step)})
-            for seed in range(SEEDS)]
+def seeds(name, variants):
+    return [(SIMULATOR, f"simulation::random::{name}",
+             {"FEED": "only", "SEEDS": str(seed), "VARIANT": str(variant)})
+            for seed in range(SEEDS) for variant in variants]
 
 
 def test(program, name):
     return [(program, name, {})]
 
 
-# Every fifth standby has a single node as its source, which is the quickest to simulate.
-STANDBY = seeds("standby", step=5)
+SINGLE = seeds("single", variants=[1])
+# These standbys have a single node as their source, which is the quickest to simulate.
+STANDBY = seeds("standby", variants=range(4))
 
 # A name, the runs, and changes that consist of a file, an expression and its replacement.
 MUTATIONS = [
@@ -50,9 +52,9 @@ MUTATIONS = [
      (RULES + "decision.rs", "«ReadDecision::Here { end }»\n", "ReadDecision::Here { end: None }")),
     ("1-continues-after-a-reshard", model("writes=1 reshards=1"),
      (RULES + "decision.rs", "|span| «!span.continues»", "false")),
-    ("1-repeats-a-unit", seeds("single"),
+    ("1-repeats-a-unit", SINGLE,
      (NODE + "reader/scan.rs", "Some(unit) if «start < from»", "unit.end < from")),
-    ("2-splits-transactions", seeds("single"),
+    ("2-splits-transactions", SINGLE,
      (NODE + "wire/units.rs", 'is_in_transaction = «command.is("MULTI")»', "false")),
     ("3-shows-uncommitted-accepts", model("moves=1 failovers=1"),
      (RULES + "decision.rs", "span.start.offset < visible", "true")),
@@ -78,7 +80,7 @@ MUTATIONS = [
      (RULES + "shard.rs", "if «may_have_lost_writes» {", "false")),
     ("5-migrates-no-standby-state", STANDBY,
      (NODE + "standby/ownership.rs", "if «roles.is_empty()» { None }", "true")),
-    ("6-scripts-bypass-the-log", seeds("single"),
+    ("6-scripts-bypass-the-log", SINGLE,
      ("node/core/replication.rs", "|| «self.change_feed.logged.lineage.is_on()»", "false")),
     ("7-parses-from-the-cursor", test(SERVER, "a_cursor_cannot_point_into"),
      (NODE + "reader/scan.rs", "boundary.ok_or(LogReadError::Behind)",

@@ -9,6 +9,7 @@ import sys
 sys.dont_write_bytecode = True
 from mutations import SIMULATOR, run_with_tests
 
+# Each seed runs all variants of a scenario.
 SEEDS = range(40)
 
 # A name, a scenario, a file, an expression, and its replacement.

@@ -267,10 +267,28 @@ struct Run {
     target: Node,
 }
 
+/// The node whose compact encodings have low limits.
+#[derive(Clone, Copy, Debug)]
+enum SmallEncodings {
+    OnPrimary,
+    OnReplica,
+}
+
+/// Returns each seed with each variant.
+fn variants() -> impl Iterator<Item = (u64, SmallEncodings)> {
+    crate::seeds(1)
+        .flat_map(|seed| [(seed, SmallEncodings::OnPrimary), (seed, SmallEncodings::OnReplica)])
+}
+
 impl Run {
-    fn start(seed: u64) -> Run {
-        let encodings = [[SMALL_ENCODINGS, &[]], [&[], SMALL_ENCODINGS]][seed as usize % 2];
-        let mut shard = Shard::start(format!("seed {seed}"), encodings);
+    fn start(seed: u64, small: SmallEncodings) -> Run {
+        let encodings = match small {
+            SmallEncodings::OnPrimary => [SMALL_ENCODINGS, &[]],
+            SmallEncodings::OnReplica => [&[], SMALL_ENCODINGS],
+        };
+        let mut shard = Shard::start(format!("seed {seed}, {small:?}"), encodings);
+        // The variants get different calls.
+        let seed = 2 * seed + small as u64;
         let (mut generator, target) = (Generator::new(seed, 8), Node::start());
         generator.port = target.address().port();
         shard.run(&[vec!["FUNCTION".into(), "LOAD".into(), library("one", 9)]]);
@@ -474,8 +492,8 @@ impl Run {
 
 #[test]
 fn random_writes_reach_the_replica_and_the_files() {
-    for seed in crate::seeds(2) {
-        let mut run = Run::start(seed);
+    for (seed, small) in variants() {
+        let mut run = Run::start(seed, small);
         for kind in KINDS {
             kind.keys.iter().for_each(|key| _ = run.shard.run(&refill(kind, key)));
         }
@@ -493,8 +511,8 @@ fn random_writes_reach_the_replica_and_the_files() {
 
 #[test]
 fn values_from_corrupt_payloads_reach_the_replica_and_the_files() {
-    for seed in crate::seeds(1) {
-        let mut run = Run::start(seed);
+    for (seed, small) in variants() {
+        let mut run = Run::start(seed, small);
         let tries = 100 * crate::setting("FUZZ_ROUNDS", 4);
         let accepted = (0..tries).filter(|number| run.use_damaged_value(&format!("kept{number}")));
         assert!(accepted.count() as u64 > tries / 10, "most payloads are refused");

@@ -176,10 +176,11 @@ fn leaving_needs_room_and_another_node() {
 /// The sizes of the slots have a long tail, and most slots may be empty.
 #[test]
 fn a_balance_of_any_slots_ends_with_few_bytes_moved() {
-    for seed in 0..36 {
+    let sparsities = [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 2048];
+    for (seed, sparsity) in (0..).zip(sparsities.repeat(3)) {
         let mut rng = Rng::seeded(seed);
         let (shards, spares) = (1 + rng.below(5) as usize, rng.below(4) as usize);
-        let is_used = |rng: &mut Rng| rng.below(1 << (seed % 12)) == 0;
+        let is_used = |rng: &mut Rng| rng.below(sparsity) == 0;
         let mut view =
             cluster(shards, spares, |_| u64::from(is_used(&mut rng)) * (100 << rng.below(14)));
         let before = sizes(&view);

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use base::io::simulated::net::{self, Link};
 use base::io::simulated::{self, Crash, HostId, Suspended};
 
-use super::{Connection, PORT, Simulation, address, for_each_seed, ms, spawn};
+use super::{Connection, PORT, Simulation, address, combinations, for_each_variant, ms, spawn};
 
 const PRIMARY: HostId = 0;
 const REPLICA: HostId = 1;
@@ -49,11 +49,10 @@ fn single(seed: u64, directives: &str) -> Simulation {
     simulation
 }
 
-/// Starts a primary and its replica. The disk of the replica is in the state `disk` during the full
-/// sync.
-fn pair(seed: u64, disk: Suspended) -> Simulation {
+/// Starts a primary, and a replica with the given `appendfsync` policy. The disk of the replica is
+/// in the state `disk` during the full sync.
+fn pair(seed: u64, policy: &str, disk: Suspended) -> Simulation {
     let simulation = single(seed, "min-replicas-to-ack 1");
-    let policy = ["always", "everysec", "no"][seed as usize % 3];
     let directives = format!("appendonly yes\nappendfsync {policy}\nrepl-diskless-load swapdb");
     simulation.start_and_load(simulation.add(&directives));
 
@@ -75,9 +74,10 @@ fn assert_survives(simulation: &Simulation, node: HostId, how: Crash) {
 
 #[test]
 fn a_replica_acknowledges_a_write_as_soon_as_it_is_in_its_aof() {
-    for_each_seed(0..6, |seed| {
-        let has_base = seed % 2 == 0;
-        let simulation = pair(seed, if has_base { Suspended::Nothing } else { Suspended::Workers });
+    let variants = combinations(&["always", "everysec", "no"], &[true, false]);
+    for_each_variant(&variants, 0..1, |(policy, has_base), seed| {
+        let disk = if has_base { Suspended::Nothing } else { Suspended::Workers };
+        let simulation = pair(seed, policy, disk);
         simulated::suspend(REPLICA, Suspended::Workers);
         let write = Write::held(&simulation, PRIMARY);
 
@@ -88,16 +88,16 @@ fn a_replica_acknowledges_a_write_as_soon_as_it_is_in_its_aof() {
 
         simulated::suspend(REPLICA, Suspended::Nothing);
         // With `everysec`, a change of this age must also wait for the next fsync.
-        let time_ms = if seed % 3 == 1 { 1100 } else { 100 };
+        let time_ms = if policy == "everysec" { 1100 } else { 100 };
         assert_eq!(write.reply_within(&simulation, time_ms), "OK");
-        let how = if seed % 3 == 0 { Crash::PowerLoss } else { Crash::Kill };
+        let how = if policy == "always" { Crash::PowerLoss } else { Crash::Kill };
         assert_survives(&simulation, REPLICA, how);
     });
 }
 
 #[test]
 fn a_replica_reports_its_aof_offset_only_if_the_primary_asks() {
-    let simulation = pair(0, Suspended::Nothing);
+    let simulation = pair(0, "always", Suspended::Nothing);
     simulation.call(PRIMARY, "CONFIG SET min-replicas-to-ack 0");
 
     net::start_tap();
@@ -110,7 +110,7 @@ fn a_replica_reports_its_aof_offset_only_if_the_primary_asks() {
 
 #[test]
 fn a_promoted_replica_acknowledges_writes_only_with_its_first_base() {
-    let simulation = pair(0, Suspended::Workers);
+    let simulation = pair(0, "always", Suspended::Workers);
     simulation.call(REPLICA, "REPLICAOF NO ONE");
     let write = Write::held(&simulation, REPLICA);
 
@@ -170,7 +170,7 @@ fn a_failed_save_that_stops_writes_is_repeated_without_changes() {
 
 #[test]
 fn enabling_the_aof_does_not_block_writes() {
-    let simulation = pair(1, Suspended::Nothing);
+    let simulation = pair(1, "everysec", Suspended::Nothing);
     simulation.call(REPLICA, "CONFIG SET appendonly no");
     simulation.run_for(ms(200));
 
@@ -185,12 +185,11 @@ fn enabling_the_aof_does_not_block_writes() {
     assert_survives(&simulation, REPLICA, Crash::Kill);
 }
 
-/// With odd seeds, startup must create the AOF. With even seeds, it must truncate a partial
-/// command.
+/// Startup must truncate a partial command if the node had an AOF, and otherwise create the AOF.
 #[test]
 fn a_node_starts_on_a_full_volume() {
-    for_each_seed(0..2, |seed| {
-        let simulation = single(seed, ["appendonly yes", "save 900 1"][seed as usize % 2]);
+    for_each_variant(&["appendonly yes", "save 900 1"], 0..1, |persistence, seed| {
+        let simulation = single(seed, persistence);
         simulation.call(PRIMARY, "SET kept 1");
         simulation.call(PRIMARY, "SAVE");
 

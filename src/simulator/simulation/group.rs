@@ -6,17 +6,27 @@ use base::io::simulated::{self, Crash, HostId, Suspended};
 
 use super::applications::Applications;
 use super::operator::node_at;
-use super::{Connection, GROUP, Simulation, address, ask_sentinel, for_each_seed, ms};
+use super::{
+    Connection, GROUP, Simulation, address, ask_sentinel, combinations, for_each_variant, ms,
+};
 
 const TIMEOUT_MS: u64 = 1000;
 const MAX_WAIT_MS: u64 = 30_000;
 
-/// Starts three nodes, with `min-replicas-to-ack` for odd seeds. Node 0 is the primary.
-fn start(seed: u64) -> Simulation {
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Replication {
+    Async,
+    Quorum,
+}
+
+const MODES: [Replication; 2] = [Replication::Async, Replication::Quorum];
+
+/// Starts three nodes. Node 0 is the primary.
+fn start(seed: u64, mode: Replication) -> Simulation {
     let group = Simulation::new(seed);
     let directives = format!(
         "cluster-node-timeout {TIMEOUT_MS}\nappendonly yes\nmin-replicas-to-ack {}",
-        seed % 2
+        u8::from(mode == Replication::Quorum)
     );
     for _ in 0..3 {
         group.add(&directives);
@@ -57,8 +67,8 @@ fn wait_for_successor(group: &Simulation, asked: HostId) -> HostId {
 
 #[test]
 fn a_primary_without_quorum_disconnects_its_clients() {
-    for_each_seed(0..2, |seed| {
-        let group = start(seed);
+    for_each_variant(&MODES, 0..1, |mode, seed| {
+        let group = start(seed, mode);
         let blocked = group.block_on(async {
             let mut client = Connection::open(address(0), ms(MAX_WAIT_MS)).await?;
             isolate(0);
@@ -90,7 +100,7 @@ fn a_primary_without_quorum_disconnects_its_clients() {
 
 #[test]
 fn a_write_that_waits_for_replicas_fails_when_quorum_is_lost() {
-    let group = start(1);
+    let group = start(1, Replication::Quorum);
     let reply = group.block_on(async {
         let mut client = Connection::open(address(0), ms(3 * TIMEOUT_MS)).await?;
         isolate(0);
@@ -102,8 +112,8 @@ fn a_write_that_waits_for_replicas_fails_when_quorum_is_lost() {
 /// In quorum mode, the successor still waits for the lease to expire.
 #[test]
 fn a_killed_primary_is_replaced_within_the_node_timeout() {
-    for_each_seed(0..2, |seed| {
-        let group = start(seed);
+    for_each_variant(&MODES, 0..1, |mode, seed| {
+        let group = start(seed, mode);
         simulated::crash(0, Crash::Kill);
         let has_successor = || {
             [1, 2].iter().any(|&node| group.cluster(node, |cluster| cluster.group().is_in_office()))
@@ -114,8 +124,8 @@ fn a_killed_primary_is_replaced_within_the_node_timeout() {
 
 #[test]
 fn a_replica_without_quorum_reports_no_primary() {
-    for_each_seed(0..2, |seed| {
-        let group = start(seed);
+    for_each_variant(&MODES, 0..1, |mode, seed| {
+        let group = start(seed, mode);
         isolate(2);
         group.run_for(ms(TIMEOUT_MS + 100));
         assert_eq!([0, 1, 2].map(|node| reported_primary(&group, node)), [Some(0), Some(0), None]);
@@ -125,9 +135,8 @@ fn a_replica_without_quorum_reports_no_primary() {
 /// The node has missed the failover, and has had no time to suspect any other node.
 #[test]
 fn a_node_that_was_away_does_not_name_the_replaced_primary() {
-    for_each_seed(0..4, |seed| {
-        let group = start(seed);
-        let restarts = seed % 4 < 2;
+    for_each_variant(&combinations(&MODES, &[true, false]), 0..1, |(mode, restarts), seed| {
+        let group = start(seed, mode);
 
         if restarts {
             simulated::crash(2, Crash::Kill);
@@ -157,8 +166,8 @@ fn a_node_that_was_away_does_not_name_the_replaced_primary() {
 
 #[test]
 fn two_restarted_replicas_go_on_without_their_primary() {
-    for_each_seed(0..2, |seed| {
-        let group = start(seed);
+    for_each_variant(&MODES, 0..1, |mode, seed| {
+        let group = start(seed, mode);
 
         for node in 0..3 {
             simulated::crash(node, Crash::Kill);
@@ -178,9 +187,10 @@ fn two_restarted_replicas_go_on_without_their_primary() {
 /// The first Sentinel of each application is on the node that is cut off.
 #[test]
 fn each_library_finds_the_primary_beside_a_node_that_is_cut_off() {
-    for_each_seed(0..2, |seed| {
-        let group = start(seed);
-        let node = [2, 0][seed as usize % 2];
+    let [primary, replica] = [0, 2];
+    let variants = [(Replication::Async, replica), (Replication::Quorum, primary)];
+    for_each_variant(&variants, 0..1, |(mode, node), seed| {
+        let group = start(seed, mode);
         let applications = Applications::start(vec![node, 1, 2 - node], ms(TIMEOUT_MS));
 
         isolate(node);
@@ -193,7 +203,7 @@ fn each_library_finds_the_primary_beside_a_node_that_is_cut_off() {
 /// A client that only reads never gets an error that would make it reconnect.
 #[test]
 fn a_former_primary_closes_the_clients_that_came_before_it_knew_the_primary() {
-    let group = start(1);
+    let group = start(1, Replication::Quorum);
     assert_eq!(sentinel(&group, 1, "FAILOVER").to_string(), "OK");
     group.run_for(ms(TIMEOUT_MS));
 
@@ -215,7 +225,7 @@ fn a_former_primary_closes_the_clients_that_came_before_it_knew_the_primary() {
 
 #[test]
 fn a_replica_closes_a_writer_after_its_last_reply() {
-    let group = start(0);
+    let group = start(0, Replication::Async);
     let script = r#"EVAL "return redis.call('del', 'key')" 0"#;
     for requests in [vec!["DEL key"], vec!["MULTI", "DEL key", "PING", "EXEC"], vec![script]] {
         group.block_on(async move {
@@ -228,7 +238,7 @@ fn a_replica_closes_a_writer_after_its_last_reply() {
 
 #[test]
 fn a_node_in_a_busy_script_sends_clients_to_the_next_sentinel() {
-    let group = start(0);
+    let group = start(0, Replication::Async);
 
     group.call(2, "CONFIG SET busy-reply-threshold 1");
     let script = r#"EVAL "for _ = 1, 1e6 do redis.call('ping') end" 0"#;
@@ -245,7 +255,7 @@ fn a_node_in_a_busy_script_sends_clients_to_the_next_sentinel() {
 
 #[test]
 fn ckquorum_counts_no_node_with_a_full_disk() {
-    let group = start(1);
+    let group = start(1, Replication::Quorum);
     simulated::host(2, |host| host.disk.capacity = Some(0));
     group.call(0, "SET key 2");
     group.run_for(ms(2 * TIMEOUT_MS));
@@ -254,7 +264,7 @@ fn ckquorum_counts_no_node_with_a_full_disk() {
 
 #[test]
 fn ckquorum_counts_the_members_that_a_successor_needs() {
-    let group = start(1);
+    let group = start(1, Replication::Quorum);
     assert!(sentinel(&group, 1, "CKQUORUM").to_string().starts_with("OK 3 usable"));
     group.call(0, "CONFIG SET min-replicas-to-ack 2");
     group.run_for(ms(TIMEOUT_MS));

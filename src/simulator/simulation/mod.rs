@@ -2,7 +2,7 @@
 //! disks, threads and clocks of `io/simulated`. Nothing inside a node is mocked, from parsing a
 //! request to writing a file.
 //!
-//! - `random` derives a whole run from a seed: the settings (`plan`), the clients (`workload`), the
+//! - `random` generates a run from a seed: the settings (`plan`), the clients (`workload`), the
 //!   `faults`, and the `platform` that assigns addresses and DNS names. `invariants` checks the
 //!   nodes after every event-loop iteration, and `service` checks `availability` during a single
 //!   fault. At the end, `history` checks what the clients observed and `healing` checks what the
@@ -16,9 +16,11 @@
 //! In these modules, *simulated time* is the global time of the simulation (`simulated::now`). The
 //! clock of each host has its own offset and drift relative to it.
 //!
+//! A test lists its `variants` in a table, and every row runs. The seed supplies only randomness.
+//!
 //! ```text
-//! SEED=42 cargo test --lib simulation::random::cluster -- --nocapture      one run, with its trace
-//! SEEDS=1..5000 cargo test --lib simulation::random              many runs
+//! SEEDS=0..1000 cargo test-long simulation::random
+//! VARIANT=1 SEED=42 cargo test-long simulation::random::cluster -- --nocapture
 //! ```
 //!
 //! A seed reproduces a run byte for byte as long as the code is unchanged. TLS and process metrics
@@ -50,6 +52,7 @@ mod server_log;
 mod service;
 mod snapshots;
 mod tasks;
+mod variants;
 mod workload;
 
 use std::cell::{RefCell, RefMut};
@@ -57,7 +60,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::ops::{ControlFlow, Deref, Range};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
@@ -76,6 +78,7 @@ use storage::keyspace::audit;
 pub use self::client::{Connection, Reply, ask, ask_sentinel};
 use self::invariants::InvariantChecker;
 pub use self::tasks::{sleep, spawn};
+pub use self::variants::{combinations, for_each_seed, for_each_variant};
 
 /// The port on which every node accepts clients and replicas.
 pub const PORT: u16 = 6379;
@@ -100,32 +103,6 @@ const DIRECTIVES: &str = "bind *\nprotected-mode no\nenable-debug-command yes\ns
 
 pub const fn ms(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds)
-}
-
-/// Reads the seeds from the environment: `SEEDS=1..100`, `SEEDS=3,7` or `SEED=42`. The last form
-/// also prints the trace.
-fn chosen_seeds() -> Option<Vec<u64>> {
-    let number = |text: &str| text.trim().parse::<u64>().expect("a seed is a number");
-    let text = std::env::var("SEED").or_else(|_| std::env::var("SEEDS")).ok()?;
-    Some(match text.split_once("..") {
-        Some((first, end)) => (number(first)..number(end)).collect(),
-        None => text.split(',').map(number).collect(),
-    })
-}
-
-/// Runs a test once per seed and reports all seeds that fail. Seeds from the environment override
-/// `default_seeds`.
-pub fn for_each_seed(default_seeds: Range<u64>, test: impl Fn(u64)) {
-    let seeds = chosen_seeds().unwrap_or_else(|| default_seeds.collect());
-    let fails = |&seed: &u64| catch_unwind(AssertUnwindSafe(|| test(seed))).is_err();
-    let failed: Vec<u64> = seeds.into_iter().filter(fails).collect();
-
-    let name = std::thread::current().name().unwrap_or_default().to_owned();
-    if let Some(first) = failed.first() {
-        panic!(
-            "seeds {failed:?} fail. Replay: SEED={first} cargo test --lib {name} -- --nocapture"
-        );
-    }
 }
 
 /// A simulated world and its nodes. The methods of this type advance simulated time. Those of

@@ -6,7 +6,9 @@ use std::time::Duration;
 use base::io::simulated::{self, Crash};
 use base::rng::Rng;
 
-use super::{Connection, Simulation, address, ask, for_each_seed, ms, sleep, spawn};
+use super::{
+    Connection, Simulation, address, ask, for_each_seed, for_each_variant, ms, sleep, spawn,
+};
 
 /// The window of writes that `appendfsync everysec` may lose.
 const EVERYSEC: Duration = ms(2000);
@@ -69,8 +71,7 @@ fn assert_kept(simulation: &Simulation, guaranteed: usize) {
 
 #[test]
 fn every_acknowledged_write_survives_with_appendfsync_always() {
-    for_each_seed(0..60, |seed| {
-        let preamble = ["yes", "no"][seed as usize % 2];
+    for_each_variant(&["yes", "no"], 0..30, |preamble, seed| {
         let directives =
             format!("appendonly yes\nappendfsync always\naof-use-rdb-preamble {preamble}");
         let simulation = start(seed, &directives);
@@ -82,10 +83,9 @@ fn every_acknowledged_write_survives_with_appendfsync_always() {
 
 #[test]
 fn only_two_seconds_are_lost_with_appendfsync_everysec() {
-    for_each_seed(0..20, |seed| {
+    for_each_variant(&["PING", "BGREWRITEAOF"], 0..10, |request, seed| {
         let simulation = start(seed, "appendonly yes\nappendfsync everysec");
         lose_power_within(seed, 150);
-        let request = ["PING", "BGREWRITEAOF"][seed as usize % 2];
         let (times, _) = simulation.block_on(write(ms(100), request));
         let last = times.last().copied().unwrap_or_default();
         assert_kept(&simulation, times.iter().filter(|&&time| time + EVERYSEC < last).count());
@@ -179,13 +179,13 @@ fn loaded_writes_survive_a_kill_at_the_beginning_of_a_rewrite() {
 /// durable.
 #[test]
 fn a_file_of_redis_6_survives_a_kill_during_its_move() {
-    for_each_seed(0..32, |seed| {
+    for_each_variant(&Vec::from_iter(0..4), 0..8, |effects, seed| {
         let simulation = Simulation::new(seed);
         simulation.add("appendonly yes\nappendfsync always");
         let command = format!("*3\r\n$5\r\nRPUSH\r\n$4\r\nlist\r\n$2\r\n{}\r\n", value(0));
         simulated::host(0, |host| {
             host.disk.write("/data/appendonly.aof", command.as_bytes());
-            host.crashes_after = Some((seed % 4, Crash::Kill));
+            host.crashes_after = Some((effects, Crash::Kill));
         });
 
         simulation.start(0);
@@ -242,10 +242,10 @@ fn a_node_starts_after_its_first_manifest_has_failed() {
 /// example), so that state must survive a power loss.
 #[test]
 fn a_loaded_nodes_conf_survives() {
-    for_each_seed(0..48, |seed| {
+    for_each_variant(&Vec::from_iter(0..8), 0..6, |effects, seed| {
         let simulation = start(seed, "cluster-enabled yes");
 
-        simulated::host(0, |host| host.crashes_after = Some((seed % 8, Crash::Kill)));
+        simulated::host(0, |host| host.crashes_after = Some((effects, Crash::Kill)));
         _ = simulation.block_on(ask(0, "CLUSTER SET-CONFIG-EPOCH 7"));
         let epoch = || simulation.cluster(0, |cluster| cluster.me().config_epoch);
         restart(&simulation, Crash::Kill);

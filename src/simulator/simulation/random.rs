@@ -1,5 +1,5 @@
-//! Randomized runs. The seed determines the [`Plan`] and every later decision. A run has five
-//! phases:
+//! Randomized runs. A [`Variant`] names the topology and the features under test, and the seed
+//! determines the rest of the [`Plan`] and every later decision. A run has five phases:
 //!
 //! 1. The nodes form their cluster, in some runs under faults.
 //! 2. Clients and an operator work, while faults begin and end.
@@ -14,7 +14,7 @@ use base::io::simulated;
 use base::rng::Rng;
 
 use super::applications::Applications;
-use super::change_feed::{FeedPlan, FeedReaders};
+use super::change_feed::{FeedPlan, FeedReaders, FeedUse, StandbyShape};
 use super::faults::{Fault, FaultInjector};
 use super::history::{Anomaly, Finding, Outcome};
 use super::invariants::InvariantChecker;
@@ -24,7 +24,7 @@ use super::platform::Platform;
 use super::searches::Searches;
 use super::workload::{Client, History};
 use super::{
-    Nodes, Simulation, for_each_seed, healing, losses, ms, operator, service, sleep, spawn,
+    Nodes, Simulation, for_each_variant, healing, losses, ms, operator, service, sleep, spawn,
 };
 
 /// How long clients run and faults are injected, in node timeouts.
@@ -32,8 +32,34 @@ const RUN_TIMEOUTS: u32 = 20;
 /// How long faults are injected while the cluster bootstraps, in node timeouts.
 const BOOTSTRAP_TIMEOUTS: u32 = 3;
 const CLIENTS: u64 = 3;
-/// The last of this many seeds gives a cluster `cluster-databases 0`.
-const UNSHARDED_EVERY: u64 = 7;
+
+#[derive(Clone, Copy, Debug)]
+struct Variant {
+    topology: Topology,
+    /// The faults that the run has in addition to random ones.
+    wanted: &'static [Fault],
+    feed: FeedUse,
+    /// Whether the cluster has `cluster-databases 0`.
+    is_unsharded: bool,
+}
+
+impl Variant {
+    fn new(topology: Topology, wanted: &'static [Fault]) -> Variant {
+        Variant { topology, wanted, feed: FeedUse::Off, is_unsharded: false }
+    }
+
+    fn with_feed(self) -> Variant {
+        Variant { feed: FeedUse::Consumer, ..self }
+    }
+
+    fn with_standby(self, shape: Option<StandbyShape>) -> Variant {
+        Variant { feed: FeedUse::Standby(shape), ..self }
+    }
+
+    fn unsharded(self) -> Variant {
+        Variant { is_unsharded: true, ..self }
+    }
+}
 
 /// The result of a run.
 struct Report {
@@ -55,24 +81,14 @@ struct Run {
     rng: Rng,
 }
 
-fn run(topology: Topology, wanted: &[Fault], seed: u64) -> Report {
-    run_with_feed(topology, wanted, FeedPlan::choose(seed), seed)
-}
-
-fn run_with_feed(
-    topology: Topology,
-    wanted: &[Fault],
-    feed: Option<FeedPlan>,
-    seed: u64,
-) -> Report {
+fn run(variant: Variant, seed: u64) -> Report {
     let _simulation = Simulation::new(seed);
     let mut rng = Rng::seeded(!seed);
-    let mut plan = Plan::new(topology, wanted, &mut rng);
+    let mut plan = Plan::new(variant.topology, variant.wanted, &mut rng);
     // Without the autopilot, the operator finds the first shard by slot 0, so that cannot move.
-    plan.is_unsharded = seed % UNSHARDED_EVERY == UNSHARDED_EVERY - 1
-        && plan.autopilot.is_some()
-        && !topology.is_group();
-    plan.feed = feed;
+    assert!(!variant.is_unsharded || plan.autopilot.is_some());
+    plan.is_unsharded = variant.is_unsharded;
+    plan.feed = FeedPlan::new(variant.feed, &mut Rng::seeded(seed));
     if plan.tests_only_feed() {
         plan.surroundings.neighbor = None;
     }
@@ -279,130 +295,140 @@ impl Run {
     }
 }
 
-fn check(topology: Topology, wanted: &[Fault], seed: u64) {
-    check_with_feed(topology, wanted, FeedPlan::choose(seed), seed);
-}
-
-fn check_with_feed(topology: Topology, wanted: &[Fault], feed: Option<FeedPlan>, seed: u64) {
-    let Report { findings, acknowledged, .. } = run_with_feed(topology, wanted, feed, seed);
+fn check(variant: Variant, seed: u64) {
+    let Report { findings, acknowledged, .. } = run(variant, seed);
     let line = |finding: &Finding| format!("\n  {:?}: {}", finding.anomaly, finding.evidence);
     let lines: String = findings.iter().map(line).collect();
-    assert!(findings.is_empty(), "{topology:?} {seed}, {acknowledged} acknowledged:{lines}");
+    assert!(findings.is_empty(), "{variant:?}, {acknowledged} acknowledged:{lines}");
+}
+
+fn without_and_with_feed(topology: Topology) -> [Variant; 2] {
+    let variant = Variant::new(topology, &[]);
+    [variant, variant.with_feed()]
 }
 
 #[test]
 fn single() {
-    for_each_seed(0..8, |seed| check(Topology::Single, &[], seed));
+    for_each_variant(&without_and_with_feed(Topology::Single), 0..4, check);
 }
 
 #[test]
 fn replicas() {
-    for_each_seed(0..6, |seed| check(Topology::Replicas, &[], seed));
+    for_each_variant(&without_and_with_feed(Topology::Replicas), 0..3, check);
 }
 
 #[test]
 fn cluster() {
-    for_each_seed(1..2, |seed| check(Topology::Cluster, &[], seed));
+    for_each_variant(&without_and_with_feed(Topology::Cluster), 0..1, check);
 }
 
 #[test]
 fn quorum() {
-    for_each_seed(1..2, |seed| check(Topology::Quorum, &[], seed));
+    for_each_variant(&without_and_with_feed(Topology::Quorum), 0..1, check);
 }
 
-/// Every fourth group has no `min-replicas-to-ack`.
 #[test]
 fn groups() {
-    for_each_seed(1..3, |seed| {
-        check(if seed % 4 == 1 { Topology::Group } else { Topology::QuorumGroup }, &[], seed);
-    });
+    let variants = [
+        Variant::new(Topology::Group, &[]),
+        Variant::new(Topology::QuorumGroup, &[]),
+        Variant::new(Topology::QuorumGroup, &[]).with_feed(),
+    ];
+    for_each_variant(&variants, 0..1, check);
 }
 
-/// Every fourth cluster has no `min-replicas-to-ack`.
 #[test]
 fn migrations() {
-    for_each_seed(1..3, |seed| {
-        let topology = if seed % 4 == 1 { Topology::Cluster } else { Topology::Quorum };
-        check(topology, &[Fault::Migration; 2], seed);
-    });
+    let faults = &[Fault::Migration; 2];
+    let variants = [
+        Variant::new(Topology::Cluster, faults),
+        Variant::new(Topology::Quorum, faults).with_feed(),
+    ];
+    for_each_variant(&variants, 0..1, check);
 }
 
 /// Database 0 is unsharded, and moves from shard to shard.
 #[test]
 fn unsharded() {
-    for_each_seed(0..1, |seed| {
-        check(Topology::Quorum, &[Fault::Kill], (seed + 1) * UNSHARDED_EVERY - 1)
-    });
+    let variants = [
+        Variant::new(Topology::Quorum, &[Fault::Kill]).unsharded(),
+        Variant::new(Topology::Cluster, &[Fault::Resize]).unsharded().with_feed(),
+    ];
+    for_each_variant(&variants, 0..1, check);
 }
 
 /// The files of one member are corrupted again and again, in addition to the other faults.
 #[test]
 fn corruption() {
-    for_each_seed(0..1, |seed| {
-        let topology = if seed % 2 == 0 { Topology::QuorumGroup } else { Topology::Quorum };
-        check(topology, &[Fault::BitFlips; 2], seed);
-    });
+    let faults = &[Fault::BitFlips; 2];
+    let variants = [
+        Variant::new(Topology::QuorumGroup, faults),
+        Variant::new(Topology::Quorum, faults).with_feed(),
+    ];
+    for_each_variant(&variants, 0..1, check);
 }
 
 /// A shard gives away its last slot and later receives slots again.
 #[test]
 fn scaling() {
-    for_each_seed(0..2, |seed| {
-        let topology = if seed % 4 == 1 { Topology::Cluster } else { Topology::Quorum };
-        check(topology, &[Fault::Scale], seed);
-    });
+    let variants = [
+        Variant::new(Topology::Quorum, &[Fault::Scale]),
+        Variant::new(Topology::Cluster, &[Fault::Scale]).with_feed(),
+    ];
+    for_each_variant(&variants, 0..1, check);
 }
 
-/// The autopilot adds a shard or a spare, and removes it again. In every third run, it also
+/// The autopilot adds a shard or a spare, and removes it again. With `HalfReshard`, it also
 /// completes half-moved slots.
 #[test]
 fn resizing() {
-    for_each_seed(1..2, |seed| {
-        let topology = if seed % 4 == 1 { Topology::Cluster } else { Topology::Quorum };
-        let work = [Fault::Resize, Fault::HalfReshard];
-        check(topology, if seed % 3 == 0 { &work } else { &work[..1] }, seed);
-    });
+    let variants = [
+        Variant::new(Topology::Quorum, &[Fault::Resize]).with_feed(),
+        Variant::new(Topology::Cluster, &[Fault::Resize]),
+        Variant::new(Topology::Quorum, &[Fault::Resize, Fault::HalfReshard]),
+    ];
+    for_each_variant(&variants, 0..1, check);
 }
 
 /// Machines boot without their volumes. A write may only be lost if a health issue says so.
 #[test]
 fn absent_volumes() {
-    for_each_seed(0..1, |seed| {
-        use Topology::{Cluster, Quorum, QuorumGroup};
-        let topology = [QuorumGroup, Quorum, Quorum, Cluster][seed as usize % 4];
-        check(topology, &[Fault::AbsentVolume; 2], seed);
-    });
+    let faults = &[Fault::AbsentVolume; 2];
+    let variants = [
+        Variant::new(Topology::QuorumGroup, faults),
+        Variant::new(Topology::Quorum, faults).with_feed(),
+        Variant::new(Topology::Cluster, faults),
+    ];
+    for_each_variant(&variants, 0..1, check);
 }
 
-/// Two followers maintain a standby of another shape, which is promoted at the end.
+/// Two followers maintain a standby of another shape, which is promoted at the end. A single node
+/// is the quickest source to simulate, so it gets a standby of each shape.
 #[test]
 fn standby() {
-    for_each_seed(0..1, |seed| {
-        let (topology, wanted): (_, &[Fault]) = match seed % 5 {
-            0 => (Topology::Single, &[]),
-            1 => (Topology::Quorum, &[Fault::Migration]),
-            2 => (Topology::QuorumGroup, &[]),
-            3 => (Topology::Cluster, &[]),
-            _ => (Topology::Quorum, &[]),
-        };
-        check_with_feed(topology, wanted, Some(FeedPlan::with_standby(seed)), seed);
-    });
+    let single = Variant::new(Topology::Single, &[]);
+    let mut variants = Vec::from(StandbyShape::ALL.map(|shape| single.with_standby(Some(shape))));
+    variants.extend([
+        Variant::new(Topology::Quorum, &[Fault::Migration]).with_standby(None),
+        Variant::new(Topology::QuorumGroup, &[]).with_standby(None),
+        Variant::new(Topology::Cluster, &[]).with_standby(None),
+        Variant::new(Topology::Quorum, &[]).with_standby(None),
+    ]);
+    for_each_variant(&variants, 0..1, check);
 }
 
 #[test]
 fn a_seed_reproduces_every_byte() {
-    for_each_seed(1..2, |seed| {
-        for topology in [Topology::Replicas, Topology::Quorum] {
-            let first = run(topology, &[], seed);
-            // Another thread has other addresses, and other seeds in the standard hash tables.
-            let second =
-                std::thread::scope(|scope| scope.spawn(|| run(topology, &[], seed)).join());
-            assert_eq!(second.expect("no panic").digest, first.digest, "{topology:?}");
-            assert!(first.acknowledged > 20, "{topology:?}: the run has done too little");
-        }
-        assert_ne!(
-            run(Topology::Single, &[], seed).digest,
-            run(Topology::Single, &[], seed + 1).digest
-        );
+    let variants =
+        [Variant::new(Topology::Replicas, &[]).with_feed(), Variant::new(Topology::Quorum, &[])];
+    for_each_variant(&variants, 0..1, |variant, seed| {
+        let first = run(variant, seed);
+        // Another thread has other addresses, and other seeds in the standard hash tables.
+        let second = std::thread::scope(|scope| scope.spawn(|| run(variant, seed)).join());
+        assert_eq!(second.expect("no panic").digest, first.digest);
+        assert!(first.acknowledged > 20, "the run has done too little");
     });
+
+    let single = Variant::new(Topology::Single, &[]);
+    assert_ne!(run(single, 1).digest, run(single, 2).digest);
 }

@@ -1,5 +1,5 @@
 //! Runs archivers through crashes, competition and faults of the store and the source, and compares
-//! restores with the source's history. `ARCHIVE_SEEDS` sets the number of runs.
+//! restores with the source's history. `ARCHIVE_SEEDS` sets the number of seeds per variant.
 
 mod source;
 mod store;
@@ -40,6 +40,7 @@ struct Run {
 }
 
 impl Run {
+    /// Starts a run that keeps one generation and loses no data.
     fn new(seed: u64) -> Run {
         let objects = Objects::default();
         Run {
@@ -48,8 +49,8 @@ impl Run {
             faulty: MemoryStore::new(&objects, seed),
             archive: Location::new(MemoryStore::new(&objects, seed), "archive"),
             archivers: Vec::new(),
-            keep: NonZeroUsize::new(1 + seed as usize % 3).unwrap(),
-            is_lossy: seed % 2 == 1,
+            keep: NonZeroUsize::MIN,
+            is_lossy: false,
             has_competed: false,
         }
     }
@@ -173,10 +174,11 @@ impl Run {
 
 #[test]
 fn restores_match_the_history_through_crashes_and_faults() {
-    let seeds = std::env::var("ARCHIVE_SEEDS").map_or(16, |count| count.parse().unwrap());
-    for seed in 0..seeds {
-        println!("seed {seed}");
-        let mut run = Run::new(seed);
+    let seeds = std::env::var("ARCHIVE_SEEDS").map_or(3, |count| count.parse().unwrap());
+    let variants = [(1, false), (2, true), (3, false), (1, true), (2, false), (3, true)];
+    for (seed, (keep, is_lossy)) in (0..).zip(variants.repeat(seeds)) {
+        println!("seed {seed}, keep {keep}, lossy {is_lossy}");
+        let mut run = Run { keep: NonZeroUsize::new(keep).unwrap(), is_lossy, ..Run::new(seed) };
         for _ in 0..200 {
             run.step();
             run.inject_fault();

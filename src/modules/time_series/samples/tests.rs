@@ -38,9 +38,17 @@ fn assert_range_equals(samples: &Samples, model: &BTreeMap<u64, f64>, from: u64,
 
 #[test]
 fn random_edits_agree_with_a_sorted_map_and_leave_clones_alone() {
-    for seed in 0..40 {
+    let mut variants = Vec::new();
+    for is_compressed in [false, true] {
+        for bytes_max in [48, 96, 192] {
+            for variety in 0..5 {
+                variants.push((ChunkFormat { is_compressed, bytes_max }, variety));
+            }
+        }
+    }
+
+    for (seed, (format, variety)) in (0..).zip(variants) {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let format = ChunkFormat { is_compressed: seed % 4 != 0, bytes_max: 48 << (seed % 3) };
         let step: u64 = 1 << rng.u8(1..50);
         let mut samples = Samples::default();
         let mut model = BTreeMap::new();
@@ -66,7 +74,7 @@ fn random_edits_agree_with_a_sorted_map_and_leave_clones_alone() {
                 }
                 choice => {
                     let timestamp = if choice < 20 { from } else { newest + rng.u64(..step) };
-                    let value = random_value(&mut rng, seed as u8 % 5);
+                    let value = random_value(&mut rng, variety);
                     samples.upsert(Sample { timestamp, value }, format);
                     model.insert(timestamp, value);
                 }

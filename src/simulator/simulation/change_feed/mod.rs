@@ -2,11 +2,11 @@
 //! faults, and replays it into a `mirror`, which must equal the primaries at the end. Some runs
 //! also have a `standby` of another shape with faults of its own, which two `follower`s maintain.
 //!
-//! Two in five seeds enable the feed. `FEED` overrides that with `on`, `off`, or `only`, which also
+//! Some variants enable the feed. `FEED` overrides that with `on`, `off`, or `only`, which also
 //! skips the checks of other features:
 //!
 //! ```text
-//! FEED=only SEEDS=0..1000 cargo test --lib simulation::random
+//! FEED=only SEEDS=0..1000 cargo test-long simulation::random
 //! ```
 
 mod consumer;
@@ -26,7 +26,8 @@ use bytes::Bytes;
 use node::change_feed::wire::{FeedCursor, Section};
 
 use self::consumer::Consumer;
-use self::standby::{Standby, StandbyShape};
+use self::standby::Standby;
+pub use self::standby::StandbyShape;
 use super::history::{Anomaly, Finding};
 use super::invariants::InvariantChecker;
 use super::plan::{Plan, pick};
@@ -48,23 +49,32 @@ pub struct FeedPlan {
     standby: Option<StandbyShape>,
 }
 
+/// How a variant of the random runs uses the feed.
+#[derive(Clone, Copy, Debug)]
+pub enum FeedUse {
+    Off,
+    Consumer,
+    /// A consumer and a standby, which has a random shape unless one is given.
+    Standby(Option<StandbyShape>),
+}
+
 impl FeedPlan {
-    /// Returns `None` if the feed is off for this seed.
-    pub fn choose(seed: u64) -> Option<FeedPlan> {
-        let plan = FeedPlan { standby: None, is_focused: false, ..FeedPlan::with_standby(seed) };
+    /// Returns `None` if the feed is off in this run.
+    pub fn new(feed_use: FeedUse, rng: &mut Rng) -> Option<FeedPlan> {
+        let retention = pick(rng, &[AMPLE_RETENTION, AMPLE_RETENTION, "32kb"]);
+        if let FeedUse::Standby(shape) = feed_use {
+            let shape = shape.unwrap_or_else(|| pick(rng, &StandbyShape::ALL));
+            return Some(FeedPlan { retention, is_focused: true, standby: Some(shape) });
+        }
+
+        let plan = FeedPlan { retention, is_focused: false, standby: None };
         match std::env::var("FEED").as_deref() {
             Ok("on") => Some(plan),
             Ok("only") => Some(FeedPlan { is_focused: true, ..plan }),
             Ok("off") => None,
             Ok(other) => panic!("FEED must be on, only or off, not {other}"),
-            Err(_) => matches!(seed % 5, 2 | 4).then_some(plan),
+            Err(_) => matches!(feed_use, FeedUse::Consumer).then_some(plan),
         }
-    }
-
-    pub fn with_standby(seed: u64) -> FeedPlan {
-        let mut rng = Rng::seeded(seed);
-        let retention = pick(&mut rng, &[AMPLE_RETENTION, AMPLE_RETENTION, "32kb"]);
-        FeedPlan { retention, is_focused: true, standby: Some(StandbyShape::choose(&mut rng)) }
     }
 }
 

@@ -39,11 +39,12 @@ pub struct StandbyShape {
 }
 
 impl StandbyShape {
-    pub fn choose(rng: &mut Rng) -> StandbyShape {
-        let shapes = [(1, 0, 0), (2, 0, 0), (2, 2, 1), (2, 2, 1), (4, 1, 0)];
-        let (shards, replicas, acks) = pick(rng, &shapes);
-        StandbyShape { shards, replicas, acks }
-    }
+    pub const ALL: [StandbyShape; 4] = [
+        StandbyShape { shards: 1, replicas: 0, acks: 0 },
+        StandbyShape { shards: 2, replicas: 0, acks: 0 },
+        StandbyShape { shards: 2, replicas: 2, acks: 1 },
+        StandbyShape { shards: 4, replicas: 1, acks: 0 },
+    ];
 
     pub fn is_sharded(self) -> bool {
         self.shards > 1

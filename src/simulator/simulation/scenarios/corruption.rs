@@ -7,14 +7,18 @@ use base::io::simulated::{self, Crash, HostId};
 use cluster::QuarantineCause;
 use server::http::health::readiness;
 
-use super::{MAX_WAIT, QUORUM, Scenario, TIMEOUT, slot_of};
+use super::{ASYNC, MAX_WAIT, QUORUM, Scenario, TIMEOUT, slot_of};
 use crate::simulation::faults::flip_bits;
 use crate::simulation::{
-    Connection, PORT, STANDALONE_PORT, address, for_each_seed, ms, standalone_address,
+    Connection, PORT, STANDALONE_PORT, address, for_each_seed, for_each_variant, ms,
+    standalone_address,
 };
 
-/// With this number, `SEEDS=0..100` checks 1,000 corruptions.
+/// With this number and four variants, `SEEDS=0..25` checks 1,000 corruptions.
 const CORRUPTIONS_PER_SEED: usize = 10;
+const SYNCED_AOF: &str = "appendfsync always";
+const PLAIN_AOF: &str = "appendfsync everysec\naof-use-rdb-preamble no";
+const SNAPSHOTS: &str = "appendonly no\nsave 900 1";
 const VALUE: &str = "balance=1000";
 const UNACKNOWLEDGED: &[u8] = b"*3\r\n$3\r\nSET\r\n$10\r\n{b}account\r\n$5\r\nwrong\r\n";
 
@@ -63,14 +67,10 @@ impl Scenario {
     }
 }
 
-/// The seed chooses the persistence, and between one shard of three and three shards of two.
 #[test]
 fn flipped_bits_in_the_files_of_a_member_lose_and_alter_nothing() {
-    let persistence =
-        ["", "appendfsync everysec\naof-use-rdb-preamble no", "appendonly no\nsave 900 1"];
-    for_each_seed(0..3, |seed| {
-        let (shards, replicas) = if seed % 5 == 4 { (3, 1) } else { (1, 2) };
-        let persistence = persistence[seed as usize % persistence.len()];
+    let variants = [(1, 2, SYNCED_AOF), (1, 2, PLAIN_AOF), (1, 2, SNAPSHOTS), (3, 1, PLAIN_AOF)];
+    for_each_variant(&variants, 0..1, |(shards, replicas, persistence), seed| {
         let directives = format!("{QUORUM}\nstandalone-port {STANDALONE_PORT}\n{persistence}");
         let scenario = Scenario::formed(seed, shards, replicas, &directives);
         scenario.wait_for_members(0, 1 + replicas);
@@ -117,28 +117,42 @@ fn flipped_bits_in_the_files_of_a_member_lose_and_alter_nothing() {
     });
 }
 
-/// The primary restarts at once, and has the longest log. The seed chooses the shard and the
-/// corruption.
+/// The primary restarts at once, and has the longest log.
 #[test]
 fn a_corrupt_primary_does_not_overwrite_its_replicas() {
-    for_each_seed(0..6, |seed| {
-        let scenario = match seed % 4 {
-            0 | 1 => Scenario::formed(seed, 1, 2, QUORUM),
-            2 => Scenario::formed(seed, 3, 1, ""),
-            _ => Scenario::formed(seed, 3, 1, QUORUM),
-        };
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum FlippedBits {
+        Value,
+        ValueAndChecksum,
+        ValueAndLength,
+    }
+
+    let variants = [
+        (1, 2, QUORUM, FlippedBits::Value),
+        (1, 2, QUORUM, FlippedBits::ValueAndChecksum),
+        (1, 2, QUORUM, FlippedBits::ValueAndLength),
+        (3, 1, QUORUM, FlippedBits::Value),
+        (3, 1, ASYNC, FlippedBits::ValueAndChecksum),
+        (3, 1, ASYNC, FlippedBits::ValueAndLength),
+    ];
+    for_each_variant(&variants, 0..1, |(shards, replicas, mode, flipped), seed| {
+        let scenario = Scenario::formed(seed, shards, replicas, mode);
         scenario.insist(&format!("SET {{b}}account {VALUE}"));
         // Within a second, the AOF also records the offset of the bytes that only replicas get.
         scenario.run_for(ms(1500));
 
         scenario.stop(0, Crash::Kill);
         scenario.edit_aof(0, VALUE, |bytes, at| bytes[at] ^= 1);
-        match seed % 3 {
-            0 => {}
+        match flipped {
+            FlippedBits::Value => {}
             // No readable checksum covers the altered value.
-            1 => scenario.edit_aof(0, "#SUM:", |bytes, at| bytes[at + 1] ^= 1),
+            FlippedBits::ValueAndChecksum => {
+                scenario.edit_aof(0, "#SUM:", |bytes, at| bytes[at + 1] ^= 1)
+            }
             // The value seems to reach beyond the end of the file.
-            _ => scenario.edit_aof(0, "$12\r\n", |bytes, at| bytes[at + 1] ^= 8),
+            FlippedBits::ValueAndLength => {
+                scenario.edit_aof(0, "$12\r\n", |bytes, at| bytes[at + 1] ^= 8)
+            }
         }
         scenario.start(0);
 
@@ -205,30 +219,45 @@ fn a_member_does_not_spread_the_bytes_after_its_last_checksum() {
     });
 }
 
-/// The seed chooses the tails, and a member that stays down.
+/// Each variant lists the tail of each member's AOF, and a member that stays down.
 #[test]
 fn a_power_loss_that_tears_the_last_write_of_all_members_needs_no_operator() {
-    for_each_seed(0..4, |seed| {
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Tail {
+        PartialCommand,
+        PartialChecksum,
+        Zeros,
+        LastBlock,
+    }
+    use Tail::*;
+
+    let variants = [
+        ([PartialCommand, PartialChecksum, Zeros], Some(0)),
+        ([PartialChecksum, Zeros, LastBlock], Some(1)),
+        ([Zeros, LastBlock, PartialCommand], Some(2)),
+        ([LastBlock, PartialCommand, PartialChecksum], None),
+    ];
+    for_each_variant(&variants, 0..1, |(tails, stays_down), seed| {
         let scenario = Scenario::formed(seed, 1, 2, QUORUM);
         scenario.wait_for_members(0, 3);
         scenario.run_client(ms(1200));
         scenario.insist(&format!("SET {{b}}account {VALUE}"));
         scenario.run_for(ms(50));
 
-        for node in 0..3 {
+        for (node, tail) in tails.into_iter().enumerate() {
             scenario.stop(node, Crash::PowerLoss);
-            scenario.edit_aof(node, "#SUM:", |bytes, _| match (seed as usize + node) % 4 {
-                0 => bytes.extend_from_slice(&UNACKNOWLEDGED[..20]),
-                1 => bytes.extend_from_slice(&[UNACKNOWLEDGED, b"#SUM:01"].concat()),
-                2 => bytes.extend_from_slice(&[0; 700]),
+            scenario.edit_aof(node, "#SUM:", |bytes, _| match tail {
+                PartialCommand => bytes.extend_from_slice(&UNACKNOWLEDGED[..20]),
+                PartialChecksum => bytes.extend_from_slice(&[UNACKNOWLEDGED, b"#SUM:01"].concat()),
+                Zeros => bytes.extend_from_slice(&[0; 700]),
                 // Only the last block of the write has reached the disk.
-                _ => {
+                LastBlock => {
                     bytes.resize(bytes.len().next_multiple_of(512) + 512, 0);
                     bytes.extend_from_slice(b"wrong\r\n#SUM:01234567\r\n");
                 }
             });
         }
-        for node in (0..3).filter(|&node| node != seed as usize % 4) {
+        for node in (0..3).filter(|&node| Some(node) != stays_down) {
             scenario.start(node);
         }
 
@@ -241,7 +270,7 @@ fn a_power_loss_that_tears_the_last_write_of_all_members_needs_no_operator() {
 /// Only nodes 0 and 1 have the write. If node 1 took it for a torn one, it would elect node 2.
 #[test]
 fn a_flipped_bit_that_looks_like_a_torn_write_loses_nothing() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[&UNACKNOWLEDGED[..20], &[0; 20]], 0..1, |tail, seed| {
         let scenario = Scenario::formed(seed, 1, 2, QUORUM);
         scenario.wait_for_members(0, 3);
         scenario.run_client(ms(1200));
@@ -253,7 +282,7 @@ fn a_flipped_bit_that_looks_like_a_torn_write_loses_nothing() {
         }
         scenario.edit_aof(1, "$12\r\nbalance", |bytes, at| {
             bytes[at + 1] ^= 8;
-            bytes.extend_from_slice(if seed % 2 == 0 { &UNACKNOWLEDGED[..20] } else { &[0; 20] });
+            bytes.extend_from_slice(tail);
         });
         for node in 1..3 {
             scenario.start(node);
@@ -268,12 +297,11 @@ fn a_flipped_bit_that_looks_like_a_torn_write_loses_nothing() {
     });
 }
 
-/// The seed chooses whether the node was the primary.
 #[test]
 fn a_backup_that_is_restored_without_the_option_is_set_aside() {
-    for_each_seed(0..2, |seed| {
+    let [primary, replica] = [0, 1];
+    for_each_variant(&[primary, replica], 0..1, |node, seed| {
         let scenario = Scenario::formed(seed, 1, 2, QUORUM);
-        let node = seed as usize % 2;
         scenario.wait_for_members(0, 3);
         scenario.insist(&format!("SET {{b}}account {VALUE}"));
         scenario.run_for(ms(1200));
@@ -316,15 +344,21 @@ fn a_shard_whose_files_are_all_corrupt_waits_and_keeps_them() {
     });
 }
 
-/// The seed chooses quorum mode, whether the edited node was a replica, and the number of shards.
 #[test]
 fn a_truncated_aof_is_kept_and_wins_once_if_the_operator_declares_it() {
-    for_each_seed(0..5, |seed| {
-        let directives = [QUORUM, ""][seed as usize % 2];
-        let shards = if seed / 4 % 2 == 1 { 3 } else { 1 };
+    let [primary, replica] = [0, 1];
+    let variants = [
+        (1, QUORUM, primary),
+        (1, ASYNC, primary),
+        (1, QUORUM, replica),
+        (1, ASYNC, replica),
+        (3, QUORUM, primary),
+        (3, ASYNC, replica),
+    ];
+    for_each_variant(&variants, 0..1, |(shards, directives, member), seed| {
         let scenario = Scenario::formed(seed, shards, 2, directives);
         let shard: Vec<HostId> = (0..scenario.count()).step_by(shards).collect();
-        let edited = shard[seed as usize / 2 % 2];
+        let edited = shard[member];
 
         scenario.insist(&format!("SET {{b}}account {VALUE}"));
         scenario.insist("FLUSHALL");
@@ -369,7 +403,7 @@ fn a_truncated_aof_is_kept_and_wins_once_if_the_operator_declares_it() {
 
 #[test]
 fn a_node_with_the_only_copy_refuses_a_corrupt_aof_until_the_operator_accepts_it() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[true, false], 0..1, |waits_for_replica, seed| {
         // Node 1 is a replica, which repairs itself.
         let scenario = Scenario::new(seed, 0, "");
         scenario.start_and_load(scenario.add("appendonly yes"));
@@ -399,7 +433,7 @@ fn a_node_with_the_only_copy_refuses_a_corrupt_aof_until_the_operator_accepts_it
         for _ in 0..2 {
             scenario.start(0);
             wait_for(0, "Balance=1000");
-            if seed % 2 == 0 {
+            if waits_for_replica {
                 wait_for(1, "Balance=1000");
             }
             scenario.shut_down(0);

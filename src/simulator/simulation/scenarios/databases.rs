@@ -7,7 +7,7 @@ use super::{MAX_WAIT, QUORUM, Scenario, TIMEOUT, slot_of};
 use crate::simulation::client::Connection;
 use crate::simulation::workload::{Client, History};
 use crate::simulation::{
-    BUS_PORT, PORT, address, first_slot, for_each_seed, healing, ms, operator,
+    BUS_PORT, PORT, address, first_slot, for_each_seed, for_each_variant, healing, ms, operator,
 };
 
 const SHARDS: usize = 3;
@@ -40,7 +40,8 @@ impl Scenario {
 /// The source or the target dies during the move, while clients work in all databases.
 #[test]
 fn no_database_loses_a_write_during_a_move() {
-    for_each_seed(0..2, |seed| {
+    let [source, target] = [0, 1];
+    for_each_variant(&[source, target], 0..1, |victim, seed| {
         let scenario = Scenario::with_databases(seed);
         let others: Vec<(usize, History)> = (1..DATABASES).map(|db| (db, <_>::default())).collect();
         let client = |(db, history): &(usize, History), number| {
@@ -56,7 +57,6 @@ fn no_database_loses_a_write_during_a_move() {
 
         scenario.begin_reshard_of_databases();
         scenario.run_up_to(TIMEOUT / 2);
-        let victim = seed as usize % 2;
         scenario.crash_within(victim, 30, Crash::Kill);
         scenario.run_until("the failover", MAX_WAIT, || scenario.is_primary(victim + SHARDS));
 
@@ -73,11 +73,11 @@ fn no_database_loses_a_write_during_a_move() {
     });
 }
 
-/// The target has restored a key, but its reply is lost. With odd seeds, the source's replica must
+/// The target has restored a key, but its reply is lost. If the source fails over, its replica must
 /// ask for the rollback.
 #[test]
 fn a_rollback_affects_only_its_database() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[false, true], 0..1, |source_fails_over, seed| {
         let scenario = Scenario::with_databases(seed);
         for db in 0..DATABASES {
             scenario.call_in(0, db, &format!("SET {{b}}k {db}"));
@@ -99,7 +99,7 @@ fn a_rollback_affects_only_its_database() {
         assert!(scenario.call_in(0, 2, "GET {b}k").starts_with("TRYAGAIN"));
         assert_eq!(scenario.call_in(0, 1, "GET {b}k"), "1");
 
-        if seed % 2 == 1 {
+        if source_fails_over {
             scenario.stop(0, Crash::Kill);
             scenario.run_until("the failover", MAX_WAIT, || scenario.is_primary(SHARDS));
         }

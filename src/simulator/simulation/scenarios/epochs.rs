@@ -6,7 +6,7 @@ use base::slots::Slot;
 
 use super::membership::complete_meetings;
 use super::{MAX_WAIT, Scenario, TIMEOUT};
-use crate::simulation::{NODES_CONF, for_each_seed, ms};
+use crate::simulation::{NODES_CONF, combinations, for_each_seed, for_each_variant, ms};
 
 /// The position of the config epoch in a line of nodes.conf.
 const EPOCH_FIELD: usize = 6;
@@ -17,8 +17,8 @@ fn nodes_conf(node: HostId) -> String {
 }
 
 /// Creates a stopped cluster in which all nodes have the same config epoch.
-fn with_equal_epochs(seed: u64, epoch: u64) -> Scenario {
-    let scenario = Scenario::formed(seed, 3 + seed as usize % 6, 0, "");
+fn with_equal_epochs(seed: u64, shards: usize, epoch: u64) -> Scenario {
+    let scenario = Scenario::formed(seed, shards, 0, "");
     let epoch = epoch.to_string();
     let change = |line: &str| {
         let mut fields: Vec<&str> = line.split(' ').collect();
@@ -41,8 +41,9 @@ fn with_equal_epochs(seed: u64, epoch: u64) -> Scenario {
 
 #[test]
 fn equal_epochs_become_different() {
-    for_each_seed(0..2, |seed| {
-        let scenario = with_equal_epochs(seed, [0, u32::MAX.into(), 1, 7][seed as usize % 4]);
+    let variants = [(3, 0), (4, u32::MAX.into()), (5, 1), (8, 7)];
+    for_each_variant(&variants, 0..1, |(shards, epoch), seed| {
+        let scenario = with_equal_epochs(seed, shards, epoch);
 
         scenario.repair();
         scenario.disturb_network();
@@ -53,8 +54,8 @@ fn equal_epochs_become_different() {
 
 #[test]
 fn equal_epochs_become_different_in_spite_of_crashes() {
-    for_each_seed(1..2, |seed| {
-        let scenario = with_equal_epochs(seed, 3);
+    for_each_variant(&[3, 6], 0..1, |shards, seed| {
+        let scenario = with_equal_epochs(seed, shards, 3);
 
         for _ in 0..6 {
             scenario.repair();
@@ -69,8 +70,9 @@ fn equal_epochs_become_different_in_spite_of_crashes() {
 /// again.
 #[test]
 fn equal_epochs_become_different_in_spite_of_a_full_disk() {
-    for_each_seed(0..1, |seed| {
-        let scenario = with_equal_epochs(seed, 5);
+    let variants = combinations(&[false, true], &[false, true]);
+    for_each_variant(&variants, 0..1, |(peer_restarts, disk_recovers), seed| {
+        let scenario = with_equal_epochs(seed, 3, 5);
 
         scenario.start_and_load(0);
         simulated::host(0, |host| host.disk.capacity = Some(0));
@@ -78,10 +80,10 @@ fn equal_epochs_become_different_in_spite_of_a_full_disk() {
         scenario.wait_for_agreement();
         assert!(scenario.server_log(0).iter().any(|line| line.contains("Cannot write nodes.conf")));
 
-        if scenario.one_in(2) {
+        if peer_restarts {
             scenario.restart(1);
         }
-        if scenario.one_in(2) {
+        if disk_recovers {
             simulated::host(0, |host| host.disk.repair());
             scenario.run_up_to(ms(1500));
         }
@@ -100,8 +102,8 @@ fn equal_epochs_become_different_in_spite_of_a_full_disk() {
 /// Several nodes own the same slots before they meet.
 #[test]
 fn a_contested_slot_goes_to_one_of_its_owners() {
-    for_each_seed(0..6, |seed| {
-        let scenario = Scenario::new(seed, 2 + seed as usize % 6, "");
+    for_each_variant(&[2, 3, 4, 5, 6, 7], 0..1, |nodes, seed| {
+        let scenario = Scenario::new(seed, nodes, "");
         let claim = |node| {
             let first = scenario.below(SLOTS);
             let last = first + scenario.below(SLOTS - first);
@@ -177,8 +179,7 @@ fn lose_successor(scenario: &Scenario, shards: usize, absent: HostId) -> HostId 
 /// changed shards since.
 #[test]
 fn a_primary_serves_again_if_its_successor_is_gone_but_its_replicas_are_not() {
-    for_each_seed(0..3, |seed| {
-        let (shards, absent) = [(1, 2), (3, 6), (3, 7)][seed as usize % 3];
+    for_each_variant(&[(1, 2), (3, 6), (3, 7)], 0..1, |(shards, absent), seed| {
         let scenario = Scenario::formed(seed, shards, 2, "cluster-allow-replica-migration no");
         lose_successor(&scenario, shards, absent);
 

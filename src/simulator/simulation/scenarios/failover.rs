@@ -7,7 +7,7 @@ use base::io::simulated::{self, Crash, HostId, Suspended};
 
 use super::{MAX_WAIT, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
 use crate::simulation::history::Anomaly;
-use crate::simulation::{ask, for_each_seed, ms};
+use crate::simulation::{ask, for_each_seed, for_each_variant, ms};
 
 /// The longest time that a slot may be without a primary if nothing else fails. A ping is due
 /// within one node timeout and is considered lost after another; the election adds a little more.
@@ -34,16 +34,29 @@ fn write_to_all_tags(scenario: &Scenario) {
 /// One of three primaries dies, or two of five at the same time.
 #[test]
 fn replicas_replace_dead_primaries_in_time() {
-    for_each_seed(0..2, |seed| {
-        let (shards, dead) = [(3, 1), (5, 2)][seed as usize % 2];
-        let scenario = Scenario::formed(seed, shards, [2, 1, 3][seed as usize % 3], "");
-        let is_quiet = scenario.one_in(2);
+    #[derive(Clone, Copy, Debug)]
+    struct Failure {
+        shards: usize,
+        replicas: usize,
+        dead: usize,
+        how: Crash,
+        is_quiet: bool,
+    }
+
+    let variants = [
+        Failure { shards: 3, replicas: 2, dead: 1, how: Crash::Kill, is_quiet: false },
+        Failure { shards: 3, replicas: 3, dead: 1, how: Crash::PowerLoss, is_quiet: true },
+        Failure { shards: 5, replicas: 1, dead: 2, how: Crash::PowerLoss, is_quiet: false },
+        Failure { shards: 5, replicas: 1, dead: 2, how: Crash::Kill, is_quiet: true },
+    ];
+    for_each_variant(&variants, 0..1, |Failure { shards, replicas, dead, how, is_quiet }, seed| {
+        let scenario = Scenario::formed(seed, shards, replicas, "");
+
         if !is_quiet {
             scenario.begin_client(ms(400));
         }
         scenario.run_for(ms(200));
 
-        let how = scenario.any_crash();
         for node in 0..dead {
             simulated::crash(node, how);
         }
@@ -82,8 +95,8 @@ fn wall_clock_jumps_do_not_affect_timers() {
 
 #[test]
 fn a_manual_failover_loses_no_write() {
-    for_each_seed(0..1, |seed| {
-        let scenario = Scenario::formed(seed, 3, 1 + seed as usize % 2, "");
+    for_each_variant(&[1, 2], 0..1, |replicas, seed| {
+        let scenario = Scenario::formed(seed, 3, replicas, "");
 
         for replica in [3, 0] {
             scenario.begin_client(TIMEOUT);
@@ -130,8 +143,8 @@ fn a_replica_takes_over_only_after_it_has_loaded_its_files() {
 /// The primary may start again before the other nodes mark it as failed.
 #[test]
 fn a_primary_returns_without_its_latest_writes() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::formed(seed, 3, 1 + seed as usize % 2, QUORUM);
+    for_each_variant(&[1, 2], 0..1, |replicas, seed| {
+        let scenario = Scenario::formed(seed, 3, replicas, QUORUM);
         let old = backup(0);
         write_to_all_tags(&scenario);
 
@@ -145,9 +158,23 @@ fn a_primary_returns_without_its_latest_writes() {
 /// with all its data.
 #[test]
 fn one_complete_copy_keeps_all_writes() {
-    for_each_seed(0..2, |seed| {
-        let replicas = 1 + seed as usize % 3;
-        let directives = format!("min-replicas-to-ack {}", 1 + seed as usize / 3 % replicas);
+    #[derive(Clone, Copy, Debug)]
+    struct Shard {
+        replicas: usize,
+        acks: usize,
+        holder_restarts: bool,
+    }
+
+    let variants = [
+        Shard { replicas: 1, acks: 1, holder_restarts: false },
+        Shard { replicas: 2, acks: 1, holder_restarts: true },
+        Shard { replicas: 2, acks: 2, holder_restarts: false },
+        Shard { replicas: 3, acks: 1, holder_restarts: false },
+        Shard { replicas: 3, acks: 2, holder_restarts: true },
+        Shard { replicas: 3, acks: 3, holder_restarts: true },
+    ];
+    for_each_variant(&variants, 0..1, |Shard { replicas, acks, holder_restarts }, seed| {
+        let directives = format!("min-replicas-to-ack {acks}");
         let scenario = Scenario::formed(seed, 3, replicas, &directives);
         let shard: Vec<HostId> = (0..=replicas).map(|member| 3 * member).collect();
         let holder = shard[scenario.below(shard.len())];
@@ -161,10 +188,10 @@ fn one_complete_copy_keeps_all_writes() {
             lose_writes(&scenario, node, old);
         }
 
-        if scenario.one_in(2) {
-            simulated::suspend(holder, Suspended::All);
-        } else {
+        if holder_restarts {
             scenario.stop(holder, Crash::Kill);
+        } else {
+            simulated::suspend(holder, Suspended::All);
         }
         let restarts = |&node: &HostId| scenario.has_ended(node) && !scenario.one_in(4);
         for node in shard.into_iter().filter(restarts) {
@@ -204,8 +231,8 @@ fn a_successor_that_has_lost_writes_waits() {
 /// `random` has more faults, but no forced failovers, and it does not compare the nodes' views.
 #[test]
 fn the_nodes_agree_after_many_failovers() {
-    for_each_seed(0..1, |seed| {
-        let scenario = Scenario::formed(seed, 3, 1 + seed as usize % 2, "");
+    for_each_variant(&[1, 2], 0..1, |replicas, seed| {
+        let scenario = Scenario::formed(seed, 3, replicas, "");
         scenario.disturb_network();
         scenario.begin_client(6 * TIMEOUT);
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use base::io::simulated::{self, HostId, Suspended};
 
-use super::{QUORUM, Scenario, TIMEOUT, slot_of};
-use crate::simulation::{ask, for_each_seed, ms};
+use super::{ASYNC, QUORUM, Scenario, TIMEOUT, slot_of};
+use crate::simulation::{ask, for_each_seed, for_each_variant, ms};
 
 /// How long a shutdown may take if the node does not have to wait for an unresponsive peer.
 const SOON: Duration = ms(500);
@@ -21,9 +21,8 @@ fn has_logged(scenario: &Scenario, node: HostId, words: &str) -> bool {
 /// Each successive primary of the first shard shuts down as soon as the previous one is back.
 #[test]
 fn a_rolling_restart_loses_no_write() {
-    for_each_seed(0..2, |seed| {
-        let (replicas, directives, request) =
-            [(1, "", "SHUTDOWN FAILOVER"), (2, QUORUM, "SHUTDOWN")][seed as usize % 2];
+    let variants = [(1, ASYNC, "SHUTDOWN FAILOVER"), (2, QUORUM, "SHUTDOWN")];
+    for_each_variant(&variants, 0..1, |(replicas, directives, request), seed| {
         let directives = format!("{directives}\ncluster-node-timeout 15000");
         let scenario = Scenario::formed(seed, 3, replicas, &directives);
         for _ in 0..3 {
@@ -84,11 +83,11 @@ fn all_primaries_hand_over_at_once() {
 
 #[test]
 fn a_whole_cluster_shuts_down_without_waiting() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::formed(seed, 3, 1 + seed as usize % 2, QUORUM);
+    for_each_variant(&[(1, ms(0)), (2, ms(2))], 0..1, |(replicas, gap), seed| {
+        let scenario = Scenario::formed(seed, 3, replicas, QUORUM);
         for node in 0..scenario.count() {
             begin_shutdown(&scenario, node, "SHUTDOWN");
-            scenario.run_up_to(ms(seed % 3));
+            scenario.run_up_to(gap);
         }
         scenario.run_until("the end of all nodes", SOON, || scenario.running().is_empty());
         scenario.finish();
@@ -97,7 +96,7 @@ fn a_whole_cluster_shuts_down_without_waiting() {
 
 #[test]
 fn sigterm_hands_over_in_a_plain_cluster_and_does_not_delay_its_end() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[ms(0), ms(2)], 0..1, |gap, seed| {
         let scenario = Scenario::formed(seed, 3, 1, "cluster-node-timeout 15000");
         scenario.terminate(0);
         scenario.run_until("the end of the primary", SOON, || scenario.has_ended(0));
@@ -107,7 +106,7 @@ fn sigterm_hands_over_in_a_plain_cluster_and_does_not_delay_its_end() {
 
         for node in 1..6 {
             scenario.terminate(node);
-            scenario.run_up_to(ms(seed % 3));
+            scenario.run_up_to(gap);
         }
         scenario.run_until("the end of all nodes", SOON, || scenario.running().is_empty());
         scenario.finish();
@@ -120,8 +119,7 @@ fn a_primary_shuts_down_even_if_no_replica_can_take_over() {
         (&[3][..], "no replica can take over"),
         (&[1, 2][..], "the majority of voters does not answer"),
     ];
-    for_each_seed(0..2, |seed| {
-        let (silent, reason) = cases[seed as usize % 2];
+    for_each_variant(&cases, 0..1, |(silent, reason), seed| {
         let scenario = Scenario::formed(seed, 3, 1, "cluster-node-timeout 5000");
         for &node in silent {
             simulated::suspend(node, Suspended::All);

@@ -3,14 +3,22 @@
 use base::io::simulated::disk::Volume;
 use base::io::simulated::{self, Crash, HostId, Suspended};
 
-use super::{MAX_WAIT, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
+use super::{ASYNC, MAX_WAIT, MODES, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
 use crate::simulation::client::Reply;
-use crate::simulation::{PORT, address, for_each_seed, ms};
+use crate::simulation::{PORT, address, combinations, for_each_seed, for_each_variant, ms};
 
 const FEED: &str = "change-feed-size 1mb\nrepl-diskless-sync-delay 0";
 const RDB_ONLY: &str = "appendonly no\nsave 3600 1";
 /// The tag of all written keys. Its slot begins on node 0.
 const TAG: &str = TAGS[0];
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Deployment {
+    Standalone,
+    Cluster,
+}
+
+const DEPLOYMENTS: [Deployment; 2] = [Deployment::Standalone, Deployment::Cluster];
 
 /// Follows the feed of all slots.
 #[derive(Clone)]
@@ -99,9 +107,11 @@ impl Scenario {
         scenario
     }
 
-    /// A single node for even seeds, and a cluster without replicas for odd ones.
-    fn feed_without_replicas(seed: u64, directives: &str) -> Scenario {
-        [Scenario::feed_primary, Scenario::feed_cluster][seed as usize % 2](seed, 0, directives)
+    fn feed_without_replicas(seed: u64, deployment: Deployment, directives: &str) -> Scenario {
+        match deployment {
+            Deployment::Standalone => Scenario::feed_primary(seed, 0, directives),
+            Deployment::Cluster => Scenario::feed_cluster(seed, 0, directives),
+        }
     }
 
     fn replicate_plainly(&self, replica: HostId, primary: HostId) {
@@ -186,7 +196,15 @@ impl Scenario {
 /// No later migration may hide the loss.
 #[test]
 fn lost_asynchronous_writes_diverge_in_a_cluster() {
-    for_each_seed(0..3, |seed| {
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Migration {
+        None,
+        Atomic,
+        KeyByKey,
+    }
+
+    let variants = [Migration::None, Migration::Atomic, Migration::KeyByKey];
+    for_each_variant(&variants, 0..1, |migration, seed| {
         let scenario = Scenario::feed_cluster(seed, 1, "");
         let mut reader = Reader::start(&scenario, 0);
         let mut earlier = reader.clone();
@@ -194,10 +212,10 @@ fn lost_asynchronous_writes_diverge_in_a_cluster() {
         scenario.outgrow_lost_log(3);
         earlier.assert_continues(3, &[]);
 
-        match seed % 3 {
-            0 => return reader.assert_lost(3, "diverged"),
-            1 => scenario.move_tag_atomically(3, 1),
-            _ => scenario.move_tag_key_by_key(3, 1),
+        match migration {
+            Migration::None => return reader.assert_lost(3, "diverged"),
+            Migration::Atomic => scenario.move_tag_atomically(3, 1),
+            Migration::KeyByKey => scenario.move_tag_key_by_key(3, 1),
         }
         reader.assert_slot_lost(1, "diverged");
     });
@@ -220,8 +238,8 @@ fn lost_asynchronous_writes_diverge_in_a_pair() {
 
 #[test]
 fn an_empty_restart_diverges() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::feed_without_replicas(seed, "");
+    for_each_variant(&DEPLOYMENTS, 0..1, |deployment, seed| {
+        let scenario = Scenario::feed_without_replicas(seed, deployment, "");
         let mut reader = Reader::start(&scenario, 0);
         scenario.restart_with_files(0, Volume::default());
         scenario.outgrow_lost_log(0);
@@ -231,8 +249,8 @@ fn an_empty_restart_diverges() {
 
 #[test]
 fn an_old_rdb_file_diverges_each_time() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::feed_without_replicas(seed, RDB_ONLY);
+    for_each_variant(&DEPLOYMENTS, 0..1, |deployment, seed| {
+        let scenario = Scenario::feed_without_replicas(seed, deployment, RDB_ONLY);
         scenario.set_named(0, "saved");
         scenario.order(0, "SAVE");
         let files = simulated::host(0, |host| host.disk.clone());
@@ -262,14 +280,14 @@ fn a_forced_takeover_diverges() {
     });
 }
 
-/// With odd seeds, the operator cuts a key-by-key migration short.
+/// In one variant, the operator cuts a key-by-key migration short.
 #[test]
 fn a_forced_assignment_diverges() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[false, true], 0..1, |has_moved_a_key, seed| {
         let scenario = Scenario::feed_cluster(seed, 0, "");
         scenario.set_named(0, "left-behind");
         let mut reader = Reader::start(&scenario, 0);
-        if seed % 2 == 1 {
+        if has_moved_a_key {
             scenario.move_tag_keys(0, 1, 1);
         }
         scenario.set_tag_slot(1, "NODE", 1);
@@ -279,13 +297,12 @@ fn a_forced_assignment_diverges() {
 
 #[test]
 fn a_key_by_key_move_resets_only_its_slot() {
-    for_each_seed(0..4, |seed| {
-        let replicas = seed as usize % 2;
-        let scenario = Scenario::feed_cluster(seed, replicas, ["", QUORUM][replicas]);
+    let variants = combinations(&[(0, ASYNC), (1, QUORUM)], &[false, true]);
+    for_each_variant(&variants, 0..1, |((replicas, mode), is_aborted), seed| {
+        let scenario = Scenario::feed_cluster(seed, replicas, mode);
         let mut reader = Reader::start(&scenario, 0);
         let slot = slot_of(TAG).0;
 
-        let is_aborted = seed % 4 >= 2;
         if is_aborted {
             scenario.move_tag_keys(0, 1, 1);
             scenario.retry_order(0, &format!("CLUSTER SETSLOT {slot} STABLE"));
@@ -298,23 +315,24 @@ fn a_key_by_key_move_resets_only_its_slot() {
 
 #[test]
 fn keys_that_either_side_loses_during_a_move_diverge() {
-    for_each_seed(0..2, |seed| {
+    let [source, target] = [0, 1];
+    for_each_variant(&[source, target], 0..1, |victim, seed| {
         let scenario = Scenario::feed_cluster(seed, 0, "");
         scenario.set_named(0, "second");
         let mut reader = Reader::start(&scenario, 0);
 
-        scenario.move_tag_keys(0, 1, 1);
-        scenario.restart_with_files(seed as usize % 2, Volume::default());
+        scenario.move_tag_keys(source, target, 1);
+        scenario.restart_with_files(victim, Volume::default());
         scenario.run_for(3 * TIMEOUT);
-        scenario.move_tag_key_by_key(0, 1);
-        reader.assert_slot_lost(1, "diverged");
+        scenario.move_tag_key_by_key(source, target);
+        reader.assert_slot_lost(target, "diverged");
     });
 }
 
 #[test]
 fn a_cursor_follows_failovers_and_atomic_moves() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::feed_cluster(seed, 1, ["", QUORUM][seed as usize % 2]);
+    for_each_variant(&MODES, 0..1, |mode, seed| {
+        let scenario = Scenario::feed_cluster(seed, 1, mode);
         let mut reader = Reader::start(&scenario, 0);
 
         scenario.set_named(0, "one");
@@ -381,12 +399,14 @@ fn a_reader_is_behind_if_the_former_owner_has_lost_its_log() {
 /// Each restart comes twice, so that the reader also misses an ID without any writes.
 #[test]
 fn a_restart_with_all_data_keeps_a_caught_up_cursor() {
-    for_each_seed(0..8, |seed| {
-        let way = ["rdb", "aof", "crash", "rewrite"][seed as usize / 2 % 4];
+    let variants = combinations(&DEPLOYMENTS, &["rdb", "aof", "crash", "rewrite"]);
+    for_each_variant(&variants, 0..1, |(deployment, way), seed| {
         let files = if way == "rdb" { RDB_ONLY } else { "" };
-        let scenario = match seed % 2 {
-            0 => Scenario::feed_primary(seed, 1, &format!("{files}\nrepl-ping-replica-period 1")),
-            _ => Scenario::feed_cluster(seed, 0, files),
+        let scenario = match deployment {
+            Deployment::Standalone => {
+                Scenario::feed_primary(seed, 1, &format!("{files}\nrepl-ping-replica-period 1"))
+            }
+            Deployment::Cluster => Scenario::feed_cluster(seed, 0, files),
         };
         let mut older = Reader::start(&scenario, 0);
         let mut reader = Reader::start(&scenario, 0);

@@ -8,7 +8,7 @@ use base::io::simulated::net::{self, Conditions, Defect, Link};
 use base::io::simulated::{self, Crash, HostId, Suspended};
 
 use super::{QUORUM, Scenario, TIMEOUT};
-use crate::simulation::{BUS_PORT, PORT, ask, for_each_seed, ms, spawn};
+use crate::simulation::{BUS_PORT, PORT, ask, for_each_seed, for_each_variant, ms, spawn};
 
 const PRIMARY: HostId = 0;
 const REPLICA: HostId = 3;
@@ -38,9 +38,8 @@ fn assert_linked_within(scenario: &Scenario, time: Duration) {
 
 #[test]
 fn writes_continue_within_the_node_timeout_after_a_cut() {
-    for_each_seed(0..3, |seed| {
+    for_each_variant(&[&[STREAM, ACKS][..], &[STREAM], &[ACKS]], 0..1, |links, seed| {
         let scenario = formed(seed, QUORUM);
-        let links = [&[STREAM, ACKS][..], &[STREAM], &[ACKS]][seed as usize % 3];
 
         for &link in links {
             net::impair(link, Defect::Cut);

@@ -7,7 +7,7 @@ use cluster::PossibleLoss;
 
 use super::{MAX_WAIT, QUORUM, Scenario, TIMEOUT, slot_of};
 use crate::simulation::losses::files_set_aside;
-use crate::simulation::{PORT, Reply, for_each_seed, ms};
+use crate::simulation::{PORT, Reply, for_each_seed, for_each_variant, ms};
 
 const VALUE: &str = "the-only-copy";
 const SNAPSHOTS: &str = "appendonly no\nrdbcompression no";
@@ -103,10 +103,10 @@ fn ownership_recovery_waits_while_the_cluster_is_down_anyway() {
     });
 }
 
-/// With even seeds, the operator gives the slot back to the source.
+/// The operator either gives the slot back to the source, or acknowledges the loss.
 #[test]
 fn a_source_that_recovery_has_skipped_keeps_its_copy_until_an_operator_decides() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[true, false], 0..1, |returns_slot, seed| {
         let scenario = Scenario::start_without_the_source(seed, "cluster-require-full-coverage no");
         scenario.order(1, "SET {b}later 1");
         scenario.start(0);
@@ -115,7 +115,7 @@ fn a_source_that_recovery_has_skipped_keeps_its_copy_until_an_operator_decides()
         let slot = slot_of("b");
         assert!(scenario.keys_in(0, slot) > 0);
 
-        if seed % 2 == 0 {
+        if returns_slot {
             scenario.order(0, &format!("CLUSTER SETSLOT {} NODE {}", slot.0, scenario.id(0)));
             scenario.wait_for_value(0);
             scenario.wait_for_loss("another shard took by force");
@@ -218,8 +218,7 @@ fn failovers_and_power_cuts_within_the_guarantee_report_nothing() {
 /// All members lose power with `appendfsync everysec`, so none of them can vouch for its files.
 #[test]
 fn a_loss_that_the_settings_permit_is_reported_without_waiting() {
-    for_each_seed(0..2, |seed| {
-        let policy = ["auto", "no"][seed as usize % 2];
+    for_each_variant(&["auto", "no"], 0..1, |policy, seed| {
         let directives =
             format!("{QUORUM}\nappendfsync everysec\ncluster-allow-unproven-election {policy}");
         let scenario = Scenario::formed(seed, 1, 2, &directives);

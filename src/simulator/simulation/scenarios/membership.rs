@@ -4,7 +4,22 @@ use base::io::simulated::{self, Crash, HostId};
 use base::slots::Slot;
 
 use super::{MAX_WAIT, Scenario, TIMEOUT};
-use crate::simulation::{first_slot, for_each_seed, ms};
+use crate::simulation::{first_slot, for_each_seed, for_each_variant, ms};
+
+/// The state of nodes before they meet.
+#[derive(Clone, Copy, Debug)]
+struct NewNodes {
+    count: usize,
+    has_epochs: bool,
+    has_slots: bool,
+}
+
+const NEW_NODES: [NewNodes; 4] = [
+    NewNodes { count: 4, has_epochs: false, has_slots: false },
+    NewNodes { count: 5, has_epochs: true, has_slots: false },
+    NewNodes { count: 6, has_epochs: false, has_slots: true },
+    NewNodes { count: 8, has_epochs: true, has_slots: true },
+];
 
 /// Runs until node 0 and all other nodes know each other. Resets can make a handshake time
 /// out, so the operator repeats the MEET.
@@ -29,8 +44,8 @@ pub fn complete_meetings(scenario: &Scenario) {
 
 /// New nodes form a cluster. Each node meets the nodes for which `meets` returns true. The nodes
 /// get their slots before or afterwards.
-fn join(seed: u64, meets: fn(HostId, HostId) -> bool) {
-    let count = 4 + seed as usize % 5;
+fn join(nodes: NewNodes, seed: u64, meets: fn(HostId, HostId) -> bool) {
+    let NewNodes { count, has_epochs, has_slots } = nodes;
     let scenario = Scenario::new(seed, count, "");
     let share = |node| [first_slot(node, count), first_slot(node + 1, count) - 1];
     let add_slots = |node| {
@@ -38,8 +53,6 @@ fn join(seed: u64, meets: fn(HostId, HostId) -> bool) {
         scenario.order(node, &format!("CLUSTER ADDSLOTSRANGE {first} {last}"));
     };
 
-    let has_epochs = scenario.one_in(2);
-    let has_slots = scenario.one_in(2);
     for node in 0..count {
         scenario.start_and_load(node);
         if has_epochs {
@@ -75,23 +88,25 @@ fn join(seed: u64, meets: fn(HostId, HostId) -> bool) {
 
 #[test]
 fn nodes_join_in_a_chain() {
-    for_each_seed(0..1, |seed| join(seed, |node, other| node == other + 1));
+    for_each_variant(&NEW_NODES, 0..1, |nodes, seed| {
+        join(nodes, seed, |node, other| node == other + 1)
+    });
 }
 
 #[test]
 fn nodes_join_as_a_star() {
-    for_each_seed(1..2, |seed| join(seed, |node, _| node == 0));
+    for_each_variant(&NEW_NODES, 0..1, |nodes, seed| join(nodes, seed, |node, _| node == 0));
 }
 
 #[test]
 fn nodes_join_all_at_once() {
-    for_each_seed(5..6, |seed| join(seed, |_, _| true));
+    for_each_variant(&NEW_NODES, 0..1, |nodes, seed| join(nodes, seed, |_, _| true));
 }
 
 #[test]
 fn gossip_does_not_bring_a_forgotten_node_back() {
-    for_each_seed(0..1, |seed| {
-        let scenario = Scenario::formed(seed, 3 + seed as usize % 4, 0, "");
+    for_each_variant(&[(3, false), (4, true)], 0..1, |(shards, is_killed), seed| {
+        let scenario = Scenario::formed(seed, shards, 0, "");
         let leaver = scenario.add_host("");
         scenario.start(leaver);
         scenario.meet(0, leaver);
@@ -101,7 +116,7 @@ fn gossip_does_not_bring_a_forgotten_node_back() {
         let id = scenario.id(leaver);
 
         // The forgotten node may still send packets.
-        if seed % 2 == 1 {
+        if is_killed {
             scenario.stop(leaver, Crash::Kill);
         }
         for node in 0..leaver {

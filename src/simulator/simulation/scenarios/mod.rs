@@ -1,4 +1,4 @@
-//! Hand-written cluster scenarios whose details are chosen from the seed. Most end with
+//! Hand-written cluster scenarios whose timing is chosen from the seed. Most end with
 //! [`Scenario::finish`], which checks that all nodes agree and that no acknowledged write is lost.
 
 mod access;
@@ -50,6 +50,12 @@ const TIMEOUT: Duration = ms(1000);
 const MAX_WAIT: Duration = ms(60_000);
 /// With this directive, a write is acknowledged only when a replica has it.
 const QUORUM: &str = "min-replicas-to-ack 1";
+/// Without a directive, replication is asynchronous.
+const ASYNC: &str = "";
+/// The variants of a scenario that applies to both modes of replication.
+const MODES: [&str; 2] = [ASYNC, QUORUM];
+/// The variants of a scenario that depends on how a node crashes.
+const CRASHES: [Crash; 2] = [Crash::Kill, Crash::PowerLoss];
 
 /// A simulation with an operator and clients. Every node runs with `appendfsync always`.
 struct Scenario {
@@ -123,7 +129,7 @@ impl Scenario {
     }
 
     fn any_crash(&self) -> Crash {
-        [Crash::Kill, Crash::PowerLoss][self.below(2)]
+        CRASHES[self.below(CRASHES.len())]
     }
 
     fn run_up_to(&self, time: Duration) {

@@ -4,7 +4,7 @@ use base::io::simulated::{self, HostId, Suspended};
 use cluster::ClusterState;
 
 use super::{Scenario, TIMEOUT};
-use crate::simulation::for_each_seed;
+use crate::simulation::{for_each_seed, for_each_variant};
 
 /// Splits the running nodes into a random group of 1 to `most` nodes and the rest.
 fn split(scenario: &Scenario, most: usize) -> (Vec<HostId>, Vec<HostId>) {
@@ -15,11 +15,10 @@ fn split(scenario: &Scenario, most: usize) -> (Vec<HostId>, Vec<HostId>) {
 
 #[test]
 fn only_the_majority_serves_and_marks_nodes_as_failed() {
-    for_each_seed(1..3, |seed| {
-        let (coverage, state) =
-            [("no", ClusterState::Ok), ("yes", ClusterState::Fail)][seed as usize % 2];
+    let variants = [(4, "yes", ClusterState::Fail), (5, "no", ClusterState::Ok)];
+    for_each_variant(&variants, 0..1, |(shards, coverage, state), seed| {
         let directives = format!("cluster-require-full-coverage {coverage}");
-        let scenario = Scenario::formed(seed, 3 + seed as usize % 5, 0, &directives);
+        let scenario = Scenario::formed(seed, shards, 0, &directives);
         let (minority, majority) = split(&scenario, (scenario.count() - 1) / 2);
 
         scenario.cut(&minority, &majority);
@@ -49,8 +48,8 @@ fn only_the_majority_serves_and_marks_nodes_as_failed() {
 /// The first cut and some of the later ones are one-way.
 #[test]
 fn the_cluster_heals_after_repeated_cuts() {
-    for_each_seed(1..2, |seed| {
-        let scenario = Scenario::formed(seed, 3 + seed as usize % 5, 0, "");
+    for_each_variant(&[3, 6], 0..1, |shards, seed| {
+        let scenario = Scenario::formed(seed, shards, 0, "");
 
         for round in 0..4 {
             let (some, others) = split(&scenario, scenario.count() - 1);

@@ -4,7 +4,7 @@
 use base::io::simulated::{self, Suspended};
 
 use super::{MAX_WAIT, QUORUM, Scenario, TIMEOUT};
-use crate::simulation::{for_each_seed, ms};
+use crate::simulation::{for_each_seed, for_each_variant, ms};
 
 /// Returns whether the former primary answers a request after the pause.
 fn answers_after_pause(seed: u64, directives: &str, sets_wall_clock: bool, request: &str) -> bool {
@@ -41,8 +41,7 @@ fn a_primary_distrusts_its_lease_when_the_wall_clock_reveals_a_pause() {
 
 #[test]
 fn only_quorum_reads_are_safe_if_all_clocks_stand_still() {
-    for_each_seed(0..2, |seed| {
-        let request = ["GET owner", "SET owner other NX GET"][seed as usize % 2];
+    for_each_variant(&["GET owner", "SET owner other NX GET"], 0..1, |request, seed| {
         assert!(answers_after_pause(seed, "", false, request));
         assert!(!answers_after_pause(seed, "cluster-quorum-reads yes", false, request));
     });

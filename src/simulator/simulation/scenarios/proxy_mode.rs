@@ -16,7 +16,8 @@ use super::{MAX_WAIT, QUORUM, Scenario, TIMEOUT, slot_of};
 use crate::simulation::listeners::Listeners;
 use crate::simulation::workload::{Client, History};
 use crate::simulation::{
-    Connection, PORT, Reply, STANDALONE_PORT, for_each_seed, healing, ms, sleep, standalone_address,
+    Connection, PORT, Reply, STANDALONE_PORT, for_each_seed, for_each_variant, healing, ms, sleep,
+    standalone_address,
 };
 
 const SHARDS: usize = 3;
@@ -91,16 +92,24 @@ fn broken_links_do_not_duplicate_writes() {
 /// one.
 #[test]
 fn pipelines_keep_their_order_while_the_owner_changes() {
-    for_each_seed(0..2, |seed| {
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Change {
+        Reshard,
+        Failover,
+        AtomicMigration,
+    }
+
+    let variants = [Change::Reshard, Change::Failover, Change::AtomicMigration];
+    for_each_variant(&variants, 0..1, |change, seed| {
         let scenario = Scenario::in_proxy_mode(seed);
         net::set_conditions(Conditions { delay: ms(5), segment_bytes: 200, ..<_>::default() });
         scenario.begin_pipelines(3, 2 * TIMEOUT);
 
         scenario.run_up_to(TIMEOUT / 4);
-        match seed % 3 {
-            0 => scenario.begin_reshard("b", SHARDS, [0, 1]),
-            1 => scenario.order(SHARDS, "CLUSTER FAILOVER"),
-            _ => scenario.begin_move(slot_of("b"), 1),
+        match change {
+            Change::Reshard => scenario.begin_reshard("b", SHARDS, [0, 1]),
+            Change::Failover => scenario.order(SHARDS, "CLUSTER FAILOVER"),
+            Change::AtomicMigration => scenario.begin_move(slot_of("b"), 1),
         }
 
         scenario.wait_for_tasks();
@@ -170,7 +179,8 @@ fn a_move_and_a_handover_close_no_client() {
 
 #[test]
 fn an_unsharded_database_loses_no_write_if_its_move_breaks() {
-    for_each_seed(0..2, |seed| {
+    let [source, target] = [1, 2];
+    for_each_variant(&[source, target], 0..1, |victim, seed| {
         let scenario = Scenario::in_proxy_mode(seed);
         let history = History::default();
         let client = |number| {
@@ -182,8 +192,8 @@ fn an_unsharded_database_loses_no_write_if_its_move_breaks() {
         scenario.begin(client(1).run(simulated::now() + 3 * TIMEOUT, ms(60)));
         scenario.run_for(TIMEOUT);
 
-        scenario.begin_move(UNSHARDED, 2);
-        scenario.crash_within(1 + seed as usize % 2, 60, Crash::PowerLoss);
+        scenario.begin_move(UNSHARDED, target);
+        scenario.crash_within(victim, 60, Crash::PowerLoss);
         scenario.wait_for_tasks();
         scenario.finish();
 
@@ -210,7 +220,7 @@ async fn scan_all(client: &mut Connection) -> BTreeSet<String> {
 
 #[test]
 fn each_slot_counts_once_while_slots_move() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[true, false], 0..1, |is_atomic, seed| {
         let scenario = Scenario::in_proxy_mode(seed);
         net::set_conditions(Conditions { delay: ms(8), ..Conditions::default() });
         let pairs: String =
@@ -233,13 +243,12 @@ fn each_slot_counts_once_while_slots_move() {
         }
 
         scenario.run_up_to(TIMEOUT / 4);
-        match seed % 2 {
-            0 => {
-                for target in [1, 2] {
-                    scenario.migrate_atomically(slot_of("b"), target);
-                }
+        if is_atomic {
+            for target in [1, 2] {
+                scenario.migrate_atomically(slot_of("b"), target);
             }
-            _ => scenario.begin_reshard("b", SHARDS, [0, 1]),
+        } else {
+            scenario.begin_reshard("b", SHARDS, [0, 1]);
         }
         scenario.wait_for_tasks();
 
@@ -408,11 +417,10 @@ fn transactions_scripts_and_messages_share_their_round_trips() {
 /// Each round has one event, after which all caches and subscribers must be up to date.
 #[test]
 fn listeners_miss_nothing_unnoticed() {
-    for_each_seed(0..2, |seed| {
+    let variants = [(0, slot_of("b"), Crash::PowerLoss), (1, UNSHARDED, Crash::Kill)];
+    for_each_variant(&variants, 0..1, |(db, slot, how), seed| {
         let scenario = Scenario::with_standalone_ports(seed, 2, 2);
         net::set_conditions(Conditions { delay: ms(15), ..Conditions::default() });
-        let db = seed as usize % 2;
-        let slot = [slot_of("b"), UNSHARDED][db];
         let listeners = Listeners::start(&scenario.nodes, db, ms(20), &mut scenario.new_rng());
         let owner = || scenario.owner(slot).expect("an owner");
         let round = |settling, event: &dyn Fn()| {
@@ -437,7 +445,7 @@ fn listeners_miss_nothing_unnoticed() {
                 drop_links(from, owner());
             }
         });
-        round(4 * TIMEOUT, &|| scenario.stop(owner(), scenario.any_crash()));
+        round(4 * TIMEOUT, &|| scenario.stop(owner(), how));
     });
 }
 
@@ -445,9 +453,9 @@ fn listeners_miss_nothing_unnoticed() {
 /// it deletes, and the target has no record of the read. So the slot move must flush the cache.
 #[test]
 fn a_cached_miss_is_invalidated_when_its_slot_has_moved() {
-    for_each_seed(0..3, |seed| {
+    let [source, target, bystander] = [0, 1, 2];
+    for_each_variant(&[source, target, bystander], 0..1, |proxy_node, seed| {
         let scenario = Scenario::in_proxy_mode(seed);
-        let proxy_node = seed as usize % SHARDS;
         let mut reader = scenario.block_on(async move {
             let mut reader = connect(proxy_node, 0).await;
             reader.pipeline(&["HELLO 3", "CLIENT TRACKING ON"]).await.unwrap();

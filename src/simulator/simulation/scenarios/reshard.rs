@@ -3,13 +3,33 @@
 use base::io::simulated::{Crash, HostId};
 
 use super::{MAX_WAIT, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
-use crate::simulation::{for_each_seed, ms};
+use crate::simulation::{combinations, for_each_seed, for_each_variant, ms};
 
 const SHARDS: usize = 3;
 /// The tag whose slot moves. It begins in the first shard.
 const TAG: &str = TAGS[0];
 /// A node has about this many writes to sockets and to the disk during a move.
 const EFFECTS: usize = 30;
+
+/// The ends of a slot migration that crash.
+#[derive(Clone, Copy, Debug)]
+pub enum Victims {
+    Source,
+    Target,
+    Both,
+}
+
+impl Victims {
+    pub const ALL: [Victims; 3] = [Victims::Source, Victims::Target, Victims::Both];
+
+    pub fn among(self, [source, target]: [HostId; 2]) -> Vec<HostId> {
+        match self {
+            Victims::Source => vec![source],
+            Victims::Target => vec![target],
+            Victims::Both => vec![source, target],
+        }
+    }
+}
 
 #[track_caller]
 fn assert_moved(scenario: &Scenario, shard: usize) {
@@ -49,22 +69,23 @@ fn a_slot_moves_again_before_all_nodes_know_its_owner() {
     });
 }
 
-/// The source, the target or both crash. With some seeds, the slot is on its way back.
+/// The source, the target or both crash. In some variants, the slot is on its way back.
 #[test]
 fn a_move_is_completed_after_crashes() {
-    for_each_seed(0..24, |seed| {
+    let variants = combinations(&Victims::ALL, &[false, true]);
+    for_each_variant(&variants, 0..4, |(victims, moves_back), seed| {
         let scenario = Scenario::formed(seed, SHARDS, 0, "");
         // The last shard begins with the greatest epoch.
         let mut ends = [0, 1 + scenario.below(SHARDS - 1)];
-        if seed % 2 == 1 {
+        if moves_back {
             scenario.begin_reshard(TAG, SHARDS, ends);
             scenario.wait_for_tasks();
             ends.reverse();
         }
 
         scenario.begin_reshard(TAG, SHARDS, ends);
-        let victims = [&ends[..1], &ends[1..], &ends][seed as usize % 3];
-        write_until_crash(&scenario, victims, scenario.any_crash());
+
+        write_until_crash(&scenario, &victims.among(ends), scenario.any_crash());
 
         scenario.run_up_to(2 * TIMEOUT);
         assert_moved(&scenario, ends[1]);
@@ -89,10 +110,10 @@ fn a_completed_move_survives_a_power_loss() {
 /// The source or the target dies, and its replica takes over. Clients work all the time.
 #[test]
 fn a_move_is_completed_after_a_failover() {
-    for_each_seed(0..4, |seed| {
+    for_each_variant(&[Victims::Source, Victims::Target], 0..2, |victims, seed| {
         let scenario = Scenario::formed(seed, SHARDS, 1, QUORUM);
         let ends = [0, 1 + scenario.below(SHARDS - 1)];
-        let victim = ends[seed as usize % 2];
+        let victim = victims.among(ends)[0];
 
         scenario.begin_reshard(TAG, SHARDS, ends);
         write_until_crash(&scenario, &[victim], Crash::Kill);

@@ -6,10 +6,20 @@ use base::io::simulated::{self, HostId, Suspended, net};
 
 use super::{MAX_WAIT, Scenario, TIMEOUT};
 use crate::simulation::client::ask;
-use crate::simulation::{BUS_PORT, PORT, address, for_each_seed, ms};
+use crate::simulation::{
+    BUS_PORT, PORT, address, combinations, for_each_seed, for_each_variant, ms,
+};
 
-fn formed(seed: u64) -> Scenario {
-    Scenario::formed(seed, 3 + seed as usize % 4, 0, "")
+/// The addresses that the nodes get when all of them move.
+#[derive(Clone, Copy, Debug)]
+enum NewAddresses {
+    /// Each node gets the address of the next node.
+    Rotated,
+    Unused,
+}
+
+fn formed(seed: u64, shards: usize) -> Scenario {
+    Scenario::formed(seed, shards, 0, "")
 }
 
 fn old_ip(node: HostId) -> IpAddr {
@@ -34,9 +44,11 @@ fn restart_at(scenario: &Scenario, ips: &[IpAddr]) {
     }
 }
 
-/// Each node gets the address of the next node, or each gets an unused address.
-fn restart_all_elsewhere(scenario: &Scenario) {
-    let ip = if scenario.one_in(2) { old_ip } else { unused_ip };
+fn restart_all_elsewhere(scenario: &Scenario, addresses: NewAddresses) {
+    let ip = match addresses {
+        NewAddresses::Rotated => old_ip,
+        NewAddresses::Unused => unused_ip,
+    };
     let mut ips: Vec<IpAddr> = (0..scenario.count()).map(ip).collect();
     ips.rotate_left(1);
     restart_at(scenario, &ips);
@@ -44,8 +56,8 @@ fn restart_all_elsewhere(scenario: &Scenario) {
 
 #[test]
 fn nodes_restart_one_after_the_other() {
-    for_each_seed(0..1, |seed| {
-        let scenario = formed(seed);
+    for_each_variant(&[3, 5], 0..1, |shards, seed| {
+        let scenario = formed(seed, shards);
         scenario.disturb_network();
         for node in 0..scenario.count() {
             scenario.restart(node);
@@ -57,8 +69,8 @@ fn nodes_restart_one_after_the_other() {
 
 #[test]
 fn all_nodes_restart_together() {
-    for_each_seed(0..1, |seed| {
-        let scenario = formed(seed);
+    for_each_variant(&[3, 6], 0..1, |shards, seed| {
+        let scenario = formed(seed, shards);
         restart_at(&scenario, &Vec::from_iter((0..scenario.count()).map(old_ip)));
         scenario.finish();
     });
@@ -66,8 +78,8 @@ fn all_nodes_restart_together() {
 
 #[test]
 fn nodes_restart_with_a_new_address_or_port() {
-    for_each_seed(1..2, |seed| {
-        let scenario = Scenario::formed(seed, 4 + seed as usize % 3, 0, "");
+    for_each_variant(&[4, 5], 0..1, |shards, seed| {
+        let scenario = formed(seed, shards);
         scenario.configure(1, &format!("cluster-port {}", BUS_PORT + 1));
         restart_at(&scenario, &[unused_ip(0), old_ip(1)]);
         scenario.finish();
@@ -76,9 +88,9 @@ fn nodes_restart_with_a_new_address_or_port() {
 
 #[test]
 fn a_node_restarts_with_the_address_of_another() {
-    for_each_seed(0..2, |seed| {
-        let scenario = formed(seed);
-        let first = if seed % 2 == 0 { old_ip(1) } else { unused_ip(0) };
+    for_each_variant(&[(3, true), (4, false)], 0..1, |(shards, swaps_addresses), seed| {
+        let scenario = formed(seed, shards);
+        let first = if swaps_addresses { old_ip(1) } else { unused_ip(0) };
         restart_at(&scenario, &[first, old_ip(0)]);
         scenario.finish();
     });
@@ -87,9 +99,10 @@ fn a_node_restarts_with_the_address_of_another() {
 /// This happens to the pods of a Kubernetes StatefulSet. DNS returns the old addresses for a while.
 #[test]
 fn nodes_that_all_move_find_each_other_by_name() {
-    for_each_seed(0..2, |seed| {
-        let directive = ["cluster-announce-ip", "cluster-announce-hostname"][seed as usize % 2];
-        let scenario = formed(seed / 2);
+    let directives = ["cluster-announce-ip", "cluster-announce-hostname"];
+    let variants = combinations(&directives, &[NewAddresses::Rotated, NewAddresses::Unused]);
+    for_each_variant(&variants, 0..1, |(directive, addresses), seed| {
+        let scenario = formed(seed, 3);
 
         for node in 0..scenario.count() {
             scenario.order(node, &format!("CONFIG SET {directive} host-{node}"));
@@ -97,7 +110,7 @@ fn nodes_that_all_move_find_each_other_by_name() {
         }
         scenario.wait_for_agreement();
 
-        restart_all_elsewhere(&scenario);
+        restart_all_elsewhere(&scenario, addresses);
         for node in 0..scenario.count() {
             scenario.run_up_to(TIMEOUT);
             net::update_dns(node);
@@ -108,10 +121,11 @@ fn nodes_that_all_move_find_each_other_by_name() {
 
 #[test]
 fn nodes_that_all_move_find_each_other_after_a_meet() {
-    for_each_seed(0..1, |seed| {
-        let scenario = formed(seed);
+    let variants = [(3, NewAddresses::Rotated), (4, NewAddresses::Unused)];
+    for_each_variant(&variants, 0..1, |(shards, addresses), seed| {
+        let scenario = formed(seed, shards);
 
-        restart_all_elsewhere(&scenario);
+        restart_all_elsewhere(&scenario, addresses);
         scenario.run_for(TIMEOUT / 10);
         scenario.run_up_to(4 * TIMEOUT);
 

@@ -6,7 +6,7 @@ use base::io::simulated::{Crash, HostId};
 use search::SearchAccess;
 
 use super::{MAX_WAIT, QUORUM, Scenario, TIMEOUT, slot_of};
-use crate::simulation::{Reply, for_each_seed, operator};
+use crate::simulation::{Reply, for_each_seed, for_each_variant, operator};
 
 const SHARDS: usize = 3;
 /// One hash tag for each shard.
@@ -72,12 +72,12 @@ fn shard_cursors_live_as_long_as_their_coordinator() {
 /// A primary fails over, or a slot moves away and back, so that the shard has the same slots again.
 #[test]
 fn a_cursor_fails_instead_of_skipping_rows() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[true, false], 0..1, |fails_over, seed| {
         let scenario = Scenario::with_documents(seed);
         let mut keys = BTreeSet::new();
         let read = scenario.open_cursor(&mut keys);
 
-        if seed % 2 == 0 {
+        if fails_over {
             scenario.stop(1, Crash::Kill);
             scenario.run_until("the failover", MAX_WAIT, || scenario.is_primary(1 + SHARDS));
             scenario.start(1);

@@ -8,7 +8,10 @@ use server::http::health::readiness;
 
 use super::{MAX_WAIT, QUORUM, Scenario, TIMEOUT, slot_of};
 use crate::simulation::faults::busy_script;
-use crate::simulation::{BUS_PORT, Connection, PORT, Reply, address, ask, for_each_seed, ms};
+use crate::simulation::{
+    BUS_PORT, Connection, PORT, Reply, address, ask, combinations, for_each_seed, for_each_variant,
+    ms,
+};
 
 const MAJORITY: &str = "min-replicas-to-ack majority";
 /// With `cluster-seeds`, a stalled primary is replaced even outside quorum mode.
@@ -48,11 +51,13 @@ impl Scenario {
 
 #[test]
 fn a_primary_whose_disk_is_full_or_hangs_is_replaced() {
-    for_each_seed(0..3, |seed| {
-        let scenario = Scenario::formed(seed, 1, 2, [QUORUM, SEEDS][seed as usize % 2]);
-        match seed % 4 {
-            0 | 1 => scenario.fill_disk(0),
-            _ => simulated::suspend(0, Suspended::Workers),
+    let variants = combinations(&[QUORUM, SEEDS], &[true, false]);
+    for_each_variant(&variants, 0..1, |(directives, is_full), seed| {
+        let scenario = Scenario::formed(seed, 1, 2, directives);
+        if is_full {
+            scenario.fill_disk(0);
+        } else {
+            simulated::suspend(0, Suspended::Workers);
         }
 
         scenario.begin_write(0);
@@ -70,8 +75,7 @@ fn a_primary_whose_disk_is_full_or_hangs_is_replaced() {
 /// A successor could not commit either, and the election would interrupt reads.
 #[test]
 fn a_stalled_primary_stays_if_no_member_can_do_better() {
-    for_each_seed(0..2, |seed| {
-        let (acks, full) = [(1, 0..3), (2, 0..1)][seed as usize % 2].clone();
+    for_each_variant(&[(1, 0..3), (2, 0..1)], 0..1, |(acks, full), seed| {
         let scenario = Scenario::formed(seed, 1, 2, &format!("min-replicas-to-ack {acks}"));
         let term = scenario.shard_field(0, "shard_term");
 
@@ -134,9 +138,8 @@ fn a_replica_that_writes_its_first_base_is_neither_stalled_nor_ready() {
 /// The other shards still hear the primary.
 #[test]
 fn a_primary_that_does_not_reach_its_replicas_is_replaced() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[PORT, BUS_PORT], 0..1, |port, seed| {
         let scenario = Scenario::formed(seed, 3, 2, QUORUM);
-        let port = [PORT, BUS_PORT][seed as usize % 2];
 
         for replica in [3, 6] {
             scenario.cut_port(0, replica, port);
@@ -148,15 +151,15 @@ fn a_primary_that_does_not_reach_its_replicas_is_replaced() {
 
 #[test]
 fn a_replaced_primary_aborts_its_script_and_keeps_nothing_of_it() {
-    for_each_seed(0..3, |seed| {
-        let directives = [QUORUM, SEEDS][seed as usize % 2];
+    let variants = combinations(&[QUORUM, SEEDS], &[false, true]);
+    for_each_variant(&variants, 0..1, |(directives, is_queued), seed| {
         let scenario =
             Scenario::formed(seed, 1, 2, &format!("{directives}\nbusy-reply-threshold 1"));
         scenario.order(0, "SET {b}string0 old");
         // The wrong password prevents a full sync.
         scenario.order(0, "CONFIG SET masterauth wrong");
 
-        let reply = scenario.run_script(0, 3 * TIMEOUT, seed % 4 >= 2);
+        let reply = scenario.run_script(0, 3 * TIMEOUT, is_queued);
         assert!(reply.is_none_or(|reply| reply.is_error()));
         for request in ["SAVE", "BGSAVE", "BGREWRITEAOF", "DBSIZE"] {
             assert_eq!(scenario.try_call(0, request), None, "{request} works without a copy");
@@ -164,7 +167,7 @@ fn a_replaced_primary_aborts_its_script_and_keeps_nothing_of_it() {
 
         let primary = scenario.wait_for_service(&[1, 2], TIMEOUT);
         scenario.order(0, "CONFIG SET masterauth ''");
-        if seed % 2 == 1 {
+        if directives == SEEDS {
             // The files have the log up to the script, so the node continues with them.
             scenario.stop(0, Crash::Kill);
             scenario.start(0);

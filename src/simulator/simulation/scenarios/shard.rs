@@ -7,9 +7,10 @@ use std::rc::Rc;
 use base::io::simulated::net::{self, Conditions, Defect, Link};
 use base::io::simulated::{self, Crash, HostId};
 
-use super::{MAX_WAIT, QUORUM, Scenario, TIMEOUT, slot_of};
+use super::{MAX_WAIT, MODES, QUORUM, Scenario, TIMEOUT, slot_of};
 use crate::simulation::{
-    BUS_PORT, Connection, PORT, Reply, address, ask, first_slot, for_each_seed, ms,
+    BUS_PORT, Connection, PORT, Reply, address, ask, combinations, first_slot, for_each_seed,
+    for_each_variant, ms,
 };
 
 /// The list to which `Scenario::write("b")` appends. It belongs to the first shard.
@@ -98,13 +99,13 @@ fn an_isolated_primary_stops_reading_before_its_successor_writes() {
 
 #[test]
 fn a_write_that_only_the_primary_has_is_never_shown() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[false, true], 0..1, |restarts, seed| {
         let scenario = Scenario::formed(seed, 3, 1, QUORUM);
 
         scenario.cut_port(0, 3, PORT);
         scenario.begin(async { _ = ask(0, "SET {b}other 1").await });
         scenario.run_for(ms(200));
-        if seed % 2 == 1 {
+        if restarts {
             scenario.stop(0, Crash::Kill);
             scenario.start_and_load(0);
         }
@@ -119,11 +120,10 @@ fn a_write_that_only_the_primary_has_is_never_shown() {
 
 #[test]
 fn a_replica_shows_only_committed_writes() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&["yes", "no"], 0..1, |appendonly, seed| {
         let scenario = Scenario::formed(seed, 3, 2, "min-replicas-to-ack 2");
 
-        scenario
-            .order(3, ["CONFIG SET appendonly yes", "CONFIG SET appendonly no"][seed as usize % 2]);
+        scenario.order(3, &format!("CONFIG SET appendonly {appendonly}"));
         scenario.cut_port(0, 6, PORT);
         scenario.begin(async { _ = ask(0, "SET {b}other 1").await });
         scenario.run_for(ms(200));
@@ -188,8 +188,7 @@ fn a_member_with_an_old_configuration_is_not_elected() {
 
 #[test]
 fn a_shard_goes_on_when_all_its_replicas_are_gone_for_good() {
-    for_each_seed(0..2, |seed| {
-        let replicas = 1 + seed as usize % 2;
+    for_each_variant(&[1, 2], 0..1, |replicas, seed| {
         let scenario = Scenario::formed(seed, 3, replicas, QUORUM);
 
         for gone in (1..=replicas).map(|member| 3 * member) {
@@ -208,11 +207,13 @@ fn a_shard_goes_on_when_all_its_replicas_are_gone_for_good() {
     });
 }
 
-/// A replica has lost its files, so the shard waits for the primary. With odd seeds, the other
-/// shards forget the primary first.
+/// A replica has lost its files, so the shard waits for the primary. The variants differ in the
+/// order in which the nodes forget the primary.
 #[test]
 fn a_shard_goes_on_when_its_primary_is_gone_for_good() {
-    for_each_seed(0..2, |seed| {
+    let own_shard_first = [3, 6, 1, 2, 4, 5, 7, 8];
+    let other_shards_first = [1, 2, 4, 5, 7, 8, 3, 6];
+    for_each_variant(&[own_shard_first, other_shards_first], 0..1, |nodes, seed| {
         let scenario = Scenario::formed(seed, 3, 2, QUORUM);
         scenario.wait_for_write();
 
@@ -229,7 +230,6 @@ fn a_shard_goes_on_when_its_primary_is_gone_for_good() {
 
         assert!(!scenario.write("b"));
 
-        let nodes = [[3, 6, 1, 2, 4, 5, 7, 8], [1, 2, 4, 5, 7, 8, 3, 6]][seed as usize % 2];
         let forgets = |node: &&HostId| !scenario.call(**node, &forget).is_error();
         scenario.run_until("all forget", MAX_WAIT, || nodes.iter().filter(forgets).count() == 8);
         scenario.wait_for_write();
@@ -268,8 +268,7 @@ fn a_node_with_an_empty_directory_replaces_its_old_id() {
 
 #[test]
 fn all_nodes_lose_their_power_at_once() {
-    for_each_seed(0..2, |seed| {
-        let preamble = ["yes", "no"][seed as usize % 2];
+    for_each_variant(&["yes", "no"], 0..1, |preamble, seed| {
         let scenario =
             Scenario::formed(seed, 3, 1, &format!("{QUORUM}\naof-use-rdb-preamble {preamble}"));
 
@@ -288,9 +287,8 @@ fn all_nodes_lose_their_power_at_once() {
 
 #[test]
 fn a_backup_wins_only_on_purpose() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[true, false], 0..1, |on_purpose, seed| {
         let scenario = Scenario::formed(seed, 3, 1, QUORUM);
-        let on_purpose = seed % 2 == 0;
         let length = || {
             scenario
                 .owner(slot_of("b"))
@@ -332,7 +330,7 @@ fn replies_do_not_wait_for_ever_for_a_replica_that_confirms_nothing() {
 /// The RESTORE arrives after the source has served the key again, and after it has moved.
 #[test]
 fn a_migrate_that_times_out_is_rolled_back() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[false, true], 0..1, |source_restarts, seed| {
         let scenario = Scenario::formed(seed, 3, 1, QUORUM);
         scenario.open_slot();
 
@@ -345,7 +343,7 @@ fn a_migrate_that_times_out_is_rolled_back() {
         assert!(scenario.migrate_keys(1, 100).is_error());
         net::repair(link, delay);
 
-        if seed % 2 == 1 {
+        if source_restarts {
             scenario.restart(0);
         }
 
@@ -358,8 +356,8 @@ fn a_migrate_that_times_out_is_rolled_back() {
 
 #[test]
 fn the_successor_of_a_source_knows_that_keys_have_moved() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::formed(seed, 3, 1, [QUORUM, ""][seed as usize % 2]);
+    for_each_variant(&MODES, 0..1, |mode, seed| {
+        let scenario = Scenario::formed(seed, 3, 1, mode);
 
         scenario.cut_port(0, 3, BUS_PORT);
         scenario.open_slot();
@@ -379,8 +377,8 @@ fn the_successor_of_a_source_knows_that_keys_have_moved() {
 /// Only the source hears of the end of the migration.
 #[test]
 fn the_successor_of_a_target_takes_the_slot() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::formed(seed, 3, 1, [QUORUM, ""][seed as usize % 2]);
+    for_each_variant(&MODES, 0..1, |mode, seed| {
+        let scenario = Scenario::formed(seed, 3, 1, mode);
 
         let slot = scenario.open_slot();
         assert_eq!(scenario.migrate_keys(1, 500).to_string(), "OK");
@@ -545,11 +543,12 @@ fn a_replica_that_may_not_fail_over_saves_a_primary_without_data() {
     });
 }
 
-/// With odd seeds, the replica restarts again after it has met the new node at the old address.
-/// With every other pair of seeds, that node loses its directory too, before it has joined.
+/// The replica may restart again after it has met the new node at the old address. That node may
+/// lose its directory too, before it has joined.
 #[test]
 fn a_restarted_replica_takes_over_from_a_primary_with_an_empty_directory() {
-    for_each_seed(0..4, |seed| {
+    let variants = combinations(&[false, true], &[false, true]);
+    for_each_variant(&variants, 0..1, |(restarts_again, loses_directory_again), seed| {
         let scenario = Scenario::formed(seed, 3, 1, QUORUM);
         let length = scenario.call(0, &format!("LLEN {KEY}"));
 
@@ -562,12 +561,12 @@ fn a_restarted_replica_takes_over_from_a_primary_with_an_empty_directory() {
             scenario.start_and_load(node);
         }
 
-        if seed % 2 == 1 {
+        if restarts_again {
             scenario.run_for(TIMEOUT);
             scenario.stop(3, Crash::Kill);
             scenario.start_and_load(3);
         }
-        if seed % 4 >= 2 {
+        if loses_directory_again {
             scenario.run_for(TIMEOUT);
             scenario.stop(0, Crash::Kill);
             simulated::host(0, |host| host.disk = Default::default());
@@ -615,8 +614,7 @@ fn a_node_without_slots_takes_functions_alone() {
 
 #[test]
 fn setslot_does_not_wait_for_a_heartbeat() {
-    for_each_seed(0..2, |seed| {
-        let policy = ["always", "everysec"][seed as usize % 2];
+    for_each_variant(&["always", "everysec"], 0..1, |policy, seed| {
         let directives = format!("{QUORUM}\nappendonly yes\nappendfsync {policy}");
         let scenario = Scenario::formed(seed, 3, 1, &directives);
         let source = scenario.id(0);
@@ -749,8 +747,8 @@ fn a_restarted_primary_removes_the_keys_of_a_slot_that_has_left_its_shard() {
 
 #[test]
 fn a_winner_that_could_not_save_its_role_wins_all_slots_again() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::formed(seed, 3, 1, [QUORUM, ""][seed as usize % 2]);
+    for_each_variant(&MODES, 0..1, |mode, seed| {
+        let scenario = Scenario::formed(seed, 3, 1, mode);
         scenario.wait_for_write();
 
         scenario.order(3, "CLUSTER FAILOVER");

@@ -4,8 +4,8 @@ use base::io::simulated::net::{self, Conditions};
 use base::io::simulated::{Crash, HostId};
 use cluster::ClusterState;
 
-use super::{Anomaly, MAX_WAIT, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
-use crate::simulation::{for_each_seed, ms};
+use super::{ASYNC, Anomaly, MAX_WAIT, MODES, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
+use crate::simulation::{combinations, for_each_seed, for_each_variant, ms};
 
 const WITHOUT_QUORUM: &[Anomaly] =
     &[Anomaly::LostWrite, Anomaly::VanishedWrite, Anomaly::StaleRead];
@@ -22,10 +22,8 @@ impl Scenario {
 
 #[test]
 fn three_nodes_replace_their_primary_again_and_again() {
-    for_each_seed(0..4, |seed| {
-        let shards = 1 + seed as usize % 2;
-        let has_quorum = seed % 4 < 2;
-        let scenario = Scenario::formed(seed, shards, 2, if has_quorum { QUORUM } else { "" });
+    for_each_variant(&combinations(&[1, 2], &MODES), 0..1, |(shards, mode), seed| {
+        let scenario = Scenario::formed(seed, shards, 2, mode);
 
         for _ in 0..2 {
             let primary = scenario.first_primary().unwrap();
@@ -38,14 +36,14 @@ fn three_nodes_replace_their_primary_again_and_again() {
             scenario.wait_for_agreement();
         }
 
-        scenario.finish_with(if has_quorum { &[] } else { WITHOUT_QUORUM });
+        scenario.finish_with(if mode == QUORUM { &[] } else { WITHOUT_QUORUM });
     });
 }
 
 #[test]
 fn a_primary_without_quorum_stops_and_is_replaced() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::formed(seed, 1, 4, ["", QUORUM][seed as usize % 2]);
+    for_each_variant(&MODES, 0..1, |mode, seed| {
+        let scenario = Scenario::formed(seed, 1, 4, mode);
 
         scenario.cut(&[0, 1], &[2, 3, 4]);
         scenario.cut(&[2, 3, 4], &[0, 1]);
@@ -53,7 +51,7 @@ fn a_primary_without_quorum_stops_and_is_replaced() {
 
         assert_eq!(scenario.state(0), ClusterState::Fail);
         assert!(!scenario.is_primary(1));
-        if seed % 2 == 0 {
+        if mode == ASYNC {
             scenario
                 .run_until("a failover", MAX_WAIT, || (2..5).any(|node| scenario.is_primary(node)));
         }
@@ -64,8 +62,8 @@ fn a_primary_without_quorum_stops_and_is_replaced() {
 
 #[test]
 fn one_of_two_nodes_never_takes_over() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::formed(seed, 1, 1, ["", QUORUM][seed as usize % 2]);
+    for_each_variant(&MODES, 0..1, |mode, seed| {
+        let scenario = Scenario::formed(seed, 1, 1, mode);
         let has_warned = || scenario.server_log(1).iter().any(|line| line.contains("a third node"));
         scenario.run_until("the warning", MAX_WAIT, has_warned);
 
@@ -108,11 +106,11 @@ fn one_of_two_members_adds_no_member_alone() {
 
 /// 1. Node 2 is down. Node 3 joins the shard, becomes its primary, and is lost.
 /// 2. Node 2 returns. It learns from node 0 that node 0 has no slots any more, but not who has
-///    them. With odd seeds, node 3 has returned with a new ID, and no gossip names its former ID.
+///    them. Node 3 may have returned with a new ID, so that no gossip names its former ID.
 /// 3. Nodes 0 and 1 are only half of the shard, so they need the vote of node 2.
 #[test]
 fn a_node_votes_although_it_has_never_met_the_lost_primary() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[false, true], 0..1, |lost_node_returns, seed| {
         let scenario = Scenario::formed(seed, 1, 2, "");
         scenario.stop(2, Crash::Kill);
 
@@ -128,7 +126,7 @@ fn a_node_votes_although_it_has_never_met_the_lost_primary() {
         scenario.run_for(2 * TIMEOUT);
 
         scenario.lose_volume(lost);
-        if seed % 2 == 1 {
+        if lost_node_returns {
             scenario.start(lost);
             scenario.meet(lost, 0);
             scenario.run_for(2 * TIMEOUT);

@@ -386,17 +386,16 @@ fn scan_under(table: &mut Table<Number>, stable: usize, mut churn: impl FnMut(&m
     assert!((0..stable).all(|n| seen.contains(&number(n))));
 }
 
-/// Twelve seeds combine each number of stable keys with each start. `FUZZ_SEEDS` sets more.
+/// Each number of stable keys runs with each start. `FUZZ_SEEDS` sets the seeds for each of them.
 #[test]
 fn a_scan_misses_nothing_while_the_table_grows_and_shrinks() {
-    let seeds = std::env::var("FUZZ_SEEDS").map_or(12, |text| text.parse().expect("a number"));
-    for seed in 0..seeds {
+    let seeds = std::env::var("FUZZ_SEEDS").map_or(1, |text| text.parse().expect("a number"));
+    let variants = [1, 20, 300, 2000].map(|stable| [(stable, true), (stable, false)]).concat();
+    for (seed, (stable, mut growing)) in (0..).zip(variants.repeat(seeds)) {
         let mut rng = Rng::seeded(seed);
-        let stable = [1, 20, 300, 2000][seed as usize % 4];
         let start = stable + rng.below(20_000) as usize;
         let mut table = numbers(0..start);
         let mut end = start;
-        let mut growing = seed % 3 == 0;
         scan_under(&mut table, stable, |table| {
             if rng.below(50) == 0 {
                 growing = !growing;

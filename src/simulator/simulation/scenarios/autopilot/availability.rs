@@ -1,11 +1,11 @@
 //! Availability during one fault that lasts or flaps: each slot must accept writes for at least 90%
 //! of ten minutes, with a node timeout of 5 seconds.
 //!
-//! The seed selects the deployment, the fault and its rhythm. The seeds below [`FIRST_FULL_SEED`]
-//! are short runs. The next 64 cover each deployment with each fault, lasting and flapping:
+//! The variants are each deployment with each fault, lasting and flapping. The seed chooses the
+//! rhythm of a fault that flaps. By default, the runs are short. This command runs the ten minutes:
 //!
 //! ```text
-//! SEEDS=100..164 cargo test --lib lasting_or_flapping -- --nocapture
+//! FULL_LENGTH=1 cargo test-long lasting_or_flapping -- --nocapture
 //! ```
 
 use std::cell::RefCell;
@@ -18,9 +18,8 @@ use super::super::{Scenario, TIMEOUT};
 use super::directives;
 use crate::simulation::availability::{self, ServiceRecord, key_of_shard};
 use crate::simulation::faults::Fault;
-use crate::simulation::{PORT, for_each_seed, ms};
+use crate::simulation::{PORT, for_each_variant, ms};
 
-const FIRST_FULL_SEED: u64 = 100;
 const ZONES: usize = 3;
 const MAJORITY: &str = "min-replicas-to-ack majority";
 
@@ -60,23 +59,20 @@ struct Trial {
 }
 
 impl Trial {
-    fn of_seed(seed: u64) -> Trial {
-        let Some(number) = seed.checked_sub(FIRST_FULL_SEED).map(|number| number as usize) else {
-            let (deployment, fault) = [
-                (Deployment::QuorumZones, Fault::Firewall),
-                (Deployment::Group, Fault::SlowDisk),
-                (Deployment::Plain, Fault::HungDisk),
-            ][seed as usize % 3];
-            return Trial { deployment, fault, flaps: false, timeout: TIMEOUT, timeouts: (24, 10) };
-        };
+    fn all() -> Vec<Trial> {
+        let is_full_length = std::env::var_os("FULL_LENGTH").is_some();
+        let (timeout, timeouts) =
+            if is_full_length { (ms(5000), (120, 12)) } else { (TIMEOUT, (24, 10)) };
 
-        Trial {
-            deployment: DEPLOYMENTS[number / (2 * FAULTS.len()) % DEPLOYMENTS.len()],
-            fault: FAULTS[number / 2 % FAULTS.len()],
-            flaps: number % 2 == 1,
-            timeout: ms(5000),
-            timeouts: (120, 12),
+        let mut trials = Vec::new();
+        for deployment in DEPLOYMENTS {
+            for fault in FAULTS {
+                for flaps in [false, true] {
+                    trials.push(Trial { deployment, fault, flaps, timeout, timeouts });
+                }
+            }
         }
+        trials
     }
 
     fn start(self, seed: u64) -> Scenario {
@@ -204,8 +200,7 @@ impl Scenario {
 
 #[test]
 fn each_slot_is_served_during_a_lasting_or_flapping_fault() {
-    for_each_seed(0..3, |seed| {
-        let trial = Trial::of_seed(seed);
+    for_each_variant(&Trial::all(), 0..1, |trial, seed| {
         let scenario = trial.start(seed);
         let records = trial.run(&scenario);
 
@@ -214,7 +209,7 @@ fn each_slot_is_served_during_a_lasting_or_flapping_fault() {
         let downtime: Duration = worst.iter().sum();
         let (timeouts, allowed) = trial.timeouts;
         let served = 100.0 * (1.0 - downtime.div_duration_f64(trial.timeout * timeouts));
-        println!("{served:.1}% served (seed {seed})");
+        println!("{served:.1}% served");
 
         assert!(downtime <= trial.timeout * allowed, "outages: {worst:.1?}");
         for record in records {

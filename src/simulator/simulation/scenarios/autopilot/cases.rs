@@ -7,8 +7,8 @@ use cluster::autopilot::AutopilotActivity;
 use server::http::health::readiness;
 
 use super::{SLOT, directives};
-use crate::simulation::scenarios::{MAX_WAIT, QUORUM, Scenario, TIMEOUT};
-use crate::simulation::{PORT, address, for_each_seed, ms};
+use crate::simulation::scenarios::{ASYNC, MAX_WAIT, MODES, QUORUM, Scenario, TIMEOUT};
+use crate::simulation::{PORT, address, combinations, for_each_seed, for_each_variant, ms};
 
 impl Scenario {
     fn reason(&self, node: HostId) -> String {
@@ -88,9 +88,8 @@ fn two_clusters_never_merge() {
 
 #[test]
 fn one_bootstrap_node_with_data_keeps_it_and_two_refuse() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[1, 2], 0..1, |with_data, seed| {
         let scenario = Scenario::new(seed, 0, "");
-        let with_data = 1 + seed as usize % 2;
         for node in (0..4).map(|_| scenario.deploy("cluster-enabled no")) {
             scenario.start_and_load(node);
             if node < with_data {
@@ -134,33 +133,36 @@ fn a_new_shard_gets_its_share_and_the_functions() {
 
 #[test]
 fn a_node_with_an_empty_volume_replaces_its_former_self() {
-    for_each_seed(0..4, |seed| {
-        let scenario = Scenario::bootstrapped(seed, 3, 1, ["", QUORUM][seed as usize % 2]);
-        scenario.fill("key", 100);
-        scenario.run_for(ms(100));
+    for_each_variant(
+        &combinations(&MODES, &[false, true]),
+        0..1,
+        |(mode, changes_address), seed| {
+            let scenario = Scenario::bootstrapped(seed, 3, 1, mode);
+            scenario.fill("key", 100);
+            scenario.run_for(ms(100));
 
-        let node = scenario.owner(SLOT).unwrap();
-        let former = scenario.id(node);
-        scenario.lose_volume(node);
-        if seed % 4 >= 2 {
-            net::set_ip(node, [10, 9, 9, 9].into());
-            net::update_dns(node);
-        }
-        scenario.start(node);
+            let node = scenario.owner(SLOT).unwrap();
+            let former = scenario.id(node);
+            scenario.lose_volume(node);
+            if changes_address {
+                net::set_ip(node, [10, 9, 9, 9].into());
+                net::update_dns(node);
+            }
+            scenario.start(node);
 
-        scenario.wait_until_settled(3);
-        assert!(scenario.cluster(0, |cluster| cluster.nodes().find(&former).is_none()));
-        assert!(scenario.shard_of(SLOT).contains(&node));
-        assert_eq!(scenario.count_keys("key"), 100);
-    });
+            scenario.wait_until_settled(3);
+            assert!(scenario.cluster(0, |cluster| cluster.nodes().find(&former).is_none()));
+            assert!(scenario.shard_of(SLOT).contains(&node));
+            assert_eq!(scenario.count_keys("key"), 100);
+        },
+    );
 }
 
 /// Each node of a shard comes back empty, at an address that DNS does not know yet. The next node
 /// is stopped as soon as all nodes report ready.
 #[test]
 fn a_rolling_update_with_empty_volumes_loses_no_key() {
-    for_each_seed(0..2, |seed| {
-        let (shards, replicas, more) = [(3, 1, ""), (1, 2, QUORUM)][seed as usize % 2];
+    for_each_variant(&[(3, 1, ASYNC), (1, 2, QUORUM)], 0..1, |(shards, replicas, more), seed| {
         let more = format!("{more}\nrepl-diskless-sync-delay 0");
         let scenario = Scenario::bootstrapped(seed, shards, replicas, &more);
         scenario.fill("key", 30);
@@ -224,8 +226,7 @@ fn a_spare_replaces_a_node_that_stays_down() {
 
 #[test]
 fn a_lost_shard_is_replaced_only_on_request() {
-    for_each_seed(0..2, |seed| {
-        let is_cache = seed % 2 == 1;
+    for_each_variant(&[false, true], 0..1, |is_cache, seed| {
         let scenario = Scenario::bootstrapped(
             seed,
             3,
@@ -262,8 +263,16 @@ fn a_lost_shard_is_replaced_only_on_request() {
 
 #[test]
 fn half_moved_slots_are_completed() {
-    for_each_seed(0..5, |seed| {
-        let scenario = Scenario::bootstrapped(seed, 2, 1, ["", QUORUM][seed as usize % 2]);
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Closed {
+        Nowhere,
+        OnSource,
+        OnTarget,
+    }
+
+    let variants = combinations(&MODES, &[Closed::Nowhere, Closed::OnSource, Closed::OnTarget]);
+    for_each_variant(&variants, 0..1, |(mode, closed), seed| {
+        let scenario = Scenario::bootstrapped(seed, 2, 1, mode);
         scenario.fill("{b}", 230);
 
         let source = scenario.owner(SLOT).unwrap();
@@ -273,8 +282,10 @@ fn half_moved_slots_are_completed() {
         set_slot(target, format!("IMPORTING {}", scenario.id(source)));
         set_slot(source, format!("MIGRATING {}", scenario.id(target)));
         scenario.order(source, &format!("MIGRATE {} {PORT} {{b}}7 0 500", address(target).ip()));
-        if let Some(closed) = [None, Some(source), Some(target)][seed as usize / 2 % 3] {
-            set_slot(closed, "STABLE".into());
+        match closed {
+            Closed::Nowhere => {}
+            Closed::OnSource => set_slot(source, "STABLE".into()),
+            Closed::OnTarget => set_slot(target, "STABLE".into()),
         }
 
         scenario.run_until("the slot moves", MAX_WAIT, || scenario.owner(SLOT) == Some(target));
@@ -367,9 +378,8 @@ fn primaries_spread_again_after_a_zone_has_failed() {
 
 #[test]
 fn the_last_copies_take_over_when_most_voters_lose_their_volumes() {
-    for_each_seed(0..4, |seed| {
-        let shards = [3, 1][seed as usize / 2 % 2];
-        let scenario = Scenario::bootstrapped(seed, shards, 1, ["", QUORUM][seed as usize % 2]);
+    for_each_variant(&combinations(&MODES, &[3, 1]), 0..1, |(mode, shards), seed| {
+        let scenario = Scenario::bootstrapped(seed, shards, 1, mode);
         scenario.fill("key", 100);
         scenario.run_for(ms(100));
 
@@ -387,12 +397,11 @@ fn the_last_copies_take_over_when_most_voters_lose_their_volumes() {
     });
 }
 
+/// With a long node timeout, the other nodes rarely resolve the seed.
 #[test]
 fn seeds_that_all_lose_their_volumes_join_the_rest_of_their_cluster() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[(1000, false), (15_000, true)], 0..1, |(timeout_ms, moves), seed| {
         let scenario = Scenario::new(seed, 0, "");
-        // With a long node timeout, the other nodes rarely resolve the seed.
-        let (timeout_ms, moves) = [(1000, false), (15_000, true)][seed as usize % 2];
         let more = "cluster-seeds host-0\ncluster-name shop\ncluster-node-timeout";
         scenario.launch(&format!("{}{more} {timeout_ms}", directives(1, 2, 1)));
         scenario.run_for(ms(timeout_ms + 1000));
@@ -458,8 +467,8 @@ fn all_timelines_have_the_step_that_changes_the_planner() {
 
 #[test]
 fn the_loss_of_the_only_shard_is_reported_by_a_spare() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::bootstrapped(seed, 1, 2, ["", QUORUM][seed as usize % 2]);
+    for_each_variant(&MODES, 0..1, |mode, seed| {
+        let scenario = Scenario::bootstrapped(seed, 1, 2, mode);
         scenario.fill("key", 10);
         scenario.grow(1);
         scenario.wait_until_settled(1);
@@ -494,9 +503,9 @@ fn cluster_leave_is_on_the_disk_before_its_reply() {
 /// A replica becomes a spare and then restarts with the data files that it had as a replica.
 #[test]
 fn a_spare_deletes_the_keys_of_its_former_shard_after_a_restart() {
-    for_each_seed(0..3, |seed| {
-        let group = "cluster-enabled no\nfailover-group shop";
-        let scenario = Scenario::bootstrapped(seed, 1, 2, [QUORUM, "", group][seed as usize % 3]);
+    let group = "cluster-enabled no\nfailover-group shop";
+    for_each_variant(&[QUORUM, ASYNC, group], 0..1, |directives, seed| {
+        let scenario = Scenario::bootstrapped(seed, 1, 2, directives);
         scenario.fill("{b}", 10);
         scenario.run_for(ms(100));
 

@@ -2,19 +2,18 @@
 //! balanced with few keys moved. `NODES=30` in the environment sets the peak size.
 //! `simulation::random` covers adding and removing nodes under faults.
 
-use base::io::simulated;
 use base::slots::Slot;
 use cluster::ClusterState;
 
 use super::directives;
-use crate::simulation::scenarios::{MAX_WAIT, Scenario, TIMEOUT};
-use crate::simulation::{for_each_seed, ms};
+use crate::simulation::scenarios::{MAX_WAIT, MODES, Scenario, TIMEOUT};
+use crate::simulation::{for_each_seed, for_each_variant, ms};
 
 const KEYS: usize = 3000;
 const FIRST: usize = 3;
 const LAST: usize = 6;
 
-/// The layout of the cluster, chosen from the seed.
+/// The layout of the cluster.
 #[derive(Clone, Copy, Debug)]
 struct Shape {
     replicas: usize,
@@ -68,13 +67,14 @@ impl Scenario {
 #[test]
 fn three_nodes_become_many_and_then_six() {
     let most: usize = std::env::var("NODES").map_or(9, |text| text.parse().expect("a number"));
-    for_each_seed(0..1, |seed| {
+    let variants = [
+        Shape { replicas: 2, acks: 1, zones: 3 },
+        Shape { replicas: 2, acks: 0, zones: 0 },
+        Shape { replicas: 1, acks: 1, zones: 2 },
+    ];
+    for_each_variant(&variants, 0..1, |shape, seed| {
         let scenario = Scenario::new(seed, 0, "");
-        let replicas = [2, 2, 1][seed as usize % 3];
-        let zones = [3, 0, 2][scenario.below(3)];
-        let shape = Shape { replicas, acks: usize::from(seed % 4 != 3), zones };
-        simulated::trace(format_args!("!! {shape:?}"));
-        let shards = |nodes: usize| nodes / (1 + replicas);
+        let shards = |nodes: usize| nodes / (1 + shape.replicas);
 
         scenario.launch_in_zones(FIRST, shape);
         scenario.wait_until_settled(1);
@@ -92,10 +92,7 @@ fn three_nodes_become_many_and_then_six() {
         assert_eq!(scenario.members(), Vec::from_iter(0..LAST));
 
         let least = KEYS * (2 * shards(most) - shards(FIRST) - shards(LAST)) / shards(most);
-        println!(
-            "seed {seed}: {shape:?} moves {:.2} of the least bytes",
-            moved as f64 / least as f64
-        );
+        println!("{shape:?} moves {:.2} of the least bytes", moved as f64 / least as f64);
         assert!(moved * 5 <= least * 6, "{moved} keys have moved, and {least} had to");
         assert_eq!(scenario.count_keys("key"), KEYS);
         scenario.assert_no_outage();
@@ -104,9 +101,8 @@ fn three_nodes_become_many_and_then_six() {
 
 #[test]
 fn a_new_cluster_stays_up() {
-    for_each_seed(0..4, |seed| {
-        let acks = format!("min-replicas-to-ack {}\n", seed % 2);
-        Scenario::bootstrapped(seed, 3, 1, &acks).assert_no_outage();
+    for_each_variant(&MODES, 0..2, |mode, seed| {
+        Scenario::bootstrapped(seed, 3, 1, mode).assert_no_outage();
     });
 }
 

@@ -9,8 +9,10 @@ use base::slots::Slot;
 use cluster::Cluster;
 
 use super::{SLOT, directives};
-use crate::simulation::scenarios::{MAX_WAIT, QUORUM, Scenario, TIMEOUT};
-use crate::simulation::{NODES_CONF, PORT, address, for_each_seed, ms};
+use crate::simulation::scenarios::{MAX_WAIT, MODES, QUORUM, Scenario, TIMEOUT};
+use crate::simulation::{
+    NODES_CONF, PORT, address, combinations, for_each_seed, for_each_variant, ms,
+};
 
 const PASSWORD: &str = "only-for-our-nodes";
 
@@ -69,10 +71,10 @@ fn seeds(hosts: Range<HostId>) -> String {
 
 #[test]
 fn a_replica_does_not_sync_from_an_unknown_node_at_the_address_of_its_primary() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&MODES, 0..1, |mode, seed| {
         let login =
             format!("masteruser node\nmasterauth {PASSWORD}\nuser node on >{PASSWORD} +@all");
-        let more = format!("{login}\n{}", ["", QUORUM][seed as usize % 2]);
+        let more = format!("{login}\n{mode}");
         let scenario = Scenario::bootstrapped(seed, 3, 1, &more);
         scenario.fill("{b}", 10);
         let primary = scenario.owner_among(0..6, SLOT);
@@ -118,8 +120,8 @@ fn no_keys_move_to_an_unknown_node_at_the_address_of_the_target() {
 
 #[test]
 fn copied_volumes_under_another_name_are_another_cluster() {
-    for_each_seed(0..2, |seed| {
-        let more = format!("cluster-name live\n{}", ["", QUORUM][seed as usize % 2]);
+    for_each_variant(&MODES, 0..1, |mode, seed| {
+        let more = format!("cluster-name live\n{mode}");
         let scenario = Scenario::bootstrapped(seed, 3, 1, &more);
         scenario.fill("{b}", 10);
         scenario.run_for(ms(100));
@@ -149,11 +151,11 @@ fn copied_volumes_under_another_name_are_another_cluster() {
 
 #[test]
 fn a_duplicate_is_reported_and_replaces_nobody() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[true, false], 0..1, |copies_primary, seed| {
         let scenario = Scenario::bootstrapped(seed, 3, 1, "");
         let primary = scenario.owner_among(0..6, SLOT);
-        let copy =
-            scenario.copy_volume([primary, scenario.replica_of(SLOT)][seed as usize % 2], "");
+        let original = if copies_primary { primary } else { scenario.replica_of(SLOT) };
+        let copy = scenario.copy_volume(original, "");
         let syncs = || scenario.call(primary, "INFO stats").field("sync_partial_ok").to_owned();
         let syncs_before = syncs();
 
@@ -170,9 +172,8 @@ fn a_duplicate_is_reported_and_replaces_nobody() {
 /// DNS still returns the address of a deleted pod, and has no address for the new deployment.
 #[test]
 fn a_new_node_joins_no_caller() {
-    for_each_seed(0..2, |seed| {
-        let name =
-            |name| if seed % 2 == 0 { String::new() } else { format!("cluster-name {name}") };
+    for_each_variant(&[false, true], 0..1, |has_names, seed| {
+        let name = |name| if has_names { format!("cluster-name {name}") } else { String::new() };
         let scenario = Scenario::bootstrapped(seed, 2, 1, &name("shop"));
 
         let new =
@@ -206,8 +207,8 @@ fn rolling_updates_give_a_name_and_change_it() {
 /// A backup consists of each primary's keys and its own line of CLUSTER NODES.
 #[test]
 fn restored_primaries_meet_through_their_seeds() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::bootstrapped(seed, 3, 1, ["", QUORUM][seed as usize % 2]);
+    for_each_variant(&MODES, 0..1, |mode, seed| {
+        let scenario = Scenario::bootstrapped(seed, 3, 1, mode);
         scenario.fill("key", 100);
 
         let backup = |node| {
@@ -243,9 +244,8 @@ fn restored_primaries_meet_through_their_seeds() {
 
 #[test]
 fn a_node_that_has_left_joins_again_at_its_next_start() {
-    for_each_seed(0..4, |seed| {
-        let is_group = seed % 2 == 1;
-        let has_aof = seed / 2 % 2 == 0;
+    let variants = combinations(&[false, true], &[true, false]);
+    for_each_variant(&variants, 0..1, |(is_group, has_aof), seed| {
         let mode = if is_group { "cluster-enabled no\nfailover-group g\n" } else { "" };
         let files = if has_aof { "" } else { "appendonly no\nsave 3600 1" };
         let scenario = Scenario::bootstrapped(seed, 1, 3, &format!("{mode}{QUORUM}\n{files}"));

@@ -4,8 +4,8 @@ use base::io::simulated::{self, Crash, HostId, Suspended};
 use base::slots::Slot;
 
 use super::SLOT;
-use crate::simulation::scenarios::{MAX_WAIT, QUORUM, Scenario, TIMEOUT};
-use crate::simulation::{NODES_CONF, address, for_each_seed, ms, operator};
+use crate::simulation::scenarios::{MAX_WAIT, MODES, QUORUM, Scenario, TIMEOUT};
+use crate::simulation::{NODES_CONF, address, for_each_seed, for_each_variant, ms, operator};
 
 impl Scenario {
     fn leave(&self, node: HostId) {
@@ -53,12 +53,12 @@ fn a_node_that_has_left_follows_moves_and_failovers() {
 
 #[test]
 fn cluster_leave_outlasts_a_failover() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[true, false], 0..1, |is_primary, seed| {
         let scenario =
             Scenario::bootstrapped(seed, 1, 3, "cluster-enabled no\nfailover-group shop");
         let mut nodes = scenario.members();
         nodes.sort_by_key(|&node| !scenario.is_primary(node));
-        let leaver = nodes[seed as usize % 2];
+        let leaver = if is_primary { nodes[0] } else { nodes[1] };
         let successor = nodes[2];
         let slow = nodes[3];
 
@@ -101,8 +101,8 @@ fn nodes_that_leave_help_a_shard_without_a_replica_to_end() {
 /// Because of a failing disk, the replica still has the nodes.conf from before it changed shards.
 #[test]
 fn a_replica_that_restarts_with_a_forgotten_primary_gets_a_new_role() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::bootstrapped(seed, 2, 1, ["", QUORUM][seed as usize % 2]);
+    for_each_variant(&MODES, 0..1, |mode, seed| {
+        let scenario = Scenario::bootstrapped(seed, 2, 1, mode);
         let replica = scenario.replica_of_slot();
         let text = simulated::host(replica, |host| host.disk.read(NODES_CONF).unwrap().to_vec());
 

@@ -5,9 +5,9 @@ use base::io::simulated::{self, Crash, HostId, Suspended};
 use cluster::{Impairment, NodeHealth};
 use server::http::health::readiness;
 
-use super::super::{MAX_WAIT, QUORUM, Scenario, TIMEOUT};
+use super::super::{MAX_WAIT, MODES, QUORUM, Scenario, TIMEOUT};
 use super::{SLOT, directives};
-use crate::simulation::{Connection, PORT, address, for_each_seed, ms};
+use crate::simulation::{Connection, PORT, address, for_each_seed, for_each_variant, ms};
 
 impl Scenario {
     fn health(&self, node: HostId) -> NodeHealth {
@@ -25,8 +25,8 @@ impl Scenario {
 
 #[test]
 fn a_spare_replaces_a_replica_whose_disk_fails() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::bootstrapped(seed, 1, 2, [QUORUM, ""][seed as usize % 2]);
+    for_each_variant(&MODES, 0..1, |mode, seed| {
+        let scenario = Scenario::bootstrapped(seed, 1, 2, mode);
         scenario.grow(1);
         scenario.wait_until_settled(1);
         let primary = scenario.primaries()[0];
@@ -82,9 +82,8 @@ fn a_full_disk_makes_a_node_unready_only_if_another_has_room() {
 /// With the lower latency, only some of the nodes count as slow.
 #[test]
 fn equally_slow_disks_cause_no_failover() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[ms(250), ms(500)], 0..1, |latency, seed| {
         let scenario = Scenario::formed(seed, 1, 2, "cluster-node-timeout 5000");
-        let latency = ms([250, 500][seed as usize % 2]);
         for node in 0..3 {
             simulated::host(node, |host| host.disk_latency = latency);
         }
@@ -165,9 +164,8 @@ fn no_voluntary_failover_goes_to_a_replica_behind_a_firewall() {
 /// Without a quorum, only the primary has what it has accepted since the link broke.
 #[test]
 fn a_primary_behind_a_firewall_hands_over_only_if_no_write_is_lost() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[false, true], 0..1, |has_own_write, seed| {
         let scenario = Scenario::formed(seed, 3, 1, "repl-ping-replica-period 1");
-        let has_own_write = seed % 2 == 1;
         scenario.order(0, "SET {b}other 1");
         scenario.run_for(TIMEOUT);
 
@@ -188,7 +186,7 @@ fn a_primary_behind_a_firewall_hands_over_only_if_no_write_is_lost() {
         let primary = scenario.owner(SLOT).unwrap();
         assert_eq!(
             scenario.call(primary, "GET {b}other").to_string(),
-            ["1", "2"][seed as usize % 2]
+            if has_own_write { "2" } else { "1" }
         );
     });
 }

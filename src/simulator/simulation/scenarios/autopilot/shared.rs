@@ -6,14 +6,28 @@ use std::net::SocketAddr;
 use base::io::simulated::{self, Crash, HostId, Suspended};
 use base::slots::Slot;
 
-use crate::simulation::scenarios::{MAX_WAIT, QUORUM, Scenario, TIMEOUT};
-use crate::simulation::{Connection, Reply, address, for_each_seed, ms};
+use crate::simulation::scenarios::{ASYNC, CRASHES, MAX_WAIT, MODES, QUORUM, Scenario, TIMEOUT};
+use crate::simulation::{
+    Connection, Reply, address, combinations, for_each_seed, for_each_variant, ms,
+};
 
 const PORT: u16 = 6380;
 const GROUP: &str = "cluster-enabled no\nfailover-group shop";
 const FILE: &str = "/data/nodes.conf.shared";
 const SECRET: &str = "cluster-secret a-secret-of-all-nodes";
-const TOPOLOGIES: [(usize, usize, &str); 3] = [(1, 2, GROUP), (2, 1, ""), (3, 1, QUORUM)];
+
+#[derive(Clone, Copy, Debug)]
+struct Topology {
+    shards: usize,
+    replicas: usize,
+    more: &'static str,
+}
+
+const TOPOLOGIES: [Topology; 3] = [
+    Topology { shards: 1, replicas: 2, more: GROUP },
+    Topology { shards: 2, replicas: 1, more: ASYNC },
+    Topology { shards: 3, replicas: 1, more: QUORUM },
+];
 
 async fn send(node: HostId, request: String) -> io::Result<Reply> {
     let to = SocketAddr::new(address(node).ip(), PORT);
@@ -59,8 +73,8 @@ impl Scenario {
     }
 
     /// A cluster with the user `app`, and a replica without which changes are possible.
-    fn with_password(seed: u64) -> (Scenario, HostId) {
-        let (shards, replicas, more) = TOPOLOGIES[seed as usize % 3];
+    fn with_password(seed: u64, topology: Topology) -> (Scenario, HostId) {
+        let Topology { shards, replicas, more } = topology;
         let scenario = Scenario::sharing(seed, shards, replicas, &format!("{more}\n{SECRET}"));
         scenario.share("ACL SETUSER app on >leaked ~* +@all");
         let shard = scenario.shard_of(Slot(16383));
@@ -143,8 +157,7 @@ impl Scenario {
 
 #[test]
 fn items_outlive_all_nodes() {
-    for_each_seed(0..2, |seed| {
-        let (shards, replicas, more) = TOPOLOGIES[seed as usize % 3];
+    for_each_variant(&TOPOLOGIES, 0..1, |Topology { shards, replicas, more }, seed| {
         let scenario = Scenario::sharing(seed, shards, replicas, more);
         for request in ["ACL DELUSER old", &load("gone", "0"), "FUNCTION DELETE gone"] {
             scenario.share(request);
@@ -282,10 +295,10 @@ fn a_successor_beats_the_unfinished_change_of_its_predecessor() {
 
 #[test]
 fn the_nodes_agree_after_a_crash_at_any_step_of_a_change() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::sharing(seed, 1, 2, ["", QUORUM][seed as usize % 2]);
+    for_each_variant(&combinations(&MODES, &CRASHES), 0..1, |(mode, how), seed| {
+        let scenario = Scenario::sharing(seed, 1, 2, mode);
         let former = scenario.writer();
-        scenario.crash_within(former, 40, scenario.any_crash());
+        scenario.crash_within(former, 40, how);
         let reply = scenario.block_on(send(former, load("orders", "1")));
 
         scenario.run_for(4 * TIMEOUT);
@@ -376,8 +389,8 @@ fn a_shared_min_replicas_to_ack_rises_and_falls() {
 
 #[test]
 fn a_restarted_node_refuses_the_credentials_that_were_revoked_meanwhile() {
-    for_each_seed(0..2, |seed| {
-        let (scenario, away) = Scenario::with_password(seed);
+    for_each_variant(&TOPOLOGIES, 0..1, |topology, seed| {
+        let (scenario, away) = Scenario::with_password(seed, topology);
         for (change, attempt, error) in [
             ("ACL SETUSER app resetpass >new", "AUTH app leaked", "-WRONGPASS"),
             ("CONFIG SET requirepass first", "ACL WHOAMI", "-NOAUTH"),
@@ -394,8 +407,8 @@ fn a_restarted_node_refuses_the_credentials_that_were_revoked_meanwhile() {
 
 #[test]
 fn a_thawed_node_closes_the_connections_of_a_recreated_user() {
-    for_each_seed(0..2, |seed| {
-        let (scenario, away) = Scenario::with_password(seed);
+    for_each_variant(&TOPOLOGIES, 0..1, |topology, seed| {
+        let (scenario, away) = Scenario::with_password(seed, topology);
         scenario.share("ACL SETUSER kept on >first +@all");
         let clients =
             ["app leaked", "old any", "kept first"].map(|user| scenario.log_in(away, user));
@@ -413,14 +426,15 @@ fn a_thawed_node_closes_the_connections_of_a_recreated_user() {
 
 #[test]
 fn a_node_that_was_cut_off_takes_back_the_logins_that_came_too_late() {
-    for_each_seed(0..2, |seed| {
-        let (scenario, away) = Scenario::with_password(seed);
+    let [group, plain, quorum] = TOPOLOGIES;
+    let variants = [(group, false), (plain, true), (quorum, false), (quorum, true)];
+    for_each_variant(&variants, 0..1, |(topology, restarts), seed| {
+        let (scenario, away) = Scenario::with_password(seed, topology);
         let early = scenario.log_in(away, "app leaked");
         scenario.isolate_from_all(away);
         scenario.share("ACL SETUSER app resetpass >new");
         scenario.share("ACL SETUSER old ~more");
 
-        let restarts = seed % 2 == 1;
         if restarts {
             scenario.restart(away);
         }
@@ -439,8 +453,8 @@ fn a_node_that_was_cut_off_takes_back_the_logins_that_came_too_late() {
 
 #[test]
 fn a_restart_of_all_nodes_delays_logins_only_until_the_nodes_are_connected() {
-    for_each_seed(0..1, |seed| {
-        let (scenario, _) = Scenario::with_password(seed);
+    for_each_variant(&TOPOLOGIES, 0..1, |topology, seed| {
+        let (scenario, _) = Scenario::with_password(seed, topology);
         for node in 0..scenario.count() {
             scenario.stop(node, Crash::PowerLoss);
         }
@@ -458,8 +472,8 @@ fn a_restart_of_all_nodes_delays_logins_only_until_the_nodes_are_connected() {
 
 #[test]
 fn no_file_brings_a_user_back_after_the_tombstones_are_collected() {
-    for_each_seed(0..2, |seed| {
-        let (scenario, away) = Scenario::with_password(seed);
+    for_each_variant(&TOPOLOGIES, 0..1, |topology, seed| {
+        let (scenario, away) = Scenario::with_password(seed, topology);
         scenario.share("ACL SETUSER kept");
         scenario.configure(away, "user local on nopass");
         scenario.restart(away);
@@ -488,8 +502,8 @@ fn no_file_brings_a_user_back_after_the_tombstones_are_collected() {
 
 #[test]
 fn forwarding_and_replication_follow_the_password_of_the_default_user() {
-    for_each_seed(0..2, |seed| {
-        let (scenario, replica) = Scenario::with_password(seed);
+    for_each_variant(&TOPOLOGIES, 0..1, |topology, seed| {
+        let (scenario, replica) = Scenario::with_password(seed, topology);
         for (change, password) in [
             ("CONFIG SET requirepass first timeout 900", "first"),
             ("ACL SETUSER default resetpass >second", "second"),

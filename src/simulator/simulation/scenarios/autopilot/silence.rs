@@ -7,8 +7,8 @@ use cluster::Cluster;
 use cluster::autopilot;
 
 use super::SLOT;
-use crate::simulation::scenarios::{MAX_WAIT, QUORUM, Scenario, TIMEOUT};
-use crate::simulation::{PORT, address, for_each_seed, ms};
+use crate::simulation::scenarios::{ASYNC, MAX_WAIT, QUORUM, Scenario, TIMEOUT};
+use crate::simulation::{PORT, address, for_each_seed, for_each_variant, ms};
 
 impl Scenario {
     /// The primary of the shard with [`SLOT`], and its two replicas.
@@ -35,8 +35,7 @@ impl Scenario {
 
 #[test]
 fn a_shard_waits_for_a_replica_that_loads() {
-    for_each_seed(0..2, |seed| {
-        let shards = [1, 3][seed as usize % 2];
+    for_each_variant(&[1, 3], 0..1, |shards, seed| {
         let scenario = Scenario::bootstrapped(seed, shards, 2, QUORUM);
         let [primary, holder, behind] = scenario.three_nodes();
         scenario.fill("{b}old", 100);
@@ -123,14 +122,14 @@ fn a_primary_forgets_a_replica_that_has_never_reached_it() {
 }
 
 /// The two members that have the latest writes are down, and a new node starts under their host
-/// name. The seed decides whether the third member shares that name too.
+/// name. The third member either shares that name too, or has its own.
 #[test]
 fn a_node_with_a_shared_host_name_answers_for_nobody() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[false, true], 0..1, |has_own_name, seed| {
         let shared = "cluster-announce-hostname balancer";
         let scenario = Scenario::bootstrapped(seed, 1, 2, &format!("{QUORUM}\n{shared}"));
         let [primary, holder, behind] = scenario.three_nodes();
-        if seed % 2 == 1 {
+        if has_own_name {
             scenario.order(behind, "CONFIG SET cluster-announce-hostname other");
         }
 
@@ -154,8 +153,7 @@ fn a_node_with_a_shared_host_name_answers_for_nobody() {
 /// primary of another shard.
 #[test]
 fn a_node_that_has_missed_a_leave_does_not_undo_it() {
-    for_each_seed(0..2, |seed| {
-        let (shards, replicas, more) = [(2, 2, QUORUM), (4, 0, "")][seed as usize % 2];
+    for_each_variant(&[(2, 2, QUORUM), (4, 0, ASYNC)], 0..1, |(shards, replicas, more), seed| {
         let scenario = Scenario::bootstrapped(seed, shards, replicas, more);
         let leaver = scenario.owner(SLOT).unwrap();
         let nodes = if replicas > 0 { scenario.shard_of(SLOT) } else { scenario.primaries() };
@@ -199,9 +197,8 @@ fn a_library_does_not_keep_a_new_node_outside() {
 /// Nodes of another shard restart at the addresses of two members that are down.
 #[test]
 fn a_node_at_the_address_of_a_member_does_not_answer_for_it() {
-    for_each_seed(0..2, |seed| {
-        // A host name that all nodes share identifies a node no better than having none.
-        let hostname = ["''", "balancer"][seed as usize % 2];
+    // A host name that all nodes share identifies a node no better than having none.
+    for_each_variant(&["''", "balancer"], 0..1, |hostname, seed| {
         let more = format!("{QUORUM}\ncluster-announce-hostname {hostname}");
         let scenario = Scenario::bootstrapped(seed, 3, 2, &more);
         let [primary, holder, behind] = scenario.three_nodes();
@@ -255,7 +252,7 @@ fn the_survivors_elect_the_member_with_the_writes() {
 /// the keys.
 #[test]
 fn a_slot_offered_to_a_lost_shard_returns_to_the_migration_source() {
-    for_each_seed(0..3, |seed| {
+    for_each_variant(&[0, 1, 2], 0..1, |asked_node, seed| {
         let scenario = Scenario::bootstrapped(seed, 3, 0, "");
         let old = scenario.running();
         for &node in &old {
@@ -278,16 +275,15 @@ fn a_slot_offered_to_a_lost_shard_returns_to_the_migration_source() {
         scenario.run_for(10 * TIMEOUT);
         assert!(count() < before);
 
-        scenario.call(old[seed as usize % 3], "CLUSTER AUTOPILOT REPLACE-LOST");
+        scenario.call(old[asked_node], "CLUSTER AUTOPILOT REPLACE-LOST");
         scenario.run_until("the return", 2 * TIMEOUT, || count() == before);
     });
 }
 
 #[test]
 fn a_new_shard_that_is_cut_off_with_a_pending_offer_is_not_forgotten() {
-    for_each_seed(0..2, |seed| {
-        let replicas = [2, 0][seed as usize % 2];
-        let scenario = Scenario::bootstrapped(seed, 3, replicas, [QUORUM, ""][seed as usize % 2]);
+    for_each_variant(&[(2, QUORUM), (0, ASYNC)], 0..1, |(replicas, mode), seed| {
+        let scenario = Scenario::bootstrapped(seed, 3, replicas, mode);
         let old = scenario.running();
         let planner = |cluster: &Cluster| autopilot::planner(cluster) == Some(cluster.myself());
         for &node in &old {

@@ -6,7 +6,7 @@ use base::io::simulated::{self, Crash, HostId};
 
 use super::super::{MAX_WAIT, QUORUM, Scenario, TIMEOUT};
 use super::SLOT;
-use crate::simulation::for_each_seed;
+use crate::simulation::{combinations, for_each_seed, for_each_variant};
 
 const WAITS: &str = "send CLUSTER FAILOVER FORCE to this node";
 const VALUE: &str = "the-last-write";
@@ -64,10 +64,9 @@ impl Scenario {
 
 #[test]
 fn a_shard_waits_for_its_volumes() {
-    for_each_seed(0..2, |seed| {
-        let shards = [1, 1, 3, 3][seed as usize % 4];
+    for_each_variant(&combinations(&[false, true], &[1, 3]), 0..1, |(is_cut_off, shards), seed| {
         let scenario = Scenario::bootstrapped(seed, shards, 2, QUORUM);
-        let (early, volumes) = scenario.boot_without_two_volumes(seed % 2 == 1);
+        let (early, volumes) = scenario.boot_without_two_volumes(is_cut_off);
 
         scenario.run_for(10 * TIMEOUT);
         assert_eq!(scenario.try_call(early, "GET {b}second"), None);
@@ -82,25 +81,40 @@ fn a_shard_waits_for_its_volumes() {
     });
 }
 
-/// The seed decides which of the ways out the operator takes.
 #[test]
 fn a_shard_that_goes_on_without_its_volumes_reports_the_loss_and_keeps_the_files() {
-    for_each_seed(0..4, |seed| {
-        let shards = [1, 3][seed as usize / 6 % 2];
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Decision {
+        ForceFailover,
+        Forget,
+        AllowElection,
+    }
+
+    let variants = [
+        (1, false, Decision::ForceFailover),
+        (3, true, Decision::ForceFailover),
+        (3, false, Decision::Forget),
+        (1, true, Decision::Forget),
+        (1, false, Decision::AllowElection),
+        (1, true, Decision::AllowElection),
+    ];
+    for_each_variant(&variants, 0..1, |(shards, is_cut_off, decision), seed| {
         let scenario = Scenario::bootstrapped(seed, shards, 2, QUORUM);
         let ids: Vec<_> = (0..scenario.count()).map(|node| scenario.id(node)).collect();
-        let (early, volumes) = scenario.boot_without_two_volumes(seed % 2 == 1);
+        let (early, volumes) = scenario.boot_without_two_volumes(is_cut_off);
         let late: Vec<HostId> = volumes.iter().map(|&(node, _)| node).collect();
         scenario.run_until("the health issue", MAX_WAIT, || scenario.warns(early, WAITS));
 
-        match seed / 2 % 3 {
-            0 => scenario.order(early, "CLUSTER FAILOVER FORCE"),
-            1 => {
+        match decision {
+            Decision::ForceFailover => scenario.order(early, "CLUSTER FAILOVER FORCE"),
+            Decision::Forget => {
                 for &node in &late {
                     scenario.call(early, &format!("CLUSTER FORGET {}", ids[node]));
                 }
             }
-            _ => scenario.order(early, "CONFIG SET cluster-allow-unproven-election yes"),
+            Decision::AllowElection => {
+                scenario.order(early, "CONFIG SET cluster-allow-unproven-election yes")
+            }
         }
         scenario.wait_for_write();
         assert_eq!(scenario.served("{b}first"), "1");
@@ -131,8 +145,8 @@ fn a_shard_without_persistence_does_not_wait() {
 
 #[test]
 fn a_lost_shard_that_returns_keeps_its_files() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::bootstrapped(seed, 3, seed as usize % 2, "");
+    for_each_variant(&[0, 1], 0..1, |replicas, seed| {
+        let scenario = Scenario::bootstrapped(seed, 3, replicas, "");
         let shard = scenario.shard_of(SLOT);
         scenario.order(scenario.owner(SLOT).unwrap(), &format!("SET {{b}}second {VALUE}"));
         scenario.run_for(TIMEOUT / 2);

@@ -4,7 +4,7 @@ use base::io::simulated::{self, Crash, HostId};
 use base::limits::FIELDS_EXPIRED_PER_STEP;
 
 use super::super::{MAX_WAIT, QUORUM, Scenario, TIMEOUT};
-use crate::simulation::{PORT, Reply, ask, for_each_seed, ms};
+use crate::simulation::{PORT, Reply, ask, for_each_seed, for_each_variant, ms};
 
 /// The requests that can show that `{b}key` or its field `f` is missing.
 const READS: [&str; 7] = [
@@ -32,14 +32,14 @@ fn set_clock_ahead(node: HostId, seconds: i64) {
 
 #[test]
 fn a_removal_that_only_the_primary_has_is_never_shown() {
-    for_each_seed(0..3, |seed| {
+    let variants = [
+        ("PEXPIRE {b}key 100", "DEBUG SET-ACTIVE-EXPIRE 1"),
+        ("HPEXPIRE {b}key 100 FIELDS 1 f", "DEBUG SET-ACTIVE-EXPIRE 1"),
+        ("EXPIRE {b}key 100", "CONFIG SET maxmemory-policy volatile-lru maxmemory 1"),
+    ];
+    for_each_variant(&variants, 0..1, |(before, cause), seed| {
         let scenario = with_hash(seed);
         scenario.order(0, "SET {b}other 1");
-        let (before, cause) = [
-            ("PEXPIRE {b}key 100", "DEBUG SET-ACTIVE-EXPIRE 1"),
-            ("HPEXPIRE {b}key 100 FIELDS 1 f", "DEBUG SET-ACTIVE-EXPIRE 1"),
-            ("EXPIRE {b}key 100", "CONFIG SET maxmemory-policy volatile-lru maxmemory 1"),
-        ][seed as usize % 3];
         scenario.order(0, before);
 
         scenario.cut_port(0, 3, PORT);
@@ -87,33 +87,36 @@ fn a_primary_skips_no_expired_key_or_field_without_removing_it() {
 
 #[test]
 fn the_clock_of_a_replica_hides_no_key() {
-    for_each_seed(0..2, |seed| {
-        let scenario = with_hash(seed);
-        set_clock_ahead(3, 60);
-        scenario.run_for(3 * TIMEOUT);
+    for_each_variant(
+        &["EXPIRE {b}key 30", "HEXPIRE {b}key 30 FIELDS 1 f"],
+        0..1,
+        |expiry, seed| {
+            let scenario = with_hash(seed);
+            set_clock_ahead(3, 60);
+            scenario.run_for(3 * TIMEOUT);
 
-        let expiry = ["EXPIRE {b}key 30", "HEXPIRE {b}key 30 FIELDS 1 f"][seed as usize % 2];
-        scenario.order(0, expiry);
-        for request in READS.into_iter().filter(|read| !read.starts_with("PTTL")) {
-            assert_eq!(scenario.read(3, &[request]), scenario.read(0, &[request]), "{request}");
-        }
+            scenario.order(0, expiry);
+            for request in READS.into_iter().filter(|read| !read.starts_with("PTTL")) {
+                assert_eq!(scenario.read(3, &[request]), scenario.read(0, &[request]), "{request}");
+            }
 
-        // With the primary gone, the replica can rely only on its log.
-        scenario.stop(0, Crash::Kill);
-        let is_shown = || scenario.read(3, &["HLEN {b}key"]);
-        scenario.run_until("a reply", TIMEOUT, || is_shown().is_some());
-        assert_eq!(is_shown(), Some(Reply::Integer(1)));
-    });
+            // With the primary gone, the replica can rely only on its log.
+            scenario.stop(0, Crash::Kill);
+            let is_shown = || scenario.read(3, &["HLEN {b}key"]);
+            scenario.run_until("a reply", TIMEOUT, || is_shown().is_some());
+            assert_eq!(is_shown(), Some(Reply::Integer(1)));
+        },
+    );
 }
 
 #[test]
 fn a_read_on_a_replica_makes_the_primary_remove_an_expired_key() {
-    for_each_seed(0..2, |seed| {
+    let variants = [
+        ("PEXPIRE {b}key 100", &["HLEN {b}key"][..], "0"),
+        ("HPEXPIRE {b}key 100 FIELDS 1 f", &["MULTI", "HLEN {b}key", "EXEC"], "[0]"),
+    ];
+    for_each_variant(&variants, 0..1, |(expiry, read, expected), seed| {
         let scenario = with_hash(seed);
-        let (expiry, read, expected) = [
-            ("PEXPIRE {b}key 100", &["HLEN {b}key"][..], "0"),
-            ("HPEXPIRE {b}key 100 FIELDS 1 f", &["MULTI", "HLEN {b}key", "EXEC"], "[0]"),
-        ][seed as usize % 2];
 
         scenario.order(0, expiry);
         scenario.run_for(ms(200));

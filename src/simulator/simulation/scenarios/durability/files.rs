@@ -56,8 +56,7 @@ fn two_of_three_members_serve_from_complete_files() {
         (EVERYSEC, None),
         (SNAPSHOTS, None),
     ];
-    for_each_seed(0..4, |seed| {
-        let (directives, how) = ends[seed as usize % 4];
+    for_each_variant(&ends, 0..1, |(directives, how), seed| {
         let scenario = Scenario::of_three(seed, directives);
         for node in 0..3 {
             scenario.order(node, "BGREWRITEAOF");
@@ -89,23 +88,33 @@ fn two_of_three_members_serve_from_complete_files() {
 
 #[test]
 fn a_member_revokes_its_durability_marker_before_it_acks_with_weaker_persistence() {
-    for_each_seed(0..3, |seed| {
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Change {
+        NoFsync,
+        NoAofOnFullDisk,
+        RestartWithoutAof,
+    }
+
+    let variants = [Change::NoFsync, Change::NoAofOnFullDisk, Change::RestartWithoutAof];
+    for_each_variant(&variants, 0..1, |change, seed| {
         let scenario = Scenario::of_three(seed, "");
 
         scenario.cut_port(0, 2, PORT);
-        if seed % 3 == 0 {
-            scenario.order(1, "CONFIG SET appendfsync no");
-        } else if seed % 3 == 1 {
-            simulated::suspend(1, Suspended::Workers);
-            simulated::host(1, |host| host.disk.capacity = Some(0));
-            scenario.order(1, "CONFIG SET appendonly no");
-            assert_eq!(scenario.read(0, &["SET {b}early 1"]), None);
-            simulated::suspend(1, Suspended::Nothing);
-        } else {
-            scenario.end(1, None);
-            scenario.configure(1, "appendonly no");
-            scenario.start(1);
-            scenario.configure(1, "appendonly yes");
+        match change {
+            Change::NoFsync => scenario.order(1, "CONFIG SET appendfsync no"),
+            Change::NoAofOnFullDisk => {
+                simulated::suspend(1, Suspended::Workers);
+                simulated::host(1, |host| host.disk.capacity = Some(0));
+                scenario.order(1, "CONFIG SET appendonly no");
+                assert_eq!(scenario.read(0, &["SET {b}early 1"]), None);
+                simulated::suspend(1, Suspended::Nothing);
+            }
+            Change::RestartWithoutAof => {
+                scenario.end(1, None);
+                scenario.configure(1, "appendonly no");
+                scenario.start(1);
+                scenario.configure(1, "appendonly yes");
+            }
         }
 
         scenario.write_with_node_1(Some(Crash::PowerLoss));
@@ -129,15 +138,15 @@ fn a_final_snapshot_counts_only_for_the_next_start() {
     });
 }
 
-/// With odd seeds, an operator overwrites the AOF in place.
+/// An operator either restores a backup, or overwrites the AOF in place.
 #[test]
 fn older_files_make_no_member_complete() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[true, false], 0..1, |is_restored, seed| {
         let scenario = Scenario::of_three(seed, "");
         scenario.run_for(ms(100));
         let backup: Volume = simulated::host(1, |host| host.disk.clone());
 
-        if seed % 2 == 0 {
+        if is_restored {
             scenario.write_with_node_1(Some(Crash::Kill));
             scenario.restore_data_files(1, backup);
         } else {

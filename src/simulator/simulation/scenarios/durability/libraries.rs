@@ -3,7 +3,7 @@
 use base::io::simulated::HostId;
 
 use super::super::{MAX_WAIT, QUORUM, Scenario, TIMEOUT, slot_of};
-use crate::simulation::{Reply, for_each_seed};
+use crate::simulation::{Reply, for_each_seed, for_each_variant};
 
 /// Loads a library with one function of the same name, which returns `version`.
 fn load(name: &str, version: u8, option: &str) -> String {
@@ -76,16 +76,16 @@ fn libraries_move_with_the_first_slots_and_change_meanwhile() {
     });
 }
 
-/// The slot moves key by key. With odd seeds, the shard takes a slot that nobody owns.
+/// Either the slot moves key by key, or the shard takes a slot that nobody owns.
 #[test]
 fn a_shard_asks_for_the_libraries_when_no_migration_brings_them() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[true, false], 0..1, |moves_key_by_key, seed| {
         let (scenario, [target, replica]) = with_new_shard(seed);
         let slot = slot_of("empty").0;
         let id = scenario.id(target);
         let source = scenario.owner(slot_of("empty")).expect("all slots have an owner");
 
-        if seed % 2 == 0 {
+        if moves_key_by_key {
             let importing = format!("CLUSTER SETSLOT {slot} IMPORTING {}", scenario.id(source));
             scenario.order(target, &importing);
             scenario.order(source, &format!("CLUSTER SETSLOT {slot} MIGRATING {id}"));

@@ -8,8 +8,10 @@ mod libraries;
 
 use base::io::simulated::{self, Crash, HostId};
 
-use super::{MAX_WAIT, QUORUM, Scenario, TIMEOUT, slot_of};
-use crate::simulation::{Connection, NODES_CONF, PORT, Reply, address, for_each_seed, ms};
+use super::{MAX_WAIT, MODES, QUORUM, Scenario, TIMEOUT, slot_of};
+use crate::simulation::{
+    Connection, NODES_CONF, PORT, Reply, address, for_each_seed, for_each_variant, ms,
+};
 
 impl Scenario {
     /// Sends requests after READONLY, and returns the last reply. `None` for no reply or an error.
@@ -73,14 +75,14 @@ fn a_member_refuses_writes_of_its_own() {
 
 #[test]
 fn a_replica_with_local_writes_needs_a_full_sync_to_become_a_member() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[&[0][..], &[3, 0]], 0..1, |configured_nodes, seed| {
         let scenario = Scenario::formed(seed, 3, 1, "replica-read-only no");
         scenario.order(0, "SET {b}kept 1");
         scenario.converge();
 
         scenario.order(3, "FLUSHALL");
         // The replica learns about quorum mode either from its own directive or from its primary.
-        for node in [0, 3].into_iter().take(1 + seed as usize % 2).rev() {
+        for &node in configured_nodes {
             scenario.order(node, &format!("CONFIG SET {QUORUM}"));
         }
 
@@ -105,11 +107,10 @@ fn no_command_on_a_primary_bypasses_the_log() {
     });
 }
 
-/// With odd seeds, only the data files show that the shard was in quorum mode.
+/// Without the directive, only the data files show that the shard was in quorum mode.
 #[test]
 fn a_node_without_nodes_conf_shows_no_key_and_deletes_none() {
-    for_each_seed(0..2, |seed| {
-        let directives = [QUORUM, ""][seed as usize % 2];
+    for_each_variant(&MODES, 0..1, |directives, seed| {
         let scenario = Scenario::formed(
             seed,
             3,
@@ -156,14 +157,21 @@ fn a_node_without_nodes_conf_shows_no_key_and_deletes_none() {
 
 /// Node 6 leaves its shard, deletes its keys and returns. Its log has grown in the meantime, so it
 /// has the highest offset in the shard. The primary dies before node 6 has finished a full sync.
-/// The seed decides whether node 6 restarts in between, and whether it keeps its nodes.conf.
 #[test]
 fn a_replica_that_returns_empty_does_not_count_its_old_log() {
-    for_each_seed(0..3, |seed| {
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Restart {
+        Never,
+        WithNodesConf,
+        WithoutNodesConf,
+    }
+
+    let variants = [Restart::Never, Restart::WithNodesConf, Restart::WithoutNodesConf];
+    for_each_variant(&variants, 0..1, |restart, seed| {
         let scenario = Scenario::formed(seed, 3, 2, QUORUM);
         scenario.wait_for_members(0, 3);
 
-        if seed % 3 == 2 {
+        if restart == Restart::WithoutNodesConf {
             let forget = format!("CLUSTER FORGET {}", scenario.id(6));
             scenario.stop(6, Crash::Kill);
             scenario.order(0, &forget);
@@ -178,7 +186,7 @@ fn a_replica_that_returns_empty_does_not_count_its_old_log() {
         for _ in 0..200 {
             scenario.order(6, "FLUSHALL");
         }
-        if seed % 3 == 1 {
+        if restart == Restart::WithNodesConf {
             scenario.stop(6, Crash::Kill);
             scenario.start_and_load(6);
         }
@@ -199,9 +207,8 @@ fn a_replica_that_returns_empty_does_not_count_its_old_log() {
 
 #[test]
 fn only_an_operator_lowers_the_replicas_to_ack() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[1, 2], 0..1, |acks, seed| {
         let scenario = Scenario::formed(seed, 3, 2, "");
-        let acks = 1 + seed % 2;
         scenario.order(0, &format!("CONFIG SET min-replicas-to-ack {acks}"));
         scenario.wait_for_members(0, 3);
 

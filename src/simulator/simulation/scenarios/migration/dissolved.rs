@@ -45,9 +45,8 @@ impl Scenario {
 
 #[test]
 fn the_former_primary_of_a_dissolved_shard_gives_up_its_slot() {
-    for_each_seed(0..4, |seed| {
-        let directives = ["", QUORUM][seed as usize / 2 % 2];
-        let scenario = Scenario::formed(seed, [SHARDS, 1][seed as usize % 2], 2, directives);
+    for_each_variant(&combinations(&[SHARDS, 1], &MODES), 0..1, |(shards, directives), seed| {
+        let scenario = Scenario::formed(seed, shards, 2, directives);
         scenario.dissolve_shard(scenario.add_shard_with_tag(directives), 0);
         scenario.finish();
         assert_eq!(scenario.owner(slot_of(TAG)), Some(0));
@@ -56,8 +55,7 @@ fn the_former_primary_of_a_dissolved_shard_gives_up_its_slot() {
 
 #[test]
 fn a_greater_epoch_wins_no_slot_for_the_former_primary_of_a_dissolved_shard() {
-    for_each_seed(0..2, |seed| {
-        let directives = ["", QUORUM][seed as usize % 2];
+    for_each_variant(&MODES, 0..1, |directives, seed| {
         let scenario = Scenario::formed(seed, SHARDS, 2, directives);
         let former = scenario.dissolve_shard(scenario.add_shard_with_tag(directives), 0);
 
@@ -70,7 +68,7 @@ fn a_greater_epoch_wins_no_slot_for_the_former_primary_of_a_dissolved_shard() {
         assert_eq!(scenario.owner(slot_of(TAG)), Some(0));
 
         // It is an empty primary like any other now.
-        if directives.is_empty() {
+        if directives == ASYNC {
             scenario.hold_offer([slot_of(TAG).0; 2], former);
             scenario.release_offer();
             scenario.finish();
@@ -114,7 +112,7 @@ fn a_replica_of_a_dissolved_shard_finds_the_owner_without_its_primary() {
 /// As in a Redis cluster, no node knows the newer term. Its winner may be gone too.
 #[test]
 fn the_former_primary_of_a_dissolved_shard_gives_up_its_slot_when_all_have_forgotten_it() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[true, false], 0..1, |winner_returns, seed| {
         let scenario = Scenario::formed(seed, SHARDS, 0, "");
         let former = scenario.dissolve_shard(scenario.add_shard_with_tag(""), 0);
 
@@ -128,7 +126,7 @@ fn the_former_primary_of_a_dissolved_shard_gives_up_its_slot_when_all_have_forgo
         for &node in &others {
             scenario.stop(node, Crash::Kill);
         }
-        let back = &others[..[others.len(), SHARDS][seed as usize % 2]];
+        let back = if winner_returns { &others[..] } else { &others[..SHARDS] };
         for &node in back {
             scenario.start_and_load(node);
         }
@@ -163,10 +161,9 @@ fn the_former_primary_of_a_dissolved_shard_outbids_no_node_that_has_joined_later
 
 #[test]
 fn the_former_primary_of_a_dissolved_shard_revokes_no_offer_that_its_successor_completed() {
-    for_each_seed(0..4, |seed| {
+    for_each_variant(&[0, 1], 0..2, |companions, seed| {
         let scenario = Scenario::formed(seed, SHARDS, 0, "");
         let shard = scenario.add_shard_with_tag("cluster-migration-barrier 2");
-        let companions = seed as usize % 2;
         scenario.run_for(4 * TIMEOUT);
 
         scenario.offer_to_isolated_shard(shard[0], &[1]);
@@ -215,38 +212,49 @@ fn the_former_primary_of_a_dissolved_shard_revokes_no_offer_to_a_forgotten_node(
 /// before.
 #[test]
 fn a_slot_has_one_owner_after_a_takeover_that_has_missed_its_move() {
-    for_each_seed(0..6, |seed| {
-        let replicas = (seed as usize % 3).min(1);
-        let scenario = Scenario::formed(seed, SHARDS, replicas, "");
-        // This replica must take over the source, so it must not leave for the orphaned target.
-        let lagging = scenario.add_replica(0, "cluster-allow-replica-migration no");
-        scenario.wait_for_agreement();
-        scenario.converge();
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Replica {
+        None,
+        Isolated,
+        Failed,
+    }
 
-        if seed % 3 == 2 {
-            scenario.stop(4, Crash::Kill);
-            scenario.run_for(4 * TIMEOUT);
-        }
+    for_each_variant(
+        &[Replica::None, Replica::Isolated, Replica::Failed],
+        0..2,
+        |replica, seed| {
+            let replicas = usize::from(replica != Replica::None);
+            let scenario = Scenario::formed(seed, SHARDS, replicas, "");
+            // This replica must take over the source, so it must not leave for the orphaned target.
+            let lagging = scenario.add_replica(0, "cluster-allow-replica-migration no");
+            scenario.wait_for_agreement();
+            scenario.converge();
 
-        scenario.isolate(&[lagging]);
-        scenario.order_migration();
-        scenario.wait_for_state(0, "success");
+            if replica == Replica::Failed {
+                scenario.stop(4, Crash::Kill);
+                scenario.run_for(4 * TIMEOUT);
+            }
 
-        scenario.isolate(&[1, 4][..=replicas]);
-        scenario.stop(0, Crash::Kill);
-        scenario.order(lagging, "CLUSTER FAILOVER TAKEOVER");
-        scenario.run_for(3 * TIMEOUT);
+            scenario.isolate(&[lagging]);
+            scenario.order_migration();
+            scenario.wait_for_state(0, "success");
 
-        scenario.repair_network();
-        scenario.run_for(6 * TIMEOUT);
+            scenario.isolate(&[1, 4][..=replicas]);
+            scenario.stop(0, Crash::Kill);
+            scenario.order(lagging, "CLUSTER FAILOVER TAKEOVER");
+            scenario.run_for(3 * TIMEOUT);
 
-        // The other replica of the source has the move. It may win an election before it hears of
-        // the takeover.
-        let is_undone = scenario.is_primary(lagging) || scenario.would_claim_tag(lagging);
-        let [owner, other] = if is_undone { [lagging, 1] } else { [1, SHARDS] };
-        assert!(scenario.would_claim_tag(owner) && !scenario.would_claim_tag(other));
-        assert!(scenario.keys_of_tag(owner) > 0 && scenario.keys_of_tag(other) == 0);
-    });
+            scenario.repair_network();
+            scenario.run_for(6 * TIMEOUT);
+
+            // The other replica of the source has the move. It may win an election before it hears
+            // of the takeover.
+            let is_undone = scenario.is_primary(lagging) || scenario.would_claim_tag(lagging);
+            let [owner, other] = if is_undone { [lagging, 1] } else { [1, SHARDS] };
+            assert!(scenario.would_claim_tag(owner) && !scenario.would_claim_tag(other));
+            assert!(scenario.keys_of_tag(owner) > 0 && scenario.keys_of_tag(other) == 0);
+        },
+    );
 }
 
 /// The replica of the target lags, so the target does not release the copy.

@@ -6,9 +6,8 @@ use super::*;
 /// After the disk was full, the AOF may be written successfully before nodes.conf is.
 #[test]
 fn imported_keys_stay_hidden_if_nodes_conf_has_missed_the_import() {
-    for_each_seed(0..4, |seed| {
-        let scenario = Scenario::formed(seed, SHARDS, 1, ["", QUORUM][seed as usize % 2]);
-        let node = [1, 4][seed as usize / 2 % 2];
+    for_each_variant(&combinations(&MODES, &TARGET_NODES), 0..1, |(mode, node), seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, mode);
         let old = simulated::host(node, |host| host.disk.read(NODES_CONF).unwrap().to_vec());
 
         scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
@@ -31,15 +30,15 @@ fn imported_keys_stay_hidden_if_nodes_conf_has_missed_the_import() {
 /// The node has the complete log after its restart, so no primary will send it the migration again.
 #[test]
 fn a_member_takes_over_with_the_slots_of_its_files_if_nodes_conf_has_missed_a_move() {
-    for_each_seed(0..8, |seed| {
+    let variants = combinations(&[false, true], &[SOURCE_NODES, TARGET_NODES].concat());
+    for_each_variant(&variants, 0..1, |(rewrites_aof, node), seed| {
         let scenario = Scenario::formed(seed, SHARDS, 2, QUORUM);
-        let node = [4, 3, 1, 0][seed as usize / 2 % 4];
         let old = simulated::host(node, |host| host.disk.read(NODES_CONF).unwrap().to_vec());
 
         scenario.begin_migration(TAG, 1);
         scenario.wait_for_tasks();
         scenario.run_for(2 * TIMEOUT);
-        if seed % 2 == 1 {
+        if rewrites_aof {
             scenario.call(node, "BGREWRITEAOF");
             scenario.run_for(TIMEOUT);
         }
@@ -261,9 +260,8 @@ fn a_target_with_old_files_gets_no_part_of_a_slot() {
 /// The third shard knows that the source has stopped claiming the slot, but not who has it now.
 #[test]
 fn a_restarted_node_does_not_claim_an_offered_slot_for_its_source() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&TARGET_NODES, 0..1, |member, seed| {
         let scenario = Scenario::formed(seed, SHARDS, 1, QUORUM);
-        let member = [4, 1][seed as usize % 2];
 
         scenario.hold_offer([slot_of(TAG).0; 2], 1);
         scenario.cut(&[1, 4], &[0, 2, 3, 5]);
@@ -295,8 +293,7 @@ fn a_restarted_node_does_not_claim_an_offered_slot_for_its_source() {
 /// of that shard's slots.
 #[test]
 fn a_restarted_replica_does_not_follow_a_former_sibling_that_has_won_another_shard() {
-    for_each_seed(0..2, |seed| {
-        let directives = ["", QUORUM][seed as usize % 2];
+    for_each_variant(&MODES, 0..1, |directives, seed| {
         let scenario = Scenario::formed(seed, SHARDS, 2, directives);
         let replica = 3;
         let sibling = 6;

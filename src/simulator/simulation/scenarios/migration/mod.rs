@@ -13,15 +13,23 @@ use cluster::entries::EntrySource;
 use cluster::wire::{Extension, Heartbeat, PacketBody, PacketHeader, encode};
 use cluster::{Cluster, ServiceState};
 
-use super::{MAX_WAIT, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
+use super::reshard::Victims;
+use super::{ASYNC, MAX_WAIT, MODES, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
 use crate::simulation::client::ask;
-use crate::simulation::{BUS_PORT, NODES_CONF, PORT, first_slot, for_each_seed, ms, operator};
+use crate::simulation::{
+    BUS_PORT, NODES_CONF, PORT, combinations, first_slot, for_each_seed, for_each_variant, ms,
+    operator,
+};
 
 const SHARDS: usize = 3;
 /// The tag whose slot moves. It begins in the first shard.
 const TAG: &str = TAGS[0];
 /// A node has about this many writes to sockets and to the disk during a migration.
 const EFFECTS: usize = 40;
+/// The primary and the first replica of the source shard.
+const SOURCE_NODES: [HostId; 2] = [0, SHARDS];
+/// The primary and the first replica of the target shard.
+const TARGET_NODES: [HostId; 2] = [1, 1 + SHARDS];
 
 /// The first and the last slot of the first shard.
 fn first_shard() -> [u16; 2] {
@@ -146,11 +154,11 @@ fn a_slot_moves_again_before_all_nodes_know_its_owner() {
 
 /// The migration is not retried, so the nodes must agree on their own on one owner that has all
 /// keys.
-fn crash_during_one_attempt(scenario: &Scenario, victims: &[HostId]) {
+fn crash_during_one_attempt(scenario: &Scenario, victims: Victims) {
     scenario.order_migration();
 
     let how = scenario.any_crash();
-    for &node in victims {
+    for node in victims.among([0, 1]) {
         scenario.crash_within(node, EFFECTS, how);
     }
     scenario.begin_client(ms(100));
@@ -161,17 +169,17 @@ fn crash_during_one_attempt(scenario: &Scenario, victims: &[HostId]) {
 
 #[test]
 fn crashes_of_either_end_leave_one_owner() {
-    for_each_seed(0..24, |seed| {
+    for_each_variant(&Victims::ALL, 0..8, |victims, seed| {
         let scenario = Scenario::formed(seed, SHARDS, 0, "");
-        crash_during_one_attempt(&scenario, [&[0][..], &[1], &[0, 1]][seed as usize % 3]);
+        crash_during_one_attempt(&scenario, victims);
     });
 }
 
 #[test]
 fn failovers_at_either_end_lose_no_write() {
-    for_each_seed(0..6, |seed| {
+    for_each_variant(&Victims::ALL, 0..2, |victims, seed| {
         let scenario = Scenario::formed(seed, SHARDS, 2, QUORUM);
-        crash_during_one_attempt(&scenario, [&[0][..], &[1], &[0, 1]][seed as usize % 3]);
+        crash_during_one_attempt(&scenario, victims);
     });
 }
 
@@ -324,8 +332,8 @@ fn a_replica_that_has_missed_a_move_drops_the_keys_when_it_takes_over() {
 /// The transfer offer waits in the target's socket while the target's successor refuses it.
 #[test]
 fn a_replaced_target_that_accepts_an_old_offer_passes_the_slot_back() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::formed(seed, SHARDS, 2, [QUORUM, ""][seed as usize % 2]);
+    for_each_variant(&MODES, 0..1, |mode, seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, mode);
 
         scenario.hold_offer([slot_of(TAG).0; 2], 1);
         simulated::suspend(1, Suspended::All);
@@ -374,11 +382,11 @@ fn the_snapshot_does_not_count_for_the_limit_of_changes() {
     });
 }
 
-/// Nobody claims the slot for a long time, but the successor has its keys. Depending on the seed,
-/// the third shard is down, or takes the slot while the source cannot hear it.
+/// Nobody claims the slot for a long time, but the successor has its keys. The third shard either
+/// is down, or takes the slot while the source cannot hear it.
 #[test]
 fn the_source_does_not_take_back_a_slot_that_the_target_passes_on() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[false, true], 0..1, |third_shard_takes_slot, seed| {
         let scenario = Scenario::formed(seed, SHARDS, 1, "cluster-require-full-coverage no");
         let successor = 1 + SHARDS;
         let third = [2, 2 + SHARDS];
@@ -391,7 +399,7 @@ fn the_source_does_not_take_back_a_slot_that_the_target_passes_on() {
 
         scenario.stop(1, Crash::Kill);
         scenario.order(successor, "CLUSTER FAILOVER TAKEOVER");
-        if seed % 2 == 1 {
+        if third_shard_takes_slot {
             scenario.repair_network();
             scenario.cut(&third, &[0, SHARDS]);
             scenario.cut(&[0, SHARDS], &third);
@@ -428,9 +436,9 @@ fn the_source_does_not_take_back_a_slot_that_a_later_owner_passes_on() {
 /// The replica knows its primary only from gossip, so it does not know its shard ID yet.
 #[test]
 fn a_new_replica_hides_the_copies_in_a_snapshot_that_comes_before_the_first_heartbeat() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&MODES, 0..1, |mode, seed| {
         let directives = "repl-diskless-sync-delay 0\ncluster-slot-migration-max-bandwidth 1000";
-        let directives = format!("{directives}\n{}", ["", QUORUM][seed as usize % 2]);
+        let directives = format!("{directives}\n{mode}");
         let scenario = Scenario::formed(seed, SHARDS, 1, &directives);
         for key in 0..100 {
             scenario.order(0, &format!("SETRANGE {{{TAG}}}{key} 999 x"));
@@ -482,11 +490,11 @@ fn an_uncommitted_offer_takes_no_slot_from_a_replica() {
     });
 }
 
-/// The target is a new shard of three nodes. Its primary stays down, or returns with odd seeds.
+/// The target is a new shard of three nodes. Its primary either stays down or returns.
 #[test]
 fn a_shard_fails_over_while_it_gets_its_first_slot() {
-    for_each_seed(0..4, |seed| {
-        let directives = [QUORUM, ""][seed as usize / 2 % 2];
+    let variants = combinations(&[false, true], &MODES);
+    for_each_variant(&variants, 0..1, |(target_returns, directives), seed| {
         let scenario = Scenario::formed(seed, SHARDS, 1, directives);
         let [target, replicas @ ..] = scenario.add_shard(directives);
 
@@ -497,7 +505,7 @@ fn a_shard_fails_over_while_it_gets_its_first_slot() {
 
         let has_successor = || replicas.iter().any(|&node| scenario.is_primary(node));
         scenario.run_until("the failover", MAX_WAIT, has_successor);
-        if seed % 2 == 1 {
+        if target_returns {
             scenario.start_and_load(target);
         }
 
@@ -508,8 +516,7 @@ fn a_shard_fails_over_while_it_gets_its_first_slot() {
 
 #[test]
 fn a_shard_fails_over_while_it_gets_its_first_slot_key_by_key() {
-    for_each_seed(0..2, |seed| {
-        let directives = [QUORUM, ""][seed as usize % 2];
+    for_each_variant(&MODES, 0..1, |directives, seed| {
         let scenario = Scenario::formed(seed, SHARDS, 1, directives);
         let [target, replicas @ ..] = scenario.add_shard(directives);
 
@@ -537,12 +544,13 @@ fn a_shard_fails_over_while_it_gets_its_first_slot_key_by_key() {
 /// nodes.
 #[test]
 fn a_source_fails_over_during_an_offer_that_changes_the_voters() {
-    for_each_seed(0..4, |seed| {
-        let directives = [QUORUM, ""][seed as usize / 2 % 2];
+    let variants = combinations(&[true, false], &MODES);
+    for_each_variant(&variants, 0..1, |(is_new_shard, directives), seed| {
         let scenario = Scenario::formed(seed, SHARDS, 1, directives);
-        let (slots, target) = match seed % 2 {
-            0 => ([slot_of(TAG).0; 2], scenario.add_shard(directives)[0]),
-            _ => (first_shard(), 1),
+        let (slots, target) = if is_new_shard {
+            ([slot_of(TAG).0; 2], scenario.add_shard(directives)[0])
+        } else {
+            (first_shard(), 1)
         };
 
         scenario.hold_offer(slots, target);
@@ -563,8 +571,7 @@ fn a_source_fails_over_during_an_offer_that_changes_the_voters() {
 /// primary.
 #[test]
 fn a_source_fails_over_after_its_offer_has_made_a_third_voter() {
-    for_each_seed(0..2, |seed| {
-        let directives = [QUORUM, ""][seed as usize % 2];
+    for_each_variant(&MODES, 0..1, |directives, seed| {
         let scenario = Scenario::formed(seed, 2, 1, directives);
         let [target, ..] = scenario.add_shard(directives);
 
@@ -588,8 +595,8 @@ fn a_source_fails_over_after_its_offer_has_made_a_third_voter() {
 
 #[test]
 fn a_replica_that_returns_to_its_shard_learns_of_a_running_import_again() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::formed(seed, SHARDS, 2, [QUORUM, ""][seed as usize % 2]);
+    for_each_variant(&MODES, 0..1, |mode, seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, mode);
 
         scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
         scenario.order_migration();
@@ -672,13 +679,12 @@ fn a_winner_without_slots_that_forgets_its_role_resumes_its_term() {
 
 #[test]
 fn a_flush_of_the_source_spares_the_only_copy_of_an_offered_slot() {
-    for_each_seed(0..3, |seed| {
+    let flush_slot = format!("CLUSTER FLUSHSLOT {}", slot_of(TAG).0);
+    for_each_variant(&["FLUSHALL", "FLUSHDB", &flush_slot], 0..1, |flush, seed| {
         let scenario = Scenario::formed(seed, SHARDS, 0, "");
         let keys = scenario.keys_of_tag(0);
         scenario.offer_to_isolated_shard(0, &[1]);
 
-        let flush_slot = format!("CLUSTER FLUSHSLOT {}", slot_of(TAG).0);
-        let flush = ["FLUSHALL", "FLUSHDB", &flush_slot][seed as usize % 3];
         assert!(scenario.call(0, flush).to_string().contains("has not ended yet"));
 
         scenario.stop(1, Crash::Kill);
@@ -728,9 +734,17 @@ fn a_restarted_replica_still_knows_the_import_of_its_primary() {
 /// One broken link or one slow replica never takes a slot out of service for long.
 #[test]
 fn a_move_ends_despite_a_cut_bus_link_or_a_lagging_replica_of_the_source() {
-    for_each_seed(0..3, |seed| {
-        let scenario = Scenario::formed(seed, SHARDS, 1, ["", QUORUM, ""][seed as usize % 3]);
-        if seed % 3 == 2 {
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Fault {
+        CutBusLink,
+        LaggingReplica,
+    }
+
+    let variants =
+        [(ASYNC, Fault::CutBusLink), (QUORUM, Fault::CutBusLink), (ASYNC, Fault::LaggingReplica)];
+    for_each_variant(&variants, 0..1, |(mode, fault), seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, mode);
+        if fault == Fault::LaggingReplica {
             scenario.order(3, "CLIENT PAUSE 20000 WRITE");
         } else {
             scenario.cut_port(0, 1, BUS_PORT);

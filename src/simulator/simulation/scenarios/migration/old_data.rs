@@ -20,32 +20,42 @@ fn replace_the_target(scenario: &Scenario) {
     scenario.order(REPLICA, "CLUSTER FAILOVER TAKEOVER");
 }
 
-/// Depending on the seed, the source restarts or fails over, too.
 #[test]
 fn slots_that_the_successor_of_the_target_lacks_return_to_the_source() {
-    for_each_seed(0..3, |seed| {
-        let scenario = Scenario::formed(seed, SHARDS, 1, "");
-        migrate_while_the_replica_is_down(&scenario);
-        replace_the_target(&scenario);
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Source {
+        Stays,
+        Restarts,
+        FailsOver,
+    }
 
-        match seed % 3 {
-            1 => scenario.stop(0, Crash::Kill),
-            2 => scenario.order(3, "CLUSTER FAILOVER TAKEOVER"),
-            _ => {}
-        }
+    for_each_variant(
+        &[Source::Stays, Source::Restarts, Source::FailsOver],
+        0..1,
+        |source, seed| {
+            let scenario = Scenario::formed(seed, SHARDS, 1, "");
+            migrate_while_the_replica_is_down(&scenario);
+            replace_the_target(&scenario);
 
-        scenario.repair();
-        scenario.run_until("an owner", MAX_WAIT, || scenario.write(TAG));
-        scenario.wait_for_agreement();
-    });
+            match source {
+                Source::Stays => {}
+                Source::Restarts => scenario.stop(0, Crash::Kill),
+                Source::FailsOver => scenario.order(3, "CLUSTER FAILOVER TAKEOVER"),
+            }
+
+            scenario.repair();
+            scenario.run_until("an owner", MAX_WAIT, || scenario.write(TAG));
+            scenario.wait_for_agreement();
+        },
+    );
 }
 
 /// The target transfers the slot to a third shard. Its successor's data contains neither the slot
-/// nor the transfer offer, and the target then syncs that data. With some seeds, the source misses
+/// nor the transfer offer, and the target then syncs that data. In one variant, the source misses
 /// both failovers.
 #[test]
 fn a_lost_slot_returns_although_the_target_is_the_primary_again() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&[false, true], 0..1, |source_is_isolated, seed| {
         let scenario = Scenario::formed(seed, SHARDS, 1, "");
         migrate_while_the_replica_is_down(&scenario);
         scenario.run_for(TIMEOUT);
@@ -56,7 +66,7 @@ fn a_lost_slot_returns_although_the_target_is_the_primary_again() {
         scenario.stop(2, Crash::Kill);
         scenario.repair_network();
 
-        if seed % 2 == 1 {
+        if source_is_isolated {
             scenario.isolate(&[0, SHARDS]);
         }
         scenario.start_and_load(1);

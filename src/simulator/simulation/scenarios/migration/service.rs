@@ -4,8 +4,8 @@ use super::*;
 
 #[test]
 fn an_offer_is_accepted_although_the_bus_between_both_ends_is_cut() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::formed(seed, SHARDS, 1, ["", QUORUM][seed as usize % 2]);
+    for_each_variant(&MODES, 0..1, |mode, seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, mode);
         let slot = scenario.open_slot();
         assert_eq!(scenario.migrate_keys(1, 500).to_string(), "OK");
 
@@ -70,26 +70,37 @@ fn empty_replica(scenario: &Scenario) {
 
 #[test]
 fn no_snapshot_waits_for_a_slow_migration() {
-    for_each_seed(0..3, |seed| {
-        let scenario = with_slow_migration(seed);
-        let snapshots = || scenario.call(0, "INFO stats").field("total_forks").to_owned();
-        let before = snapshots();
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Snapshot {
+        FullSync,
+        Rdb,
+        Aof,
+    }
 
-        match seed % 3 {
-            0 => empty_replica(&scenario),
-            1 => scenario.order(0, "BGSAVE SCHEDULE"),
-            _ => scenario.order(0, "CONFIG SET appendonly yes"),
-        }
+    for_each_variant(
+        &[Snapshot::FullSync, Snapshot::Rdb, Snapshot::Aof],
+        0..1,
+        |snapshot, seed| {
+            let scenario = with_slow_migration(seed);
+            let snapshots = || scenario.call(0, "INFO stats").field("total_forks").to_owned();
+            let before = snapshots();
 
-        scenario.run_until("the next snapshot", 3 * TIMEOUT, || snapshots() != before);
-        scenario.wait_for_write();
-        assert_eq!(scenario.migration_field(0, "state"), "snapshotting");
+            match snapshot {
+                Snapshot::FullSync => empty_replica(&scenario),
+                Snapshot::Rdb => scenario.order(0, "BGSAVE SCHEDULE"),
+                Snapshot::Aof => scenario.order(0, "CONFIG SET appendonly yes"),
+            }
 
-        scenario.order(0, "CONFIG SET cluster-slot-migration-max-bandwidth 0");
-        scenario.wait_for_state(0, "success");
-        let keys: String = (0..30).map(|number| format!(" {{{TAG}}}large:{number}")).collect();
-        assert_eq!(scenario.call(1, &format!("EXISTS{keys}")).to_string(), "30");
-    });
+            scenario.run_until("the next snapshot", 3 * TIMEOUT, || snapshots() != before);
+            scenario.wait_for_write();
+            assert_eq!(scenario.migration_field(0, "state"), "snapshotting");
+
+            scenario.order(0, "CONFIG SET cluster-slot-migration-max-bandwidth 0");
+            scenario.wait_for_state(0, "success");
+            let keys: String = (0..30).map(|number| format!(" {{{TAG}}}large:{number}")).collect();
+            assert_eq!(scenario.call(1, &format!("EXISTS{keys}")).to_string(), "30");
+        },
+    );
 }
 
 #[test]

@@ -31,8 +31,7 @@ fn a_forced_failover_of_the_source_takes_no_slot_from_the_target() {
 /// The replaced primary does not hear its shard, and has taken a greater epoch than the target.
 #[test]
 fn a_replaced_primary_takes_no_slot_that_its_successor_has_given_away() {
-    for_each_seed(0..2, |seed| {
-        let directives = ["", QUORUM][seed as usize % 2];
+    for_each_variant(&MODES, 0..1, |directives, seed| {
         let directives = format!("{directives}\ncluster-allow-replica-migration no");
         let scenario = Scenario::formed(seed, SHARDS, 2, &directives);
 
@@ -100,9 +99,8 @@ fn a_late_heartbeat_of_the_source_takes_no_slot_from_a_replica_of_the_target() {
 /// A Redis node combines the source's slots from before the migration with its epoch from after it.
 #[test]
 fn an_update_from_redis_takes_no_slot_from_the_members_of_the_target() {
-    for_each_seed(0..2, |seed| {
+    for_each_variant(&TARGET_NODES, 0..1, |member, seed| {
         let scenario = Scenario::formed(seed, SHARDS, 1, QUORUM);
-        let member = [4, 1][seed as usize % 2];
         let slots = scenario.cluster(0, |cluster| cluster.header().slots);
 
         scenario.begin_migration(TAG, 1);
