@@ -122,8 +122,9 @@ proc shown {text} {
     return [regsub -all {[^[:print:]]} $text .]
 }
 
-# Waits until `condition` is true. It is an expression in the scope of the caller. The timeout only
-# ends a test that is stuck, so it is far longer than any wait on a busy machine.
+# Waits until `condition` is true. It is an expression in the scope of the caller. The default
+# timeout only ends a test that is stuck, so it is far longer than any wait on a busy machine. A
+# wait for a failover has its own limit, so that a slow failover fails.
 proc wait_for {what condition {timeout_ms 90000}} {
     set deadline [expr {[clock milliseconds] + $timeout_ms}]
     while {![uplevel 1 [list expr $condition]]} {

@@ -184,9 +184,9 @@ with_nodes 2 {cluster-node-timeout 1500} {
         test "both kinds of nodes notice when a node of $kind stops and returns" {
             $dead kill
             set ::nodes [lsearch -all -inline -not -exact $::nodes $dead]
-            wait_for "all nodes to see the failure" {[everybody_sees $dead fail 1]}
+            wait_for "all nodes to see the failure" {[everybody_sees $dead fail 1]} 15000
             foreach node $::nodes {
-                wait_for "the cluster to be down" {[cluster_field $node cluster_state] eq "fail"}
+                wait_for "the cluster to be down" {[cluster_field $node cluster_state] eq "fail"} 5000
                 assert_error "CLUSTERDOWN*" {$node GET key}
                 # Both kinds show "connected" during each try to connect.
                 wait_for "the end of the link" {

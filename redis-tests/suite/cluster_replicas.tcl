@@ -49,11 +49,11 @@ proc replace_master {master} {
     set all $::nodes
     $master kill
     set ::nodes [lsearch -all -inline -not -exact $::nodes $master]
-    wait_for "the replica to take over" {[is_master $successor]}
-    wait_for "the cluster to serve" {[cluster_field $successor cluster_state] eq "ok"}
+    wait_for "the replica to take over" {[is_master $successor]} 20000
+    wait_for "the cluster to serve" {[cluster_field $successor cluster_state] eq "ok"} 5000
     $master start
     set ::nodes $all
-    wait_for "the old master to become a replica" {![is_master $master]}
+    wait_for "the old master to become a replica" {![is_master $master]} 20000
     wait_for_replicas
 }
 
@@ -103,7 +103,7 @@ with_nodes 6 $directives {
         set master [owner_of [key_slot key:1]]
         set replica [lindex [replicas $master] 0]
         assert_equal OK [$replica CLUSTER FAILOVER]
-        wait_for "the replica to take over" {[is_master $replica]}
+        wait_for "the replica to take over" {[is_master $replica]} 5000
         wait_for_replicas
         assert_keys $keys
     }

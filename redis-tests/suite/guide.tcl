@@ -117,10 +117,10 @@ test "guide: a group takes over from Redis with Sentinel while an application co
             wait_for "the last write" {[ask_once [$server port] -n 5 GET orders] >= $last}
         }
         $first pause
-        wait_for "a failover" {[primary_named_by $asked] ni [list "" [$first port]]}
+        wait_for "a failover" {[primary_named_by $asked] ni [list "" [$first port]]} 40000
         $first resume
         set promoted [primary_named_by $asked]
-        wait_for "a write to the promoted replica" {[regexp "$promoted \[0-9N\]" [server_output $application]]}
+        wait_for "a write to the promoted replica" {[regexp "$promoted \[0-9N\]" [server_output $application]]} 5000
         run_guide $dir $names $functions$finish
         set script "ports=(0 $ports); sentinels=(0 $sentinel_ports)\n$start$failover"
         set output [run_guide $dir $names "${script}redis-cli -p \$new -n 5 get orders"]

@@ -93,7 +93,7 @@ test "slots move to valkey and back, and replicas of both programs follow" ours 
             [lmap node $::nodes { llength [$node CLUSTER REPLICAS [$ours id]] }] eq {1 1 1 1}
         }
         [lindex $replicas 0] CLUSTER FAILOVER
-        wait_for "the failover" {[lindex [[lindex $replicas 0] ROLE] 0] eq "master"}
+        wait_for "the failover" {[lindex [[lindex $replicas 0] ROLE] 0] eq "master"} 10000
         assert_migrated [lindex $replicas 0]
     }
 }

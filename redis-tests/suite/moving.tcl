@@ -193,7 +193,7 @@ foreach peer {redis valkey} {
             }
             wait_for_copy $new $old
             $old CLUSTER FAILOVER
-            wait_for "the old node to take over" {[lindex [$old ROLE] 0] eq "master"}
+            wait_for "the old node to take over" {[lindex [$old ROLE] 0] eq "master"} 10000
             assert_all_data $old $other
         }
     }

@@ -130,13 +130,13 @@ sentinel failover-timeout group 10000\n"
         stop_server $old
         wait_for "a new primary" {
             [lindex [ask $port SENTINEL GET-MASTER-ADDR-BY-NAME group] 1] != $first
-        }
+        } 30000
         set primary [lindex [ask $port SENTINEL GET-MASTER-ADDR-BY-NAME group] 1]
         assert_equal master [role $primary]
         assert_equal value [ask $primary GET key]
         dict set members $first [start_again [dict get $old dir] $first]
         # With the new role, Sentinel closes the connections of all clients.
-        wait_for "the old primary to follow" {![catch {role $first} role] && $role eq "slave"}
+        wait_for "the old primary to follow" {![catch {role $first} role] && $role eq "slave"} 30000
         # The configuration files have the new roles.
         foreach member $ports {
             set path [dict get $members $member dir]/redis.conf

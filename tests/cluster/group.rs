@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::thread;
 
+use common::cluster::wait_for_failover;
 use common::program::{cli, free_port};
 use common::tls::{self, Authority};
 use common::{Client, Reply, config_in, configure, field, wait_for, wait_until};
@@ -371,7 +372,9 @@ fn a_failover_is_announced_and_the_former_primary_closes_its_clients() {
     assert_eq!(subscriber.read().texts()[2], "forged");
 
     nodes[0].sentinel().expect(&[("SENTINEL FAILOVER jobs", "OK")]);
-    let new = wait_for("a new primary", || nodes[1..].iter().find(|it| it.passes_primary_check()));
+    let successor = || nodes[1..].iter().find(|node| node.passes_primary_check());
+    wait_for_failover(|| successor().is_some());
+    let new = successor().expect("the new primary stays");
     let (old, port) = (nodes[0].port(), new.port());
     for listener in &mut listeners {
         assert_eq!(listener.read().texts()[2], format!("jobs 127.0.0.1 {old} 127.0.0.1 {port}"));
@@ -404,7 +407,7 @@ fn the_standalone_port_of_each_node_is_the_primary() {
         if primary > 0 {
             nodes[primary].connect().expect(&[("CLUSTER FAILOVER", "OK")]);
         }
-        wait_until("the primary", || nodes[primary].passes_primary_check());
+        wait_for_failover(|| nodes[primary].passes_primary_check());
         for (index, client) in clients.iter_mut().enumerate() {
             let key = format!("{round}:{index}");
             assert_eq!(client.call(&["SET", &key, "1"]), Reply::ok());

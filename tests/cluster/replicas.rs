@@ -1,7 +1,7 @@
 //! Replicas in a cluster, over sockets: they copy their primary, redirect clients, and take over.
 //! `src/simulator/simulation/scenarios` tests the rules of failovers.
 
-use common::cluster::{Member, start_cluster, wait_for_cluster};
+use common::cluster::{Member, start_cluster, wait_for_cluster, wait_for_failover};
 use common::replica::Replica;
 use common::wait_until;
 
@@ -99,7 +99,7 @@ fn a_replica_takes_over_when_its_primary_stops() {
     let mut members = with_replica();
     members[0].connect().expect(&[(&format!("SET {KEY} kept"), "OK"), ("WAIT 1 0", "(integer) 1")]);
     members[0].stop();
-    wait_until("the replica takes over", || is_primary(&members[3]));
+    wait_for_failover(|| is_primary(&members[3]));
     assert_eq!(members[3].connect().run(&format!("GET {KEY}")).text(), "kept");
     members[0].start_again().expect("it starts again");
     wait_until("the old primary follows", || {
@@ -136,7 +136,7 @@ fn a_confirmed_write_survives_an_election_among_replicas() {
     });
     members[0].stop();
     // One replica must promise before the other one asks for votes.
-    wait_until("a replica takes over", || members[3..].iter().any(is_primary));
+    wait_for_failover(|| members[3..].iter().any(is_primary));
     let winner = members[3..].iter().find(|member| is_primary(member)).expect("a primary");
     assert_eq!(winner.connect().run(&format!("GET {KEY}")).text(), "kept");
     wait_until("the other replica follows the new primary", || {
@@ -196,7 +196,7 @@ fn a_restarted_replica_replaces_an_empty_primary() {
     let mut members = with_settings(1, &[("save", "")]);
     write_copied(&members);
     restart_shard(&mut members);
-    wait_until("the replica takes over", || is_primary(&members[3]));
+    wait_for_failover(|| is_primary(&members[3]));
     members[3].connect().expect(&[("DBSIZE", "(integer) 1")]);
 }
 
@@ -206,6 +206,6 @@ fn an_old_snapshot_of_the_primary_undoes_no_confirmed_deletion() {
     write_copied(&members);
     members[0].connect().expect(&[("SAVE", "OK"), ("FLUSHDB", "OK")]);
     restart_shard(&mut members);
-    wait_until("the replica takes over", || is_primary(&members[3]));
+    wait_for_failover(|| is_primary(&members[3]));
     wait_until("the key is gone", || members[0].connect().ask("DBSIZE") == "(integer) 0");
 }

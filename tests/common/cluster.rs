@@ -2,15 +2,18 @@
 //! free ports, and can be stopped and restarted as the same node.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use redis_rust::Config;
 use redis_rust::{Handle, Server};
 use tempfile::TempDir;
 
-use super::{Client, find_field, wait_until};
+use super::{Client, find_field, poll, wait_until};
 
 /// cluster-node-timeout of the nodes.
 const NODE_TIMEOUT_MS: &str = "2000";
+/// A failover that takes longer than this fails its test.
+const FAILOVER_TIME_MAX: Duration = Duration::from_secs(20);
 const SLOTS: usize = 16_384;
 
 /// One cluster node. Dropping this value stops the node and deletes its directory.
@@ -170,6 +173,13 @@ pub fn start_cluster(count: usize, settings: &[(&str, &str)]) -> Vec<Member> {
     }
     wait_for_cluster(&members);
     members
+}
+
+/// Waits until a successor has taken over. Unlike `wait_until`, it also fails if that is slow.
+#[track_caller]
+pub fn wait_for_failover(mut has_taken_over: impl FnMut() -> bool) {
+    let outcome = poll(FAILOVER_TIME_MAX, || has_taken_over().then_some(()));
+    assert!(outcome.is_some(), "no failover within {FAILOVER_TIME_MAX:?}");
 }
 
 /// Waits until all nodes are linked and the cluster state is ok.
