@@ -4,8 +4,9 @@
 //! In quorum mode the candidate must first collect promises from the members, and
 //! `shard::Pacemaker` decides when to campaign. The voters' side is in `leaders/vote.rs`.
 //!
-//! [`Role::continue_failover`] drives an election: a `poll_*` method decides whether to start,
-//! `campaign` picks the epoch, and `collect_votes` requests and counts the votes.
+//! [`Role::continue_failover`] drives an election: a `poll_*` method decides from the
+//! [`CampaignReason`] whether to start, `campaign` picks the epoch, and `collect_votes` requests
+//! and counts the votes.
 //!
 //! *Quorum mode* means that `min-replicas-to-ack` is in effect. A *promise* from a member shows
 //! that the candidate has all of that member's writes (`consensus::shard`). A primary is *stalled*
@@ -36,6 +37,36 @@ const ASK_AGAIN_MS: u64 = 200;
 /// How long an unhealthy replica lets healthy ones campaign first. It is shorter than their wait
 /// for a replica with more data, so that health never decides which writes survive.
 const DEFER_MS: u64 = 1000;
+
+/// Why this node would campaign now. Several reasons can apply at once, for example if an operator
+/// forces a failover during a rescue. The first one in this list then counts, because it permits
+/// everything that the later ones do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CampaignReason {
+    /// CLUSTER FAILOVER FORCE. It needs no promises, and even elects a node with corrupt files.
+    ForcedFailover,
+    /// This node's data must replace the shard's ([`LocalData::Forced`]). It needs no promises.
+    ForcedData,
+    /// A manual failover or a handover, in which this replica has caught up with its primary.
+    ManualFailover,
+    /// The primary is up, but has lost its data in a restart ([`Role::rescue_data`]).
+    Rescue,
+    /// The primary is up, but cannot commit. Its log ends at `offset`.
+    StalledPrimary { offset: u64 },
+    /// Only a failure of the primary or, in quorum mode, the pacemaker starts a campaign.
+    Ordinary,
+}
+
+impl CampaignReason {
+    /// Whether somebody has asked for this node in particular. It then neither waits for its turn,
+    /// nor obeys `cluster-replica-no-failover` and `cluster-replica-validity-factor`.
+    fn is_requested(self) -> bool {
+        match self {
+            Self::ForcedFailover | Self::ForcedData | Self::ManualFailover => true,
+            Self::Rescue | Self::StalledPrimary { .. } | Self::Ordinary => false,
+        }
+    }
+}
 
 /// An attempt to become the primary.
 #[derive(Debug)]
@@ -74,18 +105,21 @@ impl Role {
         self.check_manual_failover(env.now_ms, cx);
         self.end_election_with_candidacy();
 
-        let manual = self.advance_manual_failover(env.copied, cx.out) || self.forces_local_data();
+        self.advance_manual_failover(env.copied, cx.out);
+        let reason = self.campaign_reason(env.now_ms, cx);
         let options = if self.members(cx).is_quorum_mode() || cx.me().is_primary() {
-            self.poll_members(manual, env, cx)
+            self.poll_members(reason, env, cx)
         } else {
-            self.poll_failover(manual, env, cx)
+            self.poll_failover(reason, env, cx)
         };
         self.end_election_with_candidacy();
-        let defers = self.defers_to_healthy_rivals(options.is_some() && !manual, env.now_ms, cx);
+
+        let may_defer = options.is_some() && !reason.is_requested();
+        let defers = self.defers_to_healthy_rivals(may_defer, env.now_ms, cx);
         if let Some(options) = options
             && !defers
             && !self.shard.is_candidate()
-            && (self.local_data != LocalData::Corrupt || self.is_forced())
+            && (self.local_data != LocalData::Corrupt || reason == CampaignReason::ForcedFailover)
         {
             self.campaign(options, env, cx);
         }
@@ -94,10 +128,29 @@ impl Role {
             return None;
         }
         // This replica must not stay the primary, so it hands over as soon as it can.
-        if !self.has_own_log() && cx.settings.replica_no_failover && !manual {
+        if !self.has_own_log() && cx.settings.replica_no_failover && !reason.is_requested() {
             self.hand_back_ms = Some(env.now_ms);
         }
         Some(self.win(cx))
+    }
+
+    /// The reason is not stored with the election, because it can change while votes are pending.
+    fn campaign_reason(&self, now_ms: u64, cx: &RoleContext) -> CampaignReason {
+        if self.is_forced() {
+            CampaignReason::ForcedFailover
+        } else if self.local_data == LocalData::Forced && !self.shard.is_primary() {
+            CampaignReason::ForcedData
+        } else if self.is_successor() {
+            CampaignReason::ManualFailover
+        } else if self.is_rescuing(now_ms) {
+            CampaignReason::Rescue
+        } else if let Some(primary) = cx.peers.nodes.my_primary()
+            && self.replaces_stalled(now_ms, cx)
+        {
+            CampaignReason::StalledPrimary { offset: primary.replication_offset }
+        } else {
+            CampaignReason::Ordinary
+        }
     }
 
     /// Whether this node should postpone a campaign that `is_due`, because it is unhealthy and a
@@ -117,11 +170,6 @@ impl Role {
         now_ms - *self.deferred_ms.get_or_insert(now_ms) < DEFER_MS
     }
 
-    /// Whether this node must become the primary, whatever data the others have.
-    fn forces_local_data(&self) -> bool {
-        self.local_data == LocalData::Forced && !self.shard.is_primary()
-    }
-
     /// Keeps the election and the shard protocol's candidacy in step: when one ends, so does the
     /// other. The epoch is not reused, because its votes may be split.
     fn end_election_with_candidacy(&mut self) {
@@ -134,39 +182,37 @@ impl Role {
 
     /// Returns the options to campaign with if this node should campaign now. For a shard that is
     /// in quorum mode or about to enter it.
-    ///
-    /// `manual` tells whether a manual failover is ready to request votes.
     fn poll_members(
         &mut self,
-        manual: bool,
+        reason: CampaignReason,
         env: Env,
         cx: &mut RoleContext,
     ) -> Option<CampaignOptions<NodeId>> {
         let options = self.poll_pacemaker(env, cx);
-        if self.is_forced() || self.forces_local_data() {
-            return Some(CampaignOptions { quorum: None, is_forced: true });
+        match reason {
+            CampaignReason::ForcedFailover | CampaignReason::ForcedData => {
+                Some(CampaignOptions { quorum: None, is_forced: true })
+            }
+            CampaignReason::ManualFailover if options.is_none() => {
+                let timing = cx.settings.timing();
+                let has_rival = self.pacemaker.has_rival(&self.shard, timing, env.now_ms);
+                (self.has_members() && !has_rival).then(CampaignOptions::default)
+            }
+            CampaignReason::ManualFailover
+            | CampaignReason::Rescue
+            | CampaignReason::StalledPrimary { .. }
+            | CampaignReason::Ordinary => options,
         }
-
-        let has_rival = self.pacemaker.has_rival(&self.shard, cx.settings.timing(), env.now_ms);
-        options.or_else(|| {
-            let starts_manually = manual && self.has_members() && !has_rival;
-            starts_manually.then(CampaignOptions::default)
-        })
     }
 
     /// Like `poll_members`, but for a shard that is not in quorum mode.
     fn poll_failover(
         &mut self,
-        manual: bool,
+        reason: CampaignReason,
         env: Env,
         cx: &mut RoleContext,
     ) -> Option<CampaignOptions<NodeId>> {
-        let rescue = self.is_rescuing(env.now_ms);
-        // A stalled primary still has all writes, so a replica that lacks some must not win.
-        let has_all = |primary: &ClusterNode| env.copied.offset >= primary.replication_offset;
-        let is_stalled = self.replaces_stalled(env.now_ms, cx)
-            && (self.election.is_some() || cx.peers.nodes.my_primary().is_some_and(has_all));
-        let Some(primary) = Self::replaceable(manual, rescue || is_stalled, cx) else {
+        let Some(primary) = self.replaceable(reason, env, cx) else {
             self.reset_election();
             return None;
         };
@@ -175,11 +221,11 @@ impl Role {
         // primary has even less data. A failover group accepts it too, as Sentinel does, once its
         // replicas can compare offsets.
         let accepts_loaded_data = env.copied.age_ms.is_none()
-            && ((rescue && Self::has_data_of(primary, env, cx.routing))
+            && ((reason == CampaignReason::Rescue && Self::has_data_of(primary, env, cx.routing))
                 || (cx.settings.is_group() && cx.candidates().have_offsets(primary)));
         let is_within = |limit_ms| env.copied.age_ms.is_some_and(|age_ms| age_ms <= limit_ms);
-        if !(manual || accepts_loaded_data || cx.settings.replica_age_ms_max.is_none_or(is_within))
-        {
+        let is_recent = cx.settings.replica_age_ms_max.is_none_or(is_within);
+        if !(reason.is_requested() || accepts_loaded_data || is_recent) {
             Self::warn_of_old_data(env.now_ms, cx.out);
             self.election = None;
             return None;
@@ -195,7 +241,7 @@ impl Role {
         let waited_ms = env.now_ms.saturating_sub(start.turn_ms);
         let has_turn = env.now_ms >= self.rival_until_ms()
             && waited_ms >= cx.candidates().delay_ms(primary, start, env.copied);
-        (manual || has_turn).then(CampaignOptions::default)
+        (reason.is_requested() || has_turn).then(CampaignOptions::default)
     }
 
     /// Cancels the current election if this node has not won a majority in time, for example
@@ -281,18 +327,29 @@ impl Role {
         }
     }
 
-    /// Returns this node's primary if this node may replace it now. `is_useless` means that the
-    /// primary is reachable, but has lost its data or is stalled.
-    fn replaceable(manual: bool, is_useless: bool, cx: &RoleContext) -> Option<NodeIndex> {
+    /// Returns this node's primary if this node may replace it now.
+    fn replaceable(&self, reason: CampaignReason, env: Env, cx: &RoleContext) -> Option<NodeIndex> {
         let primary = cx.me().replica_of?;
-        let wanted = (is_useless || cx.peers.nodes[primary].has_failed())
-            && !cx.settings.replica_no_failover;
+        let has_failed = cx.peers.nodes[primary].has_failed();
+        let is_needed = match reason {
+            CampaignReason::ForcedFailover
+            | CampaignReason::ForcedData
+            | CampaignReason::ManualFailover
+            | CampaignReason::Rescue => true,
+            // A stalled primary still has all writes, so a replica that lacks some must not win.
+            CampaignReason::StalledPrimary { offset } => {
+                has_failed || self.election.is_some() || env.copied.offset >= offset
+            }
+            CampaignReason::Ordinary => has_failed,
+        };
+        let is_wanted = is_needed && (reason.is_requested() || !cx.settings.replica_no_failover);
+
         // Slots that are being imported or exported would be stuck on the failed primary too.
         let serves = Self::has_or_moves_slots(primary, cx);
         // nodes.conf must already name this shard. Otherwise a restart would return the winner to
         // its former shard and leave this one without a primary.
         let could_return_to_former_shard = cx.store.has_former_shard();
-        (serves && (wanted || manual) && !could_return_to_former_shard).then_some(primary)
+        (serves && is_wanted && !could_return_to_former_shard).then_some(primary)
     }
 
     /// Whether `primary`, the primary of this shard, owns, imports or exports any slots.
@@ -452,12 +509,10 @@ impl Role {
         Self::spread_failure_of_primary(env.now_ms, cx);
         let epoch = Epoch(ballot.term.epoch);
         // FORCE_ACK asks for the vote even though the primary is not marked as failed.
-        let is_forced = self.is_successor()
-            || self.forces_local_data()
-            || self.is_rescuing(env.now_ms)
-            || self.replaces_stalled(env.now_ms, cx)
-            || ballot.is_quorum_mode();
-        let flags = if is_forced { MessageFlags::FORCE_ACK } else { MessageFlags::empty() };
+        let replaces_live_primary = ballot.is_quorum_mode()
+            || self.campaign_reason(env.now_ms, cx) != CampaignReason::Ordinary;
+        let flags =
+            if replaces_live_primary { MessageFlags::FORCE_ACK } else { MessageFlags::empty() };
 
         // A *plain* request is Redis's FAILOVER_AUTH_REQUEST. It is sent if the ballot would add
         // nothing to it, and to voters that run Redis or Valkey.

@@ -37,11 +37,23 @@ impl ManualFailover {
 /// The role of this node in a manual failover.
 #[derive(Debug)]
 enum FailoverSide {
-    /// This replica takes over as soon as it has the data up to `offset`, where its primary is
-    /// paused. `ready` is whether this replica may ask for votes.
-    Successor { offset: Option<u64>, ready: bool },
+    /// This replica takes over.
+    Successor(SuccessorStage),
     /// This primary pauses writes for a replica.
     Paused { replica: NodeId, offset: PausedOffset, needs: SuccessorNeeds },
+}
+
+/// How far the replica of a manual failover has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SuccessorStage {
+    /// The primary has yet to announce the offset at which it has paused.
+    AwaitingOffset,
+    /// The replica lacks some of the log up to `offset`, where its primary has paused.
+    CatchingUp { offset: u64 },
+    /// The replica has the whole log of its paused primary, and may ask for votes.
+    CaughtUp,
+    /// CLUSTER FAILOVER FORCE: the replica may ask for votes without hearing from its primary.
+    Forced,
 }
 
 /// How much of the paused primary's log the replica must have.
@@ -82,7 +94,8 @@ impl Role {
         // The primary and the voters accept requests only from a known replica.
         cx.peers.broadcast_pong(now_ms);
 
-        let side = FailoverSide::Successor { offset: None, ready: forced };
+        let stage = if forced { SuccessorStage::Forced } else { SuccessorStage::AwaitingOffset };
+        let side = FailoverSide::Successor(stage);
         self.manual = Some(ManualFailover::new(side, now_ms + cx.settings.manual_failover_ms));
         if forced {
             log::info!("Forced failover user request accepted.");
@@ -163,14 +176,14 @@ impl Role {
     pub fn paused_for(&self) -> Option<NodeId> {
         match self.manual.as_ref()?.side {
             FailoverSide::Paused { replica, .. } => Some(replica),
-            FailoverSide::Successor { .. } => None,
+            FailoverSide::Successor(_) => None,
         }
     }
 
     fn paused_offset(&self) -> Option<PausedOffset> {
         match self.manual.as_ref()?.side {
             FailoverSide::Paused { offset, .. } => Some(offset),
-            FailoverSide::Successor { .. } => None,
+            FailoverSide::Successor(_) => None,
         }
     }
 
@@ -187,7 +200,7 @@ impl Role {
     pub(crate) fn offset_for_successor(&self) -> Option<u64> {
         match self.manual.as_ref()?.side {
             FailoverSide::Paused { needs: SuccessorNeeds::Writes(written), .. } => written,
-            FailoverSide::Paused { .. } | FailoverSide::Successor { .. } => None,
+            FailoverSide::Paused { .. } | FailoverSide::Successor(_) => None,
         }
     }
 
@@ -204,10 +217,8 @@ impl Role {
                 *offset = PausedOffset::Open;
                 *needs = SuccessorNeeds::WholeLog;
             }
-            Some(side @ FailoverSide::Successor { offset: Some(_), .. }) => {
-                *side = FailoverSide::Successor { offset: None, ready: false };
-            }
-            Some(FailoverSide::Successor { offset: None, .. }) | None => {}
+            Some(FailoverSide::Successor(SuccessorStage::Forced)) | None => {}
+            Some(FailoverSide::Successor(stage)) => *stage = SuccessorStage::AwaitingOffset,
         }
     }
 
@@ -275,7 +286,8 @@ impl Role {
     /// write, because the promises protect them rather than the pause.
     fn overtime_ms(&self, settings: &ClusterSettings) -> u64 {
         let is_campaigning = self.election.is_some() && self.shard.is_candidate();
-        if is_campaigning && self.has_members() && self.is_successor() && !self.is_forced() {
+        let is_caught_up = self.successor_stage() == Some(SuccessorStage::CaughtUp);
+        if is_campaigning && self.has_members() && is_caught_up {
             settings.node_timeout_ms
         } else {
             0
@@ -300,16 +312,21 @@ impl Role {
         }
     }
 
+    fn successor_stage(&self) -> Option<SuccessorStage> {
+        match self.manual.as_ref()?.side {
+            FailoverSide::Successor(stage) => Some(stage),
+            FailoverSide::Paused { .. } => None,
+        }
+    }
+
     /// Whether a manual failover allows this replica to take over.
     pub(super) fn is_successor(&self) -> bool {
-        let side = self.manual.as_ref().map(|manual| &manual.side);
-        matches!(side, Some(FailoverSide::Successor { ready: true, .. }))
+        matches!(self.successor_stage(), Some(SuccessorStage::CaughtUp | SuccessorStage::Forced))
     }
 
     /// Whether an operator has told this replica to take over without its primary.
     pub fn is_forced(&self) -> bool {
-        let side = self.manual.as_ref().map(|manual| &manual.side);
-        matches!(side, Some(FailoverSide::Successor { offset: None, ready: true }))
+        self.successor_stage() == Some(SuccessorStage::Forced)
     }
 
     /// The flags of this node's packets: whether it pauses writes.
@@ -329,41 +346,38 @@ impl Role {
     ) {
         if header.message_flags.contains(MessageFlags::PAUSED)
             && cx.me().replica_of == Some(sender)
-            && let Some(ManualFailover {
-                side: FailoverSide::Successor { offset, ready: false },
-                ..
-            }) = &mut self.manual
-            && offset.is_none()
+            && let Some(ManualFailover { side: FailoverSide::Successor(stage), .. }) =
+                &mut self.manual
+            && *stage == SuccessorStage::AwaitingOffset
         {
             log::info!(
                 "Received replication offset for paused master manual failover: {}",
                 header.offset
             );
-            *offset = Some(header.offset);
+            *stage = SuccessorStage::CatchingUp { offset: header.offset };
             cx.out.mark(Todo::FAILOVER);
         }
     }
 
-    /// Checks whether this replica has all data of the paused primary. Returns whether the manual
-    /// failover allows this replica to ask for votes.
+    /// Checks whether this replica has all data of the paused primary.
     pub(super) fn advance_manual_failover(
         &mut self,
         copied: ReplicationProgress,
         out: &mut Outbox,
-    ) -> bool {
-        let Some(ManualFailover { side: FailoverSide::Successor { offset, ready }, .. }) =
-            &mut self.manual
+    ) {
+        let Some(ManualFailover { side: FailoverSide::Successor(stage), .. }) = &mut self.manual
         else {
-            return false;
+            return;
         };
-        if !*ready && offset.is_some_and(|offset| copied.offset >= offset) {
+        let SuccessorStage::CatchingUp { offset } = *stage else { return };
+
+        if copied.offset >= offset {
             log::info!("All master replication stream processed, manual failover can start.");
-            *ready = true;
-        } else if !*ready && offset.is_some() {
+            *stage = SuccessorStage::CaughtUp;
+        } else {
             // The missing data should arrive within the next few iterations.
             out.mark(Todo::FAILOVER);
         }
-        *ready
     }
 
     /// Begins a manual failover in a failover group (SENTINEL FAILOVER). A replica takes over
