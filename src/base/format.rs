@@ -132,6 +132,20 @@ pub fn line<'de, D: Deserializer<'de>, T: From<String>>(input: D) -> Result<T, D
     Ok(without_controls(&String::deserialize(input)?).into())
 }
 
+/// A string that is read with [`line()`].
+#[derive(Deserialize)]
+struct Line(#[serde(deserialize_with = "line")] String);
+
+/// Like [`line()`], for each string of a list.
+pub fn lines<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, D::Error> {
+    Ok(Vec::deserialize(input)?.into_iter().map(|Line(text)| text).collect())
+}
+
+/// Like [`line()`], for a string that may be absent.
+pub fn optional_line<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
+    Ok(Option::deserialize(input)?.map(|Line(text)| text))
+}
+
 fn without_controls(text: &str) -> String {
     text.replace(char::is_control, " ")
 }

@@ -7,7 +7,7 @@
 //! The *planner* is the one node that currently plans changes for the whole cluster (`leader.rs`).
 
 use super::view::Reports;
-use crate::planner::{BalanceMode, Plan};
+use crate::planner::{BalanceMode, Plan, PlanWarning};
 
 /// The range of the interval between two dry runs of `cluster-auto-balance`.
 const DRY_RUN_MS_MIN: u64 = 1000;
@@ -31,7 +31,7 @@ pub(super) struct Balancing {
     was_uneven: bool,
     /// The out-of-memory warning of an earlier plan. It is kept while the primaries measure again,
     /// with its numbers unchanged, so that it is only announced once.
-    lack_of_room: Option<String>,
+    lack_of_room: Option<PlanWarning>,
 }
 
 impl Balancing {

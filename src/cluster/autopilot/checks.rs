@@ -28,26 +28,32 @@ pub(super) fn read<T: DeserializeOwned>(
     None
 }
 
-/// A text that fits into one line of INFO or of the server log.
-#[derive(Deserialize)]
-struct Line(#[serde(deserialize_with = "format::line")] String);
-
-/// Reads a list of texts, each as a [`Line`].
-pub(super) fn lines<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, D::Error> {
-    Ok(Vec::deserialize(input)?.into_iter().map(|Line(text)| text).collect())
-}
-
-pub(super) fn optional_line<'de, D: Deserializer<'de>>(
+/// Reads a value that a later release may have added to its enum. An unknown variant becomes `None`
+/// instead of failing the whole message.
+pub(super) fn if_known<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     input: D,
-) -> Result<Option<String>, D::Error> {
-    Ok(Option::deserialize(input)?.map(|Line(text)| text))
+) -> Result<Option<T>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Received<T> {
+        Known(T),
+        Unknown(IgnoredAny),
+    }
+
+    match Received::deserialize(input)? {
+        Received::Known(value) => Ok(Some(value)),
+        Received::Unknown(IgnoredAny) => Ok(None),
+    }
 }
 
 /// Reads the name of a big or hot key, with its size or its load.
 pub(super) fn key_with_amount<'de, D: Deserializer<'de>>(
     input: D,
 ) -> Result<Option<(String, u64)>, D::Error> {
-    Ok(Option::deserialize(input)?.map(|(Line(name), amount)| (name, amount)))
+    #[derive(Deserialize)]
+    struct Key(#[serde(deserialize_with = "format::line")] String, u64);
+
+    Ok(Option::deserialize(input)?.map(|Key(name, amount)| (name, amount)))
 }
 
 /// Reads the first [`ARRIVALS_MAX`] arrivals, and skips the others.
@@ -83,8 +89,9 @@ mod tests {
     use base::slots::Slot;
 
     use super::*;
-    use crate::autopilot::{AutopilotStatus, NodeFacts, SlotMeasurement};
-    use crate::planner::SlotUse;
+    use crate::autopilot::status::PlanStatus;
+    use crate::autopilot::{NodeFacts, SlotMeasurement};
+    use crate::planner::{PlanWarning, SlotUse};
 
     #[test]
     fn a_report_has_single_lines_bounded_numbers_and_few_arrivals() {
@@ -109,10 +116,10 @@ mod tests {
 
     #[test]
     fn a_status_has_single_lines() {
-        let status = |text: &str| AutopilotStatus {
+        let status = |text: &str| PlanStatus {
             reason: text.into(),
-            warnings: vec![text.into()],
-            ..AutopilotStatus::default()
+            warnings: vec![PlanWarning::FailedMigration { error: text.into() }],
+            ..PlanStatus::default()
         };
         assert_eq!(format::decode(&format::encode(&status("a\nb"))), Ok(status("a b")));
     }

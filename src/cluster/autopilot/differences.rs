@@ -7,12 +7,12 @@ use std::fmt::Write;
 use base::format;
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of settings read from one summary. Like the limits below, it bounds the work and
+use crate::planner::PlanWarning;
+
+/// Maximum number of settings read from one summary. Like the limit below, it bounds the work and
 /// the amount of text that a peer can cause.
 const ITEMS_MAX: usize = 64;
 const WARNINGS_MAX: usize = 32;
-const SHOWN_VALUES_MAX: usize = 4;
-const SHOWN_CHARS_MAX: usize = 64;
 
 /// The settings that should be equal on all nodes, as `name=value` words. A node omits those that
 /// do not apply to it. They are kept in one string so that comparing two nodes is one comparison.
@@ -42,11 +42,11 @@ struct Holders<'a> {
     example: &'a str,
 }
 
-/// Returns one sentence for each setting that has several values. `nodes` yields the name and the
+/// Returns one warning for each setting that has several values. `nodes` yields the name and the
 /// summary of each node.
 pub(super) fn warnings<'a>(
     nodes: impl Iterator<Item = (&'a str, &'a ConfigSummary)>,
-) -> Vec<String> {
+) -> Vec<PlanWarning> {
     // Most nodes have identical summaries, so group them first and parse each summary only once.
     let mut setups: BTreeMap<&ConfigSummary, Holders<'_>> = BTreeMap::new();
     for (example, setup) in nodes {
@@ -63,24 +63,16 @@ pub(super) fn warnings<'a>(
     }
 
     let differing = items.into_iter().filter(|(_, values)| values.len() > 1);
-    differing.take(WARNINGS_MAX).map(|(name, values)| sentence(name, values)).collect()
+    differing.take(WARNINGS_MAX).map(|(name, values)| warning(name, values)).collect()
 }
 
-/// Formats the warning about the setting `name`. The rarest value comes first, because it is
+/// The warning about the setting `name`. The rarest value comes first, because it is
 /// probably the wrong one.
-fn sentence(name: &str, values: BTreeMap<&str, Holders<'_>>) -> String {
+fn warning(name: &str, values: BTreeMap<&str, Holders<'_>>) -> PlanWarning {
     let mut values: Vec<_> = values.into_iter().collect();
     values.sort_by_key(|(_, holders)| holders.count);
-    let describe = |(value, Holders { count, example }): &(&str, Holders<'_>)| match count {
-        1 => format!("\"{value:.SHOWN_CHARS_MAX$}\" on {example}"),
-        _ => format!("\"{value:.SHOWN_CHARS_MAX$}\" on {example} and {} more", count - 1),
-    };
-    let mut descriptions: Vec<String> =
-        values.iter().take(SHOWN_VALUES_MAX).map(describe).collect();
-    if values.len() > SHOWN_VALUES_MAX {
-        descriptions.push("and other values".into());
-    }
-    format!("The nodes differ in {name:.SHOWN_CHARS_MAX$}: {}.", descriptions.join(", "))
+    let values = values.into_iter().map(|(value, holders)| (value, holders.example, holders.count));
+    PlanWarning::different_setting(name, values)
 }
 
 #[cfg(test)]
@@ -92,6 +84,9 @@ mod tests {
         let texts = ["a=1 b=1 c=", "a=1 c=", "a=2 b=1 c=", "a=1 b=1 c="];
         let setups = texts.map(|text| ConfigSummary { text: text.into() });
         let found = warnings(["w", "x", "y", "z"].into_iter().zip(&setups));
-        assert_eq!(found, [r#"The nodes differ in a: "2" on y, "1" on w and 2 more."#]);
+        assert_eq!(
+            Vec::from_iter(found.iter().map(PlanWarning::to_string)),
+            [r#"The nodes differ in a: "2" on y, "1" on w and 2 more."#]
+        );
     }
 }

@@ -8,21 +8,26 @@
 //! is the node that plans changes for the cluster, and the *timeline* is the list of recent events
 //! that operators see (`status.rs`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
 
-use super::local_issues::IssueDescription;
-use super::status::{AutopilotActivity, AutopilotStatus, Timeline};
+use super::local_issues::LocalIssue;
+use super::status::{AutopilotActivity, PlanStatus, Timeline};
 use super::view::name;
-use crate::planner::Plan;
+use crate::planner::{PlanWarning, WarningTopic};
 use crate::protocol::{
-    Cluster, Impairment, NodeFlags, NodeHealth, NodeId, NodeIndex, PossibleLoss, ShardId,
-    StallReason,
+    Cluster, ClusterNode, Impairment, LossCause, NodeFlags, NodeHealth, NodeId, NodeIndex,
+    PossibleLoss, ShardId, StallReason,
 };
 
 /// How long a failover stays in the list.
 const FAILOVER_MS: u64 = 60_000;
 /// Maximum number of events that one update adds for new issues, and likewise for resolved ones.
 const EVENTS_MAX: usize = 20;
+/// A warning of the planner that returns within this time is not logged again.
+const REPEAT_MS: u64 = 60_000;
+/// At most this many warnings are remembered for that purpose.
+const LOGGED_MAX: usize = 200;
 
 /// The kinds of health issues, most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,14 +91,109 @@ impl HealthIssueKind {
     }
 }
 
-/// A problem or event that an operator should know about.
+/// What a health issue is about.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum IssueCause {
+    /// The node is marked as failing.
+    Unreachable,
+    Stalled(StallReason),
+    Impaired(Impairment),
+    /// The node owns slots, but cannot serve them.
+    NoWorkingPrimary,
+    Local(LocalIssue),
+    /// A local issue that its node has only described, in `words` that follow the node's name.
+    Described {
+        kind: HealthIssueKind,
+        words: String,
+    },
+    /// The node has made a decision that may have lost writes. `None` if a later release has.
+    PossibleLoss(Option<LossCause>),
+    /// The node has replaced the primary with the name `former`.
+    Failover {
+        former: String,
+    },
+    /// An operator has paused the autopilot.
+    Paused,
+    Plan(PlanWarning),
+}
+
+impl IssueCause {
+    fn kind(&self) -> HealthIssueKind {
+        use HealthIssueKind as Kind;
+        match self {
+            Self::Unreachable | Self::Impaired(Impairment::ClientPort | Impairment::Unsteady) => {
+                Kind::NodeUnreachable
+            }
+            Self::Stalled(StallReason::Disk) | Self::Impaired(Impairment::DiskFails) => {
+                Kind::DiskFailure
+            }
+            Self::Stalled(StallReason::Script) => Kind::BusyScript,
+            Self::Stalled(StallReason::Peers) | Self::NoWorkingPrimary => Kind::ShardUnavailable,
+            Self::Impaired(Impairment::SlowDisk) => Kind::SlowDisk,
+            Self::Local(issue) => issue.describe().0,
+            Self::Described { kind, .. } => *kind,
+            Self::PossibleLoss(_) => Kind::PossibleDataLoss,
+            Self::Failover { .. } => Kind::Failover,
+            Self::Paused => Kind::Paused,
+            Self::Plan(warning) => match warning.topic() {
+                WarningTopic::LostSlots => Kind::LostSlots,
+                WarningTopic::Key | WarningTopic::Other => Kind::Planner,
+            },
+        }
+    }
+}
+
+/// A problem or event that an operator should know about. It is displayed in complete sentences,
+/// which may contain a key name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HealthIssue {
+    /// Follows from `cause`. It comes first, so that issues are ordered by severity.
     pub kind: HealthIssueKind,
-    /// The affected node, if there is one.
+    /// The affected node, if the issue is about one node of a cluster.
     pub node: Option<NodeId>,
-    /// A description in complete sentences. It may contain a key name.
-    pub text: String,
+    /// What the sentence calls that node.
+    name: String,
+    pub cause: IssueCause,
+}
+
+impl HealthIssue {
+    /// An issue of the whole cluster, or of a standalone server.
+    pub(super) fn new(cause: IssueCause) -> HealthIssue {
+        HealthIssue { kind: cause.kind(), node: None, name: "This node".into(), cause }
+    }
+
+    fn of_node(node: &ClusterNode, cause: IssueCause) -> HealthIssue {
+        HealthIssue { kind: cause.kind(), node: Some(node.id), name: name(node), cause }
+    }
+}
+
+impl fmt::Display for HealthIssue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = &self.name;
+        match &self.cause {
+            IssueCause::Unreachable => write!(f, "{name} does not answer."),
+            IssueCause::Stalled(stall) => {
+                write!(f, "{name} commits no writes, because {}.", stall.reason())
+            }
+            IssueCause::Impaired(impairment) => write!(f, "{name} {}.", impairment.describe()),
+            IssueCause::NoWorkingPrimary => {
+                write!(f, "The shard of {name} has no working primary.")
+            }
+            IssueCause::Local(issue) => write!(f, "{name} {}.", issue.describe().1),
+            IssueCause::Described { words, .. } => write!(f, "{name} {words}."),
+            IssueCause::PossibleLoss(cause) => write!(
+                f,
+                "Acknowledged writes may be lost: {name} {}. Check the data and the set-aside \
+                 directories, then send CLUSTER AUTOPILOT ACKNOWLEDGE-LOSS.",
+                cause.map_or("has given up data", LossCause::describe)
+            ),
+            IssueCause::Failover { former } => {
+                write!(f, "{name} has replaced {former} as primary.")
+            }
+            IssueCause::Paused => f.write_str("An operator has paused the autopilot."),
+            IssueCause::Plan(warning) => warning.fmt(f),
+        }
+    }
 }
 
 /// The last known primary of a shard.
@@ -111,6 +211,8 @@ pub struct HealthIssues {
     /// The primary of each shard at the last update. A change is reported as a failover.
     primaries: BTreeMap<ShardId, Primary>,
     failovers: u64,
+    /// The planner's warnings that were last added to the timeline, and when.
+    logged: VecDeque<(HealthIssue, u64)>,
 }
 
 impl HealthIssues {
@@ -133,8 +235,8 @@ impl HealthIssues {
     /// Recomputes the list, and adds its changes to `timeline`.
     pub(super) fn update(
         &mut self,
-        local_issues: Vec<(NodeId, IssueDescription)>,
-        status: AutopilotStatus,
+        local_issues: Vec<(NodeId, IssueCause)>,
+        status: PlanStatus,
         timeline: &mut Timeline,
         cluster: &Cluster,
         now_ms: u64,
@@ -181,8 +283,7 @@ impl HealthIssues {
             let former = std::mem::replace(&mut known.id, id);
             if former != id && cluster.routing().owns_slots(index) {
                 let former = cluster.nodes().with_id(&former).map_or(former.to_string(), name);
-                let text = format!("{} has replaced {former} as primary.", name(node));
-                let issue = HealthIssue { kind: HealthIssueKind::Failover, node: Some(id), text };
+                let issue = HealthIssue::of_node(node, IssueCause::Failover { former });
                 known.failover = Some((issue, now_ms));
                 self.failovers += 1;
             }
@@ -190,14 +291,20 @@ impl HealthIssues {
     }
 
     /// Adds a warning to the timeline for each issue that is not in the `old` list.
-    fn note_begun(&self, old: &BTreeSet<HealthIssue>, timeline: &mut Timeline, now_ms: u64) {
+    fn note_begun(&mut self, old: &BTreeSet<HealthIssue>, timeline: &mut Timeline, now_ms: u64) {
         let mut begun = self.list.difference(old);
-        for HealthIssue { kind, text, .. } in begun.by_ref().take(EVENTS_MAX) {
+        for issue in begun.by_ref().take(EVENTS_MAX) {
             // A warning of the planner can vanish and return from one plan to the next, so it is
             // not repeated if it was logged recently.
-            if *kind != HealthIssueKind::Planner || !timeline.has_recent(text, now_ms) {
-                timeline.warn(text.clone(), now_ms);
+            if issue.kind == HealthIssueKind::Planner {
+                self.logged.retain(|(_, at_ms)| at_ms + REPEAT_MS > now_ms);
+                if self.logged.iter().any(|(logged, _)| logged == issue) {
+                    continue;
+                }
+                self.logged.truncate(LOGGED_MAX - 1);
+                self.logged.push_front((issue.clone(), now_ms));
             }
+            timeline.warn(issue.to_string(), now_ms);
         }
         if let more @ 1.. = begun.count() {
             timeline.warn(format!("CLUSTER AUTOPILOT STATUS has {more} more warnings."), now_ms);
@@ -206,15 +313,14 @@ impl HealthIssues {
 
     /// Adds an event to the timeline for each issue of the `old` list that has been resolved.
     fn note_ended(&self, old: &BTreeSet<HealthIssue>, timeline: &mut Timeline, now_ms: u64) {
-        // Compare by kind and node, because an ongoing issue's text changes with its node's
-        // address.
+        // Compare by kind and node, because an ongoing issue changes with its node's address.
         let lasting: BTreeSet<_> = self.iter().map(|issue| (issue.kind, issue.node)).collect();
         let has_ended = |issue: &&HealthIssue| {
             !matches!(issue.kind, HealthIssueKind::Failover | HealthIssueKind::Planner)
                 && !lasting.contains(&(issue.kind, issue.node))
         };
         for issue in old.iter().filter(has_ended).take(EVENTS_MAX) {
-            timeline.note(format!("Cleared: {}", issue.text), now_ms);
+            timeline.note(format!("Cleared: {issue}"), now_ms);
         }
     }
 }
@@ -222,68 +328,40 @@ impl HealthIssues {
 /// The health issues of a node that is unreachable or unhealthy (`protocol/node_health.rs`).
 fn of_node(index: NodeIndex, cluster: &Cluster) -> Vec<HealthIssue> {
     let node = &cluster.nodes()[index];
-    let (kind, problem) = match node.health() {
+    let cause = match node.health() {
         _ if node.in_handshake() => return Vec::new(),
-        _ if node.is(NodeFlags::FAILING) => {
-            (HealthIssueKind::NodeUnreachable, "does not answer".into())
-        }
-        NodeHealth::Stalled(stall) => {
-            let kind = match stall {
-                StallReason::Disk => HealthIssueKind::DiskFailure,
-                StallReason::Script => HealthIssueKind::BusyScript,
-                StallReason::Peers => HealthIssueKind::ShardUnavailable,
-            };
-            (kind, format!("commits no writes, because {}", stall.reason()))
-        }
-        NodeHealth::Impaired(impairment) => {
-            let kind = match impairment {
-                // The node's local issues say which file cannot be written.
-                Impairment::DiskFails => return Vec::new(),
-                Impairment::SlowDisk => HealthIssueKind::SlowDisk,
-                Impairment::ClientPort | Impairment::Unsteady => HealthIssueKind::NodeUnreachable,
-            };
-            (kind, impairment.describe().into())
-        }
+        _ if node.is(NodeFlags::FAILING) => IssueCause::Unreachable,
+        NodeHealth::Stalled(stall) => IssueCause::Stalled(stall),
+        // The node's local issues say which file cannot be written.
+        NodeHealth::Impaired(Impairment::DiskFails) => return Vec::new(),
+        NodeHealth::Impaired(impairment) => IssueCause::Impaired(impairment),
         NodeHealth::Healthy => return Vec::new(),
     };
-    let has_no_primary = !node.works() && cluster.routing().owns_slots(index);
 
-    let name = name(node);
-    let node = Some(node.id);
-    let mut issues = vec![HealthIssue { kind, node, text: format!("{name} {problem}.") }];
-    if kind != HealthIssueKind::ShardUnavailable && has_no_primary {
-        let text = format!("The shard of {name} has no working primary.");
-        issues.push(HealthIssue { kind: HealthIssueKind::ShardUnavailable, node, text });
+    let has_no_primary = !node.works() && cluster.routing().owns_slots(index);
+    let mut issues = vec![HealthIssue::of_node(node, cause)];
+    if issues[0].kind != HealthIssueKind::ShardUnavailable && has_no_primary {
+        issues.push(HealthIssue::of_node(node, IssueCause::NoWorkingPrimary));
     }
     issues
 }
 
 /// Converts a local issue of the node `id`. Returns `None` if the node is forgotten or failing,
 /// because its last message is then out of date.
-fn from_local_issue(id: NodeId, issue: IssueDescription, cluster: &Cluster) -> Option<HealthIssue> {
+fn from_local_issue(id: NodeId, cause: IssueCause, cluster: &Cluster) -> Option<HealthIssue> {
     let node = cluster.nodes().with_id(&id).filter(|node| !node.is(NodeFlags::FAILING))?;
-    let (kind, words) = issue;
-    Some(HealthIssue { kind, node: Some(id), text: format!("{} {words}.", name(node)) })
+    Some(HealthIssue::of_node(node, cause))
 }
 
 /// Converts a lasting report. It outlives the node that it names.
 fn from_loss(PossibleLoss { cause, node }: PossibleLoss, cluster: &Cluster) -> HealthIssue {
     let name = cluster.nodes().with_id(&node).map_or(format!("node {node}"), name);
-    let words = cause.map_or("has given up data", |cause| cause.describe());
-    let text = format!(
-        "Acknowledged writes may be lost: {name} {words}. Check the data and the set-aside \
-         directories, then send CLUSTER AUTOPILOT ACKNOWLEDGE-LOSS."
-    );
-    HealthIssue { kind: HealthIssueKind::PossibleDataLoss, node: Some(node), text }
+    let cause = IssueCause::PossibleLoss(cause);
+    HealthIssue { kind: cause.kind(), node: Some(node), name, cause }
 }
 
 /// The health issues in the planner's status: its warnings, and a pause by an operator.
-fn of_status(status: AutopilotStatus) -> impl Iterator<Item = HealthIssue> {
-    let pause = (status.activity == AutopilotActivity::Paused)
-        .then(|| (HealthIssueKind::Paused, "An operator has paused the autopilot.".to_owned()));
-    let warnings = status.warnings.into_iter().map(|text| {
-        let is_loss = text.starts_with(Plan::ABOUT_LOSS);
-        (if is_loss { HealthIssueKind::LostSlots } else { HealthIssueKind::Planner }, text)
-    });
-    warnings.chain(pause).map(|(kind, text)| HealthIssue { kind, node: None, text })
+fn of_status(status: PlanStatus) -> impl Iterator<Item = HealthIssue> {
+    let pause = (status.activity == AutopilotActivity::Paused).then_some(IssueCause::Paused);
+    status.warnings.into_iter().map(IssueCause::Plan).chain(pause).map(HealthIssue::new)
 }

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::bootstrap::{self, Acceptor, Bootstrap, Quorum};
 use super::seeds::{HURRY_MS, Seeds};
-use super::status::{AutopilotStatus, Timeline};
+use super::status::{PlanStatus, Timeline};
 use super::{AutopilotSettings, checks, view};
 use crate::protocol::{Cluster, ClusterId, Env, GreetingSender, LinkId, ShardId, SlotSet};
 
@@ -240,7 +240,7 @@ impl Joining {
         timeline: &mut Timeline,
         cluster: &mut Cluster,
         env: Env,
-    ) -> Option<AutopilotStatus> {
+    ) -> Option<PlanStatus> {
         self.seeds.update_probes(cluster, env);
 
         let mut status = None;
@@ -248,9 +248,9 @@ impl Joining {
             status = Some(match self.join_or_bootstrap(settings, cluster, env) {
                 Ok(event) => {
                     timeline.note(event, env.now_ms);
-                    AutopilotStatus::default()
+                    PlanStatus::default()
                 }
-                Err(reason) => AutopilotStatus::forming(&reason),
+                Err(reason) => PlanStatus::forming(&reason),
             });
         }
 

@@ -9,17 +9,16 @@
 //! the issues of the first release therefore travel by name. All others travel as a
 //! [`DescribedIssue`], which the first release ignores and any later one can show.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::format;
 use base::limits::SLOTS;
 use serde::{Deserialize, Serialize};
 
-use super::health_issues::HealthIssueKind;
+use super::health_issues::{HealthIssueKind, IssueCause};
 use super::message::AutopilotMessage;
 use super::service_issues::ServiceIssue;
-use super::{outbox, scaled_ms};
+use super::{checks, outbox, scaled_ms};
 use crate::protocol::{Cluster, DurabilityGap, NodeFlags, NodeId};
 
 /// The interval at which a node repeats its issues, per hundred nodes.
@@ -33,12 +32,12 @@ const DESCRIBED_MAX: usize = 64;
 /// A peer's description is truncated to this many characters.
 const WORDS_CHARS_MAX: usize = 300;
 
-/// The kind of a health issue, and a description phrased to follow the node's name.
-pub(super) type IssueDescription = (HealthIssueKind, Cow<'static, str>);
-
 /// A local issue in a form that does not depend on the release of the receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DescribedIssue {
+    /// `None` if the receiver does not know the issue, or the sender has only described it.
+    #[serde(default, deserialize_with = "checks::if_known")]
+    issue: Option<LocalIssue>,
     /// A name from [`HealthIssueKind::WORDS`].
     kind: String,
     #[serde(deserialize_with = "format::line")]
@@ -48,14 +47,18 @@ pub(super) struct DescribedIssue {
 impl DescribedIssue {
     fn new(issue: LocalIssue) -> Self {
         let (kind, words) = issue.describe();
-        DescribedIssue { kind: kind.word().into(), words: words.into() }
+        DescribedIssue { issue: Some(issue), kind: kind.word().into(), words: words.into() }
     }
 
     /// A kind of a later release becomes a general warning.
-    fn read(&self) -> IssueDescription {
+    fn read(&self) -> IssueCause {
+        if let Some(issue) = self.issue {
+            return IssueCause::Local(issue);
+        }
+
         let known = HealthIssueKind::WORDS.iter().find(|(_, word)| *word == self.kind);
         let kind = known.map_or(HealthIssueKind::Planner, |&(kind, _)| kind);
-        (kind, self.words.chars().take(WORDS_CHARS_MAX).collect())
+        IssueCause::Described { kind, words: self.words.chars().take(WORDS_CHARS_MAX).collect() }
     }
 }
 
@@ -142,11 +145,6 @@ impl LocalIssue {
         }
     }
 
-    fn description(self) -> IssueDescription {
-        let (kind, words) = self.describe();
-        (kind, words.into())
-    }
-
     /// Whether every release knows this variant. Never extend this list.
     fn travels_by_name(self) -> bool {
         matches!(
@@ -188,7 +186,7 @@ impl LocalIssue {
 /// The issues in one message, and the time of that message.
 #[derive(Debug)]
 struct IssueReport {
-    issues: Vec<IssueDescription>,
+    issues: Vec<IssueCause>,
     at_ms: u64,
 }
 
@@ -234,7 +232,7 @@ impl LocalIssues {
         described: Vec<DescribedIssue>,
         now_ms: u64,
     ) {
-        let mut issues: Vec<_> = named.into_iter().map(LocalIssue::description).collect();
+        let mut issues: Vec<_> = named.into_iter().map(IssueCause::Local).collect();
         issues.extend(described.iter().take(DESCRIBED_MAX).map(DescribedIssue::read));
         self.heard.insert(from, IssueReport { issues, at_ms: now_ms });
     }
@@ -246,7 +244,7 @@ impl LocalIssues {
         mut present: Vec<LocalIssue>,
         cluster: &mut Cluster,
         now_ms: u64,
-    ) -> Vec<(NodeId, IssueDescription)> {
+    ) -> Vec<(NodeId, IssueCause)> {
         present.extend(of_service(cluster, now_ms));
         present.extend(of_durability(cluster));
         if cluster.role().awaits_operator() {
@@ -267,7 +265,7 @@ impl LocalIssues {
 
         self.heard.retain(|_, report| now_ms - report.at_ms < MISSED_MAX * repeat_ms);
         let mut all_issues: Vec<_> =
-            own.into_iter().map(|issue| (cluster.me().id, issue.description())).collect();
+            own.into_iter().map(|issue| (cluster.me().id, IssueCause::Local(issue))).collect();
         for (&id, report) in &self.heard {
             all_issues.extend(report.issues.iter().map(|issue| (id, issue.clone())));
         }
@@ -343,9 +341,22 @@ mod tests {
     }
 
     #[test]
+    fn a_newer_issue_arrives_as_data() {
+        let issue = LocalIssue::Service(ServiceIssue::DiskSpaceLow);
+        let sent = format::encode(&DescribedIssue::new(issue));
+        assert_eq!(
+            format::decode::<DescribedIssue>(&sent).unwrap().read(),
+            IssueCause::Local(issue)
+        );
+    }
+
+    #[test]
     fn an_issue_of_a_later_release_is_shown_as_one_short_line() {
-        let text = format!(r#"1 {{"kind":"unheard_of","words":"a\n{}"}}"#, "b".repeat(1000));
-        let (kind, words) = format::decode::<DescribedIssue>(text.as_bytes()).unwrap().read();
+        let words = "b".repeat(1000);
+        let text =
+            format!(r#"1 {{"issue":{{"service":"new"}},"kind":"new","words":"a\n{words}"}}"#);
+        let cause = format::decode::<DescribedIssue>(text.as_bytes()).unwrap().read();
+        let IssueCause::Described { kind, words } = cause else { panic!("{cause:?}") };
         assert_eq!(kind, HealthIssueKind::Planner);
         assert!(words.starts_with("a b") && words.len() == WORDS_CHARS_MAX);
     }

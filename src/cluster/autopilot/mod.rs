@@ -32,6 +32,7 @@
 //! | `switches.rs` | `Switch` | the cluster-wide pause, balance and standby switches |
 //! | `vacancy.rs` | | whether a shard needs this spare, for `/readyz` |
 //! | `status.rs` | `Timeline` | the status and events that operators see |
+//! | `warnings.rs` | | how the planner's warnings cross the bus |
 //! | `health_issues.rs` | `HealthIssues` | the cluster's health issues, with or without seeds |
 //! | `local_issues.rs` | `LocalIssues` | broadcasting issues that only this node can detect |
 //! | `service_issues.rs` | `ServiceIssue` | refused requests, and resources that are running out |
@@ -62,6 +63,7 @@ mod switches;
 mod tests;
 mod vacancy;
 mod view;
+mod warnings;
 
 use std::net::IpAddr;
 
@@ -71,7 +73,7 @@ use base::slots::Slot;
 
 use self::balancing::Balancing;
 pub use self::differences::ConfigSummary;
-pub use self::health_issues::{HealthIssue, HealthIssueKind, HealthIssues};
+pub use self::health_issues::{HealthIssue, HealthIssueKind, HealthIssues, IssueCause};
 use self::joining::Joining;
 pub use self::leader::{foreign_primary, planner};
 pub use self::local_issues::LocalIssue;
@@ -85,8 +87,8 @@ use self::report::{OpenSlots, Report};
 use self::retries::Retries;
 pub use self::service_issues::ServiceIssue;
 pub use self::standalone_issues::StandaloneIssues;
-use self::status::Timeline;
 pub use self::status::{AutopilotActivity, AutopilotStatus, TimelineEvent};
+use self::status::{PlanStatus, Timeline};
 pub use self::survey::VIEW_PATIENCE_MS;
 use self::survey::{FinishedSurvey, Surveys};
 pub use self::switches::Switch;
@@ -205,13 +207,12 @@ impl Autopilot {
         self.is_paused
     }
 
-    /// The current status. Its warnings are the texts of all health issues.
+    /// The current status. Its warnings are all health issues.
     pub fn status(&self, cluster: &Cluster, now_ms: u64) -> AutopilotStatus {
-        let status = self.timeline.current_status(cluster, self.settings, now_ms);
-        AutopilotStatus {
-            warnings: self.health_issues.iter().map(|issue| issue.text.clone()).collect(),
-            ..status
-        }
+        let PlanStatus { activity, reason, lost_slots, .. } =
+            self.timeline.current_status(cluster, self.settings, now_ms);
+        let warnings = self.health_issues.iter().cloned().collect();
+        AutopilotStatus { activity, reason, warnings, lost_slots }
     }
 
     pub fn health_issues(&self) -> &HealthIssues {

@@ -6,6 +6,7 @@
 
 use std::hash::Hasher;
 
+use base::format;
 use serde::{Deserialize, Serialize};
 
 use super::{AutopilotSettings, ConfigSummary, NodeMetrics, checks};
@@ -41,7 +42,7 @@ pub struct NodeFacts {
     /// Whether a migration runs, or has just failed.
     pub is_migrating: bool,
     /// Why the planner's last migration failed, if it did so just now.
-    #[serde(default, deserialize_with = "checks::optional_line")]
+    #[serde(default, deserialize_with = "format::optional_line")]
     pub failure: Option<String>,
     pub maxmemory_bytes: u64,
     /// The size and load of the slots, if they were requested and have been measured.
@@ -82,7 +83,7 @@ pub(super) struct Report {
     /// Whether nobody works on `open_slots` any more.
     pub(super) is_abandoned: bool,
     /// Why the node has refused an order since its last report.
-    #[serde(default, deserialize_with = "checks::optional_line")]
+    #[serde(default, deserialize_with = "format::optional_line")]
     pub(super) refusal: Option<String>,
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::orders::{Order, VALID_MS};
 use super::view::{Reports, ViewSnapshot};
-use crate::planner::{Plan, Step};
+use crate::planner::{Plan, PlanWarning, Step};
 use crate::protocol::NodeId;
 
 /// A step fails if it has had no effect after this many tries, and after this time.
@@ -124,13 +124,11 @@ impl Attempt {
         matches!(self.phase, Phase::Trying { .. })
     }
 
-    fn warning(&self) -> String {
+    fn warning(&self) -> PlanWarning {
         // Prefer the target's error, because the source of a migration only sees that the target
         // has closed the connection.
-        let error = self.errors.iter().flatten().next_back();
-        let error = error
-            .map_or("The server log of the node may say why", |error| error.trim_end_matches('.'));
-        format!("This step fails again and again: {} {error}.", self.reason)
+        let error = self.errors.iter().flatten().next_back().cloned();
+        PlanWarning::FailingStep { step: self.reason.clone(), error }
     }
 }
 

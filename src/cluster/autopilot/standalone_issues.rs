@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::health_issues::HealthIssue;
+use super::health_issues::{HealthIssue, IssueCause};
 use super::local_issues::{LocalIssue, OwnIssues};
 
 /// The current health issues of a node that is in no cluster or failover group.
@@ -23,15 +23,14 @@ impl StandaloneIssues {
         let mut list = BTreeSet::new();
         // There is no failure detector whose verdict would have to come first.
         for issue in self.own.update(present, 0, now_ms) {
-            let (kind, words) = issue.describe();
-            list.insert(HealthIssue { kind, node: None, text: format!("This node {words}.") });
+            list.insert(HealthIssue::new(IssueCause::Local(issue)));
         }
 
         for ended in self.list.difference(&list) {
-            log::info!("Health: Cleared: {}", ended.text);
+            log::info!("Health: Cleared: {ended}");
         }
         for begun in list.difference(&self.list) {
-            log::warn!("Health: {}", begun.text);
+            log::warn!("Health: {begun}");
         }
         self.list = list;
     }

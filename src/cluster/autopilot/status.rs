@@ -10,11 +10,12 @@ use std::collections::VecDeque;
 use base::format;
 use serde::{Deserialize, Serialize};
 
+use super::health_issues::HealthIssue;
 use super::message::AutopilotMessage;
 use super::outbox::Outbox;
 use super::switches::Switch;
-use super::{AutopilotSettings, checks, scaled_ms};
-use crate::planner::Plan;
+use super::{AutopilotSettings, scaled_ms, warnings};
+use crate::planner::{Plan, PlanWarning, WarningTopic};
 use crate::protocol::{Cluster, Env, NodeFlags};
 
 /// A node remembers this many events.
@@ -24,8 +25,6 @@ const EVENT_CHARS_MAX: usize = 1000;
 const REPEATS_MAX: usize = 256;
 /// A status from the planner is stale after this long, per hundred nodes.
 const STALE_MS: u64 = 5000;
-/// See [`Timeline::has_recent`].
-const RECENT_MS: u64 = 60_000;
 /// A new node logs why it is waiting once the reason has persisted this long.
 const LASTING_MS: u64 = 1000;
 
@@ -56,22 +55,31 @@ pub enum AutopilotActivity {
 }
 
 /// The state of the autopilot, as an operator sees it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AutopilotStatus {
     pub activity: AutopilotActivity,
     /// The running step, or what the autopilot is waiting for.
+    pub reason: String,
+    /// All health issues, most severe first.
+    pub warnings: Vec<HealthIssue>,
+    pub lost_slots: u64,
+}
+
+/// The part of the [`AutopilotStatus`] that comes from the planner or, on a new node, from joining.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct PlanStatus {
+    pub activity: AutopilotActivity,
     #[serde(deserialize_with = "format::line")]
     pub reason: String,
-    /// Problems that need an operator, each as a sentence. The planner sends only its own.
-    #[serde(deserialize_with = "checks::lines")]
-    pub warnings: Vec<String>,
+    #[serde(flatten, with = "warnings")]
+    pub warnings: Vec<PlanWarning>,
     pub lost_slots: u64,
 }
 
 /// The status that the planner broadcasts to all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct News {
-    status: AutopilotStatus,
+    status: PlanStatus,
     working_nodes: usize,
 }
 
@@ -101,17 +109,17 @@ impl std::fmt::Display for AutopilotActivity {
     }
 }
 
-impl AutopilotStatus {
-    fn new(activity: AutopilotActivity, reason: &str) -> AutopilotStatus {
-        AutopilotStatus { activity, reason: reason.into(), ..AutopilotStatus::default() }
+impl PlanStatus {
+    fn new(activity: AutopilotActivity, reason: &str) -> PlanStatus {
+        PlanStatus { activity, reason: reason.into(), ..PlanStatus::default() }
     }
 
-    pub(super) fn forming(reason: &str) -> AutopilotStatus {
-        AutopilotStatus::new(AutopilotActivity::Forming, reason)
+    pub(super) fn forming(reason: &str) -> PlanStatus {
+        PlanStatus::new(AutopilotActivity::Forming, reason)
     }
 
     /// Derives the status from a plan. `is_moving` is whether an earlier step is still running.
-    fn of(plan: &Plan, is_moving: bool, before: &AutopilotStatus) -> AutopilotStatus {
+    fn of(plan: &Plan, is_moving: bool, before: &PlanStatus) -> PlanStatus {
         let (activity, reason) = match (plan.steps.first(), &plan.obstacle) {
             (Some(step), _) => (AutopilotActivity::Working, &*step.reason),
             _ if is_moving && before.activity == AutopilotActivity::Working => {
@@ -126,12 +134,12 @@ impl AutopilotStatus {
         let about_keys = before
             .warnings
             .iter()
-            .filter(|warning| plan.balance_mode.is_none() && warning.starts_with(Plan::ABOUT_KEY));
+            .filter(|warning| plan.balance_mode.is_none() && warning.topic() == WarningTopic::Key);
         let warnings = plan.warnings.iter().chain(about_keys).cloned().collect();
-        AutopilotStatus {
+        PlanStatus {
             warnings,
             lost_slots: plan.lost_slots as u64,
-            ..AutopilotStatus::new(activity, reason)
+            ..PlanStatus::new(activity, reason)
         }
     }
 }
@@ -140,7 +148,7 @@ impl AutopilotStatus {
 #[derive(Debug, Default)]
 pub(super) struct Timeline {
     /// The last status that this node determined itself or received from the planner.
-    status: AutopilotStatus,
+    status: PlanStatus,
     /// When `status` was last confirmed.
     confirmed_ms: Option<u64>,
     /// The number of live nodes that the planner saw when it determined `status`.
@@ -166,11 +174,6 @@ impl Timeline {
         &self,
     ) -> impl DoubleEndedIterator<Item = &TimelineEvent> + ExactSizeIterator {
         self.events.iter()
-    }
-
-    /// Whether an event of the last [`RECENT_MS`] has this text.
-    pub(super) fn has_recent(&self, text: &str, now_ms: u64) -> bool {
-        self.events().any(|event| event.at_ms + RECENT_MS > now_ms && event.text == text)
     }
 
     /// Adds an event to the timeline of this node.
@@ -224,7 +227,7 @@ impl Timeline {
         cluster: &Cluster,
         settings: AutopilotSettings,
         now_ms: u64,
-    ) -> AutopilotStatus {
+    ) -> PlanStatus {
         let stale_ms = scaled_ms(STALE_MS, cluster);
         let is_current = self.confirmed_ms.is_some_and(|at_ms| now_ms - at_ms < stale_ms);
         let has_request = cluster.peers().is_leaving_cluster() || Switch::Balance.is_on(cluster);
@@ -232,31 +235,27 @@ impl Timeline {
         let known = self.status.clone();
 
         match known.activity {
-            _ if cluster.peers().has_left_cluster() => AutopilotStatus::new(
+            _ if cluster.peers().has_left_cluster() => PlanStatus::new(
                 AutopilotActivity::Left,
                 "this node can be stopped. CLUSTER RESET or a start with seeds lets it join again",
             ),
             AutopilotActivity::Forming if cluster.is_new() => known,
-            _ if cluster.is_new() => AutopilotStatus::forming("this node looks up its seeds"),
-            _ if Switch::Pause.is_on(cluster) => AutopilotStatus {
-                activity: AutopilotActivity::Paused,
-                reason: String::new(),
-                ..known
-            },
+            _ if cluster.is_new() => PlanStatus::forming("this node looks up its seeds"),
+            _ if Switch::Pause.is_on(cluster) => {
+                PlanStatus { activity: AutopilotActivity::Paused, reason: String::new(), ..known }
+            }
             _ if cluster.settings().has_seeds()
                 && !cluster.routing().has_assigned_slots()
                 && known.lost_slots == 0 =>
             {
-                AutopilotStatus::forming("this node meets the others")
+                PlanStatus::forming("this node meets the others")
             }
             // The planner was idle, but has not seen the latest request or change of nodes yet.
-            AutopilotActivity::Idle if is_current && (has_request || has_changed()) => {
-                AutopilotStatus {
-                    activity: AutopilotActivity::Waiting,
-                    reason: "the planner begins".into(),
-                    ..known
-                }
-            }
+            AutopilotActivity::Idle if is_current && (has_request || has_changed()) => PlanStatus {
+                activity: AutopilotActivity::Waiting,
+                reason: "the planner begins".into(),
+                ..known
+            },
             _ if is_current => known,
             _ if has_request || cluster.settings().has_seeds() || settings.auto_balance => {
                 let reason = if cluster.electorate().reaches_majority() {
@@ -269,19 +268,19 @@ impl Timeline {
                          cluster-secret: see the server log. Only if their primaries are lost, \
                          send CLUSTER FAILOVER TAKEOVER to a replica of each"
                 };
-                AutopilotStatus::new(AutopilotActivity::Waiting, reason)
+                PlanStatus::new(AutopilotActivity::Waiting, reason)
             }
-            _ if self.confirmed_ms.is_none() => AutopilotStatus::new(AutopilotActivity::Off, ""),
+            _ if self.confirmed_ms.is_none() => PlanStatus::new(AutopilotActivity::Off, ""),
             // Without seeds or a request, the planner stops sending its status. Drop the last one,
             // or its warnings would stay forever.
-            _ => AutopilotStatus::default(),
+            _ => PlanStatus::default(),
         }
     }
 
     /// Sets a status that this node determined itself, and logs the reason for a prolonged wait.
     pub(super) fn set_status(
         &mut self,
-        status: AutopilotStatus,
+        status: PlanStatus,
         outbox: &mut Outbox,
         cluster: &Cluster,
         env: Env,
@@ -318,7 +317,7 @@ impl Timeline {
         cluster: &Cluster,
         env: Env,
     ) {
-        let status = AutopilotStatus::of(plan, is_moving, &self.status);
+        let status = PlanStatus::of(plan, is_moving, &self.status);
         let reasons = plan.steps.iter().map(|step| step.reason.clone());
         let sentences = self.keep_new(reasons.collect());
         self.set_status(status, outbox, cluster, env);

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use super::report::{Report, SlotMeasurement};
 use super::{AutopilotSettings, differences};
 use crate::planner::{
-    self, ClusterView, Index, Liveness, LostShards, OpenSlot, Policy, Shape, SlotUse, Usage,
+    self, ClusterView, Index, Liveness, LostShards, OpenSlot, PlanWarning, Policy, Shape, SlotUse,
+    Usage,
 };
 use crate::protocol::{
     self, Cluster, ClusterNode, Env, MessageSender, NodeFlags, NodeId, NodeIndex, SlotSet,
@@ -130,9 +131,10 @@ impl ViewSnapshot {
     }
 
     /// The problems that show in `reports` but that the planner does not see.
-    pub(super) fn warnings(&self, reports: &Reports) -> impl Iterator<Item = String> {
+    pub(super) fn warnings(&self, reports: &Reports) -> impl Iterator<Item = PlanWarning> {
         let failures =
             reports.values().filter_map(|received| received.report.facts.failure.clone());
+        let failures = failures.map(|error| PlanWarning::FailedMigration { error });
         let setups = reports.iter().filter_map(|(&id, received)| {
             Some((&*self.view.nodes[self.index_of(id)?].name, &received.report.facts.setup))
         });

@@ -9,7 +9,7 @@ use base::slots::{Slot, SlotSet, all_slots};
 use consensus::shard::VOTERS_MIN;
 
 use super::layout::{Layout, Shard};
-use super::{Index, Liveness, LostShards, Plan, PlanAction, PlannerNode};
+use super::{Index, Liveness, LostShards, Plan, PlanAction, PlanWarning, PlannerNode, SlotLoss};
 
 /// Adds the healing steps to `plan`, unless the operator manages the roles by hand.
 pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
@@ -54,15 +54,13 @@ fn is_lost(node: &PlannerNode, policy: LostShards) -> bool {
 pub(super) fn replace_lost_shards(layout: &Layout<'_>, plan: &mut Plan) {
     let policy = layout.view.policy.lost_shards;
     let mut slots = unowned_slots(layout);
-    let mut sources = Vec::new();
-    if !slots.is_empty() {
-        sources.push("no owner".to_owned());
-    }
+    let has_unowned = !slots.is_empty();
+    let mut primaries = Vec::new();
     for shard in layout.shards.iter().filter(|shard| layout.has_slots(shard)) {
         let primary = &layout[shard.primary()];
         if shard.nodes.iter().all(|&node| is_lost(&layout[node], policy)) {
             slots.extend(primary.slots.iter().map(|usage| usage.slot));
-            sources.push(format!("no node of the shard of {} has them", primary.name));
+            primaries.push(primary.name.clone());
         } else if matches!(primary.liveness, Liveness::Down | Liveness::Overdue) {
             plan.wait(format!("the shard of {} has no working primary", primary.name));
         }
@@ -74,16 +72,13 @@ pub(super) fn replace_lost_shards(layout: &Layout<'_>, plan: &mut Plan) {
     }
 
     plan.wait("the keys of some slots are lost".into());
-    let lost =
-        format!("{}{} slots are lost ({})", Plan::ABOUT_LOSS, slots.len(), sources.join(", "));
+    let lost = SlotLoss { count: slots.len(), has_unowned, primaries };
     match new_owner(layout) {
         Some(owner) if policy != LostShards::Report => {
             let reason = format!("{lost}. {} takes the slots without them.", layout[owner].name);
             plan.add(owner, PlanAction::Claim { slots }, reason);
         }
-        _ => plan.warnings.push(format!(
-            "{lost}. Restore a volume, or go on without them: CLUSTER AUTOPILOT REPLACE-LOST."
-        )),
+        _ => plan.warnings.push(PlanWarning::LostSlots(lost)),
     }
 }
 
@@ -183,11 +178,7 @@ fn forget_gone_shards(layout: &Layout<'_>, plan: &mut Plan) {
                 plan.add(node, PlanAction::Forget {}, reason_to_forget(&layout[node]));
             }
         } else if !is_given_up {
-            plan.warnings.push(format!(
-                "The shard of {} is down, and may have taken slots. Start it. If it is gone for \
-                 good, send CLUSTER FORGET for its nodes.",
-                layout[nodes[0]].name
-            ));
+            plan.warnings.push(PlanWarning::SilentShard { node: layout[nodes[0]].name.clone() });
         }
     }
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use consensus::shard::VOTERS_MIN;
 
 use super::layout::{Layout, Shard};
-use super::{Index, Plan, PlanAction, Shape, bootstrap};
+use super::{Index, Plan, PlanAction, PlanWarning, Shape, bootstrap};
 use crate::protocol::DiskHealth;
 
 /// Adds the steps that change roles. Existing shards are filled and trimmed first; new shards are
@@ -78,16 +78,12 @@ fn warn_of_short_shards(layout: &Layout<'_>, plan: &mut Plan) {
     };
     let count = layout.lasting().filter(is_short).chain(layout.unable_to_end()).count();
     if count > 0 {
-        plan.warnings.push(format!("Shards that lack a replica: {count}. Start another node."));
+        plan.warnings.push(PlanWarning::ShortShards { count });
     }
 
     let is_pair = |shard: &Shard| layout.staying_in(shard).count() == 2;
     if layout.shards.len() < VOTERS_MIN && layout.view.is_calm && layout.lasting().any(is_pair) {
-        plan.warnings.push(
-            "A shard cannot fail over by itself. That needs three shards, or three nodes in \
-             the shard."
-                .into(),
-        );
+        plan.warnings.push(PlanWarning::TooFewVoters {});
     }
 }
 

@@ -23,6 +23,7 @@
 //! | `balance/` | move slots until memory and load are even |
 //!
 //! `layout.rs` groups the nodes into shards for all stages. `bootstrap.rs` lays out a new cluster.
+//! `warning.rs` lists the problems that no step solves.
 //!
 //! A *spare* is a primary with neither slots nor replicas. In *quorum mode*
 //! (`min-replicas-to-ack`), a shard only commits a write once enough of its replicas have
@@ -37,6 +38,7 @@ mod open_slots;
 mod placement;
 #[cfg(test)]
 mod tests;
+mod warning;
 
 use base::bounds;
 use base::slots::{Slot, SlotSet};
@@ -45,6 +47,7 @@ use serde::{Deserialize, Serialize};
 pub use self::balance::BalanceMode;
 pub use self::bootstrap::{BootstrapRole, arrange};
 use self::layout::Layout;
+pub use self::warning::{KeyOnNode, PlanWarning, SettingValue, SlotLoss, WarningTopic, ZoneShare};
 use crate::protocol::{NodeHealth, QuarantineCause};
 
 /// The position of a node in [`ClusterView::nodes`].
@@ -281,10 +284,10 @@ pub struct Plan {
     pub steps: Vec<Step>,
     /// Why work that is due cannot begin.
     pub obstacle: Option<String>,
-    /// Problems that no step solves, each as a sentence.
-    pub warnings: Vec<String>,
-    /// A sentence if `maxmemory` prevents a move. Only a plan with the [`Usage`] can tell.
-    pub lack_of_room: Option<String>,
+    /// Problems that no step solves.
+    pub warnings: Vec<PlanWarning>,
+    /// A warning if `maxmemory` prevents a move. Only a plan with the [`Usage`] can tell.
+    pub lack_of_room: Option<PlanWarning>,
     /// The number of slots whose keys are lost.
     pub lost_slots: usize,
     /// Whether the next view must have the [`Usage`] of the primaries.
@@ -297,11 +300,6 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The prefix of warnings about individual keys.
-    pub const ABOUT_KEY: &str = "The key ";
-    /// The prefix of the warning about lost slots.
-    pub const ABOUT_LOSS: &str = "The keys of ";
-
     fn add(&mut self, node: Index, action: PlanAction<Index>, reason: String) {
         self.steps.push(Step { node, action, reason });
     }
@@ -353,5 +351,5 @@ pub fn plan_replacement(view: &ClusterView) -> Plan {
 pub fn check_leaving(view: &ClusterView) -> Result<(), String> {
     let layout = Layout::new(view);
     members::check_remaining_nodes(&layout)?;
-    balance::check_room(&layout)
+    balance::check_room(&layout).map_err(|warning| warning.to_string())
 }

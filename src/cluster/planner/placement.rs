@@ -14,7 +14,7 @@ use consensus::shard::VOTERS_MIN;
 
 use super::layout::{Layout, Shard};
 use super::members::{add_replica, free_spares};
-use super::{Index, Plan, PlanAction};
+use super::{Index, Plan, PlanAction, PlanWarning, ZoneShare};
 use crate::protocol::QuarantineCause;
 
 const APART: &str = "the nodes of a shard should lie apart";
@@ -40,8 +40,7 @@ pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
             return add_replica(layout, replica, primary, APART, plan);
         }
         if !layout.shards.iter().all(can_lend) && better_replica(layout, |_| true).is_some() {
-            let text = "Nodes of one shard may fail together. Start a spare to move them apart.";
-            plan.warnings.push(text.into());
+            plan.warnings.push(PlanWarning::SharedDomain {});
         }
     }
 
@@ -53,21 +52,18 @@ pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
 /// Names a zone whose loss would cause an outage. No step may be able to change that, for example
 /// after a drain has left all pods on two machines. Nodes without an `availability-zone` do not
 /// count, so that a test cluster on one host stays free of warnings.
-pub(super) fn zone_warning(layout: &Layout<'_>) -> Option<String> {
+pub(super) fn zone_warning(layout: &Layout<'_>) -> Option<PlanWarning> {
     let shards = Vec::from_iter(layout.shards.iter().filter(|shard| layout.has_slots(shard)));
     // With too few primaries for an election, the nodes of each shard vote instead.
     let primaries_vote = shards.len() >= VOTERS_MIN;
     let needs_majority = layout.view.policy.acks > 0 || !primaries_vote;
-    let advice = "so losing that zone would cause an outage. Spread the nodes over more zones.";
 
     for shard in &shards {
         let total = shard.nodes.len();
         if let Some((zone, count)) = fullest_zone(layout, shard.nodes.iter().copied())
             && (count == total || (needs_majority && 2 * count >= total))
         {
-            return Some(format!(
-                "{count} of the {total} nodes of a shard are in {zone}, {advice}"
-            ));
+            return Some(PlanWarning::ShardInZone(ZoneShare { count, total, zone: zone.into() }));
         }
     }
 
@@ -76,7 +72,7 @@ pub(super) fn zone_warning(layout: &Layout<'_>) -> Option<String> {
     if needs_majority || 2 * count < total {
         return None;
     }
-    Some(format!("{count} of the {total} primaries are in {zone}, {advice}"))
+    Some(PlanWarning::PrimariesInZone(ZoneShare { count, total, zone: zone.into() }))
 }
 
 /// The zone with the most of `nodes`, and their number, if any two of them share a zone.

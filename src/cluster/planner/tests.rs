@@ -117,7 +117,7 @@ fn a_huge_key_is_named_and_stays() {
     view.nodes[0].usage.as_mut().unwrap().biggest_key = Some(("\"huge\"".into(), 100 * MB));
     let (_, moved) = settle(&mut view);
     assert!(!moved.contains(&Slot(7)));
-    assert!(plan(&view).warnings[0].starts_with("The key \"huge\""));
+    assert!(matches!(&plan(&view).warnings[0], PlanWarning::BigKey(big) if big.key == "\"huge\""));
 }
 
 #[test]
@@ -134,7 +134,8 @@ fn hot_slots_spread_but_a_hot_key_is_only_named() {
     view.nodes[0].slots[0].load = 9000;
     view.nodes[0].usage.as_mut().unwrap().hottest_key = Some(("\"hot\"".into(), 9000));
     let plan = plan(&view);
-    assert!(plan.steps.is_empty() && plan.warnings[0].starts_with("The key \"hot\""));
+    assert!(plan.steps.is_empty());
+    assert!(matches!(&plan.warnings[0], PlanWarning::HotKey(hot) if hot.key == "\"hot\""));
 }
 
 #[test]
@@ -235,7 +236,7 @@ fn a_spare_is_a_third_node_until_it_is_needed_for_a_shard() {
     view.nodes.push(node(0, None));
     settle(&mut view);
     assert_eq!(shards(&view), [2, 2]);
-    assert!(plan(&view).warnings[0].contains("cannot fail over"));
+    assert_eq!(plan(&view).warnings[0], PlanWarning::TooFewVoters {});
 }
 
 #[test]
@@ -270,7 +271,7 @@ fn without_a_spare_a_shard_that_ends_gets_any_node_that_others_can_do_without() 
         let actions: Vec<_> = plan.steps.into_iter().map(|step| step.action).collect();
         assert_eq!(actions, [PlanAction::Replicate { primary: 1 }]);
     }
-    assert_eq!(with(1, None).warnings[0], "Shards that lack a replica: 1. Start another node.");
+    assert_eq!(with(1, None).warnings[0], PlanWarning::ShortShards { count: 1 });
 }
 
 #[test]
@@ -357,16 +358,17 @@ fn no_shard_gives_up_a_copy_for_nodes_that_leave() {
 
 #[test]
 fn a_zone_whose_loss_would_cause_an_outage_is_reported() {
+    let share = |count, total, zone: &str| ZoneShare { count, total, zone: zone.into() };
     // Each word is a shard, and each letter is the zone of a node, beginning with the primary.
     for (shards, acks, expected) in [
         ("abc", 1, None),
         ("aabbc", 1, None),
         ("---", 1, None),
-        ("abb", 0, Some("2 of the 3 nodes of a shard are in b")),
-        ("abc bca cac", 1, Some("2 of the 3 nodes of a shard are in c")),
+        ("abb", 0, Some(PlanWarning::ShardInZone(share(2, 3, "b")))),
+        ("abc bca cac", 1, Some(PlanWarning::ShardInZone(share(2, 3, "c")))),
         ("abc bca cac", 0, None),
-        ("ab ba cc", 0, Some("2 of the 2 nodes of a shard are in c")),
-        ("ab ba ab", 0, Some("2 of the 3 primaries are in a")),
+        ("ab ba cc", 0, Some(PlanWarning::ShardInZone(share(2, 2, "c")))),
+        ("ab ba ab", 0, Some(PlanWarning::PrimariesInZone(share(2, 3, "a")))),
     ] {
         let mut view = cluster(shards.split(' ').count(), 0, |_| 0);
         view.policy.acks = acks;
@@ -376,9 +378,10 @@ fn a_zone_whose_loss_would_cause_an_outage_is_reported() {
             view.nodes.extend(zones.map(|zone| PlannerNode { zone, ..node(0, Some(primary)) }));
         }
 
-        let warnings = plan(&view).warnings;
-        let found = warnings.iter().find_map(|text| text.split_once(", so losing that zone"));
-        assert_eq!(found.map(|(finding, _)| finding), expected, "{shards}");
+        let found = plan(&view).warnings.into_iter().find(|warning| {
+            matches!(warning, PlanWarning::ShardInZone(_) | PlanWarning::PrimariesInZone(_))
+        });
+        assert_eq!(found, expected, "{shards}");
     }
 }
 
@@ -389,7 +392,7 @@ fn no_shard_lends_its_only_replica_for_a_better_placement() {
     (0..3).for_each(|primary| view.nodes[primary].domain = primary);
     view.nodes.extend((0..3).map(|primary| node(primary, Some(primary))));
     let crowded = plan(&view);
-    assert!(crowded.steps.is_empty() && crowded.warnings[0].contains("Start a spare"));
+    assert!(crowded.steps.is_empty() && crowded.warnings[0] == PlanWarning::SharedDomain {});
     view.nodes.push(node(0, None));
     settle(&mut view);
     let is_apart = |node: &PlannerNode| {

@@ -14,7 +14,7 @@ use crate::protocol::{Cluster, NodeId, ShardId, SlotSet};
 const PREFIX: &str = "loss/";
 
 /// A decision that may have lost acknowledged writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LossCause {
     /// A primary was elected by force, or without proof that it has every committed write.
     UnprovenElection,

@@ -35,7 +35,7 @@ pub enum DiskHealth {
 }
 
 /// A problem of a node that is not stalled. The discriminant is the number on the bus.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Impairment {
     /// The AOF, the last snapshot or nodes.conf cannot be written.
     DiskFails = 1,

@@ -210,10 +210,10 @@ fn change(
     Ok(())
 }
 
-fn reply_texts(reply: &mut Reply, texts: &[String]) {
+fn reply_texts(reply: &mut Reply, texts: &[impl ToString]) {
     reply.array(texts.len());
-    for text in texts.iter() {
-        reply.bulk(text.as_bytes());
+    for text in texts {
+        reply.bulk(text.to_string().as_bytes());
     }
 }
 

@@ -115,7 +115,7 @@ fn health_issues(issues: &[&HealthIssue], json: &mut JsonWriter) {
         json.name(word).list(|json| {
             for issue in issues.iter().filter(|issue| issue.kind == kind).take(ISSUES_PER_KIND) {
                 json.object(|json| {
-                    json.name("text").text(issue.text.as_bytes());
+                    json.name("text").text(issue.to_string().as_bytes());
                     if let Some(node) = issue.node {
                         json.name("node").text(node.as_bytes());
                     }

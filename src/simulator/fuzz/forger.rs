@@ -22,12 +22,20 @@ pub const AUTOPILOT: &[&str] = &[
         "top_keys":{"hottest":[{"name":"text","figure":#}],"biggest":[]}}}}}}"#,
     r#"{"ask":{"question":{"nonce":7,"measured_within_ms":#,"is_urgent":true},
         "switches":{"pause":0,"balance":#},"news":{"working_nodes":#,
-        "status":{"activity":"working","reason":"text","warnings":["text"],"lost_slots":#}}}}"#,
+        "status":{"activity":"working","reason":"text","lost_slots":#,
+        "warnings":["text","text","text","text","The keys of "],"details":[
+        {"topic":"lost_slots","warning":{"lost_slots":{"count":#,"has_unowned":true,
+        "primaries":["text"]}}},{"topic":"other","warning":{"different_setting":{"name":"text",
+        "values":[{"value":"text","node":"text","others":#}]}}},
+        {"topic":"other","warning":{"no_room":{"needed_bytes":#,"room_bytes":#}}},
+        {"topic":"text","warning":{"text":{}}}]}}}}"#,
     r#"{"order":{"nonce":7,"order":{"detach":{}}}}"#,
     r#"{"events":{"events":[{"text":"text"}]}}"#,
     r#"{"wake":{"switches":{"pause":#,"balance":#}}}"#,
     r#"{"symptoms":{"symptoms":["aof_fails","no_lease","forced_election"],
-        "described":[{"kind":"memory_low","words":"text"},{"kind":"text","words":"text"}]}}"#,
+        "described":[{"kind":"memory_low","words":"text"},
+        {"issue":{"service":"near_maxmemory"},"kind":"memory_low","words":"text"},
+        {"issue":"text","kind":"text","words":"text"}]}}"#,
     r#"{"release":{}}"#,
 ];
 

@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 
 use super::{Party, Transfer};
-use crate::planner::{Plan, SlotUse};
+use crate::planner::{KeyOnNode, PlanWarning, SlotUse};
 
 /// A shard is hot if it runs more than this many commands per second, and 1.5 times the mean.
 const LOAD_MIN: u64 = 500;
@@ -19,7 +19,7 @@ const BYTES_DIVISOR: u64 = 4;
 const SMALL_BYTES: u64 = 64 * 1024;
 
 /// Returns the moves that relieve the busiest shard, or none if no shard is hot.
-pub(super) fn transfers(parties: &[Party<'_>], warnings: &mut Vec<String>) -> Vec<Transfer> {
+pub(super) fn transfers(parties: &[Party<'_>], warnings: &mut Vec<PlanWarning>) -> Vec<Transfer> {
     let load_of = |party: &Party<'_>| party.node.slots.iter().map(|usage| usage.load).sum();
     let mut loads: Vec<u64> = parties.iter().map(load_of).collect();
     let mean = loads.iter().sum::<u64>() / loads.len().max(1) as u64;
@@ -71,12 +71,10 @@ fn hot_slots<'a>(party: &Party<'a>, load: u64) -> Vec<&'a SlotUse> {
 }
 
 /// A warning if a single key has more load than `limit`, the most that a shard should have.
-fn too_hot_key(party: &Party<'_>, limit: u64) -> Option<String> {
+fn too_hot_key(party: &Party<'_>, limit: u64) -> Option<PlanWarning> {
     let (key, load) = party.node.usage.as_ref()?.hottest_key.as_ref()?;
     if *load <= limit {
         return None;
     }
-    let name = &party.node.name;
-    let verdict = "is busier than a shard should be. No move evens that out.";
-    Some(format!("{}{key} on {name} {verdict}", Plan::ABOUT_KEY))
+    Some(PlanWarning::HotKey(KeyOnNode { key: key.clone(), node: party.node.name.clone() }))
 }

@@ -12,7 +12,7 @@ use base::numbers::bytes_to_human;
 
 use super::stock::{Request, Stock};
 use super::{BalanceMode, Party, Transfer};
-use crate::planner::{Plan, SlotUse};
+use crate::planner::{KeyOnNode, PlanWarning, SlotUse};
 
 /// With less data than this in the cluster, its distribution is just noise.
 const BYTES_MIN: u64 = 256 * 1024;
@@ -53,7 +53,7 @@ impl Measure {
 pub(super) fn transfers(
     parties: &[Party<'_>],
     mode: BalanceMode,
-    warnings: &mut Vec<String>,
+    warnings: &mut Vec<PlanWarning>,
 ) -> Vec<Transfer> {
     let (mut shares, movable_bytes) = shares(parties, Measure::Bytes);
     warnings.extend(too_big_keys(parties));
@@ -117,16 +117,14 @@ fn shares(parties: &[Party<'_>], measure: Measure) -> (Vec<i64>, i64) {
 }
 
 /// A warning for each shard whose biggest key alone exceeds the mean size of a shard.
-fn too_big_keys(parties: &[Party<'_>]) -> impl Iterator<Item = String> {
+fn too_big_keys(parties: &[Party<'_>]) -> impl Iterator<Item = PlanWarning> {
     let mean = parties.iter().map(Party::bytes).sum::<u64>() / parties.len().max(1) as u64;
     parties.iter().filter_map(move |party| {
         let (key, bytes) = party.node.usage.as_ref()?.biggest_key.as_ref()?;
         if *bytes <= mean.max(BYTES_MIN) {
             return None;
         }
-        let name = &party.node.name;
-        let verdict = "is bigger than the share of a shard. No move evens that out.";
-        Some(format!("{}{key} on {name} {verdict}", Plan::ABOUT_KEY))
+        Some(PlanWarning::BigKey(KeyOnNode { key: key.clone(), node: party.node.name.clone() }))
     })
 }
 

@@ -23,7 +23,7 @@ use base::numbers::bytes_to_human;
 use base::slots::{Slot, SlotSet};
 
 use super::layout::{Layout, Shard};
-use super::{Index, Plan, PlanAction, PlannerNode, Shape};
+use super::{Index, Plan, PlanAction, PlanWarning, PlannerNode, Shape};
 
 /// Why a rebalance is being considered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,7 +99,7 @@ pub(super) fn plan_all_moves(layout: &Layout<'_>, plan: &mut Plan) {
 }
 
 /// Returns an error message if the keys do not fit into the remaining shards.
-pub(super) fn check_room(layout: &Layout<'_>) -> Result<(), String> {
+pub(super) fn check_room(layout: &Layout<'_>) -> Result<(), PlanWarning> {
     room::check(&parties(layout))
 }
 
@@ -181,8 +181,8 @@ fn unmeasured(parties: &[Party<'_>]) -> Option<String> {
 
 /// All moves that the shards need.
 fn transfers(parties: &[Party<'_>], mode: BalanceMode, plan: &mut Plan) -> Vec<Transfer> {
-    if let Err(sentence) = room::check(parties) {
-        room::note_lack(sentence, plan);
+    if let Err(warning) = room::check(parties) {
+        room::note_lack(warning, plan);
         return Vec::new();
     }
     plan.balance_mode = Some(mode);

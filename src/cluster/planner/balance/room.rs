@@ -4,10 +4,8 @@
 //! A [`Party`] is a shard that takes part in the rebalance. It is *dissolving* if it must give away
 //! all its slots.
 
-use base::numbers::bytes_to_human;
-
 use super::{Party, Transfer};
-use crate::planner::{Footprint, Plan};
+use crate::planner::{Footprint, Plan, PlanWarning};
 
 /// Maximum number of concurrent migrations into a shard. A shard only sends one at a time.
 const IMPORTS_MAX: usize = 4;
@@ -46,26 +44,21 @@ impl Party<'_> {
     }
 }
 
-/// Returns an error message if a shard is being dissolved, and the keys that cannot be evicted do
-/// not fit into the others.
-pub(super) fn check(parties: &[Party<'_>]) -> Result<(), String> {
+/// Fails if a shard is being dissolved, and the keys that cannot be evicted do not fit into
+/// the others.
+pub(super) fn check(parties: &[Party<'_>]) -> Result<(), PlanWarning> {
     let staying = parties.iter().filter(|party| !party.is_dissolving);
     let room = staying.map(Party::room_bytes).fold(0, u64::saturating_add);
     let needed = parties.iter().map(|party| party.footprint().lasting_bytes).sum();
     if needed <= room || parties.iter().all(|party| !party.is_dissolving) {
         return Ok(());
     }
-
-    let needed = bytes_to_human(needed);
-    let room = bytes_to_human(room);
-    Err(format!(
-        "The other shards have no room: the keys need {needed}, and maxmemory leaves {room}."
-    ))
+    Err(PlanWarning::NoRoom { needed_bytes: needed, room_bytes: room })
 }
 
 /// Records in `plan` that `maxmemory` prevents a move.
-pub(super) fn note_lack(sentence: String, plan: &mut Plan) {
-    plan.lack_of_room.get_or_insert(sentence);
+pub(super) fn note_lack(warning: PlanWarning, plan: &mut Plan) {
+    plan.lack_of_room.get_or_insert(warning);
     plan.wait("the other shards have no room".into());
 }
 
@@ -110,11 +103,8 @@ pub(super) fn next_transfers(
             let sum = arriving[*target] + from.bytes_of(&[slot]);
             let is_first = arriving[*target] == 0;
             if sum > bytes_max && is_first {
-                let name = &to.node.name;
-                note_lack(
-                    format!("The maxmemory of {name} has no room for slot {}.", slot.0),
-                    plan,
-                );
+                let node = to.node.name.clone();
+                note_lack(PlanWarning::NoRoomForSlot { node, slot }, plan);
                 return false;
             }
             if sum > portion.min(bytes_max) && !is_first {

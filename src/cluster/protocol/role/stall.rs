@@ -37,7 +37,7 @@ const REPORT_MS_MAX: u64 = 200;
 const INTERRUPTED_PART: u64 = 12;
 
 /// Why a node cannot commit a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StallReason {
     /// The disk is full, fails, or hangs.
     Disk = 1,

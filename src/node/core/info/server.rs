@@ -149,7 +149,7 @@ pub(super) fn health(core: &Core, _: &Totals, fields: &mut Fields) {
     let issues = own_issues(core);
     fields.add("health_issues", issues.len());
     for same_kind in issues.chunk_by(|a, b| a.kind == b.kind) {
-        let texts: Vec<&str> = same_kind.iter().map(|issue| issue.text.as_str()).collect();
+        let texts: Vec<String> = same_kind.iter().map(|issue| issue.to_string()).collect();
         let name = format!("health_issue_{}", same_kind[0].kind.word());
         fields.add(name, printable(&texts.join(" ")));
     }

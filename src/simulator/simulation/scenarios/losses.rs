@@ -16,7 +16,7 @@ impl Scenario {
     /// Whether a node shows a health issue with these words.
     pub(super) fn warns(&self, node: HostId, words: &str) -> bool {
         let warnings = self.inside(node, |server| server.core.autopilot_status().warnings);
-        warnings.iter().any(|text| text.contains(words))
+        warnings.iter().any(|issue| issue.to_string().contains(words))
     }
 
     #[track_caller]

@@ -1,5 +1,8 @@
 //! The autopilot warns for as long as nodes are configured differently.
 
+use cluster::autopilot::IssueCause;
+use cluster::planner::PlanWarning;
+
 use super::super::{MAX_WAIT, Scenario};
 use crate::simulation::for_each_seed;
 
@@ -8,7 +11,7 @@ fn a_warning_lasts_as_long_as_the_nodes_differ() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::bootstrapped(seed, 3, 1, "");
         let warnings = || scenario.inside(0, |server| server.core.autopilot_status().warnings);
-        assert_eq!(warnings(), [""; 0]);
+        assert_eq!(warnings(), []);
 
         let library =
             r##"FUNCTION LOAD "#!lua name=a\nredis.register_function('a', function() end)""##;
@@ -24,8 +27,13 @@ fn a_warning_lasts_as_long_as_the_nodes_differ() {
             (library, "functions", scenario.primaries()),
         ] {
             scenario.order(nodes[0], request);
-            let start = format!("The nodes differ in {name}: ");
-            let is_named = || matches!(&warnings()[..], [only] if only.starts_with(&start));
+            let is_about_it = |cause: &IssueCause| match cause {
+                IssueCause::Plan(PlanWarning::DifferentSetting { name: found, .. }) => {
+                    found == name
+                }
+                _ => false,
+            };
+            let is_named = || matches!(&warnings()[..], [only] if is_about_it(&only.cause));
             scenario.run_until(request, MAX_WAIT, is_named);
 
             // Reports never depend on passwords, so a different password does not count as a

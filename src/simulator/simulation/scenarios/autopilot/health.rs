@@ -19,7 +19,7 @@ fn metric(scenario: &Scenario, node: HostId, name: &str) -> u64 {
 
 fn warns(scenario: &Scenario, node: HostId, words: &str) -> bool {
     let warnings = scenario.inside(node, |server| server.core.autopilot_status().warnings);
-    warnings.iter().any(|text| text.contains(words))
+    warnings.iter().any(|issue| issue.to_string().contains(words))
 }
 
 fn name(scenario: &Scenario, node: HostId) -> String {

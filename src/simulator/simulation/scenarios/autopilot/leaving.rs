@@ -2,6 +2,8 @@
 
 use base::io::simulated::{self, Crash, HostId, Suspended};
 use base::slots::Slot;
+use cluster::autopilot::IssueCause;
+use cluster::planner::PlanWarning;
 
 use super::SLOT;
 use crate::simulation::scenarios::{MAX_WAIT, MODES, QUORUM, Scenario, TIMEOUT};
@@ -126,7 +128,12 @@ fn a_step_that_fails_is_a_lasting_warning_and_is_tried_less_often() {
 
         let warnings = || scenario.inside(1, |server| server.core.autopilot_status().warnings);
         let warns = || {
-            warnings().iter().any(|warning| warning.contains("again") && warning.contains("AUTH"))
+            warnings().into_iter().any(|issue| match issue.cause {
+                IssueCause::Plan(PlanWarning::FailingStep { error: Some(error), .. }) => {
+                    error.contains("AUTH")
+                }
+                _ => false,
+            })
         };
         scenario.run_until("the warning", MAX_WAIT, warns);
 
