@@ -86,6 +86,7 @@ def compile_checker(module, mutations):
     with open(copy / "src/consensus/lib.rs", "a") as library:
         library.write(SWITCH)
 
+    # The model checker itself has to notice a mutation, so no debug assertion may come first.
     options = "--release -p redis-rust-consensus --test models".split()
     options += ["--config", "profile.release.package.redis-rust-consensus.opt-level=3"]
     return build_tests(copy, options)

@@ -290,6 +290,8 @@ impl InFlightKeys {
         cx: &mut InFlightContext,
     ) {
         let target = cx.fenced_target(slot).expect("the step was `Announce`");
+        assert!(!self.has_batch(slot), "replacing a batch would serve keys that are in doubt");
+
         let batch = InFlightBatch::new(cx.rng.next_u64() >> 1, cx.peers.nodes[target].id, keys);
         let state = BatchState::Waiting { client, until_ms };
         self.log_batch(slot, InFlightBatch { state, ..batch }, cx);

@@ -23,6 +23,10 @@ impl Cluster {
 
     /// Begins the term that this node has won (Redis: clusterFailoverReplaceYourMaster).
     pub(super) fn assume_leadership(&mut self, term: Term<NodeId>, env: Env) {
+        let shard = self.role.shard();
+        assert!(shard.is_primary() && shard.term() == Some(term), "only the winner begins a term");
+        debug_assert_eq!(term.primary, self.me().id, "a node campaigns under its current ID");
+
         self.set_term(self.me().shard, term);
         if self.role.take_unproven_win() {
             let cause = match self.role.local_data() {
@@ -196,6 +200,7 @@ impl Cluster {
 
     /// Notes that another node has won a term of `shard` that is newer than the known one.
     pub(super) fn on_new_term(&mut self, shard: ShardId, term: Term<NodeId>) {
+        assert!(Some(term) > self.leaders.term_of(shard), "an old term must not depose a primary");
         let Some(new) = self.nodes().find_other(&term.primary) else {
             return;
         };

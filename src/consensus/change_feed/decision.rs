@@ -39,6 +39,8 @@ impl ShardLineage {
         position: FeedPosition,
         log: LogExtent,
     ) -> RangeMap<ReadDecision> {
+        debug_assert!(log.visible <= log.end, "readers see no more than the log has");
+        debug_assert!(self.slots.complement().is_empty(), "each slot gets a decision");
         let decisions = slots.zip(&self.slots).map(|(range, (), lineage)| match lineage {
             Some(lineage) if self.is_readable(lineage, log.visible) => {
                 (range, self.decide_slot(lineage, position, log))
@@ -56,6 +58,7 @@ impl ShardLineage {
         end: FeedPosition,
         log: LogExtent,
     ) -> ReadDecision {
+        debug_assert!(log.visible <= log.end, "readers see no more than the log has");
         if !self.is_fork_visible(log.visible) {
             return ReadDecision::Paused;
         }

@@ -56,6 +56,10 @@ struct Promise<Id> {
 }
 
 impl<Id: Copy + Ord> Candidate<Id> {
+    pub(super) fn term(&self) -> Term<Id> {
+        self.term
+    }
+
     /// Records the promise in `status`, if there is one. `position` is the candidate's own
     /// position.
     pub(super) fn on_status(
@@ -101,7 +105,8 @@ impl<Id: Copy + Ord> Shard<Id> {
     /// position.
     pub fn campaign(&mut self, epoch: u64, options: CampaignOptions<Id>, now_ms: u64) {
         let term = Term { epoch, primary: self.me };
-        assert!(Some(term) > self.saved.promised.max(self.term) && self.position.is_some());
+        assert!(Some(term) > self.term, "a campaign is for a new term");
+        assert!(self.position.is_some(), "promises compare the candidate's log with the members'");
 
         let lease = self.grant_left(now_ms).map(|grant| (grant.term.primary, now_ms + grant.ms));
         let data = self.own_data();
@@ -111,7 +116,7 @@ impl<Id: Copy + Ord> Shard<Id> {
         let departed = self.saved.departed.iter().copied();
         let outlived = departed.filter(|&member| self.has_outlived(member, now_ms)).collect();
 
-        self.change().promised = Some(term);
+        self.promise(Some(term));
         self.role = Role::Candidate(Candidate { term, options, promises, outlived });
     }
 
@@ -137,12 +142,7 @@ impl<Id: Copy + Ord> Shard<Id> {
     /// Returns the vote request, or `None` unless this member is a candidate with enough promises.
     pub fn ballot(&self, now_ms: u64) -> Option<Ballot<Id>> {
         let Role::Candidate(candidate) = &self.role else { return None };
-
-        // A member that is permanently gone counts as an incomplete member that has promised.
-        let has_departed = |member| self.saved.departed.contains(&member).then_some(false);
-        let promise = |member| candidate.promise(member, now_ms).or_else(|| has_departed(member));
-        let has_promises = self.saved.config.electing().all(|quorum| quorum.elects(promise));
-        if self.is_dirty || !(has_promises || candidate.options.is_forced) {
+        if self.is_dirty || !self.has_promises(candidate, now_ms) {
             return None;
         }
 
@@ -151,6 +151,15 @@ impl<Id: Copy + Ord> Shard<Id> {
             config: self.saved.config.clone(),
             options: candidate.options.clone(),
         })
+    }
+
+    /// Whether `candidate` has all promises that it needs.
+    fn has_promises(&self, candidate: &Candidate<Id>, now_ms: u64) -> bool {
+        // A member that is permanently gone counts as an incomplete member that has promised.
+        let has_departed = |member| self.saved.departed.contains(&member).then_some(false);
+        let promise = |member| candidate.promise(member, now_ms).or_else(|| has_departed(member));
+        candidate.options.is_forced
+            || self.saved.config.electing().all(|quorum| quorum.elects(promise))
     }
 
     /// What a win with the current [ballot](Shard::ballot) would mean for committed writes.
@@ -211,7 +220,8 @@ impl<Id: Copy + Ord> Shard<Id> {
     /// Resumes a term that this node won earlier but has forgotten. This is only allowed outside
     /// quorum mode, where nobody relies on this node's promises.
     pub fn resume(&mut self, term: Term<Id>) {
-        assert!(term.primary == self.me && self.saved.config.is_empty());
+        assert!(term.primary == self.me, "a node resumes only its own term");
+        assert!(self.saved.config.is_empty(), "in quorum mode, a term ends with its process");
         self.change().promised = Some(term);
         self.term = Some(term);
         self.role = Role::Primary(Primary::default());
@@ -220,9 +230,12 @@ impl<Id: Copy + Ord> Shard<Id> {
     /// Call this once a majority of the voters has voted for the [ballot](Shard::ballot). In quorum
     /// mode, the caller must then append the term's no-op entry to the log before any write.
     pub fn win(&mut self) {
-        let Role::Candidate(Candidate { term, options, .. }) = self.role.clone() else {
+        let Role::Candidate(candidate) = self.role.clone() else {
             panic!("only a candidate has a ballot");
         };
+        // The ballot has already waited for the leases, so the time no longer matters.
+        assert!(self.has_promises(&candidate, u64::MAX), "votes do not replace promises");
+        let Candidate { term, options, .. } = candidate;
 
         self.term = Some(term);
         self.role = Role::Primary(Primary::default());

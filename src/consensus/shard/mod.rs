@@ -304,6 +304,36 @@ impl<Id: Copy + Ord> Shard<Id> {
         &mut self.saved
     }
 
+    /// Rejects all terms before `term` from now on.
+    fn promise(&mut self, term: Option<Term<Id>>) {
+        assert!(term > self.saved.promised, "a member never takes a promise back");
+        self.change().promised = term;
+    }
+
+    /// With debug assertions, checks the invariants that concern this member alone. They hold
+    /// whatever its peers send.
+    pub fn check(&self) {
+        let promised = self.saved.promised;
+        debug_assert!(promised >= self.term, "a member rejects the terms before a known one");
+
+        match &self.role {
+            Role::Candidate(candidate) => {
+                let term = Some(candidate.term());
+                debug_assert!(term == promised, "a later promise ends a campaign");
+                debug_assert!(term > self.term, "a campaign is for a new term");
+                debug_assert!(self.position.is_some(), "a load ends a campaign");
+            }
+            Role::Primary(_) if !self.members().is_empty() => {
+                let is_own = self.term.is_some_and(|term| term.primary == self.me);
+                let installed = self.members().version.map(|version| version.term);
+                debug_assert!(is_own, "only an election makes a primary with members");
+                debug_assert!(self.term == promised, "a later promise ends a term");
+                debug_assert!(self.term == installed, "a primary installs its own membership");
+            }
+            Role::Primary(_) | Role::Replica => {}
+        }
+    }
+
     // ---- queries
 
     pub fn term(&self) -> Option<Term<Id>> {
@@ -392,7 +422,7 @@ impl<Id: Copy + Ord> Shard<Id> {
         self.term = Some(term);
         self.role = Role::Replica;
         if self.term > self.saved.promised {
-            self.change().promised = self.term;
+            self.promise(self.term);
         }
     }
 
@@ -446,6 +476,7 @@ impl<Id: Copy + Ord> Shard<Id> {
 
     /// Handles a status from another node of the shard.
     pub fn on_status(&mut self, from: Id, status: &MemberStatus<Id>, now_ms: u64) {
+        debug_assert!(from != self.me, "a member neither promises nor grants a lease to itself");
         if let Some(term) = status.term {
             self.on_term(term);
         }
@@ -506,7 +537,7 @@ impl<Id: Copy + Ord> Shard<Id> {
         let has_all = self.position.is_some() && status.position >= self.position;
         let is_informed = status.members.version == self.members().version;
         if status.promised > self.saved.promised && has_all && is_informed {
-            self.change().promised = status.promised;
+            self.promise(status.promised);
             self.step_down();
         }
     }
@@ -520,6 +551,7 @@ impl<Id: Copy + Ord> Shard<Id> {
         requested: LeaseGrant<Id>,
         now_ms: u64,
     ) {
+        assert!(Some(requested.term) == self.term, "only the newest term commits or gets a lease");
         self.commit =
             self.commit.max(commit.map(|offset| ShardPosition { term: self.term, offset }));
         if self.saved.promised != self.term {

@@ -142,6 +142,10 @@ impl<Id: Copy + Ord> Shard<Id> {
             return;
         }
 
+        debug_assert!(
+            current.is_empty() || Some(version.term) == self.term,
+            "a primary changes only a membership of its own term"
+        );
         let starts_change = former.is_empty();
         let version = Some(MembershipVersion { number: version.number + 1, ..*version });
         let former = if starts_change { vec![current.clone()] } else { Vec::new() };

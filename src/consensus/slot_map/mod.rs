@@ -434,7 +434,10 @@ impl<Id: Copy + Ord> SlotMap<Id> {
     /// out.
     pub fn on_commit(&mut self, entry: &SlotMapEntry<Id>) {
         assert!(self.is_primary(), "the entries of a primary end with its role");
-        self.update(&entry.records, |slot, _| slot.work.uncommitted -= 1);
+        self.update(&entry.records, |slot, _| {
+            assert!(!slot.is_committed(), "an entry commits once, in the term that wrote it");
+            slot.work.uncommitted -= 1;
+        });
         self.announce(&entry.records.filter_map(|record| record.version));
     }
 
@@ -704,6 +707,7 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         questions: &SlotMessage<Id, SlotQuestion<Id>>,
         cx: &SlotMapContext<'_, Id>,
     ) -> SlotMessage<Id, SlotAnswer<Id>> {
+        debug_assert!(from != self.me, "a shard does not ask itself");
         let current = self.receive(questions);
         let answers =
             self.decide(&current, cx, |decision, &question| decision.on_question(from, question));
@@ -848,6 +852,7 @@ impl<Id: Copy + Ord> SlotMap<Id> {
 
     /// Outputs a log entry with `records`, and counts it as uncommitted in each of its slots.
     fn append(&mut self, records: RangeMap<SlotRecord<Id>>) {
+        assert!(self.is_primary(), "only a primary extends the log");
         if !records.is_empty() {
             self.update(&records, |slot, _| slot.work.uncommitted += 1);
             self.output.entries.push(SlotMapEntry { terms: self.terms.clone(), records });

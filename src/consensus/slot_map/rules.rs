@@ -93,6 +93,10 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
 
     /// Offers the slot to shard `to`. `source` is the shard that keeps a copy meanwhile, if any.
     fn offer(&mut self, to: Id, source: Option<Id>) {
+        debug_assert!(
+            self.slot.owner() == Some(self.me) || self.duty() == Some(Duty::Recover),
+            "only the owner offers a slot, or a shard that recovers it from a vanished owner"
+        );
         let offer = self.next(to, VersionKind::TransferOffer { source });
         self.slot.write(offer, self.slot.record.keys);
     }
@@ -100,6 +104,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     /// Ends a migration after the target has received all keys. This shard keeps its copy as the
     /// migration source (invariant 5).
     fn end_migration(&mut self, to: Id, how: MoveKind) {
+        debug_assert!(self.is_accepted(), "the source has served the keys that it has sent");
         let last_served_version = self.last_served_version().expect("only a served slot moves");
         self.slot.record.keys =
             CopyState::Versioned { last_served_version, migrating_to: None, moved: Some(how) };
@@ -112,6 +117,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
 
     /// Writes `accept`, which normally also becomes the version of this shard's copy.
     fn write_accept(&mut self, accept: SlotVersion<Id>) {
+        debug_assert!(!self.slot.is_arriving(), "a slot is served only after its import has ended");
         // A copy that is migrating key by key may be missing keys. It keeps its old version, so
         // that it cannot look newer than the target's later accept.
         let is_partial = self.slot.record.migrating_to().is_some();
@@ -122,6 +128,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
 
     /// Assigns the slot to this shard without the owner's consent (invariant 10).
     fn force(&mut self, is_merge: bool) {
+        debug_assert!(self.slot.work.migration.is_none(), "no migration runs on a forced slot");
         let accept = match self.slot.newest() {
             Some(newest) => {
                 let force_epoch = newest.force_epoch.max(self.cx.others_epoch).saturating_add(1);
@@ -146,6 +153,8 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     /// Replaces this shard's copy with `keys`. The newest version is logged as well, because a
     /// successor could otherwise act on an older version for which it no longer has the keys.
     fn give_up_copy(&mut self, keys: CopyState<Id>) {
+        debug_assert!(!self.is_accepted(), "a shard keeps the keys that it serves");
+        debug_assert!(self.slot.is_committed(), "keys are given up only for committed versions");
         self.slot.write(self.newest(), keys);
     }
 
@@ -303,6 +312,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     /// elsewhere and wanted, its shard is offered the slot. Otherwise this shard accepts, after
     /// giving up its own copy if that is outdated.
     fn finish_recovery(&mut self) {
+        debug_assert!(!self.is_accepted(), "a served slot needs no recovery");
         let has_copy = self.last_served_version().is_some();
         match self.newer_copy() {
             Some((shard, true)) => self.offer(shard, None),
@@ -351,6 +361,8 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     fn release(&mut self) {
         let newest = self.newest();
         let record = self.slot.record;
+        debug_assert!(newest.owner != self.me, "an owner runs recovery instead");
+
         // A claim always counts as forced, because claiming a vacant slot does not raise the
         // force epoch.
         let is_forced = matches!(newest.kind, VersionKind::Claim)

@@ -173,6 +173,7 @@ impl<Id: Copy + Ord> Slot<Id> {
 
     /// Replaces the record. [`SlotMap`](super::SlotMap) notices the change and logs it.
     pub fn write(&mut self, version: SlotVersion<Id>, keys: CopyState<Id>) {
+        debug_assert!(Some(version) >= self.newest(), "a primary builds on the newest version");
         self.drop_older_than(version);
         self.record = SlotRecord { version: Some(version), keys };
     }

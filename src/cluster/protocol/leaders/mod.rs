@@ -137,6 +137,12 @@ impl Leaders {
         self.current_epoch = self.current_epoch.max(epoch);
     }
 
+    /// Makes `epoch`, which the caller has derived from the known epochs, the current one.
+    fn advance_epoch(&mut self, epoch: Epoch) {
+        assert!(epoch >= self.current_epoch, "only CLUSTER RESET lowers the current epoch");
+        self.current_epoch = epoch;
+    }
+
     /// Like [`Leaders::note_epoch`], for an epoch that this node must still know after a crash.
     pub(super) fn save_epoch(&mut self, epoch: Epoch) {
         self.note_epoch(epoch);
@@ -148,7 +154,7 @@ impl Leaders {
     /// ahead. Being one ahead is normal, because a node that joins a shard promises the next epoch.
     pub(super) fn keep_up_with(&mut self, bounds: Bounds) {
         if Epoch(bounds.greatest_epoch()) > self.current_epoch.next() {
-            self.current_epoch = Epoch(bounds.greatest_epoch());
+            self.advance_epoch(Epoch(bounds.greatest_epoch()));
         }
     }
 
@@ -174,7 +180,7 @@ impl Leaders {
 
     /// Gives this node a new config epoch that is greater than all known epochs.
     pub fn take_new_epoch(&mut self, nodes: &mut Nodes, out: &mut Outbox) {
-        self.current_epoch = self.max_epoch(nodes).next();
+        self.advance_epoch(self.max_epoch(nodes).next());
         nodes.edit_me(|me| me.config_epoch = self.current_epoch);
         out.mark(Todo::SLOTS);
         log::info!("New configEpoch set to {}", self.current_epoch);
@@ -206,7 +212,7 @@ impl Leaders {
             theirs.id,
             theirs.human_name
         );
-        self.current_epoch = next;
+        self.advance_epoch(next);
         nodes.edit_me(|me| me.config_epoch = next);
         out.mark(Todo::SLOTS);
     }

@@ -151,6 +151,7 @@ impl Leaders {
         ballot: &Ballot<NodeId>,
         nodes: &mut Nodes,
     ) -> Result<(), Box<JointConfig<NodeId>>> {
+        debug_assert_eq!(ballot.term.primary, nodes.me().id, "other ballots need Redis's checks");
         if !ballot.is_quorum_mode() {
             *self.last_vote_epoch.change(SaveUrgency::Sync) =
                 self.last_vote_epoch().max(Epoch(ballot.term.epoch));

@@ -438,6 +438,7 @@ impl Role {
             sent_ms: env.now_ms,
             again_ms: 0,
         });
+        assert_eq!(request.epoch.0, ballot.term.epoch, "votes count only for their own epoch");
 
         if env.now_ms.saturating_sub(request.sent_ms) >= request.again_ms {
             request.again_ms = (2 * request.again_ms).max(ASK_AGAIN_MS);

@@ -90,6 +90,7 @@ impl Role {
         now_ms: u64,
         cx: &mut RoleContext,
     ) {
+        debug_assert!(!cx.me().is_primary(), "only a replica takes over");
         self.end_manual_failover(cx.out);
         // The primary and the voters accept requests only from a known replica.
         cx.peers.broadcast_pong(now_ms);
@@ -155,6 +156,9 @@ impl Role {
 
     /// Pauses writes on this primary, so that `replica` can catch up and take over.
     fn pause_for(&mut self, replica: NodeIndex, now_ms: u64, cx: &mut RoleContext) {
+        let is_own_replica = cx.peers.nodes[replica].replica_of == Some(cx.myself());
+        assert!(cx.me().is_primary() && is_own_replica, "a primary pauses for its own replica");
+
         self.end_manual_failover(cx.out);
         let id = cx.peers.nodes[replica].id;
         let name = &cx.peers.nodes[replica].human_name;

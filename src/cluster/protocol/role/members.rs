@@ -301,6 +301,8 @@ impl Role {
         if self.shard.is_primary()
             && let Some(term) = self.shard.term()
         {
+            // Nothing commits beyond `own`, so this keeps the commit point within the log.
+            debug_assert!(copied.is_copy || own <= copied.offset, "the log has what is stored");
             let me = (cx.me().id, term, own);
             for (node, term, offset) in replicas.chain([me]) {
                 self.shard.on_confirmed(node, term, offset);

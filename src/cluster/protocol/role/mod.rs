@@ -24,6 +24,7 @@
 //! 2. A primary follows no node.
 //! 3. Only a primary pauses writes for a manual failover.
 //! 4. A recovering primary adds nothing to its log.
+//! 5. Only a replica takes over in a manual failover.
 //!
 //! | file | subject |
 //! |---|---|
@@ -358,6 +359,8 @@ impl Role {
         assert!(me.is_replica() == is_replica && me.is_primary() != is_replica, "one role");
         assert!(is_replica || me.replica_of.is_none(), "a primary follows nobody");
         assert!(!is_replica || self.paused_for().is_none(), "only a primary pauses for a replica");
+        assert!(is_replica || !self.is_successor(), "a promotion ends a manual failover");
+        self.shard.check();
         if let RoleKind::Recovering = self.kind {
             assert_eq!(
                 self.source,

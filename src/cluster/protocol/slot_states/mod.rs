@@ -266,6 +266,7 @@ impl SlotStates {
         if !self.map.is_primary() && self.primary.take().is_some() {
             self.imports.clear();
         }
+        assert!(self.primary.is_some() || output.entries.is_empty(), "each entry reaches the log");
         if let Some(primary) = &mut self.primary {
             for entry in output.entries {
                 primary.commits.push(entry);

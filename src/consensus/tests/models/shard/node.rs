@@ -165,6 +165,7 @@ impl Node {
         if !self.shard.is_candidate() {
             self.votes = 0;
         }
+        self.shard.check();
     }
 
     /// Performs the steps that only wait for the node's own disk.
