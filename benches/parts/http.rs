@@ -55,7 +55,7 @@ fn core() -> Core {
     let founders: Vec<BootstrapNode> = (0..NODES).map(founder).collect();
     cluster.bootstrap(&founders, now.ms());
     for _ in 1..NODES {
-        cluster.link_accepted("10.0.0.1", "10.0.0.2", now.ms());
+        cluster.peers_mut().link_accepted("10.0.0.1", "10.0.0.2", now.ms());
     }
     core.cluster = Some(Box::new(cluster));
     for number in 0..KEYS {

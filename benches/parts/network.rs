@@ -212,16 +212,18 @@ impl Network {
         let Node { cluster, peers, .. } = &mut self.nodes[at];
         match event {
             Event::Dialed((peer, theirs)) => {
-                let link = cluster.link_accepted(IP, IP, env.now_ms);
+                let link = cluster.peers_mut().link_accepted(IP, IP, env.now_ms);
                 peers.insert(link, (peer, theirs));
                 self.nodes[peer].peers.insert(theirs, (at, link));
                 self.post(at, peer, Event::Connected(theirs));
             }
-            Event::Connected(link) => cluster.link_connected(link, IP, IP, env),
+            Event::Connected(link) => {
+                cluster.with_peers(|peers, cx| peers.on_connected(link, IP, IP, env.now_ms, cx.out))
+            }
             Event::Packet(link, packet) => cluster.receive(link, &packet, env),
             Event::Closed(link) => {
                 peers.remove(&link);
-                cluster.link_closed(link);
+                cluster.peers_mut().link_closed(link);
             }
         }
     }
@@ -263,10 +265,11 @@ impl Network {
     /// Gives the entries of a primary to the replicas of its term, and commits what they confirm.
     fn replicate(&mut self, at: usize) {
         let (now_ms, cluster) = (START_MS + self.now_ms, &mut self.nodes[at].cluster);
-        let entries = if cluster.has_entries() { cluster.take_entries().0 } else { Vec::new() };
+        let entries =
+            if cluster.has_entries() { cluster.shard_log().take_entries().0 } else { Vec::new() };
         // The bus is measured, so the entries of slots are committed at once.
         let (replicated, stored, has_members) = (u64::MAX, u64::MAX, cluster.role().has_members());
-        cluster.note_log_progress(
+        cluster.shard_log().note_progress(
             LogProgress { end: 0, replicated, stored, is_quorum_mode: has_members },
             0,
         );
@@ -277,13 +280,17 @@ impl Network {
         let (log_end, mut confirmed) = (self.nodes[at].log_end, Vec::new());
         for other in self.shape.nodes_beside(at).filter(|&other| other != at) {
             let Node { cluster, death: None, .. } = &mut self.nodes[other] else { continue };
-            entries.iter().for_each(|it| cluster.apply_entry(it, EntrySource::Primary, now_ms));
+            entries
+                .iter()
+                .for_each(|it| cluster.shard_log().apply_entry(it, EntrySource::Primary, now_ms));
             if cluster.members().followed_term() == Some(term) && cluster.members().may_confirm() {
                 confirmed.push((cluster.me().id, term, log_end));
             }
             self.nodes[other].log_end = log_end;
         }
         let env = self.env(at);
-        self.nodes[at].cluster.advance_commit_point(log_end, confirmed.into_iter(), env.copied);
+        self.nodes[at].cluster.with_role(|role, cx| {
+            role.advance_commit_point(log_end, confirmed.into_iter(), env.copied, cx)
+        });
     }
 }

@@ -120,7 +120,7 @@ fn found(case: Case) -> Vec<Cluster> {
         known.push(founder(node, founders[at].slots.clone(), replica_of));
         node.bootstrap(&known, START_MS);
         if at % SHARDS >= SHARDS - case.leaving_shards {
-            node.set_leaving_cluster(true);
+            node.peers_mut().set_leaving_cluster(true);
         }
     }
     nodes
@@ -184,9 +184,11 @@ impl Run {
         let env = env(self.time_ms, 1);
         match action {
             ClusterAction::Connect { link, port, .. } => {
-                let theirs = self.nodes[node_at(port)].link_accepted(IP, IP, env.now_ms);
+                let theirs =
+                    self.nodes[node_at(port)].peers_mut().link_accepted(IP, IP, env.now_ms);
                 self.peers.insert(link, (node_at(port), theirs));
-                self.nodes[0].link_connected(link, IP, IP, env);
+                self.nodes[0]
+                    .with_peers(|peers, cx| peers.on_connected(link, IP, IP, env.now_ms, cx.out));
             }
             ClusterAction::Send { link, packet, .. } => {
                 let (node, theirs) = self.peers[&link];

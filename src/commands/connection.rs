@@ -160,7 +160,7 @@ pub fn ping(ctx: &mut Context<'_>) -> Result<(), Error> {
         } else {
             EntrySource::Files
         };
-        cluster.apply_entry(text, origin, ctx.unit.now.ms());
+        cluster.shard_log().apply_entry(text, origin, ctx.unit.now.ms());
         ctx.core.follow_hidden_slots();
     }
     if ctx.client.must_obey()

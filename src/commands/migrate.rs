@@ -204,7 +204,8 @@ fn next_step(
     };
 
     let names = KeyNames::new(ctx.client.db, keys.iter().map(Key::bytes));
-    let step = cluster.migrate_step(slot, &names, client, copies);
+    let step = cluster
+        .with_in_flight(|in_flight, cx| in_flight.migrate_step(slot, &names, client, copies, cx));
     // In another database, clients of the target could change a key that a rollback removes.
     if step != MigrateStep::Unfenced && !copies && to_db != names.db as i64 {
         return Err(Error::err(
@@ -223,7 +224,9 @@ fn next_step(
         if keys.iter().map(|key| key.bytes().len() + 1).sum::<usize>() > NAMES_BYTES_MAX {
             return Err(Error::err("The names of the keys are too long for one MIGRATE"));
         }
-        cluster.begin_in_flight(slot, names, client, until_ms);
+        cluster.with_in_flight(|in_flight, cx| {
+            in_flight.begin_in_flight(slot, names, client, until_ms, cx)
+        });
         ctx.core.propagate_shard_entries();
     }
     Ok(step)
@@ -239,7 +242,7 @@ fn end_in_flight(ctx: &mut Context<'_>, keys: &[Key<'_>], outcome: &MigrateOutco
     let left = keys.iter().filter(|key| !is_certain && keyspace.exists(db, key));
     let in_doubt: Vec<&[u8]> = left.map(Key::bytes).collect();
     if let Some(cluster) = &mut ctx.core.cluster {
-        cluster.end_in_flight(slot, &in_doubt);
+        cluster.with_in_flight(|in_flight, cx| in_flight.end_in_flight(slot, &in_doubt, cx));
     }
     ctx.core.propagate_shard_entries();
 }

@@ -127,7 +127,7 @@ fn publish_to(ctx: &mut Context<'_>, sharded: bool) -> Result<(), Error> {
     if let Some(cluster) =
         ctx.core.cluster.as_deref_mut().filter(|cluster| !cluster.settings().is_group())
     {
-        cluster.publish(sharded, channel, message);
+        cluster.messenger().publish(sharded, channel, message);
     } else if !ctx.core.lacks_term() {
         ctx.propagate_to_replicas(0);
     }

@@ -159,7 +159,7 @@ fn failover(ctx: &mut Context<'_>) -> Result<(), Error> {
 
     let replicas = ctx.core.replication.nodes_by_offset();
     let (cluster, env) = ctx.core.cluster_and_env().ok_or(Error::ClusterDisabled)?;
-    cluster.fail_over_group(&replicas, env).map_err(|refusal| {
+    cluster.with_role(|role, cx| role.fail_over_group(&replicas, env, cx)).map_err(|refusal| {
         Error::Custom(match refusal {
             FailoverRefusal::InProgress => "INPROG Failover already in progress".into(),
             FailoverRefusal::NoSuccessor => "NOGOODSLAVE No suitable replica to promote".into(),

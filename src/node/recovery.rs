@@ -117,7 +117,7 @@ fn has_shard_peers(core: &Core) -> bool {
 
 fn set_local_data(core: &mut Core, local_data: LocalData) {
     if let Some(cluster) = &mut core.cluster {
-        cluster.set_local_data(local_data);
+        cluster.with_role(|role, cx| role.set_local_data(local_data, cx));
     }
 }
 
@@ -326,7 +326,7 @@ pub fn on_load_error(core: &mut Core, error: io::Error) -> io::Result<()> {
     core.with_snapshots(|_, data| data.clear(FreeMode::Lazily));
     core.log.reset(0);
     if let Some(cluster) = &mut core.cluster {
-        cluster.clear_entries();
+        cluster.shard_log().clear();
     }
     set_local_data(core, LocalData::Corrupt);
     Ok(())

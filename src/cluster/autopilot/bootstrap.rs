@@ -246,7 +246,7 @@ impl Bootstrap {
         let (_, BootstrapConfig { nodes, .. }) = self.acceptor.accepted.take_if(is_own)?;
 
         self.abandon();
-        cluster.set_cluster_id(id);
+        cluster.peers_mut().set_cluster_id(id);
         if nodes.iter().all(|node| node.id != cluster.me().id) {
             return Some("This node joins the new cluster.".into());
         }

@@ -20,11 +20,11 @@ pub(super) fn read<T: DeserializeOwned>(
     cluster: &mut Cluster,
     now_ms: u64,
 ) -> Option<T> {
-    let error = match format::decode_within(text, Bounds::at(cluster.unix_ms(now_ms))) {
+    let error = match format::decode_within(text, Bounds::at(cluster.nodes().unix_ms(now_ms))) {
         Ok((value, _)) => return Some(value),
         Err(error) => error,
     };
-    cluster.note_unreadable(sender, &error, now_ms);
+    cluster.with_peers(|peers, cx| peers.note_unreadable(sender, &error, now_ms, cx.out));
     None
 }
 

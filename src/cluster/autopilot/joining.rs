@@ -204,7 +204,7 @@ impl Joining {
     ) {
         let Some(mut greeting) = checks::read::<Greeting>(text, greeter.id, cluster, env.now_ms)
         else {
-            return cluster.close_link(greeter.link);
+            return cluster.peers_mut().close_link(greeter.link);
         };
         if greeter.has_other_name {
             greeting = Greeting { group: group(cluster).into(), stage: Stage::OtherName {} };
@@ -342,7 +342,7 @@ impl Joining {
             cluster.reset_identity();
         }
         if let Some(id) = first.cluster {
-            cluster.set_cluster_id(id);
+            cluster.peers_mut().set_cluster_id(id);
         }
         self.seeds.meet(&first.address, cluster, env.now_ms);
         Ok(format!("This node joins the cluster of the node at {address}."))

@@ -62,7 +62,7 @@ pub(super) struct Stored {
 impl AutopilotMessage {
     /// Sends the message at once. A message for many nodes goes through the outbox instead.
     pub(super) fn send(&self, to: &[NodeId], cluster: &mut Cluster) {
-        cluster.send_autopilot_message(to, &format::encode(self));
+        cluster.messenger().send_autopilot_message(to, &format::encode(self));
     }
 }
 

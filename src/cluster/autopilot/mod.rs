@@ -256,7 +256,7 @@ impl Autopilot {
         if is_leaving == cluster.peers().is_leaving_cluster() {
             return;
         }
-        cluster.set_leaving_cluster(is_leaving);
+        cluster.peers_mut().set_leaving_cluster(is_leaving);
         let text = if is_leaving { "This node leaves the cluster." } else { "This node stays." };
         self.timeline.note(text.into(), env.now_ms);
         self.wake_planner(cluster);
@@ -391,8 +391,8 @@ impl Autopilot {
     /// Handles all notices of the cluster. Call this after each packet and each command, because a
     /// notice refers to the state of the cluster at that moment.
     pub fn take_notices(&mut self, cluster: &mut Cluster, env: Env) {
-        while cluster.has_notices() {
-            for notice in cluster.take_notices() {
+        while cluster.outbox().has_notices() {
+            for notice in cluster.outbox_mut().take_notices() {
                 self.on_notice(notice, cluster, env);
             }
         }
@@ -454,7 +454,7 @@ impl Autopilot {
                     && !received.agrees(node, cluster)
                 {
                     // The pong will bring this node's table up to date for the next survey.
-                    cluster.ping(node, env.now_ms);
+                    cluster.peers_mut().ping(node, env.now_ms);
                 }
                 self.surveys.on_report(nonce, received);
                 self.end_survey_if_over(cluster, env);
@@ -501,7 +501,7 @@ impl Autopilot {
     /// Persists the acceptor. Call this whenever it may have changed.
     fn store(&self, cluster: &mut Cluster) {
         let stored = Stored { acceptor: self.joining.acceptor().clone(), ..Stored::default() };
-        cluster.set_autopilot_state(stored.text());
+        cluster.store_mut().set_autopilot_state(stored.text());
     }
 
     // ---- the switches

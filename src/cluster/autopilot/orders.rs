@@ -77,7 +77,7 @@ pub(super) fn perform(
     env: Env,
 ) -> Result<Option<AutopilotAction>, Refusal> {
     let until_ms = env.now_ms + VALID_MS;
-    let mut set_slot = |slot, change| cluster.set_slot(slot, change, until_ms, env);
+    let mut set_slot = |slot, change| cluster.slot_admin().set_slot(slot, change, until_ms, env);
     match order {
         Order::Import { slot, source } => set_slot(slot, SlotChange::Importing(source.as_bytes()))?,
         Order::Take { slot } => set_slot(slot, SlotChange::RequestTransfer)?,
@@ -92,7 +92,7 @@ pub(super) fn perform(
                 slots: slots.into_iter().collect(),
             }));
         }
-        Order::Claim { slots } => cluster.claim_lost_slots(&slots, env),
+        Order::Claim { slots } => cluster.slot_admin().claim_lost_slots(&slots, env),
         Order::Replicate { primary } => {
             if cluster.nodes().replicas_of(cluster.myself()).next().is_some() {
                 return Err("The node has replicas".into());
@@ -121,7 +121,7 @@ pub(super) fn perform(
 
 /// Lets this primary commit a configuration without `replica`, if the shard can spare it.
 pub(super) fn release(replica: NodeId, cluster: &mut Cluster, env: Env) {
-    cluster.release_member(replica, VALID_MS, env.now_ms);
+    cluster.with_role(|role, cx| role.release_member(replica, VALID_MS, env.now_ms, cx));
 }
 
 /// How long a failed node's ID stays banned. It may only be down temporarily, so the ban lasts just
@@ -134,7 +134,7 @@ pub(super) fn short_ban_s(cluster: &Cluster) -> u64 {
 pub(super) fn forget(id: NodeId, seconds: u64, cluster: &mut Cluster, now_ms: u64) -> bool {
     let is_forgotten = cluster.forget(id.as_bytes(), now_ms).is_ok();
     if is_forgotten {
-        cluster.forbid(id, seconds, now_ms);
+        cluster.with_peers(|peers, cx| peers.forbid(id, seconds, now_ms, cx.settings));
     }
     is_forgotten
 }

@@ -58,10 +58,10 @@ impl Outbox {
             let to: Vec<NodeId> = waiting.drain(..budget.min(waiting.len())).collect();
             budget -= to.len();
             match packet {
-                Packet::Message(text) => cluster.send_autopilot_message(&to, text),
+                Packet::Message(text) => cluster.messenger().send_autopilot_message(&to, text),
                 Packet::Heartbeat => {
                     for id in &to {
-                        cluster.pong(id, now_ms);
+                        cluster.peers_mut().pong(id, now_ms);
                     }
                 }
             }

@@ -108,7 +108,7 @@ impl Report {
             is_ready: !env.copied.is_loading && is_ready(&facts, cluster, env.now_ms),
             is_busy: facts.is_migrating
                 || cluster.moves().has_pending_moves()
-                || cluster.awaits_feed_readers()
+                || cluster.moves().awaits_feed_readers()
                 || cluster.role().is_in_manual_failover()
                 || cluster.role().is_stopping(),
             has_data: has_copy || env.copied.is_loading || !env.keys.is_empty(),

@@ -106,13 +106,13 @@ impl Probe {
             !is_wanted || is_late || cluster.peers().links().get(*link).is_none()
         };
         if let Some(link) = self.link.take_if(is_over) {
-            cluster.close_link(link);
+            cluster.peers_mut().close_link(link);
             self.answer = None;
             self.due_ms = self.due_ms.min(env.now_ms + HURRY_MS);
         }
 
         if self.link.is_none() && is_wanted && env.now_ms >= self.due_ms {
-            self.link = Some(cluster.open_probe(address, env.now_ms));
+            self.link = Some(cluster.peers_mut().open_probe(address, env.now_ms));
             self.heard_ms = env.now_ms;
             self.due_ms = env.now_ms + HURRY_MS;
         }
@@ -220,7 +220,7 @@ impl Seeds {
             probes.entry(address).or_insert_with(|| old.remove(&address).unwrap_or_else(new));
         }
         for link in old.into_values().filter_map(|probe| probe.link) {
-            cluster.close_link(link);
+            cluster.peers_mut().close_link(link);
         }
 
         // Note which known node is reachable at each address, since such an address needs no link.
@@ -282,7 +282,7 @@ impl Seeds {
         if !links.is_empty() {
             let text = format::encode(&greeting);
             for link in links {
-                cluster.send_greeting(link, &text);
+                cluster.messenger().send_greeting(link, &text);
             }
         }
         self.sent = Some(greeting);
@@ -348,7 +348,7 @@ impl Seeds {
                 if !cluster.peers().is_forbidden(&answer.node, env.now_ms) {
                     self.meet(&answer.address, cluster, env.now_ms);
                 }
-            } else if is_of_other_cluster && cluster.is_warning_due(env.now_ms) {
+            } else if is_of_other_cluster && cluster.outbox_mut().is_warning_due(env.now_ms) {
                 let NodeAddress { ip, bus_port, .. } = &answer.address;
                 log::warn!("cluster-seeds names {ip}:{bus_port}, which is in another cluster.");
             }
@@ -362,6 +362,6 @@ impl Seeds {
         let (at, _) = probed.expect("the address comes from an answer");
         let port = peer.port.max(peer.tls_port);
         // An error means that a handshake is already under way, or that the peer has no port.
-        let _ = cluster.meet(&at.ip().to_string(), port, at.port(), now_ms);
+        let _ = cluster.peers_mut().start_handshake(&at.ip().to_string(), port, at.port(), now_ms);
     }
 }

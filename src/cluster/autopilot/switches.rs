@@ -27,7 +27,7 @@ impl Switch {
     /// node has missed a change.
     pub fn set(self, is_on: bool, cluster: &mut Cluster, now_ms: u64) {
         let known = self.version(cluster);
-        let number = (known.number + 1).max(cluster.unix_ms(now_ms));
+        let number = (known.number + 1).max(cluster.nodes().unix_ms(now_ms));
         // The parity of the version encodes the state: odd means on. Round up to the next number
         // with the right parity.
         let number = number + ((number % 2) ^ u64::from(is_on));

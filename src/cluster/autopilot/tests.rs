@@ -63,7 +63,7 @@ fn a_switch_survives_a_restart_and_goes_on_from_its_bound() {
 #[test]
 fn a_pause_in_the_file_of_the_first_release_becomes_an_item() {
     let [mut cluster, _] = bootstrapped(2);
-    cluster.set_autopilot_state(r#"1 {"switches":{"pause":7,"balance":0}}"#.into());
+    cluster.store_mut().set_autopilot_state(r#"1 {"switches":{"pause":7,"balance":0}}"#.into());
     let mut node = Node::new(cluster);
     node.autopilot.store(&mut node.cluster);
     assert!(

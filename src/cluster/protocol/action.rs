@@ -81,7 +81,7 @@ bitflags! {
 /// A side effect that the event loop performs on behalf of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterAction {
-    /// Open a link. The event loop reports the result through `link_connected` or `link_closed`.
+    /// Open a link. The event loop reports the result through `on_connected` or `link_closed`.
     Connect {
         link: LinkId,
         /// Address or host name.
@@ -99,7 +99,7 @@ pub enum ClusterAction {
     /// Close a link. The cluster has already removed it, so the loop does not call `link_closed`.
     Close(LinkId),
     /// Open a TCP connection to the client port of a node, and close it again. The event loop
-    /// reports the result through `note_port_probed`.
+    /// reports the result through `Role::on_port_probed`.
     ProbePort { node: NodeId, host: Box<str>, port: u16 },
     /// Write nodes.conf. The event loop reports the result through `note_saved`.
     Save {

@@ -2,24 +2,22 @@
 //! autopilot.
 //!
 //! Each operation validates everything before it changes anything. The error messages for all
-//! refused operations are defined here, in Redis's wording.
+//! refused operations are defined here, in Redis's wording. The operations on slots are in
+//! `slots.rs`.
 //!
 //! A *term* is the reign of one primary in a shard. In *quorum mode* (`min-replicas-to-ack`), the
 //! *members* of a shard are the nodes whose acknowledgements commit its writes.
 
-use std::collections::BTreeMap;
+mod slots;
+
 use std::fmt;
 
 use base::slots::{Slot, all_slots};
 use base::text::error_text;
-use consensus::slot_map::{Leftovers, RefusalReason, SlotCommand, SlotRefusal, Slots};
+use consensus::slot_map::{Leftovers, RefusalReason, SlotRefusal};
 
-use crate::protocol::slot_states::{span_of, to_set, to_slots};
-use crate::protocol::wire::message::BusMessage;
-use crate::protocol::{
-    Cluster, ClusterId, Env, Epoch, FailoverRefusal, HandshakeError, KeyState, LinkDirection,
-    LossCause, NodeFlags, NodeId, NodeIndex, SlotSet, SlotState, Todo,
-};
+pub use self::slots::SlotAdmin;
+use crate::protocol::{Cluster, Env, Epoch, KeyState, NodeId, SlotSet, SlotState, Todo};
 
 /// The reason for refusing an operation. `Display` gives Redis's message, without the error code.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -197,7 +195,7 @@ pub enum FailoverKind {
     Takeover,
 }
 
-/// Returns the slots of some ranges. For `ranges`, see [`Cluster::add_slots`].
+/// Returns the slots of some ranges. For `ranges`, see [`SlotAdmin::add_slots`].
 pub fn slots_of_ranges(
     ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
 ) -> Result<SlotSet, AdminError> {
@@ -227,261 +225,7 @@ fn checked_slots(
 }
 
 impl Cluster {
-    // ---- slots
-
-    /// Assigns slots without an owner to this node (ADDSLOTS, ADDSLOTSRANGE). Each range has a
-    /// first and a last slot. If a range is invalid or a slot has an owner, no slot changes.
-    pub fn add_slots(
-        &mut self,
-        ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
-        env: Env<'_>,
-    ) -> Result<(), AdminError> {
-        let slots = checked_slots(ranges, |slot| match self.routing.slots().owner(slot) {
-            Some(_) => Err(AdminError::SlotBusy(slot)),
-            None => Ok(()),
-        })?;
-        if self.me().is_replica() {
-            return Err(AdminError::AddSlotsOnReplica);
-        }
-        Ok(self.execute(SlotCommand::AddSlots, &to_slots(&slots), env)?)
-    }
-
-    /// Makes this node forget the owners of slots (DELSLOTS, DELSLOTSRANGE). For `ranges`, see
-    /// [`Cluster::add_slots`].
-    pub fn del_slots(
-        &mut self,
-        ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
-        env: Env<'_>,
-    ) -> Result<(), AdminError> {
-        let slots = checked_slots(ranges, |slot| {
-            let owned = self.routing.slots().owner(slot).is_some();
-            if owned { Ok(()) } else { Err(AdminError::SlotUnassigned(slot)) }
-        })?;
-        Ok(self.execute(SlotCommand::DelSlots, &to_slots(&slots), env)?)
-    }
-
-    /// Removes this node as the owner of all its slots (FLUSHSLOTS).
-    pub fn flush_slots(&mut self, env: Env<'_>) -> Result<(), AdminError> {
-        if !env.keys.is_empty() {
-            return Err(AdminError::FlushNeedsEmpty);
-        }
-        let owned = self.routing.slots().owned_by(self.myself()).cloned().unwrap_or_default();
-        Ok(self.execute(SlotCommand::DelSlots, &to_slots(&owned), env)?)
-    }
-
-    /// Returns an error if this node is a replica, which must not run SETSLOT. The command calls
-    /// this before it parses its arguments.
-    pub fn check_set_slot(&self) -> Result<(), AdminError> {
-        if self.me().is_replica() {
-            return Err(AdminError::SetSlotOnReplica);
-        }
-        if self.role.leads() { Ok(()) } else { Err(AdminError::NoTerm) }
-    }
-
-    /// Changes the state of one slot (SETSLOT). If the source must agree first, this node keeps
-    /// asking it until `until_ms`.
-    pub fn set_slot(
-        &mut self,
-        slot: Slot,
-        change: SlotChange<'_>,
-        until_ms: u64,
-        env: Env<'_>,
-    ) -> Result<(), AdminError> {
-        self.check_set_slot()?;
-
-        let is_mine = self.routing.slots().owner(slot) == Some(self.myself());
-        let command = match change {
-            SlotChange::Migrating(_) if !is_mine => return Err(AdminError::NotOwner(slot)),
-            SlotChange::Migrating(to) => SlotCommand::SetMigrating(self.nodes().shard_of_peer(to)?),
-            SlotChange::Importing(_) if is_mine => return Err(AdminError::OwnerAlready(slot)),
-            SlotChange::Importing(from) => {
-                SlotCommand::SetImporting(self.nodes().shard_of_peer(from)?)
-            }
-            SlotChange::Stable => SlotCommand::SetStable,
-            SlotChange::Node(id) => match self.peers.nodes.expect_node(id)? {
-                node if node == self.myself() => {
-                    return self.take_slot(slot, true, until_ms, env);
-                }
-                node if self.peers.nodes[node].is_replica() => {
-                    return Err(AdminError::TargetNotPrimary);
-                }
-                _ => SlotCommand::SetNode(self.nodes().shard_of_peer(id)?),
-            },
-            SlotChange::RequestTransfer => return self.take_slot(slot, false, until_ms, env),
-        };
-
-        match self.execute(command, &span_of(slot).into(), env) {
-            // After DELSLOTS, the map still names this shard until the new owner's forced
-            // assignment arrives.
-            Err(SlotRefusal { reason: RefusalReason::AlreadyOwner, .. }) if !is_mine => {
-                return Err(AdminError::Unsettled(slot));
-            }
-            result => result?,
-        }
-
-        if matches!(command, SlotCommand::SetImporting(_))
-            && self.routing.slots().importing().len() == 1
-        {
-            self.ask_for_libraries(env);
-        }
-        Ok(())
-    }
-
-    /// Makes this shard the owner of a slot.
-    ///
-    /// In quorum mode, an imported slot is only accepted after the source has offered it, and this
-    /// node requests that offer until `until_ms`. Outside quorum mode, `may_force` takes the slot
-    /// without asking, as Redis does.
-    fn take_slot(
-        &mut self,
-        slot: Slot,
-        may_force: bool,
-        until_ms: u64,
-        env: Env<'_>,
-    ) -> Result<(), AdminError> {
-        let slots = span_of(slot).into();
-        let shard = self.me().shard;
-        let is_importing = self.slot_states.state(slot).keys == KeyState::Importing;
-        if !is_importing && !may_force {
-            return Ok(());
-        }
-
-        if is_importing {
-            log::info!("configEpoch updated after importing slot {}", slot.0);
-            if self.bump_epoch() {
-                self.mark(Todo::ANNOUNCE);
-            }
-            if may_force && !self.role.has_members() {
-                return Ok(self.execute(SlotCommand::ForceAssign, &slots, env)?);
-            }
-        }
-
-        match self.execute(SlotCommand::SetNode(shard), &slots, env) {
-            Err(SlotRefusal { reason: RefusalReason::AwaitsOffer, .. }) => {
-                self.change_slots(|states| states.request_transfer(slot, until_ms));
-                self.send_transfer_requests(env);
-                Ok(())
-            }
-            result => Ok(result?),
-        }
-    }
-
-    /// Makes this primary the owner of those `slots` that have no live owner. A slot that was lost
-    /// between the transfer's offer and its acceptance returns to the migration source instead,
-    /// because that still has the keys.
-    pub fn claim_lost_slots(&mut self, slots: &[Slot], env: Env) {
-        let is_failing = |owner: NodeIndex| self.peers.nodes[owner].is(NodeFlags::FAILING);
-        let is_lost = |&slot: &Slot| {
-            self.slot_states.state(slot).is_unclaimed
-                || self.routing.slots().owner(slot).is_none_or(is_failing)
-        };
-        let lost = to_slots(&slots.iter().copied().filter(is_lost).collect());
-
-        let mut takers: BTreeMap<NodeIndex, SlotSet> = BTreeMap::new();
-        for (span, status) in self.slot_states.statuses(&lost).iter() {
-            let source =
-                status.newest.and_then(|version| self.leaders.primary(version.migration_source()?));
-            let taker =
-                source.filter(|&source| !is_failing(source)).unwrap_or(self.peers.nodes.myself());
-            takers.entry(taker).or_default().add(&to_set(&Slots::from(span)));
-        }
-
-        for (taker, slots) in takers {
-            if taker == self.myself() {
-                self.take_lost_slots(&slots, env);
-            } else {
-                self.peers.send_message(taker, &BusMessage::ClaimLost { slots });
-            }
-        }
-    }
-
-    /// Assigns `slots` to this shard by force. Does nothing while it cannot do so safely.
-    fn take_lost_slots(&mut self, slots: &SlotSet, env: Env) {
-        // Keys left over from an earlier migration must be removed first, or clients would see
-        // them.
-        let is_ready =
-            |state: &SlotState| !matches!(state.keys, KeyState::Stale | KeyState::Arriving);
-        if self.slot_states.all(slots, is_ready) && self.may_move_slots(env) {
-            log::warn!("Taking {} slots whose owner is lost.", slots.len());
-            self.bump_epoch();
-            let forced = self.execute(SlotCommand::ForceAssign, &to_slots(slots), env);
-            forced.expect("the slots have no migration and no stale keys");
-            LossCause::LostShard.report(self, env.now_ms);
-            self.mark(Todo::ANNOUNCE);
-        }
-    }
-
-    // ---- members
-
-    /// Lets a primary lower its write quorum to the new value of `min-replicas-to-ack`.
-    pub fn allow_fewer_acks(&mut self) {
-        self.with_role(|role, cx| role.allow_fewer_acks(cx));
-    }
-
-    /// Excludes a replica from this shard's members for the next `valid_ms`, so that it can leave.
-    pub(crate) fn release_member(&mut self, replica: NodeId, valid_ms: u64, now_ms: u64) {
-        self.with_role(|role, cx| role.release_member(replica, valid_ms, now_ms, cx));
-    }
-
-    /// Begins a manual failover in a failover group (SENTINEL FAILOVER). A replica takes over
-    /// itself, and a primary asks the first suitable node of `replicas`.
-    pub fn fail_over_group(
-        &mut self,
-        replicas: &[NodeId],
-        env: Env,
-    ) -> Result<(), FailoverRefusal> {
-        self.with_role(|role, cx| role.fail_over_group(replicas, env, cx))
-    }
-
-    // ---- DEBUG
-
-    /// Closes the links with a node (DEBUG CLUSTERLINK KILL).
-    pub fn kill_links(&mut self, node: NodeIndex, direction: LinkDirection) {
-        self.peers.kill_links(node, direction);
-    }
-
-    /// Stops or resumes the pings to random nodes.
-    pub fn disable_random_ping(&mut self, is_disabled: bool) {
-        self.peers.disabled.random_ping = is_disabled;
-    }
-
-    /// Stops or resumes the reconnection of broken links.
-    pub fn disable_reconnection(&mut self, is_disabled: bool) {
-        self.peers.disabled.reconnection = is_disabled;
-    }
-
     // ---- nodes
-
-    /// Starts a handshake with the node at an address (MEET).
-    pub fn meet(
-        &mut self,
-        ip: &str,
-        port: u16,
-        bus_port: u16,
-        now_ms: u64,
-    ) -> Result<(), HandshakeError> {
-        self.peers.start_handshake(ip, port, bus_port, now_ms)
-    }
-
-    /// Expires old failure reports about a node, and counts the rest (COUNT-FAILURE-REPORTS).
-    pub fn count_failure_reports(&mut self, node: NodeIndex, now_ms: u64) -> usize {
-        self.peers.count_failure_reports(node, now_ms, &self.settings)
-    }
-
-    /// Stores the ID of the cluster that this new node joins or bootstraps.
-    pub(crate) fn set_cluster_id(&mut self, id: ClusterId) {
-        self.peers.set_cluster_id(id);
-    }
-
-    /// Stores whether this node wants to leave the cluster. The autopilot does the work.
-    pub fn set_leaving_cluster(&mut self, is_leaving: bool) {
-        self.peers.set_leaving_cluster(is_leaving);
-    }
-
-    /// Keeps gossip from adding a node for `seconds`.
-    pub(crate) fn forbid(&mut self, id: NodeId, seconds: u64, now_ms: u64) {
-        self.peers.forbid(id, seconds, now_ms, &self.settings);
-    }
 
     /// Removes a node, and keeps gossip from adding it again for a while (FORGET). Also succeeds
     /// if the node was already forgotten at another node's request, or is only known as a member.
@@ -524,7 +268,7 @@ impl Cluster {
 
         self.forget_everything(kind, env);
         if !with_keys.is_empty() {
-            self.discard_leftovers(Leftovers::Abandoned, env);
+            self.slot_context().discard_leftovers(Leftovers::Abandoned, env);
         }
         Ok(())
     }
@@ -629,7 +373,7 @@ impl Cluster {
         self.peers.nodes.edit_me(|me| me.config_epoch = Epoch(given));
         self.leaders.note_epoch(Epoch(given));
         log::info!("configEpoch set to {given} via CLUSTER SET-CONFIG-EPOCH");
-        self.mark(Todo::UPDATE_STATE);
+        self.out.mark(Todo::UPDATE_STATE);
         Ok(())
     }
 }

@@ -18,7 +18,10 @@ use consensus::slot_map::{CopyState, SlotRecord, VersionKind};
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::slot_states::{SlotEntry, to_set};
-use crate::protocol::{InFlightKeys, KeyNames, NodeId, Nodes, ShardId, SlotImport, SlotStates};
+use crate::protocol::{
+    ClusterSettings, InFlightKeys, KeyNames, NodeId, Nodes, Peers, Routing, ShardId, SlotImport,
+    SlotKeys, SlotStates,
+};
 
 /// The prefix that distinguishes an entry from any other argument of PING.
 const PREFIX: &[u8] = b"shard-entry ";
@@ -147,6 +150,29 @@ impl ShardLogEntries {
         self.noop.map(|noop| noop.shard)
     }
 
+    /// Whether this primary has keys that it must not serve because of `min-replicas-to-ack`. This
+    /// is the case if it has neither slots nor a log from its own shard, typically because it
+    /// started without nodes.conf. The shard that the keys came from may have moved on without it.
+    pub fn has_keys_of_unknown_age(
+        &self,
+        keys: &dyn SlotKeys,
+        peers: &Peers,
+        routing: &Routing,
+        settings: &ClusterSettings,
+    ) -> bool {
+        let me = peers.nodes.me();
+        let has_role = me.is_replica() || routing.has_slots(&peers.nodes);
+        if has_role || routing.slots().importing().len() > 0 || keys.is_empty() {
+            return false;
+        }
+
+        match self.shard_of_log() {
+            Some(shard) => shard != me.shard,
+            // A bootstrap node may start from the files of a standalone server.
+            None => settings.replicas_to_ack.is_on() && !peers.is_new(settings, routing),
+        }
+    }
+
     /// Whether this primary has left the shard of its last no-op entry without having logged that
     /// yet.
     pub(super) fn has_noop_of_other_shard(&self, nodes: &Nodes) -> bool {
@@ -166,9 +192,8 @@ impl ShardLogEntries {
         self.queued.push(entry);
     }
 
-    /// Records that the data files contain the log up to `offset`, even if the log itself starts
-    /// over.
-    pub fn note_loaded_offset(&mut self, offset: u64) {
+    /// Raises the lower bound on the offset of the data.
+    pub(super) fn raise_noop_offset(&mut self, offset: u64) {
         if let Some(noop) = &mut self.noop {
             noop.offset = noop.offset.max(offset);
         }

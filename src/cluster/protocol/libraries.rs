@@ -83,7 +83,7 @@ impl Libraries {
 
     /// The donor's side: sends this node's libraries to the node `to`, or tells it that they are
     /// too large. Call this in response to [`ClusterAction::SendLibraries`].
-    pub fn send_libraries(&self, to: NodeId, texts: LibraryTexts, peers: &mut Peers) {
+    pub fn send_libraries(to: NodeId, texts: LibraryTexts, peers: &mut Peers) {
         let bytes: usize = texts.iter().map(|(name, text)| name.len() + text.len()).sum();
         let texts = (bytes <= TEXT_BYTES_MAX).then_some(texts);
         if let Some(to) = peers.nodes.find(&to) {

@@ -7,8 +7,10 @@
 use base::format;
 use serde::{Deserialize, Serialize};
 
+use super::ownership::SlotContext;
+use super::shared::SharedItems;
 use crate::protocol::shared::{Item, ItemKind, ItemText, ItemValue, ItemVersion};
-use crate::protocol::{Cluster, NodeId, ShardId, SlotSet};
+use crate::protocol::{Cluster, NodeId, ShardId, SlotAdmin, SlotSet};
 
 /// The subject of an item is `loss/<shard>/<cause>`.
 const PREFIX: &str = "loss/";
@@ -71,29 +73,36 @@ impl LossCause {
 
     /// Raises the lasting health issue for a decision that this node has just made.
     pub fn report(self, cluster: &mut Cluster, now_ms: u64) {
-        self.report_slots(SlotSet::default(), cluster, now_ms);
+        let SlotAdmin { writer, shared, .. } = cluster.slot_admin();
+        self.report_slots(SlotSet::default(), shared, &writer.cx, now_ms);
     }
 
     /// Like [`LossCause::report`]. Until the acknowledgement, other shards also keep their copies
     /// of `slots`.
-    pub(super) fn report_slots(self, mut slots: SlotSet, cluster: &mut Cluster, now_ms: u64) {
-        let shard = cluster.me().shard;
+    pub(super) fn report_slots(
+        self,
+        mut slots: SlotSet,
+        shared: &mut SharedItems,
+        cx: &SlotContext,
+        now_ms: u64,
+    ) {
+        let shard = cx.me().shard;
         let name = ItemKind::Switch.name(format!("{PREFIX}{shard}/{}", self.texts().0).as_bytes());
-        let known = cluster.shared().items().get(&name.0);
+        let known = shared.items().get(&name.0);
         if let Some(earlier) = known.and_then(Details::of) {
             slots.add(&earlier.slots);
         }
 
         // Skip one number, which an acknowledgement of the previous report may have taken.
         let known = known.map(|item| item.version).unwrap_or_default();
-        let number = (known.number + 2).max(cluster.unix_ms(now_ms));
-        let epoch = known.epoch.max(cluster.leaders().current_epoch().0);
-        let details = Details { node: cluster.me().id, shard, slots };
+        let number = (known.number + 2).max(cx.nodes().unix_ms(now_ms));
+        let epoch = known.epoch.max(cx.leaders.current_epoch().0);
+        let details = Details { node: cx.me().id, shard, slots };
         let value = ItemValue::Set(ItemText(format::encode(&details)));
 
         log::warn!("This node {}. Acknowledged writes may be lost.", self.describe());
         let item = Item { name, version: ItemVersion { epoch, number }, value, generation: None };
-        cluster.shared_mut().merge([item], now_ms);
+        shared.merge([item], now_ms);
     }
 }
 
@@ -125,7 +134,7 @@ pub struct PossibleLoss {
 impl PossibleLoss {
     /// The reports of the whole cluster.
     pub fn all(cluster: &Cluster) -> impl Iterator<Item = PossibleLoss> {
-        items(cluster).filter_map(|item| {
+        items(cluster.shared()).filter_map(|item| {
             let word = item.name.0.rsplit(|&byte| byte == b'/').next()?;
             let cause = LossCause::ALL.into_iter().find(|cause| cause.texts().0.as_bytes() == word);
             Some(PossibleLoss { cause, node: Details::of(item)?.node })
@@ -141,7 +150,7 @@ impl PossibleLoss {
             value: ItemValue::Forgotten,
             generation: None,
         };
-        let open = items(cluster).filter(|item| item.value.text().is_some());
+        let open = items(cluster.shared()).filter(|item| item.value.text().is_some());
         let tombstones: Vec<Item> = open.map(tombstone).collect();
 
         let count = tombstones.len();
@@ -157,15 +166,15 @@ impl PossibleLoss {
     /// Whether data from the term of `epoch` may contain writes that a reported decision has given
     /// up. A report from a later epoch counts even after its acknowledgement.
     pub fn may_concern(epoch: Option<u64>, cluster: &Cluster) -> bool {
-        items(cluster).any(|item| {
+        items(cluster.shared()).any(|item| {
             item.value.text().is_some() || epoch.is_some_and(|epoch| item.version.epoch > epoch)
         })
     }
 
     /// The slots of which `shard` must keep its copy, because that may be the only one.
-    pub(super) fn slots_to_keep(shard: ShardId, cluster: &Cluster) -> SlotSet {
+    pub(super) fn slots_to_keep(shard: ShardId, shared: &SharedItems) -> SlotSet {
         let mut slots = SlotSet::default();
-        for details in items(cluster).filter_map(Details::of) {
+        for details in items(shared).filter_map(Details::of) {
             if details.shard != shard {
                 slots.add(&details.slots);
             }
@@ -175,6 +184,6 @@ impl PossibleLoss {
 }
 
 /// The items of all reports, including the acknowledged ones.
-fn items(cluster: &Cluster) -> impl Iterator<Item = &Item> {
-    cluster.shared().items().with_prefix(ItemKind::Switch.name(PREFIX.as_bytes()))
+fn items(shared: &SharedItems) -> impl Iterator<Item = &Item> {
+    shared.items().with_prefix(ItemKind::Switch.name(PREFIX.as_bytes()))
 }

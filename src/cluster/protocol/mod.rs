@@ -24,23 +24,33 @@
 //! | `libraries.rs` | [`Libraries`] | Copying function libraries to a new shard |
 //! | `losses.rs` | [`PossibleLoss`] | Lasting reports of decisions that may have lost writes |
 //!
-//! A component borrows what it needs from the others through a context struct, and requests side
-//! effects through the [`Outbox`].
+//! An operation that belongs to one component is a method of that component. It borrows what it
+//! needs from the others through a context struct, which a method such as [`Cluster::with_role`]
+//! supplies, and requests side effects through the [`Outbox`].
 //! Queries that span several components go through read-only views: [`Electorate`], [`Members`],
 //! [`Group`], [`Router`], [`SlotMoves`] and `RedisRules`.
 //!
-//! The methods of [`Cluster`] that coordinate the components are grouped by subject:
+//! Operations that need several components are grouped by subject. Each group borrows those
+//! components from the cluster, and none of them can change this node's role:
+//!
+//! | file | type | subject |
+//! |---|---|---|
+//! | `ownership.rs`, `routing/derive.rs` | `SlotContext` | keeping the slot table up to date |
+//! | `slot_writer.rs`, `moves.rs` | [`SlotWriter`] | slot map commands, and migration steps |
+//! | `admin/slots.rs` | [`SlotAdmin`] | ADDSLOTS, SETSLOT and their relatives |
+//! | `slot_exchange.rs` | | gossip about slots, and questions between shards |
+//! | `shard_log.rs` | [`ShardLog`] | writing and applying log entries |
+//! | `messenger.rs` | [`Messenger`] | packet headers, votes, Pub/Sub and other messages |
+//!
+//! [`Cluster`] itself is left with the entry points, and with the changes that concern everything:
 //!
 //! | file | subject |
 //! |---|---|
 //! | `start.rs` | creating a node, bootstrapping a cluster, loading nodes.conf |
 //! | `turn.rs` | the cron, and the work at the end of each event-loop iteration |
-//! | `receive.rs` | link events, incoming packets and messages |
+//! | `receive.rs` | incoming packets and messages |
 //! | `transitions.rs` | changes of this node's role or shard |
-//! | `ownership.rs` | slot map updates, and queries between shards |
-//! | `moves.rs` | migration steps and their log entries |
-//! | `admin.rs` | administrative commands, from an operator or the autopilot |
-//! | `routing/derive.rs` | rebuilding the slot table when its inputs change |
+//! | `admin.rs` | the commands that cause such changes, from an operator or the autopilot |
 //!
 //! `Cluster::check` asserts the invariants that span components:
 //! 1. The slot map belongs to this node's shard.
@@ -61,6 +71,7 @@ mod in_flight;
 mod leaders;
 mod libraries;
 mod losses;
+mod messenger;
 mod moves;
 mod node_health;
 mod ownership;
@@ -72,8 +83,11 @@ mod routing;
 #[cfg(testing)]
 pub mod samples;
 mod settings;
+mod shard_log;
 pub mod shared;
+mod slot_exchange;
 mod slot_states;
+mod slot_writer;
 mod start;
 mod store;
 #[cfg(testing)]
@@ -90,16 +104,19 @@ pub use base::slots::{SlotKeys, SlotSet, all_slots};
 pub use self::action::{
     AutopilotNotice, ClusterAction, GreetingSender, MessageSender, Outbox, Todo,
 };
-pub use self::admin::{AdminError, FailoverKind, ResetKind, SlotChange, slots_of_ranges};
+pub use self::admin::{
+    AdminError, FailoverKind, ResetKind, SlotAdmin, SlotChange, slots_of_ranges,
+};
 use self::entries::ShardLogEntries;
 pub use self::id::{Epoch, MigrationId, NodeId, ShardId};
 pub use self::in_flight::{InFlightKeys, KeyNames, MigrateStep};
 pub use self::leaders::{Electorate, Leaders};
 pub use self::libraries::{Libraries, LibraryTexts};
 pub use self::losses::{LossCause, PossibleLoss};
+pub use self::messenger::Messenger;
 pub use self::node_health::{DiskHealth, Impairment, NodeHealth, Quarantine, QuarantineCause};
 pub use self::ownership::FeedReaders;
-use self::ownership::Ownership;
+use self::ownership::{Ownership, SlotContext};
 pub use self::peers::{
     BusLink, ClientEndpoints, ClientTransport, ClusterId, ClusterNode, Deployment, HandshakeError,
     IdentityCheck, LinkDirection, LinkId, NodeAddress, NodeFlags, NodeIndex, NodeProfile, Nodes,
@@ -116,11 +133,13 @@ pub use self::routing::{
     ClusterState, KeyPresence, Route, RouteRequest, Router, Routing, SlotTable,
 };
 pub use self::settings::{ClusterSettings, EndpointType, Seed};
+pub use self::shard_log::ShardLog;
 use self::shared::SharedItems;
 pub use self::slot_states::{
     KeyState, LogProgress, OpenSlot, ServiceState, SlotImport, SlotMoves, SlotRecords, SlotState,
     SlotStates, TransferOutcome, to_set, to_slots,
 };
+pub use self::slot_writer::SlotWriter;
 pub use self::start::BootstrapNode;
 use self::store::{ChangeCount, Counted};
 pub use self::store::{NodesConfError, SaveUrgency, Store};
@@ -159,9 +178,8 @@ pub struct Env<'a> {
 
 /// The cluster as seen by one node.
 ///
-/// A shared reference gives read-only access to every component. Mutation goes through methods of
-/// this type, because most changes touch several components and must preserve the invariants
-/// between them.
+/// A shared reference gives read-only access to every component. A mutable one lends out the
+/// components that an operation needs, as the module documentation describes.
 pub struct Cluster {
     settings: ClusterSettings,
     peers: Peers,
@@ -227,10 +245,35 @@ impl Cluster {
         &self.shared
     }
 
-    /// Mutable access to the cluster-wide items. This is safe to expose because no other component
-    /// depends on their content.
+    pub fn entries(&self) -> &ShardLogEntries {
+        &self.entries
+    }
+
+    #[inline]
+    pub fn outbox(&self) -> &Outbox {
+        &self.out
+    }
+
+    // ---- operations that concern only one component
+
+    /// For links, handshakes and statistics. Removing a node or changing its role concerns other
+    /// components too, so it must be left to this type.
+    #[inline]
+    pub fn peers_mut(&mut self) -> &mut Peers {
+        &mut self.peers
+    }
+
+    pub fn store_mut(&mut self) -> &mut Store {
+        &mut self.store
+    }
+
+    /// No other component depends on the content of the cluster-wide items.
     pub fn shared_mut(&mut self) -> &mut SharedItems {
         &mut self.shared
+    }
+
+    pub(crate) fn outbox_mut(&mut self) -> &mut Outbox {
+        &mut self.out
     }
 
     // ---- shortcuts for common queries
@@ -288,8 +331,17 @@ impl Cluster {
     }
 
     pub fn moves(&self) -> SlotMoves<'_> {
-        let Cluster { leaders, routing, slot_states, in_flight, .. } = self;
-        SlotMoves { nodes: self.nodes(), leaders, routing, slot_states, in_flight }
+        let Cluster { leaders, routing, slot_states, in_flight, role, store, ownership, .. } = self;
+        SlotMoves {
+            nodes: self.nodes(),
+            leaders,
+            routing,
+            slot_states,
+            in_flight,
+            role,
+            store,
+            ownership,
+        }
     }
 
     fn redis_rules(&self) -> RedisRules<'_> {
@@ -299,7 +351,10 @@ impl Cluster {
 
     // ---- calling a component with its context
 
-    fn with_peers<R>(&mut self, call: impl FnOnce(&mut Peers, &mut peers::PeersContext) -> R) -> R {
+    pub fn with_peers<R>(
+        &mut self,
+        call: impl FnOnce(&mut Peers, &mut peers::PeersContext) -> R,
+    ) -> R {
         let Cluster { settings, peers, routing, role, out, .. } = self;
         call(peers, &mut peers::PeersContext { settings, routing, shard: role.shard(), out })
     }
@@ -313,7 +368,8 @@ impl Cluster {
         call(leaders, &mut leaders::LeadersContext { settings, peers, routing, shard, store, out })
     }
 
-    fn with_role<R>(&mut self, call: impl FnOnce(&mut Role, &mut role::RoleContext) -> R) -> R {
+    #[inline]
+    pub fn with_role<R>(&mut self, call: impl FnOnce(&mut Role, &mut role::RoleContext) -> R) -> R {
         let mut cx = role::RoleContext {
             settings: &self.settings,
             peers: &mut self.peers,
@@ -328,7 +384,7 @@ impl Cluster {
         call(&mut self.role, &mut cx)
     }
 
-    fn with_in_flight<R>(
+    pub fn with_in_flight<R>(
         &mut self,
         call: impl FnOnce(&mut InFlightKeys, &mut in_flight::InFlightContext) -> R,
     ) -> R {
@@ -346,6 +402,47 @@ impl Cluster {
                 out,
             },
         )
+    }
+
+    pub fn with_shared<R>(&mut self, call: impl FnOnce(&mut SharedItems, &mut Peers) -> R) -> R {
+        call(&mut self.shared, &mut self.peers)
+    }
+
+    // ---- operations that need several components, but change no role
+
+    pub fn messenger(&mut self) -> Messenger<'_> {
+        let Cluster { settings, leaders, role, routing, slot_states, peers, out, .. } = self;
+        Messenger { settings, leaders, role, routing, slot_states, peers, out }
+    }
+
+    pub fn shard_log(&mut self) -> ShardLog<'_> {
+        let SlotWriter { cx, entries, .. } = self.slot_writer();
+        ShardLog { cx, entries }
+    }
+
+    pub fn slot_writer(&mut self) -> SlotWriter<'_> {
+        self.slot_admin().writer
+    }
+
+    pub fn slot_admin(&mut self) -> SlotAdmin<'_> {
+        let cx = SlotContext {
+            settings: &self.settings,
+            role: &self.role,
+            store: &self.store,
+            peers: &mut self.peers,
+            leaders: &mut self.leaders,
+            slot_states: &mut self.slot_states,
+            routing: &mut self.routing,
+            in_flight: &mut self.in_flight,
+            ownership: &mut self.ownership,
+            out: &mut self.out,
+        };
+        let writer = SlotWriter { cx, entries: &mut self.entries, rng: &mut self.rng };
+        SlotAdmin { writer, libraries: &mut self.libraries, shared: &mut self.shared }
+    }
+
+    fn slot_context(&mut self) -> SlotContext<'_> {
+        self.slot_writer().cx
     }
 
     /// Asserts the invariants that can be checked locally. With debug assertions, this runs at the

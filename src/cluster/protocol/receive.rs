@@ -10,98 +10,30 @@
 //! [`BusMessage`], which only redis-rust nodes exchange. A *term* is the reign of one primary in a
 //! shard.
 
-use std::net::SocketAddr;
-
 use base::bounds::Bounds;
 use base::format;
 use consensus::shard::Term;
 
 use super::leaders::VoteRequest;
 use super::peers::ReceivedHeartbeat;
-use super::redis_rules;
 use super::wire::{bounds_of, decode};
+use super::{redis_rules, slot_exchange};
 use crate::protocol::leaders::{Candidacy, HeldMessage, SharedRecord};
-use crate::protocol::wire::message::{BusMessage, UNSIGNED};
+use crate::protocol::wire::message::{BusMessage, SlotQuestions, UNSIGNED};
 use crate::protocol::wire::{
-    DecodeError, Extension, Gossip, Heartbeat, MessageKind, Packet, PacketBody, PacketHeader,
+    DecodeError, Extension, Gossip, Heartbeat, Packet, PacketBody, PacketHeader,
 };
 use crate::protocol::{
     AutopilotNotice, Cluster, ClusterAction, ClusterState, Env, Epoch, LinkId, MessageSender,
-    NodeFlags, NodeId, NodeIndex, Role, ShardId, Signing,
+    NodeFlags, NodeId, NodeIndex, Role, ShardId, SlotAdmin,
 };
 
 impl Cluster {
-    // ---- links
-
-    /// Adds a link that another node has opened.
-    pub fn link_accepted(&mut self, peer_ip: &str, local_ip: &str, now_ms: u64) -> LinkId {
-        self.peers.link_accepted(peer_ip, local_ip, now_ms)
-    }
-
-    /// Records a failed connection attempt. Call [`Cluster::link_closed`] afterwards.
-    pub fn link_failed(&mut self, link: LinkId, is_refused: bool) {
-        self.peers.link_failed(link, is_refused);
-    }
-
-    /// Removes a link that broke or could not be connected.
-    pub fn link_closed(&mut self, link: LinkId) {
-        self.peers.link_closed(link);
-    }
-
-    /// Records the size of a link's send queue, for CLUSTER LINKS and the send buffer limit.
-    pub fn note_link_queue(&mut self, link: LinkId, queued_bytes: usize, allocated_bytes: usize) {
-        self.peers.note_link_queue(link, queued_bytes, allocated_bytes);
-    }
-
-    /// Reconnects at once to the node from which a packet has just arrived on `link`, if there is
-    /// no link to that node.
-    pub fn dial_back(&mut self, link: LinkId, now_ms: u64) {
-        self.peers.dial_back(link, now_ms);
-    }
-
-    /// Opens a probe link to a seed. A probe only carries greetings, so neither end adds the other
-    /// to its node table.
-    pub(crate) fn open_probe(&mut self, address: SocketAddr, now_ms: u64) -> LinkId {
-        self.peers.open_probe(address, now_ms)
-    }
-
-    /// Closes a link from this side.
-    pub(crate) fn close_link(&mut self, link: LinkId) {
-        self.peers.close_link(link);
-    }
-
-    /// Completes a link that this node has opened.
-    pub fn link_connected(&mut self, link: LinkId, peer_ip: &str, local_ip: &str, env: Env) {
-        self.peers.on_connected(link, peer_ip, local_ip, env.now_ms, &mut self.out);
-    }
-
-    // ---- packets
-
-    /// Sets how this node signs its messages, and which signatures it requires from other nodes.
-    pub fn set_signing(&mut self, signing: Signing) {
-        self.peers.signing = signing;
-    }
-
-    /// Counts a packet that the bus has dropped on purpose (DEBUG DROP-CLUSTER-PACKET-FILTER).
-    pub fn count_dropped_packet(&mut self, kind: MessageKind) {
-        self.peers.stats.received[kind as usize] += 1;
-    }
-
-    /// Counts a packet that the bus discarded because of an invalid length or signature.
-    pub fn count_malformed_packet(&mut self) {
-        self.peers.stats.malformed += 1;
-    }
-
-    /// Counts and logs an autopilot message that could not be decoded.
-    pub(crate) fn note_unreadable(&mut self, sender: NodeId, error: &format::Error, now_ms: u64) {
-        self.peers.note_unreadable(sender, error, now_ms, &mut self.out);
-    }
-
     /// Handles one complete packet. A malformed packet is counted and ignored. If packet boundaries
     /// are lost, the link is closed.
     pub fn receive(&mut self, link: LinkId, packet: &[u8], env: Env) {
         self.process_packet(link, packet, env);
-        self.refresh_leaders();
+        self.slot_context().refresh_leaders();
     }
 
     fn process_packet(&mut self, link: LinkId, packet: &[u8], env: Env) {
@@ -116,7 +48,7 @@ impl Cluster {
         self.peers.stats.received[body.kind() as usize] += 1;
         self.peers.stats.received_bytes[body.kind() as usize] += packet.len() as u64;
 
-        let unix_ms = self.unix_ms(env.now_ms);
+        let unix_ms = self.nodes().unix_ms(env.now_ms);
         let Some(bounds) = bounds_of(&header, &body, self.settings.is_group(), unix_ms) else {
             return self.peers.refuse(link, DecodeError::Value);
         };
@@ -161,7 +93,12 @@ impl Cluster {
             (None, PacketBody::Heartbeat { kind: Heartbeat::Ping, extensions, .. }) => {
                 for extension in &extensions {
                     if let Extension::MapDigest(digest) = *extension {
-                        self.on_digest_of_unknown_node(link, digest, env.now_ms);
+                        slot_exchange::on_digest_of_unknown_node(
+                            &mut self.slot_context(),
+                            link,
+                            digest,
+                            env.now_ms,
+                        );
                     }
                 }
             }
@@ -280,7 +217,7 @@ impl Arrival<'_> {
     /// this node's data. In quorum mode, this means that the term has committed something.
     fn serving_term(self, body: &PacketBody<'_>, cluster: &mut Cluster) -> Option<Term<NodeId>> {
         let own = cluster.me().shard;
-        let unix_ms = cluster.unix_ms(self.env.now_ms);
+        let unix_ms = cluster.nodes().unix_ms(self.env.now_ms);
         bounds_of(self.header, body, cluster.settings.is_group(), unix_ms)?;
 
         match body {
@@ -318,7 +255,9 @@ impl Arrival<'_> {
         let mut is_forgotten = false;
         for extension in extensions {
             match *extension {
-                Extension::MapDigest(digest) => cluster.on_map_digest(sender, digest),
+                Extension::MapDigest(digest) => {
+                    slot_exchange::on_map_digest(&mut cluster.slot_context(), sender, digest)
+                }
                 Extension::Forgotten { node, .. } if node == cluster.me().id => is_forgotten = true,
                 // A sender cannot make this node forget the sender itself.
                 Extension::Forgotten { node, ttl_s } if node != header.sender => {
@@ -516,7 +455,7 @@ impl Arrival<'_> {
         let Arrival { header: &PacketHeader { sender, .. }, env, .. } = self;
         let (text, may_command) = cluster.peers.signing.check(sender, text);
         let is_possible = |map: &_| cluster.slot_states.is_possible_map(map);
-        let bounds = Bounds::at(cluster.unix_ms(env.now_ms));
+        let bounds = Bounds::at(cluster.nodes().unix_ms(env.now_ms));
         let (message, bounds) = match format::decode_within(text, bounds) {
             Ok((message, bounds)) if BusMessage::map(&message).is_none_or(is_possible) => {
                 (message, bounds)
@@ -575,12 +514,14 @@ impl Arrival<'_> {
                 cluster.leaders.on_known(from, &known, is_answer, &mut cluster.peers)
             }
             BusMessage::Map { map, ended, wants_reply } => {
-                cluster.on_map(from, &map, &ended, wants_reply)
+                slot_exchange::on_map(&mut cluster.slot_context(), from, &map, &ended, wants_reply)
             }
-            BusMessage::Questions(questions) => cluster.on_questions(from, questions, env),
-            BusMessage::Answers(answers) => cluster.on_answers(answers, env.now_ms),
+            BusMessage::Questions(questions) => self.on_questions(questions, cluster),
+            BusMessage::Answers(answers) => {
+                slot_exchange::on_answers(&mut cluster.slot_context(), answers, env.now_ms)
+            }
             BusMessage::ClaimLost { slots } => {
-                cluster.claim_lost_slots(&Vec::from_iter(slots.iter()), env)
+                cluster.slot_admin().claim_lost_slots(&Vec::from_iter(slots.iter()), env)
             }
             BusMessage::RollBack { fence, slot, keys } => {
                 cluster.with_in_flight(|in_flight, cx| {
@@ -599,7 +540,7 @@ impl Arrival<'_> {
             BusMessage::ClientPort { is_open } => self.on_client_port(is_open, cluster),
             BusMessage::TakeOverIfFaster {} => self.on_slow_primary(cluster),
             BusMessage::AskLibraries {} | BusMessage::Libraries { .. }
-                if !cluster.may_move_slots(env) => {}
+                if !cluster.moves().may_move_slots(env) => {}
             BusMessage::AskLibraries {} => {
                 act(cluster, ClusterAction::SendLibraries(header.sender))
             }
@@ -618,6 +559,11 @@ impl Arrival<'_> {
         if let Some(winner) = cluster.nodes().find_other(&term.primary) {
             cluster.peers.nodes.raise_config_epoch(winner, epoch, &mut cluster.out);
         }
+    }
+
+    fn on_questions(self, questions: SlotQuestions, cluster: &mut Cluster) {
+        let SlotAdmin { mut writer, shared, .. } = cluster.slot_admin();
+        slot_exchange::on_questions(&mut writer.cx, self.sender, questions, shared, self.env);
     }
 
     fn on_client_port(self, is_open: bool, cluster: &mut Cluster) {
@@ -647,7 +593,7 @@ impl Arrival<'_> {
         if let Some(vote) =
             cluster.with_leaders(|leaders, cx| leaders.on_vote_saved(from, term, cx))
         {
-            cluster.send_vote(vote);
+            cluster.messenger().send_vote(vote);
         }
     }
 

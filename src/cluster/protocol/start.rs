@@ -71,7 +71,7 @@ impl Cluster {
 
         let mut cluster =
             Cluster::assemble(settings, nodes, Leaders::default(), SavedShard::default(), rng);
-        cluster.refresh_leaders();
+        cluster.slot_context().refresh_leaders();
         cluster.peers.note_first_place(&cluster.settings);
         cluster.store.request_save(SaveUrgency::Sync);
         cluster
@@ -104,7 +104,7 @@ impl Cluster {
             out: Outbox::default(),
             rng,
         };
-        cluster.mark(Todo::LEADERS);
+        cluster.out.mark(Todo::LEADERS);
         cluster.apply_settings();
         cluster
     }
@@ -121,7 +121,7 @@ impl Cluster {
         self.peers.describe_myself(&self.settings);
         // The settings determine which additions are written to nodes.conf.
         self.store.request_save(SaveUrgency::Write);
-        self.mark(Todo::UPDATE_STATE | Todo::SHARD | Todo::FAILOVER);
+        self.out.mark(Todo::UPDATE_STATE | Todo::SHARD | Todo::FAILOVER);
     }
 
     // ---- nodes.conf
@@ -223,7 +223,7 @@ impl Cluster {
 
         cluster.leaders.update(&cluster.peers.nodes, |node| file.owned.contains_key(&node));
         cluster.out.todo.remove(Todo::LEADERS);
-        cluster.refresh_leaders();
+        cluster.slot_context().refresh_leaders();
         // The current epoch can be smaller than a config epoch only if the file was edited.
         cluster.leaders.note_epoch(cluster.leaders.max_epoch(&cluster.peers.nodes));
         Ok(cluster)
@@ -265,8 +265,8 @@ impl Cluster {
                 // Apply the slot assignments before adding the first replica. A primary that got
                 // its slots afterwards would count as orphaned.
                 if !self.peers.nodes.any_replicas() {
-                    self.mark(Todo::LEADERS);
-                    self.refresh_leaders();
+                    self.out.mark(Todo::LEADERS);
+                    self.slot_context().refresh_leaders();
                 }
                 self.bootstrap_replica(index, indexes[primary]);
                 continue;
@@ -278,13 +278,14 @@ impl Cluster {
             }
             let shard = self.peers.nodes[index].shard;
             self.leaders.note_epoch(epoch);
-            self.change_slots(|states| states.assign(shard, epoch.0, &slots.map(Slot).collect()));
+            self.slot_context()
+                .change_slots(|states| states.assign(shard, epoch.0, &slots.map(Slot).collect()));
         }
 
         // A new cluster has no older state that this node must wait for.
         self.routing.skip_start_delay();
-        self.mark(Todo::all() - Todo::ANNOUNCE);
-        self.refresh_leaders();
+        self.out.mark(Todo::all() - Todo::ANNOUNCE);
+        self.slot_context().refresh_leaders();
     }
 
     /// Call this after [`Cluster::bootstrap`] if the other nodes may have started long ago. A

@@ -2,17 +2,18 @@
 
 use base::slots::Slot;
 
-use super::{Cluster, NodeIndex, Peers, SlotChange, Todo, samples};
+use super::wire::PacketHeader;
+use super::{Cluster, NodeIndex, SlotChange, Todo, messenger, samples};
 
 impl Cluster {
-    /// Gives a test direct access to the node table and the links.
-    pub fn peers_mut(&mut self) -> &mut Peers {
-        &mut self.peers
+    /// The header that this node's packets have now.
+    pub fn header(&self) -> PacketHeader {
+        messenger::header(&self.settings, &self.peers, &self.role, self.redis_rules())
     }
 
     /// Schedules work for the end of the event-loop iteration.
     pub fn request_work(&mut self, todo: Todo) {
-        self.mark(todo);
+        self.out.mark(todo);
     }
 
     /// Takes a new config epoch, even if this node has the greatest one already.
@@ -28,7 +29,9 @@ impl Cluster {
         } else {
             SlotChange::Importing(id.as_bytes())
         };
-        self.mark(Todo::LEADERS);
-        self.set_slot(slot, change, 0, samples::after(0)).expect("the slot is at rest");
+        self.out.mark(Todo::LEADERS);
+        self.slot_admin()
+            .set_slot(slot, change, 0, samples::after(0))
+            .expect("the slot is at rest");
     }
 }

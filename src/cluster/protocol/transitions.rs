@@ -10,9 +10,9 @@ use consensus::shard::Term;
 use consensus::slot_map::Leftovers;
 
 use crate::protocol::{
-    AutopilotNotice, Cluster, ClusterAction, Env, Epoch, Handover, InFlightKeys, KeyState,
-    LocalData, LossCause, NodeFlags, NodeId, NodeIndex, NodeProfile, PossibleLoss, ResetKind,
-    ServiceState, ShardId, SlotStates, Todo,
+    AutopilotNotice, Cluster, ClusterAction, Env, Epoch, KeyState, LocalData, LossCause, NodeFlags,
+    NodeId, NodeIndex, NodeProfile, PossibleLoss, ResetKind, ServiceState, ShardId, SlotStates,
+    Todo,
 };
 
 /// How many former shards to remember. Data files are rarely older than this many shard changes.
@@ -47,7 +47,7 @@ impl Cluster {
             self.with_role(|role, cx| role.become_primary(cx));
             self.role.end_manual_failover(&mut self.out);
             if let Some(former) = env.copied.former_shard
-                && self.discard_leftovers(Leftovers::ReplicatedFrom(former), env)
+                && self.slot_context().discard_leftovers(Leftovers::ReplicatedFrom(former), env)
             {
                 log::warn!("Deleting the keys that this node has copied in its former shard");
             }
@@ -56,7 +56,7 @@ impl Cluster {
             log::info!("This primary begins the term of epoch {}.", term.epoch);
         }
 
-        self.mark(Todo::UPDATE_STATE);
+        self.out.mark(Todo::UPDATE_STATE);
         self.with_role(|role, cx| role.note_shard_change(cx));
         self.with_role(|role, cx| role.follow_primary(cx));
         self.broadcast_pong(env.now_ms);
@@ -70,11 +70,11 @@ impl Cluster {
         let Some(term) = self.role.shard().term() else { return };
 
         self.entries.begin_term(self.me().shard, term);
-        self.change_slots(SlotStates::step_down);
+        self.slot_context().change_slots(SlotStates::step_down);
         self.role.end_term();
         self.in_flight.abandon_all();
         self.role.restart_manual_failover();
-        self.mark(Todo::SHARD | Todo::SLOTS);
+        self.out.mark(Todo::SHARD | Todo::SLOTS);
     }
 
     /// Begins a term without an election. Used outside quorum mode when this primary was replaced,
@@ -85,83 +85,6 @@ impl Cluster {
         log::warn!("The successor of this primary is gone. It begins the term {}.", term.epoch);
         self.set_term(self.me().shard, term);
         self.with_role(|role, cx| role.reload_protocol(cx));
-    }
-
-    /// Keeps the slot map in step with the role: it may write new versions exactly while this node
-    /// is a primary that writes its own log.
-    pub(super) fn follow_role(&mut self, env: Env) {
-        let has_own_log = self.ownership.is_loaded && !env.copied.is_loading && !env.copied.is_copy;
-        let leads = has_own_log && self.role.leads() && self.role.has_own_log();
-        let term = leads.then(|| self.leaders.term_epoch_of(self.myself(), &self.peers.nodes));
-        self.ownership.has_had_role |= self.me().is_replica();
-        if term == self.slot_states.led_term() {
-            return;
-        }
-
-        self.change_slots(SlotStates::step_down);
-        let known = self.slot_states.map().terms().of(self.me().shard);
-        let Some(term) = term.filter(|&term| term >= known) else { return };
-
-        if self.slot_states.shard_of_stray_log().is_some() {
-            self.in_flight = InFlightKeys::default();
-        }
-
-        let is_start = !std::mem::replace(&mut self.ownership.has_had_role, true);
-        let has_old_files = is_start && self.has_files_of_former_shard();
-        if has_old_files {
-            log::info!(
-                "The data files are from a shard that this node has left. Deleting its keys"
-            );
-            self.discard_leftovers(Leftovers::Abandoned, env);
-        }
-
-        let nonce = self.rng.next_u64();
-        self.with_slot_map(env, |states, cx| states.lead(term, nonce, cx));
-        self.log_imports();
-        if !has_old_files {
-            self.account_for_keys(is_start && !self.role.has_members(), env);
-        }
-    }
-
-    /// Tries to replace the working primary, which has lost its data in a restart while this
-    /// replica still has it.
-    pub fn rescue_data(&mut self, now_ms: u64) {
-        self.with_role(|role, cx| role.rescue_data(now_ms, cx));
-    }
-
-    /// Records that the loaded files contain every write that this member acknowledged. It counts
-    /// toward election quorums again one node timeout after `started_ms`.
-    pub fn note_complete_files(&mut self, started_ms: u64) {
-        self.role.restore(started_ms, &self.settings);
-    }
-
-    /// Tells the cluster that the data files are corrupt or must win, or that this has ended.
-    pub fn set_local_data(&mut self, local_data: LocalData) {
-        self.role.set_local_data(local_data);
-        self.mark(Todo::SHARD | Todo::FAILOVER);
-    }
-
-    // ---- this node shuts down
-
-    /// Prevents this node from being promoted, because it is about to exit.
-    pub fn begin_shutdown(&mut self) {
-        self.with_role(|role, cx| role.begin_shutdown(cx));
-    }
-
-    /// Undoes [`Cluster::begin_shutdown`]. A running manual failover keeps its pause.
-    pub fn cancel_shutdown(&mut self) {
-        self.role.cancel_shutdown();
-    }
-
-    /// Starts handing the primary role over to a replica.
-    pub fn begin_handover(&mut self, now_ms: u64) {
-        self.role.begin_handover(now_ms);
-    }
-
-    /// Advances the handover, or returns `None` if none is in progress. `replicas` lists the
-    /// connected replicas, best candidate first.
-    pub fn poll_handover(&mut self, replicas: &[NodeId], now_ms: u64) -> Option<Handover> {
-        self.with_role(|role, cx| role.poll_handover(replicas, now_ms, cx))
     }
 
     // ---- another node has won a term
@@ -282,9 +205,9 @@ impl Cluster {
 
         if self.peers.nodes[primary].writes_no_entries() {
             // This primary logs no cluster entries, so the slot records would go stale.
-            self.change_slots(SlotStates::on_log_dropped);
+            self.slot_context().change_slots(SlotStates::on_log_dropped);
         } else {
-            self.change_slots(SlotStates::step_down);
+            self.slot_context().change_slots(SlotStates::step_down);
         }
 
         self.with_role(|role, cx| role.follow_primary(cx));
@@ -317,11 +240,13 @@ impl Cluster {
                 !is_source && (!self.role.has_members() || primary.is(NodeFlags::FAILING))
             }
             None if self.slot_states.led_term().is_none() => !is_source && self.ownership.is_loaded,
-            None => self.with_slot_map(env, |states, cx| states.map().may_end(cx).is_ok()),
+            None => self
+                .slot_context()
+                .with_slot_map(env, |states, cx| states.map().may_end(cx).is_ok()),
         };
 
         if may_leave
-            && !self.awaits_feed_readers()
+            && !self.moves().awaits_feed_readers()
             && let Some(primary) = self.leaders.primary(shard_to_join)
         {
             self.reconfigure_as_replica_of(primary);
@@ -334,7 +259,7 @@ impl Cluster {
     /// node (Redis: updateShardId).
     pub(super) fn set_shard(&mut self, index: NodeIndex, shard: ShardId) {
         if self.peers.nodes.set_shard(index, shard) {
-            self.mark(Todo::LEADERS);
+            self.out.mark(Todo::LEADERS);
         }
         if self.me().replica_of == Some(index) && self.me().shard != shard {
             let former_shard = self.me().shard;
@@ -353,8 +278,8 @@ impl Cluster {
         self.ownership.former_shards.truncate(FORMER_SHARDS_MAX);
         self.with_role(|role, cx| role.enter_shard(shard, cx));
         self.store.note_new_shard();
-        self.mark(Todo::LEADERS);
-        self.change_slots(|states| states.join(shard));
+        self.out.mark(Todo::LEADERS);
+        self.slot_context().change_slots(|states| states.join(shard));
         // The former shard keeps its slots, so discard any `shard_to_join` set by the change above.
         self.ownership.shard_to_join = None;
     }
@@ -372,7 +297,7 @@ impl Cluster {
             let with_keys = all_slots().filter(|&slot| env.keys.keys_in_slot(slot) > 0);
             self.out.actions.extend(with_keys.map(ClusterAction::DropSlotKeys));
         }
-        self.mark(Todo::UPDATE_STATE);
+        self.out.mark(Todo::UPDATE_STATE);
     }
 
     /// Moves this node to a shard of its own, and deletes its keys incrementally.
@@ -382,7 +307,7 @@ impl Cluster {
             self.out.actions.push(ClusterAction::SetFilesAside);
         }
         self.create_empty_shard(false, env);
-        self.discard_leftovers(Leftovers::Abandoned, env);
+        self.slot_context().discard_leftovers(Leftovers::Abandoned, env);
     }
 
     // ---- nodes are forgotten
@@ -391,9 +316,9 @@ impl Cluster {
     pub(crate) fn remove_node(&mut self, index: NodeIndex) {
         let gone = self.peers.remove(index, &mut self.out);
         self.role.on_node_removed(&gone, &self.peers.nodes);
-        self.mark(Todo::UPDATE_STATE);
+        self.out.mark(Todo::UPDATE_STATE);
         if !gone.in_handshake() {
-            self.change_slots(SlotStates::mark_dissolved_as_forgotten);
+            self.slot_context().change_slots(SlotStates::mark_dissolved_as_forgotten);
         }
     }
 
@@ -421,7 +346,7 @@ impl Cluster {
         // An operator may now bring back the data files of any shard.
         self.ownership.former_shards.clear();
         let shard = self.me().shard;
-        self.change_slots(|states| states.reset(shard));
+        self.slot_context().change_slots(|states| states.reset(shard));
         if kind == ResetKind::Hard {
             self.leaders.forget_epochs();
         }
@@ -435,7 +360,7 @@ impl Cluster {
         self.peers.nodes.me_mut().voted_epoch = Epoch(0);
         let id = NodeId::random(&mut self.rng);
         self.peers.nodes.rename(self.myself(), id);
-        self.mark(Todo::LEADERS);
+        self.out.mark(Todo::LEADERS);
         self.peers.nodes.edit_me(|me| me.config_epoch = Epoch(0));
         log::info!("configEpoch set to 0 via CLUSTER RESET HARD");
         log::info!("Node hard reset, now I'm {id}");

@@ -1,22 +1,17 @@
-//! The cluster's work in each event-loop iteration and in the cron, and its outgoing packets.
+//! The cluster's work in each event-loop iteration and in the cron.
 //!
 //! Handlers of packets and commands mostly just set [`Todo`] flags. [`Cluster::before_sleep`] does
 //! that work once per iteration, and [`Cluster::take_actions`] then hands the resulting packets and
 //! saves to the event loop.
 
-use base::io::clock::ClockSkew;
-use consensus::shard::Term;
+use consensus::slot_map::Slots;
 
-use super::peers::PacketTemplate;
-use crate::protocol::leaders::{HeldMessage, Vote};
-use crate::protocol::peers::OutgoingPacket;
+use crate::protocol::leaders::HeldMessage;
 use crate::protocol::shared::{ItemContext, WRITER_SLOT};
 use crate::protocol::wire::message::BusMessage;
-use crate::protocol::wire::{HeaderExtra, MessageFlags, PacketBody, PacketHeader};
 use crate::protocol::{
-    AutopilotNotice, ChangeCount, Cluster, ClusterAction, ClusterState, Electorate, Env,
-    HealthFacts, LinkId, MessageSender, NodeAddress, NodeFlags, NodeId, NodeIndex,
-    ReplicationProgress, SaveUrgency, Todo, WriteProgress,
+    ChangeCount, Cluster, ClusterAction, ClusterState, Electorate, Env, FeedReaders, SlotAdmin,
+    SlotStates, SlotWriter, Todo, slot_exchange,
 };
 
 impl Cluster {
@@ -27,23 +22,6 @@ impl Cluster {
         self.routing.wake(now_ms, &self.peers.nodes, &self.settings);
         let knows_owners = self.routing.size() > 0;
         self.shared.wake(knows_owners, self.settings.node_timeout_ms, &self.peers, now_ms);
-    }
-
-    /// Call this if the timer clock may have stood still, as in a paused virtual machine. A primary
-    /// then serves only after its members have granted a new lease.
-    pub fn distrust_lease(&mut self) {
-        self.role.distrust_lease(&mut self.out);
-    }
-
-    /// Sets the offset between wall-clock time and the timer clock.
-    #[inline]
-    pub fn set_clock_skew(&mut self, skew: ClockSkew) {
-        self.peers.nodes.skew = skew;
-    }
-
-    /// Converts a reading of the timer clock to wall-clock time.
-    pub fn unix_ms(&self, timer_ms: u64) -> u64 {
-        self.peers.nodes.skew.to_unix_ms(timer_ms)
     }
 
     fn poll_shared(&mut self, now_ms: u64) {
@@ -68,7 +46,7 @@ impl Cluster {
 
         self.slots_cron(env);
         self.with_in_flight(|in_flight, cx| in_flight.cron(env, cx));
-        self.ask_for_libraries(env);
+        self.slot_admin().ask_for_libraries(env);
         self.shared.cron(&mut self.peers, env.now_ms);
         if self.routing.size() > 0 {
             let electorate = Electorate::new(&self.peers.nodes, &self.routing, self.role.shard());
@@ -99,7 +77,7 @@ impl Cluster {
         }
 
         self.update_offset(env);
-        self.log_left_shard(env);
+        self.shard_log().log_left_shard(env);
         if self.out.todo.contains(Todo::UPDATE_STATE) {
             self.update_state(env.now_ms);
         }
@@ -159,14 +137,9 @@ impl Cluster {
 
     /// Recomputes whether the cluster is up (Redis: clusterUpdateState).
     pub(super) fn update_state(&mut self, now_ms: u64) {
-        self.refresh_leaders();
+        self.slot_context().refresh_leaders();
         self.out.todo.remove(Todo::UPDATE_STATE);
         self.routing.update(now_ms, &self.peers, &self.role, &self.settings);
-    }
-
-    /// Schedules work for [`Cluster::before_sleep`].
-    pub(super) fn mark(&mut self, todo: Todo) {
-        self.out.mark(todo);
     }
 
     /// Whether work is pending, in which case the event loop must not block.
@@ -180,50 +153,82 @@ impl Cluster {
         self.peers.ticks() + self.entries.taken() + self.slot_states.version()
     }
 
-    // ---- log progress
+    // ---- slots and the log
 
-    /// Advances the commit point, the log offset up to which enough nodes have stored the writes.
-    /// `own` is the offset up to which this node has stored the log as durably as its settings
-    /// require. `replicas` yields each replica's ID, term and corresponding offset.
-    pub fn advance_commit_point(
-        &mut self,
-        own: u64,
-        replicas: impl Iterator<Item = (NodeId, Term<NodeId>, u64)>,
-        copied: ReplicationProgress,
-    ) {
-        self.with_role(|role, cx| role.commit(own, replicas, copied, cx));
+    /// Call this when the node has loaded its data files.
+    pub fn on_loaded(&mut self, env: Env) {
+        self.ownership.is_loaded = true;
+        self.update_offset(env);
+        self.slot_writer().follow_role(env);
+        self.out.mark(Todo::SHARD | Todo::FAILOVER | Todo::SLOTS);
     }
 
-    /// Propagates the commit point among the members at the end of an iteration. On a replica,
-    /// `awaited` is the offset whose commit readers are waiting for.
-    pub fn exchange_commit_point(&mut self, awaited: Option<u64>, env: Env) {
-        self.with_role(|role, cx| role.exchange_commit_point(awaited, env, cx));
+    /// Reports what readers of the change feed still need from the log of this node.
+    pub fn set_feed_readers(&mut self, readers: FeedReaders) {
+        self.ownership.feed_readers = readers;
     }
 
-    /// Reports whether writes can commit, so that a stalled primary is replaced. Call this at least
-    /// ten times a second, also during a busy script.
-    pub fn note_writes(&mut self, writes: WriteProgress, env: Env) {
-        self.with_role(|role, cx| role.note_writes(writes, env, cx));
+    /// The periodic work for slots, which above all repeats unanswered questions.
+    fn slots_cron(&mut self, env: Env) {
+        slot_exchange::on_tick(&mut self.slot_context());
+        if self.me().is_primary() {
+            self.slot_context().settle_channels(&Slots::all());
+        }
+
+        self.follow_successor();
+        if self.router().is_replaced() && self.peers.nodes.len() == 1 {
+            self.begin_own_term();
+        }
+
+        self.slot_context().change_slots(SlotStates::ask_again);
+        self.out.mark(Todo::LEADERS | Todo::SLOTS);
+        let SlotWriter { mut cx, rng, .. } = self.slot_writer();
+        slot_exchange::send_transfer_requests(&mut cx, rng, env);
     }
 
-    /// Reports the state of the disk and of replication. Call this before each [`Cluster::cron`].
-    pub fn note_health(&mut self, facts: HealthFacts, env: Env) {
-        self.with_role(|role, cx| role.watch_health(facts, env, cx));
-    }
+    /// Performs the work requested by [`Todo::SLOTS`].
+    pub(super) fn poll_slots(&mut self, env: Env) {
+        self.slot_writer().follow_role(env);
+        self.slot_context().refresh_leaders();
+        self.out.todo.remove(Todo::SLOTS);
 
-    /// Handles the result of [`ClusterAction::ProbePort`].
-    pub fn note_port_probed(&mut self, node: NodeId, is_open: bool, now_ms: u64) {
-        if let Some(index) = self.nodes().find_other(&node) {
-            self.peers.on_port_probed(index, is_open, now_ms);
-            self.with_role(|role, cx| role.on_port_probed(index, now_ms, cx));
+        let mut questions = Default::default();
+        if self.moves().may_write_versions() || self.slot_states.led_term().is_none() {
+            if self.redis_rules().lacks_config_epoch() {
+                self.leaders.take_new_epoch(&mut self.peers.nodes, &mut self.out);
+            }
+            let risks;
+            (questions, risks) = self.slot_context().with_slot_map(env, |states, cx| {
+                states.note_trimmed(cx);
+                (states.advance(env.now_ms, cx), states.take_risks())
+            });
+            let SlotAdmin { mut writer, shared, .. } = self.slot_admin();
+            writer.cx.on_risks(&risks, shared, env);
+        }
+
+        let SlotWriter { mut cx, rng, .. } = self.slot_writer();
+        slot_exchange::announce_versions(&mut cx);
+        slot_exchange::send_questions(&mut cx, questions, rng, env);
+
+        self.join_shard_when_ready(env);
+        self.ownership.time_new_offer(env.now_ms);
+
+        // The log only switches to a new role after this event-loop iteration, so run again then.
+        let awaits_own_log = self.role.has_own_log() && env.copied.is_copy;
+        if awaits_own_log || (self.moves().may_write_versions() && self.slot_states.is_due()) {
+            self.out.mark(Todo::SLOTS);
         }
     }
 
-    /// Reports whether this primary has writes that replicas have yet to acknowledge. Call this
-    /// before the end of each iteration.
+    /// Whether any entries are waiting for [`crate::ShardLog::take_entries`].
     #[inline]
-    pub fn note_uncommitted_writes(&mut self, is_waiting: bool) {
-        self.role.note_uncommitted_writes(is_waiting, &mut self.out);
+    pub fn has_entries(&self) -> bool {
+        !self.entries.is_empty() || self.slot_states.has_entries()
+    }
+
+    /// The entries for a snapshot of a log that ends at `log_end`.
+    pub fn snapshot_entries(&self, log_end: u64) -> Vec<Vec<u8>> {
+        self.entries.snapshot(log_end, &self.slot_states, &self.in_flight)
     }
 
     // ---- actions and packets
@@ -232,145 +237,20 @@ impl Cluster {
     pub fn take_actions(&mut self) -> Vec<ClusterAction> {
         let mut actions = std::mem::take(&mut self.out.actions);
         if self.peers.has_actions() {
-            let header = self.header();
-            let template = PacketTemplate {
-                hold_after_ms: self.hold_after_ms(&header),
-                header,
-                map_digest: self.slot_states.map_digest(),
-                shared_digest: self.shared.digest(),
-                slots: self.routing.slots(),
-                gossip_percent: self.settings.gossip_percent,
-            };
-            self.peers.take_actions(&template, &mut actions);
+            let shared_digest = self.shared.digest();
+            self.messenger().flush(shared_digest, &mut actions);
         }
         actions
     }
 
-    /// Heartbeats to a Redis or Valkey node are held back while this node's slot claim is only
-    /// partial, but not for so long that this node would be marked as failing. Nothing can commit
-    /// during a busy script, so heartbeats are not held then.
-    fn hold_after_ms(&self, header: &PacketHeader) -> Option<u64> {
-        let is_busy = self.out.todo.contains(Todo::POSTPONED);
-        if is_busy || !self.redis_rules().is_partial_claim(&header.slots) {
-            return None;
-        }
-        Some(self.routing.awake_ms().saturating_sub(self.settings.node_timeout_ms / 4))
-    }
-
-    /// The header of every packet from this node (Redis: clusterBuildMessageHdr).
-    pub fn header(&self) -> PacketHeader {
-        let me = self.me();
-        let primary = if me.is_replica() { me.replica_of } else { None };
-        let source = primary.unwrap_or(self.myself());
-        let address = NodeAddress {
-            ip: self.settings.announce_ip.clone().unwrap_or_default(),
-            port: self.settings.port,
-            tls_port: self.settings.tls_port,
-            bus_port: self.settings.bus_port,
-        };
-
-        PacketHeader {
-            sender: me.id,
-            current_epoch: self.leaders.current_epoch(),
-            config_epoch: self.peers.nodes[source].config_epoch,
-            offset: self.role.offset_for_successor().unwrap_or(me.replication_offset),
-            slots: self.redis_rules().claimed_slots(source),
-            replica_of: primary.map(|primary| self.peers.nodes[primary].id),
-            address,
-            flags: me.flags & NodeFlags::ON_BUS,
-            state_ok: self.routing.state() == ClusterState::Ok,
-            message_flags: self.role.message_flags(),
-            extra: Some(HeaderExtra {
-                term_epoch: self.leaders.term_epoch_of(source, &self.peers.nodes),
-                has_members: self.role.has_members(),
-                cluster: self.peers.cluster_id(),
-                deployment: self.settings.deployment,
-                run: self.peers.run_number(),
-                is_at_first_place: me.is_at_first_place,
-                stall: me.stall,
-                impairment: me.impairment,
-            }),
-        }
-    }
-
     /// Announces a change in this node's state to all nodes.
     pub fn broadcast_pong(&mut self, now_ms: u64) {
-        self.refresh_leaders();
+        self.slot_context().refresh_leaders();
         self.out.todo.remove(Todo::ANNOUNCE);
         self.peers.broadcast_pong(now_ms);
     }
 
-    /// Sends a message to all nodes, or only to the nodes of this shard if it is `sharded` (Redis:
-    /// clusterPropagatePublish). The message is encoded once for all receivers.
-    pub fn publish(&mut self, sharded: bool, channel: &[u8], message: &[u8]) {
-        // In proxy mode, a shard channel's messages can also be published outside of its shard.
-        let owner = self.slots().owner(base::slots::Slot::of_key(channel)).unwrap_or(self.myself());
-        let shards = [self.me().shard, self.nodes()[owner].shard];
-
-        let body = PacketBody::Publish { sharded, channel, message };
-        let links = self.peers.links_to(|node| !sharded || shards.contains(&node.shard));
-        if !links.is_empty() {
-            self.peers.send_now(links, &self.header(), &body);
-        }
-    }
-
-    // ---- autopilot packets, which the cluster transports without parsing
-
-    /// Sends a message to each node of `to` that has a link. This node may be among them.
-    pub fn send_autopilot_message(&mut self, to: &[NodeId], text: &[u8]) {
-        let header = self.header();
-        let signed = self.peers.signing.sign(header.sender, text.to_vec());
-        if to.contains(&header.sender) {
-            self.out.notify(AutopilotNotice::Message(MessageSender::of(&header), text.into()));
-        }
-
-        let link_to = |id| self.peers.link_for_messages(self.nodes().find(id)?);
-        let links = to.iter().filter_map(link_to).collect();
-        self.peers.send_now(links, &header, &PacketBody::Autopilot(&signed));
-    }
-
-    /// Sends the message in which this node describes itself to a seed, or answers such a message.
-    pub fn send_greeting(&mut self, link: LinkId, text: &[u8]) {
-        self.peers.send_now(vec![link], &self.header(), &PacketBody::Greeting(text));
-    }
-
-    /// Pings a node, unless a ping is already outstanding.
-    pub(crate) fn ping(&mut self, node: NodeIndex, now_ms: u64) {
-        self.peers.ping(node, now_ms);
-    }
-
-    /// Sends a heartbeat to a node, if that node is known and has a link.
-    pub(crate) fn pong(&mut self, id: &NodeId, now_ms: u64) {
-        self.peers.pong(id, now_ms);
-    }
-
-    /// Whether events are waiting for the autopilot.
-    #[inline]
-    pub fn has_notices(&self) -> bool {
-        self.out.has_notices()
-    }
-
-    /// Removes and returns the events for the autopilot, in order.
-    pub(crate) fn take_notices(&mut self) -> Vec<AutopilotNotice> {
-        self.out.take_notices()
-    }
-
-    /// Whether a repeating warning may be logged now. All such warnings share one rate limit.
-    pub(crate) fn is_warning_due(&mut self, now_ms: u64) -> bool {
-        self.out.is_warning_due(now_ms)
-    }
-
     // ---- nodes.conf
-
-    /// Requests a save although nothing has changed, for example because the file has moved.
-    pub fn request_save(&mut self, urgency: SaveUrgency) {
-        self.store.request_save(urgency);
-    }
-
-    /// Saves the state of the autopilot in nodes.conf after this iteration, if it has changed.
-    pub(crate) fn set_autopilot_state(&mut self, state: String) {
-        self.store.set_autopilot_state(state);
-    }
 
     /// Whether nodes.conf is out of date, in which case [`Cluster::before_sleep`] must run before
     /// any reply is sent.
@@ -404,7 +284,7 @@ impl Cluster {
     pub fn note_saved(&mut self, ok: bool, now_ms: u64) {
         for held in self.store.on_saved(ok, now_ms) {
             match held {
-                HeldMessage::Vote(vote) => self.send_vote(vote),
+                HeldMessage::Vote(vote) => self.messenger().send_vote(vote),
                 HeldMessage::VoteOfMembers(shard, vote) => {
                     self.with_leaders(|leaders, cx| leaders.ask_to_save(shard, vote, cx))
                 }
@@ -415,39 +295,5 @@ impl Cluster {
                 }
             }
         }
-    }
-
-    /// Sends a vote (Redis: clusterSendFailoverAuth). The vote names the epoch of the request, even
-    /// if this node knows a later epoch by now.
-    pub(super) fn send_vote(&mut self, Vote { candidate, epoch, known }: Vote) {
-        let Some(index) = self.peers.nodes.find(&candidate) else { return };
-        let digest = self.slot_states.map_digest();
-        let node = &self.peers.nodes[index];
-
-        // The winner must learn the memberships and slot moves that its voters know about.
-        let mut updates = Vec::new();
-        if !node.ignores_messages() {
-            updates.extend(self.leaders.records_message(&known));
-            if node.map_digest != Some(digest) {
-                updates.push(self.slot_states.map_message(false, &self.leaders, self.nodes()));
-            }
-        }
-
-        // The link to a candidate that has just restarted may not be open yet.
-        let is_open = |link: &_| self.peers.links().get(*link).is_some_and(|link| link.connected);
-        let link = if updates.is_empty() {
-            node.link.filter(is_open).or(node.inbound)
-        } else {
-            self.peers.link_for_messages(index)
-        };
-        let Some(link) = link else { return };
-
-        // The updates and the vote share one link, so the vote cannot arrive without them.
-        for message in &updates {
-            self.peers.send([link], self.peers.packet_of(message));
-        }
-        let vote =
-            OutgoingPacket::from(PacketBody::AuthAck).in_election(epoch, MessageFlags::empty());
-        self.peers.send([link], vote);
     }
 }

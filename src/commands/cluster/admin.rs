@@ -49,7 +49,7 @@ fn check_pairs(ctx: &Context<'_>) -> Result<(), Error> {
 /// CLUSTER ADDSLOTS slot [slot …]
 pub fn cluster_addslots(ctx: &mut Context<'_>) -> Result<(), Error> {
     let args = ctx.args;
-    change(ctx, |cluster, env| cluster.add_slots(ranges_of(parse_slots(args)?), env))
+    change(ctx, |cluster, env| cluster.slot_admin().add_slots(ranges_of(parse_slots(args)?), env))
 }
 
 /// CLUSTER ADDSLOTSRANGE start end [start end …]
@@ -57,13 +57,13 @@ pub fn cluster_addslotsrange(ctx: &mut Context<'_>) -> Result<(), Error> {
     super::cluster(ctx)?;
     check_pairs(ctx)?;
     let args = ctx.args;
-    change(ctx, |cluster, env| cluster.add_slots(parse_ranges(args, FIRST), env))
+    change(ctx, |cluster, env| cluster.slot_admin().add_slots(parse_ranges(args, FIRST), env))
 }
 
 /// CLUSTER DELSLOTS slot [slot …]
 pub fn cluster_delslots(ctx: &mut Context<'_>) -> Result<(), Error> {
     let args = ctx.args;
-    change(ctx, |cluster, env| cluster.del_slots(ranges_of(parse_slots(args)?), env))
+    change(ctx, |cluster, env| cluster.slot_admin().del_slots(ranges_of(parse_slots(args)?), env))
 }
 
 /// CLUSTER DELSLOTSRANGE start end [start end …]
@@ -71,11 +71,11 @@ pub fn cluster_delslotsrange(ctx: &mut Context<'_>) -> Result<(), Error> {
     super::cluster(ctx)?;
     check_pairs(ctx)?;
     let args = ctx.args;
-    change(ctx, |cluster, env| cluster.del_slots(parse_ranges(args, FIRST), env))
+    change(ctx, |cluster, env| cluster.slot_admin().del_slots(parse_ranges(args, FIRST), env))
 }
 
 pub fn cluster_flushslots(ctx: &mut Context<'_>) -> Result<(), Error> {
-    change(ctx, |cluster, env| cluster.flush_slots(env))
+    change(ctx, |cluster, env| cluster.slot_admin().flush_slots(env))
 }
 
 /// CLUSTER SETSLOT slot MIGRATING node | IMPORTING node | STABLE | NODE node [TIMEOUT ms]
@@ -90,7 +90,7 @@ pub fn cluster_setslot(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     }
 
-    super::cluster(ctx)?.check_set_slot().map_err(refused)?;
+    super::cluster(ctx)?.moves().check_set_slot().map_err(refused)?;
     super::migration::check_no_migration(ctx.core)?;
     let slot = parse_slot(ctx.args.at(FIRST)).map_err(refused)?;
 
@@ -132,7 +132,7 @@ pub fn cluster_setslot(ctx: &mut Context<'_>) -> Result<(), Error> {
     // blocks, and runs again when the slot states have changed.
     let mut must_wait = false;
     apply(ctx, |cluster, env| {
-        let result = cluster.set_slot(slot, wanted, until_ms, env);
+        let result = cluster.slot_admin().set_slot(slot, wanted, until_ms, env);
         must_wait = may_block && result == Err(AdminError::Unsettled(slot));
         if must_wait { Ok(()) } else { result }
     })?;
@@ -197,7 +197,7 @@ pub fn cluster_meet(ctx: &mut Context<'_>) -> Result<(), Error> {
             return Err(invalid());
         };
         let text = std::str::from_utf8(ip).map_err(|_| invalid())?;
-        match cluster.meet(text, number, bus_number, env.now_ms) {
+        match cluster.peers_mut().start_handshake(text, number, bus_number, env.now_ms) {
             Ok(()) | Err(HandshakeError::AlreadyUnderWay) => Ok(()),
             Err(HandshakeError::InvalidAddress) => Err(invalid()),
         }

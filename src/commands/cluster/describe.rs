@@ -200,7 +200,7 @@ fn reply_link(node: &ClusterNode, link: &BusLink, cluster: &Cluster, reply: &mut
     reply.bulk(b"node");
     reply.bulk(node.id.as_bytes());
     reply.bulk(b"create-time");
-    reply.int(cluster.unix_ms(link.created_ms) as i64);
+    reply.int(cluster.nodes().unix_ms(link.created_ms) as i64);
     reply.bulk(b"events");
     reply.bulk(events);
     reply.bulk(b"send-buffer-allocated");

@@ -18,7 +18,8 @@ pub fn cluster_count_failure_reports(ctx: &mut Context<'_>) -> Result<(), Error>
     let now_ms = ctx.now_ms();
     let cluster = cluster_mut(ctx)?;
     let node = cluster.nodes().expect_node(id).map_err(refused)?;
-    let reports = cluster.count_failure_reports(node, now_ms);
+    let reports =
+        cluster.with_peers(|peers, cx| peers.count_failure_reports(node, now_ms, cx.settings));
     ctx.client.reply.int(reports as i64);
     Ok(())
 }

@@ -426,10 +426,10 @@ fn follow_primary(ctx: &mut Context<'_>) {
     let Ok(cluster) = cluster_mut(ctx) else { return };
     match parsed {
         Some(SyncSlotsArgs { source: Some(source), id: Some(id), slots: Some(slots), .. }) => {
-            cluster.on_import_start(SlotImport { id, source, slots });
+            cluster.slot_writer().on_import_start(SlotImport { id, source, slots });
         }
         Some(SyncSlotsArgs { id: Some(id), state: Some(state), .. }) => {
-            cluster.on_import_end(id, state.eq_ignore_ascii_case(b"success"));
+            cluster.slot_writer().on_import_end(id, state.eq_ignore_ascii_case(b"success"));
         }
         _ => {}
     }

@@ -60,7 +60,7 @@ pub(super) fn clusterlink(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::err(format_args!("Unknown direction {direction}")));
     };
 
-    cluster.kill_links(node, ends);
+    cluster.peers_mut().kill_links(node, ends);
     ctx.client.reply.ok();
     Ok(())
 }
@@ -83,7 +83,7 @@ pub(super) fn close_link_on_drop(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub(super) fn disable_random_ping(ctx: &mut Context<'_>) -> Result<(), Error> {
     let is_disabled = is_nonzero(ctx.args.at(2));
     if let Some(cluster) = &mut ctx.core.cluster {
-        cluster.disable_random_ping(is_disabled);
+        cluster.peers_mut().disabled.random_ping = is_disabled;
     }
     ctx.client.reply.ok();
     Ok(())
@@ -93,7 +93,7 @@ pub(super) fn disable_random_ping(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub(super) fn disable_reconnection(ctx: &mut Context<'_>) -> Result<(), Error> {
     let is_disabled = is_nonzero(ctx.args.at(2));
     if let Some(cluster) = &mut ctx.core.cluster {
-        cluster.disable_reconnection(is_disabled);
+        cluster.peers_mut().disabled.reconnection = is_disabled;
     }
     ctx.client.reply.ok();
     Ok(())

@@ -288,7 +288,7 @@ impl AofLoad {
                 if loaded.map_err(|error| corrupt_base(part, at, &error))? == LoadOutcome::All {
                     // Only now has the checksum of the snapshot confirmed the entries.
                     if let Some(cluster) = &mut env.cluster {
-                        cluster.load_entries(&loader.take_shard_entries());
+                        cluster.shard_log().load_entries(&loader.take_shard_entries());
                     }
                     self.open(at)?;
                 }

@@ -32,6 +32,6 @@ pub(super) fn configure_signing(cluster: Option<&mut Cluster>, config: &Config, 
              tls-cluster. If only the nodes can reach the bus, set cluster-allow-open-bus."
         );
     }
-    cluster.set_signing(Signing::new(own_hash, accepted_hashes));
+    cluster.peers_mut().signing = Signing::new(own_hash, accepted_hashes);
     cluster.shared_mut().set_exposed(config.has_open_bus() && acl.iter().any(User::is_guarded));
 }

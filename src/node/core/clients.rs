@@ -171,7 +171,7 @@ impl Core {
     pub fn send_cursor_notice(&mut self, notice: cluster::CursorNotice) {
         self.on_cursor_notice(&notice);
         if let Some(cluster) = &mut self.cluster {
-            cluster.send_cursor_notice(notice);
+            cluster.messenger().send_cursor_notice(notice);
         }
     }
 

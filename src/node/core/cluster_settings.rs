@@ -208,7 +208,7 @@ impl Core {
         if names.into_iter().any(|name| name.eq_ignore_ascii_case(b"min-replicas-to-ack"))
             && let Some(cluster) = &mut self.cluster
         {
-            cluster.allow_fewer_acks();
+            cluster.with_role(|role, cx| role.allow_fewer_acks(cx));
         }
     }
 
@@ -251,7 +251,7 @@ impl Core {
     /// Passes the cluster's pending events (*notices*) to the autopilot.
     #[inline]
     pub fn notify_autopilot(&mut self) {
-        if self.cluster.as_ref().is_some_and(|cluster| cluster.has_notices()) {
+        if self.cluster.as_ref().is_some_and(|cluster| cluster.outbox().has_notices()) {
             self.with_autopilot(|_, _, _| ());
         }
     }
@@ -310,7 +310,8 @@ impl Core {
     /// each as the argument of a PING. Returns true if there were any.
     pub fn propagate_shard_entries(&mut self) -> bool {
         let cluster = self.cluster.as_deref_mut().filter(|cluster| cluster.has_entries());
-        let (entries, records) = cluster.map(Cluster::take_entries).unwrap_or_default();
+        let (entries, records) =
+            cluster.map(|cluster| cluster.shard_log().take_entries()).unwrap_or_default();
         if entries.is_empty() || !self.log.is_wanted() || self.log.is_mirroring() {
             return false;
         }

@@ -67,7 +67,7 @@ impl Core {
     pub fn report_writes(&mut self) {
         let writes = self.writes();
         if let Some((cluster, env)) = self.cluster_and_env() {
-            cluster.note_writes(writes, env);
+            cluster.with_role(|role, cx| role.note_writes(writes, env, cx));
         }
     }
 
@@ -107,7 +107,7 @@ impl Core {
             changes: (self.keyspace.dirty, self.snapshots.stats().last_save.ms()),
         };
         if let Some((cluster, env)) = self.cluster_and_env() {
-            cluster.note_health(facts, env);
+            cluster.with_role(|role, cx| role.watch_health(facts, env, cx));
         }
     }
 
@@ -200,7 +200,9 @@ impl Core {
         });
         if is_covered && let Some(cluster) = &mut self.cluster {
             log::info!("The files have all writes that this member has confirmed.");
-            cluster.note_complete_files(self.durability_marker.started_ms());
+            cluster.with_role(|role, cx| {
+                role.note_complete_files(self.durability_marker.started_ms(), cx)
+            });
         } else if self.durability_marker.describes_other_files(&self.aof) {
             crate::recovery::keep_restored_files(self);
         }
@@ -243,7 +245,7 @@ impl Core {
         self.cluster
             .as_mut()
             .expect("the shard has members")
-            .advance_commit_point(own_offset, replicas, copied);
+            .with_role(|role, cx| role.advance_commit_point(own_offset, replicas, copied, cx));
     }
 
     /// Returns the replicated offset, for the purposes of slot state changes. In quorum mode this
@@ -283,7 +285,7 @@ impl Core {
         let cluster = self.cluster.as_mut().expect("the node has a slot map");
         let is_quorum_mode = cluster.role().has_members();
         let progress = LogProgress { end, replicated, stored, is_quorum_mode };
-        cluster.note_log_progress(progress, clock::now_ms());
+        cluster.shard_log().note_progress(progress, clock::now_ms());
     }
 
     /// Advances the commit point, the log offset that the AOF and enough replicas have reached, and

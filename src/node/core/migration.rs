@@ -90,7 +90,11 @@ impl Core {
         if self.has_consistent_data()
             && let Some(cluster) = &mut self.cluster
         {
-            cluster.send_libraries(to, libraries::texts_of(&self.scripts));
+            cluster::Libraries::send_libraries(
+                to,
+                libraries::texts_of(&self.scripts),
+                cluster.peers_mut(),
+            );
         }
     }
 
@@ -111,7 +115,8 @@ impl Core {
             self.schedule_library_check();
         }
 
-        if self.cluster.as_mut().is_some_and(|cluster| cluster.note_libraries_copied()) {
+        if self.cluster.as_mut().is_some_and(|cluster| cluster.slot_admin().note_libraries_copied())
+        {
             self.migration.libraries = Default::default();
         }
     }
@@ -135,7 +140,7 @@ impl Core {
         let is_paused = self.clients.pause().mode().is_some();
         let is_due = self.cluster_and_env().is_some_and(|(cluster, env)| {
             !cluster.shared().has_checked_libraries
-                && cluster.may_move_slots(env)
+                && cluster.moves().may_move_slots(env)
                 && !cluster.shared().is_behind(cluster.nodes())
         });
         if is_paused || !is_due {

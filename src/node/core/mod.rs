@@ -243,7 +243,7 @@ impl Core {
         self.keyspace.set_now(now.unix_ms());
         self.log.index_mut().set_wall_clock(now.unix_ms());
         if let Some(cluster) = &mut self.cluster {
-            cluster.set_clock_skew(now.skew());
+            cluster.peers_mut().nodes.skew = now.skew();
         }
     }
 

@@ -218,7 +218,7 @@ fn redirect(
     let is_changing = |slot: Option<Slot>| {
         core.cluster
             .as_deref()
-            .is_some_and(|cluster| cluster.is_changing_owner(slot, clock::now_ms()))
+            .is_some_and(|cluster| cluster.moves().is_changing_owner(slot, clock::now_ms()))
     };
 
     let waits = match &error {
@@ -618,7 +618,14 @@ impl ClusterGate<'_> {
     /// Checks a read without keys, such as KEYS, SCAN or DBSIZE.
     #[inline(never)]
     fn check_keyless_read(&self) -> Result<(), Error> {
-        if !self.core.is_loading() && self.cluster.has_keys_of_unknown_age(&self.core.keyspace) {
+        if !self.core.is_loading()
+            && self.cluster.entries().has_keys_of_unknown_age(
+                &self.core.keyspace,
+                self.cluster.peers(),
+                self.cluster.routing(),
+                self.cluster.settings(),
+            )
+        {
             let message = "CLUSTERDOWN This node has no slots, and its keys may be out of date";
             return Err(Error::Custom(message.into()));
         }

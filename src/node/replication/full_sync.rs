@@ -496,7 +496,7 @@ impl Replication {
         env.log.reset(sync.position.offset);
         env.change_feed.logged.lineage.on_log_reset(sync.position.offset);
         if let Some(cluster) = &mut env.cluster {
-            cluster.replace_entries(&loader.take_shard_entries(), env.now.ms());
+            cluster.shard_log().replace_entries(&loader.take_shard_entries(), env.now.ms());
         }
         env.actions.push(ReplicationAction::ForgetChanges);
         if let Some(link) = self.link_mut() {
@@ -544,7 +544,7 @@ impl Replication {
         let free = FreeMode::lazily_if(env.config.replica_lazy_flush);
         env.with_snapshots(|_, data| data.clear(free));
         if let Some(cluster) = &mut env.cluster {
-            cluster.clear_entries();
+            cluster.shard_log().clear();
         }
         env.actions.push(ReplicationAction::ForgetChanges);
         self.data = DataState::Removed;

@@ -148,7 +148,7 @@ impl Replication {
         if can_rescue(offer.offset, env)
             && let Some(cluster) = &mut env.cluster
         {
-            cluster.rescue_data(env.now.ms());
+            cluster.with_role(|role, cx| role.rescue_data(env.now.ms(), cx));
         }
     }
 }

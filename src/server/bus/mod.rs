@@ -205,7 +205,8 @@ impl Bus {
         self.port_probes.retain_mut(|probe| {
             let Some(is_open) = probe.poll() else { return true };
             if let Some((cluster, env)) = core.cluster_and_env() {
-                cluster.note_port_probed(probe.node, is_open, env.now_ms);
+                cluster
+                    .with_role(|role, cx| role.on_port_probed(probe.node, is_open, env.now_ms, cx));
             }
             false
         });
@@ -258,7 +259,7 @@ impl Bus {
 
         let is_waiting = core.durability.has_uncommitted_changes() && core.quorum().is_required();
         if let Some((cluster, env)) = core.cluster_and_env() {
-            cluster.note_uncommitted_writes(is_waiting);
+            cluster.with_role(|role, cx| role.note_uncommitted_writes(is_waiting, cx));
             if cluster.shared().wants_save(env.now_ms) {
                 shared_file::save(self.file.path(), cluster, env.now_ms);
             }
@@ -275,7 +276,7 @@ impl Bus {
             // The members of the shard learn the commit point from the packets of this flush.
             let awaited = core.durability.awaited_offset();
             if let Some((cluster, env)) = core.cluster_and_env() {
-                cluster.exchange_commit_point(awaited, env);
+                cluster.with_role(|role, cx| role.exchange_commit_point(awaited, env, cx));
             }
             self.perform_actions(core);
         }
@@ -319,7 +320,11 @@ impl Bus {
         }
 
         log::debug!("Accepting cluster node connection from {}", new.peer);
-        let id = cluster.link_accepted(&link::ip(&new.peer), &link::ip(&new.local), env.now_ms);
+        let id = cluster.peers_mut().link_accepted(
+            &link::ip(&new.peer),
+            &link::ip(&new.local),
+            env.now_ms,
+        );
         match BusLink::accepted(new, ways, &self.registry, token(id), env.now_ms) {
             Ok(link) => {
                 self.links.insert(id, link);
@@ -327,7 +332,7 @@ impl Bus {
             }
             Err(error) => {
                 log::debug!("Error creating an accepting connection for cluster node: {error}");
-                cluster.link_closed(id);
+                cluster.peers_mut().link_closed(id);
             }
         }
     }
@@ -366,7 +371,9 @@ impl Bus {
         };
         match link.poll_open(&self.registry, token(id), keepalive_s) {
             Ok(Some((peer_ip, local_ip))) => {
-                cluster.link_connected(id, &peer_ip, &local_ip, env);
+                cluster.with_peers(|peers, cx| {
+                    peers.on_connected(id, &peer_ip, &local_ip, env.now_ms, cx.out)
+                });
                 log::trace!("Connected to cluster node at {}", link.peer());
                 self.list_ready(id);
                 self.list_unsent(id);
@@ -388,7 +395,9 @@ impl Bus {
                     let name = node.map_or("", |node| cluster.nodes()[node].id.as_str());
                     log::debug!("Connection with Node {name} at {peer} failed: {reason}");
                 }
-                cluster.link_failed(id, error.kind() == io::ErrorKind::ConnectionRefused);
+                cluster
+                    .peers_mut()
+                    .link_failed(id, error.kind() == io::ErrorKind::ConnectionRefused);
                 self.lose(id, core);
             }
         }
@@ -398,7 +407,7 @@ impl Bus {
     pub fn lose(&mut self, id: LinkId, core: &mut Core) {
         self.remove(id, core);
         if let Some(cluster) = &mut core.cluster {
-            cluster.link_closed(id);
+            cluster.peers_mut().link_closed(id);
         }
     }
 
@@ -618,7 +627,7 @@ impl Bus {
         if loads_own_files && !fsync {
             // The load may still fail and abort the start, so defer changes that are safe to lose.
             cluster.note_saved(true, env.now_ms);
-            cluster.request_save(SaveUrgency::Write);
+            cluster.store_mut().request_save(SaveUrgency::Write);
             return;
         }
 
@@ -665,7 +674,11 @@ impl Bus {
     fn on_queue_change(&mut self, id: LinkId, core: &mut Core) {
         self.list_unsent(id);
         if let (Some(link), Some(cluster)) = (self.links.get(&id), &mut core.cluster) {
-            cluster.note_link_queue(id, link.queue.unsent_bytes(), link.allocated_bytes());
+            cluster.peers_mut().note_link_queue(
+                id,
+                link.queue.unsent_bytes(),
+                link.allocated_bytes(),
+            );
         }
         self.charge(id, core);
     }
@@ -726,7 +739,7 @@ fn take_packets(id: LinkId, link: &mut BusLink, bytes: &[u8], core: &mut Core) -
         if debug.drops_packet(kind_of(packet)) {
             log::warn!("Dropping packet that matches debug drop filter");
             if let Some(kind) = kind_of(packet).and_then(MessageKind::from_wire) {
-                cluster.count_dropped_packet(kind);
+                cluster.peers_mut().stats.received[kind as usize] += 1;
             }
             if debug.closes_link_on_drop {
                 return (consumed, Stop::Gone);
@@ -740,7 +753,7 @@ fn take_packets(id: LinkId, link: &mut BusLink, bytes: &[u8], core: &mut Core) -
             cluster.receive(id, packet, env);
         }
         autopilot.take_notices(cluster, env);
-        cluster.dial_back(id, env.now_ms);
+        cluster.peers_mut().dial_back(id, env.now_ms);
     }
     match cluster.peers().links().get(id) {
         Some(_) => (consumed, Stop::Budget),
@@ -757,7 +770,7 @@ fn kind_of(packet: &[u8]) -> Option<u16> {
 /// Counts and logs an invalid packet. The caller must close the link, because the start of the next
 /// packet is unknown.
 fn refuse(cluster: &mut Cluster, link: &BusLink, reason: DecodeError) {
-    cluster.count_malformed_packet();
+    cluster.peers_mut().stats.malformed += 1;
     log::warn!(
         "Bad message length or signature received on the Cluster bus from {} ({reason})",
         link.peer()

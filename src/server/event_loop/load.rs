@@ -283,7 +283,7 @@ impl EventLoop {
                 with_aof(core, &self.waker, |_, env| loaded.rewrite(env))?;
             }
             if let Some(cluster) = &mut core.cluster {
-                cluster.note_loaded_offset(loaded.offset);
+                cluster.shard_log().note_loaded_offset(loaded.offset);
             }
             if let Some(position) = loaded.position.take() {
                 core.continue_history(position, loaded.selected_db);
@@ -338,7 +338,7 @@ fn on_file_slice(core: &mut Core, slice: FileSlice) -> bool {
         core.continue_history(position, db);
     }
     if let Some(cluster) = &mut core.cluster {
-        cluster.load_entries(&slice.shard_entries);
+        cluster.shard_log().load_entries(&slice.shard_entries);
     }
     for (db, key) in &slice.expired {
         core.log_expired(*db, key);

@@ -182,7 +182,7 @@ impl<'a> Reconfiguration<'a> {
         let (Some(bus), Some(cluster)) = (&mut self.bus, &mut core.cluster) else {
             return true;
         };
-        cluster.request_save(SaveUrgency::Sync);
+        cluster.store_mut().request_save(SaveUrgency::Sync);
         cluster.shared_mut().request_save();
         let mine = cluster.me().id;
         succeeds(bus.file().relocate(path, mine.as_str()))

@@ -107,7 +107,7 @@ impl EventLoop {
         let timeout_ms = u64::from(core.config.shutdown_timeout) * 1000;
         let offset = core.log.end();
         if let Some(cluster) = &mut core.cluster {
-            cluster.begin_shutdown();
+            cluster.with_role(|role, cx| role.begin_shutdown(cx));
         }
         let hands_over = begin_handover(core, options);
 
@@ -168,7 +168,7 @@ impl EventLoop {
             signals.reset();
         }
         if let Some(cluster) = &mut core.cluster {
-            cluster.cancel_shutdown();
+            cluster.with_role(|role, _| role.cancel_shutdown());
         }
         if let Lifecycle::WaitingForReplicas { .. } = core.lifecycle {
             core.lifecycle = Lifecycle::Running;
@@ -339,7 +339,7 @@ fn begin_handover(core: &mut Core, options: ShutdownOptions) -> bool {
     } else if core.config.shutdown_timeout == 0 {
         warn_of_no_handover("shutdown-timeout is 0");
     } else {
-        cluster.begin_handover(core.now.ms());
+        cluster.with_role(|role, _| role.begin_handover(core.now.ms()));
     }
     cluster.role().is_handing_over()
 }
@@ -354,10 +354,10 @@ fn has_waited(core: &mut Core, options: ShutdownOptions, offset: u64, until_ms: 
         return is_late || core.replication.all_have(offset);
     };
 
-    match cluster.poll_handover(&replicas, now_ms) {
+    match cluster.with_role(|role, cx| role.poll_handover(&replicas, now_ms, cx)) {
         Some(Handover::Running) if !is_late => return false,
         Some(Handover::Running) if cluster.has_slots() => {
-            cluster.begin_shutdown();
+            cluster.with_role(|role, cx| role.begin_shutdown(cx));
             warn_of_no_handover("shutdown-timeout has passed");
         }
         Some(Handover::Running | Handover::Done) => log::info!("The slots are handed over."),

@@ -349,7 +349,7 @@ fn wake_cluster(core: &mut Core, cycles: CycleClock) {
         && core.durability.pause_detector.has_missed_time(core.now, cycles)
     {
         log::info!("The clocks have jumped apart, so this machine may have been paused.");
-        cluster.distrust_lease();
+        cluster.with_role(|role, cx| role.distrust_lease(cx));
     }
 }
 

@@ -91,7 +91,7 @@ impl Victim {
     }
 
     fn accept(&mut self) -> LinkId {
-        self.cluster.link_accepted(IP, IP, START_MS + self.time_ms)
+        self.cluster.peers_mut().link_accepted(IP, IP, START_MS + self.time_ms)
     }
 
     fn receive(&mut self, link: LinkId, packet: &[u8]) {
@@ -135,13 +135,13 @@ impl Victim {
         autopilot.poll(cluster, env);
         cluster.before_sleep(env);
         if cluster.has_entries() {
-            cluster.take_entries();
+            cluster.shard_log().take_entries();
         }
         if cluster.slot_states().awaits_log() {
             let has_members = cluster.role().has_members();
             let progress =
                 LogProgress { end: 1, replicated: 1, stored: 1, is_quorum_mode: has_members };
-            cluster.note_log_progress(progress, env.now_ms);
+            cluster.shard_log().note_progress(progress, env.now_ms);
         }
 
         for action in cluster.take_actions() {
@@ -152,7 +152,9 @@ impl Victim {
     fn perform(&mut self, action: ClusterAction) {
         let env = after(self.time_ms);
         match action {
-            ClusterAction::Connect { link, .. } => self.cluster.link_connected(link, IP, IP, env),
+            ClusterAction::Connect { link, .. } => self
+                .cluster
+                .with_peers(|peers, cx| peers.on_connected(link, IP, IP, env.now_ms, cx.out)),
             ClusterAction::BeginTerm => self.cluster.begin_term(),
             ClusterAction::Save { .. } => {
                 self.restarted();
@@ -186,7 +188,13 @@ impl Victim {
             0..5 => PacketBody::Shard(&text),
             5..7 => PacketBody::Autopilot(&text),
             7 => PacketBody::Greeting(&text),
-            8 => return self.cluster.apply_entry(&text, EntrySource::Primary, env.now_ms),
+            8 => {
+                return self.cluster.shard_log().apply_entry(
+                    &text,
+                    EntrySource::Primary,
+                    env.now_ms,
+                );
+            }
             9 => {
                 *self = self.restarted();
                 return self.cluster.on_loaded(env);

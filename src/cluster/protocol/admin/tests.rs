@@ -6,8 +6,8 @@ use base::rng::Rng;
 
 use super::*;
 use crate::protocol::{
-    ClusterAction, ClusterNode, ClusterSettings, NodeAddress, NodeFlags, ReplicationProgress,
-    ShardId, SlotKeys,
+    ClusterAction, ClusterNode, ClusterSettings, NodeAddress, NodeFlags, NodeIndex,
+    ReplicationProgress, ShardId, SlotKeys,
 };
 
 /// Slots with a key.
@@ -95,7 +95,7 @@ fn pair() -> (Cluster, NodeIndex, Vec<u8>) {
     let mut cluster = alone();
     let other = add_node(&mut cluster, 7, NodeFlags::PRIMARY);
     let id = cluster.peers.nodes[other].id.as_bytes().to_vec();
-    cluster.add_slots(ranges(&[(1, 2)]), Keys::none().env()).unwrap();
+    cluster.slot_admin().add_slots(ranges(&[(1, 2)]), Keys::none().env()).unwrap();
     cluster.set_owner([9], other);
     take_work(&mut cluster);
     (cluster, other, id)
@@ -120,16 +120,25 @@ fn slots_are_added_all_or_none() {
         (&[(3, 5), (7, 6)], AdminError::EndBeforeStart(Slot(7), Slot(6))),
     ];
     for (given, error) in refused {
-        assert_eq!(cluster.add_slots(ranges(given), Keys::none().env()), Err(error.clone()));
+        assert_eq!(
+            cluster.slot_admin().add_slots(ranges(given), Keys::none().env()),
+            Err(error.clone())
+        );
     }
     let mut late = ranges(&[(3, 3)]);
     late.push(Err(AdminError::InvalidSlot));
-    assert_eq!(cluster.add_slots(late, Keys::none().env()), Err(AdminError::InvalidSlot));
+    assert_eq!(
+        cluster.slot_admin().add_slots(late, Keys::none().env()),
+        Err(AdminError::InvalidSlot)
+    );
     assert_eq!((mine(&cluster), cluster.out.todo), (vec![1, 2], Todo::empty()));
     assert!(!cluster.wants_save());
 
     cluster.open_slot(Slot(4), other);
-    assert_eq!(cluster.add_slots(ranges(&[(3, 5), (16383, 16383)]), Keys::none().env()), Ok(()));
+    assert_eq!(
+        cluster.slot_admin().add_slots(ranges(&[(3, 5), (16383, 16383)]), Keys::none().env()),
+        Ok(())
+    );
     assert_eq!(mine(&cluster), [1, 2, 3, 4, 5, 16383]);
     assert_eq!(cluster.slots().importing_from(Slot(4)), None);
     cluster.commit_entries();
@@ -139,21 +148,24 @@ fn slots_are_added_all_or_none() {
 #[test]
 fn slots_of_any_owner_can_be_deleted() {
     let (mut cluster, ..) = pair();
-    let unowned = cluster.del_slots(ranges(&[(1, 3)]), Keys::none().env());
+    let unowned = cluster.slot_admin().del_slots(ranges(&[(1, 3)]), Keys::none().env());
     assert_eq!(unowned, Err(AdminError::SlotUnassigned(Slot(3))));
-    let twice = cluster.del_slots(ranges(&[(1, 1), (1, 1)]), Keys::none().env());
+    let twice = cluster.slot_admin().del_slots(ranges(&[(1, 1), (1, 1)]), Keys::none().env());
     assert_eq!(twice, Err(AdminError::SlotTwice(Slot(1))));
     assert_eq!(cluster.slots().assigned(), 3);
-    assert_eq!(cluster.del_slots(ranges(&[(1, 1), (9, 9)]), Keys::none().env()), Ok(()));
+    assert_eq!(
+        cluster.slot_admin().del_slots(ranges(&[(1, 1), (9, 9)]), Keys::none().env()),
+        Ok(())
+    );
     assert_eq!((mine(&cluster), cluster.slots().assigned()), (vec![2], 1));
 }
 
 #[test]
 fn flushing_slots_needs_an_empty_node() {
     let (mut cluster, other, _) = pair();
-    let full = cluster.flush_slots(Keys::in_slot(1).env());
+    let full = cluster.slot_admin().flush_slots(Keys::in_slot(1).env());
     assert_eq!(full, Err(AdminError::FlushNeedsEmpty));
-    assert_eq!(cluster.flush_slots(Keys::none().env()), Ok(()));
+    assert_eq!(cluster.slot_admin().flush_slots(Keys::none().env()), Ok(()));
     assert_eq!((mine(&cluster), cluster.slots().count_of(other)), (vec![], 1));
 }
 
@@ -164,8 +176,9 @@ fn only_the_owner_marks_a_slot_as_migrating_and_others_as_importing() {
     let replica = cluster.peers.nodes[replica].id.as_bytes().to_vec();
     let mine = cluster.me().id.as_bytes().to_vec();
     let keys = Keys::none();
-    let mut set =
-        |slot, change: SlotChange<'_>| cluster.set_slot(Slot(slot), change, 0, keys.env());
+    let mut set = |slot, change: SlotChange<'_>| {
+        cluster.slot_admin().set_slot(Slot(slot), change, 0, keys.env())
+    };
     let unknown = || AdminError::UnknownPeer(b"nobody".as_slice().into());
 
     assert_eq!(set(9, SlotChange::Migrating(&id)), Err(AdminError::NotOwner(Slot(9))));
@@ -185,7 +198,10 @@ fn only_the_owner_marks_a_slot_as_migrating_and_others_as_importing() {
     assert_eq!(cluster.slots().importing_from(Slot(9)), Some(other));
     assert_eq!(take_work(&mut cluster), (true, Some(true)));
     for slot in [1, 7, 9] {
-        assert_eq!(cluster.set_slot(Slot(slot), SlotChange::Stable, 0, keys.env()), Ok(()));
+        assert_eq!(
+            cluster.slot_admin().set_slot(Slot(slot), SlotChange::Stable, 0, keys.env()),
+            Ok(())
+        );
     }
     let open = cluster.slots().migrating().count() + cluster.slots().importing().count();
     assert_eq!(open, 0);
@@ -195,19 +211,23 @@ fn only_the_owner_marks_a_slot_as_migrating_and_others_as_importing() {
 fn a_slot_can_be_given_away_only_without_keys() {
     let (mut cluster, other, id) = pair();
     let give = SlotChange::Node(&id);
-    cluster.set_slot(Slot(1), SlotChange::Migrating(&id), 0, Keys::none().env()).unwrap();
-    let full = cluster.set_slot(Slot(1), give, 0, Keys::in_slot(1).env());
+    cluster
+        .slot_admin()
+        .set_slot(Slot(1), SlotChange::Migrating(&id), 0, Keys::none().env())
+        .unwrap();
+    let full = cluster.slot_admin().set_slot(Slot(1), give, 0, Keys::in_slot(1).env());
     assert_eq!(full, Err(AdminError::HoldsKeys(Slot(1))));
     assert_eq!(cluster.slots().migrating_to(Slot(1)), Some(other));
-    assert_eq!(cluster.set_slot(Slot(1), give, 0, Keys::in_slot(2).env()), Ok(()));
+    assert_eq!(cluster.slot_admin().set_slot(Slot(1), give, 0, Keys::in_slot(2).env()), Ok(()));
     assert_eq!(cluster.slots().migrating_to(Slot(1)), None);
     assert_eq!(cluster.slots().owner(Slot(1)), Some(other));
     assert_eq!(cluster.leaders.current_epoch(), Epoch(0), "only the new owner takes a new epoch");
 
-    let unknown = cluster.set_slot(Slot(2), SlotChange::Node(b"x\0y"), 0, Keys::none().env());
+    let unknown =
+        cluster.slot_admin().set_slot(Slot(2), SlotChange::Node(b"x\0y"), 0, Keys::none().env());
     assert_eq!(unknown.unwrap_err().to_string(), "Unknown node x");
     cluster.peers.nodes[other].flags = NodeFlags::REPLICA;
-    let to_replica = cluster.set_slot(Slot(2), give, 0, Keys::none().env());
+    let to_replica = cluster.slot_admin().set_slot(Slot(2), give, 0, Keys::none().env());
     assert_eq!(to_replica, Err(AdminError::TargetNotPrimary));
 }
 
@@ -218,15 +238,21 @@ fn the_new_owner_of_an_imported_slot_takes_a_new_epoch() {
     cluster.peers.nodes[other].config_epoch = Epoch(5);
     cluster.leaders.note_epoch(Epoch(5));
     let keys = Keys::in_slot(9);
-    cluster.set_slot(Slot(9), SlotChange::Importing(&id), 0, keys.env()).unwrap();
-    assert_eq!(cluster.set_slot(Slot(9), SlotChange::Node(&me), 0, keys.env()), Ok(()));
+    cluster.slot_admin().set_slot(Slot(9), SlotChange::Importing(&id), 0, keys.env()).unwrap();
+    assert_eq!(
+        cluster.slot_admin().set_slot(Slot(9), SlotChange::Node(&me), 0, keys.env()),
+        Ok(())
+    );
     assert_eq!(mine(&cluster), [1, 2, 9]);
     assert_eq!(cluster.slots().importing_from(Slot(9)), None);
     assert_eq!((cluster.me().config_epoch, cluster.leaders.current_epoch()), (Epoch(6), Epoch(6)));
     assert_eq!(take_work(&mut cluster), (true, Some(true)));
 
     // If the slot was not imported, the epoch does not change.
-    assert_eq!(cluster.set_slot(Slot(10), SlotChange::Node(&me), 0, keys.env()), Ok(()));
+    assert_eq!(
+        cluster.slot_admin().set_slot(Slot(10), SlotChange::Node(&me), 0, keys.env()),
+        Ok(())
+    );
     assert_eq!(cluster.me().config_epoch, Epoch(6));
 }
 
@@ -235,9 +261,9 @@ fn replicas_refuse_setslot() {
     let (mut cluster, other, id) = pair();
     cluster.with_role(|role, cx| role.become_replica(other, cx));
     let keys = Keys::none();
-    let refused = cluster.set_slot(Slot(1), SlotChange::Stable, 0, keys.env());
+    let refused = cluster.slot_admin().set_slot(Slot(1), SlotChange::Stable, 0, keys.env());
     assert_eq!(refused, Err(AdminError::SetSlotOnReplica));
-    assert_eq!(cluster.check_set_slot(), Err(AdminError::SetSlotOnReplica));
+    assert_eq!(cluster.moves().check_set_slot(), Err(AdminError::SetSlotOnReplica));
     assert_eq!(cluster.forget(&id, NOW_MS), Err(AdminError::ForgetMyPrimary));
 }
 
@@ -289,7 +315,7 @@ fn after_a_reset_the_node_knows_no_other_nodes() {
 #[test]
 fn a_replica_deletes_its_keys_when_it_is_reset() {
     let (mut cluster, other, _) = pair();
-    cluster.flush_slots(Keys::none().env()).unwrap();
+    cluster.slot_admin().flush_slots(Keys::none().env()).unwrap();
     cluster.with_role(|role, cx| role.become_replica(other, cx));
     assert_eq!(cluster.reset(ResetKind::Soft, Keys::in_slot(9).env()), Ok(()));
     assert!(cluster.me().is_primary() && !cluster.me().is_replica());
@@ -306,7 +332,7 @@ fn replicate_reports_wrong_arguments_first() {
     assert_eq!(cluster.replicate(b"x", keys.env()), Err(unknown));
     assert_eq!(cluster.replicate(&me, keys.env()), Err(AdminError::ReplicateMyself));
     assert_eq!(cluster.replicate(&id, keys.env()), Err(AdminError::ReplicateNeedsEmpty));
-    cluster.flush_slots(keys.env()).unwrap();
+    cluster.slot_admin().flush_slots(keys.env()).unwrap();
     let full = cluster.replicate(&id, Keys::in_slot(1).env());
     assert_eq!(full, Err(AdminError::ReplicateNeedsEmpty));
     cluster.peers.nodes[other].flags = NodeFlags::REPLICA;
@@ -318,7 +344,7 @@ fn replicate_reports_wrong_arguments_first() {
 fn a_replica_follows_the_address_of_its_primary() {
     let (mut cluster, other, id) = pair();
     let keys = Keys::none();
-    cluster.flush_slots(keys.env()).unwrap();
+    cluster.slot_admin().flush_slots(keys.env()).unwrap();
     cluster.open_slot(Slot(5), other);
     assert_eq!(cluster.replicate(&id, keys.env()), Ok(()));
     assert!(cluster.me().is_replica() && !cluster.me().is_primary());

@@ -45,6 +45,11 @@ pub struct Nodes {
 }
 
 impl Nodes {
+    /// Converts a reading of the timer clock to wall-clock time.
+    pub fn unix_ms(&self, timer_ms: u64) -> u64 {
+        self.skew.to_unix_ms(timer_ms)
+    }
+
     /// Adds a node whose id is not in the table. Returns `None` if the table is full.
     pub fn insert(&mut self, node: ClusterNode) -> Option<NodeIndex> {
         debug_assert!(!self.by_id.contains_key(&node.id));

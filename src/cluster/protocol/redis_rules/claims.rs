@@ -22,7 +22,9 @@ pub fn process_claims(cluster: &mut Cluster, sender: NodeIndex, header: &PacketH
     {
         let shard = cluster.peers.nodes[sender].shard;
         let slots = to_slots(&header.slots);
-        cluster.change_slots(|states| states.change(|map| map.on_claim(shard, &slots)));
+        cluster
+            .slot_context()
+            .change_slots(|states| states.change(|map| map.on_claim(shard, &slots)));
     }
 
     // A sender that has lost its config epoch with an unsaved nodes.conf is reminded of it.
@@ -41,7 +43,7 @@ pub fn process_claims(cluster: &mut Cluster, sender: NodeIndex, header: &PacketH
     }
 
     if cluster.leaders.is_mixed() {
-        cluster.refresh_leaders();
+        cluster.slot_context().refresh_leaders();
         if let Some(update) = cluster.redis_rules().update_for(sender, header) {
             cluster.peers.send(cluster.peers.nodes[sender].link, update);
         }
@@ -60,7 +62,7 @@ fn on_foreign_claim(
     if shard == cluster.me().shard {
         cluster.follow_successor();
     }
-    cluster.refresh_leaders();
+    cluster.slot_context().refresh_leaders();
     if cluster.leaders.primary(shard) != Some(claimant) {
         return;
     }
@@ -70,7 +72,7 @@ fn on_foreign_claim(
     }
 
     let peers = [(shard, PeerShard::Foreign { config_epoch: epoch.0 })].into();
-    cluster.with_slot_map(env, |states, cx| {
+    cluster.slot_context().with_slot_map(env, |states, cx| {
         let cx = SlotMapContext { peers: &peers, ..*cx };
         states.change(|map| map.on_foreign_claim(shard, epoch.0, &to_slots(slots), &cx));
     });

@@ -46,7 +46,7 @@ pub(super) struct Condition {
 
 impl Role {
     /// Updates the health of this node and the quarantine of all nodes. Call this in each cron run.
-    pub(crate) fn watch_health(&mut self, facts: HealthFacts, env: Env, cx: &mut RoleContext) {
+    pub fn watch_health(&mut self, facts: HealthFacts, env: Env, cx: &mut RoleContext) {
         let now_ms = env.now_ms;
         self.condition.is_disk_fast = facts.is_disk_fast;
         self.note_written_offset(facts, env, cx);

@@ -574,7 +574,7 @@ impl Role {
     }
 
     /// Handles a voter's refusal, which carries the member configuration that the voter knows.
-    pub fn on_refusal(
+    pub(crate) fn on_refusal(
         &mut self,
         shard: ShardId,
         config: &JointConfig<NodeId>,
@@ -607,7 +607,7 @@ impl Role {
     }
 
     /// CLUSTER FAILOVER TAKEOVER: this replica needs neither promises nor votes.
-    pub fn take_over(&mut self, env: Env, cx: &mut RoleContext) -> Option<Term<NodeId>> {
+    pub(crate) fn take_over(&mut self, env: Env, cx: &mut RoleContext) -> Option<Term<NodeId>> {
         log::info!("Taking over the master (user request).");
         self.end_manual_failover(cx.out);
         let max_epoch = cx.leaders.max_epoch(&cx.peers.nodes);

@@ -29,7 +29,7 @@ pub(super) enum LogSource {
 
 impl Role {
     /// Tells the event loop where the log comes from, if that has changed.
-    pub fn follow_primary(&mut self, cx: &mut RoleContext) {
+    pub(crate) fn follow_primary(&mut self, cx: &mut RoleContext) {
         let Some(source) = self.changed_source(cx) else { return };
         match &source {
             LogSource::Myself(term) => {

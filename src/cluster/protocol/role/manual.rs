@@ -143,8 +143,11 @@ impl Role {
         }
     }
 
-    /// Call this when a probe of the client port of `node` has ended.
-    pub(crate) fn on_port_probed(&mut self, node: NodeIndex, now_ms: u64, cx: &mut RoleContext) {
+    /// Handles the result of [`ClusterAction::ProbePort`].
+    pub fn on_port_probed(&mut self, id: NodeId, is_open: bool, now_ms: u64, cx: &mut RoleContext) {
+        let Some(node) = cx.peers.nodes.find_other(&id) else { return };
+        cx.peers.on_port_probed(node, is_open, now_ms);
+
         let probed = &cx.peers.nodes[node];
         if self.probed_successor.take_if(|id| *id == probed.id).is_some()
             && cx.me().is_primary()
@@ -229,13 +232,13 @@ impl Role {
     /// Call this before the end of each iteration. `is_waiting` is whether this primary has writes
     /// that replicas have yet to acknowledge.
     #[inline]
-    pub fn note_uncommitted_writes(&mut self, is_waiting: bool, out: &mut Outbox) {
+    pub fn note_uncommitted_writes(&mut self, is_waiting: bool, cx: &mut RoleContext) {
         if let Some(ManualFailover { side: FailoverSide::Paused { offset, .. }, .. }) =
             &mut self.manual
             && *offset != PausedOffset::Final
         {
             *offset = if is_waiting { PausedOffset::Uncommitted } else { PausedOffset::Open };
-            out.mark(Todo::FAILOVER);
+            cx.out.mark(Todo::FAILOVER);
         }
     }
 

@@ -290,7 +290,7 @@ impl Role {
     /// Advances the commit point. `own` is the offset up to which this node has stored the log as
     /// durably as its settings require. `replicas` yields the node, term and corresponding offset
     /// of each replication session.
-    pub fn commit(
+    pub fn advance_commit_point(
         &mut self,
         own: u64,
         replicas: impl Iterator<Item = (NodeId, Term<NodeId>, u64)>,

@@ -172,14 +172,14 @@ struct Announced {
 /// What [`Role`] needs from the rest of the cluster.
 pub struct RoleContext<'a> {
     pub settings: &'a ClusterSettings,
-    pub peers: &'a mut Peers,
-    pub leaders: &'a mut Leaders,
-    pub routing: &'a Routing,
-    pub slot_states: &'a SlotStates,
-    pub entries: &'a ShardLogEntries,
-    pub store: &'a Store,
-    pub rng: &'a mut Rng,
-    pub out: &'a mut Outbox,
+    pub(super) peers: &'a mut Peers,
+    pub(super) leaders: &'a mut Leaders,
+    pub(super) routing: &'a Routing,
+    pub(super) slot_states: &'a SlotStates,
+    pub(super) entries: &'a ShardLogEntries,
+    pub(super) store: &'a Store,
+    pub(super) rng: &'a mut Rng,
+    pub(super) out: &'a mut Outbox,
 }
 
 impl RoleContext<'_> {
@@ -306,8 +306,10 @@ impl Role {
         self.local_data
     }
 
-    pub(super) fn set_local_data(&mut self, local_data: LocalData) {
+    /// Call this when the data files are corrupt or must win, and when that has ended.
+    pub fn set_local_data(&mut self, local_data: LocalData, cx: &mut RoleContext) {
         self.local_data = local_data;
+        cx.out.mark(Todo::SHARD | Todo::FAILOVER);
     }
 
     pub fn is_stopping(&self) -> bool {
@@ -385,7 +387,7 @@ impl Role {
     }
 
     /// Does nothing on a primary.
-    pub fn become_primary(&mut self, cx: &mut RoleContext) {
+    pub(super) fn become_primary(&mut self, cx: &mut RoleContext) {
         if let RoleKind::Replica { .. } = self.kind {
             self.kind = match self.source {
                 LogSource::Nobody => RoleKind::Recovering,
@@ -492,16 +494,17 @@ impl Role {
     /// The whole volume could be an old copy, in which case that claim is outdated. The member
     /// therefore relies on its files only after a node timeout, which gives all running members
     /// time to take part in the election.
-    pub fn restore(&mut self, started_ms: u64, settings: &ClusterSettings) {
-        self.shard.restore(started_ms, settings.node_timeout_ms);
+    pub fn note_complete_files(&mut self, started_ms: u64, cx: &RoleContext) {
+        self.shard.restore(started_ms, cx.settings.node_timeout_ms);
     }
 
-    /// Invalidates the current lease, and any lease that is still being requested. The primary then
+    /// Call this if the timer clock may have stood still, as in a paused virtual machine. It
+    /// invalidates the current lease, and any lease that is still being requested. The primary then
     /// asks the members for a new lease.
-    pub(super) fn distrust_lease(&mut self, out: &mut Outbox) {
+    pub fn distrust_lease(&mut self, cx: &mut RoleContext) {
         self.void_until_ms = self.requested_until_ms;
         self.pacemaker.send_again();
-        out.mark(Todo::SHARD);
+        cx.out.mark(Todo::SHARD);
     }
 
     /// Runs the periodic work, once per cron.

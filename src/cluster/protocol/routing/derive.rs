@@ -1,13 +1,13 @@
 //! The one place that derives the slot table. The table has two inputs:
 //!
 //! - **The slot map.** It is kept in a [`SlotSource`], which only this file can change. Each change
-//!   goes through [`Cluster::change_slots`] or [`Cluster::with_slot_map`], and both update the
-//!   table before they return, so a caller cannot forget to.
+//!   goes through [`SlotContext::change_slots`] or [`SlotContext::with_slot_map`], and both
+//!   update the table before they return, so a caller cannot forget to.
 //! - **The primary of each shard.** [`Leaders`] computes it from the node table, which is
 //!   inconsistent while a heartbeat or a failover is half processed. Code that changes a role
 //!   therefore only sets [`Todo::LEADERS`]. The flag is honored by the next change of the slot map,
-//!   and by [`Cluster::refresh_leaders`], which runs after each packet and at the end of each
-//!   event-loop iteration.
+//!   and by [`SlotContext::refresh_leaders`], which runs after each packet and at the end of
+//!   each event-loop iteration.
 //!
 //! [`Leaders`]: crate::Leaders
 //!
@@ -19,8 +19,9 @@ use std::ops::Deref;
 use base::slots::Slot;
 use consensus::slot_map::{RangeMap, ShardTerms, SlotMapContext, SlotSpan, SlotStatus, Slots};
 
+use crate::protocol::ownership::SlotContext;
 use crate::protocol::slot_states::span_of;
-use crate::protocol::{Cluster, Env, Epoch, NodeFlags, SaveUrgency, ShardId, SlotStates, Todo};
+use crate::protocol::{Env, Epoch, NodeFlags, Router, SaveUrgency, ShardId, SlotStates, Todo};
 
 /// The slot states from which the slot table is derived. Other files can read them, but can change
 /// them only through the methods in this file.
@@ -36,7 +37,7 @@ impl Deref for SlotSource {
 }
 
 impl SlotSource {
-    /// Wraps the states of a starting node, whose table [`Cluster::refresh_leaders`] then derives.
+    /// Wraps the states of a starting node. [`SlotContext::refresh_leaders`] derives its table.
     pub fn new(states: SlotStates) -> SlotSource {
         SlotSource(states)
     }
@@ -53,18 +54,18 @@ impl SlotSource {
     }
 }
 
-impl Cluster {
+impl SlotContext<'_> {
     /// Changes the slot states, and brings the slot table up to date.
     pub(in crate::protocol) fn change_slots<R>(
         &mut self,
         change: impl FnOnce(&mut SlotStates) -> R,
     ) -> R {
         let result = change(&mut self.slot_states.0);
-        self.derive_slot_table();
+        self.refresh_leaders();
         result
     }
 
-    /// Like [`Cluster::change_slots`], for the rules that depend on the rest of the node.
+    /// Like [`SlotContext::change_slots`], for the rules that depend on the rest of the node.
     pub(in crate::protocol) fn with_slot_map<R>(
         &mut self,
         env: Env,
@@ -74,14 +75,14 @@ impl Cluster {
 
         let config_epoch = self.me().config_epoch.0;
         let max_epoch = self.leaders.max_epoch(self.nodes()).0;
-        let peers = self.slot_states.peer_shards(env.now_ms, &self.leaders, self.nodes());
-        let has_lease = self.role.has_lease(env.now_ms) && self.may_write_versions();
+        let peers = self.slot_states.peer_shards(env.now_ms, self.leaders, self.nodes());
+        let has_lease = self.role.has_lease(env.now_ms) && self.moves().may_write_versions();
         let is_cluster_up = self.routing.size() > 0
             && self.electorate().reaches_majority()
             && !(self.settings.require_full_coverage && self.has_failing_owner());
 
         let is_group = self.settings.is_group();
-        let in_flight = &self.in_flight;
+        let in_flight = &*self.in_flight;
         let is_occupied = |&slot: &Slot| {
             (!is_group && env.keys.keys_in_slot(slot) > 0) || in_flight.has_batch(slot)
         };
@@ -102,7 +103,7 @@ impl Cluster {
             others_epoch: max_epoch - u64::from(config_epoch == max_epoch && max_epoch > 0),
         };
         let result = change(&mut self.slot_states.0, &cx);
-        self.derive_slot_table();
+        self.refresh_leaders();
         result
     }
 
@@ -112,14 +113,10 @@ impl Cluster {
         nodes.any(|(index, node)| node.is(NodeFlags::FAILING) && self.routing.owns_slots(index))
     }
 
-    /// Applies pending changes of roles to the leaders and the slot table. The node table must be
-    /// consistent. This costs almost nothing if no role has changed.
+    /// Applies pending changes of roles to the leaders, and recomputes the rows of the changed
+    /// slots, or all rows if any shard has a new primary. The node table must be consistent. This
+    /// costs almost nothing if nothing has changed.
     pub(in crate::protocol) fn refresh_leaders(&mut self) {
-        self.derive_slot_table();
-    }
-
-    /// Recomputes the rows of the changed slots, or all rows if any shard has a new primary.
-    fn derive_slot_table(&mut self) {
         // One pass can change the inputs again, for example when it finds that a shard has ended.
         loop {
             let has_new_leaders = self.out.todo.contains(Todo::LEADERS) && self.update_leaders();
@@ -135,7 +132,9 @@ impl Cluster {
             }
             self.raise_current_epoch(&statuses);
 
-            let router = self.router();
+            let SlotContext { settings, leaders, role, slot_states, routing, .. } = &*self;
+            let router =
+                Router { settings, nodes: self.nodes(), leaders, role, slot_states, routing };
             let is_replaced = router.is_replaced();
             let rows = statuses.filter_map(|status| Some(router.row_of(status, is_replaced)));
             let changed_rows = self.routing.slots.update(&rows);

@@ -8,10 +8,11 @@ use base::slots::Slot;
 use consensus::slot_map::Slots;
 use serde::{Deserialize, Serialize};
 
-use super::{SlotStates, to_set, to_slots};
+use super::{SlotRecords, SlotStates, to_set, to_slots};
+use crate::protocol::ownership::Ownership;
 use crate::protocol::{
     AdminError, Env, InFlightKeys, KeyState, Leaders, MigrationId, NodeFlags, NodeId, NodeIndex,
-    Nodes, Routing, ServiceState, SlotSet, SlotState, slots_of_ranges,
+    Nodes, Role, Routing, ServiceState, SlotSet, SlotState, Store, slots_of_ranges,
 };
 
 /// The outcome of a transfer offer, from the source's point of view.
@@ -41,6 +42,11 @@ impl SlotStates {
     #[inline]
     pub fn version(&self) -> u64 {
         self.version
+    }
+
+    /// The records of all slots in the log of this node's shard.
+    pub fn records(&self) -> SlotRecords {
+        self.map.snapshot().records
     }
 
     /// The slots whose keys no client may see on this node.
@@ -132,9 +138,21 @@ pub struct SlotMoves<'a> {
     pub routing: &'a Routing,
     pub slot_states: &'a SlotStates,
     pub in_flight: &'a InFlightKeys,
+    pub role: &'a Role,
+    pub store: &'a Store,
+    pub(in crate::protocol) ownership: &'a Ownership,
 }
 
 impl<'a> SlotMoves<'a> {
+    /// Returns an error if this node is a replica, which must not run SETSLOT. The command calls
+    /// this before it parses its arguments.
+    pub fn check_set_slot(&self) -> Result<(), AdminError> {
+        if self.nodes.me().is_replica() {
+            return Err(AdminError::SetSlotOnReplica);
+        }
+        if self.role.leads() { Ok(()) } else { Err(AdminError::NoTerm) }
+    }
+
     /// The slots that `node` owns and still claims, or `None` if there are none.
     pub fn claimed_by(&self, node: NodeIndex) -> Option<SlotSet> {
         let mut slots = self.routing.slots().owned_by(node)?.clone();
@@ -157,7 +175,7 @@ impl<'a> SlotMoves<'a> {
     }
 
     /// Returns the slots whose keys TRIMSLOTS removes. `ranges` is as for
-    /// [`crate::protocol::Cluster::add_slots`]. Unless `must_obey` is set, it is an error if this
+    /// [`crate::SlotAdmin::add_slots`]. Unless `must_obey` is set, it is an error if this
     /// node's shard owns or imports any of them.
     pub fn slots_to_trim(
         &self,

@@ -32,7 +32,7 @@ impl Pair {
     fn with_new_epoch() -> Pair {
         let mut pair = Pair::new();
         assert!(pair.node.bump_epoch());
-        pair.node.mark(Todo::SLOTS);
+        pair.node.out.mark(Todo::SLOTS);
         pair
     }
 

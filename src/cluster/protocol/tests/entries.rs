@@ -21,7 +21,7 @@ fn a_replica_keeps_the_last_entries_until_it_knows_its_shard() {
         let keys = KeyNames::new(0, [&[batch][..]].into_iter());
         source.in_flight.set_batch(SLOT, InFlightBatch::new(batch.into(), target.me().id, keys));
         for entry in source.snapshot_entries(0) {
-            replica.apply_entry(&entry, EntrySource::Primary, START_MS);
+            replica.shard_log().apply_entry(&entry, EntrySource::Primary, START_MS);
         }
     }
     assert_eq!(replica.slots().migrating_to(SLOT), None);

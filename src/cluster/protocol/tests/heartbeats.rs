@@ -24,7 +24,7 @@ fn crowd(count: usize) -> Cluster {
     }
     let first = node.peers.nodes.indexes()[1];
     let link = node.peers.nodes[first].link.unwrap();
-    node.link_connected(link, IP, IP, after(0));
+    node.with_peers(|peers, cx| peers.on_connected(link, IP, IP, after(0).now_ms, cx.out));
     node
 }
 
@@ -85,7 +85,9 @@ fn nodes_conf_is_saved_before_packets_are_sent_and_saving_is_retried() {
     let ([mut node, other], env) = (bootstrapped(2), after(0));
     let other = index(&node, &other);
     node.peers.connect(other, START_MS);
-    node.link_connected(node.peers.nodes[other].link.unwrap(), IP, IP, env);
+    node.with_peers(|peers, cx| {
+        peers.on_connected(peers.nodes[other].link.unwrap(), IP, IP, env.now_ms, cx.out)
+    });
     node.take_actions();
     node.broadcast_pong(env.now_ms);
     node.store.request_save(SaveUrgency::Sync);

@@ -23,10 +23,11 @@ impl Cluster {
     pub(crate) fn set_owner(&mut self, slots: impl IntoIterator<Item = u16>, owner: NodeIndex) {
         let slots = slots.into_iter().map(Slot).collect();
         let shard = self.peers.nodes[owner].shard;
-        self.mark(Todo::LEADERS);
+        self.out.mark(Todo::LEADERS);
         self.on_loaded(after(0));
         if owner == self.myself() {
             return self
+                .slot_writer()
                 .execute(SlotCommand::ForceAssign, &to_slots(&slots), after(0))
                 .expect("the slots are at rest");
         }
@@ -36,13 +37,13 @@ impl Cluster {
             Some(SlotVersion::first(forces, shard, VersionKind::TransferAccept))
         });
         let gossip = SlotGossip { terms: ShardTerms(Default::default()), versions };
-        self.change_slots(|states| states.on_gossip(&gossip));
+        self.slot_context().change_slots(|states| states.on_gossip(&gossip));
     }
 
     /// Logs and commits the entries of this primary, which has no replicas.
     pub(crate) fn commit_entries(&mut self) {
-        self.take_entries();
-        self.note_log_progress(
+        self.shard_log().take_entries();
+        self.shard_log().note_progress(
             LogProgress { end: 1, replicated: u64::MAX, stored: u64::MAX, is_quorum_mode: false },
             0,
         );

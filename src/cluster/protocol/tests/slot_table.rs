@@ -22,7 +22,7 @@ fn a_committed_version_is_announced_only_after_the_save() {
     // The cron opens the link on which announcements travel.
     cron(&mut node, after(0));
     let link = node.nodes()[index(&node, &other)].link.expect("an outbound link");
-    node.link_connected(link, IP, IP, after(0));
+    node.with_peers(|peers, cx| peers.on_connected(link, IP, IP, after(0).now_ms, cx.out));
     node.set_owner([REMOTE_SLOT.0], node.myself());
     node.take_actions();
     node.note_saved(true, START_MS);
@@ -45,7 +45,7 @@ fn replica_ahead_of_gossip() -> (Cluster, Vec<Box<[u8]>>) {
     primary.set_owner([REMOTE_SLOT.0], primary.myself());
     let snapshot: Vec<Box<[u8]>> = primary.snapshot_entries(0).into_iter().map(Box::from).collect();
     for entry in &snapshot {
-        replica.apply_entry(entry, EntrySource::Primary, START_MS);
+        replica.shard_log().apply_entry(entry, EntrySource::Primary, START_MS);
     }
     assert_eq!(replica.slots().owner(REMOTE_SLOT), Some(index(&replica, &primary)));
     (replica, snapshot)
@@ -61,9 +61,9 @@ fn a_full_sync_keeps_the_shard_channels_of_a_slot_known_only_from_the_log() {
     for flushes in 0..3 {
         let (mut replica, snapshot) = replica_ahead_of_gossip();
         for _ in 0..flushes {
-            replica.clear_entries();
+            replica.shard_log().clear();
         }
-        replica.replace_entries(&snapshot, START_MS);
+        replica.shard_log().replace_entries(&snapshot, START_MS);
         assert!(!drops_channels(&mut replica), "{flushes} flushes");
     }
 }
@@ -71,10 +71,10 @@ fn a_full_sync_keeps_the_shard_channels_of_a_slot_known_only_from_the_log() {
 #[test]
 fn a_full_sync_ends_the_shard_channels_of_a_slot_that_the_snapshot_lacks() {
     let (mut replica, _) = replica_ahead_of_gossip();
-    replica.clear_entries();
+    replica.shard_log().clear();
     assert!(!drops_channels(&mut replica));
 
-    replica.replace_entries(&[], START_MS);
+    replica.shard_log().replace_entries(&[], START_MS);
     assert!(drops_channels(&mut replica));
 }
 
@@ -90,6 +90,6 @@ fn a_flush_does_not_move_a_replica_to_the_former_owner_of_its_only_slot() {
         replica.before_sleep(after(0));
         replica.me().replica_of == Some(former_owner)
     };
-    assert!(!moves_after(Cluster::clear_entries));
-    assert!(moves_after(|replica| replica.replace_entries(&[], START_MS)));
+    assert!(!moves_after(|replica| replica.shard_log().clear()));
+    assert!(moves_after(|replica| replica.shard_log().replace_entries(&[], START_MS)));
 }

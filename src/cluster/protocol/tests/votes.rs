@@ -84,7 +84,7 @@ fn a_winner_inherits_no_slots_of_the_shard_that_it_has_left() {
     let [left, mut joined, winner] = bootstrapped(2);
     let term = Term { epoch: 9, primary: winner.me().id };
     joined.on_new_term(joined.me().shard, term);
-    joined.refresh_leaders();
+    joined.slot_context().refresh_leaders();
     let owners = [0, 16_383].map(|slot| joined.slots().owner(Slot(slot)));
     assert_eq!(owners, [&left, &winner].map(|node| Some(index(&joined, node))));
 }

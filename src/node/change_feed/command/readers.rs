@@ -81,7 +81,7 @@ impl RecentReaders {
         };
         cluster.set_feed_readers(readers);
 
-        if !cluster.awaits_feed_readers() {
+        if !cluster.moves().awaits_feed_readers() {
             self.waits_since_ms = None;
             return;
         }

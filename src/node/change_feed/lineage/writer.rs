@@ -161,7 +161,7 @@ fn restart(core: &mut Core) {
     let mut state = None;
     if core.config.change_feed_size > 0 && core.log.has_backlog() {
         let roles = match sharded_cluster(core) {
-            Some(cluster) => roles_of(&cluster.slot_records(), cluster.me().shard),
+            Some(cluster) => roles_of(&cluster.slot_states().records(), cluster.me().shard),
             None => RangeMap::of(SlotSpan::ALL, CopyRole::Whole),
         };
         let lineage = state.insert(ShardLineage::new(own_shard(core), core.rng.next_u64()));
@@ -220,7 +220,7 @@ fn follow_roles(core: &mut Core, roles: &RangeMap<CopyRole>, offered: Option<&Li
         if let Some(shard) = find_shard(core, to)
             && let Some(cluster) = &mut core.cluster
         {
-            cluster.send_move_notice(shard, notice);
+            cluster.messenger().send_move_notice(shard, notice);
         }
     }
 }

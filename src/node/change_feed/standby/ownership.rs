@@ -52,7 +52,7 @@ pub(super) fn may_log(core: &mut Core) -> bool {
         && !core.log.is_mirroring()
         && !core.is_loading()
         && !core.clients.pause().freezes_log()
-        && core.cluster_and_env().is_none_or(|(cluster, env)| cluster.may_move_slots(env))
+        && core.cluster_and_env().is_none_or(|(cluster, env)| cluster.moves().may_move_slots(env))
 }
 
 /// Tells all nodes whether the cluster or group is a standby. They keep that in nodes.conf.

@@ -99,7 +99,7 @@ pub fn run_for_slot(
             .write(values, min_version, has_user, now_ms)
             .map_err(Error::err)?;
         let reply = reply.output.iter().flatten().copied().collect();
-        cluster.spread_shared_change(change, version, reply);
+        cluster.with_shared(|shared, peers| shared.spread(change, version, reply, peers));
     }
 
     ctx.block_on_shard(Awaited::Shared, Deadline::At(now_ms.saturating_add(wait_ms)));
@@ -146,7 +146,8 @@ pub(super) fn progress(core: &mut Core, id: ClientId) -> ChangeProgress {
     match cluster.shared().change() {
         Some(change) if change.client == id.0 => return change.progress(cluster, clock::now_ms()),
         Some(_) => {}
-        None => cluster.begin_shared_change(id.0, core.rng.next_u64()),
+        None => cluster
+            .with_shared(|shared, peers| shared.begin_change(id.0, core.rng.next_u64(), peers)),
     }
     ChangeProgress::Waits
 }

@@ -162,7 +162,7 @@ impl SlotMigrations {
             (is_running || !is_owner).then_some("The slots are moving or have moved elsewhere")
         });
         match refusal {
-            Some(reason) => env.cluster.refuse_export(id, &target, reason),
+            Some(reason) => env.cluster.peers_mut().refuse_export(id, &target, reason),
             None => self.begin_export(id, target, slots, env),
         }
     }
@@ -451,7 +451,7 @@ impl Export {
                 } else {
                     "Cancelled"
                 };
-                env.cluster.refuse_export(summary.id, &summary.target, reason);
+                env.cluster.peers_mut().refuse_export(summary.id, &summary.target, reason);
             }
         }
     }
@@ -761,7 +761,7 @@ impl ExportLink {
         assert!(has_read_all && self.waiting_bytes() == 0, "the target has each change");
 
         let (cluster, env) = env.cluster_and_env();
-        if cluster.offer_slots(target, &summary.slots, env) {
+        if cluster.slot_writer().offer_slots(target, &summary.slots, env) {
             Flow::Continue(true)
         } else {
             fail("Slots are no longer owned by myself")

@@ -76,7 +76,7 @@ impl SlotMigrations {
         slots: SlotSet,
         env: &mut MigrationEnv<'_>,
     ) {
-        env.cluster.ask_for_export(id, source, slots.clone());
+        env.cluster.peers_mut().ask_for_export(id, source, slots.clone());
         let ends = [env.cluster.nodes()[source].id, env.cluster.me().id];
         self.add(MigrationSummary::new(id, slots, ends, env), JobState::Import(Import::Requested));
     }
@@ -240,8 +240,12 @@ impl Import {
             summary.check(env)?;
             let mut lineage = None;
             let (cluster, cluster_env) = env.cluster_and_env();
-            let has_ended =
-                cluster.accept_slots(summary.id, offer.as_deref(), &mut lineage, cluster_env);
+            let has_ended = cluster.slot_writer().accept_slots(
+                summary.id,
+                offer.as_deref(),
+                &mut lineage,
+                cluster_env,
+            );
 
             if let Some(lineage) = lineage
                 && env.change_feed.logged.lineage.is_on()
@@ -277,7 +281,7 @@ impl Import {
     /// Releases what an ending job holds. The cluster then drops the import, and so its keys.
     pub(super) fn stop(&self, summary: &MigrationSummary, env: &mut MigrationEnv<'_>) {
         if let Import::Open(link) = self {
-            env.cluster.close_import(summary.id);
+            env.cluster.slot_writer().close_import(summary.id);
             env.actions.push(MigrationAction::Close(link.client));
         }
     }
@@ -291,7 +295,7 @@ fn open_import(summary: &MigrationSummary, env: &mut MigrationEnv<'_>) -> Flow<b
         slots: summary.slots.clone(),
     };
     let (cluster, env) = env.cluster_and_env();
-    cluster.open_import(import, env).map_or_else(fail, Flow::Continue)
+    cluster.slot_writer().open_import(import, env).map_or_else(fail, Flow::Continue)
 }
 
 /// Ends a replica's mirror job once its primary's import is over.

@@ -126,7 +126,7 @@ impl MigrationEnv<'_> {
 
     fn may_move_slots(&mut self) -> bool {
         let (cluster, env) = self.cluster_and_env();
-        cluster.may_move_slots(env)
+        cluster.moves().may_move_slots(env)
     }
 
     /// Sends `CLUSTER SYNCSLOTS` with the arguments `words` to the other side.

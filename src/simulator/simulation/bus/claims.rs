@@ -33,8 +33,8 @@ fn import(sim: &mut Fixture, slot: Slot, from: usize) {
     let id = sim.id(0);
     let from = sim.id(from);
     sim.with(0, |node, env| {
-        node.set_slot(slot, SlotChange::Importing(from.as_bytes()), 0, env).unwrap();
-        node.set_slot(slot, SlotChange::Node(id.as_bytes()), 0, env).unwrap();
+        node.slot_admin().set_slot(slot, SlotChange::Importing(from.as_bytes()), 0, env).unwrap();
+        node.slot_admin().set_slot(slot, SlotChange::Node(id.as_bytes()), 0, env).unwrap();
     });
 }
 
@@ -174,7 +174,7 @@ fn a_third_node_passes_a_new_owner_on() {
     net::start_tap();
     sim.with(1, |node, env| {
         let id = node.me().id;
-        node.set_slot(Slot(0), SlotChange::Node(id.as_bytes()), 0, env).unwrap();
+        node.slot_admin().set_slot(Slot(0), SlotChange::Node(id.as_bytes()), 0, env).unwrap();
     });
 
     sim.until("node 0 gives up the slot", 3000, |sim| {
@@ -283,7 +283,7 @@ fn the_nofailover_flag_is_set_and_removed() {
 fn a_replica_takes_over_after_the_greatest_epoch_that_a_peer_may_name() {
     let mut sim = Fixture::with_replicas(3, &[1]);
     let now_ms = sim.now_ms(0);
-    let greatest = Epoch(i64::MAX as u64 + sim.node(0).unix_ms(now_ms));
+    let greatest = Epoch(i64::MAX as u64 + sim.node(0).nodes().unix_ms(now_ms));
 
     for epoch in [greatest, greatest.next(), Epoch(u64::MAX)] {
         claim(&mut sim, 0, 1, |header| {

@@ -60,7 +60,9 @@ fn leave_behind(sim: &mut Fixture, replica: usize) {
 /// Tells primary 1 that the client port of node 3 is open, which spares it the probe.
 fn skip_port_probe(sim: &mut Fixture) {
     let replica = sim.header(3).sender;
-    sim.with(1, |node, env| node.note_port_probed(replica, true, env.now_ms));
+    sim.with(1, |node, env| {
+        node.with_role(|role, cx| role.on_port_probed(replica, true, env.now_ms, cx))
+    });
 }
 
 #[test]
@@ -420,7 +422,7 @@ fn a_corrupt_primary_reports_its_own_failure_if_its_replica_runs_redis() {
     sim.view_mut(0, 3).software = PeerSoftware::FOREIGN;
     sim.view_mut(0, 3).replication_offset = 1;
     sim.with(0, |node, env| {
-        node.set_local_data(LocalData::Corrupt);
+        node.with_role(|role, cx| role.set_local_data(LocalData::Corrupt, cx));
         node.cron(env);
     });
     sim.until("a voter knows of the failure", 100, |sim| sim.view(1, 0).is(NodeFlags::FAIL));

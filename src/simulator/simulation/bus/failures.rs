@@ -8,7 +8,7 @@ use cluster::{Cluster, ClusterState, NodeFlags, NodeIndex};
 use super::{Fixture, NODE_TIMEOUT_MS, bus, ping, sent};
 
 fn failure_reports(node: &mut Cluster, about: NodeIndex, now_ms: u64) -> usize {
-    node.count_failure_reports(about, now_ms)
+    node.with_peers(|peers, cx| peers.count_failure_reports(about, now_ms, cx.settings))
 }
 
 #[test]

@@ -71,7 +71,7 @@ fn messages_go_to_all_nodes_or_to_the_shard() {
     let mut sim = Fixture::with_replicas(3, &[0]);
     for (sharded, receivers) in [(false, &[1, 2, 3][..]), (true, &[3])] {
         let actions = sim.with(0, |node, _| {
-            node.publish(sharded, b"news", b"text");
+            node.messenger().publish(sharded, b"news", b"text");
             node.take_actions()
         });
         assert_eq!(actions.len(), receivers.len());
@@ -109,7 +109,7 @@ fn links_with_a_full_send_buffer_are_closed() {
     let inbound = sim.inbound(0, 1);
     let fill = |sim: &mut Fixture, link, queued_bytes, allocated_bytes| {
         sim.with(0, |node, env| {
-            node.note_link_queue(link, queued_bytes, allocated_bytes);
+            node.peers_mut().note_link_queue(link, queued_bytes, allocated_bytes);
             node.cron(env);
         });
     };

@@ -82,7 +82,10 @@ fn a_handshake_without_an_answer_ends() {
 fn meeting_a_known_node_or_itself_adds_no_node() {
     let mut sim = Fixture::cluster(2);
     for other in [1, 0] {
-        sim.with(0, |node, env| node.meet(&ip(other), PORT, BUS_PORT, env.now_ms)).unwrap();
+        sim.with(0, |node, env| {
+            node.peers_mut().start_handshake(&ip(other), PORT, BUS_PORT, env.now_ms)
+        })
+        .unwrap();
     }
     assert_eq!(sim.node(0).nodes().len(), 4);
 

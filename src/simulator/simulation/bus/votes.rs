@@ -77,7 +77,7 @@ fn each_shard_has_its_own_epochs_unless_a_node_runs_redis() {
 #[test]
 fn a_node_without_slots_does_not_vote() {
     let mut sim = cluster();
-    sim.with(0, |node, env| node.flush_slots(env)).unwrap();
+    sim.with(0, |node, env| node.slot_admin().flush_slots(env)).unwrap();
     assert_eq!(ask(&mut sim, |_| {}), 0);
 }
 
@@ -168,7 +168,7 @@ fn a_vote_waits_for_the_save_that_contains_it() {
 
     sim.with(0, |node, env| {
         // A save is in progress when the vote is decided.
-        node.request_save(SaveUrgency::Write);
+        node.store_mut().request_save(SaveUrgency::Write);
         node.before_sleep(env);
         node.receive(link, &encode(&header, &PacketBody::AuthRequest), env);
         node.before_sleep(env);

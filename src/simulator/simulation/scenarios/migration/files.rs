@@ -198,7 +198,7 @@ fn an_old_entry_of_the_log_does_not_show_the_keys_of_a_slot_that_has_left() {
         scenario.inside(3, |node| {
             let cluster = node.core.cluster.as_mut().expect("a cluster node");
             for entry in &old_entries {
-                cluster.apply_entry(entry, EntrySource::Primary, 0);
+                cluster.shard_log().apply_entry(entry, EntrySource::Primary, 0);
             }
         });
         assert!(hides());

@@ -88,8 +88,8 @@ fn a_late_heartbeat_of_the_source_takes_no_slot_from_a_replica_of_the_target() {
         let entries = Vec::from_iter(entries.into_iter().map(Vec::into_boxed_slice));
         scenario.inside(4, |node| {
             let (cluster, env) = node.core.cluster_and_env().expect("a cluster node");
-            cluster.replace_entries(&entries, env.now_ms);
-            let link = cluster.link_accepted("10.0.0.1", "10.0.0.5", env.now_ms);
+            cluster.shard_log().replace_entries(&entries, env.now_ms);
+            let link = cluster.peers_mut().link_accepted("10.0.0.1", "10.0.0.5", env.now_ms);
             cluster.receive(link, &heartbeat, env);
             assert!(cluster.router().is_in_shard(slot_of(TAG)));
         });
@@ -114,7 +114,7 @@ fn an_update_from_redis_takes_no_slot_from_the_members_of_the_target() {
 
         scenario.inside(member, |node| {
             let (cluster, env) = node.core.cluster_and_env().expect("a cluster node");
-            let link = cluster.link_accepted("10.0.0.3", "10.0.0.5", env.now_ms);
+            let link = cluster.peers_mut().link_accepted("10.0.0.3", "10.0.0.5", env.now_ms);
             cluster.receive(link, &update, env);
             assert!(cluster.router().is_in_shard(slot_of(TAG)));
         });
