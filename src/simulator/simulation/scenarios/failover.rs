@@ -7,7 +7,7 @@ use base::io::simulated::{self, Crash, HostId, Suspended};
 
 use super::{MAX_WAIT, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
 use crate::simulation::history::Anomaly;
-use crate::simulation::{ask, for_each_seed, for_each_variant, ms};
+use crate::simulation::{ask, combinations, for_each_seed, for_each_variant, ms};
 
 /// The longest time that a slot may be without a primary if nothing else fails. A ping is due
 /// within one node timeout and is considered lost after another; the election adds a little more.
@@ -154,33 +154,56 @@ fn a_primary_returns_without_its_latest_writes() {
     });
 }
 
+/// The only member of a shard that keeps all writes.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Holder {
+    Primary,
+    Replica,
+}
+
+/// What is left of the data files of the other members.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum OtherFiles {
+    Outdated,
+    /// At least one member has none.
+    Missing,
+}
+
 /// All nodes of a shard but one lose writes. That one is either suspended for a while or restarted
 /// with all its data.
+///
+/// If more than `acks` members have lost writes, a replica cannot prove that it has all of them. If
+/// files are missing too, they may still turn up, so the shard must wait for an operator.
 #[test]
 fn one_complete_copy_keeps_all_writes() {
-    #[derive(Clone, Copy, Debug)]
-    struct Shard {
-        replicas: usize,
-        acks: usize,
-        holder_restarts: bool,
-    }
-
-    let variants = [
-        Shard { replicas: 1, acks: 1, holder_restarts: false },
-        Shard { replicas: 2, acks: 1, holder_restarts: true },
-        Shard { replicas: 2, acks: 2, holder_restarts: false },
-        Shard { replicas: 3, acks: 1, holder_restarts: false },
-        Shard { replicas: 3, acks: 2, holder_restarts: true },
-        Shard { replicas: 3, acks: 3, holder_restarts: true },
+    let shards = [
+        // Replicas, acks, the complete copy, and the other copies.
+        (1, 1, Holder::Primary, OtherFiles::Outdated),
+        (1, 1, Holder::Replica, OtherFiles::Missing),
+        (2, 1, Holder::Primary, OtherFiles::Missing),
+        (2, 1, Holder::Replica, OtherFiles::Outdated),
+        (2, 2, Holder::Replica, OtherFiles::Missing),
+        (3, 1, Holder::Replica, OtherFiles::Missing),
+        (3, 2, Holder::Replica, OtherFiles::Missing),
+        (3, 3, Holder::Replica, OtherFiles::Outdated),
     ];
-    for_each_variant(&variants, 0..1, |Shard { replicas, acks, holder_restarts }, seed| {
-        let directives = format!("min-replicas-to-ack {acks}");
-        let scenario = Scenario::formed(seed, 3, replicas, &directives);
+    let variants = combinations(&shards, &[false, true]);
+    for_each_variant(&variants, 0..1, |((replicas, acks, role, files), holder_restarts), seed| {
+        let scenario = Scenario::formed(seed, 3, replicas, &format!("min-replicas-to-ack {acks}"));
         let shard: Vec<HostId> = (0..=replicas).map(|member| 3 * member).collect();
-        let holder = shard[scenario.below(shard.len())];
-        let old = |node| if scenario.one_in(2) { backup(node) } else { Volume::default() };
+        let holder = match role {
+            Holder::Primary => shard[0],
+            Holder::Replica => shard[1 + scenario.below(replicas)],
+        };
+
         let others = shard.iter().filter(|&&node| node != holder);
-        let backups: Vec<_> = others.map(|&node| (node, old(node))).collect();
+        let mut backups: Vec<_> = others.map(|&node| (node, backup(node))).collect();
+        if files == OtherFiles::Missing {
+            backups.rotate_left(scenario.below(replicas));
+            for (_, volume) in &mut backups[..=scenario.below(replicas)] {
+                *volume = Volume::default();
+            }
+        }
 
         write_to_all_tags(&scenario);
         scenario.converge();
@@ -200,6 +223,15 @@ fn one_complete_copy_keeps_all_writes() {
 
         scenario.begin_client(5 * TIMEOUT);
         scenario.run_for(4 * TIMEOUT);
+
+        if replicas > acks && role == Holder::Replica && files == OtherFiles::Missing {
+            scenario.repair();
+            let is_named = || scenario.warns(holder, "send CLUSTER FAILOVER FORCE to this node");
+            let waits = || scenario.cluster(holder, |cluster| cluster.role().awaits_operator());
+            scenario.run_until("the health issue", MAX_WAIT, || waits() && is_named());
+            assert!(!scenario.write("b"));
+            scenario.order(holder, "CLUSTER FAILOVER FORCE");
+        }
         scenario.finish();
     });
 }
